@@ -1,5 +1,5 @@
 // @ts-check
-// The cases: pure data. Their numbers are those of the performance targets in docs/PERFORMANCE.md. Every row is one
+// The cases: pure data. Their numbers are those of the performance targets in docs/reference/performance.md. Every row is one
 // contender; rows of a case run alternately in one run, so that only figures of one table are compared.
 
 /**

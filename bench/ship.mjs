@@ -1,5 +1,5 @@
 // What a shipper costs, and what a restore takes, with a real S3 server on the same machine: `node bench/ship.mjs [directory]`, with versitygw on the PATH
-// (docs/TESTING.md). Builds nothing: run `npm run build` before. Figures of one run are to be compared with each other only; docs/SHIPPING.md has one.
+// (docs/internals/testing.md). Builds nothing: run `npm run build` before. Figures of one run are to be compared with each other only; docs/guides/archive.md has one.
 import { spawn } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { mkdirSync, rmSync, statfsSync } from 'node:fs'

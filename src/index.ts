@@ -1,20 +1,20 @@
-export { bytes, type JsonOptions, json, text } from './codec/encoding.js'
-export { structured } from './codec/structured.js'
-export { type CopyOptions, type CopyReport, copyWal } from './copy.js'
-export { type DamageKind, WalError, type WalErrorCode } from './errors.js'
-export { followWal } from './follow.js'
-export { health } from './health.js'
-export { type InspectOptions, inspectWal, type WalInspection } from './inspect.js'
-export { openWal } from './open.js'
-export { type RepairOptions, repairWal } from './repair.js'
+export { type CopyOptions, type CopyReport, copyWal } from './admin/copy.js'
+export { type InspectOptions, inspectWal, type WalInspection } from './admin/inspect.js'
+export { type TrimOptions, type TrimReport, trimWal } from './admin/trim.js'
+export { followWal } from './api/follow.js'
+export { openWal } from './api/open.js'
+export { bytes, type JsonOptions, json, text } from './codec/encodings/encoding.js'
+export { structured } from './codec/encodings/structured.js'
+export { type DamageKind, WalError, type WalErrorCode } from './core/errors.js'
+export type * from './core/types.js'
+export { type RepairOptions, repairWal } from './integrity/repair.js'
+export { type VerifyWalOptions, verifyWal } from './integrity/verify.js'
 export {
   type Snapshot,
   type SnapshotInfo,
   type SnapshotStore,
   type SnapshotStoreOptions,
   snapshotStore,
-} from './snapshot-store.js'
+} from './snapshots/store.js'
 export { lines } from './streams/lines.js'
-export { type TrimOptions, type TrimReport, trimWal } from './trim.js'
-export type * from './types.js'
-export { type VerifyWalOptions, verifyWal } from './verify.js'
+export { health } from './telemetry/health.js'

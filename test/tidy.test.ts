@@ -28,14 +28,14 @@ describe('the project is tidy', () => {
   })
 
   it('has a map that names every source file once, and prints the import table', () => {
-    const { text } = readProjectFile('docs/ARCHITECTURE.md')
+    const { text } = readProjectFile('docs/internals/architecture.md')
     const paths = sources.map(({ path }) => path)
     expect(mapViolations(text, paths)).toEqual([])
     expect(tableViolations(text)).toEqual([])
   })
 
   it('speaks of files that are there, where it explains itself', () => {
-    const documents = ['docs/ARCHITECTURE.md', 'CONTRIBUTING.md'].map(readProjectFile)
+    const documents = ['docs/internals/architecture.md', 'CONTRIBUTING.md'].map(readProjectFile)
     expect(documents.flatMap(document => pathViolations(document, files))).toEqual([])
   })
 
@@ -80,20 +80,20 @@ describe('the import rule finds', () => {
     expect(violations('src/streams/a.ts', `import type { b } from '../log/b.js'`)).toHaveLength(1)
     expect(violations('src/streams/a.ts', `export const load = () => import('../log/b.js')`)).toHaveLength(1)
     expect(violations('src/streams/a.ts', `export type B = import('../log/b.js').B`)).toHaveLength(1)
-    expect(violations('src/errors.ts', `export * from './codec/b.js'`)).toHaveLength(1)
+    expect(violations('src/core/errors.ts', `export * from './codec/b.js'`)).toHaveLength(1)
   })
 
   it('nothing in what the table allows', () => {
     expect(violations('src/log/a.ts', `import { b } from '../segments/b.js'`)).toEqual([])
     expect(violations('src/log/a.ts', `import { b } from './b.js'`)).toEqual([])
     expect(violations('src/consumers/a.ts', `import { b } from '../file-system/two-slot-file.js'`)).toEqual([])
-    expect(violations('src/open.ts', `import { b } from './file-system/node.js'`)).toEqual([])
+    expect(violations('src/api/open.ts', `import { b } from './file-system/node.js'`)).toEqual([])
     expect(violations('src/index.ts', `export { openWal } from './open.js'`)).toEqual([])
   })
 
   it('an import of a composition root or an entry point', () => {
-    expect(violations('src/wal.ts', `import { openWal } from './open.js'`)).toHaveLength(1)
-    expect(violations('src/open.ts', `import { verifyWal } from './verify.js'`)).toHaveLength(1)
+    expect(violations('src/api/wal.ts', `import { openWal } from './open.js'`)).toHaveLength(1)
+    expect(violations('src/api/open.ts', `import { verifyWal } from './verify.js'`)).toHaveLength(1)
     expect(violations('src/cli/dump.ts', `import { openWal } from '../index.js'`)).toHaveLength(1)
     expect(violations('src/cli/dump.ts', `import { openWal } from '../open.js'`)).toEqual([])
   })
@@ -108,39 +108,40 @@ describe('the import rule finds', () => {
 
   it('node:fs outside of the file system and rxjs outside of its adapter', () => {
     expect(violations('src/file-system/node.ts', `import { open } from 'node:fs/promises'`)).toEqual([])
-    expect(violations('src/open.ts', `import { open } from 'node:fs/promises'`)).toEqual([
-      'src/open.ts must not import node:fs/promises: only file-system/node and file-system/lock and file-system/flock and cli and standby and jetstream-backup may',
+    expect(violations('src/api/open.ts', `import { open } from 'node:fs/promises'`)).toEqual([
+      'src/api/open.ts must not import node:fs/promises: only file-system/node and file-system/lock and file-system/flock and cli and standby and jetstream-backup may',
     ])
     expect(violations('src/streams/rxjs.ts', `import { Observable } from 'rxjs'`)).toEqual([])
-    expect(violations('src/wal.ts', `import type { Observable } from 'rxjs'`)).toHaveLength(1)
+    expect(violations('src/api/wal.ts', `import type { Observable } from 'rxjs'`)).toHaveLength(1)
   })
 })
 
 describe('the map rule finds', () => {
   const document = (...lines: string[]) =>
     ['', '## The map: every source file, once', ...lines, '## Next', ''].join('\n')
-  const violations = (...lines: string[]) => mapViolations(document(...lines), ['src/open.ts', 'src/codec/crc32.ts'])
+  const violations = (...lines: string[]) =>
+    mapViolations(document(...lines), ['src/api/open.ts', 'src/codec/bytes/crc32.ts'])
 
   it('a file without a line, with two, or that is gone', () => {
     expect(violations('open.ts   opens', 'codec/crc32.ts sums')).toEqual([])
     expect(violations('open.ts   opens', 'codec/crc32.ts')).toEqual([
-      'src/codec/crc32.ts is not in the map: give it a line of its own in docs/ARCHITECTURE.md',
+      'src/codec/bytes/crc32.ts is not in the map: give it a line of its own in docs/internals/architecture.md',
     ])
     expect(violations('open.ts   opens', 'codec/crc32.ts sums', 'open.ts too')).toHaveLength(1)
     expect(violations('open.ts   opens', 'codec/crc32.ts sums', 'shut.ts shuts')).toEqual([
-      'src/shut.ts is in the map of docs/ARCHITECTURE.md, but there is no such file',
+      'src/shut.ts is in the map of docs/internals/architecture.md, but there is no such file',
     ])
   })
 
   it('a file that was moved and is still spoken of', () => {
-    const files = ['src/open.ts', 'src/codec/crc32.ts']
+    const files = ['src/api/open.ts', 'src/codec/bytes/crc32.ts']
     const found = (text: string) => pathViolations({ path: 'docs/A.md', text }, files)
-    expect(found('`open.ts`, `src/open.ts`, `codec/crc32.ts`, `crc32.ts` and `openWal`')).toEqual([])
+    expect(found('`open.ts`, `src/api/open.ts`, `codec/crc32.ts`, `crc32.ts` and `openWal`')).toEqual([])
     expect(found('`log/crc32.ts`')).toEqual(['docs/A.md speaks of log/crc32.ts, but there is no such file'])
   })
 
   it('a table that is not that of the rule', () => {
-    const { text } = readProjectFile('docs/ARCHITECTURE.md')
+    const { text } = readProjectFile('docs/internals/architecture.md')
     expect(tableViolations(text.replace('| `codec` | the floor |', '| `codec` | everything |'))).toHaveLength(2)
     expect(tableViolations(text.replace('`file-system/errno`, ', ''))).toHaveLength(1)
   })
@@ -189,7 +190,7 @@ describe('the purity rule finds', () => {
     ])
     expect(violations('src/log/a.ts', 'setTimeout(work, 10)')).toHaveLength(1)
     expect(violations('src/log/a.ts', '// Not Date.now(), that is injected.\nwork(clock.now())')).toEqual([])
-    expect(violations('src/clock.ts', 'export const at = Date.now()')).toEqual([])
+    expect(violations('src/util/clock.ts', 'export const at = Date.now()')).toEqual([])
   })
 
   it('a timer that a test tool could have faked', () => {
@@ -296,8 +297,8 @@ describe('the word rule finds', () => {
   it('paths of one machine', () => {
     expect(found('src/a.ts', `open('${'/wo' + 'rk'}/log')`)).toBe(1)
     expect(found('src/a.ts', `import { a } from './log${'/wo' + 'rk'}/a.js'`)).toBe(0)
-    expect(found('docs/GUIDE.md', `cd ${'/ho' + 'me'}/me/project`)).toBe(1)
-    expect(found('docs/GUIDE.md', 'cd /var/lib/orders')).toBe(0)
+    expect(found('docs/guides/writing-and-reading.md', `cd ${'/ho' + 'me'}/me/project`)).toBe(1)
+    expect(found('docs/guides/writing-and-reading.md', 'cd /var/lib/orders')).toBe(0)
   })
 
   it('addresses of registries', () => {

@@ -1,12 +1,12 @@
-// Compiles wasm/kernel.assemblyscript and writes it, as base64, into src/codec/kernel-binary.ts. The package ships the result, so that neither
-// its users nor its tests need the compiler; test/codec/kernel.test.ts holds the two together.
+// Compiles wasm/kernel.assemblyscript and writes it, as base64, into src/codec/bytes/wasm-binary.ts. The package ships the result, so that neither
+// its users nor its tests need the compiler; test/codec/wasm.test.ts holds the two together.
 import { readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import asc from 'assemblyscript/asc'
 
 const here = dirname(fileURLToPath(import.meta.url))
-const target = join(here, '../src/codec/kernel-binary.ts')
+const target = join(here, '../src/codec/bytes/wasm-binary.ts')
 
 /** The compiled module. */
 export async function compileKernel() {

@@ -31,7 +31,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: npm ci
       - run: npm run build
-      - run: npx vitest run test/contract test/package test/recovery test/segments test/consumers
+      - run: npx vitest run test/contract test/package test/segments/recovery test/segments test/consumers
 
   elsewhere:
     strategy:
@@ -47,4 +47,4 @@ jobs:
           node-version: 22
       - run: npm ci
       - run: npm run build
-      - run: npx vitest run test/contract test/package test/recovery test/segments test/consumers
+      - run: npx vitest run test/contract test/package test/segments/recovery test/segments test/consumers

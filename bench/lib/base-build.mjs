@@ -6,7 +6,7 @@ import { join, resolve } from 'node:path'
 
 const ROOT = new URL('../..', import.meta.url).pathname
 const SCRATCH = join(ROOT, 'bench/scratch')
-/** The commit that docs/PERFORMANCE.md compares with: the last one before the work on what it calls the second wind. */
+/** The commit that docs/reference/performance.md compares with: the last one before the work on what it calls the second wind. */
 export const BEFORE = 'f0e6077'
 
 /**

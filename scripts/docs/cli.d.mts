@@ -1,4 +1,4 @@
-/** Path of docs/CLI.md. */
+/** Path of docs/reference/cli.md. */
 export const PAGE: string
 /** What it should hold. */
 export function page(): string

@@ -1,4 +1,4 @@
-// Writes docs/CLI.md: what each command says of itself, and what it prints on a log that is made for it.
+// Writes docs/reference/cli.md: what each command says of itself, and what it prints on a log that is made for it.
 import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -136,5 +136,5 @@ function settled(text, directory) {
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
   writeFileSync(PAGE, page())
-  console.log(`docs/CLI.md: walrus ${version}`)
+  console.log(`docs/reference/cli.md: walrus ${version}`)
 }

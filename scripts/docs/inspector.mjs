@@ -1,4 +1,4 @@
-// Takes the pictures of docs/INSPECTOR.md: a log that is written meanwhile, looked at in Chromium.
+// Takes the pictures of docs/operations/inspector.md: a log that is written meanwhile, looked at in Chromium.
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { tmpdir } from 'node:os'

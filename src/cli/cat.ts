@@ -1,4 +1,4 @@
-import type { Entry, ReadOptions, WalReader } from '../types.js'
+import type { Entry, ReadOptions, WalReader } from '../core/types.js'
 import { ENTRY_FORMATS, type EntryFormat, entryText, frameOf } from './entry-text.js'
 import { filterOf } from './filter.js'
 import { openReader } from './open.js'

@@ -1,4 +1,4 @@
-import { inspectWal, type WalInspection } from '../inspect.js'
+import { inspectWal, type WalInspection } from '../admin/inspect.js'
 import { consumersText } from './info.js'
 import { openWriter } from './open.js'
 import { wholeNumber } from './parse.js'

@@ -1,6 +1,6 @@
 import { inspect } from 'node:util'
+import type { Entry } from '../core/types.js'
 import { inJson, isText, plainEntry } from '../inspector-server/entry-json.js'
-import type { Entry } from '../types.js'
 import { timeText } from './text.js'
 
 export const ENTRY_FORMATS = ['table', 'json', 'ndjson', 'raw', 'hex'] as const

@@ -1,4 +1,4 @@
-import type { Entry } from '../types.js'
+import type { Entry } from '../core/types.js'
 import { UsageError } from './run.js'
 
 /** What `--filter` says, as a function. The expression is the user's own program: it may do whatever the user may. */

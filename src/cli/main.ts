@@ -47,7 +47,7 @@ Examples:
   walrus tail -f orders                  what is committed from now on, beside its writer
   walrus verify orders && echo whole     exit codes: 0 whole, 2 torn at the end, 3 damaged
 
-docs/RUNBOOK.md says what to do when something is wrong.`
+docs/operations/runbook.md says what to do when something is wrong.`
 
 /** The whole command line; `version` is that of the package. */
 export function createProgram(version: string): Command {

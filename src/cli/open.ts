@@ -1,9 +1,9 @@
-import { BUILT_IN_NAMES, builtIn } from '../codec/built-in.js'
-import { bytes } from '../codec/encoding.js'
-import { followWal } from '../follow.js'
-import { inspectWal } from '../inspect.js'
-import { openWal } from '../open.js'
-import type { Encoding, Wal, WalOptions, WalReader } from '../types.js'
+import { inspectWal } from '../admin/inspect.js'
+import { followWal } from '../api/follow.js'
+import { openWal } from '../api/open.js'
+import { BUILT_IN_NAMES, builtIn } from '../codec/encodings/built-in.js'
+import { bytes } from '../codec/encodings/encoding.js'
+import type { Encoding, Wal, WalOptions, WalReader } from '../core/types.js'
 import { note } from './print.js'
 
 /** Warnings and errors as lines on standard error; and that a log had to be recovered, which a program takes for granted and an operator does not. */

@@ -1,6 +1,6 @@
 import { createInterface } from 'node:readline/promises'
-import { repairWal } from '../repair.js'
-import type { RepairReport } from '../types.js'
+import type { RepairReport } from '../core/types.js'
+import { repairWal } from '../integrity/repair.js'
 import { oneOf } from './parse.js'
 import { note, print } from './print.js'
 import { withProgress } from './progress.js'

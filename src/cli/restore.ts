@@ -1,4 +1,4 @@
-import { restoreWal } from '../restore-wal.js'
+import { restoreWal } from '../ship/restore.js'
 import { run as runBackup } from './backup.js'
 import { time, wholeNumber } from './parse.js'
 import { note } from './print.js'

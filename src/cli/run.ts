@@ -1,4 +1,4 @@
-import type { WalError } from '../errors.js'
+import type { WalError } from '../core/errors.js'
 
 /** What a command is given beside its arguments. */
 export interface Context {

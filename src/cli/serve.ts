@@ -1,6 +1,6 @@
 import { once } from 'node:events'
-import { whileAwaited } from '../keep-alive.js'
 import { serveWal } from '../standby/serve.js'
+import { whileAwaited } from '../util/keep-alive.js'
 import { logger, openWriter } from './open.js'
 import { note } from './print.js'
 import type { Context } from './run.js'

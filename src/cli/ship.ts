@@ -1,7 +1,7 @@
 import { once } from 'node:events'
-import { whileAwaited } from '../keep-alive.js'
 import type { WalShipper } from '../ship/ship-types.js'
 import { shipWal } from '../ship/ship-wal.js'
+import { whileAwaited } from '../util/keep-alive.js'
 import { logger, openReader } from './open.js'
 import { byteCount, oneOf, wholeNumber } from './parse.js'
 import { note } from './print.js'

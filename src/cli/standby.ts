@@ -1,7 +1,7 @@
 import { once } from 'node:events'
-import { whileAwaited } from '../keep-alive.js'
 import { standbyWal } from '../standby/standby.js'
 import type { StandbyReplication } from '../standby/types.js'
+import { whileAwaited } from '../util/keep-alive.js'
 import { logger } from './open.js'
 import { note } from './print.js'
 import type { Context } from './run.js'

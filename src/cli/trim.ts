@@ -1,5 +1,5 @@
-import type { TrimOptions } from '../trim.js'
-import { trimWal } from '../trim.js'
+import type { TrimOptions } from '../admin/trim.js'
+import { trimWal } from '../admin/trim.js'
 import { byteCount, wholeNumber } from './parse.js'
 import { note } from './print.js'
 import { UsageError } from './run.js'

@@ -1,5 +1,5 @@
-import type { VerifyReport } from '../types.js'
-import { verifyWal } from '../verify.js'
+import type { VerifyReport } from '../core/types.js'
+import { verifyWal } from '../integrity/verify.js'
 import { print } from './print.js'
 import { withProgress } from './progress.js'
 import { type Context, Exit } from './run.js'

@@ -1,9 +1,9 @@
-import { onAbort } from '../abort.js'
-import { invalidOption, show, wrongType } from '../check-options.js'
-import type { Clock } from '../clock.js'
-import type { LogStatus } from '../contract.js'
-import { isError } from '../errors.js'
-import type { Chunk, ConsumerChunk, Entry, RunDecision, RunOptions } from '../types.js'
+import type { LogStatus } from '../core/backend.js'
+import { isError } from '../core/errors.js'
+import type { Chunk, ConsumerChunk, Entry, RunDecision, RunOptions } from '../core/types.js'
+import { invalidOption, show, wrongType } from '../core/validate.js'
+import { onAbort } from '../util/abort.js'
+import type { Clock } from '../util/clock.js'
 import { deadLetterOf } from './dead-letter.js'
 
 const DEFAULT_RETRY = { attempts: 10, minDelayMs: 100, maxDelayMs: 10_000 }

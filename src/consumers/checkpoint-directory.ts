@@ -1,4 +1,4 @@
-import type { CheckpointStore, Position, StoredCheckpoint } from '../contract.js'
+import type { CheckpointStore, Position, StoredCheckpoint } from '../core/backend.js'
 import { isMissing } from '../file-system/errno.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import type { FileSystem } from '../file-system/types.js'

@@ -1,6 +1,6 @@
 import { basename, dirname } from 'node:path'
-import type { Position, StoredCheckpoint } from '../contract.js'
-import { WalError } from '../errors.js'
+import type { Position, StoredCheckpoint } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
 import { ioError, withIoErrors } from '../file-system/io-error.js'
 import { syncNameOf } from '../file-system/sync-name.js'
 import { closingOnError, hasOtherNames, type SlotContent, TwoSlotFile } from '../file-system/two-slot-file.js'

@@ -1,7 +1,7 @@
-import type { Clock } from '../clock.js'
-import { logClosed } from '../closed.js'
-import type { CheckpointStore, LogHistory, LogReader, Position } from '../contract.js'
-import { breachOf, WalError } from '../errors.js'
+import type { CheckpointStore, LogHistory, LogReader, Position } from '../core/backend.js'
+import { logClosed } from '../core/closed.js'
+import { breachOf, WalError } from '../core/errors.js'
+import type { Clock } from '../util/clock.js'
 import { lossAt, positionAt } from './position.js'
 
 export interface CheckpointParts {

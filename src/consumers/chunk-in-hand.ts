@@ -1,4 +1,4 @@
-import type { Chunk, Entry } from '../types.js'
+import type { Chunk, Entry } from '../core/types.js'
 
 /** A chunk whose entries are handed out one by one. Those that are removed before their turn are dropped. */
 export class ChunkInHand<T> {

@@ -1,12 +1,6 @@
 import { EventEmitter } from 'node:events'
-import { onAbort } from '../abort.js'
-import { checkArgument, checkOptions, rules } from '../check-options.js'
-import type { Clock } from '../clock.js'
-import type { CursorOptions, LogEpoch, Position } from '../contract.js'
-import { emitApart } from '../emit.js'
-import { WalError } from '../errors.js'
-import { whileAwaited } from '../keep-alive.js'
-import { nextTick } from '../timers.js'
+import type { CursorOptions, LogEpoch, Position } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
 import type {
   Chunk,
   ConsumerChunk,
@@ -18,7 +12,13 @@ import type {
   From,
   RunOptions,
   WalConsumer,
-} from '../types.js'
+} from '../core/types.js'
+import { checkArgument, checkOptions, rules } from '../core/validate.js'
+import { onAbort } from '../util/abort.js'
+import type { Clock } from '../util/clock.js'
+import { emitApart } from '../util/emit.js'
+import { whileAwaited } from '../util/keep-alive.js'
+import { nextTick } from '../util/timers.js'
 import type { AttemptEvents, Handler, HandlerContext } from './attempts.js'
 import type { StoreTerms } from './checkpoint.js'
 import { ChunkInHand } from './chunk-in-hand.js'

@@ -1,4 +1,4 @@
-import type { Entry, RunOptions } from '../types.js'
+import type { Entry, RunOptions } from '../core/types.js'
 
 /** What puts an entry away for good: it is stored once the promise resolves, so that the position may pass it. */
 export function deadLetterOf<T>(

@@ -1,5 +1,5 @@
+import type { Finding } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
-import type { Finding } from '../types.js'
 import { ofAnotherLog } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'

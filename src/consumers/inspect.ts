@@ -1,5 +1,5 @@
+import type { ConsumerInfo, SegmentInfo } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
-import type { ConsumerInfo, SegmentInfo } from '../types.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'
 

@@ -1,5 +1,5 @@
-import { checkArgument, invalidOption, type OptionRule } from '../check-options.js'
-import type { WalError } from '../errors.js'
+import type { WalError } from '../core/errors.js'
+import { checkArgument, invalidOption, type OptionRule } from '../core/validate.js'
 
 const NAME = /^[A-Za-z0-9_-][A-Za-z0-9._-]{0,127}$/
 

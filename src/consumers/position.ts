@@ -1,5 +1,5 @@
-import type { LogEpoch, Position } from '../contract.js'
-import { WalError } from '../errors.js'
+import type { LogEpoch, Position } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
 
 /** The position behind the entry `index`, in the history these epochs tell. */
 export function positionAt(index: number, epochs: readonly LogEpoch[]): Position {

@@ -1,6 +1,6 @@
-import type { CursorOptions, LogCursor } from '../contract.js'
-import { whileAwaited } from '../keep-alive.js'
-import type { Chunk } from '../types.js'
+import type { CursorOptions, LogCursor } from '../core/backend.js'
+import type { Chunk } from '../core/types.js'
+import { whileAwaited } from '../util/keep-alive.js'
 import type { StoreTerms } from './checkpoint.js'
 import type { ActiveReader, ConsumerState, Start } from './state.js'
 

@@ -1,6 +1,6 @@
-import { checkOptions, invalidOption, objectWith, oneOf, optionsOf, rules } from '../check-options.js'
-import { logBehind } from '../log-behind.js'
-import type { RunOptions } from '../types.js'
+import { logBehind } from '../core/internals.js'
+import type { RunOptions } from '../core/types.js'
+import { checkOptions, invalidOption, objectWith, oneOf, optionsOf, rules } from '../core/validate.js'
 
 /** Of all that reads in chunks. */
 export const chunkRules = {

@@ -1,9 +1,9 @@
-import { onAbort } from '../abort.js'
-import type { Clock } from '../clock.js'
-import type { LogStatus } from '../contract.js'
-import type { Chunk, ConsumerChunk, Entry, RunOptions } from '../types.js'
+import type { LogStatus } from '../core/backend.js'
+import type { Chunk, ConsumerChunk, Entry, RunOptions } from '../core/types.js'
+import { onAbort } from '../util/abort.js'
+import type { Clock } from '../util/clock.js'
 import { type AttemptEvents, Attempts, type Failure, type Handler } from './attempts.js'
-import { Lanes } from './lanes.js'
+import { Lanes } from './keyed-executor.js'
 import type { ConsumerReader } from './reader.js'
 
 export interface RunParts<T> {

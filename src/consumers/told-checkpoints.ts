@@ -1,4 +1,4 @@
-import type { CheckpointStore, Position, StoredCheckpoint } from '../contract.js'
+import type { CheckpointStore, Position, StoredCheckpoint } from '../core/backend.js'
 
 /** Told of what was stored under a name, after it is on stable storage; undefined: it was removed. */
 export type ToldOfCheckpoint = (name: string, stored: { logId: string; position: Position } | undefined) => void

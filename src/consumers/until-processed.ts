@@ -1,6 +1,6 @@
-import { onAbort } from '../abort.js'
-import type { Clock } from '../clock.js'
-import { WalError } from '../errors.js'
+import { WalError } from '../core/errors.js'
+import { onAbort } from '../util/abort.js'
+import type { Clock } from '../util/clock.js'
 import type { ConsumerState, Start } from './state.js'
 
 export interface ProcessedWait {

@@ -1,5 +1,5 @@
 import { type SpawnSyncOptions, type SpawnSyncReturns, spawnSync } from 'node:child_process'
-import { setImmediate } from '../timers.js'
+import { setImmediate } from '../util/timers.js'
 
 /**
  * flock(2), which Node.js has no call for. The lock belongs to the open file and not to the process, so a child that inherits the descriptor can

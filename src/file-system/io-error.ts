@@ -1,4 +1,4 @@
-import { isError, reasonOf, WalError } from '../errors.js'
+import { isError, reasonOf, WalError } from '../core/errors.js'
 import { isMissing, isNoSpace } from './errno.js'
 
 /** Runs what touches the file system while nothing is at stake yet, and turns its errors into WAL_IO or WAL_NO_SPACE. */

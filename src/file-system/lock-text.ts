@@ -1,4 +1,4 @@
-import { sleep } from '../timers.js'
+import { sleep } from '../util/timers.js'
 import { readFully } from './transfer.js'
 import type { File, FileSystem } from './types.js'
 

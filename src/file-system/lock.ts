@@ -12,7 +12,7 @@ import {
   writeSync,
 } from 'node:fs'
 import { promisify } from 'node:util'
-import { WalError } from '../errors.js'
+import { WalError } from '../core/errors.js'
 import { isMissing, isNoSpace } from './errno.js'
 import { FlockError, flock } from './flock.js'
 import { MAX_LOCK_TEXT_BYTES } from './lock-text.js'

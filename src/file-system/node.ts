@@ -1,6 +1,6 @@
 import * as nodeFs from 'node:fs'
 import { devNull } from 'node:os'
-import { WalError } from '../errors.js'
+import { WalError } from '../core/errors.js'
 import type { Calls, Done, FileCalls, Status, WholeStatus } from './calls.js'
 import { isMissing } from './errno.js'
 import { kernelLock } from './lock.js'

@@ -1,4 +1,4 @@
-import { type Course, followed } from '../course.js'
+import { type Course, followed } from './io-task.js'
 import type { File } from './types.js'
 
 /**

@@ -1,8 +1,8 @@
 import { dirname } from 'node:path'
-import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from '../codec/block.js'
-import { type Course, followed, followedSync } from '../course.js'
-import { createAnew } from './create-anew.js'
-import { giveName } from './give-name.js'
+import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from '../codec/metadata/block.js'
+import { type Course, followed, followedSync } from './io-task.js'
+import { giveName } from './rename-no-replace.js'
+import { createAnew } from './temp-file.js'
 import { readFully, readFullySync, syncing, writeFully, writing } from './transfer.js'
 import type { File, FileSystem } from './types.js'
 

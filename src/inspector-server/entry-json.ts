@@ -1,7 +1,7 @@
 import { isUtf8 } from 'node:buffer'
 import { inspect } from 'node:util'
-import { jsonLoss } from '../codec/json-loss.js'
-import type { Entry } from '../types.js'
+import { jsonLoss } from '../codec/encodings/json-loss.js'
+import type { Entry } from '../core/types.js'
 
 /** Text where bytes are text, so that JSON shows what they are. */
 export function plainEntry(entry: Entry<unknown>): object {

@@ -1,7 +1,7 @@
+import { createFormat } from '../codec/create-format.js'
+import type { SegmentInfo } from '../core/types.js'
 import { nodeFileSystem } from '../file-system/node.js'
-import { createFormat } from '../segments/create-format.js'
-import { readManifest, readSegmentFile } from '../segments/load.js'
-import type { SegmentInfo } from '../types.js'
+import { readManifest, readSegmentFile } from '../segments/catalog/load.js'
 
 /** The epochs that segments begin in, read from their headers once: a header never changes. */
 export class Epochs {

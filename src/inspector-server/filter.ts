@@ -1,4 +1,4 @@
-import type { Entry } from '../types.js'
+import type { Entry } from '../core/types.js'
 import { Refusal } from './answer.js'
 import { textOf } from './shown-entry.js'
 

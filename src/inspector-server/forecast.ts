@@ -1,4 +1,4 @@
-import type { SegmentInfo } from '../types.js'
+import type { SegmentInfo } from '../core/types.js'
 import type { InspectorOptions } from './options.js'
 import type { Sample } from './sampler.js'
 

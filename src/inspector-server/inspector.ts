@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto'
-import { checkArgument } from '../check-options.js'
-import { systemClock } from '../clock.js'
-import type { WalReader } from '../types.js'
+import type { WalReader } from '../core/types.js'
+import { checkArgument } from '../core/validate.js'
+import { systemClock } from '../util/clock.js'
 import { adapted, answerWeb, type Inspector } from './adapters.js'
 import { type Answer, jsonAnswer, type Question, Refusal } from './answer.js'
 import { Epochs } from './epochs.js'
@@ -33,7 +33,7 @@ const logRule = {
 
 /**
  * A page in the browser that shows a log: segments, entries as they come, consumers, rates and latencies, the disk, a verification. What
- * it returns is the handler itself, for node:http, express, fastify and hono; docs/INSPECTOR.md has a server of each. Read-only, protected
+ * it returns is the handler itself, for node:http, express, fastify and hono; docs/operations/inspector.md has a server of each. Read-only, protected
  * by a token and for this machine alone, unless told otherwise. It keeps no process alive, and the log's closing ends its looking.
  *
  * Throws WAL_INVALID_OPTION, and a TypeError for what is no log or has a wrong type.

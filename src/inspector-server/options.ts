@@ -1,5 +1,5 @@
-import { checkOptions, invalidOption, type OptionRule, optionsOf, rules } from '../check-options.js'
-import type { WalOptions } from '../types.js'
+import type { WalOptions } from '../core/types.js'
+import { checkOptions, invalidOption, type OptionRule, optionsOf, rules } from '../core/validate.js'
 
 export interface InspectorOptions {
   /**

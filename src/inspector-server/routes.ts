@@ -1,6 +1,6 @@
 import { brotliDecompressSync } from 'node:zlib'
-import { systemClock } from '../clock.js'
-import { WalError } from '../errors.js'
+import { WalError } from '../core/errors.js'
+import { systemClock } from '../util/clock.js'
 import { type Answer, jsonAnswer, type Question, Refusal, textAnswer } from './answer.js'
 import { assetNamed } from './assets.js'
 import { entryAt, found, indexAt, windowOf } from './entries.js'

@@ -1,6 +1,6 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import type { Clock } from '../clock.js'
-import type { WalEvents } from '../types.js'
+import type { WalEvents } from '../core/types.js'
+import type { Clock } from '../util/clock.js'
 import type { InspectedLog } from './source.js'
 
 /** What happened within a second. */

@@ -1,4 +1,4 @@
-import type { Entry } from '../types.js'
+import type { Entry } from '../core/types.js'
 import { inJson, isText, viewOf } from './entry-json.js'
 
 /** An entry as the page shows it. */

@@ -1,4 +1,4 @@
-import type { ConsumerInfo, Wal, WalReader } from '../types.js'
+import type { ConsumerInfo, Wal, WalReader } from '../core/types.js'
 
 /** What the inspector looks at: a log that is open here, for writing or as a follower. */
 export interface InspectedLog {

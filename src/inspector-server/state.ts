@@ -1,6 +1,6 @@
+import type { ConsumerInfo, SegmentInfo } from '../core/types.js'
 import { nodeFileSystem } from '../file-system/node.js'
-import { health } from '../health.js'
-import type { ConsumerInfo, SegmentInfo } from '../types.js'
+import { health } from '../telemetry/health.js'
 import type { Epochs } from './epochs.js'
 import { forecastOf } from './forecast.js'
 import type { InspectorOptions } from './options.js'

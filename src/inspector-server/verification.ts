@@ -1,4 +1,4 @@
-import type { Finding, Progress, VerifyReport, WalReader } from '../types.js'
+import type { Finding, Progress, VerifyReport, WalReader } from '../core/types.js'
 
 /** How a verification fares, for the page. */
 export type VerificationState =

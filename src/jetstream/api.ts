@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto'
 import type { Msg, NatsConnection } from '@nats-io/nats-core'
 import { headers } from '@nats-io/nats-core'
-import type { Clock } from '../clock.js'
+import type { Clock } from '../util/clock.js'
 import { EngineError, NO_MESSAGE } from './errors.js'
 
 /** The settings of a stream, as JetStream names them; those that we look at. */

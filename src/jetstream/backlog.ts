@@ -1,4 +1,4 @@
-import type { WalError } from '../errors.js'
+import type { WalError } from '../core/errors.js'
 import { CommitWaiters } from './commit-waiters.js'
 
 /** What was accepted and is not committed, in bytes, and who waits for it. */

@@ -1,7 +1,7 @@
 import type { Msg, NatsConnection, Subscription } from '@nats-io/nats-core'
-import type { CheckpointStore, Position, StoredCheckpoint } from '../contract.js'
-import { WalError } from '../errors.js'
-import { monotonic, sleep } from '../timers.js'
+import type { CheckpointStore, Position, StoredCheckpoint } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
+import { monotonic, sleep } from '../util/timers.js'
 import type { StoredMessage, StreamApi, StreamConfig } from './api.js'
 import {
   codeOf,

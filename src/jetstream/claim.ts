@@ -1,6 +1,6 @@
 import { randomBytes } from 'node:crypto'
 import type { NatsConnection } from '@nats-io/nats-core'
-import { WalError } from '../errors.js'
+import { WalError } from '../core/errors.js'
 import type { StreamApi, StreamInfo } from './api.js'
 import { type ControlState, encodeControl, epochsFrom, withEpoch } from './control.js'
 import { codeOf, engineFailure, isFinal, isNoRoom, isUnheard, STREAM_NOT_FOUND, WRONG_LAST_SEQUENCE } from './errors.js'

@@ -1,4 +1,4 @@
-import type { WalError } from '../errors.js'
+import type { WalError } from '../core/errors.js'
 
 interface Waiter {
   index: number

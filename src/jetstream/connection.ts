@@ -1,6 +1,6 @@
 import type { NatsConnection } from '@nats-io/nats-core'
-import { invalidOption } from '../check-options.js'
-import { WalError } from '../errors.js'
+import { WalError } from '../core/errors.js'
+import { invalidOption } from '../core/validate.js'
 
 /** Batches that are stored whole, and reading many messages at a time, came with it. */
 const OLDEST = [2, 12] as const

@@ -1,4 +1,4 @@
-import type { WalError } from '../errors.js'
+import type { WalError } from '../core/errors.js'
 import { type ControlState, encodeControl } from './control.js'
 import type { Outgoing } from './sender.js'
 

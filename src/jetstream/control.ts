@@ -1,5 +1,5 @@
-import { type Frame, FrameWriter, KIND_CONTROL } from '../codec/frame.js'
-import type { LogEpoch } from '../contract.js'
+import type { LogEpoch } from '../core/backend.js'
+import { type Frame, FrameWriter, KIND_CONTROL } from './frame.js'
 
 /** Messages up to `seq` hold nothing from `next` on: what is there was cut off. */
 export interface Cut {

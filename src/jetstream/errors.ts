@@ -1,4 +1,4 @@
-import { reasonOf, WalError } from '../errors.js'
+import { reasonOf, WalError } from '../core/errors.js'
 
 /** An error that JetStream has answered with. `code` is its own: docs of NATS call it err_code. */
 export class EngineError extends Error {
@@ -61,7 +61,7 @@ export function engineFailure(name: string, doing: string, cause: unknown): WalE
   if (codeOf(cause) === STREAM_NOT_FOUND) return streamGone(name, cause)
   const reason = reasonOf(cause)
   const rights = isPermission(cause)
-    ? ' The user of the connection lacks the right; docs/CLUSTER.md lists those that are needed.'
+    ? ' The user of the connection lacks the right; docs/guides/jetstream.md lists those that are needed.'
     : ''
   return new WalError('WAL_IO', `${reason} while ${doing} in ${name}.${rights}`, { cause })
 }

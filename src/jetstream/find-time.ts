@@ -1,4 +1,4 @@
-import type { Frame } from '../codec/frame.js'
+import type { Frame } from './frame.js'
 import type { Frames } from './frames.js'
 
 /** The log that is searched. */

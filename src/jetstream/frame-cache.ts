@@ -1,4 +1,4 @@
-import type { Frame } from '../codec/frame.js'
+import type { Frame } from './frame.js'
 
 /** A place in the stream that is known: entries from `firstIndex` to `lastIndex` lie in the message `seq`. */
 export interface Landmark {

@@ -1,5 +1,5 @@
-import type { Frame } from '../codec/frame.js'
 import { type ControlState, livingPart } from './control.js'
+import type { Frame } from './frame.js'
 import type { Frames } from './frames.js'
 
 /** The log whose frames are walked. */

@@ -1,9 +1,9 @@
-import { FRAME_VERSION, type Frame, frameVersion, readFrame } from '../codec/frame.js'
-import { WalError } from '../errors.js'
-import { assertReadable, type Marks, truncatedBefore } from '../log/reading/refusals.js'
+import { WalError } from '../core/errors.js'
+import { assertReadable, type Marks, truncatedBefore } from '../log/reading/errors.js'
 import type { StoredMessage, StreamApi } from './api.js'
 import { type Bracket, bracketOf, type ControlState, livingPart } from './control.js'
 import { codeOf, engineFailure, isFinal, STREAM_NOT_FOUND } from './errors.js'
+import { FRAME_VERSION, type Frame, frameVersion, readFrame } from './frame.js'
 import { FrameCache } from './frame-cache.js'
 
 /** Where the log stands, as far as its readers may see. */

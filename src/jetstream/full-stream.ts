@@ -1,5 +1,5 @@
-import type { Clock } from '../clock.js'
-import type { WalError } from '../errors.js'
+import type { WalError } from '../core/errors.js'
+import type { Clock } from '../util/clock.js'
 import type { StreamApi } from './api.js'
 import type { ControlQueue } from './control-queue.js'
 import { engineFailure } from './errors.js'

@@ -1,4 +1,4 @@
-import { invalidOption } from '../check-options.js'
+import { invalidOption } from '../core/validate.js'
 import type { StreamConfig } from './api.js'
 import type { LogNames } from './subjects.js'
 

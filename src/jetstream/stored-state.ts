@@ -1,8 +1,8 @@
-import { type Frame, readFrame } from '../codec/frame.js'
-import { logSeed } from '../codec/seeds.js'
-import { WalError } from '../errors.js'
+import { logSeed } from '../codec/record/seeds.js'
+import { WalError } from '../core/errors.js'
 import type { StreamApi, StreamInfo } from './api.js'
 import { type ControlState, decodeControl } from './control.js'
+import { type Frame, readFrame } from './frame.js'
 import type { LogNames } from './subjects.js'
 
 /** What a stream tells of the log in it. */

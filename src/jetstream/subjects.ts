@@ -1,4 +1,4 @@
-import { invalidOption } from '../check-options.js'
+import { invalidOption } from '../core/validate.js'
 
 /** What a log on a cluster is called by the engine. Subjects with `tip` and `writer` are spoken and not stored. */
 export interface LogNames {

@@ -1,5 +1,5 @@
-import type { LogSupport } from '../contract.js'
-import { SUPPORTS_ALL } from '../support.js'
+import type { LogSupport } from '../core/backend.js'
+import { SUPPORTS_ALL } from '../core/capabilities.js'
 
 /** When what is acknowledged counts as kept: once a majority of the servers has it, or once it is on their disks. */
 export type Durability = 'quorum' | 'disk'

@@ -1,5 +1,5 @@
-import { WalError } from '../errors.js'
-import type { Finding, VerifyOptions, VerifyReport } from '../types.js'
+import { WalError } from '../core/errors.js'
+import type { Finding, VerifyOptions, VerifyReport } from '../core/types.js'
 import type { ControlState } from './control.js'
 import { FrameRun } from './frame-run.js'
 import type { Frames } from './frames.js'

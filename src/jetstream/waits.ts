@@ -1,4 +1,4 @@
-import { integerOf, oneOf } from '../check-options.js'
+import { integerOf, oneOf } from '../core/validate.js'
 
 /** What the openings of a writer and of a follower have in common: their defaults, and the rules of their options. */
 export const DEFAULT_TIMEOUT_MS = 60_000

@@ -1,8 +1,5 @@
-import type { Clock } from '../clock.js'
-import { logClosed } from '../closed.js'
-import { encodeData } from '../codec/encoding.js'
-import { Frame } from '../codec/frame.js'
-import { logSeed } from '../codec/seeds.js'
+import { encodeData } from '../codec/encodings/encoding.js'
+import { logSeed } from '../codec/record/seeds.js'
 import type {
   AcceptBatchOptions,
   AcceptOptions,
@@ -10,20 +7,23 @@ import type {
   BackupOptions,
   LogEpoch,
   LogHistory,
-} from '../contract.js'
-import type { WalError } from '../errors.js'
-import { encodeHeaders, headersBytes } from '../headers.js'
-import { assertExpected, neverComes } from '../log/reading/refusals.js'
+} from '../core/backend.js'
+import { unsupported } from '../core/capabilities.js'
+import { logClosed } from '../core/closed.js'
+import { encodeHeaders, headersBytes } from '../core/entry.js'
+import type { WalError } from '../core/errors.js'
+import { assertEntryFits, batchBytes } from '../core/limits.js'
+import type { BackupReport, Encoding, EntryInput, HeldInfo, IndexRange } from '../core/types.js'
+import { assertExpected, neverComes } from '../log/reading/errors.js'
 import { CommitStatistics } from '../log/writing/statistics.js'
-import { assertEntryFits, batchBytes } from '../memory/memory-refusals.js'
-import { unsupported } from '../support.js'
-import { setImmediate } from '../timers.js'
-import type { BackupReport, Encoding, EntryInput, HeldInfo, IndexRange } from '../types.js'
+import type { Clock } from '../util/clock.js'
+import { setImmediate } from '../util/timers.js'
 import { Backlog } from './backlog.js'
-import { Composer, type Draft } from './composer.js'
 import { type ControlState, livingPart } from './control.js'
 import { type Change, ControlQueue } from './control-queue.js'
 import { fencedOff, noRoom, streamGone } from './errors.js'
+import { Frame } from './frame.js'
+import { Composer, type Draft } from './frame-builder.js'
 import { FullStream } from './full-stream.js'
 import type { ToldPlace } from './place.js'
 import { JetStreamReading, type ReadingParts } from './reading.js'

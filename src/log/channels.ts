@@ -1,5 +1,5 @@
 import { type Channel, channel } from 'node:diagnostics_channel'
-import type { ClockStepInfo, HealedInfo, HeldInfo, WalEvents } from '../types.js'
+import type { ClockStepInfo, HealedInfo, HeldInfo, WalEvents } from '../core/types.js'
 
 /** What a log announces, by the name of the event. */
 export interface LogEvents extends WalEvents {

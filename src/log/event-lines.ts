@@ -1,4 +1,4 @@
-import type { Logger, SegmentInfo, WalEvents } from '../types.js'
+import type { Logger, SegmentInfo, WalEvents } from '../core/types.js'
 
 type Level = keyof Logger
 type Payload<K extends keyof WalEvents> = WalEvents[K][0]
@@ -9,7 +9,7 @@ interface EventLine<K extends keyof WalEvents> {
   readonly fields: (payload: Payload<K>) => object
 }
 
-/** What of an event the logger is told; docs/LOGGING.md has them as a table. The other lines come from where they happen. */
+/** What of an event the logger is told; docs/operations/logging.md has them as a table. The other lines come from where they happen. */
 const LINES: { readonly [K in keyof WalEvents]?: EventLine<K> } = {
   commit: { level: 'debug', message: 'committed', fields: commit => commit },
   rotate: {

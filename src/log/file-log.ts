@@ -1,7 +1,5 @@
 import type { EventEmitter } from 'node:events'
-import type { Clock } from '../clock.js'
-import { logClosed } from '../closed.js'
-import type { Places } from '../codec/segment-index.js'
+import type { Places } from '../codec/metadata/segment-index.js'
 import type {
   AcceptBatchOptions,
   AcceptOptions,
@@ -12,17 +10,13 @@ import type {
   LogSupport,
   RetentionHold,
   StoredLog,
-} from '../contract.js'
-import { EndListeners } from '../end-listeners.js'
-import type { WalError } from '../errors.js'
-import { isNoSpace } from '../file-system/errno.js'
-import { ioError } from '../file-system/io-error.js'
-import type { FileSystem } from '../file-system/types.js'
-import { loggerOf, type ResolvedOptions } from '../options.js'
-import type { Segment } from '../segments/segment.js'
-import type { SegmentStore } from '../segments/segment-store.js'
-import type { Sizes } from '../sizes.js'
-import { SUPPORTS_ALL } from '../support.js'
+} from '../core/backend.js'
+import { SUPPORTS_ALL } from '../core/capabilities.js'
+import { logClosed } from '../core/closed.js'
+import { EndListeners } from '../core/end-listeners.js'
+import type { WalError } from '../core/errors.js'
+import { loggerOf, type ResolvedOptions } from '../core/options.js'
+import type { Sizes } from '../core/tuning.js'
 import type {
   BackupReport,
   Encoding,
@@ -34,20 +28,26 @@ import type {
   SegmentInfo,
   WalEvents,
   WalStats,
-} from '../types.js'
-import { Announcer } from './announcer.js'
+} from '../core/types.js'
+import { isNoSpace } from '../file-system/errno.js'
+import { ioError } from '../file-system/io-error.js'
+import type { FileSystem } from '../file-system/types.js'
+import type { Segment } from '../segments/model/segment.js'
+import type { SegmentStore } from '../segments/writing/segment-store.js'
+import type { Clock } from '../util/clock.js'
 import { Backups } from './backups.js'
-import { IndexKeeper } from './index-keeper.js'
-import { openAges } from './lived-time.js'
+import { Announcer } from './event-publisher.js'
+import { IndexKeeper } from './index-writer.js'
 import { DecodedReads } from './reading/decoded-reads.js'
+import { neverComes } from './reading/errors.js'
 import { type ReadableState, ReadSide } from './reading/read-side.js'
-import { neverComes } from './reading/refusals.js'
 import { ReverseCursor } from './reading/reverse-cursor.js'
 import { startOf } from './reading/seek.js'
 import { CopySource } from './replicas/copy-source.js'
 import type { ReplicaWait } from './replicas/replicas.js'
-import { RetentionKeeper } from './retention-keeper.js'
+import { RetentionKeeper } from './retention-manager.js'
 import { startRotation } from './rotation.js'
+import { openAges } from './segment-age.js'
 import { AheadWaits } from './writing/ahead-waits.js'
 import type { PendingCommit } from './writing/pending-commit.js'
 import { type TakeBack, WriteSide } from './writing/write-side.js'

@@ -1,4 +1,4 @@
-import type { RetentionLimits } from '../options.js'
+import type { RetentionLimits } from '../core/options.js'
 
 /** What the decision needs to know of a segment. */
 export interface RetainedSegment {

@@ -1,11 +1,11 @@
 import type { EventEmitter } from 'node:events'
-import type { Clock } from '../clock.js'
+import type { Trigger, WalEvents, WalOptions } from '../core/types.js'
 import { ioError } from '../file-system/io-error.js'
-import { PublishDeclined } from '../segments/publish.js'
-import type { Segment } from '../segments/segment.js'
-import type { Trigger, WalEvents, WalOptions } from '../types.js'
-import type { LivedTime } from './lived-time.js'
-import type { Admission } from './writing/admission.js'
+import type { Segment } from '../segments/model/segment.js'
+import { PublishDeclined } from '../segments/writing/publish.js'
+import type { Clock } from '../util/clock.js'
+import type { LivedTime } from './segment-age.js'
+import type { Admission } from './writing/commit-builder.js'
 import type { Committer } from './writing/committer.js'
 
 export interface RotationHost {

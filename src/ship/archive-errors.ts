@@ -1,4 +1,4 @@
-import { WalError } from '../errors.js'
+import { WalError } from '../core/errors.js'
 import { StoreError } from './store-error.js'
 
 export function fenced(store: string, what: string): WalError {

@@ -1,10 +1,10 @@
 import { randomBytes } from 'node:crypto'
-import { WalError } from '../errors.js'
+import { WalError } from '../core/errors.js'
 import { type DamagedObject, damagedArchive, emptyArchive, noArchive } from './archive-errors.js'
 import { MARKER_NAME, OBJECTS_PREFIX, objectName, sequenceOf } from './names.js'
+import { damageOf, type KeySource, openPart, sealObject } from './object-encoding.js'
 import { decodeObjectHeader, type ObjectHeader } from './object-header.js'
 import { probeExclusive } from './probe.js'
-import { damageOf, type KeySource, openPart, sealObject } from './sealing.js'
 import { type DecodedState, decodeState, joinBase, mergeStates } from './state.js'
 import type { StoreCaller } from './store-caller.js'
 

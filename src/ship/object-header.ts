@@ -1,4 +1,4 @@
-import { crc32OfAll } from '../codec/crc32.js'
+import { crc32OfAll } from '../codec/bytes/crc32.js'
 
 export type Compression = 'none' | 'zstd' | 'brotli'
 

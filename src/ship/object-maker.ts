@@ -1,10 +1,10 @@
-import type { Clock } from '../clock.js'
-import type { LogReader } from '../contract.js'
-import type { ArchiveBook, Draft } from './book.js'
+import type { LogReader } from '../core/backend.js'
+import type { Clock } from '../util/clock.js'
+import type { ArchiveBook, Draft } from './catalog.js'
 import type { LogFiles, LogView } from './log-files.js'
+import type { SealedObject } from './object-encoding.js'
 import type { ObjectMemory } from './object-memory.js'
 import type { ObjectWriter } from './object-writer.js'
-import type { SealedObject } from './sealing.js'
 
 export interface ObjectMakerParts {
   log: LogReader<unknown>

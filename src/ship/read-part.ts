@@ -1,10 +1,10 @@
-import type { Format, ScanStop } from '../codec/format.js'
-import { EntryPositions, type ScanState, startScan, viewMemory, type Window } from '../codec/memory.js'
+import { EntryPositions, type ScanState, startScan, viewMemory, type Window } from '../codec/bytes/memory.js'
+import type { Format, ScanStop } from '../codec/record/format.js'
+import { sizes } from '../core/tuning.js'
 import { readFully } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
-import { ScanFailure } from '../segments/scan.js'
-import { emptyEnd, type Segment, type SegmentEnd } from '../segments/segment.js'
-import { sizes } from '../sizes.js'
+import { emptyEnd, type Segment, type SegmentEnd } from '../segments/model/segment.js'
+import { ScanFailure } from '../segments/reading/scan.js'
 import type { ObjectMemory } from './object-memory.js'
 
 export interface PartRequest {

@@ -1,4 +1,4 @@
-import { WalError } from '../errors.js'
+import { WalError } from '../core/errors.js'
 import { type ArchiveState, chainOf, isNamed, isSame, type PartRecord, type SegmentRecord } from './state.js'
 
 /** The moment that is restored: the newest, a time in milliseconds since the Unix epoch, or the last index. */

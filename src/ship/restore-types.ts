@@ -1,5 +1,5 @@
-import type { IndexRange, Progress, Timestamp } from '../types.js'
-import type { KeySource } from './sealing.js'
+import type { IndexRange, Progress, Timestamp } from '../core/types.js'
+import type { KeySource } from './object-encoding.js'
 
 /** Options of `restoreWal`. */
 export interface RestoreOptions {

@@ -35,7 +35,7 @@ export function isDamagedOnItsWay({ status, code }: S3Failure): boolean {
   return status === 400 && DAMAGED_ON_ITS_WAY.has(code)
 }
 
-/** What may be done about a failure; the rows of the mapping that docs/SHIPPING.md has. */
+/** What may be done about a failure; the rows of the mapping that docs/guides/archive.md has. */
 function kindOf(failure: S3Failure): StoreErrorKind {
   const { status, code } = failure
   if (concernsCredentials(failure) || isSkewed(code)) return 'refused'

@@ -1,8 +1,8 @@
 import type { AwsV4Signer } from 'aws4fetch'
-import type { Clock } from '../clock.js'
-import type { Logger } from '../types.js'
+import type { Logger } from '../core/types.js'
+import type { Clock } from '../util/clock.js'
+import { sha256 } from './object-encoding.js'
 import { concernsCredentials, failureOf, isSkewed, readFailure, type S3Failure } from './s3-answers.js'
-import { sha256 } from './sealing.js'
 import { StoreError } from './store-error.js'
 
 /** Who may. */

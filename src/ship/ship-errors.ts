@@ -1,5 +1,5 @@
-import { WalError } from '../errors.js'
-import type { ScanFailure } from '../segments/scan.js'
+import { WalError } from '../core/errors.js'
+import type { ScanFailure } from '../segments/reading/scan.js'
 
 /** Why a shipper has ended, in words. */
 

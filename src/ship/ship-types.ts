@@ -1,8 +1,8 @@
 import type { EventEmitter } from 'node:events'
-import type { WalError } from '../errors.js'
-import type { Logger, SegmentInfo, WaitOptions } from '../types.js'
+import type { WalError } from '../core/errors.js'
+import type { Logger, SegmentInfo, WaitOptions } from '../core/types.js'
+import type { KeySource } from './object-encoding.js'
 import type { Compression } from './object-header.js'
-import type { KeySource } from './sealing.js'
 import type { StoreRequests } from './store-caller.js'
 
 /** Options of `shipWal`. */

@@ -1,3 +1,6 @@
+import { WalError } from '../core/errors.js'
+import { logBehind, shippersOf } from '../core/internals.js'
+import type { Logger, Wal, WalReader } from '../core/types.js'
 import {
   checkArgument,
   checkOptions,
@@ -7,15 +10,12 @@ import {
   oneOf,
   optionsOf,
   rules,
-} from '../check-options.js'
-import { systemClock } from '../clock.js'
-import { WalError } from '../errors.js'
+} from '../core/validate.js'
 import type { FileSystem } from '../file-system/types.js'
-import { logBehind, shippersOf } from '../log-behind.js'
-import type { Logger, Wal, WalReader } from '../types.js'
+import { systemClock } from '../util/clock.js'
 import { LogFiles } from './log-files.js'
+import { hasZstd, type Sealing } from './object-encoding.js'
 import { KEY_ID_MAX_BYTES } from './object-header.js'
-import { hasZstd, type Sealing } from './sealing.js'
 import type { ShipOptions, WalShipper } from './ship-types.js'
 import { Shipper } from './shipper.js'
 import type { ArchiveStore } from './store.js'

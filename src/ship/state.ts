@@ -1,5 +1,5 @@
-import type { Epoch, FormatName } from '../codec/format.js'
-import type { SegmentEnd } from '../segments/segment.js'
+import type { Epoch, FormatName } from '../codec/record/format.js'
+import type { SegmentEnd } from '../segments/model/segment.js'
 
 /** Bytes of a segment that lie in the payload of one object: whole commits, and with offset 0 the segment's header. */
 export interface PartRecord {

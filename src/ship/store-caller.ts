@@ -1,6 +1,6 @@
-import { onAbort } from '../abort.js'
-import type { Clock } from '../clock.js'
-import { pauseOrAbort } from '../waiting.js'
+import { onAbort } from '../util/abort.js'
+import type { Clock } from '../util/clock.js'
+import { pauseOrAbort } from '../util/waiting.js'
 import type { ArchiveStore, StoreCallOptions, StoredObject } from './store.js'
 import { StoreError } from './store-error.js'
 

@@ -1,6 +1,6 @@
 import { dirname } from 'node:path'
-import { crc32 } from '../codec/crc32.js'
-import { createAnew } from '../file-system/create-anew.js'
+import { crc32 } from '../codec/bytes/crc32.js'
+import { createAnew } from '../file-system/temp-file.js'
 import { readFully, writeFully } from '../file-system/transfer.js'
 import type { File, FileSystem } from '../file-system/types.js'
 

@@ -2,9 +2,9 @@ import { request as httpRequest } from 'node:http'
 import { request as httpsRequest } from 'node:https'
 import { connect as netConnect, type Socket } from 'node:net'
 import { type ConnectionOptions, connect as tlsConnect } from 'node:tls'
-import { onAbort } from '../abort.js'
-import { invalidOption, show } from '../check-options.js'
-import type { Clock } from '../clock.js'
+import { invalidOption, show } from '../core/validate.js'
+import { onAbort } from '../util/abort.js'
+import type { Clock } from '../util/clock.js'
 
 /** Where a writer can be reached, as `standbyWal` takes it. */
 export type StandbyAddress = string | URL | number | { host?: string; port: number } | { path: string }

@@ -1,5 +1,5 @@
 import type { Socket } from 'node:net'
-import type { Clock } from '../clock.js'
+import type { Clock } from '../util/clock.js'
 import { FrameReader, frame, KIND } from './frame.js'
 
 export interface ChannelParts {

@@ -1,4 +1,4 @@
-import type { SegmentHeader } from '../codec/format.js'
+import type { SegmentHeader } from '../codec/record/format.js'
 import { frame, KIND } from './frame.js'
 
 /*

@@ -1,6 +1,6 @@
-import type { Epoch } from '../codec/format.js'
-import type { WalErrorCode } from '../errors.js'
-import type { Segment } from '../segments/segment.js'
+import type { Epoch } from '../codec/record/format.js'
+import type { WalErrorCode } from '../core/errors.js'
+import type { Segment } from '../segments/model/segment.js'
 
 /** What a directory that is to become, or is, a standby has of a log. */
 export interface Have {

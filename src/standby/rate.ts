@@ -1,4 +1,4 @@
-import type { Clock } from '../clock.js'
+import type { Clock } from '../util/clock.js'
 
 const WINDOW_MS = 2000
 

@@ -1,6 +1,6 @@
-import { logClosed } from '../closed.js'
-import { FileReader, type ReaderParts } from '../reader.js'
-import type { Wal } from '../types.js'
+import { FileReader, type ReaderParts } from '../api/reader.js'
+import { logClosed } from '../core/closed.js'
+import type { Wal } from '../core/types.js'
 import type { Replication } from './replication.js'
 import type { PromoteOptions, StandbyReplication } from './types.js'
 

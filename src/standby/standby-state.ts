@@ -1,9 +1,9 @@
 import { randomBytes } from 'node:crypto'
-import { WalError } from '../errors.js'
+import { WalError } from '../core/errors.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
-import { readCatalog } from '../segments/load.js'
-import { INVENTORY_NAME, MANIFEST_NAME, MARK_NAME, STANDBY_NAME } from '../segments/name.js'
+import { readCatalog } from '../segments/catalog/load.js'
+import { INVENTORY_NAME, MANIFEST_NAME, MARK_NAME, STANDBY_NAME } from '../segments/model/name.js'
 import type { Have } from './plan.js'
 
 const STATE_MAGIC = 'WALRUSSB'

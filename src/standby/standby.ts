@@ -1,5 +1,13 @@
 import { dirname, resolve } from 'node:path'
 import type { ConnectionOptions } from 'node:tls'
+import { follow } from '../api/follow.js'
+import { fileSystemFor, openWal } from '../api/open.js'
+import { builtIn } from '../codec/encodings/built-in.js'
+import { bytes } from '../codec/encodings/encoding.js'
+import { COPY_SOURCE } from '../core/capabilities.js'
+import { WalError } from '../core/errors.js'
+import { type FollowEncoding, fileModeRule, resolveOptions } from '../core/options.js'
+import type { Encoding, Logger, Wal } from '../core/types.js'
 import {
   checkArgument,
   checkOptions,
@@ -9,24 +17,16 @@ import {
   oneOf,
   optionsOf,
   rules,
-} from '../check-options.js'
-import { type Clock, systemClock } from '../clock.js'
-import { builtIn } from '../codec/built-in.js'
-import { bytes } from '../codec/encoding.js'
-import { WalError } from '../errors.js'
+} from '../core/validate.js'
 import { bareOf } from '../file-system/file-mode.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import type { FileSystem } from '../file-system/types.js'
-import { follow } from '../follow.js'
-import { whileAwaited } from '../keep-alive.js'
 import type { CopySource } from '../log/replicas/copy-source.js'
-import { fileSystemFor, openWal } from '../open.js'
-import { type FollowEncoding, fileModeRule, resolveOptions } from '../options.js'
-import { assertMatches } from '../segments/opening.js'
-import { COPY_SOURCE } from '../support.js'
-import { takeLock } from '../take-lock.js'
-import type { Encoding, Logger, Wal } from '../types.js'
+import { assertMatches } from '../segments/recovery/open-store.js'
+import { takeLock } from '../segments/writing/lock.js'
+import { type Clock, systemClock } from '../util/clock.js'
+import { whileAwaited } from '../util/keep-alive.js'
 import { addressText, parseAddress, type StandbyAddress } from './address.js'
 import { CopyFiles } from './copy-files.js'
 import { Fencer } from './fencer.js'

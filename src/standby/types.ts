@@ -1,7 +1,7 @@
 import type { EventEmitter } from 'node:events'
 import type { ConnectionOptions, TlsOptions } from 'node:tls'
-import type { WalError } from '../errors.js'
-import type { Encoding, Logger, ReplicaInfo, Wal, WalOptions, WalReader } from '../types.js'
+import type { WalError } from '../core/errors.js'
+import type { Encoding, Logger, ReplicaInfo, Wal, WalOptions, WalReader } from '../core/types.js'
 
 /** Options of `serveWal`. `secret` or `clientCertificates` must be given: nobody is let in unasked. */
 export interface ServeOptions {

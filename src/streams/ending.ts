@@ -1,8 +1,8 @@
 import type { Duplex, Readable, Writable } from 'node:stream'
-import { logClosed } from '../closed.js'
-import type { Log } from '../contract.js'
-import type { WalError } from '../errors.js'
-import { nextTick } from '../timers.js'
+import type { Log } from '../core/backend.js'
+import { logClosed } from '../core/closed.js'
+import type { WalError } from '../core/errors.js'
+import { nextTick } from '../util/timers.js'
 import { finished } from './node-stream.js'
 
 /** For a stream or an iterator that was still open when its log was closed. */

@@ -1,6 +1,6 @@
 import { types } from 'node:util'
-import { WalError } from '../errors.js'
-import type { Entry } from '../types.js'
+import { WalError } from '../core/errors.js'
+import type { Entry } from '../core/types.js'
 
 /** An entry as a line of JSON. Its data is to be what JSON can say, or bytes, which become `base64`. */
 export function entryLine<T>({ data, index, term, timestamp, transactionId, checksum, headers }: Entry<T>): string {

@@ -1,8 +1,8 @@
-import { onAbort } from '../abort.js'
-import type { LogCursor, LogReader } from '../contract.js'
-import type { WalError } from '../errors.js'
-import { holdProcess, letGo } from '../keep-alive.js'
-import type { Chunk, Cursor, Entry } from '../types.js'
+import type { LogCursor, LogReader } from '../core/backend.js'
+import type { WalError } from '../core/errors.js'
+import type { Chunk, Cursor, Entry } from '../core/types.js'
+import { onAbort } from '../util/abort.js'
+import { holdProcess, letGo } from '../util/keep-alive.js'
 import { closedError } from './ending.js'
 import type { ReadRequest } from './read-options.js'
 

@@ -1,6 +1,6 @@
-import { checkOptions, oneOf, rules } from '../check-options.js'
-import type { CursorOptions } from '../contract.js'
-import type { ReadableOptions, ReplayOptions, TailOptions } from '../types.js'
+import type { CursorOptions } from '../core/backend.js'
+import type { ReadableOptions, ReplayOptions, TailOptions } from '../core/types.js'
+import { checkOptions, oneOf, rules } from '../core/validate.js'
 
 /** What `replay`, `tail` and `readable` take, held to its rules and split into what the cursor and what its reader needs. */
 export interface ReadRequest<T> {

@@ -1,5 +1,5 @@
 import type { Readable } from 'node:stream'
-import { wrongType } from '../check-options.js'
+import { wrongType } from '../core/validate.js'
 
 /**
  * Entries are piped into a stream of bytes, a file's perhaps: its `write` would throw at the first of them, in a turn where nobody can

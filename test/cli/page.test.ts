@@ -5,7 +5,7 @@ import { assertBuildIsFresh } from '../helpers/project.js'
 
 beforeAll(assertBuildIsFresh)
 
-describe('docs/CLI.md', () => {
+describe('docs/reference/cli.md', () => {
   it('is what `npm run docs:cli` makes of the commands now', () => {
     expect(page()).toBe(readFileSync(PAGE, 'utf8'))
   })

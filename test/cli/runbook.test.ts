@@ -16,7 +16,7 @@ interface Drill {
 
 const base = mkdtempSync(join(tmpdir(), 'walrus-runbook-'))
 const directory = join(base, 'work')
-const drills = drillsOf(readFileSync(fromRoot('docs/RUNBOOK.md'), 'utf8'))
+const drills = drillsOf(readFileSync(fromRoot('docs/operations/runbook.md'), 'utf8'))
 
 function drillsOf(page: string): Drill[] {
   return page.split(/^## /m).flatMap(part => {
@@ -80,9 +80,9 @@ afterAll(() => {
 const mounts = canMount()
 if (!mounts) console.log('The drill with a full disk is left out where nothing can be mounted.')
 
-describe('docs/RUNBOOK.md', () => {
+describe('docs/operations/runbook.md', () => {
   it('has a drill in every section', () => {
-    const page = readFileSync(fromRoot('docs/RUNBOOK.md'), 'utf8')
+    const page = readFileSync(fromRoot('docs/operations/runbook.md'), 'utf8')
     const sections = [...page.matchAll(/^## (.*)$/gm)].map(([, title]) => title)
     expect([...new Set(drills.map(({ section }) => section))].slice(1)).toEqual(sections)
     expect(drills).toHaveLength([...page.matchAll(/^```sh/gm)].length)

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from '../../src/codec/block.js'
+import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from '../../src/codec/metadata/block.js'
 
 const MAGIC = 'WALTEST1'
 

@@ -1,8 +1,8 @@
 import { crc32 as reference } from 'node:zlib'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { crc32, crc32Before } from '../../src/codec/crc32.js'
-import { indexSeed, valueOfSeed } from '../../src/codec/u64.js'
+import { crc32, crc32Before } from '../../src/codec/bytes/crc32.js'
+import { indexSeed, valueOfSeed } from '../../src/codec/bytes/u64.js'
 
 test('the check value of CRC-32 (IEEE)', () => {
   expect(crc32(Buffer.from('123456789'), 0, 9)).toBe(0xcbf43926)

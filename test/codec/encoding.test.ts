@@ -3,9 +3,9 @@ import { Packr } from 'msgpackr'
 import * as v from 'valibot'
 import { describe, expect, test } from 'vitest'
 import { z } from 'zod'
-import { bytes, decodeData, encodeData, json, text } from '../../src/codec/encoding.js'
-import type { WalError } from '../../src/errors.js'
-import type { Encoding, StandardSchema } from '../../src/types.js'
+import { bytes, decodeData, encodeData, json, text } from '../../src/codec/encodings/encoding.js'
+import type { WalError } from '../../src/core/errors.js'
+import type { Encoding, StandardSchema } from '../../src/core/types.js'
 
 function roundTrip<In, Out>(encoding: Encoding<In, Out>, data: In): Out {
   return decodeData<Out>(encoding, Buffer.from(encodeData(encoding, data)), 1)

@@ -1,9 +1,9 @@
 import { runInNewContext } from 'node:vm'
 import { describe, expect, test } from 'vitest'
-import { json } from '../../src/codec/encoding.js'
-import { structured } from '../../src/codec/structured.js'
-import { SimulatedFileSystem } from '../../src/file-system/simulated.js'
-import type { StandardSchema } from '../../src/types.js'
+import { json } from '../../src/codec/encodings/encoding.js'
+import { structured } from '../../src/codec/encodings/structured.js'
+import type { StandardSchema } from '../../src/core/types.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { openLog } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 

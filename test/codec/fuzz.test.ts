@@ -1,9 +1,11 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { sealBlock } from '../../src/codec/block.js'
-import { crc32 } from '../../src/codec/crc32.js'
-import { decodeData, json, text } from '../../src/codec/encoding.js'
-import type { Format, SegmentHeader } from '../../src/codec/format.js'
+import { crc32 } from '../../src/codec/bytes/crc32.js'
+import { allocateMemory, EntryPositions, startScan, type Window } from '../../src/codec/bytes/memory.js'
+import { indexSeed } from '../../src/codec/bytes/u64.js'
+import { createFormat } from '../../src/codec/create-format.js'
+import { decodeData, json, text } from '../../src/codec/encodings/encoding.js'
+import { sealBlock } from '../../src/codec/metadata/block.js'
 import {
   decodeManifest,
   decodeMark,
@@ -11,17 +13,15 @@ import {
   encodeMark,
   MANIFEST_MAGIC,
   type Manifest,
-} from '../../src/codec/manifest.js'
-import { allocateMemory, EntryPositions, startScan, type Window } from '../../src/codec/memory.js'
-import { indexSeed } from '../../src/codec/u64.js'
-import { auditContent } from '../../src/damage/audit.js'
-import { walkEntries } from '../../src/damage/salvage.js'
-import { WalError } from '../../src/errors.js'
+} from '../../src/codec/metadata/manifest.js'
+import type { Format, SegmentHeader } from '../../src/codec/record/format.js'
+import { WalError } from '../../src/core/errors.js'
 import { TwoSlotFile } from '../../src/file-system/two-slot-file.js'
-import { createFormat } from '../../src/segments/create-format.js'
-import { scanSegment } from '../../src/segments/scan.js'
-import type { Walk } from '../../src/segments/window.js'
-import { SimulatedFileSystem } from '../../src/testing.js'
+import { auditContent } from '../../src/integrity/audit.js'
+import { walkEntries } from '../../src/integrity/salvage.js'
+import { scanSegment } from '../../src/segments/reading/scan.js'
+import type { Walk } from '../../src/segments/reading/window.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { formats, headerFor, segmentBytes } from './segment-bytes.js'
 
 /** Random by a committed seed, so that CI sees what the author saw; other seeds and more runs by the environment. */

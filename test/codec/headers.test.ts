@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest'
-import { FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, type FormatName } from '../../src/codec/format.js'
-import { allocateMemory, EntryPositions, startScan, type Window } from '../../src/codec/memory.js'
-import { storedPayload } from '../../src/codec/stored-payload.js'
-import { WalError } from '../../src/errors.js'
-import { encodeHeaders } from '../../src/headers.js'
-import { createFormat } from '../../src/segments/create-format.js'
+import { allocateMemory, EntryPositions, startScan, type Window } from '../../src/codec/bytes/memory.js'
+import { createFormat } from '../../src/codec/create-format.js'
+import { FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, type FormatName } from '../../src/codec/record/format.js'
+import { storedPayload } from '../../src/codec/record/stored-payload.js'
+import { encodeHeaders } from '../../src/core/entry.js'
+import { WalError } from '../../src/core/errors.js'
 import { headerFor } from './segment-bytes.js'
 
 const LENGTH_OF_MORE = Buffer.from([200, 0, 0, 0, 0x7b, 0x7d])

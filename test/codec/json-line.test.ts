@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, it } from 'vitest'
-import { isJsonLine } from '../../src/codec/json-line.js'
+import { isJsonLine } from '../../src/codec/ndjson/json-line.js'
 
 /** What JSON.parse says of these bytes, and whether they are one line. */
 function isParsed(bytes: Buffer): boolean {

@@ -7,7 +7,7 @@ import {
   encodeMark,
   type Manifest,
   type Mark,
-} from '../../src/codec/manifest.js'
+} from '../../src/codec/metadata/manifest.js'
 import { TWO_SLOT_PAYLOAD_MAX_BYTES } from '../../src/file-system/two-slot-file.js'
 
 const count = fc.maxSafeNat()

@@ -1,10 +1,16 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import type { Format, FormatName } from '../../src/codec/format.js'
-import { createFormat } from '../../src/segments/create-format.js'
-import { ScanFailure, type ScanReport, scanSegment, startSegmentScan, walkWhole } from '../../src/segments/scan.js'
-import { Segment } from '../../src/segments/segment.js'
-import type { Entry } from '../../src/types.js'
+import { createFormat } from '../../src/codec/create-format.js'
+import type { Format, FormatName } from '../../src/codec/record/format.js'
+import type { Entry } from '../../src/core/types.js'
+import { Segment } from '../../src/segments/model/segment.js'
+import {
+  ScanFailure,
+  type ScanReport,
+  scanSegment,
+  startSegmentScan,
+  walkWhole,
+} from '../../src/segments/reading/scan.js'
 import { formats, headerFor } from './segment-bytes.js'
 import { commits, driveOver, entry, write } from './written-segment.js'
 

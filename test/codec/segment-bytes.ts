@@ -1,7 +1,7 @@
-import type { EpochRecord, FormatName, SegmentHeader } from '../../src/codec/format.js'
-import { FLAG_ENDS_BATCH } from '../../src/codec/format.js'
-import { allocateMemory } from '../../src/codec/memory.js'
-import { createFormat } from '../../src/segments/create-format.js'
+import { allocateMemory } from '../../src/codec/bytes/memory.js'
+import { createFormat } from '../../src/codec/create-format.js'
+import type { EpochRecord, FormatName, SegmentHeader } from '../../src/codec/record/format.js'
+import { FLAG_ENDS_BATCH } from '../../src/codec/record/format.js'
 
 export const formats: readonly FormatName[] = ['binary', 'ndjson']
 

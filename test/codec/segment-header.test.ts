@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
-import type { Predecessor, SegmentHeader } from '../../src/codec/format.js'
-import { decodeNdjsonHeader, encodeNdjsonHeader } from '../../src/codec/ndjson-header.js'
-import { areSameHeaders } from '../../src/codec/segment-header.js'
+import { areSameHeaders } from '../../src/codec/metadata/segment-header.js'
+import { decodeNdjsonHeader, encodeNdjsonHeader } from '../../src/codec/ndjson/header.js'
+import type { Predecessor, SegmentHeader } from '../../src/codec/record/format.js'
 
 const headerWith = (predecessor: Partial<Predecessor>): SegmentHeader => ({
   ...{ version: 2, logId: '00'.repeat(16), id: 2, firstIndex: 9, salt: '11'.repeat(16), createdAt: 1 },

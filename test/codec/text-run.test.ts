@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { TextRun } from '../../src/codec/text-run.js'
-import type { Entry } from '../../src/types.js'
+import { TextRun } from '../../src/codec/encodings/text-run.js'
+import type { Entry } from '../../src/core/types.js'
 
 /** Entries whose data lie in one buffer, with `gap` bytes that are no text between them. */
 function entriesOf(texts: readonly string[], gap: number): Entry<Buffer>[] {

@@ -1,16 +1,16 @@
 import fc from 'fast-check'
 import { expect } from 'vitest'
+import { allocateMemory } from '../../src/codec/bytes/memory.js'
 import {
   FLAG_ENDS_BATCH,
   FLAG_HAS_HEADERS,
   FLAG_IN_TRANSACTION,
   type Format,
   type FormatName,
-} from '../../src/codec/format.js'
-import { allocateMemory } from '../../src/codec/memory.js'
-import { storedPayload } from '../../src/codec/stored-payload.js'
-import { encodeHeaders } from '../../src/headers.js'
-import type { Walk, WindowRequest } from '../../src/segments/window.js'
+} from '../../src/codec/record/format.js'
+import { storedPayload } from '../../src/codec/record/stored-payload.js'
+import { encodeHeaders } from '../../src/core/entry.js'
+import type { Walk, WindowRequest } from '../../src/segments/reading/window.js'
 import { headerFor } from './segment-bytes.js'
 
 export interface Given {

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { sealBlock } from '../../src/codec/block.js'
-import { SimulatedFileSystem } from '../../src/file-system/simulated.js'
+import { sealBlock } from '../../src/codec/metadata/block.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { turns, walError } from '../helpers/waiting.js'
 import { fill, indexes, open, range, readUntil, runUntil } from './scene.js'
 

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest'
 import { readCheckpoint } from '../../src/consumers/checkpoint-file.js'
 import { formatPosition, lossAt, parsePosition, positionAt } from '../../src/consumers/position.js'
 import { TwoSlotFile } from '../../src/file-system/two-slot-file.js'
-import { SimulatedFileSystem } from '../../src/testing.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 
 const id = (letter: string) => letter.repeat(16)
 /** Epoch 1 from entry 1 on, 2 from 5, 4 from 9. */

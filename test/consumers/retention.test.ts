@@ -1,6 +1,6 @@
 import type { EventEmitter } from 'node:events'
 import { describe, expect, it } from 'vitest'
-import type { Wal } from '../../src/types.js'
+import type { Wal } from '../../src/core/types.js'
 import { until, walError } from '../helpers/waiting.js'
 import { fill, open, range, runUntil } from './scene.js'
 

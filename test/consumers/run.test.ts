@@ -1,6 +1,6 @@
 import { describe, expect, it, vi } from 'vitest'
-import { SimulatedFileSystem } from '../../src/file-system/simulated.js'
-import type { Chunk, RunOptions } from '../../src/types.js'
+import type { Chunk, RunOptions } from '../../src/core/types.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { fill, indexes, open, range, runUntil } from './scene.js'

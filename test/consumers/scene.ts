@@ -1,6 +1,6 @@
-import { type Clock, systemClock } from '../../src/clock.js'
-import { SimulatedFileSystem } from '../../src/file-system/simulated.js'
-import type { Chunk, Entry, Wal, WalConsumer, WalOptions } from '../../src/types.js'
+import type { Chunk, Entry, Wal, WalConsumer, WalOptions } from '../../src/core/types.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { type Clock, systemClock } from '../../src/util/clock.js'
 import { openLog } from '../helpers/open-log.js'
 
 /** Opens a log of text on a simulated disk. */

@@ -1,6 +1,6 @@
 import { getEventListeners } from 'node:events'
 import { describe, expect, test } from 'vitest'
-import type { Wal } from '../../src/types.js'
+import type { Wal } from '../../src/core/types.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
 import { dataOf, fill, type HeldWorld, type MakeHeldWorld, range } from './world.js'
 

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
-import { bytes, json, text } from '../../src/codec/encoding.js'
-import type { Encoding, Wal } from '../../src/types.js'
+import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
+import type { Encoding, Wal } from '../../src/core/types.js'
 import { rejection, turns, walError } from '../helpers/waiting.js'
 import { appendEach, dataOf, entriesOf, fill, type MakeWorld, range } from './world.js'
 

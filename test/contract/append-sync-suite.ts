@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
-import { bytes } from '../../src/codec/encoding.js'
-import type { WalErrorCode } from '../../src/errors.js'
-import type { Wal } from '../../src/types.js'
+import { bytes } from '../../src/codec/encodings/encoding.js'
+import type { WalErrorCode } from '../../src/core/errors.js'
+import type { Wal } from '../../src/core/types.js'
 import { turns, walError } from '../helpers/waiting.js'
 import { dataOf, type MakeHeldWorld, type MakeWorld, marks, range } from './world.js'
 

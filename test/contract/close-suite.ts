@@ -1,8 +1,8 @@
 import { once } from 'node:events'
 import { describe, expect, test } from 'vitest'
-import { bytes } from '../../src/codec/encoding.js'
-import type { File } from '../../src/testing.js'
-import type { Wal } from '../../src/types.js'
+import { bytes } from '../../src/codec/encodings/encoding.js'
+import type { Wal } from '../../src/core/types.js'
+import type { File } from '../../src/testing/index.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
 import { dataOf, fill, type HeldWorld, indexesOf, type MakeHeldWorld, range } from './world.js'
 

@@ -1,5 +1,5 @@
-import type { Log } from '../../src/contract.js'
-import type { Encoding } from '../../src/types.js'
+import type { Log } from '../../src/core/backend.js'
+import type { Encoding } from '../../src/core/types.js'
 
 /** A log of any kind, open on an empty directory or the like, with the handles that the suites need to get at its edges. */
 export interface ControlledLog<T, In> {

@@ -1,10 +1,10 @@
 import { getEventListeners } from 'node:events'
 import { describe, expect, test } from 'vitest'
-import { json, text } from '../../src/codec/encoding.js'
-import type { Log } from '../../src/contract.js'
+import { json, text } from '../../src/codec/encodings/encoding.js'
+import type { Log } from '../../src/core/backend.js'
+import type { Cursor, ReadOptions, TailOptions } from '../../src/core/types.js'
 import { iterate } from '../../src/streams/iterator.js'
 import { replayRequest, tailRequest } from '../../src/streams/read-options.js'
-import type { Cursor, ReadOptions, TailOptions } from '../../src/types.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
 import type { OpenLog } from './controlled-log.js'
 

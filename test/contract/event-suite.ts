@@ -1,6 +1,6 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import type { Wal, WalEvents } from '../../src/types.js'
+import type { Wal, WalEvents } from '../../src/core/types.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { fill, type MakeHeldWorld } from './world.js'
 

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
-import { bytes } from '../../src/codec/encoding.js'
-import type { Cursor, Entry, Wal } from '../../src/types.js'
+import { bytes } from '../../src/codec/encodings/encoding.js'
+import type { Cursor, Entry, Wal } from '../../src/core/types.js'
 import { collectGarbage } from '../helpers/garbage.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { fill, indexesOf, type MakeWorld, range } from './world.js'

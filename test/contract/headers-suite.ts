@@ -1,7 +1,7 @@
 import { runInNewContext } from 'node:vm'
 import { describe, expect, test } from 'vitest'
-import { bytes, json } from '../../src/codec/encoding.js'
-import type { Entry, Wal } from '../../src/types.js'
+import { bytes, json } from '../../src/codec/encodings/encoding.js'
+import type { Entry, Wal } from '../../src/core/types.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { entriesOf, type MakeWorld, range } from './world.js'
 

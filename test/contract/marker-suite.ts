@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { MarkedCursor, TailOptions } from '../../src/types.js'
+import type { MarkedCursor, TailOptions } from '../../src/core/types.js'
 import { turns, until } from '../helpers/waiting.js'
 import { fill, type MakeWorld, range } from './world.js'
 

@@ -1,6 +1,6 @@
 import { afterAll, beforeEach, describe, expect, it } from 'vitest'
-import { json } from '../../src/codec/encoding.js'
-import { MemoryStorage, openMemoryWal } from '../../src/testing.js'
+import { json } from '../../src/codec/encodings/encoding.js'
+import { MemoryStorage, openMemoryWal } from '../../src/testing/index.js'
 import { walError } from '../helpers/waiting.js'
 import { abortSuite } from './abort-suite.js'
 import { appendSuite } from './append-suite.js'

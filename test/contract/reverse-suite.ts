@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
-import { bytes, text } from '../../src/codec/encoding.js'
-import type { EntryHead, From, Wal } from '../../src/types.js'
+import { bytes, text } from '../../src/codec/encodings/encoding.js'
+import type { EntryHead, From, Wal } from '../../src/core/types.js'
 import { walError } from '../helpers/waiting.js'
 import { chunksOf, dataOf, entriesOf, fill, indexesOf, type MakeWorld, range, watchedText } from './world.js'
 

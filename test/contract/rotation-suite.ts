@@ -1,7 +1,7 @@
 import { Subject } from 'rxjs'
 import { describe, expect, test } from 'vitest'
-import { bytes } from '../../src/codec/encoding.js'
-import type { Trigger, Wal } from '../../src/types.js'
+import { bytes } from '../../src/codec/encodings/encoding.js'
+import type { Trigger, Wal } from '../../src/core/types.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { appendEach, dataOf, fill, indexesOf, type MakeHeldWorld, range } from './world.js'
 

@@ -15,9 +15,9 @@ import {
   toArray,
 } from 'rxjs'
 import { describe, expect, test } from 'vitest'
-import { text } from '../../src/codec/encoding.js'
-import { appendTo, observe } from '../../src/rxjs.js'
-import type { Entry, Wal } from '../../src/types.js'
+import { text } from '../../src/codec/encodings/encoding.js'
+import type { Entry, Wal } from '../../src/core/types.js'
+import { appendTo, observe } from '../../src/streams/rxjs/index.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
 import type { ControlledLog, ControlledLogOptions } from './controlled-log.js'
 

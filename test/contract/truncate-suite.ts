@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { Cursor } from '../../src/types.js'
+import type { Cursor } from '../../src/core/types.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
 import { appendEach, dataOf, fill, indexesOf, type MakeHeldWorld, marks, range } from './world.js'
 

@@ -20,7 +20,7 @@ export const CONTROLS: readonly Control[] = [
     name: 'syncs of files do nothing',
     edits: [
       {
-        file: 'src/file-system/simulated.js',
+        file: 'src/testing/simulated.js',
         from: 'ignoresSync: options.ignoreSync === true',
         to: 'ignoresSync: true',
       },
@@ -29,16 +29,14 @@ export const CONTROLS: readonly Control[] = [
   },
   {
     name: 'syncs of directories do nothing',
-    edits: [
-      { file: 'src/file-system/simulated.js', from: 'if (!this.#options.ignoreDirectorySync)', to: 'if (!disk)' },
-    ],
+    edits: [{ file: 'src/testing/simulated.js', from: 'if (!this.#options.ignoreDirectorySync)', to: 'if (!disk)' }],
     look: crash(),
   },
   {
     name: 'the active segment is not synced',
     edits: [
       {
-        file: 'src/segments/segment-writer.js',
+        file: 'src/segments/writing/segment-writer.js',
         from: 'return syncing(this.#file);',
         to: 'return syncing({ sync: () => Promise.resolve(), syncSync: () => undefined });',
       },
@@ -61,7 +59,7 @@ export const CONTROLS: readonly Control[] = [
     name: 'of commits that are written together the last is not',
     edits: [
       {
-        file: 'src/segments/segment-store.js',
+        file: 'src/segments/writing/segment-store.js',
         from: 'yield* this.#writer.writing(runs, before.offset);',
         to: 'yield* this.#writer.writing(runs.slice(0, Math.max(1, runs.length - 1)), before.offset);',
       },
@@ -72,7 +70,7 @@ export const CONTROLS: readonly Control[] = [
     name: 'zeros ahead begin in the last block of the content',
     edits: [
       {
-        file: 'src/segments/zero-ahead.js',
+        file: 'src/segments/writing/preallocate.js',
         from: 'yield* writingAll(this.#file, pieces, this.#end);',
         to: 'yield* writingAll(this.#file, pieces, this.#end - 4096);',
       },
@@ -83,23 +81,27 @@ export const CONTROLS: readonly Control[] = [
     name: 'no checksum over the length',
     edits: [
       {
-        file: 'src/codec/kernel.js',
+        file: 'src/codec/bytes/wasm.js',
         from: 'export const kernel = instantiate();',
         to: 'export const kernel = undefined;',
       },
-      { file: 'src/codec/binary.js', from: 'const ENTRY_CHECKED_FROM = 4;', to: 'const ENTRY_CHECKED_FROM = 8;' },
       {
-        file: 'src/codec/binary.js',
+        file: 'src/codec/binary/binary.js',
+        from: 'const ENTRY_CHECKED_FROM = 4;',
+        to: 'const ENTRY_CHECKED_FROM = 8;',
+      },
+      {
+        file: 'src/codec/binary/binary.js',
         from: 'const from = position + ENTRY_CHECKED_FROM;',
         to: 'const from = position + ENTRY_CHECKED_FROM; dataEnd = (dataEnd + 7) & ~7;',
       },
       {
-        file: 'src/codec/binary.js',
+        file: 'src/codec/binary/binary.js',
         from: 'state.bodyCrc = crc32(bytes, position, position + 8, state.bodyCrc);',
         to: 'state.bodyCrc = crc32(bytes, position, position + 4, state.bodyCrc);',
       },
       {
-        file: 'src/codec/body-crc.js',
+        file: 'src/codec/binary/body-crc.js',
         from: 'crc = crc32(bytes, position, position + 8, crc);',
         to: 'crc = crc32(bytes, position, position + 4, crc);',
       },
@@ -111,7 +113,7 @@ export const CONTROLS: readonly Control[] = [
     name: 'what is bad below the proven end is left out instead of refused',
     edits: [
       {
-        file: 'src/segments/recovery.js',
+        file: 'src/segments/recovery/rules.js',
         from: "{ when: { provenIsWhole: false }, decision: 'corrupt' }",
         to: "{ when: { provenIsWhole: false, hasCommits: true }, decision: 'succeed' }",
       },
@@ -122,7 +124,7 @@ export const CONTROLS: readonly Control[] = [
     name: 'a sync that failed is tried again',
     edits: [
       {
-        file: 'src/segments/segment-writer.js',
+        file: 'src/segments/writing/segment-writer.js',
         from: 'return syncing(this.#file);',
         to: `return syncing({
             sync: () => this.#file.sync().catch(() => this.#file.sync()),
@@ -143,9 +145,9 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'recovery trusts the tail after a sync, without copying it',
     edits: [
-      { file: 'src/segments/tail.js', from: 'if (end > provenEnd)', to: 'if (end < 0)' },
+      { file: 'src/segments/recovery/tail.js', from: 'if (end > provenEnd)', to: 'if (end < 0)' },
       {
-        file: 'src/segments/opening.js',
+        file: 'src/segments/recovery/open-store.js',
         from: 'const mark = readMarkSync(fs, directory, opening.manifest.logId);',
         to: `await fs.open(newest.path, 'write').then(file => file.sync().finally(() => file.close()));
         const mark = readMarkSync(fs, directory, opening.manifest.logId);`,
@@ -155,14 +157,14 @@ export const CONTROLS: readonly Control[] = [
   },
   {
     name: 'the content of a recovered segment is not synced before its name is',
-    edits: [{ file: 'src/segments/publish.js', from: 'await file.sync();', to: '' }],
+    edits: [{ file: 'src/segments/writing/publish.js', from: 'await file.sync();', to: '' }],
     look: crash('--policy', 'interval'),
   },
   {
     name: 'a last segment without a readable header is made anew',
     edits: [
       {
-        file: 'src/segments/load.js',
+        file: 'src/segments/catalog/load.js',
         from: 'for (const { name, id, firstIndex } of catalog.segments) {',
         to: `const isReadable = ({ name }) => {
         try {
@@ -174,7 +176,7 @@ export const CONTROLS: readonly Control[] = [
     };
     for (const { name, id, firstIndex } of catalog.segments.filter(isReadable)) {`,
       },
-      { file: 'src/segments/links.js', from: 'newest.id < manifest.newestId', to: 'newest.id < 0' },
+      { file: 'src/segments/catalog/links.js', from: 'newest.id < manifest.newestId', to: 'newest.id < 0' },
     ],
     look: damage('--policy', 'always'),
   },
@@ -182,7 +184,7 @@ export const CONTROLS: readonly Control[] = [
     name: 'the mark is published before the sync',
     edits: [
       {
-        file: 'src/segments/segment-store.js',
+        file: 'src/segments/writing/segment-store.js',
         from: "if (this.io === 'direct')",
         to: `const { offset, lastIndex: index } = end;
         void this.#parts.mark.update({ logId: this.logId, epoch: this.epoch, segmentId: this.active.id, offset, index }, 'now');
@@ -195,12 +197,12 @@ export const CONTROLS: readonly Control[] = [
     name: 'a batch is written as entries of their own',
     edits: [
       {
-        file: 'src/log/writing/admission.js',
+        file: 'src/log/writing/commit-builder.js',
         from: 'const commit = this.#room(bytes, payloads.length);',
         to: 'let commit = this.#room(bytes, payloads.length);',
       },
       {
-        file: 'src/log/writing/admission.js',
+        file: 'src/log/writing/commit-builder.js',
         from: 'this.#putAll(commit, stored, { terms, timestamps, flagsOf });',
         to: `for (let i = 0; i < stored.length; i++) {
             if (i > 0) {

@@ -23,7 +23,7 @@ function counted(what: string, output: string): number {
   return Number(new RegExp(`${what}: (\\d+)`).exec(output)?.[1])
 }
 
-describe('the promises of docs/DURABILITY.md', () => {
+describe('the promises of docs/reference/durability.md', () => {
   // Worker threads want plain JavaScript, and the states are too many for a transforming test runner.
   beforeAll(async () => {
     const compiler = tsc('-p', fromRoot('test/crash/tsconfig.json'))

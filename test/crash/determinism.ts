@@ -1,6 +1,6 @@
 import crypto from 'node:crypto'
 import { syncBuiltinESMExports } from 'node:module'
-import { Random } from '../../src/file-system/simulation/random.js'
+import { Random } from '../../src/testing/simulation/random.js'
 
 /** A longer piece only has to be hard to compress, and is drawn once: what logs hold in reserve took most of the time. */
 const IDENTIFIER_BYTES = 64

@@ -1,5 +1,5 @@
-import type { SimulatedFault } from '../../src/file-system/simulation/faults.js'
-import type { SimulatedOperation } from '../../src/file-system/simulation/operation.js'
+import type { SimulatedFault } from '../../src/testing/simulation/faults.js'
+import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
 
 /** A way in which a call fails. */
 export interface FaultKind {

@@ -1,5 +1,5 @@
-import { resize } from '../../src/sizes.js'
-import type { WalOptions } from '../../src/types.js'
+import { resize } from '../../src/core/tuning.js'
+import type { WalOptions } from '../../src/core/types.js'
 import { PLAIN, SMALL } from '../helpers/worlds.js'
 import type { Scene } from './scene.js'
 

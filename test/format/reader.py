@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Reads a walrus-wal log without the library, from docs/FORMAT.md alone.
+"""Reads a walrus-wal log without the library, from docs/reference/format.md alone.
 
     python3 reader.py <directory>
 

@@ -10,10 +10,11 @@ import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
 
 const run = promisify(execFile)
-/** The reader is another program in another language: it can only be right if docs/FORMAT.md is. */
+/** The reader is another program in another language: it can only be right if docs/reference/format.md is. */
 const hasPython = isInstalled('python3')
 if (!hasPython && process.env['CI']) throw new Error('these tests have to run in CI; missing: python3')
-if (!hasPython) console.log('python3 is not installed: the reader of docs/FORMAT.md in Python is not compared')
+if (!hasPython)
+  console.log('python3 is not installed: the reader of docs/reference/format.md in Python is not compared')
 /** The program itself: what the PATH leads to may be a launcher that takes several times as long as the reader. */
 const python = hasPython ? `${execFileSync('python3', ['-c', 'import sys; print(sys.executable)'])}`.trim() : 'python3'
 
@@ -99,7 +100,7 @@ async function writeAllKinds(wal: BytesWal): Promise<void> {
 
 const formats = ['binary', 'ndjson'] as const
 
-describe.runIf(hasPython)('a reader in Python, written from docs/FORMAT.md', () => {
+describe.runIf(hasPython)('a reader in Python, written from docs/reference/format.md', () => {
   describe.each(formats)('reads what the library reads, format %s', format => {
     it.each(['always', 'never'] as const)('entries of every kind, in many segments, sync: %s', async sync => {
       const read = await compare({ format, sync, rotation: { maxEntries: 10 } }, writeAllKinds)

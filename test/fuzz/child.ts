@@ -1,5 +1,5 @@
 import { openSync, readFileSync } from 'node:fs'
-import { resize } from '../../src/sizes.js'
+import { resize } from '../../src/core/tuning.js'
 import { SMALL } from '../helpers/worlds.js'
 import { Life } from './life.js'
 import type { Program } from './program.js'

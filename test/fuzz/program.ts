@@ -1,5 +1,5 @@
-import { Random } from '../../src/file-system/simulation/random.js'
-import type { WalOptions } from '../../src/types.js'
+import type { WalOptions } from '../../src/core/types.js'
+import { Random } from '../../src/testing/simulation/random.js'
 
 /** One thing that is done with the log; what `a` and `b` mean depends on it. */
 export interface Step {

@@ -2,7 +2,7 @@ import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
 import { inspectWal, verifyWal } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { directory } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
 import { describeLog, type GoldenLog, goldenLogs, goldenLogsOf2 } from './logs.js'

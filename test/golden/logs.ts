@@ -1,6 +1,6 @@
+import type { Encoding, Wal, WalOptions } from '../../src/core/types.js'
 import { bytes, json, repairWal, text, type WalError } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing.js'
-import type { Encoding, Wal, WalOptions } from '../../src/types.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { directory, openLog } from '../helpers/open-log.js'
 
 export interface GoldenLog {

@@ -1,4 +1,4 @@
-import type { SimulatedFileSystem, SimulatedOperation } from '../../src/testing.js'
+import type { SimulatedFileSystem, SimulatedOperation } from '../../src/testing/index.js'
 
 /** Lets what is written to segments pass, wait or fail. */
 export class DiskSwitch {

@@ -1,4 +1,4 @@
-import type { Clock } from '../../src/clock.js'
+import type { Clock } from '../../src/util/clock.js'
 import { ManualClock } from './manual-clock.js'
 
 /** Time passes at once for whoever waits. */

@@ -1,8 +1,8 @@
-import type { Log, ReadableLog } from '../../src/contract.js'
-import { type LogBehind, setLogBehind } from '../../src/log-behind.js'
+import type { Log, ReadableLog } from '../../src/core/backend.js'
+import { type LogBehind, setLogBehind } from '../../src/core/internals.js'
+import type { TailOptions, Wal } from '../../src/core/types.js'
 import { iterate } from '../../src/streams/iterator.js'
 import { replayRequest, tailRequest } from '../../src/streams/read-options.js'
-import type { TailOptions, Wal } from '../../src/types.js'
 
 /** As much of a Wal over a Log as the rxjs adapters use. */
 export function walOver<T, In>(log: Log<T, In>): Wal<T, In> {

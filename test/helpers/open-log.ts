@@ -1,11 +1,11 @@
 import { afterEach } from 'vitest'
-import { type Clock, systemClock } from '../../src/clock.js'
-import { bytes, text } from '../../src/codec/encoding.js'
-import { SimulatedFileSystem } from '../../src/file-system/simulated.js'
+import { openWith, type Tuning } from '../../src/api/open.js'
+import { bytes, text } from '../../src/codec/encodings/encoding.js'
+import { sizes } from '../../src/core/tuning.js'
+import type { Encoding, Wal, WalOptions } from '../../src/core/types.js'
 import type { FileSystem } from '../../src/file-system/types.js'
-import { openWith, type Tuning } from '../../src/open.js'
-import { sizes } from '../../src/sizes.js'
-import type { Encoding, Wal, WalOptions } from '../../src/types.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { type Clock, systemClock } from '../../src/util/clock.js'
 
 /** Where a log lies on a simulated disk, unless a test says otherwise. */
 export const directory = '/log'

@@ -1,4 +1,4 @@
-import { MemoryLog } from '../../src/memory/memory-log.js'
+import { MemoryLog } from '../../src/testing/memory/memory-log.js'
 import type { ControlledLog, ControlledLogOptions } from '../contract/controlled-log.js'
 
 /** The suites' way to a log in memory. */

@@ -2,12 +2,12 @@ import { constants } from 'node:fs'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { FileCalls, Status, WholeStatus, Wholly } from '../../src/file-system/calls.js'
 import { writingBy } from '../../src/file-system/node.js'
-import type { SimulatedFileSystem } from '../../src/file-system/simulated.js'
-import { errnoError } from '../../src/file-system/simulation/errors.js'
-import { Random } from '../../src/file-system/simulation/random.js'
 import type { File, FileSystem, Identity } from '../../src/file-system/types.js'
 import { HandOver, type Reply, type Request, type Thread } from '../../src/file-system/writer-thread/hand-over.js'
 import { type BlockingCalls, threadCalls } from '../../src/file-system/writer-thread/thread-calls.js'
+import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { errnoError } from '../../src/testing/simulation/errors.js'
+import { Random } from '../../src/testing/simulation/random.js'
 
 type OpenFiles = Map<number, File | string>
 

@@ -1,5 +1,5 @@
-import { SimulatedFileSystem, type SimulatedFileSystemOptions } from '../../src/testing.js'
-import type { ReadOptions } from '../../src/types.js'
+import type { ReadOptions } from '../../src/core/types.js'
+import { SimulatedFileSystem, type SimulatedFileSystemOptions } from '../../src/testing/index.js'
 import { type BytesWal, directory, openBytes } from './open-log.js'
 
 /** Every entry that was written, as it has to read back. */

@@ -1,5 +1,5 @@
-import type { WalErrorCode } from '../../src/errors.js'
-import { WalError } from '../../src/errors.js'
+import type { WalErrorCode } from '../../src/core/errors.js'
+import { WalError } from '../../src/core/errors.js'
 
 /** Lets everything happen that needs no more than some turns of the event loop. */
 export async function turns(count = 5): Promise<void> {

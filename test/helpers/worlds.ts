@@ -1,4 +1,4 @@
-import type { Sizes } from '../../src/sizes.js'
+import type { Sizes } from '../../src/core/tuning.js'
 
 /** Windows of some blocks, arenas of some KiB: what a busy log reaches with megabytes is reached with a few entries. */
 export const SMALL: Readonly<Partial<Sizes>> = {

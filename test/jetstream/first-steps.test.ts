@@ -7,17 +7,17 @@ import { assertBuildIsFresh, fromRoot, projectRoot } from '../helpers/project.js
 import { NatsCluster } from './cluster.js'
 import { NO_SERVER, natsServer } from './server.js'
 
-const page = readFileSync(fromRoot('docs/CLUSTER.md'), 'utf8')
+const page = readFileSync(fromRoot('docs/guides/jetstream.md'), 'utf8')
 
 /** The program that the page says to store under a name. */
 function programOf(name: string): string {
   const code = page.split(`\`${name}\``)[1]?.match(/```ts no-run\n(.*?)```/s)?.[1]
-  if (code === undefined) throw new Error(`docs/CLUSTER.md has no program ${name}`)
+  if (code === undefined) throw new Error(`docs/guides/jetstream.md has no program ${name}`)
   return code
 }
 
 describe.skipIf(natsServer === undefined)(
-  `the first steps of docs/CLUSTER.md (${natsServer ? 'a' : NO_SERVER})`,
+  `the first steps of docs/guides/jetstream.md (${natsServer ? 'a' : NO_SERVER})`,
   () => {
     beforeAll(assertBuildIsFresh)
 

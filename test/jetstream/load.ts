@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect } from 'vitest'
-import type { Wal } from '../../src/types.js'
+import type { Wal } from '../../src/core/types.js'
 import { range } from '../contract/world.js'
 
 const WRITERS = 100

@@ -1,9 +1,9 @@
 import { createServer, connect as dial, type Server, type Socket } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import { text } from '../../src/codec/encoding.js'
-import { openJetStreamWal } from '../../src/open-jetstream.js'
-import type { Wal } from '../../src/types.js'
+import { text } from '../../src/codec/encodings/encoding.js'
+import type { Wal } from '../../src/core/types.js'
+import { openJetStreamWal } from '../../src/jetstream/open.js'
 import { entriesOf, range } from '../contract/world.js'
 import { NatsServer, NO_SERVER, natsServer } from './server.js'
 

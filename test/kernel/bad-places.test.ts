@@ -3,7 +3,7 @@ import { chmodSync, mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync }
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import { directoryStore, restoreWal, shipWal } from '../../src/ship.js'
+import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
 import { rootWith } from '../helpers/machine.js'
 import { openBytes } from '../helpers/open-log.js'
 import { Mount, Writer } from './scene.js'

@@ -2,8 +2,8 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { closeSync, mkdirSync, openSync, readFileSync, statfsSync, writeFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
-import { trimWal } from '../../src/trim.js'
-import { verifyWal } from '../../src/verify.js'
+import { trimWal } from '../../src/admin/trim.js'
+import { verifyWal } from '../../src/integrity/verify.js'
 import { rootWith } from '../helpers/machine.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { runNode } from '../helpers/process.js'
@@ -146,7 +146,7 @@ describe.runIf(canMount)("the guide's way out of a full disk", () => {
   afterEach(() => disk.remove())
 
   it('keeps a writer going that writes more than the disk holds', async () => {
-    const guide = readFileSync(fromRoot('docs/GUIDE.md'), 'utf8')
+    const guide = readFileSync(fromRoot('docs/guides/writing-and-reading.md'), 'utf8')
     const block = snippetsOf('GUIDE.md', guide).find(({ code }) => code.includes("wal.on('pause'"))
     const driver = `
       for (let i = 0; i < 1000; i++) {

@@ -3,7 +3,7 @@ import { existsSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import type { WalOptions } from '../../src/types.js'
+import type { WalOptions } from '../../src/core/types.js'
 import { openBytes } from '../helpers/open-log.js'
 
 const writer = fileURLToPath(new URL('writer.mjs', import.meta.url))

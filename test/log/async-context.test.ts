@@ -1,12 +1,12 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/testing.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { until } from '../helpers/waiting.js'
 
 const context = new AsyncLocalStorage<string>()
 
-/** What docs/GUIDE.md says of AsyncLocalStorage. */
+/** What docs/guides/writing-and-reading.md says of AsyncLocalStorage. */
 it('who awaits keeps the context; who is called back gets that of whoever brought it about, unless bound', async () => {
   const seen = new Map<string, Set<string | undefined>>()
   const note = (what: string) => seen.set(what, (seen.get(what) ?? new Set()).add(context.getStore()))

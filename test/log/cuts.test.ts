@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/file-system/simulated.js'
-import type { Wal } from '../../src/types.js'
+import type { Wal } from '../../src/core/types.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { openingWith } from '../helpers/open-log.js'
 import { turns } from '../helpers/waiting.js'
 

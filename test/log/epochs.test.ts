@@ -1,13 +1,13 @@
 import { describe, expect, it } from 'vitest'
-import { follow } from '../../src/follow.js'
+import { follow } from '../../src/api/follow.js'
+import type { Wal, WalOptions } from '../../src/core/types.js'
 import { followWal, inspectWal, text, verifyWal } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing.js'
-import type { Wal, WalOptions } from '../../src/types.js'
-import { filesIn, restore } from '../damage/image.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { agreedAfterEach } from '../helpers/agreement.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { directory, openingWith } from '../helpers/open-log.js'
 import { until } from '../helpers/waiting.js'
+import { filesIn, restore } from '../integrity/image.js'
 
 type Log = Wal<string>
 const formats = ['binary', 'ndjson'] as const

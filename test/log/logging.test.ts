@@ -6,7 +6,7 @@ import { Writable } from 'node:stream'
 import { pino } from 'pino'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { followWal, type Logger, text } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { DiskSwitch } from '../helpers/disk-switch.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
@@ -159,8 +159,8 @@ function textsInSources(): Set<string> {
   return new Set(calls.map(([, , found]) => found!.replace(/\$\{[^}]*\}/g, '…')))
 }
 
-describe('docs/LOGGING.md', () => {
-  const page = readFileSync(fromRoot('docs/LOGGING.md'), 'utf8')
+describe('docs/operations/logging.md', () => {
+  const page = readFileSync(fromRoot('docs/operations/logging.md'), 'utf8')
   const rows = [...page.matchAll(/^\| (?:debug|info|warn|error) \| (.*?) \|/gm)].map(([, row]) => row!)
   const bare = (row: string) => row.replace(/^consumer …: /, '')
 

@@ -1,7 +1,7 @@
 import { MessageChannel, markAsUntransferable } from 'node:worker_threads'
 import { afterEach, describe, expect, it } from 'vitest'
-import { openMemoryWal } from '../../src/testing.js'
-import type { Entry } from '../../src/types.js'
+import type { Entry } from '../../src/core/types.js'
+import { openMemoryWal } from '../../src/testing/index.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 
 let wal: BytesWal

@@ -1,6 +1,6 @@
 import { afterEach, describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/file-system/simulated.js'
-import { sizes } from '../../src/sizes.js'
+import { sizes } from '../../src/core/tuning.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { WatchedReads } from '../helpers/watched-reads.js'
 

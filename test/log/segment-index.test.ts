@@ -11,8 +11,8 @@ import {
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
+import type { WalOptions } from '../../src/core/types.js'
 import { followWal, verifyWal } from '../../src/index.js'
-import type { WalOptions } from '../../src/types.js'
 import { CountingFileSystem } from '../guard/counting-file-system.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 
@@ -191,7 +191,7 @@ describe('an index that is', () => {
     await twoSealed()
     const path = indexPath(1)
     const bytes = readFileSync(path)
-    const { encodeIndex, decodeIndexHead } = await import('../../src/codec/segment-index.js')
+    const { encodeIndex, decodeIndexHead } = await import('../../src/codec/metadata/segment-index.js')
     const head = decodeIndexHead(bytes)!
     const slots = new Int32Array(4).map((_, i) => bytes.readInt32LE(4096 + 4 * i))
     const stride = head.sections[0]!.parameter
@@ -215,7 +215,7 @@ function headOf(bytes: Buffer, slots: Int32Array): Buffer {
   return encodeIndex(head, { stride: head.sections[0]!.parameter, slots }).subarray(0, 4096)
 }
 
-const codec = await import('../../src/codec/segment-index.js')
+const codec = await import('../../src/codec/metadata/segment-index.js')
 
 describe('indexes', () => {
   it('go with their segments', async () => {

@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest'
-import { bytes } from '../../src/codec/encoding.js'
-import type { Format } from '../../src/codec/format.js'
-import { allocateMemory, ENDS_BATCH, EntryPositions } from '../../src/codec/memory.js'
-import type { Piece } from '../../src/log/reading/recent.js'
+import { allocateMemory, ENDS_BATCH, EntryPositions } from '../../src/codec/bytes/memory.js'
+import { bytes } from '../../src/codec/encodings/encoding.js'
+import type { Format } from '../../src/codec/record/format.js'
+import type { Chunk } from '../../src/core/types.js'
+import { Turns } from '../../src/log/reading/reader-scheduler.js'
 import { Slices } from '../../src/log/reading/slices.js'
-import { Turns } from '../../src/log/reading/turns.js'
-import type { Chunk } from '../../src/types.js'
+import type { Piece } from '../../src/log/reading/tail-cache.js'
 import { openFileLog } from '../helpers/open-file-log.js'
 
 const ENTRY_BYTES = 1024

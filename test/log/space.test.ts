@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/file-system/simulated.js'
-import type { WalOptions } from '../../src/types.js'
+import type { WalOptions } from '../../src/core/types.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { range } from '../contract/world.js'
 import { DiskSwitch } from '../helpers/disk-switch.js'
 import { ManualClock } from '../helpers/manual-clock.js'

@@ -1,7 +1,7 @@
 import { once } from 'node:events'
 import { afterEach, describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/testing.js'
-import type { Entry } from '../../src/types.js'
+import type { Entry } from '../../src/core/types.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { turns, walError } from '../helpers/waiting.js'
 

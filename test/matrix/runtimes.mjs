@@ -1,4 +1,4 @@
-// `npm run test:runtimes [-- name...]`: the packed package on each runtime, from npm's binary packages; prints the table of docs/RUNTIMES.md.
+// `npm run test:runtimes [-- name...]`: the packed package on each runtime, from npm's binary packages; prints the table of docs/reference/runtimes.md.
 // `npm run test:runtimes -- --suites [name...]`: the unit and contract suites of this repository on the Node.js that name or stand in SUITES_ON.
 import { spawnSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'

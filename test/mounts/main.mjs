@@ -11,10 +11,10 @@ import { lastIndexIn, STEPS, writer } from './steps.mjs'
 /*
  * Takes a log through its life on file systems of all kinds and prints what came of it; root, Linux and the tools are needed.
  *
- *   node test/mounts/main.mjs [--write] [part of a name]...        --write: the table goes into docs/FILESYSTEMS.md
+ *   node test/mounts/main.mjs [--write] [part of a name]...        --write: the table goes into docs/operations/file-systems.md
  */
 const { values, positionals } = parseArgs({ options: { write: { type: 'boolean' } }, allowPositionals: true })
-const page = fileURLToPath(new URL('../../docs/FILESYSTEMS.md', import.meta.url))
+const page = fileURLToPath(new URL('../../docs/operations/file-systems.md', import.meta.url))
 const steps = fileURLToPath(new URL('steps.mjs', import.meta.url))
 const [BEGIN, END] = ['<!-- made by npm run mounts -->', '<!-- end -->']
 const COLUMNS = [...Object.keys(STEPS), 'other view', 'full', 'power cut']

@@ -33,12 +33,12 @@ afterAll(async () => {
 
 describe('"go to definition" in a program that uses the installed package', () => {
   it.each([
-    ["openWal('", 'src/open.ts', /^export (async )?function openWal\b/],
-    ['append(', 'src/types.ts', /^append\(/],
-    ['replay(', 'src/types.ts', /^replay\(/],
-    ['Entry):', 'src/types.ts', /^export interface Entry\b/],
+    ["openWal('", 'src/api/open.ts', /^export (async )?function openWal\b/],
+    ['append(', 'src/core/types.ts', /^append\(/],
+    ['replay(', 'src/core/types.ts', /^replay\(/],
+    ['Entry):', 'src/core/types.ts', /^export interface Entry\b/],
     ['lines()', 'src/streams/lines.ts', /^export function lines\b/],
-    ['SimulatedFileSystem()', 'src/file-system/simulated.ts', /^export class SimulatedFileSystem\b/],
+    ['SimulatedFileSystem()', 'src/testing/simulated.ts', /^export class SimulatedFileSystem\b/],
     ['observe(wal)', 'src/streams/rxjs/observe.ts', /^export function observe\b/],
   ])('leads from %s to %s', async (text, file, expected) => {
     const { path, line } = await server.definitionOf(join(consumer.directory, 'program.ts'), text)

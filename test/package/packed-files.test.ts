@@ -109,9 +109,9 @@ describe('the packed files', () => {
 
   it('would be seen linking elsewhere', () => {
     const text = '[a](../test/wal.ts#x) [b](../README.md) [c](#d) [e](https://x.org) [f](../examples) ![g](g.svg)'
-    expect(strayLinks('docs/API.md', text)).toEqual(['../test/wal.ts', 'g.svg'])
+    expect(strayLinks('docs/reference/semantics.md', text)).toEqual(['../test/wal.ts', 'g.svg'])
     const repository = 'https://github.com/walrus-wal/walrus-wal'
-    expect(withAbsoluteLinks('docs/API.md', text, paths)).toBe(
+    expect(withAbsoluteLinks('docs/reference/semantics.md', text, paths)).toBe(
       `[a](${repository}/blob/HEAD/test/wal.ts#x) [b](../README.md) [c](#d) [e](https://x.org) [f](../examples) ![g](${repository}/raw/HEAD/docs/g.svg)`,
     )
   })

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/file-system/simulated.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { DiskSwitch } from '../helpers/disk-switch.js'
 import { openLog } from '../helpers/open-log.js'
 import { turns } from '../helpers/waiting.js'

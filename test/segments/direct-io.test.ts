@@ -1,9 +1,9 @@
 import { describe, expect, it } from 'vitest'
 import { directIoOf } from '../../src/file-system/node/direct-io.js'
 import { mountAt } from '../../src/file-system/node/mounts.js'
-import { SimulatedFileSystem } from '../../src/file-system/simulated.js'
 import type { DirectIo, FileSystem } from '../../src/file-system/types.js'
 import type { WalOptions } from '../../src/index.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { openBytes } from '../helpers/open-log.js'
 
 const MOUNTS = `22 1 8:1 / / rw,relatime - ext4 /dev/sda1 rw,discard,errors=remount-ro

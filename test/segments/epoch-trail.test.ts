@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest'
-import { createFormat } from '../../src/segments/create-format.js'
-import { readEpochs } from '../../src/segments/epoch-trail.js'
-import { SimulatedFileSystem } from '../../src/testing.js'
+import { createFormat } from '../../src/codec/create-format.js'
+import { readEpochs } from '../../src/segments/reading/epoch-trail.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { formats, headerFor } from '../codec/segment-bytes.js'
 
 it.each(formats)('a trail of epochs only leads back, format %s', name => {

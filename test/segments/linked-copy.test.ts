@@ -2,7 +2,7 @@ import { linkSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statSync, unlink
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import type { Wal } from '../../src/types.js'
+import type { Wal } from '../../src/core/types.js'
 import { agreed } from '../helpers/agreement.js'
 import { closedAfterEach, openingWith } from '../helpers/open-log.js'
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { decideTail, TAIL_RULES, type TailDecision, type TailEvidence } from '../../src/segments/recovery.js'
+import { decideTail, TAIL_RULES, type TailDecision, type TailEvidence } from '../../src/segments/recovery/rules.js'
 
 const FACTS: readonly (keyof TailEvidence)[] = [
   'closedAtEnd',
@@ -43,7 +43,7 @@ describe('the table of what an opening does about the newest segment', () => {
     }
   })
 
-  // What docs/DURABILITY.md promises, said once more and in other words than the table's.
+  // What docs/reference/durability.md promises, said once more and in other words than the table's.
   const duties: [string, (evidence: TailEvidence, decision: TailDecision) => boolean][] = [
     [
       'what a later version wrote is refused, whatever else is there',

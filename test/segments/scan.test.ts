@@ -1,8 +1,8 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { viewMemory } from '../../src/codec/memory.js'
-import { createFormat } from '../../src/segments/create-format.js'
-import { scanSegment } from '../../src/segments/scan.js'
+import { viewMemory } from '../../src/codec/bytes/memory.js'
+import { createFormat } from '../../src/codec/create-format.js'
+import { scanSegment } from '../../src/segments/reading/scan.js'
 import { formats, headerFor } from '../codec/segment-bytes.js'
 import { commits, driveOver, type Given, write } from '../codec/written-segment.js'
 

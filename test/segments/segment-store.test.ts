@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
-import { followed } from '../../src/course.js'
-import type { SimulatedFileSystem } from '../../src/file-system/simulated.js'
-import { openStore } from '../../src/segments/opening.js'
-import { PublishDeclined } from '../../src/segments/publish.js'
+import { followed } from '../../src/file-system/io-task.js'
+import { openStore } from '../../src/segments/recovery/open-store.js'
+import { PublishDeclined } from '../../src/segments/writing/publish.js'
+import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { bodyOf, commit, emptyDisk, storeContext } from '../helpers/store.js'
 import { rejection } from '../helpers/waiting.js'
 

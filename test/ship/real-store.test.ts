@@ -1,7 +1,7 @@
 import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { restoreWal } from '../../src/restore-wal.js'
+import { restoreWal } from '../../src/ship/restore.js'
 import { type S3Options, s3 } from '../../src/ship/s3.js'
 import { shipWal } from '../../src/ship/ship-wal.js'
 import { verifyArchive } from '../../src/ship/verify-archive.js'

@@ -1,8 +1,8 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, it } from 'vitest'
-import { directoryStore, restoreWal, type ShipOptions, shipWal } from '../../src/ship.js'
-import { SimulatedFileSystem } from '../../src/testing.js'
-import type { Wal } from '../../src/types.js'
+import type { Wal } from '../../src/core/types.js'
+import { directoryStore, restoreWal, type ShipOptions, shipWal } from '../../src/ship/index.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { contentOf, fill, scenes, soon } from './scene.js'
 

@@ -1,7 +1,7 @@
 import { connect, createServer } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/testing.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { DiskSwitch } from '../helpers/disk-switch.js'
 import { turns } from '../helpers/waiting.js'
 import { cert, key } from './certificates.js'

@@ -11,7 +11,7 @@ import {
   serveWal,
   standbyWal,
   type WalServer,
-} from '../../src/ship.js'
+} from '../../src/ship/index.js'
 import { openLog } from '../helpers/open-log.js'
 
 export const SECRET = 'what only the two of them know'

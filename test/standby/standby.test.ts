@@ -1,5 +1,5 @@
 import { describe, expect, it, vi } from 'vitest'
-import { SimulatedFileSystem } from '../../src/testing.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 import { contentOf, fill, isWhole, scenes, segmentBytes, soon } from './scene.js'

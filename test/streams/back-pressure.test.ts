@@ -1,9 +1,9 @@
 import { once } from 'node:events'
 import { concatMap, finalize, take, tap } from 'rxjs'
 import { describe, expect, it } from 'vitest'
+import { sizes } from '../../src/core/tuning.js'
 import { deferred } from '../../src/log/writing/deferred.js'
-import { observe } from '../../src/rxjs.js'
-import { sizes } from '../../src/sizes.js'
+import { observe } from '../../src/streams/rxjs/index.js'
 import { open } from '../consumers/scene.js'
 import { turns, until } from '../helpers/waiting.js'
 

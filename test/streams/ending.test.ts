@@ -1,10 +1,10 @@
 import { afterEach, expect, test } from 'vitest'
-import { text } from '../../src/codec/encoding.js'
-import { MemoryLog } from '../../src/memory/memory-log.js'
+import { text } from '../../src/codec/encodings/encoding.js'
 import { readableRequest } from '../../src/streams/read-options.js'
 import { readable } from '../../src/streams/readable.js'
 import { transform } from '../../src/streams/transform.js'
 import { writable } from '../../src/streams/writable.js'
+import { MemoryLog } from '../../src/testing/memory/memory-log.js'
 import { turns } from '../helpers/waiting.js'
 
 const events = ['uncaughtException', 'unhandledRejection'] as const

@@ -1,7 +1,7 @@
 import { once } from 'node:events'
 import { expect, test } from 'vitest'
-import { text } from '../../src/codec/encoding.js'
-import { MemoryLog } from '../../src/memory/memory-log.js'
+import { text } from '../../src/codec/encodings/encoding.js'
+import { MemoryLog } from '../../src/testing/memory/memory-log.js'
 import { open, readableSuite } from '../contract/readable-suite.js'
 import { openMemoryLog } from '../helpers/open-memory-log.js'
 

@@ -2,7 +2,7 @@ import { posix } from 'node:path'
 import type { Source } from './source.js'
 
 /**
- * The import table of docs/ARCHITECTURE.md. A row names modules by their path under src, without the ending: `codec` is
+ * The import table of docs/internals/architecture.md. A row names modules by their path under src, without the ending: `codec` is
  * everything in that folder. The first row that fits a module is its row. Modules of one folder may import each other.
  */
 const floor = [
@@ -137,12 +137,12 @@ const importTable: { modules: string[]; mayImport: string[] }[] = [
   { modules: entryPoints, mayImport: everything },
 ]
 
-/** The table as docs/ARCHITECTURE.md prints it, a line for each row. */
+/** The table as docs/internals/architecture.md prints it, a line for each row. */
 export function importTableLines(): string[] {
   return importTable.map(({ modules, mayImport }) => `| ${rowTitle(modules)} | ${allowedText(mayImport)} |`)
 }
 
-/** What of file-system every layer may know, as docs/ARCHITECTURE.md says it. */
+/** What of file-system every layer may know, as docs/internals/architecture.md says it. */
 export function boundaryLine(): string {
   return `The boundary of \`file-system\`: ${quoted(fileSystemBoundary)}.`
 }
@@ -258,7 +258,7 @@ function isAmong(module: string, rows: readonly string[]): boolean {
   return rows.some(row => row === '' || module === row || module.startsWith(`${row}/`))
 }
 
-/** `src/codec/block.ts` is `codec/block`. */
+/** `src/codec/metadata/block.ts` is `codec/block`. */
 function moduleName(path: string): string {
   return path.replace(/^src\//, '').replace(/\.[jt]s$/, '')
 }

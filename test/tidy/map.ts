@@ -4,7 +4,7 @@ import type { SourceText } from './source.js'
 const mapHeading = 'The map: every source file, once'
 const tableHeading = 'Who may import whom'
 
-/** Where the map of docs/ARCHITECTURE.md and the source files differ, as sentences. `files`: their paths from the root. */
+/** Where the map of docs/internals/architecture.md and the source files differ, as sentences. `files`: their paths from the root. */
 export function mapViolations(document: string, files: readonly string[]): string[] {
   const named = filesNamed(chapter(document, mapHeading))
   const lines = (file: string) => named.filter(name => name === file).length
@@ -12,18 +12,18 @@ export function mapViolations(document: string, files: readonly string[]): strin
   const repeated = files.filter(file => lines(file) > 1)
   const gone = named.filter(name => !files.includes(name))
   return [
-    ...unnamed.map(file => `${file} is not in the map: give it a line of its own in docs/ARCHITECTURE.md`),
-    ...repeated.map(file => `${file} is more than once in the map of docs/ARCHITECTURE.md`),
-    ...gone.map(file => `${file} is in the map of docs/ARCHITECTURE.md, but there is no such file`),
+    ...unnamed.map(file => `${file} is not in the map: give it a line of its own in docs/internals/architecture.md`),
+    ...repeated.map(file => `${file} is more than once in the map of docs/internals/architecture.md`),
+    ...gone.map(file => `${file} is in the map of docs/internals/architecture.md, but there is no such file`),
   ]
 }
 
-/** The lines of the import table as the rule has it that docs/ARCHITECTURE.md lacks, and those it has of its own. */
+/** The lines of the import table as the rule has it that docs/internals/architecture.md lacks, and those it has of its own. */
 export function tableViolations(document: string): string[] {
   const lines = chapter(document, tableHeading).split('\n')
   const printed = lines.filter(line => line.startsWith('| ')).slice(1)
   const expected = importTableLines()
-  const hint = 'in the import table of docs/ARCHITECTURE.md'
+  const hint = 'in the import table of docs/internals/architecture.md'
   return [
     ...expected.filter(line => !printed.includes(line)).map(line => `Missing ${hint}: ${line}`),
     ...printed.filter(line => !expected.includes(line)).map(line => `Not by the rule ${hint}: ${line}`),

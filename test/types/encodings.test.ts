@@ -2,8 +2,8 @@ import { type } from 'arktype'
 import * as v from 'valibot'
 import { expectTypeOf, test } from 'vitest'
 import { z } from 'zod'
-import { bytes, json, text } from '../../src/codec/encoding.js'
-import type { Encoding } from '../../src/types.js'
+import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
+import type { Encoding } from '../../src/core/types.js'
 
 interface Flight {
   origin: string

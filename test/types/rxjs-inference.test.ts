@@ -1,7 +1,7 @@
 import type { Observable } from 'rxjs'
 import { expectTypeOf, test } from 'vitest'
-import { observe } from '../../src/rxjs.js'
-import type { Entry, Wal } from '../../src/types.js'
+import type { Entry, Wal } from '../../src/core/types.js'
+import { observe } from '../../src/streams/rxjs/index.js'
 
 declare const wal: Wal<{ a: number }>
 

@@ -1,6 +1,6 @@
 /** As contract.ts, for walrus-wal/rxjs: the signatures that were promised. */
 import type { Observable, ObservableInput, OperatorFunction } from 'rxjs'
-import type * as Ours from '../../src/rxjs.js'
+import type * as Ours from '../../src/streams/rxjs/index.js'
 import type { Chunk, Entry, RunOptions, TailOptions, Wal, WalReader } from './promised.js'
 
 /** Functions of the contract that are not built yet. One that is exported has to leave this list. */

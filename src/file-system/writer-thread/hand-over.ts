@@ -1,4 +1,4 @@
-import { setImmediate } from '../../timers.js'
+import { setImmediate } from '../../util/timers.js'
 import { BLOCK_BYTES } from '../block.js'
 import type { Done, Wholly } from '../calls.js'
 import { Ring } from './ring.js'

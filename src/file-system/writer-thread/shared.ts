@@ -1,6 +1,6 @@
 import { isMainThread, Worker } from 'node:worker_threads'
-import { reasonOf, WalError } from '../../errors.js'
-import { sizes } from '../../sizes.js'
+import { reasonOf, WalError } from '../../core/errors.js'
+import { sizes } from '../../core/tuning.js'
 import { HandOver, type Reply, type Request, type Thread } from './hand-over.js'
 import { PROGRAM } from './program.js'
 

@@ -1,4 +1,4 @@
-import { setImmediate } from '../../timers.js'
+import { setImmediate } from '../../util/timers.js'
 import type { Calls, Done, FileCalls, Status, WholeStatus, Wholly } from '../calls.js'
 import type { HandOver } from './hand-over.js'
 

@@ -1,10 +1,10 @@
-import { CatchUp } from '../../catch-up.js'
-import { logClosed } from '../../closed.js'
-import type { CursorOptions, LogCursor, LogStatus } from '../../contract.js'
-import { breachOf, type WalError } from '../../errors.js'
-import type { Chunk, Entry } from '../../types.js'
+import type { CursorOptions, LogCursor, LogStatus } from '../../core/backend.js'
+import { logClosed } from '../../core/closed.js'
+import { breachOf, type WalError } from '../../core/errors.js'
+import type { Chunk, Entry } from '../../core/types.js'
 import { asChunk } from './as-chunk.js'
-import { handedOutBefore, truncatedBefore } from './refusals.js'
+import { CatchUp } from './catch-up.js'
+import { handedOutBefore, truncatedBefore } from './errors.js'
 import type { StartPlace, TimeSought } from './seek.js'
 
 /** What a cursor needs of a log that finds its entries by index. */

@@ -1,5 +1,5 @@
 import * as threads from 'node:worker_threads'
-import type { Entry } from '../../types.js'
+import type { Entry } from '../../core/types.js'
 
 /** A copy in memory of its own, exactly as long as the data and not of Buffer's pool: it can be transferred to another thread. */
 export function ownCopy(data: Uint8Array): Buffer {

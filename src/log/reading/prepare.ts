@@ -1,8 +1,8 @@
-import type { Decoder } from '../../codec/encoding.js'
-import { TextRun } from '../../codec/text-run.js'
-import type { CursorOptions } from '../../contract.js'
-import type { Entry } from '../../types.js'
-import { headOf } from './entry-head.js'
+import type { Decoder } from '../../codec/encodings/encoding.js'
+import { TextRun } from '../../codec/encodings/text-run.js'
+import type { CursorOptions } from '../../core/backend.js'
+import type { Entry } from '../../core/types.js'
+import { headOf } from './entry-metadata.js'
 import { ownCopy } from './own-data.js'
 
 /**

@@ -1,23 +1,19 @@
-import type { Format } from '../../codec/format.js'
-import { POSITION_MASK, type Window } from '../../codec/memory.js'
-import type { Places } from '../../codec/segment-index.js'
-import { WalError } from '../../errors.js'
+import { POSITION_MASK, type Window } from '../../codec/bytes/memory.js'
+import type { Places } from '../../codec/metadata/segment-index.js'
+import type { Format } from '../../codec/record/format.js'
+import { WalError } from '../../core/errors.js'
+import { DEFAULT_READ_CACHE_BYTES } from '../../core/options.js'
+import { sizes } from '../../core/tuning.js'
+import type { Entry } from '../../core/types.js'
 import { isMissing } from '../../file-system/errno.js'
 import { ioError } from '../../file-system/io-error.js'
 import { readFully, readFullySync } from '../../file-system/transfer.js'
 import type { File, FileSystem } from '../../file-system/types.js'
-import { DEFAULT_READ_CACHE_BYTES } from '../../options.js'
-import { ScanFailure } from '../../segments/scan.js'
-import { findGap, findSegment, type Segment } from '../../segments/segment.js'
-import { readWindow, type WindowRequest } from '../../segments/window.js'
-import { sizes } from '../../sizes.js'
-import type { Entry } from '../../types.js'
+import { findGap, findSegment, type Segment } from '../../segments/model/segment.js'
+import { ScanFailure } from '../../segments/reading/scan.js'
+import { readWindow, type WindowRequest } from '../../segments/reading/window.js'
 import type { PendingCommit } from '../writing/pending-commit.js'
-import { type EntryPlace, passEntries } from './entry-place.js'
-import { groupNeighbours, type Neighbours } from './neighbours.js'
-import { OffsetTables } from './offset-tables.js'
-import { keepInThread, withOwnData } from './own-data.js'
-import { lastIndexOf, type Piece, pieceOf, RecentCommits } from './recent.js'
+import { type EntryPlace, passEntries } from './entry-location.js'
 import {
   assertReadable,
   damagedAt,
@@ -28,11 +24,15 @@ import {
   truncatedAfter,
   truncatedBefore,
   unreadable,
-} from './refusals.js'
+} from './errors.js'
+import { OffsetTables } from './offset-tables.js'
+import { keepInThread, withOwnData } from './own-data.js'
+import { groupNeighbours, type Neighbours } from './read-coalescing.js'
+import { Turns } from './reader-scheduler.js'
 import { Scratch, syncScratch } from './scratch.js'
 import { SegmentFiles } from './segment-files.js'
 import { Slices } from './slices.js'
-import { Turns } from './turns.js'
+import { lastIndexOf, type Piece, pieceOf, RecentCommits } from './tail-cache.js'
 import { WindowBudget } from './window-budget.js'
 
 /** What readers must know of the log they read; the writer and the follower each have theirs. */

@@ -1,8 +1,8 @@
-import type { CursorOptions, LogCursor, LogReader } from '../../contract.js'
-import { WalError } from '../../errors.js'
-import type { Chunk, Entry } from '../../types.js'
+import type { CursorOptions, LogCursor, LogReader } from '../../core/backend.js'
+import { WalError } from '../../core/errors.js'
+import type { Chunk, Entry } from '../../core/types.js'
 import { asChunk } from './as-chunk.js'
-import { handedOutBefore } from './refusals.js'
+import { handedOutBefore } from './errors.js'
 
 /** Entries of the first block; each block that fits is followed by one twice as large, up to the most. */
 const FIRST_BLOCK_ENTRIES = 64

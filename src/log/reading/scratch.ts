@@ -1,7 +1,7 @@
-import { kernel } from '../../codec/kernel.js'
-import { allocateMemory, type Memory, type Window } from '../../codec/memory.js'
-import type { WindowRequest } from '../../segments/window.js'
-import { sizes } from '../../sizes.js'
+import { allocateMemory, type Memory, type Window } from '../../codec/bytes/memory.js'
+import { kernel } from '../../codec/bytes/wasm.js'
+import { sizes } from '../../core/tuning.js'
+import type { WindowRequest } from '../../segments/reading/window.js'
 
 type MutableWindow = { -readonly [K in keyof Window]: Window[K] }
 

@@ -1,9 +1,9 @@
-import type { LogCursor } from '../../contract.js'
-import type { Segment } from '../../segments/segment.js'
-import { millisecondsOf } from '../../timestamp.js'
-import type { From } from '../../types.js'
+import type { LogCursor } from '../../core/backend.js'
+import { millisecondsOf } from '../../core/timestamp.js'
+import type { From } from '../../core/types.js'
+import type { Segment } from '../../segments/model/segment.js'
+import { beginsOutside, type Marks, truncatedBefore } from './errors.js'
 import type { ReadableState } from './read-side.js'
-import { beginsOutside, type Marks, truncatedBefore } from './refusals.js'
 
 /** Where a cursor begins. */
 export interface StartPlace {

@@ -1,8 +1,8 @@
+import { sizes } from '../../core/tuning.js'
 import { isOutOfDescriptors } from '../../file-system/errno.js'
 import type { File, FileSystem } from '../../file-system/types.js'
-import { DirectFile } from '../../segments/direct-file.js'
-import type { Segment } from '../../segments/segment.js'
-import { sizes } from '../../sizes.js'
+import type { Segment } from '../../segments/model/segment.js'
+import { DirectFile } from '../../segments/reading/direct-file.js'
 
 interface Shared {
   path: string

@@ -1,9 +1,9 @@
-import type { Format } from '../../codec/format.js'
-import { ENDS_BATCH, POSITION_MASK } from '../../codec/memory.js'
-import { sizes } from '../../sizes.js'
-import type { Entry } from '../../types.js'
+import { ENDS_BATCH, POSITION_MASK } from '../../codec/bytes/memory.js'
+import type { Format } from '../../codec/record/format.js'
+import { sizes } from '../../core/tuning.js'
+import type { Entry } from '../../core/types.js'
 import { keepInThread } from './own-data.js'
-import type { Piece } from './recent.js'
+import type { Piece } from './tail-cache.js'
 
 /** What a reader wants at most at a time; undefined where it leaves that open. */
 export interface SliceLimits {

@@ -1,4 +1,4 @@
-import { sizes } from '../../sizes.js'
+import { sizes } from '../../core/tuning.js'
 
 /** The memory that all cursors of a log read into: what they have in hand, and what is on its way. */
 export class WindowBudget {

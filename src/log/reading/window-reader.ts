@@ -1,6 +1,6 @@
-import type { Window } from '../../codec/memory.js'
-import { findSegment, type Segment } from '../../segments/segment.js'
-import type { WindowRequest } from '../../segments/window.js'
+import type { Window } from '../../codec/bytes/memory.js'
+import { findSegment, type Segment } from '../../segments/model/segment.js'
+import type { WindowRequest } from '../../segments/reading/window.js'
 import type { ReadSide } from './read-side.js'
 
 interface Ahead extends WindowRequest {

@@ -1,7 +1,7 @@
-import { onAbort } from '../../abort.js'
-import type { Clock } from '../../clock.js'
-import { reasonOf, WalError } from '../../errors.js'
-import type { IndexRange } from '../../types.js'
+import { reasonOf, WalError } from '../../core/errors.js'
+import type { IndexRange } from '../../core/types.js'
+import { onAbort } from '../../util/abort.js'
+import type { Clock } from '../../util/clock.js'
 
 /** How many copies an acknowledgement waits for, and for how long. */
 export interface ReplicaPolicy {

@@ -1,5 +1,5 @@
-import type { LogReader } from '../../contract.js'
-import { type Marks, neverComes } from '../reading/refusals.js'
+import type { LogReader } from '../../core/backend.js'
+import { type Marks, neverComes } from '../reading/errors.js'
 import type { PendingCommit } from './pending-commit.js'
 
 /** What of a log tells how far it is, and when that may have changed. */

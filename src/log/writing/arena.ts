@@ -1,6 +1,6 @@
-import { kernel } from '../../codec/kernel.js'
-import { allocateMemory, type Memory, viewMemory } from '../../codec/memory.js'
-import { defaultSizes, sizes } from '../../sizes.js'
+import { allocateMemory, type Memory, viewMemory } from '../../codec/bytes/memory.js'
+import { kernel } from '../../codec/bytes/wasm.js'
+import { defaultSizes, sizes } from '../../core/tuning.js'
 
 /**
  * What commits are gathered in unless a batch needs more: a megabyte. Larger ones did not write faster, smaller ones cost more

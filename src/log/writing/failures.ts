@@ -1,5 +1,5 @@
-import { reasonOf, WalError } from '../../errors.js'
-import { isBreach } from './breach.js'
+import { reasonOf, WalError } from '../../core/errors.js'
+import { isBreach } from './invariant.js'
 import { isFailure, SyncFailure } from './sync-failure.js'
 
 /** What everybody gets once a call failed while the log was `doing` something. */

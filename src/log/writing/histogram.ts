@@ -1,4 +1,4 @@
-import type { Histogram } from '../../types.js'
+import type { Histogram } from '../../core/types.js'
 
 /** Eight buckets per doubling: quantiles are exact to 9 %. */
 const BUCKETS_PER_DOUBLING = 8

@@ -1,8 +1,8 @@
-import type { Clock } from '../../clock.js'
-import type { ResolvedOptions } from '../../options.js'
-import type { SegmentStore } from '../../segments/segment-store.js'
-import type { Sizes } from '../../sizes.js'
-import { Admission } from './admission.js'
+import type { ResolvedOptions } from '../../core/options.js'
+import type { Sizes } from '../../core/tuning.js'
+import type { SegmentStore } from '../../segments/writing/segment-store.js'
+import type { Clock } from '../../util/clock.js'
+import { Admission } from './commit-builder.js'
 import type { PendingCommit } from './pending-commit.js'
 import type { Watermarks } from './watermarks.js'
 

@@ -1,6 +1,6 @@
-import type { Format } from '../../codec/format.js'
-import { EntryPositions, type Memory } from '../../codec/memory.js'
-import type { IndexRange } from '../../types.js'
+import { EntryPositions, type Memory } from '../../codec/bytes/memory.js'
+import type { Format } from '../../codec/record/format.js'
+import type { IndexRange } from '../../core/types.js'
 import { releaseArena } from './arena.js'
 import { type Deferred, deferred } from './deferred.js'
 

@@ -1,4 +1,4 @@
-import type { WalStats } from '../../types.js'
+import type { WalStats } from '../../core/types.js'
 import { HistogramRecorder } from './histogram.js'
 
 type CommitFigures =

@@ -1,4 +1,4 @@
-import type { WalStats } from '../../types.js'
+import type { WalStats } from '../../core/types.js'
 import type { Committer } from './committer.js'
 
 /** What the committer and its store know of themselves; cheap enough to be asked often. */

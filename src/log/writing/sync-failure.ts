@@ -1,4 +1,4 @@
-import { WalError } from '../../errors.js'
+import { WalError } from '../../core/errors.js'
 
 /** A sync failed, or a rename or directory sync whose effect is unknown: never a reason to pause, whatever the errno. */
 export class SyncFailure extends Error {

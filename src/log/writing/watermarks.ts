@@ -1,4 +1,4 @@
-import { breach } from './breach.js'
+import { breach } from './invariant.js'
 
 /** A cut of the log that was asked for and is not done yet. */
 export type Cut =

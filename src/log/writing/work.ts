@@ -1,4 +1,4 @@
-import { sizes } from '../../sizes.js'
+import { sizes } from '../../core/tuning.js'
 import type { Deferred } from './deferred.js'
 import type { PendingCommit } from './pending-commit.js'
 

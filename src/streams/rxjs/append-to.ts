@@ -1,9 +1,9 @@
 import { Observable, type OperatorFunction, type Subscriber, type Subscription, takeWhile } from 'rxjs'
-import { logClosed } from '../../closed.js'
-import type { Log } from '../../contract.js'
-import { WalError } from '../../errors.js'
-import { logBehind } from '../../log-behind.js'
-import type { Cursor, Entry, Wal, WalReader } from '../../types.js'
+import type { Log } from '../../core/backend.js'
+import { logClosed } from '../../core/closed.js'
+import { WalError } from '../../core/errors.js'
+import { logBehind } from '../../core/internals.js'
+import type { Cursor, Entry, Wal, WalReader } from '../../core/types.js'
 import { Delivery, endWith } from './delivery.js'
 
 /**

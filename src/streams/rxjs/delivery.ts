@@ -1,6 +1,6 @@
 import type { Subscriber } from 'rxjs'
-import { sizes } from '../../sizes.js'
-import { nextTurn } from '../../timers.js'
+import { sizes } from '../../core/tuning.js'
+import { nextTurn } from '../../util/timers.js'
 
 /** Emits to a subscriber in batches of bounded size, between which the event loop has its turn. */
 export class Delivery<T> {

@@ -1,6 +1,6 @@
 import { from, Observable, type ObservableInput, type Subscriber } from 'rxjs'
-import { checkOptions, rules } from '../../check-options.js'
-import type { Cursor, Entry, TailOptions, WalReader } from '../../types.js'
+import type { Cursor, Entry, TailOptions, WalReader } from '../../core/types.js'
+import { checkOptions, rules } from '../../core/validate.js'
 import { readableRules } from '../read-options.js'
 import { Delivery, endWith } from './delivery.js'
 

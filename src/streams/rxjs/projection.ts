@@ -1,6 +1,6 @@
 import { Observable } from 'rxjs'
-import { onAbort } from '../../abort.js'
-import type { Chunk, ConsumerOptions, RunOptions, WalReader } from '../../types.js'
+import type { Chunk, ConsumerOptions, RunOptions, WalReader } from '../../core/types.js'
+import { onAbort } from '../../util/abort.js'
 
 /** How far a projection has come. */
 export interface ProjectionProgress {

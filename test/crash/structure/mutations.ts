@@ -1,4 +1,4 @@
-import type { Random } from '../../../src/file-system/simulation/random.js'
+import type { Random } from '../../../src/testing/simulation/random.js'
 import { commitsIn, headerOf, resealBlock, resealCommit, resealLine } from './reseal.js'
 
 export type Files = Map<string, Buffer>

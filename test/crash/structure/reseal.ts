@@ -1,9 +1,9 @@
-import { sealBlock } from '../../../src/codec/block.js'
-import { crc32 } from '../../../src/codec/crc32.js'
-import type { SegmentHeader } from '../../../src/codec/format.js'
-import { segmentBinding } from '../../../src/codec/seeds.js'
-import { decodeSegmentHeader } from '../../../src/codec/segment-header.js'
-import { indexSeed } from '../../../src/codec/u64.js'
+import { crc32 } from '../../../src/codec/bytes/crc32.js'
+import { indexSeed } from '../../../src/codec/bytes/u64.js'
+import { sealBlock } from '../../../src/codec/metadata/block.js'
+import { decodeSegmentHeader } from '../../../src/codec/metadata/segment-header.js'
+import type { SegmentHeader } from '../../../src/codec/record/format.js'
+import { segmentBinding } from '../../../src/codec/record/seeds.js'
 
 const BLOCK = 4096
 const COMMIT_MAGIC = 0x4d434c57

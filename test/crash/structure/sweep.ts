@@ -1,5 +1,5 @@
-import { Random } from '../../../src/file-system/simulation/random.js'
-import { resize } from '../../../src/sizes.js'
+import { resize } from '../../../src/core/tuning.js'
+import { Random } from '../../../src/testing/simulation/random.js'
 import { useRandomBytesOf } from '../determinism.js'
 import { Violation } from '../violation.js'
 import { judge } from './judge.js'

@@ -20,7 +20,11 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     file: 'src/file-system/lock.ts',
     from: 'if (isNamed(path, outcome.fd)) return',
     to: 'if (true) return',
-    suites: ['test/file-system/lock.test.ts', 'test/file-system/lock-owner.test.ts', 'test/other-writer.test.ts'],
+    suites: [
+      'test/file-system/lock.test.ts',
+      'test/file-system/lock-owner.test.ts',
+      'test/segments/other-writer.test.ts',
+    ],
   },
   {
     name: "another writer's text is emptied",
@@ -30,8 +34,8 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: [
       'test/file-system/lock.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/other-writer.test.ts',
-      'test/segments/own-files.test.ts',
+      'test/segments/other-writer.test.ts',
+      'test/segments/ownership.test.ts',
     ],
   },
   {
@@ -42,7 +46,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: [
       'test/file-system/lock.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/other-writer.test.ts',
+      'test/segments/other-writer.test.ts',
       'test/kernel/bad-places.test.ts',
     ],
   },
@@ -51,7 +55,11 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     file: 'src/file-system/lock-owner.ts',
     from: 'return start === undefined || start === begun',
     to: 'return true',
-    suites: ['test/file-system/lock.test.ts', 'test/file-system/lock-owner.test.ts', 'test/other-writer.test.ts'],
+    suites: [
+      'test/file-system/lock.test.ts',
+      'test/file-system/lock-owner.test.ts',
+      'test/segments/other-writer.test.ts',
+    ],
   },
   {
     name: 'a writer in another container is looked for here',
@@ -65,35 +73,47 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     file: 'src/file-system/lock-owner.ts',
     from: 'if (boot !== undefined && now !== undefined && now !== boot) return false',
     to: '',
-    suites: ['test/file-system/lock.test.ts', 'test/file-system/lock-owner.test.ts', 'test/other-writer.test.ts'],
+    suites: [
+      'test/file-system/lock.test.ts',
+      'test/file-system/lock-owner.test.ts',
+      'test/segments/other-writer.test.ts',
+    ],
   },
   {
     name: 'the writer on another host is dead',
     file: 'src/file-system/lock-owner.ts',
     from: 'if (host !== hostName()) return true',
     to: 'if (host !== hostName()) return false',
-    suites: ['test/file-system/lock.test.ts', 'test/file-system/lock-owner.test.ts', 'test/other-writer.test.ts'],
+    suites: [
+      'test/file-system/lock.test.ts',
+      'test/file-system/lock-owner.test.ts',
+      'test/segments/other-writer.test.ts',
+    ],
   },
   {
     name: 'a dead process holds',
     file: 'src/file-system/lock-owner.ts',
     from: 'if (!isAlive(pid)) return false',
     to: '',
-    suites: ['test/file-system/lock.test.ts', 'test/file-system/lock-owner.test.ts', 'test/other-writer.test.ts'],
+    suites: [
+      'test/file-system/lock.test.ts',
+      'test/file-system/lock-owner.test.ts',
+      'test/segments/other-writer.test.ts',
+    ],
   },
   {
     name: 'a name that is taken is written over',
-    file: 'src/file-system/give-name.ts',
+    file: 'src/file-system/rename-no-replace.ts',
     from: 'if ((await fs.stat(path)) !== undefined) throw alreadyThere(path)',
     to: '',
-    suites: ['test/file-system/give-name.test.ts'],
+    suites: ['test/file-system/rename-no-replace.test.ts'],
   },
   {
     name: 'any refusal of a link is taken for none to be had',
-    file: 'src/file-system/give-name.ts',
+    file: 'src/file-system/rename-no-replace.ts',
     from: 'if (!NO_LINKS.has(errnoOf(error))) throw error',
     to: '',
-    suites: ['test/file-system/give-name.test.ts'],
+    suites: ['test/file-system/rename-no-replace.test.ts'],
   },
   {
     name: 'the older slot wins',
@@ -131,7 +151,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: [
       'test/log/written-together.test.ts',
       'test/file-system/node.test.ts',
-      'test/file-system/differential.test.ts',
+      'test/testing/differential.test.ts',
       'test/kernel/faults.test.ts',
       'test/segments/direct-io.test.ts',
     ],

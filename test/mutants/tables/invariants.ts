@@ -1,8 +1,8 @@
 import type { Mutant } from '../mutant.js'
 
-const suites = ['test/log/breach.test.ts']
+const suites = ['test/log/invariants.test.ts']
 
-/** What the engine holds itself to, each taken away: `docs/ARCHITECTURE.md` says where the pairs are. */
+/** What the engine holds itself to, each taken away: `docs/internals/architecture.md` says where the pairs are. */
 export const INVARIANTS: readonly Mutant[] = [
   {
     name: 'accepted indexes need not follow',
@@ -41,14 +41,14 @@ export const INVARIANTS: readonly Mutant[] = [
   },
   {
     name: 'an entry may have any place in its commit',
-    file: 'src/log/writing/admission.ts',
+    file: 'src/log/writing/commit-builder.ts',
     from: 'if (index !== commit.firstIndex + commit.count) this.#misplaced(commit, index)',
     to: '',
     suites,
   },
   {
     name: 'an entry may be laid out outside of its commit',
-    file: 'src/log/writing/admission.ts',
+    file: 'src/log/writing/commit-builder.ts',
     from: 'if (end <= position || end > memory.bytes.length) this.#misplaced(commit, index)',
     to: '',
     suites,
@@ -62,14 +62,14 @@ export const INVARIANTS: readonly Mutant[] = [
   },
   {
     name: 'the next commit may lie anywhere',
-    file: 'src/segments/segment-store.ts',
+    file: 'src/segments/writing/segment-store.ts',
     from: 'if (firstIndex === end.lastIndex + 1 && count > 0 && bodyEnd > start) return',
     to: 'return',
     suites,
   },
   {
     name: 'the end of a segment may move back',
-    file: 'src/segments/segment-store.ts',
+    file: 'src/segments/writing/segment-store.ts',
     from: 'if (end.offset <= before.offset || end.lastIndex <= before.lastIndex || end.commitOffset < before.offset) {',
     to: 'if (false) {',
     suites,
@@ -97,28 +97,28 @@ export const INVARIANTS: readonly Mutant[] = [
   },
   {
     name: 'a scan may have found any number of entries',
-    file: 'src/log/reading/piece-source.ts',
+    file: 'src/log/reading/block-source.ts',
     from: 'if (firstIndex + found.count !== scan.index) {',
     to: 'if (false) {',
     suites: ['test/log/windows.test.ts'],
   },
   {
     name: 'entries are read that nobody has checked',
-    file: 'src/codec/memory.ts',
+    file: 'src/codec/bytes/memory.ts',
     from: 'if (found.checkedIn === window.bytes && 0 <= from && from <= to && to <= found.count) return',
     to: 'return',
     suites: ['test/log/windows.test.ts'],
   },
   {
     name: 'a scan goes on with what was found elsewhere',
-    file: 'src/codec/memory.ts',
+    file: 'src/codec/bytes/memory.ts',
     from: 'if (this.count > 0 && this.checkedIn !== bytes)',
     to: 'if (false)',
     suites,
   },
   {
     name: 'a scan goes back to more than it had',
-    file: 'src/codec/memory.ts',
+    file: 'src/codec/bytes/memory.ts',
     from: 'if (count < 0 || count > this.count)',
     to: 'if (false)',
     suites,

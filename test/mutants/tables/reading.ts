@@ -3,7 +3,7 @@ import type { Mutant } from '../mutant.js'
 export const READING: readonly Mutant[] = [
   {
     name: 'places that cannot be are read',
-    file: 'src/log/reading/thin-offsets.ts',
+    file: 'src/log/reading/sparse-offsets.ts',
     from: 'isPossible ? limit - offset : 0',
     to: 'limit - offset',
     suites: ['test/log/segment-index.test.ts'],
@@ -17,24 +17,24 @@ export const READING: readonly Mutant[] = [
   },
   {
     name: 'the last commits are kept without bound',
-    file: 'src/log/reading/recent.ts',
+    file: 'src/log/reading/tail-cache.ts',
     from: 'return count > 1 && (this.#bytes > this.#maxBytes ||',
     to: 'return count > 1 && (this.#bytes < 0 ||',
-    suites: ['test/log/recent.test.ts'],
+    suites: ['test/log/tail-cache.test.ts'],
   },
   {
     name: 'pieces of the last commits are without number',
-    file: 'src/log/reading/recent.ts',
+    file: 'src/log/reading/tail-cache.ts',
     from: 'count > sizes.maxRecentPieces',
     to: 'count < 0',
-    suites: ['test/log/recent.test.ts'],
+    suites: ['test/log/tail-cache.test.ts'],
   },
   {
     name: 'what is awaited is dropped too',
-    file: 'src/log/reading/recent.ts',
+    file: 'src/log/reading/tail-cache.ts',
     from: 'while (this.#isFull() && lastIndexOf(this.#pieces[this.#head]!) < awaited)',
     to: 'while (this.#isFull())',
-    suites: ['test/log/recent.test.ts'],
+    suites: ['test/log/tail-cache.test.ts'],
   },
   {
     name: 'files that nobody reads stay open',
@@ -52,7 +52,7 @@ export const READING: readonly Mutant[] = [
   },
   {
     name: 'expectedLastIndex is not compared',
-    file: 'src/log/reading/refusals.ts',
+    file: 'src/log/reading/errors.ts',
     from: 'if (expected === lastIndex) return',
     to: 'return',
     suites: ['test/contract/wal.test.ts'],
@@ -66,7 +66,7 @@ export const READING: readonly Mutant[] = [
   },
   {
     name: 'a cursor begins with a whole window',
-    file: 'src/log/reading/piece-source.ts',
+    file: 'src/log/reading/block-source.ts',
     from: 'this.#nextBytes = Math.min(sizes.firstWindowBytes, usualBytes)',
     to: 'this.#nextBytes = usualBytes',
     suites: ['test/guard/calls.test.ts'],

@@ -1,0 +1,158 @@
+import { resolve } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
+import { createFormat } from '../codec/create-format.js'
+import type { Manifest } from '../codec/metadata/manifest.js'
+import { type Format, LATEST_VERSION } from '../codec/record/format.js'
+import { inspectConsumers } from '../consumers/inspect.js'
+import { WalError } from '../core/errors.js'
+import type { ConsumerInfo, SegmentInfo } from '../core/types.js'
+import { checkArgument, checkOptions, rules } from '../core/validate.js'
+import { isMissing } from '../file-system/errno.js'
+import { withIoErrors } from '../file-system/io-error.js'
+import { livingHolder } from '../file-system/lock-owner.js'
+import { nodeFileSystem } from '../file-system/node.js'
+import type { FileSystem } from '../file-system/types.js'
+import { boundBy, buildChain, type Claim } from '../segments/catalog/chain.js'
+import { readCatalog, readManifest, readMark, readSegmentFiles } from '../segments/catalog/load.js'
+import { provenCommits } from '../segments/follower/unpublished.js'
+import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
+import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
+import type { SegmentFile } from '../segments/model/segment-file.js'
+import { scanSegment } from '../segments/reading/scan.js'
+import { drive } from '../segments/reading/window.js'
+import { chainSegments } from '../segments/recovery/open-store.js'
+
+/** What a log is, as its files say. */
+export interface WalInspection {
+  format: 'binary' | 'ndjson'
+  encoding: string
+  /** Version of the format that the newest segment has. */
+  version: number
+  firstIndex: number
+  /**
+   * Last entry: beside a living writer the last one that it has marked as durable; otherwise the last one that an opening would bring
+   * back, as far as the page cache shows what the device has.
+   */
+  lastIndex: number
+  /** Last entry that something in the files proves to have been synced: at most `lastIndex`. */
+  durableIndex: number
+  segments: SegmentInfo[]
+  consumers: ConsumerInfo[]
+  /** The writer, if there is one. */
+  lockedBy?: { pid: number; host: string }
+}
+
+export interface InspectOptions {
+  /** The FileSystem of walrus-wal/testing. Default: the real one. */
+  fileSystem?: unknown
+}
+
+const optionRules = {
+  fileSystem: rules.fileSystem,
+}
+
+/**
+ * Tells what the log in `directory` is without opening it: reads manifest, headers and, where the log was not closed, the newest
+ * segment. Writes nothing, takes no lock, may run beside the writer. It is no check of the content: that is `verifyWal`.
+ *
+ * Rejects with WAL_NOT_FOUND (no log there), WAL_CORRUPT, WAL_UNSUPPORTED_VERSION, WAL_IO.
+ */
+export async function inspectWal(directory: string, options: InspectOptions = {}): Promise<WalInspection> {
+  checkArgument('inspectWal()', 'directory', directory, rules.directory)
+  checkOptions('inspectWal()', options, optionRules)
+  const fs = (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem
+  const path = resolve(directory)
+  await assertIsLog(fs, path)
+  return withIoErrors('inspecting the log in', path, () => inspectBesideWriter(fs, path))
+}
+
+/** A writer may remove a segment between our reading its name and its header: then the log is looked at anew. */
+const ATTEMPTS = 5
+
+async function inspectBesideWriter(fs: FileSystem, directory: string): Promise<WalInspection> {
+  for (let attempt = 1; ; attempt++) {
+    const before = await readManifest(fs, directory)
+    try {
+      return await inspect(fs, directory)
+    } catch (error) {
+      const isUnchanged = isDeepStrictEqual(before, await readManifest(fs, directory))
+      if (attempt === ATTEMPTS || (isUnchanged && !isMissing(error))) throw error
+    }
+  }
+}
+
+async function assertIsLog(fs: FileSystem, directory: string): Promise<void> {
+  const found = await withIoErrors('inspecting', directory, () => fs.stat(directory))
+  if (found !== undefined) {
+    const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
+    if (catalog.hasManifest || catalog.segments.length > 0) return
+  }
+  throw new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
+}
+
+async function inspect(fs: FileSystem, directory: string): Promise<WalInspection> {
+  const lock = `${directory}/${LOCK_NAME}`
+  const isLocked = await fs.isLocked?.(lock)
+  const holder = isLocked === false ? undefined : await livingHolder(fs, lock)
+  // What claims how far the log reaches is read first, so that it never claims more than the files hold that are read then.
+  const manifest = await readManifest(fs, directory)
+  const mark = await readMark(fs, directory, manifest.logId)
+  const format = createFormat(manifest.format, manifest.logId)
+  const files = await readSegmentFiles(fs, directory, format, await readCatalog(fs, directory))
+  const { linked, firstIndex } = buildChain(files, manifest)
+  const found = await endOf({ fs, format, manifest, mark, linked, isWritten: isLocked === true })
+  const end = found?.end
+  const segments = end === undefined ? [] : chainSegments(linked, end).map(segment => segment.info())
+  const lastIndex = end?.lastIndex ?? firstIndex - 1
+  const durableIndex = Math.min(lastIndex, Math.max(found?.durableIndex ?? 0, firstIndex - 1))
+  const consumers = await inspectConsumers(fs, `${directory}/${CONSUMERS_NAME}`, { firstIndex, lastIndex, segments })
+  const inspection: WalInspection = {
+    format: manifest.format,
+    encoding: manifest.encoding,
+    version: linked.at(-1)?.header.version ?? LATEST_VERSION,
+    firstIndex,
+    lastIndex,
+    durableIndex,
+    segments,
+    consumers,
+  }
+  if (holder !== undefined) inspection.lockedBy = { pid: holder.pid, host: holder.host }
+  return inspection
+}
+
+interface Newest {
+  fs: FileSystem
+  format: Format
+  manifest: Manifest
+  mark: Claim | undefined
+  linked: readonly SegmentFile[]
+  isWritten: boolean
+}
+
+interface FoundEnd {
+  end: SegmentEnd
+  durableIndex: number
+}
+
+/** Where the newest segment ends; undefined while there is none. */
+async function endOf({ fs, format, manifest, mark, linked, isWritten }: Newest): Promise<FoundEnd | undefined> {
+  const newest = linked.at(-1)
+  if (newest === undefined) return undefined
+  const { floor, closed } = manifest
+  const { header, contentStart, path } = newest
+  const empty = emptyEnd(header, contentStart)
+  if (closed && floor.segmentId === newest.id)
+    return { end: { ...empty, ...floor, lastIndex: floor.index }, durableIndex: floor.index }
+  const claims: Claim[] = [{ ...floor, epoch: manifest.epochs.at(-1)! }, ...(mark === undefined ? [] : [mark])]
+  const bounds = claims.map(claim => boundBy(claim, linked))
+  const offset = Math.max(contentStart, header.publishedEnd, ...bounds.map(bound => bound.offset))
+  const lastIndex = Math.max(empty.lastIndex, header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex))
+  if (isWritten) return { end: { ...empty, offset, lastIndex }, durableIndex: lastIndex }
+  const file = await fs.open(path, 'read')
+  try {
+    const report = await drive(file, scanSegment(format, header, newest))
+    return { end: report.end, durableIndex: Math.max(lastIndex, provenCommits(report)?.lastIndex ?? 0) }
+  } finally {
+    await file.close()
+  }
+}

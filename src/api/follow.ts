@@ -1,0 +1,194 @@
+import { resolve } from 'node:path'
+import { createFormat } from '../codec/create-format.js'
+import { BUILT_IN_NAMES, builtIn } from '../codec/encodings/built-in.js'
+import { bytes } from '../codec/encodings/encoding.js'
+import type { Manifest } from '../codec/metadata/manifest.js'
+import { CheckpointDirectory, listConsumers } from '../consumers/checkpoint-directory.js'
+import { Consumers } from '../consumers/consumers.js'
+import { WalError } from '../core/errors.js'
+import { type FollowEncoding, type ResolvedFollowOptions, resolveFollowOptions } from '../core/options.js'
+import type { Encoding, FollowOptions, RecoveryReport, WalReader } from '../core/types.js'
+import { checkArgument, rules } from '../core/validate.js'
+import { withIoErrors } from '../file-system/io-error.js'
+import { nodeFileSystem } from '../file-system/node.js'
+import type { FileSystem } from '../file-system/types.js'
+import { verifyOpened } from '../integrity/verify-opened.js'
+import { FollowLog } from '../log/follow-log.js'
+import { readManifest } from '../segments/catalog/load.js'
+import { asItStays } from '../segments/follower/as-it-stays.js'
+import { type FollowView, Inconsistent, loadFollowView } from '../segments/follower/view.js'
+import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
+import { type Clock, systemClock } from '../util/clock.js'
+import { sleep } from '../util/timers.js'
+import { pauseOrAbort } from '../util/waiting.js'
+import { FileReader, type ReaderParts } from './reader.js'
+
+/**
+ * Opens a log for reading beside its writer, in this or another process. It takes no lock and never writes a byte; it shows what is
+ * durable, within tens of milliseconds of becoming so, and follows rotation, truncation, and the writer's crash and restart.
+ *
+ * `encoding: 'stored'` decodes with the built-in encoding of the stored name (bytes, text, json, structured), whatever it is.
+ * Rejects with WAL_NOT_FOUND (no log there yet; `waitForLog` waits for it), WAL_MISMATCH (another encoding, or with 'stored' none of ours;
+ * `bytes()` reads any), WAL_CORRUPT,
+ * WAL_UNSUPPORTED_VERSION, WAL_IO, WAL_INVALID_OPTION; misuse by type is a TypeError.
+ */
+export function followWal<In, Out>(
+  directory: string,
+  options: FollowOptions & { encoding: Encoding<In, Out> },
+): Promise<WalReader<Out>>
+export function followWal(
+  directory: string,
+  options: FollowOptions & { encoding: 'stored' },
+): Promise<WalReader<unknown>>
+export function followWal(
+  directory: string,
+  options?: FollowOptions & { encoding?: undefined },
+): Promise<WalReader<Buffer>>
+export function followWal(
+  directory: string,
+  options: FollowOptions & { encoding?: FollowEncoding } = {},
+): Promise<WalReader<unknown>> {
+  return follow(directory, options, systemClock).then(({ wal }) => wal)
+}
+
+/** As `followWal`, with the clock given, and what users hold made by the caller; gives the log behind it too. */
+export async function follow(
+  directory: string,
+  given: FollowOptions & { encoding?: FollowEncoding },
+  clock: Clock,
+  makeReader: (parts: ReaderParts<unknown>) => FileReader<unknown> = parts => new FileReader(parts),
+): Promise<{ wal: FileReader<unknown>; log: FollowLog<unknown> }> {
+  checkArgument('followWal()', 'directory', directory, rules.directory)
+  const options = resolveFollowOptions(given, bytes() as Encoding<never, unknown>)
+  const fs = (given.fileSystem as FileSystem | undefined) ?? nodeFileSystem
+  const path = resolve(directory)
+  const startedAt = clock.monotonic()
+  const view = await awaitView(fs, clock, path, options)
+  const durationMs = clock.monotonic() - startedAt
+  const report: RecoveryReport = { clean: true, cutBytes: 0, copiedEntries: 0, removedFiles: [], durationMs }
+  let log: FollowLog<unknown> | undefined
+  const wal = makeReader({
+    recoveryReport: report,
+    createLog: events => {
+      const { manifest } = view
+      const format = createFormat(manifest.format, manifest.logId)
+      const release = (): Promise<void> => consumers.end()
+      const encoding = encodingFor(path, manifest, options.encoding)
+      const created = new FollowLog({ fs, clock, directory: path, format, view, events, release, ...options, encoding })
+      const consumers = new Consumers({
+        log: created,
+        history: created,
+        clock,
+        logger: options.logger,
+        store: undefined,
+        writersStore: () => writersStore(fs, path),
+        storeIn: own => new CheckpointDirectory(fs, own),
+      })
+      log = created
+      return {
+        log: created,
+        verify: asked => verifyOpened({ fs, clock, log: created, logId: created.logId }, asked),
+        consumers,
+        fileSystem: fs,
+      }
+    },
+  })
+  await settle(log!)
+  const { firstIndex, lastIndex } = wal
+  options.logger.info(
+    { directory: path, firstIndex, lastIndex, encoding: view.manifest.encoding },
+    'the log is followed',
+  )
+  return { wal, log: log! }
+}
+
+/** The checkpoints of the consumers that the writer has. */
+async function writersStore(fs: FileSystem, directory: string): Promise<CheckpointDirectory> {
+  const consumers = `${directory}/${CONSUMERS_NAME}`
+  return new CheckpointDirectory(fs, consumers, await listConsumers(fs, consumers))
+}
+
+/** A mark lies at most ten milliseconds behind what was acknowledged, unless its writer is very busy, or syncs when it pleases. */
+const SETTLE_ATTEMPTS = 100
+/** Longer than the silence by which a writer counts as gone of which nobody can tell: a copy or a snapshot of its log has no other. */
+const SILENCE_ATTEMPTS = 500
+const SETTLE_PAUSE_MS = 5
+
+/**
+ * What was acknowledged before the call is there when it resolves: a living writer's mark is waited for until it covers what was
+ * written by then, and what a dead one could not publish is looked for.
+ * One that syncs rarely publishes rarely, and is waited for half a second.
+ */
+async function settle(log: FollowLog<unknown>): Promise<void> {
+  let isEarly = await log.settle()
+  // What cannot be read just now the follower will report by itself, if it lasts.
+  const written = await log.lastIndexWritten().catch(() => 0)
+  const isBehind = () => log.lastIndex < written && log.stats().behind === 0
+  for (let attempt = 0; isBehind() && attempt < (isEarly ? SILENCE_ATTEMPTS : SETTLE_ATTEMPTS); attempt++) {
+    await sleep(SETTLE_PAUSE_MS)
+    isEarly = await log.settle()
+  }
+}
+
+/** The first view of a log, of one that is there or, where that is asked for, will be. */
+async function awaitView(
+  fs: FileSystem,
+  clock: Clock,
+  directory: string,
+  options: ResolvedFollowOptions,
+): Promise<FollowView> {
+  const { waitForLog, pollIntervalMs, signal } = options
+  for (;;) {
+    signal?.throwIfAborted()
+    try {
+      return await withIoErrors('following', directory, () => firstView(fs, clock, directory, options))
+    } catch (error) {
+      if (!waitForLog || !(error instanceof WalError) || error.code !== 'WAL_NOT_FOUND') throw error
+      await pauseOrAbort(clock, pollIntervalMs, signal)
+    }
+  }
+}
+
+const ATTEMPTS = 20
+const RETRY_MS = 10
+
+/** Beside a busy writer the files may not fit together at first. */
+async function firstView(
+  fs: FileSystem,
+  clock: Clock,
+  directory: string,
+  { encoding }: ResolvedFollowOptions,
+): Promise<FollowView> {
+  if ((await fs.stat(`${directory}/${MANIFEST_NAME}`)) === undefined) throw notFound(directory)
+  for (let attempt = 1; ; attempt++) {
+    try {
+      const manifest = await readManifest(fs, directory)
+      if (manifest.newestId === 0) throw notFound(directory)
+      encodingFor(directory, manifest, encoding)
+      return await loadFollowView(fs, directory, createFormat(manifest.format, manifest.logId), manifest)
+    } catch (error) {
+      const mayPass = error instanceof Inconsistent || (error instanceof WalError && error.code === 'WAL_CORRUPT')
+      if (!mayPass) throw error
+      if (attempt === ATTEMPTS) throw asItStays(directory, error)
+      await pauseOrAbort(clock, RETRY_MS)
+    }
+  }
+}
+
+/** What the log's entries are decoded with. Throws WAL_MISMATCH. */
+function encodingFor(directory: string, manifest: Manifest, asked: FollowEncoding): Encoding<never, unknown> {
+  if (asked === 'stored') return builtIn(manifest.encoding) ?? refuseForeign(directory, manifest)
+  if (asked.name === manifest.encoding || asked.name === bytes().name) return asked
+  const message = `The log in ${directory} was written with encoding '${manifest.encoding}', not '${asked.name}'. Follow it with that one, or with bytes().`
+  throw new WalError('WAL_MISMATCH', message)
+}
+
+function refuseForeign(directory: string, { encoding }: Manifest): never {
+  const message = `The log in ${directory} was written with encoding '${encoding}', which is none of ${BUILT_IN_NAMES.join(', ')}. Give followWal() that encoding, or bytes().`
+  throw new WalError('WAL_MISMATCH', message)
+}
+
+function notFound(directory: string): WalError {
+  const message = `There is no log in ${directory} yet. Open it for writing first, or wait for it with waitForLog.`
+  return new WalError('WAL_NOT_FOUND', message)
+}

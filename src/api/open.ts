@@ -1,0 +1,263 @@
+import { dirname, resolve } from 'node:path'
+import { createFormat } from '../codec/create-format.js'
+import { bytes } from '../codec/encodings/encoding.js'
+import type { FormatName } from '../codec/record/format.js'
+import { CheckpointDirectory, listConsumers } from '../consumers/checkpoint-directory.js'
+import { Consumers } from '../consumers/consumers.js'
+import { ToldCheckpoints } from '../consumers/told-checkpoints.js'
+import { WalError } from '../core/errors.js'
+import { type ResolvedOptions, resolveOptions } from '../core/options.js'
+import { type Sizes, sizes } from '../core/tuning.js'
+import type { Encoding, Logger, RecoveryReport, Wal, WalOptions } from '../core/types.js'
+import { checkArgument, invalidOption, rules } from '../core/validate.js'
+import { withFileMode } from '../file-system/file-mode.js'
+import { guarded } from '../file-system/guarded.js'
+import { withIoErrors } from '../file-system/io-error.js'
+import { nodeFileSystem } from '../file-system/node.js'
+import type { FileSystem } from '../file-system/types.js'
+import { explainDamage } from '../integrity/explain.js'
+import { verifyOpened } from '../integrity/verify-opened.js'
+import { FileLog } from '../log/file-log.js'
+import { readingHeaders } from '../segments/catalog/unread-headers.js'
+import { CONSUMERS_NAME } from '../segments/model/name.js'
+import { type Opened, openStore } from '../segments/recovery/open-store.js'
+import { takeLock } from '../segments/writing/lock.js'
+import { Reserve } from '../segments/writing/reserve.js'
+import type { SegmentStore } from '../segments/writing/segment-store.js'
+import { type Clock, systemClock } from '../util/clock.js'
+import { FileWal } from './wal.js'
+
+/**
+ * Opens the log in `directory` for writing and reading, creating both when they are missing. One process at a time may have it
+ * open; readers elsewhere use `followWal`. Whatever ended the last writer, the log comes back with everything it acknowledged.
+ *
+ * Rejects with WAL_LOCKED (another writer), WAL_NOT_FOUND (`createIfMissing: false`), WAL_CORRUPT (damage that no crash explains),
+ * WAL_MISMATCH (other format or encoding), WAL_UNSUPPORTED_VERSION, WAL_IO, WAL_NO_SPACE, WAL_INVALID_OPTION, WAL_FAILED (somebody took
+ * the lock's file away meanwhile); misuse by type is a TypeError. In every case nothing was lost or left half done.
+ */
+export function openWal<In, Out>(
+  directory: string,
+  options: WalOptions & { encoding: Encoding<In, Out> },
+): Promise<Wal<Out, In>>
+export function openWal(
+  directory: string,
+  options?: WalOptions & { encoding?: undefined },
+): Promise<Wal<Buffer, Uint8Array | string>>
+export function openWal(
+  directory: string,
+  options: WalOptions & { encoding?: Encoding<never, unknown> } = {},
+): Promise<Wal<unknown, never>> {
+  return openWith(directory, options, systemClock)
+}
+
+/** As `openWal`, with clock and sizes given: for tests and the crash exploration. */
+export async function openWith(
+  directory: string,
+  given: WalOptions & { encoding?: Encoding<never, unknown> },
+  clock: Clock,
+  tuning: Tuning = sizes,
+): Promise<Wal<unknown, never>> {
+  checkArgument('openWal()', 'directory', directory, rules.directory)
+  const options = resolveOptions<never, unknown>(given, bytes() as Encoding<never, unknown>)
+  const fs = fileSystemFor(given.fileSystem as FileSystem | undefined, options)
+  if (options.writerThread) assertHasThread(fs)
+  const path = await realPathOf(fs, resolve(directory), options.createIfMissing)
+  const { lock, lockTimeoutMs: timeoutMs, signal } = options
+  const taken = await takeLock({ fs, clock, directory: path, lock, timeoutMs, signal })
+  const thread = await joinThread(fs, options).catch(async error => {
+    await taken.release()
+    throw error
+  })
+  const release = () => thread.leave().finally(taken.release)
+  try {
+    const consumers = `${path}/${CONSUMERS_NAME}`
+    const names = await listConsumers(fs, consumers)
+    const opened = await openStore({
+      fs: thread.fs,
+      clock,
+      directory: path,
+      logger: options.logger,
+      format: options.format,
+      encoding: options.encoding.name,
+      startIndex: options.startIndex,
+      formatVersion: options.formatVersion,
+      createIfMissing: options.createIfMissing,
+      strict: options.recovery === 'strict',
+      limits: { maxEntryBytes: options.maxEntryBytes, maxBatchBytes: options.maxBatchBytes },
+      io: options.io,
+      zeroAhead: { ...tuning.zeroAhead, segmentMaxBytes: options.segmentMaxBytes },
+      // By the pool in any case: nothing that commits wait for.
+      reserve: new Reserve({ fs, directory: path, bytes: options.reserveBytes, logger: options.logger }),
+      lock: taken.held,
+      createFormat: (name, logId) => {
+        assertFits(name, options)
+        return createFormat(name, logId, options.encoding.name === 'text' && options.formatVersion > 1)
+      },
+    })
+    watchLost(opened.store, taken.lost)
+    return compose({ fs, clock, options, tuning, opened, release, consumers: { directory: consumers, names } })
+  } catch (error) {
+    const explained = await explainDamage(fs, path, error)
+    await release()
+    throw explained
+  }
+}
+
+/** Offsets in a segment's table are 30 bits, in units of 8 bytes for binary segments and of one byte for text. */
+const NDJSON_SEGMENT_MAX_BYTES = 512 << 20
+const NDJSON_BATCH_MAX_BYTES = 256 << 20
+
+function assertFits(name: FormatName, { segmentMaxBytes, maxBatchBytes }: ResolvedOptions<never, unknown>): void {
+  const fits = segmentMaxBytes <= NDJSON_SEGMENT_MAX_BYTES && maxBatchBytes <= NDJSON_BATCH_MAX_BYTES
+  if (name === 'binary' || fits) return
+  const limits = `segmentMaxBytes at most ${NDJSON_SEGMENT_MAX_BYTES}, maxBatchBytes at most ${NDJSON_BATCH_MAX_BYTES}`
+  const message = `With format 'ndjson' the limits of openWal() are: ${limits}; got ${segmentMaxBytes} and ${maxBatchBytes}`
+  throw invalidOption(message)
+}
+
+/** The sizes that a test may want for one log alone. */
+export type Tuning = Pick<Sizes, 'commitMaxBytes' | 'zeroAhead'>
+
+interface Composition {
+  fs: FileSystem
+  clock: Clock
+  options: ResolvedOptions<never, unknown>
+  tuning: Tuning
+  opened: Opened
+  release: () => Promise<void>
+  consumers: { directory: string; names: string[] }
+}
+
+function compose({ fs, clock, options, tuning, opened, release, consumers }: Composition): Wal<unknown, never> {
+  const { store, report, unread, listedUpTo } = opened
+  const reading = readingHeaders(fs, store.format, unread)
+  tellOfRecovery(store.directory, report, options.logger)
+  const wal = new FileWal<unknown, never>({
+    recoveryReport: report,
+    transaction: { ...options.transaction, maxBatchBytes: options.maxBatchBytes },
+    createLog: events => {
+      // Checkpoints are stored before another process can have the log.
+      const releaseAll = (): Promise<void> => end(store, all).finally(release)
+      const log = new FileLog({
+        fs: reading,
+        clock,
+        store,
+        options,
+        tuning,
+        release: releaseAll,
+        events,
+        sealedByOpening: !report.clean,
+        listedUpTo,
+      })
+      const all = new Consumers({
+        log,
+        history: store,
+        clock,
+        logger: options.logger,
+        store: new ToldCheckpoints(
+          new CheckpointDirectory(guarded(fs, store.own), consumers.directory, consumers.names),
+          (name, stored) => log.copySource.checkpoint(name, stored),
+        ),
+        storeIn: own => new CheckpointDirectory(fs, own),
+      })
+      log.announcer.publish('recovery', report)
+      return {
+        log,
+        verify: asked => verifyOpened({ fs, clock, log, logId: store.logId }, asked),
+        consumers: all,
+        fileSystem: reading,
+      }
+    },
+  })
+  tellOfOpening(wal, options)
+  return wal as unknown as Wal<unknown, never>
+}
+
+function tellOfRecovery(directory: string, report: RecoveryReport, logger: Logger): void {
+  if (report.clean) return
+  logger.info({ directory, ...report }, 'the log was not closed in order and was recovered')
+  const { cutBytes, cutFromIndex, cutPath } = report
+  if (cutBytes > 0)
+    logger.warn(
+      { directory, cutBytes, cutFromIndex, cutPath },
+      'an unfinished write was left out at the end of the log',
+    )
+}
+
+function tellOfOpening(wal: FileWal<unknown, never>, { encoding, logger }: ResolvedOptions<never, unknown>): void {
+  const { directory, firstIndex, lastIndex } = wal
+  const { segments, usedBytes: bytes, io } = wal.stats()
+  logger.info({ directory, firstIndex, lastIndex, segments, bytes, io, encoding: encoding.name }, 'the log is open')
+}
+
+/** Where the log's files are not ours any more the checkpoints stay as they are; whoever waited for one was told. */
+async function end({ own }: SegmentStore, consumers: Consumers<unknown>): Promise<void> {
+  await consumers.end().catch(error => {
+    if (own.lost === undefined) throw error
+  })
+}
+
+/** The one given, or the machine's, which gives new files the mode that was asked for. */
+export function fileSystemFor(
+  fs: FileSystem = nodeFileSystem,
+  { fileMode, logger }: Pick<ResolvedOptions<never, unknown>, 'fileMode' | 'logger'>,
+): FileSystem {
+  if (fileMode === undefined) return fs
+  return withFileMode(fs, fileMode, (path, mode) => {
+    const modes = { wanted: fileMode.toString(8), found: mode.toString(8) }
+    logger.warn({ path, ...modes }, 'the file system does not keep the mode that fileMode asks for')
+  })
+}
+
+/** A lock of the user's own says when it is lost. */
+function watchLost({ own }: SegmentStore, lost: AbortSignal | undefined): void {
+  if (lost === undefined) return
+  const lose = () => void own.lose({ what: `The lock was lost (${String(lost.reason)})`, cause: lost.reason })
+  if (lost.aborted) lose()
+  else lost.addEventListener('abort', lose, { once: true })
+}
+
+/**
+ * Where the log really is: a symbolic link on the way to it may lead elsewhere later, while the writer goes on where it has begun.
+ * Creates what is missing.
+ */
+function realPathOf(fs: FileSystem, path: string, create: boolean): Promise<string> {
+  return withIoErrors('opening', path, async () => {
+    await prepareDirectory(fs, path, create)
+    return (await fs.realPath?.(path)) ?? path
+  })
+}
+
+/** Creates what is missing of the path. New directories are made durable one by one: their names lie in their parents. */
+async function prepareDirectory(fs: FileSystem, path: string, create: boolean): Promise<void> {
+  const found = await fs.stat(path)
+  // A symbolic link to a directory is a fine place for a log; what it leads to is found out when its names are listed.
+  if (found?.kind === 'directory' || found?.kind === 'other') return
+  if (found !== undefined)
+    throw new WalError('WAL_IO', `${path} is not a directory. A log is a directory: give another path.`)
+  if (!create) throw new WalError('WAL_NOT_FOUND', `There is no log in ${path}, and createIfMissing is false.`)
+  const parent = dirname(path)
+  if (parent !== path) await prepareDirectory(fs, parent, create)
+  // Another opening may have created it meanwhile, a parent of both logs for instance; its name is made durable all the same.
+  await fs.createDirectory(path).catch(error => {
+    if (error.code !== 'EEXIST') throw error
+  })
+  await fs.syncDirectory(parent)
+}
+
+function assertHasThread(fs: FileSystem): void {
+  if (fs.writerThread !== undefined) return
+  throw invalidOption(
+    "Option 'writerThread' of openWal() must be false with the fileSystem given, a thread can write to the machine's file system only; got true",
+  )
+}
+
+/** What the log is written by: a thread where that is asked for. Readers go on by themselves. */
+async function joinThread(
+  fs: FileSystem,
+  { writerThread, sync }: ResolvedOptions<never, unknown>,
+): Promise<{ fs: FileSystem; leave: () => Promise<void> }> {
+  // With 'always' each sync is waited for; with the others appends go on while it runs.
+  const thread = writerThread ? await fs.writerThread?.({ syncsAside: sync.kind !== 'always' }) : undefined
+  return thread ?? { fs, leave: async () => {} }
+}

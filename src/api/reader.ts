@@ -1,0 +1,239 @@
+import { EventEmitter } from 'node:events'
+import type { Readable } from 'node:stream'
+import type { Consumers } from '../consumers/consumers.js'
+import type { ReadableLog } from '../core/backend.js'
+import { assertSupports } from '../core/capabilities.js'
+import { setLogBehind } from '../core/internals.js'
+import type {
+  ConsumerInfo,
+  ConsumerOptions,
+  Cursor,
+  Entry,
+  EntryStream,
+  MarkedCursor,
+  ReadableOptions,
+  RecoveryReport,
+  ReplayOptions,
+  SegmentInfo,
+  TailOptions,
+  VerifyOptions,
+  VerifyReport,
+  WaitOptions,
+  WalConsumer,
+  WalEvents,
+  WalReader,
+  WalStats,
+} from '../core/types.js'
+import { checkArgument, checkOptions, type OptionRules, rules } from '../core/validate.js'
+import { iterate } from '../streams/iterator.js'
+import { readableRequest, replayRequest, tailRequest } from '../streams/read-options.js'
+import { readable } from '../streams/readable.js'
+import { abortable } from '../util/abort.js'
+import { whileAwaited } from '../util/keep-alive.js'
+
+const signalRules = { signal: rules.signal }
+const waitRules = { signal: rules.signal, ref: rules.boolean }
+const verifyRules = { signal: rules.signal, onProgress: rules.function }
+
+/** Reads everything up to `committedIndex` as of the call. Rejects with WAL_CLOSED when the log closes meanwhile. */
+export type VerifyLog = (options: VerifyOptions) => Promise<VerifyReport>
+
+/** What `getRange` reads entry by entry. */
+const FEW_ENTRIES = 32
+
+/** What a reader is made of. */
+export interface ReaderLog<Out, Log extends ReadableLog<Out> = ReadableLog<Out>> {
+  log: Log
+  verify: VerifyLog
+  consumers: Consumers<Out>
+  /** What its files are read with, where it has files. */
+  fileSystem?: unknown
+}
+
+export interface ReaderParts<Out> {
+  recoveryReport: RecoveryReport
+  createLog: (events: EventEmitter<WalEvents>) => ReaderLog<Out>
+}
+
+/** What `followWal` gives, and the reading half of what `openWal` gives. Holds no state of the log itself. */
+export class FileReader<Out> extends EventEmitter<WalEvents> {
+  readonly recoveryReport: RecoveryReport
+  readonly #log: ReadableLog<Out>
+  readonly #verify: VerifyLog
+  readonly #consumers: Consumers<Out>
+
+  constructor({ recoveryReport, createLog }: ReaderParts<Out>) {
+    super()
+    this.recoveryReport = recoveryReport
+    const { log, verify, consumers, fileSystem } = createLog(this)
+    setLogBehind(this, { log, consumers, fileSystem })
+    this.#log = log
+    this.#verify = verify
+    this.#consumers = consumers
+  }
+
+  get directory(): string {
+    return this.#log.name
+  }
+
+  get firstIndex(): number {
+    return this.#log.firstIndex
+  }
+
+  get lastIndex(): number {
+    return this.#log.lastIndex
+  }
+
+  get committedIndex(): number {
+    return this.#log.committedIndex
+  }
+
+  get durableIndex(): number {
+    return this.#log.durableIndex
+  }
+
+  get status(): WalReader<Out>['status'] {
+    return this.#log.status
+  }
+
+  waitForCommit(index: number, options?: WaitOptions): Promise<void> {
+    return this.held('waitForCommit()', options, () => this.#log.committed(index))
+  }
+
+  waitForDurable(index: number, options?: WaitOptions): Promise<void> {
+    return this.held('waitForDurable()', options, () => {
+      assertSupports(this.#log, 'waitForDurable')
+      // What nobody has appended yet cannot be synced: it is waited for first.
+      const isAhead = index > this.#log.lastIndex
+      return isAhead ? this.#log.committed(index).then(() => this.#log.durable(index)) : this.#log.durable(index)
+    })
+  }
+
+  // ---- reading
+
+  get(index: number, options?: { signal?: AbortSignal }): Promise<Entry<Out>> {
+    if (options === undefined) return this.#log.get(index)
+    return this.waiting('get()', options, () => this.#log.get(index))
+  }
+
+  getSync(index: number): Entry<Out> {
+    assertSupports(this.#log, 'getSync')
+    return this.#log.getSync(index)
+  }
+
+  getRange(from: number, to: number, options?: { signal?: AbortSignal }): Promise<Entry<Out>[]> {
+    return this.waiting('getRange()', options, async () => {
+      checkArgument('getRange()', 'from', from, rules.number)
+      checkArgument('getRange()', 'to', to, rules.number)
+      if (this.#isFew(from, to)) {
+        const count = Math.max(0, Math.min(to, this.committedIndex) - from + 1)
+        return this.#getAll(Array.from({ length: count }, (_, i) => from + i))
+      }
+      const entries: Entry<Out>[] = []
+      const cursor = iterate(this.#log, replayRequest<Out>({ from, to, copy: true, ...options }))
+      for await (const chunk of cursor.chunks()) for (const entry of chunk) entries.push(entry)
+      return entries
+    })
+  }
+
+  /** So few that to read each alone costs less than what a cursor reads and checks around them. */
+  #isFew(from: number, to: number): boolean {
+    if (!Number.isSafeInteger(from) || !Number.isSafeInteger(to)) return false
+    return from >= this.firstIndex && from <= this.committedIndex && to - from < FEW_ENTRIES
+  }
+
+  #getAll(indexes: readonly number[]): Promise<Entry<Out>[]> {
+    return this.#log.getAll?.(indexes) ?? Promise.all(Array.from(indexes, index => this.#log.get(index)))
+  }
+
+  getMany(indexes: readonly number[], options?: { signal?: AbortSignal }): Promise<Entry<Out>[]> {
+    return this.waiting('getMany()', options, () => {
+      checkArgument('getMany()', 'indexes', indexes, rules.array)
+      return this.#getAll(indexes)
+    })
+  }
+
+  replay(options?: number | ReplayOptions<Out>): Cursor<Out> {
+    return iterate(this.#log, replayRequest(options))
+  }
+
+  tail(from: number): Cursor<Out>
+  tail(options: TailOptions<Out> & { markers: true }): MarkedCursor<Out>
+  tail(options?: TailOptions<Out> & { markers?: false }): Cursor<Out>
+  tail(options?: number | (TailOptions<Out> & { markers?: boolean })): Cursor<Out> | MarkedCursor<Out> {
+    return iterate(this.#log, tailRequest(options))
+  }
+
+  readable(options: ReadableOptions<Out> & { as: 'ndjson' }): Readable
+  readable(options?: ReadableOptions<Out> & { as?: 'entries' }): EntryStream<Out>
+  readable(options?: ReadableOptions<Out>): EntryStream<Out> {
+    return readable(this.#log, readableRequest(options))
+  }
+
+  // ---- consumers
+
+  consumer(name: string, options?: ConsumerOptions<Out>): WalConsumer<Out> {
+    return this.#consumers.consumer(name, options)
+  }
+
+  consumers(): ConsumerInfo[] {
+    return this.#consumers.infos()
+  }
+
+  deleteConsumer(name: string): Promise<void> {
+    return this.#consumers.delete(name)
+  }
+
+  // ---- the log as a whole
+
+  segments(): SegmentInfo[] {
+    assertSupports(this.#log, 'segments')
+    return this.#log.segmentInfos()
+  }
+
+  stats(): WalStats {
+    return { ...this.#log.stats(), openTransactions: 0, consumers: this.#consumers.count }
+  }
+
+  async verify(options: VerifyOptions = {}): Promise<VerifyReport> {
+    assertSupports(this.#log, 'verify')
+    checkOptions('verify()', options, verifyRules)
+    options.signal?.throwIfAborted()
+    return abortable(this.#verify(options), options.signal)
+  }
+
+  close(): Promise<void> {
+    return this.#log.close()
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close()
+  }
+
+  /** Runs a wait that the caller's signal may end. */
+  protected waiting<R>(
+    call: string,
+    options: { signal?: AbortSignal } | undefined,
+    wait: () => Promise<R>,
+  ): Promise<R> {
+    return this.#checked({ call, options, known: signalRules }, wait)
+  }
+
+  /** As `waiting`, for what may take for ever: it keeps the process alive. */
+  protected held(call: string, options: WaitOptions | undefined, wait: () => Promise<void>): Promise<void> {
+    return whileAwaited(this.#checked({ call, options, known: waitRules }, wait), options?.ref ?? true)
+  }
+
+  #checked<R>(
+    { call, options, known }: { call: string; options: { signal?: AbortSignal } | undefined; known: OptionRules },
+    wait: () => Promise<R>,
+  ): Promise<R> {
+    try {
+      checkOptions(call, options, known)
+      const signal = options?.signal
+      return signal?.aborted ? Promise.reject(signal.reason) : abortable(wait(), signal)
+    } catch (error) {
+      return Promise.reject(error)
+    }
+  }
+}

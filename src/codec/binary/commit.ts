@@ -1,0 +1,90 @@
+import { crc32 } from '../bytes/crc32.js'
+import { allocateMemory, type Memory, type Window } from '../bytes/memory.js'
+import { indexSeed, readU64, writeU64 } from '../bytes/u64.js'
+import type { CommitProbe, CommitSeal, EpochRecord, EpochSeal } from '../record/format.js'
+
+/* The frames of binary commits; binary.ts has the drawing. */
+
+const COMMIT_MAGIC = 0x4d434c57
+export const COMMIT_HEADER_BYTES = 4 + 4 + 4 + 4 + 8 + 8 + 8 + 4 + 4
+export const COMMIT_FLAG_EPOCH = 1
+const EPOCH_BODY_BYTES = 8 + 8 + 8 + 8
+export const EPOCH_RECORD_BYTES = COMMIT_HEADER_BYTES + EPOCH_BODY_BYTES
+
+/** Writes the header of the commit [start, end), and gives its CRC. */
+export function sealHeader(
+  { bytes, words }: Memory,
+  { start, end }: { start: number; end: number },
+  seal: CommitSeal,
+  body: { crc: number; flags: number },
+): number {
+  const word = start >> 2
+  const bodyStart = start + COMMIT_HEADER_BYTES
+  words[word] = COMMIT_MAGIC
+  words[word + 2] = body.crc
+  words[word + 3] = seal.count
+  writeU64(words, word + 4, end - bodyStart)
+  writeU64(words, word + 6, seal.firstIndex)
+  writeU64(words, word + 8, seal.provenEnd)
+  words[word + 10] = seal.previousCrc
+  words[word + 11] = body.flags
+  const crc = crc32(bytes, start + 8, bodyStart, indexSeed(seal.offset, seal.binding))
+  words[word + 1] = crc
+  return crc
+}
+
+export function probeCommit(window: Window, position: number, binding: number): CommitProbe | undefined {
+  const { bytes, words } = window
+  const word = position >> 2
+  if (words[word] !== COMMIT_MAGIC || position + COMMIT_HEADER_BYTES > window.length) return undefined
+  const seed = indexSeed(window.start + position, binding)
+  if (crc32(bytes, position + 8, position + COMMIT_HEADER_BYTES, seed) !== words[word + 1]! >>> 0) return undefined
+  const offset = window.start + position
+  const provenEnd = readU64(words, word + 8)
+  // When it was written nothing behind it was there yet, so whatever says more is no commit of ours.
+  if (provenEnd > offset) return undefined
+  return { offset, firstIndex: readU64(words, word + 6), count: words[word + 3]! >>> 0, provenEnd }
+}
+
+export function encodeEpoch({ epoch, previous }: EpochRecord, seal: EpochSeal): { bytes: Buffer; crc: number } {
+  const memory = allocateMemory(EPOCH_RECORD_BYTES)
+  const { bytes, words } = memory
+  const word = COMMIT_HEADER_BYTES >> 2
+  writeU64(words, word, epoch.counter)
+  bytes.write(epoch.id, COMMIT_HEADER_BYTES + 8, 8, 'hex')
+  writeU64(words, word + 4, epoch.startIndex)
+  writeU64(words, word + 6, previous)
+  const frame = { ...seal, firstIndex: epoch.startIndex, count: 0 }
+  const body = { crc: crc32(bytes, COMMIT_HEADER_BYTES, bytes.length), flags: COMMIT_FLAG_EPOCH }
+  return { bytes, crc: sealHeader(memory, { start: 0, end: bytes.length }, frame, body) }
+}
+
+export function readEpoch(window: Window, position: number, binding: number): EpochRecord | undefined {
+  const { bytes, words } = window
+  const word = position >> 2
+  const body = position + COMMIT_HEADER_BYTES
+  const end = position + EPOCH_RECORD_BYTES
+  const frame = probeCommit(window, position, binding)
+  if (frame === undefined || end > window.length || words[word + 11] !== COMMIT_FLAG_EPOCH) return undefined
+  const isRecord = frame.count === 0 && readU64(words, word + 4) === EPOCH_BODY_BYTES
+  if (!isRecord || crc32(bytes, body, end) !== words[word + 2]! >>> 0) return undefined
+  const at = body >> 2
+  const epoch = {
+    counter: readU64(words, at),
+    id: bytes.toString('hex', body + 8, body + 16),
+    startIndex: readU64(words, at + 4),
+  }
+  const previous = readU64(words, at + 6)
+  const isSafe = [epoch.counter, epoch.startIndex, previous].every(Number.isSafeInteger)
+  return isSafe && epoch.startIndex === frame.firstIndex ? { epoch, previous } : undefined
+}
+
+/** Between the last entry of a commit and the first of the next lie the frame of that one, and perhaps a record of an epoch. */
+export function skipFrames(window: Window, position: number, binding: number): number {
+  let at = position
+  for (;;) {
+    const frame = probeCommit(window, at, binding)
+    if (frame === undefined) return at
+    at += frame.count === 0 ? EPOCH_RECORD_BYTES : COMMIT_HEADER_BYTES
+  }
+}

@@ -1,0 +1,30 @@
+import type { Entry } from '../../core/types.js'
+import { BufferView, type Place } from '../bytes/buffers.js'
+import type { Window } from '../bytes/memory.js'
+import { readU64 } from '../bytes/u64.js'
+import { FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION } from '../record/format.js'
+import { takeHeaders } from '../record/stored-payload.js'
+
+/* Entries of binary segments; binary.ts has the drawing. */
+
+export const ENTRY_HEADER_BYTES = 4 + 4 + 4 + 4 + 8 + 8
+export const TRANSACTION_ID_BYTES = 8
+
+/** The entry whose header lies at `position`, already checked. Its data are a view of the window. */
+export function entryAt(window: Window, place: Place, position: number, index: number): Entry<Buffer> {
+  const { bytes, words } = window
+  const word = position >> 2
+  const flags = words[word + 2]!
+  const inTransaction = (flags & FLAG_IN_TRANSACTION) !== 0
+  const dataAt = position + ENTRY_HEADER_BYTES + (inTransaction ? TRANSACTION_ID_BYTES : 0)
+  const entry: Entry<Buffer> = {
+    index,
+    term: readU64(words, word + 6),
+    timestamp: window.doubles[(position + 16) >> 3]!,
+    data: new BufferView(place.buffer, place.byteOffset + dataAt, words[word + 1]!),
+    checksum: words[word]! >>> 0,
+  }
+  if (inTransaction) entry.transactionId = bytes.toString('hex', position + ENTRY_HEADER_BYTES, dataAt)
+  if ((flags & FLAG_HAS_HEADERS) !== 0) takeHeaders(entry)
+  return entry
+}

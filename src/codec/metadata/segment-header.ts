@@ -1,0 +1,252 @@
+import { viewMemory } from '../bytes/memory.js'
+import { readU64 } from '../bytes/u64.js'
+import {
+  type Epoch,
+  type FormatVersion,
+  type HeaderOutcome,
+  LATEST_VERSION,
+  type Predecessor,
+  type SegmentHeader,
+} from '../record/format.js'
+import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
+
+/** The segment header fills the first page of the file; commits follow. */
+export const SEGMENT_HEADER_BYTES = 4096
+const SEGMENT_MAGIC = 'WALRUSSG'
+const ENCODING_NAME_MAX_BYTES = 64
+
+/*
+ * Byte drawing, behind the 32 bytes of the block's envelope (block.ts). Little endian; u64 unless said otherwise.
+ *
+ *    32 log id (16)            48 segment id          56 first index          64 epoch counter
+ *    72 epoch id (8)           80 epoch start index   88 format u32, flags u32
+ *    96 encoding name (u32 length, then 64 bytes)    168 largest entry       176 largest batch
+ *   184 salt (16)             200 created at f64     208 published end       216 published last index
+ *   224 gap first index       232 gap last index
+ *   240 predecessor: id       248 end offset         256 last index          264 CRC of last commit u32, zero u32
+ *   272 least timestamp f64   280 largest timestamp f64   288 sealed at f64     296 last term
+ *
+ * From version 2 on:
+ *   304 predecessor: offset of its last epoch record
+ *   312 epoch of the entry before the first index: counter   320 id (8)   328 start index (all zero for none)
+ */
+const AT = {
+  logId: BLOCK_PAYLOAD_OFFSET,
+  id: 48,
+  firstIndex: 56,
+  epochCounter: 64,
+  epochId: 72,
+  epochStart: 80,
+  format: 88,
+  flags: 92,
+  encodingLength: 96,
+  encoding: 100,
+  maxEntry: 168,
+  maxBatch: 176,
+  salt: 184,
+  createdAt: 200,
+  publishedEnd: 208,
+  publishedLast: 216,
+  gapFirst: 224,
+  gapLast: 232,
+  predecessor: 240,
+  epochOffset: 304,
+  epochBefore: 312,
+} as const
+
+const FLAG_BEGINS = 1
+const FLAG_GAP = 2
+const FORMAT_BINARY = 1
+
+export function encodeSegmentHeader(header: SegmentHeader): Buffer {
+  const block = Buffer.alloc(SEGMENT_HEADER_BYTES)
+  putHeaderFields(block, header)
+  sealBlock(block, SEGMENT_MAGIC, { version: header.version })
+  return block
+}
+
+/** Whether two headers, of either format, say the same. */
+export function areSameHeaders(a: SegmentHeader, b: SegmentHeader): boolean {
+  return encodeSegmentHeader(a).equals(encodeSegmentHeader(b))
+}
+
+/** Where all that a header says stands in its block. */
+export const HEADER_FIELDS = { ...AT, start: BLOCK_PAYLOAD_OFFSET, end: AT.epochBefore + 24 } as const
+
+/** Writes what a header says to its places in a block of zeros. */
+export function putHeaderFields(block: Buffer, header: SegmentHeader): void {
+  const name = Buffer.from(header.encoding, 'utf8')
+  block.write(header.logId, AT.logId, 16, 'hex')
+  putU64(block, AT.id, header.id)
+  putU64(block, AT.firstIndex, header.firstIndex)
+  putU64(block, AT.epochCounter, header.epoch.counter)
+  block.write(header.epoch.id, AT.epochId, 8, 'hex')
+  putU64(block, AT.epochStart, header.epoch.startIndex)
+  block.writeUInt32LE(FORMAT_BINARY, AT.format)
+  block.writeUInt32LE((header.begins ? FLAG_BEGINS : 0) | (header.gap === undefined ? 0 : FLAG_GAP), AT.flags)
+  block.writeUInt32LE(name.length, AT.encodingLength)
+  name.copy(block, AT.encoding)
+  putU64(block, AT.maxEntry, header.maxEntryBytes)
+  putU64(block, AT.maxBatch, header.maxBatchBytes)
+  block.write(header.salt, AT.salt, 16, 'hex')
+  block.writeDoubleLE(header.createdAt, AT.createdAt)
+  putU64(block, AT.publishedEnd, header.publishedEnd)
+  putU64(block, AT.publishedLast, header.publishedLastIndex)
+  putU64(block, AT.gapFirst, header.gap?.firstIndex ?? 0)
+  putU64(block, AT.gapLast, header.gap?.lastIndex ?? 0)
+  if (header.predecessor !== undefined) encodePredecessor(block, header.predecessor)
+  if (header.version > 1) encodeVersion2(block, header)
+}
+
+function encodePredecessor(block: Buffer, predecessor: Predecessor): void {
+  const at = AT.predecessor
+  putU64(block, at, predecessor.id)
+  putU64(block, at + 8, predecessor.endOffset)
+  putU64(block, at + 16, predecessor.lastIndex)
+  block.writeUInt32LE(predecessor.commitCrc, at + 24)
+  block.writeDoubleLE(predecessor.minTimestamp, at + 32)
+  block.writeDoubleLE(predecessor.maxTimestamp, at + 40)
+  block.writeDoubleLE(predecessor.sealedAt, at + 48)
+  putU64(block, at + 56, predecessor.lastTerm)
+}
+
+function encodeVersion2(block: Buffer, { predecessor, epochBefore }: SegmentHeader): void {
+  putU64(block, AT.epochOffset, predecessor?.epochOffset ?? 0)
+  if (epochBefore === undefined) return
+  putU64(block, AT.epochBefore, epochBefore.counter)
+  block.write(epochBefore.id, AT.epochBefore + 8, 8, 'hex')
+  putU64(block, AT.epochBefore + 16, epochBefore.startIndex)
+}
+
+export function decodeSegmentHeader(bytes: Buffer): HeaderOutcome {
+  if (bytes.length < SEGMENT_HEADER_BYTES) return { kind: 'corrupt' }
+  const block = bytes.subarray(0, SEGMENT_HEADER_BYTES)
+  const state = openBlock(block, SEGMENT_MAGIC, LATEST_VERSION)
+  if (state.kind === 'unsupported') return { kind: 'unsupported', version: state.version }
+  if (state.kind !== 'ok' || block.readUInt32LE(AT.format) !== FORMAT_BINARY) return { kind: 'corrupt' }
+  scratch.bytes.set(block)
+  const header = readFields(state.version as FormatVersion)
+  return hasSafeNumbers(header) ? { kind: 'ok', header, contentStart: SEGMENT_HEADER_BYTES } : { kind: 'corrupt' }
+}
+
+/** What `putHeaderFields` wrote: `bytes` has at `at` what stood in the block from the start of the fields to their end. */
+export function getHeaderFields(bytes: Buffer, at: number, version: FormatVersion): SegmentHeader {
+  bytes.copy(scratch.bytes, HEADER_FIELDS.start, at, at + HEADER_FIELDS.end - HEADER_FIELDS.start)
+  return readFields(version)
+}
+
+/** The block that is being read; its views are made once. */
+const scratch = viewMemory(Buffer.alloc(SEGMENT_HEADER_BYTES))
+
+/** Text that one header has as the one before it: made of the bytes again only where they differ. */
+class RepeatedText {
+  readonly #at: number
+  readonly #kind: 'hex' | 'utf8'
+  #bytes: Buffer = Buffer.alloc(0)
+  #text = ''
+
+  constructor(at: number, kind: 'hex' | 'utf8') {
+    this.#at = at
+    this.#kind = kind
+  }
+
+  /** Of the `length` bytes in the scratch block. */
+  text(length: number): string {
+    const { bytes } = scratch
+    const at = this.#at
+    let same = length === this.#bytes.length
+    for (let i = 0; same && i < length; i++) same = bytes[at + i] === this.#bytes[i]
+    if (same) return this.#text
+    this.#bytes = Buffer.from(bytes.subarray(at, at + length))
+    this.#text = this.#bytes.toString(this.#kind)
+    return this.#text
+  }
+}
+
+const repeated = {
+  logId: new RepeatedText(AT.logId, 'hex'),
+  epochId: new RepeatedText(AT.epochId, 'hex'),
+  encoding: new RepeatedText(AT.encoding, 'utf8'),
+}
+
+/** By words, because a log of a thousand segments is opened in code that has hardly run before, where every call counts. */
+function readFields(version: FormatVersion): SegmentHeader {
+  const { bytes, words, doubles } = scratch
+  const u64 = (at: number): number => readU64(words, at >> 2)
+  const flags = words[AT.flags >> 2]!
+  const begins = (flags & FLAG_BEGINS) !== 0
+  const nameBytes = Math.min(words[AT.encodingLength >> 2]! >>> 0, ENCODING_NAME_MAX_BYTES)
+  return {
+    version,
+    logId: repeated.logId.text(16),
+    id: u64(AT.id),
+    firstIndex: u64(AT.firstIndex),
+    epoch: {
+      counter: u64(AT.epochCounter),
+      id: repeated.epochId.text(8),
+      startIndex: u64(AT.epochStart),
+    },
+    epochBefore: version === 1 ? undefined : readEpochBefore(),
+    format: 'binary',
+    encoding: repeated.encoding.text(nameBytes),
+    maxEntryBytes: u64(AT.maxEntry),
+    maxBatchBytes: u64(AT.maxBatch),
+    salt: bytes.toString('hex', AT.salt, AT.salt + 16),
+    createdAt: doubles[AT.createdAt >> 3]!,
+    publishedEnd: u64(AT.publishedEnd),
+    publishedLastIndex: u64(AT.publishedLast),
+    begins,
+    gap: (flags & FLAG_GAP) === 0 ? undefined : { firstIndex: u64(AT.gapFirst), lastIndex: u64(AT.gapLast) },
+    predecessor: begins ? undefined : readPredecessor(words, doubles),
+  }
+}
+
+function readEpochBefore(): Epoch | undefined {
+  const at = AT.epochBefore
+  const counter = readU64(scratch.words, at >> 2)
+  if (counter === 0) return undefined
+  return {
+    counter,
+    id: scratch.bytes.toString('hex', at + 8, at + 16),
+    startIndex: readU64(scratch.words, (at + 16) >> 2),
+  }
+}
+
+/** In the order that a new one has: an inventory keeps headers of text so too, and they are to be written as the same line. */
+function readPredecessor(words: Int32Array, doubles: Float64Array): Predecessor {
+  const word = AT.predecessor >> 2
+  const double = AT.predecessor >> 3
+  return {
+    id: readU64(words, word),
+    endOffset: readU64(words, word + 2),
+    lastIndex: readU64(words, word + 4),
+    commitCrc: words[word + 6]! >>> 0,
+    minTimestamp: doubles[double + 4]!,
+    maxTimestamp: doubles[double + 5]!,
+    lastTerm: readU64(words, word + 14),
+    epochOffset: readU64(words, AT.epochOffset >> 2),
+    sealedAt: doubles[double + 6]!,
+  }
+}
+
+/** Numbers are u64 on disk and JavaScript's safe integers in the interface: beyond them a header cannot be used. */
+export function hasSafeNumbers(header: SegmentHeader): boolean {
+  const { predecessor, epoch, epochBefore, gap } = header
+  // A header of text may say anything.
+  const safe = (value: number) => Number.isSafeInteger(value) && value >= 0
+  if (!safe(header.id) || !safe(header.firstIndex) || !safe(epoch.counter) || !safe(epoch.startIndex)) return false
+  if (!safe(header.publishedEnd) || !safe(header.publishedLastIndex)) return false
+  if (!safe(header.maxEntryBytes) || !safe(header.maxBatchBytes)) return false
+  if (epochBefore !== undefined && !(safe(epochBefore.counter) && safe(epochBefore.startIndex))) return false
+  if (gap !== undefined && !(safe(gap.firstIndex) && gap.firstIndex <= gap.lastIndex)) return false
+  if (gap !== undefined && gap.lastIndex !== header.firstIndex - 1) return false
+  if (predecessor === undefined) return true
+  if (!safe(predecessor.id) || !safe(predecessor.endOffset) || !safe(predecessor.lastIndex)) return false
+  return (
+    safe(predecessor.lastTerm) && safe(predecessor.epochOffset) && predecessor.commitCrc >>> 0 === predecessor.commitCrc
+  )
+}
+
+function putU64(block: Buffer, at: number, value: number): void {
+  block.writeBigUInt64LE(BigInt(value), at)
+}

@@ -1,0 +1,115 @@
+import { isUtf8 } from 'node:buffer'
+import { BufferView } from '../bytes/buffers.js'
+import { HEADS_AT, kernel } from '../bytes/wasm.js'
+import { putAscii } from './ndjson-digits.js'
+
+/* How data stand in a line of ndjson. */
+
+/**
+ * The bytes of the JSON string that stands at [start, end), a view where they stand there as they are; undefined where that is anything
+ * else.
+ */
+export function textPayload(bytes: Buffer, start: number, end: number): Buffer | undefined {
+  const [from, to] = [start + 1, end - 1]
+  if (to < from || bytes[start] !== QUOTE || bytes[to] !== QUOTE) return undefined
+  let high = 0
+  for (let i = from; i < to; i++) {
+    const byte = bytes[i]!
+    if (byte < FIRST_LETTER || byte === QUOTE || byte === BACKSLASH)
+      return parseText(bytes.toString('utf8', start, end))
+    high |= byte
+  }
+  const view = new BufferView(bytes.buffer, bytes.byteOffset + from, to - from)
+  // What is no UTF-8 was not written so.
+  return high < NOT_ASCII || isUtf8(view) ? view : undefined
+}
+
+/** The bytes of a JSON string; undefined for any other text. */
+function parseText(json: string): Buffer | undefined {
+  try {
+    const text: unknown = JSON.parse(json)
+    return typeof text === 'string' ? Buffer.from(text, 'utf8') : undefined
+  } catch {
+    return undefined // Not what was written; the line is damaged.
+  }
+}
+
+const QUOTE = 0x22
+const BACKSLASH = 0x5c
+/** Letters that a control character is written with: six, or two where there is a short form. All of them get the room of six. */
+export const ESCAPE_BYTES = 6
+
+/** Below it stand the control characters, which no JSON string holds as they are. */
+const FIRST_LETTER = 0x20
+const NOT_ASCII = 0x80
+const SHORT_FORMS: Readonly<Record<number, string>> = { 8: '\\b', 9: '\\t', 10: '\\n', 12: '\\f', 13: '\\r' }
+
+/**
+ * Writes text as the JSON string that JSON.stringify makes of it, with its key; returns the position behind it, or -1 where the bytes are
+ * no text.
+ */
+export function putText(bytes: Buffer, position: number, text: Uint8Array): number {
+  let high = 0
+  let escapes = 0
+  for (let i = 0; i < text.length; i++) {
+    const byte = text[i]!
+    high |= byte
+    if (byte < FIRST_LETTER || byte === QUOTE || byte === BACKSLASH) escapes++
+  }
+  if (high >= NOT_ASCII && !isUtf8(text)) return -1
+  let at = putAscii(bytes, position, '"text":"')
+  if (escapes > 0) at = putEscaped(bytes, at, text)
+  else {
+    bytes.set(text, at)
+    at += text.length
+  }
+  bytes[at] = QUOTE
+  return at + 1
+}
+
+function putEscaped(bytes: Buffer, position: number, text: Uint8Array): number {
+  let at = position
+  for (let i = 0; i < text.length; i++) {
+    const byte = text[i]!
+    if (byte < FIRST_LETTER) at = putAscii(bytes, at, SHORT_FORMS[byte] ?? `\\u${byte.toString(16).padStart(4, '0')}`)
+    else {
+      if (byte === QUOTE || byte === BACKSLASH) bytes[at++] = BACKSLASH
+      bytes[at++] = byte
+    }
+  }
+  return at
+}
+
+/** The kernel's view of text that is copied to where it can see it; -1 where there is no room for it, or no kernel. */
+export function showKernel(text: Uint8Array): number {
+  if (kernel === undefined || text.length >= kernel.scratch.length) return -1
+  kernel.scratch.set(text)
+  return HEADS_AT
+}
+
+/** Most bytes that text takes inside of a JSON string. */
+export function escapedBytes(payload: Uint8Array): number {
+  const address = showKernel(payload)
+  if (address >= 0 && kernel!.isPlain(address, address + payload.length) !== 0) return payload.length
+  let bytes = payload.length
+  for (let i = 0; i < payload.length; i++) {
+    const byte = payload[i]!
+    if (byte < 0x20) bytes += ESCAPE_BYTES - 1
+    else if (byte === QUOTE || byte === BACKSLASH) bytes++
+  }
+  return bytes
+}
+
+const BRACE = 0x7d
+
+/** The position behind the headers that begin at `at`: an object whose members are strings; `end` where they do not end before. */
+export function endOfHeaders(bytes: Buffer, at: number, end: number): number {
+  let inString = false
+  for (let i = at; i < end; i++) {
+    const byte = bytes[i]
+    if (byte === BACKSLASH) i++
+    else if (byte === QUOTE) inString = !inString
+    else if (byte === BRACE && !inString) return i + 1
+  }
+  return end
+}

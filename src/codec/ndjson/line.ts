@@ -1,0 +1,145 @@
+import type { Entry } from '../../core/types.js'
+import { BufferView, type Place } from '../bytes/buffers.js'
+import type { Window } from '../bytes/memory.js'
+import { type EntryFields, FLAG_ENDS_BATCH, FLAG_HAS_HEADERS } from '../record/format.js'
+import { splitStored, storedPayload } from '../record/stored-payload.js'
+import { endOfHeaders, textPayload } from './data.js'
+import { parseLineHead } from './ndjson-line-head.js'
+import { findSeal } from './trailer.js'
+
+/* A line of an entry; ndjson.ts draws it. */
+
+const KEY_BEHIND_HEADERS = /^,"(data|base64|text)":/
+export const ENTRY_PREFIX_MAX_BYTES = 256
+const NEWLINE = 10
+const BRACE = 0x7d
+
+/** A line's fields and where its data lie in the window. */
+export interface Line {
+  fields: EntryFields
+  checksum: number
+  /** Where the text of the headers lies; two times the same where there are none. */
+  headersAt: number
+  headersEnd: number
+  key: 'data' | 'base64' | 'text'
+  dataAt: number
+  dataEnd: number
+}
+
+/** Reads the line at `position`; undefined when it is not an entry's. `limit`: the window holds nothing behind it. */
+export function parseLine({ bytes }: Window, position: number, limit: number): Line | undefined {
+  const found = bytes.indexOf(NEWLINE, position)
+  return parseLineTo(bytes, position, found < 0 || found >= limit ? limit : found)
+}
+
+/** As `parseLine`, of a line that ends at `end`, in front of its newline. */
+export function parseLineTo(bytes: Buffer, position: number, end: number): Line | undefined {
+  if (end <= position || bytes[end - 1] !== BRACE) return undefined
+  const head = parseLineHead(bytes, position, end)
+  const place = head && placeOfData(bytes, { at: head.end, end }, head.key)
+  if (place === undefined) return undefined
+  const { fields, checksum } = head!
+  const { headersAt, headersEnd, key, dataAt } = place
+  if (headersEnd > headersAt !== ((fields.flags & FLAG_HAS_HEADERS) !== 0)) return undefined
+  const dataEnd = findSeal(bytes, dataAt, end)?.position ?? end - 1
+  return { fields, checksum, headersAt, headersEnd, key, dataAt, dataEnd }
+}
+
+/** Where a line's headers and its data begin, `at` being behind its first key of these. */
+function placeOfData(
+  bytes: Buffer,
+  { at, end }: { at: number; end: number },
+  key: string,
+): Pick<Line, 'headersAt' | 'headersEnd' | 'key' | 'dataAt'> | undefined {
+  if (key !== 'headers') return { headersAt: at, headersEnd: at, key: key as Line['key'], dataAt: at }
+  const headersEnd = endOfHeaders(bytes, at, end)
+  const match = KEY_BEHIND_HEADERS.exec(bytes.toString('latin1', headersEnd, Math.min(end, headersEnd + 16)))
+  if (match === null) return undefined
+  return { headersAt: at, headersEnd, key: match[1] as Line['key'], dataAt: headersEnd + match[0].length }
+}
+
+/** What a line stores, with its headers where it has some. Undefined when it is not what was written. */
+export function payloadOf({ bytes }: Window, line: Line): Buffer | undefined {
+  const data = dataOf(bytes, line)
+  if (data === undefined || line.headersAt === line.headersEnd) return data
+  const { buffer, byteOffset, length } = storedPayload(bytes.subarray(line.headersAt, line.headersEnd), data)
+  return Buffer.from(buffer, byteOffset, length)
+}
+
+/** The data of a line: a view where they are inline. Undefined when they are not what was written. */
+function dataOf(bytes: Buffer, { dataAt, dataEnd, key }: Line): Buffer | undefined {
+  if (key === 'data') return bytes.subarray(dataAt, dataEnd)
+  if (key === 'text') return textPayload(bytes, dataAt, dataEnd)
+  const text = bytes.toString('latin1', dataAt + 1, dataEnd - 1)
+  const payload = Buffer.from(text, 'base64')
+  return payload.toString('base64') === text ? payload : undefined
+}
+
+/*
+ * Most data stand in their lines as they are, between a head of numbers alone. Whoever checks such a line notes where they lie, as the
+ * kernel does: how long the line is before them (8 bits) and how long they are (24). 0 stands for any other line.
+ */
+const MAX_HEAD_BYTES = 255
+const MAX_DATA_BYTES = 0xffffff
+/** Numbers of no more than 15 digits, which `passNumber` reads exactly. */
+const LIMIT = 1e15
+
+/** `dataBytes`: how long the line's data proved to be. */
+export function textPlaceOf({ fields, key, dataAt, dataEnd }: Line, position: number, dataBytes: number): number {
+  const { index, term, timestamp, flags } = fields
+  const quote = key === 'text' ? 1 : 0
+  const headBytes = dataAt + quote - position
+  // An escape is longer than what it stands for.
+  const isPlain = flags <= FLAG_ENDS_BATCH && dataBytes === dataEnd - dataAt - 2 * quote && key !== 'base64'
+  const isShort = index < LIMIT && term < LIMIT && timestamp < LIMIT && timestamp >= 0 && Number.isInteger(timestamp)
+  if (!isPlain || !isShort || headBytes > MAX_HEAD_BYTES || dataBytes > MAX_DATA_BYTES) return 0
+  return (headBytes << 24) | dataBytes
+}
+
+/** The entry of a line that was checked at `position`, whose data lie at `textPlace` of it. */
+export function plainEntry(
+  bytes: Buffer,
+  { buffer, byteOffset }: Place,
+  { position, textPlace, index }: { position: number; textPlace: number; index: number },
+): Entry<Buffer> {
+  passed = position
+  passNumber(bytes, INDEX_BYTES)
+  const term = passNumber(bytes, TERM_BYTES)
+  const timestamp = passNumber(bytes, TIMESTAMP_BYTES)
+  passNumber(bytes, FLAGS_BYTES)
+  const checksum = passNumber(bytes, CHECKSUM_BYTES)
+  const dataAt = byteOffset + position + (textPlace >>> 24)
+  return { index, term, timestamp, data: new BufferView(buffer, dataAt, textPlace & MAX_DATA_BYTES), checksum }
+}
+
+const INDEX_BYTES = '{"index":'.length
+const TERM_BYTES = ',"term":'.length
+const TIMESTAMP_BYTES = ',"timestamp":'.length
+const FLAGS_BYTES = ',"flags":'.length
+const CHECKSUM_BYTES = ',"checksum":'.length
+const COMMA = 0x2c
+const ZERO = 0x30
+/** Where the reading of a head has come to. */
+let passed = 0
+
+/** The number that follows so many bytes of key and ends at a comma. */
+function passNumber(bytes: Buffer, keyBytes: number): number {
+  let at = passed + keyBytes
+  let value = 0
+  for (let byte = bytes[at]!; byte !== COMMA; byte = bytes[++at]!) value = value * 10 + byte - ZERO
+  passed = at
+  return value
+}
+
+/** Undefined where its headers are none. */
+export function entryFrom({ fields, checksum }: Line, payload: Buffer): Entry<Buffer> | undefined {
+  const { index, term, timestamp, transactionId, flags } = fields
+  const entry: Entry<Buffer> = { index, term, timestamp, data: payload, checksum }
+  if (transactionId !== undefined) entry.transactionId = transactionId
+  return (flags & FLAG_HAS_HEADERS) === 0 ? entry : withHeaders(entry)
+}
+
+function withHeaders(entry: Entry<Buffer>): Entry<Buffer> | undefined {
+  const parts = splitStored(entry.data)
+  return parts && Object.assign(entry, parts)
+}

@@ -1,0 +1,316 @@
+import { setImmediate } from '../util/timers.js'
+import type { Encoding, FollowOptions, Logger, WalOptions } from './types.js'
+import {
+  checkOptions,
+  integerOf,
+  invalidOption,
+  type OptionRule,
+  objectWith,
+  oneOf,
+  optionsOf,
+  rules,
+  show,
+} from './validate.js'
+
+/** How often a commit is followed by a sync. */
+export type SyncPolicy = { kind: 'always' } | { kind: 'interval'; intervalMs: number } | { kind: 'never' }
+
+/** What goes by itself, and what is waited for before it does. */
+export interface ResolvedRetention {
+  readonly limits: RetentionLimits
+  readonly holdForConsumers: boolean | readonly string[]
+  readonly maxHeldBytes: number
+  readonly archive: NonNullable<WalOptions['retention']>['archive']
+}
+
+/** Infinity where nothing was asked for. */
+export interface RetentionLimits {
+  /** Segments of the log, the active one included. */
+  readonly maxSegments: number
+  /** Used bytes of all segments, the active one included. */
+  readonly maxBytes: number
+  /** Counted from a segment's sealing. */
+  readonly maxAgeMs: number
+}
+
+/** Every option with its value; frozen. docs/reference/semantics.md says what each means. */
+export interface ResolvedOptions<In, Out> {
+  readonly encoding: Encoding<In, Out>
+  /** Undefined: whatever is stored, binary at creation. */
+  readonly format: WalOptions['format']
+  readonly formatVersion: NonNullable<WalOptions['formatVersion']>
+  readonly sync: SyncPolicy
+  readonly segmentMaxBytes: number
+  readonly rotation: NonNullable<WalOptions['rotation']>
+  /** Undefined: everything is kept. */
+  readonly retention: ResolvedRetention | undefined
+  readonly highWaterMark: number
+  /** 0: a paused log never tries by itself. */
+  readonly resumeRetryMs: number
+  /** 0: no space is held back. */
+  readonly reserveBytes: number
+  /** 'auto' is narrowed to 'buffered' where direct I/O cannot be meant. */
+  readonly io: NonNullable<WalOptions['io']>
+  /** Memory for what makes reads quick: offset tables of sealed segments, and the last commits for those who follow. */
+  readonly readCacheBytes: number
+  /** Whether a thread of its own writes, and not libuv's pool. */
+  readonly writerThread: boolean
+  readonly maxEntryBytes: number
+  readonly maxBatchBytes: number
+  readonly recovery: NonNullable<WalOptions['recovery']>
+  readonly startIndex: number
+  readonly createIfMissing: boolean
+  readonly transaction: { readonly timeoutMs: number; readonly maxEntries: number }
+  readonly replicas: { readonly acknowledge: number; readonly timeoutMs: number }
+  readonly lock: WalOptions['lock']
+  readonly lockTimeoutMs: number
+  /** Undefined: 0600, and nobody is told where that is not kept. */
+  readonly fileMode: number | undefined
+  readonly signal: AbortSignal | undefined
+  /** Infinity: never. */
+  readonly slowSyncMs: number
+  readonly logger: Logger
+}
+
+const MIB = 1 << 20
+/** Room for the offset tables of eight million entries, and the last four megabytes. */
+export const DEFAULT_READ_CACHE_BYTES = 36 * MIB
+/** Lengths are 32 bits on disk and commits are laid out in one run of memory: this bounds both. */
+const LARGEST_BATCH = 1 << 30
+const LARGEST_SEGMENT = 8 * 1024 * MIB
+const ENCODING_NAME_MAX_BYTES = 64
+const LONGEST_INTERVAL_MS = 0x7fffffff
+const MAX_HELD_BYTES = 8 * 1024 * MIB
+const MAX_ENTRY_BYTES = 16 * MIB
+const MAX_BATCH_BYTES = 64 * MIB
+
+const encodingRule: OptionRule = {
+  must: 'be an object with name, encode() and decode(), such as json()',
+  isType: value => {
+    const { name, encode, decode } = Object(value)
+    return typeof name === 'string' && typeof encode === 'function' && typeof decode === 'function'
+  },
+}
+
+const followEncodingRule: OptionRule = {
+  must: `${encodingRule.must}, or 'stored'`,
+  isType: value => typeof value === 'string' || encodingRule.isType(value),
+  holds: value => typeof value !== 'string' || value === 'stored',
+}
+
+const syncRule: OptionRule = {
+  must: "be 'always', 'never' or { intervalMs }",
+  isType: value => typeof value === 'string' || (typeof value === 'object' && value !== null),
+  holds: value => typeof value !== 'string' || value === 'always' || value === 'never',
+  options: { intervalMs: { ...integerOf(1, LONGEST_INTERVAL_MS), required: true } },
+}
+
+const triggerRule: OptionRule = {
+  must: 'have subscribe() or be an AsyncIterable',
+  isType: value => {
+    const { subscribe, [Symbol.asyncIterator]: iterate } = Object(value)
+    return typeof subscribe === 'function' || typeof iterate === 'function'
+  },
+}
+
+const holdRule: OptionRule = {
+  must: 'be true, false or an array of names of consumers',
+  isType: value =>
+    typeof value === 'boolean' || (Array.isArray(value) && value.every(name => typeof name === 'string')),
+}
+
+/** The mode of new files. */
+export const fileModeRule: OptionRule = {
+  must: 'be a mode from 0o600 to 0o777 that lets the owner read and write',
+  isType: value => typeof value === 'number',
+  holds: value =>
+    Number.isInteger(value) && Number(value) >= 0 && Number(value) <= 0o777 && (Number(value) & 0o600) === 0o600,
+}
+
+const retentionRules = {
+  maxSegments: integerOf(1),
+  maxBytes: integerOf(1),
+  maxAgeMs: integerOf(1),
+  holdForConsumers: holdRule,
+  maxHeldBytes: integerOf(0),
+  archive: rules.function,
+}
+
+/** What every reader of a log takes. */
+const sharedRules = {
+  encoding: encodingRule,
+  readCacheBytes: integerOf(0),
+  logger: objectWith('debug', 'info', 'warn', 'error'),
+  fileSystem: rules.fileSystem,
+}
+
+export const walRules = {
+  sync: syncRule,
+  format: oneOf('binary', 'ndjson'),
+  formatVersion: integerOf(1, 2),
+  ...sharedRules,
+  segmentMaxBytes: integerOf(1, LARGEST_SEGMENT),
+  rotation: optionsOf({ maxEntries: integerOf(1), maxAgeMs: integerOf(1), trigger: triggerRule }),
+  retention: optionsOf(retentionRules),
+  highWaterMark: integerOf(1),
+  resumeRetryMs: integerOf(0, LONGEST_INTERVAL_MS),
+  reserveBytes: integerOf(0, 1 << 30),
+  maxEntryBytes: integerOf(1, LARGEST_BATCH),
+  maxBatchBytes: integerOf(1, LARGEST_BATCH),
+  writerThread: rules.boolean,
+  io: oneOf('auto', 'direct', 'buffered'),
+  recovery: oneOf('tolerate-torn-tail', 'strict'),
+  startIndex: integerOf(1, Number.MAX_SAFE_INTEGER - 1),
+  createIfMissing: rules.boolean,
+  transaction: optionsOf({ timeoutMs: rules.timeout, maxEntries: integerOf(1, 0xffffffff) }),
+  replicas: optionsOf({ acknowledge: integerOf(0, 1000), timeoutMs: rules.timeout }),
+  lock: objectWith('acquire'),
+  lockTimeoutMs: rules.patience,
+  fileMode: fileModeRule,
+  signal: rules.signal,
+  slowSyncMs: rules.timeout,
+}
+
+/** Checks what the user gave and fills in the defaults. Throws WAL_INVALID_OPTION, or a TypeError for a wrong type. */
+export function resolveOptions<In, Out>(
+  given: WalOptions & { encoding?: Encoding<In, Out> },
+  defaultEncoding: Encoding<In, Out>,
+): ResolvedOptions<In, Out> {
+  checkOptions('openWal()', given, walRules)
+  const { encoding = defaultEncoding, startIndex = 1, createIfMissing = true, recovery = 'tolerate-torn-tail' } = given
+  checkEncodingName('openWal()', encoding)
+  return Object.freeze({
+    encoding,
+    format: given.format,
+    formatVersion: given.formatVersion ?? 2,
+    sync: resolveSync(given.sync),
+    segmentMaxBytes: given.segmentMaxBytes ?? 64 * MIB,
+    rotation: { ...given.rotation },
+    retention: resolveRetention(given.retention),
+    highWaterMark: given.highWaterMark ?? 8 * MIB,
+    resumeRetryMs: given.resumeRetryMs ?? 1000,
+    reserveBytes: given.reserveBytes ?? 256 * 1024,
+    ...resolveLargest(given),
+    readCacheBytes: given.readCacheBytes ?? DEFAULT_READ_CACHE_BYTES,
+    writerThread: given.writerThread ?? false,
+    recovery,
+    startIndex,
+    io: resolveIo(given),
+    createIfMissing,
+    transaction: { timeoutMs: 30_000, maxEntries: 1000, ...withoutUndefined(given.transaction) },
+    replicas: { acknowledge: 0, timeoutMs: 10_000, ...withoutUndefined(given.replicas) },
+    lock: given.lock,
+    lockTimeoutMs: given.lockTimeoutMs ?? 0,
+    fileMode: given.fileMode,
+    signal: given.signal,
+    slowSyncMs: given.slowSyncMs ?? 1000,
+    logger: resolveLogger(given.logger),
+  })
+}
+
+/** A batch of several entries may be held to less than the default of one entry; two numbers that contradict each other are a slip. */
+function resolveLargest(given: WalOptions): { maxEntryBytes: number; maxBatchBytes: number } {
+  const { maxEntryBytes = MAX_ENTRY_BYTES } = given
+  const { maxBatchBytes = Math.max(MAX_BATCH_BYTES, maxEntryBytes) } = given
+  if (given.maxEntryBytes === undefined || maxBatchBytes >= maxEntryBytes) return { maxEntryBytes, maxBatchBytes }
+  throw invalidOption(
+    `Option 'maxBatchBytes' of openWal() must be maxEntryBytes (${maxEntryBytes}) or more, got ${maxBatchBytes}`,
+  )
+}
+
+/** Every option of `followWal` with its value. */
+/** 'stored': that of this package whose name the log was written under. */
+export type FollowEncoding = Encoding<never, unknown> | 'stored'
+
+export interface ResolvedFollowOptions {
+  readonly encoding: FollowEncoding
+  readonly pollIntervalMs: number
+  readonly waitForLog: boolean
+  readonly signal: AbortSignal | undefined
+  readonly readCacheBytes: number
+  readonly logger: Logger
+}
+
+export const followRules = {
+  pollIntervalMs: integerOf(1, LONGEST_INTERVAL_MS),
+  waitForLog: rules.boolean,
+  signal: rules.signal,
+  ...sharedRules,
+  encoding: followEncodingRule,
+}
+const POLL_INTERVAL_MS = 25
+
+/** As `resolveOptions`, for what `followWal` takes. */
+export function resolveFollowOptions(
+  given: FollowOptions & { encoding?: FollowEncoding },
+  defaultEncoding: Encoding<never, unknown>,
+): ResolvedFollowOptions {
+  checkOptions('followWal()', given, followRules)
+  const { encoding = defaultEncoding } = given
+  if (encoding !== 'stored') checkEncodingName('followWal()', encoding)
+  return {
+    encoding,
+    pollIntervalMs: given.pollIntervalMs ?? POLL_INTERVAL_MS,
+    waitForLog: given.waitForLog ?? false,
+    signal: given.signal,
+    readCacheBytes: given.readCacheBytes ?? DEFAULT_READ_CACHE_BYTES,
+    logger: resolveLogger(given.logger),
+  }
+}
+
+function checkEncodingName(call: string, { name }: Encoding<never, unknown>): void {
+  const length = Buffer.byteLength(name)
+  if (length > 0 && length <= ENCODING_NAME_MAX_BYTES) return
+  throw invalidOption(
+    `Option 'encoding.name' of ${call} must be 1 to ${ENCODING_NAME_MAX_BYTES} bytes long, got ${show(name)}`,
+  )
+}
+
+function resolveSync(value: WalOptions['sync'] = 'always'): SyncPolicy {
+  return typeof value === 'string' ? { kind: value } : { kind: 'interval', intervalMs: value.intervalMs }
+}
+
+/** Direct writes are durable one by one: of use only where every commit is to be, and in the format that fills blocks. */
+function resolveIo({ io = 'auto', sync, format }: WalOptions): NonNullable<WalOptions['io']> {
+  const fits = (sync === undefined || sync === 'always') && format !== 'ndjson'
+  if (io !== 'direct' || fits) return fits ? io : 'buffered'
+  throw invalidOption(
+    "Option 'io' of openWal() must be 'auto' or 'buffered' unless sync is 'always' and format 'binary', got 'direct'",
+  )
+}
+
+function resolveRetention(value: WalOptions['retention']): ResolvedRetention | undefined {
+  if (value === undefined) return undefined
+  const { maxSegments = Infinity, maxBytes = Infinity, maxAgeMs = Infinity } = value
+  const { holdForConsumers = true, maxHeldBytes = MAX_HELD_BYTES, archive } = value
+  return { limits: { maxSegments, maxBytes, maxAgeMs }, holdForConsumers, maxHeldBytes, archive }
+}
+
+/** The logger that was given; undefined for none. */
+export function loggerOf({ logger }: { logger: Logger }): Logger | undefined {
+  return logger === SILENT ? undefined : logger
+}
+
+const SILENT: Logger = { debug() {}, info() {}, warn() {}, error() {} }
+
+function resolveLogger(value: Logger | undefined): Logger {
+  return value === undefined ? SILENT : shielded(value)
+}
+
+/** What a logger throws is an uncaught exception of the program, in a later turn: never the log's business. */
+function shielded(logger: Logger): Logger {
+  const shield = (level: keyof Logger) => (fields: object, message?: string) => {
+    try {
+      logger[level](fields, message)
+    } catch (error) {
+      setImmediate(() => {
+        throw error
+      })
+    }
+  }
+  return { debug: shield('debug'), info: shield('info'), warn: shield('warn'), error: shield('error') }
+}
+
+function withoutUndefined<T extends object>(given: T | undefined): Partial<T> {
+  return Object.fromEntries(Object.entries(given ?? {}).filter(([, value]) => value !== undefined)) as Partial<T>
+}

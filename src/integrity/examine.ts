@@ -1,0 +1,43 @@
+import { createFormat } from '../codec/create-format.js'
+import type { VerifyOptions } from '../core/types.js'
+import type { FileSystem } from '../file-system/types.js'
+import { type Lineage, traceLineage } from './lineage.js'
+import { linkFindings } from './lost-range.js'
+import { type Survey, surveyLog } from './survey.js'
+import { targetsOf } from './targets.js'
+import { isOk, type Verified, verifyTargets } from './verification.js'
+
+/** All that is known of a log after one look at all of it. */
+export interface Examined {
+  survey: Survey
+  lineage: Lineage
+  /** With the findings of survey and links, too. */
+  report: Verified['report']
+  verdicts: Verified['verdicts']
+}
+
+/**
+ * Surveys, links and reads a log once, from outside. `segment`: only that one is read, and those in front of missing ones, for somebody
+ * who knows that something is wrong there.
+ */
+export async function examineLog(
+  fs: FileSystem,
+  directory: string,
+  options: VerifyOptions,
+  segment?: string,
+): Promise<Examined> {
+  const survey = await surveyLog(fs, directory, createFormat)
+  const lineage = traceLineage(survey)
+  const read = new Set([segment, ...lineage.noted.map(({ follows }) => follows?.path)])
+  const { report, verdicts } = await verifyTargets({
+    fs,
+    format: survey.format,
+    targets: targetsOf(survey, lineage).filter(({ path }) => segment === undefined || read.has(path)),
+    firstIndex: lineage.firstIndex,
+    options,
+    check: () => undefined,
+    hasLeft: () => false,
+  })
+  const findings = [...linkFindings(survey, lineage, verdicts), ...report.findings]
+  return { survey, lineage, report: { ...report, findings, ok: isOk(findings) }, verdicts }
+}

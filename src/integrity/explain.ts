@@ -1,0 +1,34 @@
+import { WalError } from '../core/errors.js'
+import type { Finding } from '../core/types.js'
+import type { FileSystem } from '../file-system/types.js'
+import { examineLog } from './examine.js'
+
+/**
+ * An opening gives up at the first thing that is wrong, often before it knows how much that is. So that it names the same lost entries as
+ * verifying and repairing do, the segment concerned is read once more, damage and all. What goes wrong with that changes nothing.
+ */
+export async function explainDamage(fs: FileSystem, directory: string, error: unknown): Promise<unknown> {
+  if (!(error instanceof WalError) || error.code !== 'WAL_CORRUPT' || error.segment === undefined) return error
+  if (error.kind !== 'missing' && error.kind !== 'corrupt') return error
+  try {
+    const { report } = await examineLog(fs, directory, {}, error.segment)
+    const found = report.findings.find(finding => isSame(finding, error))
+    return found === undefined ? error : withRangeOf(error, found)
+  } catch {
+    // The first error is what the caller has to hear of.
+    return error
+  }
+}
+
+function isSame({ kind, segment, lastIndex }: Finding, error: WalError): boolean {
+  return kind === error.kind && segment === error.segment && lastIndex !== undefined
+}
+
+function withRangeOf(error: WalError, { firstIndex, lastIndex }: Finding): WalError {
+  if (firstIndex === undefined || (firstIndex === error.firstIndex && lastIndex === error.lastIndex)) return error
+  const { kind, segment, offset, message, cause } = error
+  const lost = `Entries ${firstIndex} to ${lastIndex} are lost.`
+  const details = { kind: kind!, segment: segment!, firstIndex, ...(lastIndex !== undefined && { lastIndex }) }
+  const place = { ...(offset !== undefined && { offset }), ...(cause !== undefined && { cause }) }
+  return new WalError('WAL_CORRUPT', `${message} ${lost}`, { ...details, ...place })
+}

@@ -1,0 +1,55 @@
+import type { Finding } from '../core/types.js'
+import type { LinkFinding } from '../segments/catalog/links.js'
+import type { Lineage } from './lineage.js'
+import type { Survey } from './survey.js'
+import type { Verdict } from './verify-segment.js'
+
+/**
+ * What the links of a log show, with the ranges that only its content can tell: the entries of missing segments begin behind the last one
+ * of the segment in front of them. A segment that is there and has no readable header is one damage, and no missing segment beside it.
+ */
+export function linkFindings(survey: Survey, { noted }: Lineage, verdicts: readonly Verdict[]): Finding[] {
+  const headerless = new Map(survey.headerless.map(file => [file.id, file.path]))
+  const ranged = noted.map(note => ({ note, finding: withRange(survey, note, verdicts) }))
+  const explained = new Map<string, Finding>()
+  for (const { note, finding } of ranged) {
+    const path = note.missingId === undefined ? undefined : headerless.get(note.missingId)
+    if (path !== undefined) explained.set(path, finding)
+  }
+  const others = ranged.map(({ finding }) => finding).filter(finding => ![...explained.values()].includes(finding))
+  return [...survey.findings.map(finding => headerFinding(finding, explained)), ...others]
+}
+
+function headerFinding(finding: Finding, explained: ReadonlyMap<string, Finding>): Finding {
+  const range = finding.kind === 'corrupt' && finding.segment !== undefined ? explained.get(finding.segment) : undefined
+  if (range?.lastIndex === undefined) return finding
+  // The name says where it begins, unless that was in doubt too.
+  const firstIndex = finding.firstIndex ?? range.firstIndex!
+  return range.lastIndex < firstIndex ? finding : { ...finding, firstIndex, lastIndex: range.lastIndex }
+}
+
+function withRange(survey: Survey, { finding, follows }: LinkFinding, verdicts: readonly Verdict[]): Finding {
+  const before = verdicts.find(({ target }) => target.path === follows?.path)
+  if (before === undefined) return finding
+  const firstIndex = before.info.lastIndex + 1
+  const named = finding.lastIndex
+  const lastIndex = named ?? lastKnown(survey)
+  if (lastIndex < firstIndex)
+    return { ...withoutRange(finding), message: `${finding.message} ${unknownEnd(firstIndex)}` }
+  const isLeast = named === undefined && !survey.manifest.closed
+  const lost = `Entries ${firstIndex} to ${lastIndex}${isLeast ? ' at least' : ''} are lost.`
+  return { ...finding, firstIndex, lastIndex, message: `${finding.message} ${lost}` }
+}
+
+function withoutRange({ firstIndex: _, lastIndex: __, ...finding }: Finding): Finding {
+  return finding
+}
+
+function unknownEnd(firstIndex: number): string {
+  return `What it held, from entry ${firstIndex} on if anything, is lost; nothing says how much that was.`
+}
+
+/** The last entry that anything beside the segments knows to have been durable; later ones may have been. */
+function lastKnown({ manifest, mark, isManifestRebuilt }: Survey): number {
+  return Math.max(isManifestRebuilt ? 0 : manifest.floor.index, mark?.index ?? 0)
+}

@@ -1,0 +1,332 @@
+import { randomBytes } from 'node:crypto'
+import { resolve } from 'node:path'
+import { createFormat } from '../codec/create-format.js'
+import type { Epoch } from '../codec/record/format.js'
+import { planPlaces, storePlaces } from '../consumers/carry.js'
+import { examineCheckpoints } from '../consumers/examine.js'
+import { WalError } from '../core/errors.js'
+import type { Entry, Finding, IndexRange, Progress, RepairedConsumer, RepairReport } from '../core/types.js'
+import { checkArgument, checkOptions, invalidOption, oneOf, rules } from '../core/validate.js'
+import { withModeOf } from '../file-system/file-mode.js'
+import { withIoErrors } from '../file-system/io-error.js'
+import { nodeFileSystem } from '../file-system/node.js'
+import type { FileSystem } from '../file-system/types.js'
+import { Draft } from '../segments/backup/staging-directory.js'
+import { readCatalog } from '../segments/catalog/load.js'
+import { CONSUMERS_NAME, classifyNames, MANIFEST_NAME } from '../segments/model/name.js'
+import { ContentReader } from '../segments/reading/direct-reader.js'
+import { takeLock } from '../segments/writing/lock.js'
+import { abortable } from '../util/abort.js'
+import { type Clock, systemClock } from '../util/clock.js'
+import { type Examined, examineLog } from './examine.js'
+import { planRepair, type RepairPlan, type Source } from './repair-plan.js'
+import { RepairedLog } from './repaired-log.js'
+import { walkCommits, walkEntries } from './salvage.js'
+import { epochsOf, withoutTakenBack } from './source-epochs.js'
+import type { CommitContent } from './write-commit.js'
+
+export interface RepairOptions {
+  /**
+   * `'truncate-at-damage'`: keeps what lies before the first damage. `'salvage'`: keeps every entry that can be verified, also behind
+   * damage, and declares what is missing between them as gaps.
+   */
+  strategy: 'truncate-at-damage' | 'salvage'
+  /** Only tells what would be done. Default true. */
+  dryRun?: boolean
+  /** Directory of the repaired log; must not exist. Default: `<directory>.repaired`. */
+  output?: string
+  signal?: AbortSignal
+  onProgress?: (progress: Progress) => void
+  /** The FileSystem of walrus-wal/testing. Default: the real one. */
+  fileSystem?: unknown
+}
+
+const optionRules = {
+  strategy: { ...oneOf('truncate-at-damage', 'salvage'), required: true as const },
+  dryRun: rules.boolean,
+  output: rules.path,
+  signal: rules.signal,
+  onProgress: rules.function,
+  fileSystem: rules.fileSystem,
+}
+
+/**
+ * Copies what can be kept of a damaged log into a new directory, as a log of its own with a new id; the damaged one stays as it is. Works
+ * without a readable manifest too: the log's extent is then taken from its segments (the finding of kind 'manifest' has the first
+ * index that was assumed). An end that was torn is left out, as opening would leave it out. Consumers go on where they were, at most
+ * behind the last entry that was kept; positions that views hold are good up to the first entry that was lost, and `lost: 'after'` behind
+ * it. New files have the mode that those of the damaged log have. Can be killed and run again: nothing stands under the output's name before all of it is durable.
+ *
+ * With `dryRun` it takes no lock and may run beside a writer. Otherwise it holds the log's lock meanwhile (where that file cannot be
+ * written, on a read-only file system, without).
+ *
+ * Rejects with WAL_NOT_FOUND, WAL_LOCKED, WAL_UNSUPPORTED_VERSION, WAL_NO_SPACE, WAL_IO, WAL_INVALID_OPTION (also for an output that
+ * exists), or the signal's reason.
+ */
+export function repairWal(directory: string, options: RepairOptions): Promise<RepairReport> {
+  return repairUntil(undefined, directory, options)
+}
+
+/** As `repairWal`, of a log that ends in front of the first entry for which that is true. */
+export async function repairUntil(
+  isBehind: Repair['isBehind'],
+  directory: string,
+  options: RepairOptions,
+): Promise<RepairReport> {
+  checkArgument('repairWal()', 'directory', directory, rules.directory)
+  checkOptions('repairWal()', options, optionRules)
+  options.signal?.throwIfAborted()
+  const path = resolve(directory)
+  const repair: Repair = {
+    fs: (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem,
+    clock: systemClock,
+    directory: path,
+    output: options.output === undefined ? `${path}.repaired` : resolve(options.output),
+    options,
+    isBehind,
+  }
+  return abortable(
+    withIoErrors('repairing the log in', path, () => run(repair)),
+    options.signal,
+  )
+}
+
+interface Repair {
+  fs: FileSystem
+  clock: Clock
+  directory: string
+  output: string
+  options: RepairOptions
+  isBehind: ((entry: Entry<Buffer>) => boolean) | undefined
+}
+
+async function run(repair: Repair): Promise<RepairReport> {
+  const { dryRun = true } = repair.options
+  await refuseExisting(repair)
+  if (dryRun) return repairTo(repair, await examine(repair, 1), undefined)
+  const release = await lockSource(repair)
+  try {
+    return await repairForGood(repair, await examine(repair, 2))
+  } finally {
+    await release()
+  }
+}
+
+async function refuseExisting({ fs, output }: Repair): Promise<void> {
+  if ((await fs.stat(output)) === undefined) return
+  throw invalidOption(
+    `Option 'output' of repairWal() must name nothing that exists, got '${output}': move that away first`,
+  )
+}
+
+/** Errors of a lock file that may not be written: then no writer can be at work through this path either. */
+const NOT_WRITABLE = new Set(['EROFS', 'EACCES', 'EPERM'])
+
+async function lockSource({ fs, clock, directory }: Repair): Promise<() => Promise<void>> {
+  // Taking the lock makes its file, which a directory without a log must not get.
+  await examineNames(fs, directory)
+  const how = { lock: undefined, timeoutMs: 0, signal: undefined, advice: 'Close it there first.' }
+  try {
+    return (await takeLock({ fs, clock, directory, ...how })).release
+  } catch (error) {
+    const { cause } = error as { cause?: NodeJS.ErrnoException }
+    if (NOT_WRITABLE.has(String(cause?.code))) return async () => undefined
+    throw error
+  }
+}
+
+async function examineNames(fs: FileSystem, directory: string): Promise<void> {
+  const found = await fs.stat(directory)
+  const { hasManifest, segments } = found === undefined ? classifyNames([]) : await readCatalog(fs, directory)
+  if (!hasManifest && segments.length === 0) throw new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
+}
+
+/** `passes`: how often the log will have been read in the end, for those who watch the progress. */
+function examine({ fs, directory, options: { signal, onProgress } }: Repair, passes: number): Promise<Examined> {
+  return examineLog(fs, directory, {
+    ...(signal && { signal }),
+    onProgress: ({ done, total, unit }) => onProgress?.({ done, total: total * passes, unit }),
+  })
+}
+
+async function repairForGood(asked: Repair, examined: Examined): Promise<RepairReport> {
+  const { output } = asked
+  const newest = examined.survey.files.at(-1)?.path ?? `${asked.directory}/${MANIFEST_NAME}`
+  // Whoever may follow the log may follow the repaired one.
+  const fs = await withModeOf(asked.fs, newest)
+  const repair = { ...asked, fs }
+  const draft = await Draft.begin(fs, output, { what: 'repair', refusal: 'WAL_INVALID_OPTION' })
+  try {
+    const report = await repairTo(repair, examined, draft.path)
+    await refuseExisting(repair)
+    await draft.publish()
+    return report
+  } catch (error) {
+    await draft.discard()
+    throw error
+  }
+}
+
+/** Writes what is kept into `target`, or, without one, only counts it. */
+async function repairTo(repair: Repair, examined: Examined, target: string | undefined): Promise<RepairReport> {
+  const { strategy } = repair.options
+  const { logId } = examined.survey.manifest
+  const checkpoints = await examineCheckpoints(repair.fs, `${repair.directory}/${CONSUMERS_NAME}`, logId)
+  const findings = [...withAssumption(examined), ...checkpoints]
+  const epochs = epochsOf(repair.fs, examined)
+  const plan = withoutTakenBack(planRepair(examined, findings, strategy), epochs, { fs: repair.fs, examined })
+  const log = target === undefined ? undefined : createLog(repair, target, { examined, plan, epochs })
+  try {
+    const { kept, isCut } = await copyAll(repair, examined, plan, log)
+    const firstKept = kept[0]?.firstIndex ?? plan.firstIndex
+    await log?.finish(firstKept, plan.firstIndex)
+    const lastIndex = kept.at(-1)?.lastIndex ?? plan.firstIndex - 1
+    const consumers = await carryPlaces(repair, { examined, epochs, lastIndex }, log)
+    return {
+      dryRun: target === undefined,
+      strategy,
+      findings,
+      keptEntries: kept.reduce((sum, { count }) => sum + count, 0),
+      lostRanges: lostRanges(kept, examined, isCut ? { ...plan, lastIndex } : plan),
+      consumers,
+      output: repair.output,
+    }
+  } finally {
+    await log?.close()
+  }
+}
+
+/** Where the consumers go on; stored in the repaired log, if there is one. */
+async function carryPlaces(
+  { fs, directory }: Repair,
+  { examined, epochs, lastIndex }: { examined: Examined; epochs: readonly Epoch[]; lastIndex: number },
+  log: RepairedLog | undefined,
+): Promise<RepairedConsumer[]> {
+  const { logId } = examined.survey.manifest
+  const carried = { fs, directory: `${directory}/${CONSUMERS_NAME}`, logId, epochs, lastIndex }
+  const places = await planPlaces(carried)
+  if (log !== undefined)
+    await storePlaces(places, carried, {
+      directory: `${log.directory}/${CONSUMERS_NAME}`,
+      logId: log.logId,
+      epochs: log.epochs,
+    })
+  return places.map(({ report }) => report)
+}
+
+/** Without a manifest the first index is a guess, which the finding names. */
+function withAssumption({ survey, lineage, report }: Examined): Finding[] {
+  if (!survey.isManifestRebuilt) return report.findings
+  return report.findings.map(finding =>
+    finding.kind === 'manifest' ? { ...finding, firstIndex: lineage.firstIndex } : finding,
+  )
+}
+
+function createLog(
+  repair: Repair,
+  target: string,
+  { examined: { survey }, plan, epochs }: { examined: Examined; plan: RepairPlan; epochs: readonly Epoch[] },
+): RepairedLog {
+  const { fs, clock } = repair
+  const { manifest, files } = survey
+  const headers = files.map(({ header }) => header)
+  const logId = randomBytes(16).toString('hex')
+  const counter = Math.max(...epochs.map(epoch => epoch.counter), ...headers.map(({ epoch }) => epoch.counter)) + 1
+  return new RepairedLog({
+    fs,
+    directory: target,
+    logId,
+    firstIndex: plan.firstIndex,
+    epochs,
+    ownEpoch: { counter, id: randomBytes(8).toString('hex') },
+    knownGaps: headers.flatMap(({ gap }) => (gap === undefined ? [] : [gap])),
+    formatName: manifest.format,
+    encoding: manifest.encoding,
+    limits: {
+      maxEntryBytes: Math.max(16 << 20, ...headers.map(({ maxEntryBytes }) => maxEntryBytes)),
+      maxBatchBytes: Math.max(64 << 20, ...headers.map(({ maxBatchBytes }) => maxBatchBytes)),
+    },
+    format: createFormat(manifest.format, logId, manifest.encoding === 'text'),
+    now: clock.now(),
+  })
+}
+
+/** The ranges that were kept, and whether the log was to end there. */
+async function copyAll(
+  { fs, options, isBehind }: Repair,
+  { survey, report }: Examined,
+  { sources, firstIndex }: RepairPlan,
+  log: RepairedLog | undefined,
+): Promise<{ kept: IndexRange[]; isCut: boolean }> {
+  const kept: IndexRange[] = []
+  const total = sources.reduce((sum, { offset, end }) => sum + end - offset, 0)
+  let before = 0
+  let current: Source | undefined
+  const reader = new ContentReader(fs, ({ start, length }) => {
+    options.signal?.throwIfAborted()
+    if (log === undefined || current === undefined) return
+    const done = before + Math.min(start + length, current.end) - current.offset
+    const read = report.segments.reduce((sum, { bytes }) => sum + bytes, 0)
+    options.onProgress?.({ done: read + done, total: read + total, unit: 'bytes' })
+  })
+  let next = firstIndex
+  let isCut = false
+  for (const source of sources) {
+    if (isCut) break
+    if (log !== undefined && current !== undefined && current.path !== source.path) await log.seal()
+    current = source
+    const pending: CommitContent[] = []
+    const walk = source.kind === 'commits' ? walkCommits : walkEntries
+    const wanted = { firstIndex: Math.max(next, source.firstIndex), lastIndex: source.lastIndex }
+    await reader.drive(
+      source.path,
+      walk(survey.format, source, wanted, content => pending.push(content)),
+      async () => {
+        for (const found of pending.splice(0)) {
+          if (isCut) return
+          const content = until(isBehind, found)
+          isCut = content !== found
+          if (content.entries.length === 0) return
+          await log?.append(content)
+          next = note(kept, content)
+        }
+      },
+    )
+    before += source.end - source.offset
+  }
+  return { kept, isCut }
+}
+
+/** The same content where none of its entries is behind the end. */
+function until(isBehind: Repair['isBehind'], content: CommitContent): CommitContent {
+  const count = isBehind === undefined ? -1 : content.entries.findIndex(isBehind)
+  if (count === -1) return content
+  return {
+    entries: content.entries.slice(0, count),
+    endsBatch: slot => slot === count - 1 || content.endsBatch(slot),
+  }
+}
+
+/** Adds a run of entries to the ranges that were kept, and gives the index behind it. */
+function note(kept: IndexRange[], { entries }: CommitContent): number {
+  const [firstIndex, lastIndex] = [entries[0]!.index, entries.at(-1)!.index]
+  const before = kept.at(-1)
+  if (before !== undefined && before.lastIndex + 1 === firstIndex) {
+    before.lastIndex = lastIndex
+    before.count += entries.length
+  } else kept.push({ firstIndex, lastIndex, count: entries.length })
+  return lastIndex + 1
+}
+
+/** What had been there and is in none of the ranges that were kept; an earlier repair's gaps were lost before. */
+function lostRanges(kept: readonly IndexRange[], { survey }: Examined, plan: RepairPlan): IndexRange[] {
+  const gaps = survey.files.flatMap(({ header }) => (header.gap === undefined ? [] : [header.gap]))
+  const known = [...kept, ...gaps].sort((a, b) => a.firstIndex - b.firstIndex)
+  const lost: IndexRange[] = []
+  let next = plan.firstIndex
+  for (const { firstIndex, lastIndex } of [...known, { firstIndex: plan.lastIndex + 1, lastIndex: plan.lastIndex }]) {
+    if (firstIndex > next) lost.push({ firstIndex: next, lastIndex: firstIndex - 1, count: firstIndex - next })
+    next = Math.max(next, lastIndex + 1)
+  }
+  return lost
+}

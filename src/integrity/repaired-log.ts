@@ -1,0 +1,205 @@
+import { randomBytes } from 'node:crypto'
+import { encodeManifest, MANIFEST_MAGIC } from '../codec/metadata/manifest.js'
+import { type Epoch, type Format, type FormatName, LATEST_VERSION, type SegmentHeader } from '../codec/record/format.js'
+import { writeFully } from '../file-system/transfer.js'
+import { TwoSlotFile } from '../file-system/two-slot-file.js'
+import type { File, FileSystem } from '../file-system/types.js'
+import { floorAt, predecessorOf } from '../segments/model/ends.js'
+import { epochAt } from '../segments/model/epoch.js'
+import { MANIFEST_NAME, segmentName } from '../segments/model/name.js'
+import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
+import { type CommitContent, writeCommit } from './write-commit.js'
+
+/** What the new log takes over from the old one, or is given. */
+export interface RepairedLogParts {
+  fs: FileSystem
+  /** Must exist and be empty. */
+  directory: string
+  logId: string
+  /** First index that the log had. */
+  firstIndex: number
+  /** Its epochs, as far as they are known, oldest first. */
+  epochs: readonly Epoch[]
+  /** What the epoch is called that begins where the first entry is lost, or, where none is, behind the last. */
+  ownEpoch: Omit<Epoch, 'startIndex'>
+  /** Entries that an earlier repair has declared lost. */
+  knownGaps: readonly { firstIndex: number; lastIndex: number }[]
+  formatName: FormatName
+  encoding: string
+  limits: { maxEntryBytes: number; maxBatchBytes: number }
+  format: Format
+  now: number
+}
+
+/** A segment of the new log, being written or done. */
+interface Written {
+  header: SegmentHeader
+  end: SegmentEnd
+}
+
+/**
+ * Writes a log from entries given in the order of their indexes. Where indexes are left out the next segment declares the gap. Nothing
+ * counts before `finish`: the caller makes the directory known only then.
+ */
+export class RepairedLog {
+  readonly #parts: RepairedLogParts
+  #current: Written | undefined
+  #file: File | undefined
+  #id = 0
+  /** Those that its entries are of, oldest first. */
+  #epochs: readonly Epoch[]
+  #hasOwnEpoch = false
+
+  constructor(parts: RepairedLogParts) {
+    this.#parts = parts
+    this.#epochs = inEffect(parts.epochs)
+  }
+
+  get directory(): string {
+    return this.#parts.directory
+  }
+
+  get logId(): string {
+    return this.#parts.logId
+  }
+
+  get lastIndex(): number {
+    return this.#current?.end.lastIndex ?? this.#parts.firstIndex - 1
+  }
+
+  /** The epochs of its entries, oldest first; complete once it is finished. */
+  get epochs(): readonly Epoch[] {
+    return this.#epochs
+  }
+
+  /** Writes entries as one commit, or as several where an epoch begins among them, which it does in front of a batch. */
+  async append(content: CommitContent): Promise<void> {
+    const firstIndex = content.entries[0]!.index
+    const next = this.lastIndex + 1
+    if (firstIndex !== next && !this.#isKnownGap(next, firstIndex - 1)) this.#beginOwnEpoch(next)
+    if (this.#current !== undefined && firstIndex !== next) await this.seal()
+    let from = 0
+    for (const { startIndex } of this.#epochs) {
+      const at = startIndex - firstIndex
+      if (at <= from || at >= content.entries.length) continue
+      await this.#write(part(content, from, at))
+      from = at
+    }
+    await this.#write(part(content, from, content.entries.length))
+  }
+
+  async #write(content: CommitContent): Promise<void> {
+    const { format } = this.#parts
+    const firstIndex = content.entries[0]!.index
+    this.#file ??= await this.#begin(firstIndex)
+    const current = this.#current!
+    const epoch = epochAt(firstIndex, this.#epochs)
+    if (epoch?.startIndex === firstIndex && epoch.counter > current.header.epoch.counter)
+      current.end = await this.#writeEpoch(this.#file, epoch)
+    const place = { file: this.#file, binding: format.bind(current.header), end: current.end }
+    current.end = await writeCommit(format, content, place)
+  }
+
+  async #writeEpoch(file: File, epoch: Epoch): Promise<SegmentEnd> {
+    const { format } = this.#parts
+    const { header, end } = this.#current!
+    const { offset, commitCrc: previousCrc, epochOffset: previous } = end
+    const seal = { binding: format.bind(header), offset, provenEnd: offset, previousCrc }
+    const { bytes, crc } = format.encodeEpoch({ epoch, previous }, seal)
+    await writeFully(file, bytes, offset)
+    return { ...end, offset: offset + bytes.length, commitCrc: crc, epochOffset: offset }
+  }
+
+  #isKnownGap(firstIndex: number, lastIndex: number): boolean {
+    return this.#parts.knownGaps.some(gap => gap.firstIndex <= firstIndex && lastIndex <= gap.lastIndex)
+  }
+
+  /** A place in the log that lies behind this index is none in the repaired one: what was read up to it is not there any more. */
+  #beginOwnEpoch(startIndex: number): void {
+    if (this.#hasOwnEpoch) return
+    this.#hasOwnEpoch = true
+    this.#epochs = inEffect([...this.#epochs, { ...this.#parts.ownEpoch, startIndex }])
+  }
+
+  /** Ends the segment being written, if there is one; the next entry begins another. */
+  async seal(): Promise<void> {
+    const file = this.#file
+    if (file === undefined) return
+    const { header, end } = this.#current!
+    const published = { ...header, publishedEnd: end.offset, publishedLastIndex: end.lastIndex }
+    this.#current = { header: published, end }
+    await writeFully(file, this.#parts.format.encodeHeader(published), 0)
+    await file.sync()
+    await this.close()
+  }
+
+  /** Makes everything durable, as a log that was closed in order. `nextIndex` is for one that holds no entry. */
+  async finish(firstIndex: number, nextIndex: number): Promise<void> {
+    const { fs, directory, logId, formatName: format, encoding } = this.#parts
+    this.#beginOwnEpoch(this.lastIndex + 1)
+    if (this.#current === undefined) this.#file = await this.#begin(nextIndex)
+    await this.seal()
+    const floor = floorAt(this.#id, this.#current!.end)
+    const common = { logId, format, encoding, epochs: [...this.#epochs], newestId: this.#id, floor }
+    const manifest = encodeManifest({ ...common, firstIndex, closed: true, backup: false })
+    const path = `${directory}/${MANIFEST_NAME}`
+    const file = await TwoSlotFile.create(fs, path, MANIFEST_MAGIC, manifest, { sync: true })
+    await file.close()
+    await fs.syncDirectory(directory)
+  }
+
+  /** Lets go of the file being written. */
+  async close(): Promise<void> {
+    const file = this.#file
+    this.#file = undefined
+    await file?.close()
+  }
+
+  async #begin(firstIndex: number): Promise<File> {
+    const { fs, directory, format } = this.#parts
+    const header = this.#headerFor(firstIndex, this.#current)
+    const file = await fs.open(`${directory}/${segmentName(header.id, firstIndex)}`, 'create')
+    this.#current = { header, end: emptyEnd(header, format.encodeHeader(header).length) }
+    return file
+  }
+
+  #headerFor(firstIndex: number, before: Written | undefined): SegmentHeader {
+    const { logId, formatName: format, encoding, limits, now } = this.#parts
+    const epoch = epochAt(firstIndex, this.#epochs) ?? this.#epochs[0]!
+    const epochBefore = epochAt(firstIndex - 1, this.#epochs)
+    const gapFirst = before === undefined ? firstIndex : before.end.lastIndex + 1
+    return {
+      ...{
+        version: LATEST_VERSION,
+        logId,
+        id: ++this.#id,
+        firstIndex,
+        epoch,
+        epochBefore,
+        format,
+        encoding,
+        ...limits,
+        createdAt: now,
+      },
+      salt: randomBytes(16).toString('hex'),
+      publishedEnd: 0,
+      publishedLastIndex: 0,
+      begins: before === undefined,
+      gap: gapFirst === firstIndex ? undefined : { firstIndex: gapFirst, lastIndex: firstIndex - 1 },
+      predecessor: before && predecessorOf({ id: before.header.id, end: before.end }, now),
+    }
+  }
+}
+
+/** Without the epochs of which a later one has taken back everything. */
+function inEffect(epochs: readonly Epoch[]): Epoch[] {
+  const kept: Epoch[] = []
+  for (const epoch of [...epochs].reverse())
+    if (epoch.startIndex < (kept[0]?.startIndex ?? Infinity)) kept.unshift(epoch)
+  return kept
+}
+
+/** A commit ends with a batch: one that an epoch begins in was cut there. */
+function part({ entries, endsBatch }: CommitContent, from: number, to: number): CommitContent {
+  return { entries: entries.slice(from, to), endsBatch: slot => from + slot === to - 1 || endsBatch(from + slot) }
+}

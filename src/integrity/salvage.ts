@@ -1,0 +1,130 @@
+import { ENDS_BATCH, EntryPositions, startScan, type Window } from '../codec/bytes/memory.js'
+import type { Format } from '../codec/record/format.js'
+import { sizes } from '../core/tuning.js'
+import type { Entry, IndexRange } from '../core/types.js'
+import type { Walk } from '../segments/reading/window.js'
+import type { Source } from './repair-plan.js'
+import type { CommitContent } from './write-commit.js'
+
+/** How often each byte is checksummed at most, on average, in search of entries that are longer than some KiB. */
+const SEARCHES_PER_BYTE = 16
+
+/** Called with entries that are good until the walk's next read. */
+export type Keep = (content: CommitContent) => void
+
+/** Walks a stretch of whole commits, as many at a time as a window holds, and keeps their entries in the wanted range. */
+export function* walkCommits(
+  format: Format,
+  source: Source,
+  wanted: Omit<IndexRange, 'count'>,
+  keep: Keep,
+): Walk<void> {
+  const { header, end } = source
+  const found = new EntryPositions()
+  let { offset, firstIndex: index } = source
+  let length = sizes.windowBytes
+  while (offset < end) {
+    const window = yield { offset, length: Math.min(length, end - offset) }
+    const { maxEntryBytes } = header!
+    const state = startScan({
+      binding: format.bind(header!),
+      maxEntryBytes,
+      offset,
+      limit: end,
+      index,
+      previousCrc: undefined,
+    })
+    found.clear()
+    const stop = format.scan(window, state, found)
+    if (state.wholeEnd === offset) {
+      if (stop.kind !== 'more') throw new Error(`A commit that was whole is not any more: ${source.path} at ${offset}`)
+      length = Math.max(2 * length, stop.need, state.commitEnd - offset)
+      continue
+    }
+    keepSlots(format, { window, found, firstIndex: index, lastIndex: state.wholeIndex - 1 }, wanted, keep)
+    offset = state.wholeEnd
+    index = state.wholeIndex
+    length = sizes.windowBytes
+  }
+}
+
+function keepSlots(
+  format: Format,
+  {
+    window,
+    found,
+    firstIndex,
+    lastIndex,
+  }: { window: Window; found: EntryPositions; firstIndex: number; lastIndex: number },
+  wanted: Omit<IndexRange, 'count'>,
+  keep: Keep,
+): void {
+  const from = Math.max(wanted.firstIndex - firstIndex, 0)
+  const to = Math.min(wanted.lastIndex, lastIndex) + 1 - firstIndex
+  if (from >= to) return
+  const entries = format.materialize(window, found, { from, to, firstIndex: firstIndex + from })
+  keep({ entries, endsBatch: slot => (found.slots[from + slot]! & ENDS_BATCH) !== 0 || slot === to - from - 1 })
+}
+
+/**
+ * Looks for entries that are whole by their own checksum where no commit is: those of a commit whose header or neighbour is damaged.
+ * The checksum covers log id and index, so nothing else is ever taken for one.
+ */
+export function* walkEntries(
+  format: Format,
+  source: Source,
+  wanted: Omit<IndexRange, 'count'>,
+  keep: Keep,
+): Walk<void> {
+  const { end, maxEntryBytes } = source
+  const { lastIndex } = wanted
+  let { offset } = source
+  let next = wanted.firstIndex
+  let length = sizes.windowBytes
+  // What looks like the head of a long entry at every turn would be checksummed for days.
+  let patience = sizes.identifyBytes + SEARCHES_PER_BYTE * (end - offset)
+  while (offset < end && next <= lastIndex) {
+    const window = yield { offset, length: Math.min(length, end - offset) }
+    const isLast = window.length < length || offset + window.length >= end
+    const stopAt = isLast ? window.length : window.length - sizes.overlapBytes
+    length = sizes.windowBytes
+    let position = 0
+    while (position < stopAt && next <= lastIndex) {
+      const span = format.entrySpan(window, position)
+      if (span === undefined || (patience <= 0 && span > sizes.overlapBytes)) {
+        position += format.alignment
+        continue
+      }
+      const isCut = position + span > window.length
+      if (isCut && !isLast && span <= maxEntryBytes + sizes.overlapBytes) {
+        // Twice as much as this one needs: the next window then begins that much further on, whatever else looks as long.
+        length = Math.max(sizes.windowBytes, 2 * span)
+        break
+      }
+      const entry = isCut ? undefined : identify(format, window, position, { span, next, lastIndex })
+      if (entry === undefined) {
+        position += format.alignment
+        patience -= isCut ? 0 : span
+        continue
+      }
+      keep({ entries: [entry], endsBatch: () => true })
+      next = entry.index + 1
+      position += span
+    }
+    if (isLast && position >= window.length) return
+    offset += position
+  }
+}
+
+/** The entry at `position`, if it is one of those that are missing. */
+function identify(
+  format: Format,
+  window: Window,
+  position: number,
+  { span, next, lastIndex }: { span: number; next: number; lastIndex: number },
+): Entry<Buffer> | undefined {
+  const index = format.claimedIndex(window, position, span, next)
+  // Of what is no entry some fits an index too: the further away, the likelier it is that.
+  const isNear = index !== undefined && index >= next && index <= lastIndex && index < next + sizes.maxLostEntries
+  return isNear ? format.readEntry(window, position, index) : undefined
+}

@@ -1,0 +1,48 @@
+import type { Epoch, Format } from '../codec/record/format.js'
+import type { FileSystem } from '../file-system/types.js'
+import { mergeEpochs } from '../segments/model/epoch.js'
+import { readEpochs } from '../segments/reading/epoch-trail.js'
+import type { Examined } from './examine.js'
+import type { RepairPlan } from './repair-plan.js'
+import type { Verdict } from './verify-segment.js'
+
+/** The epochs of a damaged log, oldest first, as far as anything that is whole still names them. */
+export function epochsOf(fs: FileSystem, { survey, lineage, verdicts }: Examined): Epoch[] {
+  const { manifest, format, mark } = survey
+  const linked = lineage.links.flatMap(({ file: { header } }) => [header.epochBefore ?? header.epoch, header.epoch])
+  const recorded = verdicts.flatMap(verdict => namedBy(fs, format, verdict))
+  return mergeEpochs(linked, recorded, mark === undefined ? [] : [mark.epoch], manifest.epochs)
+}
+
+/** What cannot be read any more names no epoch; positions of those are then told to be lost. */
+function namedBy(fs: FileSystem, format: Format, { target: { path, header }, audit }: Verdict): Epoch[] {
+  const { endOffset: offset, epochOffset } = audit
+  try {
+    return readEpochs(fs, format, [{ path, header, end: { offset, epochOffset } }])
+  } catch {
+    return []
+  }
+}
+
+/**
+ * The same plan without entries that a truncation had taken back. Where the segment that said so is lost, an epoch that is later than all that
+ * the segment before it names says it too. In a damaged one nobody knows which epochs it had.
+ */
+export function withoutTakenBack(
+  plan: RepairPlan,
+  epochs: readonly Epoch[],
+  { fs, examined }: { fs: FileSystem; examined: Examined },
+): RepairPlan {
+  const ends = new Map<string, number>()
+  for (const verdict of examined.verdicts) {
+    const { target, audit } = verdict
+    const own = namedBy(fs, examined.survey.format, verdict).map(({ counter }) => counter)
+    if (target.named !== undefined || audit.damages.length > 0 || own.length === 0) continue
+    const later = epochs.filter(({ counter }) => counter > Math.max(...own))
+    ends.set(target.path, Math.min(...later.map(({ startIndex }) => startIndex - 1)))
+  }
+  const sources = plan.sources
+    .map(source => ({ ...source, lastIndex: Math.min(source.lastIndex, ends.get(source.path) ?? source.lastIndex) }))
+    .filter(({ firstIndex, lastIndex }) => lastIndex >= firstIndex)
+  return { ...plan, sources }
+}

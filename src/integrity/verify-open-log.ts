@@ -1,0 +1,85 @@
+import { MANIFEST_MAGIC } from '../codec/metadata/manifest.js'
+import type { Format } from '../codec/record/format.js'
+import type { LogStatus } from '../core/backend.js'
+import { logClosed } from '../core/closed.js'
+import type { WalError } from '../core/errors.js'
+import type { Finding, VerifyOptions, VerifyReport } from '../core/types.js'
+import { withIoErrors } from '../file-system/io-error.js'
+import { TwoSlotFile } from '../file-system/two-slot-file.js'
+import type { FileSystem } from '../file-system/types.js'
+import { MANIFEST_NAME } from '../segments/model/name.js'
+import type { Segment } from '../segments/model/segment.js'
+import type { Clock } from '../util/clock.js'
+import { isOk, verifyTargets } from './verification.js'
+import type { Target } from './verify-segment.js'
+
+/** What verifying needs to know of an open log. */
+export interface VerifiableState {
+  readonly directory: string
+  readonly format: Format
+  /** The chain, oldest first. */
+  readonly segments: readonly Segment[]
+  readonly firstIndex: number
+  /** Set when what lies beyond the durable entries is in doubt. */
+  readonly failure: WalError | undefined
+  readonly durableIndex: number
+  readonly status: LogStatus
+}
+
+/**
+ * Verifies a log that this process has open, up to `committedIndex` as of the call: the writer knows exactly where its content
+ * ends, so there is nothing to guess. Segments that are removed meanwhile are left out.
+ */
+export async function verifyOpenLog(
+  fs: FileSystem,
+  clock: Clock,
+  log: VerifiableState,
+  options: VerifyOptions,
+): Promise<VerifyReport> {
+  const startedAt = clock.monotonic()
+  const check = () => {
+    if (log.status === 'closing' || log.status === 'closed')
+      throw logClosed(log.directory, 'It was not verified to its end.')
+  }
+  check()
+  const targets = log.segments.map(segment => targetOf(segment, log))
+  const findings = await examineManifest(fs, log.directory)
+  check()
+  const { report } = await verifyTargets({
+    fs,
+    format: log.format,
+    targets,
+    firstIndex: log.firstIndex,
+    options,
+    check,
+    hasLeft: target => !log.segments.some(({ path }) => path === target.path),
+  })
+  check()
+  findings.push(...report.findings)
+  return { ...report, ok: isOk(findings), findings, durationMs: clock.monotonic() - startedAt }
+}
+
+function targetOf({ path, header, contentStart, end, sealed }: Segment, log: VerifiableState): Target {
+  const common = { path, header, contentStart, limit: end.offset, sealed }
+  const { offset, lastIndex, commitCrc, commitOffset } = end
+  if (sealed || log.failure === undefined) {
+    // A follower knows where the newest segment ends, and not with which commit.
+    const isNamed = sealed || commitOffset > 0 || lastIndex < header.firstIndex
+    return {
+      ...common,
+      named: isNamed ? { endOffset: offset, lastIndex, commitCrc } : undefined,
+      proven: { offset, lastIndex },
+    }
+  }
+  // After a failed sync nobody knows what became of the entries above the durable ones.
+  return { ...common, named: undefined, proven: { offset: 0, lastIndex: log.durableIndex } }
+}
+
+async function examineManifest(fs: FileSystem, directory: string): Promise<Finding[]> {
+  const path = `${directory}/${MANIFEST_NAME}`
+  const found = await withIoErrors('reading', path, () => TwoSlotFile.inspect(fs, path, MANIFEST_MAGIC))
+  if (found.kind === 'ok' && found.damagedSlot === undefined) return []
+  if (found.kind !== 'ok') return [{ kind: 'manifest', message: `${path} is gone, or damaged in both slots.` }]
+  const { slot, offset } = found.damagedSlot!
+  return [{ kind: 'manifest', offset, message: `${path}: slot ${slot} of two is damaged; the other one counts.` }]
+}

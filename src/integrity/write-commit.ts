@@ -1,0 +1,65 @@
+import { allocateMemory } from '../codec/bytes/memory.js'
+import { FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION, type Format } from '../codec/record/format.js'
+import { storedPayload } from '../codec/record/stored-payload.js'
+import { encodeHeaders } from '../core/entry.js'
+import type { Entry } from '../core/types.js'
+import { writeFully } from '../file-system/transfer.js'
+import type { File } from '../file-system/types.js'
+import type { SegmentEnd } from '../segments/model/segment.js'
+
+/** Where a commit goes: behind `end`, which is durable once the file is published. */
+export interface CommitPlace {
+  file: File
+  binding: number
+  end: SegmentEnd
+}
+
+/** Entries in the order of their indexes, without gaps, and which of them end a batch. */
+export interface CommitContent {
+  entries: readonly Entry<Buffer>[]
+  endsBatch: (slot: number) => boolean
+}
+
+/** Writes entries that exist already as one commit, and gives the content's new end. They keep all but, in another log, their checksum. */
+export async function writeCommit(
+  format: Format,
+  { entries, endsBatch }: CommitContent,
+  { file, binding, end }: CommitPlace,
+): Promise<SegmentEnd> {
+  let size = format.commitPrefixBytes + format.commitSuffixBytes
+  const payloads = entries.map(({ headers, data }) => storedPayload(encodeHeaders(headers), data))
+  entries.forEach(({ transactionId }, slot) => {
+    size += format.entryBytes(payloads[slot]!, transactionId !== undefined)
+  })
+  const memory = allocateMemory(size)
+  let position = format.commitPrefixBytes
+  let { minTimestamp, maxTimestamp, lastTerm } = end
+  entries.forEach((entry, slot) => {
+    const { index, term, timestamp, transactionId } = entry
+    const flags = flagsOf(entry, endsBatch(slot))
+    position = format.writeEntry(memory, position, { index, term, timestamp, flags, transactionId }, payloads[slot]!)
+    minTimestamp = Math.min(minTimestamp, timestamp)
+    maxTimestamp = Math.max(maxTimestamp, timestamp)
+    lastTerm = term
+  })
+  const firstIndex = entries[0]!.index
+  const { offset, commitCrc: previousCrc } = end
+  const seal = { binding, offset, firstIndex, count: entries.length, provenEnd: offset, previousCrc }
+  const sealed = format.sealCommit(memory, 0, position, seal)
+  await writeFully(file, memory.bytes.subarray(0, sealed.end), offset)
+  return {
+    offset: offset + sealed.end,
+    lastIndex: firstIndex + entries.length - 1,
+    commitCrc: sealed.crc,
+    commitOffset: offset,
+    minTimestamp,
+    maxTimestamp,
+    lastTerm,
+    epochOffset: end.epochOffset,
+  }
+}
+
+function flagsOf({ transactionId, headers }: Entry<Buffer>, endsBatch: boolean): number {
+  const inTransaction = transactionId === undefined ? 0 : FLAG_IN_TRANSACTION
+  return (endsBatch ? FLAG_ENDS_BATCH : 0) | inTransaction | (headers === undefined ? 0 : FLAG_HAS_HEADERS)
+}

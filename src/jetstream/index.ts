@@ -1,0 +1,3 @@
+export { type FollowJetStreamOptions, followJetStreamWal } from './follow.js'
+export { type JetStreamWalOptions, openJetStreamWal } from './open.js'
+export { JETSTREAM_UNSUPPORTED } from './support.js'

@@ -1,0 +1,44 @@
+import { allocateMemory } from '../../codec/bytes/memory.js'
+import { Inventory, InventoryEncoder } from '../../codec/metadata/header-cache.js'
+import type { Manifest } from '../../codec/metadata/manifest.js'
+import { readFully } from '../../file-system/transfer.js'
+import type { FileSystem } from '../../file-system/types.js'
+import { nextTurn } from '../../util/timers.js'
+import { INVENTORY_NAME, NEW_INVENTORY_NAME } from '../model/name.js'
+import type { Segment } from '../model/segment.js'
+import { writeCache } from './cache-file.js'
+
+/** Segments that are taken in, or read from an inventory, in one turn of the event loop: a few milliseconds' worth. */
+export const ITEMS_PER_TURN = 1024
+
+/** Writes the inventory of sealed segments. */
+export async function writeInventory(
+  fs: FileSystem,
+  directory: string,
+  logId: string,
+  sealed: readonly Segment[],
+): Promise<void> {
+  const encoder = new InventoryEncoder(sealed.length)
+  for (const [i, segment] of sealed.entries()) {
+    if (i > 0 && i % ITEMS_PER_TURN === 0) await nextTurn()
+    encoder.add(segment)
+  }
+  const names = { path: `${directory}/${INVENTORY_NAME}`, temporary: `${directory}/${NEW_INVENTORY_NAME}` }
+  await writeCache(fs, names, encoder.end(logId))
+}
+
+/** The inventory, where it is whole and of this log. Throws the errors of the file system. */
+export async function readInventory(
+  fs: FileSystem,
+  directory: string,
+  { logId, format }: Manifest,
+): Promise<Inventory | undefined> {
+  const file = await fs.open(`${directory}/${INVENTORY_NAME}`, 'read')
+  try {
+    const memory = allocateMemory(file.sizeAtOpening ?? (await file.size()))
+    const read = await readFully(file, memory.bytes, memory.bytes.length, 0)
+    return read === memory.bytes.length ? Inventory.open(memory, logId, format) : undefined
+  } finally {
+    await file.close()
+  }
+}

@@ -1,0 +1,91 @@
+import { crc32OfAll } from '../../codec/bytes/crc32.js'
+import { allocateMemory, type EntryPositions, POSITION_MASK, type Window } from '../../codec/bytes/memory.js'
+import {
+  decodeIndexHead,
+  encodeIndex,
+  INDEX_HEAD_BYTES,
+  type IndexHead,
+  type IndexSection,
+  type Places,
+  SECTION_PLACES,
+} from '../../codec/metadata/segment-index.js'
+import { sizes } from '../../core/tuning.js'
+import type { FileSystem } from '../../file-system/types.js'
+import { indexName, NEW_INDEX_NAME } from '../model/name.js'
+import type { Segment } from '../model/segment.js'
+import type { Walk } from '../reading/window.js'
+import { writeCache } from './cache-file.js'
+
+/** What the index of a sealed segment says of where its entries lie, out of a table of all of them. */
+export function placesOf(segment: Segment, table: EntryPositions, apartBytes: number): Places {
+  const stride = strideOf(segment, apartBytes)
+  const slots = new Int32Array(Math.ceil(table.count / stride))
+  for (let i = 0; i < slots.length; i++) slots[i] = table.slots[i * stride]! & POSITION_MASK
+  return { stride, slots }
+}
+
+/** Whether a segment has an index, or should have one. */
+export function isIndexed({ sealed, end, contentStart }: Segment): boolean {
+  return sealed && end.offset - contentStart > sizes.indexMinBytes
+}
+
+/** How many entries of a segment take about so many bytes. */
+function strideOf(segment: Segment, apartBytes: number): number {
+  const entryBytes = (segment.end.offset - segment.contentStart) / Math.max(1, countOf(segment))
+  return Math.max(1, Math.floor(apartBytes / entryBytes))
+}
+
+function countOf({ lastIndex, firstIndex }: Segment): number {
+  return lastIndex - firstIndex + 1
+}
+
+/** Writes the index of a sealed segment. */
+export async function writeIndex(fs: FileSystem, directory: string, segment: Segment, places: Places): Promise<void> {
+  const { header, end } = segment
+  const { logId, id: segmentId, firstIndex, salt } = header
+  const { offset: endOffset, lastIndex, commitCrc } = end
+  const bytes = encodeIndex({ logId, segmentId, firstIndex, salt, endOffset, lastIndex, commitCrc }, places)
+  await writeCache(fs, { path: indexName(segment.path), temporary: `${directory}/${NEW_INDEX_NAME}` }, bytes)
+}
+
+/**
+ * Reads an index; undefined where it is not of this segment, of less than it holds, or damaged: then it is of no use. What it says is
+ * checked no further: who looks for an entry sees whether it may lie there, and its own checksum tells whether it does.
+ */
+export function* readIndex(segment: Segment): Walk<Places | undefined> {
+  const guess = 4 * Math.ceil(countOf(segment) / strideOf(segment, sizes.indexApartBytes))
+  const first = yield { offset: 0, length: INDEX_HEAD_BYTES + guess }
+  const head = decodeIndexHead(first.bytes.subarray(0, first.length))
+  if (head === undefined || !isOf(head, segment)) return undefined
+  const section = head.sections.find(({ kind }) => kind === SECTION_PLACES)
+  if (section === undefined || !makesSense(head, section)) return undefined
+  const isThere = section.offset + section.length <= first.length
+  const window = isThere ? first : yield { offset: section.offset, length: section.length }
+  const bytes = sectionBytes(window, section)
+  if (bytes === undefined || crc32OfAll(bytes) !== section.crc) return undefined
+  const count = Math.ceil(countOf(segment) / section.parameter)
+  const own = allocateMemory(4 * count)
+  own.bytes.set(bytes.subarray(0, 4 * count))
+  return { stride: section.parameter, slots: own.words.subarray(0, count) }
+}
+
+/** One that was cut since has an index of more than is left of it: what that says of the rest is right. */
+function isOf(head: IndexHead, { header, end }: Segment): boolean {
+  const isSame =
+    head.logId === header.logId &&
+    head.salt === header.salt &&
+    head.segmentId === header.id &&
+    head.firstIndex === header.firstIndex
+  if (!isSame || head.lastIndex < end.lastIndex || head.endOffset < end.offset) return false
+  return head.endOffset > end.offset || head.commitCrc === end.commitCrc
+}
+
+function makesSense({ lastIndex, firstIndex }: IndexHead, { offset, length, parameter }: IndexSection): boolean {
+  if (![lastIndex, offset, length, parameter].every(Number.isSafeInteger) || parameter < 1) return false
+  return offset >= INDEX_HEAD_BYTES && length === 4 * Math.ceil((lastIndex - firstIndex + 1) / parameter)
+}
+
+function sectionBytes({ bytes, start, length }: Window, section: IndexSection): Uint8Array | undefined {
+  const from = section.offset - start
+  return from + section.length <= length ? bytes.subarray(from, from + section.length) : undefined
+}

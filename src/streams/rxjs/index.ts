@@ -1,0 +1,3 @@
+export { appendTo } from './append-to.js'
+export { type ObserveOptions, observe, type ProjectOptions } from './observe.js'
+export { type ProjectionOptions, type ProjectionProgress, projection } from './projection.js'

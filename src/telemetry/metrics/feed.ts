@@ -1,0 +1,40 @@
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import type { WalEvents, WalReader } from '../../core/types.js'
+import { METRICS, type MetricName } from './list.js'
+
+/** Where what a log does is counted. */
+export interface MetricSink {
+  observe(name: MetricName, value: number): void
+  count(name: MetricName, by: number): void
+}
+
+/** Feeds histograms and counters by the events of a log, from now on until the function it returns is called. */
+export function feed(wal: WalReader<unknown>, { observe, count }: MetricSink): () => void {
+  for (const { name, kind } of METRICS) if (kind === 'counter') count(name, 0)
+  const onCommit = ({ firstIndex, lastIndex, bytes, durationMs }: WalEvents['commit'][0]) => {
+    const entries = lastIndex - firstIndex + 1
+    observe('walrus_commit_entries', entries)
+    observe('walrus_commit_bytes', bytes)
+    if (durationMs !== undefined) observe('walrus_commit_duration_seconds', durationMs / 1000)
+    count('walrus_entries_total', entries)
+    count('walrus_bytes_total', bytes)
+  }
+  const onSync = (message: unknown) => {
+    const { directory, durationMs } = message as { directory: string; durationMs: number }
+    if (directory === wal.directory) observe('walrus_sync_duration_seconds', durationMs / 1000)
+  }
+  const counters = {
+    rotate: () => count('walrus_rotations_total', 1),
+    remove: () => count('walrus_segments_removed_total', 1),
+    pause: () => count('walrus_pauses_total', 1),
+    fail: () => count('walrus_failures_total', 1),
+  } as const
+  wal.on('commit', onCommit)
+  for (const [event, listener] of Object.entries(counters)) wal.on(event as keyof typeof counters, listener)
+  subscribe('walrus:sync', onSync)
+  return () => {
+    wal.off('commit', onCommit)
+    for (const [event, listener] of Object.entries(counters)) wal.off(event as keyof typeof counters, listener)
+    unsubscribe('walrus:sync', onSync)
+  }
+}

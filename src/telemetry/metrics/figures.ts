@@ -1,0 +1,88 @@
+import { shippersOf } from '../../core/internals.js'
+import type { Wal, WalReader } from '../../core/types.js'
+import type { MetricName } from './list.js'
+
+export interface Figure {
+  readonly name: MetricName
+  readonly value: number
+  readonly labels?: Readonly<Record<string, string>>
+}
+
+const STATUSES = ['open', 'paused', 'failed', 'closing', 'closed'] as const
+const REPLICA_STATES = ['catching-up', 'live', 'disconnected'] as const
+const SHIPPER_STATES = ['shipping', 'waiting', 'failed'] as const
+const STATES = ['idle', 'running', 'retrying', 'stopped'] as const
+
+/** What the gauges of a log show now. */
+export function figuresOf(wal: WalReader<unknown>): Figure[] {
+  const status = STATUSES.map(each => ({
+    name: 'walrus_status' as const,
+    value: each === wal.status ? 1 : 0,
+    labels: { status: each },
+  }))
+  // A closed log knows no more of itself.
+  if (wal.status === 'closed') return status
+  return [...status, ...logFigures(wal), ...consumerFigures(wal), ...replicaFigures(wal), ...shipperFigures(wal)]
+}
+
+function logFigures(wal: WalReader<unknown>): Figure[] {
+  const { segments, usedBytes, pendingBytes, pendingEntries, cursors, behind } = wal.stats()
+  const figures: Figure[] = [
+    { name: 'walrus_first_index', value: wal.firstIndex },
+    { name: 'walrus_last_index', value: wal.lastIndex },
+    { name: 'walrus_committed_index', value: wal.committedIndex },
+    { name: 'walrus_durable_index', value: wal.durableIndex },
+    { name: 'walrus_segments', value: segments },
+    { name: 'walrus_used_bytes', value: usedBytes },
+    { name: 'walrus_pending_bytes', value: pendingBytes },
+    { name: 'walrus_pending_entries', value: pendingEntries },
+    { name: 'walrus_cursors', value: cursors },
+  ]
+  const isFollower = typeof (wal as Partial<Wal<unknown>>).append !== 'function'
+  figures.push({ name: 'walrus_is_follower', value: isFollower ? 1 : 0 })
+  return behind === undefined ? figures : [...figures, { name: 'walrus_follower_behind_entries', value: behind }]
+}
+
+function consumerFigures(wal: WalReader<unknown>): Figure[] {
+  return wal.consumers().flatMap(({ name: consumer, lagEntries, heldBytes, state }) => [
+    { name: 'walrus_consumer_lag_entries', value: lagEntries, labels: { consumer } },
+    { name: 'walrus_consumer_held_bytes', value: heldBytes, labels: { consumer } },
+    ...STATES.map(each => ({
+      name: 'walrus_consumer_state' as const,
+      value: each === state ? 1 : 0,
+      labels: { consumer, state: each },
+    })),
+  ])
+}
+
+function replicaFigures(wal: WalReader<unknown>): Figure[] {
+  const replicas = wal.stats().replicas ?? []
+  return replicas.flatMap(({ id: replica, state, ackedIndex, lagEntries, pendingBytes, bytesPerSecond }) => [
+    ...REPLICA_STATES.map(each => ({
+      name: 'walrus_replica_state' as const,
+      value: each === state ? 1 : 0,
+      labels: { replica, state: each },
+    })),
+    { name: 'walrus_replica_acked_index', value: ackedIndex, labels: { replica } },
+    { name: 'walrus_replica_lag_entries', value: lagEntries, labels: { replica } },
+    { name: 'walrus_replica_pending_bytes', value: pendingBytes, labels: { replica } },
+    { name: 'walrus_replica_bytes_per_second', value: bytesPerSecond, labels: { replica } },
+  ])
+}
+
+function shipperFigures(wal: WalReader<unknown>): Figure[] {
+  return [...shippersOf(wal)].flatMap(({ archive, stats }) => {
+    const { status, shippedIndex, lagEntries, lagMs, heldBytes } = stats()
+    return [
+      ...SHIPPER_STATES.map(each => ({
+        name: 'walrus_shipper_state' as const,
+        value: each === status ? 1 : 0,
+        labels: { archive, state: each },
+      })),
+      { name: 'walrus_shipper_shipped_index', value: shippedIndex, labels: { archive } },
+      { name: 'walrus_shipper_lag_entries', value: lagEntries, labels: { archive } },
+      { name: 'walrus_shipper_lag_seconds', value: lagMs / 1000, labels: { archive } },
+      { name: 'walrus_shipper_held_bytes', value: heldBytes, labels: { archive } },
+    ]
+  })
+}

@@ -1,0 +1,53 @@
+import { type Link, ROOT_CONTEXT, type Span, SpanKind, type Tracer, trace } from '@opentelemetry/api'
+import type { Wal, WalEvents } from '../../core/types.js'
+import { systemClock } from '../../util/clock.js'
+
+interface Accepted {
+  readonly lastIndex: number
+  readonly span: Span
+}
+
+/** More links tell nobody more. */
+const MOST_LINKS = 128
+
+/** Makes a span of each commit that has entries of a traced append, below the first of these; it is linked to the others. */
+export class CommitSpans {
+  readonly #tracer: Tracer
+  readonly #directory: string
+  /** In rising order of index, not committed yet. */
+  #accepted: Accepted[] = []
+
+  constructor(wal: Wal<unknown, never>, tracer: Tracer) {
+    this.#tracer = tracer
+    this.#directory = wal.directory
+    wal.on('commit', commit => this.#committed(commit))
+    wal.on('truncate', ({ lastIndex }) => this.#keep(accepted => accepted.lastIndex <= lastIndex))
+    wal.on('fail', () => this.#keep(() => false))
+  }
+
+  /** These entries were accepted by an append with this span. */
+  accepted(lastIndex: number, span: Span): void {
+    this.#accepted.push({ lastIndex, span })
+  }
+
+  #keep(isKept: (accepted: Accepted) => boolean): void {
+    this.#accepted = this.#accepted.filter(isKept)
+  }
+
+  #committed({ firstIndex, lastIndex, bytes, durationMs = 0 }: WalEvents['commit'][0]): void {
+    const done = this.#accepted.findIndex(accepted => accepted.lastIndex > lastIndex)
+    const spans = this.#accepted.splice(0, done < 0 ? this.#accepted.length : done).map(({ span }) => span)
+    const [first, ...others] = spans
+    if (first === undefined) return
+    const endTime = systemClock.now()
+    const links: Link[] = others.slice(0, MOST_LINKS).map(span => ({ context: span.spanContext() }))
+    const attributes = {
+      'walrus.log': this.#directory,
+      'walrus.first_index': firstIndex,
+      'walrus.last_index': lastIndex,
+      'walrus.bytes': bytes,
+    }
+    const options = { kind: SpanKind.INTERNAL, startTime: endTime - durationMs, attributes, links }
+    this.#tracer.startSpan('walrus commit', options, trace.setSpan(ROOT_CONTEXT, first)).end(endTime)
+  }
+}

@@ -1,0 +1,55 @@
+import { context, type Link, type Span, SpanKind, SpanStatusCode, type Tracer, trace } from '@opentelemetry/api'
+import type { ConsumerChunk, RunOptions, WalConsumer } from '../../core/types.js'
+import { overriding } from './overriding.js'
+import { spanContextIn } from './traceparent.js'
+
+type Handler = Parameters<WalConsumer<unknown>['run']>[0]
+
+const MOST_LINKS = 128
+
+/** A consumer whose `run` makes a span of each call of its handler, within which the handler runs. */
+export function tracedConsumer(
+  consumer: WalConsumer<unknown>,
+  { tracer, directory }: { tracer: Tracer; directory: string },
+): WalConsumer<unknown> {
+  const run = (handler: Handler, options?: RunOptions<unknown>) => {
+    const inSpan: Handler = (chunk, given) => {
+      const span = startSpan(tracer, chunk, { 'walrus.log': directory, 'walrus.consumer': consumer.name })
+      return context.with(trace.setSpan(context.active(), span), () => ended(span, async () => handler(chunk, given)))
+    }
+    return consumer.run(inSpan, options)
+  }
+  return overriding(consumer, { run: run as WalConsumer<unknown>['run'] })
+}
+
+/** Below the span that has appended it where it is one entry; several have several, and are linked. */
+function startSpan(tracer: Tracer, chunk: ConsumerChunk<unknown>, about: Record<string, string>): Span {
+  const origins = chunk.map(({ headers }) => spanContextIn(headers)).filter(found => found !== undefined)
+  const { firstIndex, lastIndex, length } = chunk
+  const attributes = {
+    ...about,
+    'walrus.first_index': firstIndex,
+    'walrus.last_index': lastIndex,
+    'walrus.entries': length,
+  }
+  const [only] = origins
+  if (length === 1 && only !== undefined) {
+    const parent = trace.setSpanContext(context.active(), only)
+    return tracer.startSpan('walrus process', { kind: SpanKind.CONSUMER, attributes }, parent)
+  }
+  const links: Link[] = origins.slice(0, MOST_LINKS).map(origin => ({ context: origin }))
+  return tracer.startSpan('walrus process', { kind: SpanKind.CONSUMER, attributes, links })
+}
+
+/** Ends the span when the call has come to its end, with what became of it. */
+export async function ended<R>(span: Span, call: () => Promise<R>): Promise<R> {
+  try {
+    return await call()
+  } catch (error) {
+    span.recordException(error as Error)
+    span.setStatus({ code: SpanStatusCode.ERROR, message: error instanceof Error ? error.message : String(error) })
+    throw error
+  } finally {
+    span.end()
+  }
+}

@@ -1,0 +1,7 @@
+export type { File, FileSystem, OpenMode } from '../file-system/types.js'
+export type { MemoryDisk } from './memory/memory-options.js'
+export { MemoryStorage } from './memory/memory-storage.js'
+export { type MemoryWal, type MemoryWalOptions, openMemoryWal } from './open-memory.js'
+export { SimulatedFileSystem, type SimulatedFileSystemOptions } from './simulated.js'
+export type { ArmedFault, SimulatedFault } from './simulation/faults.js'
+export type { SimulatedOperation, SimulatedOperationKind } from './simulation/operation.js'

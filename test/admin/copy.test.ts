@@ -1,0 +1,200 @@
+import { spawnSync } from 'node:child_process'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
+import { copyWal } from '../../src/admin/copy.js'
+import { followWal } from '../../src/api/follow.js'
+import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
+import { logBehind } from '../../src/core/internals.js'
+import type { Entry, Progress, Wal, WalOptions, WalReader } from '../../src/core/types.js'
+import { openMemoryWal } from '../../src/testing/index.js'
+import { entriesOf, range } from '../contract/world.js'
+import { openBytes, openLog } from '../helpers/open-log.js'
+import { rejection, walError } from '../helpers/waiting.js'
+
+const root = mkdtempSync(join(tmpdir(), 'walrus-copy-'))
+afterAll(() => rmSync(root, { recursive: true }))
+let made = 0
+const place = () => join(root, `log-${made++}`)
+
+async function onDisk(options: WalOptions = {}): Promise<Wal<string>> {
+  const wal = await openLog(place(), { sync: 'never', ...options })
+  onTestFinished(() => wal.close())
+  return wal
+}
+
+function inMemory(startIndex = 1): Wal<string> {
+  return openMemoryWal({ encoding: text(), startIndex })
+}
+
+/** Everything of an entry but what each log has of its own. */
+function keptOf({ checksum: _, ...entry }: Entry<unknown>) {
+  return entry
+}
+
+async function contentOf(wal: WalReader<unknown>) {
+  return (await entriesOf(wal.replay())).map(keptOf)
+}
+
+/** The last index of every batch. */
+async function batchEnds(wal: WalReader<unknown>): Promise<number[]> {
+  const ends: number[] = []
+  const cursor = logBehind(wal)!.log.cursor({ live: false, chunkMaxBytes: 100, onBatchEnd: index => ends.push(index) })
+  while ((await cursor.next()) !== undefined);
+  return ends
+}
+
+/** Entries of every kind from index 5 on, of which 5 and 6 are removed again. */
+async function filled(wal: Wal<string>): Promise<void> {
+  await wal.appendBatch(['gone', 'gone', 'kept'])
+  await wal.append('alone', { term: 3, timestamp: 1000.25, headers: { from: 'here' } })
+  await wal.appendBatch(Array.from({ length: 40 }, (_, n) => `of a batch larger than a chunk ${n}`))
+  const transaction = wal.transaction()
+  transaction.append('in a transaction', { term: 4 })
+  transaction.append('', { headers: { grün: '☂' } })
+  await transaction.commit()
+  await wal.appendEntries([{ data: 'old', timestamp: -5 }])
+  await wal.truncateBefore(7)
+}
+const ENDS = [7, 8, 48, 50, 51]
+
+describe('copyWal', () => {
+  it.each([
+    ['memory', 'disk', async () => [inMemory(5), await onDisk()]],
+    ['disk', 'memory', async () => [await onDisk({ startIndex: 5 }), inMemory()]],
+    ['disk', 'ndjson', async () => [await onDisk({ startIndex: 5 }), await onDisk({ format: 'ndjson' })]],
+    [
+      'ndjson of small segments',
+      'disk',
+      async () => [await onDisk({ startIndex: 5, format: 'ndjson', segmentMaxBytes: 500 }), await onDisk()],
+    ],
+  ] as const)('from %s to %s keeps all of each entry, and the bounds of batches', async (_from, _to, open) => {
+    const [from, to] = (await open()) as unknown as [Wal<string>, Wal<string>]
+    await filled(from)
+    const report = await copyWal(from, to)
+    expect(report).toMatchObject({ firstIndex: 7, lastIndex: 51, entries: 45, consumers: [], lostConsumers: [] })
+    expect([to.firstIndex, to.lastIndex, to.committedIndex]).toEqual([7, 51, 51])
+    expect(await contentOf(to)).toEqual(await contentOf(from))
+    expect(await batchEnds(from)).toEqual(ENDS)
+    expect(await batchEnds(to)).toEqual(ENDS)
+  })
+
+  it('goes on behind what is there, once that has shown to be the same', async () => {
+    const from = await onDisk()
+    for (const n of range(1, 30)) await from.appendBatch([`a${n}`, `b${n}`, `c${n}`])
+    const to = await onDisk()
+    const controller = new AbortController()
+    const stop = ({ done }: Progress) => done >= 20 && controller.abort(new Error('killed'))
+    const readOnly = logBehind(from)!.log
+    const cursor = readOnly.cursor.bind(readOnly)
+    readOnly.cursor = options => cursor({ live: false, ...options, chunkMaxEntries: 7 })
+    expect(await rejection(copyWal(from, to, { signal: controller.signal, onProgress: stop }))).toEqual(
+      new Error('killed'),
+    )
+    const reached = to.lastIndex
+    expect([reached >= 18 && reached < 90, reached % 3]).toEqual([true, 0])
+    const progress: Progress[] = []
+    const report = await copyWal(from, to, { onProgress: told => progress.push(told) })
+    expect(report).toMatchObject({ firstIndex: reached + 1, lastIndex: 90, entries: 90 - reached })
+    expect(progress.at(-1)).toEqual({ done: 90 - reached, total: 90 - reached, unit: 'entries' })
+    expect(await contentOf(to)).toEqual(await contentOf(from))
+    expect(await batchEnds(to)).toEqual(range(1, 30).map(n => 3 * n))
+    expect(await copyWal(from, to)).toMatchObject({ firstIndex: 91, lastIndex: 90, entries: 0 })
+  })
+
+  it('goes on after a kill, in a process of its own', async () => {
+    const directories = [place(), place()]
+    const from = await openBytes(directories[0]!)
+    for (const n of range(1, 2000)) void from.appendBatch([`${n}`, 'x'.repeat(200)])
+    await from.close()
+    const script = `import { copyWal, followWal, openWal } from ${JSON.stringify(new URL('../../dist/index.js', import.meta.url).href)}
+      const [from, to] = ${JSON.stringify(directories)}
+      const onProgress = ({ done }) => done > 1000 && process.kill(process.pid, 'SIGKILL')
+      await copyWal(await followWal(from), await openWal(to), { onProgress })`
+    const { signal, stderr } = spawnSync(process.execPath, ['--input-type=module', '-e', script], { encoding: 'utf8' })
+    expect([signal, stderr]).toEqual(['SIGKILL', ''])
+    const reader = await followWal(directories[0]!)
+    const to = await openBytes(directories[1]!)
+    expect(to.lastIndex % 2).toBe(0)
+    const { firstIndex } = await copyWal(reader, to)
+    expect(firstIndex).toBeLessThan(4001)
+    expect(await contentOf(to)).toEqual(await contentOf(reader))
+    await Promise.all([reader.close(), to.close()])
+  })
+
+  it('refuses a log that is no beginning of the copy, and leaves it as it is', async () => {
+    const from = inMemory()
+    await from.appendBatch(['a', 'b', 'c'])
+    const other = inMemory()
+    await other.append('a')
+    await other.append('B')
+    expect((await walError(copyWal(from, other), 'WAL_MISMATCH')).message).toContain('another entry 2')
+    const ahead = inMemory()
+    await ahead.appendBatch(['a', 'b', 'c', 'd'])
+    expect((await walError(copyWal(from, ahead), 'WAL_MISMATCH')).message).toContain('up to 4')
+    expect([other.lastIndex, ahead.lastIndex]).toEqual([2, 4])
+    const behind = inMemory()
+    await behind.append('a')
+    await from.truncateBefore(3)
+    expect(await walError(copyWal(from, behind), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before', index: 2 })
+    await expect(copyWal({ replay() {} } as never, behind)).rejects.toThrow(/must be a log that this package/)
+    await expect(copyWal(from, behind, { form: 1 } as never)).rejects.toThrow(/no option 'form'/)
+  })
+
+  it('copies part of a log, and what another encoding makes of it', async () => {
+    const from = openMemoryWal({ encoding: json<{ n: number }>() })
+    await from.appendBatch(range(1, 9).map(n => ({ n })))
+    const to = openMemoryWal({ encoding: json<{ n: number }>() })
+    expect(await copyWal(from, to, { from: 3, to: 6 })).toMatchObject({ firstIndex: 3, lastIndex: 6 })
+    expect((await contentOf(to)).map(({ index, data }) => [index, data])).toEqual(range(3, 6).map(n => [n, { n }]))
+    expect(await batchEnds(to)).toEqual([6])
+  })
+
+  it('takes the places of consumers along, by name, and says which are of no use', async () => {
+    const from = await openLog(place(), { encoding: bytes() })
+    await from.appendBatch(['1', '2', '3', '4'])
+    await from.consumer('near').checkpoint(2)
+    await from.consumer('far').checkpoint(4)
+    await from.truncateAfter(3)
+    const follower = await followWal(from.directory)
+    await follower.waitForDurable(3)
+    for (const source of [from, follower]) {
+      const to = openMemoryWal()
+      const report = await copyWal(source, to)
+      expect(report).toMatchObject({ consumers: ['near'], lostConsumers: [{ name: 'far', error: { lost: 'after' } }] })
+      expect(to.consumer('near').checkpointIndex).toBe(2)
+      expect(to.consumers().map(({ name }) => name)).toEqual(['near'])
+      await to.close()
+    }
+    const none = openMemoryWal()
+    expect(await copyWal(from, none, { consumers: false })).toMatchObject({ consumers: [], lostConsumers: [] })
+    expect(await copyWal(from, none, { consumers: ['near'] })).toMatchObject({ consumers: ['near'], lostConsumers: [] })
+    await Promise.all([from.close(), follower.close()])
+  })
+
+  it('sets consumers back in the copy that were sent back since the last one', async () => {
+    const [from, to] = [inMemory(), inMemory()]
+    await from.appendBatch(['1', '2', '3', '4'])
+    const consumer = from.consumer('views')
+    await consumer.checkpoint(4)
+    await copyWal(from, to)
+    consumer.seek('start')
+    await consumer.checkpoint(1)
+    await copyWal(from, to)
+    expect(to.consumer('views').checkpointIndex).toBe(1)
+    consumer.seek('start')
+    await consumer.checkpoint()
+    await copyWal(from, to)
+    expect(to.consumer('views').checkpointIndex).toBe(0)
+  })
+
+  it('is back-pressured by the log it writes to', async () => {
+    const from = inMemory()
+    await Promise.all(range(1, 200).map(n => from.append(`${n} ${'x'.repeat(1000)}`)))
+    const to = openMemoryWal({ encoding: text(), highWaterMark: 10_000 })
+    await copyWal(from, to)
+    expect((logBehind(to)!.log as unknown as { maxPendingBytes: number }).maxPendingBytes).toBeLessThan(12_000)
+    expect(to.lastIndex).toBe(200)
+  })
+})

@@ -1,0 +1,163 @@
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { pathToFileURL } from 'node:url'
+import { afterEach, beforeEach, describe, expect, it } from 'vitest'
+import { followWal, openWal, text } from '../../src/index.js'
+import { closedAfterEach, openLog } from '../helpers/open-log.js'
+import { runNodeAside } from '../helpers/process.js'
+import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { rejection, walError } from '../helpers/waiting.js'
+
+let base: string
+let directory: string
+beforeEach(() => {
+  base = mkdtempSync(join(tmpdir(), 'walrus-waiting-'))
+  directory = join(base, 'log')
+})
+afterEach(() => rmSync(base, { recursive: true, force: true }))
+const keep = closedAfterEach()
+
+const encoding = text()
+const pause = (ms: number) => new Promise(resolve => setTimeout(resolve, ms))
+
+const openHere = async (options: object = {}) => keep(await openLog(directory, options))
+
+describe('openWal with lockTimeoutMs', () => {
+  it('gets the log as soon as the writer before has left it', async () => {
+    const before = await openHere()
+    await before.append('one')
+    const waiting = openHere({ lockTimeoutMs: 10_000 })
+    await pause(300)
+    await before.append('two')
+    await before.close()
+    expect((await waiting).lastIndex).toBe(2)
+  })
+
+  it('is refused with WAL_LOCKED once the time is over, and not before', async () => {
+    await openHere()
+    const started = performance.now()
+    const error = await walError(openHere({ lockTimeoutMs: 400 }), 'WAL_LOCKED')
+    expect(performance.now() - started).toBeGreaterThanOrEqual(390)
+    expect(error.message).toContain(`followWal('${directory}')`)
+    expect(error.message).toContain('lockTimeoutMs')
+  })
+
+  it('waits for ever with Infinity, as every timeout may', async () => {
+    const before = await openHere()
+    const waiting = openHere({ lockTimeoutMs: Infinity })
+    await pause(150)
+    await before.close()
+    expect((await waiting).status).toBe('open')
+  })
+
+  it('ends with the reason of its signal, before and while it waits, and leaves nothing behind', async () => {
+    const reason = new Error('enough')
+    expect(await rejection(openHere({ signal: AbortSignal.abort(reason) }))).toBe(reason)
+    const writer = await openHere()
+    const controller = new AbortController()
+    const waiting = rejection(openHere({ lockTimeoutMs: 60_000, signal: controller.signal }))
+    await pause(150)
+    controller.abort(reason)
+    expect(await waiting).toBe(reason)
+    await writer.close()
+    await openHere()
+  })
+
+  it("tries a lock of one's own again where that says that it is locked, and only there", async () => {
+    const { WalError } = await import('../../src/index.js')
+    let asked = 0
+    const lock = {
+      async acquire() {
+        if (++asked < 3) throw new WalError('WAL_LOCKED', 'somebody has it')
+        return { release: async () => undefined }
+      },
+    }
+    await openHere({ lock, lockTimeoutMs: 5000 })
+    expect(asked).toBe(3)
+    const broken = { acquire: () => Promise.reject(new Error('no network')) }
+    const other = openWal(join(base, 'other'), { lock: broken, lockTimeoutMs: 5000 })
+    expect(await rejection(other)).toMatchObject({ message: 'no network' })
+  })
+
+  it.each([
+    [{ lockTimeoutMs: -1 }, 'WAL_INVALID_OPTION'],
+    [{ lockTimeoutMs: 1.5 }, 'WAL_INVALID_OPTION'],
+  ])('takes no other values: %o', async (options, code) => {
+    expect(await rejection(openHere(options))).toMatchObject({ code })
+    expect(await rejection(openHere({ signal: {} }))).toBeInstanceOf(TypeError)
+  })
+})
+
+describe.runIf(process.platform === 'linux')('a lock that outlasts its holder for a moment', () => {
+  it('is waited for: a program that is just being started has all files of its process', async () => {
+    await (await openHere()).close()
+    const child = spawn('flock', [join(directory, 'lock'), 'sh', '-c', 'echo held; sleep 0.2'])
+    await once(child.stdout, 'data')
+    expect((await openHere()).status).toBe('open')
+  })
+})
+
+describe('followWal with waitForLog', () => {
+  it('waits for the directory, and for the log in it', async () => {
+    const waiting = followWal(directory, { encoding, waitForLog: true })
+    await pause(100)
+    const writer = await openHere()
+    await writer.append('one')
+    const follower = await waiting
+    keep(follower)
+    await expect.poll(() => follower.lastIndex).toBe(1)
+  })
+
+  it('ends with the reason of its signal', async () => {
+    const reason = new Error('enough')
+    const controller = new AbortController()
+    const waiting = rejection(followWal(directory, { encoding, waitForLog: true, signal: controller.signal }))
+    await pause(60)
+    controller.abort(reason)
+    expect(await waiting).toBe(reason)
+    expect(await rejection(followWal(directory, { signal: AbortSignal.abort(reason) }))).toBe(reason)
+  })
+
+  it('does not wait where it was not asked to, nor for what will not pass', async () => {
+    await walError(followWal(directory, { encoding }), 'WAL_NOT_FOUND')
+    const writer = await openHere()
+    await writer.append('one')
+    const other = { name: 'other', encode: (data: string) => Buffer.from(data), decode: String }
+    await walError(followWal(directory, { encoding: other, waitForLog: true }), 'WAL_MISMATCH')
+  })
+})
+
+describe('the message of WAL_LOCKED', () => {
+  it('says so where this very process has the log', async () => {
+    await openHere()
+    const { message } = await walError(openWal(directory, { encoding }), 'WAL_LOCKED')
+    expect(message).toContain(`${directory} is open in this process already (process ${process.pid})`)
+    expect(message).toContain('worker')
+  })
+
+  it('names the process where another one has it', async () => {
+    assertBuildIsFresh()
+    await openHere()
+    const program = `const { openWal } = await import(process.argv[1])
+      await openWal(process.argv[2]).catch(reason => console.log(reason.message))`
+    const args = ['--input-type=module', '--eval', program, pathToFileURL(fromRoot('dist/index.js')).href, directory]
+    const { ended, output } = await runNodeAside(args, 30_000)
+    expect(ended).toBe(0)
+    expect(output).toContain(`is open for writing in process ${process.pid} on `)
+  })
+
+  it('is not taken in by the same id in another machine, or of an earlier process', async () => {
+    const wal = await openWal(directory, { encoding })
+    const owner = JSON.parse(readFileSync(join(directory, 'lock'), 'utf8'))
+    for (const other of [{ host: 'elsewhere' }, { process: '1' }]) {
+      writeFileSync(join(directory, 'lock'), JSON.stringify({ ...owner, ...other }))
+      const { message } = await walError(openWal(directory, { encoding }), 'WAL_LOCKED')
+      expect(message).toContain(`is open for writing in process ${process.pid} on ${other.host ?? owner.host}`)
+    }
+    // The writer finds a text that is not its own.
+    await walError(wal.close(), 'WAL_FAILED')
+  })
+})

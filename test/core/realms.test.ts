@@ -1,0 +1,28 @@
+import { runInNewContext } from 'node:vm'
+import { describe, expect, it } from 'vitest'
+import type { FileSystem } from '../../src/file-system/types.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { closedAfterEach, openLog } from '../helpers/open-log.js'
+import { walError } from '../helpers/waiting.js'
+
+const keep = closedAfterEach()
+
+/** Jest gives the code under test globals of its own; what Node.js itself makes is of another realm there. */
+describe('what another realm has made', () => {
+  it('is an error of the file system all the same', async () => {
+    const refusal = runInNewContext(
+      `Object.assign(new Error('ENOTDIR: not a directory'), { code: 'ENOTDIR', errno: -20 })`,
+    )
+    const disk = new SimulatedFileSystem()
+    const fs: FileSystem = Object.assign(disk, { stat: () => Promise.reject(refusal) })
+    const error = await walError(openLog(fs), 'WAL_IO')
+    expect(error.message).toMatch(/^ENOTDIR: not a directory while opening \/log/)
+    expect(error.cause).toBe(refusal)
+  })
+
+  it('is a time', async () => {
+    const wal = keep(await openLog())
+    await wal.append('of a file', { timestamp: runInNewContext('new Date(5000)') })
+    expect((await wal.get(1)).timestamp).toBe(5000)
+  })
+})

@@ -1,0 +1,72 @@
+import { expect, test } from 'vitest'
+import { giveName } from '../../src/file-system/rename-no-replace.js'
+import type { FileSystem, Identity } from '../../src/file-system/types.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+
+/** A mount on which each name has an inode of its own, which goes along with a rename. */
+function withMadeUpInodes(inner: SimulatedFileSystem): FileSystem {
+  const inodes = new Map<string, bigint>()
+  let next = 1n
+  const inodeOf = (path: string) => {
+    if (!inodes.has(path)) inodes.set(path, next++)
+    return inodes.get(path)!
+  }
+  const own: Partial<FileSystem> = {
+    directIo: () => 'unsynced',
+    identify: async paths =>
+      paths.map(
+        path => ({ device: 1n, inode: inodeOf(path), links: 1n, size: 0, kind: 'file' }) as unknown as Identity,
+      ),
+    async rename(from, to) {
+      inodes.set(to, inodeOf(from))
+      await inner.rename(from, to)
+    },
+  }
+  return new Proxy(inner as FileSystem, {
+    get(target, key) {
+      const value = own[key as keyof FileSystem] ?? target[key as keyof FileSystem]
+      return typeof value === 'function' && !(key in own) ? value.bind(target) : value
+    },
+  })
+}
+
+test('a file that is open is still what its name says where every link has an inode of its own', async () => {
+  const inner = new SimulatedFileSystem()
+  await inner.createDirectory('/log')
+  const fs = withMadeUpInodes(inner)
+  inner.place('/log/a.tmp', Buffer.from('content'))
+  const [open] = await fs.identify!(['/log/a.tmp'])
+  await giveName(fs, '/log/a.tmp', '/log/a')
+  const [named] = await fs.identify!(['/log/a'])
+  expect(named!.inode).toBe(open!.inode)
+  expect(await inner.list('/log')).toEqual(['a'])
+  expect(inner.contents('/log/a').toString()).toBe('content')
+})
+
+test('a name that is taken is never written over there either', async () => {
+  const inner = new SimulatedFileSystem()
+  await inner.createDirectory('/log')
+  inner.place('/log/a.tmp', Buffer.from('content'))
+  inner.place('/log/a', Buffer.from('of another log'))
+  await expect(giveName(withMadeUpInodes(inner), '/log/a.tmp', '/log/a')).rejects.toMatchObject({ code: 'EEXIST' })
+  expect(inner.contents('/log/a').toString()).toBe('of another log')
+})
+
+test('a link that is refused for another reason than that there are none is an error', async () => {
+  const fs = new SimulatedFileSystem()
+  await fs.createDirectory('/log')
+  fs.place('/log/a.tmp', Buffer.from('content'))
+  fs.failNth(1, { error: 'EIO', filter: ({ kind }) => kind === 'link' })
+  await expect(giveName(fs, '/log/a.tmp', '/log/a')).rejects.toMatchObject({ code: 'EIO' })
+  expect(await fs.list('/log')).toEqual(['a.tmp'])
+})
+
+test('a name that is taken is not written over where there are no links', async () => {
+  const fs = new SimulatedFileSystem()
+  await fs.createDirectory('/log')
+  fs.place('/log/a.tmp', Buffer.from('content'))
+  fs.place('/log/a', Buffer.from('of another log'))
+  fs.failNth(1, { error: 'EPERM', filter: ({ kind }) => kind === 'link' })
+  await expect(giveName(fs, '/log/a.tmp', '/log/a')).rejects.toMatchObject({ code: 'EEXIST' })
+  expect(fs.contents('/log/a').toString()).toBe('of another log')
+})

@@ -1,0 +1,76 @@
+import { describe, expect, it } from 'vitest'
+import type { Manifest } from '../../src/codec/metadata/manifest.js'
+import type { Epoch, SegmentHeader } from '../../src/codec/record/format.js'
+import { traceLineage } from '../../src/integrity/lineage.js'
+import type { Survey } from '../../src/integrity/survey.js'
+import { buildChain } from '../../src/segments/catalog/chain.js'
+import type { SegmentFile } from '../../src/segments/model/segment-file.js'
+import { rejection } from '../helpers/waiting.js'
+
+const epoch = { counter: 1, id: '1'.repeat(16), startIndex: 1 }
+
+/** Segment `id` of a log with ten entries in each; it names the one before it as its predecessor. */
+function segment(id: number, patch: Partial<SegmentHeader> = {}, fileBytes = 10_000): SegmentFile {
+  const firstIndex = 10 * id - 9
+  const predecessor = id === 1 ? undefined : { id: id - 1, lastIndex: firstIndex - 1, endOffset: 9000 }
+  const header = { logId: 'log', id, firstIndex, epoch, begins: id === 1, predecessor, ...patch }
+  return { path: `/log/${id}`, id, firstIndex, header: header as SegmentHeader, contentStart: 4096, fileBytes }
+}
+
+function survey(files: SegmentFile[], patch: Partial<Manifest> = {}, isManifestRebuilt = false): Survey {
+  const manifest = { logId: 'log', firstIndex: 1, newestId: 5, epochs: [epoch], floor: { index: 0 }, ...patch }
+  return { files, manifest, isManifestRebuilt } as unknown as Survey
+}
+
+const five = [1, 2, 3, 4, 5].map(id => segment(id))
+const without = (...ids: number[]) => five.filter(({ id }) => !ids.includes(id))
+const idsOf = ({ links }: ReturnType<typeof traceLineage>) => links.map(({ file }) => file.id)
+
+describe('the lineage of a damaged log', () => {
+  it('is the chain where nothing is wrong, each link with the header that names it', () => {
+    const { links, firstIndex, noted } = traceLineage(survey(five))
+    expect([links.map(({ file }) => file.id), firstIndex, noted]).toEqual([[1, 2, 3, 4, 5], 1, []])
+    expect(links.map(({ successor }) => successor?.id)).toEqual([2, 3, 4, 5, undefined])
+  })
+
+  it('goes on behind what is missing, and notes all of it', () => {
+    const found = traceLineage(survey(without(2, 4)))
+    expect(idsOf(found)).toEqual([1, 3, 5])
+    // Nobody names the end of a segment whose successor is missing.
+    expect(found.links.map(({ successor }) => successor?.id)).toEqual([undefined, undefined, undefined])
+    expect(found.noted).toMatchObject([
+      { finding: { kind: 'missing', lastIndex: 40 }, missingId: 4, follows: { id: 3 } },
+      { finding: { kind: 'missing', lastIndex: 20 }, missingId: 2, follows: { id: 1 } },
+    ])
+  })
+
+  it('leaves to the readers of the content what those see better', () => {
+    const cut = [segment(1, {}, 8000), ...five.slice(1)]
+    expect(traceLineage(survey(cut)).noted).toEqual([])
+    expect(() => buildChain(cut, survey(cut).manifest)).toThrow(/has 8000 bytes/)
+  })
+
+  it('begins anywhere where no manifest says where the log begins', () => {
+    const rest = survey(without(1, 2), { firstIndex: 21 }, true)
+    expect(traceLineage(rest)).toMatchObject({ firstIndex: 21, noted: [] })
+  })
+
+  const other: Epoch = { ...epoch, id: 'f'.repeat(16) }
+  it.each<[string, SegmentFile[], Partial<Manifest>]>([
+    ['one in the middle is missing', without(3), {}],
+    ['the first two are missing', without(1, 2), {}],
+    ['the newest is missing', without(5), {}],
+    ['one is of another log', [...without(2), segment(2, { logId: 'other' })], {}],
+    ['one was renamed', [...without(4), segment(4, { id: 7 })], {}],
+    ['two are of one id', [...five, { ...segment(3), path: '/log/3 again' }], {}],
+    ['one is of another history', [...without(2), segment(2, { epoch: other })], {}],
+    ['the manifest knows another history', five, { epochs: [other] }],
+  ])('an opening refuses with the first that is noted here: %s', async (_what, files, patch) => {
+    const damaged = survey(files, patch)
+    const { noted } = traceLineage(damaged)
+    const refusal = await rejection((async () => buildChain(files, damaged.manifest))())
+    const { kind, message, segment: path } = noted[0]!.finding
+    expect(refusal).toMatchObject({ code: 'WAL_CORRUPT', kind, ...(path !== undefined && { segment: path }) })
+    expect((refusal as Error).message.startsWith(message)).toBe(true)
+  })
+})

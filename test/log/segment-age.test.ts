@@ -1,0 +1,346 @@
+import fc from 'fast-check'
+import { describe, expect, it } from 'vitest'
+import type { ClockStepInfo } from '../../src/core/types.js'
+import { ClockNoteFile } from '../../src/log/clock-state.js'
+import { LivedTime } from '../../src/log/segment-age.js'
+import { deferred } from '../../src/log/writing/deferred.js'
+import type { Segment } from '../../src/segments/model/segment.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+
+const MINUTE = 60_000
+const HOUR = 60 * MINUTE
+const DAY = 24 * HOUR
+const YEAR = 365 * DAY
+
+/** A log that seals segments and goes by their ages, over many openings; `trueTime` is what really passes. */
+class Machine {
+  readonly fs = new SimulatedFileSystem()
+  readonly clock = new ManualClock()
+  readonly events: ClockStepInfo[] = []
+  readonly log = fakeLogger()
+  /** True milliseconds: open, closed, asleep. */
+  trueTime = 0
+  chain: Segment[] = [segment(1, 0)]
+  readonly sealedAt = new Map<number, number>()
+  ages!: LivedTime
+  maxAgeMs = DAY
+
+  get warnings(): number {
+    return this.log.lines.filter(({ level }) => level === 'warn').length
+  }
+
+  async open(sealedByOpening = false): Promise<void> {
+    if (this.chain.length === 0) await this.fs.createDirectory('/log')
+    this.ages = new LivedTime(
+      {
+        fs: this.fs,
+        clock: this.clock,
+        directory: '/log',
+        logger: this.log.logger,
+        maxAgeMs: this.maxAgeMs,
+        segments: () => this.chain,
+        announce: step => this.events.push(step),
+      },
+      { sealedByOpening },
+    )
+    await this.ages.look()
+  }
+
+  seal(): void {
+    const sealed = this.chain.at(-1)!
+    const now = this.clock.now()
+    const next = segment(sealed.id + 1, now)
+    Object.assign(sealed, { sealed: true, sealedAt: now })
+    this.chain = [...this.chain, next]
+    this.sealedAt.set(sealed.id, this.trueTime)
+    this.ages.sealed(sealed, next)
+  }
+
+  /** Time in which the log is open and looks every few seconds. */
+  async run(ms: number): Promise<void> {
+    for (let left = ms; left > 0; left -= 5000) {
+      this.pass(Math.min(5000, left))
+      await this.ages.look()
+    }
+  }
+
+  pass(ms: number): void {
+    this.clock.block(ms)
+    this.trueTime += ms
+  }
+
+  /** The machine sleeps: the time of day goes on, the monotonic clock does not. */
+  sleep(ms: number): void {
+    this.clock.set(ms)
+    this.trueTime += ms
+  }
+
+  async reopenAfter(ms: number, setBy = 0): Promise<void> {
+    await this.ages.close()
+    this.chain = this.chain.map(copy)
+    this.pass(ms)
+    this.clock.set(setBy)
+    await this.open()
+  }
+
+  age(id: number): number | undefined {
+    return this.ages.sinceSealed(this.chain.find(({ id: other }) => other === id)!)
+  }
+
+  trueAge(id: number): number {
+    return this.trueTime - this.sealedAt.get(id)!
+  }
+}
+
+function segment(id: number, createdAt: number): Segment {
+  return { id, sealed: false, sealedAt: 0, header: { createdAt } } as Segment
+}
+
+/** As an opening reads it. */
+function copy({ id, sealed, sealedAt, header }: Segment): Segment {
+  return { id, sealed, sealedAt, header } as Segment
+}
+
+async function machine(): Promise<Machine> {
+  const made = new Machine()
+  await made.fs.createDirectory('/log')
+  await made.open()
+  return made
+}
+
+describe('the age of a segment', () => {
+  it('is the time that the log was open since', async () => {
+    const m = await machine()
+    await m.run(10_000)
+    m.seal()
+    await m.run(HOUR)
+    expect(m.age(1)).toBe(HOUR)
+    expect(m.events).toEqual([])
+  })
+
+  it('is unknown in the first seconds of an opening', async () => {
+    const m = await machine()
+    m.seal()
+    await m.run(HOUR)
+    await m.reopenAfter(0)
+    expect(m.age(1)).toBeUndefined()
+    m.pass(1999)
+    expect(m.age(1)).toBeUndefined()
+    m.pass(1)
+    expect(m.age(1)).toBe(HOUR + 2000)
+  })
+
+  it('is unknown until the note of earlier openings is read, however long that takes', async () => {
+    const m = await machine()
+    m.seal()
+    await m.run(HOUR)
+    await m.ages.close()
+    const { promise, resolve } = deferred<void>()
+    m.fs.slow = ({ kind }) => (kind === 'read' ? promise : undefined)
+    const opened = m.open()
+    m.pass(HOUR)
+    expect(m.age(1)).toBeUndefined()
+    resolve()
+    await opened
+    expect(m.age(1)).toBe(2 * HOUR)
+  })
+
+  it.each([
+    ['forward', 5 * YEAR],
+    ['back', -5 * YEAR],
+  ])('goes on while the clock is set %s, which is told once', async (_, ms) => {
+    const m = await machine()
+    m.seal()
+    await m.run(HOUR)
+    m.clock.set(ms)
+    await m.run(HOUR)
+    expect(m.age(1)).toBe(2 * HOUR)
+    expect(m.events).toEqual([{ stepMs: ms, whileOpen: true, counted: false }])
+    expect(m.warnings).toBe(1)
+    expect(m.ages.stats()).toEqual({ steps: 1, lastStepMs: ms, uncountedMs: 0 })
+    m.seal()
+    await m.run(MINUTE)
+    await m.reopenAfter(0)
+    m.pass(2000)
+    expect([m.age(1), m.age(2)]).toEqual([2 * HOUR + MINUTE + 2000, MINUTE + 2000])
+  })
+
+  it('counts a time in which the log was closed once the clocks have agreed for minutes, after a warning and a moment', async () => {
+    const m = await machine()
+    m.seal()
+    await m.reopenAfter(2 * DAY)
+    expect(m.warnings).toBe(1)
+    await m.run(4 * MINUTE)
+    expect(m.age(1)).toBe(4 * MINUTE)
+    expect(m.ages.stats().uncountedMs).toBe(2 * DAY)
+    await m.run(MINUTE)
+    expect(m.events).toEqual([{ stepMs: 2 * DAY, whileOpen: false, counted: true }])
+    expect(m.warnings).toBe(2)
+    expect(m.age(1)).toBeUndefined()
+    await m.run(5000)
+    expect(m.age(1)).toBe(2 * DAY + 5 * MINUTE + 5000)
+    await m.reopenAfter(0)
+    m.pass(5000)
+    expect(m.age(1)).toBe(2 * DAY + 5 * MINUTE + 10_000)
+  })
+
+  it('counts it for processes that live for a moment too, once several have seen the clock go on', async () => {
+    const m = await machine()
+    m.seal()
+    for (let i = 0; i < 48; i++) {
+      await m.reopenAfter(HOUR)
+      m.pass(3000)
+    }
+    expect(m.age(1)).toBeGreaterThan(44 * HOUR)
+    expect(m.age(1)).toBeLessThanOrEqual(m.trueAge(1))
+  })
+
+  it('does not count it for the word of one other process', async () => {
+    const m = await machine()
+    m.seal()
+    await m.reopenAfter(DAY)
+    await m.run(2 * MINUTE)
+    await m.reopenAfter(0)
+    await m.run(5000)
+    expect(m.age(1)).toBe(2 * MINUTE + 5000)
+  })
+
+  it.each([
+    ['1970', -50 * YEAR, 50 * YEAR],
+    ['2036', 0, 10 * YEAR],
+  ])('takes no clock of %s at its word for what was sealed seconds ago', async (_, whileWriting, afterwards) => {
+    const m = await machine()
+    m.clock.set(50 * YEAR)
+    await m.reopenAfter(0, whileWriting)
+    m.seal()
+    await m.run(10_000)
+    await m.reopenAfter(0, afterwards)
+    await m.run(HOUR)
+    expect(m.age(1)).toBe(HOUR + 10_000)
+    expect(m.warnings).toBeGreaterThan(0)
+    for (let i = 0; i < 10; i++) {
+      await m.reopenAfter(MINUTE)
+      m.pass(3000)
+    }
+    expect(m.age(1)).toBeLessThan(2 * HOUR)
+  })
+
+  it('survives an opening in a wrong year that is set right a moment later', async () => {
+    const m = await machine()
+    m.seal()
+    await m.reopenAfter(HOUR, 10 * YEAR)
+    await m.run(30_000)
+    m.seal()
+    m.clock.set(-10 * YEAR)
+    await m.run(DAY)
+    expect(m.age(1)).toBeLessThanOrEqual(m.trueAge(1))
+    await m.reopenAfter(0)
+    await m.run(HOUR)
+    expect(m.age(1)).toBeGreaterThanOrEqual(DAY)
+    expect(m.age(1)).toBeLessThanOrEqual(m.trueAge(1))
+    expect(m.age(2)).toBe(DAY + HOUR)
+  })
+
+  it('is that of its sealing for a segment that the opening sealed', async () => {
+    const m = await machine()
+    await m.run(HOUR)
+    m.seal()
+    await m.run(MINUTE)
+    m.chain = m.chain.map(copy)
+    m.pass(DAY)
+    Object.assign(m.chain.at(-1)!, { sealed: true, sealedAt: m.clock.now() })
+    m.chain = [...m.chain, segment(3, m.clock.now())]
+    await m.open(true)
+    await m.run(10_000)
+    expect(m.age(2)).toBe(10_000)
+    expect(m.age(1)).toBeLessThan(HOUR)
+  })
+})
+
+type Event = { kind: 'run' | 'seal' | 'set' | 'sleep' | 'reopen' | 'reopen set'; ms: number }
+const duration = fc.oneof(fc.integer({ min: 1, max: 60_000 }), fc.integer({ min: 60_000, max: 20 * MINUTE }))
+const jump = fc.oneof(
+  fc.integer({ min: -DAY, max: DAY }),
+  fc.constantFrom(-56 * YEAR, 56 * YEAR, 10 * YEAR, -10 * YEAR, -500, 500, 3_600_000, -3_600_000),
+)
+const event: fc.Arbitrary<Event> = fc.oneof(
+  fc.record({ kind: fc.constant('run' as const), ms: duration }),
+  fc.record({ kind: fc.constant('seal' as const), ms: fc.constant(0) }),
+  fc.record({ kind: fc.constant('set' as const), ms: jump }),
+  fc.record({ kind: fc.constant('sleep' as const), ms: duration }),
+  fc.record({ kind: fc.constant('reopen' as const), ms: fc.oneof(duration, fc.integer({ min: HOUR, max: 10 * DAY })) }),
+)
+
+async function play(m: Machine, events: readonly Event[]): Promise<void> {
+  for (const { kind, ms } of events) {
+    if (kind === 'run') await m.run(ms)
+    if (kind === 'seal') m.seal()
+    if (kind === 'set') m.clock.set(ms)
+    if (kind === 'sleep') m.sleep(ms)
+    if (kind === 'reopen') await m.reopenAfter(ms)
+  }
+}
+
+describe('over random histories of the clocks', () => {
+  it('nothing is ever older than it is, whatever happens to the clock while the log is open', async () => {
+    await fc.assert(
+      fc.asyncProperty(fc.array(event, { maxLength: 30 }), async events => {
+        const m = await machine()
+        await play(m, events)
+        await m.run(10_000)
+        for (const [id] of m.sealedAt) expect(m.age(id)).toBeLessThanOrEqual(m.trueAge(id) + 1000)
+      }),
+      { numRuns: 300 },
+    )
+  })
+
+  it('everything comes of age by the time that the log is open, whatever happened before', async () => {
+    await fc.assert(
+      fc.asyncProperty(fc.array(event, { maxLength: 30 }), async events => {
+        const m = await machine()
+        await play(m, events)
+        await m.run(5000)
+        const before = new Map([...m.sealedAt.keys()].map(id => [id, m.age(id) as number]))
+        m.pass(DAY)
+        for (const [id, age] of before) expect(m.age(id)).toBeGreaterThanOrEqual(age + DAY)
+      }),
+      { numRuns: 150 },
+    )
+  })
+
+  it('a clock that was wrong between two openings makes nothing older within the first minutes', async () => {
+    await fc.assert(
+      fc.asyncProperty(fc.array(event, { maxLength: 15 }), jump, duration, async (events, setBy, closed) => {
+        const m = await machine()
+        await play(m, events)
+        await m.run(5000)
+        const before = new Map([...m.sealedAt.keys()].map(id => [id, m.age(id) as number]))
+        const told = m.events.length
+        await m.reopenAfter(closed, setBy)
+        await m.run(4 * MINUTE)
+        const counted = m.events.slice(told).filter(step => step.counted)
+        // Of a time that was certain by the openings before.
+        const certain = counted.reduce((sum, { stepMs }) => sum + stepMs, 0)
+        for (const [id, age] of before) expect(m.age(id) ?? 0).toBeLessThanOrEqual(age + 4 * MINUTE + 5000 + certain)
+        if (Math.abs(setBy) > HOUR)
+          expect(counted.filter(({ stepMs }) => Math.abs(stepMs - closed - setBy) < 5000)).toEqual([])
+      }),
+      { numRuns: 150 },
+    )
+  })
+})
+
+it('a note that finds no space leaves no file open, however often it is tried', async () => {
+  const fs = new SimulatedFileSystem()
+  await fs.createDirectory('/log')
+  const note = { wall: 0, openings: 1, steps: [] }
+  const first = new ClockNoteFile(fs, '/log')
+  await first.write(note)
+  await first.close()
+  fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: ({ kind }) => kind === 'write' })
+  const second = new ClockNoteFile(fs, '/log')
+  for (let i = 0; i < 3; i++) await expect(second.write(note)).rejects.toMatchObject({ code: 'ENOSPC' })
+  expect(fs.openFiles).toBe(0)
+})

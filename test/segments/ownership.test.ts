@@ -1,0 +1,384 @@
+import {
+  closeSync,
+  copyFileSync,
+  existsSync,
+  fstatSync,
+  linkSync,
+  mkdirSync,
+  mkdtempSync,
+  openSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  truncateSync,
+  unlinkSync,
+  writeFileSync,
+  writeSync,
+} from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { afterEach, beforeEach, describe, expect, it } from 'vitest'
+import type { WalOptions } from '../../src/core/types.js'
+import { nodeFileSystem } from '../../src/file-system/node.js'
+import type { FileSystem } from '../../src/file-system/types.js'
+import { verifyWal } from '../../src/index.js'
+import { agreed } from '../helpers/agreement.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { closedAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
+import { walError } from '../helpers/waiting.js'
+
+let base: string
+let directory: string
+beforeEach(() => {
+  base = mkdtempSync(join(tmpdir(), 'walrus-own-'))
+  directory = join(base, 'log')
+})
+afterEach(async () => {
+  // Whatever is left, everybody finds the same in it.
+  for (const path of [directory, join(base, 'elsewhere')]) if (existsSync(path)) await agreed(path)
+  rmSync(base, { recursive: true, force: true })
+})
+const keep = closedAfterEach(() => undefined)
+
+const openHere = async (options: LogOptions = {}, path = directory) => keep(await openLog(path, options))
+
+/** A log whose writer goes by a clock that stands still until it is told. */
+async function openTimed(options: WalOptions = {}) {
+  const clock = new ManualClock()
+  const wal = await openHere({ clock, ...options })
+  await wal.append('before')
+  mkdirSync(at('consumers'))
+  return { clock, wal }
+}
+
+const at = (name: string) => join(directory, name)
+const active = () =>
+  readdirSync(directory)
+    .filter(name => name.endsWith('.wal'))
+    .sort()
+    .at(-1)!
+/** By which this process has a file open. */
+function descriptorOf(path: string): number {
+  const { ino } = statSync(path)
+  for (let fd = 0; ; fd++) {
+    try {
+      if (fstatSync(fd).ino === ino) return fd
+    } catch {
+      if (fd > 1000) throw new Error(`${path} is not open`)
+    }
+  }
+}
+const pause = (ms: number) => new Promise(resolve => setTimeout(resolve, ms))
+
+/** A copy with the same bytes takes the name, as tools do that never write in place. */
+function replace(path: string): void {
+  copyFileSync(path, `${path}.copy`)
+  renameSync(`${path}.copy`, path)
+}
+
+const incidents: [string, RegExp, () => void][] = [
+  ['the directory is removed', /log was removed/, () => rmSync(directory, { recursive: true })],
+  ['the directory is moved', /log was moved away/, () => renameSync(directory, join(base, 'elsewhere'))],
+  [
+    'another directory takes its place',
+    /log is another directory by now/,
+    () => {
+      renameSync(directory, join(base, 'elsewhere'))
+      mkdirSync(directory)
+    },
+  ],
+  ['the lock is removed', /lock was removed/, () => unlinkSync(at('lock'))],
+  ['the lock is replaced', /lock was replaced/, () => replace(at('lock'))],
+  ['the lock is emptied', /lock was written over/, () => truncateSync(at('lock'))],
+  [
+    'another writer has the lock through another view',
+    /lock was taken by another writer, and process 12345 on elsewhere has the log/,
+    () => writeFileSync(at('lock'), JSON.stringify({ pid: 12345, host: 'elsewhere', startedAt: 1, nonce: 'another' })),
+  ],
+  ['the manifest is removed', /manifest was removed/, () => unlinkSync(at('manifest'))],
+  ['the manifest is replaced', /manifest was replaced/, () => replace(at('manifest'))],
+  [
+    'the manifest is truncated',
+    /manifest was truncated: it has 0 bytes, of at least 8192/,
+    () => truncateSync(at('manifest')),
+  ],
+  ['the mark is removed', /mark was removed/, () => unlinkSync(at('mark'))],
+  ['the mark is replaced', /mark was replaced/, () => replace(at('mark'))],
+  ['the mark is moved', /mark was moved away/, () => renameSync(at('mark'), at('mark.old'))],
+  ['the active segment is removed', /\.wal was removed/, () => unlinkSync(at(active()))],
+  ['the active segment is replaced', /\.wal was replaced/, () => replace(at(active()))],
+  ['the active segment is truncated', /\.wal was truncated/, () => truncateSync(at(active()), 4096)],
+  ['consumers/ is removed', /consumers was removed/, () => rmSync(at('consumers'), { recursive: true })],
+]
+
+/** Names that tools add and take away, and that are nobody's business. */
+const harmless: [string, () => void][] = [
+  ['a hard link to the active segment', () => linkSync(at(active()), join(base, 'backup.wal'))],
+  [
+    'a sealed segment replaced by its copy',
+    () =>
+      replace(
+        at(
+          readdirSync(directory)
+            .filter(name => name.endsWith('.wal'))
+            .sort()[0]!,
+        ),
+      ),
+  ],
+  ['a file of somebody else', () => writeFileSync(at('README'), 'x')],
+]
+
+describe.each([
+  ['', {}],
+  [', written by a thread', { writerThread: true }],
+])('under a running writer%s', (_how, options) => {
+  it.each(incidents)(
+    '%s: nothing more is acknowledged once half a second has passed',
+    async (_what, message, happens) => {
+      const { clock, wal } = await openTimed(options)
+      await wal.append('and it is known')
+      clock.block(500)
+      await wal.append('looked at, and found as it was')
+      happens()
+      clock.block(500)
+      const error = await walError(wal.append('after'), 'WAL_FAILED')
+      expect(error.message).toMatch(message)
+      expect(wal.status).toBe('failed')
+      await walError(wal.sync(), 'WAL_FAILED')
+      await wal.close()
+    },
+  )
+
+  it.each(harmless)('%s harms nobody', async (_what, happens) => {
+    const { clock, wal } = await openTimed(options)
+    await wal.rotate()
+    await wal.append('two')
+    happens()
+    clock.block(500)
+    await wal.append('three')
+    await wal.rotate()
+    await wal.close()
+    expect((await verifyWal(directory)).entries).toBe(3)
+  })
+})
+
+describe.each(incidents)('once %s', (_what, message, happens) => {
+  it.each(['sync', 'close', 'rotate', 'truncateBefore', 'truncateAfter', 'backup'] as const)(
+    '%s does not resolve, also at once',
+    async call => {
+      const { wal } = await openTimed({ rotation: { maxEntries: 2 } })
+      for (const n of ['2', '3', '4']) await wal.append(n)
+      await wal.sync()
+      happens()
+      const before = readdirSync(base).includes('log') ? readdirSync(directory).length : undefined
+      const calls = {
+        sync: () => wal.sync(),
+        close: () => wal.close(),
+        rotate: () => wal.rotate(),
+        truncateBefore: () => wal.truncateBefore(3),
+        truncateAfter: () => wal.truncateAfter(3),
+        backup: () => wal.backup(join(base, 'backup')),
+      }
+      const error = await walError(calls[call](), 'WAL_FAILED')
+      expect(error.message).toMatch(message)
+      expect(readdirSync(base).includes('log') ? readdirSync(directory).length : undefined).toBe(before)
+    },
+  )
+})
+
+describe('a writer', () => {
+  it('that rests hears within a moment that its files have gone', async () => {
+    const wal = await openHere()
+    await wal.append('one')
+    rmSync(directory, { recursive: true })
+    await expect.poll(() => wal.status, { timeout: 5000 }).toBe('failed')
+  })
+
+  it.each(['lock', 'manifest', 'mark', 'the active segment'])(
+    'whose descriptor for %s other code closes and gets for a file of its own leaves that file alone',
+    async name => {
+      const { clock, wal } = await openTimed()
+      await wal.append('and it is known')
+      const fd = descriptorOf(at(name === 'the active segment' ? active() : name))
+      closeSync(fd)
+      const theirs = join(base, 'theirs')
+      const taken = openSync(theirs, 'w+')
+      expect(taken).toBe(fd)
+      writeSync(taken, Buffer.alloc(10_000, 'theirs'))
+      clock.block(500)
+      const error = await walError(wal.append('after'), 'WAL_FAILED')
+      expect(error.message).toMatch(/other code in this process has closed it/)
+      const before = readFileSync(theirs)
+      await wal.close()
+      expect(readFileSync(theirs).equals(before)).toBe(true)
+    },
+  )
+
+  it('that rests hears of it also where it has looked shortly before its last append', async () => {
+    const { clock, wal } = await openTimed()
+    clock.advance(300)
+    await wal.sync() // It looks at its files.
+    await wal.append('and a look has to follow')
+    replace(at('mark'))
+    for (let passed = 0; passed < 1000; passed += 50) clock.advance(50)
+    await expect.poll(() => wal.status, { timeout: 5000 }).toBe('failed')
+  })
+
+  it('that writes on is told within a second, and no checkpoint makes the directory anew', async () => {
+    const wal = await openHere()
+    const consumer = wal.consumer('reader')
+    await wal.append('one')
+    rmSync(directory, { recursive: true })
+    const started = performance.now()
+    const appends = async () => {
+      for (;;) {
+        await wal.append('more')
+        await pause(5)
+      }
+    }
+    const error = await walError(appends(), 'WAL_FAILED')
+    expect(performance.now() - started).toBeLessThan(1500)
+    expect(error.message).toContain(directory)
+    await consumer.checkpoint(1).catch(() => undefined)
+    await wal.close()
+    expect(readdirSync(base)).toEqual([])
+  })
+
+  it.each([
+    ['to nothing', 0, {}],
+    ['to nothing, written through the page cache', 0, { io: 'buffered' }],
+    ['to nothing, text', 0, { format: 'ndjson' }],
+    ['in the middle', 0.5, {}],
+    ['in the middle, by a thread', 0.5, { writerThread: true }],
+  ] as const)('whose segment is truncated %s hears of it although it grows again', async (_what, part, options) => {
+    const wal = await openHere(options)
+    for (let n = 0; n < 20; n++) await wal.append('x'.repeat(1000))
+    await wal.sync() // It looks at its files.
+    truncateSync(at(active()), Math.floor(part * 20_000))
+    const appends = async () => {
+      for (;;) {
+        await wal.append('x'.repeat(1000))
+        await pause(5)
+      }
+    }
+    expect((await walError(appends(), 'WAL_FAILED')).message).toMatch(/\.wal was truncated/)
+  })
+
+  it.each([
+    ['', {}],
+    [', written through the page cache', { io: 'buffered' }],
+    [', text', { format: 'ndjson' }],
+    [', written by a thread', { writerThread: true }],
+  ] as const)(
+    'hears of it before the next append where only what came since the last look was cut off%s',
+    async (_how, options) => {
+      const wal = await openHere(options)
+      for (let n = 0; n < 20; n++) await wal.append('x'.repeat(5000))
+      await wal.sync() // It looks at its files.
+      const { bytes } = wal.segments().at(-1)!
+      for (let n = 0; n < 3; n++) await wal.append('x'.repeat(5000))
+      truncateSync(at(active()), bytes)
+      await pause(2)
+      expect((await walError(wal.append('after'), 'WAL_FAILED')).message).toMatch(/\.wal was truncated/)
+    },
+  )
+
+  it.each([
+    ['makes a segment', 'open'],
+    ['removes a segment', 'unlink'],
+  ] as const)('whose directory is exchanged while it %s leaves the log there as it is', async (_what, call) => {
+    const other = join(base, 'other')
+    const fresh = await openHere({}, other)
+    for (const word of ['one', 'two', 'three']) {
+      await fresh.append(word)
+      await fresh.rotate()
+    }
+    await fresh.close()
+    const files = readdirSync(other)
+    let isArmed = false
+    const exchange = () => {
+      if (!isArmed) return
+      isArmed = false
+      renameSync(directory, join(base, 'elsewhere'))
+      renameSync(other, directory)
+    }
+    const fileSystem: FileSystem = {
+      ...nodeFileSystem,
+      async open(path, mode, given) {
+        if (call === 'open' && mode === 'create') exchange()
+        return nodeFileSystem.open(path, mode, given)
+      },
+      async unlink(path) {
+        await nodeFileSystem.unlink(path)
+        if (call === 'unlink' && path.endsWith('.wal')) exchange()
+      },
+    }
+    const wal = await openHere({ fileSystem })
+    for (const word of ['1', '2', '3']) {
+      await wal.append(word)
+      await wal.rotate()
+    }
+    await wal.append('4')
+    isArmed = true
+    await walError(call === 'open' ? wal.rotate() : wal.truncateBefore(4), 'WAL_FAILED')
+    await wal.close().catch(() => undefined)
+    expect(readdirSync(directory).sort()).toEqual(files.sort())
+    expect(await verifyWal(directory)).toMatchObject({ ok: true, entries: 3 })
+  })
+
+  it('never takes the name of a file that is there, and leaves it as it is', async () => {
+    const wal = await openHere()
+    await wal.append('one')
+    const next = at('0000000000000002-0000000000000002.wal')
+    writeFileSync(next, 'precious')
+    expect((await walError(wal.rotate(), 'WAL_FAILED')).message).toMatch(/EEXIST/)
+    expect(readFileSync(next, 'utf8')).toBe('precious')
+  })
+
+  it('goes on where it has begun when a link on the way leads elsewhere', async () => {
+    const current = join(base, 'current')
+    symlinkSync(directory, current)
+    mkdirSync(directory)
+    const wal = await openHere({ rotation: { maxEntries: 2 } }, current)
+    await wal.append('one')
+    unlinkSync(current)
+    mkdirSync(join(base, 'new'))
+    symlinkSync(join(base, 'new'), current)
+    for (const n of ['two', 'three', 'four', 'five']) await wal.append(n)
+    await wal.close()
+    expect(readdirSync(join(base, 'new'))).toEqual([])
+    expect((await verifyWal(directory)).entries).toBe(5)
+  })
+
+  it('whose directory was exchanged leaves the log there alone, and neither loses an entry', async () => {
+    const options = { rotation: { maxEntries: 3 } }
+    const old = await openHere(options)
+    await old.appendBatch(['old 1', 'old 2', 'old 3'])
+    renameSync(directory, join(base, 'elsewhere'))
+    const fresh = await openHere(options)
+    for (let n = 1; n <= 5; n++) await fresh.append(`new ${n}`)
+    const error = await walError(old.append('old 4'), 'WAL_FAILED')
+    expect(error.message).toContain(`process ${process.pid}`)
+    await fresh.append('new 6')
+    await old.close()
+    await fresh.close()
+    expect(await verifyWal(directory)).toMatchObject({ ok: true, entries: 6 })
+    const moved = await openHere(options, join(base, 'elsewhere'))
+    expect(moved.lastIndex).toBe(3)
+  })
+
+  it('with a lock of its own fails as soon as that says that it is lost', async () => {
+    const lost = new AbortController()
+    const lock = { acquire: async () => ({ release: async () => undefined, lost: lost.signal }) }
+    const wal = await openHere({ lock })
+    await wal.append('one')
+    lost.abort(new Error('the lease ran out'))
+    expect(wal.status).toBe('failed')
+    const error = await walError(wal.append('two'), 'WAL_FAILED')
+    expect(error.message).toContain('the lease ran out')
+    expect(error.cause).toBe(lost.signal.reason)
+  })
+})

@@ -1,0 +1,98 @@
+import { describe, expect, it } from 'vitest'
+import { verifyWal } from '../../../src/index.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { type BytesWal, directory, openBytes } from '../../helpers/open-log.js'
+
+const SMALL = { maxEntryBytes: 100 }
+const LARGE = { maxEntryBytes: 100_000 }
+const large = Buffer.alloc(50_000, 'x')
+
+async function lengths(wal: BytesWal): Promise<number[]> {
+  const found: number[] = []
+  for await (const { data } of wal.replay()) found.push(data.length)
+  return found
+}
+
+/** What is there now, after a kill, and to who verifies it. */
+async function expectKept(fs: SimulatedFileSystem, wal: BytesWal, kept: number[]): Promise<void> {
+  expect(await lengths(wal)).toEqual(kept)
+  const again = await openBytes(fs.killImage({ seed: 0 }), SMALL)
+  expect(await lengths(again)).toEqual(kept)
+  await wal.close()
+  expect(await verifyWal(directory, { fileSystem: fs })).toMatchObject({ ok: true, entries: kept.length })
+}
+
+describe.each(['binary', 'ndjson'] as const)('entries larger than those that a segment was made for, %s', format => {
+  const create = async (fill?: (wal: BytesWal) => Promise<unknown>) => {
+    const fs = new SimulatedFileSystem()
+    const wal = await openBytes(fs, { ...SMALL, format })
+    await fill?.(wal)
+    await wal.close()
+    return fs
+  }
+
+  it.each(['always', 'never'] as const)(
+    'stay readable where recovery copies them under a lower limit, sync %s',
+    async sync => {
+      const fs = new SimulatedFileSystem()
+      const wal = await openBytes(fs, { ...LARGE, format, sync, io: 'buffered' })
+      await wal.append(large)
+      await wal.appendBatch([large, 'y'])
+      const killed = fs.kill()
+      const again = await openBytes(killed, SMALL)
+      await again.append('z')
+      await expectKept(killed, again, [50_000, 50_000, 1, 1])
+    },
+  )
+
+  it('go to another one where that is empty', async () => {
+    const fs = await create()
+    const wal = await openBytes(fs, LARGE)
+    await wal.append(large)
+    await expectKept(fs, wal, [50_000])
+  })
+
+  it('go to another one where that was begun by a rotation', async () => {
+    const fs = await create(async wal => {
+      await wal.append('a')
+      await wal.rotate()
+    })
+    const wal = await openBytes(fs, LARGE)
+    await wal.append(large)
+    await expectKept(fs, wal, [1, 50_000])
+  })
+
+  it('go to another one by appendSync too, which has to wait for it', async () => {
+    const fs = await create(wal => wal.append('a'))
+    const wal = await openBytes(fs, LARGE)
+    expect(wal.appendSync('b')).toBe(2)
+    expect(() => wal.appendSync(large)).toThrow(expect.objectContaining({ code: 'WAL_BACKPRESSURE' }))
+    expect(wal.lastIndex).toBe(2)
+    let index: number | undefined
+    for (let tries = 0; index === undefined && tries < 5; tries++) {
+      await wal.drained()
+      try {
+        index = wal.appendSync(large)
+      } catch (error) {
+        expect(error).toMatchObject({ code: 'WAL_BACKPRESSURE' })
+      }
+    }
+    expect(index).toBe(3)
+    await expectKept(fs, wal, [1, 1, 50_000])
+  })
+
+  it('wait for space where there is none for another one, and smaller ones do not', async () => {
+    const fs = await create(wal => wal.append('a'))
+    const wal = await openBytes(fs, { ...LARGE, reserveBytes: 0, resumeRetryMs: 0 })
+    const isNext = ({ kind }: { kind: string }) => kind === 'create'
+    fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: isNext })
+    expect(await wal.append('b')).toBe(2)
+    const waiting = wal.append(large)
+    const paused = new Promise(resolve => wal.once('pause', () => resolve('paused')))
+    expect(await Promise.race([waiting, paused])).toBe('paused')
+    fs.clearFaults()
+    await wal.resume()
+    expect(await waiting).toBe(3)
+    await expectKept(fs, wal, [1, 1, 50_000])
+  })
+})

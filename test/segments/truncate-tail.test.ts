@@ -1,0 +1,46 @@
+import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { expect, it, onTestFinished } from 'vitest'
+import { createFormat } from '../../src/codec/create-format.js'
+import { decodeSegmentHeader } from '../../src/codec/metadata/segment-header.js'
+import { decodeNdjsonHeader } from '../../src/codec/ndjson/header.js'
+import { Segment } from '../../src/segments/model/segment.js'
+import { scanSegment, walkToIndex, walkToKept } from '../../src/segments/reading/scan.js'
+import { driveOver } from '../codec/written-segment.js'
+import { openLog } from '../helpers/open-log.js'
+
+it.each(['binary', 'ndjson'] as const)(
+  'a cut finds the same end as reading the whole segment does, in batches and between openings: %s',
+  async format => {
+    const directory = mkdtempSync(join(tmpdir(), 'walrus-cut-'))
+    onTestFinished(() => rmSync(directory, { recursive: true }))
+    for (let opening = 1; opening <= 3; opening++) {
+      const wal = await openLog(directory, { format })
+      await wal.append('alone', { term: opening })
+      await wal.appendBatch(['a', 'batch', 'of four', 'x'.repeat(5000)])
+      await wal.append('alone')
+      await wal.close()
+    }
+    const path = join(directory, readdirSync(directory).find(name => name.endsWith('.wal'))!)
+    const bytes = readFileSync(path)
+    const decoded = format === 'binary' ? decodeSegmentHeader(bytes.subarray(0, 4096)) : decodeNdjsonHeader(bytes)
+    if (decoded.kind !== 'ok') throw new Error(decoded.kind)
+    const { header } = decoded
+    const layout = createFormat(format, header.logId)
+    const contentStart = layout.encodeHeader(header).length
+    const all = ({ length }: { length: number }) => length
+    const { end } = driveOver(bytes, scanSegment(layout, header, { contentStart, fileBytes: bytes.length }), all)
+    expect([end.lastIndex, end.epochOffset > 0]).toEqual([18, true])
+    const segment = new Segment(header, path, contentStart, end, false)
+    for (let index = 1; index <= 18; index++) {
+      const whole = driveOver(bytes, walkToIndex(layout, segment, index), all)
+      segment.offsets = undefined
+      const { end: found, offsets } = driveOver(bytes, walkToKept(layout, segment, index), all)
+      expect([found, offsets.count]).toEqual([whole, index])
+      segment.offsets = driveOver(bytes, walkToKept(layout, segment, 18), all).offsets
+      expect(driveOver(bytes, walkToKept(layout, segment, index), all).end).toEqual(whole)
+      expect(segment.offsets.count).toBe(18)
+    }
+  },
+)

@@ -1,0 +1,196 @@
+import { mkdtempSync, rmSync, statSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { followWal, json, snapshotStore, text, type Wal } from '../../src/index.js'
+import { openMemoryWal, SimulatedFileSystem } from '../../src/testing/index.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { directory, openingWith, openLog } from '../helpers/open-log.js'
+import { rejection, walError } from '../helpers/waiting.js'
+
+const open = openingWith({ io: 'buffered' })
+
+async function filled(count = 6): Promise<{ fs: SimulatedFileSystem; wal: Wal<string> }> {
+  const fs = new SimulatedFileSystem()
+  const wal = await open(fs)
+  for (let n = 1; n <= count; n++) await wal.append(`entry ${n}`)
+  return { fs, wal }
+}
+
+describe('snapshotStore', () => {
+  it('loads the newest snapshot, with its place in the log', async () => {
+    const { fs, wal } = await filled()
+    const store = snapshotStore<Map<string, number>>('/snapshots', { fileSystem: fs })
+    expect(await store.load(wal)).toBeUndefined()
+    await store.save(wal, 2, new Map([['a', 2]]))
+    const saved = await store.save(wal, 5, new Map([['a', 5]]))
+    await store.save(wal, 3, new Map([['a', 3]]))
+    const found = await store.load(wal)
+    expect(found).toMatchObject({ index: 5, position: saved.position, path: saved.path, state: new Map([['a', 5]]) })
+    expect(found!.savedAt).toBeCloseTo(Date.now(), -5)
+    const consumer = wal.consumer('view')
+    consumer.seek({ position: found!.position })
+    expect((await consumer.chunks().next()).value?.[0]?.index).toBe(6)
+    await wal.close()
+    const again = await open(fs)
+    expect((await store.load(again))?.index).toBe(5)
+    await again.close()
+  })
+
+  it('passes over what was built from entries that were cut off, also where others have their indexes', async () => {
+    const { fs, wal } = await filled()
+    const { logger, lines } = fakeLogger()
+    const store = snapshotStore<string>('/snapshots', { fileSystem: fs, encoding: text(), logger })
+    const consumer = wal.consumer('view')
+    const { value: chunk } = await consumer.chunks({ chunkMaxEntries: 6 }).next()
+    await store.save(wal, 3, 'up to 3')
+    await store.save(wal, chunk!.position, 'up to 6')
+    await wal.truncateAfter(4)
+    for (let n = 0; n < 4; n++) await wal.append('other')
+    expect((await store.load(wal))?.state).toBe('up to 3')
+    expect(lines.map(({ message }) => message)).toEqual([expect.stringContaining('no longer, part of the log')])
+    // What was read before the cut is not what the index says now.
+    await walError(store.save(wal, chunk!.position, 'stale'), 'WAL_TRUNCATED')
+    await wal.close()
+  })
+
+  it('passes over what is damaged, and says so', async () => {
+    const { fs, wal } = await filled()
+    const { logger, lines } = fakeLogger()
+    const store = snapshotStore<string>('/snapshots', { fileSystem: fs, logger })
+    await store.save(wal, 3, 'good')
+    const { path, bytes } = await store.save(wal, 5, 'bad')
+    for (let at = 0; at < bytes; at++) {
+      const whole = fs.contents(path)
+      const spoilt = Buffer.from(whole)
+      spoilt[at]! ^= 4
+      fs.place(path, spoilt)
+      expect((await store.load(wal))?.state).toBe('good')
+      fs.place(path, whole)
+    }
+    expect(lines).toHaveLength(bytes)
+    fs.place(path, fs.contents(path).subarray(0, -1))
+    expect((await store.load(wal))?.state).toBe('good')
+    await wal.close()
+  })
+
+  it('rejects where entries behind the newest one were removed, instead of losing them in silence', async () => {
+    const { fs, wal } = await filled()
+    const store = snapshotStore<string>('/snapshots', { fileSystem: fs })
+    await store.save(wal, 3, 'up to 3')
+    await wal.truncateBefore(4)
+    expect((await store.load(wal))?.index).toBe(3)
+    await wal.truncateBefore(6)
+    expect(await walError(store.load(wal), 'WAL_TRUNCATED')).toMatchObject({
+      lost: 'before',
+      firstIndex: 4,
+      lastIndex: 5,
+    })
+    await wal.close()
+  })
+
+  it('prunes: the newest that the log agrees with stay, the rest and what crashes left go', async () => {
+    const { fs, wal } = await filled(8)
+    const store = snapshotStore<number>('/snapshots', { fileSystem: fs })
+    for (const index of [1, 2, 3, 4, 8]) await store.save(wal, index, index)
+    await wal.truncateAfter(6)
+    fs.place('/snapshots/0000000000000009-00000000000001.snapshot.tmp', Buffer.from('half'))
+    fs.place('/snapshots/mine', Buffer.from('kept'))
+    const removed = await store.prune(wal)
+    expect(removed).toHaveLength(4)
+    expect(await fs.list('/snapshots')).toHaveLength(3)
+    expect((await store.load(wal))?.state).toBe(4)
+    await store.prune(wal, { keep: 1 })
+    expect((await fs.list('/snapshots')).sort()).toEqual([expect.stringMatching(/^0000000000000004-/), 'mine'])
+    await wal.close()
+  })
+
+  it('is there whole or not at all, wherever a crash cuts; an older one stays good', async () => {
+    const { fs, wal } = await filled()
+    await snapshotStore<string>('/snapshots', { fileSystem: fs }).save(wal, 2, 'old')
+    await wal.close()
+    const count = await operationsOf(fs)
+    expect(count).toBeGreaterThan(4)
+    for (let cut = 1; cut <= count; cut++)
+      for (const seed of [0, 1, 2, 3]) {
+        const run = fs.crashImage({ seed: 0 })
+        const log = await open(run)
+        run.crashAt(run.operations + cut)
+        const saved = await snapshotStore<string>('/snapshots', { fileSystem: run })
+          .save(log as never, 5, 'new')
+          .then(() => true)
+          .catch(() => false)
+        const left = run.crash({ seed })
+        const after = await open(left)
+        const found = await snapshotStore<string>('/snapshots', { fileSystem: left }).load(after as never)
+        expect(saved ? ['new'] : ['old', 'new']).toContain(found?.state)
+        await after.close()
+      }
+  })
+
+  async function operationsOf(fs: SimulatedFileSystem): Promise<number> {
+    const run = fs.crashImage({ seed: 0 })
+    const log = await open(run)
+    const before = run.operations
+    await snapshotStore<string>('/snapshots', { fileSystem: run }).save(log as never, 5, 'new')
+    return run.operations - before
+  }
+
+  it('waits until the entry is durable: no snapshot is ahead of its log', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = await open(fs, { sync: 'never' })
+    await wal.append('a')
+    expect(wal.durableIndex).toBe(0)
+    await snapshotStore<string>('/snapshots', { fileSystem: fs }).save(wal, 1, 'one')
+    expect(wal.durableIndex).toBe(1)
+    await wal.close()
+  })
+
+  it('works on a follower and on a log in memory', async () => {
+    const { fs, wal } = await filled()
+    const store = snapshotStore<string>('/snapshots', { fileSystem: fs })
+    await store.save(wal, 5, 'of the writer')
+    const follower = await followWal(directory, { fileSystem: fs, encoding: text() })
+    expect((await store.load(follower))?.state).toBe('of the writer')
+    await follower.close()
+    await wal.close()
+    const memory = openMemoryWal({ encoding: json<number>() })
+    await memory.append(1)
+    const other = snapshotStore<string>('/others', { fileSystem: fs })
+    await other.save(memory, 1, 'in memory')
+    expect((await other.load(memory))?.state).toBe('in memory')
+    await memory.close()
+  })
+
+  it('encodes at the call, holds to its encoding, and says what it refuses', async () => {
+    const { fs, wal } = await filled()
+    const store = snapshotStore<{ n: number }>('/snapshots', { fileSystem: fs, encoding: json() })
+    const state = { n: 1 }
+    const saving = store.save(wal, 6, state)
+    state.n = 2
+    await saving
+    expect((await store.load(wal))?.state).toEqual({ n: 1 })
+    await walError(snapshotStore('/snapshots', { fileSystem: fs }).load(wal), 'WAL_MISMATCH')
+    await walError(store.save(wal, 7, state), 'WAL_INDEX_OUT_OF_RANGE')
+    await walError(store.save(wal, 6, { n: Number.NaN }), 'WAL_INVALID_ENTRY')
+    expect(await rejection(store.save(wal, 'nowhere', state))).toBeInstanceOf(TypeError)
+    expect(await rejection(store.load({} as never))).toBeInstanceOf(TypeError)
+    await walError(store.prune(wal, { keep: 0 }), 'WAL_INVALID_OPTION')
+    expect(() => snapshotStore('', {})).toThrow(TypeError)
+    expect(() => snapshotStore('/x', { codec: 1 } as never)).toThrow(
+      expect.objectContaining({ code: 'WAL_INVALID_OPTION' }),
+    )
+    await wal.close()
+  })
+
+  it('gives its files the mode that was asked for, whatever the umask', async () => {
+    const root = mkdtempSync(join(tmpdir(), 'walrus-snapshots-'))
+    onTestFinished(() => rmSync(root, { recursive: true }))
+    await using wal = await openLog(join(root, 'log'))
+    await wal.append('a')
+    const open = await snapshotStore<string>(join(root, 'open'), { fileMode: 0o640 }).save(wal, 1, 'x')
+    const own = await snapshotStore<string>(join(root, 'own')).save(wal, 1, 'x')
+    const modes = [open.path, join(root, 'open'), own.path, join(root, 'own')].map(path => statSync(path).mode & 0o777)
+    expect(modes).toEqual([0o640, 0o750, 0o600, 0o700])
+  })
+})

@@ -1,0 +1,160 @@
+import { readFileSync } from 'node:fs'
+import { mkdtemp, rm } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import promClient from 'prom-client'
+import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
+import { health } from '../../src/index.js'
+import { METRICS } from '../../src/telemetry/metrics/list.js'
+import { exportTo } from '../../src/telemetry/prometheus.js'
+import { openBytes, openLog } from '../helpers/open-log.js'
+import { fromRoot } from '../helpers/project.js'
+
+let directory: string
+beforeEach(async () => {
+  directory = await mkdtemp(join(tmpdir(), 'walrus-metrics-'))
+})
+afterEach(() => rm(directory, { recursive: true }))
+
+/** The series of a scrape, by name and labels. */
+async function scrape(register: promClient.Registry): Promise<Map<string, number>> {
+  const lines = (await register.metrics()).split('\n').filter(line => line !== '' && !line.startsWith('#'))
+  return new Map(lines.map(line => [line.slice(0, line.lastIndexOf(' ')), Number(line.slice(line.lastIndexOf(' ')))]))
+}
+
+/** What a file says about metrics, without the suffixes that Prometheus adds to histograms. */
+function namesIn(file: string): string[] {
+  const found = readFileSync(fromRoot(file), 'utf8').match(/walrus_[a-z_]+/g) ?? []
+  return [...new Set(found.map(name => name.replace(/_bucket$/, '')))]
+}
+
+const known = METRICS.map(({ name }) => name as string)
+
+describe('walrus-wal/prometheus', () => {
+  it('tells what logs do, each under its directory', async () => {
+    const register = new promClient.Registry()
+    const a = await openLog(join(directory, 'a'), { sync: 'never' })
+    const b = await openLog(join(directory, 'b'))
+    const stop = exportTo(a, register, promClient)
+    exportTo(b, register, promClient)
+    await a.appendBatch(['one', 'two', 'three'])
+    await a.sync()
+    const mailer = a.consumer('mailer')
+    await mailer.checkpoint(1)
+    await a.rotate()
+    await new Promise(setImmediate)
+    const series = await scrape(register)
+    const log = `log="${a.directory}"`
+    expect(series.get(`walrus_entries_total{${log}}`)).toBe(3)
+    expect(series.get(`walrus_commit_entries_bucket{le="5",${log}}`)).toBe(1)
+    expect(series.get(`walrus_commit_entries_bucket{le="2",${log}}`)).toBe(0)
+    expect(series.get(`walrus_commit_duration_seconds_count{${log}}`)).toBe(1)
+    expect(series.get(`walrus_sync_duration_seconds_count{${log}}`)).toBe(a.stats().syncs)
+    expect(a.stats().syncs).toBeGreaterThan(0)
+    expect(series.get(`walrus_rotations_total{${log}}`)).toBe(1)
+    expect(series.get(`walrus_last_index{${log}}`)).toBe(3)
+    expect(series.get(`walrus_status{${log},status="open"}`)).toBe(1)
+    expect(series.get(`walrus_consumer_lag_entries{${log},consumer="mailer"}`)).toBe(2)
+    expect(series.get(`walrus_entries_total{log="${b.directory}"}`)).toBe(0)
+    await mailer.close()
+    await a.deleteConsumer('mailer')
+    expect([...(await scrape(register)).keys()].filter(name => name.includes('mailer'))).toEqual([])
+    await a.close()
+    expect((await scrape(register)).get(`walrus_status{${log},status="closed"}`)).toBe(1)
+    stop()
+    expect([...(await scrape(register)).keys()].filter(name => name.startsWith(`walrus_status{${log}`))).toEqual([])
+    await b.close()
+  })
+
+  it('shares a registry with another copy of the package', async () => {
+    const register = new promClient.Registry()
+    vi.resetModules()
+    const other = await import('../../src/telemetry/prometheus.js')
+    expect(other.exportTo).not.toBe(exportTo)
+    const logs = [await openLog(join(directory, 'a')), await openLog(join(directory, 'b'))] as const
+    exportTo(logs[0], register, promClient)
+    other.exportTo(logs[1], register, promClient)
+    await Promise.all(logs.map(log => log.append('one')))
+    await new Promise(setImmediate)
+    const metrics = await scrape(register)
+    for (const log of logs) {
+      expect(metrics.get(`walrus_last_index{log="${log.directory}"}`)).toBe(1)
+      expect(metrics.get(`walrus_entries_total{log="${log.directory}"}`)).toBe(1)
+      await log.close()
+    }
+  })
+
+  it('registers its metrics anew in a registry that was cleared', async () => {
+    const register = new promClient.Registry()
+    const wal = await openLog(join(directory, 'a'))
+    exportTo(wal, register, promClient)()
+    register.clear()
+    exportTo(wal, register, promClient)
+    expect((await scrape(register)).get(`walrus_last_index{log="${wal.directory}"}`)).toBe(0)
+    await wal.close()
+  })
+
+  it('has every metric of the list, with its kind', async () => {
+    const register = new promClient.Registry()
+    const wal = await openBytes(directory)
+    exportTo(wal, register, promClient)
+    const metrics = await register.getMetricsAsJSON()
+    expect(metrics.map(({ name, type, help }) => ({ name, kind: String(type), help }))).toEqual(
+      METRICS.map(({ name, kind, help }) => ({ name, kind, help })),
+    )
+    await wal.close()
+  })
+})
+
+describe('what is shipped beside it', () => {
+  it('docs/operations/metrics.md lists every metric with its kind and help', () => {
+    const page = readFileSync(fromRoot('docs/operations/metrics.md'), 'utf8')
+    const rows = METRICS.map(({ name, kind, help, labels = [] }) => {
+      const shown = labels.map(label => `, \`${label}\``).join('')
+      return `| \`${name}\` | ${kind} | \`log\`${shown} | ${help} |`
+    })
+    expect(page.split('\n').filter(line => line.startsWith('| `walrus_'))).toEqual(rows)
+  })
+
+  it('the dashboard asks for metrics that there are', () => {
+    const dashboard = JSON.parse(readFileSync(fromRoot('docs/operations/grafana-dashboard.json'), 'utf8'))
+    expect(dashboard.panels.length).toBeGreaterThan(10)
+    expect(new Set(dashboard.panels.map(({ id }: { id: number }) => id)).size).toBe(dashboard.panels.length)
+    for (const { targets } of dashboard.panels)
+      for (const { expr } of targets) expect(expr).toMatch(/walrus_[a-z_]+\{log=~"\$log"/)
+    expect(namesIn('docs/operations/grafana-dashboard.json').filter(name => !known.includes(name))).toEqual([])
+  })
+
+  it('the alert rules ask for metrics that there are, and lead to sections of the runbook', () => {
+    const rules = readFileSync(fromRoot('docs/operations/alerts.yml'), 'utf8')
+    const alerts = rules.match(/- alert: /g) ?? []
+    expect(rules.match(/expr: '.*walrus_.*'/g)).toHaveLength(alerts.length)
+    expect(namesIn('docs/operations/alerts.yml').filter(name => !known.includes(name))).toEqual([])
+    const headings = readFileSync(fromRoot('docs/operations/runbook.md'), 'utf8').match(/(?<=^## ).*$/gm) ?? []
+    const anchors = headings.map(heading =>
+      heading
+        .toLowerCase()
+        .replace(/[^\w\s-]/g, '')
+        .replace(/\s/g, '-'),
+    )
+    const led = [...rules.matchAll(/RUNBOOK\.md#([\w-]+)/g)].map(([, anchor]) => anchor!)
+    expect(led.length).toBeGreaterThan(4)
+    expect(led.filter(anchor => !anchors.includes(anchor))).toEqual([])
+  })
+})
+
+describe('health()', () => {
+  it('is good while the log is open and every run goes on, and says why it is not', async () => {
+    const wal = await openLog(directory)
+    expect(health(wal)).toEqual({ ok: true, status: 'open', reasons: [] })
+    await wal.append('a')
+    const failing = wal.consumer('mailer').run(() => {
+      throw new Error('no mail today')
+    })
+    await expect(failing).rejects.toThrow()
+    expect(health(wal)).toMatchObject({ ok: false, status: 'open' })
+    expect(health(wal).reasons).toEqual([expect.stringMatching(/^Consumer mailer has stopped: .*no mail today/)])
+    await wal.close()
+    expect(health(wal)).toEqual({ ok: false, status: 'closed', reasons: ['The log is closed.'] })
+  })
+})

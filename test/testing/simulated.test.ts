@@ -1,0 +1,13 @@
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { fileSystemConformance } from '../file-system/conformance.js'
+
+fileSystemConformance('SimulatedFileSystem', { direct: true }, async () => {
+  const fs = new SimulatedFileSystem()
+  await fs.createDirectory('/scene')
+  return {
+    fs,
+    directory: '/scene',
+    placeOther: async path => fs.placeOther(path),
+    tearDown: async () => {},
+  }
+})

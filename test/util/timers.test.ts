@@ -1,0 +1,54 @@
+import { spawnSync } from 'node:child_process'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
+import { json } from '../../src/index.js'
+import { openLog } from '../helpers/open-log.js'
+import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+
+const library = JSON.stringify(new URL('../../dist/index.js', import.meta.url).href)
+let directory: string
+beforeEach(() => {
+  directory = mkdtempSync(join(tmpdir(), 'walrus-timers-'))
+})
+afterEach(() => {
+  vi.useRealTimers()
+  rmSync(directory, { recursive: true })
+})
+
+/** Opens, appends, reads by a stream and closes a log; gives the timestamp of its entry. */
+async function work(path: string): Promise<number> {
+  const wal = await openLog(path, { encoding: json(), sync: { intervalMs: 20 } })
+  await wal.append({ a: 1 })
+  await wal.sync()
+  const entries = []
+  for await (const entry of wal.readable({ live: false })) entries.push(entry)
+  await wal.close()
+  return entries[0]!.timestamp
+}
+
+describe('with fake timers', () => {
+  it('of vitest a log goes on, and takes the date that is faked', async () => {
+    vi.useFakeTimers({ now: 1234 })
+    expect(await work(join(directory, 'log'))).toBe(1234)
+  })
+
+  it('of node:test a log goes on, and takes the date that is faked', () => {
+    assertBuildIsFresh()
+    const program = `
+      import { mock } from 'node:test'
+      import { openWal } from ${library}
+      mock.timers.enable({ apis: ['setTimeout', 'setInterval', 'setImmediate', 'Date'], now: 1234 })
+      const wal = await openWal(${JSON.stringify(join(directory, 'log'))})
+      await wal.append('a')
+      console.log((await wal.get(1)).timestamp)
+      await wal.close()`
+    const { stdout, stderr } = spawnSync(process.execPath, ['--input-type=module', '--eval', program], {
+      cwd: fromRoot('.'),
+      encoding: 'utf8',
+      timeout: 30_000,
+    })
+    expect(stdout.trim(), stderr).toBe('1234')
+  })
+})
