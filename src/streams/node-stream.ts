@@ -1,6 +1,6 @@
 import { createRequire } from 'node:module'
 import type * as NodeStream from 'node:stream'
-import load from './load-readable-stream.js'
+import load from './load-readable-stream.cjs'
 
 type Streams = Pick<typeof NodeStream, 'Duplex' | 'Readable' | 'Transform' | 'Writable' | 'finished'>
 type StreamClass = 'Duplex' | 'Readable' | 'Transform' | 'Writable'

@@ -26,17 +26,6 @@ export async function inspectorPage(root) {
   return page
 }
 
-/** The text of the module that has the page, for the place of src/inspector-server/assets.ts. */
-export function pageModule({ files }) {
-  return `'use strict'
-const files = ${JSON.stringify(files)}
-exports.assetNamed = name => {
-  const found = Object.hasOwn(files, name) ? files[name] : undefined
-  return found && { type: found.type, brotli: Buffer.from(found.base64, 'base64') }
-}
-`
-}
-
 function madeOf(root) {
   const hash = createHash('sha256').update(readFileSync(new URL(import.meta.url)))
   const folder = join(root, 'inspector')

@@ -1,0 +1,42 @@
+import { defineConfig } from 'rolldown'
+
+const library = {
+  index: 'src/index.ts',
+  inspector: 'src/inspector-server/index.ts',
+  jetstream: 'src/jetstream/index.ts',
+  opentelemetry: 'src/telemetry/opentelemetry.ts',
+  prometheus: 'src/telemetry/prometheus.ts',
+  rxjs: 'src/streams/rxjs/index.ts',
+  ship: 'src/ship/index.ts',
+  testing: 'src/testing/index.ts',
+}
+
+// `small` lets an application bundle an encoding or lines() without the log. `core` is one file because each
+// additional module adds startup time.
+const groups = [
+  { name: 'small', priority: 1, test: /src.(core.errors|codec.encodings.encoding|streams.(lines|node-stream))\.ts$/ },
+  { name: 'core', test: /src.(api|admin|integrity|snapshots|telemetry.health|codec)\b/ },
+]
+
+const build = (format, extension, input) => ({
+  input,
+  platform: 'node',
+  external: [/^(?!src\/|[A-Za-z]:)[@\w]/, './load-readable-stream.cjs'],
+  makeAbsoluteExternalsRelative: false,
+  treeshake: { moduleSideEffects: false },
+  output: {
+    dir: 'dist',
+    format,
+    entryFileNames: `[name].${extension}`,
+    chunkFileNames: `[name].${extension}`,
+    comments: { jsdoc: false },
+    sourcemap: true,
+    sourcemapExcludeSources: true,
+    codeSplitting: { groups },
+  },
+})
+
+export default defineConfig([
+  build('esm', 'js', library),
+  build('cjs', 'cjs', { ...library, 'cli/walrus': 'src/cli/bin.ts' }),
+])

@@ -1,0 +1,16 @@
+// Builds dist/: the inspector page (Vite), the bundles (rolldown) and the declarations (tsc).
+import { execFileSync } from 'node:child_process'
+import { cpSync, rmSync, writeFileSync } from 'node:fs'
+import { build } from 'rolldown'
+import config from '../rolldown.config.mjs'
+import { inspectorPage } from './inspector-page.mjs'
+
+rmSync('dist', { recursive: true, force: true })
+await inspectorPage(process.cwd())
+await build(config)
+cpSync('src/streams/load-readable-stream.cjs', 'dist/load-readable-stream.cjs')
+
+execFileSync(process.execPath, ['node_modules/typescript/bin/tsc', '-p', 'tsconfig.build.json'], { stdio: 'inherit' })
+// TypeScript takes the module format of a declaration file from the nearest package.json.
+cpSync('dist/types', 'dist/types-cjs', { recursive: true })
+writeFileSync('dist/types-cjs/package.json', '{ "type": "commonjs" }\n')

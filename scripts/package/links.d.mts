@@ -1,2 +1,0 @@
-export function packedPaths(): string[]
-export function withAbsoluteLinks(path: string, text: string, paths: readonly string[]): string

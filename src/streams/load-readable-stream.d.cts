@@ -1,0 +1,2 @@
+declare function loadReadableStream(): unknown
+export = loadReadableStream
