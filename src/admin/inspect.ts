@@ -17,7 +17,7 @@ import { readCatalog, readManifest, readMark, readSegmentFiles } from '../segmen
 import { provenCommits } from '../segments/follower/unpublished.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
 import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
-import type { SegmentFile } from '../segments/model/segment-file.js'
+import type { SegmentFile } from '../segments/model/segment.js'
 import { scanSegment } from '../segments/reading/scan.js'
 import { drive } from '../segments/reading/window.js'
 import { chainSegments } from '../segments/recovery/open-store.js'

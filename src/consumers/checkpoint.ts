@@ -1,5 +1,5 @@
 import type { CheckpointStore, LogHistory, LogReader, Position } from '../core/backend.js'
-import { logClosed } from '../core/closed.js'
+import { logClosed } from '../core/errors.js'
 import { breachOf, WalError } from '../core/errors.js'
 import type { Clock } from '../util/clock.js'
 import { lossAt, positionAt } from './position.js'

@@ -1,6 +1,6 @@
 import { resolve } from 'node:path'
 import type { CheckpointStore, ConsumableLog, ConsumerPlace, LogHistory } from '../core/backend.js'
-import { logClosed } from '../core/closed.js'
+import { logClosed } from '../core/errors.js'
 import { WalError } from '../core/errors.js'
 import type { ConsumerInfo, ConsumerOptions, Logger, WalConsumer } from '../core/types.js'
 import { checkOptions, invalidOption, rules } from '../core/validate.js'

@@ -1,6 +1,6 @@
 import type { ConsumableLog, CursorOptions, LogCursor, LogHistory, Position } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
-import { millisecondsOf } from '../core/timestamp.js'
+import { millisecondsOf } from '../core/validate.js'
 import type { ConsumerInfo, From, Logger, WalConsumer } from '../core/types.js'
 import { emitApart } from '../util/emit.js'
 import { nextTick } from '../util/timers.js'

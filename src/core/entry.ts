@@ -1,4 +1,6 @@
 import { WalError } from './errors.js'
+import { millisecondsOf } from './validate.js'
+import type { Timestamp } from './types.js'
 import { show, wrongType } from './validate.js'
 
 /** What the length of the text takes, which stands in front of it. */
@@ -45,4 +47,24 @@ function assertWellFormed(name: string, value: string): void {
   if (name.isWellFormed() && value.isWellFormed()) return
   const message = `Header ${JSON.stringify(name)} holds half of a surrogate pair, which has no UTF-8. Headers are text; put bytes into the data or encode them.`
   throw new WalError('WAL_INVALID_ENTRY', message)
+}
+
+
+/** The term as it is stored. Throws WAL_INVALID_ENTRY, a TypeError for what is no number. */
+export function checkTerm(term: number): number {
+  if (typeof term !== 'number') throw wrongType(`The term must be a number, got ${show(term)}`)
+  if (Number.isSafeInteger(term) && term >= 0) return term
+  throw new WalError('WAL_INVALID_ENTRY', `The term must be an integer from 0 to 2^53 - 1, got ${term}.`)
+}
+
+/** The timestamp as it is stored. Throws WAL_INVALID_ENTRY, a TypeError for what is no time. */
+export function checkTimestamp(timestamp: Timestamp): number {
+  const value = millisecondsOf(timestamp)
+  if (typeof value !== 'number')
+    throw wrongType(`The timestamp must be a number of milliseconds, a Date or a Temporal.Instant, got ${show(value)}`)
+  if (Number.isFinite(value)) return value + 0 // Not -0, which has no text of its own.
+  throw new WalError(
+    'WAL_INVALID_ENTRY',
+    `The timestamp must be a finite number of milliseconds since 1970, got ${value}.`,
+  )
 }

@@ -130,3 +130,10 @@ export function breachOf(rule: string, details: WalErrorDetails = {}): WalError 
   const message = `${rule} This is a bug in walrus-wal, not in your data: nothing was handed out or written. Please report it.`
   return new WalError('WAL_INTERNAL', message, details)
 }
+
+
+/** The one sentence for a log that is closed; `unfinished` says what its closing left undone, where somebody was at it. */
+export function logClosed(name: string, unfinished?: string): WalError {
+  const sentence = `The log in ${name} is closed.`
+  return new WalError('WAL_CLOSED', unfinished === undefined ? sentence : `${sentence} ${unfinished}`)
+}

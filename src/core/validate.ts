@@ -1,6 +1,5 @@
-import { asSentence, WalError } from './errors.js'
-import { millisecondsOf } from './timestamp.js'
 import type { Timestamp } from './types.js'
+import { asSentence, WalError } from './errors.js'
 
 /** What an option's value must be. */
 export interface OptionRule {
@@ -191,4 +190,13 @@ export function show(value: unknown): string {
   if (typeof value === 'function') return 'a function'
   if (!isObject(value) || Array.isArray(value)) return Array.isArray(value) ? 'an array' : String(value)
   return `an instance of ${(value as object).constructor?.name ?? 'Object'}`
+}
+
+
+/** A time in milliseconds since 1970; what is no time at all comes back as it is, for whoever asks to refuse. */
+export function millisecondsOf(time: Timestamp): number {
+  if (typeof time !== 'object' || time === null) return time
+  // Not instanceof: what fs.stat gives is no instance of the Date that jest has, and polyfills of Temporal have Instants of their own.
+  if ('getTime' in time) return time.getTime()
+  return typeof time.epochMilliseconds === 'number' ? time.epochMilliseconds : (time as unknown as number)
 }

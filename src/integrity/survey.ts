@@ -10,7 +10,7 @@ import type { Claim } from '../segments/catalog/chain.js'
 import { interpretManifest, readCatalog, readMark, readSegmentFile } from '../segments/catalog/load.js'
 import { NO_FLOOR } from '../segments/model/ends.js'
 import { type Catalog, MANIFEST_NAME } from '../segments/model/name.js'
-import type { SegmentFile } from '../segments/model/segment-file.js'
+import type { SegmentFile } from '../segments/model/segment.js'
 
 /** What a log's directory holds, damage included: where opening gives up, this goes on and notes what it found. */
 export interface Survey {

@@ -1,7 +1,7 @@
 import { MANIFEST_MAGIC } from '../codec/metadata/manifest.js'
 import type { Format } from '../codec/record/format.js'
 import type { LogStatus } from '../core/backend.js'
-import { logClosed } from '../core/closed.js'
+import { logClosed } from '../core/errors.js'
 import type { WalError } from '../core/errors.js'
 import type { Finding, VerifyOptions, VerifyReport } from '../core/types.js'
 import { withIoErrors } from '../file-system/io-error.js'

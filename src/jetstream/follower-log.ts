@@ -1,6 +1,6 @@
 import type { NatsConnection, Subscription } from '@nats-io/nats-core'
 import type { LogEpoch, LogHistory, ReadableLog } from '../core/backend.js'
-import { logClosed } from '../core/closed.js'
+import { logClosed } from '../core/errors.js'
 import type { WalError } from '../core/errors.js'
 import type { Encoding, WalStats } from '../core/types.js'
 import { CommitStatistics } from '../log/writing/statistics.js'

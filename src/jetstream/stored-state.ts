@@ -1,4 +1,4 @@
-import { logSeed } from '../codec/record/seeds.js'
+import { logSeed } from '../codec/record/checksum.js'
 import { WalError } from '../core/errors.js'
 import type { StreamApi, StreamInfo } from './api.js'
 import { type ControlState, decodeControl } from './control.js'

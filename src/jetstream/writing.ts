@@ -1,5 +1,5 @@
 import { encodeData } from '../codec/encodings/encoding.js'
-import { logSeed } from '../codec/record/seeds.js'
+import { logSeed } from '../codec/record/checksum.js'
 import type {
   AcceptBatchOptions,
   AcceptOptions,
@@ -9,7 +9,7 @@ import type {
   LogHistory,
 } from '../core/backend.js'
 import { unsupported } from '../core/capabilities.js'
-import { logClosed } from '../core/closed.js'
+import { logClosed } from '../core/errors.js'
 import { encodeHeaders, headersBytes } from '../core/entry.js'
 import type { WalError } from '../core/errors.js'
 import { assertEntryFits, batchBytes } from '../core/limits.js'

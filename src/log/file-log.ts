@@ -12,7 +12,7 @@ import type {
   StoredLog,
 } from '../core/backend.js'
 import { SUPPORTS_ALL } from '../core/capabilities.js'
-import { logClosed } from '../core/closed.js'
+import { logClosed } from '../core/errors.js'
 import { EndListeners } from '../core/end-listeners.js'
 import type { WalError } from '../core/errors.js'
 import { loggerOf, type ResolvedOptions } from '../core/options.js'

@@ -3,7 +3,7 @@ import { decodeManifest, MANIFEST_MAGIC, type Mark } from '../codec/metadata/man
 import type { Epoch, Format } from '../codec/record/format.js'
 import type { CursorOptions, LogCursor, LogHistory, LogStatus, ReadableLog } from '../core/backend.js'
 import { SUPPORTS_ALL } from '../core/capabilities.js'
-import { logClosed } from '../core/closed.js'
+import { logClosed } from '../core/errors.js'
 import { EndListeners } from '../core/end-listeners.js'
 import { WalError } from '../core/errors.js'
 import { loggerOf } from '../core/options.js'
@@ -13,7 +13,7 @@ import { ioError } from '../file-system/io-error.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { readManifest } from '../segments/catalog/load.js'
-import { asItStays } from '../segments/follower/as-it-stays.js'
+import { asItStays } from '../segments/follower/view.js'
 import { lastIndexWritten } from '../segments/follower/unpublished.js'
 import {
   adoptSegments,
@@ -24,7 +24,7 @@ import {
   NewerMissing,
   takePublished,
 } from '../segments/follower/view.js'
-import { EpochHistory } from '../segments/model/epoch-history.js'
+import { EpochHistory } from '../segments/model/epoch.js'
 import { MANIFEST_NAME, MARK_NAME } from '../segments/model/name.js'
 import type { Segment } from '../segments/model/segment.js'
 import { readEpochs } from '../segments/reading/epoch-trail.js'

@@ -11,7 +11,7 @@ import { type FollowView, Inconsistent, isAdvance, loadFollowView } from '../seg
 import { CONSUMERS_NAME, MANIFEST_NAME, MARK_NAME } from '../segments/model/name.js'
 import type { Segment } from '../segments/model/segment.js'
 import type { Clock } from '../util/clock.js'
-import { pauseOrAbort } from '../util/waiting.js'
+import { pauseOrAbort } from '../util/clock.js'
 
 /** What the files of a log say of it at one moment: only what is durable, and nothing that can be taken back unseen. */
 export interface LogView {

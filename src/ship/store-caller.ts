@@ -1,6 +1,6 @@
 import { onAbort } from '../util/abort.js'
 import type { Clock } from '../util/clock.js'
-import { pauseOrAbort } from '../util/waiting.js'
+import { pauseOrAbort } from '../util/clock.js'
 import type { ArchiveStore, StoreCallOptions, StoredObject } from './store.js'
 import { StoreError } from './store-error.js'
 

@@ -24,7 +24,7 @@ import {
   segmentName,
 } from '../segments/model/name.js'
 import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
-import type { SegmentFile } from '../segments/model/segment-file.js'
+import type { SegmentFile } from '../segments/model/segment.js'
 import { scanSegment } from '../segments/reading/scan.js'
 import { driveInTurns } from '../segments/reading/window.js'
 import { SegmentWriter } from '../segments/writing/segment-writer.js'

@@ -1,5 +1,5 @@
 import { FileReader, type ReaderParts } from '../api/reader.js'
-import { logClosed } from '../core/closed.js'
+import { logClosed } from '../core/errors.js'
 import type { Wal } from '../core/types.js'
 import type { Replication } from './replication.js'
 import type { PromoteOptions, StandbyReplication } from './types.js'

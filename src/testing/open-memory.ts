@@ -1,7 +1,7 @@
 import { FileWal } from '../api/wal.js'
 import { bytes } from '../codec/encodings/encoding.js'
 import { Consumers } from '../consumers/consumers.js'
-import { logClosed } from '../core/closed.js'
+import { logClosed } from '../core/errors.js'
 import { resolveOptions, walRules } from '../core/options.js'
 import type { Encoding, VerifyReport, Wal, WalOptions } from '../core/types.js'
 import { checkOptions } from '../core/validate.js'

@@ -1,8 +1,8 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { putText, textPayload } from '../../src/codec/ndjson/data.js'
-import { endOfDigits, integerAt, putNumber } from '../../src/codec/ndjson/ndjson-digits.js'
-import { parseLineHead } from '../../src/codec/ndjson/ndjson-line-head.js'
+import { endOfDigits, integerAt, putNumber } from '../../src/codec/ndjson/data.js'
+import { parseLineHead } from '../../src/codec/ndjson/line.js'
 
 const bytes = Buffer.alloc(4096)
 const written = (end: number) => bytes.toString('utf8', 0, end)

@@ -101,7 +101,7 @@ export const CONTROLS: readonly Control[] = [
         to: 'state.bodyCrc = crc32(bytes, position, position + 4, state.bodyCrc);',
       },
       {
-        file: 'src/codec/binary/body-crc.js',
+        file: 'src/codec/binary/commit.js',
         from: 'crc = crc32(bytes, position, position + 8, crc);',
         to: 'crc = crc32(bytes, position, position + 4, crc);',
       },

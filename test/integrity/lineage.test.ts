@@ -4,7 +4,7 @@ import type { Epoch, SegmentHeader } from '../../src/codec/record/format.js'
 import { traceLineage } from '../../src/integrity/lineage.js'
 import type { Survey } from '../../src/integrity/survey.js'
 import { buildChain } from '../../src/segments/catalog/chain.js'
-import type { SegmentFile } from '../../src/segments/model/segment-file.js'
+import type { SegmentFile } from '../../src/segments/model/segment.js'
 import { rejection } from '../helpers/waiting.js'
 
 const epoch = { counter: 1, id: '1'.repeat(16), startIndex: 1 }

@@ -35,8 +35,8 @@ import {
   type SegmentHeader,
   UNKNOWN_INCOMPATIBLE_FLAGS,
 } from '../record/format.js'
-import { logSeed, segmentBinding } from '../record/seeds.js'
-import { bodyCrcAt, bodyCrcByWalking, dataEndAt } from './body-crc.js'
+import { logSeed, segmentBinding } from '../record/checksum.js'
+import { bodyCrcAt, bodyCrcByWalking, dataEndAt } from './commit.js'
 import {
   COMMIT_FLAG_EPOCH,
   COMMIT_HEADER_BYTES,

@@ -1,5 +1,5 @@
 import { isUtf8 } from 'node:buffer'
-import { endOfDigits, isAscii } from './ndjson-digits.js'
+import { endOfDigits, isAscii } from './data.js'
 
 /*
  * Whether bytes are one line of JSON, found byte by byte: parsing them costs several times as much, and the exception for what is none more

@@ -36,7 +36,7 @@ import {
   type SegmentHeader,
   UNKNOWN_INCOMPATIBLE_FLAGS,
 } from '../record/format.js'
-import { logSeed, segmentBinding } from '../record/seeds.js'
+import { logSeed, segmentBinding } from '../record/checksum.js'
 import { dataStart, headersText } from '../record/stored-payload.js'
 import { ESCAPE_BYTES, escapedBytes, putText, showKernel } from './data.js'
 import { decodeNdjsonHeader, encodeNdjsonHeader, NDJSON_HEADER_MAX_BYTES } from './header.js'
@@ -51,7 +51,7 @@ import {
   plainEntry,
   textPlaceOf,
 } from './line.js'
-import { putAscii, putInteger, putNumber } from './ndjson-digits.js'
+import { putAscii, putInteger, putNumber } from './data.js'
 import { COMMIT_MAX_BYTES, COMMIT_START, findSeal, isSealed, parseSeal, type Seal } from './trailer.js'
 
 /*

@@ -1,8 +1,7 @@
 import { crc32, NATIVE_MIN_BYTES } from '../bytes/crc32.js'
 import { indexSeed, writeU64 } from '../bytes/u64.js'
+import { type SegmentHeader, type EntryFields, FLAG_IN_TRANSACTION } from './format.js'
 import { HEADS_AT, kernel } from '../bytes/wasm.js'
-import type { EntryFields } from './format.js'
-import { FLAG_IN_TRANSACTION } from './format.js'
 
 /** The part of a binary entry that its checksum covers before the data: length, flags, zero, timestamp, term, transaction id. */
 const HEAD_BYTES = 28
@@ -39,4 +38,17 @@ export function entryChecksum(logSeed: number, fields: EntryFields, payload: Uin
   }
   const head = crc32(bytes, HEAD_AT, dataAt, indexSeed(fields.index, logSeed))
   return payload.length === 0 ? head : crc32(payload, 0, payload.length, head)
+}
+
+
+/** What the checksum of every entry of a log begins with: its id, 32 hex digits. */
+export function logSeed(logId: string): number {
+  const id = Buffer.from(logId, 'hex')
+  return crc32(id, 0, id.length)
+}
+
+/** What the checksum of every commit of a segment begins with: the file's salt and the segment's id. */
+export function segmentBinding({ salt, id }: SegmentHeader): number {
+  const bytes = Buffer.from(salt, 'hex')
+  return indexSeed(id, crc32(bytes, 0, bytes.length))
 }

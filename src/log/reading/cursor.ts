@@ -1,7 +1,7 @@
 import { ENDS_BATCH } from '../../codec/bytes/memory.js'
 import type { Decoder } from '../../codec/encodings/encoding.js'
 import type { CursorOptions, LogCursor } from '../../core/backend.js'
-import { logClosed } from '../../core/closed.js'
+import { logClosed } from '../../core/errors.js'
 import { breachOf, WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import type { Chunk, Entry } from '../../core/types.js'

@@ -1,5 +1,5 @@
 import type { LogReader } from '../../core/backend.js'
-import { logClosed } from '../../core/closed.js'
+import { logClosed } from '../../core/errors.js'
 import { WalError } from '../../core/errors.js'
 import { checkArgument, rules, show, wrongType } from '../../core/validate.js'
 import type { Segment } from '../../segments/model/segment.js'

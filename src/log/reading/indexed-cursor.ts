@@ -1,5 +1,5 @@
 import type { CursorOptions, LogCursor, LogStatus } from '../../core/backend.js'
-import { logClosed } from '../../core/closed.js'
+import { logClosed } from '../../core/errors.js'
 import { breachOf, type WalError } from '../../core/errors.js'
 import type { Chunk, Entry } from '../../core/types.js'
 import { asChunk } from './as-chunk.js'

@@ -1,5 +1,5 @@
 import type { LogCursor } from '../../core/backend.js'
-import { millisecondsOf } from '../../core/timestamp.js'
+import { millisecondsOf } from '../../core/validate.js'
 import type { From } from '../../core/types.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { beginsOutside, type Marks, truncatedBefore } from './errors.js'

@@ -2,7 +2,7 @@ import { sizes } from '../../core/tuning.js'
 import { isOutOfDescriptors } from '../../file-system/errno.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import type { Segment } from '../../segments/model/segment.js'
-import { DirectFile } from '../../segments/reading/direct-file.js'
+import { DirectFile } from '../../segments/reading/direct-reader.js'
 
 interface Shared {
   path: string

@@ -10,7 +10,7 @@ import {
 import { storedPayload } from '../../codec/record/stored-payload.js'
 import { encodeHeaders, headersBytes } from '../../core/entry.js'
 import { WalError } from '../../core/errors.js'
-import { checkTerm, checkTimestamp } from '../../core/stamp.js'
+import { checkTerm, checkTimestamp } from '../../core/entry.js'
 import { sizes } from '../../core/tuning.js'
 import type { EntryOptions } from '../../core/types.js'
 import { BLOCK_BYTES } from '../../file-system/block.js'

@@ -1,5 +1,5 @@
 import type { LogStatus } from '../../core/backend.js'
-import { logClosed } from '../../core/closed.js'
+import { logClosed } from '../../core/errors.js'
 import { WalError } from '../../core/errors.js'
 import type { SyncPolicy } from '../../core/options.js'
 import type { Logger } from '../../core/types.js'

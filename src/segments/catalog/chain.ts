@@ -1,7 +1,7 @@
 import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { Epoch } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
-import type { SegmentFile } from '../model/segment-file.js'
+import type { SegmentFile } from '../model/segment.js'
 import type { ListedSegment } from './lazy-segment.js'
 import { followLinks, type Links } from './links.js'
 

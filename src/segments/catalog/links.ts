@@ -2,7 +2,7 @@ import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { SegmentHeader } from '../../codec/record/format.js'
 import type { Finding } from '../../core/types.js'
 import { KnownEpochs } from '../model/epoch.js'
-import type { SegmentFile } from '../model/segment-file.js'
+import type { SegmentFile } from '../model/segment.js'
 
 /** The segments of a log, as far as the links between them lead. */
 export interface Links {

@@ -13,7 +13,7 @@ import { type SlotContent, TwoSlotFile } from '../../file-system/two-slot-file.j
 import type { FileSystem } from '../../file-system/types.js'
 import { nextTurn } from '../../util/timers.js'
 import { type Catalog, classifyNames, MANIFEST_NAME, MARK_NAME } from '../model/name.js'
-import type { SegmentFile } from '../model/segment-file.js'
+import type { SegmentFile } from '../model/segment.js'
 
 /** Reads what a log's directory says of itself. Nothing here writes, so writers, followers and tools share it. */
 

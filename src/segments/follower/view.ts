@@ -1,13 +1,13 @@
+import { WalError } from '../../core/errors.js'
 import type { Manifest, Mark } from '../../codec/metadata/manifest.js'
 import type { Epoch, Format } from '../../codec/record/format.js'
-import { WalError } from '../../core/errors.js'
 import { isMissing } from '../../file-system/errno.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { boundBy, buildChain, type Chain, type Claim } from '../catalog/chain.js'
 import { readCatalog, readMark, readSegmentFiles } from '../catalog/load.js'
 import { type Catalog, segmentName } from '../model/name.js'
 import { emptyEnd, type Segment } from '../model/segment.js'
-import type { SegmentFile } from '../model/segment-file.js'
+import type { SegmentFile } from '../model/segment.js'
 import { chainSegments } from '../recovery/open-store.js'
 
 /** What a follower may show of a log: nothing in it can be taken back by any recovery of the writer. */
@@ -248,4 +248,19 @@ export function adoptSegments(before: readonly Segment[], after: readonly Segmen
     old.sealedAt = fresh.sealedAt
     return old
   })
+}
+
+
+/**
+ * What a follower tells of an error that did not pass. Beside a writer files that do not fit together do so soon after: those that
+ * never do are damage, at the first look and at any later one.
+ */
+export function asItStays(directory: string, error: unknown): unknown {
+  if (error instanceof NewerMissing || error instanceof OlderState) return error.cause
+  return error instanceof Inconsistent ? neverFits(directory, error) : error
+}
+
+function neverFits(directory: string, { message, cause }: Inconsistent): WalError {
+  const text = `The files of the log in ${directory} do not fit together: ${message}. Is one of them from another time? See verifyWal.`
+  return new WalError('WAL_CORRUPT', text, { kind: 'manifest', cause })
 }

@@ -1,6 +1,6 @@
+import type { EntryPositions, Memory } from '../../codec/bytes/memory.js'
 import type { Floor, Mark } from '../../codec/metadata/manifest.js'
 import type { Epoch, Predecessor, SealedCommit } from '../../codec/record/format.js'
-import type { CommitBody } from './commit-body.js'
 import type { Segment, SegmentEnd } from './segment.js'
 
 /** The end of the content once the commit stands behind `before`. */
@@ -45,4 +45,20 @@ export const NO_FLOOR: Floor = {
 export function markOf(log: { logId: string; epoch: Epoch; active: Segment }, offset: number, index: number): Mark {
   const { logId, epoch, active } = log
   return { logId, epoch, segmentId: active.id, offset, index, epochOffset: active.end.epochOffset }
+}
+
+
+/** A commit as it lies in memory, ready but for its frame. */
+export interface CommitBody {
+  memory: Memory
+  /** Position of the commit in `memory`; `end` is behind its last entry. */
+  start: number
+  end: number
+  firstIndex: number
+  count: number
+  minTimestamp: number
+  maxTimestamp: number
+  lastTerm: number
+  /** Positions of its entries in `memory`. */
+  offsets: EntryPositions
 }

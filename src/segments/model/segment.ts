@@ -1,5 +1,6 @@
-import type { EntryPositions } from '../../codec/bytes/memory.js'
+import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { SegmentHeader } from '../../codec/record/format.js'
+import type { EntryPositions } from '../../codec/bytes/memory.js'
 import type { SegmentInfo } from '../../core/types.js'
 
 /** Where the content of a segment ends, and what is known of it. */
@@ -127,4 +128,31 @@ export function findSegment(segments: readonly Segment[], index: number): Segmen
   return candidate !== undefined && candidate.firstIndex <= index && index <= candidate.lastIndex
     ? candidate
     : undefined
+}
+
+
+/** A segment file whose header was read. */
+export interface SegmentFile {
+  path: string
+  /** What its name says. */
+  id: number
+  firstIndex: number
+  header: SegmentHeader
+  contentStart: number
+  fileBytes: number
+}
+
+
+/** A log at one moment: nothing that happens to it later changes this. */
+export interface StoreSnapshot {
+  /** Oldest first; the last one is a copy of the active segment as it was. */
+  segments: readonly Segment[]
+  manifest: Manifest
+  /** Last index known to be on stable storage. */
+  durableIndex: number
+}
+
+/** A segment as it is now, for somebody who looks at it while the writer goes on. */
+export function freeze(active: Segment): Segment {
+  return new Segment(active.header, active.path, active.contentStart, { ...active.end }, active.sealed)
 }

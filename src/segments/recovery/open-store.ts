@@ -1,8 +1,10 @@
+import type { RecoveryReport, Logger } from '../../core/types.js'
+import type { SegmentFile } from '../model/segment.js'
+import { type TailFinding, type TailCut, copyCommits, cutAt, examineTail } from './tail.js'
+import { WalError } from '../../core/errors.js'
 import { randomBytes } from 'node:crypto'
 import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../../codec/metadata/manifest.js'
 import type { Epoch, Format, FormatName, FormatVersion, SegmentHeader } from '../../codec/record/format.js'
-import { WalError } from '../../core/errors.js'
-import type { Logger, RecoveryReport } from '../../core/types.js'
 import { invalidOption } from '../../core/validate.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { syncNameOf } from '../../file-system/sync-name.js'
@@ -13,24 +15,20 @@ import type { Chain } from '../catalog/chain.js'
 import { readChain } from '../catalog/known-chain.js'
 import type { ListedSegment } from '../catalog/lazy-segment.js'
 import { interpretManifest, readCatalog, readMarkSync } from '../catalog/load.js'
-import { readingHeaders } from '../catalog/unread-headers.js'
+import { readingHeaders } from '../catalog/lazy-segment.js'
 import { floorAt, predecessorOf } from '../model/ends.js'
 import { epochAt, mergeEpochs, nextEpoch } from '../model/epoch.js'
 import { type Catalog, MANIFEST_NAME, MARK_NAME } from '../model/name.js'
 import { emptyEnd, endBy, Segment, type SegmentEnd } from '../model/segment.js'
-import type { SegmentFile } from '../model/segment-file.js'
 import { type HeldLock, OwnFiles } from '../writing/ownership.js'
 import type { ZeroAheadPlan } from '../writing/preallocate.js'
 import { PublishDeclined, publishSegment } from '../writing/publish.js'
 import { type Reserve, wasRefusedSpace } from '../writing/reserve.js'
 import { SegmentStore } from '../writing/segment-store.js'
 import { type Io, refusesDirectIo, SegmentWriter } from '../writing/segment-writer.js'
-import { type Limits, limitsOfBoth } from '../writing/successor.js'
+import { type Limits, limitsOfBoth } from '../writing/publish.js'
 import { MarkWriter } from '../writing/watermark-writer.js'
-import { noSpaceToRecover } from './no-space-to-recover.js'
 import { leftoverNames, removeFiles } from './orphans.js'
-import { reportOf } from './recovery-report.js'
-import { copyCommits, cutAt, examineTail, type TailCut, type TailFinding } from './tail.js'
 
 export interface OpeningContext {
   fs: FileSystem
@@ -453,4 +451,38 @@ async function openWriter(
     const message = `Option 'io' of openWal() is 'direct', but the file system of ${path} has no direct I/O. Use 'auto' or 'buffered'.`
     throw new WalError('WAL_INVALID_OPTION', message, { cause })
   }
+}
+
+
+/** A header, and both slots of the manifest, which take new space where the file system copies on write. */
+const RECOVERY_BYTES = 3 * 4096
+
+/** What an opening rejects with whose recovery finds no space: it says how much that needs. */
+export function noSpaceToRecover(directory: string, { copied }: TailCut, cause: unknown): WalError {
+  const bytes = copied.reduce((sum, { offset, end }) => sum + end - offset, RECOVERY_BYTES)
+  const message = `There is no space to open the log in ${directory}: recovery needs ${bytes} bytes; nothing was changed. Free as many, or let trimWal remove old segments, and open it again.`
+  return new WalError('WAL_NO_SPACE', message, { cause })
+}
+
+
+/** What an opening that found the log not closed in order has to tell. */
+export function reportOf(
+  newest: SegmentFile,
+  finding: TailFinding,
+  copiedEntries: number,
+  removedFiles: string[],
+): RecoveryReport {
+  const { damage } = finding.report
+  const report: RecoveryReport = {
+    clean: false,
+    cutBytes: damage?.bytes ?? 0,
+    copiedEntries,
+    removedFiles,
+    durationMs: 0,
+  }
+  if (damage !== undefined && damage.bytes > 0) {
+    report.cutFromIndex = finding.report.end.lastIndex + 1
+    report.cutPath = newest.path
+  }
+  return report
 }

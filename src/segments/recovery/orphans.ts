@@ -2,7 +2,7 @@ import type { Logger } from '../../core/types.js'
 import { removeIfThere } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { type Catalog, indexName, segmentOf } from '../model/name.js'
-import type { SegmentFile } from '../model/segment-file.js'
+import type { SegmentFile } from '../model/segment.js'
 import type { OwnFiles } from '../writing/ownership.js'
 
 export interface LeftoversContext {

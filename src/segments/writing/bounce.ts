@@ -1,4 +1,4 @@
-import { alignedBuffer } from '../../codec/bytes/aligned-buffer.js'
+import { alignedBuffer } from '../../codec/bytes/buffers.js'
 import { kernel } from '../../codec/bytes/wasm.js'
 import { defaultSizes, sizes } from '../../core/tuning.js'
 import { type Course, followed, followedSync } from '../../file-system/io-task.js'

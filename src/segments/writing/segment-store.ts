@@ -1,6 +1,7 @@
+import { type Manifest, type Mark, encodeManifest, type Floor, MAX_EPOCHS } from '../../codec/metadata/manifest.js'
+import type { SegmentHeader, Epoch, Format, FormatVersion, SealedCommit } from '../../codec/record/format.js'
+import { type ByteRun, type Io, SegmentWriter } from './segment-writer.js'
 import { viewMemory } from '../../codec/bytes/memory.js'
-import { encodeManifest, type Floor, MAX_EPOCHS, type Manifest, type Mark } from '../../codec/metadata/manifest.js'
-import type { Epoch, Format, FormatVersion, SealedCommit, SegmentHeader } from '../../codec/record/format.js'
 import { breachOf } from '../../core/errors.js'
 import { isNoSpace } from '../../file-system/errno.js'
 import { type Course, followed } from '../../file-system/io-task.js'
@@ -9,23 +10,21 @@ import { closingOnError, TWO_SLOT_FILE_BYTES, type TwoSlotFile } from '../../fil
 import type { FileSystem } from '../../file-system/types.js'
 import type { Clock } from '../../util/clock.js'
 import { closeAll } from '../../util/close-all.js'
-import type { CommitBody } from '../model/commit-body.js'
+import type { CommitBody } from '../model/ends.js'
 import { endBehind, floorAt, markOf } from '../model/ends.js'
 import { nextEpoch } from '../model/epoch.js'
-import { EpochHistory } from '../model/epoch-history.js'
+import { EpochHistory } from '../model/epoch.js'
 import { indexName, MARK_NAME } from '../model/name.js'
 import { emptyEnd, findGap, findSegment, Segment, type SegmentEnd } from '../model/segment.js'
-import { freeze, type StoreSnapshot } from '../model/snapshot.js'
+import { freeze, type StoreSnapshot } from '../model/segment.js'
 import { readEpochs } from '../reading/epoch-trail.js'
 import { endAtIndex } from '../reading/scan.js'
-import { Landmark } from './landmark.js'
+import { Landmark } from './ownership.js'
 import { type HeldFile, type HeldLock, OwnFiles } from './ownership.js'
 import type { ZeroAheadPlan } from './preallocate.js'
 import { PublishDeclined, publishSegment } from './publish.js'
 import { type Reserve, wasRefusedSpace } from './reserve.js'
-import { type ByteRun, type Io, SegmentWriter } from './segment-writer.js'
-import type { StoreTap } from './store-tap.js'
-import { headerOf, type Successor } from './successor.js'
+import { headerOf, type Successor } from './publish.js'
 import type { MarkWriter, When } from './watermark-writer.js'
 
 /** What the store is made of once recovery has run. */
@@ -515,4 +514,20 @@ export class SegmentStore {
     }
     await fs.syncDirectory(directory)
   }
+}
+
+
+/**
+ * Is told of everything that happens to a log's files, in the order in which it happens, within the call that does it. It must not
+ * throw, and it must not keep the memory that it is shown.
+ */
+export interface StoreTap {
+  /** These bytes are about to be written to the segment, at its end; the last whole entry among them is `lastIndex`. They may fail to be. */
+  writing(segmentId: number, offset: number, bytes: { runs: readonly ByteRun[]; lastIndex: number }): void
+  /** Everything up to the mark is on stable storage. */
+  durable(mark: Mark): void
+  /** A segment was published: it is the newest one from now on, and nothing is in it. */
+  published(header: SegmentHeader): void
+  /** The manifest was written. */
+  noted(manifest: Manifest): void
 }

@@ -1,6 +1,6 @@
 import { Observable, type OperatorFunction, type Subscriber, type Subscription, takeWhile } from 'rxjs'
 import type { Log } from '../../core/backend.js'
-import { logClosed } from '../../core/closed.js'
+import { logClosed } from '../../core/errors.js'
 import { WalError } from '../../core/errors.js'
 import { logBehind } from '../../core/internals.js'
 import type { Cursor, Entry, Wal, WalReader } from '../../core/types.js'

@@ -11,7 +11,7 @@ import type {
   StoredLog,
 } from '../../core/backend.js'
 import { unsupported } from '../../core/capabilities.js'
-import { logClosed } from '../../core/closed.js'
+import { logClosed } from '../../core/errors.js'
 import { EndListeners } from '../../core/end-listeners.js'
 import { encodeHeaders, headersBytes } from '../../core/entry.js'
 import type { WalError } from '../../core/errors.js'

@@ -3,7 +3,7 @@ import { indexSeed } from '../../../src/codec/bytes/u64.js'
 import { sealBlock } from '../../../src/codec/metadata/block.js'
 import { decodeSegmentHeader } from '../../../src/codec/metadata/segment-header.js'
 import type { SegmentHeader } from '../../../src/codec/record/format.js'
-import { segmentBinding } from '../../../src/codec/record/seeds.js'
+import { segmentBinding } from '../../../src/codec/record/checksum.js'
 
 const BLOCK = 4096
 const COMMIT_MAGIC = 0x4d434c57

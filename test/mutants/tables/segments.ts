@@ -220,7 +220,7 @@ export const SEGMENTS: readonly Mutant[] = [
   },
   {
     name: 'epochs older than the remembered are not read',
-    file: 'src/segments/model/epoch-history.ts',
+    file: 'src/segments/model/epoch.ts',
     from: '    if (!this.#isRead) this.#readAll()\n',
     to: '',
     suites: ['test/log/epochs.test.ts'],
@@ -349,7 +349,7 @@ export const SEGMENTS: readonly Mutant[] = [
   },
   {
     name: 'headers that were not read are not read later either',
-    file: 'src/segments/catalog/unread-headers.ts',
+    file: 'src/segments/catalog/lazy-segment.ts',
     from: 'if (!areSameHeaders(header, known.header)) throw exchanged(known.path)',
     to: '',
     suites: ['test/segments/header-cache.test.ts'],
