@@ -19,7 +19,7 @@ const MEMORY = '/dev/shm/walrus-standby-bench'
 if (process.argv[2] === '--standby') {
   const [, , , address, directory] = process.argv
   const standby = await standbyWal(address, directory, { secret: SECRET })
-  await standby.replication.whenLive()
+  await standby.replication.waitForLive()
   process.send?.('live')
   process.once('disconnect', () => standby.close())
 } else if (process.argv[2] === '--bare') bareStandby(process.argv[3])

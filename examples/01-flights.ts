@@ -40,10 +40,11 @@ async function writeAndKill(directory: string): Promise<number> {
   return reported
 }
 
-function inWords({ clean, copiedEntries, cutBytes, cutFromIndex, durationMs }: RecoveryReport): string {
+function inWords({ clean, copiedEntries, discardedBytes, discardedFromIndex, durationMs }: RecoveryReport): string {
   if (clean) return 'The log had been closed in order.'
   const copied = `${whole(copiedEntries)} whole entries at the end, not yet proven durable, were copied to a new segment`
-  const torn = cutFromIndex === undefined ? 'no entry was torn' : `${whole(cutBytes)} bytes were torn and left out`
+  const torn =
+    discardedFromIndex === undefined ? 'no entry was torn' : `${whole(discardedBytes)} bytes were torn and left out`
   return `The log had not been closed: ${copied}; ${torn}. It took ${tenths(durationMs)} ms.`
 }
 
@@ -71,7 +72,7 @@ async function recoverAndFinish(directory: string, reported: number): Promise<De
     for (const { data } of flights) delays.add(data)
   })
   await pipeline(skip(resumeAt, readFlights()), wal.writable())
-  await consumer.whenProcessed(wal.lastIndex)
+  await consumer.waitForProcessed(wal.lastIndex)
   say(`   ${whole(wal.lastIndex)} flights in ${wal.segments().length} segments, all of them durable and counted.`)
   await wal.close()
   await projection

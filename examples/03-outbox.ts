@@ -88,7 +88,7 @@ async function deliverAll(wal: Wal<Message>, dead: Wal<Message>, url: string, up
       },
     },
   )
-  await Promise.race([consumer.whenProcessed(upTo, { timeoutMs: 20_000 }), running])
+  await Promise.race([consumer.waitForProcessed(upTo, { timeoutMs: 20_000 }), running])
   stop.abort()
   await running
   return begin

@@ -80,7 +80,7 @@ try {
   }
   const startedAt = performance.now()
   await pipeline(withAccident(), wal.writable())
-  await consumer.whenProcessed(wal.lastIndex)
+  await consumer.waitForProcessed(wal.lastIndex)
   console.log(
     `${wal.lastIndex} flights are in the log, ${Math.round((performance.now() - startedAt) / 1000)} s after the first.`,
   )

@@ -42,7 +42,7 @@ export async function openEventStore(directory: string): Promise<WalrusEventStor
     else known.push(index)
   }
   const learn = wal.replay({
-    filterHead: ({ index, headers }) => {
+    filterMetadata: ({ index, headers }) => {
       note(headers?.stream ?? '', index)
       return false
     },

@@ -54,7 +54,7 @@ async function takeOrders(upTo: number): Promise<void> {
 }
 
 const upTo = Number(total)
-await Promise.race([takeOrders(upTo).then(() => consumer.whenProcessed(upTo)), running])
+await Promise.race([takeOrders(upTo).then(() => consumer.waitForProcessed(upTo)), running])
 stop.abort()
 await running
 const [info] = outbox.consumers()

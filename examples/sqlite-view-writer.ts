@@ -23,7 +23,7 @@ const running = consumer.run(
   },
   { chunkMaxEntries: 40 },
 )
-await Promise.race([consumer.whenCaughtUp(), running])
+await Promise.race([consumer.waitForCaughtUp(), running])
 await wal.close()
 await running
 view.close()

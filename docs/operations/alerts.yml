@@ -50,7 +50,7 @@ groups:
         annotations:
           summary: 'One sync in a hundred of {{ $labels.log }} takes more than a second'
       - alert: WalrusFollowerBehind
-        expr: 'walrus_follower_behind_entries > 0'
+        expr: 'walrus_follower_unconfirmed_entries > 0'
         for: 10m
         labels:
           severity: ticket

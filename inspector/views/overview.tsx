@@ -88,7 +88,7 @@ function Recovery({ state: { recovery, segments } }: { state: ViewProps['state']
       Last entry at {timeText(newest?.lastTimestamp)}.{' '}
       {recovery &&
         !recovery.clean &&
-        `The opening recovered the log: ${bytesText(recovery.cutBytes)} left out as torn.`}
+        `The opening recovered the log: ${bytesText(recovery.discardedBytes)} left out as torn.`}
     </p>
   )
 }

@@ -1,6 +1,6 @@
-import type { ConsumerPlace, LogCursor, StoredLog } from '../core/backend.js'
+import type { ConsumerPosition, LogBackend, LogCursor } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
-import { type LogBehind, logBehind } from '../core/internals.js'
+import { internalsOf, type WalInternals } from '../core/internals.js'
 import type { Chunk, Entry, Progress, Wal, WalReader } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, objectWith, rules, show, wrongType } from '../core/validate.js'
 import { onAbort } from '../util/abort.js'
@@ -84,26 +84,26 @@ export async function copyWal<T>(
   }
 }
 
-function ownLog(name: string, reader: object): LogBehind {
-  const behind = logBehind(reader)
+function ownLog(name: string, reader: object): WalInternals {
+  const behind = internalsOf(reader)
   if (behind !== undefined) return behind
   throw wrongType(`Argument '${name}' of copyWal() must be a log that this package has opened, got ${show(reader)}`)
 }
 
 /** One copy under way. */
 class Copying {
-  readonly #from: LogBehind
+  readonly #from: WalInternals
   readonly #to: Wal<unknown, unknown>
-  readonly #target: StoredLog<unknown, unknown>
+  readonly #target: LogBackend<unknown, unknown>
   readonly #options: CopyOptions
   /** Of the batch that has begun. */
   #batch: Entry<unknown>[] = []
   readonly #ends = new Set<number>()
 
-  constructor(from: LogBehind, to: Wal<unknown, unknown>, options: CopyOptions) {
+  constructor(from: WalInternals, to: Wal<unknown, unknown>, options: CopyOptions) {
     this.#from = from
     this.#to = to
-    this.#target = ownLog('to', to).log as StoredLog<unknown, unknown>
+    this.#target = ownLog('to', to).log as LogBackend<unknown, unknown>
     this.#options = options
   }
 
@@ -205,7 +205,7 @@ class Copying {
     return { copied, lost }
   }
 
-  async #setConsumer({ name, index }: ConsumerPlace): Promise<string> {
+  async #setConsumer({ name, index }: ConsumerPosition): Promise<string> {
     const consumer = this.#to.consumer(name)
     const place = Math.min(index, this.#target.lastIndex)
     try {

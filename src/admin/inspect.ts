@@ -13,11 +13,11 @@ import { livingHolder } from '../file-system/lock-owner.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import type { FileSystem } from '../file-system/types.js'
 import { boundBy, buildChain, type Claim } from '../segments/catalog/chain.js'
-import { readCatalog, readManifest, readMark, readSegmentFiles } from '../segments/catalog/load.js'
+import { readCatalog, readManifest, readSegmentFiles, readWatermark } from '../segments/catalog/load.js'
 import { provenCommits } from '../segments/follower/unpublished.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
-import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
 import type { SegmentFile } from '../segments/model/segment.js'
+import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
 import { scanSegment } from '../segments/reading/scan.js'
 import { drive } from '../segments/reading/window.js'
 import { chainSegments } from '../segments/recovery/open-store.js'
@@ -96,7 +96,7 @@ async function inspect(fs: FileSystem, directory: string): Promise<WalInspection
   const holder = isLocked === false ? undefined : await livingHolder(fs, lock)
   // What claims how far the log reaches is read first, so that it never claims more than the files hold that are read then.
   const manifest = await readManifest(fs, directory)
-  const mark = await readMark(fs, directory, manifest.logId)
+  const mark = await readWatermark(fs, directory, manifest.logId)
   const format = createFormat(manifest.format, manifest.logId)
   const files = await readSegmentFiles(fs, directory, format, await readCatalog(fs, directory))
   const { linked, firstIndex } = buildChain(files, manifest)
@@ -138,12 +138,12 @@ interface FoundEnd {
 async function endOf({ fs, format, manifest, mark, linked, isWritten }: Newest): Promise<FoundEnd | undefined> {
   const newest = linked.at(-1)
   if (newest === undefined) return undefined
-  const { floor, closed } = manifest
+  const { recoveryPoint, closed } = manifest
   const { header, contentStart, path } = newest
   const empty = emptyEnd(header, contentStart)
-  if (closed && floor.segmentId === newest.id)
-    return { end: { ...empty, ...floor, lastIndex: floor.index }, durableIndex: floor.index }
-  const claims: Claim[] = [{ ...floor, epoch: manifest.epochs.at(-1)! }, ...(mark === undefined ? [] : [mark])]
+  if (closed && recoveryPoint.segmentId === newest.id)
+    return { end: { ...empty, ...recoveryPoint, lastIndex: recoveryPoint.index }, durableIndex: recoveryPoint.index }
+  const claims: Claim[] = [{ ...recoveryPoint, epoch: manifest.epochs.at(-1)! }, ...(mark === undefined ? [] : [mark])]
   const bounds = claims.map(claim => boundBy(claim, linked))
   const offset = Math.max(contentStart, header.publishedEnd, ...bounds.map(bound => bound.offset))
   const lastIndex = Math.max(empty.lastIndex, header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex))

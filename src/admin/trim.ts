@@ -8,7 +8,7 @@ import type { WalOptions } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, invalidOption, objectWith, rules } from '../core/validate.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
-import { removeFile, removeIfThere } from '../file-system/remove-file.js'
+import { removeFile, removeIfExists } from '../file-system/remove-file.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { buildChain } from '../segments/catalog/chain.js'
@@ -166,6 +166,6 @@ async function heldFrom(
 }
 
 async function remove(fs: FileSystem, path: string): Promise<void> {
-  await removeIfThere(fs, path)
+  await removeIfExists(fs, path)
   await removeFile(fs, indexName(path))
 }

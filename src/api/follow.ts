@@ -15,13 +15,11 @@ import type { FileSystem } from '../file-system/types.js'
 import { verifyOpened } from '../integrity/verify-opened.js'
 import { FollowLog } from '../log/follow-log.js'
 import { readManifest } from '../segments/catalog/load.js'
-import { asItStays } from '../segments/follower/view.js'
-import { type FollowView, Inconsistent, loadFollowView } from '../segments/follower/view.js'
+import { type FollowView, Inconsistent, loadFollowView, toPermanentError } from '../segments/follower/view.js'
 import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
-import { type Clock, systemClock } from '../util/clock.js'
+import { type Clock, pauseOrAbort, systemClock } from '../util/clock.js'
 import { sleep } from '../util/timers.js'
-import { pauseOrAbort } from '../util/clock.js'
-import { FileReader, type ReaderParts } from './reader.js'
+import { type ReaderConfig, WalReaderImpl } from './reader.js'
 
 /**
  * Opens a log for reading beside its writer, in this or another process. It takes no lock and never writes a byte; it shows what is
@@ -56,8 +54,8 @@ export async function follow(
   directory: string,
   given: FollowOptions & { encoding?: FollowEncoding },
   clock: Clock,
-  makeReader: (parts: ReaderParts<unknown>) => FileReader<unknown> = parts => new FileReader(parts),
-): Promise<{ wal: FileReader<unknown>; log: FollowLog<unknown> }> {
+  makeReader: (config: ReaderConfig<unknown>) => WalReaderImpl<unknown> = config => new WalReaderImpl(config),
+): Promise<{ wal: WalReaderImpl<unknown>; log: FollowLog<unknown> }> {
   checkArgument('followWal()', 'directory', directory, rules.directory)
   const options = resolveFollowOptions(given, bytes() as Encoding<never, unknown>)
   const fs = (given.fileSystem as FileSystem | undefined) ?? nodeFileSystem
@@ -65,7 +63,7 @@ export async function follow(
   const startedAt = clock.monotonic()
   const view = await awaitView(fs, clock, path, options)
   const durationMs = clock.monotonic() - startedAt
-  const report: RecoveryReport = { clean: true, cutBytes: 0, copiedEntries: 0, removedFiles: [], durationMs }
+  const report: RecoveryReport = { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles: [], durationMs }
   let log: FollowLog<unknown> | undefined
   const wal = makeReader({
     recoveryReport: report,
@@ -123,7 +121,7 @@ async function settle(log: FollowLog<unknown>): Promise<void> {
   let isEarly = await log.settle()
   // What cannot be read just now the follower will report by itself, if it lasts.
   const written = await log.lastIndexWritten().catch(() => 0)
-  const isBehind = () => log.lastIndex < written && log.stats().behind === 0
+  const isBehind = () => log.lastIndex < written && log.stats().unconfirmedEntries === 0
   for (let attempt = 0; isBehind() && attempt < (isEarly ? SILENCE_ATTEMPTS : SETTLE_ATTEMPTS); attempt++) {
     await sleep(SETTLE_PAUSE_MS)
     isEarly = await log.settle()
@@ -169,7 +167,7 @@ async function firstView(
     } catch (error) {
       const mayPass = error instanceof Inconsistent || (error instanceof WalError && error.code === 'WAL_CORRUPT')
       if (!mayPass) throw error
-      if (attempt === ATTEMPTS) throw asItStays(directory, error)
+      if (attempt === ATTEMPTS) throw toPermanentError(directory, error)
       await pauseOrAbort(clock, RETRY_MS)
     }
   }

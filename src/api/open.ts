@@ -15,7 +15,7 @@ import { guarded } from '../file-system/guarded.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import type { FileSystem } from '../file-system/types.js'
-import { explainDamage } from '../integrity/explain.js'
+import { explainCorruption } from '../integrity/explain.js'
 import { verifyOpened } from '../integrity/verify-opened.js'
 import { FileLog } from '../log/file-log.js'
 import { readingHeaders } from '../segments/catalog/lazy-segment.js'
@@ -25,7 +25,7 @@ import { takeLock } from '../segments/writing/lock.js'
 import { Reserve } from '../segments/writing/reserve.js'
 import type { SegmentStore } from '../segments/writing/segment-store.js'
 import { type Clock, systemClock } from '../util/clock.js'
-import { FileWal } from './wal.js'
+import { WalImpl } from './wal.js'
 
 /**
  * Opens the log in `directory` for writing and reading, creating both when they are missing. One process at a time may have it
@@ -85,7 +85,7 @@ export async function openWith(
       strict: options.recovery === 'strict',
       limits: { maxEntryBytes: options.maxEntryBytes, maxBatchBytes: options.maxBatchBytes },
       io: options.io,
-      zeroAhead: { ...tuning.zeroAhead, segmentMaxBytes: options.segmentMaxBytes },
+      preallocation: { ...tuning.preallocation, segmentMaxBytes: options.segmentMaxBytes },
       // By the pool in any case: nothing that commits wait for.
       reserve: new Reserve({ fs, directory: path, bytes: options.reserveBytes, logger: options.logger }),
       lock: taken.held,
@@ -97,7 +97,7 @@ export async function openWith(
     watchLost(opened.store, taken.lost)
     return compose({ fs, clock, options, tuning, opened, release, consumers: { directory: consumers, names } })
   } catch (error) {
-    const explained = await explainDamage(fs, path, error)
+    const explained = await explainCorruption(fs, path, error)
     await release()
     throw explained
   }
@@ -116,7 +116,7 @@ function assertFits(name: FormatName, { segmentMaxBytes, maxBatchBytes }: Resolv
 }
 
 /** The sizes that a test may want for one log alone. */
-export type Tuning = Pick<Sizes, 'commitMaxBytes' | 'zeroAhead'>
+export type Tuning = Pick<Sizes, 'commitMaxBytes' | 'preallocation'>
 
 interface Composition {
   fs: FileSystem
@@ -132,7 +132,7 @@ function compose({ fs, clock, options, tuning, opened, release, consumers }: Com
   const { store, report, unread, listedUpTo } = opened
   const reading = readingHeaders(fs, store.format, unread)
   tellOfRecovery(store.directory, report, options.logger)
-  const wal = new FileWal<unknown, never>({
+  const wal = new WalImpl<unknown, never>({
     recoveryReport: report,
     transaction: { ...options.transaction, maxBatchBytes: options.maxBatchBytes },
     createLog: events => {
@@ -160,7 +160,7 @@ function compose({ fs, clock, options, tuning, opened, release, consumers }: Com
         ),
         storeIn: own => new CheckpointDirectory(fs, own),
       })
-      log.announcer.publish('recovery', report)
+      log.publisher.publish('recovery', report)
       return {
         log,
         verify: asked => verifyOpened({ fs, clock, log, logId: store.logId }, asked),
@@ -176,15 +176,15 @@ function compose({ fs, clock, options, tuning, opened, release, consumers }: Com
 function tellOfRecovery(directory: string, report: RecoveryReport, logger: Logger): void {
   if (report.clean) return
   logger.info({ directory, ...report }, 'the log was not closed in order and was recovered')
-  const { cutBytes, cutFromIndex, cutPath } = report
-  if (cutBytes > 0)
+  const { discardedBytes, discardedFromIndex, tornSegmentPath } = report
+  if (discardedBytes > 0)
     logger.warn(
-      { directory, cutBytes, cutFromIndex, cutPath },
+      { directory, discardedBytes, discardedFromIndex, tornSegmentPath },
       'an unfinished write was left out at the end of the log',
     )
 }
 
-function tellOfOpening(wal: FileWal<unknown, never>, { encoding, logger }: ResolvedOptions<never, unknown>): void {
+function tellOfOpening(wal: WalImpl<unknown, never>, { encoding, logger }: ResolvedOptions<never, unknown>): void {
   const { directory, firstIndex, lastIndex } = wal
   const { segments, usedBytes: bytes, io } = wal.stats()
   logger.info({ directory, firstIndex, lastIndex, segments, bytes, io, encoding: encoding.name }, 'the log is open')

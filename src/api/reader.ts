@@ -3,7 +3,7 @@ import type { Readable } from 'node:stream'
 import type { Consumers } from '../consumers/consumers.js'
 import type { ReadableLog } from '../core/backend.js'
 import { assertSupports } from '../core/capabilities.js'
-import { setLogBehind } from '../core/internals.js'
+import { setInternals } from '../core/internals.js'
 import type {
   ConsumerInfo,
   ConsumerOptions,
@@ -50,23 +50,23 @@ export interface ReaderLog<Out, Log extends ReadableLog<Out> = ReadableLog<Out>>
   fileSystem?: unknown
 }
 
-export interface ReaderParts<Out> {
+export interface ReaderConfig<Out> {
   recoveryReport: RecoveryReport
   createLog: (events: EventEmitter<WalEvents>) => ReaderLog<Out>
 }
 
 /** What `followWal` gives, and the reading half of what `openWal` gives. Holds no state of the log itself. */
-export class FileReader<Out> extends EventEmitter<WalEvents> {
+export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   readonly recoveryReport: RecoveryReport
   readonly #log: ReadableLog<Out>
   readonly #verify: VerifyLog
   readonly #consumers: Consumers<Out>
 
-  constructor({ recoveryReport, createLog }: ReaderParts<Out>) {
+  constructor({ recoveryReport, createLog }: ReaderConfig<Out>) {
     super()
     this.recoveryReport = recoveryReport
     const { log, verify, consumers, fileSystem } = createLog(this)
-    setLogBehind(this, { log, consumers, fileSystem })
+    setInternals(this, { log, consumers, fileSystem })
     this.#log = log
     this.#verify = verify
     this.#consumers = consumers

@@ -1,6 +1,6 @@
 import type { EventEmitter } from 'node:events'
 import type { Transform, Writable } from 'node:stream'
-import type { BackupOptions, StoredLog } from '../core/backend.js'
+import type { BackupOptions, LogBackend } from '../core/backend.js'
 import { assertSupports, COPY_SOURCE, hasNoCopies } from '../core/capabilities.js'
 import { WalError } from '../core/errors.js'
 import type {
@@ -23,7 +23,7 @@ import { checkArgument, checkOptions, type OptionRules, rules, show, wrongType }
 import { transform } from '../streams/transform.js'
 import { writable } from '../streams/writable.js'
 import { abortable } from '../util/abort.js'
-import { FileReader, type ReaderLog } from './reader.js'
+import { type ReaderLog, WalReaderImpl } from './reader.js'
 import { type TransactionLimits, Transactions } from './transaction.js'
 
 const stampRules = { term: rules.term, timestamp: rules.timestamp, headers: rules.headers }
@@ -33,21 +33,21 @@ const submitRules = { ...stampRules, expectedLastIndex: rules.index }
 const replicaRules = { acknowledge: rules.count, timeoutMs: rules.timeout, signal: rules.signal }
 const backupRules = { signal: rules.signal, onProgress: rules.function }
 
-export interface WalParts<Out, In> {
+export interface WalConfig<Out, In> {
   recoveryReport: RecoveryReport
   /** Defaults of transactions. */
   transaction: TransactionLimits
-  createLog: (events: EventEmitter<WalEvents>) => ReaderLog<Out, StoredLog<Out, In>>
+  createLog: (events: EventEmitter<WalEvents>) => ReaderLog<Out, LogBackend<Out, In>>
 }
 
 /** What `openWal` gives: the user's side of a log. Holds no state of the log itself. */
-export class FileWal<Out, In> extends FileReader<Out> {
-  readonly #log: StoredLog<Out, In>
+export class WalImpl<Out, In> extends WalReaderImpl<Out> {
+  readonly #log: LogBackend<Out, In>
 
   readonly #transactions: Transactions<In>
 
-  constructor({ recoveryReport, transaction, createLog }: WalParts<Out, In>) {
-    let log: StoredLog<Out, In> | undefined
+  constructor({ recoveryReport, transaction, createLog }: WalConfig<Out, In>) {
+    let log: LogBackend<Out, In> | undefined
     super({
       recoveryReport,
       createLog: events => {

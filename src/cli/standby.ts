@@ -39,7 +39,7 @@ export async function run(
     }
     const { replication } = standby
     if (options.once !== true) tell(replication, directory)
-    await whileAwaited(options.once === true ? replication.whenLive({ signal }) : untilEnded(replication, signal))
+    await whileAwaited(options.once === true ? replication.waitForLive({ signal }) : untilEnded(replication, signal))
     note(`${directory} has everything up to entry ${replication.status().durableIndex}`)
   } finally {
     await standby.close()

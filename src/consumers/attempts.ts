@@ -26,7 +26,7 @@ export interface AttemptEvents<T> {
   deadLettered(entry: Entry<T>, error: unknown): void
 }
 
-export interface AttemptsParts<T> {
+export interface AttemptsConfig<T> {
   handler: Handler<T>
   options: RunOptions<T>
   clock: Clock
@@ -46,7 +46,7 @@ export interface Failure {
 
 /** Calls the handler, and goes by what the user wants to become of entries that it fails with. */
 export class Attempts<T> {
-  readonly #parts: AttemptsParts<T>
+  readonly #config: AttemptsConfig<T>
   readonly #retry: typeof DEFAULT_RETRY
   readonly #onError: NonNullable<RunOptions<T>['onError']>
   readonly #whenSpent: Exclude<RunDecision, 'retry'>
@@ -55,9 +55,9 @@ export class Attempts<T> {
   /** Of what is in hand: aborted when the position is set anew. */
   #hand = new AbortController()
 
-  constructor(parts: AttemptsParts<T>) {
-    this.#parts = parts
-    const { onError, retry, deadLetter } = parts.options
+  constructor(config: AttemptsConfig<T>) {
+    this.#config = config
+    const { onError, retry, deadLetter } = config.options
     this.#retry = { ...DEFAULT_RETRY, ...withoutUndefined(retry) }
     const last = deadLetter === undefined ? 'stop' : 'dead-letter'
     this.#whenSpent = retry?.then ?? last
@@ -83,7 +83,7 @@ export class Attempts<T> {
   }
 
   async attempt(chunk: Chunk<T>): Promise<Failure | undefined> {
-    const { handler, signal, positioned } = this.#parts
+    const { handler, signal, positioned } = this.#config
     const entries = positioned(chunk)
     const context = { signal, position: entries.position }
     try {
@@ -91,7 +91,7 @@ export class Attempts<T> {
       return undefined
     } catch (error) {
       // A log that is being closed refuses what handlers ask of it. That says nothing about the entries: they come again.
-      if (['closing', 'closed'].includes(this.#parts.log.status)) this.#parts.stop()
+      if (['closing', 'closed'].includes(this.#config.log.status)) this.#config.stop()
       return { error }
     }
   }
@@ -101,7 +101,7 @@ export class Attempts<T> {
    * the handler has been given just this entry already, and failed.
    */
   async process(entry: Entry<T>, piece: Chunk<T>, known?: Failure): Promise<boolean> {
-    const { events, signal, clock } = this.#parts
+    const { events, signal, clock } = this.#config
     const givenUp = this.hand
     let failure = known ?? (await this.attempt(piece))
     const firstFailedAt = failure && clock.now()
@@ -132,7 +132,7 @@ export class Attempts<T> {
     failed: { attempt: number; firstFailedAt: number },
   ): Promise<RunDecision> {
     // Nor does what a failed one refuses: none of them is dropped, or put away, for that.
-    if (this.#parts.log.status === 'failed') return 'stop'
+    if (this.#config.log.status === 'failed') return 'stop'
     const onError = this.#onError
     const decision = typeof onError === 'function' ? await onError(error, entry, failed) : onError
     if (!DECISIONS.includes(decision))
@@ -146,7 +146,7 @@ export class Attempts<T> {
   }
 
   async #giveUp(decision: Exclude<RunDecision, 'retry'>, entry: Entry<T>, error: unknown): Promise<void> {
-    const { events } = this.#parts
+    const { events } = this.#config
     if (decision === 'stop') throw error
     if (decision === 'skip') return events.skipped(entry, error)
     if (this.#deadLetter === undefined) throw nowhereToPut()
@@ -170,15 +170,15 @@ export class Attempts<T> {
   /** Longer from time to time; `jitter` is the part of it that chance decides. */
   #delayMs(attempt: number): number {
     const { minDelayMs, maxDelayMs } = this.#retry
-    const { jitter = 0 } = this.#parts.options.retry ?? {}
+    const { jitter = 0 } = this.#config.options.retry ?? {}
     const part = typeof jitter === 'number' ? jitter : Number(jitter)
     const delayMs = Math.min(maxDelayMs, minDelayMs * 2 ** (attempt - 1))
-    return delayMs * (1 - part * this.#parts.random())
+    return delayMs * (1 - part * this.#config.random())
   }
 
   /** Cut short when the run is stopped, or the position set anew. */
   #pause(delayMs: number, givenUp: AbortSignal): Promise<void> {
-    const { clock, signal } = this.#parts
+    const { clock, signal } = this.#config
     return new Promise(resolve => {
       const cancel = clock.setTimer(() => finish(), delayMs, { keepAlive: true })
       const leaves = [signal, givenUp].map(each => onAbort(each, () => finish()))

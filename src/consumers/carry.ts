@@ -27,7 +27,7 @@ interface Place {
 }
 
 /** Where the consumers of a damaged log go on in the repaired one. */
-export async function planPlaces(carried: Carried): Promise<Place[]> {
+export async function planCheckpointCopy(carried: Carried): Promise<Place[]> {
   const names = await listConsumers(carried.fs, carried.directory)
   return names.sort().map(name => placeOf(name, carried))
 }
@@ -51,7 +51,7 @@ function unusable(name: string, error: WalError | undefined): Place {
 }
 
 /** Stores them in the repaired log, whose entries are of these epochs. */
-export async function storePlaces(
+export async function storeCheckpoints(
   places: readonly Place[],
   { fs, directory }: Pick<Carried, 'fs' | 'directory'>,
   target: { directory: string; logId: string; epochs: readonly LogEpoch[] },

@@ -1,10 +1,9 @@
 import type { CheckpointStore, LogHistory, LogReader, Position } from '../core/backend.js'
-import { logClosed } from '../core/errors.js'
-import { breachOf, WalError } from '../core/errors.js'
+import { invariantViolation, logClosed, WalError } from '../core/errors.js'
 import type { Clock } from '../util/clock.js'
 import { lossAt, positionAt } from './position.js'
 
-export interface CheckpointParts {
+export interface CheckpointConfig {
   log: LogReader<unknown>
   history: LogHistory
   store: CheckpointStore
@@ -38,7 +37,7 @@ interface Waiter {
 export class Checkpoint {
   /** What messages call it. */
   readonly place: string
-  readonly #parts: CheckpointParts
+  readonly #config: CheckpointConfig
   /** What was found stored is of no use: the first store replaces it as a whole. */
   readonly #replace: boolean
   #noted: Position | undefined
@@ -57,9 +56,9 @@ export class Checkpoint {
   /** The log is closed: another process may have it by now, so nothing is stored any more. */
   #ended = false
 
-  constructor(parts: CheckpointParts) {
-    this.#parts = parts
-    const { store, name, history } = parts
+  constructor(config: CheckpointConfig) {
+    this.#config = config
+    const { store, name, history } = config
     this.place = store.placeOf(name)
     const found = store.load(name)
     if (found.kind === 'unusable') this.#problem = found.error
@@ -98,13 +97,13 @@ export class Checkpoint {
     this.#problem = undefined
     this.#notes++
     this.#schedule(terms)
-    this.#parts.onNoted()
+    this.#config.onNoted()
   }
 
   /** Resolves once what is noted now is stored, or something noted later. Rejects when the attempt to store it fails. */
   whenStored(terms: StoreTerms): Promise<void> {
     if (this.#isStored) return Promise.resolve()
-    if (this.#ended) return Promise.reject(logClosed(this.#parts.log.name, `${this.place} stays as it is.`))
+    if (this.#ended) return Promise.reject(logClosed(this.#config.log.name, `${this.place} stays as it is.`))
     this.#schedule(terms)
     return new Promise((resolve, reject) => this.#waiters.push({ note: this.#notes, resolve, reject }))
   }
@@ -121,7 +120,7 @@ export class Checkpoint {
   async remove(): Promise<void> {
     this.#stopTimer()
     await this.#storing?.catch(() => undefined) // Those who wait for it have been told.
-    await this.#parts.store.remove(this.#parts.name)
+    await this.#config.store.remove(this.#config.name)
     this.#noted = this.#stored = this.#problem = this.#failure = undefined
     const error = new WalError('WAL_CLOSED', `The consumer was deleted, and ${this.place} with it.`)
     this.#settle(this.#notes, waiter => waiter.reject(error))
@@ -132,13 +131,13 @@ export class Checkpoint {
     try {
       await this.flush()
     } finally {
-      await this.#parts.store.release(this.#parts.name)
+      await this.#config.store.release(this.#config.name)
     }
   }
 
   /** As `close`, for good, while the log is being closed. Of what a failed log has lost nothing is stored. */
   async end(): Promise<void> {
-    const { epochs } = this.#parts.history
+    const { epochs } = this.#config.history
     const settledIndex = this.#settledIndex
     if (this.#noted !== undefined && this.#noted.index > settledIndex && lossAt(this.#noted, epochs) === undefined)
       this.#noted = this.#latestOf(positionAt(settledIndex, epochs), this.#stored)
@@ -162,7 +161,7 @@ export class Checkpoint {
   #schedule({ withinMs, keepAlive }: StoreTerms): void {
     if (this.#ended || (this.#cancelTimer !== undefined && (this.#timerKeepsAlive || !keepAlive))) return
     this.#stopTimer()
-    const { clock } = this.#parts
+    const { clock } = this.#config
     const delayMs = Math.min(withinMs, Math.max(0, this.#lastStoreAt + withinMs - clock.monotonic()))
     this.#timerKeepsAlive = keepAlive
     const store = () => {
@@ -190,7 +189,7 @@ export class Checkpoint {
   async #storeNoted(): Promise<void> {
     const position = this.#noted!
     const note = this.#notes
-    this.#lastStoreAt = this.#parts.clock.monotonic()
+    this.#lastStoreAt = this.#config.clock.monotonic()
     try {
       await this.#untilDurable(position)
       await this.#write(position)
@@ -202,11 +201,11 @@ export class Checkpoint {
     this.#failure = undefined
     this.#stored = position
     this.#settle(note, waiter => waiter.resolve())
-    this.#parts.onStored(position.index)
+    this.#config.onStored(position.index)
   }
 
   #write(position: Position): Promise<void> {
-    const { store, name, history } = this.#parts
+    const { store, name, history } = this.#config
     return store.store(name, { logId: history.logId, position }, { replace: this.#replace })
   }
 
@@ -215,7 +214,7 @@ export class Checkpoint {
    * also after a restart.
    */
   async #untilDurable(position: Position): Promise<void> {
-    const { log } = this.#parts
+    const { log } = this.#config
     try {
       await log.durable(position.index)
       // A truncation between the answer and now has given the index to another entry, which is waited for.
@@ -230,11 +229,11 @@ export class Checkpoint {
 
   /** Whether the log has the entry and does not keep it yet. Above the last one: taken back in this very moment. */
   #isAhead(index: number): boolean {
-    return index > this.#settledIndex && index <= this.#parts.log.lastIndex
+    return index > this.#settledIndex && index <= this.#config.log.lastIndex
   }
 
   get #settledIndex(): number {
-    const { durableIndex, settledIndex = durableIndex } = this.#parts.log
+    const { durableIndex, settledIndex = durableIndex } = this.#config.log
     return settledIndex
   }
 
@@ -243,7 +242,7 @@ export class Checkpoint {
     if (!this.#isAhead(index)) return
     const settledIndex = this.#settledIndex
     const found = `${this.place} was about to name entry ${index}, but the log is kept up to ${settledIndex} only.`
-    throw breachOf(found, { index, lastIndex: settledIndex })
+    throw invariantViolation(found, { index, lastIndex: settledIndex })
   }
 
   #settle(note: number, settle: (waiter: Waiter) => void): void {

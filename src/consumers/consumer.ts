@@ -16,7 +16,7 @@ import type {
 import { checkArgument, checkOptions, rules } from '../core/validate.js'
 import { onAbort } from '../util/abort.js'
 import type { Clock } from '../util/clock.js'
-import { emitApart } from '../util/emit.js'
+import { emitIsolated } from '../util/emit.js'
 import { whileAwaited } from '../util/keep-alive.js'
 import { nextTick } from '../util/timers.js'
 import type { AttemptEvents, Handler, HandlerContext } from './attempts.js'
@@ -24,7 +24,7 @@ import type { StoreTerms } from './checkpoint.js'
 import { ChunkInHand } from './chunk-in-hand.js'
 import { ChunkIterator } from './chunk-iterator.js'
 import { formatPosition, parsePosition, positionAt } from './position.js'
-import { ConsumerReader, type ConsumerReaderParts } from './reader.js'
+import { ConsumerReader, type ConsumerReaderConfig } from './reader.js'
 import { Run } from './run.js'
 import { checkRunOptions, chunkRules } from './run-options.js'
 import { type ConsumerState, fixStart, type Start } from './state.js'
@@ -239,16 +239,16 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
 
   #createReader(
     limits: Pick<CursorOptions<T>, 'chunkMaxEntries' | 'chunkMaxBytes' | 'onTakenBack'>,
-    told: Pick<ConsumerReaderParts<T>, 'ref' | 'onRead' | 'onInterrupt'>,
+    told: Pick<ConsumerReaderConfig<T>, 'ref' | 'onRead' | 'onInterrupt'>,
   ): ConsumerReader<T> {
-    const { filter, filterHead, skipGaps } = this.#options
+    const { filter, filterMetadata, skipGaps } = this.#options
     const reader = new ConsumerReader<T>({
       state: this.#state,
       start: this.#start,
       cursor: {
         ...limits,
         ...(filter === undefined ? {} : { filter }),
-        ...(filterHead === undefined ? {} : { filterHead }),
+        ...(filterMetadata === undefined ? {} : { filterMetadata }),
         ...(skipGaps === undefined ? {} : { skipGaps }),
         onCaughtUp: index => this.#emitLater('caughtUp', index),
         onFellBehind: index => this.#emitLater('fellBehind', index),
@@ -349,15 +349,15 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
 
   // ---- waiting
 
-  whenCaughtUp(options?: ConsumerWaitOptions): Promise<void> {
-    return this.#whenProcessed('whenCaughtUp()', this.#state.log.committedIndex, options)
+  waitForCaughtUp(options?: ConsumerWaitOptions): Promise<void> {
+    return this.#waitForProcessed('waitForCaughtUp()', this.#state.log.committedIndex, options)
   }
 
-  whenProcessed(index: number, options?: ConsumerWaitOptions): Promise<void> {
-    return this.#whenProcessed('whenProcessed()', index, options)
+  waitForProcessed(index: number, options?: ConsumerWaitOptions): Promise<void> {
+    return this.#waitForProcessed('waitForProcessed()', index, options)
   }
 
-  #whenProcessed(call: string, index: number, options: ConsumerWaitOptions = {}): Promise<void> {
+  #waitForProcessed(call: string, index: number, options: ConsumerWaitOptions = {}): Promise<void> {
     try {
       checkOptions(call, options, waitRules)
       checkArgument(call, 'index', index, rules.index)
@@ -417,6 +417,6 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
   }
 
   #emitLater<K extends keyof ConsumerEvents>(name: K, ...payload: ConsumerEvents[K]): void {
-    if (this.listenerCount(name) > 0) nextTick(() => emitApart(this, name, payload))
+    if (this.listenerCount(name) > 0) nextTick(() => emitIsolated(this, name, payload))
   }
 }

@@ -1,7 +1,6 @@
 import { resolve } from 'node:path'
-import type { CheckpointStore, ConsumableLog, ConsumerPlace, LogHistory } from '../core/backend.js'
-import { logClosed } from '../core/errors.js'
-import { WalError } from '../core/errors.js'
+import type { CheckpointStore, ConsumableLog, ConsumerPosition, LogHistory } from '../core/backend.js'
+import { logClosed, WalError } from '../core/errors.js'
 import type { ConsumerInfo, ConsumerOptions, Logger, WalConsumer } from '../core/types.js'
 import { checkOptions, invalidOption, rules } from '../core/validate.js'
 import type { Clock } from '../util/clock.js'
@@ -16,11 +15,11 @@ const consumerRules = {
   directory: rules.path,
   checkpointIntervalMs: rules.duration,
   filter: rules.function,
-  filterHead: rules.function,
+  filterMetadata: rules.function,
   skipGaps: rules.boolean,
 }
 
-export interface ConsumersParts<T> {
+export interface ConsumersConfig<T> {
   log: ConsumableLog<T>
   history: LogHistory
   clock: Clock
@@ -36,7 +35,7 @@ export interface ConsumersParts<T> {
 
 /** The consumers of one log. */
 export class Consumers<T> {
-  readonly #parts: ConsumersParts<T>
+  readonly #config: ConsumersConfig<T>
   readonly #names: Set<string>
   /** By the place of the checkpoint. */
   readonly #states = new Map<string, ConsumerState<T>>()
@@ -46,9 +45,9 @@ export class Consumers<T> {
   /** The places that consumers have named themselves. */
   readonly #ownStores = new Map<string, CheckpointStore>()
 
-  constructor(parts: ConsumersParts<T>) {
-    this.#parts = parts
-    this.#names = new Set(parts.store?.list())
+  constructor(config: ConsumersConfig<T>) {
+    this.#config = config
+    this.#names = new Set(config.store?.list())
     for (const name of this.#names) this.#holdStored(name)
   }
 
@@ -60,7 +59,7 @@ export class Consumers<T> {
       release?.()
       return state.heldFrom()
     }
-    const release = this.#parts.log.holdRetention?.({ name, heldFrom })
+    const release = this.#config.log.holdRetention?.({ name, heldFrom })
     if (release !== undefined) this.#storedHolds.set(name, release)
   }
 
@@ -75,7 +74,7 @@ export class Consumers<T> {
   consumer(name: string, options: ConsumerOptions<T> = {}): WalConsumer<T> {
     checkName('consumer()', name)
     checkOptions('consumer()', options, consumerRules)
-    const { log, clock } = this.#parts
+    const { log, clock } = this.#config
     if (log.status === 'closed' || log.status === 'closing') throw logClosed(log.name)
     const consumer = new Consumer<T>(this.#state(name, options.directory), clock, options)
     for (const known of this.#consumers) if (known.isClosed) this.#consumers.delete(known)
@@ -85,15 +84,15 @@ export class Consumers<T> {
 
   /** Every consumer of this log that has a checkpoint or was opened, by name. */
   infos(): ConsumerInfo[] {
-    if (this.#parts.store !== undefined) for (const name of this.#names) this.#state(name, undefined)
+    if (this.#config.store !== undefined) for (const name of this.#names) this.#state(name, undefined)
     return [...this.#states.values()]
       .map(state => state.info())
       .sort((a, b) => (a.name < b.name ? -1 : a.name > b.name ? 1 : 0))
   }
 
   /** How far the consumers have come that have a position, by name; of a follower those of its writer. */
-  async places(): Promise<ConsumerPlace[]> {
-    const { store, writersStore } = this.#parts
+  async places(): Promise<ConsumerPosition[]> {
+    const { store, writersStore } = this.#config
     const from = store ?? (await writersStore?.())
     const known = [...this.#states.values()].filter(({ checkpoint }) => checkpoint.stored !== undefined)
     const names = new Set([...(from?.list() ?? []), ...(store === undefined ? [] : known.map(state => state.name))])
@@ -101,23 +100,23 @@ export class Consumers<T> {
   }
 
   get history(): LogHistory {
-    return this.#parts.history
+    return this.#config.history
   }
 
   positionAt(index: number): string {
-    return formatPosition(positionAt(index, this.#parts.history.epochs))
+    return formatPosition(positionAt(index, this.#config.history.epochs))
   }
 
   agrees(text: string): boolean {
-    const { history, log } = this.#parts
+    const { history, log } = this.#config
     const position = parsePosition(text)
     if (position === undefined || position.index > log.committedIndex) return false
     return lossAt(position, history.epochs) === undefined
   }
 
-  #placeOf(name: string, store: CheckpointStore): ConsumerPlace | undefined {
+  #placeOf(name: string, store: CheckpointStore): ConsumerPosition | undefined {
     const found = store.load(name)
-    const { logId, epochs } = this.#parts.history
+    const { logId, epochs } = this.#config.history
     if (found.kind === 'missing') return undefined
     if (found.kind === 'unusable') return { name, index: 0, loss: found.error }
     const { index } = found.position
@@ -129,7 +128,7 @@ export class Consumers<T> {
   /** Removes a consumer's checkpoint. Rejects with WAL_CONSUMER_ACTIVE while somebody reads under the name. */
   async delete(name: string): Promise<void> {
     checkName('deleteConsumer()', name)
-    const { store, log } = this.#parts
+    const { store, log } = this.#config
     if (store !== undefined) this.#state(name, undefined)
     const states = [...this.#states].filter(([, state]) => state.name === name)
     if (states.some(([, state]) => state.isActive)) {
@@ -145,7 +144,7 @@ export class Consumers<T> {
   }
 
   #state(name: string, ownDirectory: string | undefined): ConsumerState<T> {
-    const { log, history, clock, logger } = this.#parts
+    const { log, history, clock, logger } = this.#config
     const store = this.#storeFor(name, ownDirectory)
     const place = store.placeOf(name)
     const known = this.#states.get(place)
@@ -175,7 +174,7 @@ export class Consumers<T> {
   }
 
   #storeFor(name: string, ownDirectory: string | undefined): CheckpointStore {
-    const { log, store, storeIn } = this.#parts
+    const { log, store, storeIn } = this.#config
     if (ownDirectory === undefined && store !== undefined) return store
     if (storeIn === undefined) {
       throw invalidOption(

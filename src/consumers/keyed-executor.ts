@@ -11,7 +11,7 @@ interface Slot<T> {
 
 type Key = string | number
 
-export interface LanesParts<T> {
+export interface KeyedExecutorConfig<T> {
   /** How many entries may be with the handler at a time. */
   concurrency: number
   /** Entries of one key go one after the other; without it each entry goes by itself. */
@@ -31,8 +31,8 @@ const MAX_HELD = 1024
  * Several entries with the handler at once, in order per key. What counts as processed ends below the lowest entry that is not, so
  * whatever is above it comes again after a crash.
  */
-export class Lanes<T> {
-  readonly #parts: LanesParts<T>
+export class KeyedExecutor<T> {
+  readonly #config: KeyedExecutorConfig<T>
   /** By index: from the lowest entry that is not processed on. */
   readonly #slots: Slot<T>[] = []
   /** Entries that wait behind one of their key, by key; a key is there as long as one of it is with the handler. */
@@ -45,8 +45,8 @@ export class Lanes<T> {
   #isStopped = false
   #wake: () => void = () => undefined
 
-  constructor(parts: LanesParts<T>) {
-    this.#parts = parts
+  constructor(config: KeyedExecutorConfig<T>) {
+    this.#config = config
   }
 
   /** Takes a chunk; resolves once there is room for the next. Rejects with what an entry failed with for good. */
@@ -57,7 +57,7 @@ export class Lanes<T> {
       // Of `key`, or of a position that cannot be stored: what waits here for its turn will get none.
       this.#fail(error)
     }
-    const most = Math.max(MAX_HELD, 4 * this.#parts.concurrency)
+    const most = Math.max(MAX_HELD, 4 * this.#config.concurrency)
     while (!this.#isOver && (this.#held > most || this.#ready.length > 0)) await this.#change()
     if (this.#failure) throw this.#failure.error
   }
@@ -91,7 +91,7 @@ export class Lanes<T> {
 
   #fail(error: unknown): void {
     this.#failure ??= { error }
-    this.#parts.failed()
+    this.#config.failed()
   }
 
   get #isOver(): boolean {
@@ -114,13 +114,13 @@ export class Lanes<T> {
    * key each time, and the order would be gone without a word.
    */
   #keyOf(entry: Entry<T>): Key | undefined {
-    const key: unknown = this.#parts.key?.(entry)
+    const key: unknown = this.#config.key?.(entry)
     if (key === undefined || typeof key === 'string' || typeof key === 'number') return key
     throw wrongType(`Option 'key' of run() must give a string, got ${show(key)} for entry ${entry.index}`)
   }
 
   #start(): void {
-    while (!this.#isOver && this.#working < this.#parts.concurrency) {
+    while (!this.#isOver && this.#working < this.#config.concurrency) {
       const next = this.#ready.shift()
       if (next === undefined) return
       this.#working++
@@ -132,7 +132,7 @@ export class Lanes<T> {
     const { firstIndex, lastIndex } = slot
     const entry = slot.entry!
     const piece = Object.assign([entry], { firstIndex, lastIndex }) as unknown as Chunk<T>
-    this.#parts
+    this.#config
       .process(entry, piece)
       .then(isDone => {
         if (isDone) this.#finish(slot, key)
@@ -165,7 +165,7 @@ export class Lanes<T> {
       passed = this.#slots[count++]?.lastIndex
     if (passed === undefined) return
     this.#slots.splice(0, count)
-    this.#parts.passed(passed)
+    this.#config.passed(passed)
   }
 
   #change(): Promise<void> {

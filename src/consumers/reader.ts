@@ -4,7 +4,7 @@ import { whileAwaited } from '../util/keep-alive.js'
 import type { StoreTerms } from './checkpoint.js'
 import type { ActiveReader, ConsumerState, Start } from './state.js'
 
-export interface ConsumerReaderParts<T> {
+export interface ConsumerReaderConfig<T> {
   state: ConsumerState<T>
   /** Where it begins without a checkpoint. */
   start: Start
@@ -20,7 +20,7 @@ export interface ConsumerReaderParts<T> {
 
 /** Reads a consumer's entries from its position on. Active under its name from the first read to its end. */
 export class ConsumerReader<T> implements ActiveReader {
-  readonly #parts: ConsumerReaderParts<T>
+  readonly #config: ConsumerReaderConfig<T>
   #cursor: LogCursor<T> | undefined
   /** The `seek` its cursor was opened after. */
   #generation = -1
@@ -29,8 +29,8 @@ export class ConsumerReader<T> implements ActiveReader {
   #began = false
   #isRefused = false
 
-  constructor(parts: ConsumerReaderParts<T>) {
-    this.#parts = parts
+  constructor(config: ConsumerReaderConfig<T>) {
+    this.#config = config
   }
 
   /** The `seek` that what is being read was read after. */
@@ -69,12 +69,12 @@ export class ConsumerReader<T> implements ActiveReader {
   /** Reads no more and frees the name. */
   release(): void {
     this.close()
-    this.#parts.state.deactivate(this)
+    this.#config.state.deactivate(this)
   }
 
   interrupt(): void {
     this.#cursor?.close()
-    this.#parts.onInterrupt?.()
+    this.#config.onInterrupt?.()
   }
 
   get isClosed(): boolean {
@@ -83,11 +83,11 @@ export class ConsumerReader<T> implements ActiveReader {
 
   /** The position was set anew since the last chunk was read. */
   get isStale(): boolean {
-    return this.#parts.state.generation !== this.#generation
+    return this.#config.state.generation !== this.#generation
   }
 
   async #read(): Promise<Chunk<T> | undefined> {
-    const { state, onRead, terms, ref } = this.#parts
+    const { state, onRead, terms, ref } = this.#config
     for (;;) {
       if (this.#closed) return this.#end()
       this.#isRefused = true
@@ -107,7 +107,7 @@ export class ConsumerReader<T> implements ActiveReader {
   }
 
   async #cursorNow(): Promise<LogCursor<T>> {
-    const { state, start, cursor, terms } = this.#parts
+    const { state, start, cursor, terms } = this.#config
     while (this.#cursor === undefined || this.isStale) {
       this.#cursor?.close()
       this.#generation = state.generation

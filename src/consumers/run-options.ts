@@ -1,4 +1,4 @@
-import { logBehind } from '../core/internals.js'
+import { internalsOf } from '../core/internals.js'
 import type { RunOptions } from '../core/types.js'
 import { checkOptions, invalidOption, objectWith, oneOf, optionsOf, rules } from '../core/validate.js'
 
@@ -44,7 +44,7 @@ const runRules = {
 export function checkRunOptions<T>(options: RunOptions<T>, log: object): void {
   checkOptions('run()', options, runRules)
   // Users may know one log by several objects: `traced` gives another.
-  if (options.deadLetter === undefined || logBehind(options.deadLetter)?.log !== log) return
+  if (options.deadLetter === undefined || internalsOf(options.deadLetter)?.log !== log) return
   throw invalidOption(
     "Option 'deadLetter' of run() must be another log: what is put into the one that is read comes to the same handler again",
   )

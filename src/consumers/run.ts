@@ -3,10 +3,10 @@ import type { Chunk, ConsumerChunk, Entry, RunOptions } from '../core/types.js'
 import { onAbort } from '../util/abort.js'
 import type { Clock } from '../util/clock.js'
 import { type AttemptEvents, Attempts, type Failure, type Handler } from './attempts.js'
-import { Lanes } from './keyed-executor.js'
+import { KeyedExecutor } from './keyed-executor.js'
 import type { ConsumerReader } from './reader.js'
 
-export interface RunParts<T> {
+export interface RunConfig<T> {
   reader: ConsumerReader<T>
   handler: Handler<T>
   options: RunOptions<T>
@@ -29,16 +29,16 @@ export interface RunParts<T> {
 export class Run<T> {
   /** Settles as `run()` does. */
   readonly ended: Promise<void>
-  readonly #parts: RunParts<T>
+  readonly #config: RunConfig<T>
   readonly #attempts: Attempts<T>
-  #lanes: Lanes<T> | undefined
+  #lanes: KeyedExecutor<T> | undefined
   /** Settles once the handler is done with what it was given before the position was last set anew. */
   #former: Promise<unknown> | undefined
   readonly #stop = new AbortController()
 
-  constructor(parts: RunParts<T>) {
-    this.#parts = parts
-    this.#attempts = new Attempts({ ...parts, signal: this.#stop.signal, stop: () => this.stop() })
+  constructor(config: RunConfig<T>) {
+    this.#config = config
+    this.#attempts = new Attempts({ ...config, signal: this.#stop.signal, stop: () => this.stop() })
     this.#lanes = this.#createLanes()
     this.ended = this.#run()
   }
@@ -48,7 +48,7 @@ export class Run<T> {
   }
 
   get reader(): ConsumerReader<T> {
-    return this.#parts.reader
+    return this.#config.reader
   }
 
   reads(reader: ConsumerReader<T>): boolean {
@@ -59,7 +59,7 @@ export class Run<T> {
   stop(reason?: unknown): void {
     if (this.#stop.signal.aborted) return
     this.#stop.abort(reason)
-    this.#parts.reader.close()
+    this.#config.reader.close()
     this.#lanes?.stop()
   }
 
@@ -83,25 +83,25 @@ export class Run<T> {
   }
 
   /** `former`: what is waited for before the first entry, so that no key is with the handler twice. */
-  #createLanes(former?: Promise<unknown>): Lanes<T> | undefined {
-    const { concurrency, key } = this.#parts.options
+  #createLanes(former?: Promise<unknown>): KeyedExecutor<T> | undefined {
+    const { concurrency, key } = this.#config.options
     if (concurrency === undefined && key === undefined) return undefined
     const process = (entry: Entry<T>, piece: Chunk<T>) => this.#attempts.process(entry, piece)
     const isWanted = () => lanes === this.#lanes && !this.#stop.signal.aborted
-    const lanes: Lanes<T> = new Lanes<T>({
+    const lanes: KeyedExecutor<T> = new KeyedExecutor<T>({
       concurrency: concurrency ?? 1,
       key,
       process: former ? (entry, piece) => former.then(() => isWanted() && process(entry, piece)) : process,
       passed: lastIndex => {
-        if (lanes === this.#lanes) this.#parts.passed(lastIndex)
+        if (lanes === this.#lanes) this.#config.passed(lastIndex)
       },
-      failed: () => this.#parts.reader.close(),
+      failed: () => this.#config.reader.close(),
     })
     return lanes
   }
 
   async #run(): Promise<void> {
-    const { reader, options } = this.#parts
+    const { reader, options } = this.#config
     const unsubscribe = options.signal && onAbort(options.signal, reason => this.stop(reason))
     try {
       for (;;) {
@@ -122,10 +122,10 @@ export class Run<T> {
       await this.#lanes.add(chunk)
       return !this.#stop.signal.aborted
     }
-    this.#parts.offer(chunk)
+    this.#config.offer(chunk)
     const failure = await this.#attempts.attempt(chunk)
     if (failure === undefined) {
-      this.#parts.done(chunk)
+      this.#config.done(chunk)
       return true
     }
     if (this.#stop.signal.aborted) return false
@@ -134,7 +134,7 @@ export class Run<T> {
 
   /** Again one by one, so that only the entries that fail by themselves are judged; what the handler has noted is done with. */
   async #processEach(chunk: Chunk<T>, failure: Failure): Promise<boolean> {
-    const noted = this.#parts.notedIndex()
+    const noted = this.#config.notedIndex()
     const { hand } = this.#attempts
     for (const [place, entry] of chunk.entries()) {
       if (hand.aborted) return true
@@ -142,11 +142,11 @@ export class Run<T> {
       // What the filter dropped goes with the entry before it, and at the front of the chunk with the first.
       const lastIndex = (chunk[place + 1]?.index ?? chunk.lastIndex + 1) - 1
       const piece = Object.assign([entry], { firstIndex: entry.index, lastIndex }) as unknown as Chunk<T>
-      this.#parts.offer(piece)
+      this.#config.offer(piece)
       if (!(await this.#attempts.process(entry, piece, chunk.length === 1 ? failure : undefined)))
         return !this.#stop.signal.aborted
-      this.#parts.offer(piece)
-      this.#parts.done(piece)
+      this.#config.offer(piece)
+      this.#config.done(piece)
     }
     return true
   }

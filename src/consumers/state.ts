@@ -1,8 +1,8 @@
 import type { ConsumableLog, CursorOptions, LogCursor, LogHistory, Position } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
-import { millisecondsOf } from '../core/validate.js'
 import type { ConsumerInfo, From, Logger, WalConsumer } from '../core/types.js'
-import { emitApart } from '../util/emit.js'
+import { millisecondsOf } from '../core/validate.js'
+import { emitIsolated } from '../util/emit.js'
 import { nextTick } from '../util/timers.js'
 import type { Checkpoint, StoreTerms } from './checkpoint.js'
 import { lossAt, lostAfter, positionAt } from './position.js'
@@ -29,7 +29,7 @@ export interface ActiveReader {
   interrupt(): void
 }
 
-export interface ConsumerStateParts<T> {
+export interface ConsumerStateConfig<T> {
   name: string
   log: ConsumableLog<T>
   history: LogHistory
@@ -67,7 +67,7 @@ export class ConsumerState<T> {
   readonly #retrying = new Map<number, Trouble>()
   #stopped: Trouble | undefined
 
-  constructor({ name, log, history, createCheckpoint, holdsWhenClosed, logger }: ConsumerStateParts<T>) {
+  constructor({ name, log, history, createCheckpoint, holdsWhenClosed, logger }: ConsumerStateConfig<T>) {
     this.#holdsWhenClosed = holdsWhenClosed
     this.#logger = logger
     this.name = name
@@ -336,7 +336,7 @@ export class ConsumerState<T> {
     const listening = [...this.#open.keys()].filter(consumer => consumer.listenerCount(name as 'held') > 0)
     if (listening.length === 0) return
     nextTick(() => {
-      for (const consumer of listening) emitApart(consumer, name, [payload])
+      for (const consumer of listening) emitIsolated(consumer, name, [payload])
     })
   }
 }

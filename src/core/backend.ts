@@ -4,8 +4,8 @@ import type {
   BackupReport,
   Chunk,
   Entry,
-  EntryHead,
   EntryInput,
+  EntryMetadata,
   EntryOptions,
   From,
   IndexRange,
@@ -106,7 +106,7 @@ export interface Position {
 }
 
 /** How far a consumer has come. */
-export interface ConsumerPlace {
+export interface ConsumerPosition {
   readonly name: string
   /** Of the last entry processed. */
   readonly index: number
@@ -169,7 +169,7 @@ export interface CursorOptions<T> {
   /** Entries it refuses are left out of the chunks, whose range still covers them. What it throws fails the cursor. */
   filter?: (entry: Entry<T>) => boolean
   /** As `filter`, and asked before it: of what there is beside the data, which are not decoded where it refuses. */
-  filterHead?: (head: EntryHead) => boolean
+  filterMetadata?: (head: EntryMetadata) => boolean
   /** True: goes on behind entries that a repair declared lost, instead of failing with WAL_CORRUPT. */
   skipGaps?: boolean
   /**
@@ -338,7 +338,7 @@ export interface SegmentedLog {
  * A log that keeps its entries itself: what the public `Wal` is made of, beside streams, consumers and transactions. The calls of what
  * `supports` denies are never made.
  */
-export interface StoredLog<T, In = T>
+export interface LogBackend<T, In = T>
   extends AppendableLog<T, In>,
     ReadableLog<T>,
     ConsumableLog<T>,

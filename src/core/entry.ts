@@ -1,7 +1,6 @@
 import { WalError } from './errors.js'
-import { millisecondsOf } from './validate.js'
 import type { Timestamp } from './types.js'
-import { show, wrongType } from './validate.js'
+import { millisecondsOf, show, wrongType } from './validate.js'
 
 /** What the length of the text takes, which stands in front of it. */
 const LENGTH_BYTES = 4
@@ -48,7 +47,6 @@ function assertWellFormed(name: string, value: string): void {
   const message = `Header ${JSON.stringify(name)} holds half of a surrogate pair, which has no UTF-8. Headers are text; put bytes into the data or encode them.`
   throw new WalError('WAL_INVALID_ENTRY', message)
 }
-
 
 /** The term as it is stored. Throws WAL_INVALID_ENTRY, a TypeError for what is no number. */
 export function checkTerm(term: number): number {

@@ -29,7 +29,7 @@ export type WalErrorCode =
   | 'WAL_INTERNAL'
 
 /** What is wrong with the files of a log; `Finding` says of each what it is. */
-export type DamageKind =
+export type CorruptionKind =
   | 'torn'
   | 'corrupt'
   | 'missing'
@@ -49,7 +49,7 @@ export interface WalErrorDetails {
   lost?: 'before' | 'after'
   segment?: string
   offset?: number
-  kind?: DamageKind
+  kind?: CorruptionKind
   fenced?: boolean
 }
 
@@ -109,7 +109,7 @@ export class WalError extends Error {
   /** Byte offset in that file. */
   declare readonly offset?: number
   /** With `WAL_CORRUPT`: what kind of damage it is. */
-  declare readonly kind?: DamageKind
+  declare readonly kind?: CorruptionKind
   /** With `WAL_FAILED`, of a log on a cluster: another writer has taken it over. */
   declare readonly fenced?: boolean
 
@@ -126,11 +126,10 @@ export class WalError extends Error {
 }
 
 /** For what no input can bring about: the code has caught itself about to break a rule of its own, and stops instead of going on. */
-export function breachOf(rule: string, details: WalErrorDetails = {}): WalError {
+export function invariantViolation(rule: string, details: WalErrorDetails = {}): WalError {
   const message = `${rule} This is a bug in walrus-wal, not in your data: nothing was handed out or written. Please report it.`
   return new WalError('WAL_INTERNAL', message, details)
 }
-
 
 /** The one sentence for a log that is closed; `unfinished` says what its closing left undone, where somebody was at it. */
 export function logClosed(name: string, unfinished?: string): WalError {

@@ -1,5 +1,5 @@
 /** What a log tells of itself: segments, reports, counters. Part of the public contract, which types.ts is. */
-import type { DamageKind, WalError } from './errors.js'
+import type { CorruptionKind, WalError } from './errors.js'
 
 /** A run of consecutive entries. */
 export interface IndexRange {
@@ -33,12 +33,12 @@ export interface SegmentInfo {
 export interface RecoveryReport {
   /** The log had been closed in order, or is new. */
   clean: boolean
-  /** Bytes left out as torn; they stay in `cutPath`. */
-  cutBytes: number
+  /** Bytes left out as torn; they stay in `tornSegmentPath`. */
+  discardedBytes: number
   /** Index from which on entries were left out. Absent when there were none. */
-  cutFromIndex?: number
+  discardedFromIndex?: number
   /** The file that still holds what was left out. */
-  cutPath?: string
+  tornSegmentPath?: string
   /** Entries that were found intact, were not proven durable, and were copied into a new segment. */
   copiedEntries: number
   /** Paths of files that were removed: unfinished ones and segments that are no longer part of the log. */
@@ -67,7 +67,7 @@ export interface Finding {
    * - `'checkpoint'`: the stored position of a consumer is of no use: damaged, or that of another log
    * - `'index'`: a segment that begins behind the one which says that it goes on from there
    */
-  kind: DamageKind
+  kind: CorruptionKind
   /** Path of the segment, or of the checkpoint. */
   segment?: string
   /** Byte in that file. */
@@ -188,11 +188,11 @@ export interface WalStats {
    * Of a follower whose writer is gone: entries that seem to be in the files and are not shown, because nothing can show that they are
    * on the device. 0 otherwise; absent in a writer.
    */
-  behind?: number
+  unconfirmedEntries?: number
   /** Of a writer that `serveWal` serves: the copies that are, or were, connected. Absent otherwise. */
   replicas?: ReplicaInfo[]
   /** Of a log on a cluster: how often a message that one replica did not give was had from another. Absent elsewhere. */
-  healed?: number
+  fallbackReads?: number
 }
 /** A copy of the log elsewhere, as its writer knows it. */
 export interface ReplicaInfo {

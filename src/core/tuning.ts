@@ -21,7 +21,7 @@ export interface Sizes {
   commitMaxBytes: number
   /** Commits are written together up to this many bytes: large writes are faster. */
   writeMaxBytes: number
-  zeroAhead: ZeroAheadPolicy
+  preallocation: PreallocationPolicy
   /**
    * How many places a segment has that a table of offsets can tell, which has 30 bits for each: bytes of a commit as it is laid out, of a
    * segment units of its format's alignment.
@@ -103,7 +103,7 @@ export interface Sizes {
 }
 
 /** When zeros are written ahead of the content, and how many. */
-export interface ZeroAheadPolicy {
+export interface PreallocationPolicy {
   /** Not before small commits have brought this many bytes to the segment. */
   afterBytes: number
   /** As many as small commits have brought, at most this many at a time. */
@@ -121,7 +121,7 @@ export const defaultSizes: Readonly<Sizes> = {
   bounceBytes: MIB + 2 * BLOCK_BYTES,
   commitMaxBytes: MIB + 2 * BLOCK_BYTES,
   writeMaxBytes: 4 * MIB,
-  zeroAhead: { afterBytes: 64 * KIB, maxBytes: MIB },
+  preallocation: { afterBytes: 64 * KIB, maxBytes: MIB },
   places: 1 << 30,
   smallCommitBytes: 128 * KIB,
   handOverPages: 132,

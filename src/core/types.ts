@@ -76,7 +76,7 @@ export interface Encoding<In, Out = In> {
   decode(bytes: Buffer): Out
 }
 /** What is known of an entry beside its data. */
-export type EntryHead = Omit<Entry<unknown>, 'data'>
+export type EntryMetadata = Omit<Entry<unknown>, 'data'>
 /** What `json()` takes as a schema: the part of Standard Schema it uses, so zod, valibot and arktype fit. */
 export interface StandardSchema<T> {
   readonly '~standard': {
@@ -280,7 +280,7 @@ export interface ReadOptions<T = unknown> {
    * Entries it refuses are left out, and their data are not decoded: it sees all of an entry but these. Asked before `filter`. What it throws
    * fails the cursor.
    */
-  filterHead?: (head: EntryHead) => boolean
+  filterMetadata?: (head: EntryMetadata) => boolean
   /**
    * True: entries that `repairWal` had to declare lost are left out. Default false: reaching them fails the cursor with WAL_CORRUPT,
    * kind 'gap', and their range.
@@ -291,7 +291,7 @@ export interface ReadOptions<T = unknown> {
 export interface ReplayOptions<T = unknown> extends ReadOptions<T> {
   /**
    * True: the entries come from `to`, by default the last one committed at the call, down to `from`, in chunks that run the same way;
-   * `firstIndex` of a chunk is the lower index all the same. `filter` is asked in that order, `filterHead` in any. With `from: 'start'` it
+   * `firstIndex` of a chunk is the lower index all the same. `filter` is asked in that order, `filterMetadata` in any. With `from: 'start'` it
    * ends at what is the first entry by then. Default false.
    */
   reverse?: boolean
@@ -344,8 +344,8 @@ export interface StreamInputOptions {
   highWaterMark?: number
 }
 /** Can be iterated once: an `AsyncIterableIterator` in words that compilers before TypeScript 5.6 know too. */
-export interface Iteration<T> extends AsyncIterator<T, void, undefined> {
-  [Symbol.asyncIterator](): Iteration<T>
+export interface WalIterator<T> extends AsyncIterator<T, void, undefined> {
+  [Symbol.asyncIterator](): WalIterator<T>
 }
 /**
  * Hands out every entry once and in order. Single use: iterate entries, or take chunks(), or close.
@@ -354,7 +354,7 @@ export interface Iteration<T> extends AsyncIterator<T, void, undefined> {
  * off (`lost: 'after'`); with `WAL_CORRUPT`, `WAL_FAILED`, `WAL_IO`, or `WAL_INVALID_ENTRY` where data cannot be decoded.
  * When the log is closed a tail ends and a replay rejects with `WAL_CLOSED`, so a replay that ends has read everything.
  */
-export interface Cursor<T> extends Iteration<Entry<T>>, AsyncDisposable {
+export interface Cursor<T> extends WalIterator<Entry<T>>, AsyncDisposable {
   /** Index of the next entry it will hand out. */
   readonly nextIndex: number
   /** Whether the last read reached the end of what is committed. */
@@ -363,19 +363,19 @@ export interface Cursor<T> extends Iteration<Entry<T>>, AsyncDisposable {
    * The same entries in runs: the fastest way to read. A tail's entries of `bytes()` are frozen in them, because all tails are handed
    * the same ones; the array is the caller's own.
    */
-  chunks(): Iteration<Chunk<T>>
+  chunks(): WalIterator<Chunk<T>>
 }
 /**
  * A tail with `markers`: among the entries, each time it has caught up (and again after it was overtaken), comes a CaughtUpMarker:
  * `'marker' in item` tells it from an entry. In `chunks()` it is a chunk of its own, of one item, that covers no index.
  */
-export interface MarkedCursor<T> extends Iteration<Entry<T> | CaughtUpMarker>, AsyncDisposable {
+export interface MarkedCursor<T> extends WalIterator<Entry<T> | CaughtUpMarker>, AsyncDisposable {
   /** Index of the next entry it will hand out. */
   readonly nextIndex: number
   /** Whether the last read reached the end of what is committed. */
   readonly caughtUp: boolean
   /** The same in runs. */
-  chunks(): Iteration<
+  chunks(): WalIterator<
     readonly (Entry<T> | CaughtUpMarker)[] & { readonly firstIndex: number; readonly lastIndex: number }
   >
 }
@@ -584,7 +584,7 @@ export interface ConsumerOptions<T = unknown> {
   /** Entries it refuses are passed over. */
   filter?: (entry: Entry<T>) => boolean
   /** As `filter`, asked before it of all but the data, which are not decoded where it refuses. */
-  filterHead?: (head: EntryHead) => boolean
+  filterMetadata?: (head: EntryMetadata) => boolean
   /** True: goes on behind entries that `repairWal` had to declare lost. Default false: reading them rejects with WAL_CORRUPT. */
   skipGaps?: boolean
 }
@@ -682,11 +682,11 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
   /** Entries committed and not yet processed. */
   readonly lagEntries: number
   /** The entries from its position on, in runs; goes on with what is committed later. */
-  chunks(options?: ConsumerReadOptions): Iteration<ConsumerChunk<T>>
+  chunks(options?: ConsumerReadOptions): WalIterator<ConsumerChunk<T>>
   /** As `chunks`, entry by entry: `checkpoint()` and `position` go by the last entry handed out. */
-  entries(options?: ConsumerReadOptions): Iteration<Entry<T>>
+  entries(options?: ConsumerReadOptions): WalIterator<Entry<T>>
   /** `entries()`, for `for await (const entry of consumer)`. */
-  [Symbol.asyncIterator](): Iteration<Entry<T>>
+  [Symbol.asyncIterator](): WalIterator<Entry<T>>
   /** Notes that all entries up to `index` are processed, by default up to the last one handed out; resolves once stored. */
   checkpoint(index?: number): Promise<void>
   /**
@@ -705,9 +705,9 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
     options?: RunOptions<T>,
   ): Promise<void>
   /** Resolves once everything committed at the call is processed. `WAL_TIMEOUT` after `timeoutMs` milliseconds. */
-  whenCaughtUp(options?: ConsumerWaitOptions): Promise<void>
+  waitForCaughtUp(options?: ConsumerWaitOptions): Promise<void>
   /** Resolves once the entry at `index` is processed. `WAL_TIMEOUT` after `timeoutMs` milliseconds. */
-  whenProcessed(index: number, options?: ConsumerWaitOptions): Promise<void>
+  waitForProcessed(index: number, options?: ConsumerWaitOptions): Promise<void>
   /** Stores its position and ends its reads. Idempotent. */
   close(): Promise<void>
 }
@@ -798,9 +798,9 @@ export interface HeldInfo {
   maxHeldBytes: number
 }
 /**
- * What the event `'healed'` of a log on a cluster tells: one replica did not give a message, or gave it damaged, and another one had it.
+ * What the event `'fallbackRead'` of a log on a cluster tells: one replica did not give a message, or gave it damaged, and another one had it.
  */
-export interface HealedInfo {
+export interface FallbackReadInfo {
   /** Sequence of the message in the stream. */
   seq: number
   /** Index of its first entry. */

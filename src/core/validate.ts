@@ -1,5 +1,5 @@
-import type { Timestamp } from './types.js'
 import { asSentence, WalError } from './errors.js'
+import type { Timestamp } from './types.js'
 
 /** What an option's value must be. */
 export interface OptionRule {
@@ -191,7 +191,6 @@ export function show(value: unknown): string {
   if (!isObject(value) || Array.isArray(value)) return Array.isArray(value) ? 'an array' : String(value)
   return `an instance of ${(value as object).constructor?.name ?? 'Object'}`
 }
-
 
 /** A time in milliseconds since 1970; what is no time at all comes back as it is, for whoever asks to refuse. */
 export function millisecondsOf(time: Timestamp): number {

@@ -2,7 +2,7 @@ import { isMissing } from './errno.js'
 import type { FileSystem } from './types.js'
 
 /** Removes a name. Resolves with false where somebody else has done it already. */
-export async function removeIfThere(fs: FileSystem, path: string): Promise<boolean> {
+export async function removeIfExists(fs: FileSystem, path: string): Promise<boolean> {
   try {
     await fs.unlink(path)
     return true
@@ -17,5 +17,5 @@ export async function removeIfThere(fs: FileSystem, path: string): Promise<boole
  * made here and stays. Resolves with whether there was a file.
  */
 export async function removeFile(fs: FileSystem, path: string): Promise<boolean> {
-  return (await fs.stat(path))?.kind === 'file' && removeIfThere(fs, path)
+  return (await fs.stat(path))?.kind === 'file' && removeIfExists(fs, path)
 }

@@ -12,7 +12,7 @@ const EEXIST = -17
  * links, or where a mount makes of each a file of its own (sshfs 3.7, mergerfs 2.33: another inode, and what is open is no longer what
  * the name says), the name is looked at before the file is renamed.
  */
-export async function giveName(fs: FileSystem, temporary: string, path: string): Promise<void> {
+export async function renameNoReplace(fs: FileSystem, temporary: string, path: string): Promise<void> {
   try {
     await fs.link(temporary, path)
   } catch (error) {

@@ -1,4 +1,4 @@
-import { removeIfThere } from './remove-file.js'
+import { removeIfExists } from './remove-file.js'
 import type { File, FileSystem } from './types.js'
 
 /** So many names are tried before what stands there is somebody's doing. */
@@ -9,7 +9,7 @@ const NAMES = 100
  * operation left there gives way. Whatever else bears the name (a directory, a link, a pipe) was not made here and stays; then it is
  * `<name>~2.tmp`, and so on.
  */
-export async function createAnew(fs: FileSystem, path: string): Promise<File> {
+export async function createTempFile(fs: FileSystem, path: string): Promise<File> {
   for (let n = 1; ; n++) {
     const name = n === 1 ? path : path.replace(/\.tmp$/, `~${n}.tmp`)
     const file = await createOver(fs, name, n === NAMES)
@@ -26,7 +26,7 @@ async function createOver(fs: FileSystem, path: string, isLast: boolean): Promis
     const kind = (await fs.stat(path))?.kind ?? 'file'
     if (kind !== 'file' && isLast) throw error
     if (kind !== 'file') return undefined
-    await removeIfThere(fs, path)
+    await removeIfExists(fs, path)
     return fs.open(path, 'create')
   }
 }

@@ -1,4 +1,4 @@
-import { type Course, followed } from './io-task.js'
+import { type IoTask, runAsync } from './io-task.js'
 import type { File } from './types.js'
 
 /**
@@ -31,16 +31,16 @@ export function readFullySync(file: File, buffer: Uint8Array, length: number, po
  * with the error, so going on is how the errno is learned; a call that writes nothing counts as ENOSPC.
  */
 export function writeFully(file: File, bytes: Uint8Array, position: number): Promise<void> {
-  return followed(writing(file, bytes, position))
+  return runAsync(writing(file, bytes, position))
 }
 
 /** As `writeFully`, of buffers each of which lies behind the one before: in one call, where the file system has that. */
 export function writeAllFully(file: File, buffers: readonly Uint8Array[], position: number): Promise<void> {
-  return followed(writingAll(file, buffers, position))
+  return runAsync(writingAll(file, buffers, position))
 }
 
 /** `writeFully`, for either way of making the calls. */
-export function* writing(file: File, bytes: Uint8Array, position: number): Course<void> {
+export function* writing(file: File, bytes: Uint8Array, position: number): IoTask<void> {
   let done = 0
   while (done < bytes.length) {
     const from = done
@@ -54,11 +54,11 @@ export function* writing(file: File, bytes: Uint8Array, position: number): Cours
 }
 
 /** `writeAllFully`, for either way of making the calls. */
-export function writingAll(file: File, buffers: readonly Uint8Array[], position: number): Course<void> {
+export function writingAll(file: File, buffers: readonly Uint8Array[], position: number): IoTask<void> {
   return buffers.length === 1 ? writing(file, buffers[0]!, position) : writingEach(file, buffers, position)
 }
 
-function* writingEach(file: File, buffers: readonly Uint8Array[], position: number): Course<void> {
+function* writingEach(file: File, buffers: readonly Uint8Array[], position: number): IoTask<void> {
   let written = file.writev === undefined ? 0 : yield* writingTogether(file, buffers, position)
   let at = position
   for (const buffer of buffers) {
@@ -69,7 +69,7 @@ function* writingEach(file: File, buffers: readonly Uint8Array[], position: numb
   }
 }
 
-function* writingTogether(file: File, buffers: readonly Uint8Array[], position: number): Course<number> {
+function* writingTogether(file: File, buffers: readonly Uint8Array[], position: number): IoTask<number> {
   return (yield {
     wait: () => file.writev!(buffers, position),
     block: () => file.writevSync!(buffers, position),
@@ -77,12 +77,12 @@ function* writingTogether(file: File, buffers: readonly Uint8Array[], position: 
 }
 
 /** A sync, for either way of making it. */
-export function* syncing(file: File): Course<void> {
+export function* syncing(file: File): IoTask<void> {
   yield { wait: () => file.sync(), block: () => file.syncSync!() }
 }
 
 /** A truncation, for either way of making it. */
-export function* truncating(file: File, length: number): Course<void> {
+export function* truncating(file: File, length: number): IoTask<void> {
   yield { wait: () => file.truncate(length), block: () => file.truncateSync!(length) }
 }
 

@@ -1,8 +1,8 @@
 import { dirname } from 'node:path'
 import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from '../codec/metadata/block.js'
-import { type Course, followed, followedSync } from './io-task.js'
-import { giveName } from './rename-no-replace.js'
-import { createAnew } from './temp-file.js'
+import { type IoTask, runAsync, runSync } from './io-task.js'
+import { renameNoReplace } from './rename-no-replace.js'
+import { createTempFile } from './temp-file.js'
 import { readFully, readFullySync, syncing, writeFully, writing } from './transfer.js'
 import type { File, FileSystem } from './types.js'
 
@@ -97,7 +97,7 @@ export class TwoSlotFile {
    */
   static async prepare(fs: FileSystem, temporary: string, magic: string, payload: Uint8Array): Promise<File> {
     const both = bothSlots(magic, payload)
-    const file = await createAnew(fs, temporary)
+    const file = await createTempFile(fs, temporary)
     await closingOnError(file, fill(file, both, { sync: true }))
     return file
   }
@@ -108,7 +108,7 @@ export class TwoSlotFile {
    */
   static async publish(fs: FileSystem, path: string, magic: string, payload: Uint8Array): Promise<TwoSlotFile> {
     const file = await TwoSlotFile.prepare(fs, `${path}.tmp`, magic, payload)
-    await closingOnError(file, giveName(fs, file.path, path))
+    await closingOnError(file, renameNoReplace(fs, file.path, path))
     return new TwoSlotFile(path, file, magic, { slot: 1, sequence: 2n })
   }
 
@@ -194,7 +194,7 @@ export class TwoSlotFile {
   write(payload: Uint8Array, options: { sync: boolean; both?: boolean }): Promise<void> {
     // Not `slice`, which a Buffer answers with a view.
     const copy = new Uint8Array(payload)
-    const result = this.#queue.then(() => followed(this.#storing(copy, options)))
+    const result = this.#queue.then(() => runAsync(this.#storing(copy, options)))
     // The caller gets the failure from `result`; the queue only orders.
     this.#queue = result.catch(() => {})
     return result
@@ -202,7 +202,7 @@ export class TwoSlotFile {
 
   /** As `write`, blocking: only while no other write is under way. */
   writeSync(payload: Uint8Array, options: { sync: boolean; both?: boolean }): void {
-    followedSync(this.#storing(payload, options))
+    runSync(this.#storing(payload, options))
   }
 
   /** Waits for the writes under way and closes the file. */
@@ -211,12 +211,12 @@ export class TwoSlotFile {
     await this.file.close()
   }
 
-  *#storing(payload: Uint8Array, { sync, both = false }: { sync: boolean; both?: boolean }): Course<void> {
+  *#storing(payload: Uint8Array, { sync, both = false }: { sync: boolean; both?: boolean }): IoTask<void> {
     if (both) yield* this.#store(payload, true)
     yield* this.#store(payload, sync || both)
   }
 
-  *#store(payload: Uint8Array, sync: boolean): Course<void> {
+  *#store(payload: Uint8Array, sync: boolean): IoTask<void> {
     if (sync) yield* this.#prove()
     yield* writing(this.file, slotBlock(this.#magic, this.#sequence + 1n, payload), this.#target * SLOT_BYTES)
     this.#sequence++
@@ -229,7 +229,7 @@ export class TwoSlotFile {
    * What was read at opening may be in the page cache only, its write-back having failed in a process that is gone. Writing the
    * same bytes again in place and syncing makes it true, or says that it cannot be.
    */
-  *#prove(): Course<void> {
+  *#prove(): IoTask<void> {
     if (!this.#unproven) return
     yield* writing(this.file, this.#unproven.block, this.#unproven.slot * SLOT_BYTES)
     yield* syncing(this.file)

@@ -4,9 +4,9 @@ import { systemClock } from '../util/clock.js'
 import { type Answer, jsonAnswer, type Question, Refusal, textAnswer } from './answer.js'
 import { assetNamed } from './assets.js'
 import { entryAt, found, indexAt, windowOf } from './entries.js'
-import { type StateParts, stateOf } from './state.js'
+import { type StateConfig, stateOf } from './state.js'
 
-type Route = (parts: StateParts, query: URLSearchParams) => Promise<Answer> | Answer
+type Route = (config: StateConfig, query: URLSearchParams) => Promise<Answer> | Answer
 
 /** All that can be asked for, beside the page's own files. */
 const routes: Readonly<Record<string, Route>> = {
@@ -31,13 +31,13 @@ const routes: Readonly<Record<string, Route>> = {
 }
 
 /** Answers who was let in. Throws a Refusal; what the log itself refuses is told as an answer. */
-export async function answerTo(question: Question, parts: StateParts): Promise<Answer> {
+export async function answerTo(question: Question, config: StateConfig): Promise<Answer> {
   const { method, path, query } = question
   const known = method === 'HEAD' ? 'GET' : method
   const route = Object.hasOwn(routes, `${known} ${path}`) ? routes[`${known} ${path}`] : undefined
   if (route === undefined) return fileAnswer(question)
   try {
-    return await route(parts, query)
+    return await route(config, query)
   } catch (error) {
     if (!(error instanceof WalError) && !(error instanceof TypeError)) throw error
     return jsonAnswer({ code: (error as { code?: string }).code, error: error.message }, 409)
@@ -56,7 +56,7 @@ function fileAnswer({ method, path, slashed, header }: Question): Answer {
   return { status: 200, headers, body: brotliDecompressSync(asset.brotli) }
 }
 
-async function seek({ log, options }: StateParts, query: URLSearchParams): Promise<Answer> {
+async function seek({ log, options }: StateConfig, query: URLSearchParams): Promise<Answer> {
   if (!options.allowChanges || log.seek === undefined)
     throw new Refusal(
       403,

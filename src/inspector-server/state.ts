@@ -8,7 +8,7 @@ import type { Sampler } from './sampler.js'
 import type { InspectedLog } from './source.js'
 import type { Verification } from './verification.js'
 
-export interface StateParts {
+export interface StateConfig {
   log: InspectedLog
   options: InspectorOptions
   sampler: Sampler
@@ -26,8 +26,8 @@ export interface ShownSegment extends SegmentInfo {
 }
 
 /** Everything the page shows but entries. `since`: time of the last sample that it has. */
-export async function stateOf(parts: StateParts, since: number): Promise<object> {
-  const { log, options, sampler, verification, now } = parts
+export async function stateOf(config: StateConfig, since: number): Promise<object> {
+  const { log, options, sampler, verification, now } = config
   const { reader } = log
   const { ok, status, reasons } = health(reader)
   const samples = sampler.since(since)
@@ -46,11 +46,11 @@ export async function stateOf(parts: StateParts, since: number): Promise<object>
     stats: reader.stats(),
     forecast: forecastOf(known),
     consumers: (await log.consumers()).map(shownConsumer),
-    segments: await shownSegments(parts, segments),
+    segments: await shownSegments(config, segments),
   }
 }
 
-async function shownSegments({ epochs, verification }: StateParts, segments: SegmentInfo[]): Promise<ShownSegment[]> {
+async function shownSegments({ epochs, verification }: StateConfig, segments: SegmentInfo[]): Promise<ShownSegment[]> {
   const known = await epochs.of(segments)
   return segments.map(segment => {
     const epoch = known.get(segment.id)

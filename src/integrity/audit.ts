@@ -4,7 +4,7 @@ import { sizes } from '../core/tuning.js'
 import type { Walk } from '../segments/reading/window.js'
 
 /** Bytes of a segment that are no whole commit. */
-export interface Damage {
+export interface Corruption {
   offset: number
   /** Where whole commits go on, or the content ends. */
   end: number
@@ -36,13 +36,13 @@ export interface Audit {
   provenEnd: number
   minTimestamp: number
   maxTimestamp: number
-  damages: Damage[]
+  damages: Corruption[]
   /** Whole commits, one right behind the other: what lies between damages. */
   stretches: Stretch[]
   /** Damages beyond the first `sizes.maxDamages`. */
   damagesLeftOut: number
   /** The last damage, also where it was left out. */
-  lastDamage: Damage | undefined
+  lastDamage: Corruption | undefined
 }
 
 export interface Stretch {
@@ -154,7 +154,7 @@ function noteDamage(
     Object.assign(before, { end, lastIndex })
     return
   }
-  const damage: Damage = {
+  const damage: Corruption = {
     offset: state.wholeEnd,
     end,
     reason: stop.kind === 'bad' ? stop.reason : 'an entry of a later version',

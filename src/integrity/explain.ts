@@ -7,7 +7,7 @@ import { examineLog } from './examine.js'
  * An opening gives up at the first thing that is wrong, often before it knows how much that is. So that it names the same lost entries as
  * verifying and repairing do, the segment concerned is read once more, damage and all. What goes wrong with that changes nothing.
  */
-export async function explainDamage(fs: FileSystem, directory: string, error: unknown): Promise<unknown> {
+export async function explainCorruption(fs: FileSystem, directory: string, error: unknown): Promise<unknown> {
   if (!(error instanceof WalError) || error.code !== 'WAL_CORRUPT' || error.segment === undefined) return error
   if (error.kind !== 'missing' && error.kind !== 'corrupt') return error
   try {

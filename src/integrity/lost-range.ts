@@ -51,5 +51,5 @@ function unknownEnd(firstIndex: number): string {
 
 /** The last entry that anything beside the segments knows to have been durable; later ones may have been. */
 function lastKnown({ manifest, mark, isManifestRebuilt }: Survey): number {
-  return Math.max(isManifestRebuilt ? 0 : manifest.floor.index, mark?.index ?? 0)
+  return Math.max(isManifestRebuilt ? 0 : manifest.recoveryPoint.index, mark?.index ?? 0)
 }

@@ -1,7 +1,7 @@
 import type { SegmentHeader } from '../codec/record/format.js'
 import { sizes } from '../core/tuning.js'
 import type { Finding, RepairReport } from '../core/types.js'
-import type { Damage } from './audit.js'
+import type { Corruption } from './audit.js'
 import type { Lineage } from './lineage.js'
 import type { Survey } from './survey.js'
 import type { Verdict } from './verify-segment.js'
@@ -60,7 +60,7 @@ function wholeCommits({ target, audit, info }: Verdict): Source[] {
 function damagedStretches({ target, audit, torn }: Verdict): Source[] {
   const { path, header, named, proven } = target
   const known = named?.lastIndex ?? Math.max(proven.lastIndex, audit.lastIndexSeen)
-  const isLost = (damage: Damage) => torn === undefined || damage.offset < torn.offset
+  const isLost = (damage: Corruption) => torn === undefined || damage.offset < torn.offset
   return audit.damages.filter(isLost).map(({ offset, end, firstIndex, lastIndex }) => ({
     ...({ kind: 'entries', path, header, maxEntryBytes: header.maxEntryBytes, offset, firstIndex } as const),
     // Zeros at the end may be the last entry's: its padding, or data.

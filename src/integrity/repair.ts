@@ -2,7 +2,7 @@ import { randomBytes } from 'node:crypto'
 import { resolve } from 'node:path'
 import { createFormat } from '../codec/create-format.js'
 import type { Epoch } from '../codec/record/format.js'
-import { planPlaces, storePlaces } from '../consumers/carry.js'
+import { planCheckpointCopy, storeCheckpoints } from '../consumers/carry.js'
 import { examineCheckpoints } from '../consumers/examine.js'
 import { WalError } from '../core/errors.js'
 import type { Entry, Finding, IndexRange, Progress, RepairedConsumer, RepairReport } from '../core/types.js'
@@ -11,7 +11,7 @@ import { withModeOf } from '../file-system/file-mode.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import type { FileSystem } from '../file-system/types.js'
-import { Draft } from '../segments/backup/staging-directory.js'
+import { StagingDirectory } from '../segments/backup/staging-directory.js'
 import { readCatalog } from '../segments/catalog/load.js'
 import { CONSUMERS_NAME, classifyNames, MANIFEST_NAME } from '../segments/model/name.js'
 import { ContentReader } from '../segments/reading/direct-reader.js'
@@ -155,7 +155,7 @@ async function repairForGood(asked: Repair, examined: Examined): Promise<RepairR
   // Whoever may follow the log may follow the repaired one.
   const fs = await withModeOf(asked.fs, newest)
   const repair = { ...asked, fs }
-  const draft = await Draft.begin(fs, output, { what: 'repair', refusal: 'WAL_INVALID_OPTION' })
+  const draft = await StagingDirectory.begin(fs, output, { what: 'repair', refusal: 'WAL_INVALID_OPTION' })
   try {
     const report = await repairTo(repair, examined, draft.path)
     await refuseExisting(repair)
@@ -204,9 +204,9 @@ async function carryPlaces(
 ): Promise<RepairedConsumer[]> {
   const { logId } = examined.survey.manifest
   const carried = { fs, directory: `${directory}/${CONSUMERS_NAME}`, logId, epochs, lastIndex }
-  const places = await planPlaces(carried)
+  const places = await planCheckpointCopy(carried)
   if (log !== undefined)
-    await storePlaces(places, carried, {
+    await storeCheckpoints(places, carried, {
       directory: `${log.directory}/${CONSUMERS_NAME}`,
       logId: log.logId,
       epochs: log.epochs,

@@ -4,14 +4,14 @@ import { type Epoch, type Format, type FormatName, LATEST_VERSION, type SegmentH
 import { writeFully } from '../file-system/transfer.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { File, FileSystem } from '../file-system/types.js'
-import { floorAt, predecessorOf } from '../segments/model/ends.js'
+import { predecessorOf, recoveryPointAt } from '../segments/model/ends.js'
 import { epochAt } from '../segments/model/epoch.js'
 import { MANIFEST_NAME, segmentName } from '../segments/model/name.js'
 import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
 import { type CommitContent, writeCommit } from './write-commit.js'
 
 /** What the new log takes over from the old one, or is given. */
-export interface RepairedLogParts {
+export interface RepairedLogConfig {
   fs: FileSystem
   /** Must exist and be empty. */
   directory: string
@@ -42,7 +42,7 @@ interface Written {
  * counts before `finish`: the caller makes the directory known only then.
  */
 export class RepairedLog {
-  readonly #parts: RepairedLogParts
+  readonly #config: RepairedLogConfig
   #current: Written | undefined
   #file: File | undefined
   #id = 0
@@ -50,21 +50,21 @@ export class RepairedLog {
   #epochs: readonly Epoch[]
   #hasOwnEpoch = false
 
-  constructor(parts: RepairedLogParts) {
-    this.#parts = parts
-    this.#epochs = inEffect(parts.epochs)
+  constructor(config: RepairedLogConfig) {
+    this.#config = config
+    this.#epochs = inEffect(config.epochs)
   }
 
   get directory(): string {
-    return this.#parts.directory
+    return this.#config.directory
   }
 
   get logId(): string {
-    return this.#parts.logId
+    return this.#config.logId
   }
 
   get lastIndex(): number {
-    return this.#current?.end.lastIndex ?? this.#parts.firstIndex - 1
+    return this.#current?.end.lastIndex ?? this.#config.firstIndex - 1
   }
 
   /** The epochs of its entries, oldest first; complete once it is finished. */
@@ -89,7 +89,7 @@ export class RepairedLog {
   }
 
   async #write(content: CommitContent): Promise<void> {
-    const { format } = this.#parts
+    const { format } = this.#config
     const firstIndex = content.entries[0]!.index
     this.#file ??= await this.#begin(firstIndex)
     const current = this.#current!
@@ -101,7 +101,7 @@ export class RepairedLog {
   }
 
   async #writeEpoch(file: File, epoch: Epoch): Promise<SegmentEnd> {
-    const { format } = this.#parts
+    const { format } = this.#config
     const { header, end } = this.#current!
     const { offset, commitCrc: previousCrc, epochOffset: previous } = end
     const seal = { binding: format.bind(header), offset, provenEnd: offset, previousCrc }
@@ -111,14 +111,14 @@ export class RepairedLog {
   }
 
   #isKnownGap(firstIndex: number, lastIndex: number): boolean {
-    return this.#parts.knownGaps.some(gap => gap.firstIndex <= firstIndex && lastIndex <= gap.lastIndex)
+    return this.#config.knownGaps.some(gap => gap.firstIndex <= firstIndex && lastIndex <= gap.lastIndex)
   }
 
   /** A place in the log that lies behind this index is none in the repaired one: what was read up to it is not there any more. */
   #beginOwnEpoch(startIndex: number): void {
     if (this.#hasOwnEpoch) return
     this.#hasOwnEpoch = true
-    this.#epochs = inEffect([...this.#epochs, { ...this.#parts.ownEpoch, startIndex }])
+    this.#epochs = inEffect([...this.#epochs, { ...this.#config.ownEpoch, startIndex }])
   }
 
   /** Ends the segment being written, if there is one; the next entry begins another. */
@@ -128,19 +128,19 @@ export class RepairedLog {
     const { header, end } = this.#current!
     const published = { ...header, publishedEnd: end.offset, publishedLastIndex: end.lastIndex }
     this.#current = { header: published, end }
-    await writeFully(file, this.#parts.format.encodeHeader(published), 0)
+    await writeFully(file, this.#config.format.encodeHeader(published), 0)
     await file.sync()
     await this.close()
   }
 
   /** Makes everything durable, as a log that was closed in order. `nextIndex` is for one that holds no entry. */
   async finish(firstIndex: number, nextIndex: number): Promise<void> {
-    const { fs, directory, logId, formatName: format, encoding } = this.#parts
+    const { fs, directory, logId, formatName: format, encoding } = this.#config
     this.#beginOwnEpoch(this.lastIndex + 1)
     if (this.#current === undefined) this.#file = await this.#begin(nextIndex)
     await this.seal()
-    const floor = floorAt(this.#id, this.#current!.end)
-    const common = { logId, format, encoding, epochs: [...this.#epochs], newestId: this.#id, floor }
+    const recoveryPoint = recoveryPointAt(this.#id, this.#current!.end)
+    const common = { logId, format, encoding, epochs: [...this.#epochs], newestId: this.#id, recoveryPoint }
     const manifest = encodeManifest({ ...common, firstIndex, closed: true, backup: false })
     const path = `${directory}/${MANIFEST_NAME}`
     const file = await TwoSlotFile.create(fs, path, MANIFEST_MAGIC, manifest, { sync: true })
@@ -156,7 +156,7 @@ export class RepairedLog {
   }
 
   async #begin(firstIndex: number): Promise<File> {
-    const { fs, directory, format } = this.#parts
+    const { fs, directory, format } = this.#config
     const header = this.#headerFor(firstIndex, this.#current)
     const file = await fs.open(`${directory}/${segmentName(header.id, firstIndex)}`, 'create')
     this.#current = { header, end: emptyEnd(header, format.encodeHeader(header).length) }
@@ -164,7 +164,7 @@ export class RepairedLog {
   }
 
   #headerFor(firstIndex: number, before: Written | undefined): SegmentHeader {
-    const { logId, formatName: format, encoding, limits, now } = this.#parts
+    const { logId, formatName: format, encoding, limits, now } = this.#config
     const epoch = epochAt(firstIndex, this.#epochs) ?? this.#epochs[0]!
     const epochBefore = epochAt(firstIndex - 1, this.#epochs)
     const gapFirst = before === undefined ? firstIndex : before.end.lastIndex + 1

@@ -7,8 +7,8 @@ import { ioError } from '../file-system/io-error.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import type { Claim } from '../segments/catalog/chain.js'
-import { interpretManifest, readCatalog, readMark, readSegmentFile } from '../segments/catalog/load.js'
-import { NO_FLOOR } from '../segments/model/ends.js'
+import { interpretManifest, readCatalog, readSegmentFile, readWatermark } from '../segments/catalog/load.js'
+import { NO_RECOVERY_POINT } from '../segments/model/ends.js'
 import { type Catalog, MANIFEST_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 
@@ -46,7 +46,7 @@ export type CreateFormat = (name: FormatName, logId: string) => Format
 export async function surveyLog(fs: FileSystem, directory: string, createFormat: CreateFormat): Promise<Survey> {
   const findings: Finding[] = []
   const stored = await readStoredManifest(fs, directory, findings)
-  const mark = stored && (await readMark(fs, directory, stored.logId))
+  const mark = stored && (await readWatermark(fs, directory, stored.logId))
   const catalog = await listLog(fs, directory)
   if (stored === undefined && catalog.segments.length === 0 && findings.length === 0) throw noLog(directory)
   if (!catalog.hasManifest) {
@@ -171,7 +171,7 @@ function rebuildManifest(files: readonly SegmentFile[]): Manifest {
     epochs: epochs.size === 0 ? [nothing] : [...epochs.values()].sort((a, b) => a.counter - b.counter),
     closed: false,
     backup: false,
-    floor: NO_FLOOR,
+    recoveryPoint: NO_RECOVERY_POINT,
   }
 }
 

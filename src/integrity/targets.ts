@@ -23,7 +23,7 @@ function lastTarget({ manifest, mark, isManifestRebuilt }: Survey, links: readon
   const last = links.at(-1)!
   const { header, id, fileBytes } = last.file
   if (id < manifest.newestId) return targetOf(last)
-  const claims: Claim[] = isManifestRebuilt ? [] : [{ ...manifest.floor, epoch: manifest.epochs.at(-1)! }]
+  const claims: Claim[] = isManifestRebuilt ? [] : [{ ...manifest.recoveryPoint, epoch: manifest.epochs.at(-1)! }]
   if (mark !== undefined) claims.push(mark)
   const linked = links.map(link => link.file)
   const bounds = claims.map(claim => boundBy(claim, linked))

@@ -4,7 +4,7 @@ import type { Finding, SegmentInfo } from '../core/types.js'
 import { emptyEnd, Segment } from '../segments/model/segment.js'
 import type { ContentReader } from '../segments/reading/direct-reader.js'
 import type { Walk } from '../segments/reading/window.js'
-import { type Audit, auditContent, type Damage } from './audit.js'
+import { type Audit, auditContent, type Corruption } from './audit.js'
 
 /** A segment to be verified, and what is known of its content. */
 export interface Target {
@@ -29,7 +29,7 @@ export interface Verdict {
   entries: number
   audit: Audit
   /** Where the log ends in an unfinished write. */
-  torn: Damage | undefined
+  torn: Corruption | undefined
   /** Offset of an entry that a later version wrote. */
   unsupportedAt: number | undefined
 }
@@ -99,7 +99,7 @@ function judgeOpenEnd(target: Target, verdict: Verdict): void {
   const { audit, findings } = verdict
   const offset = Math.max(target.proven.offset, audit.provenEnd)
   const lastIndex = Math.max(target.proven.lastIndex, 0)
-  const isTorn = (damage: Damage) => !target.sealed && damage.offset >= offset && damage.firstIndex > lastIndex
+  const isTorn = (damage: Corruption) => !target.sealed && damage.offset >= offset && damage.firstIndex > lastIndex
   const torn = audit.damages.find(isTorn)
   const end = torn === undefined ? audit : { endOffset: torn.offset, lastIndex: torn.firstIndex - 1 }
   verdict.info = infoOf(target, audit, { offset: end.endOffset, lastIndex: end.lastIndex })
@@ -116,13 +116,13 @@ function judgeOpenEnd(target: Target, verdict: Verdict): void {
 }
 
 /** What is missing where the content stops without anything else behind it. */
-function endOf(audit: Audit): Pick<Damage, 'offset' | 'reason' | 'firstIndex' | 'lastIndex'> {
+function endOf(audit: Audit): Pick<Corruption, 'offset' | 'reason' | 'firstIndex' | 'lastIndex'> {
   return { offset: audit.endOffset, reason: 'the content ends', firstIndex: audit.lastIndex + 1, lastIndex: undefined }
 }
 
 function corrupt(
   { path }: Target,
-  damage: Pick<Damage, 'offset' | 'reason' | 'firstIndex' | 'lastIndex'>,
+  damage: Pick<Corruption, 'offset' | 'reason' | 'firstIndex' | 'lastIndex'>,
   knownLastIndex: number,
 ): Finding {
   const { offset, firstIndex } = damage
@@ -133,7 +133,11 @@ function corrupt(
   return { kind: 'corrupt', segment: path, offset, ...range, message }
 }
 
-function tornFinding({ path }: Target, { offset, end, firstIndex, reason }: Damage, lastIndexSeen: number): Finding {
+function tornFinding(
+  { path }: Target,
+  { offset, end, firstIndex, reason }: Corruption,
+  lastIndexSeen: number,
+): Finding {
   const message = `${path} ends in an unfinished write: ${reason} at offset ${offset}, ${end - offset} bytes up to the last that is not zero.`
   const finding: Finding = { kind: 'torn', segment: path, offset, firstIndex, message }
   if (lastIndexSeen >= firstIndex) finding.lastIndex = lastIndexSeen

@@ -10,7 +10,7 @@ import { livingHolder } from '../file-system/lock-owner.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { readFully } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
-import { readCatalog, readMark } from '../segments/catalog/load.js'
+import { readCatalog, readWatermark } from '../segments/catalog/load.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
 import { abortable } from '../util/abort.js'
 import { type Clock, systemClock } from '../util/clock.js'
@@ -50,7 +50,7 @@ export async function verifyWal(directory: string, options: VerifyWalOptions = {
   )
 }
 
-export interface VerifyParts {
+export interface VerifyConfig {
   fs: FileSystem
   clock: Clock
   pause: (ms: number) => Promise<unknown>
@@ -61,16 +61,16 @@ export interface VerifyParts {
 const ATTEMPTS = 5
 
 /** As `verifyWal`, with file system, clock and waiting given: for tests. */
-export async function verifyWith(directory: string, parts: VerifyParts): Promise<VerifyReport> {
-  const { fs, clock } = parts
+export async function verifyWith(directory: string, config: VerifyConfig): Promise<VerifyReport> {
+  const { fs, clock } = config
   const startedAt = clock.monotonic()
-  let examined = await examineLog(fs, directory, parts.options)
+  let examined = await examineLog(fs, directory, config.options)
   for (let attempt = 1; attempt < ATTEMPTS && examined.report.findings.length > 0; attempt++) {
     const again = await surveyLog(fs, directory, createFormat)
     if (isSameHistory(examined.survey, again)) break
-    examined = await examineLog(fs, directory, parts.options)
+    examined = await examineLog(fs, directory, config.options)
   }
-  const findings = await withoutUnderWay(directory, examined, parts)
+  const findings = await withoutUnderWay(directory, examined, config)
   const { logId } = examined.survey.manifest
   findings.push(...(await examineCheckpoints(fs, `${directory}/${CONSUMERS_NAME}`, logId)))
   return { ...examined.report, ok: isOk(findings), findings, durationMs: clock.monotonic() - startedAt }
@@ -96,23 +96,23 @@ const LOOK_INTERVAL_MS = 100
 async function withoutUnderWay(
   directory: string,
   { survey, report }: Examined,
-  parts: VerifyParts,
+  config: VerifyConfig,
 ): Promise<Finding[]> {
   const { findings } = report
   const torn = findings.find(({ kind }) => kind === 'torn')
-  if (torn === undefined || (await livingHolder(parts.fs, `${directory}/${LOCK_NAME}`)) === undefined) return findings
-  const before = await fingerprint(survey, torn, parts.fs)
+  if (torn === undefined || (await livingHolder(config.fs, `${directory}/${LOCK_NAME}`)) === undefined) return findings
+  const before = await fingerprint(survey, torn, config.fs)
   for (let look = 0; look < LOOKS; look++) {
-    parts.options.signal?.throwIfAborted()
-    await parts.pause(LOOK_INTERVAL_MS)
-    if ((await fingerprint(survey, torn, parts.fs)) !== before) return findings.filter(finding => finding !== torn)
+    config.options.signal?.throwIfAborted()
+    await config.pause(LOOK_INTERVAL_MS)
+    if ((await fingerprint(survey, torn, config.fs)) !== before) return findings.filter(finding => finding !== torn)
   }
   return findings
 }
 
 /** Changes when a writer is at work: the mark, the names, and the bytes where the log ended. */
 async function fingerprint({ directory, manifest }: Survey, torn: Finding, fs: FileSystem): Promise<string> {
-  const mark = await readMark(fs, directory, manifest.logId)
+  const mark = await readWatermark(fs, directory, manifest.logId)
   const { segments } = await readCatalog(fs, directory)
   if ((await fs.stat(torn.segment!)) === undefined) return 'removed'
   const file = await fs.open(torn.segment!, 'read')

@@ -8,7 +8,7 @@ import { withRoom } from './room.js'
 import { readState, type StoredState } from './stored-state.js'
 import type { LogNames } from './subjects.js'
 
-export interface ClaimParts {
+export interface ClaimConfig {
   connection: NatsConnection
   api: StreamApi
   names: LogNames
@@ -39,13 +39,13 @@ const ALIVE_MS = 2000
  * Makes this writer the log's one: its claim is a message, and every message names the one before it, so what the writer before sends from
  * then on is refused. Whoever loses a race looks again and claims after the winner.
  */
-export async function claim(parts: ClaimParts, first: StreamInfo): Promise<Claim> {
-  const { api, names, deadlineMs, monotonic, sleep } = parts
+export async function claim(config: ClaimConfig, first: StreamInfo): Promise<Claim> {
+  const { api, names, deadlineMs, monotonic, sleep } = config
   const until = monotonic() + deadlineMs
   const id = randomBytes(8).toString('hex')
   for (let info: StreamInfo | undefined = first; ; info = undefined) {
     try {
-      const claimed = await attempt(parts, info ?? (await api.info()), id)
+      const claimed = await attempt(config, info ?? (await api.info()), id)
       if (claimed !== undefined) return claimed
     } catch (error) {
       const isOver =
@@ -57,22 +57,22 @@ export async function claim(parts: ClaimParts, first: StreamInfo): Promise<Claim
 }
 
 /** Undefined: somebody else was faster. */
-async function attempt(parts: ClaimParts, info: StreamInfo, id: string): Promise<Claim | undefined> {
-  const { api, names, encoding } = parts
+async function attempt(config: ClaimConfig, info: StreamInfo, id: string): Promise<Claim | undefined> {
+  const { api, names, encoding } = config
   const state = await readState(api, names, info)
   // An earlier attempt, of which no answer came.
   if (state?.control.epochs.at(-1)?.id === id) return { control: state.control, clean: false }
   if (state !== undefined && state.control.encoding !== encoding)
     throw otherEncoding(names, state.control.encoding, encoding)
-  if (state !== undefined && !parts.takeOver && !state.control.closed) await refuseWhileAlive(parts, state.control)
+  if (state !== undefined && !config.takeOver && !state.control.closed) await refuseWhileAlive(config, state.control)
   const expected = state?.tip ?? 0
-  const next = claimed(parts, state, id)
-  parts.alive.start()
+  const next = claimed(config, state, id)
+  config.alive.start()
   try {
     const seq = await publishClaim(api, names, { bytes: encodeControl(next), expected })
     return { control: { ...next, seq }, clean: state === undefined || state.control.closed }
   } catch (error) {
-    parts.alive.stop()
+    config.alive.stop()
     if (codeOf(error) === WRONG_LAST_SEQUENCE) return undefined
     throw error
   }
@@ -93,7 +93,7 @@ async function publishClaim(
 }
 
 function claimed(
-  { encoding, startIndex, writer }: ClaimParts,
+  { encoding, startIndex, writer }: ClaimConfig,
   state: StoredState | undefined,
   id: string,
 ): ControlState {
@@ -121,7 +121,7 @@ function claimed(
   return { ...control, next, lastTerm, maxBefore, epochs, closed: false, writer }
 }
 
-async function refuseWhileAlive({ connection, names }: ClaimParts, { writer }: ControlState): Promise<void> {
+async function refuseWhileAlive({ connection, names }: ClaimConfig, { writer }: ControlState): Promise<void> {
   try {
     await connection.request(names.writer, '', { timeout: ALIVE_MS })
   } catch (error) {

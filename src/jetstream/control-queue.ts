@@ -21,7 +21,7 @@ interface Operation {
   readonly reject: (error: WalError) => void
 }
 
-export interface ControlQueueParts {
+export interface ControlQueueConfig {
   subject: string
   control: ControlState
   maxTimestamp: () => number
@@ -31,7 +31,7 @@ export interface ControlQueueParts {
 
 /** Changes of what the log is, each in its place among the entries. */
 export class ControlQueue {
-  readonly #parts: ControlQueueParts
+  readonly #config: ControlQueueConfig
   #waiting: Operation[] = []
   readonly #underWay = new Set<Operation>()
   /** As the last message tells that was sent, and is stored or may be. */
@@ -41,10 +41,10 @@ export class ControlQueue {
   /** As the last message tells that is stored, and where the log ends with all that is. */
   #stored: { state: ControlState; end: LogEnd }
 
-  constructor(parts: ControlQueueParts) {
-    this.#parts = parts
-    this.#sent = parts.control
-    this.#end = endOf(parts.control)
+  constructor(config: ControlQueueConfig) {
+    this.#config = config
+    this.#sent = config.control
+    this.#end = endOf(config.control)
     this.#stored = { state: this.#sent, end: this.#end }
   }
 
@@ -108,7 +108,7 @@ export class ControlQueue {
   }
 
   #outgoing(operation: Operation): Outgoing {
-    const { subject, maxTimestamp, onStored } = this.#parts
+    const { subject, maxTimestamp, onStored } = this.#config
     let state: ControlState | undefined
     this.#underWay.add(operation)
     return {

@@ -1,5 +1,5 @@
 import type { NatsConnection } from '@nats-io/nats-core'
-import { FileReader } from '../api/reader.js'
+import { WalReaderImpl } from '../api/reader.js'
 import { builtIn } from '../codec/encodings/built-in.js'
 import { bytes } from '../codec/encodings/encoding.js'
 import { Consumers } from '../consumers/consumers.js'
@@ -7,9 +7,8 @@ import { WalError } from '../core/errors.js'
 import { type FollowEncoding, followRules, resolveFollowOptions } from '../core/options.js'
 import type { Encoding, FollowOptions, WalReader } from '../core/types.js'
 import { checkArgument, checkOptions } from '../core/validate.js'
-import { systemClock } from '../util/clock.js'
+import { pauseOrAbort, systemClock } from '../util/clock.js'
 import { monotonic, sleep } from '../util/timers.js'
-import { pauseOrAbort } from '../util/clock.js'
 import { StreamApi } from './api.js'
 import { endConsumers, JetStreamCheckpoints } from './checkpoints.js'
 import { checkServer, connectionRule } from './connection.js'
@@ -104,8 +103,8 @@ interface Pieces {
 
 function compose({ given, checkpoints, ...pieces }: Pieces): WalReader<unknown> {
   const { logger } = resolveFollowOptions(sharedOf(given), bytes() as Encoding<never, unknown>)
-  const wal = new FileReader<unknown>({
-    recoveryReport: { clean: true, cutBytes: 0, copiedEntries: 0, removedFiles: [], durationMs: 0 },
+  const wal = new WalReaderImpl<unknown>({
+    recoveryReport: { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles: [], durationMs: 0 },
     createLog: events => {
       const log: JetStreamFollowerLog<unknown> = new JetStreamFollowerLog<unknown>({
         ...{

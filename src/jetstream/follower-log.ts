@@ -1,17 +1,17 @@
 import type { NatsConnection, Subscription } from '@nats-io/nats-core'
 import type { LogEpoch, LogHistory, ReadableLog } from '../core/backend.js'
-import { logClosed } from '../core/errors.js'
 import type { WalError } from '../core/errors.js'
+import { logClosed } from '../core/errors.js'
 import type { Encoding, WalStats } from '../core/types.js'
 import { CommitStatistics } from '../log/writing/statistics.js'
 import type { Clock } from '../util/clock.js'
 import type { ControlState } from './control.js'
 import { codeOf, engineFailure, isFinal, STREAM_NOT_FOUND, streamGone } from './errors.js'
 import { parsePlace } from './place.js'
-import { JetStreamReading, type ReadingParts } from './reading.js'
+import { JetStreamReading, type ReadingConfig } from './reading.js'
 import { readState, type StoredState } from './stored-state.js'
 
-export interface FollowerLogParts<T> extends Omit<ReadingParts, 'control'> {
+export interface FollowerLogConfig<T> extends Omit<ReadingConfig, 'control'> {
   connection: NatsConnection
   clock: Clock
   state: StoredState
@@ -30,7 +30,7 @@ const GONE_AFTER = 5
 export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements ReadableLog<T>, LogHistory {
   readonly waitsAhead = true
   tip: number
-  readonly #parts: FollowerLogParts<T>
+  readonly #config: FollowerLogConfig<T>
   readonly #subscription: Subscription
   #changes: (() => void)[] = []
   #cancelTimer: (() => void) | undefined
@@ -43,10 +43,10 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
   #created: string | undefined
   #closing: Promise<void> | undefined
 
-  constructor(parts: FollowerLogParts<T>) {
-    const { names, state, readCacheBytes, deadlineMs, connection } = parts
-    super({ ...parts, control: state.control }, parts.encoding, { readCacheBytes, deadlineMs })
-    this.#parts = parts
+  constructor(config: FollowerLogConfig<T>) {
+    const { names, state, readCacheBytes, deadlineMs, connection } = config
+    super({ ...config, control: state.control }, config.encoding, { readCacheBytes, deadlineMs })
+    this.#config = config
     this.committedIndex = state.next - 1
     this.tip = state.tip
     this.#subscription = connection.subscribe(names.tip, {
@@ -128,7 +128,7 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
   }
 
   async #lookOnce(): Promise<void> {
-    const { api, names } = this.#parts
+    const { api, names } = this.#config
     const info = await api.info()
     this.frames.purgedBelow(info.state.first_seq)
     if (info.created === this.#created && info.state.last_seq <= this.tip) return
@@ -149,7 +149,7 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
   #lookLater(): void {
     this.#cancelTimer?.()
     if (this.status === 'open')
-      this.#cancelTimer = this.#parts.clock.setTimer(() => this.#look(), this.#parts.pollIntervalMs)
+      this.#cancelTimer = this.#config.clock.setTimer(() => this.#look(), this.#config.pollIntervalMs)
   }
 
   #take({ control, tip, next }: StoredState): void {
@@ -176,13 +176,13 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
     if (wasReset || lastIndex < this.committedIndex) this.committedIndex = lastIndex
     for (const cursor of [...this.openCursors]) cursor.takenBack(lastIndex, wasReset ? 0 : lastIndex)
     const side = wasReset ? 'reset' : 'after'
-    this.announcer.announce('truncate', { firstIndex: this.firstIndex, lastIndex, side })
+    this.publisher.publishEvent('truncate', { firstIndex: this.firstIndex, lastIndex, side })
   }
 
   #removedBefore(firstIndex: number): void {
     this.firstIndex = firstIndex
     this.committedIndex = Math.max(this.committedIndex, firstIndex - 1)
-    this.announcer.announce('truncate', { firstIndex, lastIndex: this.committedIndex, side: 'before' })
+    this.publisher.publishEvent('truncate', { firstIndex, lastIndex: this.committedIndex, side: 'before' })
   }
 
   #moveTo(tip: number, next: number): void {
@@ -190,7 +190,7 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
     this.tip = tip
     this.committedIndex = next - 1
     this.#wake()
-    if (next > firstIndex) this.announcer.announce('commit', { firstIndex, lastIndex: next - 1, bytes: 0 })
+    if (next > firstIndex) this.publisher.publishEvent('commit', { firstIndex, lastIndex: next - 1, bytes: 0 })
   }
 
   #wake(): void {
@@ -203,7 +203,7 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
     this.failure = error
     this.status = 'failed'
     this.#end(error)
-    this.announcer.announce('fail', { error })
+    this.publisher.publishEvent('fail', { error })
   }
 
   /** The connection is gone for good. */
@@ -240,7 +240,7 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
       usedBytes: 0,
       cursors: this.openCursors.size,
       io: 'buffered',
-      healed: this.healed,
+      fallbackReads: this.healed,
     }
   }
 
@@ -255,11 +255,11 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
     this.#subscription.unsubscribe()
     if (!hadFailed) this.#end(undefined)
     try {
-      await this.#parts.release()
+      await this.#config.release()
     } finally {
       this.status = 'closed'
       this.#wake()
-      this.announcer.announce('close')
+      this.publisher.publishEvent('close')
     }
   }
 }

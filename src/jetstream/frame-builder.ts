@@ -1,9 +1,8 @@
 import { type EntryFields, FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION } from '../codec/record/format.js'
 import { storedPayload } from '../codec/record/stored-payload.js'
 import type { LogEpoch } from '../core/backend.js'
-import { encodeHeaders } from '../core/entry.js'
+import { checkTerm, checkTimestamp, encodeHeaders } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
-import { checkTerm, checkTimestamp } from '../core/entry.js'
 import type { EntryInput } from '../core/types.js'
 import { FRAME_FLAG_GOES_ON, FRAME_HEAD_BYTES, FrameWriter, frameEntryBytes, KIND_ENTRIES } from './frame.js'
 import { TermTrail } from './term-trail.js'
@@ -12,7 +11,7 @@ import { TermTrail } from './term-trail.js'
 const MOST_MESSAGES = 1000
 const LARGEST_INDEX = Number.MAX_SAFE_INTEGER - 1
 
-export interface ComposerParts {
+export interface FrameBuilderConfig {
   name: string
   logSeed: number
   /** A frame is complete when the next entry would make it longer than this. */
@@ -24,7 +23,7 @@ export interface ComposerParts {
 }
 
 /** Entries that become one message, or, where a batch needs them, several that are stored together. */
-export class Draft {
+export class PendingFrame {
   /** Rises from draft to draft. */
   readonly order: number
   readonly firstIndex: number
@@ -41,7 +40,7 @@ export class Draft {
     []
 
   constructor(
-    { order, firstIndex, epoch, startedAt }: Pick<Draft, 'order' | 'firstIndex' | 'epoch' | 'startedAt'>,
+    { order, firstIndex, epoch, startedAt }: Pick<PendingFrame, 'order' | 'firstIndex' | 'epoch' | 'startedAt'>,
     logSeed: number,
   ) {
     this.#logSeed = logSeed
@@ -114,23 +113,23 @@ interface Prepared {
 }
 
 /** Lays entries out in frames, in the order in which they were accepted. */
-export class Composer {
+export class FrameBuilder {
   readonly #terms = new TermTrail()
-  readonly #parts: ComposerParts
+  readonly #config: FrameBuilderConfig
   readonly #fields: EntryFields = { index: 0, term: 0, timestamp: 0, flags: 0, transactionId: undefined }
   #orders = 0
   /** Complete or not, oldest first: what waits to be sent. */
-  #drafts: Draft[] = []
+  #drafts: PendingFrame[] = []
   lastTerm: number
   /** The greatest timestamp so far. */
   maxTimestamp: number
   epoch: LogEpoch
 
   constructor(
-    parts: ComposerParts,
+    config: FrameBuilderConfig,
     from: { lastIndex: number; lastTerm: number; maxTimestamp: number; epoch: LogEpoch },
   ) {
-    this.#parts = parts
+    this.#config = config
     this.lastTerm = from.lastTerm
     this.maxTimestamp = from.maxTimestamp
     this.epoch = from.epoch
@@ -157,14 +156,14 @@ export class Composer {
     const prepared = this.#prepare(entries)
     const inTransaction = transactionId !== undefined
     const bytes = prepared.reduce((sum, { payload }) => sum + frameEntryBytes(payload, inTransaction), 0)
-    if (FRAME_HEAD_BYTES + bytes > this.#parts.messageBytes) this.#assertFits(prepared, inTransaction)
+    if (FRAME_HEAD_BYTES + bytes > this.#config.messageBytes) this.#assertFits(prepared, inTransaction)
     this.#fields.transactionId = transactionId
     this.#put(prepared, lastIndex, bytes)
     return lastIndex + entries.length
   }
 
   /** The next draft to be sent: a complete one, or, with `partial`, one that more could join. */
-  take(partial: boolean): Draft | undefined {
+  take(partial: boolean): PendingFrame | undefined {
     const [first] = this.#drafts
     if (first === undefined || !(first.isComplete || partial)) return undefined
     first.isComplete = true
@@ -172,7 +171,7 @@ export class Composer {
   }
 
   /** What waits. */
-  get waiting(): readonly Draft[] {
+  get waiting(): readonly PendingFrame[] {
     return this.#drafts
   }
 
@@ -190,7 +189,7 @@ export class Composer {
   /** Everything that may be refused, before anything is written. */
   #prepare(entries: readonly EntryInput<Uint8Array>[]): Prepared[] {
     let term = this.lastTerm
-    const now = this.#parts.now()
+    const now = this.#config.now()
     return entries.map((entry, at) => {
       if (entry.term !== undefined) term = checkTerm(entry.term)
       const timestamp = entry.timestamp === undefined ? now : checkTimestamp(entry.timestamp)
@@ -208,7 +207,7 @@ export class Composer {
   }
 
   #assertFits(prepared: readonly Prepared[], inTransaction: boolean): void {
-    const { messageBytes, name } = this.#parts
+    const { messageBytes, name } = this.#config
     const room = messageBytes - FRAME_HEAD_BYTES
     let messages = 1
     let used = 0
@@ -227,7 +226,7 @@ export class Composer {
 
   #put(prepared: readonly Prepared[], lastIndex: number, bytes: number): void {
     const draft = this.#draftFor(lastIndex + 1, bytes)
-    const { messageBytes } = this.#parts
+    const { messageBytes } = this.#config
     const inTransaction = this.#fields.transactionId !== undefined
     let index = lastIndex
     for (const { payload, bytes: size, flags, term, timestamp } of prepared) {
@@ -248,15 +247,15 @@ export class Composer {
   }
 
   /** One with room for so many bytes, or a new one. */
-  #draftFor(firstIndex: number, bytes: number): Draft {
-    const { frameBytes, messageBytes, monotonic, logSeed } = this.#parts
+  #draftFor(firstIndex: number, bytes: number): PendingFrame {
+    const { frameBytes, messageBytes, monotonic, logSeed } = this.#config
     const last = this.#drafts.at(-1)
     if (last !== undefined && !last.isComplete) {
       if (last.length + bytes <= frameBytes) return last
       last.isComplete = true
     }
     const place = { order: this.#orders++, firstIndex, epoch: this.epoch, startedAt: monotonic() }
-    const draft = new Draft(place, logSeed)
+    const draft = new PendingFrame(place, logSeed)
     draft.begin(Math.min(messageBytes, Math.max(4096, FRAME_HEAD_BYTES + bytes)), this.maxTimestamp)
     this.#drafts.push(draft)
     return draft

@@ -13,7 +13,7 @@ export interface FrameView extends Marks {
   readonly tip: number
 }
 
-export interface FramesParts {
+export interface FramesConfig {
   api: StreamApi
   view: FrameView
   /** Of the log's id. */
@@ -45,7 +45,7 @@ const MOST_STEPS = 100
  * shows in the indexes, and then every replica is asked for it.
  */
 export class Frames {
-  readonly #parts: FramesParts
+  readonly #config: FramesConfig
   readonly cache: FrameCache
   /** The first message that there is, as far as is known. */
   #firstSeq = 1
@@ -54,9 +54,9 @@ export class Frames {
   /** Messages that no replica had when they were asked for. */
   readonly #missing = new Set<number>()
 
-  constructor(parts: FramesParts) {
-    this.#parts = parts
-    this.cache = new FrameCache(parts.cacheBytes)
+  constructor(config: FramesConfig) {
+    this.#config = config
+    this.cache = new FrameCache(config.cacheBytes)
   }
 
   /** Messages below this one are gone. */
@@ -83,7 +83,7 @@ export class Frames {
   /** What is missing may have been removed lawfully, by somebody of whom nothing was heard yet: that is looked at before it counts as lost. */
   async #goneOrMoved(index: number, error: unknown): Promise<Frame> {
     if ((error as WalError).code !== 'WAL_CORRUPT') throw error
-    const { view, lookAgain } = this.#parts
+    const { view, lookAgain } = this.#config
     const { seq } = view.control
     await lookAgain()
     assertReadable(index, view)
@@ -93,13 +93,13 @@ export class Frames {
 
   /** The frames behind a message, as far as one answer goes, controls included. What is missing or damaged ends them. */
   async behind(seq: number): Promise<Frame[]> {
-    const { api, view } = this.#parts
+    const { api, view } = this.#config
     if (seq >= view.tip) return []
     const request = { seq: seq + 1, batch: Math.min(RANGE_MESSAGES, view.tip - seq), max_bytes: RANGE_BYTES }
     const messages = await this.retrying('reading', () => api.directBatch(request))
     const frames: Frame[] = []
     for (const message of messages) {
-      const frame = message.seq <= view.tip ? readFrame(message.seq, message.data, this.#parts.logSeed) : undefined
+      const frame = message.seq <= view.tip ? readFrame(message.seq, message.data, this.#config.logSeed) : undefined
       if (frame === undefined) break
       frames.push(frame)
     }
@@ -110,7 +110,7 @@ export class Frames {
   async firstIndexAt(seq: number): Promise<number | undefined> {
     for (let frames = await this.behind(seq - 1); frames.length > 0; frames = await this.behind(frames.at(-1)!.seq))
       for (const frame of frames) {
-        const part = frame.isControl ? undefined : livingPart(this.#parts.view.control, frame)
+        const part = frame.isControl ? undefined : livingPart(this.#config.view.control, frame)
         if (part !== undefined) return part.from
       }
     return undefined
@@ -118,7 +118,7 @@ export class Frames {
 
   /** Calls until there is an answer, or the deadline has passed. */
   async retrying<R>(doing: string, call: () => Promise<R>): Promise<R> {
-    const { view, deadlineMs, monotonic, sleep } = this.#parts
+    const { view, deadlineMs, monotonic, sleep } = this.#config
     const until = monotonic() + deadlineMs
     for (let pause = 20; ; pause = Math.min(2 * pause, LONGEST_PAUSE_MS)) {
       try {
@@ -146,7 +146,7 @@ export class Frames {
         if (found !== undefined) return found
       }
     }
-    const { firstIndex } = this.#parts.view
+    const { firstIndex } = this.#config.view
     if (index < firstIndex) throw truncatedBefore(index, firstIndex)
     throw this.#lost(index, range.lowIndex, range.highIndex - 1)
   }
@@ -154,7 +154,7 @@ export class Frames {
   /** The frame as far as it counts, if the index is in it; else the range shrinks to the side where the index is. */
   #narrow(range: Bracket, index: number, frame: Frame): Frame | undefined {
     const next = frame.firstIndex + frame.count
-    const part = index >= frame.firstIndex && index < next && livingPart(this.#parts.view.control, frame)
+    const part = index >= frame.firstIndex && index < next && livingPart(this.#config.view.control, frame)
     if (part) return frame.upTo(part.to)
     if (index < frame.firstIndex || (frame.isControl && index < next)) {
       range.high = frame.seq - 1
@@ -185,7 +185,7 @@ export class Frames {
   }
 
   async #lastBefore(seq: number, low: number): Promise<Frame | undefined> {
-    const { api, logSeed } = this.#parts
+    const { api, logSeed } = this.#config
     for (let at = seq - 1; at >= low && at >= seq - NEIGHBOURS; at--) {
       const message = await this.retrying('reading', () => api.leaderGet({ seq: at }))
       const frame = message && readFrame(at, message.data, logSeed)
@@ -195,7 +195,7 @@ export class Frames {
   }
 
   #bracket(index: number): Bracket {
-    const { view } = this.#parts
+    const { view } = this.#config
     const range = bracketOf(view.control, index, { seq: view.tip, next: view.committedIndex + 1 })
     range.low = Math.max(range.low, this.#firstSeq)
     const { before, behind } = this.cache.around(index)
@@ -214,7 +214,7 @@ export class Frames {
 
   /** `'lost'`: no replica has it, or each has it damaged. */
   async #messageAt(seq: number): Promise<Frame | 'purged' | 'lost'> {
-    const { api, sleep } = this.#parts
+    const { api, sleep } = this.#config
     // Of what was missing before one question is enough to see that it still is.
     const most = this.#missing.has(seq) ? 1 : ASKED
     for (let asked = 0; asked < most; asked++) {
@@ -236,32 +236,32 @@ export class Frames {
 
   async #isPurged(seq: number): Promise<boolean> {
     if (seq < this.#firstSeq) return true
-    const { state } = await this.retrying('reading', () => this.#parts.api.info())
+    const { state } = await this.retrying('reading', () => this.#config.api.info())
     this.purgedBelow(state.first_seq)
     return seq < this.#firstSeq
   }
 
   #readMessage({ seq, data }: StoredMessage): Frame | undefined {
-    const frame = readFrame(seq, data, this.#parts.logSeed)
+    const frame = readFrame(seq, data, this.#config.logSeed)
     if (frame !== undefined) return frame
     const version = frameVersion(data)
     if (version === undefined || version <= FRAME_VERSION) return undefined
-    const message = `Message ${seq} of ${this.#parts.view.name} was written by a later version of walrus-wal (${version}). Update the package.`
+    const message = `Message ${seq} of ${this.#config.view.name} was written by a later version of walrus-wal (${version}). Update the package.`
     throw new WalError('WAL_UNSUPPORTED_VERSION', message)
   }
 
   #healed({ seq, firstIndex, lastIndex }: Frame): void {
-    this.#parts.onHealed({ seq, firstIndex, lastIndex })
+    this.#config.onHealed({ seq, firstIndex, lastIndex })
   }
 
   #lost(index: number, firstIndex: number, lastIndex: number): WalError {
     const range = `entries ${firstIndex} to ${lastIndex}`
-    const message = `The message that holds entry ${index} of ${this.#parts.view.name} is in no replica, or damaged in all that have it (${range}). Restore the log from a copy with copyWal().`
+    const message = `The message that holds entry ${index} of ${this.#config.view.name} is in no replica, or damaged in all that have it (${range}). Restore the log from a copy with copyWal().`
     return new WalError('WAL_CORRUPT', message, { kind: 'missing', index, firstIndex, lastIndex })
   }
 
   #keep(frame: Frame): void {
-    const part = livingPart(this.#parts.view.control, frame)
+    const part = livingPart(this.#config.view.control, frame)
     if (part !== undefined) this.cache.keep(frame, part)
   }
 }

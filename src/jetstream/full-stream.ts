@@ -6,7 +6,7 @@ import { engineFailure } from './errors.js'
 import { withRoom } from './room.js'
 import type { Sender } from './sender.js'
 
-export interface FullStreamParts {
+export interface FullStreamConfig {
   name: string
   api: StreamApi
   clock: Clock
@@ -28,18 +28,18 @@ const LONGEST_RETRY_MS = 60_000
  * for `resume()`, for a truncation or for the clock. Tries come one after the other, so that each begins with what the one before has left.
  */
 export class FullStream {
-  readonly #parts: FullStreamParts
+  readonly #config: FullStreamConfig
   #last: Promise<unknown> = Promise.resolve()
   #isMakingRoom = false
   #cancelRetry: (() => void) | undefined
 
-  constructor(parts: FullStreamParts) {
-    this.#parts = parts
+  constructor(config: FullStreamConfig) {
+    this.#config = config
   }
 
   /** Something was refused, for the `attempt`th time in a row, from 0 on. */
   refused(attempt: number): void {
-    const { resumeRetryMs, clock } = this.#parts
+    const { resumeRetryMs, clock } = this.#config
     this.stop()
     const delayMs = Math.min(resumeRetryMs * 2 ** attempt, Math.max(LONGEST_RETRY_MS, resumeRetryMs))
     if (resumeRetryMs > 0) this.#cancelRetry = clock.setTimer(() => void this.tryHeld(), delayMs)
@@ -59,7 +59,7 @@ export class FullStream {
   /** Stores the controls that what is held begins with. Those that make room are refused where even they find none. */
   makeRoom(): Promise<void> {
     return this.#inTurn(async () => {
-      const { sender, controls } = this.#parts
+      const { sender, controls } = this.#config
       const refusal = await this.#storeControls()
       if (refusal === undefined || !sender.isFull) return
       sender.forgetRoomMakers()
@@ -70,7 +70,7 @@ export class FullStream {
   /** Tries what is held. Resolves with whether the log goes on. */
   tryHeld(): Promise<boolean> {
     return this.#inTurn(async () => {
-      const { sender, isClosed, onRoom } = this.#parts
+      const { sender, isClosed, onRoom } = this.#config
       if (isClosed() || (await this.#storeControls()) !== undefined || !(await sender.retry())) return false
       onRoom()
       return true
@@ -79,7 +79,7 @@ export class FullStream {
 
   /** Resolves with why there is one that cannot be stored. */
   async #storeControls(): Promise<WalError | undefined> {
-    const { name, api, sender, controls, isClosed, refusal } = this.#parts
+    const { name, api, sender, controls, isClosed, refusal } = this.#config
     if (sender.isFull && !isClosed()) for (const maker of controls.takeRoomMakers().reverse()) sender.sendFirst(maker)
     this.#isMakingRoom = true
     try {

@@ -1,9 +1,9 @@
 import type { CursorOptions } from '../core/backend.js'
 import type { Entry, From } from '../core/types.js'
-import { headOf } from '../log/reading/entry-metadata.js'
+import { metadataOf } from '../log/reading/entry-metadata.js'
 import { type HeldEntries, IndexedCursor, type IndexedLog } from '../log/reading/indexed-cursor.js'
 import { ownCopy } from '../log/reading/own-data.js'
-import { type StartPlace, startOf } from '../log/reading/seek.js'
+import { type StartLocation, startOf } from '../log/reading/seek.js'
 import type { ControlState } from './control.js'
 import type { Frame } from './frame.js'
 import { FrameRun } from './frame-run.js'
@@ -32,7 +32,7 @@ export function frameCursor<T>(log: CursorHost<T>, options: CursorOptions<T>): I
   return new IndexedCursor(log, source, startIn(log, options.from ?? 'start'), options)
 }
 
-function entriesOf<T>(frame: Frame, log: CursorHost<T>, { filterHead, copy }: CursorOptions<T>): HeldEntries<T> {
+function entriesOf<T>(frame: Frame, log: CursorHost<T>, { filterMetadata, copy }: CursorOptions<T>): HeldEntries<T> {
   return {
     firstIndex: frame.firstIndex,
     lastIndex: frame.lastIndex,
@@ -40,14 +40,14 @@ function entriesOf<T>(frame: Frame, log: CursorHost<T>, { filterHead, copy }: Cu
     endsBatch: index => frame.endsBatch(index),
     read: index => {
       const stored = frame.entry(index)
-      if (filterHead !== undefined && !filterHead(headOf(stored))) return undefined
+      if (filterMetadata !== undefined && !filterMetadata(metadataOf(stored))) return undefined
       if (copy) stored.data = ownCopy(stored.data)
       return log.decode(stored)
     },
   }
 }
 
-function startIn<T>(log: CursorHost<T>, from: From): StartPlace {
+function startIn<T>(log: CursorHost<T>, from: From): StartLocation {
   const isAhead = log.waitsAhead === true && Number.isSafeInteger(from) && Number(from) > log.lastIndex
   return isAhead ? { index: Number(from), floating: false, seek: undefined } : startOf(from, log)
 }

@@ -1,16 +1,16 @@
 import { randomBytes } from 'node:crypto'
-import type { BackupOptions, RetentionHold, StoredLog } from '../core/backend.js'
+import type { BackupOptions, LogBackend, RetentionHold } from '../core/backend.js'
 import { unsupported } from '../core/capabilities.js'
 import type { BackupReport, WalStats } from '../core/types.js'
-import { assertCut, truncatedAfter } from '../log/reading/errors.js'
+import { assertCanTruncate, truncatedAfter } from '../log/reading/errors.js'
 import { type ControlState, epochsFrom, withCut, withEpoch } from './control.js'
 import type { JetStreamRetention } from './retention.js'
-import { type JetStreamLogParts, JetStreamWriting } from './writing.js'
+import { type JetStreamLogConfig, JetStreamWriting } from './writing.js'
 
 /** A log whose entries lie in a stream of a cluster, open for writing. */
-export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements StoredLog<T, In> {
-  constructor(parts: JetStreamLogParts<T, In>, retention?: (log: JetStreamLog<T, In>) => JetStreamRetention) {
-    super(parts)
+export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements LogBackend<T, In> {
+  constructor(config: JetStreamLogConfig<T, In>, retention?: (log: JetStreamLog<T, In>) => JetStreamRetention) {
+    super(config)
     this.retention = retention?.(this)
   }
 
@@ -29,12 +29,12 @@ export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements 
 
   #assertCutAfter(index: number): void {
     const { firstIndex, lastIndex } = this
-    assertCut('truncateAfter', index, this, index <= lastIndex && index >= firstIndex - 1)
+    assertCanTruncate('truncateAfter', index, this, index <= lastIndex && index >= firstIndex - 1)
   }
 
   async reset(nextIndex: number): Promise<void> {
     this.assertAccepting()
-    assertCut('reset', nextIndex, this, nextIndex >= 1)
+    assertCanTruncate('reset', nextIndex, this, nextIndex >= 1)
     await this.#purge(await this.#takeBack(nextIndex - 1, 'reset', 0))
   }
 
@@ -59,7 +59,7 @@ export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements 
     return stored.then(seq => {
       this.frames.cut()
       for (const cursor of this.openCursors) cursor.forgetRead()
-      this.announcer.announce('truncate', { firstIndex, lastIndex, side })
+      this.publisher.publishEvent('truncate', { firstIndex, lastIndex, side })
       return seq
     })
   }
@@ -75,7 +75,7 @@ export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements 
 
   async truncateBefore(index: number): Promise<void> {
     if (this.status !== 'paused') this.assertAccepting()
-    assertCut('truncateBefore', index, this, index <= this.lastIndex + 1)
+    assertCanTruncate('truncateBefore', index, this, index <= this.lastIndex + 1)
     if (index <= this.firstIndex) return
     if (index - 1 > this.committedIndex) await this.committed(index - 1)
     const lowest = await this.#lowestNeeded(index)
@@ -100,12 +100,12 @@ export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements 
     const seq = await stored
     this.firstIndex = Math.max(this.firstIndex, index)
     this.wakeCursors()
-    this.announcer.announce('truncate', { firstIndex: index, lastIndex: this.lastIndex, side: 'before' })
+    this.publisher.publishEvent('truncate', { firstIndex: index, lastIndex: this.lastIndex, side: 'before' })
     return seq
   }
 
   async #purge(seq: number): Promise<void> {
-    await this.frames.retrying('removing', () => this.parts.api.purge({ seq }))
+    await this.frames.retrying('removing', () => this.config.api.purge({ seq }))
     this.frames.purgedBelow(seq)
   }
 
@@ -114,7 +114,7 @@ export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements 
   }
 
   backup(directory: string, options?: BackupOptions): Promise<BackupReport> {
-    return this.parts.backup(directory, options)
+    return this.config.backup(directory, options)
   }
 
   readonly holdRetention = (hold: RetentionHold): (() => void) => this.retention?.hold(hold) ?? (() => {})
@@ -129,7 +129,7 @@ export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements 
       usedBytes: this.retention?.usedBytes ?? 0,
       cursors: this.openCursors.size,
       io: 'buffered',
-      healed: this.healed,
+      fallbackReads: this.healed,
     }
   }
 }

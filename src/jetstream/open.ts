@@ -1,7 +1,7 @@
 import type { EventEmitter } from 'node:events'
 import process from 'node:process'
 import type { NatsConnection, Subscription } from '@nats-io/nats-core'
-import { FileWal } from '../api/wal.js'
+import { WalImpl } from '../api/wal.js'
 import { bytes } from '../codec/encodings/encoding.js'
 import { Consumers } from '../consumers/consumers.js'
 import type { BackupOptions } from '../core/backend.js'
@@ -36,7 +36,7 @@ import { type LogNames, namesOf } from './subjects.js'
 import { type Durability, supportOf } from './support.js'
 import { verifyStream } from './verify-stream.js'
 import { DEFAULT_READ_CACHE_BYTES, DEFAULT_REQUEST_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, sharedRules } from './waits.js'
-import type { JetStreamLogParts } from './writing.js'
+import type { JetStreamLogConfig } from './writing.js'
 
 /** Options of `openJetStreamWal`. What a log in a directory takes beside these has no meaning on a cluster and is refused by name. */
 export interface JetStreamWalOptions
@@ -78,7 +78,7 @@ export interface JetStreamWalOptions
     maxHeldBytes?: number
   }
   /** Messages on their way at a time. Default 8. */
-  window?: number
+  maxInFlight?: number
   /** A message is complete when the next entry would make it longer than this; a batch may. Default 256 KiB. */
   frameMaxBytes?: number
   /** How long the outcome of a write may stay unknown, or a read unanswered, before it fails, in milliseconds. Default 60,000. */
@@ -88,7 +88,7 @@ export interface JetStreamWalOptions
 }
 
 const DEFAULT_FRAME_BYTES = 256 << 10
-const DEFAULT_WINDOW = 8
+const DEFAULT_MAX_IN_FLIGHT = 8
 /** Head of a frame and of its entry. */
 const ENTRY_FRAME_BYTES = 128
 const MAX_HELD_BYTES = 8 * 1024 ** 3
@@ -303,8 +303,8 @@ class Opening {
   #compose({ control, clean }: Claim, checkpoints: JetStreamCheckpoints): Wal<unknown, never> {
     const { transaction, maxBatchBytes, logger } = this.#options
     const durationMs = this.#clock.monotonic() - this.#startedAt
-    const wal: FileWal<unknown, never> = new FileWal<unknown, never>({
-      recoveryReport: { clean, cutBytes: 0, copiedEntries: 0, removedFiles: [], durationMs },
+    const wal: WalImpl<unknown, never> = new WalImpl<unknown, never>({
+      recoveryReport: { clean, discardedBytes: 0, copiedEntries: 0, removedFiles: [], durationMs },
       transaction: { ...transaction, maxBatchBytes },
       createLog: events => {
         const release = (): Promise<void> => endConsumers(consumers).finally(() => this.#leave(checkpoints))
@@ -335,20 +335,20 @@ class Opening {
     const { encoding, highWaterMark, maxEntryBytes, maxBatchBytes, resumeRetryMs, readCacheBytes } = this.#options
     const given = this.#given
     const messageBytes = messageBytesOf(this.#connection)
-    const parts: JetStreamLogParts<unknown, never> = {
+    const config: JetStreamLogConfig<unknown, never> = {
       ...{ names: this.#names, api: this.#api, clock: this.#clock, sleep, monotonic, ...more },
       supports: supportOf(given.durability ?? 'quorum'),
       isDurable: given.durability === 'disk',
       logger: this.#options.logger,
       options: {
         ...{ encoding, highWaterMark, maxEntryBytes, maxBatchBytes, resumeRetryMs, readCacheBytes, messageBytes },
-        window: given.window ?? DEFAULT_WINDOW,
+        maxInFlight: given.maxInFlight ?? DEFAULT_MAX_IN_FLIGHT,
         frameBytes: Math.min(given.frameMaxBytes ?? DEFAULT_FRAME_BYTES, messageBytes),
         deadlineMs: this.#timeoutMs,
       },
       tell: place => this.#tell(place),
     }
-    return new JetStreamLog<unknown, never>(parts, given.retention && (log => this.#retention(log, checkpoints)))
+    return new JetStreamLog<unknown, never>(config, given.retention && (log => this.#retention(log, checkpoints)))
   }
 
   #retention(log: JetStreamLog<unknown, never>, checkpoints: JetStreamCheckpoints): JetStreamRetention {
@@ -359,7 +359,7 @@ class Opening {
       maxHeldBytes = MAX_HELD_BYTES,
     } = this.#given.retention!
     const limits = { maxBytes, maxAgeMs, holdForConsumers, maxHeldBytes }
-    const announce = log.announceHeld
+    const publishEvent = log.announceHeld
     return new JetStreamRetention({
       log,
       api: this.#api,
@@ -367,7 +367,7 @@ class Opening {
       logger: this.#options.logger,
       limits,
       checkpoints,
-      announce,
+      publishEvent,
     })
   }
 

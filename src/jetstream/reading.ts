@@ -3,10 +3,10 @@ import { decodeData } from '../codec/encodings/encoding.js'
 import { logSeed } from '../codec/record/checksum.js'
 import type { CursorOptions, LogCursor, LogStatus, LogSupport } from '../core/backend.js'
 import { unsupported } from '../core/capabilities.js'
-import { logClosed } from '../core/errors.js'
 import type { WalError } from '../core/errors.js'
+import { logClosed } from '../core/errors.js'
 import type { Encoding, Entry, Logger, SegmentInfo, WalEvents } from '../core/types.js'
-import { Announcer } from '../log/event-publisher.js'
+import { EventPublisher } from '../log/event-publisher.js'
 import { assertReadable } from '../log/reading/errors.js'
 import type { IndexedCursor } from '../log/reading/indexed-cursor.js'
 import { ownCopy } from '../log/reading/own-data.js'
@@ -19,7 +19,7 @@ import { Frames } from './frames.js'
 import { type CursorHost, frameCursor } from './jetstream-cursor.js'
 import type { LogNames } from './subjects.js'
 
-export interface ReadingParts {
+export interface ReadingConfig {
   names: LogNames
   api: StreamApi
   events: EventEmitter<WalEvents>
@@ -49,17 +49,17 @@ export abstract class JetStreamReading<T> implements CursorHost<T> {
   failure: WalError | undefined
   /** Messages that one replica did not give and another did. */
   protected healed = 0
-  protected readonly announcer: Announcer
+  protected readonly publisher: EventPublisher
   readonly #encoding: Encoding<never, T>
   readonly #isDurable: boolean
   readonly #endListeners = new Set<(error: WalError | undefined) => void>()
 
   constructor(
-    parts: ReadingParts,
+    config: ReadingConfig,
     encoding: Encoding<never, T>,
     limits: { readCacheBytes: number; deadlineMs: number },
   ) {
-    const { names, api, events, supports, control, isDurable, sleep, monotonic } = parts
+    const { names, api, events, supports, control, isDurable, sleep, monotonic } = config
     this.name = names.name
     this.supports = supports
     this.events = events
@@ -69,7 +69,7 @@ export abstract class JetStreamReading<T> implements CursorHost<T> {
     this.logId = control.logId
     this.firstIndex = control.firstIndex
     this.committedIndex = control.next - 1
-    this.announcer = new Announcer(events, this.name, parts.logger)
+    this.publisher = new EventPublisher(events, this.name, config.logger)
     this.frames = new Frames({
       ...{
         api,
@@ -83,7 +83,7 @@ export abstract class JetStreamReading<T> implements CursorHost<T> {
       lookAgain: () => this.lookAgain(),
       onHealed: healed => {
         this.healed++
-        this.announcer.announce('healed', healed)
+        this.publisher.publishEvent('fallbackRead', healed)
       },
     })
   }

@@ -21,14 +21,14 @@ interface RetainedLog {
   truncateBefore(index: number): Promise<void>
 }
 
-export interface RetentionParts {
+export interface RetentionConfig {
   log: RetainedLog
   api: StreamApi
   clock: Clock
   logger: Logger
   limits: JetStreamRetentionLimits
   checkpoints: JetStreamCheckpoints
-  announce: (held: HeldInfo) => void
+  publishEvent: (held: HeldInfo) => void
 }
 
 const CHECK_MS = 5000
@@ -38,7 +38,7 @@ const STEP = 0.9
 
 /** Removes the oldest entries of a log on a cluster by itself, and waits for consumers, wherever they run, before it does. */
 export class JetStreamRetention {
-  readonly #parts: RetentionParts
+  readonly #config: RetentionConfig
   readonly #holds = new Set<RetentionHold>()
   #usedBytes = 0
   #bytesPerEntry = 0
@@ -48,8 +48,8 @@ export class JetStreamRetention {
   #stopped = false
   #cancelTimer: (() => void) | undefined
 
-  constructor(parts: RetentionParts) {
-    this.#parts = parts
+  constructor(config: RetentionConfig) {
+    this.#config = config
     this.#wakeIn(SHORTEST_MS)
   }
 
@@ -65,15 +65,15 @@ export class JetStreamRetention {
 
   heldBytes(name: string, heldFrom: number): number {
     if (!this.#isWaitedFor(name)) return 0
-    const { firstIndex, committedIndex } = this.#parts.log
-    const over = this.usedBytes - this.#parts.limits.maxBytes
+    const { firstIndex, committedIndex } = this.#config.log
+    const over = this.usedBytes - this.#config.limits.maxBytes
     const unread = Math.max(0, committedIndex - Math.max(heldFrom, firstIndex) + 1) * this.#bytesPerEntry
     return Math.max(0, Math.min(over, Math.round(unread)))
   }
 
   committed(bytes: number): void {
     this.#newBytes += bytes
-    if (this.usedBytes > this.#parts.limits.maxBytes) this.#wakeIn(SHORTEST_MS)
+    if (this.usedBytes > this.#config.limits.maxBytes) this.#wakeIn(SHORTEST_MS)
   }
 
   stop(): void {
@@ -84,7 +84,7 @@ export class JetStreamRetention {
   #wakeIn(delayMs: number): void {
     if (this.#stopped || this.#running) return
     this.#cancelTimer?.()
-    this.#cancelTimer = this.#parts.clock.setTimer(() => void this.#run(), delayMs)
+    this.#cancelTimer = this.#config.clock.setTimer(() => void this.#run(), delayMs)
   }
 
   /** Never rejects: what goes wrong is reported and tried again. */
@@ -93,7 +93,7 @@ export class JetStreamRetention {
     try {
       while (!this.#stopped && (await this.#pass()));
     } catch (error) {
-      const { logger, log } = this.#parts
+      const { logger, log } = this.#config
       if (!this.#stopped)
         logger.error({ log: log.name, error }, 'retention could not remove entries; they stay and are tried again')
     } finally {
@@ -104,7 +104,7 @@ export class JetStreamRetention {
 
   /** Removes some of what is due; whether there may be more. */
   async #pass(): Promise<boolean> {
-    const { log } = this.#parts
+    const { log } = this.#config
     const { firstIndex } = log
     const due = Math.max(await this.#dueByBytes(), await this.#dueByAge())
     if (due <= firstIndex) return false
@@ -116,7 +116,7 @@ export class JetStreamRetention {
 
   /** The index below which entries are too many. */
   async #dueByBytes(): Promise<number> {
-    const { api, log, limits } = this.#parts
+    const { api, log, limits } = this.#config
     const { state } = await api.info()
     const entries = log.committedIndex - log.firstIndex + 1
     this.#usedBytes = state.bytes
@@ -132,7 +132,7 @@ export class JetStreamRetention {
 
   /** The index below which entries are too old, by the time at which the servers have stored them. */
   async #dueByAge(): Promise<number> {
-    const { api, log, limits, clock } = this.#parts
+    const { api, log, limits, clock } = this.#config
     if (limits.maxAgeMs === Number.POSITIVE_INFINITY) return 0
     const start_time = new Date(clock.now() - limits.maxAgeMs).toISOString()
     // What is committed while the server is asked is young.
@@ -144,7 +144,7 @@ export class JetStreamRetention {
 
   /** As much of it as no consumer has yet to read, and what is beyond `maxHeldBytes`. */
   async #heldBack(due: number): Promise<number> {
-    const { checkpoints, limits, log } = this.#parts
+    const { checkpoints, limits, log } = this.#config
     if (limits.holdForConsumers === false) return due
     await checkpoints.refresh()
     const waiting = this.#waiting().filter(({ from }) => from < due)
@@ -158,7 +158,7 @@ export class JetStreamRetention {
 
   /** Who has yet to read from where on. What is stored is newer than what a consumer that rests here has last noted. */
   #waiting(): { name: string; from: number; hold: RetentionHold | undefined }[] {
-    const stored = this.#parts.checkpoints
+    const stored = this.#config.checkpoints
       .positions()
       .map(({ name, index }) => ({ name, from: index + 1, hold: this.#holdOf(name) }))
     const names = new Set(stored.map(({ name }) => name))
@@ -176,18 +176,18 @@ export class JetStreamRetention {
   }
 
   #isWaitedFor(name: string): boolean {
-    const { holdForConsumers } = this.#parts.limits
+    const { holdForConsumers } = this.#config.limits
     return typeof holdForConsumers === 'boolean' ? holdForConsumers : holdForConsumers.includes(name)
   }
 
   #tell(waiting: { name: string; hold: RetentionHold | undefined }[], heldBytes: number): void {
     if (heldBytes <= this.#told) return
     this.#told = heldBytes
-    const { limits, logger, log, announce } = this.#parts
+    const { limits, logger, log, publishEvent } = this.#config
     const held = { heldBytes, maxHeldBytes: limits.maxHeldBytes }
     for (const { name, hold } of waiting) {
       logger.warn({ log: log.name, consumer: name, ...held }, 'retention keeps entries that a consumer has yet to read')
-      announce({ consumer: name, ...held })
+      publishEvent({ consumer: name, ...held })
       hold?.onHeld?.(held)
     }
   }

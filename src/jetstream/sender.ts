@@ -38,13 +38,13 @@ interface InFlight {
   error: unknown
 }
 
-export interface SenderParts {
+export interface SenderConfig {
   api: StreamApi
   name: string
   /** The last message of the stream. */
   seq: number
   /** Messages on their way at a time. */
-  window: number
+  maxInFlight: number
   /** How long the outcome of a message may stay unknown, in milliseconds. */
   deadlineMs: number
   sleep: (ms: number) => Promise<unknown>
@@ -67,7 +67,7 @@ const LONGEST_PAUSE_MS = 1000
  * late copy and no retry can break into. Where an answer is missing the stream itself is asked which messages took their places.
  */
 export class Sender {
-  readonly #parts: SenderParts
+  readonly #config: SenderConfig
   /** The last sequence that is given out. */
   #seq: number
   /** The last one that is known to be stored. */
@@ -80,9 +80,9 @@ export class Sender {
   #try: { isControl: boolean; resolve: (isStored: boolean) => void } | undefined
   #idle: (() => void)[] = []
 
-  constructor(parts: SenderParts) {
-    this.#parts = parts
-    this.#seq = this.#storedSeq = parts.seq
+  constructor(config: SenderConfig) {
+    this.#config = config
+    this.#seq = this.#storedSeq = config.seq
   }
 
   /** The last message that is known to be stored. */
@@ -105,8 +105,8 @@ export class Sender {
 
   /** Sends what there is to send, as far as the window goes. */
   pump(): void {
-    while (this.#state === 'open' && this.#inFlight.length < this.#parts.window) {
-      const outgoing = this.#ahead.shift() ?? this.#parts.next(this.#inFlight.length)
+    while (this.#state === 'open' && this.#inFlight.length < this.#config.maxInFlight) {
+      const outgoing = this.#ahead.shift() ?? this.#config.next(this.#inFlight.length)
       if (outgoing === undefined) break
       // Several messages at once are a transaction of the engine: nothing goes beside it.
       const isAlone = outgoing.count > 1 || this.#inFlight.some(({ messages }) => messages.length > 1)
@@ -130,7 +130,7 @@ export class Sender {
    */
   retry(): Promise<boolean> {
     if (this.#state !== 'full') return Promise.resolve(this.#state !== 'stopped')
-    const outgoing = this.#ahead.shift() ?? this.#parts.next(0)
+    const outgoing = this.#ahead.shift() ?? this.#config.next(0)
     this.#state = outgoing === undefined ? 'open' : 'trying'
     if (outgoing === undefined) return Promise.resolve(true)
     return new Promise(resolve => {
@@ -190,7 +190,7 @@ export class Sender {
   }
 
   #transmit(sent: InFlight): void {
-    const { api } = this.#parts
+    const { api } = this.#config
     const { outgoing, messages, seq } = sent
     sent.settled = false
     sent.error = undefined
@@ -230,7 +230,7 @@ export class Sender {
   // ---- unknown outcomes
 
   async #recover(cause: unknown): Promise<void> {
-    const { monotonic, deadlineMs, sleep, onTrouble, name } = this.#parts
+    const { monotonic, deadlineMs, sleep, onTrouble, name } = this.#config
     this.#state = 'recovering'
     onTrouble(cause)
     const until = monotonic() + deadlineMs
@@ -257,13 +257,13 @@ export class Sender {
   }
 
   #giveUp(cause: unknown): void {
-    const { name, deadlineMs } = this.#parts
+    const { name, deadlineMs } = this.#config
     this.#fail(outcomeUnknown(name, { index: this.#inFlight[0]!.outgoing.firstIndex, timeoutMs: deadlineMs, cause }))
   }
 
   #fail(error: WalError): void {
     this.stop()
-    this.#parts.onFail(error)
+    this.#config.onFail(error)
   }
 
   #firstError(): unknown {
@@ -271,12 +271,12 @@ export class Sender {
   }
 
   async #allSettled(): Promise<void> {
-    while (this.#state === 'recovering' && this.#inFlight.some(({ settled }) => !settled)) await this.#parts.sleep(5)
+    while (this.#state === 'recovering' && this.#inFlight.some(({ settled }) => !settled)) await this.#config.sleep(5)
   }
 
   /** Finds out which messages are stored; sends the others again, expecting what they did. Resolves with whether all is well. */
   async #resolve(): Promise<boolean> {
-    const { state } = await this.#parts.api.info()
+    const { state } = await this.#config.api.info()
     if (state.last_seq < this.#storedSeq)
       throw new Error(
         `the stream ends at ${state.last_seq}, before message ${this.#storedSeq} that it had acknowledged`,
@@ -284,7 +284,7 @@ export class Sender {
     for (const sent of this.#inFlight) {
       if (sent.acked || sent.seq > state.last_seq) continue
       if (!(await this.#isOurs(sent))) {
-        this.#fail(fencedOff(this.#parts.name, sent.seq))
+        this.#fail(fencedOff(this.#config.name, sent.seq))
         return true
       }
       sent.acked = true
@@ -298,7 +298,7 @@ export class Sender {
   }
 
   async #isOurs({ messages, seq }: InFlight): Promise<boolean> {
-    const { api } = this.#parts
+    const { api } = this.#config
     for (const [at, bytes] of messages.entries()) {
       if (at > 0 && at < messages.length - 1) continue
       const stored = await api.leaderGet({ seq: seq + at })
@@ -322,7 +322,7 @@ export class Sender {
     this.#inFlight = []
     this.#seq = this.#storedSeq
     this.#state = 'full'
-    this.#parts.onFull(cause)
+    this.#config.onFull(cause)
     this.#tried(false)
     return true
   }

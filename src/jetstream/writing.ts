@@ -9,12 +9,12 @@ import type {
   LogHistory,
 } from '../core/backend.js'
 import { unsupported } from '../core/capabilities.js'
-import { logClosed } from '../core/errors.js'
 import { encodeHeaders, headersBytes } from '../core/entry.js'
 import type { WalError } from '../core/errors.js'
+import { logClosed } from '../core/errors.js'
 import { assertEntryFits, batchBytes } from '../core/limits.js'
 import type { BackupReport, Encoding, EntryInput, HeldInfo, IndexRange } from '../core/types.js'
-import { assertExpected, neverComes } from '../log/reading/errors.js'
+import { assertExpected, unreachableIndex } from '../log/reading/errors.js'
 import { CommitStatistics } from '../log/writing/statistics.js'
 import type { Clock } from '../util/clock.js'
 import { setImmediate } from '../util/timers.js'
@@ -23,10 +23,10 @@ import { type ControlState, livingPart } from './control.js'
 import { type Change, ControlQueue } from './control-queue.js'
 import { fencedOff, noRoom, streamGone } from './errors.js'
 import { Frame } from './frame.js'
-import { Composer, type Draft } from './frame-builder.js'
+import { FrameBuilder, type PendingFrame } from './frame-builder.js'
 import { FullStream } from './full-stream.js'
 import type { ToldPlace } from './place.js'
-import { JetStreamReading, type ReadingParts } from './reading.js'
+import { JetStreamReading, type ReadingConfig } from './reading.js'
 import type { JetStreamRetention } from './retention.js'
 import { type Outgoing, Sender } from './sender.js'
 import { readControl } from './stored-state.js'
@@ -39,14 +39,14 @@ export interface JetStreamLogOptions<T, In> {
   /** 0: a paused log never tries by itself. */
   resumeRetryMs: number
   readCacheBytes: number
-  window: number
+  maxInFlight: number
   frameBytes: number
   /** What a message may hold. */
   messageBytes: number
   deadlineMs: number
 }
 
-export interface JetStreamLogParts<T, In> extends ReadingParts {
+export interface JetStreamLogConfig<T, In> extends ReadingConfig {
   /** The log's own: that of entries, and of what it tries again. */
   clock: Clock
   options: JetStreamLogOptions<T, In>
@@ -64,31 +64,31 @@ const FEW_UNDER_WAY = 2
 export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implements AppendableLog<T, In>, LogHistory {
   lastIndex: number
   epochs: readonly LogEpoch[]
-  protected readonly parts: JetStreamLogParts<T, In>
+  protected readonly config: JetStreamLogConfig<T, In>
   protected readonly statistics = new CommitStatistics()
   protected readonly sender: Sender
-  protected readonly composer: Composer
+  protected readonly composer: FrameBuilder
   protected readonly backlog: Backlog
   protected readonly controls: ControlQueue
   protected readonly fullStream: FullStream
   protected readonly takeBackListeners = new Set<(lastIndex: number) => void>()
   protected retention: JetStreamRetention | undefined
   /** Drafts that are under way, oldest first. */
-  protected sent: Draft[] = []
+  protected sent: PendingFrame[] = []
   #pumpScheduled = false
   #fullCause: unknown
   #pauseAttempt = 0
   #closing: Promise<void> | undefined
 
-  constructor(parts: JetStreamLogParts<T, In>) {
-    const { api, clock, control, options, sleep, monotonic: networkTime } = parts
-    super(parts, options.encoding as Encoding<never, T>, options)
-    this.parts = parts
+  constructor(config: JetStreamLogConfig<T, In>) {
+    const { api, clock, control, options, sleep, monotonic: networkTime } = config
+    super(config, options.encoding as Encoding<never, T>, options)
+    this.config = config
     this.epochs = control.epochs
     this.lastIndex = this.committedIndex
-    this.backlog = new Backlog(options.highWaterMark, () => this.announcer.announce('drain'))
+    this.backlog = new Backlog(options.highWaterMark, () => this.publisher.publishEvent('drain'))
     const monotonic = () => clock.monotonic()
-    this.composer = new Composer(
+    this.composer = new FrameBuilder(
       {
         ...{ name: this.name, logSeed: logSeed(control.logId), frameBytes: options.frameBytes },
         ...{ messageBytes: options.messageBytes, now: () => clock.now(), monotonic },
@@ -101,17 +101,24 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
       },
     )
     this.controls = new ControlQueue({
-      ...{ subject: parts.names.controls, control, maxTimestamp: () => this.composer.maxTimestamp },
+      ...{ subject: config.names.controls, control, maxTimestamp: () => this.composer.maxTimestamp },
       onStored: state => this.#controlStored(state),
     })
     this.sender = new Sender({
-      ...{ api, name: this.name, seq: control.seq, window: options.window, deadlineMs: options.deadlineMs, sleep },
+      ...{
+        api,
+        name: this.name,
+        seq: control.seq,
+        maxInFlight: options.maxInFlight,
+        deadlineMs: options.deadlineMs,
+        sleep,
+      },
       monotonic: networkTime,
       next: busy => this.#nextOutgoing(busy),
       onFull: cause => this.#pause(cause),
       onFail: error => this.fail(error),
       onTrouble: error =>
-        parts.logger.warn(
+        config.logger.warn(
           { log: this.name, error },
           'a write has no answer that counts; the stream is asked what became of it',
         ),
@@ -135,7 +142,7 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
   }
 
   async lookAgain(): Promise<void> {
-    const { api, names } = this.parts
+    const { api, names } = this.config
     const control = await readControl(api, names).catch(() => undefined)
     if (control === undefined || this.isClosed) return
     if (control.logId !== this.logId) this.fail(streamGone(this.name, undefined))
@@ -143,7 +150,7 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
   }
 
   /** Tells the world that retention waits for a consumer. */
-  readonly announceHeld = (held: HeldInfo): void => this.announcer.announce('held', held)
+  readonly announceHeld = (held: HeldInfo): void => this.publisher.publishEvent('held', held)
 
   get writableNeedDrain(): boolean {
     return this.backlog.isAboveMark
@@ -156,8 +163,8 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
   }
 
   #encoded(data: In, headers: AcceptOptions['headers']): Uint8Array {
-    const encoded = encodeData(this.parts.options.encoding, data)
-    assertEntryFits(encoded.length + headersBytes(encodeHeaders(headers)), this.parts.options.maxEntryBytes)
+    const encoded = encodeData(this.config.options.encoding, data)
+    assertEntryFits(encoded.length + headersBytes(encodeHeaders(headers)), this.config.options.maxEntryBytes)
     return encoded
   }
 
@@ -204,7 +211,7 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
     this.assertAccepting()
     const { expectedLastIndex, transactionId } = options
     if (expectedLastIndex !== undefined) assertExpected(expectedLastIndex, this.lastIndex)
-    const bytes = batchBytes(entries, this.parts.options.maxBatchBytes)
+    const bytes = batchBytes(entries, this.config.options.maxBatchBytes)
     const firstIndex = this.lastIndex + 1
     if (entries.length > 0) this.lastIndex = this.composer.add(entries, this.lastIndex, transactionId)
     this.backlog.add(bytes)
@@ -241,12 +248,12 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
     return draft && this.#outgoing(draft)
   }
 
-  #outgoing(draft: Draft): Outgoing {
+  #outgoing(draft: PendingFrame): Outgoing {
     let messages: Buffer[] = []
     const end = { next: draft.lastIndex + 1, lastTerm: draft.lastTerm }
     this.sent.push(draft)
     return {
-      ...{ subject: this.parts.names.entries, isControl: false, makesRoom: false },
+      ...{ subject: this.config.names.entries, isControl: false, makesRoom: false },
       count: draft.messages,
       firstIndex: draft.firstIndex,
       build: () => {
@@ -261,7 +268,7 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
     }
   }
 
-  #stored(draft: Draft, messages: readonly Buffer[], last: number): void {
+  #stored(draft: PendingFrame, messages: readonly Buffer[], last: number): void {
     this.sent.shift()
     for (const [at, bytes] of messages.entries()) this.#keep(new Frame(last - messages.length + 1 + at, bytes))
     const lastIndex = Math.min(draft.lastIndex, draft.keptTo)
@@ -269,18 +276,18 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
     const bytes = draft.bytesAbove(0) - draft.bytesAbove(lastIndex)
     this.committedIndex = lastIndex
     this.backlog.remove(bytes)
-    const durationMs = this.parts.clock.monotonic() - draft.startedAt
+    const durationMs = this.config.clock.monotonic() - draft.startedAt
     this.statistics.committed(lastIndex - draft.firstIndex + 1, bytes, durationMs)
     this.settleWaiters()
     this.wakeCursors()
-    this.announcer.announce('commit', { firstIndex: draft.firstIndex, lastIndex, bytes, durationMs })
+    this.publisher.publishEvent('commit', { firstIndex: draft.firstIndex, lastIndex, bytes, durationMs })
     this.#tell(last)
     this.#resumed()
     this.retention?.committed(bytes)
   }
 
   #tell(seq: number): void {
-    this.parts.tell({ log: this.logId, seq, next: this.committedIndex + 1, control: this.control.seq })
+    this.config.tell({ log: this.logId, seq, next: this.committedIndex + 1, control: this.control.seq })
   }
 
   #keep(frame: Frame): void {
@@ -296,7 +303,7 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
     this.controls.setBack()
     this.#pauseAttempt = this.status === 'paused' ? this.#pauseAttempt + 1 : 0
     if (this.status === 'open') this.status = 'paused'
-    this.announcer.announce('pause', { error: this.noRoom(), attempt: this.#pauseAttempt })
+    this.publisher.publishEvent('pause', { error: this.noRoom(), attempt: this.#pauseAttempt })
     if (this.isClosed) this.#giveUpHeld()
     else this.fullStream.refused(this.#pauseAttempt)
   }
@@ -305,7 +312,7 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
     if (this.status !== 'paused') return
     this.fullStream.stop()
     this.status = 'open'
-    this.announcer.announce('resume')
+    this.publisher.publishEvent('resume')
     this.settleWaiters()
   }
 
@@ -329,7 +336,7 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
     if (wasOpen) this.tellEnd(error)
     this.fullStream.stop()
     this.retention?.stop()
-    this.announcer.announce('fail', { error })
+    this.publisher.publishEvent('fail', { error })
   }
 
   /** What was accepted and not committed is not part of the log. */
@@ -359,12 +366,12 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
     if (this.sender.isFull) this.#giveUpHeld()
     try {
       if (this.failure === undefined) await this.sender.idle()
-      await this.parts.release().finally(() => (this.sender.isStopped ? undefined : this.#leave()))
+      await this.config.release().finally(() => (this.sender.isStopped ? undefined : this.#leave()))
     } finally {
       this.status = 'closed'
       this.sender.stop()
       this.wakeCursors()
-      this.announcer.announce('close')
+      this.publisher.publishEvent('close')
     }
   }
 
@@ -401,12 +408,12 @@ export abstract class JetStreamWriting<T, In> extends JetStreamReading<T> implem
     if (index <= this.committedIndex) return Promise.resolve()
     if (this.failure) return Promise.reject(this.failure)
     const isOver = this.status === 'closed' || (index > this.lastIndex && this.isClosed)
-    if (isOver || !Number.isSafeInteger(index)) return Promise.reject(neverComes(index, this))
+    if (isOver || !Number.isSafeInteger(index)) return Promise.reject(unreachableIndex(index, this))
     return this.backlog.commits.wait(index)
   }
 
   durable(index: number): Promise<void> {
-    return index > this.lastIndex ? Promise.reject(neverComes(index, this)) : this.committed(index)
+    return index > this.lastIndex ? Promise.reject(unreachableIndex(index, this)) : this.committed(index)
   }
 
   async sync(): Promise<void> {

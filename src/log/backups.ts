@@ -1,7 +1,6 @@
 import { resolve } from 'node:path'
 import type { BackupOptions } from '../core/backend.js'
-import { logClosed } from '../core/errors.js'
-import { WalError } from '../core/errors.js'
+import { logClosed, WalError } from '../core/errors.js'
 import type { BackupReport } from '../core/types.js'
 import { bareOf } from '../file-system/file-mode.js'
 import { ioError } from '../file-system/io-error.js'

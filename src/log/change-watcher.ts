@@ -1,6 +1,6 @@
 import type { Clock } from '../util/clock.js'
 
-export interface LookoutParts {
+export interface ChangeWatcherConfig {
   clock: Clock
   /** Milliseconds between looks while nothing else tells of changes. */
   pollIntervalMs: number
@@ -18,8 +18,8 @@ const RELAXED_MS = 100
  * Looks when the file system says that something changed, and now and then by itself: file systems on other machines say
  * nothing, and some say it of a part of the changes only. One look at a time.
  */
-export class Lookout {
-  readonly #parts: LookoutParts
+export class ChangeWatcher {
+  readonly #config: ChangeWatcherConfig
   /** The last change was noticed because somebody told of it. */
   #isTold = false
   #looking: Promise<void> | undefined
@@ -27,8 +27,8 @@ export class Lookout {
   #cancel: (() => void) | undefined
   #stopped = false
 
-  constructor(parts: LookoutParts) {
-    this.#parts = parts
+  constructor(config: ChangeWatcherConfig) {
+    this.#config = config
     this.#sleep()
   }
 
@@ -67,7 +67,7 @@ export class Lookout {
     do {
       const isFirst = !this.#again
       this.#again = false
-      if (await this.#parts.look(closely || !isFirst)) this.#isTold = told
+      if (await this.#config.look(closely || !isFirst)) this.#isTold = told
     } while (this.#again && !this.#stopped)
     this.#looking = undefined
     this.#sleep()
@@ -75,7 +75,7 @@ export class Lookout {
 
   #sleep(): void {
     if (this.#stopped) return
-    const { clock, pollIntervalMs } = this.#parts
+    const { clock, pollIntervalMs } = this.#config
     const delayMs = this.#isTold ? Math.max(RELAXED_MS, pollIntervalMs) : pollIntervalMs
     this.#cancel = clock.setTimer(() => void this.#run({ told: false, closely: false }), delayMs)
   }

@@ -1,11 +1,11 @@
 import { type Channel, channel } from 'node:diagnostics_channel'
-import type { ClockStepInfo, HealedInfo, HeldInfo, WalEvents } from '../core/types.js'
+import type { ClockStepInfo, FallbackReadInfo, HeldInfo, WalEvents } from '../core/types.js'
 
 /** What a log announces, by the name of the event. */
 export interface LogEvents extends WalEvents {
   clock: [ClockStepInfo]
   held: [HeldInfo]
-  healed: [HealedInfo]
+  fallbackRead: [FallbackReadInfo]
 }
 export type ChannelName = keyof LogEvents | 'sync' | 'recovery'
 
@@ -20,7 +20,7 @@ export const channels: Readonly<Record<ChannelName, Channel>> = {
   truncate: channel('walrus:truncate'),
   clock: channel('walrus:clock'),
   held: channel('walrus:held'),
-  healed: channel('walrus:healed'),
+  fallbackRead: channel('walrus:fallback-read'),
   pause: channel('walrus:pause'),
   resume: channel('walrus:resume'),
   fail: channel('walrus:fail'),

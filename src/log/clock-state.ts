@@ -17,7 +17,7 @@ export interface ClockStep {
 }
 
 /** What a log that goes by ages remembers of the time of day from one opening to the next. */
-export interface ClockNote {
+export interface ClockState {
   /** The time of day when this was written, in milliseconds since the Unix epoch. */
   wall: number
   openings: number
@@ -32,7 +32,7 @@ const NUMBERS = ['beforeId', 'ms', 'never', 'opening', 'wall'] as const
  * Keeps that note in the file `clock`: JSON in a slot of a two-slot file. Never synced and never evidence; without it time in which the
  * log was closed counts later, not sooner. One call at a time.
  */
-export class ClockNoteFile {
+export class ClockStateFile {
   readonly #fs: FileSystem
   readonly #path: string
   #file: TwoSlotFile | undefined
@@ -43,12 +43,12 @@ export class ClockNoteFile {
   }
 
   /** The note that is there; undefined for none that can be read. */
-  async read(): Promise<ClockNote | undefined> {
+  async read(): Promise<ClockState | undefined> {
     const found = await TwoSlotFile.read(this.#fs, this.#path, MAGIC)
     return found.kind === 'ok' ? decode(Buffer.from(found.payload)) : undefined
   }
 
-  async write(note: ClockNote): Promise<void> {
+  async write(note: ClockState): Promise<void> {
     const payload = Buffer.from(JSON.stringify(note))
     if (this.#file !== undefined) return this.#file.write(payload, { sync: false })
     this.#file = await this.#open(payload)
@@ -72,9 +72,9 @@ export class ClockNoteFile {
   }
 }
 
-function decode(payload: Buffer): ClockNote | undefined {
+function decode(payload: Buffer): ClockState | undefined {
   try {
-    const note = JSON.parse(payload.toString('utf8')) as ClockNote
+    const note = JSON.parse(payload.toString('utf8')) as ClockState
     const isNote = [note.wall, note.openings, ...note.steps.flatMap(step => NUMBERS.map(name => step[name]))]
     return isNote.every(Number.isFinite) ? note : undefined
   } catch {

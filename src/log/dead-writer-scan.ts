@@ -6,7 +6,7 @@ import type { FollowView } from '../segments/follower/view.js'
 import { LOCK_NAME } from '../segments/model/name.js'
 import type { Clock } from '../util/clock.js'
 
-export interface AbandonedParts {
+export interface DeadWriterScanConfig {
   fs: FileSystem
   clock: Clock
   directory: string
@@ -23,8 +23,8 @@ const QUIET_MS = 2000
  * What a writer that was killed has left behind its last mark: at most ten milliseconds of a busy log, which can be thousands of
  * entries. A living writer will publish it, and alone knows whether it was acknowledged; so nothing is looked for beside one.
  */
-export class Abandoned {
-  readonly #parts: AbandonedParts
+export class DeadWriterScan {
+  readonly #config: DeadWriterScanConfig
   /** All that can be found behind this view was found. */
   #settledFor: FollowView | undefined
   #behind = 0
@@ -33,9 +33,9 @@ export class Abandoned {
   #changedAt: number
   #nextCheckAt: number
 
-  constructor(parts: AbandonedParts) {
-    this.#parts = parts
-    this.#changedAt = this.#nextCheckAt = parts.clock.monotonic()
+  constructor(config: DeadWriterScanConfig) {
+    this.#config = config
+    this.#changedAt = this.#nextCheckAt = config.clock.monotonic()
   }
 
   /** Entries that seem to be there behind this view and are not shown, because nothing shows them to be on the device. */
@@ -45,17 +45,17 @@ export class Abandoned {
 
   /** The writer has published something. */
   changed(): void {
-    this.#changedAt = this.#parts.clock.monotonic()
+    this.#changedAt = this.#config.clock.monotonic()
     this.#nextCheckAt = this.#changedAt + CHECK_MS
   }
 
   /** The end that may be shown beyond that of `view`, if it is time to look for it and nobody writes. `now`: it is time. */
   async look(view: FollowView, now = false): Promise<CommitsEnd | undefined> {
-    const at = this.#parts.clock.monotonic()
+    const at = this.#config.clock.monotonic()
     if (this.#settledFor === view || (!now && at < this.#nextCheckAt)) return undefined
     this.#nextCheckAt = at + CHECK_MS
     if (await this.#isWritten(at)) return undefined
-    const { fs, format } = this.#parts
+    const { fs, format } = this.#config
     const { shown, lastIndexSeen, reason } = await findUnpublished(fs, format, view)
     if (shown !== undefined && shown.lastIndex > view.lastIndex) return shown
     this.#settledFor = view
@@ -64,14 +64,14 @@ export class Abandoned {
   }
 
   async #isWritten(now: number): Promise<boolean> {
-    const { fs, directory } = this.#parts
+    const { fs, directory } = this.#config
     const isLocked = await fs.isLocked?.(`${directory}/${LOCK_NAME}`)
     this.isEarly = isLocked === undefined && now - this.#changedAt < QUIET_MS
     return isLocked ?? this.isEarly
   }
 
   #note(behind: number, reason: unknown): void {
-    const { logger, directory } = this.#parts
+    const { logger, directory } = this.#config
     this.#behind = Math.max(0, behind)
     if (this.#behind === 0) return
     const message =

@@ -1,6 +1,6 @@
 import type { EventEmitter } from 'node:events'
 import type { Logger, WalEvents } from '../core/types.js'
-import { emitApart } from '../util/emit.js'
+import { emitIsolated } from '../util/emit.js'
 import { nextTick } from '../util/timers.js'
 import { type ChannelName, channels, type LogEvents } from './channels.js'
 import { logEvent } from './event-lines.js'
@@ -10,7 +10,7 @@ import { logEvent } from './event-lines.js'
  * after the promises of what they are told about have settled, each on its own: what one throws is an uncaught exception of the
  * program, and neither the log nor another listener sees it.
  */
-export class Announcer {
+export class EventPublisher {
   readonly #events: EventEmitter<WalEvents>
   readonly #directory: string
   readonly #logger: Logger | undefined
@@ -22,13 +22,13 @@ export class Announcer {
     this.#logger = logger
   }
 
-  announce<K extends keyof LogEvents>(name: K, ...payload: LogEvents[K]): void {
+  publishEvent<K extends keyof LogEvents>(name: K, ...payload: LogEvents[K]): void {
     if (this.#logger !== undefined) logEvent(this.#logger, this.#directory, name, payload[0])
     const listening = this.#events.listenerCount(name) > 0
     const diagnostics = channels[name]
     if (!listening && !diagnostics.hasSubscribers) return
     nextTick(() => {
-      emitApart(this.#events, name, payload)
+      emitIsolated(this.#events, name, payload)
       this.#publish(name, payload[0])
     })
   }

@@ -1,20 +1,20 @@
 import type { EventEmitter } from 'node:events'
-import type { Places } from '../codec/metadata/segment-index.js'
+import type { SparseIndex } from '../codec/metadata/segment-index.js'
 import type {
   AcceptBatchOptions,
   AcceptOptions,
   BackupOptions,
   CursorOptions,
+  LogBackend,
   LogCursor,
   LogStatus,
   LogSupport,
   RetentionHold,
-  StoredLog,
 } from '../core/backend.js'
 import { SUPPORTS_ALL } from '../core/capabilities.js'
-import { logClosed } from '../core/errors.js'
 import { EndListeners } from '../core/end-listeners.js'
 import type { WalError } from '../core/errors.js'
+import { logClosed } from '../core/errors.js'
 import { loggerOf, type ResolvedOptions } from '../core/options.js'
 import type { Sizes } from '../core/tuning.js'
 import type {
@@ -36,23 +36,23 @@ import type { Segment } from '../segments/model/segment.js'
 import type { SegmentStore } from '../segments/writing/segment-store.js'
 import type { Clock } from '../util/clock.js'
 import { Backups } from './backups.js'
-import { Announcer } from './event-publisher.js'
-import { IndexKeeper } from './index-writer.js'
+import { EventPublisher } from './event-publisher.js'
+import { IndexWriter } from './index-writer.js'
 import { DecodedReads } from './reading/decoded-reads.js'
-import { neverComes } from './reading/errors.js'
+import { unreachableIndex } from './reading/errors.js'
 import { type ReadableState, ReadSide } from './reading/read-side.js'
 import { ReverseCursor } from './reading/reverse-cursor.js'
 import { startOf } from './reading/seek.js'
 import { CopySource } from './replicas/copy-source.js'
 import type { ReplicaWait } from './replicas/replicas.js'
-import { RetentionKeeper } from './retention-manager.js'
+import { RetentionManager } from './retention-manager.js'
 import { startRotation } from './rotation.js'
 import { openAges } from './segment-age.js'
 import { AheadWaits } from './writing/ahead-waits.js'
 import type { PendingCommit } from './writing/pending-commit.js'
 import { type TakeBack, WriteSide } from './writing/write-side.js'
 
-export interface FileLogParts<In, Out> {
+export interface FileLogConfig<In, Out> {
   fs: FileSystem
   clock: Clock
   store: SegmentStore
@@ -69,12 +69,12 @@ export interface FileLogParts<In, Out> {
 }
 
 /** A log in a directory of this machine. */
-export class FileLog<In, Out> implements StoredLog<Out, In>, ReadableState {
+export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
   readonly name: string
   readonly directory: string
   readonly supports: LogSupport
   readonly events: EventEmitter<WalEvents>
-  readonly announcer: Announcer
+  readonly publisher: EventPublisher
   readonly #store: SegmentStore
   readonly #writing: WriteSide<In>
   readonly #side: ReadSide
@@ -88,15 +88,15 @@ export class FileLog<In, Out> implements StoredLog<Out, In>, ReadableState {
   readonly #logger: Logger
   readonly #release: () => Promise<void>
   readonly #stopRotation: () => void
-  readonly #retention: RetentionKeeper
+  readonly #retention: RetentionManager
   readonly #backups: Backups
   readonly copySource: CopySource
-  readonly #indexes: IndexKeeper
+  readonly #indexes: IndexWriter
   #ended = false
   #closing: Promise<void> | undefined
 
-  constructor(parts: FileLogParts<In, Out>) {
-    const { fs, clock, store, options, tuning, release, events, sealedByOpening = false, listedUpTo = 0 } = parts
+  constructor(config: FileLogConfig<In, Out>) {
+    const { fs, clock, store, options, tuning, release, events, sealedByOpening = false, listedUpTo = 0 } = config
     this.name = this.directory = store.directory
     this.events = events
     this.#store = store
@@ -107,14 +107,14 @@ export class FileLog<In, Out> implements StoredLog<Out, In>, ReadableState {
     this.#release = release
     this.#logger = options.logger
     this.#syncIsLax = options.sync.kind === 'never'
-    this.announcer = new Announcer(events, store.directory, loggerOf(options))
+    this.publisher = new EventPublisher(events, store.directory, loggerOf(options))
     this.#side = new ReadSide(fs, this, options.readCacheBytes)
     this.#reads = new DecodedReads(this.#side, options.encoding as Encoding<never, Out>)
-    const ages = openAges({ fs, clock, store, options, announcer: this.announcer, sealedByOpening })
+    const ages = openAges({ fs, clock, store, options, publisher: this.publisher, sealedByOpening })
     this.#writing = new WriteSide<In>({
       store,
       clock,
-      announcer: this.announcer,
+      publisher: this.publisher,
       encoding: options.encoding,
       options: options as ResolvedOptions<never, unknown>,
       tuning,
@@ -130,14 +130,14 @@ export class FileLog<In, Out> implements StoredLog<Out, In>, ReadableState {
       pendingCommitOf: index => this.#writing.pendingCommitOf(index),
       onceChanged: callback => this.#side.onceChanged(callback),
     })
-    this.#retention = new RetentionKeeper(options.retention, {
+    this.#retention = new RetentionManager(options.retention, {
       ...{ clock, ages, logger: options.logger, directory: store.directory },
       segments: () => store.segments,
       remove: choose => this.#retire(choose),
       freeBytes: async () => fs.freeBytes?.(store.directory),
-      announce: held => this.announcer.announce('held', held),
+      publishEvent: held => this.publisher.publishEvent('held', held),
     })
-    this.#indexes = new IndexKeeper({ fs, store, tables: this.#side.tables, logger: options.logger, listedUpTo })
+    this.#indexes = new IndexWriter({ fs, store, tables: this.#side.tables, logger: options.logger, listedUpTo })
     const pin = () => this.#retention.pin(this.firstIndex)
     this.#backups = new Backups({ fs, clock, writing: this.#writing, pin })
     this.copySource = new CopySource({
@@ -249,14 +249,14 @@ export class FileLog<In, Out> implements StoredLog<Out, In>, ReadableState {
   }
 
   async replicated(index: number, wait?: ReplicaWait): Promise<void> {
-    if (index > this.lastIndex) throw neverComes(index, this)
+    if (index > this.lastIndex) throw unreachableIndex(index, this)
     await this.#stored(index)
     await this.copySource.replicas.reached(index, wait)
   }
 
   async durable(index: number): Promise<void> {
     if (index <= this.durableIndex) return
-    if (index > this.lastIndex) throw neverComes(index, this)
+    if (index > this.lastIndex) throw unreachableIndex(index, this)
     await this.#stored(index)
     if (index > this.durableIndex) await this.#writing.syncWritten()
   }
@@ -331,7 +331,11 @@ export class FileLog<In, Out> implements StoredLog<Out, In>, ReadableState {
   truncateBefore(index: number): Promise<void> {
     return this.#writing.truncateBefore(index, removed => {
       this.#removed(removed)
-      this.announcer.announce('truncate', { firstIndex: this.firstIndex, lastIndex: this.lastIndex, side: 'before' })
+      this.publisher.publishEvent('truncate', {
+        firstIndex: this.firstIndex,
+        lastIndex: this.lastIndex,
+        side: 'before',
+      })
     })
   }
 
@@ -363,14 +367,14 @@ export class FileLog<In, Out> implements StoredLog<Out, In>, ReadableState {
         this.#side.recent.clear()
         this.#removed(removed)
         for (const cursor of this.#reads.cursors) cursor.forgetRead()
-        this.announcer.announce('truncate', { firstIndex: this.#store.firstIndex, lastIndex, side })
+        this.publisher.publishEvent('truncate', { firstIndex: this.#store.firstIndex, lastIndex, side })
       },
     }
   }
 
   #removed(segments: readonly Segment[], reason: 'retention' | 'truncate' = 'truncate'): void {
     this.#side.forget(segments)
-    for (const segment of segments) this.announcer.announce('remove', { segment: segment.info(), reason })
+    for (const segment of segments) this.publisher.publishEvent('remove', { segment: segment.info(), reason })
     this.#side.changed()
   }
 
@@ -425,11 +429,11 @@ export class FileLog<In, Out> implements StoredLog<Out, In>, ReadableState {
           this.#logger.warn({ directory: this.directory, error }, 'closing the log did not leave everything in order')
       }
     }
-    this.announcer.announce('close')
+    this.publisher.publishEvent('close')
     if (first !== undefined) throw first
   }
 
-  onRead(segment: Segment, places: Places): void {
+  onRead(segment: Segment, places: SparseIndex): void {
     if (this.status === 'open') this.#indexes.add(segment, places)
   }
 

@@ -1,11 +1,10 @@
 import type { EventEmitter } from 'node:events'
-import { decodeManifest, MANIFEST_MAGIC, type Mark } from '../codec/metadata/manifest.js'
+import { type DurableWatermark, decodeManifest, MANIFEST_MAGIC } from '../codec/metadata/manifest.js'
 import type { Epoch, Format } from '../codec/record/format.js'
 import type { CursorOptions, LogCursor, LogHistory, LogStatus, ReadableLog } from '../core/backend.js'
 import { SUPPORTS_ALL } from '../core/capabilities.js'
-import { logClosed } from '../core/errors.js'
 import { EndListeners } from '../core/end-listeners.js'
-import { WalError } from '../core/errors.js'
+import { logClosed, WalError } from '../core/errors.js'
 import { loggerOf } from '../core/options.js'
 import type { Encoding, Entry, Logger, SegmentInfo, WalEvents, WalStats } from '../core/types.js'
 import { isMissing } from '../file-system/errno.js'
@@ -13,7 +12,6 @@ import { ioError } from '../file-system/io-error.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { readManifest } from '../segments/catalog/load.js'
-import { asItStays } from '../segments/follower/view.js'
 import { lastIndexWritten } from '../segments/follower/unpublished.js'
 import {
   adoptSegments,
@@ -23,24 +21,25 @@ import {
   loadFollowView,
   NewerMissing,
   takePublished,
+  toPermanentError,
 } from '../segments/follower/view.js'
 import { EpochHistory } from '../segments/model/epoch.js'
-import { MANIFEST_NAME, MARK_NAME } from '../segments/model/name.js'
+import { MANIFEST_NAME, WATERMARK_NAME } from '../segments/model/name.js'
 import type { Segment } from '../segments/model/segment.js'
 import { readEpochs } from '../segments/reading/epoch-trail.js'
 import { ScanFailure } from '../segments/reading/scan.js'
 import type { Clock } from '../util/clock.js'
-import { Lookout } from './change-watcher.js'
-import { Abandoned } from './dead-writer-scan.js'
-import { Announcer } from './event-publisher.js'
+import { ChangeWatcher } from './change-watcher.js'
+import { DeadWriterScan } from './dead-writer-scan.js'
+import { EventPublisher } from './event-publisher.js'
 import { DecodedReads } from './reading/decoded-reads.js'
 import { type ReadableState, ReadSide } from './reading/read-side.js'
 import { ReverseCursor } from './reading/reverse-cursor.js'
 import { startOf } from './reading/seek.js'
-import { Glance } from './watermark-poller.js'
+import { WatermarkPoller } from './watermark-poller.js'
 import { CommitStatistics } from './writing/statistics.js'
 
-export interface FollowLogParts<Out> {
+export interface FollowLogConfig<Out> {
   fs: FileSystem
   clock: Clock
   directory: string
@@ -77,39 +76,39 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   readonly supports = SUPPORTS_ALL
   readonly events: EventEmitter<WalEvents>
   readonly format: Format
-  readonly #parts: FollowLogParts<Out>
-  readonly #announcer: Announcer
+  readonly #config: FollowLogConfig<Out>
+  readonly #publisher: EventPublisher
   readonly #side: ReadSide
-  readonly #lookout: Lookout
+  readonly #watcher: ChangeWatcher
   readonly #reads: DecodedReads<Out>
   readonly #endListeners = new EndListeners(() => this.#failure)
   readonly #watches = new Map<string, () => void>()
-  readonly #abandoned: Abandoned
+  readonly #deadWriterScan: DeadWriterScan
   #view: FollowView
   #history: EpochHistory
   #status: LogStatus = 'open'
   #failure: WalError | undefined
   #troubleSince: number | undefined
-  readonly #glance: Glance
+  readonly #poller: WatermarkPoller
   /** See `told`. */
-  #told: Mark | undefined
+  #told: DurableWatermark | undefined
   #closing: Promise<void> | undefined
 
-  constructor(parts: FollowLogParts<Out>) {
-    const { fs, clock, directory, events, format, pollIntervalMs, view } = parts
-    this.#parts = parts
+  constructor(config: FollowLogConfig<Out>) {
+    const { fs, clock, directory, events, format, pollIntervalMs, view } = config
+    this.#config = config
     this.name = this.directory = directory
     this.events = events
     this.format = format
     this.#view = view
     this.#history = this.#historyOf(view)
-    this.#announcer = new Announcer(events, directory, loggerOf(parts))
-    this.#abandoned = new Abandoned(parts)
-    this.#glance = new Glance(fs, this.#path(MARK_NAME))
-    this.#side = new ReadSide(fs, this, parts.readCacheBytes)
-    this.#reads = new DecodedReads(this.#side, parts.encoding)
-    this.#lookout = new Lookout({ clock, pollIntervalMs, look: closely => this.#look(closely) })
-    this.#lookout.tell()
+    this.#publisher = new EventPublisher(events, directory, loggerOf(config))
+    this.#deadWriterScan = new DeadWriterScan(config)
+    this.#poller = new WatermarkPoller(fs, this.#path(WATERMARK_NAME))
+    this.#side = new ReadSide(fs, this, config.readCacheBytes)
+    this.#reads = new DecodedReads(this.#side, config.encoding)
+    this.#watcher = new ChangeWatcher({ clock, pollIntervalMs, look: closely => this.#look(closely) })
+    this.#watcher.tell()
   }
 
   // ---- where the log stands
@@ -156,7 +155,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   }
 
   #historyOf({ epochs }: FollowView): EpochHistory {
-    const { fs, format } = this.#parts
+    const { fs, format } = this.#config
     return new EpochHistory(epochs, () => readEpochs(fs, format, this.segments))
   }
 
@@ -211,13 +210,13 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#side.forget([segment])
     if (attempt === READ_ATTEMPTS - 1) this.#side.readDirectly(segment)
     await this.#pause(attempt * READ_DELAY_MS)
-    await this.#lookout.look()
+    await this.#watcher.look()
     return !this.isClosed
   }
 
   #pause(delayMs: number): Promise<void> {
     return new Promise(resolve => {
-      this.#parts.clock.setTimer(resolve, delayMs, { keepAlive: true })
+      this.#config.clock.setTimer(resolve, delayMs, { keepAlive: true })
     })
   }
 
@@ -236,18 +235,18 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
       usedBytes: this.segments.reduce((sum, { end }) => sum + end.offset, 0),
       cursors: this.#reads.cursors.size,
       io: 'buffered',
-      behind: this.#abandoned.behind(this.#view),
+      unconfirmedEntries: this.#deadWriterScan.behind(this.#view),
     }
   }
 
   /** Looks at the writer's files now; resolves once what they say is known here. */
   refresh(): Promise<void> {
-    return this.#lookout.look()
+    return this.#watcher.look()
   }
 
   /** The last index that is whole in the files, shown or not; see `settle`. */
   lastIndexWritten(): Promise<number> {
-    return lastIndexWritten(this.#parts.fs, this.format, this.#view)
+    return lastIndexWritten(this.#config.fs, this.format, this.#view)
   }
 
   /**
@@ -257,25 +256,25 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   async settle(): Promise<boolean> {
     await this.refresh()
     await this.#goBeyond(true).catch(error => this.#note(error))
-    return this.#abandoned.isEarly
+    return this.#deadWriterScan.isEarly
   }
 
   /**
    * The files are written in this process, and durable up to here. Then nothing has to be read to know it, hundreds of times a second, and
    * the mark is not watched any more.
    */
-  told(mark: Mark): void {
+  told(mark: DurableWatermark): void {
     this.#told = mark
-    this.#unwatch(this.#path(MARK_NAME))
-    this.#lookout.relax()
+    this.#unwatch(this.#path(WATERMARK_NAME))
+    this.#watcher.relax()
     if (isAdvance(mark, this.#view)) this.#takeTold()
-    else this.#lookout.tell()
+    else this.#watcher.tell()
   }
 
   #takeTold(): boolean {
     const mark = this.#told
     if (mark === undefined || !isAdvance(mark, this.#view) || !this.#advance(mark)) return false
-    this.#abandoned.changed()
+    this.#deadWriterScan.changed()
     return true
   }
 
@@ -288,13 +287,13 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#status = 'closing'
     for (const stop of this.#watches.values()) stop()
     this.#endListeners.tell()
-    await this.#lookout.stop()
+    await this.#watcher.stop()
     this.#side.close()
     try {
-      await this.#parts.release()
+      await this.#config.release()
     } finally {
       this.#status = 'closed'
-      this.#announcer.announce('close')
+      this.#publisher.publishEvent('close')
     }
   }
 
@@ -304,10 +303,10 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   async #look(closely: boolean): Promise<boolean> {
     this.#watchAll()
     try {
-      const isClose = closely || this.#troubleSince !== undefined || (await this.#glance.mayHaveChanged())
+      const isClose = closely || this.#troubleSince !== undefined || (await this.#poller.mayHaveChanged())
       const changed = isClose && (await this.#catchUp())
       this.#troubleSince = undefined
-      if (changed) this.#abandoned.changed()
+      if (changed) this.#deadWriterScan.changed()
       return this.#takeTold() || changed || (await this.#goBeyond(false))
     } catch (error) {
       this.#note(error)
@@ -317,13 +316,13 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
 
   async #catchUp(): Promise<boolean> {
     const [manifest, mark] = await Promise.all([
-      TwoSlotFile.read(this.#parts.fs, this.#path(MANIFEST_NAME), MANIFEST_MAGIC),
-      this.#glance.read(),
+      TwoSlotFile.read(this.#config.fs, this.#path(MANIFEST_NAME), MANIFEST_MAGIC),
+      this.#poller.read(),
     ])
     if (manifest.kind === 'missing') throw gone(this.directory)
     const known = JSON.stringify(this.#view.manifest)
     const isSame = manifest.kind === 'ok' && JSON.stringify(decodeManifest(Buffer.from(manifest.payload))) === known
-    const seen = this.#glance.saw(mark)
+    const seen = this.#poller.saw(mark)
     if (!isSame || (seen !== undefined && !isAdvance(seen, this.#view))) return this.#reload()
     return seen !== undefined && this.#advance(seen)
   }
@@ -331,7 +330,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   /** Shows what a writer that is gone has written and not published. */
   async #goBeyond(now: boolean): Promise<boolean> {
     const view = this.#view
-    const end = this.isClosed ? undefined : await this.#abandoned.look(view, now)
+    const end = this.isClosed ? undefined : await this.#deadWriterScan.look(view, now)
     // Somebody who wrote meanwhile has published something, and more than was found.
     if (end === undefined || view !== this.#view) return false
     this.#advance({ offset: end.offset, index: end.lastIndex })
@@ -341,14 +340,14 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   }
 
   /** The mark moved on in the newest segment. */
-  #advance({ offset, index }: Pick<Mark, 'offset' | 'index'>): boolean {
+  #advance({ offset, index }: Pick<DurableWatermark, 'offset' | 'index'>): boolean {
     const view = this.#view
     const active = view.segments.at(-1)!
     if (index <= view.lastIndex || this.isClosed) return false
     const bytes = offset - active.end.offset
     active.end = { ...active.end, offset: Math.max(offset, active.end.offset), lastIndex: index }
     this.#view = { ...view, lastIndex: index }
-    this.#announcer.announce('commit', { firstIndex: view.lastIndex + 1, lastIndex: index, bytes })
+    this.#publisher.publishEvent('commit', { firstIndex: view.lastIndex + 1, lastIndex: index, bytes })
     this.#side.changed()
     return true
   }
@@ -357,7 +356,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   async #reload(): Promise<boolean> {
     for (let attempt = 1; ; attempt++) {
       try {
-        const { fs } = this.#parts
+        const { fs } = this.#config
         const manifest = await readManifest(fs, this.directory)
         const view = await loadFollowView(fs, this.directory, this.format, manifest)
         await takePublished(fs, this.directory, this.#view, view)
@@ -386,10 +385,10 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
       this.#takeBack(common, old.lastIndex)
     }
     if (fresh.firstIndex > old.firstIndex)
-      this.#announcer.announce('truncate', { firstIndex: fresh.firstIndex, lastIndex, side: 'before' })
+      this.#publisher.publishEvent('truncate', { firstIndex: fresh.firstIndex, lastIndex, side: 'before' })
     const firstNew = Math.max(cut + 1, fresh.firstIndex)
     if (lastIndex >= firstNew)
-      this.#announcer.announce('commit', { firstIndex: firstNew, lastIndex, bytes: grownBy(old, segments) })
+      this.#publisher.publishEvent('commit', { firstIndex: firstNew, lastIndex, bytes: grownBy(old, segments) })
     this.#side.changed()
     return lastIndex !== old.lastIndex || fresh.firstIndex !== old.firstIndex || gone.length > 0
   }
@@ -401,14 +400,14 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
       if (cursor.nextIndex <= lastIndex + 1) cursor.takenBack(index, isReset ? 0 : index)
     }
     const side = isReset ? 'reset' : 'after'
-    this.#announcer.announce('truncate', { firstIndex: this.firstIndex, lastIndex: index, side })
+    this.#publisher.publishEvent('truncate', { firstIndex: this.firstIndex, lastIndex: index, side })
   }
 
   // ---- trouble
 
   /** What cannot be read now may be readable soon; what cannot for long, or never, ends the following. */
   #note(error: unknown): void {
-    const { clock, logger } = this.#parts
+    const { clock, logger } = this.#config
     const isNew = this.#troubleSince === undefined
     this.#troubleSince ??= clock.monotonic()
     const isFinal = error instanceof WalError && (FINAL.has(error.code) || error.kind === 'foreign')
@@ -424,27 +423,27 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#failure = asWalError(error, this.directory)
     this.#status = 'failed'
     logger.error({ directory: this.directory, error }, 'the log can no longer be followed')
-    this.#announcer.announce('fail', { error: this.#failure })
+    this.#publisher.publishEvent('fail', { error: this.#failure })
     this.#endListeners.tell()
     this.#side.changed()
-    void this.#lookout.stop()
+    void this.#watcher.stop()
   }
 
   // ---- being told of changes
 
   #watchAll(): void {
-    if (this.#told === undefined) this.#watch(this.#path(MARK_NAME))
+    if (this.#told === undefined) this.#watch(this.#path(WATERMARK_NAME))
     this.#watch(this.#path(MANIFEST_NAME))
   }
 
   #watch(path: string): void {
-    const { fs } = this.#parts
+    const { fs } = this.#config
     if (fs.watch === undefined || this.#watches.has(path) || this.isClosed) return
     try {
       const stop = fs.watch(path, replaced => {
         if (replaced) this.#unwatch(path)
         if (replaced) this.#watch(path)
-        this.#lookout.tell()
+        this.#watcher.tell()
       })
       this.#watches.set(path, stop)
     } catch {
@@ -488,7 +487,7 @@ function gone(directory: string): WalError {
 }
 
 function asWalError(error: unknown, directory: string): WalError {
-  const cause = asItStays(directory, error)
+  const cause = toPermanentError(directory, error)
   const explained = ioError('following', directory, cause)
   return explained instanceof WalError ? explained : new WalError('WAL_IO', `${String(explained)}`, { cause })
 }

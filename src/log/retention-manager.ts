@@ -4,7 +4,7 @@ import type { HeldInfo, Logger, WalStats } from '../core/types.js'
 import type { Segment } from '../segments/model/segment.js'
 import type { Clock } from '../util/clock.js'
 import { decideRetention, expiredSegments, heldBytesOf, type RetentionDecision } from './retention.js'
-import type { LivedTime } from './segment-age.js'
+import type { SegmentAgeTracker } from './segment-age.js'
 
 export interface RetentionHost {
   clock: Clock
@@ -19,9 +19,9 @@ export interface RetentionHost {
   /** Bytes that the disk has left; undefined where that cannot be told. */
   freeBytes?: () => Promise<number | undefined>
   /** Tells the world what a consumer is waited for, and before it is overtaken. */
-  announce?: (held: HeldInfo) => void
+  publishEvent?: (held: HeldInfo) => void
   /** Absent where nothing goes by age. */
-  ages?: LivedTime | undefined
+  ages?: SegmentAgeTracker | undefined
 }
 
 /** Looked at this often when nothing is known to be due: consumers move on, and an archive comes back. */
@@ -33,7 +33,7 @@ const SHORTEST_MS = 10
  * Removes old segments by itself: at rotation and by its own timer. Holds what it knows of those who are to be waited for; what goes
  * is decided by log/retention.ts.
  */
-export class RetentionKeeper {
+export class RetentionManager {
   readonly #options: ResolvedRetention | undefined
   readonly #host: RetentionHost
   readonly #holds = new Map<RetentionHold, { toldBytes: number }>()
@@ -199,14 +199,14 @@ export class RetentionKeeper {
   }
 
   #tell(hold: RetentionHold, heldBytes: number): void {
-    const { logger, directory, announce } = this.#host
+    const { logger, directory, publishEvent } = this.#host
     const held = { heldBytes, maxHeldBytes: this.#maxHeldBytes }
     const message =
       heldBytes > held.maxHeldBytes
         ? 'a consumer is overtaken by retention'
         : 'retention keeps segments that a consumer has yet to read'
     logger.warn({ directory, consumer: hold.name, ...held }, message)
-    announce?.({ consumer: hold.name ?? '', ...held })
+    publishEvent?.({ consumer: hold.name ?? '', ...held })
     hold.onHeld?.(held)
   }
 

@@ -4,8 +4,8 @@ import { ioError } from '../file-system/io-error.js'
 import type { Segment } from '../segments/model/segment.js'
 import { PublishDeclined } from '../segments/writing/publish.js'
 import type { Clock } from '../util/clock.js'
-import type { LivedTime } from './segment-age.js'
-import type { Admission } from './writing/commit-builder.js'
+import type { SegmentAgeTracker } from './segment-age.js'
+import type { CommitBuilder } from './writing/commit-builder.js'
 import type { Committer } from './writing/committer.js'
 
 export interface RotationHost {
@@ -13,7 +13,7 @@ export interface RotationHost {
   events: EventEmitter<WalEvents>
   active: () => Segment
   /** Absent where nothing goes by age. */
-  ages: LivedTime | undefined
+  ages: SegmentAgeTracker | undefined
   rotate: () => Promise<unknown>
 }
 
@@ -80,13 +80,13 @@ function rotateByTrigger(trigger: Trigger | AsyncIterable<unknown>, rotate: () =
  */
 export async function rotateWherePossible(
   committer: Pick<Committer, 'rotate' | 'store'>,
-  admission: Pick<Admission, 'rotate'>,
+  builder: Pick<CommitBuilder, 'rotate'>,
 ): Promise<Segment | undefined> {
   try {
     return (await committer.rotate())?.sealed
   } catch (error) {
     if (!(error instanceof PublishDeclined)) throw error
-    admission.rotate()
+    builder.rotate()
     throw ioError('beginning a segment in', committer.store.directory, error.cause)
   }
 }

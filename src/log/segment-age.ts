@@ -3,8 +3,8 @@ import type { ClockStepInfo, Logger, WalStats } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
 import type { Segment } from '../segments/model/segment.js'
 import type { Clock } from '../util/clock.js'
-import { type ClockNote, ClockNoteFile, type ClockStep } from './clock-state.js'
-import type { Announcer } from './event-publisher.js'
+import { type ClockState, ClockStateFile, type ClockStep } from './clock-state.js'
+import type { EventPublisher } from './event-publisher.js'
 
 /** Where anything goes by age. */
 export function openAges(parts: {
@@ -12,20 +12,20 @@ export function openAges(parts: {
   clock: Clock
   store: { directory: string; segments: readonly Segment[] }
   options: Pick<ResolvedOptions<never, unknown>, 'rotation' | 'retention' | 'logger'>
-  announcer: Announcer
+  publisher: EventPublisher
   sealedByOpening: boolean
-}): LivedTime | undefined {
-  const { fs, clock, store, options, announcer, sealedByOpening } = parts
+}): SegmentAgeTracker | undefined {
+  const { fs, clock, store, options, publisher, sealedByOpening } = parts
   const { rotation, retention, logger } = options
   const limit = retention?.limits.maxAgeMs ?? Number.POSITIVE_INFINITY
   if (rotation.maxAgeMs === undefined && limit === Number.POSITIVE_INFINITY) return undefined
   const { directory } = store
-  const announce = (step: ClockStepInfo) => announcer.announce('clock', step)
-  const given = { fs, clock, directory, logger, maxAgeMs: limit, segments: () => store.segments, announce }
-  return new LivedTime(given, { sealedByOpening })
+  const publishEvent = (step: ClockStepInfo) => publisher.publishEvent('clock', step)
+  const given = { fs, clock, directory, logger, maxAgeMs: limit, segments: () => store.segments, publishEvent }
+  return new SegmentAgeTracker(given, { sealedByOpening })
 }
 
-export interface LivedTimeParts {
+export interface SegmentAgeConfig {
   fs: FileSystem
   clock: Clock
   directory: string
@@ -33,7 +33,7 @@ export interface LivedTimeParts {
   /** What is older is given up; infinite for nothing. */
   maxAgeMs: number
   segments: () => readonly Segment[]
-  announce: (step: ClockStepInfo) => void
+  publishEvent: (step: ClockStepInfo) => void
 }
 
 /** Nothing has an age before. */
@@ -59,9 +59,9 @@ const NOTE_EVERY_MS = 60_000
  * while a machine sleeps, and nobody sets it. Between two openings there is only the time of day, which may have been wrong at either
  * end; so such a time counts only once it is certain, and a step of the clock never does.
  */
-export class LivedTime {
-  readonly #parts: LivedTimeParts
-  readonly #file: ClockNoteFile
+export class SegmentAgeTracker {
+  readonly #config: SegmentAgeConfig
+  readonly #file: ClockStateFile
   readonly #openedWall: number
   readonly #openedAt: number
   /** By the monotonic clock: when segments were begun and sealed since the log was opened. */
@@ -88,10 +88,10 @@ export class LivedTime {
   #closed = false
 
   /** `sealedByOpening`: the opening itself has sealed the segment before the active one. */
-  constructor(parts: LivedTimeParts, { sealedByOpening }: { sealedByOpening: boolean }) {
-    const { clock, segments } = parts
-    this.#parts = parts
-    this.#file = new ClockNoteFile(parts.fs, parts.directory)
+  constructor(config: SegmentAgeConfig, { sealedByOpening }: { sealedByOpening: boolean }) {
+    const { clock, segments } = config
+    this.#config = config
+    this.#file = new ClockStateFile(config.fs, config.directory)
     this.#openedWall = clock.now()
     this.#openedAt = this.#agreedSince = clock.monotonic()
     this.#offset = this.#openedWall - this.#openedAt
@@ -104,7 +104,7 @@ export class LivedTime {
 
   /** Milliseconds until any age is known, at least. */
   get waitMs(): number {
-    return Math.max(0, this.#waitUntil - this.#parts.clock.monotonic())
+    return Math.max(0, this.#waitUntil - this.#config.clock.monotonic())
   }
 
   stats(): NonNullable<WalStats['clock']> {
@@ -129,7 +129,7 @@ export class LivedTime {
 
   /** By the monotonic clock. A truncation seals and begins segments in passing: they are as old as they are known. */
   #sinceOpened(times: WeakMap<Segment, number>, segment: Segment): number | undefined {
-    const now = this.#parts.clock.monotonic()
+    const now = this.#config.clock.monotonic()
     const at = times.get(segment) ?? (this.#old.has(segment) ? undefined : now)
     if (at === undefined) return undefined
     times.set(segment, at)
@@ -138,7 +138,7 @@ export class LivedTime {
 
   /** Since a time of day before the opening, in which segments above `id` were not there yet. */
   #age(stamp: number, id: number): number {
-    const open = this.#parts.clock.monotonic() - this.#openedAt
+    const open = this.#config.clock.monotonic() - this.#openedAt
     if (!this.#isLoaded) return open
     let before = this.#openedWall - stamp
     for (const { beforeId, ms } of this.#steps) if (id < beforeId) before -= ms
@@ -149,7 +149,7 @@ export class LivedTime {
   sealed(segment: Segment, next: Segment): void {
     // A step that is noticed only now came before the time of day that the segment was sealed with.
     this.#look(segment.id)
-    const now = this.#parts.clock.monotonic()
+    const now = this.#config.clock.monotonic()
     this.#sealedAt.set(segment, now)
     this.#begunAt.set(next, now)
   }
@@ -161,7 +161,7 @@ export class LivedTime {
     this.#look(this.#activeId)
     const certain = this.#certain()
     if (certain > 0) this.#tellCounted(certain)
-    const now = this.#parts.clock.monotonic()
+    const now = this.#config.clock.monotonic()
     if (now - this.#notedAt >= NOTE_EVERY_MS || certain > 0) this.#note()
   }
 
@@ -177,13 +177,13 @@ export class LivedTime {
   }
 
   get #activeId(): number {
-    return this.#parts.segments().at(-1)!.id
+    return this.#config.segments().at(-1)!.id
   }
 
   // ---- steps
 
   #look(beforeId: number): void {
-    const { clock } = this.#parts
+    const { clock } = this.#config
     const wall = clock.now()
     const offset = wall - clock.monotonic()
     const ms = offset - this.#offset
@@ -200,11 +200,11 @@ export class LivedTime {
   }
 
   #tellStep(stepMs: number, whileOpen: boolean): void {
-    const { logger, directory, announce } = this.#parts
+    const { logger, directory, publishEvent } = this.#config
     this.#told = { steps: this.#told.steps + 1, lastStepMs: stepMs }
     const when = whileOpen ? 'while the log was open, or the machine slept' : 'while the log was closed'
     logger.warn({ directory, stepMs }, `the time of day was set ${when}: it does not count for the age of segments`)
-    announce({ stepMs, whileOpen, counted: false })
+    publishEvent({ stepMs, whileOpen, counted: false })
   }
 
   // ---- time in which the log was closed
@@ -216,20 +216,20 @@ export class LivedTime {
 
   async #readNote(): Promise<void> {
     const note = await this.#file.read().catch(error => this.#report(error))
-    const oldest = this.#parts.segments()[0]!.id
+    const oldest = this.#config.segments()[0]!.id
     this.#steps = (note?.steps ?? []).filter(step => step.beforeId > oldest)
     this.#openings = (note?.openings ?? 0) + 1
     for (const step of this.#newSteps) {
       step.opening = this.#openings
       takeBack(this.#steps, step.ms)
     }
-    const { createdAt } = this.#parts.segments().at(-1)!.header
+    const { createdAt } = this.#config.segments().at(-1)!.header
     this.#closedFor(this.#openedWall - (note?.wall ?? createdAt))
     this.#isLoaded = true
     this.#note()
-    const [segment] = this.#parts.segments()
+    const [segment] = this.#config.segments()
     const uncounted = segment === undefined ? 0 : this.#openedWall - segment.sealedAt
-    const { logger, directory, maxAgeMs } = this.#parts
+    const { logger, directory, maxAgeMs } = this.#config
     if (segment?.sealed && uncounted > maxAgeMs && this.#sinceSealed(segment) <= maxAgeMs) {
       const message =
         'by the time of day segments are older than retention.maxAgeMs; they stay until it is certain that the clock was right'
@@ -265,7 +265,7 @@ export class LivedTime {
   }
 
   #isCertain({ opening, wall }: ClockStep, ms: number): boolean {
-    const agreed = this.#parts.clock.monotonic() - this.#agreedSince
+    const agreed = this.#config.clock.monotonic() - this.#agreedSince
     if (agreed >= Math.max(AGREED_MS, ms / AGREED_SHARE)) return true
     const wentOn = this.#openedWall - wall >= Math.max(SPAN_MS, ms / AGREED_SHARE)
     const isUnbroken = ![...this.#steps, ...this.#newSteps].some(step => step.never !== 0 && step.opening >= opening)
@@ -274,28 +274,28 @@ export class LivedTime {
 
   /** Before anything goes for it, and with a moment in which somebody may react. */
   #tellCounted(ms: number): void {
-    const { logger, directory, announce, clock, maxAgeMs } = this.#parts
-    const oldest = this.#parts.segments()[0]
+    const { logger, directory, publishEvent, clock, maxAgeMs } = this.#config
+    const oldest = this.#config.segments()[0]
     const isOld = oldest?.sealed === true && this.#sinceSealed(oldest) > maxAgeMs
     this.#waitUntil = Math.max(this.#waitUntil, clock.monotonic() + FIRST_MS)
     const message = 'time in which the log was closed counts for the age of segments from now on'
     if (isOld) logger.warn({ directory, closedMs: ms, maxAgeMs }, `${message}, and some are older than maxAgeMs by it`)
     else logger.debug({ directory, closedMs: ms }, message)
-    if (isOld || ms >= TELL_MS) announce({ stepMs: ms, whileOpen: false, counted: true })
+    if (isOld || ms >= TELL_MS) publishEvent({ stepMs: ms, whileOpen: false, counted: true })
   }
 
   // ---- the note
 
   #note(): void {
     if (this.#closed) return
-    this.#notedAt = this.#parts.clock.monotonic()
+    this.#notedAt = this.#config.clock.monotonic()
     const steps = joined([...this.#steps, ...this.#newSteps])
-    const note: ClockNote = { wall: this.#parts.clock.now(), openings: this.#openings, steps }
+    const note: ClockState = { wall: this.#config.clock.now(), openings: this.#openings, steps }
     this.#writing = this.#writing.then(() => this.#file.write(note)).catch(error => this.#report(error))
   }
 
   #report(error: unknown): undefined {
-    const { logger, directory } = this.#parts
+    const { logger, directory } = this.#config
     logger.warn(
       { directory, error },
       'the note on the time of day failed; time in which the log is closed counts later',

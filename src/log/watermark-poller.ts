@@ -1,4 +1,4 @@
-import { decodeMark, MARK_MAGIC, type Mark } from '../codec/metadata/manifest.js'
+import { type DurableWatermark, decodeWatermark, WATERMARK_MAGIC } from '../codec/metadata/manifest.js'
 import { type SlotContent, TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 
@@ -8,7 +8,7 @@ const GLANCES = 4
 type Found = SlotContent | { kind: 'missing' }
 
 /** A look at what changes most: all that a writer does, but cuts at the front, moves the mark. */
-export class Glance {
+export class WatermarkPoller {
   readonly #fs: FileSystem
   readonly #path: string
   #mark: Buffer | undefined
@@ -22,13 +22,13 @@ export class Glance {
 
   /** The mark's file as it is. */
   read(): Promise<Found> {
-    return TwoSlotFile.read(this.#fs, this.#path, MARK_MAGIC)
+    return TwoSlotFile.read(this.#fs, this.#path, WATERMARK_MAGIC)
   }
 
   /** What the file held when all was read; returns the mark in it. */
-  saw(found: Found): Mark | undefined {
+  saw(found: Found): DurableWatermark | undefined {
     this.#mark = found.kind === 'ok' ? Buffer.from(found.payload) : undefined
-    return this.#mark && decodeMark(this.#mark)
+    return this.#mark && decodeWatermark(this.#mark)
   }
 
   /** Whether all is to be read. */

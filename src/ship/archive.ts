@@ -72,7 +72,7 @@ export class Archive {
       const content = { state: Buffer.from(JSON.stringify(about)), payload: Buffer.alloc(0) }
       const { bytes } = await sealObject({ ...fields, ...none }, content, { compression: 'none', key: undefined })
       // Whoever was faster made it: then that one is looked at.
-      await this.caller.putNew(MARKER_NAME, bytes)
+      await this.caller.putIfAbsent(MARKER_NAME, bytes)
     }
   }
 

@@ -25,7 +25,7 @@ const FIRST_INDEXES_MAX = 1000
 const KEPT_OBJECTS = 16
 
 /** What the next object is to hold. */
-export interface Draft {
+export interface PendingObject {
   state: ArchiveState
   split: StateSplit
   payload: Buffer[]
@@ -52,7 +52,7 @@ export interface DraftSources {
  * What is in the archive, in memory, as of its newest object; drafts the next one, and is followed by another book once that is stored: a
  * draft that came to nothing leaves no trace.
  */
-export class ArchiveBook {
+export class ArchiveCatalog {
   #state: ArchiveState
   readonly #split: StateSplit
   readonly #sequence: number
@@ -114,7 +114,7 @@ export class ArchiveBook {
   }
 
   /** What is to be shipped next; undefined where there is nothing new. Rejects as `readPart` does. */
-  async draft(sources: DraftSources): Promise<Draft | undefined> {
+  async draft(sources: DraftSources): Promise<PendingObject | undefined> {
     const sequence = this.#sequence + 1
     const drafting = new Drafting(this.#split, sources, sequence)
     await drafting.run()
@@ -137,11 +137,11 @@ export class ArchiveBook {
   }
 
   /** What is in the archive once the draft is stored as the next object. */
-  with(draft: Draft, stored: ObjectRecord): ArchiveBook {
+  with(draft: PendingObject, stored: ObjectRecord): ArchiveCatalog {
     const sequence = this.#sequence + 1
     const objects = new Map(this.#state.objects).set(sequence, stored)
     for (const gone of draft.state.garbage) objects.delete(gone)
-    return new ArchiveBook({ state: { ...draft.state, objects }, split: draft.split, sequence })
+    return new ArchiveCatalog({ state: { ...draft.state, objects }, split: draft.split, sequence })
   }
 
   #splitOf({ settled, open }: Drafting, sequence: number): StateSplit {

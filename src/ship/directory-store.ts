@@ -3,7 +3,7 @@ import { dirname, resolve } from 'node:path'
 import { checkArgument, rules } from '../core/validate.js'
 import { isMissing, isNoSpace } from '../file-system/errno.js'
 import { nodeFileSystem } from '../file-system/node.js'
-import { giveName } from '../file-system/rename-no-replace.js'
+import { renameNoReplace } from '../file-system/rename-no-replace.js'
 import { syncNameOf } from '../file-system/sync-name.js'
 import { readFully, writeFully } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
@@ -12,7 +12,7 @@ import { StoreError } from './store-error.js'
 
 /**
  * Keeps an archive in a directory: on another disk, or on a network file system. It is made where it is missing; its parent must be
- * there, so that a disk which is not mounted is not mistaken for an empty one. What `putNew` has stored is on stable storage, as far as
+ * there, so that a disk which is not mounted is not mistaken for an empty one. What `putIfAbsent` has stored is on stable storage, as far as
  * the file system keeps its word. A TypeError for what is no path.
  */
 export function directoryStore(path: string): ArchiveStore {
@@ -27,7 +27,7 @@ class DirectoryStore implements ArchiveStore {
   readonly name: string
   /** A name is given by a link, of which the file system makes one only. */
   readonly isExclusive = true
-  readonly returnsBytes = true
+  readonly releasesBuffer = true
   readonly #fs: FileSystem
   readonly #made = new Set<string>()
 
@@ -36,19 +36,19 @@ class DirectoryStore implements ArchiveStore {
     this.name = path
   }
 
-  putNew(name: string, bytes: Uint8Array, { signal }: StoreCallOptions = {}): Promise<'created' | 'taken'> {
+  putIfAbsent(name: string, bytes: Uint8Array, { signal }: StoreCallOptions = {}): Promise<'created' | 'exists'> {
     return this.#calling(`storing ${name}`, async () => {
       signal?.throwIfAborted()
       const path = this.#pathOf(name)
       await this.#makeDirectory(dirname(path))
-      if ((await this.#fs.stat(path)) !== undefined) return 'taken'
+      if ((await this.#fs.stat(path)) !== undefined) return 'exists'
       const temporary = `${path}-${randomBytes(8).toString('hex')}.tmp`
       try {
         await this.#write(temporary, bytes)
-        await giveName(this.#fs, temporary, path)
+        await renameNoReplace(this.#fs, temporary, path)
       } catch (error) {
         await this.#fs.unlink(temporary).catch(() => undefined) // Perhaps it was never made; the cause is what matters.
-        if ((error as NodeJS.ErrnoException).code === 'EEXIST') return 'taken'
+        if ((error as NodeJS.ErrnoException).code === 'EEXIST') return 'exists'
         throw error
       }
       await this.#fs.syncDirectory(dirname(path))

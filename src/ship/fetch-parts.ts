@@ -1,4 +1,4 @@
-import { breachOf, isError } from '../core/errors.js'
+import { invariantViolation, isError } from '../core/errors.js'
 import { writeFully } from '../file-system/transfer.js'
 import type { File, FileSystem } from '../file-system/types.js'
 import { segmentName } from '../segments/model/name.js'
@@ -129,7 +129,7 @@ class SegmentFiles {
 
   async partDone(segment: PlannedSegment): Promise<void> {
     const left = this.#left.get(segment)! - 1
-    if (left < 0) throw breachOf(`More parts of segment ${segment.record.id} arrived than were asked for.`)
+    if (left < 0) throw invariantViolation(`More parts of segment ${segment.record.id} arrived than were asked for.`)
     this.#left.set(segment, left)
     const opened = this.#open.get(segment)
     if (left > 0 || opened === undefined) return

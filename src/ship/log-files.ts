@@ -1,5 +1,11 @@
 import { createFormat } from '../codec/create-format.js'
-import { decodeManifest, decodeMark, MANIFEST_MAGIC, MARK_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
+import {
+  decodeManifest,
+  decodeWatermark,
+  MANIFEST_MAGIC,
+  type Manifest,
+  WATERMARK_MAGIC,
+} from '../codec/metadata/manifest.js'
 import type { Epoch, Format } from '../codec/record/format.js'
 import { CheckpointDirectory, listConsumers } from '../consumers/checkpoint-directory.js'
 import type { Position } from '../core/backend.js'
@@ -8,7 +14,7 @@ import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { readManifest } from '../segments/catalog/load.js'
 import { type FollowView, Inconsistent, isAdvance, loadFollowView } from '../segments/follower/view.js'
-import { CONSUMERS_NAME, MANIFEST_NAME, MARK_NAME } from '../segments/model/name.js'
+import { CONSUMERS_NAME, MANIFEST_NAME, WATERMARK_NAME } from '../segments/model/name.js'
 import type { Segment } from '../segments/model/segment.js'
 import type { Clock } from '../util/clock.js'
 import { pauseOrAbort } from '../util/clock.js'
@@ -82,12 +88,12 @@ export class LogFiles {
     if (view === undefined) return undefined
     const [manifest, mark] = await Promise.all([
       TwoSlotFile.read(this.fs, `${this.directory}/${MANIFEST_NAME}`, MANIFEST_MAGIC),
-      TwoSlotFile.read(this.fs, `${this.directory}/${MARK_NAME}`, MARK_MAGIC),
+      TwoSlotFile.read(this.fs, `${this.directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC),
     ])
     const known = JSON.stringify(view.manifest)
     if (manifest.kind !== 'ok' || JSON.stringify(decodeManifest(Buffer.from(manifest.payload))) !== known)
       return undefined
-    const seen = mark.kind === 'ok' ? decodeMark(Buffer.from(mark.payload)) : undefined
+    const seen = mark.kind === 'ok' ? decodeWatermark(Buffer.from(mark.payload)) : undefined
     if (seen === undefined) return view
     if (!isAdvance(seen, view)) return undefined
     const newest = view.segments.at(-1)!

@@ -1,12 +1,12 @@
 import type { LogReader } from '../core/backend.js'
 import type { Clock } from '../util/clock.js'
-import type { ArchiveBook, Draft } from './catalog.js'
+import type { ArchiveCatalog, PendingObject } from './catalog.js'
 import type { LogFiles, LogView } from './log-files.js'
 import type { SealedObject } from './object-encoding.js'
 import type { ObjectMemory } from './object-memory.js'
 import type { ObjectWriter } from './object-writer.js'
 
-export interface ObjectMakerParts {
+export interface ObjectMakerConfig {
   log: LogReader<unknown>
   files: LogFiles
   clock: Clock
@@ -15,16 +15,16 @@ export interface ObjectMakerParts {
   maxBytes: number
   memory: ObjectMemory
   /** Told of every look; what it throws ends the making. */
-  onLook: (book: ArchiveBook, view: LogView) => void
+  onLook: (book: ArchiveCatalog, view: LogView) => void
 }
 
 /** What there is of a log that is not in the archive yet, as the next object. */
 export interface NextObject {
-  draft: Draft
+  draft: PendingObject
   sealed: SealedObject
   view: LogView
   /** What is in the archive once this is. */
-  book: ArchiveBook
+  book: ArchiveCatalog
 }
 
 export interface Look {
@@ -36,14 +36,14 @@ export interface Look {
 
 /** Looks at a log, and makes the object that is to follow those in a book. Stores nothing, so it may be done ahead. */
 export class ObjectMaker {
-  readonly #parts: ObjectMakerParts
+  readonly #config: ObjectMakerConfig
 
-  constructor(parts: ObjectMakerParts) {
-    this.#parts = parts
+  constructor(config: ObjectMakerConfig) {
+    this.#config = config
   }
 
-  async look(book: ArchiveBook): Promise<Look> {
-    const { log, files, clock, writer, maxBytes, memory, onLook } = this.#parts
+  async look(book: ArchiveCatalog): Promise<Look> {
+    const { log, files, clock, writer, maxBytes, memory, onLook } = this.#config
     const at = clock.monotonic()
     // In this order: no checkpoint may lie beyond what is shipped with it.
     const view = await this.#lookAt(log.durableIndex)
@@ -61,7 +61,7 @@ export class ObjectMaker {
 
   /** In the writer's process what was durable by now is seen once the writer has noted it for readers, milliseconds later. */
   async #lookAt(durableIndex: number): Promise<LogView> {
-    const { files, clock, log } = this.#parts
+    const { files, clock, log } = this.#config
     let view = await files.look()
     for (let attempt = 0; attempt < 20 && view.lastIndex < Math.min(durableIndex, log.durableIndex); attempt++) {
       await new Promise<void>(resolve => clock.setTimer(resolve, 5, { keepAlive: true }))

@@ -2,7 +2,7 @@ import type { Epoch } from '../codec/record/format.js'
 import { WalError } from '../core/errors.js'
 import type { Archive } from './archive.js'
 import { fenced } from './archive-errors.js'
-import type { ArchiveBook, Draft } from './catalog.js'
+import type { ArchiveCatalog, PendingObject } from './catalog.js'
 import { objectName } from './names.js'
 import { damageOf, type SealedObject, type Sealing, sealObject } from './object-encoding.js'
 import { decodeObjectHeader, type ObjectHeader } from './object-header.js'
@@ -14,7 +14,7 @@ import { StoreError } from './store-error.js'
 export type Stored =
   | { kind: 'stored' }
   /** Somebody else has given that name to an object of the same log. */
-  | { kind: 'taken'; header: ObjectHeader }
+  | { kind: 'exists'; header: ObjectHeader }
 
 /** Makes drafts the objects of an archive, and stores them. */
 export class ObjectWriter {
@@ -35,7 +35,7 @@ export class ObjectWriter {
   }
 
   /** The object of that number, as it is to be stored. */
-  seal(draft: Draft, sequence: number, { epoch, now }: { epoch: Epoch; now: number }): Promise<SealedObject> {
+  seal(draft: PendingObject, sequence: number, { epoch, now }: { epoch: Epoch; now: number }): Promise<SealedObject> {
     const { firstIndex, lastIndex, payload } = draft
     const range =
       lastIndex < firstIndex || firstIndex === 0 ? { firstIndex: 1, lastIndex: 0 } : { firstIndex, lastIndex }
@@ -54,12 +54,12 @@ export class ObjectWriter {
    */
   async store({ header, bytes }: SealedObject): Promise<Stored> {
     const { sequence } = header
-    const outcome = await this.#archive.caller.putNew(objectName(sequence), bytes)
+    const outcome = await this.#archive.caller.putIfAbsent(objectName(sequence), bytes)
     if (outcome === 'created') return { kind: 'stored' }
     const there = await this.#whatIsThere(sequence)
     if (there.writerId === header.writerId && there.digest === header.digest) return { kind: 'stored' }
     if (there.logId !== header.logId) throw fenced(this.#archive.storeName, 'one of another log.')
-    return { kind: 'taken', header: there }
+    return { kind: 'exists', header: there }
   }
 
   /** That the object is stored as it was sent: what it replaces may go then. */
@@ -95,7 +95,7 @@ function notWhole(store: string, sequence: number, reason: string): WalError {
 }
 
 /** Whether what the log is now comes from what the archive knows of it. Throws WAL_FENCED where their histories have parted. */
-export function assertDescends(store: string, book: ArchiveBook, epochs: readonly Epoch[]): void {
+export function assertDescends(store: string, book: ArchiveCatalog, epochs: readonly Epoch[]): void {
   const known = book.lastEpoch
   if (known === undefined) return
   const same = epochs.find(({ counter }) => counter === known.counter)

@@ -36,7 +36,7 @@ async function inTurn(caller: StoreCaller, name: string): Promise<void> {
   const first = await caller.putOnce(name, bytes)
   if (first !== 'created') throw refusal(caller, 'a name that nobody had was taken')
   const again = await caller.putOnce(name, randomBytes(BYTES))
-  if (again !== 'taken') throw refusal(caller, 'a second object was stored under a name that had one')
+  if (again !== 'exists') throw refusal(caller, 'a second object was stored under a name that had one')
   const stored = await caller.get(name)
   if (stored === undefined || !stored.equals(bytes))
     throw refusal(caller, 'another object than the first was kept under its name')

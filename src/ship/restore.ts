@@ -3,15 +3,14 @@ import { inspectWal } from '../admin/inspect.js'
 import { createFormat } from '../codec/create-format.js'
 import { WalError } from '../core/errors.js'
 import { fileModeRule } from '../core/options.js'
-import { millisecondsOf } from '../core/validate.js'
 import type { IndexRange } from '../core/types.js'
-import { checkArgument, checkOptions, integerOf, invalidOption, rules } from '../core/validate.js'
+import { checkArgument, checkOptions, integerOf, invalidOption, millisecondsOf, rules } from '../core/validate.js'
 import { withFileMode } from '../file-system/file-mode.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import type { FileSystem } from '../file-system/types.js'
 import { repairUntil } from '../integrity/repair.js'
-import { Draft } from '../segments/backup/staging-directory.js'
+import { StagingDirectory } from '../segments/backup/staging-directory.js'
 import { readSegmentFile } from '../segments/catalog/load.js'
 import { segmentName } from '../segments/model/name.js'
 import { type Clock, systemClock } from '../util/clock.js'
@@ -118,7 +117,7 @@ async function run(restore: Restore): Promise<RestoreReport> {
   await archive.marker()
   const lostAtEnd: DamagedObject[] = []
   const newest = await archive.newestOrThrow(options.salvage === true ? damage => lostAtEnd.push(damage) : undefined)
-  const draft = await Draft.begin(fs, target, { what: 'restore', refusal: 'WAL_IO' })
+  const draft = await StagingDirectory.begin(fs, target, { what: 'restore', refusal: 'WAL_IO' })
   const damages: DamagedObject[] = []
   try {
     const made = await fill(restore, newest, draft.path, damages)
@@ -213,7 +212,7 @@ async function salvage(restore: Restore, newest: Newest, damages: readonly Damag
 async function salvageParts(restore: Restore, newest: Newest, plan: RestorePlan): Promise<RestoreReport> {
   const { fs, target, clock, options } = restore
   const startedAt = clock.monotonic()
-  const draft = await Draft.begin(fs, `${target}.damaged`, { what: 'restore', refusal: 'WAL_IO' })
+  const draft = await StagingDirectory.begin(fs, `${target}.damaged`, { what: 'restore', refusal: 'WAL_IO' })
   try {
     const { bytes, objects } = await fill(restore, newest, draft.path, [])
     await removeHeadless(restore, newest, { directory: draft.path, plan })

@@ -8,19 +8,19 @@ import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { readSegmentFile } from '../segments/catalog/load.js'
 import { loadFollowView } from '../segments/follower/view.js'
-import { floorAt, NO_FLOOR, predecessorOf } from '../segments/model/ends.js'
+import { NO_RECOVERY_POINT, predecessorOf, recoveryPointAt } from '../segments/model/ends.js'
 import { epochAt, mergeEpochs, nextEpoch } from '../segments/model/epoch.js'
 import { CONSUMERS_NAME, MANIFEST_NAME, segmentName } from '../segments/model/name.js'
-import { emptyEnd, type Segment, type SegmentEnd } from '../segments/model/segment.js'
 import type { SegmentFile } from '../segments/model/segment.js'
+import { emptyEnd, type Segment, type SegmentEnd } from '../segments/model/segment.js'
 import { readEpochs } from '../segments/reading/epoch-trail.js'
-import { scanSegment, startSegmentScan, walkToIndex, walkWhole } from '../segments/reading/scan.js'
+import { scanSegment, startSegmentScan, walkSegment, walkToIndex } from '../segments/reading/scan.js'
 import { drive, driveSharing } from '../segments/reading/window.js'
 import { chainSegments } from '../segments/recovery/open-store.js'
 import type { RestorePlan } from './restore-plan.js'
 import { type ArchiveState, isSame } from './state.js'
 
-export interface RestoredParts {
+export interface RestoredConfig {
   fs: FileSystem
   directory: string
   format: Format
@@ -34,17 +34,17 @@ export interface RestoredParts {
  * Makes a log of segment files that were fetched: ends the last one where the log ends, writes manifest and checkpoints, and looks whether
  * all of it fits together. Gives the log's last index.
  */
-export async function completeRestored(parts: RestoredParts): Promise<{ firstIndex: number; lastIndex: number }> {
-  const { fs, directory, format, logId, state, plan, now } = parts
+export async function completeRestored(config: RestoredConfig): Promise<{ firstIndex: number; lastIndex: number }> {
+  const { fs, directory, format, logId, state, plan, now } = config
   const segments = chainSegments(
-    plan.segments.map(planned => fileOf(parts, planned.record)),
+    plan.segments.map(planned => fileOf(config, planned.record)),
     plan.segments.at(-1)!.record.end,
   )
   const last = segments.at(-1)!
   last.end = await scannedEnd(fs, format, last, plan.segments.at(-1)!.end)
-  const lastIndex = await indexToEndAt(parts, last)
-  const ending = await endAt(parts, last, lastIndex)
-  const epochs = epochsOf(parts, segments)
+  const lastIndex = await indexToEndAt(config, last)
+  const ending = await endAt(config, last, lastIndex)
+  const epochs = epochsOf(config, segments)
   const manifest: Manifest = {
     logId,
     format: state.log.format,
@@ -54,24 +54,29 @@ export async function completeRestored(parts: RestoredParts): Promise<{ firstInd
     epochs,
     closed: true,
     backup: true,
-    floor: floorAt(last.id, last.end),
+    recoveryPoint: recoveryPointAt(last.id, last.end),
   }
-  if (ending === 'inside a commit' || isEarlier(parts, last, lastIndex))
-    await addSuccessor(parts, manifest, { last, lastIndex, now })
+  if (ending === 'inside a commit' || isEarlier(config, last, lastIndex))
+    await addSuccessor(config, manifest, { last, lastIndex, now })
   await fs.syncDirectory(directory)
   const file = await TwoSlotFile.publish(fs, `${directory}/${MANIFEST_NAME}`, MANIFEST_MAGIC, encodeManifest(manifest))
   await file.close()
-  await storeCheckpoints(parts)
+  await storeCheckpoints(config)
   const view = await loadFollowView(fs, directory, format, manifest)
   if (view.lastIndex !== lastIndex) throw unfit(directory, `ends with entry ${view.lastIndex} instead of ${lastIndex}`)
   return { firstIndex: manifest.firstIndex, lastIndex }
 }
 
 /** What the archive knows of a log beside its segments, for the repair of one that could not be fetched whole. */
-export async function describeDamaged(parts: Omit<RestoredParts, 'format' | 'now'>): Promise<void> {
+export async function describeDamaged(parts: Omit<RestoredConfig, 'format' | 'now'>): Promise<void> {
   const { fs, directory, logId, state, plan } = parts
   const { format, encoding, epochs } = state.log
-  const extent = { firstIndex: plan.firstIndex, newestId: plan.segments.at(-1)!.record.id, epochs, floor: NO_FLOOR }
+  const extent = {
+    firstIndex: plan.firstIndex,
+    newestId: plan.segments.at(-1)!.record.id,
+    epochs,
+    recoveryPoint: NO_RECOVERY_POINT,
+  }
   const manifest: Manifest = { logId, format, encoding, ...extent, closed: false, backup: true }
   const file = await TwoSlotFile.publish(fs, `${directory}/${MANIFEST_NAME}`, MANIFEST_MAGIC, encodeManifest(manifest))
   await file.close()
@@ -79,7 +84,7 @@ export async function describeDamaged(parts: Omit<RestoredParts, 'format' | 'now
 }
 
 function fileOf(
-  { fs, directory, format }: RestoredParts,
+  { fs, directory, format }: RestoredConfig,
   { id, firstIndex }: { id: number; firstIndex: number },
 ): SegmentFile {
   return { id, firstIndex, ...readSegmentFile(fs, `${directory}/${segmentName(id, firstIndex)}`, format) }
@@ -106,7 +111,7 @@ async function scannedEnd(
 }
 
 /** The log's last index, by index or by time. */
-async function indexToEndAt({ fs, format, plan }: RestoredParts, last: Segment): Promise<number> {
+async function indexToEndAt({ fs, format, plan }: RestoredConfig, last: Segment): Promise<number> {
   const { cut } = plan
   if (cut === undefined) return last.lastIndex
   if ('index' in cut) return Math.min(cut.index, last.lastIndex)
@@ -116,7 +121,7 @@ async function indexToEndAt({ fs, format, plan }: RestoredParts, last: Segment):
   try {
     await drive(
       file,
-      walkWhole(format, last, startSegmentScan(format, last), (window, found) => {
+      walkSegment(format, last, startSegmentScan(format, last), (window, found) => {
         let isPast = false
         format.eachStamp(window, found, timestamp => {
           isPast ||= timestamp > cut.after
@@ -133,7 +138,7 @@ async function indexToEndAt({ fs, format, plan }: RestoredParts, last: Segment):
 
 /** Ends the file behind the commit that holds the log's last entry, and says whether the log ends with it or inside of it. */
 async function endAt(
-  { fs, format }: RestoredParts,
+  { fs, format }: RestoredConfig,
   last: Segment,
   lastIndex: number,
 ): Promise<'with a commit' | 'inside a commit'> {
@@ -155,7 +160,7 @@ async function endAt(
 }
 
 /** Whether the archive goes on behind the log's end. */
-function isEarlier({ state: { log } }: RestoredParts, { header }: Segment, lastIndex: number): boolean {
+function isEarlier({ state: { log } }: RestoredConfig, { header }: Segment, lastIndex: number): boolean {
   return lastIndex < log.lastIndex || !isSame(log.newest, header)
 }
 
@@ -164,7 +169,7 @@ function isEarlier({ state: { log } }: RestoredParts, { header }: Segment, lastI
  * moment, and its epoch is later than all that the archive knows: this log is told from the one it parted from, and is let in there.
  */
 async function addSuccessor(
-  { fs, directory, format, state }: RestoredParts,
+  { fs, directory, format, state }: RestoredConfig,
   manifest: Manifest,
   { last, lastIndex, now }: { last: Segment; lastIndex: number; now: number },
 ): Promise<void> {
@@ -194,11 +199,11 @@ async function addSuccessor(
   }
   manifest.epochs = [...manifest.epochs, epoch]
   manifest.newestId = header.id
-  manifest.floor = floorAt(header.id, emptyEnd(header, bytes.length))
+  manifest.recoveryPoint = recoveryPointAt(header.id, emptyEnd(header, bytes.length))
 }
 
 /** Those that the segments name; of a log that is restored to its newest entry also what its manifest knew. */
-function epochsOf({ fs, format, state, plan }: RestoredParts, segments: readonly Segment[]): Epoch[] {
+function epochsOf({ fs, format, state, plan }: RestoredConfig, segments: readonly Segment[]): Epoch[] {
   const named = readEpochs(fs, format, segments)
   const newest = Math.max(...named.map(({ counter }) => counter))
   const known = state.log.epochs.filter(({ counter }) => plan.cut === undefined || counter <= newest)
@@ -210,7 +215,7 @@ async function storeCheckpoints({
   directory,
   logId,
   state,
-}: Pick<RestoredParts, 'fs' | 'directory' | 'logId' | 'state'>): Promise<void> {
+}: Pick<RestoredConfig, 'fs' | 'directory' | 'logId' | 'state'>): Promise<void> {
   const stored = new CheckpointDirectory(fs, `${directory}/${CONSUMERS_NAME}`)
   for (const [name, [index, epochCounter, epochId]] of Object.entries(state.consumers)) {
     await stored.store(name, { logId, position: { index, epochCounter, epochId } }, { replace: true })

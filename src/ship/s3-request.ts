@@ -15,7 +15,7 @@ export interface S3Credentials {
 
 export type CredentialsSource = S3Credentials | (() => S3Credentials | Promise<S3Credentials>)
 
-export interface S3RequestParts {
+export interface S3RequestConfig {
   clock: Clock
   region: string
   credentials: CredentialsSource
@@ -47,14 +47,14 @@ const EXPECTED = new Set([200, 201, 204, 206, 304, 412])
  * request, because a request that they concern was not done: other credentials, and another time.
  */
 export class S3Requests {
-  readonly #parts: S3RequestParts
+  readonly #config: S3RequestConfig
   readonly #signingKeys = new Map<string, ArrayBuffer>()
   #credentials: Promise<S3Credentials> | undefined
   /** What the store's clock is ahead of this one, in milliseconds. */
   #skewMs = 0
 
-  constructor(parts: S3RequestParts) {
-    this.#parts = parts
+  constructor(config: S3RequestConfig) {
+    this.#config = config
   }
 
   /** Answers with a success, 304, 412, or 404 `NoSuchKey`. Rejects with a StoreError for every other answer and for none. */
@@ -73,7 +73,7 @@ export class S3Requests {
 
   #cureFor(failure: S3Failure, { headers }: S3Answer): string | undefined {
     if (isSkewed(failure.code)) return this.#correctClock(headers.get('date'))
-    if (!concernsCredentials(failure) || typeof this.#parts.credentials !== 'function') return undefined
+    if (!concernsCredentials(failure) || typeof this.#config.credentials !== 'function') return undefined
     this.#credentials = undefined
     return 'credentials'
   }
@@ -81,8 +81,8 @@ export class S3Requests {
   #correctClock(date: string | null): string | undefined {
     const theirs = date === null ? Number.NaN : Date.parse(date)
     if (Number.isNaN(theirs)) return undefined
-    this.#skewMs = theirs - this.#parts.clock.now()
-    this.#parts.logger?.warn(
+    this.#skewMs = theirs - this.#config.clock.now()
+    this.#config.logger?.warn(
       { skewMs: this.#skewMs },
       'the clocks of the store and of this machine differ; requests are signed with its time',
     )
@@ -95,7 +95,7 @@ export class S3Requests {
       body === undefined ? {} : { 'x-amz-checksum-sha256': Buffer.from(digest, 'hex').toString('base64') }
     const signed = await this.#sign(method, url, { ...headers, ...checksum, 'x-amz-content-sha256': digest })
     try {
-      const answer = await this.#parts.fetch(url, {
+      const answer = await this.#config.fetch(url, {
         method,
         headers: signed,
         redirect: 'manual',
@@ -114,7 +114,7 @@ export class S3Requests {
 
   async #sign(method: string, url: string, headers: Record<string, string>): Promise<Headers> {
     const Signer = await loadSigner()
-    const datetime = new Date(this.#parts.clock.now() + this.#skewMs).toISOString().replace(/[:-]|\.\d{3}/g, '')
+    const datetime = new Date(this.#config.clock.now() + this.#skewMs).toISOString().replace(/[:-]|\.\d{3}/g, '')
     const { accessKeyId, secretAccessKey, sessionToken } = await this.#credentialsNow()
     const signer = new Signer({
       method,
@@ -124,7 +124,7 @@ export class S3Requests {
       secretAccessKey,
       ...(sessionToken === undefined ? {} : { sessionToken }),
       service: 's3',
-      region: this.#parts.region,
+      region: this.#config.region,
       cache: this.#signingKeys,
       datetime,
     })
@@ -132,7 +132,7 @@ export class S3Requests {
   }
 
   async #credentialsNow(): Promise<S3Credentials> {
-    const { credentials } = this.#parts
+    const { credentials } = this.#config
     if (typeof credentials !== 'function') return credentials
     this.#credentials ??= Promise.resolve(credentials())
     try {

@@ -67,7 +67,7 @@ export function s3(options: S3Options): ArchiveStore {
 
 export class S3Store implements ArchiveStore {
   readonly name: string
-  readonly returnsBytes = true
+  readonly releasesBuffer = true
   readonly #requests: S3Requests
   /** Address of the bucket. */
   readonly #bucket: string
@@ -84,7 +84,7 @@ export class S3Store implements ArchiveStore {
     this.#requests = new S3Requests({ clock: systemClock, region, credentials, logger, fetch: fetcher })
   }
 
-  async putNew(name: string, bytes: Uint8Array, { signal }: StoreCallOptions = {}): Promise<'created' | 'taken'> {
+  async putIfAbsent(name: string, bytes: Uint8Array, { signal }: StoreCallOptions = {}): Promise<'created' | 'exists'> {
     const doing = `storing ${name}`
     const headers = { 'if-none-match': '*', 'content-type': 'application/octet-stream' }
     for (let attempt = 1; ; attempt++) {
@@ -92,7 +92,7 @@ export class S3Store implements ArchiveStore {
         const request = { method: 'PUT' as const, url: this.#urlOf(name), headers, body: bytes, signal, doing }
         const { status } = await this.#requests.send(request)
         if (status === 404) throw failureOf(doing, { status, code: 'NoSuchKey', message: '' })
-        return status === 412 || status === 304 ? 'taken' : 'created'
+        return status === 412 || status === 304 ? 'exists' : 'created'
       } catch (error) {
         if (!wasDamaged(error) || attempt === DAMAGED_ATTEMPTS) throw error
       }

@@ -19,7 +19,7 @@ export interface ShipOptions {
    * How long retention keeps what has been shipped, in milliseconds: stores answer before what they have is on stable storage. Default
    * 5,000; give more where the store stands on the same power supply as the log.
    */
-  settleMs?: number
+  retentionGraceMs?: number
   /** Of what is stored. `'auto'`: zstd where Node.js has it (22.15), else brotli. Default `'none'`. */
   compression?: Compression | 'auto'
   /** Encrypts what is stored, with AES-256-GCM, before it leaves the process. Default: nothing is encrypted. */

@@ -1,5 +1,5 @@
 import { WalError } from '../core/errors.js'
-import { logBehind, shippersOf } from '../core/internals.js'
+import { internalsOf, shippersOf } from '../core/internals.js'
 import type { Logger, Wal, WalReader } from '../core/types.js'
 import {
   checkArgument,
@@ -20,7 +20,7 @@ import type { ShipOptions, WalShipper } from './ship-types.js'
 import { Shipper } from './shipper.js'
 import type { ArchiveStore } from './store.js'
 
-export const storeRule: OptionRule = objectWith('putNew', 'get', 'delete', 'list')
+export const storeRule: OptionRule = objectWith('putIfAbsent', 'get', 'delete', 'list')
 const keyIdRule = {
   must: `be 1 to ${KEY_ID_MAX_BYTES} bytes of UTF-8`,
   isType: (value: unknown) => typeof value === 'string',
@@ -30,7 +30,7 @@ const keyIdRule = {
 const optionRules = {
   intervalMs: rules.duration,
   maxHeldBytes: integerOf(0),
-  settleMs: {
+  retentionGraceMs: {
     must: 'be a number of milliseconds, 0 or more',
     isType: isNumber,
     holds: (value: unknown) => Number(value) >= 0,
@@ -62,7 +62,7 @@ export async function shipWal(
   checkArgument('shipWal()', 'wal', wal, objectWith('tail', 'waitForDurable'))
   checkArgument('shipWal()', 'store', store, storeRule)
   checkOptions('shipWal()', options, optionRules)
-  const behind = logBehind(wal)
+  const behind = internalsOf(wal)
   if (behind?.fileSystem === undefined) throw notInFiles(wal)
   // The key may take its time, and retention must not remove meanwhile what was never shipped.
   const release = behind.log.holdRetention?.({ name: 'archive', always: true, heldFrom: () => 1 })
@@ -81,7 +81,7 @@ export async function shipWal(
     keySource: options.encryption?.key,
     intervalMs: options.intervalMs ?? 1000,
     maxHeldBytes: options.maxHeldBytes ?? 8 * 1024 ** 3,
-    settleMs: options.settleMs ?? 5000,
+    retentionGraceMs: options.retentionGraceMs ?? 5000,
     objectMaxBytes: options.objectMaxBytes ?? 8 << 20,
     requestTimeoutMs: options.requestTimeoutMs ?? 10_000,
   })

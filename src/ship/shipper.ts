@@ -9,12 +9,12 @@ import { ioError } from '../file-system/io-error.js'
 import { ScanFailure } from '../segments/reading/scan.js'
 import { abortable } from '../util/abort.js'
 import type { Clock } from '../util/clock.js'
-import { emitApart } from '../util/emit.js'
+import { emitIsolated } from '../util/emit.js'
 import { whileAwaited } from '../util/keep-alive.js'
 import { nextTick } from '../util/timers.js'
 import { Archive } from './archive.js'
 import { fenced, storeFailure } from './archive-errors.js'
-import { ArchiveBook } from './catalog.js'
+import { ArchiveCatalog } from './catalog.js'
 import type { LogFiles, LogView } from './log-files.js'
 import { objectName } from './names.js'
 import type { KeySource, Sealing } from './object-encoding.js'
@@ -28,7 +28,7 @@ import type { ArchiveStore } from './store.js'
 import { StoreCaller } from './store-caller.js'
 import { StoreError } from './store-error.js'
 
-export interface ShipperParts {
+export interface ShipperConfig {
   log: LogReader<unknown>
   history: Pick<LogHistory, 'epochs'>
   files: LogFiles
@@ -39,7 +39,7 @@ export interface ShipperParts {
   keySource: KeySource | undefined
   intervalMs: number
   maxHeldBytes: number
-  settleMs: number
+  retentionGraceMs: number
   objectMaxBytes: number
   requestTimeoutMs: number
 }
@@ -67,13 +67,13 @@ const channels: Readonly<Record<ChannelName, Channel>> = {
  * may.
  */
 export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
-  readonly #parts: ShipperParts
+  readonly #config: ShipperConfig
   readonly #caller: StoreCaller
   readonly #archive: Archive
   readonly #ender = new AbortController()
   readonly #waits = new ShipWaits()
   readonly #memory: ObjectMemory
-  #book: ArchiveBook | undefined
+  #book: ArchiveCatalog | undefined
   #writer: ObjectWriter | undefined
   #maker: ObjectMaker | undefined
   #status: WalShipper['status'] = 'shipping'
@@ -89,7 +89,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   #mayAdopt = true
   /** Last index of the gap that was told last. */
   #gapTold = 0
-  /** What has been in the archive for `settleMs`, and what has not: pairs of time and index. */
+  /** What has been in the archive for `retentionGraceMs`, and what has not: pairs of time and index. */
   #settledIndex = 0
   #unsettled: { at: number; index: number }[] = []
   #heldBytes = 0
@@ -100,20 +100,20 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   #bytes = 0
   #segmentBytes = 0
 
-  constructor(parts: ShipperParts) {
+  constructor(config: ShipperConfig) {
     super()
-    this.#parts = parts
-    this.#wholeAt = parts.clock.monotonic()
-    this.#memory = new ObjectMemory(parts.objectMaxBytes)
+    this.#config = config
+    this.#wholeAt = config.clock.monotonic()
+    this.#memory = new ObjectMemory(config.objectMaxBytes)
     this.#caller = new StoreCaller({
-      store: parts.store,
-      clock: parts.clock,
+      store: config.store,
+      clock: config.clock,
       signal: this.#ender.signal,
-      deadlineMs: parts.requestTimeoutMs,
+      deadlineMs: config.requestTimeoutMs,
       minBytesPerSecond: MIN_BYTES_PER_SECOND,
       onRetry: retry => this.#retrying(retry),
     })
-    this.#archive = new Archive(this.#caller, parts.keySource)
+    this.#archive = new Archive(this.#caller, config.keySource)
   }
 
   /**
@@ -121,7 +121,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
    * program from starting. Rejects with what ends a shipper.
    */
   async start(): Promise<void> {
-    const { log } = this.#parts
+    const { log } = this.#config
     const held = new Promise<void>(resolve => this.once('retry', () => resolve()))
     const retention = log.holdRetention?.(this.#hold)
     if (retention !== undefined) this.#stopWatching.push(retention)
@@ -137,7 +137,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   }
 
   get shippedIndex(): number {
-    return this.#book?.shippedOf(this.#parts.history.epochs) ?? 0
+    return this.#book?.shippedOf(this.#config.history.epochs) ?? 0
   }
 
   get failure(): WalError | undefined {
@@ -158,7 +158,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
 
   /** An index that is not committed yet may be one that a truncation has given out anew: what the archive has under it is another entry. */
   async #untilShipped(index: number): Promise<void> {
-    const { log } = this.#parts
+    const { log } = this.#config
     if (index <= this.shippedIndex && index > log.committedIndex)
       await abortable(log.committed(index), this.#ender.signal)
     if (index > this.shippedIndex) await this.#waits.untilShipped(index)
@@ -169,7 +169,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   }
 
   stats(): ShipStats {
-    const { log, clock } = this.#parts
+    const { log, clock } = this.#config
     const lagEntries = Math.max(0, log.durableIndex - Math.max(this.shippedIndex, log.firstIndex - 1))
     const stats: ShipStats = {
       status: this.#status,
@@ -200,7 +200,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       return this.#passing.then(() => this.#passing)
     }
     this.#cancelTimer?.()
-    const { clock, intervalMs } = this.#parts
+    const { clock, intervalMs } = this.#config
     const begunAt = clock.monotonic()
     this.#passing = this.#run().finally(() => {
       this.#passing = undefined
@@ -213,7 +213,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   }
 
   #wakeIn(delayMs: number): void {
-    this.#cancelTimer = this.#parts.clock.setTimer(() => void this.#pass(), delayMs)
+    this.#cancelTimer = this.#config.clock.setTimer(() => void this.#pass(), delayMs)
   }
 
   /** Never rejects. */
@@ -247,7 +247,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   }
 
   async #open(): Promise<ObjectMaker> {
-    const { clock, sealing, files, objectMaxBytes: maxBytes } = this.#parts
+    const { clock, sealing, files, objectMaxBytes: maxBytes } = this.#config
     const { logId } = (await files.look()).manifest
     const { logId: archived } = await this.#archive.markerOrNew(logId, clock.now())
     if (archived !== logId) throw otherLog(this.#archive.storeName, archived, logId)
@@ -258,24 +258,24 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       writerId: randomBytes(16).toString('hex'),
       memory: this.#memory,
     })
-    const onLook = (book: ArchiveBook, view: LogView) => {
+    const onLook = (book: ArchiveCatalog, view: LogView) => {
       assertDescends(this.#archive.storeName, book, view.epochs)
       this.#tellGap(book, view)
     }
-    this.#maker = new ObjectMaker({ ...this.#parts, writer: this.#writer, maxBytes, memory: this.#memory, onLook })
+    this.#maker = new ObjectMaker({ ...this.#config, writer: this.#writer, maxBytes, memory: this.#memory, onLook })
     return this.#maker
   }
 
   async #readNewest(): Promise<void> {
     const newest = await this.#archive.newest()
-    this.#book = new ArchiveBook(newest && { ...newest, sequence: newest.header.sequence })
+    this.#book = new ArchiveCatalog(newest && { ...newest, sequence: newest.header.sequence })
     this.#waits.shipped(this.shippedIndex)
   }
 
   /** True: it is in the archive; false: another object is, and nothing that was made behind it counts. */
   async #store({ draft, sealed, view, book }: NextObject): Promise<boolean> {
     const stored = await this.#writer!.store(sealed)
-    if (stored.kind === 'taken') return this.#adopt(stored.header, view)
+    if (stored.kind === 'exists') return this.#adopt(stored.header, view)
     const { sequence, digest, firstIndex, lastIndex } = sealed.header
     if (draft.replaces) await this.#writer!.assertStored(sequence, digest)
     this.#unsettle(this.shippedIndex)
@@ -285,11 +285,11 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     this.#objects++
     this.#bytes += sealed.bytes.length
     this.#segmentBytes += draft.payloadBytes
-    this.#unsettled.push({ at: this.#parts.clock.monotonic(), index: this.shippedIndex })
+    this.#unsettled.push({ at: this.#config.clock.monotonic(), index: this.shippedIndex })
     this.#settled()
-    this.#announce('ship', { object: sequence, bytes: sealed.bytes.length, firstIndex, lastIndex })
+    this.#publishEvent('ship', { object: sequence, bytes: sealed.bytes.length, firstIndex, lastIndex })
     this.#waits.shipped(this.shippedIndex)
-    if (this.#parts.store.returnsBytes === true) this.#memory.give(sealed.bytes)
+    if (this.#config.store.releasesBuffer === true) this.#memory.give(sealed.bytes)
     return true
   }
 
@@ -317,7 +317,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
         await this.#caller.delete(objectName(sequence))
       } catch (error) {
         if (!(error instanceof StoreError) || (error.kind !== 'retained' && error.kind !== 'refused')) throw error
-        this.#announce('retained', { object: sequence, error })
+        this.#publishEvent('retained', { object: sequence, error })
       }
       gone.add(sequence)
     }
@@ -332,26 +332,26 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   }
 
   /** With the next object that is stored the archive has a new beginning behind what it never got. */
-  #tellGap(book: ArchiveBook, view: LogView): void {
+  #tellGap(book: ArchiveCatalog, view: LogView): void {
     const gap = book.gapBefore(view)
     if (gap === undefined || gap.lastIndex <= this.#gapTold) return
-    const { logger, files } = this.#parts
+    const { logger, files } = this.#config
     logger.warn(
       { directory: files.directory, ...gap },
       'entries were removed before they were shipped; the archive goes on behind them',
     )
-    this.#announce('gap', gap)
+    this.#publishEvent('gap', gap)
     this.#gapTold = gap.lastIndex
   }
 
   // ---- failure
 
   #retrying(retry: ShipEvents['retry'][0]): void {
-    const { logger, files } = this.#parts
+    const { logger, files } = this.#config
     this.#status = 'waiting'
     this.#lastError = retry.error
     logger.warn({ directory: files.directory, ...retry }, 'a request of the shipper failed and is made again')
-    this.#announce('retry', retry)
+    this.#publishEvent('retry', retry)
   }
 
   /** What concerns the files may pass with the next look; everything else ends the shipper. */
@@ -363,7 +363,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   }
 
   #asWalError(error: unknown): WalError {
-    const { directory } = this.#parts.files
+    const { directory } = this.#config.files
     if (error instanceof ScanFailure) return damagedHere(error)
     const explained = ioError(
       'shipping',
@@ -375,11 +375,11 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
 
   #fail(error: WalError): void {
     if (this.#isEnded) return
-    const { logger, files } = this.#parts
+    const { logger, files } = this.#config
     this.#failure = error
     logger.error({ directory: files.directory, error }, 'the shipper has stopped; the log goes on')
     this.#end('failed')
-    this.#announce('fail', { error })
+    this.#publishEvent('fail', { error })
     this.#waits.end(error)
   }
 
@@ -387,7 +387,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     this.#status = status
     this.#cancelTimer?.()
     for (const stop of this.#stopWatching.splice(0)) stop()
-    this.#ender.abort(this.#failure ?? shipperClosed(this.#parts.files.directory))
+    this.#ender.abort(this.#failure ?? shipperClosed(this.#config.files.directory))
   }
 
   // ---- retention
@@ -406,26 +406,26 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   }
 
   #settled(): number {
-    const { clock, settleMs } = this.#parts
-    const before = clock.monotonic() - settleMs
+    const { clock, retentionGraceMs } = this.#config
+    const before = clock.monotonic() - retentionGraceMs
     while (this.#unsettled.length > 0 && this.#unsettled[0]!.at <= before)
       this.#settledIndex = this.#unsettled.shift()!.index
     return Math.min(this.#settledIndex, this.shippedIndex)
   }
 
   #held({ heldBytes, maxHeldBytes }: { heldBytes: number; maxHeldBytes: number }): void {
-    const most = Math.min(maxHeldBytes, this.#parts.maxHeldBytes)
+    const most = Math.min(maxHeldBytes, this.#config.maxHeldBytes)
     this.#heldBytes = heldBytes
-    this.#announce('held', { heldBytes, maxHeldBytes: most })
+    this.#publishEvent('held', { heldBytes, maxHeldBytes: most })
     if (heldBytes > most)
-      this.#fail(heldTooLong(this.#parts.files.directory, this.shippedIndex + 1, { heldBytes, most }))
+      this.#fail(heldTooLong(this.#config.files.directory, this.shippedIndex + 1, { heldBytes, most }))
   }
 
   // ---- the end
 
   /** Its files are shipped to the end. Who has to know that closes the shipper first. */
   #logClosed(): void {
-    const { logger, files } = this.#parts
+    const { logger, files } = this.#config
     const closing = this.close().catch(error => {
       logger.error({ directory: files.directory, error }, 'the log was closed, and not all of it is in the archive')
     })
@@ -433,7 +433,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   }
 
   async #flush(): Promise<void> {
-    const { log } = this.#parts
+    const { log } = this.#config
     const target = log.committedIndex
     if (log.status === 'open') await log.durable(Math.min(target, log.lastIndex))
     const done = this.#waits.untilPassed()
@@ -446,7 +446,7 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   async #close(timeoutMs: number): Promise<void> {
     if (this.#isEnded) return this.#closed()
     let cancel: (() => void) | undefined
-    const { clock, files } = this.#parts
+    const { clock, files } = this.#config
     const late = new Promise<never>((_, reject) => {
       cancel = clock.setTimer(() => reject(closedLate(files.directory, timeoutMs)), timeoutMs, { keepAlive: true })
     })
@@ -461,8 +461,8 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
 
   async #closed(): Promise<void> {
     await this.#passing
-    this.#waits.end(this.#failure ?? shipperClosed(this.#parts.files.directory))
-    this.#announce('close')
+    this.#waits.end(this.#failure ?? shipperClosed(this.#config.files.directory))
+    this.#publishEvent('close')
   }
 
   get #isEnded(): boolean {
@@ -471,12 +471,12 @@ export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
 
   #assertAlive(): void {
     if (this.#failure !== undefined) throw this.#failure
-    if (this.#isEnded) throw shipperClosed(this.#parts.files.directory)
+    if (this.#isEnded) throw shipperClosed(this.#config.files.directory)
   }
 
-  #announce<K extends keyof ShipEvents>(name: K, ...payload: ShipEvents[K]): void {
+  #publishEvent<K extends keyof ShipEvents>(name: K, ...payload: ShipEvents[K]): void {
     const diagnostics = channels[name as ChannelName]
-    if (diagnostics?.hasSubscribers) diagnostics.publish({ ...payload[0], directory: this.#parts.files.directory })
-    nextTick(() => emitApart(this, name, payload))
+    if (diagnostics?.hasSubscribers) diagnostics.publish({ ...payload[0], directory: this.#config.files.directory })
+    nextTick(() => emitIsolated(this, name, payload))
   }
 }

@@ -54,14 +54,14 @@ export class StoreCaller {
     return this.#options.signal
   }
 
-  putNew(name: string, bytes: Uint8Array): Promise<'created' | 'taken'> {
-    return this.#call('put', `storing ${name}`, bytes.length, options => this.store.putNew(name, bytes, options))
+  putIfAbsent(name: string, bytes: Uint8Array): Promise<'created' | 'exists'> {
+    return this.#call('put', `storing ${name}`, bytes.length, options => this.store.putIfAbsent(name, bytes, options))
   }
 
-  /** As `putNew`, a single time: for whoever has to know what became of each request. */
-  putOnce(name: string, bytes: Uint8Array): Promise<'created' | 'taken'> {
+  /** As `putIfAbsent`, a single time: for whoever has to know what became of each request. */
+  putOnce(name: string, bytes: Uint8Array): Promise<'created' | 'exists'> {
     this.requests.put++
-    return this.#within(bytes.length, options => this.store.putNew(name, bytes, options))
+    return this.#within(bytes.length, options => this.store.putIfAbsent(name, bytes, options))
   }
 
   get(name: string, range?: { start: number; end: number }): Promise<Buffer | undefined> {

@@ -9,20 +9,20 @@ export interface ArchiveStore {
   /** What messages call it: a path, or the address of a bucket. */
   readonly name: string
   /**
-   * True: `putNew` is exclusive by the nature of the store. Otherwise an archive tries it when it is made, with eight writers at once,
+   * True: `putIfAbsent` is exclusive by the nature of the store. Otherwise an archive tries it when it is made, with eight writers at once,
    * and refuses a store that lets two of them win.
    */
   readonly isExclusive?: boolean
   /**
-   * True: `putNew` looks at the bytes it was given no more once something is stored under their name. The next object is made in the same
+   * True: `putIfAbsent` looks at the bytes it was given no more once something is stored under their name. The next object is made in the same
    * memory then, which spares a busy program most of its garbage collections. Default false: they are the store's for good.
    */
-  readonly returnsBytes?: boolean
+  readonly releasesBuffer?: boolean
   /**
-   * Stores all of `bytes` under a name that nobody has, or nothing at all. Resolves 'taken', with nothing changed, where there is
+   * Stores all of `bytes` under a name that nobody has, or nothing at all. Resolves 'exists', with nothing changed, where there is
    * something under that name. Of all the calls for one name that there ever are at most one resolves 'created'.
    */
-  putNew(name: string, bytes: Uint8Array, options?: StoreCallOptions): Promise<'created' | 'taken'>
+  putIfAbsent(name: string, bytes: Uint8Array, options?: StoreCallOptions): Promise<'created' | 'exists'>
   /** What is stored under the name, or that part of it; undefined where it is certain that nothing is. */
   get(name: string, options?: StoreGetOptions): Promise<Uint8Array | undefined>
   /** Nothing is stored under the name any more; none there is no error. Kind 'retained' where the store keeps it on purpose. */

@@ -1,6 +1,6 @@
 import { dirname } from 'node:path'
 import { crc32 } from '../codec/bytes/crc32.js'
-import { createAnew } from '../file-system/temp-file.js'
+import { createTempFile } from '../file-system/temp-file.js'
 import { readFully, writeFully } from '../file-system/transfer.js'
 import type { File, FileSystem } from '../file-system/types.js'
 
@@ -89,7 +89,7 @@ export async function writeSnapshot(
   state: Uint8Array,
 ): Promise<number> {
   const bytes = encode(description, state)
-  const file = await createAnew(fs, `${path}.tmp`)
+  const file = await createTempFile(fs, `${path}.tmp`)
   await writeAndSync(file, bytes)
   await fs.rename(file.path, path)
   await fs.syncDirectory(dirname(path))

@@ -1,10 +1,10 @@
 import { resolve } from 'node:path'
-import { decodeData, encodeToKeep } from '../codec/encodings/encoding.js'
+import { decodeData, encodeOwned } from '../codec/encodings/encoding.js'
 import { structured } from '../codec/encodings/structured.js'
 import { makeDirectory } from '../consumers/checkpoint-file.js'
 import { parsePosition } from '../consumers/position.js'
 import { WalError } from '../core/errors.js'
-import { type LogBehind, logBehind } from '../core/internals.js'
+import { internalsOf, type WalInternals } from '../core/internals.js'
 import { fileModeRule } from '../core/options.js'
 import type { Encoding, Logger, WalReader } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, objectWith, rules, show, wrongType } from '../core/validate.js'
@@ -125,7 +125,7 @@ class FileSnapshots<S> implements SnapshotStore<S> {
   async save(log: WalReader<unknown>, at: number | string, state: S): Promise<SnapshotInfo> {
     const behind = behindOf('save()', log)
     const position = positionOf(behind, at)
-    const bytes = encodeToKeep(this.#encoding, state)
+    const bytes = encodeOwned(this.#encoding, state)
     const { index } = parsePosition(position)!
     await log.waitForDurable(index)
     if (!behind.consumers.agrees(position)) throw goneMeanwhile(log.directory, index)
@@ -176,7 +176,7 @@ class FileSnapshots<S> implements SnapshotStore<S> {
   }
 
   /** What is whole, and of a history that is the log's. */
-  async #read(path: string, { consumers }: LogBehind): Promise<Whole | undefined> {
+  async #read(path: string, { consumers }: WalInternals): Promise<Whole | undefined> {
     const read: Read = await readSnapshot(this.#fs, path)
     if ('problem' in read) return this.#leaveOut(path, read.problem)
     if (consumers.agrees(read.description.position)) return read
@@ -226,13 +226,13 @@ class FileSnapshots<S> implements SnapshotStore<S> {
 
 type Whole = Exclude<Read, { problem: string }>
 
-function behindOf(call: string, log: WalReader<unknown>): LogBehind {
-  const behind = typeof log === 'object' && log !== null ? logBehind(log) : undefined
+function behindOf(call: string, log: WalReader<unknown>): WalInternals {
+  const behind = typeof log === 'object' && log !== null ? internalsOf(log) : undefined
   if (behind === undefined) throw wrongType(`${call} takes a log that this package has opened, got ${show(log)}`)
   return behind
 }
 
-function positionOf({ log, consumers }: LogBehind, at: number | string): string {
+function positionOf({ log, consumers }: WalInternals, at: number | string): string {
   if (typeof at === 'string') {
     if (parsePosition(at) !== undefined) return at
     throw wrongType(`save() takes the position of a consumer's chunk, got ${show(at)}`)

@@ -20,7 +20,7 @@ const DRAINED_BYTES = 1 << 20
 /** A connection that says when it is silent for too long, and never is itself. */
 export class Channel {
   readonly #socket: Socket
-  readonly #parts: ChannelParts
+  readonly #config: ChannelParts
   readonly #reader: FrameReader
   #heardAt: number
   #sentAt: number
@@ -33,7 +33,7 @@ export class Channel {
 
   constructor(socket: Socket, parts: ChannelParts) {
     this.#socket = socket
-    this.#parts = parts
+    this.#config = parts
     this.#heardAt = this.#sentAt = parts.clock.monotonic()
     this.#reader = new FrameReader(parts.maxFrameBytes, (kind, body) => {
       if (!this.#isClosed) parts.onFrame(kind, body)
@@ -57,7 +57,7 @@ export class Channel {
   }
 
   get silentMs(): number {
-    return this.#parts.clock.monotonic() - this.#heardAt
+    return this.#config.clock.monotonic() - this.#heardAt
   }
 
   /** The other side has proved who it is: it may say more at a time. */
@@ -68,7 +68,7 @@ export class Channel {
   /** In one packet, where they are small. */
   send(...messages: readonly Uint8Array[]): void {
     if (this.#isClosed) return
-    this.#sentAt = this.#parts.clock.monotonic()
+    this.#sentAt = this.#config.clock.monotonic()
     if (messages.length > 1) this.#socket.cork()
     for (const bytes of messages) {
       this.sentBytes += bytes.length
@@ -93,7 +93,7 @@ export class Channel {
   }
 
   resume(): void {
-    this.#heardAt = this.#parts.clock.monotonic()
+    this.#heardAt = this.#config.clock.monotonic()
     this.#isPaused = false
     this.#socket.resume()
   }
@@ -103,7 +103,7 @@ export class Channel {
     if (this.#isClosed) return
     const socket = this.#socket
     socket.end()
-    const cancel = this.#parts.clock.setTimer(() => socket.destroy(), this.#parts.timeoutMs)
+    const cancel = this.#config.clock.setTimer(() => socket.destroy(), this.#config.timeoutMs)
     socket.once('close', cancel)
     this.#finish(error)
   }
@@ -119,11 +119,11 @@ export class Channel {
     this.#error = error
     this.#cancelTimer?.()
     this.#drained()
-    this.#parts.onClose(this.#error)
+    this.#config.onClose(this.#error)
   }
 
   #receive(piece: Buffer): void {
-    this.#heardAt = this.#parts.clock.monotonic()
+    this.#heardAt = this.#config.clock.monotonic()
     if (this.#isClosed) return
     try {
       this.#reader.push(piece)
@@ -139,7 +139,7 @@ export class Channel {
   }
 
   #tick(): void {
-    const { clock, heartbeatMs, timeoutMs } = this.#parts
+    const { clock, heartbeatMs, timeoutMs } = this.#config
     const now = clock.monotonic()
     if (!this.#isPaused && now - this.#heardAt > timeoutMs) {
       this.close(new Error(`nothing was heard for ${Math.round(now - this.#heardAt)} ms`))

@@ -1,5 +1,5 @@
 import type { Socket } from 'node:net'
-import { decodeManifest, decodeMark } from '../codec/metadata/manifest.js'
+import { decodeManifest, decodeWatermark } from '../codec/metadata/manifest.js'
 import { WalError, type WalErrorCode } from '../core/errors.js'
 import type { Clock } from '../util/clock.js'
 import { Channel } from './channel.js'
@@ -54,14 +54,14 @@ export function openConnection(socket: Socket, head: Buffer, parts: ConnectionPa
 
 /** What is said before anything of the log is. */
 class Handshake {
-  readonly #parts: ConnectionParts
+  readonly #config: ConnectionParts
   #claim: { serverNonce: string; clientNonce: string } | undefined
   /** Why there will be nothing. */
   refusal: WalError | undefined
   isOver = false
 
   constructor(parts: ConnectionParts) {
-    this.#parts = parts
+    this.#config = parts
   }
 
   take(channel: Channel, kind: number, body: Buffer): void {
@@ -71,7 +71,7 @@ class Handshake {
   }
 
   #answer(channel: Channel, body: Buffer): void {
-    const { secret, hello } = this.#parts
+    const { secret, hello } = this.#config
     const { protocol, version, nonce, secret: wantsSecret } = jsonOf(body) ?? {}
     if (protocol !== 'walrus-standby' || version !== 1 || !isNonce(nonce)) {
       channel.close(new Error('what answers there is no server of walrus-wal that this version can talk to'))
@@ -96,12 +96,12 @@ class Handshake {
       return
     }
     this.isOver = true
-    if (kind === KIND.fenced) this.#parts.onFrame(kind, body)
-    else this.#parts.onStart(said['plan'] as Exclude<Plan, { kind: 'refuse' }>, Number(said['generation']))
+    if (kind === KIND.fenced) this.#config.onFrame(kind, body)
+    else this.#config.onStart(said['plan'] as Exclude<Plan, { kind: 'refuse' }>, Number(said['generation']))
   }
 
   #isProved(text: string, proof: unknown): boolean {
-    const { secret } = this.#parts
+    const { secret } = this.#config
     const claim = this.#claim
     if (claim === undefined) return false
     return secret === undefined || isProof(secret, { role: 'server', ...claim, text }, proof)
@@ -131,7 +131,7 @@ export function manifestOf(body: Buffer) {
 }
 
 export function markOf(body: Buffer) {
-  const mark = decodeMark(Buffer.from(body))
+  const mark = decodeWatermark(Buffer.from(body))
   if (mark === undefined) throw new Error('a mark was sent that makes no sense')
   return mark
 }

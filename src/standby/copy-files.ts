@@ -1,34 +1,34 @@
 import { createFormat } from '../codec/create-format.js'
-import { encodeManifest, MANIFEST_MAGIC, type Manifest, type Mark } from '../codec/metadata/manifest.js'
+import { type DurableWatermark, encodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
 import type { Epoch, Format, SegmentHeader } from '../codec/record/format.js'
 import { WalError } from '../core/errors.js'
 import { sizes } from '../core/tuning.js'
 import type { Logger } from '../core/types.js'
-import { type Course, followed, waitedFor } from '../file-system/io-task.js'
-import { removeFile, removeIfThere } from '../file-system/remove-file.js'
-import { giveName } from '../file-system/rename-no-replace.js'
-import { createAnew } from '../file-system/temp-file.js'
+import { asyncOnly, type IoTask, runAsync } from '../file-system/io-task.js'
+import { removeFile, removeIfExists } from '../file-system/remove-file.js'
+import { renameNoReplace } from '../file-system/rename-no-replace.js'
+import { createTempFile } from '../file-system/temp-file.js'
 import { readFully, writeFully } from '../file-system/transfer.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { File, FileSystem } from '../file-system/types.js'
 import { buildChain } from '../segments/catalog/chain.js'
-import { interpretManifest, readCatalog, readMarkSync, readSegmentFiles } from '../segments/catalog/load.js'
-import { floorAt } from '../segments/model/ends.js'
+import { interpretManifest, readCatalog, readSegmentFiles, readWatermarkSync } from '../segments/catalog/load.js'
+import { recoveryPointAt } from '../segments/model/ends.js'
 import { epochAt, mergeEpochs } from '../segments/model/epoch.js'
 import {
-  INVENTORY_NAME,
+  HEADER_CACHE_NAME,
   indexName,
   MANIFEST_NAME,
-  MARK_NAME,
   NEXT_SEGMENT_NAME,
   segmentName,
+  WATERMARK_NAME,
 } from '../segments/model/name.js'
-import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
 import type { SegmentFile } from '../segments/model/segment.js'
+import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
 import { scanSegment } from '../segments/reading/scan.js'
 import { driveInTurns } from '../segments/reading/window.js'
 import { SegmentWriter } from '../segments/writing/segment-writer.js'
-import { MarkWriter } from '../segments/writing/watermark-writer.js'
+import { WatermarkWriter } from '../segments/writing/watermark-writer.js'
 import type { Clock } from '../util/clock.js'
 import { closeAll } from '../util/close-all.js'
 import type { DataMessage, SegmentMessage } from './messages.js'
@@ -64,10 +64,10 @@ interface Staged {
  */
 export class CopyFiles {
   readonly directory: string
-  readonly #parts: CopyFilesParts
+  readonly #config: CopyFilesParts
   #format: Format | undefined
   #manifestFile: TwoSlotFile | undefined
-  #mark: MarkWriter | undefined
+  #mark: WatermarkWriter | undefined
   /** As it is on disk. */
   #manifest: Manifest | undefined
   /** As the writer has it: where the copy's own is to get to. */
@@ -81,12 +81,12 @@ export class CopyFiles {
   #lastIndex = 0
   #durableIndex = 0
   /** The writer's last word on what is durable there, and what of it is durable here. */
-  #told: Mark | undefined
-  #shown: Mark | undefined
+  #told: DurableWatermark | undefined
+  #shown: DurableWatermark | undefined
   #confirmed: { segmentId: number; offset: number; index: number } | undefined
 
   constructor(parts: CopyFilesParts) {
-    this.#parts = parts
+    this.#config = parts
     this.directory = parts.directory
   }
 
@@ -110,7 +110,7 @@ export class CopyFiles {
   }
 
   /** Up to where readers may see the copy; undefined before its writer has said so. */
-  get shown(): Mark | undefined {
+  get shown(): DurableWatermark | undefined {
     return this.#shown
   }
 
@@ -126,7 +126,7 @@ export class CopyFiles {
 
   /** Opens what is there; whatever a crash left behind the last whole commit goes. Rejects with WAL_CORRUPT for any other damage. */
   async open(): Promise<void> {
-    const { fs, directory } = this.#parts
+    const { fs, directory } = this.#config
     const path = `${directory}/${MANIFEST_NAME}`
     const opened = await TwoSlotFile.open(fs, path, MANIFEST_MAGIC)
     if (opened.kind === 'missing') return this.#clear()
@@ -147,23 +147,23 @@ export class CopyFiles {
 
   /** Of a first base that was cut short nobody has seen anything. */
   async #clear(): Promise<void> {
-    const { fs, directory } = this.#parts
+    const { fs, directory } = this.#config
     const { segments, indexes, temporary, hasInventory } = await readCatalog(fs, directory)
-    const caches = hasInventory ? [...indexes, INVENTORY_NAME] : indexes
+    const caches = hasInventory ? [...indexes, HEADER_CACHE_NAME] : indexes
     for (const name of [...segments.map(segment => segment.name), ...caches, ...temporary])
       await removeFile(fs, `${directory}/${name}`)
   }
 
   async #openNewest(newest: SegmentFile, manifest: Manifest): Promise<void> {
-    const { fs, directory } = this.#parts
-    const mark = readMarkSync(fs, directory, manifest.logId)
+    const { fs, directory } = this.#config
+    const mark = readWatermarkSync(fs, directory, manifest.logId)
     const isMarked = mark?.segmentId === newest.id && mark.epoch.counter >= newest.header.epoch.counter
     const source = await fs.open(newest.path, 'read')
     const { end } = await driveInTurns(source, scanSegment(this.#format!, newest.header, newest)).finally(() =>
       source.close(),
     )
-    const { floor } = manifest
-    const least = Math.max(isMarked ? mark.offset : 0, floor.segmentId === newest.id ? floor.offset : 0)
+    const { recoveryPoint } = manifest
+    const least = Math.max(isMarked ? mark.offset : 0, recoveryPoint.segmentId === newest.id ? recoveryPoint.offset : 0)
     if (end.offset < least) throw damaged(newest, end, least)
     await this.#write(newest, end.offset)
     if (newest.fileBytes > end.offset) await this.#writer!.truncate(end.offset)
@@ -176,16 +176,16 @@ export class CopyFiles {
     this.#mark = await this.#openMark(mark ?? this.#ownMark(newest))
   }
 
-  async #openMark(initial: Mark): Promise<MarkWriter> {
-    const { fs, clock, directory, logger } = this.#parts
-    const path = `${directory}/${MARK_NAME}`
-    const file = await MarkWriter.open(fs, path, initial)
-    return new MarkWriter(clock, file, error =>
+  async #openMark(initial: DurableWatermark): Promise<WatermarkWriter> {
+    const { fs, clock, directory, logger } = this.#config
+    const path = `${directory}/${WATERMARK_NAME}`
+    const file = await WatermarkWriter.open(fs, path, initial)
+    return new WatermarkWriter(clock, file, error =>
       logger.warn({ path, error }, 'the mark of the copy could not be written'),
     )
   }
 
-  #ownMark({ id, header, contentStart }: SegmentFile): Mark {
+  #ownMark({ id, header, contentStart }: SegmentFile): DurableWatermark {
     const { logId, epoch, firstIndex } = header
     return { logId, epoch, segmentId: id, offset: contentStart, index: firstIndex - 1, epochOffset: 0 }
   }
@@ -268,26 +268,26 @@ export class CopyFiles {
     await this.#writer?.close()
     this.#writer = undefined
     this.#files = kept
-    const floor = floorAt(newest.id, emptyEnd(newest.header, newest.contentStart))
-    await this.#saveManifest({ newestId: newest.id, floor })
+    const recoveryPoint = recoveryPointAt(newest.id, emptyEnd(newest.header, newest.contentStart))
+    await this.#saveManifest({ newestId: newest.id, recoveryPoint })
     await this.#remove(gone)
   }
 
   async #stage(header: SegmentHeader, contentStart: number, bytes: Buffer): Promise<void> {
-    const { fs, directory } = this.#parts
-    const file = await createAnew(fs, `${directory}/${NEXT_SEGMENT_NAME}`)
+    const { fs, directory } = this.#config
+    const file = await createTempFile(fs, `${directory}/${NEXT_SEGMENT_NAME}`)
     this.#staged = { file, header, contentStart, end: contentStart }
     await writeFully(file, bytes, 0)
   }
 
   /** The segment that is whole gets its name; from then on it is the newest. */
   async #publish(): Promise<void> {
-    const { fs, directory } = this.#parts
+    const { fs, directory } = this.#config
     const { file, header, contentStart, end } = this.#staged!
     const { id, firstIndex } = header
     const path = `${directory}/${segmentName(id, firstIndex)}`
     await file.sync()
-    await giveName(fs, file.path, path)
+    await renameNoReplace(fs, file.path, path)
     await fs.syncDirectory(directory)
     await file.close()
     this.#staged = undefined
@@ -303,15 +303,23 @@ export class CopyFiles {
   }
 
   async #noteNewest(segment: SegmentFile): Promise<void> {
-    const { fs, directory } = this.#parts
+    const { fs, directory } = this.#config
     const { header, contentStart, id, firstIndex } = segment
-    const floor = floorAt(id, emptyEnd(header, contentStart))
+    const recoveryPoint = recoveryPointAt(id, emptyEnd(header, contentStart))
     const epochs = mergeEpochs(this.#manifest?.epochs ?? [], this.#target!.epochs, [header.epoch])
     if (this.#manifest !== undefined) {
       const first = header.begins ? firstIndex : this.#firstIndex()
-      return this.#saveManifest({ newestId: id, floor, epochs, firstIndex: first })
+      return this.#saveManifest({ newestId: id, recoveryPoint, epochs, firstIndex: first })
     }
-    this.#manifest = { ...this.#target!, newestId: id, floor, epochs, firstIndex, closed: false, backup: false }
+    this.#manifest = {
+      ...this.#target!,
+      newestId: id,
+      recoveryPoint,
+      epochs,
+      firstIndex,
+      closed: false,
+      backup: false,
+    }
     const path = `${directory}/${MANIFEST_NAME}`
     this.#manifestFile = await TwoSlotFile.publish(fs, path, MANIFEST_MAGIC, encodeManifest(this.#manifest))
     await fs.syncDirectory(directory)
@@ -331,20 +339,20 @@ export class CopyFiles {
   }
 
   async #remove(files: readonly SegmentFile[]): Promise<void> {
-    const { fs, directory } = this.#parts
+    const { fs, directory } = this.#config
     for (const { path } of files) {
-      await removeIfThere(fs, path)
+      await removeIfExists(fs, path)
       await removeFile(fs, indexName(path))
     }
     if (files.length > 0) await fs.syncDirectory(directory)
   }
 
   async #write(segment: SegmentFile, end: number): Promise<void> {
-    const { fs } = this.#parts
+    const { fs } = this.#config
     const like = this.#writer
     const wanted = segment.header.format === 'ndjson' ? 'buffered' : 'auto'
-    const zeroAhead = { ...sizes.zeroAhead, segmentMaxBytes: ZEROS_END_BYTES }
-    this.#writer = await SegmentWriter.open(fs, segment.path, wanted, { end, zeroAhead, ...(like && { like }) })
+    const preallocation = { ...sizes.preallocation, segmentMaxBytes: ZEROS_END_BYTES }
+    this.#writer = await SegmentWriter.open(fs, segment.path, wanted, { end, preallocation, ...(like && { like }) })
     await like?.close()
     this.#end = end
   }
@@ -356,16 +364,16 @@ export class CopyFiles {
   }
 
   /** Bytes of the newest segment, in one run: messages that go on from each other. */
-  *data(messages: readonly DataMessage[]): Course<void> {
+  *data(messages: readonly DataMessage[]): IoTask<void> {
     const { segmentId, offset } = messages[0]!
     const last = messages.at(-1)!
     const bytes = messages.length === 1 ? last.bytes : Buffer.concat(messages.map(message => message.bytes))
     if (this.#staged?.header.id === segmentId)
-      return yield* waitedFor(() => this.#stageData(offset, bytes, last.lastIndex))
+      return yield* asyncOnly(() => this.#stageData(offset, bytes, last.lastIndex))
     if (segmentId !== this.#files.at(-1)?.id || this.#writer === undefined)
       throw new OutOfStep(`bytes of segment ${segmentId} were sent, and the newest one is ${this.#files.at(-1)?.id}`)
     if (offset > this.#end) throw new OutOfStep(`bytes from ${offset} on were sent, and the copy ends at ${this.#end}`)
-    const known = offset < this.#end ? yield* waitedFor(() => this.#sameBytes(offset, bytes)) : 0
+    const known = offset < this.#end ? yield* asyncOnly(() => this.#sameBytes(offset, bytes)) : 0
     if (known < bytes.length) yield* this.#appending(offset + known, bytes.subarray(known))
     const isEnd = offset + bytes.length === this.#end
     if (isEnd && (known < bytes.length || last.lastIndex > 0)) this.#lastIndex = last.lastIndex
@@ -373,7 +381,7 @@ export class CopyFiles {
       this.#confirmed = { segmentId, offset: this.#end, index: Math.max(this.confirmedIndex, last.lastIndex) }
   }
 
-  *#appending(offset: number, bytes: Buffer): Course<void> {
+  *#appending(offset: number, bytes: Buffer): IoTask<void> {
     const memory = { bytes, words: NO_WORDS, doubles: NO_DOUBLES, address: -1 }
     yield* this.#writer!.writing([{ memory, start: 0, end: bytes.length }], offset)
     this.#end = offset + bytes.length
@@ -395,7 +403,7 @@ export class CopyFiles {
   /** How many of the bytes stand there already. The first one that does not ends what is kept, and a whole message goes again. */
   async #sameBytes(offset: number, bytes: Buffer): Promise<number> {
     const there = Buffer.allocUnsafe(Math.min(bytes.length, this.#end - offset))
-    const file = await this.#parts.fs.open(this.#files.at(-1)!.path, 'read')
+    const file = await this.#config.fs.open(this.#files.at(-1)!.path, 'read')
     const read = await readFully(file, there, there.length, offset).finally(() => file.close())
     if (read === there.length && there.equals(bytes.subarray(0, read))) return read
     await this.#writer!.truncate(offset)
@@ -408,10 +416,10 @@ export class CopyFiles {
 
   /** What was received is on stable storage when this resolves. */
   sync(): Promise<void> {
-    return followed(this.syncing())
+    return runAsync(this.syncing())
   }
 
-  *syncing(): Course<void> {
+  *syncing(): IoTask<void> {
     if (this.#writer !== undefined && this.#syncedEnd < this.#end) yield* this.#writer.syncing()
     this.#syncedEnd = this.#end
     if (this.#lastIndex > 0) this.#durableIndex = this.#lastIndex
@@ -419,7 +427,7 @@ export class CopyFiles {
   }
 
   /** The writer has everything up to here on stable storage; readers of the copy see it once the copy has it too. */
-  mark(told: Mark): void {
+  mark(told: DurableWatermark): void {
     this.#told = told
   }
 

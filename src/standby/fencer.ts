@@ -15,14 +15,14 @@ export interface FencerParts extends Pick<ReplicationParts, ConnectsBy> {
 
 /** Tells the old writer that somebody else has taken over, as soon as it can be reached, and for as long as the new writer lives. */
 export class Fencer {
-  readonly #parts: FencerParts
+  readonly #config: FencerParts
   readonly #backOff: BackOff
   #channel: Channel | undefined
   #cancelTimer: (() => void) | undefined
   #isOver = false
 
   constructor(parts: FencerParts) {
-    this.#parts = parts
+    this.#config = parts
     this.#backOff = new BackOff(parts.retry)
   }
 
@@ -31,7 +31,7 @@ export class Fencer {
     const isTold = await this.#once().catch(() => false)
     if (this.#isOver) return
     if (isTold) return this.stop()
-    this.#cancelTimer = this.#parts.clock.setTimer(() => void this.start(), this.#backOff.next())
+    this.#cancelTimer = this.#config.clock.setTimer(() => void this.start(), this.#backOff.next())
   }
 
   stop(): void {
@@ -41,7 +41,7 @@ export class Fencer {
   }
 
   async #once(): Promise<boolean> {
-    const { clock, secret, heartbeatMs, timeoutMs, hello, target, tls, logger } = this.#parts
+    const { clock, secret, heartbeatMs, timeoutMs, hello, target, tls, logger } = this.#config
     const { socket, head } = await connectTo(target, { clock, tls, timeoutMs })
     socket.unref()
     let isTold = false

@@ -1,6 +1,6 @@
 import type { CheckpointDirectory } from '../consumers/checkpoint-directory.js'
 import type { Position } from '../core/backend.js'
-import { followed, followedSync } from '../file-system/io-task.js'
+import { runAsync, runSync } from '../file-system/io-task.js'
 import { BounceTaken } from '../segments/writing/bounce.js'
 import { monotonic } from '../util/timers.js'
 import type { Channel } from './channel.js'
@@ -53,7 +53,7 @@ interface Message {
  * next. What is durable is acknowledged, and nothing else is.
  */
 export class Receiver {
-  readonly #parts: ReceiverParts
+  readonly #config: ReceiverParts
   #files: CopyFiles
   #generation: number
   #waiting: Message[] = []
@@ -69,7 +69,7 @@ export class Receiver {
   readonly #checkpoints = new Map<string, unknown>()
 
   constructor(parts: ReceiverParts) {
-    this.#parts = parts
+    this.#config = parts
     this.#files = parts.files
     this.#generation = parts.generation
   }
@@ -78,7 +78,7 @@ export class Receiver {
     if (this.#isStopped || this.#isEnding || kind === KIND.ping) return
     this.#waiting.push({ kind, body })
     this.#waitingBytes += body.length
-    if (this.#waitingBytes > MAX_WAITING_BYTES) this.#parts.channel.pause()
+    if (this.#waitingBytes > MAX_WAITING_BYTES) this.#config.channel.pause()
     this.#running ??= this.#run()
   }
 
@@ -91,12 +91,12 @@ export class Receiver {
 
   async #run(): Promise<void> {
     try {
-      await this.#parts.ready
+      await this.#config.ready
       while (this.#waiting.length > 0 && !this.#isStopped) await this.#step()
     } catch (error) {
       this.#isStopped = true
       this.#waiting = []
-      this.#parts.onError(error)
+      this.#config.onError(error)
     } finally {
       this.#running = undefined
     }
@@ -108,19 +108,19 @@ export class Receiver {
     this.#waiting = []
     const isPaused = this.#waitingBytes > MAX_WAITING_BYTES
     this.#waitingBytes = 0
-    if (isPaused) this.#parts.channel.resume()
+    if (isPaused) this.#config.channel.resume()
     for (let at = 0; at < messages.length; ) {
       const run = dataRun(messages, at)
       if (run.length > 0) {
         this.#generation = run.at(-1)!.generation
-        if (!this.#isWrittenNow(run)) await followed(this.#files.data(run))
+        if (!this.#isWrittenNow(run)) await runAsync(this.#files.data(run))
         at += run.length
       } else await this.#take(messages[at++]!)
     }
     await this.#files.sync()
     if (this.#isLive) await this.#storeCheckpoints()
     this.#acknowledge()
-    this.#parts.onWritten()
+    this.#config.onWritten()
   }
 
   /** Writes it in this turn of the event loop, where that is quick. */
@@ -130,8 +130,8 @@ export class Receiver {
     if (!this.#isLive || before < this.#blocksFrom || bytes > BLOCKING_MAX_BYTES || !this.#files.canBlock(run[0]!))
       return false
     try {
-      followedSync(this.#files.data(run))
-      followedSync(this.#files.syncing())
+      runSync(this.#files.data(run))
+      runSync(this.#files.syncing())
     } catch (error) {
       if (error instanceof BounceTaken) return false
       throw error
@@ -146,10 +146,10 @@ export class Receiver {
     const index = this.#files.durableIndex
     const { generation } = this.#acked
     // A base counts once it has taken its place.
-    if (this.#parts.isBase && !this.#isLive) return
+    if (this.#config.isBase && !this.#isLive) return
     if (generation === this.#generation && index === this.#acked.index) return
     this.#acked = { generation: this.#generation, index }
-    this.#parts.channel.send(ackFrame(this.#generation, index))
+    this.#config.channel.send(ackFrame(this.#generation, index))
   }
 
   async #take({ kind, body }: Message): Promise<void> {
@@ -166,7 +166,7 @@ export class Receiver {
   async #goLive(body: Buffer): Promise<void> {
     this.#generation = body.readUInt32LE(0)
     await this.#files.settle()
-    this.#files = await this.#parts.onLive()
+    this.#files = await this.#config.onLive()
     this.#isLive = true
   }
 
@@ -177,7 +177,7 @@ export class Receiver {
 
   /** Behind a sync: a position is never ahead of the entries. */
   async #storeCheckpoints(): Promise<void> {
-    const { checkpoints } = this.#parts
+    const { checkpoints } = this.#config
     for (const [name, stored] of this.#checkpoints) {
       this.#checkpoints.delete(name)
       if (stored === undefined) await checkpoints.remove(name)

@@ -1,4 +1,4 @@
-import { encodeManifest, encodeMark, type Manifest, type Mark } from '../codec/metadata/manifest.js'
+import { type DurableWatermark, encodeManifest, encodeWatermark, type Manifest } from '../codec/metadata/manifest.js'
 import type { SegmentHeader } from '../codec/record/format.js'
 import { listConsumers } from '../consumers/checkpoint-directory.js'
 import { readCheckpoint } from '../consumers/checkpoint-file.js'
@@ -51,7 +51,7 @@ export class ReplicaSession implements CopyTap {
   #sent: Place | undefined
   /** As `#sent`, with what waits in the queue. */
   #told: Place | undefined
-  #markDue: Mark | undefined
+  #markDue: DurableWatermark | undefined
   #cancelMark: (() => void) | undefined
   #isEnded = false
 
@@ -128,7 +128,7 @@ export class ReplicaSession implements CopyTap {
     }
     if (isFirst) await this.#sendCheckpoints()
     this.#channel.send(frame(KIND.manifest, encodeManifest(snapshot.manifest)))
-    this.#channel.send(frame(KIND.mark, encodeMark(snapshot.mark)))
+    this.#channel.send(frame(KIND.mark, encodeWatermark(snapshot.mark)))
   }
 
   #segmentsFrom({ segments }: CopySnapshot): { segment: Segment; offset: number }[] {
@@ -274,7 +274,7 @@ export class ReplicaSession implements CopyTap {
     this.#tell(jsonFrame(KIND.checkpoint, stored === undefined ? { name } : { name, stored }))
   }
 
-  durable(mark: Mark): void {
+  durable(mark: DurableWatermark): void {
     this.#markDue = mark
     if (this.#queue !== undefined) return
     this.#cancelMark ??= this.#source.clock.setTimer(() => this.#sendMark(), MARK_DELAY_MS)
@@ -291,7 +291,7 @@ export class ReplicaSession implements CopyTap {
     this.#cancelMark = undefined
     const mark = this.#markDue
     this.#markDue = undefined
-    return mark && frame(KIND.mark, encodeMark(mark))
+    return mark && frame(KIND.mark, encodeWatermark(mark))
   }
 
   ended(_error: WalError | undefined): void {

@@ -1,9 +1,8 @@
 import { EventEmitter } from 'node:events'
 import type { ConnectionOptions } from 'node:tls'
-import type { Mark } from '../codec/metadata/manifest.js'
+import type { DurableWatermark } from '../codec/metadata/manifest.js'
 import { CheckpointDirectory } from '../consumers/checkpoint-directory.js'
-import { logClosed } from '../core/errors.js'
-import { WalError } from '../core/errors.js'
+import { logClosed, WalError } from '../core/errors.js'
 import type { Logger } from '../core/types.js'
 import { isNoSpace } from '../file-system/errno.js'
 import { ioError } from '../file-system/io-error.js'
@@ -11,7 +10,7 @@ import type { FileSystem } from '../file-system/types.js'
 import { CONSUMERS_NAME } from '../segments/model/name.js'
 import { onAbort } from '../util/abort.js'
 import type { Clock } from '../util/clock.js'
-import { emitApart } from '../util/emit.js'
+import { emitIsolated } from '../util/emit.js'
 import { nextTick, setImmediate } from '../util/timers.js'
 import { addressText, connectTo, type Target } from './address.js'
 import { BackOff } from './back-off.js'
@@ -47,7 +46,7 @@ const OVER: ReadonlySet<State> = new Set(['stopped', 'closed', 'promoted'])
 
 /** Keeps a copy up to date: connects, receives, and connects again, until it is stopped or told that it never will be let in. */
 export class Replication extends EventEmitter<StandbyEvents> implements StandbyReplication {
-  readonly #parts: ReplicationParts
+  readonly #config: ReplicationParts
   readonly #checkpoints: CheckpointDirectory
   readonly #backOff: BackOff
   readonly #rate: Rate
@@ -72,7 +71,7 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
 
   constructor(parts: ReplicationParts, files: CopyFiles) {
     super()
-    this.#parts = parts
+    this.#config = parts
     this.#files = files
     this.#backOff = new BackOff(parts.retry)
     this.#rate = new Rate(parts.clock)
@@ -98,7 +97,7 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
 
   status(): StandbyStatus {
     return {
-      id: this.#parts.state.id,
+      id: this.#config.state.id,
       state: this.#state,
       error: this.#error,
       durableIndex: this.#files.durableIndex,
@@ -110,7 +109,7 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
     }
   }
 
-  whenLive({ signal }: { signal?: AbortSignal } = {}): Promise<void> {
+  waitForLive({ signal }: { signal?: AbortSignal } = {}): Promise<void> {
     return this.until(() => this.#state === 'live', signal)
   }
 
@@ -127,7 +126,7 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
         if (isSo()) end(resolve)
         else if (this.#state === 'stopped') end(() => reject(this.#error))
         else if (this.#state === 'closed' || this.#state === 'promoted')
-          end(() => reject(logClosed(this.#parts.directory)))
+          end(() => reject(logClosed(this.#config.directory)))
       }
       const forget = signal === undefined ? () => {} : onAbort(signal, reason => end(() => reject(reason)))
       this.#watchers.add(look)
@@ -147,8 +146,8 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
   }
 
   #tell<K extends keyof StandbyEvents>(name: K, ...payload: StandbyEvents[K]): void {
-    publishStandby(name, payload[0], this.#parts.directory)
-    const tell = () => emitApart(this as EventEmitter, name, payload)
+    publishStandby(name, payload[0], this.#config.directory)
+    const tell = () => emitIsolated(this as EventEmitter, name, payload)
     if (this.#untold === undefined) nextTick(tell)
     else this.#untold.push(tell)
   }
@@ -180,8 +179,8 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
       this.#error = error
       if (this.#isFinal(error)) return this.#stop(error)
       const retryMs = Math.round(this.#backOff.next())
-      this.#parts.logger.warn(
-        { directory: this.#parts.directory, address: addressText(this.#parts.target), error, retryMs },
+      this.#config.logger.warn(
+        { directory: this.#config.directory, address: addressText(this.#config.target), error, retryMs },
         'the standby has no connection to its writer',
       )
       this.#tell('disconnect', { error, retryMs })
@@ -199,7 +198,7 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
   #stop(cause: Error): void {
     const error = cause instanceof WalError ? cause : new WalError('WAL_FAILED', cause.message, { cause })
     this.#error = error
-    this.#parts.logger.error({ directory: this.#parts.directory, error }, 'the standby has stopped')
+    this.#config.logger.error({ directory: this.#config.directory, error }, 'the standby has stopped')
     this.#tell('stop', { error })
     this.#changed('stopped')
   }
@@ -207,7 +206,7 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
   #pause(delayMs: number): Promise<void> {
     return new Promise(resolve => {
       // A program that does nothing but this lives on while its writer is away.
-      const cancel = this.#parts.clock.setTimer(resolve, delayMs, { keepAlive: true })
+      const cancel = this.#config.clock.setTimer(resolve, delayMs, { keepAlive: true })
       this.#cancelPause = () => {
         cancel()
         resolve()
@@ -217,12 +216,12 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
 
   /** One connection from beginning to end; resolves, or rejects, with why it has ended. */
   async #once(): Promise<Error> {
-    const { clock, target, tls, timeoutMs, heartbeatMs, secret, state, onDiverged } = this.#parts
+    const { clock, target, tls, timeoutMs, heartbeatMs, secret, state, onDiverged } = this.#config
     if (this.#isDoubtful) await this.#reopen()
     const { socket, head } = await connectTo(target, { clock, tls, timeoutMs, signal: this.#ending.signal })
     if (this.#isOver) {
       socket.destroy()
-      return logClosed(this.#parts.directory)
+      return logClosed(this.#config.directory)
     }
     const have = this.#files.have(state.role)
     const closed = new Promise<Error>(resolve => {
@@ -249,8 +248,8 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
   #trouble: Error | undefined
 
   /** Told of every mark up to which the copy may be read. */
-  onShown: (mark: Mark) => void = () => {}
-  #shown: Mark | undefined
+  onShown: (mark: DurableWatermark) => void = () => {}
+  #shown: DurableWatermark | undefined
 
   #written(): void {
     const { shown } = this.#files
@@ -261,7 +260,7 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
 
   /** What a refused write left is looked at before more is written. */
   async #reopen(): Promise<void> {
-    const { fs, clock, logger, directory } = this.#parts
+    const { fs, clock, logger, directory } = this.#config
     await this.#files.close().catch(() => undefined)
     this.#files = new CopyFiles({ fs, clock, logger, directory })
     await this.#files.open()
@@ -271,7 +270,7 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
   // ---- receiving
 
   #begin(plan: Exclude<Plan, { kind: 'refuse' }>, generation: number): void {
-    const { target } = this.#parts
+    const { target } = this.#config
     this.#connects++
     this.#error = this.#trouble = undefined
     this.#backOff.reset()
@@ -294,14 +293,14 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
 
   /** Where what comes goes, and what has to be done before. */
   #prepare(plan: Exclude<Plan, { kind: 'refuse' }>, isBase: boolean): { files: CopyFiles; ready: Promise<void> } {
-    const { fs, clock, logger, state } = this.#parts
+    const { fs, clock, logger, state } = this.#config
     if (!isBase) return { files: this.#files, ready: plan.kind === 'continue' ? state.isStandby() : Promise.resolve() }
     this.#base = new CopyFiles({ fs, clock, logger, directory: state.base })
     return { files: this.#base, ready: state.beginBase().then(() => undefined) }
   }
 
   #tellBase({ reason, lost }: Extract<Plan, { kind: 'base' }>): void {
-    const { logger, directory } = this.#parts
+    const { logger, directory } = this.#config
     logger.warn({ directory, reason, lost }, 'the copy does not lead to what its writer has: it gets a new base')
     if (reason !== 'empty') this.#tell('rebase', { reason, ...(lost !== undefined && { lost }) })
   }
@@ -315,7 +314,7 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
   }
 
   async #install({ reason }: Extract<Plan, { kind: 'base' }>): Promise<void> {
-    const { state } = this.#parts
+    const { state } = this.#config
     await this.#base!.close()
     this.#base = undefined
     this.#isDoubtful = true
@@ -328,7 +327,7 @@ export class Replication extends EventEmitter<StandbyEvents> implements StandbyR
 
   /** Space may come back, and what does not fit together may after a new beginning; what else a disk says is for a person to look at. */
   #failed(channel: Channel, error: unknown): void {
-    const { directory } = this.#parts
+    const { directory } = this.#config
     this.#isDoubtful = true
     const mayPass =
       error instanceof OutOfStep || isNoSpace(error) || (error instanceof WalError && error.code === 'WAL_NO_SPACE')

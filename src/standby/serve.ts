@@ -7,7 +7,7 @@ import type { ReplicaInfo, Wal } from '../core/types.js'
 import { checkOptions, integerOf, invalidOption, objectWith, rules, show, wrongType } from '../core/validate.js'
 import { ioError } from '../file-system/io-error.js'
 import type { CopySource } from '../log/replicas/copy-source.js'
-import { emitApart } from '../util/emit.js'
+import { emitIsolated } from '../util/emit.js'
 import { nextTick } from '../util/timers.js'
 import { UPGRADE_PATH, UPGRADE_PROTOCOL } from './address.js'
 import { publishServer } from './channels.js'
@@ -61,7 +61,7 @@ export async function serveWal(
     logger: options.logger ?? source.logger,
     emit: (name, ...payload) => {
       publishServer(name, payload[0], source.directory)
-      nextTick(() => emitApart(serving as EventEmitter, name, payload))
+      nextTick(() => emitIsolated(serving as EventEmitter, name, payload))
     },
   })
   const door = await openDoor(server, options, (socket, head) => served.accept(socket, head)).catch(error => {
@@ -106,7 +106,7 @@ class Serving extends EventEmitter<WalServerEvents> implements WalServer {
     await this.#served.settle()
     this.#served.close()
     await this.#door.close()
-    nextTick(() => emitApart(this as EventEmitter, 'close', []))
+    nextTick(() => emitIsolated(this as EventEmitter, 'close', []))
   }
 
   [Symbol.asyncDispose](): Promise<void> {

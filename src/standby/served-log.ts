@@ -46,7 +46,7 @@ interface Known {
 
 /** A log and the copies of it that are connected, whatever they come by. */
 export class ServedLog {
-  readonly #parts: ServedLogParts
+  readonly #config: ServedLogParts
   readonly #known = new Map<string, Known>()
   readonly #channels = new Set<Channel>()
   /** Who has connected to say that it was promoted. */
@@ -55,7 +55,7 @@ export class ServedLog {
   #isClosed = false
 
   constructor(parts: ServedLogParts) {
-    this.#parts = parts
+    this.#config = parts
     this.#stopTelling = parts.source.tellOf(() => this.replicas())
   }
 
@@ -65,7 +65,7 @@ export class ServedLog {
   accept(socket: Socket, head?: Buffer): void {
     const address = addressOf(socket)
     if (this.#isClosed) return void socket.destroy()
-    const { source, clientCertificates, heartbeatMs, timeoutMs } = this.#parts
+    const { source, clientCertificates, heartbeatMs, timeoutMs } = this.#config
     if (clientCertificates && (socket as TLSSocket).authorized !== true) {
       socket.destroy()
       this.#refused(address, new Error('it has shown no certificate that was verified'))
@@ -93,7 +93,7 @@ export class ServedLog {
       if (this.#byChannel(channel) === undefined) channel.close(new Error('it did not prove who it is in time'))
     }, timeoutMs)
     socket.once('close', cancel)
-    const challenge = { protocol: 'walrus-standby', version: 1, nonce, secret: this.#parts.secret !== undefined }
+    const challenge = { protocol: 'walrus-standby', version: 1, nonce, secret: this.#config.secret !== undefined }
     channel.send(jsonFrame(KIND.challenge, challenge))
     if (head !== undefined && head.length > 0) socket.unshift(head)
   }
@@ -111,7 +111,7 @@ export class ServedLog {
   ): (kind: number, body: Buffer) => void {
     const answer = jsonOf(body) ?? {}
     const { nonce: clientNonce, proof, text } = answer
-    const { secret } = this.#parts
+    const { secret } = this.#config
     const isFull = isNonce(clientNonce) && typeof text === 'string'
     const claim = { serverNonce: nonce, clientNonce: String(clientNonce), text: String(text) }
     if (!isFull || (secret !== undefined && !isProof(secret, { role: 'client', ...claim }, proof))) {
@@ -145,7 +145,7 @@ export class ServedLog {
   }
 
   #serve(channel: Channel, address: string, { hello, prove }: Welcome): (kind: number, body: Buffer) => void {
-    const { source, maxPendingBytes, emit } = this.#parts
+    const { source, maxPendingBytes, emit } = this.#config
     const session = new ReplicaSession({
       source,
       channel,
@@ -170,12 +170,12 @@ export class ServedLog {
 
   #failed(channel: Channel, error: unknown): void {
     const isPlain = error instanceof Gap || (error instanceof WalError && error.code === 'WAL_CLOSED')
-    if (!isPlain) this.#parts.logger.warn({ error }, 'a copy could not be sent the log')
+    if (!isPlain) this.#config.logger.warn({ error }, 'a copy could not be sent the log')
     channel.close(error as Error)
   }
 
   #plan(hello: Hello, { segments, manifest }: CopySnapshot): Plan {
-    const { logId, epochs } = this.#parts.source
+    const { logId, epochs } = this.#config.source
     const served = { logId, segments, firstIndex: manifest.firstIndex, epochs }
     return planFor(hello.have, served, hello.onDiverged === 'set-aside')
   }
@@ -185,7 +185,7 @@ export class ServedLog {
     plan: Exclude<Plan, { kind: 'refuse' }>,
     { hello, prove }: Welcome,
   ): void {
-    const { source, emit, logger } = this.#parts
+    const { source, emit, logger } = this.#config
     const { replicas } = source
     const index = plan.kind === 'continue' ? (hello.have?.index ?? 0) : 0
     replicas.starts(id, index)
@@ -201,11 +201,11 @@ export class ServedLog {
   #told({ id }: Replica, kind: number, body: Buffer): void {
     if (kind !== KIND.ack || body.length < 16) return
     const { generation, lastIndex } = readAck(body)
-    this.#parts.source.replicas.acked(id, lastIndex, generation)
+    this.#config.source.replicas.acked(id, lastIndex, generation)
   }
 
   #promoted(channel: Channel, { id, promoted }: Hello, prove: Welcome['prove']): void {
-    const { source, emit } = this.#parts
+    const { source, emit } = this.#config
     this.#heralds.add(channel)
     // An epoch that is none of this log's own was begun by somebody else.
     const isOther = promoted!.logId === source.logId && !source.epochs.some(({ id }) => id === promoted!.epoch.id)
@@ -221,8 +221,8 @@ export class ServedLog {
   }
 
   #refused(address: string, error: Error): void {
-    this.#parts.logger.warn({ directory: this.#parts.source.directory, address, error }, 'a connection was refused')
-    if (!this.#isClosed) this.#parts.emit('refuse', { address, error })
+    this.#config.logger.warn({ directory: this.#config.source.directory, address, error }, 'a connection was refused')
+    if (!this.#isClosed) this.#config.emit('refuse', { address, error })
   }
 
   #disconnected(replica: Replica, error: Error | undefined): void {
@@ -230,8 +230,8 @@ export class ServedLog {
     replica.session.stop()
     const known = this.#known.get(id)
     if (known?.replica === replica) known.replica = undefined
-    this.#parts.logger.warn({ copy: id, address, error }, 'a copy is no longer connected')
-    this.#parts.emit('disconnect', { id, address, error })
+    this.#config.logger.warn({ copy: id, address, error }, 'a copy is no longer connected')
+    this.#config.emit('disconnect', { id, address, error })
   }
 
   // ---- figures
@@ -241,7 +241,7 @@ export class ServedLog {
   }
 
   #infoOf({ id, address, replica }: Known): ReplicaInfo {
-    const { source } = this.#parts
+    const { source } = this.#config
     const ackedIndex = source.replicas.ackedBy(id)
     const lagEntries = Math.max(0, source.durableIndex - ackedIndex)
     if (replica === undefined) {
@@ -257,7 +257,7 @@ export class ServedLog {
 
   /** Resolves once those that are connected have acknowledged all there is, or after a moment in which they did not. */
   async settle(): Promise<void> {
-    const { source } = this.#parts
+    const { source } = this.#config
     const until = source.clock.monotonic() + SETTLE_MS
     const isBehind = ({ replica, id }: Known) =>
       replica?.session.state === 'live' && source.replicas.ackedBy(id) < source.durableIndex

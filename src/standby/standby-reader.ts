@@ -1,4 +1,4 @@
-import { FileReader, type ReaderParts } from '../api/reader.js'
+import { type ReaderConfig, WalReaderImpl } from '../api/reader.js'
 import { logClosed } from '../core/errors.js'
 import type { Wal } from '../core/types.js'
 import type { Replication } from './replication.js'
@@ -14,17 +14,17 @@ export interface StandbyParts {
 }
 
 /** What `standbyWal` gives: a follower of the copy that also keeps it up to date. */
-export class StandbyReader extends FileReader<unknown> {
-  readonly #parts: StandbyParts
+export class StandbyReader extends WalReaderImpl<unknown> {
+  readonly #config: StandbyParts
   #ending: Promise<unknown> | undefined
 
-  constructor(reader: ReaderParts<unknown>, parts: StandbyParts) {
+  constructor(reader: ReaderConfig<unknown>, parts: StandbyParts) {
     super(reader)
-    this.#parts = parts
+    this.#config = parts
   }
 
   get replication(): StandbyReplication {
-    return this.#parts.replication
+    return this.#config.replication
   }
 
   override async close(): Promise<void> {
@@ -35,12 +35,12 @@ export class StandbyReader extends FileReader<unknown> {
 
   async #close(): Promise<void> {
     await super.close()
-    await this.#parts.release()
+    await this.#config.release()
   }
 
   async promote(options: PromoteOptions = {}): Promise<Wal<unknown, never>> {
     if (this.#ending !== undefined) throw logClosed(this.directory)
-    const promoted = this.#promote(this.#parts.promotion(options))
+    const promoted = this.#promote(this.#config.promotion(options))
     this.#ending = promoted.catch(() => undefined)
     return promoted
   }

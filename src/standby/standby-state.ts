@@ -3,7 +3,7 @@ import { WalError } from '../core/errors.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { readCatalog } from '../segments/catalog/load.js'
-import { INVENTORY_NAME, MANIFEST_NAME, MARK_NAME, STANDBY_NAME } from '../segments/model/name.js'
+import { HEADER_CACHE_NAME, MANIFEST_NAME, STANDBY_NAME, WATERMARK_NAME } from '../segments/model/name.js'
 import type { Have } from './plan.js'
 
 const STATE_MAGIC = 'WALRUSSB'
@@ -163,11 +163,18 @@ export class StandbyState {
 
 /** The files that make up a log, the manifest last. */
 async function logNames(fs: FileSystem, directory: string): Promise<string[]> {
-  const { segments, indexes, temporary, hasInventory, hasMark, hasManifest } = await readCatalog(fs, directory)
+  const {
+    segments,
+    indexes,
+    temporary,
+    hasInventory,
+    hasWatermark: hasMark,
+    hasManifest,
+  } = await readCatalog(fs, directory)
   const names = [...segments.map(({ name }) => name), ...indexes]
   for (const name of temporary) if ((await fs.stat(`${directory}/${name}`))?.kind === 'file') names.push(name)
-  if (hasInventory) names.push(INVENTORY_NAME)
-  if (hasMark) names.push(MARK_NAME)
+  if (hasInventory) names.push(HEADER_CACHE_NAME)
+  if (hasMark) names.push(WATERMARK_NAME)
   if (hasManifest) names.push(MANIFEST_NAME)
   return names
 }

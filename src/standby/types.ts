@@ -141,5 +141,5 @@ export interface StandbyWal<out T, in In = T> extends WalReader<T> {
 export interface StandbyReplication extends EventEmitter<StandbyEvents> {
   status(): StandbyStatus
   /** Resolves once it has all there is at the writer. Rejects with WAL_CLOSED, with why it has stopped, or the signal's reason. */
-  whenLive(options?: { signal?: AbortSignal }): Promise<void>
+  waitForLive(options?: { signal?: AbortSignal }): Promise<void>
 }

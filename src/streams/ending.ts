@@ -1,7 +1,7 @@
 import type { Duplex, Readable, Writable } from 'node:stream'
 import type { Log } from '../core/backend.js'
-import { logClosed } from '../core/errors.js'
 import type { WalError } from '../core/errors.js'
+import { logClosed } from '../core/errors.js'
 import { nextTick } from '../util/timers.js'
 import { finished } from './node-stream.js'
 

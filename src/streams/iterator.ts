@@ -2,7 +2,7 @@ import type { LogCursor, LogReader } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
 import type { Chunk, Cursor, Entry } from '../core/types.js'
 import { onAbort } from '../util/abort.js'
-import { holdProcess, letGo } from '../util/keep-alive.js'
+import { holdProcess, releaseProcess } from '../util/keep-alive.js'
 import { closedError } from './ending.js'
 import type { ReadRequest } from './read-options.js'
 
@@ -168,7 +168,7 @@ class EntryCursor<T> implements Cursor<T> {
       } catch (error) {
         throw this.#fail(error)
       } finally {
-        if (this.#ref) letGo()
+        if (this.#ref) releaseProcess()
       }
       const isStale = this.#dropNext
       this.#dropNext = false

@@ -17,7 +17,7 @@ const readRules = {
   chunkMaxBytes: rules.count,
   copy: rules.boolean,
   filter: rules.function,
-  filterHead: rules.function,
+  filterMetadata: rules.function,
   skipGaps: rules.boolean,
   onCaughtUp: rules.function,
   onFellBehind: rules.function,

@@ -1,4 +1,4 @@
-import { FileWal } from '../api/wal.js'
+import { WalImpl } from '../api/wal.js'
 import { bytes } from '../codec/encodings/encoding.js'
 import { Consumers } from '../consumers/consumers.js'
 import { logClosed } from '../core/errors.js'
@@ -62,8 +62,8 @@ export function openMemory(
   if (storage !== undefined) parts.storage = storage
   const kept = storage ?? new MemoryStorage()
   let log: MemoryLog<unknown, never> | undefined
-  const wal = new FileWal<unknown, never>({
-    recoveryReport: { clean: true, cutBytes: 0, copiedEntries: 0, removedFiles: [], durationMs: 0 },
+  const wal = new WalImpl<unknown, never>({
+    recoveryReport: { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles: [], durationMs: 0 },
     transaction: { ...transaction, maxBatchBytes },
     createLog: events => {
       const release = (): Promise<void> => consumers.end()

@@ -32,7 +32,6 @@ export const systemClock: Clock = {
   },
 }
 
-
 /** Waits, and keeps the process alive meanwhile; rejects with the signal's reason once that is aborted. */
 export function pauseOrAbort(clock: Clock, delayMs: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve, reject) => {

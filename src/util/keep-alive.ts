@@ -15,7 +15,7 @@ export function holdProcess(): void {
  * Once for each `holdProcess()`. Nothing stays behind: where tests load the package anew for each file, a timer would keep every copy in
  * memory, and in jest all that the file has loaded.
  */
-export function letGo(): void {
+export function releaseProcess(): void {
   if (--holders === 0) clear(timer)
 }
 
@@ -27,6 +27,6 @@ export function whileAwaited<T>(promise: Promise<T>, ref = true): Promise<T> {
   if (!ref || held.has(promise)) return promise
   held.add(promise)
   holdProcess()
-  promise.then(letGo, letGo)
+  promise.then(releaseProcess, releaseProcess)
   return promise
 }

@@ -6,7 +6,7 @@ import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
 import { copyWal } from '../../src/admin/copy.js'
 import { followWal } from '../../src/api/follow.js'
 import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
-import { logBehind } from '../../src/core/internals.js'
+import { internalsOf } from '../../src/core/internals.js'
 import type { Entry, Progress, Wal, WalOptions, WalReader } from '../../src/core/types.js'
 import { openMemoryWal } from '../../src/testing/index.js'
 import { entriesOf, range } from '../contract/world.js'
@@ -40,7 +40,11 @@ async function contentOf(wal: WalReader<unknown>) {
 /** The last index of every batch. */
 async function batchEnds(wal: WalReader<unknown>): Promise<number[]> {
   const ends: number[] = []
-  const cursor = logBehind(wal)!.log.cursor({ live: false, chunkMaxBytes: 100, onBatchEnd: index => ends.push(index) })
+  const cursor = internalsOf(wal)!.log.cursor({
+    live: false,
+    chunkMaxBytes: 100,
+    onBatchEnd: index => ends.push(index),
+  })
   while ((await cursor.next()) !== undefined);
   return ends
 }
@@ -86,7 +90,7 @@ describe('copyWal', () => {
     const to = await onDisk()
     const controller = new AbortController()
     const stop = ({ done }: Progress) => done >= 20 && controller.abort(new Error('killed'))
-    const readOnly = logBehind(from)!.log
+    const readOnly = internalsOf(from)!.log
     const cursor = readOnly.cursor.bind(readOnly)
     readOnly.cursor = options => cursor({ live: false, ...options, chunkMaxEntries: 7 })
     expect(await rejection(copyWal(from, to, { signal: controller.signal, onProgress: stop }))).toEqual(
@@ -194,7 +198,7 @@ describe('copyWal', () => {
     await Promise.all(range(1, 200).map(n => from.append(`${n} ${'x'.repeat(1000)}`)))
     const to = openMemoryWal({ encoding: text(), highWaterMark: 10_000 })
     await copyWal(from, to)
-    expect((logBehind(to)!.log as unknown as { maxPendingBytes: number }).maxPendingBytes).toBeLessThan(12_000)
+    expect((internalsOf(to)!.log as unknown as { maxPendingBytes: number }).maxPendingBytes).toBeLessThan(12_000)
     expect(to.lastIndex).toBe(200)
   })
 })

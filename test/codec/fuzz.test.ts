@@ -8,9 +8,9 @@ import { decodeData, json, text } from '../../src/codec/encodings/encoding.js'
 import { sealBlock } from '../../src/codec/metadata/block.js'
 import {
   decodeManifest,
-  decodeMark,
+  decodeWatermark,
   encodeManifest,
-  encodeMark,
+  encodeWatermark,
   MANIFEST_MAGIC,
   type Manifest,
 } from '../../src/codec/metadata/manifest.js'
@@ -198,7 +198,7 @@ describe('a commit header with a good checksum that lies', () => {
 
 describe('manifest, mark and their slots', () => {
   const epoch = { counter: 1, id: '00112233aabbccdd', startIndex: 1 }
-  const floor = {
+  const recoveryPoint = {
     segmentId: 1,
     offset: 4096,
     index: 3,
@@ -210,15 +210,15 @@ describe('manifest, mark and their slots', () => {
   }
   const manifest: Manifest = {
     ...{ logId: '0'.repeat(32), format: 'binary', encoding: 'bytes', firstIndex: 1, newestId: 1 },
-    ...{ epochs: [epoch], closed: true, backup: false, floor },
+    ...{ epochs: [epoch], closed: true, backup: false, recoveryPoint },
   }
 
   it('decode to something or to nothing, also from bytes that a good checksum covers', () => {
     const wholes = [
       encodeManifest({ ...manifest, epochs: [epoch] }),
-      encodeMark({ logId: '0'.repeat(32), epoch, ...floor }),
+      encodeWatermark({ logId: '0'.repeat(32), epoch, ...recoveryPoint }),
     ]
-    const decode = (bytes: Buffer) => void [decodeManifest(bytes), decodeMark(bytes)]
+    const decode = (bytes: Buffer) => void [decodeManifest(bytes), decodeWatermark(bytes)]
     check(fc.property(anyBytes(4048), decode))
     for (const whole of wholes) check(fc.property(changes, list => decode(mutate(whole, list))))
   })

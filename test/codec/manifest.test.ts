@@ -1,12 +1,12 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import {
+  type DurableWatermark,
   decodeManifest,
-  decodeMark,
+  decodeWatermark,
   encodeManifest,
-  encodeMark,
+  encodeWatermark,
   type Manifest,
-  type Mark,
 } from '../../src/codec/metadata/manifest.js'
 import { TWO_SLOT_PAYLOAD_MAX_BYTES } from '../../src/file-system/two-slot-file.js'
 
@@ -27,7 +27,7 @@ const manifest: fc.Arbitrary<Manifest> = fc.record({
   epochs: fc.array(epoch, { minLength: 1, maxLength: 100 }),
   closed: fc.boolean(),
   backup: fc.boolean(),
-  floor: fc.record({
+  recoveryPoint: fc.record({
     segmentId: count,
     offset: count,
     index: count,
@@ -76,18 +76,21 @@ describe('the manifest', () => {
 test('manifest and mark of version 1 say nothing of epoch records', () => {
   const [given] = fc.sample(manifest, 1) as [Manifest]
   const older = encodeManifest(given).subarray(0, -8)
-  expect(decodeManifest(older)).toEqual({ ...given, floor: { ...given.floor, epochOffset: 0 } })
+  expect(decodeManifest(older)).toEqual({ ...given, recoveryPoint: { ...given.recoveryPoint, epochOffset: 0 } })
   const place = { segmentId: 1, offset: 2, index: 3 }
   const mark = { logId: '0'.repeat(32), epoch: given.epochs[0]!, ...place }
-  expect(decodeMark(encodeMark({ ...mark, epochOffset: 9 }).subarray(0, -8))).toEqual({ ...mark, epochOffset: 0 })
+  expect(decodeWatermark(encodeWatermark({ ...mark, epochOffset: 9 }).subarray(0, -8))).toEqual({
+    ...mark,
+    epochOffset: 0,
+  })
 })
 
 test('the mark gives back what it was given', () => {
   const place = { segmentId: count, offset: count, index: count, epochOffset: count }
-  const mark: fc.Arbitrary<Mark> = fc.record({ logId: hex(16), epoch, ...place })
+  const mark: fc.Arbitrary<DurableWatermark> = fc.record({ logId: hex(16), epoch, ...place })
   fc.assert(
     fc.property(mark, given => {
-      expect(decodeMark(encodeMark(given))).toEqual(given)
+      expect(decodeWatermark(encodeWatermark(given))).toEqual(given)
     }),
   )
 })

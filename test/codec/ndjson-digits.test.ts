@@ -1,7 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { putText, textPayload } from '../../src/codec/ndjson/data.js'
-import { endOfDigits, integerAt, putNumber } from '../../src/codec/ndjson/data.js'
+import { endOfDigits, integerAt, putNumber, putText, textPayload } from '../../src/codec/ndjson/data.js'
 import { parseLineHead } from '../../src/codec/ndjson/line.js'
 
 const bytes = Buffer.alloc(4096)

@@ -9,7 +9,7 @@ import {
   type ScanReport,
   scanSegment,
   startSegmentScan,
-  walkWhole,
+  walkSegment,
 } from '../../src/segments/reading/scan.js'
 import { formats, headerFor } from './segment-bytes.js'
 import { commits, driveOver, entry, write } from './written-segment.js'
@@ -30,7 +30,7 @@ function read(format: Format, name: FormatName, bytes: Buffer, report: ScanRepor
   const state = startSegmentScan(format, segment)
   const entries: Entry<Buffer>[] = []
   let next = header.firstIndex
-  const walk = walkWhole(format, segment, state, (window, found) => {
+  const walk = walkSegment(format, segment, state, (window, found) => {
     entries.push(...format.materialize(window, found, { from: 0, to: found.count, firstIndex: next }))
     next += found.count
     return undefined

@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { allocateMemory, EntryPositions, startScan } from '../../src/codec/bytes/memory.js'
-import { kernel } from '../../src/codec/bytes/wasm.js'
+import { wasmCodec } from '../../src/codec/bytes/wasm.js'
 import { NdjsonFormat } from '../../src/codec/ndjson/ndjson.js'
 import { FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION } from '../../src/codec/record/format.js'
 import { headerFor } from './segment-bytes.js'
@@ -9,7 +9,7 @@ import { headerFor } from './segment-bytes.js'
 const header = headerFor('ndjson')
 const START = 4096
 /** A window longer than the kernel's stage is walked by the loops in JavaScript. */
-const LONG = kernel!.stage.bytes.length + 8
+const LONG = wasmCodec!.stage.bytes.length + 8
 
 interface Given {
   data: Buffer
@@ -92,7 +92,7 @@ describe.each([
   })
 
   it('are written by the kernel as by the loops in JavaScript', () => {
-    const [arena, alone] = [kernel!.arenas[0]!, allocateMemory(1 << 16)]
+    const [arena, alone] = [wasmCodec!.arenas[0]!, allocateMemory(1 << 16)]
     fc.assert(
       fc.property(entry(data), fc.maxSafeNat(), fc.nat(40), ({ data, transactionId, ...stamps }, index, position) => {
         const fields = { index, ...stamps, flags: transactionId === undefined ? 1 : 3, transactionId }

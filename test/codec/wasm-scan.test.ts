@@ -2,14 +2,14 @@ import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { BinaryFormat } from '../../src/codec/binary/binary.js'
 import { allocateMemory, EntryPositions, startScan } from '../../src/codec/bytes/memory.js'
-import { kernel } from '../../src/codec/bytes/wasm.js'
+import { wasmCodec } from '../../src/codec/bytes/wasm.js'
 import { FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION } from '../../src/codec/record/format.js'
 import { headerFor } from './segment-bytes.js'
 
 const header = headerFor('binary')
 const format = new BinaryFormat(header.logId)
 /** A window longer than the kernel's stage is walked by the loops in JavaScript. */
-const LONG = kernel!.stage.bytes.length + 8
+const LONG = wasmCodec!.stage.bytes.length + 8
 
 /** One commit of entries of these lengths; every third ends a batch, and the last. */
 function commitOf(lengths: readonly number[]): Buffer {
@@ -51,7 +51,7 @@ function expectSame(bytes: Buffer): void {
 
 describe('entries that are laid out in a row', () => {
   it.each([
-    ['by the kernel', kernel!.arenas[0]!],
+    ['by the kernel', wasmCodec!.arenas[0]!],
     ['by the loops in JavaScript', allocateMemory(65536)],
   ])('are those that are written one by one: %s', (_way, row) => {
     const alone = allocateMemory(65536)
@@ -93,7 +93,7 @@ describe('the scan of the kernel', () => {
   })
 
   it('goes on where a commit has more entries than fit into one run', () => {
-    const count = kernel!.slots.length * 2 + 17
+    const count = wasmCodec!.slots.length * 2 + 17
     const bytes = commitOf(new Array<number>(count).fill(0))
     expect(scan(bytes, bytes.length)).toMatchObject({ stop: { kind: 'end' }, state: { remaining: 0 } })
     expect(scan(bytes, bytes.length).found).toHaveLength(count)

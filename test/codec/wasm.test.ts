@@ -2,7 +2,7 @@ import { randomFillSync } from 'node:crypto'
 import { crc32 as zlibCrc32 } from 'node:zlib'
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { HEADS_AT, kernel } from '../../src/codec/bytes/wasm.js'
+import { HEADS_AT, wasmCodec } from '../../src/codec/bytes/wasm.js'
 import { KERNEL_BASE64 } from '../../src/codec/bytes/wasm-binary.js'
 import { compileKernel } from '../../wasm/build.mjs'
 
@@ -12,7 +12,7 @@ describe('the checksum kernel', () => {
   })
 
   it('gives the CRC-32 that zlib gives, at every length and alignment', () => {
-    const { stage, crc } = kernel!
+    const { stage, crc } = wasmCodec!
     randomFillSync(stage.bytes.subarray(0, 4096))
     fc.assert(
       fc.property(fc.nat(64), fc.integer({ min: 1, max: 2000 }), fc.nat(0xffffffff), (from, length, seed) => {
@@ -24,7 +24,7 @@ describe('the checksum kernel', () => {
   })
 
   it('counts an index in front as eight little-endian bytes', () => {
-    const { stage, indexedCrc } = kernel!
+    const { stage, indexedCrc } = wasmCodec!
     randomFillSync(stage.bytes.subarray(0, 512))
     fc.assert(
       fc.property(fc.maxSafeNat(), fc.integer({ min: 1, max: 500 }), fc.nat(0xffffffff), (index, length, seed) => {
@@ -38,7 +38,7 @@ describe('the checksum kernel', () => {
   })
 
   it('knows text that is ASCII, at every length and alignment, whatever stands around it', () => {
-    const { scratch, isAscii } = kernel!
+    const { scratch, isAscii } = wasmCodec!
     for (let from = 0; from < 17; from++)
       for (let length = 0; length < 50; length++) {
         scratch.fill(0xff, 0, 100).fill(0x7f, from, from + length)
@@ -52,7 +52,7 @@ describe('the checksum kernel', () => {
   })
 
   it('hands out memory that begins at a page, for direct writes', () => {
-    for (const { address, bytes } of [...kernel!.arenas, kernel!.bounce]) {
+    for (const { address, bytes } of [...wasmCodec!.arenas, wasmCodec!.bounce]) {
       expect(address % 4096).toBe(0)
       expect(bytes.length % 4096).toBe(0)
     }

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { Checkpoint, type CheckpointParts } from '../../src/consumers/checkpoint.js'
+import { Checkpoint, type CheckpointConfig } from '../../src/consumers/checkpoint.js'
 import { positionAt } from '../../src/consumers/position.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 
@@ -15,7 +15,7 @@ function held() {
   const clock = new ManualClock()
   const stored: number[] = []
   const waiting: (() => void)[] = []
-  const store: CheckpointParts['store'] = {
+  const store: CheckpointConfig['store'] = {
     placeOf: name => name,
     load: () => ({ kind: 'missing' }),
     store: (_name, { position }) =>
@@ -30,8 +30,8 @@ function held() {
     release: async () => undefined,
   }
   const checkpoint = new Checkpoint({
-    log: { durable: async () => undefined, durableIndex: 9, lastIndex: 9 } as unknown as CheckpointParts['log'],
-    history: { logId: 'log', epochs } as unknown as CheckpointParts['history'],
+    log: { durable: async () => undefined, durableIndex: 9, lastIndex: 9 } as unknown as CheckpointConfig['log'],
+    history: { logId: 'log', epochs } as unknown as CheckpointConfig['history'],
     store,
     name: 'view',
     clock,

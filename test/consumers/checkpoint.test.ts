@@ -103,7 +103,7 @@ describe('a checkpoint', () => {
     await fill(wal, 1)
     const consumer = wal.consumer('view', { checkpointIntervalMs: 1 })
     const running = consumer.run(() => {})
-    await consumer.whenProcessed(1)
+    await consumer.waitForProcessed(1)
     fs.failNth(1, { filter: operation => isCheckpoint(operation) && operation.kind === 'write', sticky: true })
     const failing = walError(running, 'WAL_IO')
     const stop = setInterval(() => void wal.append('x'), 5)
@@ -240,7 +240,7 @@ describe('many consumers', () => {
       }),
     )
     for (let i = 0; i < 10; i++) await fill(wal, 10)
-    await Promise.all(consumers.map(consumer => consumer.whenProcessed(100)))
+    await Promise.all(consumers.map(consumer => consumer.waitForProcessed(100)))
     expect(counts).toEqual(consumers.map(() => 100))
     expect(wal.stats().consumers).toBe(100)
     await wal.close()

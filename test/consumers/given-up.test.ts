@@ -18,7 +18,7 @@ describe('seek under a run', () => {
     )
     await until(() => wal.consumers()[0]?.state === 'retrying')
     consumer.seek(4)
-    await consumer.whenProcessed(5)
+    await consumer.waitForProcessed(5)
     expect(seen).toEqual([1, 2, 4, 5])
     expect(wal.consumers()[0]?.state).toBe('running')
     await consumer.close()
@@ -39,7 +39,7 @@ describe('seek under a run', () => {
       },
       { concurrency: 2 },
     )
-    await consumer.whenProcessed(30)
+    await consumer.waitForProcessed(30)
     expect(seen).toEqual([1, 2, 29, 30])
     await consumer.close()
     await running

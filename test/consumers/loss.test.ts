@@ -17,7 +17,7 @@ describe('what a consumer has read and the log has no longer', () => {
       const error = await walError(read(), 'WAL_TRUNCATED')
       expect(error).toMatchObject({ lost: 'after', firstIndex: 6, lastIndex: 10 })
     }
-    await walError(consumer.whenProcessed(3), 'WAL_TRUNCATED')
+    await walError(consumer.waitForProcessed(3), 'WAL_TRUNCATED')
     consumer.seek(6)
     expect(await runUntil(consumer, 15)).toEqual(range(6, 15))
     await wal.close()
@@ -28,7 +28,7 @@ describe('what a consumer has read and the log has no longer', () => {
     await fill(wal, 10)
     const consumer = wal.consumer('view')
     const running = consumer.run(() => {})
-    await consumer.whenProcessed(10)
+    await consumer.waitForProcessed(10)
     const failing = walError(running, 'WAL_TRUNCATED')
     await wal.truncateAfter(5)
     expect((await failing).lost).toBe('after')

@@ -88,7 +88,7 @@ describe('what becomes of an entry that keeps failing', () => {
     await until(() => clock.delays().includes(13))
     expect(wal.consumers()[0]).toMatchObject({ state: 'retrying', error: { message: 'no 2' }, since: clock.now() })
     clock.advance(13)
-    await consumer.whenProcessed(3)
+    await consumer.waitForProcessed(3)
     expect(wal.consumers()[0]).toMatchObject({ state: 'running' })
     await turns(2)
     expect(events).toEqual([
@@ -192,17 +192,17 @@ describe('a run that has failed', () => {
     const consumer = wal.consumer('a')
     const stops: unknown[] = []
     consumer.on('stop', ({ error }) => stops.push(error))
-    const waits = [consumer.whenProcessed(2), consumer.whenCaughtUp()].map(wait => wait.catch(error => error))
+    const waits = [consumer.waitForProcessed(2), consumer.waitForCaughtUp()].map(wait => wait.catch(error => error))
     const error = new Error('no')
     await expect(consumer.run(() => Promise.reject(error))).rejects.toBe(error)
     expect(await Promise.all(waits)).toEqual([error, error])
-    await expect(consumer.whenCaughtUp()).rejects.toBe(error)
+    await expect(consumer.waitForCaughtUp()).rejects.toBe(error)
     await turns(1)
     expect(stops).toEqual([error])
     expect(wal.consumers()[0]).toMatchObject({ state: 'stopped', error, active: false })
     expect(lines).toContain('warn: consumer a: its run has stopped')
     const running = consumer.run(() => {})
-    await consumer.whenCaughtUp()
+    await consumer.waitForCaughtUp()
     expect(wal.consumers()[0]).toMatchObject({ state: 'running' })
     await wal.close()
     await running
@@ -220,14 +220,14 @@ describe('a second run under a name that is being read', () => {
     })
     const running = first.run(() => gate)
     await until(() => wal.consumers()[0]!.active)
-    const waiting = first.whenProcessed(2)
+    const waiting = first.waitForProcessed(2)
     await walError(
       second.run(() => undefined),
       'WAL_CONSUMER_ACTIVE',
     )
     expect(wal.consumers()).toMatchObject([{ active: true, state: 'running' }])
     release()
-    await Promise.all([waiting, second.whenProcessed(2)])
+    await Promise.all([waiting, second.waitForProcessed(2)])
     await wal.close()
     await running
   })
@@ -322,7 +322,7 @@ describe('several entries at a time', () => {
     const consumer = wal.consumer('a', { filter: ({ index }) => index % 7 === 0 })
     const seen: number[] = []
     const running = consumer.run(entries => void seen.push(...indexes(entries)), { concurrency: 2, chunkMaxEntries: 3 })
-    await consumer.whenProcessed(40)
+    await consumer.waitForProcessed(40)
     expect(seen).toEqual([7, 14, 21, 28, 35])
     await wal.close()
     await running

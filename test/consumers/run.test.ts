@@ -35,14 +35,14 @@ describe('a handler that fails', () => {
 
   it('goes on when the chunk passes entry by entry', async () => {
     const { wal, consumer, calls } = await scene((_, call) => call === 1)
-    await consumer.whenProcessed(5)
+    await consumer.waitForProcessed(5)
     expect(calls).toEqual([range(1, 5), [1], [2], [3], [4], [5]])
     await wal.close()
   })
 
   it('skips only the entries that fail, and reports them', async () => {
     const { wal, consumer, skipped } = await scene(index => index % 2 === 0, { onError: 'skip' })
-    await consumer.whenProcessed(5)
+    await consumer.waitForProcessed(5)
     await turns(1)
     expect(skipped).toEqual([2, 4])
     await wal.close()
@@ -110,7 +110,7 @@ describe('a handler that fails', () => {
         },
       },
     )
-    await consumer.whenProcessed(3)
+    await consumer.waitForProcessed(3)
     expect(dead.getSync(1).data).toBe('2: e2')
     expect(dead.lastIndex).toBe(1)
     await Promise.all([wal.close(), dead.close()])

@@ -32,7 +32,7 @@ export async function runUntil(consumer: WalConsumer<string>, index: number): Pr
   const stop = new AbortController()
   const seen: number[] = []
   const running = consumer.run(entries => void seen.push(...indexes(entries)), { signal: stop.signal })
-  await Promise.race([consumer.whenProcessed(index), running])
+  await Promise.race([consumer.waitForProcessed(index), running])
   stop.abort()
   await running
   return seen

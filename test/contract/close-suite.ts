@@ -19,7 +19,11 @@ export function closeSuite(makeWorld: MakeHeldWorld): void {
         expect(await Promise.all(calls)).toEqual(range(1, 20))
         expect([wal.status, wal.durableIndex]).toEqual(['closed', 21])
         const again = await world.open({ fileSystem: world.fs.crashImage({ seed: 0 }) })
-        expect([again.lastIndex, again.recoveryReport.clean, again.recoveryReport.cutBytes]).toEqual([21, true, 0])
+        expect([again.lastIndex, again.recoveryReport.clean, again.recoveryReport.discardedBytes]).toEqual([
+          21,
+          true,
+          0,
+        ])
       }
     })
 

@@ -45,7 +45,7 @@ export function markerSuite(makeWorld: MakeWorld): void {
     test('is no entry: filters do not see it, nextIndex and chunks go by the entries', async () => {
       const wal = await makeWorld().open()
       await fill(wal, 4)
-      const cursor = wal.tail({ markers: true, filter: ({ index }) => index < 3, filterHead: () => true })
+      const cursor = wal.tail({ markers: true, filter: ({ index }) => index < 3, filterMetadata: () => true })
       const chunks = cursor.chunks()
       const items: unknown[] = []
       while (!items.includes('marker')) {

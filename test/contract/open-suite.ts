@@ -190,11 +190,11 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
 
     test('our own unfinished files are removed and reported', async () => {
       const world = await threeSegments()
-      for (const name of ['next.tmp', 'manifest.tmp', 'mark.tmp']) await world.write(name, Buffer.alloc(100))
+      for (const name of ['next.tmp', 'manifest.tmp', 'watermark.tmp']) await world.write(name, Buffer.alloc(100))
       const wal = await world.open()
       expect(wal.recoveryReport).toMatchObject({
         clean: true,
-        removedFiles: ['next.tmp', 'manifest.tmp', 'mark.tmp'].map(name => `${world.directory}/${name}`),
+        removedFiles: ['next.tmp', 'manifest.tmp', 'watermark.tmp'].map(name => `${world.directory}/${name}`),
       })
       expect((await world.names()).filter(name => name.endsWith('.tmp'))).toEqual([])
     })
@@ -332,11 +332,11 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
     })
 
     test('the mark may be gone, damaged or foreign', async () => {
-      const foreign = (await threeSegments()).read('mark')
+      const foreign = (await threeSegments()).read('watermark')
       for (const mark of [undefined, Buffer.alloc(10), Buffer.alloc(TWO_SLOT_FILE_BYTES, 3), foreign]) {
         const world = await threeSegments()
-        if (mark === undefined) world.remove('mark')
-        else await world.write('mark', mark)
+        if (mark === undefined) world.remove('watermark')
+        else await world.write('watermark', mark)
         expect((await world.open()).lastIndex).toBe(25)
       }
     })
@@ -364,9 +364,9 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
       const wal = await world.open()
       expect(wal.recoveryReport).toMatchObject({
         clean: false,
-        cutBytes: 22,
-        cutFromIndex: 6,
-        cutPath: `/log/${first}`,
+        discardedBytes: 22,
+        discardedFromIndex: 6,
+        tornSegmentPath: `/log/${first}`,
         removedFiles: [],
         durationMs: expect.any(Number),
       })
@@ -382,8 +382,8 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
       for (const tail of [Buffer.alloc(0), Buffer.alloc(10_000)]) {
         const world = await killedWith(tail)
         const wal = await world.open({ recovery: 'strict' })
-        expect(wal.recoveryReport).toMatchObject({ clean: false, cutBytes: 0 })
-        expect(wal.recoveryReport).not.toHaveProperty('cutFromIndex')
+        expect(wal.recoveryReport).toMatchObject({ clean: false, discardedBytes: 0 })
+        expect(wal.recoveryReport).not.toHaveProperty('discardedFromIndex')
         expect(await indexesOf(wal.replay())).toEqual(range(1, 5))
       }
     })

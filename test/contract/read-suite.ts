@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
 import { bytes, text } from '../../src/codec/encodings/encoding.js'
-import type { Encoding, Entry, EntryHead, From, Timestamp, Wal } from '../../src/core/types.js'
+import type { Encoding, Entry, EntryMetadata, From, Timestamp, Wal } from '../../src/core/types.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { chunksOf, dataOf, entriesOf, fill, indexesOf, type MakeWorld, range, watchedText } from './world.js'
 
@@ -12,21 +12,23 @@ export function readSuite(makeWorld: MakeWorld): void {
     return wal
   }
 
-  describe('filterHead', () => {
+  describe('filterMetadata', () => {
     test('chooses by all but the data, which are not decoded where it refuses', async () => {
       const { encoding, decoded } = watchedText()
       const wal = await makeWorld().openAs(encoding)
       for (let n = 1; n <= 6; n++) await wal.append(`entry ${n}`, { term: n, timestamp: n, headers: { n: `${n}` } })
       decoded.length = 0
       const keys = new Set<string>()
-      const filterHead = (head: EntryHead) => {
+      const filterMetadata = (head: EntryMetadata) => {
         for (const key of Object.keys(head)) keys.add(key)
         return head.index > 1 && head.term < 6 && head.timestamp !== 3 && head.headers?.n !== '4'
       }
-      expect(await dataOf(wal.replay({ filterHead, filter: ({ data }) => data !== 'entry 2' }))).toEqual(['entry 5'])
+      expect(await dataOf(wal.replay({ filterMetadata, filter: ({ data }) => data !== 'entry 2' }))).toEqual([
+        'entry 5',
+      ])
       expect(decoded).toEqual(['entry 2', 'entry 5'])
       expect([...keys].sort()).toEqual(['checksum', 'headers', 'index', 'term', 'timestamp'])
-      const tail = wal.tail({ filterHead })
+      const tail = wal.tail({ filterMetadata })
       expect((await tail.next()).value?.index).toBe(2)
       await tail.return?.()
     })
@@ -34,7 +36,7 @@ export function readSuite(makeWorld: MakeWorld): void {
     test('what it throws fails the cursor, behind what comes before', async () => {
       const wal = await openFilled(3)
       const cursor = wal.replay({
-        filterHead: ({ index }) => {
+        filterMetadata: ({ index }) => {
           if (index === 3) throw new RangeError('not this one')
           return index === 2
         },

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
 import { bytes, text } from '../../src/codec/encodings/encoding.js'
-import type { EntryHead, From, Wal } from '../../src/core/types.js'
+import type { EntryMetadata, From, Wal } from '../../src/core/types.js'
 import { walError } from '../helpers/waiting.js'
 import { chunksOf, dataOf, entriesOf, fill, indexesOf, type MakeWorld, range, watchedText } from './world.js'
 
@@ -101,7 +101,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
       expect(sizes).toEqual([...Array.from({ length: 30 }, () => 200_000), 2_000_000, 10, 3_000_000, 10])
     })
 
-    test('filters: filter is asked in the order of reading, filterHead before data are decoded', async () => {
+    test('filters: filter is asked in the order of reading, filterMetadata before data are decoded', async () => {
       const { encoding, decoded } = watchedText()
       const wal = await makeWorld().openAs(encoding)
       await fill(wal as Wal<string>, 100)
@@ -109,7 +109,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
       const asked: number[] = []
       const cursor = wal.replay({
         reverse,
-        filterHead: ({ index }: EntryHead) => index % 10 === 0,
+        filterMetadata: ({ index }: EntryMetadata) => index % 10 === 0,
         filter: ({ index }) => {
           asked.push(index)
           return index !== 50
@@ -130,8 +130,8 @@ export function reverseSuite(makeWorld: MakeWorld): void {
       await fill(wal as Wal<string>, 100)
       for (const [options, refused] of [
         [{}, 30],
-        [{ filter: ({ index }: EntryHead) => index > 60 || Boolean(JSON.parse('no JSON')) }, 60],
-        [{ filterHead: ({ index }: EntryHead) => index > 77 || Boolean(JSON.parse('no JSON')) }, 77],
+        [{ filter: ({ index }: EntryMetadata) => index > 60 || Boolean(JSON.parse('no JSON')) }, 60],
+        [{ filterMetadata: ({ index }: EntryMetadata) => index > 77 || Boolean(JSON.parse('no JSON')) }, 77],
       ] as const) {
         const seen: number[] = []
         const reading = (async () => {

@@ -43,8 +43,8 @@ const calls: [string, (wal: Wal<string>, options: never) => unknown][] = [
   ['consumer()', (wal, options) => wal.consumer('a', options)],
   ['chunks()', (wal, options) => wal.consumer('a').chunks(options)],
   ['run()', (wal, options) => wal.consumer('a').run(() => {}, options)],
-  ['whenCaughtUp()', (wal, options) => wal.consumer('a').whenCaughtUp(options)],
-  ['whenProcessed()', (wal, options) => wal.consumer('a').whenProcessed(1, options)],
+  ['waitForCaughtUp()', (wal, options) => wal.consumer('a').waitForCaughtUp(options)],
+  ['waitForProcessed()', (wal, options) => wal.consumer('a').waitForProcessed(1, options)],
 ]
 
 /** What a call throws, or what the promise that it gives rejects with. */

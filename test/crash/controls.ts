@@ -82,8 +82,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/codec/bytes/wasm.js',
-        from: 'export const kernel = instantiate();',
-        to: 'export const kernel = undefined;',
+        from: 'export const wasmCodec = instantiate();',
+        to: 'export const wasmCodec = undefined;',
       },
       {
         file: 'src/codec/binary/binary.js',
@@ -148,9 +148,8 @@ export const CONTROLS: readonly Control[] = [
       { file: 'src/segments/recovery/tail.js', from: 'if (end > provenEnd)', to: 'if (end < 0)' },
       {
         file: 'src/segments/recovery/open-store.js',
-        from: 'const mark = readMarkSync(fs, directory, opening.manifest.logId);',
-        to: `await fs.open(newest.path, 'write').then(file => file.sync().finally(() => file.close()));
-        const mark = readMarkSync(fs, directory, opening.manifest.logId);`,
+        from: 'const mark = readWatermarkSync(fs, directory, opening.manifest.logId);',
+        to: "await fs.open(newest.path, 'write').then(file => file.sync().finally(() => file.close()));\n        const mark = readWatermarkSync(fs, directory, opening.manifest.logId);",
       },
     ],
     look: crash('--policy', 'interval'),
@@ -186,9 +185,7 @@ export const CONTROLS: readonly Control[] = [
       {
         file: 'src/segments/writing/segment-store.js',
         from: "if (this.io === 'direct')",
-        to: `const { offset, lastIndex: index } = end;
-        void this.#parts.mark.update({ logId: this.logId, epoch: this.epoch, segmentId: this.active.id, offset, index }, 'now');
-        if (this.io === 'direct')`,
+        to: "const { offset, lastIndex: index } = end;\n        void this.#config.mark.update({ logId: this.logId, epoch: this.epoch, segmentId: this.active.id, offset, index }, 'now');\n        if (this.io === 'direct')",
       },
     ],
     look: crash('--policy', 'interval'),

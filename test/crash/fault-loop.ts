@@ -113,7 +113,7 @@ export class FaultLoop {
     const fs = new SimulatedFileSystem({ seed: this.#course.seed })
     const armed = fs.failNth(nth, fault)
     const scene = this.#scene({ fs, oracle: this.#fresh(), heal: () => fs.clearFaults() })
-    if (this.#trace) this.#announce(fs, armed)
+    if (this.#trace) this.#publishEvent(fs, armed)
     await this.#course.workload.run(scene)
     fs.clearFaults()
     await this.#checkWhatIsLeft(scene, nth)
@@ -125,7 +125,7 @@ export class FaultLoop {
     const { fs } = wreck
     const armed = fs.failNth(nth, fault)
     const scene = this.#scene({ ...wreck, heal: () => fs.clearFaults() })
-    if (this.#trace) this.#announce(fs, armed)
+    if (this.#trace) this.#publishEvent(fs, armed)
     await scene.open()
     const { fired } = armed
     fs.clearFaults()
@@ -136,7 +136,7 @@ export class FaultLoop {
   }
 
   /** Says which calls fail. */
-  #announce(fs: SimulatedFileSystem, armed: ArmedFault): void {
+  #publishEvent(fs: SimulatedFileSystem, armed: ArmedFault): void {
     const { slow } = fs
     let told = 0
     fs.slow = operation => {

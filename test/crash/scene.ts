@@ -6,7 +6,7 @@ import { WalError } from '../../src/core/errors.js'
 import { defaultSizes, sizes } from '../../src/core/tuning.js'
 import type { Encoding, IndexRange, Trigger, Wal, WalOptions } from '../../src/core/types.js'
 import type { FileSystem } from '../../src/file-system/types.js'
-import { NEW_INDEX_NAME, NEW_INVENTORY_NAME } from '../../src/segments/model/name.js'
+import { NEW_HEADER_CACHE_NAME, NEW_INDEX_NAME } from '../../src/segments/model/name.js'
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
 import { Random } from '../../src/testing/simulation/random.js'
@@ -23,7 +23,7 @@ const SIZES = [0, 1, 8, 40, 100, 400, 700, 1500, 4200]
 
 /** So small that commits are written together, and zeros ahead, within a few entries. */
 /** Of one log; in a small world what all logs have there. */
-const OWN: Tuning = { commitMaxBytes: 2000, zeroAhead: { afterBytes: 1000, maxBytes: 8192 } }
+const OWN: Tuning = { commitMaxBytes: 2000, preallocation: { afterBytes: 1000, maxBytes: 8192 } }
 
 /** Nothing was done, and can be tried again. */
 const TOLD: ReadonlySet<string> = new Set(['WAL_IO', 'WAL_NO_SPACE'])
@@ -132,8 +132,8 @@ export class Scene {
       throw new Violation('a log that was closed was not found clean')
     this.#expectsClean = false
     const found = await this.#retrying(() => this.#read())
-    const { clean, copiedEntries, cutBytes } = wal.recoveryReport
-    const how = clean ? 'clean' : `${copiedEntries} entries copied, ${cutBytes} bytes cut`
+    const { clean, copiedEntries, discardedBytes } = wal.recoveryReport
+    const how = clean ? 'clean' : `${copiedEntries} entries copied, ${discardedBytes} bytes cut`
     this.#trace(`opened: ${found.firstIndex} to ${nextIndexOf(found) - 1} (${how}), ${wal.segments().length} segments`)
     this.oracle.recover(found)
     this.#isOpening = false
@@ -629,7 +629,7 @@ export class Scene {
       const names = await this.fs.list(DIRECTORY)
       const temporary = names.filter(name => name.endsWith('.tmp'))
       if (temporary.length === 0) return names
-      const isOfCache = temporary.every(name => name === NEW_INDEX_NAME || name === NEW_INVENTORY_NAME)
+      const isOfCache = temporary.every(name => name === NEW_INDEX_NAME || name === NEW_HEADER_CACHE_NAME)
       // Where calls may fail, its removal may too: then it is there until the next of its kind, or the next opening.
       if (isOfCache && turnsLeft === 0 && this.#mayFail) return names
       if (turnsLeft === 0 || !isOfCache) throw new Violation(`the opening left ${temporary.join(', ')} behind`)
@@ -650,7 +650,7 @@ export class Scene {
 const INDEX_TURNS = 500
 
 function tuningHere(): Tuning {
-  return sizes.zeroAhead === defaultSizes.zeroAhead ? OWN : sizes
+  return sizes.preallocation === defaultSizes.preallocation ? OWN : sizes
 }
 
 function isOfTheDisk(error: unknown): boolean {

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { giveName } from '../../src/file-system/rename-no-replace.js'
+import { renameNoReplace } from '../../src/file-system/rename-no-replace.js'
 import type { FileSystem, Identity } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 
@@ -36,7 +36,7 @@ test('a file that is open is still what its name says where every link has an in
   const fs = withMadeUpInodes(inner)
   inner.place('/log/a.tmp', Buffer.from('content'))
   const [open] = await fs.identify!(['/log/a.tmp'])
-  await giveName(fs, '/log/a.tmp', '/log/a')
+  await renameNoReplace(fs, '/log/a.tmp', '/log/a')
   const [named] = await fs.identify!(['/log/a'])
   expect(named!.inode).toBe(open!.inode)
   expect(await inner.list('/log')).toEqual(['a'])
@@ -48,7 +48,9 @@ test('a name that is taken is never written over there either', async () => {
   await inner.createDirectory('/log')
   inner.place('/log/a.tmp', Buffer.from('content'))
   inner.place('/log/a', Buffer.from('of another log'))
-  await expect(giveName(withMadeUpInodes(inner), '/log/a.tmp', '/log/a')).rejects.toMatchObject({ code: 'EEXIST' })
+  await expect(renameNoReplace(withMadeUpInodes(inner), '/log/a.tmp', '/log/a')).rejects.toMatchObject({
+    code: 'EEXIST',
+  })
   expect(inner.contents('/log/a').toString()).toBe('of another log')
 })
 
@@ -57,7 +59,7 @@ test('a link that is refused for another reason than that there are none is an e
   await fs.createDirectory('/log')
   fs.place('/log/a.tmp', Buffer.from('content'))
   fs.failNth(1, { error: 'EIO', filter: ({ kind }) => kind === 'link' })
-  await expect(giveName(fs, '/log/a.tmp', '/log/a')).rejects.toMatchObject({ code: 'EIO' })
+  await expect(renameNoReplace(fs, '/log/a.tmp', '/log/a')).rejects.toMatchObject({ code: 'EIO' })
   expect(await fs.list('/log')).toEqual(['a.tmp'])
 })
 
@@ -67,6 +69,6 @@ test('a name that is taken is not written over where there are no links', async 
   fs.place('/log/a.tmp', Buffer.from('content'))
   fs.place('/log/a', Buffer.from('of another log'))
   fs.failNth(1, { error: 'EPERM', filter: ({ kind }) => kind === 'link' })
-  await expect(giveName(fs, '/log/a.tmp', '/log/a')).rejects.toMatchObject({ code: 'EEXIST' })
+  await expect(renameNoReplace(fs, '/log/a.tmp', '/log/a')).rejects.toMatchObject({ code: 'EEXIST' })
   expect(fs.contents('/log/a').toString()).toBe('of another log')
 })

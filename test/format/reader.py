@@ -101,7 +101,7 @@ class Manifest:
 
 
 def read_mark(directory, log_id):
-    data = read_slots(os.path.join(directory, "mark"), b"WALRUSMK")
+    data = read_slots(os.path.join(directory, "watermark"), b"WALRUSMK")
     if data is None or data[:16] != log_id:
         return None
     return Claim(Epoch(data[16:40]), u64(data, 40), u64(data, 48), u64(data, 56))

@@ -369,9 +369,9 @@ export class Life {
     }
     if (op === 'reverse') await this.#reverse(index, b)
     if (op === 'heads') {
-      const filterHead = ({ index }: { index: number }) => index % 3 === 0
-      for await (const entry of wal.replay({ from: index, filterHead })) {
-        if (entry.index % 3 !== 0) throw new Violation(`filterHead has let entry ${entry.index} pass`)
+      const filterMetadata = ({ index }: { index: number }) => index % 3 === 0
+      for await (const entry of wal.replay({ from: index, filterMetadata })) {
+        if (entry.index % 3 !== 0) throw new Violation(`filterMetadata has let entry ${entry.index} pass`)
         if (this.#pending.size === 0) this.#check(entry)
       }
     }

@@ -90,7 +90,7 @@ async function liveOnce({ place, disk }: Where, program: Program, before: LogSta
 function damageIndexes(directory: string, damage: IndexDamage): void {
   if (damage === 'none' || !existsSync(directory)) return
   const paths = readdirSync(directory)
-    .filter(name => name.endsWith('.idx') || name === 'inventory')
+    .filter(name => name.endsWith('.idx') || name === 'header-cache')
     .map(name => join(directory, name))
   const contents = paths.map(path => readFileSync(path))
   for (const [i, path] of paths.entries()) {

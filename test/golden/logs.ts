@@ -76,7 +76,7 @@ const killed: GoldenLog = {
     await fill(wal, textOf)
     await wal.append('never whole', { timestamp: 9000 })
     const left = fs.kill()
-    left.remove(`${directory}/mark`)
+    left.remove(`${directory}/watermark`)
     const newest = wal.segments().at(-1)!
     left.place(newest.path, left.contents(newest.path).subarray(0, newest.bytes - 5))
     return left
@@ -163,14 +163,14 @@ export async function describeLog(fs: SimulatedFileSystem, encoding: GoldenLog['
   const wal = await open(fs, encoding)
   const entries: unknown[] = []
   for await (const { data, ...entry } of wal.replay({ skipGaps: true })) entries.push({ ...entry, data: plain(data) })
-  const { clean, cutFromIndex, copiedEntries } = wal.recoveryReport
+  const { clean, discardedFromIndex, copiedEntries } = wal.recoveryReport
   const unreadable: string[] = []
   for (let index = wal.firstIndex; index <= wal.lastIndex; index++)
     await wal.get(index).catch((error: WalError) => unreadable.push(`${index}: ${error.code} ${error.kind}`))
   const segments = wal.segments().map(({ firstIndex, lastIndex, sealed }) => ({ firstIndex, lastIndex, sealed }))
   const { firstIndex, lastIndex } = wal
   await wal.close()
-  const recovery = { clean, cutFromIndex: cutFromIndex ?? null, copiedEntries }
+  const recovery = { clean, discardedFromIndex: discardedFromIndex ?? null, copiedEntries }
   return { firstIndex, lastIndex, recovery, segments, unreadable, entries }
 }
 

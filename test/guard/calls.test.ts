@@ -97,7 +97,7 @@ describe('a commit', () => {
     let commits = 0
     let marks = 0
     fs.slow = ({ kind, path }) => {
-      if (kind === 'write' && path.endsWith('mark')) marks++
+      if (kind === 'write' && path.endsWith('watermark')) marks++
       if (kind !== 'write' || !path.endsWith('.wal')) return undefined
       clock.advance(5)
       if (++commits < 40) wal.submit(entry)

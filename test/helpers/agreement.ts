@@ -98,7 +98,12 @@ async function readAll(opening: Promise<WalReader<unknown>>): Promise<Seen & { b
   try {
     const entries: string[] = []
     for await (const { data } of wal.replay()) entries.push(String(data))
-    return { firstIndex: wal.firstIndex, lastIndex: wal.lastIndex, entries, behind: wal.stats().behind ?? 0 }
+    return {
+      firstIndex: wal.firstIndex,
+      lastIndex: wal.lastIndex,
+      entries,
+      behind: wal.stats().unconfirmedEntries ?? 0,
+    }
   } finally {
     await wal.close()
   }

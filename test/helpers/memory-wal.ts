@@ -1,5 +1,5 @@
 import type { Log, ReadableLog } from '../../src/core/backend.js'
-import { type LogBehind, setLogBehind } from '../../src/core/internals.js'
+import { setInternals, type WalInternals } from '../../src/core/internals.js'
 import type { TailOptions, Wal } from '../../src/core/types.js'
 import { iterate } from '../../src/streams/iterator.js'
 import { replayRequest, tailRequest } from '../../src/streams/read-options.js'
@@ -18,6 +18,6 @@ export function walOver<T, In>(log: Log<T, In>): Wal<T, In> {
     tail: (options?: number | TailOptions<T>) => iterate(log, tailRequest(options)),
     replay: (options?: number | TailOptions<T>) => iterate(log, replayRequest(options)),
   }
-  setLogBehind(wal, { log: log as unknown as ReadableLog<unknown> } as LogBehind)
+  setInternals(wal, { log: log as unknown as ReadableLog<unknown> } as WalInternals)
   return wal as unknown as Wal<T, In>
 }

@@ -1,4 +1,4 @@
-import { FileWal } from '../../src/api/wal.js'
+import { WalImpl } from '../../src/api/wal.js'
 import { CheckpointDirectory } from '../../src/consumers/checkpoint-directory.js'
 import { Consumers } from '../../src/consumers/consumers.js'
 import { resolveOptions } from '../../src/core/options.js'
@@ -26,13 +26,13 @@ export const openFileLog: OpenWal = async <T, In>(given: ControlledLogOptions<T,
       startIndex: options.startIndex,
       formatVersion: options.formatVersion,
       io: options.io,
-      zeroAhead: { ...sizes.zeroAhead, segmentMaxBytes: options.segmentMaxBytes },
+      preallocation: { ...sizes.preallocation, segmentMaxBytes: options.segmentMaxBytes },
       limits: { maxEntryBytes: options.maxEntryBytes, maxBatchBytes: options.maxBatchBytes },
       reserve: new Reserve({ fs, directory: '/log', bytes: options.reserveBytes, logger: options.logger }),
     }),
   )
   let log: FileLog<In, T> | undefined
-  const wal = new FileWal<T, In>({
+  const wal = new WalImpl<T, In>({
     recoveryReport: report,
     transaction: { ...options.transaction, maxBatchBytes: options.maxBatchBytes },
     createLog: events => {

@@ -2,7 +2,7 @@ import { allocateMemory, EntryPositions } from '../../src/codec/bytes/memory.js'
 import { createFormat } from '../../src/codec/create-format.js'
 import { FLAG_ENDS_BATCH } from '../../src/codec/record/format.js'
 import { sizes } from '../../src/core/tuning.js'
-import { followed } from '../../src/file-system/io-task.js'
+import { runAsync } from '../../src/file-system/io-task.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import type { CommitBody } from '../../src/segments/model/ends.js'
 import type { OpeningContext } from '../../src/segments/recovery/open-store.js'
@@ -36,7 +36,7 @@ export function storeContext(fs: FileSystem, patch: Partial<OpeningContext> = {}
     strict: false,
     limits: { maxEntryBytes: 1 << 20, maxBatchBytes: 1 << 22 },
     io: 'auto',
-    zeroAhead: { ...sizes.zeroAhead, segmentMaxBytes: 1 << 16 },
+    preallocation: { ...sizes.preallocation, segmentMaxBytes: 1 << 16 },
     reserve: new Reserve({ fs, directory: '/log', bytes: 0, logger }),
     lock: undefined,
     createFormat,
@@ -62,7 +62,7 @@ export function bodyOf({ format }: SegmentStore, firstIndex: number, count = 1):
 /** Commits of one entry each, written one by one and made to count. */
 export async function commit(store: SegmentStore, entries: number): Promise<void> {
   for (let i = 0; i < entries; i++) {
-    const [end] = await followed(store.writing([bodyOf(store, store.active.lastIndex + 1)]))
+    const [end] = await runAsync(store.writing([bodyOf(store, store.active.lastIndex + 1)]))
     store.advance(end!)
   }
 }

@@ -8,7 +8,7 @@ export const SMALL: Readonly<Partial<Sizes>> = {
   bounceBytes: 12 << 10,
   commitMaxBytes: 12 << 10,
   writeMaxBytes: 20 << 10,
-  zeroAhead: { afterBytes: 6 << 10, maxBytes: 12 << 10 },
+  preallocation: { afterBytes: 6 << 10, maxBytes: 12 << 10 },
   smallCommitBytes: 5 << 10,
   handOverPages: 1,
   windowBytes: 8 << 10,
@@ -41,7 +41,7 @@ export const SMALL: Readonly<Partial<Sizes>> = {
  */
 export const PLAIN: Readonly<Partial<Sizes>> = {
   stageBytes: 0,
-  zeroAhead: { afterBytes: Infinity, maxBytes: 0 },
+  preallocation: { afterBytes: Infinity, maxBytes: 0 },
   nearBytes: -Infinity,
   indexMinBytes: Infinity,
   inventoryMinSegments: Infinity,

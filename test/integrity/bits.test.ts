@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { openBlock } from '../../src/codec/metadata/block.js'
-import { MANIFEST_MAGIC, MARK_MAGIC } from '../../src/codec/metadata/manifest.js'
+import { MANIFEST_MAGIC, WATERMARK_MAGIC } from '../../src/codec/metadata/manifest.js'
 import { decodeSegmentHeader } from '../../src/codec/metadata/segment-header.js'
 import { directory } from '../helpers/open-log.js'
 import { closedImage, type Files, type Image, killedImage, withBitFlipped } from './image.js'
@@ -63,7 +63,7 @@ describe('one bit of a log that was closed in order flips', () => {
     const image = await closedImage()
     for (const [name, magic] of [
       ['manifest', MANIFEST_MAGIC],
-      ['mark', MARK_MAGIC],
+      ['watermark', WATERMARK_MAGIC],
     ] as const) {
       const path = `${directory}/${name}`
       const bytes = Buffer.from(image.files.get(path)!)
@@ -88,7 +88,11 @@ describe('one bit of a log whose writer was killed flips', () => {
       outcome => {
         if (outcome.kind !== 'left-out') return
         expect(outcome.read).toBe(image.entries.length - 2)
-        expect(outcome.report).toMatchObject({ clean: false, cutPath: last, cutFromIndex: outcome.read + 1 })
+        expect(outcome.report).toMatchObject({
+          clean: false,
+          tornSegmentPath: last,
+          discardedFromIndex: outcome.read + 1,
+        })
       },
     )
     expect(counts.whole).toBe(0)

@@ -69,7 +69,7 @@ describe('a file of a closed log is cut', () => {
 
   it('manifest and mark at some bytes: refused, or whole by the slot that is left', async () => {
     const image = await closedImage()
-    for (const name of ['manifest', 'mark']) {
+    for (const name of ['manifest', 'watermark']) {
       const path = `${directory}/${name}`
       const bytes = image.files.get(path)!
       for (const length of [0, 1, 31, 200, 4096, 8191]) {
@@ -204,7 +204,7 @@ describe('older copies of files come back', () => {
   it('an older manifest or mark: everything is there all the same', async () => {
     const { older, image } = await history(5)
     for (const files of older)
-      for (const name of ['manifest', 'mark']) {
+      for (const name of ['manifest', 'watermark']) {
         const path = `${directory}/${name}`
         expect(await outcomeOf(withFile(image.files, path, files.get(path)), image)).toBe('whole')
       }
@@ -213,7 +213,7 @@ describe('older copies of files come back', () => {
   it('all segments of an older state with the newer manifest or mark: refused', async () => {
     const { older, image } = await history(5)
     for (const files of older)
-      for (const name of ['manifest', 'mark']) {
+      for (const name of ['manifest', 'watermark']) {
         const path = `${directory}/${name}`
         const mixed = withFile(files, path, image.files.get(path))
         expect(await outcomeOf(mixed, image)).toMatch(/^WAL_CORRUPT/)

@@ -61,7 +61,7 @@ export async function killedImage(
   const { image } = await written(fs, write, format)
   if (withMark) await new Promise(resolve => setTimeout(resolve, 3 * MARK_INTERVAL_MS))
   const killed = fs.kill()
-  if (!withMark) killed.remove(`${directory}/mark`)
+  if (!withMark) killed.remove(`${directory}/watermark`)
   return image(killed)
 }
 

@@ -26,7 +26,7 @@ export async function judge(
     const report = await readInto(fs, read, options)
     assertPrefix(read, entries)
     if (read.length === entries.length) return { kind: 'whole' }
-    if (report.cutFromIndex === read.length + 1) return { kind: 'left-out', read: read.length, report }
+    if (report.discardedFromIndex === read.length + 1) return { kind: 'left-out', read: read.length, report }
     if (isCutBetweenCommits(report)) return { kind: 'left-out', read: read.length, report }
     throw new Violation(`${read.length} of ${entries.length} entries, and no error: ${JSON.stringify(report)}`)
   } catch (error) {
@@ -41,8 +41,8 @@ export async function judge(
  * A killed log whose file ends behind a whole commit, with no mark to say that there was more: no format without a second copy
  * can know, so there is nothing to report.
  */
-function isCutBetweenCommits({ clean, cutBytes }: RecoveryReport): boolean {
-  return !clean && cutBytes === 0
+function isCutBetweenCommits({ clean, discardedBytes }: RecoveryReport): boolean {
+  return !clean && discardedBytes === 0
 }
 
 /** The log is left open: closing it would cost more than all the rest, and tells nothing. */

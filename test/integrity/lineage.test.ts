@@ -18,7 +18,7 @@ function segment(id: number, patch: Partial<SegmentHeader> = {}, fileBytes = 10_
 }
 
 function survey(files: SegmentFile[], patch: Partial<Manifest> = {}, isManifestRebuilt = false): Survey {
-  const manifest = { logId: 'log', firstIndex: 1, newestId: 5, epochs: [epoch], floor: { index: 0 }, ...patch }
+  const manifest = { logId: 'log', firstIndex: 1, newestId: 5, epochs: [epoch], recoveryPoint: { index: 0 }, ...patch }
   return { files, manifest, isManifestRebuilt } as unknown as Survey
 }
 

@@ -229,7 +229,7 @@ describe('repairWal', () => {
     await wal.append('one')
     await wal.appendBatch(['two', 'three'])
     const killed = fs.kill()
-    killed.remove(`${directory}/mark`)
+    killed.remove(`${directory}/watermark`)
     const [active] = await segmentsOf(killed)
     killed.place(active!, contentOf(killed, active!).subarray(0, -1))
     const report = await repair(killed)

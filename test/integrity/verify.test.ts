@@ -134,7 +134,7 @@ describe('verifyWal', () => {
     // With 'always' the last commit may be torn; the one before was proven by it. The mark proves it in a process that was killed.
     killed.place(active!, contentOf(killed, active!).subarray(0, -3))
     expect((await verify(killed)).findings).toMatchObject([{ kind: 'corrupt', firstIndex: 3, lastIndex: 3 }])
-    killed.remove(`${directory}/mark`)
+    killed.remove(`${directory}/watermark`)
     const torn = await verify(killed)
     expect(torn).toMatchObject({ ok: false, entries: 2, findings: [{ kind: 'torn', segment: active, firstIndex: 3 }] })
     flipBit(killed, active!, FIRST_COMMIT + 60)

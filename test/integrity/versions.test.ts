@@ -65,7 +65,7 @@ describe('a symbolic link under a name of the log', () => {
   it('is never followed', async () => {
     const root = await mkdtemp(join(tmpdir(), 'walrus-links-'))
     try {
-      for (const name of ['manifest', 'mark', '0000000000000001-0000000000000001.wal', 'lock']) {
+      for (const name of ['manifest', 'watermark', '0000000000000001-0000000000000001.wal', 'lock']) {
         const path = join(root, name)
         const wal = await openBytes(path)
         await wal.append('one')

@@ -185,7 +185,7 @@ describe.skipIf(natsServer === undefined)(`openJetStreamWal (${natsServer ? 'nat
     const seen: string[] = []
     const consumer = wal.consumer('view')
     const running = consumer.run(entries => void seen.push(...entries.map(({ data }) => data)))
-    await consumer.whenProcessed(20)
+    await consumer.waitForProcessed(20)
     expect(seen).toEqual(range(1, 20).map(String))
     expect(await indexesOf(wal.replay({ from: { timestamp: 95 } }))).toEqual(range(10, 20))
     await consumer.close()

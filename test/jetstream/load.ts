@@ -47,7 +47,8 @@ export class Load {
   async end(): Promise<void> {
     this.#stop = true
     await Promise.all(this.#work)
-    for (const at of this.#seen.keys()) await this.#wal.consumer(`view-${at}`).whenProcessed(this.#wal.committedIndex)
+    for (const at of this.#seen.keys())
+      await this.#wal.consumer(`view-${at}`).waitForProcessed(this.#wal.committedIndex)
   }
 
   /** Everything acknowledged is there, once and in order; what each consumer has seen too. */

@@ -57,7 +57,7 @@ describe.skipIf(natsServer === undefined)(`a message in no replica (${natsServer
     }
     expect(got).toMatchObject(lost)
     expect(consumed).toMatchObject({ code: 'WAL_CORRUPT', ...lost })
-    expect(wal.stats().healed).toBe(0)
+    expect(wal.stats().fallbackReads).toBe(0)
   })
 
   it('is a finding; what lies behind it can be read, and written', async () => {

@@ -2,7 +2,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
-import { JetStreamRetention, type RetentionParts } from '../../src/jetstream/retention.js'
+import { JetStreamRetention, type RetentionConfig } from '../../src/jetstream/retention.js'
 import { systemClock } from '../../src/util/clock.js'
 import { dataOf, fill, range } from '../contract/world.js'
 import { until } from '../helpers/waiting.js'
@@ -28,8 +28,8 @@ it('retention by age removes nothing that is committed while the servers are ask
     },
   }
   const limits = { maxBytes: Infinity, maxAgeMs: 1000, holdForConsumers: false, maxHeldBytes: Infinity }
-  const parts = { log, api, clock: systemClock, limits, logger: console, announce: () => {} }
-  const retention = new JetStreamRetention(parts as unknown as RetentionParts)
+  const parts = { log, api, clock: systemClock, limits, logger: console, publishEvent: () => {} }
+  const retention = new JetStreamRetention(parts as unknown as RetentionConfig)
   onTestFinished(() => retention.stop())
   await until(() => cuts.length > 0)
   expect(cuts).toEqual([11])

@@ -101,7 +101,7 @@ describe.runIf(canMount)('a mount point on a file system without syncs', () => {
       const consumer = wal.consumer('view', { directory: disk })
       await consumer.checkpoint(1)
       await wal.close()
-      await directoryStore(disk).putNew('object', Buffer.from('bytes'))
+      await directoryStore(disk).putIfAbsent('object', Buffer.from('bytes'))
       expect(readdirSync(disk)).toEqual(expect.arrayContaining(['manifest', 'object', 'view']))
     } finally {
       execFileSync('umount', [disk])

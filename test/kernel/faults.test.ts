@@ -40,7 +40,7 @@ describe.runIf(canMount).each(hows)('a disk that is full%s', (_how, writerThread
       writer.signal('SIGUSR2')
       await writer.until(() => writer.find('resumed') === true && writer.acknowledged > held + 10)
       await writer.kill()
-      unlinkSync(`${log}/mark`) // Room for the next opening, which has a segment to publish.
+      unlinkSync(`${log}/watermark`) // Room for the next opening, which has a segment to publish.
       expect(await check(log, writer.acknowledged, 1000)).toBeGreaterThanOrEqual(writer.acknowledged)
     } finally {
       await disk.remove()

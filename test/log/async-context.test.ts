@@ -43,7 +43,7 @@ it('who awaits keeps the context; who is called back gets that of whoever brough
     })
   await tailing
   await context.run('waiting', async () => {
-    await consumer.whenCaughtUp()
+    await consumer.waitForCaughtUp()
     note('behind wait')
   })
   await until(() => seen.get('listener')?.size === 4)

@@ -74,7 +74,7 @@ describe.each(formats)('a copy of a log that was closed in order, format %s', fo
     await follower.waitForCommit(200)
     const view = follower.consumer('view', { directory: '/checkpoints' })
     const running = view.run(() => undefined)
-    await view.whenCaughtUp()
+    await view.waitForCaughtUp()
     await view.close()
     await running
     const next = follower.tail(201).next()
@@ -246,7 +246,7 @@ describe('an opening', () => {
     await wal.waitForCommit(3)
     const position = await positionOf(wal, 3)
     const killed = fs.kill()
-    killed.remove(`${directory}/mark`)
+    killed.remove(`${directory}/watermark`)
     const recovered = await open(killed)
     expect(recovered.recoveryReport.copiedEntries).toBe(1)
     await recovered.append('behind')

@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { BinaryFormat } from '../../src/codec/binary/binary.js'
 import { EntryPositions } from '../../src/codec/bytes/memory.js'
 import { FileLog } from '../../src/log/file-log.js'
-import { PieceSource } from '../../src/log/reading/block-source.js'
+import { BlockSource } from '../../src/log/reading/block-source.js'
 import { IndexedCursor } from '../../src/log/reading/indexed-cursor.js'
 import { Slices } from '../../src/log/reading/slices.js'
 import { Watermarks } from '../../src/log/writing/watermarks.js'
@@ -186,10 +186,10 @@ describe('a reader', () => {
   it('refuses entries that begin behind the one it asked for', async () => {
     const { wal, cursor } = await reading()
     const restore = replace(
-      PieceSource.prototype,
+      BlockSource.prototype,
       'next',
-      (original: PieceSource['next']) =>
-        async function (this: PieceSource, ...wanted: Parameters<PieceSource['next']>) {
+      (original: BlockSource['next']) =>
+        async function (this: BlockSource, ...wanted: Parameters<BlockSource['next']>) {
           const piece = await original.apply(this, wanted)
           return piece && { ...piece, firstIndex: 4 }
         },

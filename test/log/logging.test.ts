@@ -53,14 +53,14 @@ describe('the logger hears', () => {
     await file.write(Buffer.alloc(64, 1), 0, 64, before.segments()[0]!.bytes)
     await file.close()
     const wal = await openBytes(killed, { logger })
-    expect(wal.recoveryReport.cutBytes).toBeGreaterThan(0)
+    expect(wal.recoveryReport.discardedBytes).toBeGreaterThan(0)
     expect(lines.filter(({ message }) => !message?.startsWith('removed'))).toMatchObject([
       { level: 'info', message: 'the log was not closed in order and was recovered', clean: false },
       {
         level: 'warn',
         message: 'an unfinished write was left out at the end of the log',
-        cutFromIndex: 3,
-        cutPath: path,
+        discardedFromIndex: 3,
+        tornSegmentPath: path,
       },
       { level: 'info', message: 'the log is open', lastIndex: 2 },
     ])

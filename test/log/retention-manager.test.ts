@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { Logger } from '../../src/core/types.js'
-import { RetentionKeeper } from '../../src/log/retention-manager.js'
+import { RetentionManager } from '../../src/log/retention-manager.js'
 import type { Segment } from '../../src/segments/model/segment.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { turns } from '../helpers/waiting.js'
@@ -14,7 +14,7 @@ function scene({ maxHeldBytes = 1000, holdForConsumers = true, maxSegments = 1, 
   const chain = { segments: [] as Segment[] }
   const clock = new ManualClock()
   const limits = { maxSegments, maxBytes, maxAgeMs: infinite }
-  const keeper = new RetentionKeeper(
+  const keeper = new RetentionManager(
     { limits, holdForConsumers, maxHeldBytes, archive: undefined },
     {
       clock,

@@ -1,8 +1,8 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import type { ClockStepInfo } from '../../src/core/types.js'
-import { ClockNoteFile } from '../../src/log/clock-state.js'
-import { LivedTime } from '../../src/log/segment-age.js'
+import { ClockStateFile } from '../../src/log/clock-state.js'
+import { SegmentAgeTracker } from '../../src/log/segment-age.js'
 import { deferred } from '../../src/log/writing/deferred.js'
 import type { Segment } from '../../src/segments/model/segment.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
@@ -24,7 +24,7 @@ class Machine {
   trueTime = 0
   chain: Segment[] = [segment(1, 0)]
   readonly sealedAt = new Map<number, number>()
-  ages!: LivedTime
+  ages!: SegmentAgeTracker
   maxAgeMs = DAY
 
   get warnings(): number {
@@ -33,7 +33,7 @@ class Machine {
 
   async open(sealedByOpening = false): Promise<void> {
     if (this.chain.length === 0) await this.fs.createDirectory('/log')
-    this.ages = new LivedTime(
+    this.ages = new SegmentAgeTracker(
       {
         fs: this.fs,
         clock: this.clock,
@@ -41,7 +41,7 @@ class Machine {
         logger: this.log.logger,
         maxAgeMs: this.maxAgeMs,
         segments: () => this.chain,
-        announce: step => this.events.push(step),
+        publishEvent: step => this.events.push(step),
       },
       { sealedByOpening },
     )
@@ -336,11 +336,11 @@ it('a note that finds no space leaves no file open, however often it is tried', 
   const fs = new SimulatedFileSystem()
   await fs.createDirectory('/log')
   const note = { wall: 0, openings: 1, steps: [] }
-  const first = new ClockNoteFile(fs, '/log')
+  const first = new ClockStateFile(fs, '/log')
   await first.write(note)
   await first.close()
   fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: ({ kind }) => kind === 'write' })
-  const second = new ClockNoteFile(fs, '/log')
+  const second = new ClockStateFile(fs, '/log')
   for (let i = 0; i < 3; i++) await expect(second.write(note)).rejects.toMatchObject({ code: 'ENOSPC' })
   expect(fs.openFiles).toBe(0)
 })

@@ -3,9 +3,9 @@ import { allocateMemory, ENDS_BATCH, EntryPositions } from '../../src/codec/byte
 import { bytes } from '../../src/codec/encodings/encoding.js'
 import type { Format } from '../../src/codec/record/format.js'
 import type { Chunk } from '../../src/core/types.js'
-import { Turns } from '../../src/log/reading/reader-scheduler.js'
+import { ReaderScheduler } from '../../src/log/reading/reader-scheduler.js'
 import { Slices } from '../../src/log/reading/slices.js'
-import type { Piece } from '../../src/log/reading/tail-cache.js'
+import type { EntryBlock } from '../../src/log/reading/tail-cache.js'
 import { openFileLog } from '../helpers/open-file-log.js'
 
 const ENTRY_BYTES = 1024
@@ -28,7 +28,7 @@ function countingFormat(): { format: Format; made: () => number } {
   return { format: format as Format, made: () => made }
 }
 
-function commit(count: number, isShared: boolean): Piece {
+function commit(count: number, isShared: boolean): EntryBlock {
   const found = new EntryPositions()
   for (let i = 0; i < count; i++) found.push((i * ENTRY_BYTES) | ENDS_BATCH)
   const length = count * ENTRY_BYTES
@@ -82,7 +82,7 @@ test('another range, another limit and another commit get what they ask for', ()
 })
 
 test('turns are taken one after the other, never within the call, and what asks again comes last', async () => {
-  const turns = new Turns()
+  const turns = new ReaderScheduler()
   const taken: string[] = []
   const taker = (name: string, again: number) => ({
     takeTurn() {

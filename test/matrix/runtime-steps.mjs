@@ -281,7 +281,7 @@ export const steps = {
     const running = consumer.run(entries => {
       for (const { data } of entries) seen.push(data)
     })
-    await consumer.whenProcessed(await wal.append('one'))
+    await consumer.waitForProcessed(await wal.append('one'))
     await wal.close()
     await running
     must(seen.join() === 'one', `one entry, not ${seen.join()}`)

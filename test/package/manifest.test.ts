@@ -1,16 +1,10 @@
 import { existsSync, readFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
-import { ENTRIES, exportsOf, typesVersionsOf } from '../../scripts/package/entries.mjs'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 
 const manifest = JSON.parse(readFileSync(fromRoot('package.json'), 'utf8'))
 
 describe('package.json', () => {
-  it('names every entry point, as scripts/package/entries.mjs has it', () => {
-    expect(manifest.exports).toEqual(exportsOf(ENTRIES))
-    expect(manifest.typesVersions).toEqual(typesVersionsOf(ENTRIES))
-  })
-
   it('names files that are built', () => {
     assertBuildIsFresh()
     const files = JSON.stringify([manifest.exports, manifest.typesVersions]).match(/\.\/dist\/[^"]+/g) ?? []

@@ -31,7 +31,14 @@ function linkTo(id: number, lastIndex: number, endOffset = 9000): NonNullable<Se
 }
 
 const manifest = (patch: Partial<Manifest> = {}) =>
-  ({ logId: 'log', firstIndex: 1, newestId: 1, epochs: [epochOf(1)], floor: { index: 0 }, ...patch }) as Manifest
+  ({
+    logId: 'log',
+    firstIndex: 1,
+    newestId: 1,
+    epochs: [epochOf(1)],
+    recoveryPoint: { index: 0 },
+    ...patch,
+  }) as Manifest
 
 const idsOf = (files: readonly SegmentFile[]) => files.map(({ id }) => id)
 

@@ -39,7 +39,7 @@ const things: [string, (path: string) => void][] = [
   ['pipe', path => execFileSync('mkfifo', [path])],
 ]
 
-const TEMPORARY = ['next.tmp', 'manifest.tmp', 'mark.tmp', 'index.tmp', 'draft.tmp']
+const TEMPORARY = ['next.tmp', 'manifest.tmp', 'watermark.tmp', 'index.tmp', 'draft.tmp']
 const LARGE = 'x'.repeat(5000) // So that a sealed segment has an index.
 
 const kinds = (paths: readonly string[]) => paths.map(path => lstatSync(path).mode)

@@ -14,7 +14,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { allocateMemory } from '../../src/codec/bytes/memory.js'
-import { Inventory, InventoryEncoder } from '../../src/codec/metadata/header-cache.js'
+import { HeaderCache, HeaderCacheEncoder } from '../../src/codec/metadata/header-cache.js'
 import { resize } from '../../src/core/tuning.js'
 import type { WalOptions } from '../../src/core/types.js'
 import { followWal, inspectWal, verifyWal } from '../../src/index.js'
@@ -71,7 +71,7 @@ async function manySealed(format: 'binary' | 'ndjson' = 'binary'): Promise<void>
   await closed()
 }
 
-const inventory = () => join(directory, 'inventory')
+const inventory = () => join(directory, 'header-cache')
 const segment = (id: number) =>
   join(directory, readdirSync(directory).find(name => name.endsWith('.wal') && Number(name.slice(0, 16)) === id)!)
 /** Segments that were opened. */
@@ -182,7 +182,7 @@ describe('an inventory that is', () => {
     const own = directory
     directory = join(directory, '..', 'other')
     await manySealed()
-    copyFileSync(inventory(), join(own, 'inventory'))
+    copyFileSync(inventory(), join(own, 'header-cache'))
     await closed()
     directory = own
     const log = await open()
@@ -197,11 +197,11 @@ describe('an inventory that is', () => {
     cpSync(own, directory, { recursive: true })
     await fill(await open(), 4)
     await closed()
-    copyFileSync(inventory(), join(own, 'inventory'))
+    copyFileSync(inventory(), join(own, 'header-cache'))
     directory = own
     await fill(await open(), 4)
     await closed()
-    copyFileSync(join(own, '..', 'copy', 'inventory'), inventory())
+    copyFileSync(join(own, '..', 'copy', 'header-cache'), inventory())
     const log = await open()
     expect(opened()).toBeGreaterThan(SEGMENTS)
     await expectEntries(log)
@@ -213,8 +213,8 @@ describe('an inventory that is', () => {
     const memory = allocateMemory(bytes.length)
     memory.bytes.set(bytes)
     const logId = bytes.toString('hex', 32, 48)
-    const known = Inventory.open(memory, logId, 'binary')!
-    const other = new InventoryEncoder(known.count)
+    const known = HeaderCache.open(memory, logId, 'binary')!
+    const other = new HeaderCacheEncoder(known.count)
     for (let i = 0; i < known.count; i++) {
       const header = known.headerAt(i)
       const createdAt = header.createdAt + (i === known.count - 1 ? 1 : 0)

@@ -33,14 +33,14 @@ describe('names of segments', () => {
   test('any other name is foreign, and no name is two things', () => {
     const own = [
       'manifest',
-      'mark',
+      'watermark',
       'lock',
       'consumers',
       'reserve-1',
       'reserve-4',
       'next.tmp',
       'manifest.tmp',
-      'mark.tmp',
+      'watermark.tmp',
     ]
     fc.assert(
       fc.property(
@@ -56,10 +56,13 @@ describe('names of segments', () => {
           const segments = catalog.segments.map(({ name }) => name)
           const known = [...segments, ...catalog.temporary, ...catalog.indexes, ...catalog.foreign]
           const quiet = names.filter(name =>
-            ['manifest', 'mark', 'lock', 'consumers', 'reserve-1', 'reserve-4'].includes(name),
+            ['manifest', 'watermark', 'lock', 'consumers', 'reserve-1', 'reserve-4'].includes(name),
           )
           expect([...known, ...quiet].sort()).toEqual([...names].sort())
-          expect([catalog.hasManifest, catalog.hasMark]).toEqual([names.includes('manifest'), names.includes('mark')])
+          expect([catalog.hasManifest, catalog.hasWatermark]).toEqual([
+            names.includes('manifest'),
+            names.includes('watermark'),
+          ])
           const ids = catalog.segments.map(({ id }) => id)
           expect(ids).toEqual([...ids].sort((a, b) => a - b))
         },

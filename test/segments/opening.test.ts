@@ -76,7 +76,7 @@ describe('opening the files of a log', () => {
     fs.place('/log/0000000000000009-0000000000000099.idx', Buffer.from('of a segment that has gone'))
     const seen = watch(fs)
     const { store, report } = await openStore(storeContext(fs))
-    expect(report).toMatchObject({ clean: false, cutBytes: 0, copiedEntries: 1 })
+    expect(report).toMatchObject({ clean: false, discardedBytes: 0, copiedEntries: 1 })
     expect(store.segments.map(({ firstIndex, lastIndex }) => [firstIndex, lastIndex])).toEqual([
       [1, 2],
       [3, 4],
@@ -107,11 +107,11 @@ describe('opening the files of a log', () => {
     const torn = await killed()
     const path = (await torn.list('/log')).filter(name => name.endsWith('.wal')).sort()[1]
     torn.place(`/log/${path}`, torn.contents(`/log/${path}`).subarray(0, -10))
-    torn.remove('/log/mark')
+    torn.remove('/log/watermark')
     expect((await walError(openStore(storeContext(torn, { strict: true })), 'WAL_CORRUPT')).kind).toBe('torn')
     const { report: left } = await openStore(storeContext(torn))
-    expect(left.cutBytes).toBeGreaterThan(0)
-    expect(left.cutFromIndex).toBe(5)
+    expect(left.discardedBytes).toBeGreaterThan(0)
+    expect(left.discardedFromIndex).toBe(5)
   })
 
   it('closes what it has opened, whichever call fails', async () => {

@@ -31,10 +31,10 @@ describe('unfinished files of a writer that was killed', () => {
 
   it('nor does a half-made mark', async () => {
     await killedLog(inRoot('killed'))
-    writeFileSync(inRoot('killed', 'mark.tmp'), 'half a mark')
+    writeFileSync(inRoot('killed', 'watermark.tmp'), 'half a mark')
     await using wal = await openLog(inRoot('killed'))
     expect(wal.lastIndex).toBe(2)
-    expect(existsSync(inRoot('killed', 'mark.tmp'))).toBe(false)
+    expect(existsSync(inRoot('killed', 'watermark.tmp'))).toBe(false)
   })
 
   it('a half-made manifest of a log that never was does not stop its creation', async () => {

@@ -105,9 +105,9 @@ const incidents: [string, RegExp, () => void][] = [
     /manifest was truncated: it has 0 bytes, of at least 8192/,
     () => truncateSync(at('manifest')),
   ],
-  ['the mark is removed', /mark was removed/, () => unlinkSync(at('mark'))],
-  ['the mark is replaced', /mark was replaced/, () => replace(at('mark'))],
-  ['the mark is moved', /mark was moved away/, () => renameSync(at('mark'), at('mark.old'))],
+  ['the mark is removed', /watermark was removed/, () => unlinkSync(at('watermark'))],
+  ['the mark is replaced', /watermark was replaced/, () => replace(at('watermark'))],
+  ['the mark is moved', /watermark was moved away/, () => renameSync(at('watermark'), at('watermark.old'))],
   ['the active segment is removed', /\.wal was removed/, () => unlinkSync(at(active()))],
   ['the active segment is replaced', /\.wal was replaced/, () => replace(at(active()))],
   ['the active segment is truncated', /\.wal was truncated/, () => truncateSync(at(active()), 4096)],
@@ -197,7 +197,7 @@ describe('a writer', () => {
     await expect.poll(() => wal.status, { timeout: 5000 }).toBe('failed')
   })
 
-  it.each(['lock', 'manifest', 'mark', 'the active segment'])(
+  it.each(['lock', 'manifest', 'watermark', 'the active segment'])(
     'whose descriptor for %s other code closes and gets for a file of its own leaves that file alone',
     async name => {
       const { clock, wal } = await openTimed()
@@ -222,7 +222,7 @@ describe('a writer', () => {
     clock.advance(300)
     await wal.sync() // It looks at its files.
     await wal.append('and a look has to follow')
-    replace(at('mark'))
+    replace(at('watermark'))
     for (let passed = 0; passed < 1000; passed += 50) clock.advance(50)
     await expect.poll(() => wal.status, { timeout: 5000 }).toBe('failed')
   })

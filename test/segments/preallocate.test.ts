@@ -11,7 +11,7 @@ import { type BytesWal, openBytes } from '../helpers/open-log.js'
 const BLOCK = 4096
 /** A segment's header fills the first block. */
 const CONTENT = BLOCK
-const SMALL: Tuning = { ...sizes, zeroAhead: { afterBytes: 2 * BLOCK, maxBytes: 8 * BLOCK } }
+const SMALL: Tuning = { ...sizes, preallocation: { afterBytes: 2 * BLOCK, maxBytes: 8 * BLOCK } }
 
 async function opened(
   options: WalOptions & { tuning?: Tuning; disk?: SimulatedFileSystemOptions } = {},
@@ -55,8 +55,8 @@ describe('zeros ahead of the content', () => {
   })
 
   test('are not written before small commits have brought what they are worth', async () => {
-    const zeroAhead = { afterBytes: 64 * BLOCK, maxBytes: 8 * BLOCK }
-    const { wal, fs } = await opened({ tuning: { ...sizes, zeroAhead } })
+    const preallocation = { afterBytes: 64 * BLOCK, maxBytes: 8 * BLOCK }
+    const { wal, fs } = await opened({ tuning: { ...sizes, preallocation } })
     await grow(wal, 3 * BLOCK)
     expect(shapeOf(fs, active(wal)).size).toBe(Math.ceil(active(wal).bytes / BLOCK) * BLOCK)
   })
@@ -72,7 +72,7 @@ describe('zeros ahead of the content', () => {
       return write.position! + write.length! > reached
     })
     expect(extending.length).toBeLessThanOrEqual(6) // 40 blocks in steps of 8
-    expect(extending.every(({ length }) => length === SMALL.zeroAhead.maxBytes)).toBe(true)
+    expect(extending.every(({ length }) => length === SMALL.preallocation.maxBytes)).toBe(true)
   })
 
   test('never reach beyond the size of a segment', async () => {
@@ -109,7 +109,7 @@ describe('zeros ahead of the content', () => {
     const { lastIndex } = wal
     const after = await opened({ fileSystem: fs.crash({ seed: 0 }), recovery: 'strict' })
     expect(after.wal.lastIndex).toBe(lastIndex)
-    expect(after.wal.recoveryReport.cutBytes).toBe(0)
+    expect(after.wal.recoveryReport.discardedBytes).toBe(0)
     expect(await entriesOf(after.wal.replay())).toHaveLength(lastIndex)
   })
 

@@ -1,19 +1,19 @@
 import { describe, expect, it } from 'vitest'
 import { type Memory, viewMemory } from '../../src/codec/bytes/memory.js'
-import { followed } from '../../src/file-system/io-task.js'
+import { runAsync } from '../../src/file-system/io-task.js'
 import { acquireArena, releaseArena } from '../../src/log/writing/arena.js'
 import { SegmentWriter } from '../../src/segments/writing/segment-writer.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 
 const PATH = '/segment'
 const BLOCK = 4096
-const zeroAhead = { afterBytes: Number.POSITIVE_INFINITY, maxBytes: 0, segmentMaxBytes: 1 << 20 }
+const preallocation = { afterBytes: Number.POSITIVE_INFINITY, maxBytes: 0, segmentMaxBytes: 1 << 20 }
 
 /** A file of `length` bytes, and a writer that goes on behind them. */
 async function writerOf({ length = BLOCK, wanted = 'auto' as const, fs = new SimulatedFileSystem() } = {}) {
   const before = bytesOf(length, 7)
   fs.place(PATH, before)
-  return { fs, before, writer: await SegmentWriter.open(fs, PATH, wanted, { end: length, zeroAhead }) }
+  return { fs, before, writer: await SegmentWriter.open(fs, PATH, wanted, { end: length, preallocation }) }
 }
 
 const bytesOf = (length: number, seed: number) =>
@@ -50,7 +50,7 @@ describe('the writer of the active segment', () => {
     for (const [i, length] of [1, 300, BLOCK - 401, BLOCK, 3 * BLOCK + 5, 17].entries()) {
       const [first, second] = [bytesOf(length, i), bytesOf(9, i + 50)]
       const runs = [runOf(first, content.length), runOf(second, content.length + length)]
-      await followed(writer.writing(runs, content.length))
+      await runAsync(writer.writing(runs, content.length))
       for (const { memory } of runs) releaseArena(memory)
       content = Buffer.concat([content, first, second])
       const file = fs.contents(PATH)
@@ -69,7 +69,7 @@ describe('the writer of the active segment', () => {
     const { fs, before, writer } = await writerOf({ length: BLOCK + 100 })
     const [lost, kept] = [bytesOf(3 * BLOCK, 1), bytesOf(2 * BLOCK, 2)]
     const write = (content: Buffer) =>
-      followed(writer.writing([anyRun(content.subarray(0, 50)), anyRun(content.subarray(50))], before.length))
+      runAsync(writer.writing([anyRun(content.subarray(0, 50)), anyRun(content.subarray(50))], before.length))
     fs.failNth(2, { error: 'ENOSPC', filter: ({ kind }) => kind === 'write' })
     await expect(write(lost)).rejects.toMatchObject({ code: 'ENOSPC' })
     await writer.truncate(before.length)
@@ -82,7 +82,7 @@ describe('the writer of the active segment', () => {
     const { fs, before, writer } = await writerOf()
     fs.failNth(1, { error: 'EINVAL', filter: ({ kind }) => kind === 'write' })
     const content = bytesOf(500, 3)
-    await followed(writer.writing([anyRun(content)], before.length))
+    await runAsync(writer.writing([anyRun(content)], before.length))
     expect(writer.io).toBe('buffered')
     expect(
       fs
@@ -96,7 +96,7 @@ describe('the writer of the active segment', () => {
         .contents(PATH)
         .subarray(before.length + 500, before.length + 1000)
     // From then on a write is durable once somebody syncs.
-    await followed(writer.writing([anyRun(content)], before.length + 500))
+    await runAsync(writer.writing([anyRun(content)], before.length + 500))
     expect(durable()).not.toEqual(content)
     await writer.sync()
     expect(durable()).toEqual(content)
@@ -109,7 +109,7 @@ describe('the writer of the active segment', () => {
     const { writer } = await writerOf({ fs })
     expect([writer.io, writer.kernelIo]).toEqual(['buffered', 'buffered'])
     await writer.close()
-    const opening = SegmentWriter.open(fs, PATH, 'direct', { end: BLOCK, zeroAhead })
+    const opening = SegmentWriter.open(fs, PATH, 'direct', { end: BLOCK, preallocation })
     await expect(opening).rejects.toMatchObject({ code: 'EINVAL' })
     expect(fs.openFiles).toBe(0)
   })

@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest'
 import { createFormat } from '../../src/codec/create-format.js'
 import type { Manifest } from '../../src/codec/metadata/manifest.js'
-import { floorAt } from '../../src/segments/model/ends.js'
+import { recoveryPointAt } from '../../src/segments/model/ends.js'
 import type { SegmentFile } from '../../src/segments/model/segment.js'
 import { scanSegment } from '../../src/segments/reading/scan.js'
-import { copyCommits, cutAt, examineTail, type TailContext } from '../../src/segments/recovery/tail.js'
+import { copyCommits, examineTail, type TailContext, truncationAt } from '../../src/segments/recovery/tail.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { formats, headerFor } from '../codec/segment-bytes.js'
 import { driveOver, write } from '../codec/written-segment.js'
@@ -36,9 +36,9 @@ describe.each(formats.map(name => [name] as const))("the newest segment as an op
     fs.place(PATH, content)
     const { id, firstIndex } = header
     const newest: SegmentFile = { path: PATH, id, firstIndex, header, contentStart, fileBytes: content.length }
-    const nothing = { ...floorAt(0, scan(bytes).end), offset: 0, index: 0, commitOffset: 0 }
-    const floor = closed ? floorAt(id, scan(bytes).end) : nothing
-    const manifest = { logId: header.logId, closed, epochs: [header.epoch], floor } as unknown as Manifest
+    const nothing = { ...recoveryPointAt(0, scan(bytes).end), offset: 0, index: 0, commitOffset: 0 }
+    const recoveryPoint = closed ? recoveryPointAt(id, scan(bytes).end) : nothing
+    const manifest = { logId: header.logId, closed, epochs: [header.epoch], recoveryPoint } as unknown as Manifest
     const context = { format, manifest, linked: [newest], firstIndex, mark: undefined, strict: false, ...more }
     const file = fs.openSync(PATH)
     return { fs, file, newest, examine: () => examineTail(file, context) }
@@ -64,7 +64,7 @@ describe.each(formats.map(name => [name] as const))("the newest segment as an op
     const { fs, file, newest, examine } = found(bytes)
     const finding = await examine()
     expect([finding.decision, finding.provenEnd]).toEqual(['succeed', proven])
-    const cut = await cutAt(file, format, newest, finding)
+    const cut = await truncationAt(file, format, newest, finding)
     expect(cut.kept).toMatchObject({ offset: proven, lastIndex: lastIndex - 1, lastTerm: SIZES.length - 2 })
     expect(cut.copied).toMatchObject([{ offset: proven, end: bytes.length, firstIndex: lastIndex }])
     const next = { ...header, id: header.id + 1, firstIndex: lastIndex, salt: '0'.repeat(32) }

@@ -145,15 +145,15 @@ describe('another writer', () => {
 function racy(): MemoryStore {
   const store = new MemoryStore()
   const there = new Set<string>()
-  const putNew = async (name: string, bytes: Uint8Array) => {
+  const putIfAbsent = async (name: string, bytes: Uint8Array) => {
     const taken = there.has(name)
     await new Promise(resolve => setTimeout(resolve, 2))
     there.add(name)
-    if (taken) return 'taken' as const
+    if (taken) return 'exists' as const
     store.objects.set(name, bytes)
     return 'created' as const
   }
-  return Object.assign(store, { isExclusive: undefined, putNew }) as never
+  return Object.assign(store, { isExclusive: undefined, putIfAbsent }) as never
 }
 
 describe('what happens to the log while it is shipped', () => {
@@ -190,7 +190,7 @@ describe('what happens to the log while it is shipped', () => {
   it('retention waits for it, whatever consumers are waited for', async () => {
     const wal = await at.wal({ ...SMALL, retention: { maxSegments: 2, holdForConsumers: false } })
     const store = new MemoryStore()
-    const shipper = await at.ship(wal, store, { settleMs: 0 })
+    const shipper = await at.ship(wal, store, { retentionGraceMs: 0 })
     store.before = () => {
       throw new Error('away')
     }

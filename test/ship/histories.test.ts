@@ -133,7 +133,7 @@ describe('an archive of a log whose history was cut', () => {
   it('does not count as shipped what came in the place of shipped entries', async () => {
     const wal = await at.wal({ segmentMaxBytes: 64 << 10, retention: { maxSegments: 1 } })
     const store = new MemoryStore()
-    const shipper = await at.ship(wal, store, { settleMs: 0 })
+    const shipper = await at.ship(wal, store, { retentionGraceMs: 0 })
     await fill(wal, 50)
     await shipper.flush()
     store.before = () => {

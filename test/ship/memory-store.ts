@@ -26,9 +26,9 @@ export class MemoryStore implements ArchiveStore {
     return [...this.objects.keys()].filter(name => name.startsWith('objects/')).sort()
   }
 
-  putNew(name: string, bytes: Uint8Array, _options?: StoreCallOptions): Promise<'created' | 'taken'> {
+  putIfAbsent(name: string, bytes: Uint8Array, _options?: StoreCallOptions): Promise<'created' | 'exists'> {
     return this.#call({ kind: 'put', name, bytes }, () => {
-      if (this.isExclusive && this.objects.has(name)) return 'taken'
+      if (this.isExclusive && this.objects.has(name)) return 'exists'
       this.objects.set(name, new Uint8Array(bytes))
       return 'created'
     })

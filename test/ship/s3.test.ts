@@ -50,7 +50,7 @@ describe('s3', () => {
   it('stores under a condition, with a body that is signed and summed twice', async () => {
     const { store, sent } = storeAnswering([ok()])
     const bytes = Buffer.from('a body')
-    expect(await store.putNew('objects/1', bytes)).toBe('created')
+    expect(await store.putIfAbsent('objects/1', bytes)).toBe('created')
     const digest = createHash('sha256').update(bytes).digest()
     const { method, url, headers, body } = sent[0]!
     expect([method, url]).toEqual(['PUT', 'http://store.example:9000/backups/orders/objects/1'])
@@ -66,7 +66,7 @@ describe('s3', () => {
 
   it.each([412, 304])('takes %i for a name that is taken', async status => {
     const { store } = storeAnswering([() => new Response(null, { status })])
-    expect(await store.putNew('objects/1', Buffer.from('a'))).toBe('taken')
+    expect(await store.putIfAbsent('objects/1', Buffer.from('a'))).toBe('exists')
   })
 
   it.each([
@@ -90,19 +90,19 @@ describe('s3', () => {
     [301, 'PermanentRedirect', 'misconfigured'],
   ] as const)('means by %i %s: %s', async (status, code, kind) => {
     const { store } = storeAnswering([fails(status, code)])
-    const error = await thrown(store.putNew('objects/1', Buffer.from('a')))
+    const error = await thrown(store.putIfAbsent('objects/1', Buffer.from('a')))
     expect(error).toMatchObject({ name: 'StoreError', kind, status })
     expect(error.message).toContain(String(status))
   })
 
   it('does not know what became of a request that was cut off', async () => {
     const { store } = storeAnswering([() => Promise.reject(new TypeError('fetch failed'))])
-    expect(await thrown(store.putNew('objects/1', Buffer.from('a')))).toMatchObject({ kind: 'unknown' })
+    expect(await thrown(store.putIfAbsent('objects/1', Buffer.from('a')))).toMatchObject({ kind: 'unknown' })
   })
 
   it('sends the same body again, three times, where it was damaged on its way', async () => {
     const { store, sent } = storeAnswering([fails(400, 'BadDigest'), fails(400, 'XAmzContentSHA256Mismatch'), ok()])
-    expect(await store.putNew('objects/1', Buffer.from('a'))).toBe('created')
+    expect(await store.putIfAbsent('objects/1', Buffer.from('a'))).toBe('created')
     expect(sent).toHaveLength(3)
   })
 

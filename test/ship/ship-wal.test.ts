@@ -59,15 +59,15 @@ describe('shipWal and restoreWal', () => {
     },
   )
 
-  it.each([true, false])('make objects in the same memory where the store gives it back: %s', async returnsBytes => {
+  it.each([true, false])('make objects in the same memory where the store gives it back: %s', async releasesBuffer => {
     const wal = await at.wal()
-    const store = Object.assign(new MemoryStore(), { returnsBytes })
+    const store = Object.assign(new MemoryStore(), { releasesBuffer })
     for (let i = 0; i < 50; i++) await fill(wal, 200)
     await (await at.ship(wal, store, { objectMaxBytes: 64 << 10 })).flush()
     const sent = store.calls.filter(({ kind, name }) => kind === 'put' && name.startsWith('objects/'))
     expect(sent.length).toBeGreaterThan(15)
     const memories = new Set(sent.map(({ bytes }) => bytes!.buffer)).size
-    if (returnsBytes) expect(memories).toBeLessThan(6)
+    if (releasesBuffer) expect(memories).toBeLessThan(6)
     else for (const { name, bytes } of sent) expect(Buffer.compare(bytes!, store.objects.get(name)!)).toBe(0)
     await expectSame(wal, await at.restored(store))
   })

@@ -50,7 +50,7 @@ describe('a standby whose disk is full', () => {
     subscribe('walrus:standby-disconnect', listen)
     subscribe('walrus:replica-disconnect', listen)
     const standby = await scene.standby(server.port, 'standby', { fileSystem })
-    await standby.replication.whenLive()
+    await standby.replication.waitForLive()
     await fill(wal, 20)
     await standby.waitForCommit(20)
     fileSystem.capacityBytes = fileSystem.usedBytes + 8192

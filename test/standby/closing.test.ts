@@ -16,7 +16,7 @@ async function behindItsDisk() {
   const fileSystem = new SimulatedFileSystem()
   const disk = new DiskSwitch(fileSystem)
   const before = await scene.standby(server.port, 'standby', { fileSystem })
-  await before.replication.whenLive()
+  await before.replication.waitForLive()
   await before.close()
   await fill(wal, 20)
   disk.set('held')
@@ -58,7 +58,7 @@ describe('a standby that is ended', () => {
     const { wal, server } = await scene.pair()
     const fileSystem = new SimulatedFileSystem()
     const standby = await scene.standby(server.port, 'slow', { fileSystem })
-    await standby.replication.whenLive()
+    await standby.replication.waitForLive()
     fileSystem.slow = ({ kind, path }) => (kind === 'write' && path.endsWith('.wal') ? sleep(30) : undefined)
     let isClosed = false
     const writing = (async () => {

@@ -112,7 +112,7 @@ describe('nobody is let in unasked', () => {
     await fill(wal, 5)
     const server = await scene.serve(wal)
     const standby = await scene.standby(server.port)
-    await standby.replication.whenLive()
+    await standby.replication.waitForLive()
     await standby.close()
     await server.close()
     // It lets everybody in, whatever they prove.
@@ -152,7 +152,7 @@ describe('nobody is let in unasked', () => {
     }
     await soon(() => ended.length === 4)
     const standby = await scene.standby(server.port)
-    await standby.replication.whenLive()
+    await standby.replication.waitForLive()
   })
 })
 
@@ -165,7 +165,7 @@ describe('a connection', () => {
     const server = await scene.serve(wal)
     const wire = scene.keep(await Wire.to(server.port))
     const standby = await scene.standby(wire.address)
-    await standby.replication.whenLive()
+    await standby.replication.waitForLive()
     let isDone = false
     const cuts = (async () => {
       for (let i = 0; !isDone; i++) {
@@ -190,7 +190,7 @@ describe('a connection', () => {
     const server = await scene.serve(wal, { heartbeatMs: 50, timeoutMs: 400 })
     const wire = scene.keep(await Wire.to(server.port))
     const standby = await scene.standby(wire.address, 'standby', { heartbeatMs: 50, timeoutMs: 400 })
-    await standby.replication.whenLive()
+    await standby.replication.waitForLive()
     const lost: string[] = []
     standby.replication.on('disconnect', ({ error }) => lost.push(error.message))
     server.on('disconnect', ({ error }) => lost.push(String(error?.message)))
@@ -216,7 +216,7 @@ describe('what the copy cannot go on from', () => {
     const back = await scene.standby(server.port)
     back.replication.on('rebase', what => told.push(what))
     back.replication.on('rebased', what => told.push(what))
-    await back.replication.whenLive()
+    await back.replication.waitForLive()
     await soon(() => back.firstIndex === 240 && back.lastIndex === 250)
     expect(await contentOf(back)).toEqual(await contentOf(wal))
     await soon(() => told.length === 2)
@@ -234,7 +234,7 @@ describe('what the copy cannot go on from', () => {
     await wal.truncateAfter(40)
     await fill(wal, 3, 'instead')
     const back = await scene.standby(server.port)
-    await back.replication.whenLive()
+    await back.replication.waitForLive()
     await soon(() => back.replication.status().durableIndex === 43)
     await back.close()
     const again = await scene.standby(server.port)

@@ -39,7 +39,7 @@ describe('promotion', () => {
     const server = await scene.serve(wal)
     const wire = scene.keep(await Wire.to(server.port))
     const standby = await scene.standby(wire.address)
-    await standby.replication.whenLive()
+    await standby.replication.waitForLive()
     await wal.append('on both')
     wire.refuses = true
     wire.cut()
@@ -109,7 +109,7 @@ describe('the old writer that comes back', () => {
     const server = await scene.serve(wal)
     const wire = scene.keep(await Wire.to(server.port))
     const standby = await scene.standby(wire.address, 'new')
-    await standby.replication.whenLive()
+    await standby.replication.waitForLive()
     await fill(wal, 10, 'common')
     await soon(() => standby.lastIndex === 10)
     wire.refuses = true
@@ -126,7 +126,7 @@ describe('the old writer that comes back', () => {
   it('goes on as a standby where it holds nothing else', async () => {
     const { promoted, next } = await takenOver(0)
     const back = await scene.standby(next.port, 'old')
-    await back.replication.whenLive()
+    await back.replication.waitForLive()
     await soon(() => back.lastIndex === promoted.lastIndex)
     expect(back.replication.status().bases).toBe(0)
     expect(await contentOf(back)).toEqual(await contentOf(promoted))
@@ -150,7 +150,7 @@ describe('the old writer that comes back', () => {
     const rebased: { keptIn?: string }[] = []
     const back = await scene.standby(next.port, 'old', { onDiverged: 'set-aside' })
     back.replication.on('rebased', what => rebased.push(what))
-    await back.replication.whenLive()
+    await back.replication.waitForLive()
     await soon(() => back.replication.status().durableIndex === promoted.lastIndex)
     expect(back.replication.status().bases).toBe(1)
     await back.close()
@@ -158,7 +158,7 @@ describe('the old writer that comes back', () => {
     expect(aside.lastIndex).toBe(15)
     expect((await aside.get(15)).data).toContain('only there')
     const again = await scene.standby(next.port, 'old')
-    await again.replication.whenLive()
+    await again.replication.waitForLive()
     expect(await contentOf(again)).toEqual(await contentOf(promoted))
   })
 

@@ -148,7 +148,7 @@ describe('a copy that is slow', () => {
     const server = await scene.serve(wal, { maxPendingBytes: 64 << 10, timeoutMs: 60_000 })
     const wire = scene.keep(await Wire.to(server.port))
     const standby = await scene.standby(wire.address, 'standby', { timeoutMs: 60_000 })
-    await standby.replication.whenLive()
+    await standby.replication.waitForLive()
     wire.hold()
     const large = 'x'.repeat(20_000)
     for (let i = 0; i < 40; i++) await Promise.all(Array.from({ length: 10 }, () => wal.append(large)))

@@ -61,7 +61,7 @@ export class Scene {
     const wal = await this.writer('writer', options)
     const server = await this.serve(wal)
     const standby = await this.standby(server.port)
-    await standby.replication.whenLive()
+    await standby.replication.waitForLive()
     return { wal, server, standby }
   }
 }

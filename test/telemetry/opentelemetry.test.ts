@@ -43,7 +43,7 @@ describe('exportTo() of walrus-wal/opentelemetry', () => {
     const told = await collect()
     const of = (name: string) => told.get(name)?.dataPoints.map(({ attributes, value }) => ({ attributes, value }))
     const log = wal.directory
-    expect(of('walrus_entries_total')).toEqual([{ attributes: { log }, value: 3 }])
+    expect(of('walrus_committed_entries_total')).toEqual([{ attributes: { log }, value: 3 }])
     expect(of('walrus_durable_index')).toEqual([{ attributes: { log }, value: 3 }])
     expect(of('walrus_is_follower')).toEqual([{ attributes: { log }, value: 0 }])
     expect(of('walrus_consumer_lag_entries')).toEqual([{ attributes: { log, consumer: 'mailer' }, value: 2 }])
@@ -56,7 +56,7 @@ describe('exportTo() of walrus-wal/opentelemetry', () => {
     expect(live.filter(name => !told.has(name))).toEqual([])
     stop()
     await wal.append('four')
-    expect((await collect()).get('walrus_entries_total')?.dataPoints[0]?.value).toBe(3)
+    expect((await collect()).get('walrus_committed_entries_total')?.dataPoints[0]?.value).toBe(3)
     await provider.shutdown()
     await wal.close()
   })
@@ -71,7 +71,7 @@ describe('exportTo() of walrus-wal/opentelemetry', () => {
     const figure = (name: string) => told.get(name)?.dataPoints[0]?.value
     expect(figure('walrus_is_follower')).toBe(1)
     expect(figure('walrus_committed_index')).toBe(1)
-    expect(figure('walrus_follower_behind_entries')).toBe(0)
+    expect(figure('walrus_follower_unconfirmed_entries')).toBe(0)
     await follower.close()
     await provider.shutdown()
     await wal.close()

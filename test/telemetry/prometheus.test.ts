@@ -45,7 +45,7 @@ describe('walrus-wal/prometheus', () => {
     await new Promise(setImmediate)
     const series = await scrape(register)
     const log = `log="${a.directory}"`
-    expect(series.get(`walrus_entries_total{${log}}`)).toBe(3)
+    expect(series.get(`walrus_committed_entries_total{${log}}`)).toBe(3)
     expect(series.get(`walrus_commit_entries_bucket{le="5",${log}}`)).toBe(1)
     expect(series.get(`walrus_commit_entries_bucket{le="2",${log}}`)).toBe(0)
     expect(series.get(`walrus_commit_duration_seconds_count{${log}}`)).toBe(1)
@@ -55,7 +55,7 @@ describe('walrus-wal/prometheus', () => {
     expect(series.get(`walrus_last_index{${log}}`)).toBe(3)
     expect(series.get(`walrus_status{${log},status="open"}`)).toBe(1)
     expect(series.get(`walrus_consumer_lag_entries{${log},consumer="mailer"}`)).toBe(2)
-    expect(series.get(`walrus_entries_total{log="${b.directory}"}`)).toBe(0)
+    expect(series.get(`walrus_committed_entries_total{log="${b.directory}"}`)).toBe(0)
     await mailer.close()
     await a.deleteConsumer('mailer')
     expect([...(await scrape(register)).keys()].filter(name => name.includes('mailer'))).toEqual([])
@@ -79,7 +79,7 @@ describe('walrus-wal/prometheus', () => {
     const metrics = await scrape(register)
     for (const log of logs) {
       expect(metrics.get(`walrus_last_index{log="${log.directory}"}`)).toBe(1)
-      expect(metrics.get(`walrus_entries_total{log="${log.directory}"}`)).toBe(1)
+      expect(metrics.get(`walrus_committed_entries_total{log="${log.directory}"}`)).toBe(1)
       await log.close()
     }
   })

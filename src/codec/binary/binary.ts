@@ -1,6 +1,6 @@
 import { sizes } from '../../core/tuning.js'
 import type { Entry } from '../../core/types.js'
-import { placeOf } from '../bytes/buffers.js'
+import { locationOf } from '../bytes/buffers.js'
 import { crc32, crc32Before, NATIVE_MIN_BYTES } from '../bytes/crc32.js'
 import {
   assertChecked,
@@ -16,8 +16,9 @@ import {
 } from '../bytes/memory.js'
 import { noteProgress, noteTimes, stage } from '../bytes/staged-scan.js'
 import { indexSeed, readU64, valueOfSeed, writeU64 } from '../bytes/u64.js'
-import { kernel, SCAN_BAD, SCAN_DONE, SCAN_MORE } from '../bytes/wasm.js'
+import { SCAN_BAD, SCAN_DONE, SCAN_MORE, wasmCodec } from '../bytes/wasm.js'
 import { decodeSegmentHeader, encodeSegmentHeader, SEGMENT_HEADER_BYTES } from '../metadata/segment-header.js'
+import { logSeed, segmentBinding } from '../record/checksum.js'
 import {
   type CommitProbe,
   type CommitSeal,
@@ -35,11 +36,12 @@ import {
   type SegmentHeader,
   UNKNOWN_INCOMPATIBLE_FLAGS,
 } from '../record/format.js'
-import { logSeed, segmentBinding } from '../record/checksum.js'
-import { bodyCrcAt, bodyCrcByWalking, dataEndAt } from './commit.js'
 import {
+  bodyCrcAt,
+  bodyCrcByWalking,
   COMMIT_FLAG_EPOCH,
   COMMIT_HEADER_BYTES,
+  dataEndAt,
   EPOCH_RECORD_BYTES,
   encodeEpoch,
   probeCommit,
@@ -134,7 +136,7 @@ export class BinaryFormat implements Format {
 
   sealEntries(memory: Memory, from: number, end: number, firstIndex: number): void {
     const { address, words } = memory
-    if (address >= 0) kernel!.seal(address + from, address + end, this.#logSeed, firstIndex)
+    if (address >= 0) wasmCodec!.seal(address + from, address + end, this.#logSeed, firstIndex)
     let index = firstIndex
     for (let position = from; address < 0 && position < end; ) {
       const dataEnd = dataEndAt(memory, position)
@@ -191,7 +193,7 @@ export class BinaryFormat implements Format {
 
   readEntry(window: Window, position: number, index: number): Entry<Buffer> | undefined {
     const size = this.#checkEntry(window, position, window.length, index)
-    return size > 0 ? entryAt(window, placeOf(window.bytes), position, index) : undefined
+    return size > 0 ? entryAt(window, locationOf(window.bytes), position, index) : undefined
   }
 
   readRun(window: Window, run: EntryRun, found: EntryPositions): 'done' | 'commit' | 'more' | 'bad' {
@@ -248,7 +250,7 @@ export class BinaryFormat implements Format {
     assertChecked(window, found, range)
     const entries = new Array<Entry<Buffer>>(range.to - range.from)
     const { slots } = found
-    const place = placeOf(window.bytes)
+    const place = locationOf(window.bytes)
     let index = range.firstIndex
     for (let i = range.from; i < range.to; i++) {
       entries[i - range.from] = entryAt(window, place, slots[i]! & POSITION_MASK, index++)
@@ -357,14 +359,14 @@ export class BinaryFormat implements Format {
 
   /** As `#scanEntries`, by the kernel, over the copy of the window that lies on its stage. */
   #scanStaged(window: Window, state: ScanState, found: EntryPositions, available: number): ScanStop | undefined {
-    const { slots, result, stage } = kernel!
+    const { slots, result, stage } = wasmCodec!
     const base = stage.address
     const end = base + Math.min(available, state.commitEnd) - window.start
     while (state.remaining > 0) {
       const first = state.offset === state.commitOffset + COMMIT_HEADER_BYTES
       const from = base + state.offset - window.start
       const wanted = Math.min(state.remaining, sizes.scanSlots)
-      const count = kernel!.scan(
+      const count = wasmCodec!.scan(
         from,
         end,
         base,
@@ -431,14 +433,14 @@ export class BinaryFormat implements Format {
   #checksum(memory: Memory, position: number, dataEnd: number, index: number): number {
     const from = position + ENTRY_CHECKED_FROM
     const length = dataEnd - from
-    if (memory.address >= 0) return kernel!.indexedCrc(memory.address + from, length, this.#logSeed, index) >>> 0
-    if (kernel === undefined || length >= NATIVE_MIN_BYTES) {
+    if (memory.address >= 0) return wasmCodec!.indexedCrc(memory.address + from, length, this.#logSeed, index) >>> 0
+    if (wasmCodec === undefined || length >= NATIVE_MIN_BYTES) {
       return crc32(memory.bytes, from, dataEnd, indexSeed(index, this.#logSeed))
     }
     // Even with the copy the kernel is faster. What lies on the stage is of use only as long as a scan runs, which calls no other.
-    const { stage } = kernel
+    const { stage } = wasmCodec
     stage.bytes.set(memory.bytes.subarray(from, dataEnd))
-    return kernel.indexedCrc(stage.address, length, this.#logSeed, index) >>> 0
+    return wasmCodec.indexedCrc(stage.address, length, this.#logSeed, index) >>> 0
   }
 
   /** Why the entry at `state.offset` was not accepted: the window may be too short (`need`), the commit, or the entry bad (0). */
@@ -450,7 +452,7 @@ export class BinaryFormat implements Format {
 
 function bodyCrcOf(memory: Memory, from: number, end: number, positions: EntryPositions | undefined): number {
   if (memory.address < 0) return bodyCrcByWalking(memory, from, end)
-  if (positions === undefined) return kernel!.bodyCrc(memory.address + from, memory.address + end)
+  if (positions === undefined) return wasmCodec!.bodyCrc(memory.address + from, memory.address + end)
   return bodyCrcAt(memory, positions)
 }
 

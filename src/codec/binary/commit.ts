@@ -1,9 +1,15 @@
 import { crc32 } from '../bytes/crc32.js'
-import { type EntryPositions, type Memory, POSITION_MASK, allocateMemory, type Window } from '../bytes/memory.js'
-import { HEADS_AT, kernel } from '../bytes/wasm.js'
-import { FLAG_IN_TRANSACTION, type CommitProbe, type CommitSeal, type EpochRecord, type EpochSeal } from '../record/format.js'
-import { ENTRY_HEADER_BYTES, TRANSACTION_ID_BYTES } from './entry.js'
+import { allocateMemory, type EntryPositions, type Memory, POSITION_MASK, type Window } from '../bytes/memory.js'
 import { indexSeed, readU64, writeU64 } from '../bytes/u64.js'
+import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'
+import {
+  type CommitProbe,
+  type CommitSeal,
+  type EpochRecord,
+  type EpochSeal,
+  FLAG_IN_TRANSACTION,
+} from '../record/format.js'
+import { ENTRY_HEADER_BYTES, TRANSACTION_ID_BYTES } from './entry.js'
 
 /* The frames of binary commits; binary.ts has the drawing. */
 
@@ -91,13 +97,12 @@ export function skipFrames(window: Window, position: number, binding: number): n
   }
 }
 
-
 /**
  * CRC of the first 8 bytes (checksum and length) of the entries at the positions, by the kernel. Its own walk over them does without
  * positions; but entries that were laid out a while ago have left the cache, and it can fetch each only once the one before is there.
  */
 export function bodyCrcAt({ words }: Memory, { slots, count }: EntryPositions): number {
-  const { heads, crc } = kernel!
+  const { heads, crc } = wasmCodec!
   let bodyCrc = 0
   for (let from = 0; from < count; ) {
     const to = Math.min(count, from + heads.length / 2)

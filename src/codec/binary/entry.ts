@@ -1,5 +1,5 @@
 import type { Entry } from '../../core/types.js'
-import { BufferView, type Place } from '../bytes/buffers.js'
+import { type BufferLocation, BufferView } from '../bytes/buffers.js'
 import type { Window } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
 import { FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION } from '../record/format.js'
@@ -11,7 +11,7 @@ export const ENTRY_HEADER_BYTES = 4 + 4 + 4 + 4 + 8 + 8
 export const TRANSACTION_ID_BYTES = 8
 
 /** The entry whose header lies at `position`, already checked. Its data are a view of the window. */
-export function entryAt(window: Window, place: Place, position: number, index: number): Entry<Buffer> {
+export function entryAt(window: Window, place: BufferLocation, position: number, index: number): Entry<Buffer> {
   const { bytes, words } = window
   const word = position >> 2
   const flags = words[word + 2]!

@@ -16,12 +16,12 @@ function findViewClass(): BufferViewClass {
 }
 
 /** Where the bytes of a Buffer lie: asked of it for each view, it costs as much as the view. */
-export interface Place {
+export interface BufferLocation {
   buffer: ArrayBufferLike
   byteOffset: number
 }
 
-export function placeOf({ buffer, byteOffset }: Buffer): Place {
+export function locationOf({ buffer, byteOffset }: Buffer): BufferLocation {
   return { buffer, byteOffset }
 }
 

@@ -1,4 +1,4 @@
-import { breachOf } from '../../core/errors.js'
+import { invariantViolation } from '../../core/errors.js'
 
 /** Memory that entries are written to and scanned in: one run of bytes with the views the codec needs. */
 export interface Memory {
@@ -60,14 +60,14 @@ export class EntryPositions {
   /** A scan of `bytes` is about to add what it finds there. */
   beginScan(bytes: Uint8Array): void {
     if (this.count > 0 && this.checkedIn !== bytes)
-      throw breachOf('A scan went on with what was found in another window.')
+      throw invariantViolation('A scan went on with what was found in another window.')
     this.checkedIn = bytes
   }
 
   /** Forgets all but the first `count`. */
   keep(count: number): void {
     if (count < 0 || count > this.count)
-      throw breachOf(`A scan went back to ${count} entries, but had found only ${this.count}.`)
+      throw invariantViolation(`A scan went back to ${count} entries, but had found only ${this.count}.`)
     this.count = count
     this.#texts = Math.min(this.#texts, count)
   }
@@ -248,7 +248,10 @@ export function assertChecked(
   const checked =
     found.checkedIn === window.bytes ? `only ${found.count} of its window were` : 'those were of another window'
   const details = { firstIndex, lastIndex: firstIndex + to - from - 1 }
-  throw breachOf(`A reader was about to take entries ${from} to ${to} of a window as checked; ${checked}.`, details)
+  throw invariantViolation(
+    `A reader was about to take entries ${from} to ${to} of a window as checked; ${checked}.`,
+    details,
+  )
 }
 
 /** Steps over a whole record of an epoch, which is framed as a commit and holds no entry. */

@@ -1,15 +1,15 @@
 import { sizes } from '../../core/tuning.js'
 import { noteTime, type ScanNotes, type ScanState, type Window } from './memory.js'
-import { kernel } from './wasm.js'
+import { wasmCodec } from './wasm.js'
 
 /* What a scan of binary content by the kernel needs around it. */
 
 /** Copies what is to be scanned to where the kernel sees it; false where it has to be done without. */
 export function stage(window: Window, from: number, available: number): boolean {
-  if (kernel === undefined || window.length > sizes.stageBytes) return false
+  if (wasmCodec === undefined || window.length > sizes.stageBytes) return false
   const { start, bytes } = window
-  if (bytes === kernel.stage.bytes) return true
-  kernel.stage.bytes.set(bytes.subarray(from - start, Math.max(from, available) - start), from - start)
+  if (bytes === wasmCodec.stage.bytes) return true
+  wasmCodec.stage.bytes.set(bytes.subarray(from - start, Math.max(from, available) - start), from - start)
   return true
 }
 
@@ -24,9 +24,9 @@ interface KernelRun {
 
 /** Notes the times of the entries that the kernel has just found. */
 export function noteTimes(notes: ScanNotes, base: number, count: number): void {
-  const { slots, times } = kernel!
+  const { slots, times } = wasmCodec!
   if (count === 0) return
-  kernel!.timeRange(base, count, slots.byteOffset)
+  wasmCodec!.timeRange(base, count, slots.byteOffset)
   noteTime(notes, times[0]!)
   noteTime(notes, times[1]!)
 }

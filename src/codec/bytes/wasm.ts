@@ -10,7 +10,7 @@ declare const WebAssembly: {
 }
 
 /** The checksum loops in WebAssembly, and the one memory they work in: all logs of a thread share both. */
-export interface Kernel {
+export interface WasmCodec {
   crc(address: number, length: number, seed: number): number
   indexedCrc(address: number, length: number, seed: number, index: number): number
   bodyCrc(address: number, end: number): number
@@ -96,12 +96,12 @@ const PAGES = Math.ceil((BOUNCE_AT + BOUNCE_BYTES + BEHIND_BYTES) / PAGE_BYTES)
  * virtual memory forbids), or a machine has no vector instructions. Everything then works by the loops in JavaScript, several
  * times slower.
  */
-export const kernel: Kernel | undefined = instantiate()
+export const wasmCodec: WasmCodec | undefined = instantiate()
 
 type Views = 'times' | 'result' | 'stage' | 'slots' | 'heads' | 'scratch' | 'arenas' | 'bounce'
-type Exports = Omit<Kernel, Views> & { init(): void }
+type Exports = Omit<WasmCodec, Views> & { init(): void }
 
-function instantiate(): Kernel | undefined {
+function instantiate(): WasmCodec | undefined {
   let memory: { readonly buffer: ArrayBuffer }
   let module: object
   try {

@@ -1,7 +1,7 @@
 import { isUtf8 } from 'node:buffer'
 import { types } from 'node:util'
 import { reasonOf, WalError } from '../../core/errors.js'
-import type { Encoding, EntryHead, StandardSchema } from '../../core/types.js'
+import type { Encoding, EntryMetadata, StandardSchema } from '../../core/types.js'
 import { checkOptions, type OptionRule, rules, wrongType } from '../../core/validate.js'
 import { BufferView } from '../bytes/buffers.js'
 import { jsonLoss } from './json-loss.js'
@@ -14,7 +14,7 @@ const TAKES_HEAD: unique symbol = Symbol.for('walrus-wal.takesHead')
 
 /** On decoders of ours that take a string instead: what the bytes are as UTF-8. */
 const FROM_TEXT: unique symbol = Symbol.for('walrus-wal.fromText')
-type FromText<Out> = (stored: string, entry: EntryHead) => Out
+type FromText<Out> = (stored: string, entry: EntryMetadata) => Out
 
 /** On `encodeInto` of ours: gives the text that is stored of data as UTF-8. */
 const TO_TEXT: unique symbol = Symbol.for('walrus-wal.toText')
@@ -38,7 +38,7 @@ export interface JsonOptions<T> {
   /** True: the schema is asked on reading too, of what `upcast` has made. Default false. */
   validateOnRead?: boolean
   /** Makes of what was read what is handed out, so that entries of old versions read as new ones do. */
-  upcast?: (value: unknown, entry: EntryHead) => T
+  upcast?: (value: unknown, entry: EntryMetadata) => T
   /** True: what JSON changes or drops without a word (Map, Set, NaN, functions, ...) is stored as JSON has it. Default false: refused. */
   lossy?: boolean
 }
@@ -55,13 +55,13 @@ export function json<T = unknown>(options: JsonOptions<T> = {}): Encoding<T> {
   const validate = validatorOf(options)
   const { upcast, lossy = false } = options
   const check = options.validateOnRead ? validate : undefined
-  const fromText = (stored: string, entry?: EntryHead): T => {
+  const fromText = (stored: string, entry?: EntryMetadata): T => {
     const parsed: unknown = JSON.parse(stored)
     const value = upcast === undefined ? parsed : upcast(parsed, entry!)
     check?.(value)
     return value as T
   }
-  const decode = (stored: Buffer, entry?: EntryHead): T => fromText(decodeUtf8(stored), entry)
+  const decode = (stored: Buffer, entry?: EntryMetadata): T => fromText(decodeUtf8(stored), entry)
   const textOf = (data: T): string => {
     validate?.(data)
     return jsonText(data, lossy)
@@ -102,7 +102,7 @@ export function encodeData<In>(encoding: Encoding<In, unknown>, data: In): Uint8
 }
 
 /** As `encodeData`, for who keeps the result while others are encoded: it is copied, unless `encode` is one of ours that makes it anew. */
-export function encodeToKeep<In>(encoding: Encoding<In, unknown>, data: In): Uint8Array {
+export function encodeOwned<In>(encoding: Encoding<In, unknown>, data: In): Uint8Array {
   const encoded = encodeData(encoding, data)
   return toTextOf(encoding) === undefined ? Buffer.from(encoded) : encoded
 }
@@ -111,15 +111,15 @@ export function encodeToKeep<In>(encoding: Encoding<In, unknown>, data: In): Uin
  * As `encodeData`, by `encodeInto` where there is one: what is returned lies in memory that the next call uses again. To be called, and the
  * result copied, between `beginBrief` and `endBrief`: whoever encodes in there (an encoder or a getter that appends) gets other memory.
  */
-export function encodeBriefly<In>(encoding: Encoding<In, unknown>, data: In): Uint8Array {
+export function encodeToScratch<In>(encoding: Encoding<In, unknown>, data: In): Uint8Array {
   return encodeChecked(encoding, data, briefUsers === 1)
 }
 
-export function beginBrief(): void {
+export function acquireScratch(): void {
   briefUsers++
 }
 
-export function endBrief(): void {
+export function releaseScratch(): void {
   briefUsers--
 }
 
@@ -177,9 +177,9 @@ function textIntoScratch(text: string): Uint8Array {
 
 /** Decodes the entries of a cursor. */
 export interface Decoder<Out> {
-  (stored: Buffer, index: number, entry: EntryHead): Out
+  (stored: Buffer, index: number, entry: EntryMetadata): Out
   /** As the call, of what the bytes are as text. Absent where the encoding wants the bytes. */
-  fromText?: (stored: string, index: number, entry: EntryHead) => Out
+  fromText?: (stored: string, index: number, entry: EntryMetadata) => Out
 }
 
 /** What decodes the entries of a cursor, as `decodeData` does; undefined where the bytes are what is handed out. */
@@ -207,7 +207,12 @@ function undecodable(name: string, { index, bytes }: { index: number; bytes: num
 }
 
 /** Runs an encoding's `decode`; what it throws becomes WAL_INVALID_ENTRY with the entry's index. */
-export function decodeData<Out>(encoding: Encoding<never, Out>, stored: Buffer, index: number, entry?: EntryHead): Out {
+export function decodeData<Out>(
+  encoding: Encoding<never, Out>,
+  stored: Buffer,
+  index: number,
+  entry?: EntryMetadata,
+): Out {
   try {
     return TAKES_HEAD in encoding.decode ? withHead(encoding, stored, entry) : encoding.decode(stored)
   } catch (cause) {
@@ -215,12 +220,12 @@ export function decodeData<Out>(encoding: Encoding<never, Out>, stored: Buffer, 
   }
 }
 
-function withHead<Out>(encoding: Encoding<never, Out>, stored: Buffer, entry: EntryHead | undefined): Out {
-  return (encoding.decode as (stored: Buffer, entry: EntryHead | undefined) => Out)(stored, entry)
+function withHead<Out>(encoding: Encoding<never, Out>, stored: Buffer, entry: EntryMetadata | undefined): Out {
+  return (encoding.decode as (stored: Buffer, entry: EntryMetadata | undefined) => Out)(stored, entry)
 }
 
 /** Whether data go to the log as they were given: bytes, where the encoding is `bytes()`. Asked for each entry, so made once. */
-export function storesAsGiven(encoding: Encoding<never, unknown>): (data: unknown) => data is Uint8Array {
+export function isPassThrough(encoding: Encoding<never, unknown>): (data: unknown) => data is Uint8Array {
   return (encoding.encode as unknown) === encodeBytes ? hasBytes : isNever
 }
 

@@ -1,5 +1,5 @@
 import type { Entry } from '../../core/types.js'
-import { HEADS_AT, kernel } from '../bytes/wasm.js'
+import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'
 
 /** So many bytes are decoded at a time: a string that is kept keeps no more than that. The kernel's scratch holds twice as many. */
 const RUN_BYTES = 16 << 10
@@ -49,14 +49,14 @@ export class TextRun {
     this.#first = first
     this.#end = i
     // One alone gains nothing.
-    if (kernel === undefined || i - first < 2) {
+    if (wasmCodec === undefined || i - first < 2) {
       places.fill(-1)
       return
     }
     const bytes = Buffer.from(buffer as ArrayBuffer, start, end - start)
-    kernel.scratch.set(bytes)
+    wasmCodec.scratch.set(bytes)
     for (let at = 0; at < places.length; at += 2)
-      if (kernel.isAscii(HEADS_AT + places[at]!, HEADS_AT + places[at + 1]!) === 0) places[at] = -1
+      if (wasmCodec.isAscii(HEADS_AT + places[at]!, HEADS_AT + places[at + 1]!) === 0) places[at] = -1
     this.#text = bytes.toString('latin1')
   }
 }

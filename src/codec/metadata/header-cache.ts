@@ -38,14 +38,14 @@ const FIELD_AT = {
   predecessorLast: HEADER_FIELDS.predecessor + 16 - HEADER_FIELDS.start,
 }
 
-export interface InventoryItem {
+export interface HeaderCacheItem {
   header: SegmentHeader
   /** Offset of the segment's first commit. */
   contentStart: number
 }
 
 /** Writes the bytes of an inventory, segment by segment, so that whoever has thousands may do something else in between. */
-export class InventoryEncoder {
+export class HeaderCacheEncoder {
   readonly #bytes: Buffer
   readonly #block = Buffer.alloc(HEADER_FIELDS.end)
   #count = 0
@@ -55,7 +55,7 @@ export class InventoryEncoder {
   }
 
   /** By rising ids, as many as were announced. */
-  add({ header, contentStart }: InventoryItem): void {
+  add({ header, contentStart }: HeaderCacheItem): void {
     const at = HEAD_BYTES + this.#count++ * RECORD_BYTES
     putHeaderFields(this.#block.fill(0), header)
     this.#block.copy(this.#bytes, at, HEADER_FIELDS.start)
@@ -78,7 +78,7 @@ export class InventoryEncoder {
  * An inventory that is whole; what it says may still be of another time. Segments have their place in it, from 0 on. Most of what it
  * holds nobody ever asks for, so it is taken out when somebody does.
  */
-export class Inventory {
+export class HeaderCache {
   readonly count: number
   readonly #memory: Memory
   readonly #format: FormatName
@@ -90,7 +90,7 @@ export class Inventory {
   }
 
   /** Undefined where there is no inventory of this log, or one that is damaged or of a later version. */
-  static open(memory: Memory, logId: string, format: FormatName): Inventory | undefined {
+  static open(memory: Memory, logId: string, format: FormatName): HeaderCache | undefined {
     const { bytes } = memory
     if (bytes.length <= HEAD_BYTES) return undefined
     const head = bytes.subarray(0, HEAD_BYTES)
@@ -99,7 +99,7 @@ export class Inventory {
     const isOwn = head.readUInt32LE(AT.recordBytes) === RECORD_BYTES
     if (!isOwn || bytes.length !== HEAD_BYTES + head.readUInt32LE(AT.count) * RECORD_BYTES) return undefined
     if (crc32OfAll(bytes.subarray(HEAD_BYTES)) !== head.readUInt32LE(AT.crc)) return undefined
-    return new Inventory(memory, format)
+    return new HeaderCache(memory, format)
   }
 
   /** Whether that segment is there, with a header that this version understands. */

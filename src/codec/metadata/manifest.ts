@@ -15,10 +15,10 @@ export interface Manifest {
   /** This directory is a backup that was never written to. */
   backup: boolean
   /** A position known to be durable. */
-  floor: Floor
+  recoveryPoint: RecoveryPoint
 }
 
-export interface Floor {
+export interface RecoveryPoint {
   segmentId: number
   offset: number
   index: number
@@ -54,7 +54,7 @@ const AT = {
   name: 28,
   firstIndex: 96,
   newestId: 104,
-  floor: 112,
+  recoveryPoint: 112,
   floorTimes: 144,
   epochCount: 168,
   epochs: 176,
@@ -73,18 +73,18 @@ export function encodeManifest(manifest: Manifest): Buffer {
   bytes.writeUInt32LE((manifest.closed ? FLAG_CLOSED : 0) | (manifest.backup ? FLAG_BACKUP : 0), AT.flags)
   bytes.writeUInt32LE(name.length, AT.nameLength)
   name.copy(bytes, AT.name)
-  const { floor } = manifest
+  const { recoveryPoint } = manifest
   numbersOf(manifest).forEach((value, i) => {
     putU64(bytes, AT.firstIndex + i * 8, value)
   })
-  bytes.writeDoubleLE(floor.minTimestamp, AT.floorTimes)
-  bytes.writeDoubleLE(floor.maxTimestamp, AT.floorTimes + 8)
-  putU64(bytes, AT.floorTimes + 16, floor.lastTerm)
+  bytes.writeDoubleLE(recoveryPoint.minTimestamp, AT.floorTimes)
+  bytes.writeDoubleLE(recoveryPoint.maxTimestamp, AT.floorTimes + 8)
+  putU64(bytes, AT.floorTimes + 16, recoveryPoint.lastTerm)
   bytes.writeUInt32LE(epochs.length, AT.epochCount)
   epochs.forEach((epoch, i) => {
     putEpoch(bytes, AT.epochs + i * EPOCH_BYTES, epoch)
   })
-  putU64(bytes, AT.epochs + epochs.length * EPOCH_BYTES, floor.epochOffset)
+  putU64(bytes, AT.epochs + epochs.length * EPOCH_BYTES, recoveryPoint.epochOffset)
   return bytes
 }
 
@@ -108,7 +108,7 @@ export function decodeManifest(bytes: Buffer): Manifest | undefined {
     epochs: Array.from({ length: count }, (_, i) => getEpoch(bytes, AT.epochs + i * EPOCH_BYTES)),
     closed: (flags & FLAG_CLOSED) !== 0,
     backup: (flags & FLAG_BACKUP) !== 0,
-    floor: {
+    recoveryPoint: {
       segmentId: u64(2),
       offset: u64(3),
       index: u64(4),
@@ -120,18 +120,30 @@ export function decodeManifest(bytes: Buffer): Manifest | undefined {
     },
   }
   const epochNumbers = manifest.epochs.flatMap(({ counter, startIndex }) => [counter, startIndex])
-  const numbers = [...numbersOf(manifest), manifest.floor.lastTerm, manifest.floor.epochOffset, ...epochNumbers]
+  const numbers = [
+    ...numbersOf(manifest),
+    manifest.recoveryPoint.lastTerm,
+    manifest.recoveryPoint.epochOffset,
+    ...epochNumbers,
+  ]
   // Indexes begin at 1; a manifest of 0, "unknown", is made by a survey and never read.
   return manifest.firstIndex > 0 && numbers.every(Number.isSafeInteger) ? manifest : undefined
 }
 
 /** The numbers from `AT.firstIndex` on, in their order on disk. */
-function numbersOf({ firstIndex, newestId, floor }: Manifest): number[] {
-  return [firstIndex, newestId, floor.segmentId, floor.offset, floor.index, floor.commitOffset]
+function numbersOf({ firstIndex, newestId, recoveryPoint }: Manifest): number[] {
+  return [
+    firstIndex,
+    newestId,
+    recoveryPoint.segmentId,
+    recoveryPoint.offset,
+    recoveryPoint.index,
+    recoveryPoint.commitOffset,
+  ]
 }
 
 /** How far the log is durable, for readers in other processes: as the manifest's floor, but newer and never synced. */
-export interface Mark {
+export interface DurableWatermark {
   logId: string
   epoch: Epoch
   segmentId: number
@@ -141,12 +153,12 @@ export interface Mark {
   epochOffset: number
 }
 
-export const MARK_MAGIC = 'WALRUSMK'
+export const WATERMARK_MAGIC = 'WALRUSMK'
 
 /** Payload of a mark slot: log id (16), epoch (24, as above), then segment id, offset, index; from version 2 on the offset of the last epoch record. */
 const MARK_BYTES = 16 + EPOCH_BYTES + 3 * 8
 
-export function encodeMark(mark: Mark): Buffer {
+export function encodeWatermark(mark: DurableWatermark): Buffer {
   const bytes = Buffer.alloc(MARK_BYTES + 8)
   bytes.write(mark.logId, 0, 16, 'hex')
   putEpoch(bytes, 16, mark.epoch)
@@ -158,9 +170,9 @@ export function encodeMark(mark: Mark): Buffer {
 }
 
 /** Decodes the payload of a slot whose checksum is good; undefined when it makes no sense all the same. */
-export function decodeMark(bytes: Buffer): Mark | undefined {
+export function decodeWatermark(bytes: Buffer): DurableWatermark | undefined {
   if (bytes.length < MARK_BYTES) return undefined
-  const mark: Mark = {
+  const mark: DurableWatermark = {
     logId: bytes.toString('hex', 0, 16),
     epoch: getEpoch(bytes, 16),
     segmentId: getU64(bytes, 40),

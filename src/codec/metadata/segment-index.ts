@@ -15,7 +15,7 @@ import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
  */
 const INDEX_MAGIC = 'WALRUSIX'
 export const INDEX_HEAD_BYTES = 4096
-export const SECTION_PLACES = 1
+export const SECTION_OFFSETS = 1
 const AT = {
   logId: BLOCK_PAYLOAD_OFFSET,
   segmentId: 48,
@@ -56,7 +56,7 @@ export interface IndexHead extends IndexedSegment {
 }
 
 /** Where every so many-th entry of a segment lies. */
-export interface Places {
+export interface SparseIndex {
   /** How many entries apart they are. */
   stride: number
   /** Offsets, in units of the format's alignment. */
@@ -64,7 +64,7 @@ export interface Places {
 }
 
 /** The bytes of an index. */
-export function encodeIndex(segment: IndexedSegment, { stride, slots }: Places): Buffer {
+export function encodeIndex(segment: IndexedSegment, { stride, slots }: SparseIndex): Buffer {
   const section = Buffer.from(slots.buffer, slots.byteOffset, slots.byteLength)
   const bytes = Buffer.alloc(INDEX_HEAD_BYTES + section.length)
   const head = bytes.subarray(0, INDEX_HEAD_BYTES)
@@ -77,7 +77,7 @@ export function encodeIndex(segment: IndexedSegment, { stride, slots }: Places):
   putU64(head, AT.lastIndex, segment.lastIndex)
   head.writeUInt32LE(segment.commitCrc, AT.commitCrc)
   head.writeUInt32LE(1, AT.sections)
-  head.writeUInt32LE(SECTION_PLACES, AT.first)
+  head.writeUInt32LE(SECTION_OFFSETS, AT.first)
   head.writeUInt32LE(crc32OfAll(section), AT.first + 4)
   putU64(head, AT.first + 8, INDEX_HEAD_BYTES)
   putU64(head, AT.first + 16, section.length)

@@ -1,6 +1,6 @@
 import { isUtf8 } from 'node:buffer'
 import { BufferView } from '../bytes/buffers.js'
-import { HEADS_AT, kernel } from '../bytes/wasm.js'
+import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'
 
 /* How data stand in a line of ndjson. */
 
@@ -81,15 +81,15 @@ function putEscaped(bytes: Buffer, position: number, text: Uint8Array): number {
 
 /** The kernel's view of text that is copied to where it can see it; -1 where there is no room for it, or no kernel. */
 export function showKernel(text: Uint8Array): number {
-  if (kernel === undefined || text.length >= kernel.scratch.length) return -1
-  kernel.scratch.set(text)
+  if (wasmCodec === undefined || text.length >= wasmCodec.scratch.length) return -1
+  wasmCodec.scratch.set(text)
   return HEADS_AT
 }
 
 /** Most bytes that text takes inside of a JSON string. */
 export function escapedBytes(payload: Uint8Array): number {
   const address = showKernel(payload)
-  if (address >= 0 && kernel!.isPlain(address, address + payload.length) !== 0) return payload.length
+  if (address >= 0 && wasmCodec!.isPlain(address, address + payload.length) !== 0) return payload.length
   let bytes = payload.length
   for (let i = 0; i < payload.length; i++) {
     const byte = payload[i]!

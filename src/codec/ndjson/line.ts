@@ -1,11 +1,10 @@
-import { type EntryFields, FLAG_ENDS_BATCH, FLAG_HAS_HEADERS } from '../record/format.js'
-import { endOfDigits, integerAt, isAscii } from './data.js'
 import type { Entry } from '../../core/types.js'
-import { BufferView, type Place } from '../bytes/buffers.js'
+import { type BufferLocation, BufferView } from '../bytes/buffers.js'
 import type { Window } from '../bytes/memory.js'
+import { type EntryFields, FLAG_ENDS_BATCH, FLAG_HAS_HEADERS } from '../record/format.js'
 import { splitStored, storedPayload } from '../record/stored-payload.js'
-import { endOfHeaders, textPayload } from './data.js'
-import { findSeal } from './trailer.js'
+import { endOfDigits, endOfHeaders, integerAt, isAscii, textPayload } from './data.js'
+import { findTrailer } from './trailer.js'
 
 /* A line of an entry; ndjson.ts draws it. */
 
@@ -41,7 +40,7 @@ export function parseLineTo(bytes: Buffer, position: number, end: number): Line 
   const { fields, checksum } = head!
   const { headersAt, headersEnd, key, dataAt } = place
   if (headersEnd > headersAt !== ((fields.flags & FLAG_HAS_HEADERS) !== 0)) return undefined
-  const dataEnd = findSeal(bytes, dataAt, end)?.position ?? end - 1
+  const dataEnd = findTrailer(bytes, dataAt, end)?.position ?? end - 1
   return { fields, checksum, headersAt, headersEnd, key, dataAt, dataEnd }
 }
 
@@ -99,7 +98,7 @@ export function textPlaceOf({ fields, key, dataAt, dataEnd }: Line, position: nu
 /** The entry of a line that was checked at `position`, whose data lie at `textPlace` of it. */
 export function plainEntry(
   bytes: Buffer,
-  { buffer, byteOffset }: Place,
+  { buffer, byteOffset }: BufferLocation,
   { position, textPlace, index }: { position: number; textPlace: number; index: number },
 ): Entry<Buffer> {
   passed = position
@@ -143,7 +142,6 @@ function withHeaders(entry: Entry<Buffer>): Entry<Buffer> | undefined {
   const parts = splitStored(entry.data)
   return parts && Object.assign(entry, parts)
 }
-
 
 /* What stands in a line of ndjson in front of an entry's headers and data; ndjson.ts draws it. */
 
@@ -198,7 +196,6 @@ function integer(bytes: Buffer, limit: number, before: string): number {
   return integerAt(bytes, from, to)
 }
 
-const COMMA = 0x2c
 const NUMBER = /^-?[\d.e+-]+$/
 
 /** Most times are whole milliseconds; for the others the text is read as what it is. */

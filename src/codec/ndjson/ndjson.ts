@@ -1,6 +1,6 @@
 import { sizes } from '../../core/tuning.js'
 import type { Entry } from '../../core/types.js'
-import { placeOf } from '../bytes/buffers.js'
+import { locationOf } from '../bytes/buffers.js'
 import { crc32 } from '../bytes/crc32.js'
 import {
   assertChecked,
@@ -17,8 +17,8 @@ import {
 } from '../bytes/memory.js'
 import { stage } from '../bytes/staged-scan.js'
 import { indexSeed } from '../bytes/u64.js'
-import { kernel } from '../bytes/wasm.js'
-import { entryChecksum } from '../record/checksum.js'
+import { wasmCodec } from '../bytes/wasm.js'
+import { entryChecksum, logSeed, segmentBinding } from '../record/checksum.js'
 import {
   type CommitProbe,
   type CommitSeal,
@@ -36,9 +36,8 @@ import {
   type SegmentHeader,
   UNKNOWN_INCOMPATIBLE_FLAGS,
 } from '../record/format.js'
-import { logSeed, segmentBinding } from '../record/checksum.js'
 import { dataStart, headersText } from '../record/stored-payload.js'
-import { ESCAPE_BYTES, escapedBytes, putText, showKernel } from './data.js'
+import { ESCAPE_BYTES, escapedBytes, putAscii, putInteger, putNumber, putText, showKernel } from './data.js'
 import { decodeNdjsonHeader, encodeNdjsonHeader, NDJSON_HEADER_MAX_BYTES } from './header.js'
 import { isJsonLine } from './json-line.js'
 import {
@@ -51,8 +50,7 @@ import {
   plainEntry,
   textPlaceOf,
 } from './line.js'
-import { putAscii, putInteger, putNumber } from './data.js'
-import { COMMIT_MAX_BYTES, COMMIT_START, findSeal, isSealed, parseSeal, type Seal } from './trailer.js'
+import { COMMIT_MAX_BYTES, COMMIT_START, type CommitTrailer, findTrailer, isSealed, parseTrailer } from './trailer.js'
 
 /*
  * Text from the first byte to the last: after the header's line one line per entry,
@@ -148,7 +146,7 @@ export class NdjsonFormat implements Format {
     const data = hasNumbers && memory.address >= 0 ? showKernel(payload) : -1
     if (data < 0) return -1
     const { address } = memory
-    const { putLine } = kernel!
+    const { putLine } = wasmCodec!
     return putLine(address + position, data, payload.length, this.#logSeed, index, term, timestamp, flags) - address
   }
 
@@ -195,7 +193,7 @@ export class NdjsonFormat implements Format {
     const { bytes, length } = window
     if (!startsWith(bytes, position, EPOCH_START)) return undefined
     const end = bytes.indexOf(NEWLINE, position)
-    const seal = end < 0 || end >= length ? undefined : findSeal(bytes, position, end)
+    const seal = end < 0 || end >= length ? undefined : findTrailer(bytes, position, end)
     if (seal === undefined || seal.count !== 0 || seal.bytes !== seal.position - position) return undefined
     if (!isSealed(window, seal, binding) || crc32(bytes, position, seal.position) !== seal.crc) return undefined
     return parseEpoch(bytes.toString('latin1', position, seal.position), seal.first)
@@ -231,7 +229,7 @@ export class NdjsonFormat implements Format {
     const { bytes } = window
     if (!startsWith(bytes, position, COMMIT_START)) return undefined
     const end = bytes.indexOf(NEWLINE, position)
-    const seal = end < 0 || end >= window.length ? undefined : parseSeal(window, position, end)
+    const seal = end < 0 || end >= window.length ? undefined : parseTrailer(window, position, end)
     if (seal === undefined || !isSealed(window, seal, binding)) return undefined
     return {
       offset: window.start + seal.position - seal.bytes,
@@ -288,7 +286,7 @@ export class NdjsonFormat implements Format {
   }
 
   unsealCommit({ bytes }: Memory, end: number): number {
-    const seal = findSeal(bytes, 0, end - 1)!
+    const seal = findTrailer(bytes, 0, end - 1)!
     return seal.position + bytes.write('}\n', seal.position, 'latin1')
   }
 
@@ -296,7 +294,7 @@ export class NdjsonFormat implements Format {
     assertChecked(window, found, range)
     const entries: Entry<Buffer>[] = []
     const { bytes } = window
-    const place = placeOf(bytes)
+    const place = locationOf(bytes)
     const index = range.firstIndex - range.from
     for (let i = range.from; i < range.to; i++) {
       const position = found.slots[i]! & POSITION_MASK
@@ -325,7 +323,7 @@ export class NdjsonFormat implements Format {
       if (bytes[at] !== OPENING_BRACE || (isCut ? available : end) - at > maxLineBytes) return 'no entry'
       if (isCut) return undefined
       ends.push(end)
-      const seal = findSeal(bytes, at, end)
+      const seal = findTrailer(bytes, at, end)
       if (seal !== undefined) return { ends, seal }
       at = end + 1
     }
@@ -384,7 +382,7 @@ export class NdjsonFormat implements Format {
   }
 
   /** Steps over the epoch record at `state.offset`, whose bytes are right. */
-  #passEpoch(window: Window, state: ScanState, seal: Seal): ScanStop | undefined {
+  #passEpoch(window: Window, state: ScanState, seal: CommitTrailer): ScanStop | undefined {
     const record = this.readEpoch(window, state.offset - window.start, state.binding)
     const follows = state.previousCrc === undefined || seal.previous === state.previousCrc
     if (record === undefined || record.epoch.startIndex !== state.index || !follows)
@@ -401,7 +399,7 @@ export class NdjsonFormat implements Format {
     maxEntryBytes: number,
     found: EntryPositions,
   ): number {
-    const { slots, heads, stage, lines } = kernel!
+    const { slots, heads, stage, lines } = wasmCodec!
     const [base, most] = [stage.address, Math.min(count, sizes.scanSlots)]
     const good = lines(base + from, base + end, base, this.#logSeed, index, most, maxEntryBytes, slots.byteOffset)
     found.pushTexts(slots.subarray(0, good), heads.subarray(0, good))
@@ -430,7 +428,7 @@ export class NdjsonFormat implements Format {
 
 interface CommitLines {
   ends: number[]
-  seal: Seal
+  seal: CommitTrailer
 }
 
 function maxLineBytes({ maxEntryBytes }: ScanState): number {
@@ -446,7 +444,7 @@ function unfinished(window: Window, state: ScanState, available: number): ScanSt
   return { kind: 'bad', offset, reason: 'the file ends inside a commit', blank }
 }
 
-function leaveCommit(state: ScanState, seal: Seal, at: { end: number; found: number }): void {
+function leaveCommit(state: ScanState, seal: CommitTrailer, at: { end: number; found: number }): void {
   state.commitOffset = state.lastCommitOffset = state.offset
   state.commitEnd = state.offset = state.wholeEnd = at.end
   state.index += seal.count

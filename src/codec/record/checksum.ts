@@ -1,7 +1,7 @@
 import { crc32, NATIVE_MIN_BYTES } from '../bytes/crc32.js'
 import { indexSeed, writeU64 } from '../bytes/u64.js'
-import { type SegmentHeader, type EntryFields, FLAG_IN_TRANSACTION } from './format.js'
-import { HEADS_AT, kernel } from '../bytes/wasm.js'
+import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'
+import { type EntryFields, FLAG_IN_TRANSACTION, type SegmentHeader } from './format.js'
 
 /** The part of a binary entry that its checksum covers before the data: length, flags, zero, timestamp, term, transaction id. */
 const HEAD_BYTES = 28
@@ -12,8 +12,8 @@ const DATA_AT = HEAD_AT + HEAD_BYTES
 const ROOM_BYTES = DATA_AT + TRANSACTION_ID_BYTES + NATIVE_MIN_BYTES
 
 /** In the kernel's scratch, of which nothing outlives a call, so that short data are checked there together with what stands before them. */
-const buffer = kernel?.heads.buffer ?? new ArrayBuffer(ROOM_BYTES)
-const address = kernel === undefined ? 0 : HEADS_AT
+const buffer = wasmCodec?.heads.buffer ?? new ArrayBuffer(ROOM_BYTES)
+const address = wasmCodec === undefined ? 0 : HEADS_AT
 const bytes = Buffer.from(buffer as ArrayBuffer, address, ROOM_BYTES)
 const words = new Int32Array(buffer, address, DATA_AT / 4)
 const doubles = new Float64Array(buffer, address, DATA_AT / 8)
@@ -31,15 +31,14 @@ export function entryChecksum(logSeed: number, fields: EntryFields, payload: Uin
   const inTransaction = (fields.flags & FLAG_IN_TRANSACTION) !== 0
   if (inTransaction) bytes.write(fields.transactionId!, DATA_AT, TRANSACTION_ID_BYTES, 'hex')
   const dataAt = inTransaction ? DATA_AT + TRANSACTION_ID_BYTES : DATA_AT
-  if (kernel !== undefined && payload.length <= NATIVE_MIN_BYTES) {
+  if (wasmCodec !== undefined && payload.length <= NATIVE_MIN_BYTES) {
     bytes.set(payload, dataAt)
     const length = dataAt - HEAD_AT + payload.length
-    return kernel.indexedCrc(address + HEAD_AT, length, logSeed, fields.index) >>> 0
+    return wasmCodec.indexedCrc(address + HEAD_AT, length, logSeed, fields.index) >>> 0
   }
   const head = crc32(bytes, HEAD_AT, dataAt, indexSeed(fields.index, logSeed))
   return payload.length === 0 ? head : crc32(payload, 0, payload.length, head)
 }
-
 
 /** What the checksum of every entry of a log begins with: its id, 32 hex digits. */
 export function logSeed(logId: string): number {

@@ -7,13 +7,13 @@ import {
   type Window,
 } from '../../codec/bytes/memory.js'
 import type { EntryRun } from '../../codec/record/format.js'
-import { breachOf } from '../../core/errors.js'
+import { invariantViolation } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { assertEndsAsNamed, ScanFailure, startSegmentScan } from '../../segments/reading/scan.js'
 import { passEntries } from './entry-location.js'
 import type { ReadSide } from './read-side.js'
-import type { Piece } from './tail-cache.js'
+import type { EntryBlock } from './tail-cache.js'
 import { WindowReader } from './window-reader.js'
 
 /** How much longer each further window is, until they are as long as usual. */
@@ -53,7 +53,7 @@ interface Reading extends Wanted {
  * pays for a few, and asks for more each time. Commits are checked as a whole, but for the one that the first entry lies in the middle
  * of: from there to its end, and in a short range throughout, entries are checked one by one, as `get` does.
  */
-export class PieceSource {
+export class BlockSource {
   readonly #side: ReadSide
   readonly #reader: WindowReader
   /** The longest window, but for an entry or a batch that needs more. */
@@ -82,11 +82,11 @@ export class PieceSource {
   }
 
   /** The next entries, from `index` or before it on; undefined where they are not of use any more. */
-  async next(wanted: Wanted): Promise<Piece | undefined> {
+  async next(wanted: Wanted): Promise<EntryBlock | undefined> {
     const cuts = this.#cuts
     const at = this.#scan ?? this.#run
     if (this.#segment !== wanted.segment || at === undefined || at.index > wanted.index) await this.#begin(wanted)
-    let piece: Piece | undefined
+    let piece: EntryBlock | undefined
     if (this.#run !== undefined && cuts === this.#cuts) piece = await this.#byRun(this.#run, wanted)
     if (piece === undefined && this.#scan !== undefined && cuts === this.#cuts) piece = await this.#byScan(wanted)
     return cuts === this.#cuts ? piece : undefined
@@ -141,7 +141,7 @@ export class PieceSource {
 
   // ---- entry by entry
 
-  async #byRun(start: RunStart, wanted: Wanted): Promise<Piece | undefined> {
+  async #byRun(start: RunStart, wanted: Wanted): Promise<EntryBlock | undefined> {
     const { format } = this.#side.state
     const { segment, lastIndex } = wanted
     const cuts = this.#cuts
@@ -200,7 +200,7 @@ export class PieceSource {
   }
 
   /** Notes where it goes on: behind the last whole batch, or with the next commit, of which as much as the window holds is taken along. */
-  #endRun(run: EntryRun, stop: 'done' | 'commit' | 'more', reading: Reading): Piece {
+  #endRun(run: EntryRun, stop: 'done' | 'commit' | 'more', reading: Reading): EntryBlock {
     const { window, found, firstIndex } = reading
     this.#run = undefined
     if (stop === 'more') {
@@ -233,7 +233,7 @@ export class PieceSource {
 
   // ---- commit by commit
 
-  async #byScan(wanted: Wanted): Promise<Piece | undefined> {
+  async #byScan(wanted: Wanted): Promise<EntryBlock | undefined> {
     const { segment } = wanted
     const cuts = this.#cuts
     const scan = this.#scan!
@@ -276,7 +276,7 @@ export class PieceSource {
     if (isCut && scan.batch.found > 0) rewindToBatch(scan, found)
     if (firstIndex + found.count !== scan.index) {
       const message = `A scan from entry ${firstIndex} to ${scan.index} found ${found.count} entries.`
-      throw breachOf(message, { index: firstIndex, segment: segment.path, offset: window.start })
+      throw invariantViolation(message, { index: firstIndex, segment: segment.path, offset: window.start })
     }
     return stop
   }
@@ -290,7 +290,7 @@ export class PieceSource {
   #assertMoves({ offset, limit, index }: ScanState, before: { offset: number; length: number }, bytes: number): void {
     if (offset !== before.offset || Math.min(bytes, limit - offset) > before.length) return
     const segment = this.#segment!.path
-    throw breachOf(`A reader stands still at offset ${offset} of ${segment}.`, { index, segment, offset })
+    throw invariantViolation(`A reader stands still at offset ${offset} of ${segment}.`, { index, segment, offset })
   }
 
   // ---- how much

@@ -1,21 +1,20 @@
 import { ENDS_BATCH } from '../../codec/bytes/memory.js'
 import type { Decoder } from '../../codec/encodings/encoding.js'
 import type { CursorOptions, LogCursor } from '../../core/backend.js'
-import { logClosed } from '../../core/errors.js'
-import { breachOf, WalError } from '../../core/errors.js'
+import { invariantViolation, logClosed, WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import type { Chunk, Entry } from '../../core/types.js'
 import { findGap } from '../../segments/model/segment.js'
 import { asChunk } from './as-chunk.js'
-import { PieceSource } from './block-source.js'
+import { BlockSource } from './block-source.js'
 import { CatchUp } from './catch-up.js'
-import { handedOutBefore, truncatedBefore } from './errors.js'
+import { deliveredEntriesTruncated, truncatedBefore } from './errors.js'
 import { prepare } from './prepare.js'
 import type { ReadSide } from './read-side.js'
-import type { TurnTaker } from './reader-scheduler.js'
-import { findTime, type StartPlace, type TimeSought } from './seek.js'
+import type { ScheduledReader } from './reader-scheduler.js'
+import { findTime, type StartLocation, type TimeSought } from './seek.js'
 import type { SliceLimits, SliceRange } from './slices.js'
-import { lastIndexOf, type Piece } from './tail-cache.js'
+import { type EntryBlock, lastIndexOf } from './tail-cache.js'
 
 /** What `next()` gets when there is something to wait for: a read that is under way, or the next change of the log. */
 const LATER = Symbol('later')
@@ -24,7 +23,7 @@ const LATER = Symbol('later')
  * The one cursor state machine: entries from files while it is behind, from memory once it follows, the same way in both. It
  * stands at an index; what it holds beside that only saves work. It moves when it has its turn, after `next()` was called.
  */
-export class FileCursor<T> implements LogCursor<T>, TurnTaker {
+export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   readonly #side: ReadSide
   readonly #options: CursorOptions<T>
   readonly #decode: CursorStart<T>['decode']
@@ -37,8 +36,8 @@ export class FileCursor<T> implements LogCursor<T>, TurnTaker {
   #floating: boolean
   /** Set while a `{ timestamp }` has to be found first. */
   #seek: TimeSought | undefined
-  #piece: Piece | undefined
-  readonly #source: PieceSource
+  #piece: EntryBlock | undefined
+  readonly #source: BlockSource
   /** Set once it has handed out a chunk, or waits at the end: then it reads the next commit along with all who follow. */
   #isUnderWay = false
   /** Slot of the piece that comes next. */
@@ -74,7 +73,7 @@ export class FileCursor<T> implements LogCursor<T>, TurnTaker {
     const ownBytes = options.chunkMaxBytes ?? (options.live ? sizes.windowBytes : 0)
     const windowBytes = Math.max(sizes.windowBytes, ownBytes + side.state.format.commitPrefixBytes)
     const usualBytes = options.live ? Math.min(sizes.liveWindowBytes, windowBytes) : windowBytes
-    this.#source = new PieceSource(side, { windowBytes, usualBytes })
+    this.#source = new BlockSource(side, { windowBytes, usualBytes })
     this.#to = options.live ? last : Math.min(last, start.committedIndex)
     if (options.live) side.liveCursors.add(this)
   }
@@ -140,7 +139,7 @@ export class FileCursor<T> implements LogCursor<T>, TurnTaker {
       this.#next = Math.min(this.#next, lastIndex + 1)
       return
     }
-    const error = handedOutBefore(index, lastIndex)
+    const error = deliveredEntriesTruncated(index, lastIndex)
     this.#finish(error)
     this.#options.onLost?.(error)
   }
@@ -249,14 +248,14 @@ export class FileCursor<T> implements LogCursor<T>, TurnTaker {
     const { committedIndex } = this.#side.state
     if (firstIndex === this.#next && lastIndex >= firstIndex && lastIndex <= committedIndex) return
     const message = `A reader at entry ${this.#next} of ${committedIndex} was about to hand out entries ${firstIndex} to ${lastIndex}.`
-    throw breachOf(message, { index: this.#next, firstIndex, lastIndex })
+    throw invariantViolation(message, { index: this.#next, firstIndex, lastIndex })
   }
 
-  #cut(piece: Piece, range: SliceRange): Chunk<T> {
+  #cut(piece: EntryBlock, range: SliceRange): Chunk<T> {
     const { slices, liveCursors } = this.#side
-    const { filter, filterHead, copy, live, mayShare } = this.#options
+    const { filter, filterMetadata, copy, live, mayShare } = this.#options
     const firstIndex = piece.firstIndex + range.from
-    if (this.#decode !== undefined || filter !== undefined || filterHead !== undefined || copy) {
+    if (this.#decode !== undefined || filter !== undefined || filterMetadata !== undefined || copy) {
       const stored = slices.own(piece, range, live && liveCursors.size > 1)
       const { entries, lastIndex } = prepare<T>(stored, this.#options, this.#decode)
       return asChunk(entries, firstIndex, lastIndex)
@@ -301,13 +300,13 @@ export class FileCursor<T> implements LogCursor<T>, TurnTaker {
   }
 
   /** What comes behind the piece is read while the reader works on it: one who came back for a second chunk will for more. */
-  #readAhead(piece: Piece): void {
+  #readAhead(piece: EntryBlock): void {
     if (!this.#isUnderWay) this.#isUnderWay = true
     else if (!this.#options.live && lastIndexOf(piece) < this.#to) this.#source.readAhead(this.#to)
   }
 
   /** `lastIndex`: entries of the piece above it are not part of the log. */
-  #take(piece: Piece, lastIndex: number): void {
+  #take(piece: EntryBlock, lastIndex: number): void {
     if (lastIndexOf(piece) < this.#next) return
     this.#assertHolds(piece)
     const last = Math.min(lastIndexOf(piece), lastIndex, this.#side.state.committedIndex)
@@ -317,10 +316,10 @@ export class FileCursor<T> implements LogCursor<T>, TurnTaker {
   }
 
   /** What was found must begin at or before the entry asked for: nothing between may be passed over in silence. */
-  #assertHolds({ firstIndex }: Piece): void {
+  #assertHolds({ firstIndex }: EntryBlock): void {
     if (firstIndex <= this.#next) return
     const range = { index: this.#next, firstIndex: this.#next, lastIndex: firstIndex - 1 }
-    throw breachOf(`A reader asked for entry ${this.#next} and was given those from ${firstIndex} on.`, range)
+    throw invariantViolation(`A reader asked for entry ${this.#next} and was given those from ${firstIndex} on.`, range)
   }
 
   // ---- { timestamp }
@@ -380,7 +379,7 @@ export class FileCursor<T> implements LogCursor<T>, TurnTaker {
   }
 }
 
-export interface CursorStart<T> extends StartPlace {
+export interface CursorStart<T> extends StartLocation {
   committedIndex: number
   /** Undefined where the bytes are what is handed out. */
   decode: Decoder<T> | undefined
@@ -388,7 +387,7 @@ export interface CursorStart<T> extends StartPlace {
 }
 
 function tellBatchEnds(
-  { found, firstIndex }: Piece,
+  { found, firstIndex }: EntryBlock,
   chunk: Pick<Chunk<unknown>, 'firstIndex' | 'lastIndex'>,
   tell: (index: number) => void,
 ): void {

@@ -3,7 +3,7 @@ import type { CursorOptions, LogCursor } from '../../core/backend.js'
 import type { Encoding, Entry } from '../../core/types.js'
 import { FileCursor } from './cursor.js'
 import type { ReadSide } from './read-side.js'
-import type { StartPlace } from './seek.js'
+import type { StartLocation } from './seek.js'
 
 /** The read side as users of a log have it, its writer's and its followers': entries decoded, and the cursors that are open. */
 export class DecodedReads<Out> {
@@ -30,7 +30,7 @@ export class DecodedReads<Out> {
     return this.#decoded(this.#side.getSync(index))
   }
 
-  cursor(options: CursorOptions<Out>, start: StartPlace): LogCursor<Out> {
+  cursor(options: CursorOptions<Out>, start: StartLocation): LogCursor<Out> {
     const cursor = new FileCursor<Out>(this.#side, options, {
       ...start,
       committedIndex: this.#side.state.committedIndex,

@@ -4,7 +4,7 @@ import type { Segment } from '../../segments/model/segment.js'
 import type { WindowRequest } from '../../segments/reading/window.js'
 
 /** What has to be read for an entry. */
-export interface EntryPlace extends WindowRequest {
+export interface EntryLocation extends WindowRequest {
   /** How many entries stand before it in what is read. */
   skip: number
 }

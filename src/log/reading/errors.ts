@@ -1,6 +1,5 @@
 import type { LogReader } from '../../core/backend.js'
-import { logClosed } from '../../core/errors.js'
-import { WalError } from '../../core/errors.js'
+import { logClosed, WalError } from '../../core/errors.js'
 import { checkArgument, rules, show, wrongType } from '../../core/validate.js'
 import type { Segment } from '../../segments/model/segment.js'
 import type { ScanFailure } from '../../segments/reading/scan.js'
@@ -19,7 +18,7 @@ export interface Marks {
 }
 
 /** What the wait for a commit that nothing will ever bring rejects with. */
-export function neverComes(index: number, log: Pick<LogReader<unknown>, 'status'> & Marks): WalError {
+export function unreachableIndex(index: number, log: Pick<LogReader<unknown>, 'status'> & Marks): WalError {
   const { failure, status, name, lastIndex } = log
   if (failure !== undefined) return failure
   if (status === 'closed' || status === 'closing') return logClosed(name)
@@ -28,7 +27,7 @@ export function neverComes(index: number, log: Pick<LogReader<unknown>, 'status'
 }
 
 /** Throws what truncating a log at an index that it does not have gets. */
-export function assertCut(
+export function assertCanTruncate(
   call: string,
   index: number,
   log: Pick<Marks, 'firstIndex' | 'lastIndex'>,
@@ -84,13 +83,13 @@ export function truncatedAfter(index: number, lastIndex: number): WalError {
 }
 
 /** What a cursor gets whose entries were removed at the end. */
-export function handedOutBefore(index: number, lastIndex: number): WalError {
+export function deliveredEntriesTruncated(index: number, lastIndex: number): WalError {
   const message = `This cursor has handed out entries up to ${lastIndex}; those above ${index} were removed.`
   return new WalError('WAL_TRUNCATED', message, { lost: 'after', firstIndex: index + 1, lastIndex })
 }
 
 /** appendSync() finds something under way that only a later turn of the event loop can end. `name`: what messages call the log. */
-export function commitUnderWay(name: string): WalError {
+export function commitInProgress(name: string): WalError {
   const message = `appendSync() cannot wait for what is being written in ${name}: a commit, or what begins or ends a segment. Nothing was accepted. Await drained() and try again, or use append().`
   return new WalError('WAL_BACKPRESSURE', message)
 }
@@ -124,7 +123,7 @@ export function leftOutByRepair(
   return new WalError('WAL_CORRUPT', message, { kind: 'gap', segment: segment.path, index, firstIndex, lastIndex })
 }
 
-export function segmentGone({ path, firstIndex, lastIndex }: Segment, cause: unknown): WalError {
+export function segmentDeleted({ path, firstIndex, lastIndex }: Segment, cause: unknown): WalError {
   const message = `${path} is gone, though the log was not told to remove it. Restore the file, or see repairWal.`
   return new WalError('WAL_CORRUPT', message, { kind: 'missing', cause, segment: path, firstIndex, lastIndex })
 }
@@ -137,10 +136,10 @@ export function unreadable({ segment, stop }: ScanFailure, index: number): WalEr
   }
   const offset = stop.kind === 'bad' ? stop.offset : segment.end.offset
   const reason = stop.kind === 'bad' ? stop.reason : 'the file ends before its content does'
-  return damagedAt(segment, { index, offset, reason })
+  return corruptionAt(segment, { index, offset, reason })
 }
 
-export function damagedAt(
+export function corruptionAt(
   { path, lastIndex }: Segment,
   { index, offset, reason }: { index: number; offset: number; reason: string },
 ): WalError {

@@ -1,11 +1,10 @@
 import type { CursorOptions, LogCursor, LogStatus } from '../../core/backend.js'
-import { logClosed } from '../../core/errors.js'
-import { breachOf, type WalError } from '../../core/errors.js'
+import { invariantViolation, logClosed, type WalError } from '../../core/errors.js'
 import type { Chunk, Entry } from '../../core/types.js'
 import { asChunk } from './as-chunk.js'
 import { CatchUp } from './catch-up.js'
-import { handedOutBefore, truncatedBefore } from './errors.js'
-import type { StartPlace, TimeSought } from './seek.js'
+import { deliveredEntriesTruncated, truncatedBefore } from './errors.js'
+import type { StartLocation, TimeSought } from './seek.js'
 
 /** What a cursor needs of a log that finds its entries by index. */
 export interface IndexedLog<T> {
@@ -74,7 +73,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
   /** After how many cuts it was asked what lies behind the last one. */
   #informedCuts = 0
 
-  constructor(log: IndexedLog<T>, source: EntrySource<T>, start: StartPlace, options: CursorOptions<T>) {
+  constructor(log: IndexedLog<T>, source: EntrySource<T>, start: StartLocation, options: CursorOptions<T>) {
     this.#log = log
     this.#source = source
     this.#options = options
@@ -158,7 +157,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
       this.#next = Math.min(this.#next, lastIndex + 1)
       return
     }
-    const error = handedOutBefore(index, lastIndex)
+    const error = deliveredEntriesTruncated(index, lastIndex)
     this.#finish({ kind: 'failed', error })
     this.#options.onLost?.(error)
   }
@@ -289,5 +288,5 @@ export class IndexedCursor<T> implements LogCursor<T> {
 
 function givenOthers(index: number, { firstIndex, lastIndex }: HeldEntries<unknown>): WalError {
   const message = `A reader asked for entry ${index} and was given those from ${firstIndex} to ${lastIndex}.`
-  return breachOf(message, { index, firstIndex, lastIndex })
+  return invariantViolation(message, { index, firstIndex, lastIndex })
 }

@@ -1,26 +1,26 @@
 import { EntryPositions, type ScanState } from '../../codec/bytes/memory.js'
-import type { Places } from '../../codec/metadata/segment-index.js'
+import type { SparseIndex } from '../../codec/metadata/segment-index.js'
 import type { Format } from '../../codec/record/format.js'
 import { sizes } from '../../core/tuning.js'
 import type { File, FileSystem } from '../../file-system/types.js'
-import { isIndexed, placesOf, readIndex } from '../../segments/catalog/index-file.js'
+import { isIndexed, readIndex, sparseIndexOf } from '../../segments/catalog/index-file.js'
 import { indexName } from '../../segments/model/name.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { offsetOf, ScanFailure, startScanAt, startSegmentScan, walkOffsets } from '../../segments/reading/scan.js'
 import { drive, driveSharing, driveSync, type Walk } from '../../segments/reading/window.js'
 import type { PendingCommit } from '../writing/pending-commit.js'
-import type { EntryPlace } from './entry-location.js'
+import type { EntryLocation } from './entry-location.js'
 import type { SegmentFiles } from './segment-files.js'
-import { ThinOffsets } from './sparse-offsets.js'
+import { SparseOffsets } from './sparse-offsets.js'
 
-export interface OffsetTablesParts {
+export interface OffsetTablesConfig {
   fs: FileSystem
   files: SegmentFiles
   format: Format
   /** What the tables of sealed segments may take together; they are built anew when they are needed again. */
   maxBytes: number
   /** A sealed segment had to be read because it has no index that is of use. */
-  onRead?: ((segment: Segment, places: Places) => void) | undefined
+  onRead?: ((segment: Segment, places: SparseIndex) => void) | undefined
 }
 
 /**
@@ -29,7 +29,7 @@ export interface OffsetTablesParts {
  * together. A table only says where to look: whether the right entry lies there is for the reader to check, as always.
  */
 export class OffsetTables {
-  readonly #parts: OffsetTablesParts
+  readonly #config: OffsetTablesConfig
   /** Indexes being read. */
   readonly #loading = new Map<Segment, Promise<boolean>>()
   /** Segments whose index is missing or of no use. */
@@ -39,14 +39,14 @@ export class OffsetTables {
   /** Sealed segments with a whole table, and its size. */
   readonly #whole = new Map<Segment, number>()
   /** What is left of tables there is no room for, in the order of last use; counted in `#bytes` too. */
-  readonly #thinned = new Map<Segment, ThinOffsets>()
+  readonly #thinned = new Map<Segment, SparseOffsets>()
   #bytes = 0
   /** Counts the uses of tables; a segment remembers that of its last one. */
   #uses = 0
   #isUsed = false
 
-  constructor(parts: OffsetTablesParts) {
-    this.#parts = parts
+  constructor(config: OffsetTablesConfig) {
+    this.#config = config
   }
 
   // ---- growing with the log
@@ -58,7 +58,7 @@ export class OffsetTables {
 
   /** A commit was written, `shift` bytes behind where it was laid out. */
   grow(active: Segment, { offsets }: PendingCommit, shift: number): void {
-    active.offsets?.pushScaled(offsets, shift, this.#parts.format.alignment)
+    active.offsets?.pushScaled(offsets, shift, this.#config.format.alignment)
   }
 
   /**
@@ -71,20 +71,20 @@ export class OffsetTables {
   }
 
   /** What an index of the segment says, where its table is in memory. */
-  placesOf(segment: Segment): Places | undefined {
+  placesOf(segment: Segment): SparseIndex | undefined {
     const { offsets } = segment
     return offsets !== undefined && isWhole(segment, offsets)
-      ? placesOf(segment, offsets, sizes.indexApartBytes)
+      ? sparseIndexOf(segment, offsets, sizes.indexApartBytes)
       : undefined
   }
 
   /** As `placesOf`, by reading the segment; nothing of it is kept. */
-  async readPlaces(segment: Segment): Promise<Places> {
-    const { files, format } = this.#parts
+  async readPlaces(segment: Segment): Promise<SparseIndex> {
+    const { files, format } = this.#config
     const table = new EntryPositions(1024)
     const walk = walkOffsets(format, segment, startSegmentScan(format, segment), table)
     await files.using(segment, file => driveSharing(file, walk))
-    return placesOf(segment, table, sizes.indexApartBytes)
+    return sparseIndexOf(segment, table, sizes.indexApartBytes)
   }
 
   /** The segment has an index by now. */
@@ -102,7 +102,7 @@ export class OffsetTables {
   // ---- where an entry lies
 
   /** Where to read for an entry, as far as the tables in memory tell; noted as a use. */
-  place(segment: Segment, index: number): EntryPlace | undefined {
+  place(segment: Segment, index: number): EntryLocation | undefined {
     if (!this.#reaches(segment, index)) return this.#thinOf(segment)?.place(index)
     this.#touch(segment)
     const { slots, count } = segment.offsets!
@@ -113,7 +113,7 @@ export class OffsetTables {
   }
 
   /** As `place`, where a table has to be made first. */
-  async find(segment: Segment, index: number): Promise<EntryPlace> {
+  async find(segment: Segment, index: number): Promise<EntryLocation> {
     for (;;) {
       const place = this.place(segment, index)
       if (place !== undefined) return place
@@ -122,7 +122,7 @@ export class OffsetTables {
   }
 
   /** As `find`, blocking. */
-  findSync(file: File, segment: Segment, index: number): EntryPlace {
+  findSync(file: File, segment: Segment, index: number): EntryLocation {
     const place = this.place(segment, index)
     if (place !== undefined) return place
     this.#loadSync(segment)
@@ -130,13 +130,13 @@ export class OffsetTables {
   }
 
   /** Where to read for an entry that did not lie where a thinned table said: reading all of the segment tells, or throws why not. */
-  async rebuild(segment: Segment, index: number): Promise<EntryPlace> {
+  async rebuild(segment: Segment, index: number): Promise<EntryLocation> {
     while (!this.#reaches(segment, index)) await this.#ensure(segment, index)
     return this.place(segment, index)!
   }
 
   /** As `rebuild`, blocking. */
-  rebuildSync(file: File, segment: Segment, index: number): EntryPlace {
+  rebuildSync(file: File, segment: Segment, index: number): EntryLocation {
     if (!this.#reaches(segment, index)) {
       driveSync(file, this.#walk(segment))
       this.#wasRead(segment)
@@ -159,11 +159,11 @@ export class OffsetTables {
     // Asked right before it is used: others may have taken its place since it was made.
     while (!this.#reaches(segment, index)) await this.#ensure(segment, index)
     this.#touch(segment)
-    return startScanAt(this.#parts.format, segment, segment.offsets!.slots, index - segment.firstIndex)
+    return startScanAt(this.#config.format, segment, segment.offsets!.slots, index - segment.firstIndex)
   }
 
   #offsetAt(slot: number): number {
-    return offsetOf(this.#parts.format, slot)
+    return offsetOf(this.#config.format, slot)
   }
 
   /** Whether the whole table says where an entry lies and where it ends. */
@@ -192,7 +192,7 @@ export class OffsetTables {
 
   /** An index that cannot be read, for whatever reason, is as good as none: whoever reads the segment then meets the reason too. */
   async #readIndex(segment: Segment): Promise<boolean> {
-    const { fs } = this.#parts
+    const { fs } = this.#config
     try {
       const file = await fs.open(indexName(segment.path), 'read')
       const places = await drive(file, readIndex(segment)).finally(() => file.close())
@@ -203,7 +203,7 @@ export class OffsetTables {
   }
 
   #loadSync(segment: Segment): void {
-    const { fs } = this.#parts
+    const { fs } = this.#config
     if (!this.#mayLoad(segment)) return
     try {
       const file = fs.openSync(indexName(segment.path))
@@ -217,7 +217,7 @@ export class OffsetTables {
     }
   }
 
-  #take(segment: Segment, places: Places | undefined): boolean {
+  #take(segment: Segment, places: SparseIndex | undefined): boolean {
     if (places === undefined) this.#without.add(segment)
     else if (!this.#thinned.has(segment) && !this.#whole.has(segment)) {
       this.#keepThin(segment, places)
@@ -229,14 +229,14 @@ export class OffsetTables {
 
   #wasRead(segment: Segment): void {
     const places = isIndexed(segment) ? this.placesOf(segment) : undefined
-    if (places !== undefined) this.#parts.onRead?.(segment, places)
+    if (places !== undefined) this.#config.onRead?.(segment, places)
   }
 
   /** Brings a segment's table up to its end. The table may be dropped, and the segment grow, before the caller looks again. */
   async #ensure(segment: Segment, index: number): Promise<void> {
     let building = this.#building.get(segment)
     if (building === undefined) {
-      building = this.#parts.files
+      building = this.#config.files
         .using(segment, file => driveSharing(file, this.#walk(segment)))
         .then(() => this.#wasRead(segment))
         .finally(() => this.#building.delete(segment))
@@ -253,7 +253,7 @@ export class OffsetTables {
    * writer adds to the table itself, so what is there by then is not added again.
    */
   *#walk(segment: Segment): Walk<void> {
-    const { format } = this.#parts
+    const { format } = this.#config
     const known = segment.offsets
     const state =
       known === undefined || known.count === 0
@@ -285,7 +285,7 @@ export class OffsetTables {
   }
 
   #makeRoom(): void {
-    const { maxBytes } = this.#parts
+    const { maxBytes } = this.#config
     while (this.#bytes > maxBytes && this.#whole.size > 1) {
       const oldest = [...this.#whole.keys()].reduce((a, b) => (b.offsetsUse < a.offsetsUse ? b : a))
       this.#thin(oldest)
@@ -302,17 +302,17 @@ export class OffsetTables {
     segment.offsets = undefined
     this.forget(segment)
     // One that a follower built while the segment grew may not be whole.
-    if (isWhole(segment, table)) this.#keepThin(segment, placesOf(segment, table, sizes.thinApartBytes))
+    if (isWhole(segment, table)) this.#keepThin(segment, sparseIndexOf(segment, table, sizes.thinApartBytes))
   }
 
-  #keepThin(segment: Segment, places: Places): void {
-    const thin = new ThinOffsets(segment, places, this.#parts.format.alignment)
+  #keepThin(segment: Segment, places: SparseIndex): void {
+    const thin = new SparseOffsets(segment, places, this.#config.format.alignment)
     this.#thinned.set(segment, thin)
     this.#bytes += thin.bytes
   }
 
   /** What is left of the table of a segment that has none. Noted as used. */
-  #thinOf(segment: Segment): ThinOffsets | undefined {
+  #thinOf(segment: Segment): SparseOffsets | undefined {
     const thin = this.#thinned.get(segment)
     if (thin === undefined) return undefined
     this.#thinned.delete(segment)

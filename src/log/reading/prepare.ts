@@ -2,7 +2,7 @@ import type { Decoder } from '../../codec/encodings/encoding.js'
 import { TextRun } from '../../codec/encodings/text-run.js'
 import type { CursorOptions } from '../../core/backend.js'
 import type { Entry } from '../../core/types.js'
-import { headOf } from './entry-metadata.js'
+import { metadataOf } from './entry-metadata.js'
 import { ownCopy } from './own-data.js'
 
 /**
@@ -11,18 +11,18 @@ import { ownCopy } from './own-data.js'
  */
 export function prepare<T>(
   stored: Entry<Buffer>[],
-  { filter, filterHead, copy }: Pick<CursorOptions<T>, 'filter' | 'filterHead' | 'copy'>,
+  { filter, filterMetadata, copy }: Pick<CursorOptions<T>, 'filter' | 'filterMetadata' | 'copy'>,
   decode: Decoder<T> | undefined,
 ): { entries: Entry<T>[]; lastIndex: number } {
-  const isFiltered = filter !== undefined || filterHead !== undefined
+  const isFiltered = filter !== undefined || filterMetadata !== undefined
   const all = stored as unknown as Entry<T>[]
   const kept = isFiltered ? [] : all
   // Of what is copied each has memory of its own; of what is filtered by its head, little is decoded.
-  const texts = decode?.fromText === undefined || copy || filterHead ? undefined : new TextRun(stored)
+  const texts = decode?.fromText === undefined || copy || filterMetadata ? undefined : new TextRun(stored)
   let done = 0
   try {
     for (const item of stored) {
-      if (filterHead === undefined || filterHead(headOf(item))) {
+      if (filterMetadata === undefined || filterMetadata(metadataOf(item))) {
         if (copy) item.data = ownCopy(item.data)
         const entry = item as unknown as Entry<T>
         const text = texts?.at(done)

@@ -1,6 +1,6 @@
 import { sizes } from '../../core/tuning.js'
 import type { Segment } from '../../segments/model/segment.js'
-import type { EntryPlace } from './entry-location.js'
+import type { EntryLocation } from './entry-location.js'
 
 /** An entry that is asked for, and which of those that were it is. */
 export interface Asked {
@@ -9,21 +9,21 @@ export interface Asked {
 }
 
 /** Entries of a segment that lie so near each other that one read for all of them takes less than one for each. */
-export interface Neighbours {
+export interface CoalescedRead {
   readonly segment: Segment
-  readonly asked: (Asked & { place: EntryPlace })[]
+  readonly asked: (Asked & { place: EntryLocation })[]
   readonly offset: number
   length: number
 }
 
 /** Finds neighbours among what is asked for. `placeOf` is undefined for what is to be read alone. */
-export function groupNeighbours(
+export function coalesceReads(
   indexes: readonly number[],
-  placeOf: (index: number) => { segment: Segment; place: EntryPlace } | undefined,
-): { alone: Asked[]; groups: Neighbours[] } {
+  placeOf: (index: number) => { segment: Segment; place: EntryLocation } | undefined,
+): { alone: Asked[]; groups: CoalescedRead[] } {
   const asked = Array.from(indexes, (index, at) => ({ index, at })).sort((a, b) => a.index - b.index)
   const alone: Asked[] = []
-  const groups: Neighbours[] = []
+  const groups: CoalescedRead[] = []
   for (const one of asked) {
     const found = placeOf(one.index)
     if (found === undefined) alone.push(one)
@@ -33,7 +33,7 @@ export function groupNeighbours(
   return { alone: [...alone, ...lonely], groups: groups.filter(group => group.asked.length > 1) }
 }
 
-function join(groups: Neighbours[], one: Neighbours['asked'][number], segment: Segment): void {
+function join(groups: CoalescedRead[], one: CoalescedRead['asked'][number], segment: Segment): void {
   const { offset, length } = one.place
   const last = groups.at(-1)
   const isNear =

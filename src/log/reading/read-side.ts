@@ -1,5 +1,5 @@
 import { POSITION_MASK, type Window } from '../../codec/bytes/memory.js'
-import type { Places } from '../../codec/metadata/segment-index.js'
+import type { SparseIndex } from '../../codec/metadata/segment-index.js'
 import type { Format } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import { DEFAULT_READ_CACHE_BYTES } from '../../core/options.js'
@@ -13,26 +13,26 @@ import { findGap, findSegment, type Segment } from '../../segments/model/segment
 import { ScanFailure } from '../../segments/reading/scan.js'
 import { readWindow, type WindowRequest } from '../../segments/reading/window.js'
 import type { PendingCommit } from '../writing/pending-commit.js'
-import { type EntryPlace, passEntries } from './entry-location.js'
+import { type EntryLocation, passEntries } from './entry-location.js'
 import {
   assertReadable,
-  damagedAt,
+  corruptionAt,
   inNoSegment,
   leftOutByRepair,
   type Marks,
-  segmentGone,
+  segmentDeleted,
   truncatedAfter,
   truncatedBefore,
   unreadable,
 } from './errors.js'
 import { OffsetTables } from './offset-tables.js'
 import { keepInThread, withOwnData } from './own-data.js'
-import { groupNeighbours, type Neighbours } from './read-coalescing.js'
-import { Turns } from './reader-scheduler.js'
+import { type CoalescedRead, coalesceReads } from './read-coalescing.js'
+import { ReaderScheduler } from './reader-scheduler.js'
 import { Scratch, syncScratch } from './scratch.js'
 import { SegmentFiles } from './segment-files.js'
 import { Slices } from './slices.js'
-import { lastIndexOf, type Piece, pieceOf, RecentCommits } from './tail-cache.js'
+import { blockOf, type EntryBlock, lastIndexOf, TailCache } from './tail-cache.js'
 import { WindowBudget } from './window-budget.js'
 
 /** What readers must know of the log they read; the writer and the follower each have theirs. */
@@ -47,7 +47,7 @@ export interface ReadableState extends Marks {
    */
   recheck?(error: unknown, segment: Segment, attempt: number): Promise<boolean>
   /** A sealed segment has no index that is of use: where its entries lie was found by reading it. */
-  onRead?(segment: Segment, places: Places): void
+  onRead?(segment: Segment, places: SparseIndex): void
 }
 
 /** The last commits get this part of a cache that is too small for them and the tables. */
@@ -64,9 +64,9 @@ interface LiveCursor {
 /** Reading by index and by position: what `get` and all cursors of a log share. */
 export class ReadSide {
   readonly state: ReadableState
-  readonly recent: RecentCommits
+  readonly recent: TailCache
   readonly slices: Slices
-  readonly turns = new Turns()
+  readonly turns = new ReaderScheduler()
   readonly tables: OffsetTables
   readonly #files: SegmentFiles
   readonly #waiters = new Set<() => void>()
@@ -78,7 +78,7 @@ export class ReadSide {
   constructor(fs: FileSystem, state: ReadableState, cacheBytes: number = DEFAULT_READ_CACHE_BYTES) {
     this.state = state
     const recentBytes = Math.min(sizes.recentBytes, cacheBytes * RECENT_SHARE)
-    this.recent = new RecentCommits(recentBytes)
+    this.recent = new TailCache(recentBytes)
     this.slices = new Slices(state.format)
     this.#files = new SegmentFiles(fs)
     this.tables = new OffsetTables({
@@ -144,7 +144,7 @@ export class ReadSide {
       if (isAtEnd && nextIndex < awaited) awaited = nextIndex
     }
     this.recent.dropBelow(unread)
-    this.recent.add(pieceOf(commit, start, length), awaited)
+    this.recent.add(blockOf(commit, start, length), awaited)
   }
 
   /** Throws what reading `index` gets when there is no such entry (yet, or any more). */
@@ -176,11 +176,11 @@ export class ReadSide {
   async getAll(indexes: readonly number[]): Promise<Entry<Buffer>[]> {
     for (const index of indexes) this.assertReadable(index)
     const entries = new Array<Entry<Buffer>>(indexes.length)
-    const { alone, groups } = groupNeighbours(indexes, index => this.#placeOf(index))
+    const { alone, groups } = coalesceReads(indexes, index => this.#placeOf(index))
     const getInto = async ({ index, at }: { index: number; at: number }) => {
       entries[at] = await this.get(index)
     }
-    const readInto = async (group: Neighbours) => {
+    const readInto = async (group: CoalescedRead) => {
       const found = await this.#readTogether(group)
       for (const [i, { index, at }] of group.asked.entries()) entries[at] = found[i] ?? (await this.get(index))
     }
@@ -189,14 +189,14 @@ export class ReadSide {
   }
 
   /** Where an entry lies, if that is known without reading, and it has to be read from its file. */
-  #placeOf(index: number): { segment: Segment; place: EntryPlace } | undefined {
+  #placeOf(index: number): { segment: Segment; place: EntryLocation } | undefined {
     const segment = this.recent.find(index) === undefined ? findSegment(this.state.segments, index) : undefined
     const place = segment && this.tables.place(segment, index)
     return place && { segment: segment!, place }
   }
 
   /** What is not found, for whatever reason, is undefined: reading it alone tells why. */
-  async #readTogether({ segment, asked, ...run }: Neighbours): Promise<(Entry<Buffer> | undefined)[]> {
+  async #readTogether({ segment, asked, ...run }: CoalescedRead): Promise<(Entry<Buffer> | undefined)[]> {
     const scratch = this.#scratches.pop() ?? new Scratch()
     try {
       const window = await this.#read(segment, run, scratch)
@@ -247,7 +247,7 @@ export class ReadSide {
   }
 
   /** The commit in memory that holds `index`. Of a reader that is new to it every entry is checked which it may be given, up to `lastIndex`. */
-  findRecent(index: number, isNew: boolean, lastIndex: number): Piece | undefined {
+  findRecent(index: number, isNew: boolean, lastIndex: number): EntryBlock | undefined {
     const piece = this.recent.find(index)
     if (piece === undefined || !isNew) return piece
     // Nor is it given what others were handed and may have changed, where that does not lie in the piece itself.
@@ -257,7 +257,7 @@ export class ReadSide {
     return undefined
   }
 
-  #isIntact(piece: Piece, from: number, to: number): boolean {
+  #isIntact(piece: EntryBlock, from: number, to: number): boolean {
     if (!isAttached(piece)) return false
     const { window, found, firstIndex } = piece
     const last = Math.min(to, lastIndexOf(piece))
@@ -282,7 +282,7 @@ export class ReadSide {
     throw leftOutByRepair(index, gap)
   }
 
-  async readWindow(segment: Segment, request: WindowRequest): Promise<Piece['window']> {
+  async readWindow(segment: Segment, request: WindowRequest): Promise<EntryBlock['window']> {
     const window = await this.#files.using(segment, file => readWindow(file, request))
     keepInThread(window.bytes)
     return window
@@ -297,11 +297,11 @@ export class ReadSide {
     if (index > committedIndex) return this.state.failure ?? truncatedAfter(index, committedIndex)
     // Of a follower that could not look again: the writer has removed it.
     if (isMissing(error) && this.state.recheck !== undefined) return truncatedBefore(index, segment.lastIndex + 1)
-    return isMissing(error) ? segmentGone(segment, error) : ioError('reading', segment.path, error)
+    return isMissing(error) ? segmentDeleted(segment, error) : ioError('reading', segment.path, error)
   }
 
   /** The entry, if what was read leads to it; where it does not, reading all of the segment tells why. */
-  #ownAt(segment: Segment, index: number, { offset, skip }: EntryPlace, window: Window): Entry<Buffer> | undefined {
+  #ownAt(segment: Segment, index: number, { offset, skip }: EntryLocation, window: Window): Entry<Buffer> | undefined {
     const { format } = this.state
     const position = passEntries(format, segment, window, skip, offset - window.start)
     const entry = position === undefined ? undefined : format.readEntry(window, position, index)
@@ -312,14 +312,14 @@ export class ReadSide {
   #own(segment: Segment, index: number, window: Window): Entry<Buffer> {
     const entry = this.state.format.readEntry(window, 0, index)
     if (entry === undefined) {
-      throw damagedAt(segment, { index, offset: window.start, reason: `entry ${index} does not match its checksum` })
+      throw corruptionAt(segment, { index, offset: window.start, reason: `entry ${index} does not match its checksum` })
     }
     return withOwnData(entry)
   }
 }
 
 /** False once its memory was transferred to another thread. */
-function isAttached({ window }: Piece): boolean {
+function isAttached({ window }: EntryBlock): boolean {
   return window.bytes.length >= window.length
 }
 

@@ -1,5 +1,5 @@
 /** A reader that hands something out when it is its turn. Never throws. */
-export interface TurnTaker {
+export interface ScheduledReader {
   takeTurn(): void
 }
 
@@ -8,12 +8,12 @@ export interface TurnTaker {
  * got the last one deals with it. When a commit wakes a thousand readers, a few chunks are alive at a time instead of a thousand:
  * they die in the collector's young generation, and memory does not grow with the number of readers.
  */
-export class Turns {
-  #waiting: TurnTaker[] = []
+export class ReaderScheduler {
+  #waiting: ScheduledReader[] = []
   #isRunning = false
 
   /** Gives `taker` a turn, never within the call. */
-  ask(taker: TurnTaker): void {
+  ask(taker: ScheduledReader): void {
     this.#waiting.push(taker)
     if (!this.#isRunning) void this.#run()
   }

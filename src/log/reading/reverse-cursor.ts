@@ -2,7 +2,7 @@ import type { CursorOptions, LogCursor, LogReader } from '../../core/backend.js'
 import { WalError } from '../../core/errors.js'
 import type { Chunk, Entry } from '../../core/types.js'
 import { asChunk } from './as-chunk.js'
-import { handedOutBefore } from './errors.js'
+import { deliveredEntriesTruncated } from './errors.js'
 
 /** Entries of the first block; each block that fits is followed by one twice as large, up to the most. */
 const FIRST_BLOCK_ENTRIES = 64
@@ -43,7 +43,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
     const { from = 'start', to = Infinity } = options
     this.#log = log
     this.#options = options
-    const start = log.cursor({ from, live: false, chunkMaxEntries: 1, filterHead: () => false })
+    const start = log.cursor({ from, live: false, chunkMaxEntries: 1, filterMetadata: () => false })
     this.#next = Math.min(to, log.committedIndex)
     if (typeof from === 'object') this.#seeker = start
     else start.close()
@@ -96,7 +96,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
     this.#ready = []
     if (this.#top <= kept) this.#next = Math.min(this.#next, kept)
     else {
-      this.#failure = { error: handedOutBefore(kept, this.#top) }
+      this.#failure = { error: deliveredEntriesTruncated(kept, this.#top) }
       this.#options.onTakenBack?.(kept, this.#next)
     }
     return 0

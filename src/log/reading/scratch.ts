@@ -1,5 +1,5 @@
 import { allocateMemory, type Memory, type Window } from '../../codec/bytes/memory.js'
-import { kernel } from '../../codec/bytes/wasm.js'
+import { wasmCodec } from '../../codec/bytes/wasm.js'
 import { sizes } from '../../core/tuning.js'
 import type { WindowRequest } from '../../segments/reading/window.js'
 
@@ -25,4 +25,4 @@ export class Scratch {
 }
 
 /** For blocking gets: nothing else runs between its opening and its last use, so one is enough, and the kernel's stage will do. */
-export const syncScratch = new Scratch(kernel?.stage)
+export const syncScratch = new Scratch(wasmCodec?.stage)

@@ -1,12 +1,12 @@
 import type { LogCursor } from '../../core/backend.js'
-import { millisecondsOf } from '../../core/validate.js'
 import type { From } from '../../core/types.js'
+import { millisecondsOf } from '../../core/validate.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { beginsOutside, type Marks, truncatedBefore } from './errors.js'
 import type { ReadableState } from './read-side.js'
 
 /** Where a cursor begins. */
-export interface StartPlace {
+export interface StartLocation {
   /** First index to hand out, as of now. */
   index: number
   /** `'start'`: the log's first entry, also when that moves before the first read. */
@@ -18,7 +18,7 @@ export interface StartPlace {
 export function startOf(
   from: From,
   { firstIndex, committedIndex, lastIndex }: Pick<Marks, 'firstIndex' | 'committedIndex' | 'lastIndex'>,
-): StartPlace {
+): StartLocation {
   if (from === 'start') return { index: firstIndex, floating: true, seek: undefined }
   // While a reset is under way that goes on further up, what is committed ends below the first index.
   if (from === 'end') return { index: Math.max(firstIndex, committedIndex + 1), floating: false, seek: undefined }

@@ -3,7 +3,7 @@ import type { Format } from '../../codec/record/format.js'
 import { sizes } from '../../core/tuning.js'
 import type { Entry } from '../../core/types.js'
 import { keepInThread } from './own-data.js'
-import type { Piece } from './tail-cache.js'
+import type { EntryBlock } from './tail-cache.js'
 
 /** What a reader wants at most at a time; undefined where it leaves that open. */
 export interface SliceLimits {
@@ -24,7 +24,7 @@ export interface SliceRange extends SliceLimits {
  */
 export class Slices {
   readonly #format: Format
-  #piece: Piece | undefined
+  #piece: EntryBlock | undefined
   #range: SliceRange = { from: 0, available: 0, maxBytes: undefined, maxEntries: undefined }
   #entries: readonly Entry<Buffer>[] = []
 
@@ -33,18 +33,18 @@ export class Slices {
   }
 
   /** The next entries, which others may be handed too: frozen. */
-  shared(piece: Piece, range: SliceRange): Entry<Buffer>[] {
+  shared(piece: EntryBlock, range: SliceRange): Entry<Buffer>[] {
     if (!piece.isShared) return freezeAll(this.#materialize(piece, range))
     return this.#common(piece, range).slice()
   }
 
   /** The next entries, for the caller alone. `isOneOfMany`: others are likely to want the same. */
-  own(piece: Piece, range: SliceRange, isOneOfMany: boolean): Entry<Buffer>[] {
+  own(piece: EntryBlock, range: SliceRange, isOneOfMany: boolean): Entry<Buffer>[] {
     if (piece.isShared && isOneOfMany) return copyAll(this.#common(piece, range))
     return this.#materialize(piece, range)
   }
 
-  #common(piece: Piece, range: SliceRange): readonly Entry<Buffer>[] {
+  #common(piece: EntryBlock, range: SliceRange): readonly Entry<Buffer>[] {
     if (piece !== this.#piece || !isSame(range, this.#range)) {
       this.#entries = freezeAll(this.#materialize(piece, range))
       if (!this.#format.viewsWindow) keepAllInThread(this.#entries, piece)
@@ -60,7 +60,7 @@ export class Slices {
     this.#entries = []
   }
 
-  #materialize(piece: Piece, range: SliceRange): Entry<Buffer>[] {
+  #materialize(piece: EntryBlock, range: SliceRange): Entry<Buffer>[] {
     const { from } = range
     const to = sliceEnd(piece, range)
     return this.#format.materialize(piece.window, piece.found, { from, to, firstIndex: piece.firstIndex + from })
@@ -80,7 +80,7 @@ function freezeAll(entries: Entry<Buffer>[]): Entry<Buffer>[] {
 }
 
 /** Data that do not stand in the piece as they are have memory of their own, which all of its readers are handed just the same. */
-function keepAllInThread(entries: readonly Entry<Buffer>[], { window }: Piece): void {
+function keepAllInThread(entries: readonly Entry<Buffer>[], { window }: EntryBlock): void {
   const { buffer } = window.bytes
   for (const { data } of entries) if (data.buffer !== buffer) keepInThread(data)
 }
@@ -101,7 +101,7 @@ function copyAll(entries: readonly Entry<Buffer>[]): Entry<Buffer>[] {
  * Where the next chunk ends: with a batch. Chunks are kept small, because the entries of a large one outlive the collector's
  * young generation; a batch may take as much as the reader allows, and only one that is larger is cut.
  */
-function sliceEnd(piece: Piece, { from, available, ...limits }: SliceRange): number {
+function sliceEnd(piece: EntryBlock, { from, available, ...limits }: SliceRange): number {
   const maxBytes = limits.maxBytes ?? sizes.chunkBytes
   const wantedBytes = Math.min(maxBytes, sizes.wantedChunkBytes)
   const maxEntries = limits.maxEntries ?? Infinity
@@ -121,7 +121,7 @@ function sliceEnd(piece: Piece, { from, available, ...limits }: SliceRange): num
 }
 
 /** The last of the slots [from, to] before whose entry no more than `end` bytes of the window lie. */
-function lastBelow({ window, found }: Piece, end: number, { from, to }: { from: number; to: number }): number {
+function lastBelow({ window, found }: EntryBlock, end: number, { from, to }: { from: number; to: number }): number {
   if (to === found.count && window.length <= end) return to
   let low = from
   let high = Math.min(to, found.count - 1)

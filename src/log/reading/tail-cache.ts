@@ -4,7 +4,7 @@ import type { PendingCommit } from '../writing/pending-commit.js'
 import { keepInThread } from './own-data.js'
 
 /** Verified entries in memory: what a cursor walks, whether it came from a file or from the last commits. */
-export interface Piece {
+export interface EntryBlock {
   window: Window
   found: EntryPositions
   /** Index of the entry in the first slot. */
@@ -13,16 +13,16 @@ export interface Piece {
   isShared?: boolean
 }
 
-export function lastIndexOf(piece: Piece): number {
+export function lastIndexOf(piece: EntryBlock): number {
   return piece.firstIndex + piece.found.count - 1
 }
 
 /** A commit in memory of its own: that which it was laid out in is used again. `start`: its offset in the file. */
-export function pieceOf(
+export function blockOf(
   { memory, start: at, offsets, firstIndex }: PendingCommit,
   start: number,
   length: number,
-): Piece {
+): EntryBlock {
   const own = allocateMemory(length)
   own.bytes.set(memory.bytes.subarray(at, at + length))
   const found = offsets.compact(at)
@@ -36,9 +36,9 @@ export function pieceOf(
  * The last commits, kept in memory for the cursors that follow the log: each is copied once and handed to all of them. A cursor
  * that is too slow for this reads the file instead.
  */
-export class RecentCommits {
+export class TailCache {
   readonly #maxBytes: number
-  #pieces: (Piece | undefined)[] = []
+  #pieces: (EntryBlock | undefined)[] = []
   /** Pieces before this one are gone, their places empty; the array is cut only now and then. */
   #head = 0
   #bytes = 0
@@ -48,7 +48,7 @@ export class RecentCommits {
   }
 
   /** What is not below `awaited` stays, though it is more than there should be: somebody is about to read it. */
-  add(piece: Piece, awaited = Infinity): void {
+  add(piece: EntryBlock, awaited = Infinity): void {
     const previous = this.#pieces.at(-1)
     if (previous !== undefined && lastIndexOf(previous) + 1 !== piece.firstIndex) this.clear()
     this.#pieces.push(piece)
@@ -77,7 +77,7 @@ export class RecentCommits {
   }
 
   /** The piece that holds `index`, if it is still here. */
-  find(index: number): Piece | undefined {
+  find(index: number): EntryBlock | undefined {
     const pieces = this.#pieces
     let low = this.#head
     let high = pieces.length - 1

@@ -1,4 +1,4 @@
-import type { Manifest, Mark } from '../../codec/metadata/manifest.js'
+import type { DurableWatermark, Manifest } from '../../codec/metadata/manifest.js'
 import type { Format, SegmentHeader } from '../../codec/record/format.js'
 import type { Position } from '../../core/backend.js'
 import { WalError } from '../../core/errors.js'
@@ -6,14 +6,14 @@ import type { Logger, ReplicaInfo } from '../../core/types.js'
 import type { FileSystem } from '../../file-system/types.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { freeze } from '../../segments/model/segment.js'
+import type { StoreListener } from '../../segments/writing/segment-store.js'
 import type { ByteRun } from '../../segments/writing/segment-writer.js'
-import type { StoreTap } from '../../segments/writing/segment-store.js'
 import type { Clock } from '../../util/clock.js'
 import type { WriteSide } from '../writing/write-side.js'
 import { type ReplicaPolicy, Replicas } from './replicas.js'
 
 /** Who is told of everything that happens to a log, beside what happens to its files: what its consumers have stored. */
-export interface CopyTap extends StoreTap {
+export interface CopyTap extends StoreListener {
   /** Undefined: the consumer was deleted. */
   checkpoint(name: string, stored: { logId: string; position: Position } | undefined): void
   /** The log has left service. */
@@ -25,12 +25,12 @@ export interface CopySnapshot {
   /** Oldest first; the last one is a copy of the active segment as it was. */
   readonly segments: readonly Segment[]
   readonly manifest: Manifest
-  readonly mark: Mark
+  readonly mark: DurableWatermark
   /** Lets retention go on. */
   release(): void
 }
 
-export interface CopySourceParts {
+export interface CopySourceConfig {
   fs: FileSystem
   clock: Clock
   logger: Logger
@@ -44,58 +44,58 @@ export interface CopySourceParts {
 }
 
 /** What a log shows those who copy it, byte by byte, and what it knows of their copies. */
-export class CopySource implements StoreTap {
+export class CopySource implements StoreListener {
   readonly replicas: Replicas
-  readonly #parts: CopySourceParts
+  readonly #config: CopySourceConfig
   readonly #taps = new Set<CopyTap>()
   readonly #infos = new Set<() => ReplicaInfo[]>()
   /** Where the bytes that were told end. */
   #told = { segmentId: 0, offset: 0 }
 
-  constructor(parts: CopySourceParts) {
-    this.#parts = parts
-    this.replicas = new Replicas(parts.writing.store.directory, parts.clock, parts.policy)
+  constructor(config: CopySourceConfig) {
+    this.#config = config
+    this.replicas = new Replicas(config.writing.store.directory, config.clock, config.policy)
   }
 
   get fs(): FileSystem {
-    return this.#parts.fs
+    return this.#config.fs
   }
 
   get clock(): Clock {
-    return this.#parts.clock
+    return this.#config.clock
   }
 
   get logger(): Logger {
-    return this.#parts.logger
+    return this.#config.logger
   }
 
   get directory(): string {
-    return this.#parts.writing.store.directory
+    return this.#config.writing.store.directory
   }
 
   get format(): Format {
-    return this.#parts.writing.store.format
+    return this.#config.writing.store.format
   }
 
   get logId(): string {
-    return this.#parts.writing.store.logId
+    return this.#config.writing.store.logId
   }
 
   get epochs() {
-    return this.#parts.writing.store.epochs
+    return this.#config.writing.store.epochs
   }
 
   get durableIndex(): number {
-    return this.#parts.writing.durableIndex
+    return this.#config.writing.durableIndex
   }
 
   get lastIndex(): number {
-    return this.#parts.writing.lastIndex
+    return this.#config.writing.lastIndex
   }
 
   /** Takes a picture of the files, and tells the tap of everything that happens from that moment on, until it is taken off. */
   async open(tap: CopyTap): Promise<CopySnapshot> {
-    const { writing, pin } = this.#parts
+    const { writing, pin } = this.#config
     const release = pin()
     try {
       let taken: Omit<CopySnapshot, 'release'> | undefined
@@ -112,7 +112,7 @@ export class CopySource implements StoreTap {
   }
 
   #take(tap: CopyTap): Omit<CopySnapshot, 'release'> {
-    const { writing, onEnd } = this.#parts
+    const { writing, onEnd } = this.#config
     const { store } = writing
     const { segments, manifest } = store.snapshot(writing.syncedIndex)
     const active = freeze(segments.at(-1)!)
@@ -136,14 +136,14 @@ export class CopySource implements StoreTap {
     this.#ends.get(tap)?.()
     this.#ends.delete(tap)
     this.#taps.delete(tap)
-    if (this.#taps.size === 0) this.#parts.writing.store.tap = undefined
+    if (this.#taps.size === 0) this.#config.writing.store.tap = undefined
   }
 
   /** Another writer has taken over: this one stops, and whoever waits for a copy is told. */
   fence(error: WalError): void {
     this.replicas.lose(error)
     const message = `The log in ${this.directory} was taken over: ${error.message} Nothing more is written here. Which of the last entries the new writer has is unknown: read them there.`
-    this.#parts.fail(new WalError('WAL_FAILED', message, { cause: error }))
+    this.#config.fail(new WalError('WAL_FAILED', message, { cause: error }))
   }
 
   /** What is known of the copies, for the log's figures; returns a function that takes it back. */
@@ -162,13 +162,13 @@ export class CopySource implements StoreTap {
   writing(segmentId: number, offset: number, bytes: { runs: readonly ByteRun[]; lastIndex: number }): void {
     const isBehind = segmentId === this.#told.segmentId && offset === this.#told.offset
     // A write that was refused is done again, perhaps with others: what the copies have of it is replaced.
-    if (!isBehind) this.replicas.rewind(this.#parts.writing.store.active.lastIndex)
+    if (!isBehind) this.replicas.rewind(this.#config.writing.store.active.lastIndex)
     const length = bytes.runs.reduce((sum, { start, end }) => sum + end - start, 0)
     this.#told = { segmentId, offset: offset + length }
     for (const tap of this.#taps) tap.writing(segmentId, offset, bytes)
   }
 
-  durable(mark: Mark): void {
+  durable(mark: DurableWatermark): void {
     for (const tap of this.#taps) tap.durable(mark)
   }
 
@@ -178,7 +178,7 @@ export class CopySource implements StoreTap {
     if (!goesOn) this.replicas.rewind(firstIndex - 1)
     this.#told = {
       segmentId: header.id,
-      offset: publishedEnd || this.#parts.writing.store.format.encodeHeader(header).length,
+      offset: publishedEnd || this.#config.writing.store.format.encodeHeader(header).length,
     }
     for (const tap of this.#taps) tap.published(header)
   }

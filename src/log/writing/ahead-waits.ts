@@ -1,5 +1,5 @@
 import type { LogReader } from '../../core/backend.js'
-import { type Marks, neverComes } from '../reading/errors.js'
+import { type Marks, unreachableIndex } from '../reading/errors.js'
 import type { PendingCommit } from './pending-commit.js'
 
 /** What of a log tells how far it is, and when that may have changed. */
@@ -23,7 +23,7 @@ export class AheadWaits {
 
   /** Resolves once the entry is committed. Rejects as its append would, and when the log closes or fails before there is one. */
   wait(index: number): Promise<void> {
-    if (!Number.isSafeInteger(index)) return Promise.reject(neverComes(index, this.#awaited.log))
+    if (!Number.isSafeInteger(index)) return Promise.reject(unreachableIndex(index, this.#awaited.log))
     const known = this.#waits.get(index)
     if (known !== undefined) return known
     const wait = this.#until(index).finally(() => this.#waits.delete(index))
@@ -38,7 +38,7 @@ export class AheadWaits {
       // Not what others share: that tells of cuts behind this entry too.
       if (commit !== undefined) return void (await commit.wait(index))
       const isOver = log.failure !== undefined || log.status === 'closing' || log.status === 'closed'
-      if (isOver) throw neverComes(index, log)
+      if (isOver) throw unreachableIndex(index, log)
       await new Promise<void>(onceChanged)
     }
   }

@@ -1,5 +1,5 @@
 import { allocateMemory, type Memory, viewMemory } from '../../codec/bytes/memory.js'
-import { kernel } from '../../codec/bytes/wasm.js'
+import { wasmCodec } from '../../codec/bytes/wasm.js'
 import { defaultSizes, sizes } from '../../core/tuning.js'
 
 /**
@@ -7,7 +7,7 @@ import { defaultSizes, sizes } from '../../core/tuning.js'
  * syncs. Those of the kernel come first, because their checksums cost half; all logs of the thread share them, and an idle log
  * holds none.
  */
-const spare: Memory[] = kernel === undefined ? [] : [...kernel.arenas]
+const spare: Memory[] = wasmCodec === undefined ? [] : [...wasmCodec.arenas]
 /** How many arenas of JavaScript's memory are kept beside. */
 const MAX_SPARE = spare.length + 2
 

@@ -8,9 +8,8 @@ import {
   type FormatVersion,
 } from '../../codec/record/format.js'
 import { storedPayload } from '../../codec/record/stored-payload.js'
-import { encodeHeaders, headersBytes } from '../../core/entry.js'
+import { checkTerm, checkTimestamp, encodeHeaders, headersBytes } from '../../core/entry.js'
 import { WalError } from '../../core/errors.js'
-import { checkTerm, checkTimestamp } from '../../core/entry.js'
 import { sizes } from '../../core/tuning.js'
 import type { EntryOptions } from '../../core/types.js'
 import { BLOCK_BYTES } from '../../file-system/block.js'
@@ -21,7 +20,7 @@ import { breach } from './invariant.js'
 import { PendingCommit } from './pending-commit.js'
 import type { Watermarks } from './watermarks.js'
 
-export interface AdmissionLimits {
+export interface CommitLimits {
   maxEntryBytes: number
   maxBatchBytes: number
   /** Version 1 knows no headers. */
@@ -56,7 +55,7 @@ interface Before {
 }
 
 /** Where the admission of a log begins. */
-export interface AdmissionStart {
+export interface CommitBuilderStart {
   marks: Watermarks
   /** Named by errors. */
   directory: string
@@ -69,11 +68,11 @@ export interface AdmissionStart {
  * Lays accepted entries out for their commit: copies them, gives them index, term, timestamp and checksum, and decides at once in
  * which commit and which segment they belong, so that a segment ends where its limits say and not where a commit happened to.
  */
-export class Admission {
+export class CommitBuilder {
   readonly #format: Format
   readonly #marks: Watermarks
   readonly #directory: string
-  readonly #limits: AdmissionLimits
+  readonly #limits: CommitLimits
   readonly #now: () => number
   readonly #lookAtClock: () => void
   readonly #monotonic: () => number
@@ -90,7 +89,7 @@ export class Admission {
   /** A function as long as only reading the last entry tells: after a truncation, until somebody asks. */
   #lastTerm: number | (() => number)
 
-  constructor(format: Format, limits: AdmissionLimits, clock: Clock, from: AdmissionStart) {
+  constructor(format: Format, limits: CommitLimits, clock: Clock, from: CommitBuilderStart) {
     this.#format = format
     this.#marks = from.marks
     this.#directory = from.directory

@@ -1,12 +1,12 @@
 import { WalError } from '../../core/errors.js'
 import type { SyncPolicy } from '../../core/options.js'
 import { isFileTooBig, isNoSpace } from '../../file-system/errno.js'
-import { followedSync } from '../../file-system/io-task.js'
+import { runSync } from '../../file-system/io-task.js'
 import type { SegmentEnd } from '../../segments/model/segment.js'
 import { BounceTaken } from '../../segments/writing/bounce.js'
 import { wasRefusedSpace } from '../../segments/writing/reserve.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
-import { commitUnderWay } from '../reading/errors.js'
+import { commitInProgress } from '../reading/errors.js'
 import type { CommitWriter } from './commit-writer.js'
 import type { PendingCommit } from './pending-commit.js'
 import type { Syncs } from './syncs.js'
@@ -50,8 +50,8 @@ export function commitNow(own: OwnCommit, host: CommitNowHost): void {
   const ends = write(host, commits, own)
   try {
     const end = ends.at(-1)!.offset
-    if (host.sync.kind === 'always') followedSync(host.syncs.timing(host.store.syncing(end)))
-    followedSync(host.store.own.assertingIfDue())
+    if (host.sync.kind === 'always') runSync(host.syncs.timing(host.store.syncing(end)))
+    runSync(host.store.own.assertingIfDue())
   } catch (error) {
     throw host.fail(error, 'syncing')
   }
@@ -69,12 +69,12 @@ function write(host: CommitNowHost, commits: readonly PendingCommit[], own: OwnC
   if (writer.outgrows(commits)) {
     giveBack(host, own)
     later(host, () => writer.makeReady(commits))
-    throw commitUnderWay(store.directory)
+    throw commitInProgress(store.directory)
   }
   try {
     host.assertHead(commits[0]!)
-    followedSync(store.own.assertingIfDue())
-    return followedSync(store.writing(commits))
+    runSync(store.own.assertingIfDue())
+    return runSync(store.writing(commits))
   } catch (error) {
     const mayTryAgain = isNoSpace(error) || error instanceof BounceTaken
     if (!mayTryAgain) throw host.fail(error, 'writing')
@@ -86,7 +86,7 @@ function write(host: CommitNowHost, commits: readonly PendingCommit[], own: OwnC
 function refused(host: CommitNowHost, error: unknown, { commit, takeBack }: OwnCommit): WalError {
   host.writer.isUnfinished = true
   try {
-    followedSync(host.store.removingRefused())
+    runSync(host.store.removingRefused())
   } catch (cause) {
     if (!wasRefusedSpace(cause)) return host.fail(cause, 'cutting off an unfinished commit')
     host.pause(error)
@@ -118,7 +118,7 @@ function refusal(host: CommitNowHost, error: unknown, { bytes }: PendingCommit):
     return host.refusal()!
   }
   later(host, async () => void (mayRotate && (await host.rotate())))
-  return commitUnderWay(store.directory)
+  return commitInProgress(store.directory)
 }
 
 /** Whoever waits for this waits for the queue; a failure is everybody's. */

@@ -1,6 +1,5 @@
 import type { LogStatus } from '../../core/backend.js'
-import { logClosed } from '../../core/errors.js'
-import { WalError } from '../../core/errors.js'
+import { logClosed, WalError } from '../../core/errors.js'
 import type { SyncPolicy } from '../../core/options.js'
 import type { Logger } from '../../core/types.js'
 import { isNoSpace } from '../../file-system/errno.js'
@@ -9,24 +8,24 @@ import { PublishDeclined } from '../../segments/writing/publish.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
 import type { Clock } from '../../util/clock.js'
 import { nextTurn, setImmediate } from '../../util/timers.js'
-import type { Announcer } from '../event-publisher.js'
-import { commitUnderWay } from '../reading/errors.js'
+import type { EventPublisher } from '../event-publisher.js'
+import { commitInProgress } from '../reading/errors.js'
 import { Backlog } from './backlog.js'
-import type { Admission } from './commit-builder.js'
+import type { CommitBuilder } from './commit-builder.js'
 import { commitNow, type OwnCommit } from './commit-now.js'
 import { CommitWriter } from './commit-writer.js'
-import { Hold } from './disk-full-stall.js'
+import { DiskFullStall } from './disk-full-stall.js'
 import { failureOf, isRefusal, notInOrder } from './failures.js'
 import { breach } from './invariant.js'
 import type { PendingCommit } from './pending-commit.js'
 import { CommitStatistics } from './statistics.js'
 import { SyncFailure } from './sync-failure.js'
 import { Syncs } from './syncs.js'
-import type { Cut, Watermarks } from './watermarks.js'
+import type { Truncation, Watermarks } from './watermarks.js'
 import { isTask, type Task, type Work, writtenTogether } from './work.js'
 import { WorkQueue } from './work-queue.js'
 
-export interface CommitterParts {
+export interface CommitterConfig {
   store: SegmentStore
   clock: Clock
   sync: SyncPolicy
@@ -35,7 +34,7 @@ export interface CommitterParts {
   resumeRetryMs: number
   logger: Logger
   slowSyncMs: number
-  announcer: Announcer
+  publisher: EventPublisher
   marks: Watermarks
   /** Called when a commit counts, before its waiters are told. `start` is its offset in the active segment. */
   onCommitted: (commit: PendingCommit, start: number) => void
@@ -55,15 +54,15 @@ export interface CommitterParts {
  */
 export class Committer {
   readonly store: SegmentStore
-  readonly #parts: CommitterParts
+  readonly #config: CommitterConfig
   readonly #marks: Watermarks
   readonly #queue = new WorkQueue()
-  #admission!: Admission
+  #builder!: CommitBuilder
   #status: Exclude<LogStatus, 'paused'> = 'open'
   /** Why the log has failed. */
   #error: WalError | undefined
   /** What waits for space. */
-  readonly #hold: Hold
+  readonly #hold: DiskFullStall
   #running = false
   #scheduled = false
   /** Something is under way on disk. */
@@ -76,28 +75,28 @@ export class Committer {
   #closing: Promise<void> | undefined
   readonly statistics = new CommitStatistics()
 
-  constructor(parts: CommitterParts) {
-    this.#parts = parts
-    this.#marks = parts.marks
-    this.store = parts.store
-    this.backlog = new Backlog(parts.highWaterMark, () => parts.announcer.announce('drain'))
+  constructor(config: CommitterConfig) {
+    this.#config = config
+    this.#marks = config.marks
+    this.store = config.store
+    this.backlog = new Backlog(config.highWaterMark, () => config.publisher.publishEvent('drain'))
     this.#syncs = new Syncs({
-      ...parts,
+      ...config,
       statistics: this.statistics,
       isOpen: () => this.#status === 'open',
       onFailure: error => this.#fail(error, 'syncing'),
     })
-    parts.store.own.onLost = error => this.#fail(error, 'writing')
+    config.store.own.onLost = error => this.#fail(error, 'writing')
     this.#writer = new CommitWriter({
-      ...{ store: parts.store, syncs: this.#syncs, rotate: () => this.rotate() },
-      rotateLater: () => this.#admission.rotate(),
+      ...{ store: config.store, syncs: this.#syncs, rotate: () => this.rotate() },
+      rotateLater: () => this.#builder.rotate(),
     })
-    this.#hold = new Hold({ ...parts, directory: parts.store.directory, tryAgain: () => void this.#run() })
+    this.#hold = new DiskFullStall({ ...config, directory: config.store.directory, tryAgain: () => void this.#run() })
   }
 
   /** The two know each other: the admission lays out what the committer writes. */
-  attach(admission: Admission): void {
-    this.#admission = admission
+  attach(builder: CommitBuilder): void {
+    this.#builder = builder
   }
 
   get status(): LogStatus {
@@ -141,12 +140,12 @@ export class Committer {
     // Done with the next commit, or now where nobody asks for one.
     if (mustWait && this.#queue.isEmpty) this.between(() => this.#writer.makeReady()).catch(() => undefined)
     this.#wasInTheWay = true
-    throw commitUnderWay(this.store.directory)
+    throw commitInProgress(this.store.directory)
   }
 
   /** Commits all that is accepted, blocking, while the log is at rest: see commit-now.ts. */
   commitNow(own: OwnCommit): void {
-    const { store, sync } = this.#parts
+    const { store, sync } = this.#config
     this.#isAtWork = this.#wasInTheWay = true
     try {
       commitNow(own, {
@@ -187,7 +186,7 @@ export class Committer {
 
   #add(run: () => Promise<void>, how: Parameters<WorkQueue['add']>[1]): Promise<void> {
     if (this.#status === 'closed' || this.#status === 'failed') return Promise.reject(this.#refusal())
-    this.#admission.cut()
+    this.#builder.cut()
     const done = this.#queue.add(run, how)
     this.#schedule()
     return done
@@ -223,8 +222,8 @@ export class Committer {
     this.#marks.synced(this.#marks.writtenIndex)
     if (rotated === undefined) return undefined
     this.statistics.rotated()
-    this.#parts.onSealed(rotated.sealed)
-    this.#parts.announcer.announce('rotate', { sealed: rotated.sealed.info(), opened: rotated.opened.info() })
+    this.#config.onSealed(rotated.sealed)
+    this.#config.publisher.publishEvent('rotate', { sealed: rotated.sealed.info(), opened: rotated.opened.info() })
     return rotated
   }
 
@@ -234,7 +233,7 @@ export class Committer {
    * accepted before is still written, so that `run`, in its turn, finds the log as the cut was judged by; until then the watermarks
    * hold everybody below the cut, though the files reach beyond. Once `run` is done files and watermarks agree again.
    */
-  takeBack(cut: Cut, kept: number, run: () => Promise<void>): Promise<void> {
+  takeBack(cut: Truncation, kept: number, run: () => Promise<void>): Promise<void> {
     const reason = new WalError('WAL_TRUNCATED', `The entries above ${kept} were removed by truncateAfter or reset.`, {
       lost: 'after',
       firstIndex: kept + 1,
@@ -250,10 +249,10 @@ export class Committer {
       })
       this.#marks.cutDone(cut)
       // A reset ends further on than the log did: what waits for those indexes may go on.
-      this.#parts.onChange()
+      this.#config.onChange()
     })
-    this.#admission.restart()
-    this.#parts.onChange()
+    this.#builder.restart()
+    this.#config.onChange()
     return done
   }
 
@@ -292,7 +291,7 @@ export class Committer {
       this.#isAtWork = false
       if (outcome === 'done') this.#queue.done(work)
       // Those who were just told may append at once: let them join the commit that is filling.
-      if (this.#queue.head !== undefined && this.#queue.head === this.#admission.filling) await nextTurn()
+      if (this.#queue.head !== undefined && this.#queue.head === this.#builder.filling) await nextTurn()
     }
     this.#running = false
   }
@@ -330,8 +329,8 @@ export class Committer {
    * before, and no space leaves the commit at the head for the next try.
    */
   async #commit(head: PendingCommit): Promise<'done' | 'paused'> {
-    if (head === this.#admission.filling) this.#admission.cut()
-    const commits = writtenTogether(head, this.#queue.works, this.#admission.filling)
+    if (head === this.#builder.filling) this.#builder.cut()
+    const commits = writtenTogether(head, this.#queue.works, this.#builder.filling)
     for (const commit of commits) commit.isUnderWay = true
     const ends = await this.#write(commits)
     for (const commit of commits) commit.isUnderWay = false
@@ -371,7 +370,7 @@ export class Committer {
       return 'failed'
     }
     try {
-      const syncing = this.#parts.sync.kind === 'always' ? this.#syncs.upTo(ends.at(-1)!.offset) : undefined
+      const syncing = this.#config.sync.kind === 'always' ? this.#syncs.upTo(ends.at(-1)!.offset) : undefined
       if (syncing !== undefined) await syncing
       if (this.store.own.isDue) await this.store.own.assert()
     } catch (error) {
@@ -393,17 +392,18 @@ export class Committer {
     const lastIndex = this.#marks.committed(firstIndex, commit.lastIndex)
     this.#resumed()
     this.store.own.lookLater()
-    if (this.#parts.sync.kind === 'always') this.#syncs.reached(commit.lastIndex, this.#queue.works.at(-1) !== commit)
-    else if (this.#parts.sync.kind === 'interval') this.#syncs.later(this.#parts.sync.intervalMs)
+    if (this.#config.sync.kind === 'always') this.#syncs.reached(commit.lastIndex, this.#queue.works.at(-1) !== commit)
+    else if (this.#config.sync.kind === 'interval') this.#syncs.later(this.#config.sync.intervalMs)
     this.backlog.remove(bytes, commit.count)
-    const durationMs = this.#parts.clock.monotonic() - commit.acceptedAt
+    const durationMs = this.#config.clock.monotonic() - commit.acceptedAt
     this.statistics.committed(commit.count, bytes, durationMs)
-    this.#parts.onCommitted(commit, start)
+    this.#config.onCommitted(commit, start)
     commit.release()
     commit.resolve()
     if (!this.#hold.isHeld) this.backlog.settle()
-    this.#parts.onChange()
-    if (lastIndex >= firstIndex) this.#parts.announcer.announce('commit', { firstIndex, lastIndex, bytes, durationMs })
+    this.#config.onChange()
+    if (lastIndex >= firstIndex)
+      this.#config.publisher.publishEvent('commit', { firstIndex, lastIndex, bytes, durationMs })
   }
 
   // ---- trouble
@@ -428,7 +428,7 @@ export class Committer {
   #resumed(): void {
     if (!this.#hold.isHeld) return
     this.#hold.release()
-    if (this.#status === 'open') this.#parts.announcer.announce('resume')
+    if (this.#status === 'open') this.#config.publisher.publishEvent('resume')
     this.backlog.settle()
   }
 
@@ -443,14 +443,14 @@ export class Committer {
     const failure = failureOf(error, doing, this.store.directory)
     this.#error = failure
     this.#status = 'failed'
-    this.#admission.cut()
+    this.#builder.cut()
     this.#marks.failed()
     this.#hold.end(failure)
     this.backlog.clear()
     this.#queue.rejectAll(failure)
     this.backlog.rejectWaiters(failure)
-    this.#parts.announcer.announce('fail', { error: failure })
-    this.#parts.onChange()
+    this.#config.publisher.publishEvent('fail', { error: failure })
+    this.#config.onChange()
     return failure
   }
 
@@ -482,7 +482,7 @@ export class Committer {
     if (isClean) await this.store.publishMark(this.#marks.syncedIndex, 'now')
     const inOrder = await this.#letGo(isClean)
     this.#status = 'closed'
-    this.#parts.onChange()
+    this.#config.onChange()
     // A pause was heard of long ago; that the last entries found no space nobody could know.
     const told = error?.code === 'WAL_NO_SPACE' && status === 'paused' ? undefined : error
     if (told !== undefined || inOrder !== undefined) throw told ?? inOrder
@@ -524,7 +524,7 @@ export class Committer {
 
   /** What a log holds that nobody can store any more: those who wait are told. */
   #giveUpHeld(error: WalError): void {
-    this.#admission.cut()
+    this.#builder.cut()
     this.#marks.giveUp()
     this.#hold.end(error)
     this.backlog.clear()

@@ -1,14 +1,14 @@
 import { WalError } from '../../core/errors.js'
 import type { Logger } from '../../core/types.js'
 import type { Clock } from '../../util/clock.js'
-import type { Announcer } from '../event-publisher.js'
+import type { EventPublisher } from '../event-publisher.js'
 import { type Deferred, deferred } from './deferred.js'
 
-export interface HoldParts {
+export interface DiskFullStallConfig {
   directory: string
   clock: Clock
   logger: Logger
-  announcer: Announcer
+  publisher: EventPublisher
   /** How long after a pause the first try is made by itself; 0: never. */
   resumeRetryMs: number
   /** Lets the queue try its head once more. */
@@ -24,17 +24,17 @@ const LOGGED_TRIES = 10
  * What a log that has no space waits for: says whether its queue may go on, counts the tries, tells the world of those that fail, and
  * makes one by itself now and then.
  */
-export class Hold {
-  readonly #parts: HoldParts
+export class DiskFullStall {
+  readonly #config: DiskFullStallConfig
   #error: WalError | undefined
   #try: Deferred<void> | undefined
   #attempt = 0
   #cancelRetry: (() => void) | undefined
   #retries: boolean
 
-  constructor(parts: HoldParts) {
-    this.#parts = parts
-    this.#retries = parts.resumeRetryMs > 0
+  constructor(config: DiskFullStallConfig) {
+    this.#config = config
+    this.#retries = config.resumeRetryMs > 0
   }
 
   /** The head of the queue was refused and is not written yet. */
@@ -53,12 +53,12 @@ export class Hold {
 
   /** The head of the queue found no space. Returns the error for those who ask. */
   refuse(cause: unknown, entries: number): WalError {
-    const { directory, announcer, logger } = this.#parts
+    const { directory, publisher, logger } = this.#config
     const message = `There is no space for ${directory}; ${entries} entries wait in memory. Free some, then call resume().`
     const error = new WalError('WAL_NO_SPACE', message, { cause })
     const attempt = this.#error === undefined ? 0 : ++this.#attempt
     this.#error = error
-    announcer.announce('pause', { error, attempt })
+    publisher.publishEvent('pause', { error, attempt })
     if (attempt % LOGGED_TRIES === 0) logger.warn({ directory, error, attempt }, 'the log is paused: there is no space')
     this.#settleTry(error)
     this.#retryLater()
@@ -70,7 +70,7 @@ export class Hold {
     if (this.#error === undefined) return Promise.resolve()
     this.#try ??= deferred()
     const { promise } = this.#try
-    this.#parts.tryAgain()
+    this.#config.tryAgain()
     return promise
   }
 
@@ -105,7 +105,7 @@ export class Hold {
   /** What is held is waited for by those who appended it, so the process lives on until it is written. */
   #retryLater(): void {
     if (!this.#retries) return
-    const { clock, resumeRetryMs } = this.#parts
+    const { clock, resumeRetryMs } = this.#config
     const longest = Math.max(LONGEST_RETRY_MS, resumeRetryMs)
     const delayMs = Math.min(longest, resumeRetryMs * 2 ** this.#attempt)
     // A failed try is told by its event; nobody waits for this one.

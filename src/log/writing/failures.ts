@@ -1,10 +1,10 @@
 import { reasonOf, WalError } from '../../core/errors.js'
-import { isBreach } from './invariant.js'
+import { isInvariantViolation } from './invariant.js'
 import { isFailure, SyncFailure } from './sync-failure.js'
 
 /** What everybody gets once a call failed while the log was `doing` something. */
 export function failureOf(error: unknown, doing: string, directory: string): WalError {
-  if (isBreach(error)) return error
+  if (isInvariantViolation(error)) return error
   const cause = error instanceof SyncFailure ? error.cause : error
   if (isFailure(cause)) return cause
   const message = `${reasonOf(cause)} while ${doing} in ${directory}. Which of the last entries were stored is unknown: close the log, open it again and look at lastIndex.`
@@ -13,7 +13,7 @@ export function failureOf(error: unknown, doing: string, directory: string): Wal
 
 /** An error that says that something was refused, with nothing changed; every other one leaves a write or a sync in doubt. */
 export function isRefusal(error: unknown): error is WalError {
-  return error instanceof WalError && !isBreach(error) && !isFailure(error)
+  return error instanceof WalError && !isInvariantViolation(error) && !isFailure(error)
 }
 
 /** Everything acknowledged is durable; only the note that the log ended in order found no space. The next opening does without. */

@@ -1,21 +1,21 @@
 import type { Logger } from '../../core/types.js'
-import { type Course, followed, waitedFor } from '../../file-system/io-task.js'
+import { asyncOnly, type IoTask, runAsync } from '../../file-system/io-task.js'
 import { PublishDeclined } from '../../segments/writing/publish.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
 import type { Clock } from '../../util/clock.js'
-import type { Announcer } from '../event-publisher.js'
-import { isBreach } from './invariant.js'
+import type { EventPublisher } from '../event-publisher.js'
+import { isInvariantViolation } from './invariant.js'
 import type { CommitStatistics } from './statistics.js'
 import { SyncFailure } from './sync-failure.js'
 import type { Watermarks } from './watermarks.js'
 
-export interface SyncsParts {
+export interface SyncsConfig {
   store: SegmentStore
   clock: Clock
   logger: Logger
   /** From here on the logger is warned of a sync. */
   slowSyncMs: number
-  announcer: Announcer
+  publisher: EventPublisher
   marks: Watermarks
   statistics: CommitStatistics
   /** Whether a sync in the background still has a log to serve. */
@@ -26,14 +26,14 @@ export interface SyncsParts {
 
 /** The syncs of a log: measured, told of, and with a policy of intervals run beside the commits. */
 export class Syncs {
-  readonly #parts: SyncsParts
+  readonly #config: SyncsConfig
   #cancelTimer: (() => void) | undefined
   #background: Promise<void> | undefined
   /** An interval is over: what is committed by now is to be synced. */
   #isDue = false
 
-  constructor(parts: SyncsParts) {
-    this.#parts = parts
+  constructor(config: SyncsConfig) {
+    this.#config = config
   }
 
   /** Resolves once no sync runs beside the commits: what must not overlap with one waits for this. */
@@ -43,7 +43,7 @@ export class Syncs {
 
   /** Everything up to `index` is on stable storage. `isBusy`: more is on its way there. */
   reached(index: number, isBusy = false): void {
-    const { marks, store } = this.#parts
+    const { marks, store } = this.#config
     if (index <= marks.syncedIndex) return
     marks.synced(index)
     void store.publishMark(index, isBusy ? 'later' : 'soon')
@@ -51,20 +51,20 @@ export class Syncs {
 
   /** Syncs what is committed. `forced`: looks at the log's files before anybody is told, however long ago that was done. */
   async run({ forced } = { forced: false }): Promise<void> {
-    const index = this.#parts.marks.writtenIndex
-    await this.timed(() => this.#parts.store.sync())
-    if (forced || this.#parts.store.own.isDue) await this.#parts.store.own.assert()
+    const index = this.#config.marks.writtenIndex
+    await this.timed(() => this.#config.store.sync())
+    if (forced || this.#config.store.own.isDue) await this.#config.store.own.assert()
     this.reached(index)
   }
 
   /** Runs a call that syncs. Throws SyncFailure, PublishDeclined, or the breach of a rule. */
   timed<T>(call: () => Promise<T>): Promise<T> {
-    return followed(this.timing(waitedFor(call)))
+    return runAsync(this.timing(asyncOnly(call)))
   }
 
   /** `timed`, for either way of making the calls. */
-  *timing<T>(course: Course<T>): Course<T> {
-    const { clock, store, logger, slowSyncMs } = this.#parts
+  *timing<T>(course: IoTask<T>): IoTask<T> {
+    const { clock, store, logger, slowSyncMs } = this.#config
     const before = clock.monotonic()
     try {
       const result = yield* course
@@ -74,26 +74,26 @@ export class Syncs {
         logger.warn({ directory: store.directory, durationMs, slowSyncMs }, 'a sync was slow')
       return result
     } catch (error) {
-      throw error instanceof PublishDeclined || isBreach(error) ? error : new SyncFailure(error)
+      throw error instanceof PublishDeclined || isInvariantViolation(error) ? error : new SyncFailure(error)
     }
   }
 
   /** Makes durable what is written up to here. Undefined: the write has done that already. */
   upTo(writtenEnd: number): Promise<void> | undefined {
-    const { store } = this.#parts
-    if (store.io !== 'direct') return followed(this.timing(store.syncing(writtenEnd)))
+    const { store } = this.#config
+    if (store.io !== 'direct') return runAsync(this.timing(store.syncing(writtenEnd)))
     this.#took(0)
     return undefined
   }
 
   #took(durationMs: number): void {
-    this.#parts.statistics.synced(durationMs)
-    this.#parts.announcer.publish('sync', { durationMs })
+    this.#config.statistics.synced(durationMs)
+    this.#config.publisher.publish('sync', { durationMs })
   }
 
   /** One sync in the background, within the interval. */
   later(intervalMs: number): void {
-    this.#cancelTimer ??= this.#parts.clock.setTimer(() => {
+    this.#cancelTimer ??= this.#config.clock.setTimer(() => {
       this.#cancelTimer = undefined
       this.#isDue = true
       this.#background ??= this.#inBackground()
@@ -107,12 +107,12 @@ export class Syncs {
   async #inBackground(): Promise<void> {
     try {
       // Once more where a sync took longer than the interval: it does not know of what was written meanwhile.
-      while (this.#isDue && this.#parts.isOpen()) {
+      while (this.#isDue && this.#config.isOpen()) {
         this.#isDue = false
         await this.run()
       }
     } catch (error) {
-      this.#parts.onFailure(error)
+      this.#config.onFailure(error)
     } finally {
       this.#background = undefined
     }

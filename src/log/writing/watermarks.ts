@@ -1,7 +1,7 @@
 import { breach } from './invariant.js'
 
 /** A cut of the log that was asked for and is not done yet. */
-export type Cut =
+export type Truncation =
   /** `index` becomes the first one. */
   | { side: 'before'; index: number }
   /** `index` becomes the last one. */
@@ -22,7 +22,7 @@ export class Watermarks {
   #committed: number
   #durable: number
   /** In the order in which they will be done. */
-  #cuts: readonly Cut[] = []
+  #cuts: readonly Truncation[] = []
 
   constructor(directory: string, end: number, firstStored: () => number) {
     this.#directory = directory
@@ -108,23 +108,23 @@ export class Watermarks {
   }
 
   /** Notes a cut that is done behind everything asked for so far; from now on the log ends with it. */
-  plan(cut: Cut): void {
+  plan(cut: Truncation): void {
     this.#cuts = [...this.#cuts, cut]
     if (cut.side !== 'before') this.#last = cut.side === 'reset' ? cut.index - 1 : cut.index
   }
 
   /** Notes a cut from the front that begins at once, ahead of everything asked for. */
-  begin(cut: Cut & { side: 'before' }): void {
+  begin(cut: Truncation & { side: 'before' }): void {
     this.#cuts = [cut, ...this.#cuts]
   }
 
   /** The cut is done on disk, or will never be. */
-  settle(cut: Cut): void {
+  settle(cut: Truncation): void {
     this.#cuts = this.#cuts.filter(other => other !== cut)
   }
 
   /** The log's files end at the cut now. */
-  cutDone(cut: Cut): void {
+  cutDone(cut: Truncation): void {
     this.settle(cut)
     this.#committed = this.#durable = cut.side === 'reset' ? cut.index - 1 : cut.index
   }

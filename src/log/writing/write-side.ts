@@ -1,10 +1,10 @@
 import {
-  beginBrief,
-  encodeBriefly,
+  acquireScratch,
   encodeData,
-  encodeToKeep,
-  endBrief,
-  storesAsGiven,
+  encodeOwned,
+  encodeToScratch,
+  isPassThrough,
+  releaseScratch,
 } from '../../codec/encodings/encoding.js'
 import type { AcceptBatchOptions, AcceptOptions, LogStatus } from '../../core/backend.js'
 import type { WalError } from '../../core/errors.js'
@@ -17,23 +17,23 @@ import { wasRefusedSpace } from '../../segments/writing/reserve.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
 import type { Clock } from '../../util/clock.js'
 import { setImmediate } from '../../util/timers.js'
-import type { Announcer } from '../event-publisher.js'
-import { assertCut, assertExpected } from '../reading/errors.js'
+import type { EventPublisher } from '../event-publisher.js'
+import { assertCanTruncate, assertExpected } from '../reading/errors.js'
 import { rotateWherePossible } from '../rotation.js'
 import type { Backlog } from './backlog.js'
-import type { Admission } from './commit-builder.js'
+import type { CommitBuilder } from './commit-builder.js'
 import type { OwnCommit } from './commit-now.js'
 import { Committer } from './committer.js'
-import { isBreach } from './invariant.js'
+import { isInvariantViolation } from './invariant.js'
 import { openAdmission } from './open-admission.js'
 import type { PendingCommit } from './pending-commit.js'
 import { statsOf } from './stats-of.js'
-import { type Cut, Watermarks } from './watermarks.js'
+import { type Truncation, Watermarks } from './watermarks.js'
 
-export interface WriteSideParts<In> {
+export interface WriteSideConfig<In> {
   store: SegmentStore
   clock: Clock
-  announcer: Announcer
+  publisher: EventPublisher
   encoding: Encoding<In, unknown>
   options: ResolvedOptions<never, unknown>
   tuning: Pick<Sizes, 'commitMaxBytes'>
@@ -63,21 +63,21 @@ export class WriteSide<In> {
   readonly #storesAsGiven: (data: unknown) => data is Uint8Array
   readonly #marks: Watermarks
   readonly #committer: Committer
-  readonly #admission: Admission
+  readonly #builder: CommitBuilder
   #rotatesSoon = false
 
-  constructor({ encoding, options, tuning, ...parts }: WriteSideParts<In>) {
-    const { store, clock } = parts
+  constructor({ encoding, options, tuning, ...config }: WriteSideConfig<In>) {
+    const { store, clock } = config
     this.#store = store
     this.#encoding = encoding
-    this.#storesAsGiven = storesAsGiven(encoding)
+    this.#storesAsGiven = isPassThrough(encoding)
     const { sync, highWaterMark, resumeRetryMs, slowSyncMs, logger } = options
     this.#marks = new Watermarks(store.directory, store.active.lastIndex, () => store.firstIndex)
     const marks = this.#marks
-    this.#committer = new Committer({ ...parts, marks, sync, highWaterMark, resumeRetryMs, slowSyncMs, logger })
+    this.#committer = new Committer({ ...config, marks, sync, highWaterMark, resumeRetryMs, slowSyncMs, logger })
     const onOpen = (commit: PendingCommit) => this.#committer.enqueue(commit)
-    this.#admission = openAdmission(store, clock, { ...options, ...tuning }, { marks, onOpen })
-    this.#committer.attach(this.#admission)
+    this.#builder = openAdmission(store, clock, { ...options, ...tuning }, { marks, onOpen })
+    this.#committer.attach(this.#builder)
   }
 
   // ---- where the log stands
@@ -127,7 +127,7 @@ export class WriteSide<In> {
 
   encode(data: In, headers?: EntryOptions['headers']): Uint8Array {
     const payload = encodeData(this.#encoding, data)
-    this.#admission.assertEntryFits(payload, this.#admission.headersText(headers))
+    this.#builder.assertEntryFits(payload, this.#builder.headersText(headers))
     // Not slice(): that of a Buffer is a view of the caller's memory.
     return new Uint8Array(payload)
   }
@@ -151,16 +151,16 @@ export class WriteSide<In> {
   appendSync(data: In, options?: AcceptOptions): number {
     const own = this.#acceptAlone(data, options)
     this.#committer.commitNow(own)
-    if (this.#admission.isOverfull) this.#rotateSoon()
+    if (this.#builder.isOverfull) this.#rotateSoon()
     return own.commit.firstIndex
   }
 
   #acceptAlone(data: In, options: AcceptOptions | undefined): OwnCommit {
-    beginBrief()
+    acquireScratch()
     try {
       const payload = this.#encodeOne(data, options)
       this.#committer.assertAtRest()
-      const { commit, takeBack } = this.#admission.alone(payload, options)
+      const { commit, takeBack } = this.#builder.alone(payload, options)
       const { bytes } = commit
       this.#committer.backlog.add(bytes, 1)
       return {
@@ -173,7 +173,7 @@ export class WriteSide<In> {
     } catch (error) {
       throw this.#broken(error)
     } finally {
-      endBrief()
+      releaseScratch()
     }
   }
 
@@ -184,7 +184,7 @@ export class WriteSide<In> {
     setImmediate(() => {
       this.#rotatesSoon = false
       // Where no segment can be had now, a later commit tries again.
-      if (this.status === 'open' && this.#admission.isOverfull) this.rotate().catch(() => undefined)
+      if (this.status === 'open' && this.#builder.isOverfull) this.rotate().catch(() => undefined)
     })
   }
 
@@ -210,7 +210,7 @@ export class WriteSide<In> {
 
   #encodeOne(data: In, options: AcceptOptions | undefined): Uint8Array {
     this.#committer.assertAccepting()
-    const payload = encodeBriefly(this.#encoding, data)
+    const payload = encodeToScratch(this.#encoding, data)
     // The encoder is the user's code: it may have appended, or closed the log.
     this.#committer.assertAccepting()
     if (options?.expectedLastIndex !== undefined) assertExpected(options.expectedLastIndex, this.lastIndex)
@@ -223,19 +223,19 @@ export class WriteSide<In> {
       this.#committer.assertAccepting()
       return this.#layOut(data, undefined)
     }
-    beginBrief()
+    acquireScratch()
     try {
       return this.#layOut(this.#encodeOne(data, options), options)
     } finally {
-      endBrief()
+      releaseScratch()
     }
   }
 
   #layOut(payload: Uint8Array, options: AcceptOptions | undefined): PendingCommit {
     try {
-      const before = this.#admission.filling
+      const before = this.#builder.filling
       const end = before?.end
-      const commit = this.#admission.one(payload, options)
+      const commit = this.#builder.one(payload, options)
       this.#committer.backlog.add(commit.end - (commit === before ? end! : commit.start), 1)
       return commit
     } catch (error) {
@@ -253,10 +253,10 @@ export class WriteSide<In> {
     const firstIndex = this.#marks.lastIndex + 1
     const count = payloads.length
     if (count === 0) return { range: { firstIndex, lastIndex: firstIndex - 1, count: 0 } }
-    const before = this.#admission.filling
+    const before = this.#builder.filling
     const end = before?.end
     try {
-      const commit = this.#admission.batch(payloads, options, given.transactionId)
+      const commit = this.#builder.batch(payloads, options, given.transactionId)
       this.#committer.backlog.add(commit.end - (commit === before ? end! : commit.start), count)
       return { commit, range: { firstIndex, lastIndex: this.#marks.lastIndex, count } }
     } catch (error) {
@@ -266,7 +266,7 @@ export class WriteSide<In> {
 
   /** A rule of our own that accepting found broken fails the log. */
   #broken(error: unknown): unknown {
-    return isBreach(error) ? this.#committer.fail(error, 'accepting') : error
+    return isInvariantViolation(error) ? this.#committer.fail(error, 'accepting') : error
   }
 
   /** All data are encoded before anything is accepted: one that cannot be refuses the whole batch. */
@@ -274,8 +274,8 @@ export class WriteSide<In> {
     this.#committer.assertAccepting()
     const payloads: Uint8Array[] = []
     for (const { data } of entries) {
-      const payload = this.#storesAsGiven(data) ? data : encodeToKeep(this.#encoding, data)
-      this.#admission.assertEntryFits(payload)
+      const payload = this.#storesAsGiven(data) ? data : encodeOwned(this.#encoding, data)
+      this.#builder.assertEntryFits(payload)
       payloads.push(payload)
     }
     return payloads
@@ -330,9 +330,9 @@ export class WriteSide<In> {
     this.#committer.assertAccepting()
     let sealed: Segment | undefined
     const done = this.#committer.between(async () => {
-      sealed = await rotateWherePossible(this.#committer, this.#admission)
+      sealed = await rotateWherePossible(this.#committer, this.#builder)
     })
-    this.#admission.startedSegment()
+    this.#builder.startedSegment()
     await done
     return sealed
   }
@@ -347,7 +347,7 @@ export class WriteSide<In> {
     const isPaused = this.status === 'paused'
     if (!isPaused) this.#committer.assertAccepting()
     const planned = this.#plannedRange()
-    assertCut('truncateBefore', index, planned, index <= planned.lastIndex + 1)
+    assertCanTruncate('truncateBefore', index, planned, index <= planned.lastIndex + 1)
     if (!isPaused) return this.#raiseInTurn(index, onDone)
     const written = this.#marks.committedIndex + 1
     if (index <= written) return this.#raiseAtOnce(index, onDone)
@@ -360,7 +360,7 @@ export class WriteSide<In> {
   }
 
   #raiseInTurn(index: number, onDone: (removed: readonly Segment[]) => void): Promise<void> {
-    const cut: Cut = { side: 'before', index }
+    const cut: Truncation = { side: 'before', index }
     this.#marks.plan(cut)
     const mayOvertake = () => index <= this.#marks.committedIndex + 1
     return this.#committer.between(() => this.#raise(index, onDone), mayOvertake).finally(() => this.#marks.settle(cut))
@@ -416,18 +416,22 @@ export class WriteSide<In> {
     this.#committer.assertAccepting()
     const planned = this.#plannedRange()
     const { firstIndex, lastIndex } = planned
-    assertCut('truncateAfter', index, planned, index <= lastIndex && index >= firstIndex - 1)
+    assertCanTruncate('truncateAfter', index, planned, index <= lastIndex && index >= firstIndex - 1)
     if (index === lastIndex) return this.#committer.between(() => Promise.resolve())
     await this.#takeBack({ side: 'after', index }, () => this.#store.truncateAfter(index), takeBack)
   }
 
   async reset(nextIndex: number, takeBack: TakeBack): Promise<void> {
     this.#committer.assertAccepting()
-    assertCut('reset', nextIndex, this.#plannedRange(), nextIndex >= 1)
+    assertCanTruncate('reset', nextIndex, this.#plannedRange(), nextIndex >= 1)
     await this.#takeBack({ side: 'reset', index: nextIndex }, () => this.#store.reset(nextIndex), takeBack)
   }
 
-  async #takeBack(cut: Cut, run: () => Promise<Segment[]>, { termOf, onPlanned, onDone }: TakeBack): Promise<void> {
+  async #takeBack(
+    cut: Truncation,
+    run: () => Promise<Segment[]>,
+    { termOf, onPlanned, onDone }: TakeBack,
+  ): Promise<void> {
     const isReset = cut.side === 'reset'
     const lastIndex = isReset ? cut.index - 1 : cut.index
     const kept = isReset ? 0 : lastIndex
@@ -437,7 +441,7 @@ export class WriteSide<In> {
       onDone(removed, lastIndex)
       await this.#store.publishMark(lastIndex, 'now')
     })
-    const settleTerm = this.#admission.readLastTerm(() => termOf(kept))
+    const settleTerm = this.#builder.readLastTerm(() => termOf(kept))
     onPlanned(lastIndex, kept)
     await done
   }

@@ -7,13 +7,13 @@ import { isMissing } from '../../file-system/errno.js'
 import { readFully, writeFully } from '../../file-system/transfer.js'
 import { TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { File, FileSystem } from '../../file-system/types.js'
-import { floorAt } from '../model/ends.js'
+import { recoveryPointAt } from '../model/ends.js'
 import { CONSUMERS_NAME, MANIFEST_NAME } from '../model/name.js'
-import { emptyEnd, type Segment, type SegmentEnd } from '../model/segment.js'
 import type { StoreSnapshot } from '../model/segment.js'
+import { emptyEnd, type Segment, type SegmentEnd } from '../model/segment.js'
 import { walkToIndex } from '../reading/scan.js'
 import { drive } from '../reading/window.js'
-import { Draft } from './staging-directory.js'
+import { StagingDirectory } from './staging-directory.js'
 
 export interface BackupJob {
   fs: FileSystem
@@ -43,7 +43,7 @@ export interface BackupContent {
 export async function writeBackup(job: BackupJob): Promise<BackupContent> {
   const { fs, target } = job
   await assertVacant(fs, target)
-  const draft = await Draft.begin(fs, target, { what: 'backup', refusal: 'WAL_IO' })
+  const draft = await StagingDirectory.begin(fs, target, { what: 'backup', refusal: 'WAL_IO' })
   try {
     await copyCheckpoints(job, draft.path)
     const snapshot = await job.takeSnapshot()
@@ -114,8 +114,14 @@ class SegmentTransfer {
       else await this.#copy(segment, segment.end.offset)
     }
     await this.#copy(active, end.offset)
-    const floor = floorAt(active.id, end)
-    const content = encodeManifest({ ...manifest, newestId: active.id, floor, closed: true, backup: true })
+    const recoveryPoint = recoveryPointAt(active.id, end)
+    const content = encodeManifest({
+      ...manifest,
+      newestId: active.id,
+      recoveryPoint,
+      closed: true,
+      backup: true,
+    })
     const file = await TwoSlotFile.publish(fs, `${this.#temporary}/${MANIFEST_NAME}`, MANIFEST_MAGIC, content)
     await file.close()
     const copiedSegments = segments.length - linkedSegments

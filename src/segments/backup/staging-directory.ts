@@ -7,15 +7,15 @@ import type { FileSystem } from '../../file-system/types.js'
 
 import {
   CONSUMERS_NAME,
-  DRAFT_NAME,
   LOCK_NAME,
   MANIFEST_NAME,
   NEW_MANIFEST_NAME,
   parseSegmentName,
+  STAGING_NAME,
 } from '../model/name.js'
 
 /** What a draft is made for. `refusal`: the code of the error when something else stands in its place. */
-export interface DraftPurpose {
+export interface StagingPurpose {
   what: 'backup' | 'repair' | 'restore'
   refusal: WalErrorCode
 }
@@ -29,14 +29,14 @@ const NOTE_BYTES = 1024
  * that note and cleared by the next one, and nothing is ever deleted for its name alone. A note that is left in a finished directory
  * says another name than the directory has, and goes with the first opening for write.
  */
-export class Draft {
+export class StagingDirectory {
   readonly path: string
   readonly #fs: FileSystem
   readonly #target: string
   readonly #note: string
-  readonly #purpose: DraftPurpose
+  readonly #purpose: StagingPurpose
 
-  private constructor(fs: FileSystem, target: string, purpose: DraftPurpose) {
+  private constructor(fs: FileSystem, target: string, purpose: StagingPurpose) {
     this.path = `${target}.tmp`
     this.#fs = fs
     this.#target = target
@@ -45,8 +45,8 @@ export class Draft {
   }
 
   /** Makes the directory, or clears what an interrupted run left. Throws, with nothing changed, where something else is in the way. */
-  static async begin(fs: FileSystem, target: string, purpose: DraftPurpose): Promise<Draft> {
-    const draft = new Draft(fs, target, purpose)
+  static async begin(fs: FileSystem, target: string, purpose: StagingPurpose): Promise<StagingDirectory> {
+    const draft = new StagingDirectory(fs, target, purpose)
     const found = await fs.stat(draft.path)
     if (found === undefined) await fs.createDirectory(draft.path)
     else if (found.kind !== 'directory') throw draft.#inTheWay('it is no directory')
@@ -62,7 +62,7 @@ export class Draft {
     if (!(await this.#isOwn())) throw this.#inTheWay('another process has begun anew in it')
     await fs.rename(this.path, this.#target)
     await fs.syncDirectory(dirname(this.#target))
-    await fs.unlink(`${this.#target}/${DRAFT_NAME}`)
+    await fs.unlink(`${this.#target}/${STAGING_NAME}`)
     await fs.syncDirectory(this.#target)
   }
 
@@ -88,7 +88,7 @@ export class Draft {
 
   /** That every name in the directory was put there by a run for the same target. */
   async #assertLeftOver(names: readonly string[]): Promise<void> {
-    const others = names.filter(name => name !== DRAFT_NAME)
+    const others = names.filter(name => name !== STAGING_NAME)
     // The note comes first and is synced: nothing else is there without it.
     if (others.length === 0) return
     const foreign = others.find(name => !isOurs(name))
@@ -110,16 +110,16 @@ export class Draft {
     const fs = this.#fs
     const consumers = `${this.path}/${CONSUMERS_NAME}`
     for (const name of names) {
-      if (name === DRAFT_NAME) continue
+      if (name === STAGING_NAME) continue
       if (name !== CONSUMERS_NAME) await fs.unlink(`${this.path}/${name}`)
       else for (const checkpoint of await fs.list(consumers)) await fs.unlink(`${consumers}/${checkpoint}`)
     }
     await fs.syncDirectory(this.path)
-    if (names.includes(DRAFT_NAME)) await fs.unlink(`${this.path}/${DRAFT_NAME}`)
+    if (names.includes(STAGING_NAME)) await fs.unlink(`${this.path}/${STAGING_NAME}`)
   }
 
   async #writeNote(): Promise<void> {
-    const file = await this.#fs.open(`${this.path}/${DRAFT_NAME}`, 'create')
+    const file = await this.#fs.open(`${this.path}/${STAGING_NAME}`, 'create')
     try {
       await writeFully(file, Buffer.from(this.#note), 0)
       await file.sync()
@@ -135,7 +135,7 @@ export class Draft {
 
   async #readNote(): Promise<string | undefined> {
     try {
-      const file = await this.#fs.open(`${this.path}/${DRAFT_NAME}`, 'read')
+      const file = await this.#fs.open(`${this.path}/${STAGING_NAME}`, 'read')
       const bytes = Buffer.alloc(NOTE_BYTES)
       const length = await readFully(file, bytes, bytes.length, 0).finally(() => file.close())
       return bytes.toString('utf8', 0, length)
@@ -152,7 +152,7 @@ export class Draft {
   }
 }
 
-function firstLine({ what }: DraftPurpose, target: string): string {
+function firstLine({ what }: StagingPurpose, target: string): string {
   return `walrus-wal: unfinished ${what} to ${basename(target)}`
 }
 

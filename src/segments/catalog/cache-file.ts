@@ -1,4 +1,4 @@
-import { createAnew } from '../../file-system/temp-file.js'
+import { createTempFile } from '../../file-system/temp-file.js'
 import { writeFully } from '../../file-system/transfer.js'
 import type { FileSystem } from '../../file-system/types.js'
 
@@ -14,7 +14,7 @@ export async function writeCache(
   const there = await fs.stat(path)
   // A rename would put it in the place of a link or a pipe.
   if (there !== undefined && there.kind !== 'file') throw new Error(`what is there under the name ${path} is no file`)
-  const file = await createAnew(fs, temporary)
+  const file = await createTempFile(fs, temporary)
   try {
     await writeFully(file, bytes, 0).finally(() => file.close())
     await fs.rename(file.path, path)

@@ -2,14 +2,14 @@ import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { Epoch } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import type { SegmentFile } from '../model/segment.js'
-import type { ListedSegment } from './lazy-segment.js'
+import type { LazySegment } from './lazy-segment.js'
 import { followLinks, type Links } from './links.js'
 
 export interface Chain extends Omit<Links, 'links'> {
   /** The segments the log consists of, oldest first; the last one is the newest. Empty only while a log is being created. */
   linked: SegmentFile[]
   /** Those in front of them that an inventory tells of; see known-chain.ts. */
-  older?: readonly ListedSegment[]
+  older?: readonly LazySegment[]
 }
 
 /**
@@ -45,7 +45,7 @@ export interface Claim {
 export function boundBy(
   claim: Claim,
   linked: readonly SegmentFile[],
-  older: readonly ListedSegment[] = [],
+  older: readonly LazySegment[] = [],
 ): { offset: number; lastIndex: number } {
   const newest = linked.at(-1)!
   let lastIndex = claim.index

@@ -1,10 +1,10 @@
 import { allocateMemory } from '../../codec/bytes/memory.js'
-import { Inventory, InventoryEncoder } from '../../codec/metadata/header-cache.js'
+import { HeaderCache, HeaderCacheEncoder } from '../../codec/metadata/header-cache.js'
 import type { Manifest } from '../../codec/metadata/manifest.js'
 import { readFully } from '../../file-system/transfer.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { nextTurn } from '../../util/timers.js'
-import { INVENTORY_NAME, NEW_INVENTORY_NAME } from '../model/name.js'
+import { HEADER_CACHE_NAME, NEW_HEADER_CACHE_NAME } from '../model/name.js'
 import type { Segment } from '../model/segment.js'
 import { writeCache } from './cache-file.js'
 
@@ -12,32 +12,32 @@ import { writeCache } from './cache-file.js'
 export const ITEMS_PER_TURN = 1024
 
 /** Writes the inventory of sealed segments. */
-export async function writeInventory(
+export async function writeHeaderCache(
   fs: FileSystem,
   directory: string,
   logId: string,
   sealed: readonly Segment[],
 ): Promise<void> {
-  const encoder = new InventoryEncoder(sealed.length)
+  const encoder = new HeaderCacheEncoder(sealed.length)
   for (const [i, segment] of sealed.entries()) {
     if (i > 0 && i % ITEMS_PER_TURN === 0) await nextTurn()
     encoder.add(segment)
   }
-  const names = { path: `${directory}/${INVENTORY_NAME}`, temporary: `${directory}/${NEW_INVENTORY_NAME}` }
+  const names = { path: `${directory}/${HEADER_CACHE_NAME}`, temporary: `${directory}/${NEW_HEADER_CACHE_NAME}` }
   await writeCache(fs, names, encoder.end(logId))
 }
 
 /** The inventory, where it is whole and of this log. Throws the errors of the file system. */
-export async function readInventory(
+export async function readHeaderCache(
   fs: FileSystem,
   directory: string,
   { logId, format }: Manifest,
-): Promise<Inventory | undefined> {
-  const file = await fs.open(`${directory}/${INVENTORY_NAME}`, 'read')
+): Promise<HeaderCache | undefined> {
+  const file = await fs.open(`${directory}/${HEADER_CACHE_NAME}`, 'read')
   try {
     const memory = allocateMemory(file.sizeAtOpening ?? (await file.size()))
     const read = await readFully(file, memory.bytes, memory.bytes.length, 0)
-    return read === memory.bytes.length ? Inventory.open(memory, logId, format) : undefined
+    return read === memory.bytes.length ? HeaderCache.open(memory, logId, format) : undefined
   } finally {
     await file.close()
   }

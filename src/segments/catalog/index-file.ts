@@ -6,8 +6,8 @@ import {
   INDEX_HEAD_BYTES,
   type IndexHead,
   type IndexSection,
-  type Places,
-  SECTION_PLACES,
+  SECTION_OFFSETS,
+  type SparseIndex,
 } from '../../codec/metadata/segment-index.js'
 import { sizes } from '../../core/tuning.js'
 import type { FileSystem } from '../../file-system/types.js'
@@ -17,7 +17,7 @@ import type { Walk } from '../reading/window.js'
 import { writeCache } from './cache-file.js'
 
 /** What the index of a sealed segment says of where its entries lie, out of a table of all of them. */
-export function placesOf(segment: Segment, table: EntryPositions, apartBytes: number): Places {
+export function sparseIndexOf(segment: Segment, table: EntryPositions, apartBytes: number): SparseIndex {
   const stride = strideOf(segment, apartBytes)
   const slots = new Int32Array(Math.ceil(table.count / stride))
   for (let i = 0; i < slots.length; i++) slots[i] = table.slots[i * stride]! & POSITION_MASK
@@ -40,7 +40,12 @@ function countOf({ lastIndex, firstIndex }: Segment): number {
 }
 
 /** Writes the index of a sealed segment. */
-export async function writeIndex(fs: FileSystem, directory: string, segment: Segment, places: Places): Promise<void> {
+export async function writeIndex(
+  fs: FileSystem,
+  directory: string,
+  segment: Segment,
+  places: SparseIndex,
+): Promise<void> {
   const { header, end } = segment
   const { logId, id: segmentId, firstIndex, salt } = header
   const { offset: endOffset, lastIndex, commitCrc } = end
@@ -52,12 +57,12 @@ export async function writeIndex(fs: FileSystem, directory: string, segment: Seg
  * Reads an index; undefined where it is not of this segment, of less than it holds, or damaged: then it is of no use. What it says is
  * checked no further: who looks for an entry sees whether it may lie there, and its own checksum tells whether it does.
  */
-export function* readIndex(segment: Segment): Walk<Places | undefined> {
+export function* readIndex(segment: Segment): Walk<SparseIndex | undefined> {
   const guess = 4 * Math.ceil(countOf(segment) / strideOf(segment, sizes.indexApartBytes))
   const first = yield { offset: 0, length: INDEX_HEAD_BYTES + guess }
   const head = decodeIndexHead(first.bytes.subarray(0, first.length))
   if (head === undefined || !isOf(head, segment)) return undefined
-  const section = head.sections.find(({ kind }) => kind === SECTION_PLACES)
+  const section = head.sections.find(({ kind }) => kind === SECTION_OFFSETS)
   if (section === undefined || !makesSense(head, section)) return undefined
   const isThere = section.offset + section.length <= first.length
   const window = isThere ? first : yield { offset: section.offset, length: section.length }

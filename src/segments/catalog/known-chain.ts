@@ -1,4 +1,4 @@
-import type { Inventory } from '../../codec/metadata/header-cache.js'
+import type { HeaderCache } from '../../codec/metadata/header-cache.js'
 import type { Manifest } from '../../codec/metadata/manifest.js'
 import { areSameHeaders } from '../../codec/metadata/segment-header.js'
 import type { Format } from '../../codec/record/format.js'
@@ -8,8 +8,8 @@ import { nextTurn } from '../../util/timers.js'
 import { KnownEpochs } from '../model/epoch.js'
 import type { Catalog } from '../model/name.js'
 import { buildChain, type Chain } from './chain.js'
-import { ITEMS_PER_TURN, readInventory } from './header-cache.js'
-import { ListedSegment } from './lazy-segment.js'
+import { ITEMS_PER_TURN, readHeaderCache } from './header-cache.js'
+import { LazySegment } from './lazy-segment.js'
 import { lowestIndexOf } from './links.js'
 import { readSegmentFiles } from './load.js'
 
@@ -48,7 +48,7 @@ export async function readChain(source: ChainSource): Promise<KnownChain> {
  */
 async function chainByInventory(source: ChainSource): Promise<KnownChain | undefined> {
   const { fs, directory, format, manifest, catalog } = source
-  const inventory = await readInventory(fs, directory, manifest)
+  const inventory = await readHeaderCache(fs, directory, manifest)
   if (inventory === undefined) return undefined
   const last = inventory.headerAt(inventory.count - 1)
   const at = catalog.segments.findLastIndex(({ id }) => id === last.id)
@@ -68,19 +68,19 @@ async function chainByInventory(source: ChainSource): Promise<KnownChain | undef
 /** The first `count` segments of the directory, by what the inventory says; undefined where it does not list each of them. */
 async function listedSegments(
   { directory, catalog, manifest }: ChainSource,
-  inventory: Inventory,
+  inventory: HeaderCache,
   count: number,
-): Promise<ListedSegment[] | undefined> {
+): Promise<LazySegment[] | undefined> {
   // What was removed at the front since is in the inventory still.
   const first = inventory.count - 1 - count
   const epochs = new KnownEpochs(manifest)
-  const segments: ListedSegment[] = []
+  const segments: LazySegment[] = []
   for (let i = 0; i < count; i++) {
     if (i > 0 && i % ITEMS_PER_TURN === 0) await nextTurn()
     const { name, id, firstIndex } = catalog.segments[i]!
     if (!inventory.has(first + i, id, firstIndex) || epochs.contradict(id, inventory.epochAt(first + i)))
       return undefined
-    segments.push(new ListedSegment(`${directory}/${name}`, inventory, first + i))
+    segments.push(new LazySegment(`${directory}/${name}`, inventory, first + i))
   }
   return segments
 }

@@ -1,33 +1,33 @@
 import { dirname } from 'node:path'
+import type { EntryPositions } from '../../codec/bytes/memory.js'
+import type { HeaderCache } from '../../codec/metadata/header-cache.js'
 import { areSameHeaders } from '../../codec/metadata/segment-header.js'
 import type { Format, SegmentHeader } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
+import type { SegmentInfo } from '../../core/types.js'
 import { examined } from '../../file-system/examined.js'
 import { removeFile } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
-import { INVENTORY_NAME } from '../model/name.js'
+import { HEADER_CACHE_NAME } from '../model/name.js'
+import { endBy, infoOf, type Segment, type SegmentEnd } from '../model/segment.js'
 import { drive, driveSync, type Walk } from '../reading/window.js'
 import { decodeHeader } from './load.js'
-import type { EntryPositions } from '../../codec/bytes/memory.js'
-import type { Inventory } from '../../codec/metadata/header-cache.js'
-import type { SegmentInfo } from '../../core/types.js'
-import { endBy, infoOf, type Segment, type SegmentEnd } from '../model/segment.js'
 
 /** A sealed segment that an opening knows by the inventory: of thousands, most are never asked for more than their numbers. */
-export class ListedSegment implements Segment {
+export class LazySegment implements Segment {
   readonly path: string
   readonly sealed = true
   /** Its file is not what the inventory says: no inventory may go on saying so. */
   isRefuted = false
   offsets: EntryPositions | undefined
   offsetsUse = 0
-  readonly #inventory: Inventory
+  readonly #inventory: HeaderCache
   readonly #place: number
   #header: SegmentHeader | undefined
   #end: SegmentEnd | undefined
 
   /** `place`: in the inventory, which lists its successor too. */
-  constructor(path: string, inventory: Inventory, place: number) {
+  constructor(path: string, inventory: HeaderCache, place: number) {
     this.path = path
     this.#inventory = inventory
     this.#place = place
@@ -76,7 +76,6 @@ export class ListedSegment implements Segment {
   }
 }
 
-
 /**
  * Segments that an opening knows by the inventory alone. Before anybody reads one of them, its header is read and compared, once: a file
  * that was damaged, exchanged or put back from an older copy gives no entry.
@@ -85,10 +84,10 @@ class UnreadHeaders {
   readonly #fs: FileSystem
   readonly #format: Format
   /** By rising ids, and so by their paths too. */
-  readonly #files: readonly ListedSegment[]
-  readonly #compared = new Set<ListedSegment>()
+  readonly #files: readonly LazySegment[]
+  readonly #compared = new Set<LazySegment>()
 
-  constructor(fs: FileSystem, format: Format, files: readonly ListedSegment[]) {
+  constructor(fs: FileSystem, format: Format, files: readonly LazySegment[]) {
     this.#fs = fs
     this.#format = format
     this.#files = files
@@ -124,7 +123,7 @@ class UnreadHeaders {
     }
   }
 
-  *#comparing(known: ListedSegment): Walk<void> {
+  *#comparing(known: LazySegment): Walk<void> {
     const { bytes, length } = yield { offset: 0, length: this.#format.headerBytes }
     const { header } = decodeHeader(known.path, this.#format, bytes.subarray(0, length))
     if (!areSameHeaders(header, known.header)) throw exchanged(known.path)
@@ -132,14 +131,14 @@ class UnreadHeaders {
   }
 
   /** File and inventory disagree, and the inventory is no evidence: the next opening reads all headers, and says what it thinks of them. */
-  async #giveUp(known: ListedSegment, error: unknown): Promise<void> {
+  async #giveUp(known: LazySegment, error: unknown): Promise<void> {
     if (!(error instanceof WalError)) return
     known.isRefuted = true
     // Where it stays the next opening comes to this point again.
-    await removeFile(this.#fs, `${dirname(known.path)}/${INVENTORY_NAME}`).catch(() => undefined)
+    await removeFile(this.#fs, `${dirname(known.path)}/${HEADER_CACHE_NAME}`).catch(() => undefined)
   }
 
-  #find(path: string): ListedSegment | undefined {
+  #find(path: string): LazySegment | undefined {
     let low = 0
     let high = this.#files.length - 1
     while (low < high) {
@@ -153,7 +152,7 @@ class UnreadHeaders {
 }
 
 /** `fs`, for a log of which an opening knows `unread` by the inventory alone. */
-export function readingHeaders(fs: FileSystem, format: Format, unread: readonly ListedSegment[]): FileSystem {
+export function readingHeaders(fs: FileSystem, format: Format, unread: readonly LazySegment[]): FileSystem {
   return unread.length === 0 ? fs : examined(fs, new UnreadHeaders(fs, format, unread))
 }
 

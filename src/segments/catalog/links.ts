@@ -96,10 +96,10 @@ function twin({ path, id }: SegmentFile, other: SegmentFile | undefined): Findin
 
 function* missingNewest(newest: SegmentFile | undefined, manifest: Manifest): Generator<LinkFinding, void> {
   if (manifest.newestId === 0) return
-  const { floor, firstIndex } = manifest
+  const { recoveryPoint, firstIndex } = manifest
   const message = `Segment ${manifest.newestId}, which the manifest names as the newest, is missing.`
-  const isAllGone = newest === undefined && floor.index >= firstIndex
-  const range = isAllGone ? { firstIndex, lastIndex: floor.index } : {}
+  const isAllGone = newest === undefined && recoveryPoint.index >= firstIndex
+  const range = isAllGone ? { firstIndex, lastIndex: recoveryPoint.index } : {}
   const finding: Finding = { kind: 'missing', ...(newest && { segment: newest.path }), ...range, message }
   yield { finding, missingId: manifest.newestId, ...(newest && { follows: newest }) }
 }

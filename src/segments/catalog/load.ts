@@ -1,10 +1,10 @@
 import {
+  type DurableWatermark,
   decodeManifest,
-  decodeMark,
+  decodeWatermark,
   MANIFEST_MAGIC,
-  MARK_MAGIC,
   type Manifest,
-  type Mark,
+  WATERMARK_MAGIC,
 } from '../../codec/metadata/manifest.js'
 import type { Format, SegmentHeader } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
@@ -12,7 +12,7 @@ import { readFullySync } from '../../file-system/transfer.js'
 import { type SlotContent, TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { nextTurn } from '../../util/timers.js'
-import { type Catalog, classifyNames, MANIFEST_NAME, MARK_NAME } from '../model/name.js'
+import { type Catalog, classifyNames, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
 
 /** Reads what a log's directory says of itself. Nothing here writes, so writers, followers and tools share it. */
@@ -110,17 +110,21 @@ export function decodeHeader(
 }
 
 /** As `readMark`, blocking, for whoever holds the lock: nobody is writing it. */
-export function readMarkSync(fs: FileSystem, directory: string, logId: string): Mark | undefined {
-  return claimOf(TwoSlotFile.readSync(fs, `${directory}/${MARK_NAME}`, MARK_MAGIC), logId)
+export function readWatermarkSync(fs: FileSystem, directory: string, logId: string): DurableWatermark | undefined {
+  return claimOf(TwoSlotFile.readSync(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC), logId)
 }
 
 /** The mark as a claim of durability. A mark that is missing, damaged or of another log claims nothing. */
-export async function readMark(fs: FileSystem, directory: string, logId: string): Promise<Mark | undefined> {
-  return claimOf(await TwoSlotFile.read(fs, `${directory}/${MARK_NAME}`, MARK_MAGIC), logId)
+export async function readWatermark(
+  fs: FileSystem,
+  directory: string,
+  logId: string,
+): Promise<DurableWatermark | undefined> {
+  return claimOf(await TwoSlotFile.read(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC), logId)
 }
 
-function claimOf(found: SlotContent | { kind: 'missing' }, logId: string): Mark | undefined {
+function claimOf(found: SlotContent | { kind: 'missing' }, logId: string): DurableWatermark | undefined {
   if (found.kind !== 'ok') return undefined
-  const mark = decodeMark(Buffer.from(found.payload))
+  const mark = decodeWatermark(Buffer.from(found.payload))
   return mark?.logId === logId ? mark : undefined
 }

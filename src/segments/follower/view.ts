@@ -1,13 +1,13 @@
-import { WalError } from '../../core/errors.js'
-import type { Manifest, Mark } from '../../codec/metadata/manifest.js'
+import type { DurableWatermark, Manifest } from '../../codec/metadata/manifest.js'
 import type { Epoch, Format } from '../../codec/record/format.js'
+import { WalError } from '../../core/errors.js'
 import { isMissing } from '../../file-system/errno.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { boundBy, buildChain, type Chain, type Claim } from '../catalog/chain.js'
-import { readCatalog, readMark, readSegmentFiles } from '../catalog/load.js'
+import { readCatalog, readSegmentFiles, readWatermark } from '../catalog/load.js'
 import { type Catalog, segmentName } from '../model/name.js'
-import { emptyEnd, type Segment } from '../model/segment.js'
 import type { SegmentFile } from '../model/segment.js'
+import { emptyEnd, type Segment } from '../model/segment.js'
 import { chainSegments } from '../recovery/open-store.js'
 
 /** What a follower may show of a log: nothing in it can be taken back by any recovery of the writer. */
@@ -58,7 +58,7 @@ export async function loadFollowView(
   const newest = linked.at(-1)
   if (newest === undefined) throw new Inconsistent('the log is being created')
   // Last: what it says must be covered by what was read before.
-  const mark = await readMark(fs, directory, manifest.logId)
+  const mark = await readWatermark(fs, directory, manifest.logId)
   if (mark !== undefined && isAhead(mark, newest)) throw new Inconsistent('the mark is ahead of the segments')
   const { offset, lastIndex, epochOffset } = boundOf(manifest, mark, linked)
   if (lastIndex >= newest.firstIndex && offset === 0)
@@ -79,11 +79,11 @@ export async function loadFollowView(
 async function addByName(
   fs: FileSystem,
   directory: string,
-  { newestId, floor }: Manifest,
+  { newestId, recoveryPoint }: Manifest,
   catalog: Catalog,
 ): Promise<void> {
-  if (floor.segmentId !== newestId || floor.commitOffset !== 0) return
-  const firstIndex = floor.index + 1
+  if (recoveryPoint.segmentId !== newestId || recoveryPoint.commitOffset !== 0) return
+  const firstIndex = recoveryPoint.index + 1
   const name = segmentName(newestId, firstIndex)
   if ((await fs.stat(`${directory}/${name}`)) !== undefined) catalog.segments.push({ name, id: newestId, firstIndex })
 }
@@ -118,25 +118,25 @@ function isAhead(mark: Claim, { id, header }: SegmentFile): boolean {
 /** The higher of mark and floor: both were written after the sync of what they name. */
 function boundOf(
   manifest: Manifest,
-  mark: Mark | undefined,
+  mark: DurableWatermark | undefined,
   linked: readonly SegmentFile[],
 ): { offset: number; lastIndex: number; epochOffset: number } {
-  const floor = { ...manifest.floor, epoch: manifest.epochs.at(-1)! }
-  const { offset, lastIndex } = boundBy(floor, linked)
-  if (mark === undefined) return { offset, lastIndex, epochOffset: floor.epochOffset }
+  const recoveryPoint = { ...manifest.recoveryPoint, epoch: manifest.epochs.at(-1)! }
+  const { offset, lastIndex } = boundBy(recoveryPoint, linked)
+  if (mark === undefined) return { offset, lastIndex, epochOffset: recoveryPoint.epochOffset }
   const other = boundBy(mark, linked)
   return {
     offset: Math.max(offset, other.offset),
     lastIndex: Math.max(lastIndex, other.lastIndex),
-    epochOffset: other.offset > offset ? mark.epochOffset : floor.epochOffset,
+    epochOffset: other.offset > offset ? mark.epochOffset : recoveryPoint.epochOffset,
   }
 }
 
-function laterEpoch(ofHeader: Epoch, mark: Mark | undefined): Epoch {
+function laterEpoch(ofHeader: Epoch, mark: DurableWatermark | undefined): Epoch {
   return mark !== undefined && mark.epoch.counter > ofHeader.counter ? mark.epoch : ofHeader
 }
 
-function knownEpochs(manifest: Manifest, mark: Mark | undefined, linked: readonly SegmentFile[]): Epoch[] {
+function knownEpochs(manifest: Manifest, mark: DurableWatermark | undefined, linked: readonly SegmentFile[]): Epoch[] {
   const byCounter = new Map<number, Epoch>()
   const ofMark = mark === undefined ? [] : [mark.epoch]
   for (const epoch of [...manifest.epochs, ...ofMark, ...linked.map(file => file.header.epoch)]) {
@@ -148,7 +148,7 @@ function knownEpochs(manifest: Manifest, mark: Mark | undefined, linked: readonl
 }
 
 /** Whether the mark only moves on in the segment that is known as the newest. */
-export function isAdvance(mark: Mark, view: FollowView): boolean {
+export function isAdvance(mark: DurableWatermark, view: FollowView): boolean {
   const { epoch, segments, manifest } = view
   return (
     mark.logId === manifest.logId &&
@@ -250,12 +250,11 @@ export function adoptSegments(before: readonly Segment[], after: readonly Segmen
   })
 }
 
-
 /**
  * What a follower tells of an error that did not pass. Beside a writer files that do not fit together do so soon after: those that
  * never do are damage, at the first look and at any later one.
  */
-export function asItStays(directory: string, error: unknown): unknown {
+export function toPermanentError(directory: string, error: unknown): unknown {
   if (error instanceof NewerMissing || error instanceof OlderState) return error.cause
   return error instanceof Inconsistent ? neverFits(directory, error) : error
 }

@@ -1,10 +1,10 @@
 import type { EntryPositions, Memory } from '../../codec/bytes/memory.js'
-import type { Floor, Mark } from '../../codec/metadata/manifest.js'
+import type { DurableWatermark, RecoveryPoint } from '../../codec/metadata/manifest.js'
 import type { Epoch, Predecessor, SealedCommit } from '../../codec/record/format.js'
 import type { Segment, SegmentEnd } from './segment.js'
 
 /** The end of the content once the commit stands behind `before`. */
-export function endBehind(before: SegmentEnd, body: CommitBody, sealed: SealedCommit): SegmentEnd {
+export function endAfter(before: SegmentEnd, body: CommitBody, sealed: SealedCommit): SegmentEnd {
   return {
     offset: before.offset + sealed.end - body.start,
     lastIndex: body.firstIndex + body.count - 1,
@@ -24,13 +24,13 @@ export function predecessorOf({ id, end }: Pick<Segment, 'id' | 'end'>, sealedAt
 }
 
 /** The end of a segment as the manifest notes it. */
-export function floorAt(segmentId: number, end: SegmentEnd): Floor {
+export function recoveryPointAt(segmentId: number, end: SegmentEnd): RecoveryPoint {
   const { offset, lastIndex, commitOffset, minTimestamp, maxTimestamp, lastTerm, epochOffset } = end
   return { segmentId, offset, index: lastIndex, commitOffset, minTimestamp, maxTimestamp, lastTerm, epochOffset }
 }
 
 /** Of a log of which nothing is known to be durable. */
-export const NO_FLOOR: Floor = {
+export const NO_RECOVERY_POINT: RecoveryPoint = {
   segmentId: 0,
   offset: 0,
   index: 0,
@@ -42,11 +42,14 @@ export const NO_FLOOR: Floor = {
 }
 
 /** What the mark says once the active segment is durable up to `offset`, and the log up to `index`. */
-export function markOf(log: { logId: string; epoch: Epoch; active: Segment }, offset: number, index: number): Mark {
+export function watermarkOf(
+  log: { logId: string; epoch: Epoch; active: Segment },
+  offset: number,
+  index: number,
+): DurableWatermark {
   const { logId, epoch, active } = log
   return { logId, epoch, segmentId: active.id, offset, index, epochOffset: active.end.epochOffset }
 }
-
 
 /** A commit as it lies in memory, ready but for its frame. */
 export interface CommitBody {

@@ -1,6 +1,6 @@
-import type { Epoch } from '../../codec/record/format.js'
 import { randomBytes } from 'node:crypto'
 import type { Manifest } from '../../codec/metadata/manifest.js'
+import type { Epoch } from '../../codec/record/format.js'
 
 /** The epoch that follows the known ones, oldest first; its first entry gets `startIndex`. */
 export function nextEpoch(known: readonly Epoch[], startIndex: number): Epoch {
@@ -42,7 +42,6 @@ export class KnownEpochs {
     return isLater || (known !== undefined && known !== id)
   }
 }
-
 
 /**
  * The epochs of a log. The latest ones are known from the manifest and the headers; those before are read from the segments when

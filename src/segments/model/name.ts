@@ -28,7 +28,7 @@ const INDEX_PATTERN = /^\d{16}-\d{16}\.idx$/
 export interface Catalog {
   segments: { name: string; id: number; firstIndex: number }[]
   hasManifest: boolean
-  hasMark: boolean
+  hasWatermark: boolean
   /** Our own unfinished files: removed at the next open for write. */
   temporary: string[]
   indexes: string[]
@@ -38,7 +38,7 @@ export interface Catalog {
 }
 
 export const MANIFEST_NAME = 'manifest'
-export const MARK_NAME = 'mark'
+export const WATERMARK_NAME = 'watermark'
 export const LOCK_NAME = 'lock'
 export const CONSUMERS_NAME = 'consumers'
 export const CLOCK_NAME = 'clock'
@@ -48,16 +48,16 @@ export const NEXT_SEGMENT_NAME = 'next.tmp'
 export const NEW_MANIFEST_NAME = 'manifest.tmp'
 export const NEW_INDEX_NAME = 'index.tmp'
 /** What the headers of the sealed segments say, all in one file. */
-export const INVENTORY_NAME = 'inventory'
-export const NEW_INVENTORY_NAME = 'inventory.tmp'
+export const HEADER_CACHE_NAME = 'header-cache'
+export const NEW_HEADER_CACHE_NAME = 'header-cache.tmp'
 /** Says what a directory that is still being made is to become. */
-export const DRAFT_NAME = 'draft.tmp'
+export const STAGING_NAME = 'draft.tmp'
 /** With a number where the plain name is taken: see createAnew. Marks were once made so too. */
-const OWN_TEMPORARY = /^(next|manifest|mark|index|inventory|draft)(~[1-9]\d*)?\.tmp$/
+const OWN_TEMPORARY = /^(next|manifest|watermark|index|header-cache|draft)(~[1-9]\d*)?\.tmp$/
 /** What a warm standby knows beside the log that it copies. */
 export const STANDBY_NAME = 'standby'
 const OWN = new Set([
-  ...[MANIFEST_NAME, MARK_NAME, INVENTORY_NAME, LOCK_NAME, CONSUMERS_NAME, CLOCK_NAME, STANDBY_NAME],
+  ...[MANIFEST_NAME, WATERMARK_NAME, HEADER_CACHE_NAME, LOCK_NAME, CONSUMERS_NAME, CLOCK_NAME, STANDBY_NAME],
   ...RESERVE_NAMES,
 ])
 
@@ -66,10 +66,10 @@ export function classifyNames(names: readonly string[]): Catalog {
   const catalog: Catalog = {
     segments: [],
     hasManifest: names.includes(MANIFEST_NAME),
-    hasMark: names.includes(MARK_NAME),
+    hasWatermark: names.includes(WATERMARK_NAME),
     temporary: [],
     indexes: [],
-    hasInventory: names.includes(INVENTORY_NAME),
+    hasInventory: names.includes(HEADER_CACHE_NAME),
     foreign: [],
   }
   for (const name of names) {

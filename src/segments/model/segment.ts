@@ -1,6 +1,6 @@
+import type { EntryPositions } from '../../codec/bytes/memory.js'
 import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { SegmentHeader } from '../../codec/record/format.js'
-import type { EntryPositions } from '../../codec/bytes/memory.js'
 import type { SegmentInfo } from '../../core/types.js'
 
 /** Where the content of a segment ends, and what is known of it. */
@@ -130,7 +130,6 @@ export function findSegment(segments: readonly Segment[], index: number): Segmen
     : undefined
 }
 
-
 /** A segment file whose header was read. */
 export interface SegmentFile {
   path: string
@@ -141,7 +140,6 @@ export interface SegmentFile {
   contentStart: number
   fileBytes: number
 }
-
 
 /** A log at one moment: nothing that happens to it later changes this. */
 export interface StoreSnapshot {

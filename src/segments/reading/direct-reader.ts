@@ -1,9 +1,9 @@
-import type { File, FileSystem } from '../../file-system/types.js'
-import type { Walk, WindowRequest } from './window.js'
 import { alignedBuffer } from '../../codec/bytes/buffers.js'
 import { allocateMemory, type Memory, viewMemory, type Window } from '../../codec/bytes/memory.js'
 import { sizes } from '../../core/tuning.js'
 import { BLOCK_BYTES, toBlockEnd } from '../../file-system/block.js'
+import type { File, FileSystem } from '../../file-system/types.js'
+import type { Walk, WindowRequest } from './window.js'
 
 const EINVAL = 'EINVAL'
 
@@ -92,7 +92,6 @@ interface Source {
   file: File
   direct: boolean
 }
-
 
 /**
  * A file that is read around the page cache, where the file system lets it: for content that was not as it should be when it came

@@ -21,11 +21,11 @@ export interface ScanReport {
   commits: ScanNotes['commits']
   /** Largest offset that some readable commit, also one behind the damage, proves to have been synced. */
   provenEnd: number
-  damage: ScanDamage | undefined
+  damage: ScanCorruption | undefined
 }
 
 /** Bytes behind the last whole commit that are not zero, or zeros where a later commit proves that there was one. */
-export interface ScanDamage {
+export interface ScanCorruption {
   offset: number
   reason: string
   /** Bytes from there to the last one that is not zero. */
@@ -171,7 +171,7 @@ export function startSegmentScan(format: Format, segment: Segment): ScanState {
 }
 
 /** Walks content that must be whole, up to `state.limit`; calls back after each window. Throws ScanFailure at the first bad byte. */
-export function* walkWhole(format: Format, segment: Segment, state: ScanState, visit: WindowVisitor): Walk<void> {
+export function* walkSegment(format: Format, segment: Segment, state: ScanState, visit: WindowVisitor): Walk<void> {
   const found = new EntryPositions()
   let wanted = sizes.windowBytes
   while (state.offset < state.limit) {
@@ -204,7 +204,7 @@ type WindowVisitor = (window: Window, found: EntryPositions) => 'stop' | undefin
 
 /** Adds to a segment's offset table what lies from `state` to its limit. */
 export function walkOffsets(format: Format, segment: Segment, state: ScanState, offsets: EntryPositions): Walk<void> {
-  return walkWhole(format, segment, state, (window, found) => {
+  return walkSegment(format, segment, state, (window, found) => {
     offsets.pushScaled(found, window.start, format.alignment)
     return undefined
   })
@@ -245,7 +245,7 @@ export function* walkToIndex(format: Format, segment: Segment, index: number, kn
   // Where another epoch has begun behind the cut, only a walk from the start tells which was the last one before it.
   const isShort = known !== undefined && last < limit
   const state = { ...(isShort ? startScanAt(format, segment, slots, at) : startSegmentScan(format, segment)), limit }
-  yield* walkWhole(format, segment, state, () => undefined)
+  yield* walkSegment(format, segment, state, () => undefined)
   const lastTerm = yield* termAt(format, offsetOf(format, slots[at]!), limit)
   const { wholeEnd: offset, commitCrc, lastCommitOffset: commitOffset, epochOffset } = state
   return { offset, commitCrc, commitOffset, lastTerm, epochOffset: isShort ? last : epochOffset }

@@ -1,5 +1,5 @@
 import { allocateMemory, type Memory, type Window } from '../../codec/bytes/memory.js'
-import { kernel } from '../../codec/bytes/wasm.js'
+import { wasmCodec } from '../../codec/bytes/wasm.js'
 import { sizes } from '../../core/tuning.js'
 import { readFully, readFullySync } from '../../file-system/transfer.js'
 import type { File } from '../../file-system/types.js'
@@ -67,7 +67,7 @@ export async function driveInTurns<Result>(file: File, walk: Walk<Result>): Prom
 
 /** Reads windows, blocking, into memory that they share: the kernel's own, as long as they fit in. */
 function blockingReader(file: File): (request: WindowRequest) => Window {
-  let memory = kernel?.stage ?? allocateMemory(sizes.windowBytes)
+  let memory = wasmCodec?.stage ?? allocateMemory(sizes.windowBytes)
   return ({ offset, length }) => {
     if (length > memory.bytes.length) memory = allocateMemory(length)
     return windowOf(memory, offset, readFullySync(file, memory.bytes, length, offset))

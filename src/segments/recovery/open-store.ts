@@ -1,10 +1,8 @@
-import type { RecoveryReport, Logger } from '../../core/types.js'
-import type { SegmentFile } from '../model/segment.js'
-import { type TailFinding, type TailCut, copyCommits, cutAt, examineTail } from './tail.js'
-import { WalError } from '../../core/errors.js'
 import { randomBytes } from 'node:crypto'
 import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../../codec/metadata/manifest.js'
 import type { Epoch, Format, FormatName, FormatVersion, SegmentHeader } from '../../codec/record/format.js'
+import { WalError } from '../../core/errors.js'
+import type { Logger, RecoveryReport } from '../../core/types.js'
 import { invalidOption } from '../../core/validate.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { syncNameOf } from '../../file-system/sync-name.js'
@@ -13,22 +11,23 @@ import type { File, FileSystem } from '../../file-system/types.js'
 import type { Clock } from '../../util/clock.js'
 import type { Chain } from '../catalog/chain.js'
 import { readChain } from '../catalog/known-chain.js'
-import type { ListedSegment } from '../catalog/lazy-segment.js'
-import { interpretManifest, readCatalog, readMarkSync } from '../catalog/load.js'
+import type { LazySegment } from '../catalog/lazy-segment.js'
 import { readingHeaders } from '../catalog/lazy-segment.js'
-import { floorAt, predecessorOf } from '../model/ends.js'
+import { interpretManifest, readCatalog, readWatermarkSync } from '../catalog/load.js'
+import { predecessorOf, recoveryPointAt } from '../model/ends.js'
 import { epochAt, mergeEpochs, nextEpoch } from '../model/epoch.js'
-import { type Catalog, MANIFEST_NAME, MARK_NAME } from '../model/name.js'
+import { type Catalog, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
+import type { SegmentFile } from '../model/segment.js'
 import { emptyEnd, endBy, Segment, type SegmentEnd } from '../model/segment.js'
-import { type HeldLock, OwnFiles } from '../writing/ownership.js'
-import type { ZeroAheadPlan } from '../writing/preallocate.js'
-import { PublishDeclined, publishSegment } from '../writing/publish.js'
+import { type HeldLock, OwnershipCheck } from '../writing/ownership.js'
+import type { PreallocationPlan } from '../writing/preallocate.js'
+import { type Limits, limitsOfBoth, PublishDeclined, publishSegment } from '../writing/publish.js'
 import { type Reserve, wasRefusedSpace } from '../writing/reserve.js'
 import { SegmentStore } from '../writing/segment-store.js'
 import { type Io, refusesDirectIo, SegmentWriter } from '../writing/segment-writer.js'
-import { type Limits, limitsOfBoth } from '../writing/publish.js'
-import { MarkWriter } from '../writing/watermark-writer.js'
-import { leftoverNames, removeFiles } from './orphans.js'
+import { WatermarkWriter } from '../writing/watermark-writer.js'
+import { orphanNames, removeFiles } from './orphans.js'
+import { copyCommits, examineTail, type TailFinding, type TailTruncation, truncationAt } from './tail.js'
 
 export interface OpeningContext {
   fs: FileSystem
@@ -45,7 +44,7 @@ export interface OpeningContext {
   strict: boolean
   limits: Limits
   io: Io | 'auto'
-  zeroAhead: ZeroAheadPlan
+  preallocation: PreallocationPlan
   /** What recovery may use where there is no space, and what the log holds back from then on. */
   reserve: Reserve
   lock: HeldLock | undefined
@@ -54,7 +53,7 @@ export interface OpeningContext {
 
 /** `own`: the lock as it is held, for as long as the log is being opened; undefined where nothing is known of it. */
 interface Context extends OpeningContext {
-  own: OwnFiles | undefined
+  own: OwnershipCheck | undefined
 }
 
 export interface Opened {
@@ -63,7 +62,7 @@ export interface Opened {
   /** Id of the newest segment in the inventory; 0 where that is missing or of no use. */
   listedUpTo: number
   /** Known by the inventory alone: nobody has read their headers. */
-  unread: readonly ListedSegment[]
+  unread: readonly LazySegment[]
 }
 
 /**
@@ -74,7 +73,7 @@ export interface Opened {
  */
 export async function openStore(given: OpeningContext): Promise<Opened> {
   const { fs, clock, directory, lock } = given
-  const own = lock && new OwnFiles({ fs, clock, directory, lock, held: () => [] })
+  const own = lock && new OwnershipCheck({ fs, clock, directory, lock, held: () => [] })
   const context = { ...given, own }
   const startedAt = clock.monotonic()
   await withIoErrors('opening', directory, () => fs.syncDirectory(directory))
@@ -155,7 +154,7 @@ async function createManifest(context: Context): Promise<ManifestOpening> {
     epochs: [epoch],
     closed: false,
     backup: false,
-    floor: {
+    recoveryPoint: {
       segmentId: 0,
       offset: 0,
       index: context.startIndex - 1,
@@ -199,7 +198,7 @@ async function openNewest(
   assertVersion(context, newest)
   const source = fs.openSync(newest.path)
   try {
-    const mark = readMarkSync(fs, directory, opening.manifest.logId)
+    const mark = readWatermarkSync(fs, directory, opening.manifest.logId)
     const { format, manifest } = opening
     const finding = await examineTail(source, { ...chain, format, manifest, mark, strict: context.strict })
     const tail = { chain, source, finding }
@@ -237,10 +236,10 @@ async function firstSegment(context: Context, catalog: Catalog, opening: Manifes
   })
   const { path, contentStart } = await publish(context, { fs, directory, format, header })
   const segment = new Segment(header, path, contentStart, emptyEnd(header, contentStart), false)
-  const saved = await saveManifest(context, opening, { newestId: 1, floor: floorAt(1, segment.end) })
-  const removedFiles = await removeFiles(context, { temporary: leftoverNames(catalog), segments: [] })
+  const saved = await saveManifest(context, opening, { newestId: 1, recoveryPoint: recoveryPointAt(1, segment.end) })
+  const removedFiles = await removeFiles(context, { temporary: orphanNames(catalog), segments: [] })
   const store = await finish(context, { ...opening, manifest: saved, hasBegun: true }, [segment])
-  return { store, report: { clean: true, cutBytes: 0, copiedEntries: 0, removedFiles, durationMs: 0 } }
+  return { store, report: { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles, durationMs: 0 } }
 }
 
 /** The log was closed in order: go on where it ended. Writes nothing but the mark. A segment that has other names is left as a backup's. */
@@ -253,13 +252,13 @@ async function continueIn(
   const { chain, source, finding } = tail
   const segments = [...(chain.older ?? []), ...chainSegments(chain.linked, finding.report.end)]
   const removedFiles = await removeFiles(context, {
-    temporary: leftoverNames(catalog),
+    temporary: orphanNames(catalog),
     segments: [...chain.below, ...chain.dead],
   })
   const backup = opening.manifest.backup || (await hasOtherNames(source))
   const manifest = { ...opening.manifest, firstIndex: chain.firstIndex, backup }
   const store = await finish(context, { ...opening, manifest, hasBegun: false }, segments)
-  return { store, report: { clean: true, cutBytes: 0, copiedEntries: 0, removedFiles, durationMs: 0 } }
+  return { store, report: { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles, durationMs: 0 } }
 }
 
 /**
@@ -275,7 +274,7 @@ async function succeed(context: Context, catalog: Catalog, opening: ManifestOpen
   const { format, manifest } = opening
   const { chain, source, finding } = tail
   const newest = chain.linked.at(-1)!
-  const cut = await cutAt(source, format, newest, finding)
+  const cut = await truncationAt(source, format, newest, finding)
   const replaces = cut.kept.commitOffset === 0
   const now = clock.now()
   // A crash between publishing a segment and noting its epoch leaves the manifest one behind.
@@ -306,18 +305,18 @@ async function succeed(context: Context, catalog: Catalog, opening: ManifestOpen
     firstIndex: chain.firstIndex,
     newestId: active.id,
     epochs: [...epochs, epoch],
-    floor: floorAt(active.id, active.end),
+    recoveryPoint: recoveryPointAt(active.id, active.end),
   })
   const isTorn = (finding.report.damage?.bytes ?? 0) > 0
   const doomed = [...chain.below, ...chain.dead, ...(replaced !== undefined && !isTorn ? [newest] : [])]
-  const removedFiles = await removeFiles(context, { temporary: leftoverNames(catalog), segments: doomed })
+  const removedFiles = await removeFiles(context, { temporary: orphanNames(catalog), segments: doomed })
   const store = await finish(context, { ...opening, manifest: saved, hasBegun: true }, segments)
   return { store, report: reportOf(newest, finding, active.lastIndex - plan.firstIndex + 1, removedFiles) }
 }
 
 function linkBehind(
   newest: SegmentFile,
-  cut: TailCut,
+  cut: TailTruncation,
   replaces: boolean,
   now: number,
 ): Pick<SegmentHeader, 'begins' | 'gap' | 'predecessor'> {
@@ -404,7 +403,7 @@ async function finish(
   opening: ManifestOpening & { hasBegun: boolean },
   segments: Segment[],
 ): Promise<SegmentStore> {
-  const { fs, clock, directory, limits, zeroAhead, lock, logger, formatVersion: version, reserve } = context
+  const { fs, clock, directory, limits, preallocation, lock, logger, formatVersion: version, reserve } = context
   const { manifest, format, hasBegun, file: manifestFile } = opening
   const active = segments.at(-1)!
   const writer = await openWriter(context, active)
@@ -417,23 +416,23 @@ async function finish(
     index: active.lastIndex,
     epochOffset: active.end.epochOffset,
   }
-  const path = `${directory}/${MARK_NAME}`
+  const path = `${directory}/${WATERMARK_NAME}`
   const report = (error: unknown) =>
     logger.warn({ path, error }, 'the mark could not be written; followers lag until it can')
   const markFile = await closingOnError(
     writer,
-    reserve.use(() => MarkWriter.open(fs, path, initial)),
+    reserve.use(() => WatermarkWriter.open(fs, path, initial)),
   )
-  const mark = new MarkWriter(clock, markFile, report)
+  const mark = new WatermarkWriter(clock, markFile, report)
   await mark.update(initial, 'now')
   await reserve.fill()
   const files = { manifestFile, mark, segments, writer, reserve }
-  const plan = { limits, zeroAhead, version, hasBegun, lock }
+  const plan = { limits, preallocation, version, hasBegun, lock }
   return new SegmentStore({ fs, clock, directory, format, manifest, ...files, ...plan })
 }
 
 async function openWriter(
-  { fs, io, zeroAhead }: OpeningContext,
+  { fs, io, preallocation }: OpeningContext,
   { header, path, end }: Segment,
 ): Promise<SegmentWriter> {
   // Text grows line by line, and `tail -f` would see the zeros of a block that is not full.
@@ -442,7 +441,7 @@ async function openWriter(
     throw invalidOption(
       `Option 'io' of openWal() must be 'auto' or 'buffered' where the format is 'ndjson', as that of ${path} is; got 'direct'`,
     )
-  const at = { end: end.offset, zeroAhead }
+  const at = { end: end.offset, preallocation }
   if (isText) return SegmentWriter.open(fs, path, 'buffered', at)
   try {
     return await SegmentWriter.open(fs, path, io, at)
@@ -453,17 +452,15 @@ async function openWriter(
   }
 }
 
-
 /** A header, and both slots of the manifest, which take new space where the file system copies on write. */
 const RECOVERY_BYTES = 3 * 4096
 
 /** What an opening rejects with whose recovery finds no space: it says how much that needs. */
-export function noSpaceToRecover(directory: string, { copied }: TailCut, cause: unknown): WalError {
+export function noSpaceToRecover(directory: string, { copied }: TailTruncation, cause: unknown): WalError {
   const bytes = copied.reduce((sum, { offset, end }) => sum + end - offset, RECOVERY_BYTES)
   const message = `There is no space to open the log in ${directory}: recovery needs ${bytes} bytes; nothing was changed. Free as many, or let trimWal remove old segments, and open it again.`
   return new WalError('WAL_NO_SPACE', message, { cause })
 }
-
 
 /** What an opening that found the log not closed in order has to tell. */
 export function reportOf(
@@ -475,14 +472,14 @@ export function reportOf(
   const { damage } = finding.report
   const report: RecoveryReport = {
     clean: false,
-    cutBytes: damage?.bytes ?? 0,
+    discardedBytes: damage?.bytes ?? 0,
     copiedEntries,
     removedFiles,
     durationMs: 0,
   }
   if (damage !== undefined && damage.bytes > 0) {
-    report.cutFromIndex = finding.report.end.lastIndex + 1
-    report.cutPath = newest.path
+    report.discardedFromIndex = finding.report.end.lastIndex + 1
+    report.tornSegmentPath = newest.path
   }
   return report
 }

@@ -1,20 +1,20 @@
 import type { Logger } from '../../core/types.js'
-import { removeIfThere } from '../../file-system/remove-file.js'
+import { removeIfExists } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { type Catalog, indexName, segmentOf } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
-import type { OwnFiles } from '../writing/ownership.js'
+import type { OwnershipCheck } from '../writing/ownership.js'
 
-export interface LeftoversContext {
+export interface OrphanContext {
   fs: FileSystem
   directory: string
   logger: Logger
   /** Undefined where nothing is known of the lock. */
-  own: OwnFiles | undefined
+  own: OwnershipCheck | undefined
 }
 
 /** Our own unfinished files, and indexes whose segment has gone. */
-export function leftoverNames({ temporary, indexes, segments }: Catalog): string[] {
+export function orphanNames({ temporary, indexes, segments }: Catalog): string[] {
   let at = 0
   // Both in the order of their numbers: there may be thousands.
   const orphans = indexes.sort().filter(name => {
@@ -27,7 +27,7 @@ export function leftoverNames({ temporary, indexes, segments }: Catalog): string
 
 /** Removes them, and segments with their indexes; resolves with the paths of what went. */
 export async function removeFiles(
-  context: LeftoversContext,
+  context: OrphanContext,
   doomed: { temporary: string[]; segments: SegmentFile[] },
 ): Promise<string[]> {
   const { fs, directory, logger } = context
@@ -45,7 +45,7 @@ export async function removeFiles(
       continue
     }
     // An unfinished segment gave its name to the successor that was just published, and went with that.
-    if (kind !== undefined) await removeIfThere(fs, path)
+    if (kind !== undefined) await removeIfExists(fs, path)
     logger.info({ path }, 'removed a file that an interrupted operation left')
     removed.push(path)
   }

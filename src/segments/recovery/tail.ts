@@ -6,7 +6,7 @@ import {
   type ScanNotes,
   startScan,
 } from '../../codec/bytes/memory.js'
-import { kernel } from '../../codec/bytes/wasm.js'
+import { wasmCodec } from '../../codec/bytes/wasm.js'
 import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { Format, SegmentHeader } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
@@ -14,10 +14,10 @@ import { sizes } from '../../core/tuning.js'
 import { readFullySync, writeFully } from '../../file-system/transfer.js'
 import type { File } from '../../file-system/types.js'
 import { boundBy, type Claim } from '../catalog/chain.js'
-import type { ListedSegment } from '../catalog/lazy-segment.js'
-import { emptyEnd, Segment, type SegmentEnd } from '../model/segment.js'
+import type { LazySegment } from '../catalog/lazy-segment.js'
 import type { SegmentFile } from '../model/segment.js'
-import { type ScanReport, scanSegment, termOf, walkWhole } from '../reading/scan.js'
+import { emptyEnd, Segment, type SegmentEnd } from '../model/segment.js'
+import { type ScanReport, scanSegment, termOf, walkSegment } from '../reading/scan.js'
 import { driveInTurns, type Walk } from '../reading/window.js'
 import { decideTail, type TailDecision } from './rules.js'
 
@@ -27,7 +27,7 @@ export interface TailContext {
   manifest: Manifest
   linked: readonly SegmentFile[]
   firstIndex: number
-  older?: readonly ListedSegment[] | undefined
+  older?: readonly LazySegment[] | undefined
   mark: Claim | undefined
   strict: boolean
 }
@@ -69,8 +69,8 @@ function provenOf(
   newest: SegmentFile,
   { manifest, linked, firstIndex, older, mark }: TailContext,
 ): { offset: number; lastIndex: number } {
-  const { floor } = manifest
-  const claims: Claim[] = [{ ...floor, epoch: manifest.epochs.at(-1)! }]
+  const { recoveryPoint } = manifest
+  const claims: Claim[] = [{ ...recoveryPoint, epoch: manifest.epochs.at(-1)! }]
   if (mark !== undefined) claims.push(mark)
   const bounds = claims.map(claim => boundBy(claim, linked, older))
   return {
@@ -100,45 +100,50 @@ function refuse(decision: TailDecision, newest: SegmentFile, report: ScanReport,
 }
 
 function isClosedAt(manifest: Manifest, newest: SegmentFile, end: SegmentEnd): boolean {
-  const { floor, closed } = manifest
-  return closed && floor.segmentId === newest.id && floor.offset === end.offset && floor.index === end.lastIndex
+  const { recoveryPoint, closed } = manifest
+  return (
+    closed &&
+    recoveryPoint.segmentId === newest.id &&
+    recoveryPoint.offset === end.offset &&
+    recoveryPoint.index === end.lastIndex
+  )
 }
 
 /** After a close in order only the last commit and the zeros behind it need a look; undefined when that is not what is there. */
 function* verifyClosedEnd(newest: SegmentFile, context: TailContext): Walk<ScanReport | undefined> {
   const { manifest, format } = context
-  const { floor } = manifest
+  const { recoveryPoint } = manifest
   const { header, contentStart, fileBytes } = newest
-  if (!manifest.closed || floor.segmentId !== newest.id || floor.offset > fileBytes) return undefined
-  if (!(yield* isZeroFrom(floor.offset, fileBytes))) return undefined
+  if (!manifest.closed || recoveryPoint.segmentId !== newest.id || recoveryPoint.offset > fileBytes) return undefined
+  if (!(yield* isZeroFrom(recoveryPoint.offset, fileBytes))) return undefined
   const end: SegmentEnd = {
     ...emptyEnd(header, contentStart),
-    offset: floor.offset,
-    lastIndex: floor.index,
-    minTimestamp: floor.minTimestamp,
-    maxTimestamp: floor.maxTimestamp,
-    lastTerm: floor.lastTerm,
-    epochOffset: floor.epochOffset,
+    offset: recoveryPoint.offset,
+    lastIndex: recoveryPoint.index,
+    minTimestamp: recoveryPoint.minTimestamp,
+    maxTimestamp: recoveryPoint.maxTimestamp,
+    lastTerm: recoveryPoint.lastTerm,
+    epochOffset: recoveryPoint.epochOffset,
   }
-  const report: ScanReport = { end, commits: [], provenEnd: floor.offset, damage: undefined }
-  if (floor.commitOffset === 0) return floor.offset === contentStart ? report : undefined
-  const length = floor.offset - floor.commitOffset
-  if (length <= 0 || floor.commitOffset < contentStart) return undefined
-  const window = yield { offset: floor.commitOffset, length }
+  const report: ScanReport = { end, commits: [], provenEnd: recoveryPoint.offset, damage: undefined }
+  if (recoveryPoint.commitOffset === 0) return recoveryPoint.offset === contentStart ? report : undefined
+  const length = recoveryPoint.offset - recoveryPoint.commitOffset
+  if (length <= 0 || recoveryPoint.commitOffset < contentStart) return undefined
+  const window = yield { offset: recoveryPoint.commitOffset, length }
   const binding = format.bind(header)
   const firstIndex = format.firstIndexAt(window, 0, binding)
   if (firstIndex === undefined) return undefined
   const state = startScan({
     binding,
     maxEntryBytes: header.maxEntryBytes,
-    offset: floor.commitOffset,
-    limit: floor.offset,
+    offset: recoveryPoint.commitOffset,
+    limit: recoveryPoint.offset,
     index: firstIndex,
     previousCrc: undefined,
   })
   const stop = format.scan(window, state, new EntryPositions())
-  if (stop.kind !== 'end' || state.wholeIndex - 1 !== floor.index) return undefined
-  Object.assign(end, { commitCrc: state.commitCrc, commitOffset: floor.commitOffset })
+  if (stop.kind !== 'end' || state.wholeIndex - 1 !== recoveryPoint.index) return undefined
+  Object.assign(end, { commitCrc: state.commitCrc, commitOffset: recoveryPoint.commitOffset })
   return report
 }
 
@@ -153,7 +158,7 @@ function* isZeroFrom(from: number, end: number): Walk<boolean> {
 }
 
 /** What an unclean opening keeps of the newest segment where it is, and what it copies into the successor. */
-export interface TailCut {
+export interface TailTruncation {
   /** End of what stays: a commit's end, at or below what is proven. */
   kept: SegmentEnd
   /** Commits above, in order; copied because nothing proves that they are on stable storage. */
@@ -161,10 +166,15 @@ export interface TailCut {
 }
 
 /** Divides the whole commits of a segment at the proven end. */
-export async function cutAt(file: File, format: Format, newest: SegmentFile, finding: TailFinding): Promise<TailCut> {
+export async function truncationAt(
+  file: File,
+  format: Format,
+  newest: SegmentFile,
+  finding: TailFinding,
+): Promise<TailTruncation> {
   const { report, provenEnd } = finding
   const segment = new Segment(newest.header, newest.path, newest.contentStart, report.end, false)
-  const cut: TailCut = { kept: emptyEnd(newest.header, newest.contentStart), copied: [] }
+  const cut: TailTruncation = { kept: emptyEnd(newest.header, newest.contentStart), copied: [] }
   const { commits, end: whole } = report
   let kept: ScanReport['commits'][number] | undefined
   let epochOffset = 0
@@ -205,7 +215,7 @@ function* endOfLastCommit(
     previousCrc: undefined,
   })
   let { lastTerm } = kept
-  yield* walkWhole(format, segment, state, (window, found) => {
+  yield* walkSegment(format, segment, state, (window, found) => {
     if (found.count > 0) lastTerm = termOf(format, window, found)
     return undefined
   })
@@ -223,7 +233,7 @@ export async function copyCommits(
   source: File,
   format: Format,
   newest: SegmentFile,
-  cut: TailCut,
+  cut: TailTruncation,
   target: CopyTarget,
 ): Promise<SegmentEnd> {
   const binding = format.bind(target.header)
@@ -258,7 +268,7 @@ export async function copyCommits(
 
 interface EpochCopy {
   from: SegmentFile
-  commit: TailCut['copied'][number]
+  commit: TailTruncation['copied'][number]
   binding: number
   /** Where it goes; moved behind it. */
   end: SegmentEnd
@@ -283,10 +293,10 @@ function readCommit(
   file: File,
   format: Format,
   newest: SegmentFile,
-  { offset, end, firstIndex }: TailCut['copied'][number],
+  { offset, end, firstIndex }: TailTruncation['copied'][number],
 ): { memory: Memory; found: EntryPositions; notes: ScanNotes } {
   const room = end - offset + format.commitSuffixBytes
-  const memory = kernel !== undefined && room <= sizes.stageBytes ? kernel.stage : allocateMemory(room)
+  const memory = wasmCodec !== undefined && room <= sizes.stageBytes ? wasmCodec.stage : allocateMemory(room)
   const length = readFullySync(file, memory.bytes, end - offset, offset)
   const found = new EntryPositions()
   const { header } = newest

@@ -1,12 +1,12 @@
 import { alignedBuffer } from '../../codec/bytes/buffers.js'
-import { kernel } from '../../codec/bytes/wasm.js'
+import { wasmCodec } from '../../codec/bytes/wasm.js'
 import { defaultSizes, sizes } from '../../core/tuning.js'
-import { type Course, followed, followedSync } from '../../file-system/io-task.js'
+import { type IoTask, runAsync, runSync } from '../../file-system/io-task.js'
 
 /** So many writes of this kind go on at a time in a thread. A disk that does not answer keeps what it was given, and the others go on. */
 const MOST = 8
 
-const free: Buffer[] = kernel === undefined ? [] : [kernel.bounce.bytes]
+const free: Buffer[] = wasmCodec === undefined ? [] : [wasmCodec.bounce.bytes]
 let made = free.length
 const waiting: ((bounce: Buffer) => void)[] = []
 
@@ -14,8 +14,8 @@ const waiting: ((bounce: Buffer) => void)[] = []
  * Runs `use` with a megabyte of page-aligned memory, for direct writes of what lies elsewhere. The logs of a thread share what there is:
  * where all of it is in use they wait. A course that blocks cannot wait for the others, and then throws BounceTaken.
  */
-export function* bouncing<R>(use: (bounce: Buffer) => Course<R>): Course<R> {
-  if (kernel === undefined) throw new Error('direct I/O needs the memory of the kernel')
+export function* bouncing<R>(use: (bounce: Buffer) => IoTask<R>): IoTask<R> {
+  if (wasmCodec === undefined) throw new Error('direct I/O needs the memory of the kernel')
   return (yield { wait: () => inTurn(use), block: () => atOnce(use) }) as R
 }
 
@@ -26,20 +26,20 @@ export class BounceTaken extends Error {
   }
 }
 
-async function inTurn<R>(use: (bounce: Buffer) => Course<R>): Promise<R> {
+async function inTurn<R>(use: (bounce: Buffer) => IoTask<R>): Promise<R> {
   const bounce = take() ?? (await new Promise<Buffer>(resolve => waiting.push(resolve)))
   try {
-    return await followed(use(bounce.subarray(0, sizes.bounceBytes)))
+    return await runAsync(use(bounce.subarray(0, sizes.bounceBytes)))
   } finally {
     giveBack(bounce)
   }
 }
 
-function atOnce<R>(use: (bounce: Buffer) => Course<R>): R {
+function atOnce<R>(use: (bounce: Buffer) => IoTask<R>): R {
   const bounce = take()
   if (bounce === undefined) throw new BounceTaken()
   try {
-    return followedSync(use(bounce.subarray(0, sizes.bounceBytes)))
+    return runSync(use(bounce.subarray(0, sizes.bounceBytes)))
   } finally {
     giveBack(bounce)
   }

@@ -1,17 +1,23 @@
-import { MARK_MAGIC } from '../../codec/metadata/manifest.js'
-import { readLockText, type LockOwner, lockOwnerText, parseLockOwner, readLockOwner } from '../../file-system/lock-text.js'
-import { TwoSlotFile } from '../../file-system/two-slot-file.js'
-import type { FileSystem, File, FoundLock } from '../../file-system/types.js'
-import type { Clock } from '../../util/clock.js'
-import { pauseOrAbort } from '../../util/clock.js'
-import { classifyNames, MARK_NAME, LOCK_NAME } from '../model/name.js'
 import { randomBytes } from 'node:crypto'
+import { WATERMARK_MAGIC } from '../../codec/metadata/manifest.js'
 import { WalError } from '../../core/errors.js'
 import type { WalOptions } from '../../core/types.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { mayLive } from '../../file-system/lock-owner.js'
+import {
+  type LockOwner,
+  lockOwnerText,
+  parseLockOwner,
+  readLockOwner,
+  readLockText,
+} from '../../file-system/lock-text.js'
 import { bootId, hostName, isAlive, pidNamespace, processStart } from '../../file-system/node/this-machine.js'
+import { TwoSlotFile } from '../../file-system/two-slot-file.js'
+import type { File, FileSystem, FoundLock } from '../../file-system/types.js'
+import type { Clock } from '../../util/clock.js'
+import { pauseOrAbort } from '../../util/clock.js'
 import { readManifest } from '../catalog/load.js'
+import { classifyNames, LOCK_NAME, WATERMARK_NAME } from '../model/name.js'
 import type { HeldLock } from './ownership.js'
 
 /** The one writer's lock, as an opening got it. */
@@ -63,7 +69,7 @@ async function takeOnce(request: LockRequest): Promise<TakenLock> {
     return { release: () => held.release(), held: undefined, lost: held.lost }
   }
   const owner = await ownerOf(request)
-  const judge = new Judge(request, path, owner)
+  const judge = new StaleLockCheck(request, path, owner)
   const mayTake = (found: FoundLock) => judge.mayTake(found)
   const held = await lockOrRefuse(request, path, () =>
     withIoErrors('locking', path, () => fs.lock(path, lockOwnerText(owner), { mayTake })),
@@ -131,7 +137,7 @@ async function ownerOf({ fs, clock, directory }: LockRequest): Promise<LockOwner
  * tell, so the files are watched for a moment before they are taken. Nor of one that stands in a copy of the lock's file and names a process
  * that may live: that one has its lock on the file that was there before, unless it is the whole log that was copied.
  */
-class Judge {
+class StaleLockCheck {
   readonly #request: LockRequest
   readonly #path: string
   readonly #owner: LockOwner
@@ -214,7 +220,6 @@ function lockedHere(directory: string, advice: string | undefined): WalError {
   return new WalError('WAL_LOCKED', message)
 }
 
-
 /** A writer at work changes the mark or the segment many times meanwhile; what mounts cache of names is old by then. */
 const WATCH_MS = 1300
 /** A writer looks for another one's text before its next acknowledgement once this long has passed. */
@@ -246,7 +251,7 @@ async function signature(fs: FileSystem, directory: string, lockPath: string): P
   const seen = (await fs.identify?.(names.map(name => `${directory}/${name}`))) ?? []
   const parts = names.map((name, i) => `${name} ${seen[i]?.size} ${seen[i]?.modifiedNs}`)
   // The content too, which a mount gives anew with every opening: sizes and times it may have noted for longer.
-  const mark = await TwoSlotFile.read(fs, `${directory}/${MARK_NAME}`, MARK_MAGIC)
+  const mark = await TwoSlotFile.read(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC)
   const marked = mark.kind === 'ok' ? Buffer.from(mark.payload).toString('hex') : mark.kind
   return [await readLockText(fs, lockPath), marked, ...parts].join('\n')
 }

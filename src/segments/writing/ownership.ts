@@ -1,11 +1,11 @@
-import { BLOCK_BYTES } from '../../file-system/block.js'
-import type { FileSystem, File, Identity } from '../../file-system/types.js'
-import type { SegmentEnd } from '../model/segment.js'
 import { reasonOf, WalError } from '../../core/errors.js'
-import { type Course, followed } from '../../file-system/io-task.js'
+import { BLOCK_BYTES } from '../../file-system/block.js'
+import { type IoTask, runAsync } from '../../file-system/io-task.js'
 import { parseLockOwner, readLockOwner } from '../../file-system/lock-text.js'
+import type { File, FileSystem, Identity } from '../../file-system/types.js'
 import type { Clock } from '../../util/clock.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../model/name.js'
+import type { SegmentEnd } from '../model/segment.js'
 
 /** A file that the writer has open, which its name must lead to. */
 export interface HeldFile {
@@ -24,7 +24,7 @@ export interface HeldLock {
   text: string | undefined
 }
 
-export interface OwnFilesParts {
+export interface OwnershipCheckConfig {
   fs: FileSystem
   clock: Clock
   directory: string
@@ -53,8 +53,8 @@ const STOLEN =
  *
  * A name that leads to the device and inode of an open file leads to that file: the kernel does not give an inode away that is open.
  */
-export class OwnFiles {
-  readonly #parts: OwnFilesParts
+export class OwnershipCheck {
+  readonly #config: OwnershipCheckConfig
   readonly #known = new WeakMap<File, Identity>()
   /** Where their landmarks were at the last look. */
   readonly #landmarks = new WeakMap<File, number>()
@@ -67,8 +67,8 @@ export class OwnFiles {
   /** Called once when the files turn out not to be ours any more, whoever finds that. */
   onLost: ((error: WalError) => void) | undefined
 
-  constructor(parts: OwnFilesParts) {
-    this.#parts = parts
+  constructor(config: OwnershipCheckConfig) {
+    this.#config = config
   }
 
   /** Why the files are not ours any more. */
@@ -78,7 +78,7 @@ export class OwnFiles {
 
   /** Whether the last look is so long ago that nothing may be acknowledged without another. */
   get isDue(): boolean {
-    return this.#lost !== undefined || this.#parts.clock.monotonic() - this.#checkedAt >= CHECK_INTERVAL_MS
+    return this.#lost !== undefined || this.#config.clock.monotonic() - this.#checkedAt >= CHECK_INTERVAL_MS
   }
 
   /** Looks where the last look is too long ago for something to be acknowledged now. Throws as `assert`. */
@@ -89,7 +89,7 @@ export class OwnFiles {
   /** Something was acknowledged: also a writer that rests from now on hears within a moment where its files have gone. */
   lookLater(): void {
     if (this.#timer !== undefined || this.#lost !== undefined) return
-    const { clock } = this.#parts
+    const { clock } = this.#config
     const waitMs = Math.max(0, this.#checkedAt + CHECK_INTERVAL_MS - clock.monotonic())
     this.#timer = clock.setTimer(() => {
       this.#timer = undefined
@@ -107,13 +107,13 @@ export class OwnFiles {
 
   /** Looks now. Throws WAL_FAILED, now and from then on, for what is not as it must be. */
   async assert(): Promise<void> {
-    await followed(this.asserting())
+    await runAsync(this.asserting())
   }
 
   /** `assert`, for either way of looking. A look that blocks does not find out who has the log now. */
-  *asserting(): Course<void> {
+  *asserting(): IoTask<void> {
     if (this.#lost !== undefined) throw this.#lost
-    const startedAt = this.#parts.clock.monotonic()
+    const startedAt = this.#config.clock.monotonic()
     const finding = yield* this.#find()
     if (finding !== undefined) {
       const said = { wait: () => this.#withHolder(finding), block: () => finding }
@@ -123,7 +123,7 @@ export class OwnFiles {
   }
 
   /** `assertIfDue`, likewise. */
-  *assertingIfDue(): Course<void> {
+  *assertingIfDue(): IoTask<void> {
     if (this.isDue) yield* this.asserting()
   }
 
@@ -133,14 +133,14 @@ export class OwnFiles {
    * of its writes is found by its landmarks, unless only what came since the last look was cut off.
    */
   assertUncut({ path, file, leastBytes }: HeldFile): void {
-    if (this.#parts.clock.monotonic() - this.#writtenAt < REST_MS) return
+    if (this.#config.clock.monotonic() - this.#writtenAt < REST_MS) return
     const size = file.sizeSync()
     if (size < leastBytes) throw this.lose({ what: `${path} ${truncated(size, leastBytes)}` })
   }
 
   /** To be called behind each such write: a rest begins. */
   rest(): void {
-    this.#writtenAt = this.#parts.clock.monotonic()
+    this.#writtenAt = this.#config.clock.monotonic()
   }
 
   /**
@@ -151,7 +151,7 @@ export class OwnFiles {
     try {
       await this.assert()
     } catch (error) {
-      const { fs, directory } = this.#parts
+      const { fs, directory } = this.#config
       const [there, found] = (await fs.identify?.([directory, path])) ?? []
       const isElsewhere = there && this.#directory && !isSameFile(there, this.#directory)
       if (isElsewhere && found && published && isSameFile(found, published)) await fs.unlink(path)
@@ -169,14 +169,14 @@ export class OwnFiles {
   /** The files are no longer ours, for the reason given: a sentence without its full stop. */
   lose({ what, cause }: Finding): WalError {
     if (this.#lost !== undefined) return this.#lost
-    const message = `${what}. That happened while the log in ${this.#parts.directory} was open for writing; nothing more is acknowledged. Close the log, find out who did it, and open it where it is now.`
+    const message = `${what}. That happened while the log in ${this.#config.directory} was open for writing; nothing more is acknowledged. Close the log, find out who did it, and open it where it is now.`
     this.#lost = new WalError('WAL_FAILED', message, { cause })
     this.onLost?.(this.#lost)
     return this.#lost
   }
 
-  *#find(): Course<Finding | undefined> {
-    const { fs, directory, lock, held } = this.#parts
+  *#find(): IoTask<Finding | undefined> {
+    const { fs, directory, lock, held } = this.#config
     if (fs.identify === undefined) return this.#lockFinding()
     const path = `${directory}/${LOCK_NAME}`
     const files = [...(lock === undefined ? [] : [{ path, file: lock.file, leastBytes: 0 }]), ...held()]
@@ -207,14 +207,14 @@ export class OwnFiles {
 
   /** Whoever made the lock's file anew says there who it is. */
   async #withHolder({ what, cause }: Finding): Promise<Finding> {
-    const { fs, directory, lock } = this.#parts
+    const { fs, directory, lock } = this.#config
     const holder = lock && (await readLockOwner(fs, `${directory}/${LOCK_NAME}`))
     if (holder === undefined || holder.nonce === undefined || lock?.text?.includes(holder.nonce)) return { what, cause }
     return { what: `${what}, and process ${holder.pid} on ${holder.host} has the log there now`, cause }
   }
 
   #isHeld({ file }: HeldFile): boolean {
-    return file === this.#parts.lock?.file || this.#parts.held().some(held => held.file === file)
+    return file === this.#config.lock?.file || this.#config.held().some(held => held.file === file)
   }
 
   #difference(held: HeldFile, seen: Identity | undefined): string | undefined {
@@ -235,7 +235,7 @@ export class OwnFiles {
     const before = this.#landmarks.get(file) ?? 0
     if (landmark === undefined || landmark === before || !this.#isHeld(held)) return undefined
     for (const offset of new Set([0, before])) {
-      if (isBlankAt(this.#parts.fs, path, offset))
+      if (isBlankAt(this.#config.fs, path, offset))
         return `was truncated while it was written: nothing is left of what stood at offset ${offset}`
     }
     this.#landmarks.set(file, landmark)
@@ -244,7 +244,7 @@ export class OwnFiles {
 
   /** Where the whole directory is another one by now, or none, that is what there is to tell. */
   #wordsFor(seen: Identity | undefined, { file }: HeldFile): string | undefined {
-    const { directory } = this.#parts
+    const { directory } = this.#config
     const known = this.#directory
     if (seen === undefined) return `${directory} ${file.identify!().links === 0n ? 'was removed' : 'was moved away'}`
     if (known === undefined || isSameFile(seen, known)) return undefined
@@ -252,7 +252,7 @@ export class OwnFiles {
   }
 
   #lockFinding(): Finding | undefined {
-    const { lock, directory } = this.#parts
+    const { lock, directory } = this.#config
     if (lock?.text === undefined) return undefined
     const bytes = Buffer.alloc(1024)
     const found = bytes.toString('utf8', 0, lock.file.readSync(bytes, 0, bytes.length, 0))
@@ -289,12 +289,11 @@ function lossOf(open: Identity, seen: Identity | undefined): string {
   return open.links === 0n ? 'was removed' : 'was moved away'
 }
 
-
 /**
  * A place in a growing segment where a commit begins that no write touches any more. A file that is truncated while somebody writes to
  * it has its size again with the next write, and zeros where entries were: there too, unless only the newest were cut off.
  */
-export class Landmark {
+export class TruncationProbe {
   #offset = 0
   #next = 0
 

@@ -1,13 +1,13 @@
 import { randomBytes } from 'node:crypto'
-import type { Epoch, FormatVersion, SegmentHeader, Format } from '../../codec/record/format.js'
-import { predecessorOf } from '../model/ends.js'
-import type { Segment } from '../model/segment.js'
+import type { Epoch, Format, FormatVersion, SegmentHeader } from '../../codec/record/format.js'
 import { isNoSpace, isOutOfDescriptors } from '../../file-system/errno.js'
-import { giveName } from '../../file-system/rename-no-replace.js'
-import { createAnew } from '../../file-system/temp-file.js'
+import { renameNoReplace } from '../../file-system/rename-no-replace.js'
+import { createTempFile } from '../../file-system/temp-file.js'
 import { writeFully } from '../../file-system/transfer.js'
 import type { File, FileSystem, Identity } from '../../file-system/types.js'
+import { predecessorOf } from '../model/ends.js'
 import { NEXT_SEGMENT_NAME, segmentName } from '../model/name.js'
+import type { Segment } from '../model/segment.js'
 
 /** Nothing was published and nothing is in doubt: there was no space or no descriptor for the new file. */
 export class PublishDeclined extends Error {
@@ -57,7 +57,7 @@ export async function publishSegment(publication: Publication): Promise<Publishe
 /** A file system that copies on write may have no space for a name. It has answered, so nothing is in doubt. */
 async function name(fs: FileSystem, temporary: string, path: string): Promise<void> {
   try {
-    await giveName(fs, temporary, path)
+    await renameNoReplace(fs, temporary, path)
   } catch (error) {
     if (!isNoSpace(error) || (await fs.stat(path)) !== undefined) throw error
     await fs.unlink(temporary).catch(() => undefined) // The next publication and the next opening remove it too.
@@ -70,7 +70,7 @@ async function prepare(publication: Publication): Promise<Pick<Published, 'heade
   let { header } = publication
   let file: File | undefined
   try {
-    file = await createAnew(fs, `${directory}/${NEXT_SEGMENT_NAME}`)
+    file = await createTempFile(fs, `${directory}/${NEXT_SEGMENT_NAME}`)
     const contentStart = format.encodeHeader(header).length
     // The content first: only then is known what the header says of it.
     if (writeContent !== undefined) header = { ...header, ...(await writeContent(file, contentStart)) }
@@ -88,7 +88,6 @@ async function discard(fs: FileSystem, file: File | undefined): Promise<void> {
   await file.close()
   await fs.unlink(file.path).catch(() => undefined)
 }
-
 
 /** What the next segment begins with and follows. */
 export interface Successor {

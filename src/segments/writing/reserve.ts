@@ -7,7 +7,7 @@ import type { FileSystem } from '../../file-system/types.js'
 import { RESERVE_NAMES } from '../model/name.js'
 import { PublishDeclined } from './publish.js'
 
-export interface ReserveParts {
+export interface ReserveConfig {
   fs: FileSystem
   directory: string
   /** 0: none is held. */
@@ -23,16 +23,16 @@ export interface ReserveParts {
  * before that day, so it is never synced, and an error of taking it is no error of the log.
  */
 export class Reserve {
-  readonly #parts: ReserveParts
+  readonly #config: ReserveConfig
   #isHeld = false
 
-  constructor(parts: ReserveParts) {
-    this.#parts = parts
+  constructor(config: ReserveConfig) {
+    this.#config = config
   }
 
   /** Takes the space where it is not held, if there is some, and gives back what an earlier opening held beyond it. Never rejects. */
   async fill(): Promise<void> {
-    const { fs, bytes, logger, directory } = this.#parts
+    const { fs, bytes, logger, directory } = this.#config
     if (this.#isHeld) return
     const share = Math.ceil(bytes / RESERVE_NAMES.length)
     try {
@@ -51,7 +51,7 @@ export class Reserve {
   }
 
   async #write(path: string, bytes: number): Promise<void> {
-    const { fs } = this.#parts
+    const { fs } = this.#config
     const file = await fs.open(path, 'create')
     try {
       const half = Math.ceil(bytes / 2)
@@ -77,7 +77,7 @@ export class Reserve {
 
   /** Whether there was one to give up. */
   async #giveUpOne(): Promise<boolean> {
-    const { fs, directory, logger } = this.#parts
+    const { fs, directory, logger } = this.#config
     this.#isHeld = false
     for (const name of RESERVE_NAMES) {
       const path = `${directory}/${name}`

@@ -1,47 +1,57 @@
-import { type Manifest, type Mark, encodeManifest, type Floor, MAX_EPOCHS } from '../../codec/metadata/manifest.js'
-import type { SegmentHeader, Epoch, Format, FormatVersion, SealedCommit } from '../../codec/record/format.js'
-import { type ByteRun, type Io, SegmentWriter } from './segment-writer.js'
 import { viewMemory } from '../../codec/bytes/memory.js'
-import { breachOf } from '../../core/errors.js'
+import {
+  type DurableWatermark,
+  encodeManifest,
+  MAX_EPOCHS,
+  type Manifest,
+  type RecoveryPoint,
+} from '../../codec/metadata/manifest.js'
+import type { Epoch, Format, FormatVersion, SealedCommit, SegmentHeader } from '../../codec/record/format.js'
+import { invariantViolation } from '../../core/errors.js'
 import { isNoSpace } from '../../file-system/errno.js'
-import { type Course, followed } from '../../file-system/io-task.js'
-import { removeFile, removeIfThere } from '../../file-system/remove-file.js'
+import { type IoTask, runAsync } from '../../file-system/io-task.js'
+import { removeFile, removeIfExists } from '../../file-system/remove-file.js'
 import { closingOnError, TWO_SLOT_FILE_BYTES, type TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { FileSystem } from '../../file-system/types.js'
 import type { Clock } from '../../util/clock.js'
 import { closeAll } from '../../util/close-all.js'
 import type { CommitBody } from '../model/ends.js'
-import { endBehind, floorAt, markOf } from '../model/ends.js'
-import { nextEpoch } from '../model/epoch.js'
-import { EpochHistory } from '../model/epoch.js'
-import { indexName, MARK_NAME } from '../model/name.js'
-import { emptyEnd, findGap, findSegment, Segment, type SegmentEnd } from '../model/segment.js'
-import { freeze, type StoreSnapshot } from '../model/segment.js'
+import { endAfter, recoveryPointAt, watermarkOf } from '../model/ends.js'
+import { EpochHistory, nextEpoch } from '../model/epoch.js'
+import { indexName, WATERMARK_NAME } from '../model/name.js'
+import {
+  emptyEnd,
+  findGap,
+  findSegment,
+  freeze,
+  Segment,
+  type SegmentEnd,
+  type StoreSnapshot,
+} from '../model/segment.js'
 import { readEpochs } from '../reading/epoch-trail.js'
 import { endAtIndex } from '../reading/scan.js'
-import { Landmark } from './ownership.js'
-import { type HeldFile, type HeldLock, OwnFiles } from './ownership.js'
-import type { ZeroAheadPlan } from './preallocate.js'
-import { PublishDeclined, publishSegment } from './publish.js'
+import { type HeldFile, type HeldLock, OwnershipCheck, TruncationProbe } from './ownership.js'
+import type { PreallocationPlan } from './preallocate.js'
+import { headerOf, PublishDeclined, publishSegment, type Successor } from './publish.js'
 import { type Reserve, wasRefusedSpace } from './reserve.js'
-import { headerOf, type Successor } from './publish.js'
-import type { MarkWriter, When } from './watermark-writer.js'
+import { type ByteRun, type Io, SegmentWriter } from './segment-writer.js'
+import type { WatermarkWriter, When } from './watermark-writer.js'
 
 /** What the store is made of once recovery has run. */
-export interface StoreParts {
+export interface StoreConfig {
   fs: FileSystem
   clock: Clock
   directory: string
   format: Format
   manifest: Manifest
   manifestFile: TwoSlotFile
-  mark: MarkWriter
+  mark: WatermarkWriter
   segments: readonly Segment[]
   /** Writes the newest segment. */
   writer: SegmentWriter
   /** Limits for entries and batches, as the options say now. */
   limits: { maxEntryBytes: number; maxBatchBytes: number }
-  zeroAhead: ZeroAheadPlan
+  preallocation: PreallocationPlan
   /** What new segments are written in. */
   version: FormatVersion
   /** Whether this opening has begun its epoch. */
@@ -60,13 +70,13 @@ export class SegmentStore {
   readonly directory: string
   readonly format: Format
   /** Looked at before anything is published, removed or noted in the manifest, and by the committer before it acknowledges. */
-  readonly own: OwnFiles
+  readonly own: OwnershipCheck
   /** Who copies the log elsewhere, byte by byte; undefined while nobody does. */
-  tap: StoreTap | undefined
-  readonly #parts: StoreParts
+  tap: StoreListener | undefined
+  readonly #config: StoreConfig
   #segments: readonly Segment[]
   #writer: SegmentWriter
-  #landmark = new Landmark()
+  #landmark = new TruncationProbe()
   #manifest: Manifest
   /** The manifest on disk is older than this one: it found no space. Written before the next commit, and before anything is removed. */
   #manifestIsDue = false
@@ -81,21 +91,24 @@ export class SegmentStore {
   #hasBegun: boolean
   #isClosed = false
 
-  constructor(parts: StoreParts) {
-    this.#parts = parts
-    this.directory = parts.directory
-    this.format = parts.format
-    const { fs, clock, directory, lock } = parts
-    this.own = new OwnFiles({ fs, clock, directory, lock, held: () => this.#held() })
-    this.#segments = parts.segments
-    this.#writer = parts.writer
-    this.#manifest = parts.manifest
+  constructor(config: StoreConfig) {
+    this.#config = config
+    this.directory = config.directory
+    this.format = config.format
+    const { fs, clock, directory, lock } = config
+    this.own = new OwnershipCheck({ fs, clock, directory, lock, held: () => this.#held() })
+    this.#segments = config.segments
+    this.#writer = config.writer
+    this.#manifest = config.manifest
     this.#syncedEnd = this.active.end.offset
-    this.#binding = parts.format.bind(this.active.header)
+    this.#binding = config.format.bind(this.active.header)
     // Version 1 has no place for an epoch but the header of a segment.
-    this.#hasBegun = parts.hasBegun || parts.version === 1
-    const known = [...parts.segments.slice(-MAX_EPOCHS).map(segment => segment.header.epoch), ...parts.manifest.epochs]
-    this.#history = new EpochHistory(known, () => readEpochs(parts.fs, parts.format, this.#segments))
+    this.#hasBegun = config.hasBegun || config.version === 1
+    const known = [
+      ...config.segments.slice(-MAX_EPOCHS).map(segment => segment.header.epoch),
+      ...config.manifest.epochs,
+    ]
+    this.#history = new EpochHistory(known, () => readEpochs(config.fs, config.format, this.#segments))
   }
 
   /** The chain, oldest first; replaced as a whole when it changes, so a reader may keep it. */
@@ -138,13 +151,13 @@ export class SegmentStore {
   /** Whether the active segment was made for smaller entries or batches than may come now. */
   get limitsGrew(): boolean {
     const { header } = this.active
-    const { limits } = this.#parts
+    const { limits } = this.#config
     return header.maxEntryBytes < limits.maxEntryBytes || header.maxBatchBytes < limits.maxBatchBytes
   }
 
   /** Whether nothing may be written to the active segment: it is a backup's, or of an older version than what is written now. */
   get mustSucceed(): boolean {
-    return this.#manifest.backup || this.active.header.version !== this.#parts.version
+    return this.#manifest.backup || this.active.header.version !== this.#config.version
   }
 
   /** Bytes that the first commit of this opening brings along: the record of its epoch. */
@@ -166,7 +179,7 @@ export class SegmentStore {
    * Frames the commits for their places behind the last one, and writes them, all in one go. Returns the end that each makes; nothing
    * counts before `advance`.
    */
-  *writing(bodies: readonly CommitBody[]): Course<SegmentEnd[]> {
+  *writing(bodies: readonly CommitBody[]): IoTask<SegmentEnd[]> {
     const { end: before, path } = this.active
     this.own.assertUncut({ path, file: this.#writer.file, leastBytes: before.offset })
     const runs: ByteRun[] = []
@@ -177,7 +190,7 @@ export class SegmentStore {
       this.#assertFollows(body, end)
       const sealed = this.#frame(body, end)
       runs.push({ memory: body.memory, start: body.start, end: sealed.end })
-      end = endBehind(end, body, sealed)
+      end = endAfter(end, body, sealed)
       ends.push(end)
     }
     this.tap?.writing(this.active.id, before.offset, { runs, lastIndex: end.lastIndex })
@@ -189,7 +202,7 @@ export class SegmentStore {
   }
 
   /** Puts the record of a new epoch in front of the first commit of this opening; the manifest names it before the segment does. */
-  *#beginEpoch(runs: ByteRun[]): Course<SegmentEnd> {
+  *#beginEpoch(runs: ByteRun[]): IoTask<SegmentEnd> {
     const { end } = this.active
     const epoch = this.#openingEpoch()
     if (this.epoch !== epoch) yield* this.#savingManifest({ epochs: [...this.#manifest.epochs, epoch] })
@@ -224,7 +237,7 @@ export class SegmentStore {
   #assertFollows({ firstIndex, count, start, end: bodyEnd }: CommitBody, end: SegmentEnd): void {
     if (firstIndex === end.lastIndex + 1 && count > 0 && bodyEnd > start) return
     const found = `A commit of ${count} entries from ${firstIndex} on was to be written behind entry ${end.lastIndex} of ${this.directory}.`
-    throw breachOf(found, { firstIndex, segment: this.active.path, offset: end.offset })
+    throw invariantViolation(found, { firstIndex, segment: this.active.path, offset: end.offset })
   }
 
   /** Makes `end`, which `write` returned, the end of the log for everybody. */
@@ -232,7 +245,7 @@ export class SegmentStore {
     const { end: before, path } = this.active
     if (end.offset <= before.offset || end.lastIndex <= before.lastIndex || end.commitOffset < before.offset) {
       const found = `The end of ${path} was to move from offset ${before.offset} to ${end.offset}, from entry ${before.lastIndex} to ${end.lastIndex}.`
-      throw breachOf(found, { segment: path, offset: end.offset, lastIndex: end.lastIndex })
+      throw invariantViolation(found, { segment: path, offset: end.offset, lastIndex: end.lastIndex })
     }
     this.active.end = end
     this.#landmark.move(end)
@@ -240,10 +253,10 @@ export class SegmentStore {
 
   /** Syncs what the active segment holds; resolves with the end that is durable from then on, also when more was written meanwhile. */
   sync(): Promise<void> {
-    return followed(this.syncing(this.active.end.offset))
+    return runAsync(this.syncing(this.active.end.offset))
   }
 
-  *syncing(writtenEnd: number): Course<void> {
+  *syncing(writtenEnd: number): IoTask<void> {
     if (this.#syncedEnd >= writtenEnd) return
     const writer = this.#writer
     yield* writer.syncing()
@@ -255,17 +268,17 @@ export class SegmentStore {
     if (this.own.lost !== undefined) return Promise.resolve()
     const mark = this.markAt(index)
     this.tap?.durable(mark)
-    return this.#parts.mark.update(mark, when)
+    return this.#config.mark.update(mark, when)
   }
 
   /** What the mark says once `index` is the last one that is durable. */
-  markAt(index: number): Mark {
-    return markOf(this, this.#syncedEnd, index)
+  markAt(index: number): DurableWatermark {
+    return watermarkOf(this, this.#syncedEnd, index)
   }
 
   /** Whether what it writes can be written in a blocking way. */
   get canBlock(): boolean {
-    const { fs, manifestFile } = this.#parts
+    const { fs, manifestFile } = this.#config
     const files = [this.#writer.file, manifestFile.file]
     return files.every(file => file.writeSync) && (fs.identify === undefined || fs.identifySync !== undefined)
   }
@@ -280,14 +293,14 @@ export class SegmentStore {
   }
 
   /** Cuts off what a refused write left, so that no crash brings it back. */
-  *removingRefused(): Course<void> {
+  *removingRefused(): IoTask<void> {
     yield* this.#writer.truncating(this.active.end.offset)
     yield* this.#writer.syncing()
   }
 
   /** Cuts off what an unfinished write may have left behind the last commit. */
   async cutUnfinished(): Promise<void> {
-    await this.#parts.reserve.use(() => this.#writer.truncate(this.active.end.offset))
+    await this.#config.reserve.use(() => this.#writer.truncate(this.active.end.offset))
   }
 
   /**
@@ -304,14 +317,14 @@ export class SegmentStore {
     }
     const sealed = this.active
     await this.#seal()
-    const now = this.#parts.clock.now()
+    const now = this.#config.clock.now()
     const epoch = this.#hasBegun ? this.epoch : this.#openingEpoch()
     const header = this.#headerFor({ firstIndex: sealed.lastIndex + 1, epoch, now, after: sealed })
     const { segment, writer } = await this.#publish(header)
     Object.assign(sealed, { sealed: true, sealedAt: now })
     const epochs = epoch === this.epoch ? {} : { epochs: [...this.#manifest.epochs, epoch] }
     await this.#activate([...this.#segments, segment], writer, epochs)
-    await this.#parts.reserve.fill()
+    await this.#config.reserve.fill()
     return { sealed, opened: segment }
   }
 
@@ -322,7 +335,7 @@ export class SegmentStore {
   async truncateBefore(index: number): Promise<Segment[]> {
     const { firstIndex } = this
     try {
-      await this.#parts.reserve.use(() => this.#saveManifest({ firstIndex: index }, true))
+      await this.#config.reserve.use(() => this.#saveManifest({ firstIndex: index }, true))
     } catch (error) {
       this.#manifest = { ...this.#manifest, firstIndex }
       throw error
@@ -331,7 +344,7 @@ export class SegmentStore {
     const removed = this.#segments.filter(segment => !isKept(segment))
     this.#segments = this.#segments.filter(isKept)
     await this.#removeFiles(removed)
-    await this.#parts.reserve.fill()
+    await this.#config.reserve.fill()
     return removed
   }
 
@@ -348,10 +361,10 @@ export class SegmentStore {
     const common = {
       firstIndex: index + 1,
       epoch: nextEpoch(this.#manifest.epochs, index + 1),
-      now: this.#parts.clock.now(),
+      now: this.#config.clock.now(),
     }
     if (holder === undefined) return this.#truncateBetween(index, common)
-    const { end, offsets } = await endAtIndex(this.#parts.fs, this.format, { segment: holder, index })
+    const { end, offsets } = await endAtIndex(this.#config.fs, this.format, { segment: holder, index })
     const cut = new Segment(holder.header, holder.path, holder.contentStart, end, true)
     // Without them, the next blocking get would read the whole segment anew.
     Object.assign(cut, { sealedAt: common.now, offsets })
@@ -381,7 +394,7 @@ export class SegmentStore {
   reset(nextIndex: number): Promise<Segment[]> {
     const epoch = nextEpoch(this.#manifest.epochs, nextIndex)
     return this.#succeed(
-      { firstIndex: nextIndex, epoch, now: this.#parts.clock.now(), after: 'nothing' },
+      { firstIndex: nextIndex, epoch, now: this.#config.clock.now(), after: 'nothing' },
       [],
       nextIndex,
     )
@@ -389,10 +402,11 @@ export class SegmentStore {
 
   /** Notes, where `clean`, that the log ended in order (everything written must have been synced), and lets go of its files. */
   async close(clean: boolean): Promise<void> {
-    const { manifestFile, mark, reserve } = this.#parts
+    const { manifestFile, mark, reserve } = this.#config
     try {
       if (clean) await this.#writer.cutZeros(this.active.end.offset)
-      if (clean) await reserve.use(() => this.#saveManifest({ closed: true, floor: this.#floor() }, true))
+      if (clean)
+        await reserve.use(() => this.#saveManifest({ closed: true, recoveryPoint: this.#recoveryPoint() }, true))
     } finally {
       this.#isClosed = true
       this.own.stop()
@@ -413,7 +427,7 @@ export class SegmentStore {
   async #succeed(successor: Successor, kept: readonly Segment[], firstIndex: number): Promise<Segment[]> {
     // What is written to a backup first makes no room: it has no claim to the reserve.
     const publish = () => this.#publish(this.#headerFor(successor))
-    const opened = await (this.#manifest.backup ? publish() : this.#parts.reserve.use(publish))
+    const opened = await (this.#manifest.backup ? publish() : this.#config.reserve.use(publish))
     const keptIds = new Set(kept.map(({ id }) => id))
     const removed = this.#segments.filter(({ id }) => !keptIds.has(id))
     await this.#activate([...kept, opened.segment], opened.writer, {
@@ -426,11 +440,11 @@ export class SegmentStore {
   }
 
   async #publish(header: SegmentHeader): Promise<{ segment: Segment; writer: SegmentWriter }> {
-    const { fs, directory, format, zeroAhead } = this.#parts
+    const { fs, directory, format, preallocation } = this.#config
     await this.own.assert()
     const { path, contentStart, identity } = await publishSegment({ fs, directory, format, header })
     await this.own.assertPutHere(path, identity)
-    const writer = await SegmentWriter.open(fs, path, this.io, { end: contentStart, zeroAhead, like: this.#writer })
+    const writer = await SegmentWriter.open(fs, path, this.io, { end: contentStart, preallocation, like: this.#writer })
     await closingOnError(writer, this.own.assertPublished(path, identity, writer.file))
     this.tap?.published(header)
     return { writer, segment: new Segment(header, path, contentStart, emptyEnd(header, contentStart), false) }
@@ -441,14 +455,14 @@ export class SegmentStore {
     const previous = this.#writer
     this.#segments = segments
     this.#writer = writer
-    this.#landmark = new Landmark()
+    this.#landmark = new TruncationProbe()
     this.#syncedEnd = this.active.end.offset
     this.#binding = this.format.bind(this.active.header)
     this.#hasBegun = true
     await previous.close()
-    const saved = { newestId: this.active.id, floor: this.#floor(), ...patch }
+    const saved = { newestId: this.active.id, recoveryPoint: this.#recoveryPoint(), ...patch }
     try {
-      await this.#parts.reserve.use(() => this.#saveManifest(saved, patch.epochs !== undefined))
+      await this.#config.reserve.use(() => this.#saveManifest(saved, patch.epochs !== undefined))
     } catch (error) {
       // The segment is there all the same, and counts without the manifest; nothing is written to it before that is.
       if (!wasRefusedSpace(error)) throw error
@@ -456,36 +470,36 @@ export class SegmentStore {
   }
 
   #headerFor(successor: Successor): SegmentHeader {
-    const { version, limits } = this.#parts
+    const { version, limits } = this.#config
     const epochBefore = version === 1 ? undefined : this.#history.at(successor.firstIndex - 1)
     return headerOf(successor, { before: this.active.header, version, limits, epochBefore })
   }
 
   #held(): HeldFile[] {
     if (this.#isClosed) return []
-    const { manifestFile, mark, directory } = this.#parts
+    const { manifestFile, mark, directory } = this.#config
     const { path, end } = this.active
     return [
       { path, file: this.#writer.file, leastBytes: end.offset, landmark: this.#landmark.offset },
       { path: manifestFile.path, file: manifestFile.file, leastBytes: TWO_SLOT_FILE_BYTES },
-      { path: `${directory}/${MARK_NAME}`, file: mark.file, leastBytes: TWO_SLOT_FILE_BYTES },
+      { path: `${directory}/${WATERMARK_NAME}`, file: mark.file, leastBytes: TWO_SLOT_FILE_BYTES },
     ]
   }
 
-  #floor(): Floor {
-    return floorAt(this.active.id, this.active.end)
+  #recoveryPoint(): RecoveryPoint {
+    return recoveryPointAt(this.active.id, this.active.end)
   }
 
   #saveManifest(patch: Partial<Manifest>, both = false): Promise<void> {
-    return followed(this.#savingManifest(patch, both))
+    return runAsync(this.#savingManifest(patch, both))
   }
 
-  *#savingManifest(patch: Partial<Manifest>, both = false): Course<void> {
+  *#savingManifest(patch: Partial<Manifest>, both = false): IoTask<void> {
     yield* this.own.asserting()
     this.#manifest = { ...this.#manifest, closed: false, ...patch }
     if (patch.epochs !== undefined) this.#history.add(this.epoch)
     this.#manifestIsDue = true
-    const { manifestFile } = this.#parts
+    const { manifestFile } = this.#config
     const payload = encodeManifest(this.#manifest)
     const how = { sync: true, both }
     yield { wait: () => manifestFile.write(payload, how), block: () => manifestFile.writeSync(payload, how) }
@@ -495,7 +509,7 @@ export class SegmentStore {
 
   /** Oldest first, so that what a crash leaves is still a chain. What cannot go now goes with the next ones, or at the next opening. */
   async #removeFiles(segments: readonly Segment[]): Promise<void> {
-    const { fs, directory, reserve } = this.#parts
+    const { fs, directory, reserve } = this.#config
     this.#doomed.push(...segments)
     if (this.#manifestIsDue || this.#doomed.length === 0) return
     try {
@@ -503,7 +517,7 @@ export class SegmentStore {
         const { path } = segment
         // Another log in this place has files of the same names.
         await this.own.assert()
-        const isRemoved = await reserve.use(() => removeIfThere(fs, path))
+        const isRemoved = await reserve.use(() => removeIfExists(fs, path))
         // Somebody did that already; or the directory is another one since the last look.
         if (!isRemoved) await this.own.assert()
         this.#doomed.shift()
@@ -516,16 +530,15 @@ export class SegmentStore {
   }
 }
 
-
 /**
  * Is told of everything that happens to a log's files, in the order in which it happens, within the call that does it. It must not
  * throw, and it must not keep the memory that it is shown.
  */
-export interface StoreTap {
+export interface StoreListener {
   /** These bytes are about to be written to the segment, at its end; the last whole entry among them is `lastIndex`. They may fail to be. */
   writing(segmentId: number, offset: number, bytes: { runs: readonly ByteRun[]; lastIndex: number }): void
   /** Everything up to the mark is on stable storage. */
-  durable(mark: Mark): void
+  durable(mark: DurableWatermark): void
   /** A segment was published: it is the newest one from now on, and nothing is in it. */
   published(header: SegmentHeader): void
   /** The manifest was written. */

@@ -1,12 +1,12 @@
 import type { Memory } from '../../codec/bytes/memory.js'
-import { kernel } from '../../codec/bytes/wasm.js'
+import { wasmCodec } from '../../codec/bytes/wasm.js'
 import { BLOCK_BYTES, toBlockEnd } from '../../file-system/block.js'
 import { errnoOf } from '../../file-system/errno.js'
-import { type Course, followed } from '../../file-system/io-task.js'
+import { type IoTask, runAsync } from '../../file-system/io-task.js'
 import { readFullySync, syncing, truncating, writingAll } from '../../file-system/transfer.js'
 import type { DirectIo, File, FileSystem } from '../../file-system/types.js'
 import { bouncing } from './bounce.js'
-import { ZeroAhead, type ZeroAheadPlan } from './preallocate.js'
+import { type PreallocationPlan, Preallocator } from './preallocate.js'
 
 /** How the active segment is written: through the page cache, or around it, where every write is durable when it returns. */
 export type Io = 'direct' | 'buffered'
@@ -27,7 +27,7 @@ interface BlockRun {
 
 interface Directly {
   tail: Buffer
-  zeros: ZeroAhead
+  zeros: Preallocator
 }
 
 /**
@@ -43,7 +43,7 @@ export class SegmentWriter {
   /** Direct only: what the last, partly filled block of the file holds. */
   readonly #tail: Buffer
   /** Direct only. */
-  readonly #zeros: ZeroAhead | undefined
+  readonly #zeros: Preallocator | undefined
 
   private constructor(fs: FileSystem, file: File, directIo: DirectIo, direct: Directly | undefined) {
     this.#fs = fs
@@ -72,15 +72,15 @@ export class SegmentWriter {
     fs: FileSystem,
     path: string,
     wanted: Io | 'auto',
-    { end, zeroAhead, like }: { end: number; zeroAhead: ZeroAheadPlan; like?: SegmentWriter },
+    { end, preallocation, like }: { end: number; preallocation: PreallocationPlan; like?: SegmentWriter },
   ): Promise<SegmentWriter> {
     const directIo = wanted === 'buffered' ? 'cached' : (like?.directIo ?? fs.directIo?.(path) ?? 'direct')
-    const pays = wanted === 'direct' || (wanted === 'auto' && directIo === 'direct' && kernel !== undefined)
+    const pays = wanted === 'direct' || (wanted === 'auto' && directIo === 'direct' && wasmCodec !== undefined)
     const direct = pays ? await openDirect(fs, path, wanted) : undefined
     if (direct === undefined) return new SegmentWriter(fs, await fs.open(path, 'write'), 'cached', undefined)
     try {
       const tail = readTail(fs, path, end)
-      return new SegmentWriter(fs, direct, directIo, { tail, zeros: new ZeroAhead(direct, zeroAhead, end) })
+      return new SegmentWriter(fs, direct, directIo, { tail, zeros: new Preallocator(direct, preallocation, end) })
     } catch (error) {
       await direct.close()
       throw error
@@ -93,13 +93,13 @@ export class SegmentWriter {
   }
 
   /** Writes runs, each behind the one before, from `offset` on, which is where the content ends. */
-  writing(runs: readonly ByteRun[], offset: number): Course<void> {
+  writing(runs: readonly ByteRun[], offset: number): IoTask<void> {
     if (this.#io === 'direct') return this.#writeRuns(runs, offset)
     const bytes = runs.map(({ memory, start, end }) => memory.bytes.subarray(start, end))
     return writingAll(this.#file, bytes, offset)
   }
 
-  *#writeRuns(runs: readonly ByteRun[], offset: number): Course<void> {
+  *#writeRuns(runs: readonly ByteRun[], offset: number): IoTask<void> {
     const bytes = runs.reduce((sum, { start, end }) => sum + end - start, 0)
     const preparing = this.#zeros?.prepare(offset, offset + bytes)
     if (preparing !== undefined) yield* preparing
@@ -114,7 +114,7 @@ export class SegmentWriter {
     }
   }
 
-  *#writeEach(runs: readonly ByteRun[], offset: number): Course<void> {
+  *#writeEach(runs: readonly ByteRun[], offset: number): IoTask<void> {
     let at = offset
     for (const run of runs) {
       const place = at
@@ -132,10 +132,10 @@ export class SegmentWriter {
   }
 
   sync(): Promise<void> {
-    return followed(this.syncing())
+    return runAsync(this.syncing())
   }
 
-  syncing(): Course<void> {
+  syncing(): IoTask<void> {
     return syncing(this.#file)
   }
 
@@ -144,17 +144,17 @@ export class SegmentWriter {
     const at = toBlockEnd(contentEnd)
     const zeros = (buffer: Buffer) => writingAll(this.#file, blocksOf(buffer.fill(0), toBlockEnd(bytes)), at)
     try {
-      await followed(this.#io === 'direct' ? bouncing(zeros) : zeros(Buffer.alloc(toBlockEnd(1))))
+      await runAsync(this.#io === 'direct' ? bouncing(zeros) : zeros(Buffer.alloc(toBlockEnd(1))))
     } finally {
       await this.truncate(contentEnd)
     }
   }
 
   truncate(length: number): Promise<void> {
-    return followed(this.truncating(length))
+    return runAsync(this.truncating(length))
   }
 
-  *truncating(length: number): Course<void> {
+  *truncating(length: number): IoTask<void> {
     yield* truncating(this.#file, length)
     this.#zeros?.wasCut(length)
   }
@@ -170,7 +170,7 @@ export class SegmentWriter {
    * a direct write with EINVAL, which says nothing. The page cache takes any length, so writing through it stores the bytes after all, and
    * what is left of the segment too, or gives the error that tells what is wrong.
    */
-  *#writeBlocks(pieces: readonly BlockRun[], offset: number): Course<void> {
+  *#writeBlocks(pieces: readonly BlockRun[], offset: number): IoTask<void> {
     const blocks = this.#blocksOf(pieces, offset)
     const at = offset - (offset % BLOCK_BYTES)
     const isDirect = this.#io === 'direct'
@@ -203,7 +203,7 @@ export class SegmentWriter {
     return blocks
   }
 
-  *#fallBack(blocks: readonly Uint8Array[], offset: number): Course<void> {
+  *#fallBack(blocks: readonly Uint8Array[], offset: number): IoTask<void> {
     const direct = this.#file
     const { path } = direct
     const opening = { wait: () => this.#fs.open(path, 'write'), block: () => this.#fs.openSync(path, 'write') }
@@ -221,7 +221,7 @@ export class SegmentWriter {
   }
 
   /** By way of memory that is aligned as the disk wants it, in as many writes as that takes. */
-  *#writeThrough(bounce: Buffer, { memory, start, end }: ByteRun, offset: number): Course<void> {
+  *#writeThrough(bounce: Buffer, { memory, start, end }: ByteRun, offset: number): IoTask<void> {
     let from = start
     while (from < end) {
       const at = offset + from - start
@@ -234,7 +234,7 @@ export class SegmentWriter {
   }
 }
 
-function* closing(file: File): Course<void> {
+function* closing(file: File): IoTask<void> {
   yield { wait: () => file.close(), block: () => file.closeSync() }
 }
 

@@ -1,4 +1,4 @@
-import { encodeMark, MARK_MAGIC, type Mark } from '../../codec/metadata/manifest.js'
+import { type DurableWatermark, encodeWatermark, WATERMARK_MAGIC } from '../../codec/metadata/manifest.js'
 import { TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import type { Clock } from '../../util/clock.js'
@@ -15,11 +15,11 @@ export type When = 'now' | 'soon' | 'later'
  * Keeps the mark file: how far the log is durable, for readers in other processes. It is never synced, so after a power cut it can
  * only be too low; a failure to write it harms nobody but those readers, and is reported.
  */
-export class MarkWriter {
+export class WatermarkWriter {
   readonly #clock: Clock
   readonly #file: TwoSlotFile
   readonly #onError: (error: unknown) => void
-  #latest: Mark | undefined
+  #latest: DurableWatermark | undefined
   #timer: (() => void) | undefined
   #writtenAt = Number.NEGATIVE_INFINITY
   #writing: Promise<void> = Promise.resolve()
@@ -31,11 +31,11 @@ export class MarkWriter {
   }
 
   /** Opens the mark of a directory, or makes one where there is none or it is damaged: it holds nothing that is not known otherwise. */
-  static async open(fs: FileSystem, path: string, initial: Mark): Promise<TwoSlotFile> {
-    const opened = await TwoSlotFile.openOwn(fs, path, MARK_MAGIC)
+  static async open(fs: FileSystem, path: string, initial: DurableWatermark): Promise<TwoSlotFile> {
+    const opened = await TwoSlotFile.openOwn(fs, path, WATERMARK_MAGIC)
     if (opened.kind === 'ok') return opened.file
     if (opened.kind !== 'missing') await fs.unlink(path)
-    return TwoSlotFile.create(fs, path, MARK_MAGIC, encodeMark(initial), { sync: false })
+    return TwoSlotFile.create(fs, path, WATERMARK_MAGIC, encodeWatermark(initial), { sync: false })
   }
 
   /**
@@ -43,7 +43,7 @@ export class MarkWriter {
    * a few hundred times a second, and a writer that is busy writes no more marks than it always did, however long each of its commits
    * takes. Never rejects.
    */
-  update(mark: Mark, when: When): Promise<void> {
+  update(mark: DurableWatermark, when: When): Promise<void> {
     this.#latest = mark
     if (when === 'now') return this.#write()
     if (this.#timer !== undefined) return Promise.resolve()
@@ -76,7 +76,7 @@ export class MarkWriter {
     if (mark === undefined) return this.#writing
     this.#latest = undefined
     this.#writtenAt = this.#clock.monotonic()
-    this.#writing = this.#file.write(encodeMark(mark), { sync: false }).catch(this.#onError)
+    this.#writing = this.#file.write(encodeWatermark(mark), { sync: false }).catch(this.#onError)
     return this.#writing
   }
 }

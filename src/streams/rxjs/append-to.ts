@@ -1,8 +1,7 @@
 import { Observable, type OperatorFunction, type Subscriber, type Subscription, takeWhile } from 'rxjs'
 import type { Log } from '../../core/backend.js'
-import { logClosed } from '../../core/errors.js'
-import { WalError } from '../../core/errors.js'
-import { logBehind } from '../../core/internals.js'
+import { logClosed, WalError } from '../../core/errors.js'
+import { internalsOf } from '../../core/internals.js'
 import type { Cursor, Entry, Wal, WalReader } from '../../core/types.js'
 import { Delivery, endWith } from './delivery.js'
 
@@ -123,7 +122,7 @@ class EntryFinder<T> {
 
   constructor(wal: WalReader<T>) {
     this.#wal = wal
-    const log = logBehind(wal)?.log as Partial<Log<T>> | undefined
+    const log = internalsOf(wal)?.log as Partial<Log<T>> | undefined
     this.#leave = log?.onTakeBack?.(lastIndex => {
       this.#kept.push(lastIndex)
       // It may have handed out what is gone. Another one goes on.

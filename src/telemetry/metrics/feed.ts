@@ -16,8 +16,8 @@ export function feed(wal: WalReader<unknown>, { observe, count }: MetricSink): (
     observe('walrus_commit_entries', entries)
     observe('walrus_commit_bytes', bytes)
     if (durationMs !== undefined) observe('walrus_commit_duration_seconds', durationMs / 1000)
-    count('walrus_entries_total', entries)
-    count('walrus_bytes_total', bytes)
+    count('walrus_committed_entries_total', entries)
+    count('walrus_committed_bytes_total', bytes)
   }
   const onSync = (message: unknown) => {
     const { directory, durationMs } = message as { directory: string; durationMs: number }
@@ -26,7 +26,7 @@ export function feed(wal: WalReader<unknown>, { observe, count }: MetricSink): (
   const counters = {
     rotate: () => count('walrus_rotations_total', 1),
     remove: () => count('walrus_segments_removed_total', 1),
-    pause: () => count('walrus_pauses_total', 1),
+    pause: () => count('walrus_disk_full_errors_total', 1),
     fail: () => count('walrus_failures_total', 1),
   } as const
   wal.on('commit', onCommit)

@@ -26,7 +26,7 @@ export function figuresOf(wal: WalReader<unknown>): Figure[] {
 }
 
 function logFigures(wal: WalReader<unknown>): Figure[] {
-  const { segments, usedBytes, pendingBytes, pendingEntries, cursors, behind } = wal.stats()
+  const { segments, usedBytes, pendingBytes, pendingEntries, cursors, unconfirmedEntries: behind } = wal.stats()
   const figures: Figure[] = [
     { name: 'walrus_first_index', value: wal.firstIndex },
     { name: 'walrus_last_index', value: wal.lastIndex },
@@ -40,7 +40,7 @@ function logFigures(wal: WalReader<unknown>): Figure[] {
   ]
   const isFollower = typeof (wal as Partial<Wal<unknown>>).append !== 'function'
   figures.push({ name: 'walrus_is_follower', value: isFollower ? 1 : 0 })
-  return behind === undefined ? figures : [...figures, { name: 'walrus_follower_behind_entries', value: behind }]
+  return behind === undefined ? figures : [...figures, { name: 'walrus_follower_unconfirmed_entries', value: behind }]
 }
 
 function consumerFigures(wal: WalReader<unknown>): Figure[] {

@@ -6,8 +6,8 @@ import { startOf } from '../../log/reading/seek.js'
 /** What a cursor needs of the log in memory that it reads. */
 export interface MemorySource<T> extends IndexedLog<T> {
   readonly lastIndex: number
-  /** The entries from one index to another, both inclusive, that `filterHead` lets through; the others are not decoded. */
-  read(from: number, to: number, filterHead?: CursorOptions<T>['filterHead']): Entry<T>[]
+  /** The entries from one index to another, both inclusive, that `filterMetadata` lets through; the others are not decoded. */
+  read(from: number, to: number, filterMetadata?: CursorOptions<T>['filterMetadata']): Entry<T>[]
   /** Bytes of the entry's data. */
   sizeOf(index: number): number
   /** Whether it is the last of the batch it was written in. */
@@ -27,7 +27,7 @@ export function memoryCursor<T>(log: MemorySource<T>, options: CursorOptions<T>)
     },
     bytesOf: index => log.sizeOf(index),
     endsBatch: index => log.endsBatch(index),
-    read: index => log.read(index, index, options.filterHead)[0],
+    read: index => log.read(index, index, options.filterMetadata)[0],
   }
   const source = {
     holding: () => all,

@@ -1,6 +1,5 @@
-import { copyOfHeaders, encodeHeaders } from '../../core/entry.js'
+import { checkTerm, checkTimestamp, copyOfHeaders, encodeHeaders } from '../../core/entry.js'
 import { WalError } from '../../core/errors.js'
-import { checkTerm, checkTimestamp } from '../../core/entry.js'
 import type { EntryInput, SegmentInfo } from '../../core/types.js'
 import type { KeptEntry } from './memory-storage.js'
 

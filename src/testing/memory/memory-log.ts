@@ -4,27 +4,27 @@ import type {
   AcceptBatchOptions,
   AcceptOptions,
   CursorOptions,
+  LogBackend,
   LogCursor,
   LogEpoch,
   LogHistory,
   LogStatus,
-  StoredLog,
 } from '../../core/backend.js'
 import { unsupported } from '../../core/capabilities.js'
-import { logClosed } from '../../core/errors.js'
 import { EndListeners } from '../../core/end-listeners.js'
 import { encodeHeaders, headersBytes } from '../../core/entry.js'
 import type { WalError } from '../../core/errors.js'
+import { logClosed } from '../../core/errors.js'
 import { assertEntryFits, batchBytes, diskError, noSpace, writeFailed } from '../../core/limits.js'
 import type { Encoding, Entry, EntryInput, IndexRange, SegmentInfo, WalEvents, WalStats } from '../../core/types.js'
-import { Announcer } from '../../log/event-publisher.js'
+import { EventPublisher } from '../../log/event-publisher.js'
 import {
-  assertCut,
+  assertCanTruncate,
   assertExpected,
   assertReadable,
-  commitUnderWay,
-  neverComes,
+  commitInProgress,
   truncatedAfter,
+  unreachableIndex,
 } from '../../log/reading/errors.js'
 import { ReverseCursor } from '../../log/reading/reverse-cursor.js'
 import { CommitStatistics } from '../../log/writing/statistics.js'
@@ -40,7 +40,7 @@ import { MemoryWaiters } from './memory-waiters.js'
 import { readBack } from './read-back.js'
 
 /** A log that keeps its entries in memory and honours contract.ts, with handles to hold commits back, pause and fail. */
-export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
+export class MemoryLog<T, In = T> implements LogBackend<T, In>, LogHistory {
   readonly name = 'memory'
   readonly supports = MEMORY_SUPPORT
   readonly logId: string
@@ -61,7 +61,7 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
   readonly #limits: { highWaterMark: number; maxEntryBytes: number; maxBatchBytes: number }
   readonly #storage: MemoryStorage
   readonly #clock: Clock
-  readonly #announcer: Announcer
+  readonly #publisher: EventPublisher
   readonly #statistics = new CommitStatistics()
   readonly #release: () => Promise<void>
   readonly #entries: MemoryEntries
@@ -85,7 +85,7 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     this.#limits = { highWaterMark, maxEntryBytes, maxBatchBytes }
     this.#clock = clock
     this.events = events ?? new EventEmitter<WalEvents>().setMaxListeners(0)
-    this.#announcer = new Announcer(this.events, this.name)
+    this.#publisher = new EventPublisher(this.events, this.name)
     this.#release = release ?? (async () => {})
     this.logId = storage.logId
     this.#entries = new MemoryEntries(storage.firstIndex ?? startIndex, storage.entries, storage.segmentStarts)
@@ -146,7 +146,7 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
   appendSync(data: In, options?: AcceptOptions): number {
     this.#assertAccepting()
     this.#wasInTheWay ||= this.#disk === 'held' && this.lastIndex > this.committedIndex
-    if (this.#wasInTheWay) throw commitUnderWay(this.name)
+    if (this.#wasInTheWay) throw commitInProgress(this.name)
     const index = this.accept(data, options)
     if (this.#disk === 'broken') throw this.fail(diskError())
     if (this.#disk === 'full') this.#cut(index - 1)
@@ -250,13 +250,13 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     this.#statistics.committed(index - firstIndex + 1, bytes, 0)
     this.#settleWaiters()
     this.#wakeCursors()
-    this.#announcer.announce('commit', { firstIndex, lastIndex: index, bytes, durationMs: 0 })
+    this.#publisher.publishEvent('commit', { firstIndex, lastIndex: index, bytes, durationMs: 0 })
   }
 
   pause(): WalError {
     this.status = 'paused'
     const error = noSpace(this.name, this.lastIndex - this.committedIndex)
-    this.#announcer.announce('pause', { error, attempt: 0 })
+    this.#publisher.publishEvent('pause', { error, attempt: 0 })
     return error
   }
 
@@ -266,7 +266,7 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     if (this.status !== 'paused') return
     if (this.#disk === 'full') throw this.pause()
     this.status = 'open'
-    this.#announcer.announce('resume')
+    this.#publisher.publishEvent('resume')
     this.#scheduleCommit()
     this.#settleWaiters()
   }
@@ -277,7 +277,7 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     this.#cut(this.committedIndex)
     this.#rejectAll(this.#failure)
     this.#end()
-    this.#announcer.announce('fail', { error: this.#failure })
+    this.#publisher.publishEvent('fail', { error: this.#failure })
     return this.#failure
   }
 
@@ -303,7 +303,7 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     this.status = 'closed'
     this.#storage.keep(this.#entries, this.epochs)
     this.#wakeCursors()
-    this.#announcer.announce('close')
+    this.#publisher.publishEvent('close')
   }
 
   // ---- cutting
@@ -311,14 +311,14 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
   async truncateAfter(index: number): Promise<void> {
     this.#assertAccepting()
     const { firstIndex, lastIndex } = this
-    assertCut('truncateAfter', index, this, index <= lastIndex && index >= firstIndex - 1)
+    assertCanTruncate('truncateAfter', index, this, index <= lastIndex && index >= firstIndex - 1)
     if (index < lastIndex) this.#takeBack(index, 'after')
     await this.committed(index)
   }
 
   async truncateBefore(index: number): Promise<void> {
     if (this.status !== 'paused') this.#assertAccepting()
-    assertCut('truncateBefore', index, this, index <= this.lastIndex + 1)
+    assertCanTruncate('truncateBefore', index, this, index <= this.lastIndex + 1)
     if (index <= this.firstIndex) return
     // Room was made, or so it seems: one more try.
     if (this.status === 'paused' && this.#disk !== 'full') await this.resume()
@@ -326,19 +326,19 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     const before = this.segmentInfos()
     this.#entries.cutBefore(index)
     this.#tellRemoved(before)
-    this.#announcer.announce('truncate', { firstIndex: index, lastIndex: this.lastIndex, side: 'before' })
+    this.#publisher.publishEvent('truncate', { firstIndex: index, lastIndex: this.lastIndex, side: 'before' })
   }
 
   async reset(nextIndex: number): Promise<void> {
     this.#assertAccepting()
-    assertCut('reset', nextIndex, this, nextIndex >= 1)
+    assertCanTruncate('reset', nextIndex, this, nextIndex >= 1)
     this.#takeBack(nextIndex - 1, 'reset')
   }
 
   #tellRemoved(before: readonly SegmentInfo[]): void {
     const kept = this.#entries.segmentStarts
     for (const segment of before)
-      if (!kept.includes(segment.firstIndex)) this.#announcer.announce('remove', { segment, reason: 'truncate' })
+      if (!kept.includes(segment.firstIndex)) this.#publisher.publishEvent('remove', { segment, reason: 'truncate' })
   }
 
   #takeBack(lastIndex: number, side: 'after' | 'reset'): void {
@@ -354,7 +354,7 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     this.#commits.rejectAbove(kept, index => truncatedAfter(index, lastIndex), upTo)
     for (const cursor of [...this.openCursors]) cursor.takenBack(lastIndex, kept)
     for (const listener of [...this.takeBackListeners]) listener(kept)
-    this.#announcer.announce('truncate', { firstIndex: this.firstIndex, lastIndex, side })
+    this.#publisher.publishEvent('truncate', { firstIndex: this.firstIndex, lastIndex, side })
     this.#settleWaiters()
   }
 
@@ -373,7 +373,7 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     await this.committed(this.lastIndex)
     this.#statistics.rotated()
     const [sealed, opened] = this.segmentInfos().slice(place, place + 2)
-    this.#announcer.announce('rotate', { sealed: sealed!, opened: opened! })
+    this.#publisher.publishEvent('rotate', { sealed: sealed!, opened: opened! })
     return sealed
   }
 
@@ -395,12 +395,12 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     if (index <= this.committedIndex) return Promise.resolve()
     if (this.#failure) return Promise.reject(this.#failure)
     const isOver = this.status === 'closed' || (index > this.lastIndex && this.isClosed)
-    if (isOver || !Number.isSafeInteger(index)) return Promise.reject(neverComes(index, this))
+    if (isOver || !Number.isSafeInteger(index)) return Promise.reject(unreachableIndex(index, this))
     return this.#commits.wait(index, undefined)
   }
 
   durable(index: number): Promise<void> {
-    return index > this.lastIndex ? Promise.reject(neverComes(index, this)) : this.committed(index)
+    return index > this.lastIndex ? Promise.reject(unreachableIndex(index, this)) : this.committed(index)
   }
 
   onEnd(listener: (error: WalError | undefined) => void): () => void {
@@ -421,7 +421,7 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     this.#commits.settle(this.committedIndex)
     if (!this.#isDrained()) return
     this.#drains.settle(1)
-    if (this.#needsDrain) this.#announcer.announce('drain')
+    if (this.#needsDrain) this.#publisher.publishEvent('drain')
     this.#needsDrain = false
   }
 
@@ -455,10 +455,10 @@ export class MemoryLog<T, In = T> implements StoredLog<T, In>, LogHistory {
     return this.read(this.firstIndex, this.lastIndex)
   }
 
-  /** The entries of a range that `filterHead` lets through, decoded, each with memory of its own. */
-  read(from: number, to: number, filterHead?: CursorOptions<T>['filterHead']): Entry<T>[] {
+  /** The entries of a range that `filterMetadata` lets through, decoded, each with memory of its own. */
+  read(from: number, to: number, filterMetadata?: CursorOptions<T>['filterMetadata']): Entry<T>[] {
     const encoding = this.#encoding as Encoding<never, T>
-    const wanted = this.#entries.slice(from, to).filter(kept => filterHead?.(keptHead(kept)) ?? true)
+    const wanted = this.#entries.slice(from, to).filter(kept => filterMetadata?.(keptHead(kept)) ?? true)
     return wanted.map(kept => readBack(kept, encoding))
   }
 

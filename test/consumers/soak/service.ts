@@ -90,7 +90,7 @@ async function write(): Promise<void> {
 console.log('ready')
 if (mode === 'finish') {
   const consumers = [plain, flaky, thirds, pulled, exact]
-  await Promise.race([all, Promise.all(consumers.map(consumer => consumer.whenCaughtUp({ timeoutMs: 60_000 })))])
+  await Promise.race([all, Promise.all(consumers.map(consumer => consumer.waitForCaughtUp({ timeoutMs: 60_000 })))])
   console.log(`last ${wal.lastIndex}`)
   await wal.close()
   await all

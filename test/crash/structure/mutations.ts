@@ -218,7 +218,7 @@ const MUTATIONS: readonly Mutation[] = [
   commit,
   slots('manifest', MANIFEST_FIELDS),
   slots('manifest', MANIFEST_FIELDS),
-  slots('mark', MARK_FIELDS),
+  slots('watermark', MARK_FIELDS),
   swap,
   rename,
   drop,

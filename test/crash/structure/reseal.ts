@@ -2,8 +2,8 @@ import { crc32 } from '../../../src/codec/bytes/crc32.js'
 import { indexSeed } from '../../../src/codec/bytes/u64.js'
 import { sealBlock } from '../../../src/codec/metadata/block.js'
 import { decodeSegmentHeader } from '../../../src/codec/metadata/segment-header.js'
-import type { SegmentHeader } from '../../../src/codec/record/format.js'
 import { segmentBinding } from '../../../src/codec/record/checksum.js'
+import type { SegmentHeader } from '../../../src/codec/record/format.js'
 
 const BLOCK = 4096
 const COMMIT_MAGIC = 0x4d434c57

@@ -28,10 +28,10 @@ async function killedAfter(
   const wal: Wal<Buffer, string> = await openBytes(fs, options)
   await wal.append('entry 1')
   await new Promise(resolve => setTimeout(resolve, 40)) // Until the mark says so.
-  const mark = fs.contents('/log/mark')
+  const mark = fs.contents('/log/watermark')
   for (let i = 2; i <= count; i++) await wal.append(`entry ${i}`)
   const left = fs.kill({ seed: 1 })
-  left.place('/log/mark', mark)
+  left.place('/log/watermark', mark)
   return agree(left)
 }
 
@@ -47,15 +47,15 @@ describe('a follower of a log whose writer was killed', () => {
     'shows what was acknowledged, at once, without a byte written: %s',
     async format => {
       const fs = await killedAfter(40, { format })
-      const before = fs.contents('/log/mark')
+      const before = fs.contents('/log/watermark')
       const changed: string[] = []
       fs.onOperation = ({ kind }) => changed.push(kind)
       const wal = await followed(fs)
       expect(wal.lastIndex).toBe(40)
       expect(String((await wal.get(40)).data)).toBe('entry 40')
-      expect(wal.stats().behind).toBe(0)
+      expect(wal.stats().unconfirmedEntries).toBe(0)
       expect([...new Set(changed)].sort()).toEqual(['sync', 'syncDirectory'])
-      expect(fs.contents('/log/mark')).toEqual(before)
+      expect(fs.contents('/log/watermark')).toEqual(before)
     },
   )
 
@@ -69,10 +69,10 @@ describe('a follower of a log whose writer was killed', () => {
     await writer.append('entry 1')
     const { wal, log } = await follow('/log', { fileSystem: outlasting, pollIntervalMs: 5 }, systemClock)
     keep(wal)
-    const mark = fs.contents('/log/mark')
+    const mark = fs.contents('/log/watermark')
     await Promise.all(Array.from({ length: 50 }, () => writer.append('more')))
     current = agree(fs.kill())
-    current.place('/log/mark', mark)
+    current.place('/log/watermark', mark)
     expect(wal.lastIndex).toBeLessThan(51)
     const told: number[] = []
     wal.on('commit', ({ lastIndex }) => told.push(lastIndex))
@@ -102,13 +102,13 @@ describe('a follower of a log whose writer was killed', () => {
     const wal = await followed(fs, logger)
     // Each commit proves the one before it.
     expect(wal.lastIndex).toBe(39)
-    expect(wal.stats().behind).toBe(1)
+    expect(wal.stats().unconfirmedEntries).toBe(1)
     expect(lines.filter(({ level }) => level === 'warn')).toMatchObject([{ behind: 1 }])
     const { durableIndex, lastIndex } = await inspectWal('/log', { fileSystem: fs })
     expect({ durableIndex, lastIndex }).toEqual({ durableIndex: 39, lastIndex: 40 })
     keep(await openBytes(fs))
     await wal.waitForCommit(40)
-    expect(wal.stats().behind).toBe(0)
+    expect(wal.stats().unconfirmedEntries).toBe(0)
   })
 
   it('stops at what is proven where it may not sync, and says so', async () => {
@@ -117,7 +117,7 @@ describe('a follower of a log whose writer was killed', () => {
     const { logger, lines } = fakeLogger()
     const wal = await followed(fs, logger)
     expect(wal.lastIndex).toBe(39)
-    expect(wal.stats().behind).toBe(1)
+    expect(wal.stats().unconfirmedEntries).toBe(1)
     expect(lines.filter(({ level }) => level === 'warn')).toMatchObject([{ behind: 1 }])
   })
 
@@ -163,7 +163,7 @@ describe('a follower of a copy that was made while the log was written', () => {
     await cp(writer.directory, copy, { recursive: true })
     const wal = keep(await followWal(copy))
     // Where nothing passes by the page cache it can only say that there is more.
-    expect(wal.lastIndex + (wal.stats().behind ?? 0)).toBe(20)
+    expect(wal.lastIndex + (wal.stats().unconfirmedEntries ?? 0)).toBe(20)
     const { lastIndex, lockedBy } = await inspectWal(copy)
     expect({ lastIndex, lockedBy }).toEqual({ lastIndex: 20 })
   })
@@ -177,7 +177,7 @@ describe('a follower beside a living writer', () => {
       const index = await writer.append(`entry ${count}`)
       const wal = await followed(fs)
       expect(wal.lastIndex).toBeGreaterThanOrEqual(index)
-      expect(wal.stats().behind).toBe(0)
+      expect(wal.stats().unconfirmedEntries).toBe(0)
     }
   })
 

@@ -4,8 +4,8 @@ export const CONSUMERS: readonly Mutant[] = [
   {
     name: 'what was with the handler before a seek moves the position',
     file: 'src/consumers/run.ts',
-    from: 'if (lanes === this.#lanes) this.#parts.passed(lastIndex)',
-    to: 'this.#parts.passed(lastIndex)',
+    from: 'if (lanes === this.#lanes) this.#config.passed(lastIndex)',
+    to: 'this.#config.passed(lastIndex)',
     suites: ['test/consumers/given-up.test.ts'],
   },
   {
@@ -95,7 +95,7 @@ export const CONSUMERS: readonly Mutant[] = [
   {
     name: 'lanes take as many as there are',
     file: 'src/consumers/keyed-executor.ts',
-    from: 'while (!this.#isOver && this.#working < this.#parts.concurrency)',
+    from: 'while (!this.#isOver && this.#working < this.#config.concurrency)',
     to: 'while (!this.#isOver)',
     suites: ['test/consumers/run.test.ts', 'test/consumers/outbox.test.ts'],
   },
@@ -149,14 +149,14 @@ export const CONSUMERS: readonly Mutant[] = [
     suites: ['test/consumers/run.test.ts'],
   },
   {
-    name: 'whenProcessed is met one early',
+    name: 'waitForProcessed is met one early',
     file: 'src/consumers/until-processed.ts',
     from: 'state.processedIndex(start) >= index',
     to: 'state.processedIndex(start) >= index - 1',
     suites: ['test/consumers/consumer.test.ts', 'test/consumers/run.test.ts'],
   },
   {
-    name: 'whenProcessed outlives its run',
+    name: 'waitForProcessed outlives its run',
     file: 'src/consumers/until-processed.ts',
     from: 'else if (state.failure !== undefined) reject(state.failure.error)',
     to: '',

@@ -186,7 +186,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'own files are never looked at again',
     file: 'src/segments/writing/ownership.ts',
-    from: 'this.#parts.clock.monotonic() - this.#checkedAt >= CHECK_INTERVAL_MS',
+    from: 'this.#config.clock.monotonic() - this.#checkedAt >= CHECK_INTERVAL_MS',
     to: 'false',
     suites: ['test/segments/ownership.test.ts'],
   },
@@ -282,7 +282,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'clean ends are not looked at for zeros',
     file: 'src/segments/recovery/tail.ts',
-    from: 'if (!(yield* isZeroFrom(floor.offset, fileBytes))) return undefined',
+    from: 'if (!(yield* isZeroFrom(recoveryPoint.offset, fileBytes))) return undefined',
     to: '',
     suites: [
       'test/segments/recovery.test.ts',

@@ -137,7 +137,7 @@ export const WRITING: readonly Mutant[] = [
   {
     name: 'nobody is told of a cut that is done',
     file: 'src/log/writing/committer.ts',
-    from: '      // A reset ends further on than the log did: what waits for those indexes may go on.\n      this.#parts.onChange()\n',
+    from: '      // A reset ends further on than the log did: what waits for those indexes may go on.\n      this.#config.onChange()\n',
     to: '',
     suites: ['test/contract/wal-held.test.ts'],
   },

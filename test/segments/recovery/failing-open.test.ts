@@ -5,7 +5,7 @@ import { openBytes } from '../../helpers/open-log.js'
 
 describe('an opening that fails', () => {
   it.each([
-    ['the mark cannot be made', ({ kind, path }: SimulatedOperation) => kind === 'create' && path === '/log/mark'],
+    ['the mark cannot be made', ({ kind, path }: SimulatedOperation) => kind === 'create' && path === '/log/watermark'],
     ['the directory cannot be synced', ({ kind }: SimulatedOperation) => kind === 'syncDirectory'],
   ])('leaves no file open when %s', async (_, filter) => {
     for (let nth = 1; ; nth++) {

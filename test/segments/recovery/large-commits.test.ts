@@ -91,7 +91,7 @@ describe.each(['binary', 'ndjson'] as const)('a log that was killed, its commits
     await wal.appendBatch(batch)
     const killed = fs.kill()
     const again = await openBytes(killed)
-    expect([again.lastIndex, again.recoveryReport.cutBytes]).toEqual([6000, 0])
+    expect([again.lastIndex, again.recoveryReport.discardedBytes]).toEqual([6000, 0])
     await again.close()
     expect(await verifyWal(directory, { fileSystem: killed })).toMatchObject({ ok: true, entries: 6000 })
   })

@@ -30,7 +30,12 @@ describe.each(formats)('commits that were never synced, format %s', format => {
     flipBit(fs, path, fs.contents(path).indexOf('entry 3'))
     const { wal, data } = await dataOf(fs)
     expect(data).toEqual(['"entry 1"', '"entry 2"'])
-    expect(wal.recoveryReport).toMatchObject({ clean: false, cutFromIndex: 3, cutPath: path, copiedEntries: 2 })
+    expect(wal.recoveryReport).toMatchObject({
+      clean: false,
+      discardedFromIndex: 3,
+      tornSegmentPath: path,
+      copiedEntries: 2,
+    })
     // What was left out can be looked at until the log is opened again.
     expect(String(fs.contents(path))).toContain('entry 5')
     expect(await wal.append('"instead of 3"')).toBe(3)

@@ -22,7 +22,7 @@ export function killedAt(store: ArchiveStore, request: number, moment: 'before' 
   return {
     name: store.name,
     ...(store.isExclusive === undefined ? {} : { isExclusive: store.isExclusive }),
-    putNew: (...given) => killing(() => store.putNew(...given)),
+    putIfAbsent: (...given) => killing(() => store.putIfAbsent(...given)),
     get: (...given) => killing(() => store.get(...given)),
     delete: (...given) => killing(() => store.delete(...given)),
     list: (...given) => killing(() => store.list(...given)),

@@ -11,7 +11,7 @@ const wal = await openWal(directory, { encoding: text(), segmentMaxBytes: 256 <<
 const consumer = wal.consumer('reader')
 const store = drillStore(place)
 const shipped = request === 0 ? store : killedAt(store, request, moment as 'before' | 'after')
-const shipper = await shipWal(wal, shipped, { intervalMs: 20, objectMaxBytes: 128 << 10, settleMs: 0 })
+const shipper = await shipWal(wal, shipped, { intervalMs: 20, objectMaxBytes: 128 << 10, retentionGraceMs: 0 })
 const reading = consumer.chunks()[Symbol.asyncIterator]()
 const processed = (): number => wal.consumers().find(({ name }) => name === 'reader')?.checkpointIndex ?? 0
 const tell = (lastIndex: number): void => {
