@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { importCycles, importViolations } from './tidy/imports.js'
 import { purityViolations } from './tidy/purity.js'
-import { isCode, parse, projectFiles, readProjectFile, type Source } from './tidy/source.js'
+import { isCode, parse, projectFiles, readProjectFile } from './tidy/source.js'
 import { wordViolations } from './tidy/words.js'
 
 /** Made by tools, or other people's words kept as they are. */

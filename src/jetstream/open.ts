@@ -130,7 +130,7 @@ const jetStreamRules = {
     holdForConsumers: walRules.retention.options!['holdForConsumers']!,
     maxHeldBytes: integerOf(0),
   }),
-  window: integerOf(1, 256),
+  maxInFlight: integerOf(1, 256),
   frameMaxBytes: integerOf(1),
   ...sharedRules,
 }
