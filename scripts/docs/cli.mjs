@@ -12,7 +12,7 @@ const { version } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'))
 
 const HEAD = `# The command line
 
-\`npx walrus-wal <command>\`, or \`walrus <command>\` where the package is installed. Data go to standard output, everything else to standard error. Exit codes: 0 done, 1 wrong use or no answer, 130 interrupted (0 for \`ship\`, \`serve\` and \`standby\`, which run until then); \`verify\`: 2 torn at the
+\`npx walrus-wal <command>\`, or \`walrus <command>\` where the package is installed. Data go to standard output, everything else to standard error. Exit codes: 0 done, 1 wrong use or no answer, 130 interrupted (0 for \`ship\`, which runs until then); \`verify\`: 2 torn at the
 end only, 3 damaged; \`doctor\`: 3 where a promise does not hold. A pipe that its reader closes ends a command quietly. \`NO_COLOR\` and \`FORCE_COLOR=0\` turn colours off, \`FORCE_COLOR=1\` turns them on; otherwise a terminal has them, and a pipe
 never. Progress bars are for terminals; \`--no-progress\` turns them off. An error is one line that ends in the section of [ERRORS.md](ERRORS.md) to read. What to do when something is wrong: [RUNBOOK.md](RUNBOOK.md).
 

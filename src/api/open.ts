@@ -4,7 +4,6 @@ import { bytes } from '../codec/encodings/encoding.js'
 import type { FormatName } from '../codec/record/format.js'
 import { CheckpointDirectory, listConsumers } from '../consumers/checkpoint-directory.js'
 import { Consumers } from '../consumers/consumers.js'
-import { ToldCheckpoints } from '../consumers/told-checkpoints.js'
 import { WalError } from '../core/errors.js'
 import { type ResolvedOptions, resolveOptions } from '../core/options.js'
 import { type Sizes, sizes } from '../core/tuning.js'
@@ -154,10 +153,7 @@ function compose({ fs, clock, options, tuning, opened, release, consumers }: Com
         history: store,
         clock,
         logger: options.logger,
-        store: new ToldCheckpoints(
-          new CheckpointDirectory(guarded(fs, store.own), consumers.directory, consumers.names),
-          (name, stored) => log.copySource.checkpoint(name, stored),
-        ),
+        store: new CheckpointDirectory(guarded(fs, store.own), consumers.directory, consumers.names),
         storeIn: own => new CheckpointDirectory(fs, own),
       })
       log.publisher.publish('recovery', report)

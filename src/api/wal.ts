@@ -1,7 +1,7 @@
 import type { EventEmitter } from 'node:events'
 import type { Transform, Writable } from 'node:stream'
 import type { BackupOptions, LogBackend } from '../core/backend.js'
-import { assertSupports, COPY_SOURCE, hasNoCopies } from '../core/capabilities.js'
+import { assertSupports } from '../core/capabilities.js'
 import { WalError } from '../core/errors.js'
 import type {
   AppendOptions,
@@ -13,7 +13,6 @@ import type {
   RecoveryReport,
   SegmentInfo,
   StreamInputOptions,
-  WaitForReplicasOptions,
   WaitOptions,
   WalEvents,
   WalStats,
@@ -30,7 +29,6 @@ const stampRules = { term: rules.term, timestamp: rules.timestamp, headers: rule
 const batchRules = { expectedLastIndex: rules.index, signal: rules.signal }
 const appendRules = { ...stampRules, ...batchRules }
 const submitRules = { ...stampRules, expectedLastIndex: rules.index }
-const replicaRules = { acknowledge: rules.count, timeoutMs: rules.timeout, signal: rules.signal }
 const backupRules = { signal: rules.signal, onProgress: rules.function }
 
 export interface WalConfig<Out, In> {
@@ -113,20 +111,6 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
       assertSupports(this.#log, 'sync')
       return this.#log.sync()
     })
-  }
-
-  waitForReplicas(index: number, options: WaitForReplicasOptions = {}): Promise<void> {
-    return this.held('waitForReplicas()', undefined, async () => {
-      checkArgument('waitForReplicas()', 'index', index, rules.index)
-      checkOptions('waitForReplicas()', options, replicaRules)
-      if (this.#log.replicated === undefined) throw hasNoCopies(this.#log)
-      return this.#log.replicated(index, options)
-    })
-  }
-
-  /** What walrus-wal/ship copies the log by; see support.ts. */
-  get [COPY_SOURCE](): object | undefined {
-    return this.#log.copySource
   }
 
   writable(options?: StreamInputOptions): Writable {

@@ -18,8 +18,6 @@ const commands = {
   ship: () => import('./ship.js'),
   restore: () => import('./restore.js'),
   'verify-archive': () => import('./verify-archive.js'),
-  serve: () => import('./serve.js'),
-  standby: () => import('./standby.js'),
   bench: () => import('./bench.js'),
   doctor: () => import('./doctor.js'),
   completion: () => import('./completion.js'),
@@ -60,7 +58,6 @@ export function createProgram(version: string): Command {
   readingCommands(program)
   writingCommands(program)
   archiveCommands(program)
-  standbyCommands(program)
   consumerCommands(program)
   machineCommands(program)
   return program
@@ -195,36 +192,6 @@ function inStore(command: Command): Command {
     .option('--region <name>', 'default $AWS_REGION or us-east-1')
     .option('--virtual-host', "the bucket's name is part of the host's")
     .option('--key-file <file>', '32 bytes, or 64 hex digits: what the archive is encrypted with')
-}
-
-function standbyCommands(program: Command): void {
-  betweenPeers(
-    program
-      .command('serve <directory> <at>')
-      .description(
-        'serves a log that no program has open to standbys, on host:port or a Unix socket; goes on until interrupted',
-      ),
-  ).action(action('serve'))
-  betweenPeers(
-    program
-      .command('standby <from> <directory>')
-      .description('keeps a copy of a log that is served there, as it is written; goes on until interrupted'),
-  )
-    .option('--once', 'end as soon as it has all there is')
-    .option(
-      '--promote',
-      'make the copy a log of its own, to be written to; the old writer is told if it can be reached',
-    )
-    .option('--set-aside', 'keep entries that the log does not have in standby/, instead of refusing to go on')
-    .action(action('standby'))
-}
-
-function betweenPeers(command: Command): Command {
-  return command
-    .option('--secret-file <file>', 'what both sides know, default $WALRUS_SECRET')
-    .option('--tls-cert <file>', 'certificate of this side, PEM')
-    .option('--tls-key <file>', 'its key, PEM')
-    .option('--tls-ca <file>', "whose certificates are taken for the other side's, PEM")
 }
 
 function consumerCommands(program: Command): void {

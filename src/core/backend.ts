@@ -237,7 +237,7 @@ export interface Log<T, In = T> extends LogReader<T> {
    * `lastIndex` is left (0 for `reset`). Returns a function that unsubscribes.
    */
   onTakeBack(listener: (lastIndex: number) => void): () => void
-  /** As `committed`, and so many copies elsewhere have it as an acknowledgement waits for; absent where there are none to wait for. */
+  /** Like `committed()` for an accepted entry, but not rejected when only later entries are truncated. */
   acknowledged?(index: number): Promise<void>
   /** Resolves once everything accepted before the call is as durable as `'finish'` promises: synced, or with `'never'` committed. */
   settled(): Promise<void>
@@ -315,14 +315,6 @@ export interface TruncatableLog {
   reset(nextIndex: number): Promise<void>
 }
 
-/** A log that is copied elsewhere. */
-export interface CopiedLog {
-  /** What those who copy the log work with; to everybody else a secret. */
-  readonly copySource: object
-  /** Resolves once so many copies have everything up to `index` on stable storage. */
-  replicated(index: number, wait?: { acknowledge?: number; timeoutMs?: number; signal?: AbortSignal }): Promise<void>
-}
-
 /** A log that lies in segments. */
 export interface SegmentedLog {
   /** Seals the active segment; undefined when it held nothing. */
@@ -343,5 +335,4 @@ export interface LogBackend<T, In = T>
     ReadableLog<T>,
     ConsumableLog<T>,
     TruncatableLog,
-    SegmentedLog,
-    Partial<CopiedLog> {}
+    SegmentedLog {}

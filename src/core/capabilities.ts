@@ -28,11 +28,3 @@ export function unsupported(
 ): WalError {
   return new WalError('WAL_UNSUPPORTED', `The log in ${name} is of a kind that has no ${call}(). ${reason}`)
 }
-
-/** Under this key a writer's log shows itself to walrus-wal/ship, whichever copy of the package opened it. */
-export const COPY_SOURCE: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.copy-source')
-
-export function hasNoCopies({ name }: { name: string }): WalError {
-  const message = `The log in ${name} is of a kind that has no copies elsewhere to wait for: waitForReplicas() is for logs that openWal() opens.`
-  return new WalError('WAL_UNSUPPORTED', message)
-}

@@ -25,7 +25,6 @@ export type WalErrorCode =
   | 'WAL_CONSUMER_ACTIVE'
   | 'WAL_TIMEOUT'
   | 'WAL_FENCED'
-  | 'WAL_UNAUTHORIZED'
   | 'WAL_INTERNAL'
 
 /** What is wrong with the files of a log; `Finding` says of each what it is. */

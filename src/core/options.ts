@@ -61,7 +61,6 @@ export interface ResolvedOptions<In, Out> {
   readonly startIndex: number
   readonly createIfMissing: boolean
   readonly transaction: { readonly timeoutMs: number; readonly maxEntries: number }
-  readonly replicas: { readonly acknowledge: number; readonly timeoutMs: number }
   readonly lock: WalOptions['lock']
   readonly lockTimeoutMs: number
   /** Undefined: 0600, and nobody is told where that is not kept. */
@@ -163,7 +162,6 @@ export const walRules = {
   startIndex: integerOf(1, Number.MAX_SAFE_INTEGER - 1),
   createIfMissing: rules.boolean,
   transaction: optionsOf({ timeoutMs: rules.timeout, maxEntries: integerOf(1, 0xffffffff) }),
-  replicas: optionsOf({ acknowledge: integerOf(0, 1000), timeoutMs: rules.timeout }),
   lock: objectWith('acquire'),
   lockTimeoutMs: rules.patience,
   fileMode: fileModeRule,
@@ -198,7 +196,6 @@ export function resolveOptions<In, Out>(
     io: resolveIo(given),
     createIfMissing,
     transaction: { timeoutMs: 30_000, maxEntries: 1000, ...withoutUndefined(given.transaction) },
-    replicas: { acknowledge: 0, timeoutMs: 10_000, ...withoutUndefined(given.replicas) },
     lock: given.lock,
     lockTimeoutMs: given.lockTimeoutMs ?? 0,
     fileMode: given.fileMode,

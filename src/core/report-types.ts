@@ -189,37 +189,6 @@ export interface WalStats {
    * on the device. 0 otherwise; absent in a writer.
    */
   unconfirmedEntries?: number
-  /** Of a writer that `serveWal` serves: the copies that are, or were, connected. Absent otherwise. */
-  replicas?: ReplicaInfo[]
   /** Of a log on a cluster: how often a message that one replica did not give was had from another. Absent elsewhere. */
   fallbackReads?: number
-}
-/** A copy of the log elsewhere, as its writer knows it. */
-export interface ReplicaInfo {
-  /** 32 hex digits, random: the same as long as its directory lives. */
-  id: string
-  /** Where it was connected from; a path for a Unix socket. */
-  address: string
-  /** `'catching-up'`: it is sent what is in the files; `'live'`: it is sent each commit as it is written. */
-  state: 'catching-up' | 'live' | 'disconnected'
-  /** Last index that it has on stable storage, as far as it has said so. */
-  ackedIndex: number
-  /** Entries that are durable here and not acknowledged by it. */
-  lagEntries: number
-  /** Bytes that wait here to be sent to it. */
-  pendingBytes: number
-  /** Bytes sent to it since it connected last. */
-  sentBytes: number
-  /** Bytes per second sent to it, of late. */
-  bytesPerSecond: number
-  /** Milliseconds since it was heard of last. */
-  silentMs: number
-}
-/** Options of `waitForReplicas`. */
-export interface WaitForReplicasOptions {
-  /** How many copies. Default: as many as `replicas` of `openWal` says, and at least 1. */
-  acknowledge?: number
-  /** Milliseconds. Default: that of `replicas` of `openWal`. `Infinity`: as long as it takes. */
-  timeoutMs?: number
-  signal?: AbortSignal
 }

@@ -10,7 +10,6 @@ import type {
   SegmentInfo,
   VerifyOptions,
   VerifyReport,
-  WaitForReplicasOptions,
   WalStats,
 } from './report-types.js'
 
@@ -186,13 +185,6 @@ export interface WalOptions {
   createIfMissing?: boolean
   /** Limits of a transaction, unless it is given its own. Default 30,000 ms and 1,000 entries. */
   transaction?: { timeoutMs?: number; maxEntries?: number }
-  /**
-   * How many copies elsewhere (`serveWal` of walrus-wal/ship) an append, a batch, a transaction and the end of a stream wait for, beside
-   * what `sync` asks: their promises resolve once so many have it on stable storage. Default 0. After `timeoutMs` milliseconds (default
-   * 10,000), counted from the moment the entry is committed here, they reject with `WAL_OUTCOME_UNKNOWN`: the entry stays in the log. Readers here see entries once
-   * they are committed here, and do not wait for copies.
-   */
-  replicas?: { acknowledge?: number; timeoutMs?: number }
   /**
    * How long `openWal` waits for a writer that has the log to leave it, in milliseconds; `Infinity`: until it has. Default 0: it
    * rejects with WAL_LOCKED at once. Of a `lock` of your own only what rejects with the code WAL_LOCKED is tried again.
@@ -518,12 +510,6 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    * `WAL_BACKPRESSURE`, once what stood in its way is done.
    */
   drained(options?: WaitOptions): Promise<void>
-  /**
-   * Resolves once so many copies elsewhere have everything up to `index` on stable storage, whatever `replicas` of `openWal` says.
-   * `WAL_OUTCOME_UNKNOWN` after `timeoutMs`: the entry is stored here, and may be there. `WAL_INDEX_OUT_OF_RANGE` for an index not given
-   * out yet, `WAL_TRUNCATED` for one that is removed meanwhile, `WAL_UNSUPPORTED` for a log that is in memory.
-   */
-  waitForReplicas(index: number, options?: WaitForReplicasOptions): Promise<void>
   /** Resolves once all that was accepted before the call is on stable storage. */
   sync(options?: { signal?: AbortSignal }): Promise<void>
   /**

@@ -43,8 +43,6 @@ import { unreachableIndex } from './reading/errors.js'
 import { type ReadableState, ReadSide } from './reading/read-side.js'
 import { ReverseCursor } from './reading/reverse-cursor.js'
 import { startOf } from './reading/seek.js'
-import { CopySource } from './replicas/copy-source.js'
-import type { ReplicaWait } from './replicas/replicas.js'
 import { RetentionManager } from './retention-manager.js'
 import { startRotation } from './rotation.js'
 import { openAges } from './segment-age.js'
@@ -83,14 +81,11 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
   readonly #endListeners = new EndListeners(() => this.failure)
   readonly #takeBackListeners = new Set<(lastIndex: number) => void>()
   readonly #syncIsLax: boolean
-  /** Then it tells of what is done only once they have it; everybody who reads sees it before. */
-  readonly #waitsForCopies: boolean
   readonly #logger: Logger
   readonly #release: () => Promise<void>
   readonly #stopRotation: () => void
   readonly #retention: RetentionManager
   readonly #backups: Backups
-  readonly copySource: CopySource
   readonly #indexes: IndexWriter
   #ended = false
   #closing: Promise<void> | undefined
@@ -100,10 +95,7 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
     this.name = this.directory = store.directory
     this.events = events
     this.#store = store
-    // Nobody can wait for a copy without waiting.
-    this.#waitsForCopies = options.replicas.acknowledge > 0
-    const appendSync = store.canBlock && !this.#waitsForCopies
-    this.supports = { ...SUPPORTS_ALL, appendSync }
+    this.supports = { ...SUPPORTS_ALL, appendSync: store.canBlock }
     this.#release = release
     this.#logger = options.logger
     this.#syncIsLax = options.sync.kind === 'never'
@@ -140,11 +132,6 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
     this.#indexes = new IndexWriter({ fs, store, tables: this.#side.tables, logger: options.logger, listedUpTo })
     const pin = () => this.#retention.pin(this.firstIndex)
     this.#backups = new Backups({ fs, clock, writing: this.#writing, pin })
-    this.copySource = new CopySource({
-      ...{ fs, clock, logger: options.logger, writing: this.#writing, policy: options.replicas, pin },
-      fail: error => this.#writing.fail(error),
-      onEnd: listener => this.onEnd(listener),
-    })
     this.#stopRotation = startRotation(options.rotation, {
       clock,
       events,
@@ -208,8 +195,7 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
   }
 
   append(data: In, options?: AcceptOptions): Promise<number> {
-    const done = this.#writing.append(data, options)
-    return this.#waitsForCopies ? this.copySource.replicas.after(done) : done
+    return this.#writing.append(data, options)
   }
 
   appendSync(data: In, options?: AcceptOptions): number {
@@ -225,8 +211,7 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
   }
 
   appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange> {
-    const done = this.#writing.appendBatch(entries, options)
-    return this.#waitsForCopies ? this.copySource.replicas.after(done) : done
+    return this.#writing.appendBatch(entries, options)
   }
 
   // ---- waiting
@@ -238,26 +223,15 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
   }
 
   /** As `committed`, of an entry that was accepted, and by a promise of its own: one that many share tells all of them of a cut above some. */
-  async #stored(index: number): Promise<void> {
+  async acknowledged(index: number): Promise<void> {
     if (index <= this.committedIndex) return
     await (this.#writing.pendingCommitOf(index)?.wait(index) ?? this.committed(index))
-  }
-
-  async acknowledged(index: number): Promise<void> {
-    await this.#stored(index)
-    if (this.#waitsForCopies) await this.copySource.replicas.reached(index)
-  }
-
-  async replicated(index: number, wait?: ReplicaWait): Promise<void> {
-    if (index > this.lastIndex) throw unreachableIndex(index, this)
-    await this.#stored(index)
-    await this.copySource.replicas.reached(index, wait)
   }
 
   async durable(index: number): Promise<void> {
     if (index <= this.durableIndex) return
     if (index > this.lastIndex) throw unreachableIndex(index, this)
-    await this.#stored(index)
+    await this.acknowledged(index)
     if (index > this.durableIndex) await this.#writing.syncWritten()
   }
 
@@ -266,10 +240,7 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
   }
 
   async settled(): Promise<void> {
-    const { lastIndex } = this
     await (this.#syncIsLax ? this.#writing.between(() => Promise.resolve()) : this.sync())
-    const { replicas } = this.copySource
-    if (replicas.acknowledge > 0) await replicas.reached(Math.min(lastIndex, this.committedIndex))
   }
 
   sync(): Promise<void> {
@@ -319,9 +290,7 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
   }
 
   stats(): Omit<WalStats, 'openTransactions' | 'consumers'> {
-    const replicas = this.copySource.infos()
-    const copies = replicas === undefined ? {} : { replicas }
-    return { ...this.#writing.stats(), cursors: this.#reads.cursors.size, ...this.#retention.stats(), ...copies }
+    return { ...this.#writing.stats(), cursors: this.#reads.cursors.size, ...this.#retention.stats() }
   }
 
   async rotate(): Promise<SegmentInfo | undefined> {
@@ -361,7 +330,6 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
       onPlanned: (lastIndex, kept) => {
         for (const cursor of [...this.#reads.cursors]) cursor.takenBack(lastIndex, kept)
         for (const listener of [...this.#takeBackListeners]) listener(kept)
-        this.copySource.replicas.takenBack(kept)
       },
       onDone: (removed, lastIndex) => {
         this.#side.recent.clear()

@@ -1,7 +1,3 @@
-export type { StandbyAddress } from '../standby/address.js'
-export { serveWal } from '../standby/serve.js'
-export { standbyWal } from '../standby/standby.js'
-export type * from '../standby/types.js'
 export { directoryStore } from './directory-store.js'
 export type { KeySource } from './object-encoding.js'
 export { restoreWal } from './restore.js'

@@ -8,8 +8,8 @@ import type { Wal, WalOptions } from '../../src/core/types.js'
 import { withModeOf } from '../../src/file-system/file-mode.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
-import { repairWal, text } from '../../src/index.js'
-import { directoryStore, restoreWal, serveWal, shipWal, standbyWal } from '../../src/ship/index.js'
+import { repairWal } from '../../src/index.js'
+import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
 import { rejection } from '../helpers/waiting.js'
@@ -110,27 +110,6 @@ describe.runIf(isPosix)('fileMode', () => {
     expect(Object.keys(files).some(name => name.endsWith('.wal'))).toBe(true)
     for (const [name, mode] of Object.entries(files))
       expect([name, mode]).toEqual([name, statSync(join(output, name)).isDirectory() ? '750' : '640'])
-  })
-
-  it('is an option of a standby too, and what it is promoted to keeps it', async () => {
-    process.umask(0o077)
-    const wal = await openHere({})
-    await wal.append('one')
-    const server = await serveWal(wal, join(base, 'socket'), { secret: 'of both' })
-    const copy = join(base, 'copy')
-    const standby = await standbyWal(server.address!, copy, { secret: 'of both', fileMode: 0o640, encoding: text() })
-    await standby.replication.waitForLive()
-    const copied = modesBelow(copy)
-    await server.close()
-    await wal.close()
-    const promoted = await standby.promote()
-    await promoted.append('two')
-    await promoted.rotate()
-    const modes = { ...copied, ...modesBelow(copy) }
-    await promoted.close()
-    expect(Object.keys(modes).filter(name => name.endsWith('.wal')).length).toBeGreaterThan(1)
-    for (const [name, mode] of Object.entries(modes))
-      expect([name, mode]).toEqual([name, name === '.' || /^(standby|consumers)$/.test(name) ? '750' : '640'])
   })
 
   it('tells the logger once where the file system keeps no modes', async () => {

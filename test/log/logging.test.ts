@@ -148,7 +148,7 @@ describe('a logger may be', () => {
 /** Texts of the sources that a logger is given, as far as they stand where it is called; `…` for what is put in. */
 function textsInSources(): Set<string> {
   const sources = projectFiles()
-    .filter(path => /^src\/(?!cli|ship|standby|jetstream)[\w/-]+\.ts$/.test(path))
+    .filter(path => /^src\/(?!cli|ship|jetstream)[\w/-]+\.ts$/.test(path))
     .map(path => parse(readProjectFile(path)).code)
   const calls = sources.flatMap(code => [
     ...code.matchAll(/logger\.(?:debug|info|warn|error)\([^;]*?,\s*(['`])((?:(?!\1).)*)\1,?\s*\)/g),

@@ -314,11 +314,6 @@ export class WriteSide<In> {
     return this.#committer.resume()
   }
 
-  /** Takes the log out of service, for something that was found out elsewhere. */
-  fail(error: WalError): void {
-    this.#committer.fail(error, 'copying')
-  }
-
   close(): Promise<void> {
     return this.#committer.close()
   }

@@ -54,10 +54,8 @@ export const NEW_HEADER_CACHE_NAME = 'header-cache.tmp'
 export const STAGING_NAME = 'draft.tmp'
 /** With a number where the plain name is taken: see createAnew. Marks were once made so too. */
 const OWN_TEMPORARY = /^(next|manifest|watermark|index|header-cache|draft)(~[1-9]\d*)?\.tmp$/
-/** What a warm standby knows beside the log that it copies. */
-export const STANDBY_NAME = 'standby'
 const OWN = new Set([
-  ...[MANIFEST_NAME, WATERMARK_NAME, HEADER_CACHE_NAME, LOCK_NAME, CONSUMERS_NAME, CLOCK_NAME, STANDBY_NAME],
+  ...[MANIFEST_NAME, WATERMARK_NAME, HEADER_CACHE_NAME, LOCK_NAME, CONSUMERS_NAME, CLOCK_NAME],
   ...RESERVE_NAMES,
 ])
 

@@ -71,8 +71,6 @@ export class SegmentStore {
   readonly format: Format
   /** Looked at before anything is published, removed or noted in the manifest, and by the committer before it acknowledges. */
   readonly own: OwnershipCheck
-  /** Who copies the log elsewhere, byte by byte; undefined while nobody does. */
-  tap: StoreListener | undefined
   readonly #config: StoreConfig
   #segments: readonly Segment[]
   #writer: SegmentWriter
@@ -193,7 +191,6 @@ export class SegmentStore {
       end = endAfter(end, body, sealed)
       ends.push(end)
     }
-    this.tap?.writing(this.active.id, before.offset, { runs, lastIndex: end.lastIndex })
     yield* this.#writer.writing(runs, before.offset)
     this.own.rest()
     this.#hasBegun = true
@@ -267,7 +264,6 @@ export class SegmentStore {
   publishMark(index: number, when: When): Promise<void> {
     if (this.own.lost !== undefined) return Promise.resolve()
     const mark = this.markAt(index)
-    this.tap?.durable(mark)
     return this.#config.mark.update(mark, when)
   }
 
@@ -446,7 +442,6 @@ export class SegmentStore {
     await this.own.assertPutHere(path, identity)
     const writer = await SegmentWriter.open(fs, path, this.io, { end: contentStart, preallocation, like: this.#writer })
     await closingOnError(writer, this.own.assertPublished(path, identity, writer.file))
-    this.tap?.published(header)
     return { writer, segment: new Segment(header, path, contentStart, emptyEnd(header, contentStart), false) }
   }
 
@@ -504,7 +499,6 @@ export class SegmentStore {
     const how = { sync: true, both }
     yield { wait: () => manifestFile.write(payload, how), block: () => manifestFile.writeSync(payload, how) }
     this.#manifestIsDue = false
-    this.tap?.noted(this.#manifest)
   }
 
   /** Oldest first, so that what a crash leaves is still a chain. What cannot go now goes with the next ones, or at the next opening. */
@@ -528,19 +522,4 @@ export class SegmentStore {
     }
     await fs.syncDirectory(directory)
   }
-}
-
-/**
- * Is told of everything that happens to a log's files, in the order in which it happens, within the call that does it. It must not
- * throw, and it must not keep the memory that it is shown.
- */
-export interface StoreListener {
-  /** These bytes are about to be written to the segment, at its end; the last whole entry among them is `lastIndex`. They may fail to be. */
-  writing(segmentId: number, offset: number, bytes: { runs: readonly ByteRun[]; lastIndex: number }): void
-  /** Everything up to the mark is on stable storage. */
-  durable(mark: DurableWatermark): void
-  /** A segment was published: it is the newest one from now on, and nothing is in it. */
-  published(header: SegmentHeader): void
-  /** The manifest was written. */
-  noted(manifest: Manifest): void
 }

@@ -9,7 +9,6 @@ export interface Figure {
 }
 
 const STATUSES = ['open', 'paused', 'failed', 'closing', 'closed'] as const
-const REPLICA_STATES = ['catching-up', 'live', 'disconnected'] as const
 const SHIPPER_STATES = ['shipping', 'waiting', 'failed'] as const
 const STATES = ['idle', 'running', 'retrying', 'stopped'] as const
 
@@ -22,7 +21,7 @@ export function figuresOf(wal: WalReader<unknown>): Figure[] {
   }))
   // A closed log knows no more of itself.
   if (wal.status === 'closed') return status
-  return [...status, ...logFigures(wal), ...consumerFigures(wal), ...replicaFigures(wal), ...shipperFigures(wal)]
+  return [...status, ...logFigures(wal), ...consumerFigures(wal), ...shipperFigures(wal)]
 }
 
 function logFigures(wal: WalReader<unknown>): Figure[] {
@@ -52,21 +51,6 @@ function consumerFigures(wal: WalReader<unknown>): Figure[] {
       value: each === state ? 1 : 0,
       labels: { consumer, state: each },
     })),
-  ])
-}
-
-function replicaFigures(wal: WalReader<unknown>): Figure[] {
-  const replicas = wal.stats().replicas ?? []
-  return replicas.flatMap(({ id: replica, state, ackedIndex, lagEntries, pendingBytes, bytesPerSecond }) => [
-    ...REPLICA_STATES.map(each => ({
-      name: 'walrus_replica_state' as const,
-      value: each === state ? 1 : 0,
-      labels: { replica, state: each },
-    })),
-    { name: 'walrus_replica_acked_index', value: ackedIndex, labels: { replica } },
-    { name: 'walrus_replica_lag_entries', value: lagEntries, labels: { replica } },
-    { name: 'walrus_replica_pending_bytes', value: pendingBytes, labels: { replica } },
-    { name: 'walrus_replica_bytes_per_second', value: bytesPerSecond, labels: { replica } },
   ])
 }
 

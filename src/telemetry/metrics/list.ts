@@ -13,7 +13,6 @@ const SECONDS = [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.0
 const ENTRIES = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000, 5000, 10_000]
 const BYTES = Array.from({ length: 10 }, (_, power) => 256 * 4 ** power)
 const CONSUMER = ['consumer']
-const REPLICA = ['replica']
 const ARCHIVE = ['archive']
 
 function histogram(help: string, buckets: readonly number[]) {
@@ -54,11 +53,6 @@ const definitions = {
   walrus_consumer_state: gauge('1 for the state that a consumer has, 0 for the others.', ['consumer', 'state']),
   walrus_is_follower: gauge('1 for a log that is followed, 0 for one that is written here.'),
   walrus_follower_unconfirmed_entries: gauge('Of a follower whose writer is gone: entries it cannot show.'),
-  walrus_replica_state: gauge('1 for the state that a standby has, 0 for the others.', ['replica', 'state']),
-  walrus_replica_acked_index: gauge('Last index that a standby has on stable storage.', REPLICA),
-  walrus_replica_lag_entries: gauge('Entries durable here that a standby has not acknowledged.', REPLICA),
-  walrus_replica_pending_bytes: gauge('Bytes that wait here to be sent to a standby.', REPLICA),
-  walrus_replica_bytes_per_second: gauge('Bytes sent to a standby in a second, of late.', REPLICA),
   walrus_shipper_state: gauge('1 for the state that a shipper has, 0 for the others.', ['archive', 'state']),
   walrus_shipper_shipped_index: gauge('Last index that is in an archive.', ARCHIVE),
   walrus_shipper_lag_entries: gauge('Durable entries that are not in an archive yet.', ARCHIVE),
