@@ -9,7 +9,7 @@ import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { Entry, Progress, Wal, WalOptions, WalReader } from '../../src/core/types.js'
 import { openMemoryWal } from '../../src/testing/index.js'
-import { entriesOf, range } from '../contract/world.js'
+import { collectEntries, range } from '../contract/fixture.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
 import { rejection, walError } from '../helpers/waiting.js'
 
@@ -34,7 +34,7 @@ function keptOf({ checksum: _, ...entry }: Entry<unknown>) {
 }
 
 async function contentOf(wal: WalReader<unknown>) {
-  return (await entriesOf(wal.replay())).map(keptOf)
+  return (await collectEntries(wal.replay())).map(keptOf)
 }
 
 /** The last index of every batch. */

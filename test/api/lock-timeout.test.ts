@@ -6,8 +6,8 @@ import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { followWal, openWal, text } from '../../src/index.js'
-import { closedAfterEach, openLog } from '../helpers/open-log.js'
-import { runNodeAside } from '../helpers/process.js'
+import { closeAfterEach, openLog } from '../helpers/open-log.js'
+import { runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { rejection, walError } from '../helpers/waiting.js'
 
@@ -18,7 +18,7 @@ beforeEach(() => {
   directory = join(base, 'log')
 })
 afterEach(() => rmSync(base, { recursive: true, force: true }))
-const keep = closedAfterEach()
+const keep = closeAfterEach()
 
 const encoding = text()
 const pause = (ms: number) => new Promise(resolve => setTimeout(resolve, ms))
@@ -144,7 +144,7 @@ describe('the message of WAL_LOCKED', () => {
     const program = `const { openWal } = await import(process.argv[1])
       await openWal(process.argv[2]).catch(reason => console.log(reason.message))`
     const args = ['--input-type=module', '--eval', program, pathToFileURL(fromRoot('dist/index.js')).href, directory]
-    const { ended, output } = await runNodeAside(args, 30_000)
+    const { ended, output } = await runNodeInTempDir(args, 30_000)
     expect(ended).toBe(0)
     expect(output).toContain(`is open for writing in process ${process.pid} on `)
   })

@@ -5,7 +5,7 @@ import type { WalTransaction } from '../../src/core/types.js'
 import { MemoryLog } from '../../src/testing/memory/memory-log.js'
 import { systemClock } from '../../src/util/clock.js'
 import { transactionSuite } from '../contract/transaction-suite.js'
-import { heldOf } from '../helpers/garbage.js'
+import { countRetained } from '../helpers/garbage.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { openMemoryLog } from '../helpers/open-memory-log.js'
 
@@ -45,8 +45,8 @@ test.each([
   }
   const transaction = new Transactions(log, { ...limits, timeoutMs }, clock).begin()
   for (let n = 0; n < 10; n++) transaction.append('x'.repeat(10))
-  expect(await heldOf(encoded)).toBe(10)
+  expect(await countRetained(encoded)).toBe(10)
   end(transaction)
-  expect(await heldOf(encoded)).toBe(0)
+  expect(await countRetained(encoded)).toBe(0)
   expect(transaction.state).not.toBe('pending')
 })

@@ -6,8 +6,8 @@ import type { Wal, WalOptions } from '../../src/core/types.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { followWal, inspectWal, text } from '../../src/index.js'
-import { agreed } from '../helpers/agreement.js'
-import { closedAfterEach, openLog } from '../helpers/open-log.js'
+import { expectToolsAgree } from '../helpers/agreement.js'
+import { closeAfterEach, openLog } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 
 let base: string
@@ -17,11 +17,11 @@ beforeEach(() => {
   directory = join(base, 'log')
 })
 afterEach(async () => {
-  await agreed(directory)
+  await expectToolsAgree(directory)
   rmSync(base, { recursive: true, force: true })
 })
 
-const keep = closedAfterEach(() => undefined)
+const keep = closeAfterEach(() => undefined)
 
 const openHere = async (options: WalOptions = {}, path = directory) => keep(await openLog(path, options))
 

@@ -2,15 +2,15 @@ import { getEventListeners } from 'node:events'
 import { describe, expect, test } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
-import { dataOf, fill, type HeldWorld, type MakeHeldWorld, range } from './world.js'
+import { collectData, fill, range, type SimulatedFixture, type SimulatedFixtureFactory } from './fixture.js'
 
 /** Cancellation at every await. */
-export function abortSuite(makeWorld: MakeHeldWorld): void {
+export function abortSuite(makeWorld: SimulatedFixtureFactory): void {
   const reason = new Error('enough')
   const aborted = AbortSignal.abort(reason)
 
   /** A log that has committed three entries, accepted a fourth, and is above its high-water mark. */
-  async function openHeld(): Promise<{ world: HeldWorld; wal: Wal<string>; held: Promise<unknown> }> {
+  async function openHeld(): Promise<{ world: SimulatedFixture; wal: Wal<string>; held: Promise<unknown> }> {
     const world = makeWorld()
     const wal = await world.open({ highWaterMark: 1 })
     await fill(wal, 3)
@@ -72,7 +72,7 @@ export function abortSuite(makeWorld: MakeHeldWorld): void {
         world.setDisk('ok')
         await held
         await wal.waitForCommit(index)
-        expect(await dataOf(wal.replay({ from: 5 }))).toEqual(['a', 'b'].slice(0, index - 4))
+        expect(await collectData(wal.replay({ from: 5 }))).toEqual(['a', 'b'].slice(0, index - 4))
       },
     )
 
@@ -120,7 +120,7 @@ export function abortSuite(makeWorld: MakeHeldWorld): void {
         expect(['done', 'WAL_OUTCOME_UNKNOWN']).toContain(batch)
         expect(['done', reason]).toContain(sync)
         await wal.sync()
-        expect(await dataOf(wal.replay())).toEqual(['one', 'two', 'three'])
+        expect(await collectData(wal.replay())).toEqual(['one', 'two', 'three'])
       }
     })
   })

@@ -2,16 +2,16 @@ import { describe, expect, test } from 'vitest'
 import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
 import type { Encoding, Wal } from '../../src/core/types.js'
 import { rejection, turns, walError } from '../helpers/waiting.js'
-import { appendEach, dataOf, entriesOf, fill, type MakeWorld, range } from './world.js'
+import { appendEach, collectData, collectEntries, type FixtureFactory, fill, range } from './fixture.js'
 
 /** Accepting entries: what API.md says under "Writing", but for streams, transactions and truncation. */
-export function appendSuite(makeWorld: MakeWorld): void {
+export function appendSuite(makeWorld: FixtureFactory): void {
   describe('append', () => {
     test('gives indexes from 1 on, in the order of the calls, without gaps', async () => {
       const wal = await makeWorld().open()
       const data = Array.from({ length: 500 }, (_, i) => `${i}`)
       expect(await Promise.all(data.map(one => wal.append(one)))).toEqual(range(1, 500))
-      expect(await dataOf(wal.replay())).toEqual(data)
+      expect(await collectData(wal.replay())).toEqual(data)
     })
 
     test('accepts at the call: the index is given and lastIndex has moved before anything is awaited', async () => {
@@ -29,14 +29,14 @@ export function appendSuite(makeWorld: MakeWorld): void {
       calls.push(wal.appendBatch([buffer]))
       buffer.write('lost!')
       await Promise.all(calls)
-      expect((await dataOf(wal.replay())).map(String)).toEqual(['first', 'again'])
+      expect((await collectData(wal.replay())).map(String)).toEqual(['first', 'again'])
     })
 
     test('takes every size from nothing up', async () => {
       const wal = await makeWorld().openAs(bytes())
       const sizes = [0, 1, 7, 8, 9, 4095, 4096, 4097, 100_000, 3_000_000]
       for (const size of sizes) await wal.append(Buffer.alloc(size, size))
-      const read = await dataOf(wal.replay())
+      const read = await collectData(wal.replay())
       expect(read.map(data => data.length)).toEqual(sizes)
       expect(read.every((data, i) => data.equals(Buffer.alloc(sizes[i] ?? 0, sizes[i])))).toBe(true)
     })
@@ -46,7 +46,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
       const inside = new Uint8Array([9, 1, 2, 3, 9]).subarray(1, 4)
       await wal.append('grün')
       await wal.append(inside)
-      const [string, view] = await dataOf(wal.replay())
+      const [string, view] = await collectData(wal.replay())
       expect(string).toBeInstanceOf(Buffer)
       expect([string?.toString(), view]).toEqual(['grün', Buffer.from([1, 2, 3])])
     })
@@ -61,7 +61,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
       await wal.append('d', { term: 3 })
       await wal.appendBatch(['e', 'f'], { term: 9 })
       await wal.appendEntries([{ data: 'g' }, { data: 'h', term: Number.MAX_SAFE_INTEGER }, { data: 'i' }])
-      const terms = (await entriesOf(wal.replay())).map(entry => entry.term)
+      const terms = (await collectEntries(wal.replay())).map(entry => entry.term)
       const most = Number.MAX_SAFE_INTEGER
       expect(terms).toEqual([0, 7, 7, 3, 9, 9, 9, most, most])
     })
@@ -86,7 +86,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
         { data: 'f', timestamp: new Date(99) },
         { data: 'g', timestamp: { epochMilliseconds: 7 } }, // a Temporal.Instant
       ])
-      const stamps = (await entriesOf(wal.replay())).map(entry => entry.timestamp)
+      const stamps = (await collectEntries(wal.replay())).map(entry => entry.timestamp)
       expect(stamps).toEqual([1234.5678, 5000, -1, -1, 0, 99, 7])
     })
 
@@ -97,7 +97,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
       for (const timestamp of stamps) await before.append('x', { timestamp })
       await before.close()
       const wal = await world.open()
-      expect((await entriesOf(wal.replay())).map(entry => entry.timestamp)).toEqual(stamps.map(stamp => stamp + 0))
+      expect((await collectEntries(wal.replay())).map(entry => entry.timestamp)).toEqual(stamps.map(stamp => stamp + 0))
     })
 
     test.each([
@@ -115,7 +115,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
       await walError(wal.appendEntries([{ data: 'no' }, { data: 'no', ...options }]), code)
       expect(() => wal.submit('no', options)).toThrow(expect.objectContaining({ code }))
       await wal.append('after')
-      expect(await dataOf(wal.replay())).toEqual(['before', 'after'])
+      expect(await collectData(wal.replay())).toEqual(['before', 'after'])
     })
   })
 
@@ -124,7 +124,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
       const wal = await makeWorld().open()
       expect(await wal.appendBatch(['a', 'b', 'c'])).toEqual({ firstIndex: 1, lastIndex: 3, count: 3 })
       expect(await wal.appendEntries([{ data: 'd' }])).toEqual({ firstIndex: 4, lastIndex: 4, count: 1 })
-      expect(await dataOf(wal.replay())).toEqual(['a', 'b', 'c', 'd'])
+      expect(await collectData(wal.replay())).toEqual(['a', 'b', 'c', 'd'])
     })
 
     test('of nothing resolves to a count of 0, and still compares expectedLastIndex', async () => {
@@ -148,7 +148,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
         expect(wal.lastIndex).toBe(0)
       }
       await wal.appendBatch([1, 2, 3])
-      expect(await dataOf(wal.replay())).toEqual([1, 2, 3])
+      expect(await collectData(wal.replay())).toEqual([1, 2, 3])
     })
 
     test('is refused whole for one entry over the limit; what others append is not concerned', async () => {
@@ -176,7 +176,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
       await wal.append('before')
       await wal.appendBatch(data)
       await wal.append('after')
-      expect(await dataOf(wal.replay())).toEqual(['before', ...data, 'after'])
+      expect(await collectData(wal.replay())).toEqual(['before', ...data, 'after'])
     })
   })
 
@@ -192,7 +192,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
       expect(wal.submit('f', { expectedLastIndex: 5 })).toBe(6)
       await Promise.all(calls)
       await wal.waitForCommit(6)
-      expect(await dataOf(wal.replay())).toEqual(['a', 'b', 'c', 'd', 'e', 'f'])
+      expect(await collectData(wal.replay())).toEqual(['a', 'b', 'c', 'd', 'e', 'f'])
     })
 
     test('that is wrong: WAL_WRONG_EXPECTED_INDEX with the real one, nothing accepted', async () => {
@@ -341,7 +341,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
       for (const data of ['eight', 'nine']) transaction.append(data)
       await transaction.commit()
       const all = ['one', 'two', 'three', 'four', 'five', 'six', 'seven', 'eight', 'nine']
-      expect(await dataOf(wal.replay())).toEqual(all)
+      expect(await collectData(wal.replay())).toEqual(all)
     })
 
     test('that appends while it encodes: the inner entry comes first, both are there', async () => {
@@ -358,7 +358,7 @@ export function appendSuite(makeWorld: MakeWorld): void {
       expect(await wal.append('outer')).toBe(2)
       expect(await wal.appendBatch(['outer a', 'outer b'])).toEqual({ firstIndex: 5, lastIndex: 6, count: 2 })
       expect(await Promise.all(inner)).toEqual([1, 3, 4])
-      expect(await dataOf(wal.replay())).toEqual([
+      expect(await collectData(wal.replay())).toEqual([
         'inner of outer',
         'outer',
         'inner of outer a',
@@ -382,14 +382,14 @@ export function appendSuite(makeWorld: MakeWorld): void {
       await wal.append('kept')
       await walError(wal.append('close'), 'WAL_CLOSED')
       await wal.close()
-      expect(await dataOf((await world.open()).replay())).toEqual(['kept'])
+      expect(await collectData((await world.open()).replay())).toEqual(['kept'])
     })
 
     test('json keeps what JSON keeps, refuses what it cannot store', async () => {
       const wal = await makeWorld().openAs(json())
       const values = [null, 0, '', 'grün', [], {}, { a: [1, { b: null }] }, true, 1e300]
       await wal.appendBatch(values)
-      expect(await dataOf(wal.replay())).toEqual(values)
+      expect(await collectData(wal.replay())).toEqual(values)
       const loop: Record<string, unknown> = {}
       loop['self'] = loop
       for (const bad of [undefined, () => 1, 1n, loop]) await walError(wal.append(bad), 'WAL_INVALID_ENTRY')

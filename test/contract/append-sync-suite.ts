@@ -3,7 +3,7 @@ import { bytes } from '../../src/codec/encodings/encoding.js'
 import type { WalErrorCode } from '../../src/core/errors.js'
 import type { Wal } from '../../src/core/types.js'
 import { turns, walError } from '../helpers/waiting.js'
-import { dataOf, type MakeHeldWorld, type MakeWorld, marks, range } from './world.js'
+import { collectData, type FixtureFactory, range, type SimulatedFixtureFactory, watermarks } from './fixture.js'
 
 function refusal(code: WalErrorCode) {
   return expect.objectContaining({ code })
@@ -22,13 +22,13 @@ async function appendWhenFree<In>(wal: Wal<unknown, In>, data: In): Promise<numb
 }
 
 /** Appending in a blocking way. */
-export function appendSyncSuite(makeWorld: MakeWorld): void {
+export function appendSyncSuite(makeWorld: FixtureFactory): void {
   describe('appendSync', () => {
     test('returns the index of what is committed and durable, to be read at once', async () => {
       const wal = await makeWorld().open()
       expect([wal.appendSync('a'), wal.appendSync('b')]).toEqual([1, 2])
-      expect(marks(wal)).toEqual([2, 2, 2])
-      expect([wal.getSync(2).data, await dataOf(wal.replay())]).toEqual(['b', ['a', 'b']])
+      expect(watermarks(wal)).toEqual([2, 2, 2])
+      expect([wal.getSync(2).data, await collectData(wal.replay())]).toEqual(['b', ['a', 'b']])
     })
 
     test('commits with it what was accepted before, in order', async () => {
@@ -37,9 +37,9 @@ export function appendSyncSuite(makeWorld: MakeWorld): void {
       wal.submit('b')
       const batch = wal.appendBatch(['c', 'd'])
       expect(wal.appendSync('e')).toBe(5)
-      expect(marks(wal)).toEqual([5, 5, 5])
+      expect(watermarks(wal)).toEqual([5, 5, 5])
       expect(await Promise.all([before, batch])).toEqual([1, { firstIndex: 3, lastIndex: 4, count: 2 }])
-      expect(await dataOf(wal.replay())).toEqual(['a', 'b', 'c', 'd', 'e'])
+      expect(await collectData(wal.replay())).toEqual(['a', 'b', 'c', 'd', 'e'])
     })
 
     test('goes between awaited appends, and wakes who waits', async () => {
@@ -53,7 +53,7 @@ export function appendSyncSuite(makeWorld: MakeWorld): void {
       }
       await waited
       expect((await first).value?.data).toBe('sync 0')
-      expect(await dataOf(wal.replay({ from: 39 }))).toEqual(['sync 19', 'async 19'])
+      expect(await collectData(wal.replay({ from: 39 }))).toEqual(['sync 19', 'async 19'])
     })
 
     test('takes every size, and the options of submit', async () => {
@@ -61,7 +61,7 @@ export function appendSyncSuite(makeWorld: MakeWorld): void {
       const wal = await world.openAs(bytes())
       const sizes = [0, 1, 4095, 4096, 4097, 100_000, 3_000_000, 5]
       for (const size of sizes) await appendWhenFree(wal, Buffer.alloc(size, size))
-      expect((await dataOf(wal.replay())).map(data => data.length)).toEqual(sizes)
+      expect((await collectData(wal.replay())).map(data => data.length)).toEqual(sizes)
       const index = wal.appendSync('x', { term: 7, timestamp: 5, headers: { a: 'b' }, expectedLastIndex: sizes.length })
       expect(await wal.get(index)).toMatchObject({ term: 7, timestamp: 5, headers: { a: 'b' } })
     })
@@ -77,7 +77,7 @@ export function appendSyncSuite(makeWorld: MakeWorld): void {
       expect(wal.segments().length).toBeGreaterThan(3)
       await wal.close()
       const again = await world.open({ rotation: { maxEntries: 3 } })
-      expect(await dataOf(again.replay())).toEqual(range(1, 30).map(i => `entry ${i}`))
+      expect(await collectData(again.replay())).toEqual(range(1, 30).map(i => `entry ${i}`))
       expect(await appendWhenFree(again, 'more')).toBe(31)
     })
 
@@ -89,7 +89,7 @@ export function appendSyncSuite(makeWorld: MakeWorld): void {
       expect(() => wal.appendSync('b', { term: -1 })).toThrow(refusal('WAL_INVALID_ENTRY'))
       expect(() => wal.appendSync(5 as never)).toThrow(TypeError)
       expect(() => wal.appendSync('b', { sgnal: 1 } as never)).toThrow(/'sgnal'/)
-      expect([wal.appendSync('b'), await dataOf(wal.replay())]).toEqual([2, ['a', 'b']])
+      expect([wal.appendSync('b'), await collectData(wal.replay())]).toEqual([2, ['a', 'b']])
       await wal.close()
       expect(() => wal.appendSync('c')).toThrow(refusal('WAL_CLOSED'))
     })
@@ -97,7 +97,7 @@ export function appendSyncSuite(makeWorld: MakeWorld): void {
 }
 
 /** What only a world shows in which the disk does what the test says. */
-export function heldAppendSyncSuite(makeWorld: MakeHeldWorld): void {
+export function heldAppendSyncSuite(makeWorld: SimulatedFixtureFactory): void {
   describe('appendSync', () => {
     test('behind a commit that is being written throws WAL_BACKPRESSURE; drained() tells when it is over', async () => {
       const world = makeWorld()
@@ -112,7 +112,7 @@ export function heldAppendSyncSuite(makeWorld: MakeHeldWorld): void {
       world.setDisk('ok')
       await drained
       expect([wal.appendSync('c'), await held]).toEqual([3, 2])
-      expect(await dataOf(wal.replay())).toEqual(['a', 'b', 'c'])
+      expect(await collectData(wal.replay())).toEqual(['a', 'b', 'c'])
     })
 
     test('gives each entry the time of its own call, however long the turn lasts', async () => {
@@ -131,7 +131,7 @@ export function heldAppendSyncSuite(makeWorld: MakeHeldWorld): void {
       wal.appendSync('a', { term: 3 })
       world.setDisk('full')
       expect(() => wal.appendSync('lost', { term: 9 })).toThrow(refusal('WAL_NO_SPACE'))
-      expect([wal.status, ...marks(wal), wal.stats().pendingBytes]).toEqual(['paused', 1, 1, 1, 0])
+      expect([wal.status, ...watermarks(wal), wal.stats().pendingBytes]).toEqual(['paused', 1, 1, 1, 0])
       expect(() => wal.appendSync('lost too')).toThrow(refusal('WAL_NO_SPACE'))
       await walError(wal.append('lost as well'), 'WAL_NO_SPACE')
       await walError(wal.resume(), 'WAL_NO_SPACE')
@@ -140,7 +140,7 @@ export function heldAppendSyncSuite(makeWorld: MakeHeldWorld): void {
       expect([wal.status, wal.appendSync('b')]).toEqual(['open', 2])
       expect((await wal.get(2)).term).toBe(3)
       await wal.close()
-      expect(await dataOf((await world.open()).replay())).toEqual(['a', 'b'])
+      expect(await collectData((await world.open()).replay())).toEqual(['a', 'b'])
     })
 
     test('finds no space: what others appended before is held, and nothing else', async () => {
@@ -154,7 +154,7 @@ export function heldAppendSyncSuite(makeWorld: MakeHeldWorld): void {
       world.setDisk('ok')
       await wal.resume()
       expect([await held, wal.appendSync('c')]).toEqual([2, 3])
-      expect(await dataOf(wal.replay())).toEqual(['a', 'b', 'c'])
+      expect(await collectData(wal.replay())).toEqual(['a', 'b', 'c'])
     })
 
     test('a disk that is broken fails the log, and whoever appended before hears of it', async () => {
@@ -165,7 +165,7 @@ export function heldAppendSyncSuite(makeWorld: MakeHeldWorld): void {
       const other = walError(wal.append('b'), 'WAL_FAILED')
       expect(() => wal.appendSync('c')).toThrow(refusal('WAL_FAILED'))
       await other
-      expect([wal.status, ...marks(wal)]).toEqual(['failed', 1, 1, 1])
+      expect([wal.status, ...watermarks(wal)]).toEqual(['failed', 1, 1, 1])
       expect(() => wal.appendSync('d')).toThrow(refusal('WAL_FAILED'))
       expect(wal.getSync(1).data).toBe('a')
     })
@@ -178,7 +178,7 @@ export function heldAppendSyncSuite(makeWorld: MakeHeldWorld): void {
       expect(() => wal.appendSync('lost')).toThrow(refusal('WAL_NO_SPACE'))
       await wal.close()
       world.setDisk('ok')
-      expect(await dataOf((await world.open()).replay())).toEqual(['a'])
+      expect(await collectData((await world.open()).replay())).toEqual(['a'])
     })
   })
 }

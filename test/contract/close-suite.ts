@@ -4,10 +4,17 @@ import { bytes } from '../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../src/core/types.js'
 import type { File } from '../../src/testing/index.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
-import { dataOf, fill, type HeldWorld, indexesOf, type MakeHeldWorld, range } from './world.js'
+import {
+  collectData,
+  collectIndexes,
+  fill,
+  range,
+  type SimulatedFixture,
+  type SimulatedFixtureFactory,
+} from './fixture.js'
 
 /** Closing: what is kept, what the calls of a closed log get, and everything at once. */
-export function closeSuite(makeWorld: MakeHeldWorld): void {
+export function closeSuite(makeWorld: SimulatedFixtureFactory): void {
   describe('close', () => {
     test('commits and syncs what was accepted', async () => {
       for (const sync of ['always', { intervalMs: 1000 }, 'never'] as const) {
@@ -107,7 +114,7 @@ export function closeSuite(makeWorld: MakeHeldWorld): void {
       const wal = await world.openAs(bytes())
       for (let n = 0; n < 20; n++) void wal.append(Buffer.alloc(1000))
       await wal.sync()
-      const tail = indexesOf(wal.tail())
+      const tail = collectIndexes(wal.tail())
       const live = wal.readable().toArray()
       const [replay, bounded] = [wal.replay({ chunkMaxBytes: 1 }), wal.readable({ live: false, chunkMaxBytes: 1 })]
       await replay.next()
@@ -134,8 +141,8 @@ export function closeSuite(makeWorld: MakeHeldWorld): void {
           wal.appendBatch(['b', 'c']),
           wal.rotate(),
           wal.get(3),
-          indexesOf(wal.tail()),
-          indexesOf(wal.replay({ chunkMaxBytes: 1 })),
+          collectIndexes(wal.tail()),
+          collectIndexes(wal.replay({ chunkMaxBytes: 1 })),
           wal.truncateBefore(4),
           wal.append('d'),
           wal.sync(),
@@ -153,7 +160,7 @@ export function closeSuite(makeWorld: MakeHeldWorld): void {
         }
         const again = await world.open()
         expect([again.recoveryReport.clean, again.firstIndex, again.lastIndex]).toEqual([true, 4, 17])
-        expect(await dataOf(again.replay({ from: 13 }))).toEqual(['a', 'b', 'c', 'd', 'e'])
+        expect(await collectData(again.replay({ from: 13 }))).toEqual(['a', 'b', 'c', 'd', 'e'])
       }
     })
 
@@ -174,7 +181,7 @@ export function closeSuite(makeWorld: MakeHeldWorld): void {
       const wal = await world.open({ rotation: { maxEntries: 2 } })
       await fill(wal, 30)
       for (let n = 1; n <= 30; n++) await wal.get(n)
-      await indexesOf(wal.replay())
+      await collectIndexes(wal.replay())
       wal.getSync(7)
       const cursor = wal.tail()
       await cursor.next()
@@ -186,7 +193,7 @@ export function closeSuite(makeWorld: MakeHeldWorld): void {
 }
 
 /** Counts the files that are open on a world's disk. */
-function countOpenFiles({ fs }: HeldWorld): { files: number } {
+function countOpenFiles({ fs }: SimulatedFixture): { files: number } {
   const count = { files: 0 }
   const track = (file: File): File => {
     count.files++

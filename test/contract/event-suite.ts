@@ -2,7 +2,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Wal, WalEvents } from '../../src/core/types.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { fill, type MakeHeldWorld } from './world.js'
+import { fill, type SimulatedFixtureFactory } from './fixture.js'
 
 /** Everything a log emits from now on. */
 function listen(wal: Wal<string>): [string, unknown][] {
@@ -49,7 +49,7 @@ function catchUncaught(): unknown[] {
 }
 
 /** Events, diagnostics channels, and that what their listeners do harms nobody. */
-export function eventSuite(makeWorld: MakeHeldWorld): void {
+export function eventSuite(makeWorld: SimulatedFixtureFactory): void {
   describe('events', () => {
     test('commit tells of no entries that were taken back while they were written', async () => {
       const wal = await makeWorld().open()

@@ -3,10 +3,10 @@ import { bytes } from '../../src/codec/encodings/encoding.js'
 import type { Cursor, Entry, Wal } from '../../src/core/types.js'
 import { collectGarbage } from '../helpers/garbage.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { fill, indexesOf, type MakeWorld, range } from './world.js'
+import { collectIndexes, type FixtureFactory, fill, range } from './fixture.js'
 
 /** Cursors beside a writer: every entry once, in order, whatever their speed, across rotation and from disk to live. */
-export function followSuite(makeWorld: MakeWorld): void {
+export function followSuite(makeWorld: FixtureFactory): void {
   /** Reads to `to`, pausing for some turns of the event loop after every so many entries. */
   async function readAt(cursor: Cursor<unknown>, pauseEvery: number): Promise<number[]> {
     const seen: number[] = []
@@ -82,7 +82,7 @@ export function followSuite(makeWorld: MakeWorld): void {
     const wal = await makeWorld().open()
     await fill(wal, 5)
     const arrivals: number[] = []
-    const reading = indexesOf(wal.tail({ to: 8, onCaughtUp: index => arrivals.push(index) }))
+    const reading = collectIndexes(wal.tail({ to: 8, onCaughtUp: index => arrivals.push(index) }))
     await until(() => arrivals.length === 1)
     await fill(wal, 3)
     expect(await reading).toEqual(range(1, 8))
@@ -107,7 +107,7 @@ export function followSuite(makeWorld: MakeWorld): void {
       if (index > wal.committedIndex) beyond++
       return true
     }
-    const reading = indexesOf(wal.tail({ to: 300, filter: check }))
+    const reading = collectIndexes(wal.tail({ to: 300, filter: check }))
     for (let n = 0; n < 300; n++) {
       wal.submit(`${n}`)
       if (n % 10 === 0) await turns(1)
@@ -164,7 +164,7 @@ export function followSuite(makeWorld: MakeWorld): void {
 }
 
 /** What readers cost in memory: for a world that does not itself keep files in memory. */
-export function idleCursorSuite(makeWorld: MakeWorld): void {
+export function idleCursorSuite(makeWorld: FixtureFactory): void {
   test('cursors that never read cost the writer nothing', async () => {
     const wal = await makeWorld().openAs(bytes(), { sync: 'never', segmentMaxBytes: 4 << 20 })
     const idle = range(1, 100).map(() => wal.tail())

@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest'
 import { bytes, json } from '../../src/codec/encodings/encoding.js'
 import type { Entry, Wal } from '../../src/core/types.js'
 import { rejection, walError } from '../helpers/waiting.js'
-import { entriesOf, type MakeWorld, range } from './world.js'
+import { collectEntries, type FixtureFactory, range } from './fixture.js'
 
 const headersOf = (entries: readonly Entry<unknown>[]) => entries.map(({ headers }) => headers)
 
@@ -13,7 +13,7 @@ const ODD = JSON.parse(
 )
 
 /** Headers of entries: what is said of them beside their data. */
-export function headersSuite(makeWorld: MakeWorld): void {
+export function headersSuite(makeWorld: FixtureFactory): void {
   describe('headers', () => {
     test('come back as they were given, whatever call wrote and whatever call reads them', async () => {
       const wal = await makeWorld().open()
@@ -36,7 +36,7 @@ export function headersSuite(makeWorld: MakeWorld): void {
         undefined,
       ]
       const expected = given.map(call => call && { call })
-      const entries = await entriesOf(wal.replay())
+      const entries = await collectEntries(wal.replay())
       expect(headersOf(entries)).toEqual(expected)
       expect(entries.map(({ data }) => data).join('')).toBe('abcdefgh')
       expect([entries[0]?.term, entries[6]?.transactionId]).toEqual([3, transaction.id])
@@ -45,8 +45,8 @@ export function headersSuite(makeWorld: MakeWorld): void {
       expect(await wal.getMany(range(1, 8))).toEqual(entries)
       expect(await Promise.all(range(1, 8).map(index => wal.get(index)))).toEqual(entries)
       expect(range(1, 8).map(index => wal.getSync(index))).toEqual(entries)
-      expect(await entriesOf(wal.replay({ copy: true }))).toEqual(entries)
-      expect(await entriesOf(wal.readable({ live: false }))).toEqual(entries)
+      expect(await collectEntries(wal.replay({ copy: true }))).toEqual(entries)
+      expect(await collectEntries(wal.readable({ live: false }))).toEqual(entries)
     })
 
     test('are there after a reopening, of any text', async () => {
@@ -58,7 +58,7 @@ export function headersSuite(makeWorld: MakeWorld): void {
       await wal.append(Buffer.from([0, 255, 10]), { headers: { a: '', b: '0' } })
       await wal.close()
       const again = await world.openAs(bytes())
-      const entries = await entriesOf(again.replay())
+      const entries = await collectEntries(again.replay())
       expect(headersOf(entries)).toEqual([ODD, large, { a: '', b: '0' }])
       expect(Object.getPrototypeOf(entries[0]?.headers)).toBe(Object.prototype)
       expect(Object.hasOwn(entries[0]?.headers ?? {}, '__proto__')).toBe(true)
@@ -68,7 +68,7 @@ export function headersSuite(makeWorld: MakeWorld): void {
     test('are no part of the data, whatever decodes them', async () => {
       const wal = await makeWorld().openAs(bytes())
       await wal.append('some data', { headers: { of: 'it' } })
-      const [copied] = await entriesOf(wal.replay({ copy: true }))
+      const [copied] = await collectEntries(wal.replay({ copy: true }))
       for (const { data } of [wal.getSync(1), await wal.get(1), copied!]) {
         expect(data.toString()).toBe('some data')
       }
@@ -86,11 +86,11 @@ export function headersSuite(makeWorld: MakeWorld): void {
       headers.is = 'changed'
       await transaction.commit()
       await Promise.all(appended)
-      for (const entry of await entriesOf(wal.replay())) {
+      for (const entry of await collectEntries(wal.replay())) {
         expect(entry.headers).toEqual({ is: 'first' })
         entry.headers!['is'] = 'the reader’s'
       }
-      expect(headersOf(await entriesOf(wal.replay()))).toEqual(range(1, 4).map(() => ({ is: 'first' })))
+      expect(headersOf(await collectEntries(wal.replay()))).toEqual(range(1, 4).map(() => ({ is: 'first' })))
     })
 
     test('reach tails side by side, each entry with its own', async () => {
@@ -129,7 +129,7 @@ export function headersSuite(makeWorld: MakeWorld): void {
       const retry = { attempts: 1, then: 'dead-letter' } as const
       const ran = consumer.run(handle, { chunkMaxEntries: 1, retry, deadLetter: dead, signal: stop.signal })
       const letters = dead.tail({ to: 2 })
-      expect(headersOf(await entriesOf(letters))).toEqual([{ n: '1' }, { n: '2' }])
+      expect(headersOf(await collectEntries(letters))).toEqual([{ n: '1' }, { n: '2' }])
       stop.abort()
       await ran
       expect(handled).toEqual([{ n: '1' }, { n: '2' }])
@@ -143,7 +143,7 @@ export function headersSuite(makeWorld: MakeWorld): void {
       const transaction = wal.transaction()
       transaction.append('e', { headers: {} })
       await transaction.commit()
-      expect((await entriesOf(wal.replay())).every(entry => !('headers' in entry))).toBe(true)
+      expect((await collectEntries(wal.replay())).every(entry => !('headers' in entry))).toBe(true)
     })
 
     test('are a plain object of strings, or nothing is accepted', async () => {
@@ -162,7 +162,7 @@ export function headersSuite(makeWorld: MakeWorld): void {
       expect(wal.lastIndex).toBe(0)
       await wal.append('a', { headers: Object.assign(Object.create(null), { of: 'no prototype' }) })
       await wal.append('b', { headers: runInNewContext('({ of: "another realm" })') as Record<string, string> })
-      expect(headersOf(await entriesOf(wal.replay()))).toEqual([{ of: 'no prototype' }, { of: 'another realm' }])
+      expect(headersOf(await collectEntries(wal.replay()))).toEqual([{ of: 'no prototype' }, { of: 'another realm' }])
     })
 
     test('count with the data for maxEntryBytes and maxBatchBytes', async () => {

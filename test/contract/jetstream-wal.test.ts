@@ -1,7 +1,7 @@
 import type { NatsConnection } from '@nats-io/transport-node'
 import { afterAll, beforeAll, beforeEach, describe, expect, it } from 'vitest'
+import { jetStreamFixture } from '../jetstream/fixture.js'
 import { NatsServer, NO_SERVER, natsServer } from '../jetstream/server.js'
-import { jetStreamWorld } from '../jetstream/world.js'
 import { abortSuite } from './abort-suite.js'
 import { appendSuite } from './append-suite.js'
 import { closeSuite } from './close-suite.js'
@@ -106,7 +106,7 @@ describe.skipIf(natsServer === undefined)(`a log on a cluster (${natsServer ? 'n
   })
   afterAll(() => expect([...skipped].sort()).toEqual([...titles].sort()))
 
-  const world = () => jetStreamWorld(connection)
+  const world = () => jetStreamFixture(connection)
   const byTheClock = [appendSuite, headersSuite, readSuite, sideBySideSuite, followSuite, idleCursorSuite]
   const held = [watermarkSuite, pressureSuite, rotationSuite, eventSuite, truncateSuite, abortSuite, closeSuite]
   for (const suite of [...byTheClock, ...held, markerSuite, reverseSuite]) suite(world)

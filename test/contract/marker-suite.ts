@@ -1,10 +1,10 @@
 import { describe, expect, test } from 'vitest'
 import type { MarkedCursor, TailOptions } from '../../src/core/types.js'
 import { turns, until } from '../helpers/waiting.js'
-import { fill, type MakeWorld, range } from './world.js'
+import { type FixtureFactory, fill, range } from './fixture.js'
 
 /** `tail({ markers: true })`: where the tail has caught up is said in its own order. */
-export function markerSuite(makeWorld: MakeWorld): void {
+export function markerSuite(makeWorld: FixtureFactory): void {
   /** Reads in the background: indexes of entries, and `end N` for a marker. */
   function seenBy(cursor: MarkedCursor<string>): { seen: (number | string)[]; done: Promise<void> } {
     const seen: (number | string)[] = []

@@ -5,10 +5,10 @@ import { MemoryStorage } from '../../src/testing/memory/memory-storage.js'
 import { type MemoryWal, openMemory } from '../../src/testing/open-memory.js'
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import type { HeldWorld } from './world.js'
+import type { SimulatedFixture } from './fixture.js'
 
 /** A world without files, for the suites that every log passes. Whoever asks it for a file asks for too much. */
-export function memoryWorld(): HeldWorld {
+export function memoryWorld(): SimulatedFixture {
   const storage = new MemoryStorage()
   const clock = new ManualClock()
   const opened = new Set<MemoryWal<unknown, never>>()

@@ -6,15 +6,23 @@ import { TWO_SLOT_FILE_BYTES } from '../../src/file-system/two-slot-file.js'
 import type { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openBytes } from '../helpers/open-log.js'
 import { rejection, walError } from '../helpers/waiting.js'
-import { dataOf, fill, type HeldWorld, indexesOf, type MakeHeldWorld, range, type World } from './world.js'
+import {
+  collectData,
+  collectIndexes,
+  type Fixture,
+  fill,
+  range,
+  type SimulatedFixture,
+  type SimulatedFixtureFactory,
+} from './fixture.js'
 
 /** Everything in a world's directory, to see that nothing was touched. */
-async function pictureOf(world: World): Promise<Record<string, string>> {
+async function pictureOf(world: Fixture): Promise<Record<string, string>> {
   const names = (await world.names()).filter(name => name !== 'lock')
   return Object.fromEntries(names.map(name => [name, world.read(name).toString('hex')]))
 }
 
-async function refuses(world: World, code: WalErrorCode, options?: WalOptions) {
+async function refuses(world: Fixture, code: WalErrorCode, options?: WalOptions) {
   const before = await pictureOf(world)
   const error = await walError(world.open(options), code)
   expect(await pictureOf(world)).toEqual(before)
@@ -25,9 +33,9 @@ const segmentName = (id: number, firstIndex: number) =>
   `${String(id).padStart(16, '0')}-${String(firstIndex).padStart(16, '0')}.wal`
 
 /** Opening: creation, options, mismatches, and files that do not belong: each its own error, nothing touched. */
-export function openSuite(makeWorld: MakeHeldWorld): void {
+export function openSuite(makeWorld: SimulatedFixtureFactory): void {
   /** A log of three segments: 1 to 10, 11 to 20, 21 to 25, closed in order. */
-  async function threeSegments(): Promise<HeldWorld & { ends: number[] }> {
+  async function threeSegments(): Promise<SimulatedFixture & { ends: number[] }> {
     const world = makeWorld()
     const wal = await world.open({ rotation: { maxEntries: 10 } })
     await fill(wal, 25)
@@ -65,7 +73,7 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
       ['encoding', { encoding: 'text' }],
       ['encoding', { encoding: { name: 'x', encode() {} } }],
     ]
-    const openWithAny = (world: World, { encoding = text(), ...others }: { encoding?: unknown }) =>
+    const openWithAny = (world: Fixture, { encoding = text(), ...others }: { encoding?: unknown }) =>
       world.openAs(encoding as never, others)
     test.each(wrong)('%s of a wrong type is a TypeError that names it, nothing is created', async (name, options) => {
       const world = makeWorld()
@@ -163,7 +171,7 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
       const tiny = await world.open({ maxEntryBytes: 10 })
       await walError(tiny.append('z'.repeat(11)), 'WAL_ENTRY_TOO_LARGE')
       await tiny.append('z'.repeat(10))
-      const lengths = async () => (await dataOf(tiny.replay())).map(data => data.length)
+      const lengths = async () => (await collectData(tiny.replay())).map(data => data.length)
       expect(await lengths()).toEqual([100, 1000, 10])
       expect((await tiny.get(2)).data).toHaveLength(1000)
       await tiny.close()
@@ -181,7 +189,7 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
       const quiet = () => undefined
       const logger = { debug: quiet, info: quiet, error: quiet, warn: (obj: object) => reported.push(obj) }
       const wal = await world.open({ logger })
-      expect(await indexesOf(wal.replay())).toEqual(range(1, 25))
+      expect(await collectIndexes(wal.replay())).toEqual(range(1, 25))
       await wal.close()
       for (const name of names) expect(world.read(name).toString()).toBe('mine')
       const found = reported.flatMap(obj => (obj as { name?: string }).name ?? [])
@@ -281,10 +289,10 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
       await world.write(second, flipped(world.read(second), lastOf(world, 2)))
       const wal = await world.open()
       const expected = { kind: 'corrupt', segment: `/log/${second}`, offset: expect.any(Number), lastIndex: 20 }
-      for (const read of [indexesOf(wal.replay()), indexesOf(wal.replay(12))])
+      for (const read of [collectIndexes(wal.replay()), collectIndexes(wal.replay(12))])
         expect(await walError(read, 'WAL_CORRUPT')).toMatchObject(expected)
       expect((await wal.get(10)).data).toBe('entry 10')
-      expect(await indexesOf(wal.replay(21))).toEqual(range(21, 25))
+      expect(await collectIndexes(wal.replay(21))).toEqual(range(21, 25))
       expect(await wal.append('on')).toBe(26)
     })
 
@@ -292,7 +300,7 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
       const world = await threeSegments()
       const wal = await world.open()
       world.remove(first)
-      expect(await walError(indexesOf(wal.replay()), 'WAL_CORRUPT')).toMatchObject({
+      expect(await walError(collectIndexes(wal.replay()), 'WAL_CORRUPT')).toMatchObject({
         kind: 'missing',
         segment: `/log/${first}`,
         firstIndex: 1,
@@ -305,9 +313,9 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
   describe('the manifest', () => {
     test('damaged in both slots, or gone: WAL_CORRUPT of kind manifest, nothing touched', async () => {
       for (const damage of [
-        (world: HeldWorld) => world.write('manifest', Buffer.alloc(TWO_SLOT_FILE_BYTES, 7)),
-        (world: HeldWorld) => world.write('manifest', Buffer.alloc(0)),
-        (world: HeldWorld) => world.remove('manifest'),
+        (world: SimulatedFixture) => world.write('manifest', Buffer.alloc(TWO_SLOT_FILE_BYTES, 7)),
+        (world: SimulatedFixture) => world.write('manifest', Buffer.alloc(0)),
+        (world: SimulatedFixture) => world.remove('manifest'),
       ]) {
         const world = await threeSegments()
         await damage(world)
@@ -320,7 +328,7 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
         const world = await threeSegments()
         await world.write('manifest', flipped(world.read('manifest'), at))
         const wal = await world.open()
-        expect(await indexesOf(wal.replay())).toEqual(range(1, 25))
+        expect(await collectIndexes(wal.replay())).toEqual(range(1, 25))
         expect(await wal.append('on')).toBe(26)
       }
     })
@@ -344,7 +352,7 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
 
   describe('recovery', () => {
     /** A log killed with this behind its last commit. */
-    async function killedWith(tail: Uint8Array): Promise<HeldWorld> {
+    async function killedWith(tail: Uint8Array): Promise<SimulatedFixture> {
       const world = makeWorld()
       const wal = await world.open({ io: 'buffered' })
       await fill(wal, 5)
@@ -371,7 +379,7 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
         durationMs: expect.any(Number),
       })
       expect(world.read(first)).toEqual(torn)
-      expect(await indexesOf(wal.replay())).toEqual(range(1, 5))
+      expect(await collectIndexes(wal.replay())).toEqual(range(1, 5))
       expect(await wal.append('on')).toBe(6)
       await wal.close()
       const again = await world.open()
@@ -384,7 +392,7 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
         const wal = await world.open({ recovery: 'strict' })
         expect(wal.recoveryReport).toMatchObject({ clean: false, discardedBytes: 0 })
         expect(wal.recoveryReport).not.toHaveProperty('discardedFromIndex')
-        expect(await indexesOf(wal.replay())).toEqual(range(1, 5))
+        expect(await collectIndexes(wal.replay())).toEqual(range(1, 5))
       }
     })
 
@@ -409,7 +417,7 @@ export function openSuite(makeWorld: MakeHeldWorld): void {
           expect(outcome).toMatchObject({ code, cause: { code: error } })
         } else await outcome.close()
         const wal = await world.open()
-        expect(await indexesOf(wal.replay())).toEqual(range(1, 5))
+        expect(await collectIndexes(wal.replay())).toEqual(range(1, 5))
         await wal.close()
       }
     })

@@ -6,18 +6,18 @@ import { bytes } from '../../src/codec/encodings/encoding.js'
 import type { WalOptions } from '../../src/core/types.js'
 import type { BytesWal } from '../helpers/open-log.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import type { HeldWorld, MakeHeldWorld } from './world.js'
+import type { SimulatedFixture, SimulatedFixtureFactory } from './fixture.js'
 
 const KIB = 1024
 /** Commit and entry frames; the mark counts what lies in memory. */
 const FRAMES = 256
 
-function openSmall(world: HeldWorld, options: WalOptions = {}): Promise<BytesWal> {
+function openSmall(world: SimulatedFixture, options: WalOptions = {}): Promise<BytesWal> {
   return world.openAs(bytes(), { highWaterMark: 100 * KIB, ...options })
 }
 
 /** Makes every write and sync of a segment take `ms` milliseconds of real time. */
-function slowDown({ fs }: HeldWorld, ms: number): void {
+function slowDown({ fs }: SimulatedFixture, ms: number): void {
   fs.slow = ({ kind, path }) =>
     path.endsWith('.wal') && (kind === 'write' || kind === 'sync')
       ? new Promise(resolve => setTimeout(resolve, ms))
@@ -25,7 +25,7 @@ function slowDown({ fs }: HeldWorld, ms: number): void {
 }
 
 /** Back-pressure: one number, bytes accepted and not committed, for submit, drained and the streams. */
-export function pressureSuite(makeWorld: MakeHeldWorld): void {
+export function pressureSuite(makeWorld: SimulatedFixtureFactory): void {
   describe('back-pressure', () => {
     test('submit throws above the mark, accepting nothing; drained() resolves at half of it', async () => {
       const world = makeWorld()

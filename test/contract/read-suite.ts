@@ -2,10 +2,19 @@ import { describe, expect, test } from 'vitest'
 import { bytes, text } from '../../src/codec/encodings/encoding.js'
 import type { Encoding, Entry, EntryMetadata, From, Timestamp, Wal } from '../../src/core/types.js'
 import { rejection, walError } from '../helpers/waiting.js'
-import { chunksOf, dataOf, entriesOf, fill, indexesOf, type MakeWorld, range, watchedText } from './world.js'
+import {
+  collectChunks,
+  collectData,
+  collectEntries,
+  collectIndexes,
+  type FixtureFactory,
+  fill,
+  range,
+  spyTextEncoding,
+} from './fixture.js'
 
 /** Reading what is there: get, getSync, getRange, replay, and where a reader begins and ends. */
-export function readSuite(makeWorld: MakeWorld): void {
+export function readSuite(makeWorld: FixtureFactory): void {
   async function openFilled(count: number): Promise<Wal<string>> {
     const wal = await makeWorld().open()
     await fill(wal, count)
@@ -14,7 +23,7 @@ export function readSuite(makeWorld: MakeWorld): void {
 
   describe('filterMetadata', () => {
     test('chooses by all but the data, which are not decoded where it refuses', async () => {
-      const { encoding, decoded } = watchedText()
+      const { encoding, decoded } = spyTextEncoding()
       const wal = await makeWorld().openAs(encoding)
       for (let n = 1; n <= 6; n++) await wal.append(`entry ${n}`, { term: n, timestamp: n, headers: { n: `${n}` } })
       decoded.length = 0
@@ -23,7 +32,7 @@ export function readSuite(makeWorld: MakeWorld): void {
         for (const key of Object.keys(head)) keys.add(key)
         return head.index > 1 && head.term < 6 && head.timestamp !== 3 && head.headers?.n !== '4'
       }
-      expect(await dataOf(wal.replay({ filterMetadata, filter: ({ data }) => data !== 'entry 2' }))).toEqual([
+      expect(await collectData(wal.replay({ filterMetadata, filter: ({ data }) => data !== 'entry 2' }))).toEqual([
         'entry 5',
       ])
       expect(decoded).toEqual(['entry 2', 'entry 5'])
@@ -148,17 +157,17 @@ export function readSuite(makeWorld: MakeWorld): void {
     test.each(cases)('%s', async (_what, from, expected) => {
       const wal = await openFilled(20)
       await wal.truncateBefore(5)
-      expect(await indexesOf(wal.replay({ from }))).toEqual(expected)
-      if (typeof from === 'number') expect(await indexesOf(wal.replay(from))).toEqual(expected)
+      expect(await collectIndexes(wal.replay({ from }))).toEqual(expected)
+      if (typeof from === 'number') expect(await collectIndexes(wal.replay(from))).toEqual(expected)
     })
 
     test('the default is the start; to is inclusive and clamped', async () => {
       const wal = await openFilled(20)
-      expect(await indexesOf(wal.replay())).toEqual(range(1, 20))
-      expect(await indexesOf(wal.replay({ to: 3 }))).toEqual([1, 2, 3])
-      expect(await indexesOf(wal.replay({ from: 18, to: 99 }))).toEqual([18, 19, 20])
-      expect(await indexesOf(wal.replay({ from: 7, to: 6 }))).toEqual([])
-      expect(await indexesOf(wal.tail({ from: 5, to: 7 }))).toEqual([5, 6, 7])
+      expect(await collectIndexes(wal.replay())).toEqual(range(1, 20))
+      expect(await collectIndexes(wal.replay({ to: 3 }))).toEqual([1, 2, 3])
+      expect(await collectIndexes(wal.replay({ from: 18, to: 99 }))).toEqual([18, 19, 20])
+      expect(await collectIndexes(wal.replay({ from: 7, to: 6 }))).toEqual([])
+      expect(await collectIndexes(wal.tail({ from: 5, to: 7 }))).toEqual([5, 6, 7])
     })
 
     test.each([
@@ -178,15 +187,15 @@ export function readSuite(makeWorld: MakeWorld): void {
       const wal = await openFilled(20)
       const [replay, tail] = [wal.replay(), wal.tail({ to: 20 })]
       await wal.truncateBefore(15)
-      expect(await indexesOf(replay)).toEqual(range(15, 20))
-      expect(await indexesOf(tail)).toEqual(range(15, 20))
+      expect(await collectIndexes(replay)).toEqual(range(15, 20))
+      expect(await collectIndexes(tail)).toEqual(range(15, 20))
     })
 
     test("'end' is where the log is at the call", async () => {
       const wal = await openFilled(3)
       const cursor = wal.tail({ from: 'end', to: 5 })
       await fill(wal, 2)
-      expect(await indexesOf(cursor)).toEqual([4, 5])
+      expect(await collectIndexes(cursor)).toEqual([4, 5])
     })
 
     test('replay ends at what was committed at the call', async () => {
@@ -194,7 +203,7 @@ export function readSuite(makeWorld: MakeWorld): void {
       wal.submit('accepted only')
       const cursor = wal.replay()
       await fill(wal, 2)
-      expect(await indexesOf(cursor)).toEqual([1, 2, 3])
+      expect(await collectIndexes(cursor)).toEqual([1, 2, 3])
     })
   })
 
@@ -221,7 +230,7 @@ export function readSuite(makeWorld: MakeWorld): void {
         expect(await firstFrom(wal, timestamp)).toBe(index)
       expect(await firstFrom(wal, new Date(1500))).toBe(150)
       expect(await firstFrom(wal, { epochMilliseconds: 1500 })).toBe(150)
-      expect(await indexesOf(wal.replay({ from: { timestamp: 1990 } }))).toEqual([199, 200])
+      expect(await collectIndexes(wal.replay({ from: { timestamp: 1990 } }))).toEqual([199, 200])
     })
 
     test('is exact also when timestamps are not monotonic', async () => {
@@ -239,16 +248,16 @@ export function readSuite(makeWorld: MakeWorld): void {
       const wal = await openStamped([10, 20])
       const cursor = wal.tail({ from: { timestamp: 21 }, to: 3 })
       await wal.append('older than asked for, but new', { timestamp: 5 })
-      expect(await indexesOf(cursor)).toEqual([3])
+      expect(await collectIndexes(cursor)).toEqual([3])
       const empty = await makeWorld().open()
-      expect(await indexesOf(empty.replay({ from: { timestamp: 0 } }))).toEqual([])
+      expect(await collectIndexes(empty.replay({ from: { timestamp: 0 } }))).toEqual([])
     })
 
     test('is fixed at the call', async () => {
       const wal = await openStamped([10, 20])
       const cursor = wal.tail({ from: { timestamp: 15 }, to: 3 })
       await wal.append('later', { timestamp: 17 })
-      expect(await indexesOf(cursor)).toEqual([2, 3])
+      expect(await collectIndexes(cursor)).toEqual([2, 3])
     })
 
     test('finds nothing that was truncated', async () => {
@@ -275,7 +284,7 @@ export function readSuite(makeWorld: MakeWorld): void {
       const wal = await makeWorld().openAs(bytes())
       for (let n = 0; n < 300; n++) void wal.append(Buffer.alloc(100))
       await wal.sync()
-      const chunks = await chunksOf(wal.replay({ chunkMaxBytes: 1000 }))
+      const chunks = await collectChunks(wal.replay({ chunkMaxBytes: 1000 }))
       expect(chunks.flatMap(chunk => chunk.map(entry => entry.index))).toEqual(range(1, 300))
       expect(chunks.length).toBeGreaterThanOrEqual(30)
       for (const chunk of chunks) {
@@ -293,7 +302,7 @@ export function readSuite(makeWorld: MakeWorld): void {
       const ends = sizes.map(size => (end += size))
       const large = range(21, 220)
       for (const chunkMaxBytes of [3000, 8000, 1_000_000]) {
-        const chunks = await chunksOf(wal.replay({ chunkMaxBytes }))
+        const chunks = await collectChunks(wal.replay({ chunkMaxBytes }))
         expect(chunks.flatMap(chunk => chunk.map(entry => entry.index))).toEqual(range(1, end))
         for (const { lastIndex } of chunks) {
           const isInLarge = large.includes(lastIndex) && chunkMaxBytes < 200 * 50
@@ -305,7 +314,7 @@ export function readSuite(makeWorld: MakeWorld): void {
     test('hold one entry that is larger than the limit', async () => {
       const wal = await makeWorld().openAs(bytes())
       for (const size of [10, 5_000_000, 10]) await wal.append(Buffer.alloc(size))
-      const chunks = await chunksOf(wal.replay({ chunkMaxBytes: 1000 }))
+      const chunks = await collectChunks(wal.replay({ chunkMaxBytes: 1000 }))
       expect(chunks.map(chunk => [chunk.firstIndex, chunk.lastIndex])).toEqual([
         [1, 1],
         [2, 2],
@@ -318,7 +327,7 @@ export function readSuite(makeWorld: MakeWorld): void {
       await wal.append('before')
       await wal.appendBatch(Array.from({ length: 30 }, () => Buffer.alloc(100_000)))
       await wal.append('after')
-      const chunks = await chunksOf(wal.replay({ chunkMaxBytes: 10_000_000 }))
+      const chunks = await collectChunks(wal.replay({ chunkMaxBytes: 10_000_000 }))
       expect(chunks.some(({ firstIndex, lastIndex }) => firstIndex <= 2 && lastIndex >= 31)).toBe(true)
       expect(chunks.flatMap(chunk => chunk.map(entry => entry.index))).toEqual(range(1, 32))
     })
@@ -328,7 +337,7 @@ export function readSuite(makeWorld: MakeWorld): void {
     test('filter leaves entries out and moves on over them', async () => {
       const wal = await openFilled(100)
       const cursor = wal.replay({ filter: ({ index }) => index % 10 === 0 })
-      expect(await indexesOf(cursor)).toEqual(range(1, 10).map(n => n * 10))
+      expect(await collectIndexes(cursor)).toEqual(range(1, 10).map(n => n * 10))
       expect(cursor.nextIndex).toBe(101)
     })
 
@@ -341,7 +350,7 @@ export function readSuite(makeWorld: MakeWorld): void {
       const cursor = wal.replay({ filter })
       for (let index = 1; index < 5; index++) expect((await cursor.next()).value?.index).toBe(index)
       expect(await rejection(cursor.next())).toMatchObject({ message: 'filter' })
-      expect(await indexesOf(wal.replay())).toHaveLength(10)
+      expect(await collectIndexes(wal.replay())).toHaveLength(10)
     })
 
     test('views are never overwritten, however much is read and written afterwards', async () => {
@@ -353,10 +362,10 @@ export function readSuite(makeWorld: MakeWorld): void {
       })()
       for (let n = 1; n <= 200; n++) void wal.append(block(n))
       await following
-      kept.push(...(await entriesOf(wal.replay())))
+      kept.push(...(await collectEntries(wal.replay())))
       for (let n = 0; n < 200; n++) void wal.append(block(255))
       await wal.sync()
-      for (let round = 0; round < 3; round++) await entriesOf(wal.replay())
+      for (let round = 0; round < 3; round++) await collectEntries(wal.replay())
       for (const { index, data } of kept) expect(data.equals(block(index))).toBe(true)
       expect(kept).toHaveLength(400)
     })
@@ -365,7 +374,7 @@ export function readSuite(makeWorld: MakeWorld): void {
       const wal = await makeWorld().openAs(bytes())
       for (let n = 0; n < 10; n++) void wal.append(Buffer.alloc(10_000, n))
       await wal.sync()
-      const copied = await dataOf(wal.replay({ copy: true }))
+      const copied = await collectData(wal.replay({ copy: true }))
       expect(new Set(copied.map(data => data.buffer)).size).toBe(10)
       expect(copied.every((data, n) => data.equals(Buffer.alloc(10_000, n)))).toBe(true)
     })
@@ -384,7 +393,7 @@ export function readSuite(makeWorld: MakeWorld): void {
       for (const data of ['a', 'bad', 'c']) await wal.append(data)
       const reads = [
         () => wal.get(2),
-        () => indexesOf(wal.replay()),
+        () => collectIndexes(wal.replay()),
         () => wal.getRange(1, 3),
         () => wal.readable({ live: false }).toArray(),
       ]
@@ -393,7 +402,7 @@ export function readSuite(makeWorld: MakeWorld): void {
       expect((await cursor.next()).value?.data).toBe('a')
       await walError(cursor.next(), 'WAL_INVALID_ENTRY')
       expect(() => wal.getSync(2)).toThrow(expect.objectContaining({ code: 'WAL_INVALID_ENTRY', index: 2 }))
-      expect(await dataOf(wal.replay({ from: 3 }))).toEqual(['c'])
+      expect(await collectData(wal.replay({ from: 3 }))).toEqual(['c'])
       expect((await wal.get(1)).data).toBe('a')
     })
   })
@@ -403,7 +412,7 @@ export function readSuite(makeWorld: MakeWorld): void {
       const wal = await makeWorld().open()
       expect([wal.firstIndex, wal.lastIndex]).toEqual([1, 0])
       for (const from of ['start', 'end', 1, { timestamp: 0 }] as From[])
-        expect(await indexesOf(wal.replay({ from }))).toEqual([])
+        expect(await collectIndexes(wal.replay({ from }))).toEqual([])
       expect(await wal.getRange(1, 10)).toEqual([])
       await walError(wal.get(1), 'WAL_INDEX_OUT_OF_RANGE')
     })
@@ -425,7 +434,7 @@ export function readSuite(makeWorld: MakeWorld): void {
       await walError(wal.appendBatch(['b', 'c', 'd']), 'WAL_INDEX_OUT_OF_RANGE')
       expect((await wal.appendBatch(['b', 'c'])).lastIndex).toBe(largest)
       await walError(wal.append('d'), 'WAL_INDEX_OUT_OF_RANGE')
-      expect(await indexesOf(wal.replay())).toEqual([largest - 2, largest - 1, largest])
+      expect(await collectIndexes(wal.replay())).toEqual([largest - 2, largest - 1, largest])
       expect(wal.getSync(largest).data).toBe('c')
     })
   })

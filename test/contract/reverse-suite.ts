@@ -2,10 +2,19 @@ import { describe, expect, test } from 'vitest'
 import { bytes, text } from '../../src/codec/encodings/encoding.js'
 import type { EntryMetadata, From, Wal } from '../../src/core/types.js'
 import { walError } from '../helpers/waiting.js'
-import { chunksOf, dataOf, entriesOf, fill, indexesOf, type MakeWorld, range, watchedText } from './world.js'
+import {
+  collectChunks,
+  collectData,
+  collectEntries,
+  collectIndexes,
+  type FixtureFactory,
+  fill,
+  range,
+  spyTextEncoding,
+} from './fixture.js'
 
 /** `replay({ reverse: true })`: what a replay hands out, from its last entry to its first. */
-export function reverseSuite(makeWorld: MakeWorld): void {
+export function reverseSuite(makeWorld: FixtureFactory): void {
   const down = (last: number, first: number) => range(first, last).reverse()
 
   async function openFilled(count: number): Promise<Wal<string>> {
@@ -20,9 +29,9 @@ export function reverseSuite(makeWorld: MakeWorld): void {
     test('hands out the same entries as a replay, the last one first', async () => {
       const wal = await openFilled(0)
       for (let n = 1; n <= 700; n += 7) await wal.appendBatch(range(n, n + 6).map(i => `entry ${i}`))
-      const forwards = await entriesOf(wal.replay())
-      expect(await entriesOf(wal.replay({ reverse }))).toEqual(forwards.reverse())
-      expect(await indexesOf(wal.replay({ reverse: false, from: 699 }))).toEqual([699, 700])
+      const forwards = await collectEntries(wal.replay())
+      expect(await collectEntries(wal.replay({ reverse }))).toEqual(forwards.reverse())
+      expect(await collectIndexes(wal.replay({ reverse: false, from: 699 }))).toEqual([699, 700])
     })
 
     const cases: [string, { from?: From; to?: number }, number[]][] = [
@@ -39,7 +48,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
     test.each(cases)('%s: from `to` down to `from`', async (_what, options, expected) => {
       const wal = await openFilled(20)
       await wal.truncateBefore(5)
-      expect(await indexesOf(wal.replay({ ...options, reverse }))).toEqual(expected)
+      expect(await collectIndexes(wal.replay({ ...options, reverse }))).toEqual(expected)
     })
 
     test.each([
@@ -55,16 +64,16 @@ export function reverseSuite(makeWorld: MakeWorld): void {
     test('down to a time, the lowest index whose timestamp is not before it', async () => {
       const wal = await openFilled(0)
       for (const timestamp of [10, 30, 20, 40]) await wal.append('x', { timestamp })
-      expect(await indexesOf(wal.replay({ from: { timestamp: 25 }, reverse }))).toEqual([4, 3, 2])
-      expect(await indexesOf(wal.replay({ from: { timestamp: 41 }, reverse }))).toEqual([])
+      expect(await collectIndexes(wal.replay({ from: { timestamp: 25 }, reverse }))).toEqual([4, 3, 2])
+      expect(await collectIndexes(wal.replay({ from: { timestamp: 41 }, reverse }))).toEqual([])
     })
 
     test('of an empty log, and of one that was emptied, there is nothing', async () => {
       const wal = await openFilled(0)
-      expect(await indexesOf(wal.replay({ reverse }))).toEqual([])
+      expect(await collectIndexes(wal.replay({ reverse }))).toEqual([])
       await fill(wal, 3)
       await wal.truncateBefore(4)
-      expect(await indexesOf(wal.replay({ reverse }))).toEqual([])
+      expect(await collectIndexes(wal.replay({ reverse }))).toEqual([])
     })
 
     test('begins at what was committed at the call', async () => {
@@ -72,7 +81,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
       const cursor = wal.replay({ reverse })
       await fill(wal, 3)
       expect(cursor.nextIndex).toBe(3)
-      expect(await indexesOf(cursor)).toEqual([3, 2, 1])
+      expect(await collectIndexes(cursor)).toEqual([3, 2, 1])
       expect([cursor.nextIndex, cursor.caughtUp]).toEqual([0, true])
     })
 
@@ -84,7 +93,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
         [{ chunkMaxBytes: 1000 }, 10],
         [{ chunkMaxEntries: 7 }, 7],
       ] as const) {
-        const chunks = await chunksOf(wal.replay({ ...options, reverse }))
+        const chunks = await collectChunks(wal.replay({ ...options, reverse }))
         expect(chunks.flatMap(chunk => chunk.map(({ index }) => index))).toEqual(down(300, 1))
         for (const chunk of chunks) {
           expect([chunk.firstIndex, chunk.lastIndex]).toEqual([chunk.at(-1)?.index, chunk[0]?.index])
@@ -97,12 +106,12 @@ export function reverseSuite(makeWorld: MakeWorld): void {
       const wal = await makeWorld().openAs(bytes())
       for (const size of [10, 3_000_000, 10, 2_000_000, ...Array.from({ length: 30 }, () => 200_000)])
         await wal.append(Buffer.alloc(size, size % 251))
-      const sizes = (await entriesOf(wal.replay({ reverse }))).map(({ data }) => data.length)
+      const sizes = (await collectEntries(wal.replay({ reverse }))).map(({ data }) => data.length)
       expect(sizes).toEqual([...Array.from({ length: 30 }, () => 200_000), 2_000_000, 10, 3_000_000, 10])
     })
 
     test('filters: filter is asked in the order of reading, filterMetadata before data are decoded', async () => {
-      const { encoding, decoded } = watchedText()
+      const { encoding, decoded } = spyTextEncoding()
       const wal = await makeWorld().openAs(encoding)
       await fill(wal as Wal<string>, 100)
       decoded.length = 0
@@ -115,7 +124,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
           return index !== 50
         },
       })
-      expect(await indexesOf(cursor)).toEqual([100, 90, 80, 70, 60, 40, 30, 20, 10])
+      expect(await collectIndexes(cursor)).toEqual([100, 90, 80, 70, 60, 40, 30, 20, 10])
       expect(asked).toEqual([100, 90, 80, 70, 60, 50, 40, 30, 20, 10])
       expect(new Set(decoded).size).toBe(10)
     })
@@ -145,7 +154,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
     test('copy gives data of their own', async () => {
       const wal = await makeWorld().openAs(bytes())
       for (const one of ['a', 'bc']) await wal.append(one)
-      const [last] = await entriesOf(wal.replay({ reverse, copy: true }))
+      const [last] = await collectEntries(wal.replay({ reverse, copy: true }))
       expect([last?.data.buffer.byteLength, String(last?.data)]).toEqual([2, 'bc'])
     })
 
@@ -158,7 +167,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
       const fresh = wal.replay({ reverse })
       await wal.truncateAfter(300)
       await fill(wal, 5)
-      expect(await indexesOf(fresh)).toEqual(down(300, 1))
+      expect(await collectIndexes(fresh)).toEqual(down(300, 1))
     })
 
     test('entries removed at the front: it ends at the first there is, or fails where an index was named', async () => {
@@ -167,7 +176,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
       await open.next()
       await named.next()
       await wal.truncateBefore(100)
-      expect(await indexesOf(open)).toEqual(down(499, 100))
+      expect(await collectIndexes(open)).toEqual(down(499, 100))
       const seen: number[] = []
       const reading = (async () => {
         for await (const { index } of named) seen.push(index)
@@ -188,7 +197,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
       await open.next()
       expect(wal.stats().cursors).toBeGreaterThan(0)
       await wal.close()
-      await walError(indexesOf(open), 'WAL_CLOSED')
+      await walError(collectIndexes(open), 'WAL_CLOSED')
       expect(wal.stats().cursors).toBe(0)
     })
 
@@ -205,7 +214,7 @@ export function reverseSuite(makeWorld: MakeWorld): void {
       await before.close()
       const wal = await world.open()
       await fill(wal, 3)
-      expect(await dataOf(wal.replay({ reverse }))).toEqual(down(153, 1).map(n => `entry ${n}`))
+      expect(await collectData(wal.replay({ reverse }))).toEqual(down(153, 1).map(n => `entry ${n}`))
     })
   })
 }

@@ -3,13 +3,13 @@ import { describe, expect, test } from 'vitest'
 import { bytes } from '../../src/codec/encodings/encoding.js'
 import type { Trigger, Wal } from '../../src/core/types.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { appendEach, dataOf, fill, indexesOf, type MakeHeldWorld, range } from './world.js'
+import { appendEach, collectData, collectIndexes, fill, range, type SimulatedFixtureFactory } from './fixture.js'
 
 /** How many entries each segment holds, oldest first. */
 const shape = (wal: Wal<unknown, never>) => wal.segments().map(segment => segment.entries)
 
 /** When a segment is sealed and the next begun, and that nobody notices. */
-export function rotationSuite(makeWorld: MakeHeldWorld): void {
+export function rotationSuite(makeWorld: SimulatedFixtureFactory): void {
   describe('rotation', () => {
     test('by entries: exactly as many, whatever the commits; a batch is never cut', async () => {
       const wal = await makeWorld().open({ rotation: { maxEntries: 10 } })
@@ -20,7 +20,7 @@ export function rotationSuite(makeWorld: MakeHeldWorld): void {
       await wal.appendBatch(range(1, 30).map(String))
       await wal.append('alone')
       expect(shape(wal)).toEqual([10, 10, 5, 8, 30, 1])
-      expect(await indexesOf(wal.replay())).toEqual(range(1, 64))
+      expect(await collectIndexes(wal.replay())).toEqual(range(1, 64))
     })
 
     test('by bytes used, softly: at least one entry, and no more than the limit', async () => {
@@ -156,7 +156,7 @@ export function rotationSuite(makeWorld: MakeHeldWorld): void {
       for (let n = 0; n < 10; n++) all.push(wal.append(`${n}`), wal.rotate(), wal.rotate())
       await Promise.all(all)
       expect(shape(wal).reduce((sum, entries) => sum + entries, 0)).toBe(10)
-      expect(await dataOf(wal.replay())).toEqual(range(0, 9).map(String))
+      expect(await collectData(wal.replay())).toEqual(range(0, 9).map(String))
     })
 
     test('that finds no space leaves the log going on in the old segment, and is tried again', async () => {
@@ -172,7 +172,7 @@ export function rotationSuite(makeWorld: MakeHeldWorld): void {
       world.fs.clearFaults()
       await appendEach(wal, 'a', 'b')
       expect(wal.segments().length).toBe(2)
-      expect(await indexesOf(wal.replay())).toEqual(range(1, 10))
+      expect(await collectIndexes(wal.replay())).toEqual(range(1, 10))
     })
 
     test('whose name or directory sync fails: the log is failed, and comes back with everything', async () => {
@@ -185,7 +185,7 @@ export function rotationSuite(makeWorld: MakeHeldWorld): void {
         expect(wal.status).toBe('failed')
         await wal.close()
         const again = await world.open()
-        expect(await indexesOf(again.replay())).toEqual(range(1, 5))
+        expect(await collectIndexes(again.replay())).toEqual(range(1, 5))
         expect(await again.append('on')).toBe(6)
       }
     })

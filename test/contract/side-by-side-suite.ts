@@ -4,14 +4,14 @@ import type { Cursor, Entry, Wal } from '../../src/core/types.js'
 import { observe } from '../../src/streams/rxjs/index.js'
 import type { BytesWal } from '../helpers/open-log.js'
 import { until } from '../helpers/waiting.js'
-import { type MakeWorld, range } from './world.js'
+import { type FixtureFactory, range } from './fixture.js'
 
 interface Note {
   text: string
 }
 
 /** Several readers that follow one log: what one does to what it was handed no other notices. */
-export function sideBySideSuite(makeWorld: MakeWorld): void {
+export function sideBySideSuite(makeWorld: FixtureFactory): void {
   const COUNT = 300
 
   async function openFollowed<T, In>(wal: Wal<T, In>, follow: (seen: Entry<T>[]) => Promise<void>, append: () => void) {

@@ -1,10 +1,18 @@
 import { describe, expect, test } from 'vitest'
 import type { Cursor } from '../../src/core/types.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
-import { appendEach, dataOf, fill, indexesOf, type MakeHeldWorld, marks, range } from './world.js'
+import {
+  appendEach,
+  collectData,
+  collectIndexes,
+  fill,
+  range,
+  type SimulatedFixtureFactory,
+  watermarks,
+} from './fixture.js'
 
 /** truncateBefore, truncateAfter and reset, exact to the entry, with everybody else at work. */
-export function truncateSuite(makeWorld: MakeHeldWorld): void {
+export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
   describe('truncateBefore', () => {
     test('makes n the first index, removes what lies wholly below, and survives a reopening', async () => {
       const world = makeWorld()
@@ -12,11 +20,11 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
       await fill(wal, 35)
       await wal.truncateBefore(25)
       expect([wal.firstIndex, wal.lastIndex, wal.segments()[0]?.id]).toEqual([25, 35, 3])
-      expect(await indexesOf(wal.replay())).toEqual(range(25, 35))
+      expect(await collectIndexes(wal.replay())).toEqual(range(25, 35))
       await wal.close()
       const again = await world.open()
       expect([again.firstIndex, again.lastIndex]).toEqual([25, 35])
-      expect(await indexesOf(again.replay())).toEqual(range(25, 35))
+      expect(await collectIndexes(again.replay())).toEqual(range(25, 35))
     })
 
     test('n <= firstIndex: nothing to do; n = lastIndex + 1 empties the log, which keeps its next index', async () => {
@@ -64,13 +72,13 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
         await wal.appendBatch(range(16, 25).map(index => `entry ${index}`))
         await fill(wal, 10)
         await wal.truncateAfter(n)
-        expect(marks(wal)).toEqual([n, n, n])
-        expect(await indexesOf(wal.replay())).toEqual(range(1, n))
+        expect(watermarks(wal)).toEqual([n, n, n])
+        expect(await collectIndexes(wal.replay())).toEqual(range(1, n))
         expect(await wal.append('new')).toBe(n + 1)
         await wal.close()
         const again = await world.open()
         const old = range(1, n).map(index => `entry ${index}`)
-        expect(await dataOf(again.replay())).toEqual([...old, 'new'])
+        expect(await collectData(again.replay())).toEqual([...old, 'new'])
         expect(again.recoveryReport.clean).toBe(true)
       }
     })
@@ -83,7 +91,7 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
       await wal.truncateAfter(9)
       expect([wal.firstIndex, wal.lastIndex]).toEqual([4, 9])
       await wal.truncateAfter(3)
-      expect([wal.firstIndex, ...marks(wal)]).toEqual([4, 3, 3, 3])
+      expect([wal.firstIndex, ...watermarks(wal)]).toEqual([4, 3, 3, 3])
       await wal.close()
       const again = await world.open()
       expect([again.firstIndex, again.lastIndex, await again.append('on')]).toEqual([4, 3, 4])
@@ -98,13 +106,13 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
       const waits = [walError(wal.waitForCommit(8), 'WAL_TRUNCATED'), walError(wal.waitForDurable(7), 'WAL_TRUNCATED')]
       await turns()
       const done = wal.truncateAfter(4)
-      expect(marks(wal)).toEqual([4, 4, 4])
+      expect(watermarks(wal)).toEqual([4, 4, 4])
       const later = wal.append('new 5')
       expect(wal.lastIndex).toBe(5)
       world.setDisk('ok')
       await Promise.all([done, ...cut, ...waits])
       expect(await later).toBe(5)
-      expect(await dataOf(wal.replay({ from: 4 }))).toEqual(['entry 4', 'new 5'])
+      expect(await collectData(wal.replay({ from: 4 }))).toEqual(['entry 4', 'new 5'])
       expect(await Promise.all(cut)).toMatchObject([{ lost: 'after' }, { lost: 'after' }])
     })
 
@@ -130,7 +138,7 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
       const done = wal.truncateAfter(2)
       world.setDisk('ok')
       await Promise.all([done, batch])
-      expect(await dataOf(wal.replay())).toEqual(['a', 'b'])
+      expect(await collectData(wal.replay())).toEqual(['a', 'b'])
     })
 
     test('several in a row, with appends between them', async () => {
@@ -142,9 +150,9 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
         calls.push(wal.truncateAfter(wal.lastIndex - 3))
       }
       await Promise.all(calls)
-      expect(await dataOf(wal.replay())).toEqual(range(0, 4).map(round => `round ${round}`))
+      expect(await collectData(wal.replay())).toEqual(range(0, 4).map(round => `round ${round}`))
       await wal.close()
-      expect(await dataOf((await world.open()).replay())).toHaveLength(5)
+      expect(await collectData((await world.open()).replay())).toHaveLength(5)
     })
 
     test('the default term is that of the entry at n', async () => {
@@ -220,8 +228,8 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
       const first = seeking?.next()
       await wal.truncateAfter(5)
       for (const n of [6, 7]) await wal.append(`new ${n}`, { timestamp: 0 })
-      expect(await indexesOf(left as Cursor<string>)).toEqual([5, 6, 7])
-      expect(await indexesOf(gone as Cursor<string>)).toEqual([6, 7])
+      expect(await collectIndexes(left as Cursor<string>)).toEqual([5, 6, 7])
+      expect(await collectIndexes(gone as Cursor<string>)).toEqual([6, 7])
       expect((await first)?.value?.index).toBe(6)
     })
 
@@ -231,7 +239,7 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
       const cursor = wal.replay({ chunkMaxBytes: 1 })
       await cursor.next()
       await wal.truncateAfter(4)
-      expect(await indexesOf(cursor)).toEqual([2, 3, 4])
+      expect(await collectIndexes(cursor)).toEqual([2, 3, 4])
     })
   })
 
@@ -245,12 +253,12 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
       await wal.truncateAfter(3)
       await wal.append('new')
       const kept = ['small', ...large.slice(0, 2), 'new']
-      expect(await dataOf(wal.replay())).toEqual(kept)
+      expect(await collectData(wal.replay())).toEqual(kept)
       await wal.close()
       const again = await world.open()
       expect((await again.getRange(1, 4)).map(entry => entry.data)).toEqual(kept)
       await again.truncateAfter(1)
-      expect(await dataOf(again.replay())).toEqual(['small'])
+      expect(await collectData(again.replay())).toEqual(['small'])
     })
   })
 
@@ -266,7 +274,7 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
     const cut = wal.truncateAfter(2)
     expect(await commit).toEqual({ firstIndex: 1, lastIndex: 2, count: 2 })
     await Promise.all([durable, gone, cut])
-    expect(await dataOf(wal.replay())).toEqual(['a', 'b'])
+    expect(await collectData(wal.replay())).toEqual(['a', 'b'])
   })
 
   test('who waited for an entry before it was appended hears nothing of a cut behind it', async () => {
@@ -300,13 +308,13 @@ export function truncateSuite(makeWorld: MakeHeldWorld): void {
       const wal = await world.open({ rotation: { maxEntries: 4 } })
       await fill(wal, 10)
       await wal.reset(nextIndex)
-      expect([wal.firstIndex, ...marks(wal)]).toEqual([nextIndex, nextIndex - 1, nextIndex - 1, nextIndex - 1])
-      expect(await indexesOf(wal.replay())).toEqual([])
+      expect([wal.firstIndex, ...watermarks(wal)]).toEqual([nextIndex, nextIndex - 1, nextIndex - 1, nextIndex - 1])
+      expect(await collectIndexes(wal.replay())).toEqual([])
       await appendEach(wal, 'a', 'b')
       await wal.close()
       const again = await world.open()
       expect([again.firstIndex, again.lastIndex]).toEqual([nextIndex, nextIndex + 1])
-      expect(await dataOf(again.replay())).toEqual(['a', 'b'])
+      expect(await collectData(again.replay())).toEqual(['a', 'b'])
       expect(again.segments()).toHaveLength(1)
     })
 

@@ -1,18 +1,17 @@
 import { describe } from 'vitest'
-import { inWorldOf } from '../helpers/in-world.js'
-import { SMALL } from '../helpers/worlds.js'
+import { SMALL, useTuning } from '../helpers/tuning.js'
 import { abortSuite } from './abort-suite.js'
 import { heldAppendSyncSuite } from './append-sync-suite.js'
 import { closeSuite } from './close-suite.js'
 import { eventSuite } from './event-suite.js'
+import { type SimulatedFixtureFactory, simulatedFixtures } from './fixture.js'
 import { openSuite } from './open-suite.js'
 import { pressureSuite } from './pressure-suite.js'
 import { rotationSuite } from './rotation-suite.js'
 import { truncateSuite } from './truncate-suite.js'
 import { watermarkSuite } from './watermark-suite.js'
-import { heldWorlds, type MakeHeldWorld } from './world.js'
 
-function everySuite(worlds: MakeHeldWorld): void {
+function everySuite(worlds: SimulatedFixtureFactory): void {
   heldAppendSyncSuite(worlds)
   watermarkSuite(worlds)
   pressureSuite(worlds)
@@ -31,13 +30,13 @@ describe.each([
   ['ndjson', { format: 'ndjson' }],
   ['written by a thread', { writerThread: true }],
 ] as const)('a log on a held disk: %s', (_how, options) => {
-  everySuite(heldWorlds(options))
+  everySuite(simulatedFixtures(options))
 })
 
 describe.each([
   ['binary', {}],
   ['ndjson', { format: 'ndjson' }],
 ] as const)('a log on a held disk in a small world: %s', (_how, options) => {
-  inWorldOf(SMALL)
-  everySuite(heldWorlds(options))
+  useTuning(SMALL)
+  everySuite(simulatedFixtures(options))
 })

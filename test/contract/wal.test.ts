@@ -1,17 +1,16 @@
 import { describe } from 'vitest'
-import { inWorldOf } from '../helpers/in-world.js'
-import { PLAIN, SMALL } from '../helpers/worlds.js'
+import { SMALL, UNOPTIMIZED, useTuning } from '../helpers/tuning.js'
 import { appendSuite } from './append-suite.js'
 import { appendSyncSuite } from './append-sync-suite.js'
+import { type FixtureFactory, realFixtures, simulatedFixtures } from './fixture.js'
 import { followSuite, idleCursorSuite } from './follow-suite.js'
 import { headersSuite } from './headers-suite.js'
 import { markerSuite } from './marker-suite.js'
 import { readSuite } from './read-suite.js'
 import { reverseSuite } from './reverse-suite.js'
 import { sideBySideSuite } from './side-by-side-suite.js'
-import { heldWorlds, type MakeWorld, realWorlds } from './world.js'
 
-function everySuite(worlds: MakeWorld): void {
+function everySuite(worlds: FixtureFactory): void {
   appendSuite(worlds)
   appendSyncSuite(worlds)
   headersSuite(worlds)
@@ -26,19 +25,19 @@ describe.each([
   ['', {}],
   [', written by a thread', { writerThread: true }],
 ] as const)('a log on the real file system%s', (_how, options) => {
-  const worlds = realWorlds(options)
+  const worlds = realFixtures(options)
   everySuite(worlds)
   idleCursorSuite(worlds)
 })
 
 describe.each([['binary'], ['ndjson']] as const)("a log of many segments on a simulated disk, format '%s'", format => {
-  const worlds = heldWorlds({ format, segmentMaxBytes: 5000, rotation: { maxEntries: 20 } })
+  const worlds = simulatedFixtures({ format, segmentMaxBytes: 5000, rotation: { maxEntries: 20 } })
   everySuite(worlds)
 })
 
 describe.each([['binary'], ['ndjson']] as const)("a log without what is there for speed, format '%s'", format => {
-  inWorldOf(PLAIN)
-  everySuite(heldWorlds({ format, segmentMaxBytes: 60_000 }))
+  useTuning(UNOPTIMIZED)
+  everySuite(simulatedFixtures({ format, segmentMaxBytes: 60_000 }))
 })
 
 describe.each([
@@ -46,7 +45,7 @@ describe.each([
   ['ndjson', { format: 'ndjson' }],
   ['written by a thread', { writerThread: true }],
 ] as const)('a log in a small world: %s', (_how, options) => {
-  inWorldOf(SMALL)
-  const worlds = heldWorlds({ segmentMaxBytes: 60_000, ...options })
+  useTuning(SMALL)
+  const worlds = simulatedFixtures({ segmentMaxBytes: 60_000, ...options })
   everySuite(worlds)
 })

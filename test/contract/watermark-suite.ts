@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { dataOf, fill, type HeldWorld, type MakeHeldWorld, marks, range } from './world.js'
+import { collectData, fill, range, type SimulatedFixture, type SimulatedFixtureFactory, watermarks } from './fixture.js'
 
 /** How often the disk was asked to sync a segment, from now on. */
-function countSyncs({ fs }: HeldWorld): { syncs: number } {
+function countSyncs({ fs }: SimulatedFixture): { syncs: number } {
   const count = { syncs: 0 }
   fs.onOperation = ({ kind, path }) => {
     if (kind === 'sync' && path.endsWith('.wal')) count.syncs++
@@ -12,7 +12,7 @@ function countSyncs({ fs }: HeldWorld): { syncs: number } {
 }
 
 /** Holds the syncs of segments back until the function it returns is called. */
-function holdSyncs({ fs }: HeldWorld): () => void {
+function holdSyncs({ fs }: SimulatedFixture): () => void {
   let release: () => void = () => undefined
   const held = new Promise<void>(resolve => {
     release = resolve
@@ -25,7 +25,7 @@ function holdSyncs({ fs }: HeldWorld): () => void {
 }
 
 /** The three watermarks under each policy, group commit, and the waits for them. `marks` gives last, committed, durable. */
-export function watermarkSuite(makeWorld: MakeHeldWorld): void {
+export function watermarkSuite(makeWorld: SimulatedFixtureFactory): void {
   describe("sync: 'always'", () => {
     test('an entry is accepted, then committed and durable at once, once it is synced', async () => {
       const world = makeWorld()
@@ -33,10 +33,10 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       world.setDisk('held')
       const appended = wal.append('a')
       await turns()
-      expect(marks(wal)).toEqual([1, 0, 0])
+      expect(watermarks(wal)).toEqual([1, 0, 0])
       world.setDisk('ok')
       expect(await appended).toBe(1)
-      expect(marks(wal)).toEqual([1, 1, 1])
+      expect(watermarks(wal)).toEqual([1, 1, 1])
     })
 
     test('an entry that is written counts for nothing before it is synced', async () => {
@@ -45,7 +45,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       const release = holdSyncs(world)
       const appended = wal.append('a')
       await turns()
-      expect(marks(wal)).toEqual([1, 0, 0])
+      expect(watermarks(wal)).toEqual([1, 0, 0])
       await walError(wal.get(1), 'WAL_INDEX_OUT_OF_RANGE')
       expect(await afterCut(world, 0).open()).toEqual([])
       release()
@@ -70,7 +70,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       const wal = await world.open()
       await wal.append('a')
       await wal.append('b')
-      expect([world.clock.now(), marks(wal)]).toEqual([0, [2, 2, 2]])
+      expect([world.clock.now(), watermarks(wal)]).toEqual([0, [2, 2, 2]])
     })
 
     test('what an append has resolved survives the power cut that follows', async () => {
@@ -88,11 +88,11 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       const world = makeWorld()
       const wal = await world.open({ sync })
       await wal.append('a')
-      expect(marks(wal)).toEqual([1, 1, 0])
+      expect(watermarks(wal)).toEqual([1, 1, 0])
       world.clock.advance(30)
       await wal.append('b')
       await turns()
-      expect(marks(wal)).toEqual([2, 2, 0])
+      expect(watermarks(wal)).toEqual([2, 2, 0])
       world.clock.advance(20)
       await until(() => wal.durableIndex === 2)
       const count = countSyncs(world)
@@ -109,7 +109,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       world.clock.advance(50)
       await turns()
       await wal.append('b')
-      expect(marks(wal)).toEqual([2, 2, 0])
+      expect(watermarks(wal)).toEqual([2, 2, 0])
       release()
       await until(() => wal.durableIndex >= 1)
       world.clock.advance(50)
@@ -139,7 +139,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       world.fs.failNth(1, { error: 'EIO', filter: ({ kind }) => kind === 'sync' })
       world.clock.advance(50)
       await until(() => wal.status === 'failed')
-      expect(marks(wal)).toEqual([1, 1, 1])
+      expect(watermarks(wal)).toEqual([1, 1, 1])
       await walError(wal.get(2), 'WAL_FAILED')
       expect((await wal.get(1)).data).toBe('a')
       await walError(wal.append('c'), 'WAL_FAILED')
@@ -169,7 +169,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       for (let n = 0; n < 20; n++) await wal.append('x')
       world.clock.advance(1e9)
       await turns()
-      expect([count.syncs, ...marks(wal)]).toEqual([0, 20, 20, 0])
+      expect([count.syncs, ...watermarks(wal)]).toEqual([0, 20, 20, 0])
     })
 
     test.each([
@@ -177,7 +177,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       ['waitForDurable()', wal => wal.waitForDurable(5)],
       ['sealing', wal => wal.rotate()],
       ['closing', wal => wal.close()],
-    ] as [string, (wal: Awaited<ReturnType<HeldWorld['open']>>) => Promise<unknown>][])(
+    ] as [string, (wal: Awaited<ReturnType<SimulatedFixture['open']>>) => Promise<unknown>][])(
       '%s makes durable what is committed',
       async (_how, act) => {
         const world = makeWorld()
@@ -195,7 +195,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       const wal = await world.open({ sync })
       await fill(wal, 5)
       await wal.truncateAfter(3)
-      expect(marks(wal)).toEqual([3, 3, 3])
+      expect(watermarks(wal)).toEqual([3, 3, 3])
       expect(await afterCut(world, 0).open()).toHaveLength(3)
     })
   })
@@ -205,7 +205,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       const wal = await makeWorld().open({ sync })
       const appended = wal.append('a')
       await wal.sync()
-      expect(marks(wal)).toEqual([1, 1, 1])
+      expect(watermarks(wal)).toEqual([1, 1, 1])
       await appended
       await wal.sync()
     })
@@ -299,7 +299,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       const errors = await Promise.all(waits.map(wait => walError(wait, 'WAL_FAILED')))
       expect(errors[0]?.cause).toMatchObject({ code: 'EIO' })
       expect(wal.status).toBe('failed')
-      expect(marks(wal)).toEqual([3, 3, 3])
+      expect(watermarks(wal)).toEqual([3, 3, 3])
       for (const late of [wal.append('c'), wal.sync(), wal.drained(), wal.rotate(), wal.truncateAfter(1)])
         await walError(late, 'WAL_FAILED')
       expect(() => wal.submit('d')).toThrow(expect.objectContaining({ code: 'WAL_FAILED' }))
@@ -318,7 +318,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       await wal.close()
       world.setDisk('ok')
       const again = await world.open({ sync })
-      expect(await dataOf(again.replay({ to: 3 }))).toEqual(['entry 1', 'entry 2', 'entry 3'])
+      expect(await collectData(again.replay({ to: 3 }))).toEqual(['entry 1', 'entry 2', 'entry 3'])
       expect(await again.append('on')).toBe(again.lastIndex)
     })
 
@@ -330,7 +330,7 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
       world.setDisk('full')
       const held = [wal.append('c'), wal.append('d')]
       await until(() => wal.status === 'paused')
-      expect(marks(wal)).toEqual([4, 2, 2])
+      expect(watermarks(wal)).toEqual([4, 2, 2])
       const error = await walError(wal.append('e'), 'WAL_NO_SPACE')
       expect(error.cause).toMatchObject({ code: 'ENOSPC' })
       expect(() => wal.submit('e')).toThrow(expect.objectContaining({ code: 'WAL_NO_SPACE' }))
@@ -361,12 +361,12 @@ export function watermarkSuite(makeWorld: MakeHeldWorld): void {
 }
 
 /** The log as a power cut at this moment would leave it. */
-function afterCut(world: HeldWorld, seed: number): { open: () => Promise<string[]> } {
+function afterCut(world: SimulatedFixture, seed: number): { open: () => Promise<string[]> } {
   const fs = world.fs.crashImage({ seed })
   return {
     async open() {
       const wal = await world.open({ fileSystem: fs })
-      return dataOf(wal.replay())
+      return collectData(wal.replay())
     },
   }
 }

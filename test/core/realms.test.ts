@@ -2,10 +2,10 @@ import { runInNewContext } from 'node:vm'
 import { describe, expect, it } from 'vitest'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { closedAfterEach, openLog } from '../helpers/open-log.js'
+import { closeAfterEach, openLog } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 
-const keep = closedAfterEach()
+const keep = closeAfterEach()
 
 /** Jest gives the code under test globals of its own; what Node.js itself makes is of another realm there. */
 describe('what another realm has made', () => {

@@ -1,7 +1,7 @@
 import { follow } from '../../src/api/follow.js'
 import { text } from '../../src/codec/encodings/encoding.js'
 import type { Encoding, WalReader } from '../../src/core/types.js'
-import { HastyClock } from '../helpers/hasty-clock.js'
+import { ImmediateClock } from '../helpers/immediate-clock.js'
 import { DIRECTORY, type Scene } from './scene.js'
 import { Violation } from './violation.js'
 
@@ -11,7 +11,7 @@ import { Violation } from './violation.js'
  */
 export async function checkFollower({ fs, oracle }: Scene): Promise<void> {
   const encoding = text() as unknown as Encoding<never, unknown>
-  const { wal } = await follow(DIRECTORY, { encoding, fileSystem: fs.killImage({ seed: 0 }) }, new HastyClock())
+  const { wal } = await follow(DIRECTORY, { encoding, fileSystem: fs.killImage({ seed: 0 }) }, new ImmediateClock())
   const { entries } = oracle.current
   const from = wal.firstIndex
   const expected = entries.filter(({ index }) => index >= from)

@@ -1,6 +1,6 @@
 import { resize } from '../../src/core/tuning.js'
 import type { WalOptions } from '../../src/core/types.js'
-import { PLAIN, SMALL } from '../helpers/worlds.js'
+import { SMALL, UNOPTIMIZED } from '../helpers/tuning.js'
 import type { Scene } from './scene.js'
 
 /** A scripted course of events that is then crashed everywhere. One file each in workloads/, and a line in workloads.ts. */
@@ -39,5 +39,5 @@ export type PolicyName = keyof typeof POLICIES
 /** Policies of a small world run with small sizes inside the log, plain ones without what is there for speed; until the returned function is called. */
 export function enterWorldOf(policy: PolicyName): () => void {
   if (policy.startsWith('small')) return resize(SMALL)
-  return policy.startsWith('plain') ? resize(PLAIN) : () => undefined
+  return policy.startsWith('plain') ? resize(UNOPTIMIZED) : () => undefined
 }

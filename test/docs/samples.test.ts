@@ -2,7 +2,7 @@ import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { missingLines } from '../helpers/printed.js'
-import { runNode, runNodeAside } from '../helpers/process.js'
+import { runNode, runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
 import { type Snippet, snippetsOf } from '../helpers/snippets.js'
 import { projectFiles } from '../tidy/source.js'
@@ -36,7 +36,7 @@ describe('the code in the documents', () => {
   })
 
   it.each(snippets.filter(({ run }) => run))('$name runs, and prints what it says', async snippet => {
-    const { ended, output } = await runNodeAside([fileOf(snippet, 'js')], 30_000)
+    const { ended, output } = await runNodeInTempDir([fileOf(snippet, 'js')], 30_000)
     expect(ended, output).toBe(0)
     expect(missingLines(snippet.code, output), output).toEqual([])
   })

@@ -1,6 +1,6 @@
 import { readdirSync } from 'node:fs'
 import { beforeAll, describe, expect, it } from 'vitest'
-import { runNode, runNodeAside } from '../helpers/process.js'
+import { runNode, runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
 import { natsServer } from '../jetstream/server.js'
 
@@ -27,7 +27,7 @@ describe('the examples', () => {
     '%s runs',
     async name => {
       const program = fromRoot('build/examples', name.replace(/\.ts$/, '.js'))
-      const { ended, output } = await runNodeAside([program], 60_000)
+      const { ended, output } = await runNodeInTempDir([program], 60_000)
       expect(ended, output).toBe(0)
       // Above the program's own minute, so that what it printed is told.
     },

@@ -1,6 +1,6 @@
 import { openSync, readFileSync } from 'node:fs'
 import { resize } from '../../src/core/tuning.js'
-import { SMALL } from '../helpers/worlds.js'
+import { SMALL } from '../helpers/tuning.js'
 import { Life } from './life.js'
 import type { Program } from './program.js'
 

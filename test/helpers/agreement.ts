@@ -8,7 +8,7 @@ import { bytes, followWal, inspectWal, repairWal, text, verifyWal, WalError } fr
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { openLog } from './open-log.js'
 
-interface Seen {
+interface LogContents {
   firstIndex: number
   lastIndex: number
   /** What every entry that can be read holds. */
@@ -16,13 +16,13 @@ interface Seen {
 }
 
 /** What a log is found to be that nobody has open: its content, or the error that opening it gives. */
-export type Agreed = Seen | WalError
+export type OpenResult = LogContents | WalError
 
 /**
  * The writers of a test have ended, its process has not: of a copy of the lock's file nobody could know that. So it says what a process
  * leaves there that was killed.
  */
-function endHolder(directory: string): void {
+function markLockOwnerDead(directory: string): void {
   const device = String(statSync(directory, { bigint: true }).dev)
   const killed = { pid: 2 ** 30, host: hostName(), startedAt: 1, device, nonce: 'killed' }
   writeFileSync(`${directory}/lock`, lockOwnerText(Object.assign(killed, { boot: bootId() })))
@@ -32,8 +32,8 @@ function endHolder(directory: string): void {
  * Whoever looks at a log finds the same: opening, inspecting, following, verifying and repairing agree, or this throws. The log must
  * be one of text, or of bytes that are text, that nobody has open; it is opened last, because that may change its files.
  */
-export async function agreed(directory: string, fileSystem?: FileSystem): Promise<Agreed> {
-  if (fileSystem === undefined) endHolder(directory)
+export async function expectToolsAgree(directory: string, fileSystem?: FileSystem): Promise<OpenResult> {
+  if (fileSystem === undefined) markLockOwnerDead(directory)
   const on = fileSystem === undefined ? {} : { fileSystem }
   const verified = await outcome(verifyWal(directory, on))
   const inspected = await outcome(inspectWal(directory, on))
@@ -53,12 +53,12 @@ export async function agreed(directory: string, fileSystem?: FileSystem): Promis
   const { firstIndex, lastIndex, entries } = opened
   const all = lastIndex - firstIndex + 1
   // A follower says how much it does not show, because it cannot prove that it is on the disk.
-  const behind = followed instanceof WalError ? 0 : followed.behind
+  const unconfirmed = followed instanceof WalError ? 0 : followed.unconfirmed
   expect({ opened, verified, inspected, repair, followed }).toMatchObject({
     opened: { entries: { length: all } },
     inspected: { firstIndex, lastIndex },
     repair: { keptEntries: all, lostRanges: [] },
-    followed: { firstIndex, lastIndex: lastIndex - behind, entries: entries.slice(0, all - behind) },
+    followed: { firstIndex, lastIndex: lastIndex - unconfirmed, entries: entries.slice(0, all - unconfirmed) },
   })
   const report = verified as Exclude<typeof verified, WalError>
   expect(report.entries).toBe(all)
@@ -68,9 +68,9 @@ export async function agreed(directory: string, fileSystem?: FileSystem): Promis
   return opened
 }
 
-async function outcome<T>(looking: Promise<T>): Promise<T | WalError> {
+async function outcome<T>(promise: Promise<T>): Promise<T | WalError> {
   try {
-    return await looking
+    return await promise
   } catch (error) {
     if (error instanceof WalError) return error
     throw error
@@ -81,10 +81,10 @@ async function outcome<T>(looking: Promise<T>): Promise<T | WalError> {
  * For suites on simulated disks: what is on each disk that is given to the function it returns is agreed upon after the test, as a kill
  * leaves it of whoever still has the log open.
  */
-export function agreedAfterEach(directory = '/log'): (disk: SimulatedFileSystem) => SimulatedFileSystem {
+export function expectToolsAgreeAfterEach(directory = '/log'): (disk: SimulatedFileSystem) => SimulatedFileSystem {
   const disks = new Set<SimulatedFileSystem>()
   afterEach(async () => {
-    for (const disk of disks) await agreed(directory, disk.killImage({ seed: 0 }))
+    for (const disk of disks) await expectToolsAgree(directory, disk.killImage({ seed: 0 }))
     disks.clear()
   })
   return disk => {
@@ -93,7 +93,7 @@ export function agreedAfterEach(directory = '/log'): (disk: SimulatedFileSystem)
   }
 }
 
-async function readAll(opening: Promise<WalReader<unknown>>): Promise<Seen & { behind: number }> {
+async function readAll(opening: Promise<WalReader<unknown>>): Promise<LogContents & { unconfirmed: number }> {
   const wal = await opening
   try {
     const entries: string[] = []
@@ -102,7 +102,7 @@ async function readAll(opening: Promise<WalReader<unknown>>): Promise<Seen & { b
       firstIndex: wal.firstIndex,
       lastIndex: wal.lastIndex,
       entries,
-      behind: wal.stats().unconfirmedEntries ?? 0,
+      unconfirmed: wal.stats().unconfirmedEntries ?? 0,
     }
   } finally {
     await wal.close()

@@ -6,12 +6,12 @@ setFlagsFromString('--expose-gc')
 export const collectGarbage = runInNewContext('gc') as () => void
 
 /** Collects until all of these are gone, or long enough to say that something holds them. Gives how many are left. */
-export async function heldOf(references: WeakRef<object>[]): Promise<number> {
-  let held = references.length
-  for (let round = 0; round < 10 && held > 0; round++) {
+export async function countRetained(references: WeakRef<object>[]): Promise<number> {
+  let retained = references.length
+  for (let round = 0; round < 10 && retained > 0; round++) {
     await new Promise(resolve => setImmediate(resolve))
     collectGarbage()
-    held = references.filter(reference => reference.deref() !== undefined).length
+    retained = references.filter(reference => reference.deref() !== undefined).length
   }
-  return held
+  return retained
 }

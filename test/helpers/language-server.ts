@@ -25,21 +25,21 @@ export class LanguageServer {
   }
 
   async start(): Promise<void> {
-    await this.#ask('initialize', { processId: null, rootUri: null, capabilities: {} })
-    this.#tell('initialized', {})
+    await this.#request('initialize', { processId: null, rootUri: null, capabilities: {} })
+    this.#notify('initialized', {})
   }
 
   /** Opens a file as an editor does; then gives the line to which "go to definition" leads from a text in it, and the file's path. */
   async definitionOf(path: string, text: string): Promise<{ path: string; line: string }> {
     const uri = pathToFileURL(path).href
     const content = readFileSync(path, 'utf8')
-    this.#tell('textDocument/didOpen', {
+    this.#notify('textDocument/didOpen', {
       textDocument: { uri, languageId: 'typescript', version: 1, text: content },
     })
     const before = content.slice(0, content.indexOf(text)).split('\n')
     const position = { line: before.length - 1, character: before.at(-1)!.length }
-    const found = (await this.#ask('textDocument/definition', { textDocument: { uri }, position })) as Location[]
-    this.#tell('textDocument/didClose', { textDocument: { uri } })
+    const found = (await this.#request('textDocument/definition', { textDocument: { uri }, position })) as Location[]
+    this.#notify('textDocument/didClose', { textDocument: { uri } })
     const [{ uri: target, range }] = [found].flat() as [Location]
     const targetPath = fileURLToPath(target)
     return { path: targetPath, line: readFileSync(targetPath, 'utf8').split('\n')[range.start.line]!.trim() }
@@ -47,12 +47,12 @@ export class LanguageServer {
 
   async stop(): Promise<void> {
     const exited = once(this.#server, 'exit')
-    await this.#ask('shutdown')
-    this.#tell('exit')
+    await this.#request('shutdown')
+    this.#notify('exit')
     await exited
   }
 
-  async #ask(method: string, params?: object): Promise<unknown> {
+  async #request(method: string, params?: object): Promise<unknown> {
     const id = ++this.#ids
     const answered = new Promise<{ result?: unknown; error?: unknown }>(resolve => this.#waiting.set(id, resolve))
     this.#send({ id, method, params })
@@ -61,7 +61,7 @@ export class LanguageServer {
     return result
   }
 
-  #tell(method: string, params?: object): void {
+  #notify(method: string, params?: object): void {
     this.#send({ method, params })
   }
 

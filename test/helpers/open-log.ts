@@ -35,11 +35,11 @@ export function openLog<In, Out>(
 export function openLog(disk?: Disk, options?: LogOptions & { encoding?: undefined }): Promise<Wal<string>>
 export function openLog(
   disk: Disk = new SimulatedFileSystem(),
-  given: LogOptions & { encoding?: Encoding<never, unknown> | undefined } = {},
+  logOptions: LogOptions & { encoding?: Encoding<never, unknown> | undefined } = {},
 ): Promise<Wal<unknown, never>> {
-  const { directory: path = directory, clock = systemClock, tuning = sizes, encoding = text(), ...options } = given
-  const [place, where] = typeof disk === 'string' ? [disk, {}] : [path, { fileSystem: disk }]
-  return openWith(place, { ...where, ...options, encoding: encoding as Encoding<never, unknown> }, clock, tuning)
+  const { directory: path = directory, clock = systemClock, tuning = sizes, encoding = text(), ...options } = logOptions
+  const [location, where] = typeof disk === 'string' ? [disk, {}] : [path, { fileSystem: disk }]
+  return openWith(location, { ...where, ...options, encoding: encoding as Encoding<never, unknown> }, clock, tuning)
 }
 
 /** As `openLog`, of bytes. */
@@ -48,7 +48,7 @@ export function openBytes(disk?: Disk, options: LogOptions = {}): Promise<BytesW
 }
 
 /** `openLog` with options that all logs of a suite have. */
-export function openingWith(common: LogOptions): (disk?: Disk, options?: LogOptions) => Promise<Wal<string>> {
+export function openLogWithDefaults(common: LogOptions): (disk?: Disk, options?: LogOptions) => Promise<Wal<string>> {
   return (disk, options) => openLog(disk, { ...common, ...options })
 }
 
@@ -56,8 +56,8 @@ interface Closable {
   close(): Promise<void>
 }
 
-/** Takes a log and gives it back; see `closedAfterEach`. */
-export interface Keep {
+/** Takes a log and gives it back; see `closeAfterEach`. */
+export interface CloseTracker {
   <L extends Closable>(log: L): L
   /** Closes them now. */
   closeAll(): Promise<void>
@@ -67,15 +67,15 @@ export interface Keep {
  * Whatever is given to the function it returns is closed after the test, the last one first. To be called below the hooks that remove a
  * log's directory, for of these the last one runs first. `onError`: for suites that leave logs behind which cannot be closed in order.
  */
-export function closedAfterEach(onError?: (error: unknown) => void): Keep {
+export function closeAfterEach(onError?: (error: unknown) => void): CloseTracker {
   const open: Closable[] = []
   const closeAll = async () => {
     for (const log of open.splice(0).reverse()) await (onError ? log.close().catch(onError) : log.close())
   }
   afterEach(closeAll)
-  const keep = <L extends Closable>(log: L): L => {
+  const track = <L extends Closable>(log: L): L => {
     open.push(log)
     return log
   }
-  return Object.assign(keep, { closeAll })
+  return Object.assign(track, { closeAll })
 }

@@ -32,7 +32,7 @@ export function runNode(args: readonly string[], options: { cwd: string; timeout
 }
 
 /** As `runNode`, in a directory of its own that is gone afterwards. */
-export async function runNodeAside(args: readonly string[], timeoutMs: number): Promise<Outcome> {
+export async function runNodeInTempDir(args: readonly string[], timeoutMs: number): Promise<Outcome> {
   const cwd = mkdtempSync(join(tmpdir(), 'walrus-run-'))
   try {
     return await runNode(args, { cwd, timeoutMs })

@@ -24,10 +24,10 @@ class SimulatedThread implements Thread {
   readonly #random: Random
   readonly #files: OpenFiles
   #work: Promise<unknown> = Promise.resolve()
-  #told: Promise<unknown> = Promise.resolve()
+  #replies: Promise<unknown> = Promise.resolve()
   #isAlive = false
 
-  constructor(fs: SimulatedFileSystem, files: OpenFiles, { seed, memoryBytes }: ThreadTraits) {
+  constructor(fs: SimulatedFileSystem, files: OpenFiles, { seed, memoryBytes }: ThreadOptions) {
     this.#fs = fs
     this.#files = files
     this.#random = new Random(seed)
@@ -44,13 +44,13 @@ class SimulatedThread implements Thread {
     // What the caller may change from now on must not matter; what it shares with the thread it must leave alone.
     const sent = structuredClone(request)
     const bytes = sent.name === 'write' ? Buffer.from(this.#shared(sent.args)) : undefined
-    const made = this.#work.then(async (): Promise<Reply> => {
+    const executed = this.#work.then(async (): Promise<Reply> => {
       if (bytes?.equals(this.#shared(sent.args)) === false) throw new Error('bytes under way were overwritten')
-      return this.#make(sent)
+      return this.#execute(sent)
     })
-    this.#work = made
-    this.#told = this.#told.then(async () => {
-      const reply = await made
+    this.#work = executed
+    this.#replies = this.#replies.then(async () => {
+      const reply = await executed
       for (let turns = this.#random.below(4); turns >= 0; turns--) await nextTurn()
       this.handOver.settle(reply)
     })
@@ -62,10 +62,10 @@ class SimulatedThread implements Thread {
       closeSync: () => {
         throw new Error('the thread closes what it opened')
       },
-      fstatSync: ((fd: number, wholly?: Wholly) =>
-        wholly === undefined
+      fstatSync: ((fd: number, statOptions?: Wholly) =>
+        statOptions === undefined
           ? { mode: constants.S_IFREG, size: this.#file(fd).sizeSync() }
-          : wholeStatus(this.#file(fd).identify!())) as FileCalls['fstatSync'],
+          : toBigIntStatus(this.#file(fd).identify!())) as FileCalls['fstatSync'],
       readSync: (fd, ...into) => this.#file(fd).readSync(...into),
       writeSync: (fd, ...from) => this.#file(fd).writeSync!(...from),
       writevSync: (fd, ...from) => this.#file(fd).writevSync!(...from),
@@ -74,7 +74,7 @@ class SimulatedThread implements Thread {
       lstatSync: path => {
         const [identity] = this.#fs.identifySync([path])
         if (identity === undefined) throw errnoError('ENOENT', 'lstat', path)
-        return wholeStatus(identity)
+        return toBigIntStatus(identity)
       },
       close: () => {
         throw new Error('the thread has not ended')
@@ -92,7 +92,7 @@ class SimulatedThread implements Thread {
     return this.memory.subarray(at as number, (at as number) + (length as number))
   }
 
-  async #make({ name, args }: Request): Promise<Reply> {
+  async #execute({ name, args }: Request): Promise<Reply> {
     try {
       return { value: await this.#calls[name]!(...(args as never[])) }
     } catch (error) {
@@ -123,11 +123,11 @@ class SimulatedThread implements Thread {
     rename: (from: string, to: string) => this.#fs.rename(from, to),
     unlink: (path: string) => this.#fs.unlink(path),
     link: (existing: string, path: string) => this.#fs.link(existing, path),
-    lstat: async (path: string, wholly?: Wholly): Promise<Status | WholeStatus> => {
-      if (wholly !== undefined) {
+    lstat: async (path: string, statOptions?: Wholly): Promise<Status | WholeStatus> => {
+      if (statOptions !== undefined) {
         const [identity] = await this.#fs.identify([path])
         if (identity === undefined) throw errnoError('ENOENT', 'lstat', path)
-        return wholeStatus(identity)
+        return toBigIntStatus(identity)
       }
       const found = await this.#fs.stat(path)
       if (found === undefined) throw errnoError('ENOENT', 'lstat', path)
@@ -154,13 +154,13 @@ class SimulatedThread implements Thread {
   }
 }
 
-function wholeStatus({ kind, device, inode, links, size, modifiedNs }: Identity): WholeStatus {
+function toBigIntStatus({ kind, device, inode, links, size, modifiedNs }: Identity): WholeStatus {
   const kinds = { file: constants.S_IFREG, directory: constants.S_IFDIR, other: constants.S_IFLNK }
   const mode = BigInt(kinds[kind])
   return { mode, size: BigInt(size), dev: device, ino: inode, nlink: links, mtimeNs: modifiedNs }
 }
 
-interface ThreadTraits {
+interface ThreadOptions {
   /** Of how late a thread's replies are. */
   seed: number
   /** In little memory a call has to wait for another one's end, or is made in parts. */
@@ -168,10 +168,10 @@ interface ThreadTraits {
 }
 
 /** The simulated file system, with threads that write to it. */
-export function withThread(fs: SimulatedFileSystem, traits: Partial<ThreadTraits> = {}): FileSystem {
+export function withThread(fs: SimulatedFileSystem, options: Partial<ThreadOptions> = {}): FileSystem {
   const writerThread: FileSystem['writerThread'] = async ({ syncsAside }) => {
     const files: OpenFiles = new Map()
-    const { seed, memoryBytes } = { seed: 0, memoryBytes: 1 << 20, ...traits }
+    const { seed, memoryBytes } = { seed: 0, memoryBytes: 1 << 20, ...options }
     const writer = new SimulatedThread(fs, files, { seed, memoryBytes })
     const syncer = syncsAside ? new SimulatedThread(fs, files, { seed: seed + 1, memoryBytes }) : writer
     const written: FileSystem = {

@@ -58,7 +58,7 @@ export function flipBit(fs: SimulatedFileSystem, path: string, offset: number, b
 }
 
 /** A file's bytes without the zeros that were written ahead of its content. */
-export function contentOf(fs: SimulatedFileSystem, path: string): Buffer {
+export function readUsedBytes(fs: SimulatedFileSystem, path: string): Buffer {
   const bytes = fs.contents(path)
   let end = bytes.length
   while (end > 0 && bytes[end - 1] === 0) end--

@@ -1,5 +1,4 @@
-import { inWorldOf } from './in-world.js'
-import { SMALL } from './worlds.js'
+import { SMALL, useTuning } from './tuning.js'
 
 // The suites of consumers, and those that try properties on random logs and damages, once more: all sizes inside the log are some kilobytes.
 import '../consumers/checkpoint.test.js'
@@ -11,4 +10,4 @@ import '../integrity/random.test.js'
 import '../segments/recovery/large-commits.test.js'
 import '../segments/scan.test.js'
 
-inWorldOf(SMALL)
+useTuning(SMALL)

@@ -45,7 +45,7 @@ export function storeContext(fs: FileSystem, patch: Partial<OpeningContext> = {}
 }
 
 /** A commit of `count` entries that say their indexes, as the admission would lay it out. */
-export function bodyOf({ format }: SegmentStore, firstIndex: number, count = 1): CommitBody {
+export function buildCommitBody({ format }: SegmentStore, firstIndex: number, count = 1): CommitBody {
   const payloads = Array.from({ length: count }, (_, i) => Buffer.from(`entry ${firstIndex + i}`))
   const bytes = payloads.reduce((sum, payload) => sum + format.entryBytes(payload, false), 0)
   const memory = allocateMemory(format.commitPrefixBytes + bytes + format.commitSuffixBytes)
@@ -62,7 +62,7 @@ export function bodyOf({ format }: SegmentStore, firstIndex: number, count = 1):
 /** Commits of one entry each, written one by one and made to count. */
 export async function commit(store: SegmentStore, entries: number): Promise<void> {
   for (let i = 0; i < entries; i++) {
-    const [end] = await runAsync(store.writing([bodyOf(store, store.active.lastIndex + 1)]))
+    const [end] = await runAsync(store.writing([buildCommitBody(store, store.active.lastIndex + 1)]))
     store.advance(end!)
   }
 }

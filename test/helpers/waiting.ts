@@ -7,9 +7,9 @@ export async function turns(count = 5): Promise<void> {
 }
 
 /** Waits for a condition that some turns of the event loop bring about, however many they are. */
-export async function until(holds: () => boolean, what = holds.toString()): Promise<void> {
+export async function until(condition: () => boolean, what = condition.toString()): Promise<void> {
   const deadline = Date.now() + 10_000
-  while (!holds()) {
+  while (!condition()) {
     if (Date.now() > deadline) throw new Error(`still not so after 10 s: ${what}`)
     await turns(1)
   }

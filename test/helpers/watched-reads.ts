@@ -12,15 +12,15 @@ export class WatchedReads {
   /** Reads that were asked for and have not been answered. */
   pending = 0
   #gate: Promise<void> | undefined
-  #leastBytes = 0
+  #minBytes = 0
   #open: (() => void) | undefined
 
   constructor(fs: FileSystem) {
-    const open = async (...given: Parameters<FileSystem['open']>) => {
-      const file = await fs.open(...given)
-      return given[0].endsWith('.wal') ? this.#watch(file) : file
+    const open = async (...args: Parameters<FileSystem['open']>) => {
+      const file = await fs.open(...args)
+      return args[0].endsWith('.wal') ? this.#watch(file) : file
     }
-    this.fileSystem = withOwn(fs, { open })
+    this.fileSystem = withOverrides(fs, { open })
   }
 
   get bytes(): number {
@@ -28,8 +28,8 @@ export class WatchedReads {
   }
 
   /** From now on reads wait that ask for at least so much. */
-  hold(leastBytes = 0): void {
-    this.#leastBytes = leastBytes
+  hold(minBytes = 0): void {
+    this.#minBytes = minBytes
     this.#gate = new Promise(resolve => {
       this.#open = resolve
     })
@@ -41,25 +41,25 @@ export class WatchedReads {
   }
 
   #watch(file: File): File {
-    const read = async (...given: Parameters<File['read']>) => {
-      this.reads.push({ position: given[3], length: given[2] })
+    const read = async (...args: Parameters<File['read']>) => {
+      this.reads.push({ position: args[3], length: args[2] })
       this.pending++
       try {
-        if (given[2] >= this.#leastBytes) await this.#gate
-        return await file.read(...given)
+        if (args[2] >= this.#minBytes) await this.#gate
+        return await file.read(...args)
       } finally {
         this.pending--
       }
     }
-    return withOwn(file, { read })
+    return withOverrides(file, { read })
   }
 }
 
-function withOwn<T extends object>(target: T, own: Partial<T>): T {
+function withOverrides<T extends object>(target: T, overrides: Partial<T>): T {
   return new Proxy(target, {
     get(_, key) {
-      const value = own[key as keyof T] ?? target[key as keyof T]
-      return typeof value === 'function' && !(key in own) ? value.bind(target) : value
+      const value = overrides[key as keyof T] ?? target[key as keyof T]
+      return typeof value === 'function' && !(key in overrides) ? value.bind(target) : value
     },
   })
 }

@@ -2,13 +2,13 @@ import { describe, expect, it } from 'vitest'
 import type { RepairReport } from '../../src/core/types.js'
 import { inspectWal, type RepairOptions, repairWal, verifyWal, type Wal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { directory, openingWith } from '../helpers/open-log.js'
+import { directory, openLogWithDefaults } from '../helpers/open-log.js'
 import { flipBit } from '../helpers/small-log.js'
 import { walError } from '../helpers/waiting.js'
 
 const repaired = '/log.repaired'
 
-const open = openingWith({ io: 'buffered' })
+const open = openLogWithDefaults({ io: 'buffered' })
 
 /**
  * Entries 1 to 12, written by three openings in two segments; consumers at 3, 7 and 12, and the positions of views at 1 to 12, each as of

@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { repairWal, verifyWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
-import { contentOf, flipBit } from '../helpers/small-log.js'
+import { flipBit, readUsedBytes } from '../helpers/small-log.js'
 import { rejection } from '../helpers/waiting.js'
 
 const directory = '/log'
@@ -37,7 +37,7 @@ const flip =
 const shorten =
   (at: number): Damage =>
   (fs, paths) =>
-    fs.place(paths[at]!, contentOf(fs, paths[at]!).subarray(0, -40))
+    fs.place(paths[at]!, readUsedBytes(fs, paths[at]!).subarray(0, -40))
 const spoilHeader =
   (at: number): Damage =>
   (fs, paths) =>

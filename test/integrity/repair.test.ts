@@ -3,7 +3,7 @@ import type { RepairReport, WalOptions } from '../../src/core/types.js'
 import { inspectWal, type RepairOptions, repairWal, verifyWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
-import { contentOf, flipBit } from '../helpers/small-log.js'
+import { flipBit, readUsedBytes } from '../helpers/small-log.js'
 import { walError } from '../helpers/waiting.js'
 
 const directory = '/log'
@@ -160,7 +160,7 @@ describe.each(formats)('repairWal of a log in format %s', format => {
     const { fs } = await threeSegments({ format })
     const [first, , last] = await segmentsOf(fs)
     fs.remove(first!)
-    fs.place(last!, contentOf(fs, last!).subarray(0, -40))
+    fs.place(last!, readUsedBytes(fs, last!).subarray(0, -40))
     expect(await repair(fs)).toMatchObject({ lostRanges: [range(1, 4), range(12, 12)] })
     const kept = await entriesOf(fs)
     expect(indexesOf(kept)).toEqual([5, 6, 7, 8, 9, 10, 11])
@@ -231,7 +231,7 @@ describe('repairWal', () => {
     const killed = fs.kill()
     killed.remove(`${directory}/watermark`)
     const [active] = await segmentsOf(killed)
-    killed.place(active!, contentOf(killed, active!).subarray(0, -1))
+    killed.place(active!, readUsedBytes(killed, active!).subarray(0, -1))
     const report = await repair(killed)
     expect(report).toMatchObject({ keptEntries: 1, lostRanges: [], findings: [{ kind: 'torn' }] })
   })

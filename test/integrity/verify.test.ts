@@ -9,7 +9,7 @@ import { verifyWith } from '../../src/integrity/verify.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { directory, openBytes } from '../helpers/open-log.js'
-import { contentOf, flipBit, segmentsIn, threeSegments } from '../helpers/small-log.js'
+import { flipBit, readUsedBytes, segmentsIn, threeSegments } from '../helpers/small-log.js'
 
 const FIRST_COMMIT = 4096
 const COMMIT_HEADER_BYTES = 48
@@ -77,7 +77,7 @@ describe('verifyWal', () => {
     const { fs } = await threeSegments()
     const [first] = await segmentsIn(fs)
     flipBit(fs, first!, FIRST_COMMIT + 20)
-    flipBit(fs, first!, contentOf(fs, first!).length - 1)
+    flipBit(fs, first!, readUsedBytes(fs, first!).length - 1)
     const { findings } = await verify(fs)
     expect(findings.map(({ kind, firstIndex, lastIndex }) => [kind, firstIndex, lastIndex])).toEqual([
       ['corrupt', 1, 1],
@@ -107,7 +107,7 @@ describe('verifyWal', () => {
   it('finds a segment that was cut, though its successor says where it ended', async () => {
     const { fs } = await threeSegments()
     const [first] = await segmentsIn(fs)
-    fs.place(first!, contentOf(fs, first!).subarray(0, -60))
+    fs.place(first!, readUsedBytes(fs, first!).subarray(0, -60))
     expect((await verify(fs)).findings).toMatchObject([
       { kind: 'corrupt', segment: first, firstIndex: 3, lastIndex: 4 },
     ])
@@ -132,7 +132,7 @@ describe('verifyWal', () => {
     const killed = fs.kill()
     const [active] = await segmentsIn(killed)
     // With 'always' the last commit may be torn; the one before was proven by it. The mark proves it in a process that was killed.
-    killed.place(active!, contentOf(killed, active!).subarray(0, -3))
+    killed.place(active!, readUsedBytes(killed, active!).subarray(0, -3))
     expect((await verify(killed)).findings).toMatchObject([{ kind: 'corrupt', firstIndex: 3, lastIndex: 3 }])
     killed.remove(`${directory}/watermark`)
     const torn = await verify(killed)

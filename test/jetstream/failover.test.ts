@@ -4,7 +4,7 @@ import type { NatsConnection } from '@nats-io/transport-node'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
-import { dataOf, range } from '../contract/world.js'
+import { collectData, range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
 import { NatsCluster } from './cluster.js'
 import { Load } from './load.js'
@@ -113,7 +113,7 @@ describe.skipIf(natsServer === undefined)('a log on three servers', () => {
       cluster.networks!.set(alone, 'servers', 'up')
       expect(await dark).toMatchObject({ fenced: true })
       expect(await wal.append('newer')).toBe(12)
-      expect(await dataOf(wal.replay())).toEqual([...acked, 'new', 'newer'])
+      expect(await collectData(wal.replay())).toEqual([...acked, 'new', 'newer'])
     }, 120_000)
   })
 })

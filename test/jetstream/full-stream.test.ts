@@ -4,7 +4,7 @@ import { text } from '../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../src/core/types.js'
 import type { StreamInfo } from '../../src/jetstream/api.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
-import { dataOf, fill, range } from '../contract/world.js'
+import { collectData, fill, range } from '../contract/fixture.js'
 import { until, walError } from '../helpers/waiting.js'
 import { type Answer, answering } from './answering.js'
 import { oneServer } from './one-server.js'
@@ -105,7 +105,7 @@ describe.skipIf(natsServer === undefined)(`a full stream (${natsServer ? 'nats-s
     expect(await appended).toBe(5)
     await wal.close()
     const again = await reopen()
-    expect(await dataOf(again.replay())).toEqual([...range(1, 4).map(n => `entry ${n}`), 'new'])
+    expect(await collectData(again.replay())).toEqual([...range(1, 4).map(n => `entry ${n}`), 'new'])
     await again.close()
   })
 
@@ -126,7 +126,7 @@ describe.skipIf(natsServer === undefined)(`a full stream (${natsServer ? 'nats-s
     for (const data of ['A', 'B', 'C']) await next.append(data)
     await next.close()
     const again = await reopen()
-    expect(await dataOf(again.replay())).toEqual([...kept, 'A', 'B', 'C'])
+    expect(await collectData(again.replay())).toEqual([...kept, 'A', 'B', 'C'])
     await again.close()
     // The old writer was paused, and is told all the same.
     await Promise.all(gone)
@@ -150,7 +150,7 @@ describe.skipIf(natsServer === undefined)(`a full stream (${natsServer ? 'nats-s
     const again = await reopen()
     expect([outcome, again.lastIndex]).toEqual(['4', 4])
     expect(await again.append('behind')).toBe(5)
-    expect((await dataOf(again.replay())).slice(3)).toEqual(['held', 'behind'])
+    expect((await collectData(again.replay())).slice(3)).toEqual(['held', 'behind'])
     await again.close()
   })
 
@@ -165,7 +165,7 @@ describe.skipIf(natsServer === undefined)(`a full stream (${natsServer ? 'nats-s
     await wal.resume()
     expect([await held, wal.firstIndex, wal.status]).toEqual([6, 1, 'open'])
     await wal.truncateBefore(3)
-    expect(await dataOf(wal.replay())).toEqual(['entry 3', 'entry 4', 'entry 5', 'held'])
+    expect(await collectData(wal.replay())).toEqual(['entry 3', 'entry 4', 'entry 5', 'held'])
   })
 
   it.each([

@@ -9,7 +9,7 @@ import type { Wal } from '../../src/core/types.js'
 import { followJetStreamWal } from '../../src/jetstream/follow.js'
 import { type JetStreamWalOptions, openJetStreamWal } from '../../src/jetstream/open.js'
 import { JETSTREAM_UNSUPPORTED } from '../../src/jetstream/support.js'
-import { dataOf, indexesOf, range } from '../contract/world.js'
+import { collectData, collectIndexes, range } from '../contract/fixture.js'
 import { openLog } from '../helpers/open-log.js'
 import { until, walError } from '../helpers/waiting.js'
 import { oneServer } from './one-server.js'
@@ -51,7 +51,7 @@ describe.skipIf(natsServer === undefined)(`openJetStreamWal (${natsServer ? 'nat
     ])
     await again.reset(100)
     expect(await again.append('new')).toBe(100)
-    expect(await indexesOf(again.replay())).toEqual([100])
+    expect(await collectIndexes(again.replay())).toEqual([100])
   })
 
   it('fences a writer that is taken over, at its next write or before, and lets takeOver: false refuse', async () => {
@@ -65,7 +65,7 @@ describe.skipIf(natsServer === undefined)(`openJetStreamWal (${natsServer ? 'nat
     expect(await second.append('b')).toBe(2)
     await second.close()
     const third = await open(name, { takeOver: false })
-    expect(await dataOf(third.replay())).toEqual(['a', 'b'])
+    expect(await collectData(third.replay())).toEqual(['a', 'b'])
   })
 
   it('is opened with takeOver: false after its writer was killed', async () => {
@@ -118,7 +118,7 @@ describe.skipIf(natsServer === undefined)(`openJetStreamWal (${natsServer ? 'nat
     expect(info.state.messages).toBeGreaterThan(4)
     await wal.close()
     const again = await open(name)
-    expect((await dataOf(again.replay())).map(one => one.length)).toEqual([...data.map(() => 1 << 20), 6])
+    expect((await collectData(again.replay())).map(one => one.length)).toEqual([...data.map(() => 1 << 20), 6])
     expect((await walError(again.append('x'.repeat(8 << 20)), 'WAL_ENTRY_TOO_LARGE')).message).toContain(
       'maxEntryBytes',
     )
@@ -187,7 +187,7 @@ describe.skipIf(natsServer === undefined)(`openJetStreamWal (${natsServer ? 'nat
     const running = consumer.run(entries => void seen.push(...entries.map(({ data }) => data)))
     await consumer.waitForProcessed(20)
     expect(seen).toEqual(range(1, 20).map(String))
-    expect(await indexesOf(wal.replay({ from: { timestamp: 95 } }))).toEqual(range(10, 20))
+    expect(await collectIndexes(wal.replay({ from: { timestamp: 95 } }))).toEqual(range(10, 20))
     await consumer.close()
     await running
   })
@@ -211,7 +211,7 @@ describe.skipIf(natsServer === undefined)(`openJetStreamWal (${natsServer ? 'nat
     await wal.append('a')
     const follower = await followJetStreamWal(at.nc, name, { encoding: 'stored' })
     onTestFinished(() => follower.close())
-    expect(await dataOf(follower.replay())).toEqual(['a'])
+    expect(await collectData(follower.replay())).toEqual(['a'])
     const tail = follower.tail({ from: 2 })
     const next = tail.next()
     await wal.append('b')
@@ -224,7 +224,7 @@ describe.skipIf(natsServer === undefined)(`openJetStreamWal (${natsServer ? 'nat
     await wal.reset(50)
     await wal.append('c')
     await follower.waitForCommit(50)
-    expect([follower.firstIndex, await indexesOf(follower.replay())]).toEqual([50, [50]])
+    expect([follower.firstIndex, await collectIndexes(follower.replay())]).toEqual([50, [50]])
   })
 
   it('says with quorum what it cannot know, and names every call that it does not have', async () => {
@@ -257,7 +257,11 @@ describe.skipIf(natsServer === undefined)(`openJetStreamWal (${natsServer ? 'nat
     await wal.consumer('view').checkpoint(2)
     const { directory, lastIndex } = await wal.backup(join(root, 'backup'))
     const local = await openLog(directory, { encoding: json<number>() })
-    expect([lastIndex, await dataOf(local.replay()), local.consumer('view').checkpointIndex]).toEqual([3, [1, 2, 3], 2])
+    expect([lastIndex, await collectData(local.replay()), local.consumer('view').checkpointIndex]).toEqual([
+      3,
+      [1, 2, 3],
+      2,
+    ])
     const back = await openJetStreamWal(at.nc, newName(), { encoding: json<number>() })
     expect(await copyWal(local, back)).toMatchObject({ entries: 3, consumers: ['view'] })
     expect(await back.verify()).toMatchObject({ ok: true, entries: 3 })
@@ -284,7 +288,7 @@ describe.skipIf(natsServer === undefined)(`openJetStreamWal (${natsServer ? 'nat
     }
     stop = true
     await Promise.all(writers)
-    expect(await indexesOf(wal.replay())).toEqual(range(1, wal.committedIndex))
+    expect(await collectIndexes(wal.replay())).toEqual(range(1, wal.committedIndex))
     expect(acked.toSorted((a, b) => a - b)).toEqual(range(1, acked.length))
   })
 })

@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
-import { range } from '../contract/world.js'
+import { range } from '../contract/fixture.js'
 
 const WRITERS = 100
 const CONSUMERS = 3

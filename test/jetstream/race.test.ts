@@ -4,7 +4,7 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../src/core/types.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
-import { entriesOf, range } from '../contract/world.js'
+import { collectEntries, range } from '../contract/fixture.js'
 import { NatsServer, NO_SERVER, natsServer } from './server.js'
 
 const RACE_MS = 3000
@@ -91,7 +91,7 @@ describe.skipIf(natsServer === undefined)(
       await Promise.all([0, 1, 2].map(fight))
       const connection = await server.connect()
       const wal = await openJetStreamWal(connection, 'fought', { encoding: text() })
-      const entries = await entriesOf(wal.replay())
+      const entries = await collectEntries(wal.replay())
       const found = new Map(entries.map(({ index, data }) => [index, data]))
       expect(acked.filter(([index, data]) => found.get(index) !== data)).toEqual([])
       expect(new Set(acked.map(([index]) => index)).size).toBe(acked.length)

@@ -4,7 +4,7 @@ import { text } from '../../src/codec/encodings/encoding.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
 import { JetStreamRetention, type RetentionConfig } from '../../src/jetstream/retention.js'
 import { systemClock } from '../../src/util/clock.js'
-import { dataOf, fill, range } from '../contract/world.js'
+import { collectData, fill, range } from '../contract/fixture.js'
 import { until } from '../helpers/waiting.js'
 import { oneServer } from './one-server.js'
 import { NO_SERVER, natsServer } from './server.js'
@@ -50,7 +50,7 @@ describe.skipIf(natsServer === undefined)(`retention: maxAgeMs (${natsServer ? '
     onTestFinished(() => wal.close())
     await wal.append('young')
     await until(() => wal.firstIndex === 5)
-    expect(await dataOf(wal.replay())).toEqual([...range(5, 10).map(n => `entry ${n}`), 'young'])
+    expect(await collectData(wal.replay())).toEqual([...range(5, 10).map(n => `entry ${n}`), 'young'])
     await wal.consumer('slow').checkpoint(11)
     await wal.close()
     const again = await open({ maxAgeMs: 2_000_000 })

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import { text } from '../../src/codec/encodings/encoding.js'
 import { followJetStreamWal } from '../../src/jetstream/follow.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
-import { dataOf } from '../contract/world.js'
+import { collectData } from '../contract/fixture.js'
 import { rejection } from '../helpers/waiting.js'
 import { NatsServer, NO_SERVER, natsServer } from './server.js'
 
@@ -55,7 +55,7 @@ describe.skipIf(natsServer === undefined)(`a user without rights (${natsServer ?
       const refused = async (): Promise<unknown> => {
         const wal = await openJetStreamWal(await as(user), user, options)
         onTestFinished(() => wal.close().catch(() => undefined))
-        expect(await dataOf(wal.replay())).toEqual(['a', 'b'])
+        expect(await collectData(wal.replay())).toEqual(['a', 'b'])
         if (call === 'append') return wal.append('c')
         if (call === 'checkpoint') return wal.consumer('view').checkpoint(1)
         return wal.truncateBefore(2)
@@ -66,7 +66,7 @@ describe.skipIf(natsServer === undefined)(`a user without rights (${natsServer ?
       expect(error.message).toContain('lacks the right')
       const after = await openJetStreamWal(all, user, options)
       // What is removed is no part of the log before it is gone from the servers.
-      expect(await dataOf(after.replay())).toEqual(call === 'truncateBefore' ? ['b'] : ['a', 'b'])
+      expect(await collectData(after.replay())).toEqual(call === 'truncateBefore' ? ['b'] : ['a', 'b'])
       await after.close()
     },
   )
@@ -78,6 +78,6 @@ describe.skipIf(natsServer === undefined)(`a user without rights (${natsServer ?
     await wal.append('a')
     const follower = await followJetStreamWal(await as('entries'), 'read', { encoding: text() })
     onTestFinished(() => follower.close())
-    expect(await dataOf(follower.replay())).toEqual(['a'])
+    expect(await collectData(follower.replay())).toEqual(['a'])
   })
 })

@@ -5,7 +5,7 @@ import { text } from '../../src/codec/encodings/encoding.js'
 import type { WalError } from '../../src/core/errors.js'
 import { followJetStreamWal } from '../../src/jetstream/follow.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
-import { dataOf, fill } from '../contract/world.js'
+import { collectData, fill } from '../contract/fixture.js'
 import { rejection, until, walError } from '../helpers/waiting.js'
 import { answering } from './answering.js'
 import { oneServer } from './one-server.js'
@@ -65,7 +65,7 @@ describe.skipIf(natsServer === undefined)(
       await wal.reset(3)
       await fill(wal, 2)
       expect((await walError(follower.get(8), 'WAL_INDEX_OUT_OF_RANGE')).lastIndex).toBe(4)
-      expect(await dataOf(follower.replay())).toEqual(['entry 3', 'entry 4'])
+      expect(await collectData(follower.replay())).toEqual(['entry 3', 'entry 4'])
     })
 
     describe('a replay that a follower begins just before it hears of a cut', () => {
@@ -113,14 +113,14 @@ describe.skipIf(natsServer === undefined)(
         await hear()
         const kept = [1, 2, 3, 4, 5].map(n => `entry ${n}`)
         const written = [1, 2, 3, 4, 5].slice(0, added).map(n => `new ${n}`)
-        expect(await dataOf(replay)).toEqual([...kept, ...written])
+        expect(await collectData(replay)).toEqual([...kept, ...written])
       })
 
       it('fails where nobody says what lies behind the cut', async () => {
         const { replay, hear, silence } = await beginBeforeCut(5)
         silence()
         await hear()
-        await walError(dataOf(replay), 'WAL_IO')
+        await walError(collectData(replay), 'WAL_IO')
       })
     })
 
@@ -160,7 +160,7 @@ describe.skipIf(natsServer === undefined)(
       for (const n of [1, 2, 3, 4, 5]) await wal.append(`new ${n}`)
       expect(await next).toMatchObject({ code: 'WAL_NOT_FOUND' })
       expect(['WAL_NOT_FOUND', 'WAL_FAILED']).toContain(((await rejection(old.append('x'))) as WalError).code)
-      expect(await dataOf(wal.replay())).toEqual([1, 2, 3, 4, 5].map(n => `new ${n}`))
+      expect(await collectData(wal.replay())).toEqual([1, 2, 3, 4, 5].map(n => `new ${n}`))
     })
 
     it('a consumer does not take a late copy of its own position for that of another reader', async () => {

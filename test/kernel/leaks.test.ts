@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { WalOptions } from '../../src/core/types.js'
-import { collectGarbage, heldOf } from '../helpers/garbage.js'
+import { collectGarbage, countRetained } from '../helpers/garbage.js'
 import { openBytes } from '../helpers/open-log.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 
@@ -95,5 +95,5 @@ async function useCopy(): Promise<WeakRef<object>> {
 
 it('a copy of the package whose logs are closed is not kept in memory', async () => {
   assertBuildIsFresh()
-  expect(await heldOf([await useCopy(), await useCopy()])).toBe(0)
+  expect(await countRetained([await useCopy(), await useCopy()])).toBe(0)
 })

@@ -6,10 +6,10 @@ import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import type { Progress, WalOptions, WalReader } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { type BytesWal, closedAfterEach, openBytes } from '../helpers/open-log.js'
+import { type BytesWal, closeAfterEach, openBytes } from '../helpers/open-log.js'
 import { rejection, until, walError } from '../helpers/waiting.js'
 
-const keep = closedAfterEach()
+const keep = closeAfterEach()
 
 /** The layout that logs are written in; a copy keeps that of its log. */
 let format: WalOptions['format'] = 'binary'

@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { openingWith } from '../helpers/open-log.js'
+import { openLogWithDefaults } from '../helpers/open-log.js'
 import { turns } from '../helpers/waiting.js'
 
-const open = openingWith({ rotation: { maxEntries: 3 } })
+const open = openLogWithDefaults({ rotation: { maxEntries: 3 } })
 
 /** What a log would be if everything took effect at the call. */
 class Model {

@@ -3,17 +3,17 @@ import { follow } from '../../src/api/follow.js'
 import type { Wal, WalOptions } from '../../src/core/types.js'
 import { followWal, inspectWal, text, verifyWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { agreedAfterEach } from '../helpers/agreement.js'
+import { expectToolsAgreeAfterEach } from '../helpers/agreement.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import { directory, openingWith } from '../helpers/open-log.js'
+import { directory, openLogWithDefaults } from '../helpers/open-log.js'
 import { until } from '../helpers/waiting.js'
 import { filesIn, restore } from '../integrity/image.js'
 
 type Log = Wal<string>
 const formats = ['binary', 'ndjson'] as const
 
-const agree = agreedAfterEach()
-const opening = openingWith({ io: 'buffered' })
+const agree = expectToolsAgreeAfterEach()
+const opening = openLogWithDefaults({ io: 'buffered' })
 const open = (fs: SimulatedFileSystem, options: WalOptions = {}) => opening(agree(fs), options)
 
 async function write(wal: Log, word: string, count: number): Promise<void> {

@@ -3,13 +3,13 @@ import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
 import type { Entry, WalOptions } from '../../src/core/types.js'
 import { followWal, repairWal, verifyWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { entriesOf } from '../contract/world.js'
-import { directory, openBytes, openingWith, openLog } from '../helpers/open-log.js'
+import { collectEntries } from '../contract/fixture.js'
+import { directory, openBytes, openLog, openLogWithDefaults } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 
 const formats = [['binary'], ['ndjson']] as const
 
-const open = openingWith({ io: 'buffered' })
+const open = openLogWithDefaults({ io: 'buffered' })
 
 async function written(fs: SimulatedFileSystem, options: WalOptions): Promise<Entry<string>[]> {
   const wal = await open(fs, options)
@@ -20,7 +20,7 @@ async function written(fs: SimulatedFileSystem, options: WalOptions): Promise<En
   transaction.append('in a transaction', { headers: { source: 'b' }, timestamp: 3000 })
   transaction.append('and on', { timestamp: 4000 })
   await transaction.commit()
-  const entries = await entriesOf(wal.replay())
+  const entries = await collectEntries(wal.replay())
   await wal.close()
   return entries
 }
@@ -51,7 +51,7 @@ describe.each(formats)("headers in the files of format '%s'", format => {
     fs.place(`${directory}/${path}`, content)
     await repairWal(directory, { strategy: 'salvage', dryRun: false, output: '/repaired', fileSystem: fs })
     await using repaired = await openLog(fs, { directory: '/repaired' })
-    const kept = await entriesOf(repaired.replay({ skipGaps: true }))
+    const kept = await collectEntries(repaired.replay({ skipGaps: true }))
     const without = ({ checksum, ...rest }: Entry<string>) => rest
     expect(kept.map(without)).toEqual([entries[0]!, entries[2]!, entries[3]!].map(without))
   })
@@ -60,7 +60,7 @@ describe.each(formats)("headers in the files of format '%s'", format => {
     const fs = new SimulatedFileSystem()
     await using wal = await openBytes(fs, { directory, format, io: 'buffered' })
     await wal.append('some data', { headers: { of: 'it' } })
-    const [copied] = await entriesOf(wal.replay({ copy: true }))
+    const [copied] = await collectEntries(wal.replay({ copy: true }))
     for (const { data } of [wal.getSync(1), await wal.get(1), copied!]) {
       expect([data.toString(), data.buffer.byteLength]).toEqual(['some data', 9])
     }
@@ -109,7 +109,7 @@ describe.each(formats)("headers in the files of format '%s'", format => {
     await newer.close()
     await using again = await open(fs)
     expect((await again.get(2)).headers).toEqual(headers)
-    expect((await entriesOf(again.replay())).map(({ data }) => data)).toEqual(['a', 'b'])
+    expect((await collectEntries(again.replay())).map(({ data }) => data)).toEqual(['a', 'b'])
   })
 })
 

@@ -1,8 +1,7 @@
 import { beforeEach, describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { inWorldOf } from '../helpers/in-world.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
-import { SMALL } from '../helpers/worlds.js'
+import { SMALL, useTuning } from '../helpers/tuning.js'
 
 const ENTRIES = 600
 const dataOf = (index: number) => `entry ${index} ${'x'.repeat((index * 7919) % 300)}`
@@ -68,7 +67,7 @@ describe.each(['binary', 'ndjson'] as const)('entries that lie near each other, 
 describe.each(['binary', 'ndjson'] as const)(
   'entries that lie near each other, in a small world, format %s',
   format => {
-    inWorldOf(SMALL)
+    useTuning(SMALL)
     entriesAreRight(format)
   },
 )

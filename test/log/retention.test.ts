@@ -7,16 +7,16 @@ import type { SegmentInfo, WalOptions } from '../../src/index.js'
 import { deferred } from '../../src/log/writing/deferred.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { Clock } from '../../src/util/clock.js'
-import { agreedAfterEach } from '../helpers/agreement.js'
+import { expectToolsAgreeAfterEach } from '../helpers/agreement.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import { type BytesWal, closedAfterEach, openBytes } from '../helpers/open-log.js'
+import { type BytesWal, closeAfterEach, openBytes } from '../helpers/open-log.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 
 type Line = { level: string; message: string; [field: string]: unknown }
 
 const HOUR = 3_600_000
-const keep = closedAfterEach()
-const agree = agreedAfterEach()
+const keep = closeAfterEach()
+const agree = expectToolsAgreeAfterEach()
 
 async function scene(options: WalOptions, clock: Clock = new ManualClock(), fs = new SimulatedFileSystem()) {
   const lines: Line[] = []

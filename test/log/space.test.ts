@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import type { WalOptions } from '../../src/core/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { range } from '../contract/world.js'
+import { range } from '../contract/fixture.js'
 import { DiskSwitch } from '../helpers/disk-switch.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'

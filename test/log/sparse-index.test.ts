@@ -2,13 +2,13 @@ import { describe, expect, it } from 'vitest'
 import { resize } from '../../src/core/tuning.js'
 import { verifyWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { inWorldOf } from '../helpers/in-world.js'
 import { directory, openLog } from '../helpers/open-log.js'
+import { useTuning } from '../helpers/tuning.js'
 
 const textOf = (i: number) => `${i}:`.padEnd(900, 'x')
 
 describe.each(['binary', 'ndjson'] as const)('a table of offsets that has no more places, %s', format => {
-  inWorldOf({ places: format === 'binary' ? 4096 : 32_768 })
+  useTuning({ places: format === 'binary' ? 4096 : 32_768 })
 
   it('ends a segment that a loop which blocks would fill further', async () => {
     const fs = new SimulatedFileSystem()

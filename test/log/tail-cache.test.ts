@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { allocateMemory, EntryPositions } from '../../src/codec/bytes/memory.js'
 import { type EntryBlock, TailCache } from '../../src/log/reading/tail-cache.js'
-import { heldOf } from '../helpers/garbage.js'
+import { countRetained } from '../helpers/garbage.js'
 
 const PIECE_BYTES = 1000
 
@@ -28,7 +28,7 @@ test('commits that fell out of it hold no memory', async () => {
     references.push(new WeakRef(added))
     recent.add(added)
   }
-  expect(await heldOf(references)).toBeLessThanOrEqual(10)
+  expect(await countRetained(references)).toBeLessThanOrEqual(10)
   expect(recent.find(500)).toBeDefined()
 })
 

@@ -7,7 +7,7 @@ import type { Entry, WalReader } from '../../src/core/types.js'
 import { followWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
-import { SMALL } from '../helpers/worlds.js'
+import { SMALL } from '../helpers/tuning.js'
 
 /** Around what is read at a time in the small world: a header below, at, above; twice and ten times as much. */
 const around = fc

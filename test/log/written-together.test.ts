@@ -5,7 +5,7 @@ import type { PendingCommit } from '../../src/log/writing/pending-commit.js'
 import { writtenTogether } from '../../src/log/writing/work.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
-import { entriesOf } from '../contract/world.js'
+import { collectEntries } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 
@@ -52,7 +52,7 @@ test.each(['direct', 'buffered'] as const)(
     // Half of what is complete at a time.
     expect(operations.filter(({ kind }) => kind === 'write').length).toBeLessThanOrEqual(4)
     expect(operations.filter(({ kind }) => kind === 'sync').length).toBeLessThanOrEqual(io === 'direct' ? 0 : 4)
-    const entries = await entriesOf(wal.replay())
+    const entries = await collectEntries(wal.replay())
     expect(entries.map(entry => entry.data)).toEqual(Array.from({ length: ENTRIES }, (_, i) => data(i)))
   },
 )
@@ -67,7 +67,7 @@ test.each(['direct', 'buffered'] as const)(
       const lost = Promise.allSettled(Array.from({ length: ENTRIES }, (_, i) => wal.append(data(i))))
       await new Promise(resolve => setTimeout(resolve, 2))
       const after = await openBytes(fs.crash({ seed }), { clock: new ManualClock() })
-      const entries = await entriesOf(after.replay())
+      const entries = await collectEntries(after.replay())
       expect(entries[0]!.data.toString()).toBe('first')
       expect(entries.slice(1).map(entry => entry.data)).toEqual(entries.slice(1).map((_, i) => data(i)))
       await after.close()
@@ -84,6 +84,6 @@ test('a short write is gone on with where it stopped', async () => {
   await Promise.all(Array.from({ length: ENTRIES }, (_, i) => wal.append(data(i))))
   await wal.close()
   const again = await openBytes(fs, { clock: new ManualClock() })
-  expect(await entriesOf(again.replay())).toHaveLength(ENTRIES + 1)
+  expect(await collectEntries(again.replay())).toHaveLength(ENTRIES + 1)
   await again.close()
 })

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { openBytes } from '../helpers/open-log.js'
-import { runNodeAside } from '../helpers/process.js'
+import { runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 
 const flag = process.allowedNodeEnvironmentFlags.has('--permission') ? '--permission' : '--experimental-permission'
@@ -30,7 +30,7 @@ async function run(allowed: readonly string[], program: string): Promise<string>
     ${program}`
   const url = pathToFileURL(fromRoot('dist/index.js')).href
   const args = [flag, '--no-warnings', ...allowed, '--input-type=module', '--eval', code, url, directory]
-  const { ended, output } = await runNodeAside(args, 30_000)
+  const { ended, output } = await runNodeInTempDir(args, 30_000)
   expect(ended, output).toBe(0)
   return output
 }

@@ -6,8 +6,8 @@ import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { SegmentInfo, Wal } from '../../src/core/types.js'
 import { trimWal } from '../../src/index.js'
 import { snapshotStore } from '../../src/snapshots/store.js'
-import { agreed } from '../helpers/agreement.js'
-import { closedAfterEach, openLog } from '../helpers/open-log.js'
+import { expectToolsAgree } from '../helpers/agreement.js'
+import { closeAfterEach, openLog } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 
 let base: string
@@ -17,7 +17,7 @@ beforeEach(() => {
   directory = join(base, 'log')
 })
 afterEach(() => rmSync(base, { recursive: true, force: true }))
-const keep = closedAfterEach()
+const keep = closeAfterEach()
 
 /** Things that the log never makes. */
 const things: [string, (path: string) => void][] = [
@@ -74,8 +74,8 @@ describe.skipIf(process.platform === 'win32').each(things)('a %s under a tempora
     copyTo('killed')
     await wal.close()
     expect(kinds(paths)).toEqual(before)
-    expect(await agreed(directory)).toMatchObject({ lastIndex: 19 })
-    expect(await agreed(join(base, 'killed'))).toMatchObject({ lastIndex: 19 })
+    expect(await expectToolsAgree(directory)).toMatchObject({ lastIndex: 19 })
+    expect(await expectToolsAgree(join(base, 'killed'))).toMatchObject({ lastIndex: 19 })
     expect(readdirSync(directory).filter(name => name.includes('~'))).toEqual([])
   })
 
@@ -104,7 +104,7 @@ describe.skipIf(process.platform === 'win32').each(things)('a %s under a tempora
     await wal.truncateBefore(wal.lastIndex)
     await wal.close()
     expect(kinds(paths)).toEqual(before)
-    expect(await agreed(directory)).toMatchObject({ entries: ['one more'] })
+    expect(await expectToolsAgree(directory)).toMatchObject({ entries: ['one more'] })
     expect(kinds(paths)).toEqual(before)
   })
 
@@ -121,7 +121,7 @@ describe.skipIf(process.platform === 'win32').each(things)('a %s under a tempora
     await wal.close()
     expect(await trimWal(directory, { before: 8 })).toMatchObject({ firstIndex: 8 })
     expect(kinds(paths)).toEqual(before)
-    expect(await agreed(directory)).toMatchObject({ firstIndex: 8 })
+    expect(await expectToolsAgree(directory)).toMatchObject({ firstIndex: 8 })
   })
 })
 
@@ -144,7 +144,7 @@ describe('a sealed segment that somebody has already deleted', () => {
       expect(await wal.append('on it goes')).toBe(wal.lastIndex)
       await wal.truncateAfter(wal.lastIndex - 1)
       await wal.close()
-      expect(await agreed(directory)).toMatchObject(left)
+      expect(await expectToolsAgree(directory)).toMatchObject(left)
     },
   )
 
@@ -155,7 +155,7 @@ describe('a sealed segment that somebody has already deleted', () => {
     await expect.poll(() => wal.firstIndex).toBe(7)
     await wal.append('11')
     await wal.close()
-    expect(await agreed(directory)).toMatchObject({ firstIndex: 7, lastIndex: 11 })
+    expect(await expectToolsAgree(directory)).toMatchObject({ firstIndex: 7, lastIndex: 11 })
   })
 
   it('is one together with its directory: nothing that stands there now is touched', async () => {

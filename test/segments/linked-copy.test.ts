@@ -3,19 +3,19 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
-import { agreed } from '../helpers/agreement.js'
-import { closedAfterEach, openingWith } from '../helpers/open-log.js'
+import { expectToolsAgree } from '../helpers/agreement.js'
+import { closeAfterEach, openLogWithDefaults } from '../helpers/open-log.js'
 
 let base: string
 beforeEach(() => {
   base = mkdtempSync(join(tmpdir(), 'walrus-linked-'))
 })
 afterEach(async () => {
-  await agreed(original())
-  await agreed(copy())
+  await expectToolsAgree(original())
+  await expectToolsAgree(copy())
   rmSync(base, { recursive: true, force: true })
 })
-const keep = closedAfterEach()
+const keep = closeAfterEach()
 const original = () => join(base, 'original')
 const copy = () => join(base, 'copy')
 
@@ -36,7 +36,7 @@ async function contentOf(wal: Wal<string>): Promise<string[]> {
 }
 
 describe.each(['binary', 'ndjson'] as const)('a copy of a closed log whose files are hard links, format %s', format => {
-  const open = openingWith({ format })
+  const open = openLogWithDefaults({ format })
 
   beforeEach(async () => {
     const wal = await open(original())

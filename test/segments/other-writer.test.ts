@@ -18,9 +18,9 @@ import type { Wal, WalOptions } from '../../src/core/types.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { repairWal } from '../../src/integrity/repair.js'
-import { agreed } from '../helpers/agreement.js'
+import { expectToolsAgree } from '../helpers/agreement.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import { closedAfterEach, openLog } from '../helpers/open-log.js'
+import { closeAfterEach, openLog } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 
 let directory: string
@@ -28,10 +28,10 @@ beforeEach(() => {
   directory = mkdtempSync(join(tmpdir(), 'walrus-other-'))
 })
 afterEach(async () => {
-  await agreed(directory)
+  await expectToolsAgree(directory)
   rmSync(directory, { recursive: true, force: true })
 })
-const keep = closedAfterEach(() => undefined)
+const keep = closeAfterEach(() => undefined)
 
 const openHere = async (options: WalOptions = {}) => keep(await openLog(directory, options))
 

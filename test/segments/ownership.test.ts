@@ -25,9 +25,9 @@ import type { WalOptions } from '../../src/core/types.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { verifyWal } from '../../src/index.js'
-import { agreed } from '../helpers/agreement.js'
+import { expectToolsAgree } from '../helpers/agreement.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import { closedAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
+import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 
 let base: string
@@ -38,10 +38,10 @@ beforeEach(() => {
 })
 afterEach(async () => {
   // Whatever is left, everybody finds the same in it.
-  for (const path of [directory, join(base, 'elsewhere')]) if (existsSync(path)) await agreed(path)
+  for (const path of [directory, join(base, 'elsewhere')]) if (existsSync(path)) await expectToolsAgree(path)
   rmSync(base, { recursive: true, force: true })
 })
-const keep = closedAfterEach(() => undefined)
+const keep = closeAfterEach(() => undefined)
 
 const openHere = async (options: LogOptions = {}, path = directory) => keep(await openLog(path, options))
 

@@ -4,7 +4,7 @@ import { sizes } from '../../src/core/tuning.js'
 import type { WalOptions } from '../../src/core/types.js'
 import { SimulatedFileSystem, type SimulatedFileSystemOptions } from '../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
-import { entriesOf } from '../contract/world.js'
+import { collectEntries } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 
@@ -110,7 +110,7 @@ describe('zeros ahead of the content', () => {
     const after = await opened({ fileSystem: fs.crash({ seed: 0 }), recovery: 'strict' })
     expect(after.wal.lastIndex).toBe(lastIndex)
     expect(after.wal.recoveryReport.discardedBytes).toBe(0)
-    expect(await entriesOf(after.wal.replay())).toHaveLength(lastIndex)
+    expect(await collectEntries(after.wal.replay())).toHaveLength(lastIndex)
   })
 
   test('that find no space pause nothing, and leave the space to the commits', async () => {
@@ -126,7 +126,7 @@ describe('zeros ahead of the content', () => {
     await grow(wal, 30 * BLOCK)
     expect(wal.status).toBe('open')
     expect(shapeOf(fs, active(wal)).zeros).toBeLessThan(Math.max(zeros, BLOCK))
-    expect(await entriesOf(wal.replay())).toHaveLength(wal.lastIndex)
+    expect(await collectEntries(wal.replay())).toHaveLength(wal.lastIndex)
   })
 
   test('are left out where commits are large, or written through the page cache', async () => {

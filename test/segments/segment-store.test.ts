@@ -3,7 +3,7 @@ import { runAsync } from '../../src/file-system/io-task.js'
 import { openStore } from '../../src/segments/recovery/open-store.js'
 import { PublishDeclined } from '../../src/segments/writing/publish.js'
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { bodyOf, commit, emptyDisk, storeContext } from '../helpers/store.js'
+import { buildCommitBody, commit, emptyDisk, storeContext } from '../helpers/store.js'
 import { rejection } from '../helpers/waiting.js'
 
 async function opened(io: 'direct' | 'buffered' = 'buffered') {
@@ -40,7 +40,7 @@ async function reopened(fs: SimulatedFileSystem) {
 describe('the files of an open log', () => {
   it.each(['direct', 'buffered'] as const)('a commit counts once the end has moved over it, %s', async io => {
     const { store } = await opened(io)
-    const bodies = [bodyOf(store, 1, 3), bodyOf(store, 4, 2)]
+    const bodies = [buildCommitBody(store, 1, 3), buildCommitBody(store, 4, 2)]
     const ends = await runAsync(store.writing(bodies))
     expect([store.active.lastIndex, ends.map(({ lastIndex }) => lastIndex)]).toEqual([0, [3, 5]])
     expect(ends[1]!.commitOffset).toBe(ends[0]!.offset)
@@ -122,7 +122,7 @@ describe('the files of an open log', () => {
     await commit(store, 2)
     const bytes = fs.contents(store.active.path)
     for (const firstIndex of [2, 4]) {
-      const error = await rejection(runAsync(store.writing([bodyOf(store, firstIndex)])))
+      const error = await rejection(runAsync(store.writing([buildCommitBody(store, firstIndex)])))
       expect(error).toMatchObject({ code: 'WAL_INTERNAL', firstIndex })
     }
     expect(fs.contents(store.active.path)).toEqual(bytes)

@@ -5,10 +5,10 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { followWal, json, snapshotStore, text, type Wal } from '../../src/index.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
-import { directory, openingWith, openLog } from '../helpers/open-log.js'
+import { directory, openLog, openLogWithDefaults } from '../helpers/open-log.js'
 import { rejection, walError } from '../helpers/waiting.js'
 
-const open = openingWith({ io: 'buffered' })
+const open = openLogWithDefaults({ io: 'buffered' })
 
 async function filled(count = 6): Promise<{ fs: SimulatedFileSystem; wal: Wal<string> }> {
   const fs = new SimulatedFileSystem()

@@ -3,7 +3,7 @@ import { text } from '../../src/codec/encodings/encoding.js'
 import { iterate } from '../../src/streams/iterator.js'
 import { MemoryLog } from '../../src/testing/memory/memory-log.js'
 import { cursorSuite, tail } from '../contract/cursor-suite.js'
-import { heldOf } from '../helpers/garbage.js'
+import { countRetained } from '../helpers/garbage.js'
 import { openMemoryLog } from '../helpers/open-memory-log.js'
 import { until } from '../helpers/waiting.js'
 
@@ -31,7 +31,7 @@ test('nor does one that was dropped without return()', async () => {
   }
   const held = [await takeOne(true), await takeOne(false)]
   expect([log.openCursors.size, log.endListeners.size]).toEqual([2, 1])
-  expect(await heldOf(held)).toBe(0)
+  expect(await countRetained(held)).toBe(0)
   await until(() => log.openCursors.size + log.endListeners.size === 0)
 })
 

@@ -5,7 +5,7 @@ import type { Finding, WalReader } from '../../../src/core/types.js'
 import { repairWal } from '../../../src/integrity/repair.js'
 import { verifyWith } from '../../../src/integrity/verify.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
-import { HastyClock } from '../../helpers/hasty-clock.js'
+import { ImmediateClock } from '../../helpers/immediate-clock.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { DIRECTORY } from '../scene.js'
 import { Violation } from '../violation.js'
@@ -85,7 +85,7 @@ async function readAll(wal: WalReader<string>, known: ReadonlySet<string>): Prom
 }
 
 async function readFollower(fs: SimulatedFileSystem, known: ReadonlySet<string>): Promise<number> {
-  const { wal } = await follow(DIRECTORY, { encoding: encoding(), fileSystem: fs }, new HastyClock())
+  const { wal } = await follow(DIRECTORY, { encoding: encoding(), fileSystem: fs }, new ImmediateClock())
   return readAll(wal as WalReader<string>, known)
 }
 

@@ -1,4 +1,4 @@
-import { SMALL } from '../../helpers/worlds.js'
+import { SMALL } from '../../helpers/tuning.js'
 import type { Scene } from '../scene.js'
 import type { Workload } from '../workload.js'
 

@@ -10,13 +10,13 @@ import type { FileSystem } from '../../../src/file-system/types.js'
 import { followWal, inspectWal, type Logger, type Wal, type WalOptions } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { systemClock } from '../../../src/util/clock.js'
-import { agreedAfterEach } from '../../helpers/agreement.js'
+import { expectToolsAgreeAfterEach } from '../../helpers/agreement.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
-import { closedAfterEach, openBytes } from '../../helpers/open-log.js'
+import { closeAfterEach, openBytes } from '../../helpers/open-log.js'
 import { until } from '../../helpers/waiting.js'
 
-const keep = closedAfterEach()
-const agree = agreedAfterEach()
+const keep = closeAfterEach()
+const agree = expectToolsAgreeAfterEach()
 
 /** A log whose writer was killed right after it had acknowledged `count` entries: the mark says what it said before them. */
 async function killedAfter(

@@ -2,10 +2,10 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import type { Encoding, FollowOptions, Wal, WalOptions, WalReader } from '../../../src/index.js'
 import { bytes, followWal, json, structured, text } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
-import { closedAfterEach, openLog } from '../../helpers/open-log.js'
+import { closeAfterEach, openLog } from '../../helpers/open-log.js'
 import { until, walError } from '../../helpers/waiting.js'
 
-const keep = closedAfterEach()
+const keep = closeAfterEach()
 
 type Writer = Wal<string, string>
 

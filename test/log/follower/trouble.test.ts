@@ -6,10 +6,10 @@ import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { type Clock, systemClock } from '../../../src/util/clock.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
-import { closedAfterEach, openBytes } from '../../helpers/open-log.js'
+import { closeAfterEach, openBytes } from '../../helpers/open-log.js'
 import { turns, until, walError } from '../../helpers/waiting.js'
 
-const keep = closedAfterEach()
+const keep = closeAfterEach()
 
 const write = async (fs: SimulatedFileSystem, directory = '/log') => keep(await openBytes(fs, { directory }))
 

@@ -1,4 +1,5 @@
-import type { Sizes } from '../../src/core/tuning.js'
+import { afterAll, beforeAll } from 'vitest'
+import { resize, type Sizes } from '../../src/core/tuning.js'
 
 /** Windows of some blocks, arenas of some KiB: what a busy log reaches with megabytes is reached with a few entries. */
 export const SMALL: Readonly<Partial<Sizes>> = {
@@ -39,10 +40,19 @@ export const SMALL: Readonly<Partial<Sizes>> = {
  * Without what is there for speed alone: indexes, inventory, entries read together, zeros written ahead, scans by the kernel. Everything
  * has to work as well where one of them cannot be had, or is missing.
  */
-export const PLAIN: Readonly<Partial<Sizes>> = {
+export const UNOPTIMIZED: Readonly<Partial<Sizes>> = {
   stageBytes: 0,
   preallocation: { afterBytes: Infinity, maxBytes: 0 },
   nearBytes: -Infinity,
   indexMinBytes: Infinity,
   inventoryMinSegments: Infinity,
+}
+
+/** All tests of the block around the call run with these sizes. */
+export function useTuning(overrides: Readonly<Partial<Sizes>>): void {
+  let restore: (() => void) | undefined
+  beforeAll(() => {
+    restore = resize(overrides)
+  })
+  afterAll(() => restore?.())
 }

@@ -5,14 +5,14 @@ import type { Encoding, Wal, WalOptions } from '../../src/core/types.js'
 import { openJetStream } from '../../src/jetstream/open.js'
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { systemClock } from '../../src/util/clock.js'
-import type { HeldWorld } from '../contract/world.js'
+import type { SimulatedFixture } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { HeldConnection } from './held-connection.js'
 
 let made = 0
 
 /** A stream of its own on a server, for the suites that every log passes. Whoever asks it for a file asks for too much. */
-export function jetStreamWorld(real: NatsConnection, more: object = {}): HeldWorld {
+export function jetStreamFixture(real: NatsConnection, more: object = {}): SimulatedFixture {
   const clock = new ManualClock()
   const name = `world-${process.pid}-${made++}`
   let encoding: Encoding<never, unknown> = text() as Encoding<never, unknown>

@@ -12,7 +12,7 @@ import { openLog } from '../helpers/open-log.js'
 import { withThread } from '../helpers/simulated-thread.js'
 
 /** A directory for a log, with whatever lies under it, and the way to open the log and to meddle with its files. */
-export interface World {
+export interface Fixture {
   readonly directory: string
   /** Opens the log with the encoding `text()`. It is closed when the test ends. */
   open(options?: WalOptions): Promise<Wal<string>>
@@ -24,7 +24,7 @@ export interface World {
 }
 
 /** A world in which time and the disk do what the test says. */
-export interface HeldWorld extends World {
+export interface SimulatedFixture extends Fixture {
   readonly clock: ManualClock
   readonly fs: SimulatedFileSystem
   /** What happens from now on to writes of segments: see DiskSwitch. */
@@ -32,11 +32,11 @@ export interface HeldWorld extends World {
 }
 
 /** How a suite gets its worlds: each a new one, with options of which the caller's win. */
-export type MakeWorld = () => World
-export type MakeHeldWorld = () => HeldWorld
+export type FixtureFactory = () => Fixture
+export type SimulatedFixtureFactory = () => SimulatedFixture
 
 /** A directory of the real file system, by the real clock. */
-export function realWorlds(base: WalOptions = {}): MakeWorld {
+export function realFixtures(base: WalOptions = {}): FixtureFactory {
   return () => {
     const root = mkdtempSync(join(tmpdir(), 'walrus-world-'))
     const directory = join(root, 'log')
@@ -59,7 +59,7 @@ export function realWorlds(base: WalOptions = {}): MakeWorld {
 }
 
 /** A simulated disk, by a clock that stands still until it is moved. */
-export function heldWorlds(base: WalOptions = {}): MakeHeldWorld {
+export function simulatedFixtures(base: WalOptions = {}): SimulatedFixtureFactory {
   return () => {
     const fs = new SimulatedFileSystem()
     const disk = new DiskSwitch(fs)
@@ -112,21 +112,21 @@ export async function fill(wal: Wal<string>, count: number): Promise<void> {
   await Promise.all(data.map(one => wal.append(one)))
 }
 
-export async function entriesOf<T>(cursor: AsyncIterable<Entry<T>>): Promise<Entry<T>[]> {
+export async function collectEntries<T>(cursor: AsyncIterable<Entry<T>>): Promise<Entry<T>[]> {
   const entries: Entry<T>[] = []
   for await (const entry of cursor) entries.push(entry)
   return entries
 }
 
-export async function indexesOf(cursor: AsyncIterable<Entry<unknown>>): Promise<number[]> {
-  return (await entriesOf(cursor)).map(entry => entry.index)
+export async function collectIndexes(cursor: AsyncIterable<Entry<unknown>>): Promise<number[]> {
+  return (await collectEntries(cursor)).map(entry => entry.index)
 }
 
-export async function dataOf<T>(cursor: AsyncIterable<Entry<T>>): Promise<T[]> {
-  return (await entriesOf(cursor)).map(entry => entry.data)
+export async function collectData<T>(cursor: AsyncIterable<Entry<T>>): Promise<T[]> {
+  return (await collectEntries(cursor)).map(entry => entry.data)
 }
 
-export async function chunksOf<T>(cursor: Cursor<T>): Promise<Chunk<T>[]> {
+export async function collectChunks<T>(cursor: Cursor<T>): Promise<Chunk<T>[]> {
   const chunks: Chunk<T>[] = []
   for await (const chunk of cursor.chunks()) chunks.push(chunk)
   return chunks
@@ -138,7 +138,7 @@ export function range(first: number, last: number): number[] {
 }
 
 /** The encoding `text()`, and what it has decoded. */
-export function watchedText(): { encoding: Encoding<string, string>; decoded: string[] } {
+export function spyTextEncoding(): { encoding: Encoding<string, string>; decoded: string[] } {
   const decoded: string[] = []
   const decode = (stored: Buffer) => {
     decoded.push(String(stored))
@@ -148,6 +148,6 @@ export function watchedText(): { encoding: Encoding<string, string>; decoded: st
 }
 
 /** Where the log stands, in one line for `toEqual`. */
-export function marks({ lastIndex, committedIndex, durableIndex }: Wal<unknown, never>): number[] {
+export function watermarks({ lastIndex, committedIndex, durableIndex }: Wal<unknown, never>): number[] {
   return [lastIndex, committedIndex, durableIndex]
 }
