@@ -22,13 +22,17 @@ import { sleep } from '../util/timers.js'
 import { type ReaderConfig, WalReaderImpl } from './reader.js'
 
 /**
- * Opens a log for reading beside its writer, in this or another process. It takes no lock and never writes a byte; it shows what is
- * durable, within tens of milliseconds of becoming so, and follows rotation, truncation, and the writer's crash and restart.
+ * Opens a log read-only, in the writer's process or another one. A follower takes no lock and never writes to the log.
+ * It sees only durable entries, and continues across rotation, truncation and writer restarts.
  *
- * `encoding: 'stored'` decodes with the built-in encoding of the stored name (bytes, text, json, structured), whatever it is.
- * Rejects with WAL_NOT_FOUND (no log there yet; `waitForLog` waits for it), WAL_MISMATCH (another encoding, or with 'stored' none of ours;
- * `bytes()` reads any), WAL_CORRUPT,
- * WAL_UNSUPPORTED_VERSION, WAL_IO, WAL_INVALID_OPTION; misuse by type is a TypeError.
+ * `encoding: 'stored'` selects the built-in encoding that the log was written with. `bytes()` can read any log.
+ * @throws `WAL_NOT_FOUND` (see `waitForLog`), `WAL_MISMATCH` for a different encoding, `WAL_CORRUPT`,
+ * `WAL_UNSUPPORTED_VERSION`, `WAL_IO`, `WAL_INVALID_OPTION`.
+ * @example
+ * ```ts
+ * const reader = await followWal('data/orders', { encoding: json() })
+ * for await (const entry of reader.tail()) console.log(entry.data)
+ * ```
  */
 export function followWal<In, Out>(
   directory: string,
@@ -49,7 +53,7 @@ export function followWal(
   return follow(directory, options, systemClock).then(({ wal }) => wal)
 }
 
-/** As `followWal`, with the clock given, and what users hold made by the caller; gives the log behind it too. */
+/** followWal() with an injectable clock. Also returns the backend. */
 export async function follow(
   directory: string,
   given: FollowOptions & { encoding?: FollowEncoding },
@@ -93,33 +97,29 @@ export async function follow(
   })
   await settle(log!)
   const { firstIndex, lastIndex } = wal
-  options.logger.info(
-    { directory: path, firstIndex, lastIndex, encoding: view.manifest.encoding },
-    'the log is followed',
-  )
+  options.logger.info({ directory: path, firstIndex, lastIndex, encoding: view.manifest.encoding }, 'follower opened')
   return { wal, log: log! }
 }
 
-/** The checkpoints of the consumers that the writer has. */
+/** Opens the checkpoints of the writer's consumers. */
 async function writersStore(fs: FileSystem, directory: string): Promise<CheckpointDirectory> {
   const consumers = `${directory}/${CONSUMERS_NAME}`
   return new CheckpointDirectory(fs, consumers, await listConsumers(fs, consumers))
 }
 
-/** A mark lies at most ten milliseconds behind what was acknowledged, unless its writer is very busy, or syncs when it pleases. */
+/** The watermark normally trails an acknowledgment by at most 10 ms, but longer on a busy writer. */
 const SETTLE_ATTEMPTS = 100
-/** Longer than the silence by which a writer counts as gone of which nobody can tell: a copy or a snapshot of its log has no other. */
+/** Exceeds the inactivity period after which a writer of unknown liveness is presumed dead, as in a copied log. */
 const SILENCE_ATTEMPTS = 500
 const SETTLE_PAUSE_MS = 5
 
 /**
- * What was acknowledged before the call is there when it resolves: a living writer's mark is waited for until it covers what was
- * written by then, and what a dead one could not publish is looked for.
- * One that syncs rarely publishes rarely, and is waited for half a second.
+ * Makes entries acknowledged before followWal() visible. Waits up to half a second for a live writer to publish its
+ * watermark, and scans for commits that a dead writer did not publish.
  */
 async function settle(log: FollowLog<unknown>): Promise<void> {
   let isEarly = await log.settle()
-  // What cannot be read just now the follower will report by itself, if it lasts.
+  // The follower reports a persistent read error later.
   const written = await log.lastIndexWritten().catch(() => 0)
   const isBehind = () => log.lastIndex < written && log.stats().unconfirmedEntries === 0
   for (let attempt = 0; isBehind() && attempt < (isEarly ? SILENCE_ATTEMPTS : SETTLE_ATTEMPTS); attempt++) {
@@ -128,7 +128,7 @@ async function settle(log: FollowLog<unknown>): Promise<void> {
   }
 }
 
-/** The first view of a log, of one that is there or, where that is asked for, will be. */
+/** Loads the initial view, polling for the log if `waitForLog` is set. */
 async function awaitView(
   fs: FileSystem,
   clock: Clock,
@@ -150,7 +150,7 @@ async function awaitView(
 const ATTEMPTS = 20
 const RETRY_MS = 10
 
-/** Beside a busy writer the files may not fit together at first. */
+/** Retries because a concurrent rotation or truncation can make the files appear inconsistent. */
 async function firstView(
   fs: FileSystem,
   clock: Clock,
@@ -173,20 +173,20 @@ async function firstView(
   }
 }
 
-/** What the log's entries are decoded with. Throws WAL_MISMATCH. */
+/** Selects the encoding. Throws WAL_MISMATCH. */
 function encodingFor(directory: string, manifest: Manifest, asked: FollowEncoding): Encoding<never, unknown> {
   if (asked === 'stored') return builtIn(manifest.encoding) ?? refuseForeign(directory, manifest)
   if (asked.name === manifest.encoding || asked.name === bytes().name) return asked
-  const message = `The log in ${directory} was written with encoding '${manifest.encoding}', not '${asked.name}'. Follow it with that one, or with bytes().`
+  const message = `The log in ${directory} was written with encoding '${manifest.encoding}', not '${asked.name}'. Pass the matching encoding or bytes().`
   throw new WalError('WAL_MISMATCH', message)
 }
 
 function refuseForeign(directory: string, { encoding }: Manifest): never {
-  const message = `The log in ${directory} was written with encoding '${encoding}', which is none of ${BUILT_IN_NAMES.join(', ')}. Give followWal() that encoding, or bytes().`
+  const message = `The log in ${directory} was written with encoding '${encoding}', which is not built in (${BUILT_IN_NAMES.join(', ')}). Pass that encoding or bytes() to followWal().`
   throw new WalError('WAL_MISMATCH', message)
 }
 
 function notFound(directory: string): WalError {
-  const message = `There is no log in ${directory} yet. Open it for writing first, or wait for it with waitForLog.`
+  const message = `There is no log in ${directory}. Check the path, or set waitForLog to wait for a writer to create it.`
   return new WalError('WAL_NOT_FOUND', message)
 }

@@ -27,12 +27,17 @@ import { type Clock, systemClock } from '../util/clock.js'
 import { WalImpl } from './wal.js'
 
 /**
- * Opens the log in `directory` for writing and reading, creating both when they are missing. One process at a time may have it
- * open; readers elsewhere use `followWal`. Whatever ended the last writer, the log comes back with everything it acknowledged.
- *
- * Rejects with WAL_LOCKED (another writer), WAL_NOT_FOUND (`createIfMissing: false`), WAL_CORRUPT (damage that no crash explains),
- * WAL_MISMATCH (other format or encoding), WAL_UNSUPPORTED_VERSION, WAL_IO, WAL_NO_SPACE, WAL_INVALID_OPTION, WAL_FAILED (somebody took
- * the lock's file away meanwhile); misuse by type is a TypeError. In every case nothing was lost or left half done.
+ * Opens the log in `directory` for reading and writing. Creates it if necessary, and runs crash recovery after an
+ * unclean shutdown. Only one writer can have a log open; other processes read it with `followWal()`.
+ * @throws `WAL_LOCKED` if another writer has it open, `WAL_NOT_FOUND` with `createIfMissing: false`, `WAL_CORRUPT` if
+ * durable data is invalid, `WAL_MISMATCH` for a different format or encoding, `WAL_FAILED` if the lock is lost while
+ * opening, `WAL_UNSUPPORTED_VERSION`, `WAL_IO`, `WAL_NO_SPACE`, `WAL_INVALID_OPTION`. A failed open loses no data.
+ * @example
+ * ```ts
+ * const wal = await openWal('data/orders', { encoding: json() })
+ * await wal.append({ id: 7 })
+ * await wal.close()
+ * ```
  */
 export function openWal<In, Out>(
   directory: string,
@@ -49,7 +54,7 @@ export function openWal(
   return openWith(directory, options, systemClock)
 }
 
-/** As `openWal`, with clock and sizes given: for tests and the crash exploration. */
+/** openWal() with an injectable clock and sizes. */
 export async function openWith(
   directory: string,
   given: WalOptions & { encoding?: Encoding<never, unknown> },
@@ -85,7 +90,7 @@ export async function openWith(
       limits: { maxEntryBytes: options.maxEntryBytes, maxBatchBytes: options.maxBatchBytes },
       io: options.io,
       preallocation: { ...tuning.preallocation, segmentMaxBytes: options.segmentMaxBytes },
-      // By the pool in any case: nothing that commits wait for.
+      // Commits never wait for the reserve, so it does not use the writer thread.
       reserve: new Reserve({ fs, directory: path, bytes: options.reserveBytes, logger: options.logger }),
       lock: taken.held,
       createFormat: (name, logId) => {
@@ -102,7 +107,7 @@ export async function openWith(
   }
 }
 
-/** Offsets in a segment's table are 30 bits, in units of 8 bytes for binary segments and of one byte for text. */
+/** Offset tables have 30-bit slots, in units of 8 bytes for binary segments but single bytes for NDJSON. */
 const NDJSON_SEGMENT_MAX_BYTES = 512 << 20
 const NDJSON_BATCH_MAX_BYTES = 256 << 20
 
@@ -110,11 +115,11 @@ function assertFits(name: FormatName, { segmentMaxBytes, maxBatchBytes }: Resolv
   const fits = segmentMaxBytes <= NDJSON_SEGMENT_MAX_BYTES && maxBatchBytes <= NDJSON_BATCH_MAX_BYTES
   if (name === 'binary' || fits) return
   const limits = `segmentMaxBytes at most ${NDJSON_SEGMENT_MAX_BYTES}, maxBatchBytes at most ${NDJSON_BATCH_MAX_BYTES}`
-  const message = `With format 'ndjson' the limits of openWal() are: ${limits}; got ${segmentMaxBytes} and ${maxBatchBytes}`
+  const message = `Format 'ndjson' requires ${limits}; got ${segmentMaxBytes} and ${maxBatchBytes}`
   throw invalidOption(message)
 }
 
-/** The sizes that a test may want for one log alone. */
+/** Sizes that a test can override per log. */
 export type Tuning = Pick<Sizes, 'commitMaxBytes' | 'preallocation'>
 
 interface Composition {
@@ -135,7 +140,7 @@ function compose({ fs, clock, options, tuning, opened, release, consumers }: Com
     recoveryReport: report,
     transaction: { ...options.transaction, maxBatchBytes: options.maxBatchBytes },
     createLog: events => {
-      // Checkpoints are stored before another process can have the log.
+      // Store checkpoints before another process can take the lock.
       const releaseAll = (): Promise<void> => end(store, all).finally(release)
       const log = new FileLog({
         fs: reading,
@@ -171,29 +176,29 @@ function compose({ fs, clock, options, tuning, opened, release, consumers }: Com
 
 function tellOfRecovery(directory: string, report: RecoveryReport, logger: Logger): void {
   if (report.clean) return
-  logger.info({ directory, ...report }, 'the log was not closed in order and was recovered')
+  logger.info({ directory, ...report }, 'recovered from unclean shutdown')
   const { discardedBytes, discardedFromIndex, tornSegmentPath } = report
   if (discardedBytes > 0)
     logger.warn(
       { directory, discardedBytes, discardedFromIndex, tornSegmentPath },
-      'an unfinished write was left out at the end of the log',
+      'discarded a torn write at the end of the log',
     )
 }
 
 function tellOfOpening(wal: WalImpl<unknown, never>, { encoding, logger }: ResolvedOptions<never, unknown>): void {
   const { directory, firstIndex, lastIndex } = wal
   const { segments, usedBytes: bytes, io } = wal.stats()
-  logger.info({ directory, firstIndex, lastIndex, segments, bytes, io, encoding: encoding.name }, 'the log is open')
+  logger.info({ directory, firstIndex, lastIndex, segments, bytes, io, encoding: encoding.name }, 'log opened')
 }
 
-/** Where the log's files are not ours any more the checkpoints stay as they are; whoever waited for one was told. */
+/** After ownership is lost, checkpoints cannot be written. Their callers already received that error. */
 async function end({ own }: SegmentStore, consumers: Consumers<unknown>): Promise<void> {
   await consumers.end().catch(error => {
     if (own.lost === undefined) throw error
   })
 }
 
-/** The one given, or the machine's, which gives new files the mode that was asked for. */
+/** Wraps the file system so that new files get `fileMode`. */
 export function fileSystemFor(
   fs: FileSystem = nodeFileSystem,
   { fileMode, logger }: Pick<ResolvedOptions<never, unknown>, 'fileMode' | 'logger'>,
@@ -201,11 +206,11 @@ export function fileSystemFor(
   if (fileMode === undefined) return fs
   return withFileMode(fs, fileMode, (path, mode) => {
     const modes = { wanted: fileMode.toString(8), found: mode.toString(8) }
-    logger.warn({ path, ...modes }, 'the file system does not keep the mode that fileMode asks for')
+    logger.warn({ path, ...modes }, 'file system ignores fileMode')
   })
 }
 
-/** A lock of the user's own says when it is lost. */
+/** Fails the log when a custom lock reports that it was lost. */
 function watchLost({ own }: SegmentStore, lost: AbortSignal | undefined): void {
   if (lost === undefined) return
   const lose = () => void own.lose({ what: `The lock was lost (${String(lost.reason)})`, cause: lost.reason })
@@ -214,8 +219,8 @@ function watchLost({ own }: SegmentStore, lost: AbortSignal | undefined): void {
 }
 
 /**
- * Where the log really is: a symbolic link on the way to it may lead elsewhere later, while the writer goes on where it has begun.
- * Creates what is missing.
+ * Creates the directory if needed and resolves symbolic links, so that retargeting a link cannot redirect an open
+ * writer.
  */
 function realPathOf(fs: FileSystem, path: string, create: boolean): Promise<string> {
   return withIoErrors('opening', path, async () => {
@@ -224,17 +229,16 @@ function realPathOf(fs: FileSystem, path: string, create: boolean): Promise<stri
   })
 }
 
-/** Creates what is missing of the path. New directories are made durable one by one: their names lie in their parents. */
+/** Like `mkdir -p`, with an fsync of each parent to make the new directory entries durable. */
 async function prepareDirectory(fs: FileSystem, path: string, create: boolean): Promise<void> {
   const found = await fs.stat(path)
-  // A symbolic link to a directory is a fine place for a log; what it leads to is found out when its names are listed.
+  // 'other' may be a symbolic link to a directory. Listing it later validates the target.
   if (found?.kind === 'directory' || found?.kind === 'other') return
-  if (found !== undefined)
-    throw new WalError('WAL_IO', `${path} is not a directory. A log is a directory: give another path.`)
+  if (found !== undefined) throw new WalError('WAL_IO', `${path} is not a directory. Pass the path of a log directory.`)
   if (!create) throw new WalError('WAL_NOT_FOUND', `There is no log in ${path}, and createIfMissing is false.`)
   const parent = dirname(path)
   if (parent !== path) await prepareDirectory(fs, parent, create)
-  // Another opening may have created it meanwhile, a parent of both logs for instance; its name is made durable all the same.
+  // A concurrent openWal() may have created it without having synced the parent yet.
   await fs.createDirectory(path).catch(error => {
     if (error.code !== 'EEXIST') throw error
   })
@@ -243,17 +247,15 @@ async function prepareDirectory(fs: FileSystem, path: string, create: boolean): 
 
 function assertHasThread(fs: FileSystem): void {
   if (fs.writerThread !== undefined) return
-  throw invalidOption(
-    "Option 'writerThread' of openWal() must be false with the fileSystem given, a thread can write to the machine's file system only; got true",
-  )
+  throw invalidOption("Option 'writerThread' of openWal() must be false with a custom fileSystem, got true")
 }
 
-/** What the log is written by: a thread where that is asked for. Readers go on by themselves. */
+/** Returns the file system for writes, backed by the writer thread if enabled. Reads do not use it. */
 async function joinThread(
   fs: FileSystem,
   { writerThread, sync }: ResolvedOptions<never, unknown>,
 ): Promise<{ fs: FileSystem; leave: () => Promise<void> }> {
-  // With 'always' each sync is waited for; with the others appends go on while it runs.
+  // Unless sync is 'always', appends continue during an fsync, which therefore needs its own thread.
   const thread = writerThread ? await fs.writerThread?.({ syncsAside: sync.kind !== 'always' }) : undefined
   return thread ?? { fs, leave: async () => {} }
 }

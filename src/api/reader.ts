@@ -1,5 +1,6 @@
 import { EventEmitter } from 'node:events'
 import type { Readable } from 'node:stream'
+import { type InspectOptions, inspect } from 'node:util'
 import type { Consumers } from '../consumers/consumers.js'
 import type { ReadableLog } from '../core/backend.js'
 import { assertSupports } from '../core/capabilities.js'
@@ -35,18 +36,18 @@ const signalRules = { signal: rules.signal }
 const waitRules = { signal: rules.signal, ref: rules.boolean }
 const verifyRules = { signal: rules.signal, onProgress: rules.function }
 
-/** Reads everything up to `committedIndex` as of the call. Rejects with WAL_CLOSED when the log closes meanwhile. */
+/** Verifies entries up to `committedIndex` as of the call. Rejects with WAL_CLOSED if the log closes first. */
 export type VerifyLog = (options: VerifyOptions) => Promise<VerifyReport>
 
-/** What `getRange` reads entry by entry. */
+/** getRange() uses point reads up to this many entries. */
 const FEW_ENTRIES = 32
 
-/** What a reader is made of. */
+/** The components that a reader delegates to. */
 export interface ReaderLog<Out, Log extends ReadableLog<Out> = ReadableLog<Out>> {
   log: Log
   verify: VerifyLog
   consumers: Consumers<Out>
-  /** What its files are read with, where it has files. */
+  /** Undefined for backends without files. */
   fileSystem?: unknown
 }
 
@@ -55,7 +56,7 @@ export interface ReaderConfig<Out> {
   createLog: (events: EventEmitter<WalEvents>) => ReaderLog<Out>
 }
 
-/** What `followWal` gives, and the reading half of what `openWal` gives. Holds no state of the log itself. */
+/** Implements `WalReader` for every backend: validates arguments and delegates. */
 export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   readonly recoveryReport: RecoveryReport
   readonly #log: ReadableLog<Out>
@@ -103,7 +104,7 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   waitForDurable(index: number, options?: WaitOptions): Promise<void> {
     return this.held('waitForDurable()', options, () => {
       assertSupports(this.#log, 'waitForDurable')
-      // What nobody has appended yet cannot be synced: it is waited for first.
+      // An entry cannot be synced before it has been appended.
       const isAhead = index > this.#log.lastIndex
       return isAhead ? this.#log.committed(index).then(() => this.#log.durable(index)) : this.#log.durable(index)
     })
@@ -136,7 +137,7 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
     })
   }
 
-  /** So few that to read each alone costs less than what a cursor reads and checks around them. */
+  /** For a short range, point reads cost less than a cursor's read window. */
   #isFew(from: number, to: number): boolean {
     if (!Number.isSafeInteger(from) || !Number.isSafeInteger(to)) return false
     return from >= this.firstIndex && from <= this.committedIndex && to - from < FEW_ENTRIES
@@ -184,7 +185,7 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
     return this.#consumers.delete(name)
   }
 
-  // ---- the log as a whole
+  // ---- administration
 
   segments(): SegmentInfo[] {
     assertSupports(this.#log, 'segments')
@@ -206,11 +207,18 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
     return this.#log.close()
   }
 
+  /** Shows the state of the log in console.log() instead of EventEmitter internals. */
+  [inspect.custom](_depth: number, options: InspectOptions): string {
+    const { directory, status, firstIndex, lastIndex, committedIndex, durableIndex } = this
+    const state = { directory, status, firstIndex, lastIndex, committedIndex, durableIndex }
+    return `${'append' in this ? 'Wal' : 'WalReader'} ${inspect(state, options)}`
+  }
+
   [Symbol.asyncDispose](): Promise<void> {
     return this.close()
   }
 
-  /** Runs a wait that the caller's signal may end. */
+  /** Validates the options and runs an abortable operation. */
   protected waiting<R>(
     call: string,
     options: { signal?: AbortSignal } | undefined,
@@ -219,7 +227,7 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
     return this.#checked({ call, options, known: signalRules }, wait)
   }
 
-  /** As `waiting`, for what may take for ever: it keeps the process alive. */
+  /** Runs an abortable wait of unbounded length, keeping the process alive. */
   protected held(call: string, options: WaitOptions | undefined, wait: () => Promise<void>): Promise<void> {
     return whileAwaited(this.#checked({ call, options, known: waitRules }, wait), options?.ref ?? true)
   }

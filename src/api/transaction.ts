@@ -8,18 +8,18 @@ import { abortable } from '../util/abort.js'
 import { type Clock, systemClock } from '../util/clock.js'
 
 export interface TransactionLimits {
-  /** Time from `begin()` until a transaction that is still pending expires. `Infinity`: never. */
+  /** Milliseconds from begin() until a pending transaction expires. May be Infinity. */
   timeoutMs: number
   maxEntries: number
-  /** The log's limit for a batch, so that a transaction that cannot be committed is refused while it grows. */
+  /** Checked on each append so that an oversized transaction fails before commit(). */
   maxBatchBytes: number
 }
 
 type Outcome = Exclude<WalTransaction<unknown>['state'], 'pending'>
 
 /**
- * The transactions of one log. Each collects entries in memory and hands them over as one batch at `commit()`; the log knows
- * nothing of it before. When the log leaves service, those still pending are rolled back.
+ * Tracks the pending transactions of a log and rolls them back when it closes or fails. The backend sees a transaction
+ * only at commit(), as one batch.
  */
 export class Transactions<In> {
   readonly #log: Log<unknown, In>
@@ -36,7 +36,7 @@ export class Transactions<In> {
     })
   }
 
-  /** How many are pending. */
+  /** Number of pending transactions. */
   get open(): number {
     return this.#pending.size
   }
@@ -70,7 +70,7 @@ class Transaction<In> implements WalTransaction<In> {
   /** Empty once the transaction has ended. */
   #entries: EntryInput<Uint8Array>[] = []
   #bytes = 0
-  /** Why the log ended it, if the log did. */
+  /** Set if a log failure ended the transaction. */
   #failure: WalError | undefined
 
   constructor(
@@ -87,9 +87,9 @@ class Transaction<In> implements WalTransaction<In> {
     this.#cancelTimer = clock.setTimer(() => this.end('expired'), limits.timeoutMs)
   }
 
-  /** `'committed'` from the moment the log has accepted the batch; how that ends is what `commit()` tells. */
+  /** `'committed'` once the log accepts the batch. The promise from commit() reports whether it was stored. */
   get state(): WalTransaction<In>['state'] {
-    // A busy event loop may be late with the timer.
+    // The timer can fire late on a busy event loop.
     if (this.#state === 'pending' && this.#clock.monotonic() >= this.#deadline) this.end('expired')
     return this.#state
   }
@@ -116,7 +116,7 @@ class Transaction<In> implements WalTransaction<In> {
     this.#entries.push(entry)
   }
 
-  /** Refused with nothing accepted, it stays pending and may be committed again; so also when `signal` has aborted already. */
+  /** If the log does not accept the batch, the transaction stays pending and commit() can be retried. */
   async commit(options: BatchOptions = {}): Promise<IndexRange> {
     checkOptions('commit()', options, { expectedLastIndex: rules.index, signal: rules.signal })
     const { expectedLastIndex, signal } = options
@@ -133,7 +133,7 @@ class Transaction<In> implements WalTransaction<In> {
     return this.#log.acknowledged?.(index) ?? this.#log.committed(index)
   }
 
-  /** Nothing of it was ever in the log. Harmless on one that has expired or was rolled back; WAL_TRANSACTION_CLOSED on a committed one. */
+  /** Does nothing after expiry or rollback. Throws WAL_TRANSACTION_CLOSED after commit(). */
   rollback(): void {
     if (this.#state === 'committed') throw this.#closed('was committed and cannot be rolled back')
     this.end('rolled-back')
@@ -143,7 +143,6 @@ class Transaction<In> implements WalTransaction<In> {
     this.end('rolled-back')
   }
 
-  /** Ends it if it is pending. For `Transactions`. */
   end(outcome: Outcome, failure?: WalError): void {
     if (this.#state !== 'pending') return
     this.#state = outcome
@@ -157,16 +156,16 @@ class Transaction<In> implements WalTransaction<In> {
     if (this.state === 'pending') return
     if (this.#failure) throw this.#failure
     if (this.#state !== 'expired') throw this.#closed(`has ended: it is ${this.#state}`)
-    const message = `Transaction ${this.id} was not committed within ${this.#limits.timeoutMs} ms (option 'timeoutMs'); nothing of it is in the log.`
+    const message = `Transaction ${this.id} was not committed within ${this.#limits.timeoutMs} ms (option 'timeoutMs'). Its entries were discarded.`
     throw new WalError('WAL_TRANSACTION_EXPIRED', message)
   }
 
   #closed(what: string): WalError {
-    return new WalError('WAL_TRANSACTION_CLOSED', `Transaction ${this.id} ${what}; begin another one.`)
+    return new WalError('WAL_TRANSACTION_CLOSED', `Transaction ${this.id} ${what}. Start a new transaction.`)
   }
 
   #tooLarge(has: string): WalError {
-    return new WalError('WAL_BATCH_TOO_LARGE', `Transaction ${this.id} takes no further entry: it has ${has}.`)
+    return new WalError('WAL_BATCH_TOO_LARGE', `Transaction ${this.id} is full: it has ${has}.`)
   }
 }
 
@@ -179,6 +178,6 @@ function stampOf({ term, timestamp }: EntryOptions = {}): { term?: number; times
 }
 
 function outcomeUnknown({ firstIndex, lastIndex }: IndexRange, cause: unknown): WalError {
-  const message = `Aborted while entries ${firstIndex} to ${lastIndex} were being committed; they stay accepted, so look whether they are there.`
+  const message = `Aborted while entries ${firstIndex} to ${lastIndex} were being committed. They are still queued; call waitForCommit(${lastIndex}) for the outcome.`
   return new WalError('WAL_OUTCOME_UNKNOWN', message, { cause, index: lastIndex, firstIndex, lastIndex })
 }

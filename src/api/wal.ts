@@ -33,12 +33,12 @@ const backupRules = { signal: rules.signal, onProgress: rules.function }
 
 export interface WalConfig<Out, In> {
   recoveryReport: RecoveryReport
-  /** Defaults of transactions. */
+  /** Default transaction limits. */
   transaction: TransactionLimits
   createLog: (events: EventEmitter<WalEvents>) => ReaderLog<Out, LogBackend<Out, In>>
 }
 
-/** What `openWal` gives: the user's side of a log. Holds no state of the log itself. */
+/** Implements `Wal` for every backend: validates arguments and delegates. */
 export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   readonly #log: LogBackend<Out, In>
 
@@ -70,10 +70,10 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   }
 
   submit(data: In, options?: EntryOptions & { expectedLastIndex?: number }): number {
-    // Asked here: most are submitted without options, and what a submit costs is counted in nanoseconds.
+    // Hot path: avoid the call when there are no options.
     if (options !== undefined) checkOptions('submit()', options, submitRules)
     if (this.writableNeedDrain) {
-      const message = `More than highWaterMark bytes are accepted and not committed in ${this.directory}. Await drained(), then go on.`
+      const message = `Uncommitted data in ${this.directory} exceeds highWaterMark. The entry was not appended. Await drained() and retry.`
       throw new WalError('WAL_BACKPRESSURE', message)
     }
     return this.#log.accept(data, options)
@@ -121,7 +121,7 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
     return transform(this.#log, options)
   }
 
-  // ---- the log as a whole
+  // ---- administration
 
   async rotate(): Promise<SegmentInfo | undefined> {
     assertSupports(this.#log, 'rotate')
@@ -158,7 +158,7 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
     return { ...super.stats(), openTransactions: this.#transactions.open }
   }
 
-  /** Runs what accepts entries at the call. Aborted later, nobody can say whether they will be stored: they stay accepted. */
+  /** Validates the options and appends. A later abort cannot withdraw the entries, so it is WAL_OUTCOME_UNKNOWN. */
   #accepting<R>(call: string, options: BatchOptions, known: OptionRules, accept: () => Promise<R>): Promise<R> {
     try {
       checkOptions(call, options, known)
@@ -167,7 +167,7 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
       const result = accept()
       const index = this.lastIndex
       return abortable(result, signal, cause => {
-        const message = `The wait for entry ${index} was aborted. It stays accepted; waitForCommit(${index}) tells how it ends.`
+        const message = `The wait for entry ${index} was aborted. The entry is still queued; call waitForCommit(${index}) for the outcome.`
         return new WalError('WAL_OUTCOME_UNKNOWN', message, { cause, index })
       })
     } catch (error) {
@@ -176,7 +176,7 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   }
 }
 
-/** Not any iterable: a string would be taken apart, and whoever forgot the brackets would not hear of it. */
+/** Other iterables are rejected because a string would silently be split into characters. */
 function asArray<T>(call: string, given: readonly T[]): readonly T[] {
   checkArgument(call, 'entries', given, rules.array)
   return given

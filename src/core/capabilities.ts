@@ -1,7 +1,6 @@
 import type { LogSupport } from './backend.js'
 import { WalError } from './errors.js'
 
-/** A log that can do all that a log can. */
 export const SUPPORTS_ALL: LogSupport = Object.freeze({
   getSync: true,
   appendSync: true,
@@ -16,7 +15,7 @@ export const SUPPORTS_ALL: LogSupport = Object.freeze({
   waitForDurable: true,
 })
 
-/** Throws WAL_UNSUPPORTED, naming the call, where this kind of log cannot do what was asked. */
+/** Throws WAL_UNSUPPORTED if the backend does not implement the call. */
 export function assertSupports(log: { name: string; supports: LogSupport }, call: keyof LogSupport): void {
   if (!log.supports[call]) throw unsupported(log, call)
 }
@@ -24,7 +23,7 @@ export function assertSupports(log: { name: string; supports: LogSupport }, call
 export function unsupported(
   { name }: { name: string },
   call: keyof LogSupport,
-  reason = 'Nothing was done.',
+  reason = 'The log is unchanged.',
 ): WalError {
-  return new WalError('WAL_UNSUPPORTED', `The log in ${name} is of a kind that has no ${call}(). ${reason}`)
+  return new WalError('WAL_UNSUPPORTED', `The backend of ${name} does not support ${call}(). ${reason}`)
 }

@@ -2,10 +2,10 @@ import type { WalError } from './errors.js'
 
 type Listener = (error: WalError | undefined) => void
 
-/** Who wants to know when a log leaves service, and with what error. Whoever comes later is told in a microtask. */
+/** Notifies listeners once when a log closes or fails. A listener added afterward is called in a microtask. */
 export class EndListeners {
   readonly #listeners = new Set<Listener>()
-  /** Why the log has failed; undefined where it was closed. */
+  /** Returns undefined after a normal close. */
   readonly #failure: () => WalError | undefined
   #isOver = false
 
@@ -24,7 +24,7 @@ export class EndListeners {
     return () => this.#listeners.delete(listener)
   }
 
-  /** The log has left service. Of a second call nobody hears. */
+  /** Idempotent. */
   tell(): void {
     this.#isOver = true
     const listeners = [...this.#listeners]

@@ -1,4 +1,4 @@
-/** The closed list of error codes; docs/reference/errors.md says for each what happened and what to do. */
+/** All error codes. docs/reference/errors.md gives the cause and remedy of each. */
 export type WalErrorCode =
   | 'WAL_CLOSED'
   | 'WAL_LOCKED'
@@ -27,7 +27,7 @@ export type WalErrorCode =
   | 'WAL_FENCED'
   | 'WAL_INTERNAL'
 
-/** What is wrong with the files of a log; `Finding` says of each what it is. */
+/** The kind of corruption. See `Finding` for definitions. */
 export type CorruptionKind =
   | 'torn'
   | 'corrupt'
@@ -39,7 +39,7 @@ export type CorruptionKind =
   | 'index'
   | 'checkpoint'
 
-/** Where an error happened; every field is optional and only set when it is known. */
+/** Optional details of a `WalError`. */
 export interface WalErrorDetails {
   cause?: unknown
   index?: number
@@ -52,39 +52,39 @@ export interface WalErrorDetails {
   fenced?: boolean
 }
 
-/** On every WalError, of whichever copy of this module. */
+/** Identifies a WalError across copies of this module. */
 const BRAND: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.WalError')
 
-/** Where the section of a code stands: the page is in the package. */
-const PAGE = 'walrus-wal/docs/ERRORS.md#'
+/** The error reference ships in the package. */
+const PAGE = 'walrus-wal/docs/reference/errors.md#'
 
-/** The message with the section that says more at its end, and nowhere else: one error's message often stands in another's. */
+/** Appends the documentation link, removing links from any nested messages. */
 function withSection(message: string, code: WalErrorCode): string {
   return `${asSentence(withoutSections(message))} See ${PAGE}${code.toLowerCase()}`
 }
 
 function withoutSections(message: string): string {
-  return message.replaceAll(/ See walrus-wal\/docs\/ERRORS\.md#wal_\w+/g, '')
+  return message.replaceAll(/ See walrus-wal\/docs\/reference\/errors\.md#wal_\w+/g, '')
 }
 
 export function asSentence(message: string): string {
   return /[.?!]$/.test(message) ? message : `${message}.`
 }
 
-/** Also one of another realm: under jest the errors of Node.js itself are no instances of the `Error` that this code sees. */
+/** Also recognizes errors from another realm. Under Jest, Node's own errors fail `instanceof Error`. */
 export function isError(value: unknown): value is Error {
   return value instanceof Error || Object.prototype.toString.call(value) === '[object Error]'
 }
 
-/** What an error says, as a part of another one's sentence. */
+/** Formats an error's message for embedding in another message. */
 export function reasonOf(error: unknown): string {
   return withoutSections(isError(error) ? error.message : String(error)).replace(/\.$/, '')
 }
 
-/** The one error class of the library. Switch on `code`; the message names the file, what was found, what to do and the section of docs/reference/errors.md. */
+/** The error class for all log failures. Branch on `code`; message text may change between releases. */
 export class WalError extends Error {
   /**
-   * A process may hold two copies of this class, one imported and one required, or of two versions: an error of one is an error of all.
+   * Makes `instanceof` work when a process has loaded several copies of the package.
    * @internal
    */
   static override [Symbol.hasInstance](value: unknown): boolean {
@@ -95,21 +95,21 @@ export class WalError extends Error {
   }
 
   readonly code: WalErrorCode
-  /** Index of the entry concerned. */
+  /** Index of the affected entry. */
   declare readonly index?: number
-  /** First index of the range concerned. */
+  /** First index of the affected range. */
   declare readonly firstIndex?: number
-  /** Last index of the range concerned. */
+  /** Last index of the affected range. */
   declare readonly lastIndex?: number
-  /** With `WAL_TRUNCATED`: whether the lost entries lay before or after what is kept. */
+  /** With `WAL_TRUNCATED`: whether the deleted entries were before or after the retained range. */
   declare readonly lost?: 'before' | 'after'
-  /** Path of the segment file concerned. */
+  /** Path of the affected segment file. */
   declare readonly segment?: string
   /** Byte offset in that file. */
   declare readonly offset?: number
-  /** With `WAL_CORRUPT`: what kind of damage it is. */
+  /** With `WAL_CORRUPT`: the kind of corruption. */
   declare readonly kind?: CorruptionKind
-  /** With `WAL_FAILED`, of a log on a cluster: another writer has taken it over. */
+  /** With `WAL_FAILED` on JetStream: true if another writer took over the log. */
   declare readonly fenced?: boolean
 
   constructor(code: WalErrorCode, message: string, details: WalErrorDetails = {}) {
@@ -124,13 +124,13 @@ export class WalError extends Error {
   }
 }
 
-/** For what no input can bring about: the code has caught itself about to break a rule of its own, and stops instead of going on. */
+/** Creates the error for a failed internal assertion. No input should be able to cause one. */
 export function invariantViolation(rule: string, details: WalErrorDetails = {}): WalError {
-  const message = `${rule} This is a bug in walrus-wal, not in your data: nothing was handed out or written. Please report it.`
+  const message = `${rule} This is a bug in walrus-wal. No data was returned or written. Please report it.`
   return new WalError('WAL_INTERNAL', message, details)
 }
 
-/** The one sentence for a log that is closed; `unfinished` says what its closing left undone, where somebody was at it. */
+/** Creates `WAL_CLOSED`. `unfinished` describes the operation that close() interrupted, if any. */
 export function logClosed(name: string, unfinished?: string): WalError {
   const sentence = `The log in ${name} is closed.`
   return new WalError('WAL_CLOSED', unfinished === undefined ? sentence : `${sentence} ${unfinished}`)

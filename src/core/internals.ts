@@ -1,44 +1,42 @@
 import type { ConsumerPosition, LogHistory, ReadableLog } from './backend.js'
 
-/** What copies, ships and replicates needs of a log beside what users hold: the files it lies in, and the hold on retention. */
+/** Non-public access to a log, for copying, shipping and snapshots. */
 export interface WalInternals {
   readonly log: ReadableLog<unknown>
-  /** How far its consumers have come. */
   readonly consumers: {
     readonly history: Pick<LogHistory, 'epochs'>
     places(): Promise<ConsumerPosition[]>
-    /** The position behind an entry, in the log's history, as users store it. */
+    /** Returns the position string for resuming after the entry. */
     positionAt(index: number): string
-    /** Whether what was read up to a position is still part of the log. */
+    /** Whether the position is still part of the log's history. */
     agrees(position: string): boolean
   }
-  /** The FileSystem that the log was opened with; undefined: it lies in no files. */
+  /** The FileSystem that the log was opened with. Undefined for JetStream. */
   readonly fileSystem: unknown
 }
 
-/** The same in every copy of this module: one may have been imported and the other required. */
-const BEHIND: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.log-behind')
+/** A registered symbol, because a process may load both the ESM and the CommonJS build. */
+const BEHIND: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.internals')
 
-/** Notes which log the user's object stands for. */
 export function setInternals(user: object, behind: WalInternals): void {
   Object.defineProperty(user, BEHIND, { value: behind })
 }
 
-/** The log behind what `openWal` or `followWal` gave; undefined for everything else. */
+/** Returns undefined if the object is not a log or follower. */
 export function internalsOf(user: object): WalInternals | undefined {
   return (user as { [BEHIND]?: WalInternals })[BEHIND]
 }
 
-/** Who copies a log to an archive, for those who tell metrics of it. */
+/** The view of a shipper that metrics and health checks use. */
 export interface ShipperInternals {
-  /** Where the archive is. */
+  /** Location of the archive. */
   readonly archive: string
   stats(): { status: string; shippedIndex: number; lagEntries: number; lagMs: number; heldBytes: number }
 }
 
 const SHIPPERS: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.shippers')
 
-/** The shippers of what `openWal` or `followWal` gave, until they are closed; one that has failed stays, to be seen. */
+/** Returns the shippers attached to a log. A failed shipper stays listed until it is closed. */
 export function shippersOf(user: object): Set<ShipperInternals> {
   const known = (user as { [SHIPPERS]?: Set<ShipperInternals> })[SHIPPERS]
   if (known !== undefined) return known

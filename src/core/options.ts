@@ -12,10 +12,8 @@ import {
   show,
 } from './validate.js'
 
-/** How often a commit is followed by a sync. */
 export type SyncPolicy = { kind: 'always' } | { kind: 'interval'; intervalMs: number } | { kind: 'never' }
 
-/** What goes by itself, and what is waited for before it does. */
 export interface ResolvedRetention {
   readonly limits: RetentionLimits
   readonly holdForConsumers: boolean | readonly string[]
@@ -23,37 +21,33 @@ export interface ResolvedRetention {
   readonly archive: NonNullable<WalOptions['retention']>['archive']
 }
 
-/** Infinity where nothing was asked for. */
+/** Unset limits are Infinity. */
 export interface RetentionLimits {
-  /** Segments of the log, the active one included. */
+  /** Includes the active segment. */
   readonly maxSegments: number
-  /** Used bytes of all segments, the active one included. */
+  /** Includes the active segment. */
   readonly maxBytes: number
-  /** Counted from a segment's sealing. */
+  /** Measured from the time a segment was sealed. */
   readonly maxAgeMs: number
 }
 
-/** Every option with its value; frozen. docs/reference/semantics.md says what each means. */
+/** `WalOptions` with defaults applied. */
 export interface ResolvedOptions<In, Out> {
   readonly encoding: Encoding<In, Out>
-  /** Undefined: whatever is stored, binary at creation. */
+  /** Undefined selects the stored format, or binary for a new log. */
   readonly format: WalOptions['format']
   readonly formatVersion: NonNullable<WalOptions['formatVersion']>
   readonly sync: SyncPolicy
   readonly segmentMaxBytes: number
   readonly rotation: NonNullable<WalOptions['rotation']>
-  /** Undefined: everything is kept. */
+  /** Undefined disables retention. */
   readonly retention: ResolvedRetention | undefined
   readonly highWaterMark: number
-  /** 0: a paused log never tries by itself. */
   readonly resumeRetryMs: number
-  /** 0: no space is held back. */
   readonly reserveBytes: number
-  /** 'auto' is narrowed to 'buffered' where direct I/O cannot be meant. */
+  /** 'auto' becomes 'buffered' if the other options rule out direct I/O. */
   readonly io: NonNullable<WalOptions['io']>
-  /** Memory for what makes reads quick: offset tables of sealed segments, and the last commits for those who follow. */
   readonly readCacheBytes: number
-  /** Whether a thread of its own writes, and not libuv's pool. */
   readonly writerThread: boolean
   readonly maxEntryBytes: number
   readonly maxBatchBytes: number
@@ -63,18 +57,17 @@ export interface ResolvedOptions<In, Out> {
   readonly transaction: { readonly timeoutMs: number; readonly maxEntries: number }
   readonly lock: WalOptions['lock']
   readonly lockTimeoutMs: number
-  /** Undefined: 0600, and nobody is told where that is not kept. */
+  /** Undefined means 0600, without a warning if the file system ignores modes. */
   readonly fileMode: number | undefined
   readonly signal: AbortSignal | undefined
-  /** Infinity: never. */
   readonly slowSyncMs: number
   readonly logger: Logger
 }
 
 const MIB = 1 << 20
-/** Room for the offset tables of eight million entries, and the last four megabytes. */
+/** Offset tables for eight million entries, plus 4 MiB of recent commits. */
 export const DEFAULT_READ_CACHE_BYTES = 36 * MIB
-/** Lengths are 32 bits on disk and commits are laid out in one run of memory: this bounds both. */
+/** Lengths are 32 bits on disk, and a commit must fit in one buffer. */
 const LARGEST_BATCH = 1 << 30
 const LARGEST_SEGMENT = 8 * 1024 * MIB
 const ENCODING_NAME_MAX_BYTES = 64
@@ -113,12 +106,11 @@ const triggerRule: OptionRule = {
 }
 
 const holdRule: OptionRule = {
-  must: 'be true, false or an array of names of consumers',
+  must: 'be true, false or an array of consumer names',
   isType: value =>
     typeof value === 'boolean' || (Array.isArray(value) && value.every(name => typeof name === 'string')),
 }
 
-/** The mode of new files. */
 export const fileModeRule: OptionRule = {
   must: 'be a mode from 0o600 to 0o777 that lets the owner read and write',
   isType: value => typeof value === 'number',
@@ -135,7 +127,7 @@ const retentionRules = {
   archive: rules.function,
 }
 
-/** What every reader of a log takes. */
+/** Options common to writers and followers. */
 const sharedRules = {
   encoding: encodingRule,
   readCacheBytes: integerOf(0),
@@ -169,7 +161,7 @@ export const walRules = {
   slowSyncMs: rules.timeout,
 }
 
-/** Checks what the user gave and fills in the defaults. Throws WAL_INVALID_OPTION, or a TypeError for a wrong type. */
+/** Validates options and applies defaults. Throws WAL_INVALID_OPTION, or TypeError for a wrong type. */
 export function resolveOptions<In, Out>(
   given: WalOptions & { encoding?: Encoding<In, Out> },
   defaultEncoding: Encoding<In, Out>,
@@ -205,7 +197,7 @@ export function resolveOptions<In, Out>(
   })
 }
 
-/** A batch of several entries may be held to less than the default of one entry; two numbers that contradict each other are a slip. */
+/** maxBatchBytes may be below the default maxEntryBytes, but not below an explicit one. */
 function resolveLargest(given: WalOptions): { maxEntryBytes: number; maxBatchBytes: number } {
   const { maxEntryBytes = MAX_ENTRY_BYTES } = given
   const { maxBatchBytes = Math.max(MAX_BATCH_BYTES, maxEntryBytes) } = given
@@ -215,8 +207,7 @@ function resolveLargest(given: WalOptions): { maxEntryBytes: number; maxBatchByt
   )
 }
 
-/** Every option of `followWal` with its value. */
-/** 'stored': that of this package whose name the log was written under. */
+/** 'stored' selects the built-in encoding named in the manifest. */
 export type FollowEncoding = Encoding<never, unknown> | 'stored'
 
 export interface ResolvedFollowOptions {
@@ -237,7 +228,7 @@ export const followRules = {
 }
 const POLL_INTERVAL_MS = 25
 
-/** As `resolveOptions`, for what `followWal` takes. */
+/** Validates the options of followWal() and applies defaults. */
 export function resolveFollowOptions(
   given: FollowOptions & { encoding?: FollowEncoding },
   defaultEncoding: Encoding<never, unknown>,
@@ -267,7 +258,7 @@ function resolveSync(value: WalOptions['sync'] = 'always'): SyncPolicy {
   return typeof value === 'string' ? { kind: value } : { kind: 'interval', intervalMs: value.intervalMs }
 }
 
-/** Direct writes are durable one by one: of use only where every commit is to be, and in the format that fills blocks. */
+/** Each direct write is durable and block-aligned, so direct I/O suits only sync 'always' with the binary format. */
 function resolveIo({ io = 'auto', sync, format }: WalOptions): NonNullable<WalOptions['io']> {
   const fits = (sync === undefined || sync === 'always') && format !== 'ndjson'
   if (io !== 'direct' || fits) return fits ? io : 'buffered'
@@ -283,7 +274,7 @@ function resolveRetention(value: WalOptions['retention']): ResolvedRetention | u
   return { limits: { maxSegments, maxBytes, maxAgeMs }, holdForConsumers, maxHeldBytes, archive }
 }
 
-/** The logger that was given; undefined for none. */
+/** Returns the user's logger, or undefined so that callers can skip building log records. */
 export function loggerOf({ logger }: { logger: Logger }): Logger | undefined {
   return logger === SILENT ? undefined : logger
 }
@@ -294,7 +285,7 @@ function resolveLogger(value: Logger | undefined): Logger {
   return value === undefined ? SILENT : shielded(value)
 }
 
-/** What a logger throws is an uncaught exception of the program, in a later turn: never the log's business. */
+/** Rethrows logger exceptions asynchronously so that they cannot interrupt a commit. */
 function shielded(logger: Logger): Logger {
   const shield = (level: keyof Logger) => (fields: object, message?: string) => {
     try {

@@ -1,18 +1,18 @@
-/** What a log tells of itself: segments, reports, counters. Part of the public contract, which types.ts is. */
+/** Public types for reports and statistics, re-exported by types.ts. */
 import type { CorruptionKind, WalError } from './errors.js'
 
-/** A run of consecutive entries. */
+/** A range of consecutive entries. */
 export interface IndexRange {
   /** Index of the first entry. */
   firstIndex: number
-  /** Index of the last entry, inclusive; `firstIndex - 1` where there is none. */
+  /** Index of the last entry, inclusive. `firstIndex - 1` if the range is empty. */
   lastIndex: number
   /** Number of entries. */
   count: number
 }
-/** One file of the log. */
+/** A segment file. */
 export interface SegmentInfo {
-  /** Rises from segment to segment and is never given twice. */
+  /** Increases with each segment and is never reused. */
   id: number
   /** Path of the file. */
   path: string
@@ -22,173 +22,171 @@ export interface SegmentInfo {
   entries: number
   /** Bytes in use; the file may be larger. */
   bytes: number
-  /** Whether it will never change again. */
+  /** Whether the segment is immutable. */
   sealed: boolean
   /** Lowest timestamp of its entries, in milliseconds since the Unix epoch. */
   firstTimestamp?: number
   /** Highest timestamp of its entries, in milliseconds since the Unix epoch. */
   lastTimestamp?: number
 }
-/** What opening the log found and did. */
+/** The result of crash recovery. */
 export interface RecoveryReport {
-  /** The log had been closed in order, or is new. */
+  /** True if the log is new or was shut down cleanly. */
   clean: boolean
-  /** Bytes left out as torn; they stay in `tornSegmentPath`. */
+  /** Bytes discarded as a torn write. They remain in `tornSegmentPath`. */
   discardedBytes: number
-  /** Index from which on entries were left out. Absent when there were none. */
+  /** The first discarded index, if any. */
   discardedFromIndex?: number
-  /** The file that still holds what was left out. */
+  /** The file that contains the discarded bytes. */
   tornSegmentPath?: string
-  /** Entries that were found intact, were not proven durable, and were copied into a new segment. */
+  /** Intact entries that were not known to be durable and were therefore rewritten to a new segment. */
   copiedEntries: number
-  /** Paths of files that were removed: unfinished ones and segments that are no longer part of the log. */
+  /** Paths of the temporary files and orphan segments that were deleted. */
   removedFiles: string[]
   durationMs: number
 }
-/** How far a long call has come. */
+/** Progress of a long-running operation. */
 export interface Progress {
   done: number
   total: number
   unit: 'bytes' | 'entries'
 }
-/** Options of `verify` and `verifyWal`. */
+/** Options for `verify()` and `verifyWal()`. */
 export interface VerifyOptions {
-  signal?: AbortSignal
-  onProgress?: (progress: Progress) => void
+  signal?: AbortSignal | undefined
+  onProgress?: ((progress: Progress) => void) | undefined
 }
-/** One thing that is wrong with a log. */
+/** A problem detected by verification. */
 export interface Finding {
   /**
-   * - `'torn'`: unfinished at the end, where a crash may leave it
-   * - `'corrupt'`: damaged where it had been durable
-   * - `'missing'`, `'duplicate'`, `'foreign'`: a segment that is not there, is there twice, belongs to another log
-   * - `'gap'`: entries that a repair had to leave out
-   * - `'manifest'`: damage to the file that describes the log
-   * - `'checkpoint'`: the stored position of a consumer is of no use: damaged, or that of another log
-   * - `'index'`: a segment that begins behind the one which says that it goes on from there
+   * - `'torn'`: an incomplete write at the end of the log, as a crash can leave
+   * - `'corrupt'`: invalid bytes in data that was durable
+   * - `'missing'`, `'duplicate'`, `'foreign'`: a segment is absent, present twice, or from another log
+   * - `'gap'`: entries that a repair recorded as lost
+   * - `'manifest'`: the manifest is invalid
+   * - `'checkpoint'`: a consumer checkpoint is corrupt or from another log
+   * - `'index'`: the index ranges of adjacent segments are inconsistent
    */
   kind: CorruptionKind
-  /** Path of the segment, or of the checkpoint. */
+  /** Path of the segment or checkpoint file. */
   segment?: string
-  /** Byte in that file. */
+  /** Byte offset in that file. */
   offset?: number
-  /** First index concerned. */
+  /** First affected index. */
   firstIndex?: number
-  /** Last index concerned, inclusive. */
+  /** Last affected index, inclusive. */
   lastIndex?: number
-  /** What was found, what was expected, for a person. */
+  /** Human-readable description. */
   message: string
 }
-/** What `verify` and `verifyWal` found. */
+/** The result of `verify()` and `verifyWal()`. */
 export interface VerifyReport {
-  /** There are no findings. */
+  /** True if there are no findings. */
   ok: boolean
   /**
-   * Entries of the log that were read and are intact. What the first segment still holds below `firstIndex` is checked like the rest and
-   * not counted: it is no part of the log any more.
+   * Number of intact entries. Entries below `firstIndex` that remain in the first segment are checked but not counted.
    */
   entries: number
   /** Bytes that were read. */
   bytes: number
   segments: SegmentInfo[]
   findings: Finding[]
-  /** Whether it was read through the page cache, which may show what is not on the disk. */
+  /** True if reads used the page cache, which can hide corruption on the device. */
   throughPageCache: boolean
   durationMs: number
 }
-/** What becomes of a consumer of a repaired log. */
+/** The effect of a repair on a consumer. */
 export interface RepairedConsumer {
   name: string
-  /** Index of the last entry it had processed; absent where its checkpoint cannot be read, or is that of another log. */
+  /** The original checkpoint. Absent if it is unreadable or from another log. */
   checkpointIndex?: number
   /**
-   * The same in the repaired log: no higher than its last entry. Absent where there is no position to carry over: its checkpoint goes
-   * along as it is, and the consumer rejects until `seek()`.
+   * The checkpoint in the repaired log, capped at its last index. Absent if the checkpoint is unusable; the file is
+   * then copied unchanged and the consumer fails until `seek()` is called.
    */
   repairedIndex?: number
-  /** Why it cannot just go on: its checkpoint is of no use, or it has read what had been taken back before. */
+  /** Why the consumer cannot resume: its checkpoint is unusable or refers to truncated entries. */
   error?: WalError
 }
-/** What `repairWal` did, or would do. */
+/** The result of `repairWal()`, or its plan in a dry run. */
 export interface RepairReport {
-  /** Nothing was written. */
+  /** True if nothing was written. */
   dryRun: boolean
   strategy: 'truncate-at-damage' | 'salvage'
   findings: Finding[]
   /** Entries in the repaired log. */
   keptEntries: number
-  /** Entries that could not be kept. */
+  /** Entries that could not be recovered. */
   lostRanges: IndexRange[]
-  /** The consumers whose position is stored in the log, by name, and where they go on in the repaired one. */
+  /** The consumers with a checkpoint in the log, sorted by name. */
   consumers: RepairedConsumer[]
   /** Directory of the repaired log. */
   output: string
 }
-/** What `backup` wrote. */
+/** The result of a backup. */
 export interface BackupReport {
   /** Directory of the copy. */
   directory: string
   firstIndex: number
   lastIndex: number
   bytes: number
-  /** Segments that share their file with the log, by a hard link. */
+  /** Segments hard-linked to the source. */
   linkedSegments: number
   /** Segments that were copied. */
   copiedSegments: number
   durationMs: number
 }
-/** How a measured value is spread. */
+/** Summary of a distribution. */
 export interface Histogram {
   /** Number of measurements. */
   count: number
   min: number
   mean: number
-  /** Half of the values are not above this one. */
+  /** Median. */
   p50: number
-  /** 99 of 100 values are not above this one. */
+  /** 99th percentile. */
   p99: number
   max: number
 }
-/** Counters since the open, and what is in use now. */
+/** Current usage, and counters since the log was opened. */
 export interface WalStats {
   entriesAppended: number
   bytesAppended: number
   commits: number
-  /** Syncs of a segment file. */
+  /** Number of segment fsyncs. */
   syncs: number
   /** Bytes accepted and not yet committed. */
   pendingBytes: number
   /** Entries accepted and not yet committed. */
   pendingEntries: number
-  /** Entries in a commit. */
+  /** Entries per commit. */
   commitEntries: Histogram
-  /** From the first entry of a commit being accepted to its commit, in milliseconds. */
+  /** Milliseconds from accepting the first entry of a commit to completing the commit. */
   commitLatencyMs: Histogram
-  /** Duration of a sync in milliseconds. */
+  /** Duration of an fsync in milliseconds. */
   syncLatencyMs: Histogram
-  /** Segments there are now. */
+  /** Current number of segments. */
   segments: number
-  /** Bytes in use in them. */
+  /** Bytes in use in all segments. */
   usedBytes: number
-  /** Transactions that are pending. */
+  /** Number of pending transactions. */
   openTransactions: number
-  /** Cursors that are open. */
+  /** Number of open cursors. */
   cursors: number
-  /** Consumers that are active. */
+  /** Number of active consumers. */
   consumers: number
   rotations: number
-  /** How segments are written: what the kernel does, also where it was asked for something else; 'buffered' where that is not known. */
+  /** The effective write mode, which can differ from the `io` option. `'buffered'` unless direct I/O is confirmed. */
   io: 'direct' | 'buffered'
   /**
-   * With limits by age: how often since the opening the time of day was found to have been set, by how much the last time (negative:
-   * back), and how many milliseconds in which the log seems to have been closed do not count yet because the clock may have been wrong.
+   * Present if an age limit is configured: the number of wall-clock steps detected, the size of the last one (negative:
+   * backward), and apparent downtime that does not count toward segment ages yet.
    */
   clock?: { steps: number; lastStepMs: number; uncountedMs: number }
   /**
-   * Of a follower whose writer is gone: entries that seem to be in the files and are not shown, because nothing can show that they are
-   * on the device. 0 otherwise; absent in a writer.
+   * Followers only: entries written by a crashed writer that are hidden because their durability cannot be confirmed.
    */
   unconfirmedEntries?: number
-  /** Of a log on a cluster: how often a message that one replica did not give was had from another. Absent elsewhere. */
+  /** JetStream only: messages that had to be read from another replica. */
   fallbackReads?: number
 }

@@ -1,112 +1,111 @@
 /**
- * Every size inside the log that nobody sets, in one place: how much is read, gathered, kept and handed out at a time. None of them
- * changes what a log means, so a test may make all of them small (`resize`), and then crosses with a few entries each boundary that a
- * busy log crosses with megabytes. Read where they are used, never copied into a constant.
+ * Internal buffer sizes and thresholds. None affects observable behavior, so tests shrink them with `resize()` to cross
+ * every boundary with a few entries. Read them at the point of use; do not copy them into constants.
  */
 export interface Sizes {
-  // ---- memory of the kernel (codec/kernel.ts lays it out once, by the defaults; smaller ones use a part of it)
+  // ---- WebAssembly memory (allocated once at the default sizes)
 
-  /** What commits are gathered in, unless a batch needs more. */
+  /** Buffer in which a commit is serialized, unless a batch needs more. */
   arenaBytes: number
-  /** The longest window that is checksummed by the kernel; longer ones by the loops in JavaScript. */
+  /** Largest read window checksummed in WebAssembly. Larger ones use the JavaScript loops. */
   stageBytes: number
-  /** Entries that the kernel notes in one call. */
+  /** Entry positions recorded per WebAssembly call. */
   scanSlots: number
-  /** Page-aligned memory for direct writes of what lies elsewhere; whole blocks. */
+  /** Page-aligned bounce buffer for direct I/O. A multiple of the block size. */
   bounceBytes: number
 
   // ---- writing
 
-  /** A commit is complete when the next entry would make it longer than this. */
+  /** A new commit starts when the next entry would exceed this size. */
   commitMaxBytes: number
-  /** Commits are written together up to this many bytes: large writes are faster. */
+  /** Queued commits are combined into writes of up to this size. */
   writeMaxBytes: number
   preallocation: PreallocationPolicy
   /**
-   * How many places a segment has that a table of offsets can tell, which has 30 bits for each: bytes of a commit as it is laid out, of a
-   * segment units of its format's alignment.
+   * Distinct offsets that a 30-bit offset table slot can address: bytes within a commit, or alignment units within a
+   * segment.
    */
   places: number
-  /** Larger commits gain nothing from zeros ahead: what extending the file costs is little beside writing them. */
+  /** Larger commits skip preallocation, because extending the file is cheap relative to the write. */
   smallCommitBytes: number
-  /** Memory shared with the writer thread, in pages of 64 KiB: room for two of the largest writes of a busy log. */
+  /** Memory shared with the writer thread, in 64 KiB pages. Holds two writes of `writeMaxBytes`. */
   handOverPages: number
 
   // ---- reading segments
 
-  /** How much of a segment is read and verified at a time: more than the largest commit of a busy log, or each would be read twice. */
+  /** Bytes read and verified at a time. Exceeds `commitMaxBytes` so that a full commit is not read twice. */
   windowBytes: number
   /**
-   * How much an opening scans at a time. Less than a reader's windows: its code has just been loaded, and the kernel's loops run
-   * faster from the first call after they were compiled well.
+   * Bytes scanned at a time during recovery. Smaller than `windowBytes` because V8 switches to optimized WebAssembly
+   * only between calls.
    */
   openingScanBytes: number
-  /** Windows of a search overlap by this, so that a header on their border is seen whole. No smaller than the longest header. */
+  /** Overlap between search windows. At least the longest header, so that none is missed at a boundary. */
   overlapBytes: number
-  /** After so many bytes a walk that blocks lets the event loop turn: some ten milliseconds of reading and verifying. */
+  /** A synchronous scan yields to the event loop after this many bytes. */
   turnBytes: number
 
   // ---- cursors and gets
 
-  /** Cursors that follow are many and read little: each has a window of its own while it is behind. */
+  /** Window of a lagging tail. Small because there may be many tails. */
   liveWindowBytes: number
-  /** What a cursor reads first; each further window is four times as long, up to the usual. Who wants a few entries pays for a few. */
+  /** A cursor's first window. Each later one is four times larger, so short reads stay cheap. */
   firstWindowBytes: number
-  /** As long as all windows of a log take no more than this together, its cursors read as much as they like, and ahead. */
+  /** Budget for all read windows of a log. Within it, cursors use full windows and read ahead. */
   fullWindowsBytes: number
-  /** What a cursor reads at a time above that, unless an entry or a batch needs more. */
+  /** Window size once that budget is exceeded, unless an entry or batch needs more. */
   smallWindowBytes: number
-  /** Chunks are as large as what is read at a time, unless the reader asks for less. */
+  /** Default `chunkMaxBytes`. */
   chunkBytes: number
-  /** What a chunk holds where batches leave the choice. */
+  /** Preferred chunk size where batch boundaries allow it. */
   wantedChunkBytes: number
-  /** How much of the last commits is kept, at most, for cursors that do not wait for them. */
+  /** Maximum size of the tail cache. */
   recentBytes: number
-  /** However small they are: a piece takes about a kilobyte beside its bytes. */
+  /** Maximum blocks in the tail cache. Each has about 1 kB of overhead. */
   maxRecentPieces: number
-  /** Most entries fit, and what a thinned table asks to be read; for what does not, memory is allocated and let go. */
+  /** Reusable buffer for point reads. Larger reads allocate. */
   scratchBytes: number
-  /** What is read between two entries that are asked for together, rather than reading each alone. */
+  /** Largest gap between two entries that are read with one call. */
   nearBytes: number
-  /** What is read together for several of them at most. */
+  /** Maximum size of a coalesced read. */
   togetherMaxBytes: number
-  /** Memory for gets under way that is kept for the next ones. */
+  /** Scratch buffers kept for reuse. */
   maxScratches: number
-  /** How far apart the entries are that a thinned table knows: what a read costs more is little, and the table a part of itself. */
+  /** Distance between the offsets of an in-memory sparse index. */
   thinApartBytes: number
-  /** As `thinApartBytes`, of the index that a sealed segment has beside it. */
+  /** Distance between the offsets of an index file. */
   indexApartBytes: number
-  /** Sealed segments with no more content than this have no index: it would be larger than they are. */
+  /** Sealed segments up to this size get no index file. */
   indexMinBytes: number
-  /** How many headers an opening may have to read; where more sealed segments are in no inventory, one is written. */
+  /** The header cache is rewritten when more sealed segments than this are missing from it. */
   inventoryMinSegments: number
-  /** How many files nobody reads just now stay open for the next reader: with segments of 64 MiB, those of 8 GiB. */
+  /** Idle segment files kept open for later reads. */
   maxIdleFiles: number
 
   // ---- verifying and repairing
 
-  /** Damages told one by one: more than anybody reads, and a bound on memory for a file that was damaged all over. */
+  /** Corrupt ranges reported individually. Bounds memory for a thoroughly corrupt file. */
   maxDamages: number
-  /** How many lost entries in a row are bridged, and how far behind the last known index a damaged end is searched. */
+  /** Longest run of lost entries after which salvage can still identify the next entry. */
   maxLostEntries: number
-  /** How many bytes are checksummed in vain, however little is searched, before only short entries are looked for. */
+  /** Bytes checksummed without a match before salvage considers only short entries. */
   identifyBytes: number
-  /** What is compared to see whether a writer is at work where a log ends. */
+  /** Bytes at the end of the log that are compared to detect an active writer. */
   fingerprintBytes: number
 
   // ---- streams
 
-  /** Chunks that a stream takes in one go before the event loop gets a turn. */
+  /** Chunks that a stream accepts before yielding to the event loop. */
   chunksPerTurn: number
-  /** Values emitted to a subscriber before the event loop gets its turn. */
+  /** Values emitted to a subscriber before yielding to the event loop. */
   emitsPerTurn: number
 }
 
-/** When zeros are written ahead of the content, and how many. */
+/** Controls zero-filling past the write position. */
 export interface PreallocationPolicy {
-  /** Not before small commits have brought this many bytes to the segment. */
+  /** Preallocation starts after small commits have written this many bytes to the segment. */
   afterBytes: number
-  /** As many as small commits have brought, at most this many at a time. */
+  /** Maximum bytes preallocated at a time. */
   maxBytes: number
 }
 
@@ -154,10 +153,10 @@ export const defaultSizes: Readonly<Sizes> = {
   emitsPerTurn: 256,
 }
 
-/** The sizes in force in this thread. */
+/** The current sizes for this thread. */
 export const sizes: Readonly<Sizes> = { ...defaultSizes }
 
-/** For tests: sets sizes until the returned function is called. None may be larger than its default. */
+/** Overrides sizes in tests until the returned function is called. No value may exceed its default. */
 export function resize(to: Partial<Sizes>): () => void {
   const before = { ...sizes }
   Object.assign(sizes, to)

@@ -1,4 +1,4 @@
-/** The public contract as types, nothing else. docs/reference/semantics.md says what they mean. */
+/** Public types. docs/reference/semantics.md specifies the behavior that spans several calls. */
 import type { EventEmitter } from 'node:events'
 import type { Readable, Transform, Writable } from 'node:stream'
 import type { WalError } from './errors.js'
@@ -15,606 +15,662 @@ import type {
 
 export type * from './report-types.js'
 
-// ---- entries, encodings -------------------------------------------------------------------------------------------
-/** One entry as readers get it: a plain object whose properties are its own and enumerable. */
+// ---- entries, encodings
+/** A log entry as returned to readers. It is a plain object with own, enumerable properties. */
 export interface Entry<T> {
-  /** Position in the log, a safe integer. The first entry of a log has index 1, or its `startIndex`; there are no gaps. */
+  /** Position in the log, a safe integer. Indexes are consecutive and start at `startIndex` (default 1). */
   index: number
-  /** Safe integer from 0 on that the caller gave, or that of the entry before. The log stores it and checks no order. */
+  /** Caller-defined non-negative safe integer, such as a Raft term. The log does not check its order. */
   term: number
   /** Milliseconds since the Unix epoch, possibly with a fraction. */
   timestamp: number
   /**
-   * The payload, as the encoding decoded it. From `get` and `getSync` it has memory of its own; from a cursor it may be a view
-   * of a larger buffer that never changes: copy what you keep for long, or ask for `copy: true`.
+   * The decoded payload. `get()` and `getSync()` return a copy. Cursors may return a read-only view of a larger shared
+   * buffer; use `copy: true` for entries that you keep.
    */
   data: T
-  /** CRC-32 (IEEE) over the entry and its place in this log; the same number in every copy of the log. */
+  /** CRC-32 (IEEE) of the entry, seeded with the log id and index. Backups and restores preserve it. */
   checksum: number
-  /** Of the transaction that wrote the entry: 16 hex digits. Absent outside of transactions. */
+  /** Id of the transaction that wrote the entry (16 hex digits), if any. */
   transactionId?: string
-  /** What was said of the entry beside its data, as it was given. Absent where there are none. */
+  /** The headers passed when the entry was appended. Absent if there were none. */
   headers?: Record<string, string>
 }
-/** A time: milliseconds since the Unix epoch, a Date, or a `Temporal.Instant` (what it has below the millisecond is not kept). */
+/** Milliseconds since the Unix epoch, a `Date`, or a `Temporal.Instant` (truncated to milliseconds). */
 export type Timestamp = number | Date | { readonly epochMilliseconds: number }
-/** What can be said of an entry beside its data. */
+/** Metadata to store with an entry. */
 export interface EntryOptions {
-  /** Safe integer from 0 on. Default: the term of the last entry, 0 in a new log. */
-  term?: number
-  /** Default: now. */
-  timestamp?: Timestamp
+  /** A non-negative safe integer. Default: the term of the previous entry, or 0 in a new log. */
+  term?: number | undefined
+  /** Default: the current wall-clock time. */
+  timestamp?: Timestamp | undefined
   /**
-   * What is to be known of the entry without decoding its data: where it comes from, what it belongs to. Stored as a JSON object in UTF-8,
-   * whose bytes and 4 more count with the data for `maxEntryBytes` and `maxBatchBytes`; an empty one is not stored. A plain object whose
-   * values are strings, else a TypeError; lone surrogates, and `formatVersion: 1`, are `WAL_INVALID_ENTRY`. Default: none.
+   * String metadata that readers can inspect without decoding the payload. The UTF-8 JSON encoding plus 4 bytes counts
+   * toward `maxEntryBytes` and `maxBatchBytes`. An empty object is not stored. A non-string value is a `TypeError`; a
+   * lone surrogate is `WAL_INVALID_ENTRY`.
    */
-  headers?: Record<string, string>
+  headers?: Record<string, string> | undefined
 }
-/** An entry to be written, for `appendEntries` and for streams with `input: 'entry'`. */
+/** A payload with its metadata, for `appendEntries()` and streams with `input: 'entry'`. */
 export interface EntryInput<In> extends EntryOptions {
-  /** The payload, for the encoding to encode. */
+  /** The payload, before encoding. */
   data: In
 }
-/** Turns data into bytes and back. `bytes()`, `text()` and `json()` are built in. */
+/** Converts payloads to and from bytes. `bytes()`, `text()`, `json()` and `structured()` are built in. */
 export interface Encoding<In, Out = In> {
-  /** Stored in the log, 1 to 64 bytes; opening for write with another name is `WAL_MISMATCH`. */
+  /** 1 to 64 bytes, stored in the log. Opening the log for writing with a different name fails with `WAL_MISMATCH`. */
   readonly name: string
   /**
-   * Synchronous; the log copies the result before the call that appends returns. What it throws, and a result that is no
-   * Uint8Array, refuses that call with `WAL_INVALID_ENTRY`.
+   * Encodes synchronously. The log copies the result before the append call returns. If this throws or does not return
+   * a `Uint8Array`, the append fails with `WAL_INVALID_ENTRY`.
    */
   encode(data: In): Uint8Array
   /**
-   * As `encode`, written to the beginning of `target`, which is the log's and may not be kept: no memory is allocated for each entry then.
-   * Returns how many bytes it wrote, or -1 where they do not fit (or may not): then `encode` is called. Where it is missing, and for
-   * batches, `encode` is.
+   * Optional allocation-free form of `encode()`, used for single appends. Writes to the start of `target`, which must
+   * not be retained.
+   * @returns The number of bytes written, or -1 to fall back to `encode()`.
    */
   encodeInto?(data: In, target: Buffer): number
-  /** Synchronous. What it throws fails the read with `WAL_INVALID_ENTRY` and the index of the entry. */
+  /** Decodes synchronously. If this throws, the read fails with `WAL_INVALID_ENTRY` and the entry's index. */
   decode(bytes: Buffer): Out
 }
-/** What is known of an entry beside its data. */
+/** An entry without its payload. */
 export type EntryMetadata = Omit<Entry<unknown>, 'data'>
-/** What `json()` takes as a schema: the part of Standard Schema it uses, so zod, valibot and arktype fit. */
+/** The subset of Standard Schema v1 that `json()` uses. Zod, Valibot and ArkType implement it. */
 export interface StandardSchema<T> {
   readonly '~standard': {
     readonly version: 1
     readonly vendor: string
-    /** Accepts or refuses; what it makes of the value is not used. Has to answer synchronously. */
+    /** Must validate synchronously. Any transformed output is ignored. */
     readonly validate: (value: unknown) => unknown
     readonly types?: { readonly input: T; readonly output: unknown } | undefined
   }
 }
 
-// ---- opening ------------------------------------------------------------------------------------------------------
-/** Options of `openWal`. An option that is unknown, or not built yet, is `WAL_INVALID_OPTION` and named. */
+// ---- opening
+/** Options for `openWal()`. An unknown option fails with `WAL_INVALID_OPTION`. */
 export interface WalOptions {
   /**
-   * When an append counts as done. Default `'always'`.
-   * - `'always'`: once it is on stable storage. Appends that meet share one write and one sync.
-   * - `{ intervalMs }`: once the operating system has it. A sync starts within that many milliseconds; a power cut in between
-   *   may take the newest entries.
-   * - `'never'`: once the operating system has it. Only sealing a segment, truncation, `sync()` and `close()` cause a sync.
+   * The fsync policy, which determines when an append is acknowledged.
+   * - `'always'`: after the entry is on stable storage. Concurrent appends share one write and fsync (group commit).
+   * - `{ intervalMs }`: after the write to the page cache. An fsync starts within the interval; power loss before it
+   *   completes can lose the newest entries.
+   * - `'never'`: after the write to the page cache. Only rotation, truncation and explicit calls such as `sync()` and
+   *   `close()` fsync.
+   * @defaultValue `'always'`
    */
-  sync?: 'always' | { intervalMs: number } | 'never'
+  sync?: 'always' | { intervalMs: number } | 'never' | undefined
   /**
-   * Layout on disk. `'ndjson'` is a line of JSON for each entry, for `jq` and `tail -f`. Default: that of the log, `'binary'`
-   * for a new one. Another one than the stored is `WAL_MISMATCH`.
+   * On-disk format. `'ndjson'` stores one JSON line per entry, readable with `jq`. A value that differs from the format
+   * of an existing log fails with `WAL_MISMATCH`.
+   * @defaultValue The stored format, or `'binary'` for a new log.
    */
-  format?: 'binary' | 'ndjson'
-  /** Used bytes from which on a segment is sealed and the next one begun; a soft limit. Default 64 MiB. */
-  segmentMaxBytes?: number
+  format?: 'binary' | 'ndjson' | undefined
+  /** Size in bytes at which the active segment is rotated. A soft limit. Default: 64 MiB. */
+  segmentMaxBytes?: number | undefined
   /**
-   * Further reasons to begin a new segment, none by default: a number of entries, an age in milliseconds, or whatever
-   * `trigger` emits (an RxJS Observable fits, as does an AsyncIterable).
+   * Additional rotation conditions: an entry count, an age in milliseconds, or each value emitted by `trigger` (an RxJS
+   * Observable or an AsyncIterable). Default: none.
    */
-  rotation?: { maxEntries?: number; maxAgeMs?: number; trigger?: Trigger | AsyncIterable<unknown> }
-  /** Which sealed segments are removed, oldest first. Default: none. Checked on its own clock and at rotation. */
-  retention?: {
-    /** Segments to keep. */
-    maxSegments?: number
-    /** Used bytes to keep. */
-    maxBytes?: number
-    /** Milliseconds since a segment was sealed, as lived time: docs/guides/retention.md. */
-    maxAgeMs?: number
-    /**
-     * Whether removal waits for named consumers, as soon as their position is stored and whether or not they are open, until
-     * `deleteConsumer`; or the names of those that it waits for. Default true.
-     */
-    holdForConsumers?: boolean | readonly string[]
-    /**
-     * Bytes held back for consumers, at most, and never more than the disk has left; beyond that they are overtaken, after a warning
-     * and the events `'held'`. Default 8 GiB.
-     */
-    maxHeldBytes?: number
-    /** Awaited before the file of a segment goes. */
-    archive?: (segment: SegmentInfo) => Promise<void>
-  }
+  rotation?:
+    | {
+        maxEntries?: number | undefined
+        maxAgeMs?: number | undefined
+        trigger?: Trigger | AsyncIterable<unknown> | undefined
+      }
+    | undefined
+  /** Deletes sealed segments, oldest first. Runs periodically and after rotation. Default: keep everything. */
+  retention?:
+    | {
+        /** Maximum number of segments, including the active one. */
+        maxSegments?: number | undefined
+        /** Maximum total size of the segments, in bytes. */
+        maxBytes?: number | undefined
+        /** Maximum time since a segment was sealed, in milliseconds. Wall-clock steps are not counted. */
+        maxAgeMs?: number | undefined
+        /**
+         * Keeps segments that a consumer has not processed, from its first checkpoint until `deleteConsumer()`, even while
+         * it is not running. An array limits this to the named consumers. Default: true.
+         */
+        holdForConsumers?: boolean | readonly string[] | undefined
+        /**
+         * Maximum bytes kept for lagging consumers, further limited by free disk space. Above it, the log emits `'held'`,
+         * logs a warning and deletes unprocessed entries. Default: 8 GiB.
+         */
+        maxHeldBytes?: number | undefined
+        /** Called and awaited before a segment file is deleted. */
+        archive?: ((segment: SegmentInfo) => Promise<void>) | undefined
+      }
+    | undefined
   /**
-   * Bytes accepted and not yet committed from which on `submit` throws `WAL_BACKPRESSURE` and streams wait. A threshold: one
-   * entry or batch may overshoot. Default 8 MiB.
+   * Uncommitted bytes above which `submit()` throws `WAL_BACKPRESSURE` and streams wait. One entry or batch may exceed
+   * it. Default: 8 MiB.
    */
-  highWaterMark?: number
+  highWaterMark?: number | undefined
   /**
-   * How long after a pause (WAL_NO_SPACE) the log tries by itself to go on, in milliseconds; each further wait is twice as long, up to
-   * 60,000 (or this, if it is more). Default 1,000; 0: only `resume()`, retention and `truncateBefore` try.
+   * Delay in milliseconds before a log paused by a full disk retries. The delay doubles up to 60,000, or stays at this
+   * value if it is larger. With 0, only `resume()`, retention and `truncateBefore()` trigger a retry. Default: 1000.
    */
-  resumeRetryMs?: number
+  resumeRetryMs?: number | undefined
   /**
-   * Space held back for the day when the disk is full, in bytes: a file that is given up when recovery, a truncation, retention or
-   * closing finds no space, and filled again later. Entries never get it. Default 262,144; 0: none.
+   * Bytes of disk space reserved so that recovery, truncation, retention and `close()` can finish on a full disk.
+   * Appends never use it. Set to 0 to disable. Default: 256 KiB.
    */
-  reserveBytes?: number
-  /** Largest encoded entry in bytes, with its headers; a larger one is `WAL_ENTRY_TOO_LARGE`. Default 16 MiB. */
-  maxEntryBytes?: number
-  /** Largest batch in bytes; a larger one is `WAL_BATCH_TOO_LARGE`. Default 64 MiB. */
-  maxBatchBytes?: number
+  reserveBytes?: number | undefined
+  /** Maximum encoded entry size in bytes, including headers (`WAL_ENTRY_TOO_LARGE`). Default: 16 MiB. */
+  maxEntryBytes?: number | undefined
+  /** Maximum batch size in bytes (`WAL_BATCH_TOO_LARGE`). Default: 64 MiB. */
+  maxBatchBytes?: number | undefined
   /**
-   * Memory for what makes reads quick, in bytes: the offset tables of sealed segments (4 bytes an entry; without one the segment is
-   * read through for the next `get`) and the last commits, from which tails are served. Default 36 MiB.
+   * Memory budget in bytes for segment offset tables (4 bytes per entry) and for the recent commits that serve tailing
+   * readers. Default: 36 MiB.
    */
-  readCacheBytes?: number
+  readCacheBytes?: number | undefined
   /**
-   * True: commits are written by one worker thread for all logs of the process, so that a busy libuv pool cannot stall them; and
-   * with a `sync` other than 'always' another one syncs. Costs some 25 ms at the first opening and some 10 MB. `WAL_IO` where no
-   * thread can be started, `WAL_INVALID_OPTION` with another `fileSystem`; if it dies the log fails with `WAL_FAILED`. Default false.
+   * Writes commits on a dedicated worker thread, shared by all logs in the process, so that a busy libuv thread pool
+   * cannot delay them. Unless `sync` is `'always'`, a second worker runs fsync. Cannot be combined with `fileSystem`.
+   * Opening fails with `WAL_IO` if the worker cannot start, and the log fails with `WAL_FAILED` if it exits. Default:
+   * false.
    */
-  writerThread?: boolean
+  writerThread?: boolean | undefined
   /**
-   * Whether writes bypass the page cache. `'auto'`, the default, does so with `sync: 'always'` and the binary format where the
-   * file system can.
+   * Whether writes bypass the page cache. `'auto'` uses direct I/O if `sync` is `'always'`, the format is binary and
+   * the file system supports it. Default: `'auto'`.
    */
-  io?: 'auto' | 'direct' | 'buffered'
+  io?: 'auto' | 'direct' | 'buffered' | undefined
   /**
-   * What an open after a crash does about damage beyond what is proven to have been durable. `'tolerate-torn-tail'`, the
-   * default, leaves it out, keeps the old file and reports it; `'strict'` refuses to open with `WAL_CORRUPT`. Damage to what
-   * was proven durable is `WAL_CORRUPT` either way.
+   * How crash recovery treats invalid bytes after the last position known to be durable. `'tolerate-torn-tail'`
+   * discards them, keeps the original file and reports it in `recoveryReport`. `'strict'` fails with `WAL_CORRUPT`.
+   * Corruption of durable data always fails. Default: `'tolerate-torn-tail'`.
    */
-  recovery?: 'tolerate-torn-tail' | 'strict'
-  /** Index of the first entry of a log that is being created. Default 1. */
-  startIndex?: number
+  recovery?: 'tolerate-torn-tail' | 'strict' | undefined
+  /** Index of the first entry when the log is created. Default: 1. */
+  startIndex?: number | undefined
   /**
    * Version of the layout on disk for what is written from now on. Default: 2. With 1 a log can be read by followers that know no
    * other, and knows neither `headers` (WAL_INVALID_ENTRY) nor, after a close in order, epochs that tell a restored copy from the log it
    * was made of. A log that holds segments of version 2 refuses 1 with WAL_MISMATCH; one of version 1 goes on in a new segment of version
    * 2 with its first write.
    */
-  formatVersion?: 1 | 2
-  /** False: `WAL_NOT_FOUND` where there is no log. Default true. */
-  createIfMissing?: boolean
-  /** Limits of a transaction, unless it is given its own. Default 30,000 ms and 1,000 entries. */
-  transaction?: { timeoutMs?: number; maxEntries?: number }
+  formatVersion?: 1 | 2 | undefined
+  /** If false, opening fails with `WAL_NOT_FOUND` when the log does not exist. Default: true. */
+  createIfMissing?: boolean | undefined
+  /** Default limits for `transaction()`: 30,000 ms and 1,000 entries. */
+  transaction?: { timeoutMs?: number | undefined; maxEntries?: number | undefined } | undefined
   /**
-   * How long `openWal` waits for a writer that has the log to leave it, in milliseconds; `Infinity`: until it has. Default 0: it
-   * rejects with WAL_LOCKED at once. Of a `lock` of your own only what rejects with the code WAL_LOCKED is tried again.
+   * Milliseconds to wait for another writer to release the lock before failing with `WAL_LOCKED`. May be `Infinity`. A
+   * custom `lock` is retried only if it rejects with the code `WAL_LOCKED`. Default: 0.
    */
-  lockTimeoutMs?: number
-  /** Ends the waiting for the lock: `openWal` rejects with its reason. It has no say once the log is open. */
-  signal?: AbortSignal
+  lockTimeoutMs?: number | undefined
+  /** Aborts the wait for the lock. It has no effect once the log is open. */
+  signal?: AbortSignal | undefined
   /**
-   * Mode of every file that this writer makes, whatever the umask: segments, manifest, mark, lock, checkpoints, backups; directories
-   * may be searched by those who may read the files. Files that are there keep theirs. Default 0o600; with 0o640 the group may follow
-   * the log. Where the file system keeps no modes the logger is told once.
+   * Permission bits for new files, regardless of the umask. Directories get search permission wherever files get read
+   * permission. Existing files are unchanged. Use 0o640 to let the group run followers. A warning is logged if the file
+   * system ignores modes. Default: 0o600.
    */
-  fileMode?: number
-  /** Keeps a second writer out, in place of the kernel's lock. `acquire` rejects when another holds it. */
-  lock?: { acquire(path: string): Promise<{ release(): Promise<void>; lost?: AbortSignal }> }
-  /**
-   * Milliseconds from which on a sync is slow: the logger is warned of each that is. Above 0; `Infinity`: never. Default 1,000.
-   */
-  slowSyncMs?: number
-  /** Is told what happens, from openings to slow syncs, as docs/operations/logging.md lists it; a pino logger fits. Default: silence. */
-  logger?: Logger
-  /** The FileSystem of walrus-wal/testing. Default: that of the machine. */
+  fileMode?: number | undefined
+  /** Replaces the operating system's file lock. `acquire()` must reject if another writer holds the lock. */
+  lock?: { acquire(path: string): Promise<{ release(): Promise<void>; lost?: AbortSignal | undefined }> } | undefined
+  /** Logs a warning for each fsync slower than this many milliseconds. `Infinity` disables it. Default: 1000. */
+  slowSyncMs?: number | undefined
+  /** A pino-compatible logger. docs/operations/logging.md lists the messages. Default: none. */
+  logger?: Logger | undefined
+  /** A `FileSystem` from `walrus-wal/testing`. Default: the real file system. */
   fileSystem?: unknown
 }
-/** Anything that can be subscribed to, such as an RxJS Observable. */
+/** A subscribable source of events, such as an RxJS Observable. */
 export interface Trigger {
   subscribe(observer: { next(value: unknown): void; error(error: unknown): void; complete(): void }): {
     unsubscribe(): void
   }
 }
-/** What the log needs of a logger: one method for each level, the object before the text. What a logger throws breaks nothing. */
+/** A pino-compatible logger. An exception from it is rethrown asynchronously and does not affect the log. */
 export interface Logger {
   debug(obj: object, msg?: string): void
   info(obj: object, msg?: string): void
   warn(obj: object, msg?: string): void
   error(obj: object, msg?: string): void
 }
-/** Options of `followWal`. */
+/** Options for `followWal()`. */
 export interface FollowOptions {
-  /** Milliseconds between looks at the writer's mark where the file system does not tell of changes. */
-  pollIntervalMs?: number
-  /** Memory for what was read last, in bytes. */
-  readCacheBytes?: number
+  /** Milliseconds between polls of the watermark file if the file system delivers no change events. Default: 25. */
+  pollIntervalMs?: number | undefined
+  /** Memory budget for read caches, in bytes. Default: 36 MiB. */
+  readCacheBytes?: number | undefined
   /**
-   * Waits, for as long as it takes, until there is a log in the directory, or even the directory; looks every `pollIntervalMs` and keeps
-   * the process alive meanwhile. Default false: `followWal` rejects with WAL_NOT_FOUND.
+   * Polls until the log exists instead of failing with `WAL_NOT_FOUND`. The wait keeps the process alive. Default:
+   * false.
    */
-  waitForLog?: boolean
-  /** Ends the waiting: `followWal` rejects with its reason. It has no say once the log is followed. */
-  signal?: AbortSignal
-  /** Default: silence. */
-  logger?: Logger
-  /** The FileSystem of walrus-wal/testing. Default: that of the machine. */
+  waitForLog?: boolean | undefined
+  /** Aborts `waitForLog`. It has no effect once the follower is open. */
+  signal?: AbortSignal | undefined
+  /** A pino-compatible logger. Default: none. */
+  logger?: Logger | undefined
+  /** A `FileSystem` from `walrus-wal/testing`. Default: the real file system. */
   fileSystem?: unknown
 }
 
-// ---- reading ------------------------------------------------------------------------------------------------------
+// ---- reading
 /**
- * Where reading begins. `'end'` is the entry after `committedIndex` and, like a time, is fixed at the call. A time means the
- * lowest index whose timestamp is not before it, also where timestamps do not rise; later than all entries, it means
- * `'end'`. `'start'` stays valid until the first entry is read, whatever retention removes. A number below `firstIndex` is
- * `WAL_TRUNCATED`, one below 1 or above `lastIndex + 1` is `WAL_INDEX_OUT_OF_RANGE`; a follower waits for the latter instead.
+ * The first entry to read.
+ * - `'start'`: the oldest entry at the time of the first read.
+ * - `'end'`: `committedIndex + 1` at the time of the call.
+ * - An index. Below `firstIndex` it fails with `WAL_TRUNCATED`. Below 1 or above `lastIndex + 1` it fails with
+ *   `WAL_INDEX_OUT_OF_RANGE`, except that a follower waits for a future index.
+ * - `{ timestamp }`: the lowest index whose timestamp is at or after it, even if timestamps are out of order.
+ *   Equivalent to `'end'` if there is no such entry.
  */
 export type From = 'start' | 'end' | number | { timestamp: Timestamp }
-/** Options of a cursor. */
+/** Options common to all cursors. */
 export interface ReadOptions<T = unknown> {
-  /** Default `'start'`. */
-  from?: From
-  /** Index of the last entry to read, inclusive. Clamped to what there is. */
-  to?: number
-  /** Ends the cursor: a pending read rejects with the signal's reason, a stream is destroyed with an AbortError. */
-  signal?: AbortSignal
-  /** Bytes at which a chunk ends. A chunk ends inside of a batch only where the batch is larger than that. */
-  chunkMaxBytes?: number
-  /** Entries that a chunk holds at most. Default: as many as fit into its bytes. */
-  chunkMaxEntries?: number
+  /** The first entry to read. Default: `'start'`. */
+  from?: From | undefined
+  /** Index of the last entry to read, inclusive. A replay clamps it to `committedIndex`. */
+  to?: number | undefined
+  /** Aborts the cursor. A pending read rejects with the signal's reason; a stream is destroyed with `AbortError`. */
+  signal?: AbortSignal | undefined
+  /** Maximum chunk size in bytes. A batch is split across chunks only if it exceeds this. Default: 1 MiB. */
+  chunkMaxBytes?: number | undefined
+  /** Maximum entries per chunk. Default: unlimited. */
+  chunkMaxEntries?: number | undefined
   /**
-   * True: the data of each entry has memory of its own, exactly as long as the data, that can be transferred to another thread. Default
-   * false: a view of the chunk's, which other entries and readers share; it is to be read only, and never transferred.
+   * Gives each payload its own buffer, which can be modified or transferred to a worker. Otherwise payloads are
+   * read-only views of memory shared with other entries and readers. Default: false.
    */
-  copy?: boolean
-  /** Entries it refuses are left out. What it throws fails the cursor. */
-  filter?: (entry: Entry<T>) => boolean
+  copy?: boolean | undefined
+  /** Return false to skip the entry. An exception fails the cursor. */
+  filter?: ((entry: Entry<T>) => boolean) | undefined
   /**
-   * Entries it refuses are left out, and their data are not decoded: it sees all of an entry but these. Asked before `filter`. What it throws
+   * Filters on metadata before the payload is decoded and before `filter`. Return false to skip the entry. An exception
    * fails the cursor.
    */
-  filterMetadata?: (head: EntryMetadata) => boolean
+  filterMetadata?: ((metadata: EntryMetadata) => boolean) | undefined
   /**
-   * True: entries that `repairWal` had to declare lost are left out. Default false: reaching them fails the cursor with WAL_CORRUPT,
-   * kind 'gap', and their range.
+   * Skips ranges that `repairWal()` recorded as lost. Otherwise, reaching one fails with `WAL_CORRUPT` and `kind:
+   * 'gap'`. Default: false.
    */
-  skipGaps?: boolean
+  skipGaps?: boolean | undefined
 }
-/** Options of `replay`. */
+/** Options for `replay()`. */
 export interface ReplayOptions<T = unknown> extends ReadOptions<T> {
   /**
-   * True: the entries come from `to`, by default the last one committed at the call, down to `from`, in chunks that run the same way;
-   * `firstIndex` of a chunk is the lower index all the same. `filter` is asked in that order, `filterMetadata` in any. With `from: 'start'` it
-   * ends at what is the first entry by then. Default false.
+   * Reads from `to` (default: `committedIndex` at the call) down to `from`. Chunks are in descending order too, but
+   * their `firstIndex` is still the lowest index. `filter` is called in reading order, `filterMetadata` in unspecified
+   * order. Default: false.
    */
-  reverse?: boolean
+  reverse?: boolean | undefined
 }
-/** Options of waits. */
+/** Options for calls that can wait indefinitely. */
 export interface WaitOptions {
-  signal?: AbortSignal
-  /** False: the wait does not keep the process alive. Default true. */
-  ref?: boolean
+  signal?: AbortSignal | undefined
+  /** Whether the wait keeps the process alive. Default: true. */
+  ref?: boolean | undefined
 }
-/** Options of a cursor that goes on with what is committed later. */
+/** Options for `tail()`. */
 export interface TailOptions<T = unknown> extends ReadOptions<T> {
-  /** The cursor has read the last committed entry, that one being `index`; it says nothing of what the caller has handled. */
-  onCaughtUp?: (index: number) => void
-  /** The cursor has been overtaken and reads from disk again; `index` is the next it will hand out. */
-  onFellBehind?: (index: number) => void
-  /** False: waiting for entries to come does not keep the process alive. Default true. */
-  ref?: boolean
+  /** Called when the cursor has read up to `committedIndex`. The caller may not have processed those entries yet. */
+  onCaughtUp?: ((index: number) => void) | undefined
+  /** Called with the next index when the cursor lags and falls back to reading from disk. */
+  onFellBehind?: ((index: number) => void) | undefined
+  /** Whether waiting for new entries keeps the process alive. Default: true. */
+  ref?: boolean | undefined
 }
-/** Stands in a tail with `markers` behind the entry `index`, which was the last one committed when the tail had read it. */
+/** Yielded by `tail({ markers: true })` after the entry at which the cursor caught up. */
 export interface CaughtUpMarker {
   readonly marker: 'caughtUp'
-  /** Of the last entry that was committed; `firstIndex - 1` where there was none. */
+  /** `committedIndex` at that time. */
   readonly index: number
 }
 /**
- * A run of entries as a cursor reads them. `firstIndex` and `lastIndex` bound the range it covers, which is wider than its
- * entries where a filter left some out.
+ * A group of entries from one read. `firstIndex` and `lastIndex` give the range scanned, including any entries that a
+ * filter skipped.
  */
 export type Chunk<T> = readonly Entry<T>[] & { readonly firstIndex: number; readonly lastIndex: number }
-/** Options of `readable`. */
+/** Options for `readable()`. */
 export interface ReadableOptions<T = unknown> extends TailOptions<T> {
-  /** False: ends at what is committed at the call. Default true. */
-  live?: boolean
+  /** If false, the stream ends at `committedIndex` as of the call. Default: true. */
+  live?: boolean | undefined
   /**
-   * What comes out. `'entries'`, the default: objects, for streams that take objects. `'ndjson'`: bytes, a line of JSON for each entry,
-   * `{ index, term, timestamp, transactionId?, checksum, data }`; with `base64` in place of `data` where the data are bytes.
+   * `'entries'` emits entry objects. `'ndjson'` emits bytes, one JSON line per entry, with `base64` instead of `data`
+   * for binary payloads. Default: `'entries'`.
    */
-  as?: 'entries' | 'ndjson'
-  /** What is buffered ahead of who reads the stream: entries, default none; with `'ndjson'` bytes, default 65,536. */
-  highWaterMark?: number
+  as?: 'entries' | 'ndjson' | undefined
+  /** Read-ahead buffer size: in entries (default 0), or in bytes with `'ndjson'` (default 65,536). */
+  highWaterMark?: number | undefined
 }
-/** Options of `writable` and `transform`. */
+/** Options for `writable()` and `transform()`. */
 export interface StreamInputOptions {
-  /** `'data'` (default): a chunk is an entry's data. `'entry'`: a chunk is `{ data, term?, timestamp?, headers? }`. */
-  input?: 'data' | 'entry'
-  /** Aborting destroys the stream with an `AbortError`. What it had accepted stays. */
-  signal?: AbortSignal
-  /** Chunks that are buffered, beyond what the log takes in, until `write` answers false. Default 16. */
-  highWaterMark?: number
+  /** `'data'` (default): each chunk is a payload. `'entry'`: each chunk is an `EntryInput`. */
+  input?: 'data' | 'entry' | undefined
+  /** Destroys the stream with `AbortError`. Entries already accepted remain in the log. */
+  signal?: AbortSignal | undefined
+  /** Chunks buffered during backpressure before `write()` returns false. Default: 16. */
+  highWaterMark?: number | undefined
 }
-/** Can be iterated once: an `AsyncIterableIterator` in words that compilers before TypeScript 5.6 know too. */
+/** A single-use async iterator. Equivalent to `AsyncIterableIterator`, but compatible with TypeScript before 5.6. */
 export interface WalIterator<T> extends AsyncIterator<T, void, undefined> {
   [Symbol.asyncIterator](): WalIterator<T>
 }
 /**
- * Hands out every entry once and in order. Single use: iterate entries, or take chunks(), or close.
+ * Yields each entry once, in order. A cursor is single-use: iterate either the entries or `chunks()`.
  *
- * Reading rejects with `WAL_TRUNCATED` when the next entry was removed (`lost: 'before'`), or one already handed out was cut
- * off (`lost: 'after'`); with `WAL_CORRUPT`, `WAL_FAILED`, `WAL_IO`, or `WAL_INVALID_ENTRY` where data cannot be decoded.
- * When the log is closed a tail ends and a replay rejects with `WAL_CLOSED`, so a replay that ends has read everything.
+ * A read rejects with `WAL_TRUNCATED` if the next entry was deleted (`lost: 'before'`) or an entry already delivered
+ * was truncated (`lost: 'after'`), and with `WAL_INVALID_ENTRY` if a payload cannot be decoded. It can also reject with
+ * `WAL_CORRUPT`, `WAL_FAILED` or `WAL_IO`. Closing the log ends a tail but rejects a replay with `WAL_CLOSED`, so a
+ * replay that ends normally is complete.
  */
 export interface Cursor<T> extends WalIterator<Entry<T>>, AsyncDisposable {
-  /** Index of the next entry it will hand out. */
+  /** Index of the next entry to be delivered. */
   readonly nextIndex: number
-  /** Whether the last read reached the end of what is committed. */
+  /** Whether the last read reached `committedIndex`. */
   readonly caughtUp: boolean
   /**
-   * The same entries in runs: the fastest way to read. A tail's entries of `bytes()` are frozen in them, because all tails are handed
-   * the same ones; the array is the caller's own.
+   * Yields arrays of entries, which is faster than iterating them individually. With `bytes()`, tails share frozen
+   * entry objects; the array itself belongs to the caller.
    */
   chunks(): WalIterator<Chunk<T>>
 }
 /**
- * A tail with `markers`: among the entries, each time it has caught up (and again after it was overtaken), comes a CaughtUpMarker:
- * `'marker' in item` tells it from an entry. In `chunks()` it is a chunk of its own, of one item, that covers no index.
+ * A tail that also yields a `CaughtUpMarker` each time it catches up. Test for one with `'marker' in item`. In
+ * `chunks()`, a marker is a separate one-item chunk with an empty index range.
  */
 export interface MarkedCursor<T> extends WalIterator<Entry<T> | CaughtUpMarker>, AsyncDisposable {
-  /** Index of the next entry it will hand out. */
+  /** Index of the next entry to be delivered. */
   readonly nextIndex: number
-  /** Whether the last read reached the end of what is committed. */
+  /** Whether the last read reached `committedIndex`. */
   readonly caughtUp: boolean
-  /** The same in runs. */
+  /** Yields arrays of entries or markers. */
   chunks(): WalIterator<
     readonly (Entry<T> | CaughtUpMarker)[] & { readonly firstIndex: number; readonly lastIndex: number }
   >
 }
-/** A Readable in object mode, whose chunks are entries. */
+/** An object-mode `Readable` of entries. */
 export interface EntryStream<T> extends Readable {
   read(size?: number): Entry<T> | null
   [Symbol.asyncIterator](): NodeJS.AsyncIterator<Entry<T>, undefined, unknown>
 }
 /**
- * A log to read from, that of `followWal` or the writer's own. It emits `WalEvents` and never `'error'`. In an empty log
- * `firstIndex` is `lastIndex + 1`; `durableIndex <= committedIndex <= lastIndex` always holds.
+ * The read API, shared by writers and followers. Emits `WalEvents`, and never `'error'`.
+ *
+ * `durableIndex <= committedIndex <= lastIndex` always holds. In an empty log, `firstIndex` is `lastIndex + 1`.
  */
 export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposable {
   /** Path of the log's directory. */
   readonly directory: string
-  /** Index of the oldest entry there is. */
+  /** Index of the oldest retained entry. */
   readonly firstIndex: number
-  /** Last index given out; what lies above `committedIndex` is promised nothing yet. */
+  /** The last index assigned. Entries above `committedIndex` have no durability guarantee yet. */
   readonly lastIndex: number
-  /** Last index whose commit did what the `sync` option asks. It survives `kill -9`, and no reader sees beyond it. */
+  /** The last index acknowledged under the `sync` policy and visible to readers. It survives a process crash. */
   readonly committedIndex: number
-  /** Last index known to be on stable storage. It survives a power cut. With `sync: 'always'` the same as `committedIndex`. */
+  /** The last index on stable storage. It survives power loss. Equals `committedIndex` with `sync: 'always'`. */
   readonly durableIndex: number
   /**
-   * - `'paused'`: a write found no space. What was accepted is held, reading goes on, appends reject with `WAL_NO_SPACE`
-   *   until `resume()`.
-   * - `'failed'`: a write or a sync failed. Nothing more is accepted (`WAL_FAILED`), durable entries can be read; close and
-   *   open again.
+   * Lifecycle state.
+   * - `'paused'`: the disk is full. Accepted entries wait in memory, reads continue, and new appends reject with
+   *   `WAL_NO_SPACE` until a retry or `resume()` succeeds.
+   * - `'failed'`: a write or fsync failed. Appends reject with `WAL_FAILED`; durable entries remain readable. Close and
+   *   reopen the log to recover.
    */
   readonly status: 'open' | 'paused' | 'failed' | 'closing' | 'closed'
-  /** What the open found and did. */
+  /** The result of crash recovery when the log was opened. */
   readonly recoveryReport: RecoveryReport
   /**
-   * Reads one entry. Rejects with `WAL_TRUNCATED` below `firstIndex`, with `WAL_INDEX_OUT_OF_RANGE` above `committedIndex`;
-   * with `WAL_CORRUPT`, `WAL_IO`, `WAL_INVALID_ENTRY`, `WAL_CLOSED`.
+   * Reads one entry.
+   * @throws `WAL_TRUNCATED` below `firstIndex`, `WAL_INDEX_OUT_OF_RANGE` above `committedIndex`, `WAL_CORRUPT`,
+   * `WAL_IO`, `WAL_INVALID_ENTRY`, `WAL_CLOSED`.
    */
-  get(index: number, options?: { signal?: AbortSignal }): Promise<Entry<T>>
-  /** As `get`, blocking the event loop where the entry has to come from disk. */
+  get(index: number, options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>>
+  /** Synchronous `get()`. Blocks the event loop if the entry is not cached. */
   getSync(index: number): Entry<T>
-  /** Reads the entries from `from` to `to`, both inclusive, into memory; errors as `get`. */
-  getRange(from: number, to: number, options?: { signal?: AbortSignal }): Promise<Entry<T>[]>
-  /** Reads the entries at these indexes, in the order given, a repeated one each time; errors as `get`, for the first that fails. */
-  getMany(indexes: readonly number[], options?: { signal?: AbortSignal }): Promise<Entry<T>[]>
-  /** Reads from an index, or from the start, and ends at what was `committedIndex` at the call. */
+  /** Reads the entries from `from` to `to`, inclusive, into an array. Fails like `get()`. */
+  getRange(from: number, to: number, options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>[]>
+  /** Reads the entries at the given indexes, preserving order and duplicates. Fails like `get()`. */
+  getMany(indexes: readonly number[], options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>[]>
+  /**
+   * Reads existing entries and ends at `committedIndex` as of the call. See `Cursor` for errors.
+   * @example
+   * ```ts
+   * for await (const { index, data } of wal.replay({ from: 100 })) console.log(index, data)
+   * ```
+   */
   replay(from: number): Cursor<T>
   replay(options?: ReplayOptions<T>): Cursor<T>
-  /** As `replay`, and goes on with what is committed later, until it is aborted or returned from, or the log is closed. */
+  /**
+   * Reads existing entries, then waits for new ones until the loop exits, the signal aborts or the log closes.
+   * @example
+   * ```ts
+   * for await (const entry of wal.tail({ from: 'end', signal })) console.log(entry.data)
+   * ```
+   */
   tail(from: number): Cursor<T>
-  /** With `markers: true` the tail says in its own order where it had caught up. */
+  /** With `markers: true`, also yields a marker each time the cursor catches up. */
   tail(options: TailOptions<T> & { markers: true }): MarkedCursor<T>
   tail(options?: TailOptions<T>): Cursor<T>
-  /** A tail as a stream; with `live: false` a replay. Default `live: true`. */
+  /** Returns a tail as a `Readable`, or a replay with `live: false`. */
   readable(options: ReadableOptions<T> & { as: 'ndjson' }): Readable
-  readable(options?: ReadableOptions<T> & { as?: 'entries' }): EntryStream<T>
+  readable(options?: ReadableOptions<T> & { as?: 'entries' | undefined }): EntryStream<T>
   /**
-   * A named reader whose position is stored. Names have 1 to 128 of `A-Z a-z 0-9 . _ -` and do not start with a dot, else
-   * `WAL_INVALID_OPTION`; so is, where the file system does not tell upper from lower case, one that differs from another consumer's in
-   * that only. A second active reader of one name is `WAL_CONSUMER_ACTIVE` at its first read.
+   * Returns a named reader with a durable checkpoint.
+   * @param name 1 to 128 characters from `A-Z a-z 0-9 . _ -`, not starting with a dot. On a case-insensitive file
+   * system, names must differ by more than case.
+   * @throws `WAL_INVALID_OPTION` for an invalid name. If the name is in use, the first read fails with
+   * `WAL_CONSUMER_ACTIVE`.
+   * @example
+   * ```ts
+   * await wal.consumer('mailer').run(async entries => {
+   *   for (const { data } of entries) await send(data)
+   * })
+   * ```
    */
   consumer(name: string, options?: ConsumerOptions<T>): WalConsumer<T>
-  /** The consumers with a stored position, and those that are active. */
+  /** Lists the consumers that are active or have a checkpoint. */
   consumers(): ConsumerInfo[]
-  /** Removes the stored position of a consumer. */
+  /** Deletes a consumer's checkpoint and releases its retention hold. */
   deleteConsumer(name: string): Promise<void>
   /**
-   * Resolves once `committedIndex` has reached `index`; waiters of one commit share one promise. Rejects as the append of
-   * that index would: `WAL_FAILED`, `WAL_TRUNCATED`, `WAL_CLOSED`, or with the signal's reason.
-   * An index that nobody has appended yet is waited for, until the log closes (`WAL_CLOSED`) or fails.
+   * Resolves when `committedIndex` reaches `index`, which need not be assigned yet. Callers waiting on the same commit
+   * share a promise.
+   * @throws `WAL_FAILED`, `WAL_TRUNCATED`, `WAL_CLOSED`, or the signal's reason.
    */
   waitForCommit(index: number, options?: WaitOptions): Promise<void>
-  /**
-   * Resolves once `durableIndex` has reached `index`, and starts a sync where the `sync` option would not. An index that nobody has
-   * appended yet is waited for as by `waitForCommit`.
-   */
+  /** Like `waitForCommit()`, but for `durableIndex`. Starts an fsync if the `sync` policy would not. */
   waitForDurable(index: number, options?: WaitOptions): Promise<void>
-  /** The segments, oldest first; the last one is being written. */
+  /** Lists the segments, oldest first. The last one is the active segment. */
   segments(): SegmentInfo[]
-  /** Counters since the open, and what is in use now. */
+  /** Returns current usage, and counters since the log was opened. */
   stats(): WalStats
-  /** Reads and checks everything there is. Damage is reported in the findings, not thrown. */
+  /** Verifies every checksum. Corruption is reported in `findings` rather than thrown. */
   verify(options?: VerifyOptions): Promise<VerifyReport>
   /**
-   * Commits and syncs what was accepted, ends the readers, frees the lock. Idempotent. Resolves for a failed log; for a paused
-   * one what it held rejects with `WAL_NO_SPACE`.
+   * Commits and fsyncs accepted entries, ends readers and releases the lock. Idempotent. It also resolves for a failed
+   * log. On a paused log, pending appends reject with `WAL_NO_SPACE`.
    */
   close(): Promise<void>
 }
 
-// ---- writing ------------------------------------------------------------------------------------------------------
-/** Options of a call that writes a batch. */
+// ---- writing
+/** Options that apply to an append as a whole. */
 export interface BatchOptions {
-  /** Nothing is accepted, and the call rejects with `WAL_WRONG_EXPECTED_INDEX`, unless this is `lastIndex` at the call. */
-  expectedLastIndex?: number
+  /** Rejects with `WAL_WRONG_EXPECTED_INDEX` and appends nothing unless `lastIndex` equals this value. */
+  expectedLastIndex?: number | undefined
   /**
-   * Aborted before the call: nothing is accepted, it rejects with the reason. Aborted later: it rejects with
-   * `WAL_OUTCOME_UNKNOWN`, the index and the reason as `cause`, and the entries stay accepted.
+   * If already aborted, nothing is appended and the call rejects with the signal's reason. A later abort only ends the
+   * wait: the entries stay queued and the call rejects with `WAL_OUTCOME_UNKNOWN`.
    */
-  signal?: AbortSignal
+  signal?: AbortSignal | undefined
 }
-/** Options of `append` and `appendBatch`. */
+/** Options for `append()` and `appendBatch()`. */
 export interface AppendOptions extends EntryOptions, BatchOptions {}
 /**
- * A log open for writing. The calls that append accept synchronously, in the order of the calls: the data are encoded and
- * copied, the index is given. What they return settles when `committedIndex` gets there. They never throw synchronously,
- * but for `submit` and `appendSync`, and reject with `WAL_INVALID_ENTRY`, `WAL_ENTRY_TOO_LARGE`, `WAL_BATCH_TOO_LARGE`,
- * `WAL_WRONG_EXPECTED_INDEX`, `WAL_NO_SPACE` or `WAL_CLOSED` when nothing was accepted, and with `WAL_FAILED` when the
- * outcome is unknown.
+ * A log open for writing.
+ *
+ * An append is *accepted* synchronously, in call order: its payload is encoded and copied, and it is assigned an index.
+ * Its promise resolves once it is *committed* under the `sync` policy. Only `submit()` and `appendSync()` throw
+ * synchronously.
  */
 export interface Wal<out T, in In = T> extends WalReader<T> {
-  /** Appends one entry; resolves to its index. Awaiting it is the back-pressure. */
+  /**
+   * Appends one entry and resolves with its index.
+   *
+   * With the default `sync: 'always'`, the entry is on stable storage when the promise resolves, and survives a crash
+   * or power loss. With other policies it survives a process crash, and power loss after the next fsync. Concurrent
+   * appends share one fsync (group commit). Await the result to apply backpressure.
+   * @throws `WAL_INVALID_ENTRY`, `WAL_ENTRY_TOO_LARGE`, `WAL_WRONG_EXPECTED_INDEX`, `WAL_NO_SPACE` or `WAL_CLOSED` if
+   * the entry was not appended. After `WAL_FAILED` or `WAL_OUTCOME_UNKNOWN` it may or may not be stored.
+   * @example
+   * ```ts
+   * const index = await wal.append({ type: 'order-placed', id: 7 })
+   * ```
+   */
   append(data: In, options?: AppendOptions): Promise<number>
   /**
-   * Accepts one entry and returns its index at once: the cheapest way in; `waitForCommit` says when it is committed. Throws
-   * what `append` rejects with, and `WAL_BACKPRESSURE` above the high-water mark: wait for `drained()` then.
+   * Queues one entry and returns its index without allocating a promise. The entry is not acknowledged until
+   * `waitForCommit(index)` resolves.
+   * @throws The errors of `append()`, and `WAL_BACKPRESSURE` above `highWaterMark`; await `drained()` and retry.
    */
-  submit(data: In, options?: EntryOptions & { expectedLastIndex?: number }): number
+  submit(data: In, options?: EntryOptions & { expectedLastIndex?: number | undefined }): number
   /**
-   * Appends one entry in a blocking way and returns its index once it is committed (with `sync: 'always'`: on stable storage), as is
-   * everything accepted before it: one call of the operating system with direct I/O, a write and a sync elsewhere. The event loop stands
-   * still meanwhile. Throws what `append` rejects with; `WAL_BACKPRESSURE` behind a commit that is still being written, or while a
-   * segment is begun or ended: await `drained()` and try again, or use `append`; `WAL_NO_SPACE`, which pauses the log, also where its own
-   * write finds none; `WAL_UNSUPPORTED` on a `fileSystem` without blocking writes. Nothing is accepted then; after `WAL_FAILED` the
-   * outcome is unknown, and with `WAL_OUTCOME_UNKNOWN` the disk had space neither to write the entry nor to take it back: it stays
-   * accepted, as those of `append` do. A segment that is full gets no successor before the event loop turns.
+   * Appends one entry and blocks the event loop until it and all earlier entries are committed. Rotation of a full
+   * segment is deferred to the next event loop iteration.
+   * @throws The errors of `append()`, and:
+   * - `WAL_BACKPRESSURE` while a commit or rotation is in progress. Await `drained()` and retry.
+   * - `WAL_NO_SPACE` if the disk is full. The entry is not appended and the log pauses.
+   * - `WAL_OUTCOME_UNKNOWN` if a full disk also prevented the rollback. The entry stays queued.
+   * - `WAL_UNSUPPORTED` if the backend has no synchronous writes.
    */
-  appendSync(data: In, options?: EntryOptions & { expectedLastIndex?: number }): number
-  /** Appends entries that become durable all or none; `term`, `timestamp` and `headers` are for each of them. */
+  appendSync(data: In, options?: EntryOptions & { expectedLastIndex?: number | undefined }): number
+  /**
+   * Appends entries atomically: after a crash, either all or none are present. Metadata options apply to every entry.
+   * @throws The errors of `append()`, and `WAL_BATCH_TOO_LARGE`.
+   */
   appendBatch(data: readonly In[], options?: AppendOptions): Promise<IndexRange>
-  /** As `appendBatch`, with a term, a timestamp and headers of its own for each entry. */
+  /** Like `appendBatch()`, with separate metadata for each entry. */
   appendEntries(entries: readonly EntryInput<In>[], options?: BatchOptions): Promise<IndexRange>
   /**
-   * Collects entries in memory, to be written as one batch. It expires after `timeoutMs` milliseconds, and holds at most
-   * `maxEntries`; the defaults are the log's own.
+   * Starts a transaction, which buffers entries in memory and commits them as one batch. The limits default to the
+   * `transaction` option of `openWal()`.
    */
-  transaction(options?: { timeoutMs?: number; maxEntries?: number }): WalTransaction<In>
-  /** Whether the bytes accepted and not committed exceed the high-water mark, so that `submit` would throw. */
+  transaction(options?: { timeoutMs?: number | undefined; maxEntries?: number | undefined }): WalTransaction<In>
+  /** Whether uncommitted bytes exceed `highWaterMark`, in which case `submit()` throws. */
   readonly writableNeedDrain: boolean
   /**
-   * Resolves once those bytes are at half the high-water mark or less; at once if they are. Where `appendSync` was refused with
-   * `WAL_BACKPRESSURE`, once what stood in its way is done.
+   * Resolves when uncommitted bytes are at most half of `highWaterMark`. After `appendSync()` threw `WAL_BACKPRESSURE`,
+   * it waits for the commit or rotation in progress.
    */
   drained(options?: WaitOptions): Promise<void>
-  /** Resolves once all that was accepted before the call is on stable storage. */
-  sync(options?: { signal?: AbortSignal }): Promise<void>
+  /** Resolves when every entry accepted before the call is on stable storage. */
+  sync(options?: { signal?: AbortSignal | undefined }): Promise<void>
   /**
-   * A Writable in object mode: each chunk is one entry, or an `EntryInput` with `input: 'entry'`. A write's callback means
-   * accepted, `'finish'` means on stable storage (with `sync: 'never'` committed). An error destroys the stream, with the
-   * log's error; the entries before it stay.
+   * Returns an object-mode `Writable` that appends each chunk. The `write()` callback means that the entry was
+   * accepted. `'finish'` means that all entries are on stable storage (only committed, with `sync: 'never'`). An error
+   * destroys the stream; earlier entries remain in the log.
+   * @example
+   * ```ts
+   * await pipeline(source, wal.writable())
+   * ```
    */
   writable(options?: StreamInputOptions): Writable
-  /** As `writable`, and gives each entry out once it is committed, as it reads back. */
+  /** Like `writable()`, but emits each entry, decoded from its stored bytes, once it is committed. */
   transform(options?: StreamInputOptions): Transform
-  /** Seals the segment and begins the next. Resolves to the sealed one, to undefined when it was empty. */
+  /** Seals the active segment and starts a new one. Resolves with the sealed segment, or undefined if it was empty. */
   rotate(): Promise<SegmentInfo | undefined>
   /**
-   * Makes `index` the first index; consumers are not asked. Nothing to do when it is that or less. `WAL_INDEX_OUT_OF_RANGE`
-   * above `lastIndex + 1`.
+   * Deletes the entries before `index`, whether or not consumers have processed them. Does nothing if `index <=
+   * firstIndex`.
+   * @throws `WAL_INDEX_OUT_OF_RANGE` above `lastIndex + 1`.
    */
   truncateBefore(index: number): Promise<void>
   /**
-   * Makes `index` the last index, at the call: what was accepted above it rejects with `WAL_TRUNCATED`.
-   * `WAL_INDEX_OUT_OF_RANGE` above `lastIndex` or below `firstIndex - 1`.
+   * Deletes the entries after `index`. `lastIndex` changes immediately, and pending appends above it reject with
+   * `WAL_TRUNCATED`.
+   * @throws `WAL_INDEX_OUT_OF_RANGE` above `lastIndex` or below `firstIndex - 1`.
    */
   truncateAfter(index: number): Promise<void>
-  /** Empties the log; the next entry gets `nextIndex`. */
+  /** Deletes all entries. The next entry is assigned `nextIndex`. */
   reset(nextIndex: number): Promise<void>
-  /** Writes a copy of the log, up to `durableIndex` at the call, into a new directory, while appends go on. */
+  /** Copies the log, up to `durableIndex` as of the call, to a new directory without blocking appends. */
   backup(
     directory: string,
-    options?: { signal?: AbortSignal; onProgress?: (progress: Progress) => void },
+    options?: { signal?: AbortSignal | undefined; onProgress?: ((progress: Progress) => void) | undefined },
   ): Promise<BackupReport>
-  /** One try to leave `'paused'`: writes what is held. Rejects with `WAL_NO_SPACE` when there still is no space. */
+  /** Retries the pending writes of a paused log. Rejects with `WAL_NO_SPACE` if the disk is still full. */
   resume(): Promise<void>
 }
-/** Entries that are written together at `commit()`, or not at all. They live in memory until then. */
+/** Buffers entries in memory until `commit()` appends them atomically. */
 export interface WalTransaction<In> extends AsyncDisposable {
-  /** 16 hex digits, random; its entries carry it as `transactionId`. */
+  /** 16 random hex digits, stored in each entry as `transactionId`. */
   readonly id: string
   readonly state: 'pending' | 'committed' | 'rolled-back' | 'expired'
   /**
-   * Encodes and keeps one entry. Throws `WAL_TRANSACTION_CLOSED` or `WAL_TRANSACTION_EXPIRED` when it is no longer pending,
-   * and what the entry itself is refused for.
+   * Encodes and buffers one entry.
+   * @throws `WAL_TRANSACTION_CLOSED`, `WAL_TRANSACTION_EXPIRED`, `WAL_BATCH_TOO_LARGE`, or a validation error.
    */
   append(data: In, options?: EntryOptions): void
-  /** Writes the entries as one batch; resolves when it is committed. */
+  /** Appends the entries as one batch and resolves when it is committed. */
   commit(options?: BatchOptions): Promise<IndexRange>
-  /** Drops the entries. */
+  /** Discards the buffered entries. */
   rollback(): void
 }
 
-// ---- consumers ----------------------------------------------------------------------------------------------------
-/** Options of a named consumer. */
+// ---- consumers
+/** Options for `consumer()`. */
 export interface ConsumerOptions<T = unknown> {
-  /** Where it begins when it has no stored position. Default `'start'`. */
-  from?: From
-  /** Directory its position is stored in. Default: in the log's own; a follower has to name one. */
-  directory?: string
-  /** Milliseconds within which a position that was noted is stored. Default 100. */
-  checkpointIntervalMs?: number
-  /** Entries it refuses are passed over. */
-  filter?: (entry: Entry<T>) => boolean
-  /** As `filter`, asked before it of all but the data, which are not decoded where it refuses. */
-  filterMetadata?: (head: EntryMetadata) => boolean
-  /** True: goes on behind entries that `repairWal` had to declare lost. Default false: reading them rejects with WAL_CORRUPT. */
-  skipGaps?: boolean
+  /** The start position if there is no checkpoint. Default: `'start'`. */
+  from?: From | undefined
+  /** Directory for the checkpoint. Required on a follower. Default: inside the log directory. */
+  directory?: string | undefined
+  /** Interval between automatic checkpoint writes, in milliseconds. Default: 100. */
+  checkpointIntervalMs?: number | undefined
+  /** Return false to skip the entry. */
+  filter?: ((entry: Entry<T>) => boolean) | undefined
+  /** Filters on metadata before the payload is decoded. Return false to skip the entry. */
+  filterMetadata?: ((metadata: EntryMetadata) => boolean) | undefined
+  /** Skips ranges that `repairWal()` recorded as lost instead of failing with `WAL_CORRUPT`. Default: false. */
+  skipGaps?: boolean | undefined
 }
-/** Options of `WalConsumer.chunks` and `WalConsumer.entries`. */
+/** Options for `WalConsumer.chunks()` and `WalConsumer.entries()`. */
 export interface ConsumerReadOptions {
-  /** Entries in a chunk, at most. */
-  chunkMaxEntries?: number
-  /** Bytes at which a chunk ends. */
-  chunkMaxBytes?: number
-  signal?: AbortSignal
-  /** False: waiting for entries to come does not keep the process alive. Default true. */
-  ref?: boolean
+  /** Maximum entries per chunk. */
+  chunkMaxEntries?: number | undefined
+  /** Maximum chunk size in bytes. */
+  chunkMaxBytes?: number | undefined
+  signal?: AbortSignal | undefined
+  /** Whether waiting for new entries keeps the process alive. Default: true. */
+  ref?: boolean | undefined
 }
-/** Options of a consumer's waits. */
+/** Options for `waitForProcessed()` and `waitForCaughtUp()`. */
 export interface ConsumerWaitOptions {
-  /** Milliseconds after which it rejects with `WAL_TIMEOUT`. */
-  timeoutMs?: number
-  signal?: AbortSignal
-  /** False: the wait does not keep the process alive. Default true. */
-  ref?: boolean
+  /** Rejects with `WAL_TIMEOUT` after this many milliseconds. Default: no timeout. */
+  timeoutMs?: number | undefined
+  signal?: AbortSignal | undefined
+  /** Whether the wait keeps the process alive. Default: true. */
+  ref?: boolean | undefined
 }
-/** A chunk as a consumer hands it out: with the position behind it, to be stored together with a view. */
+/** A chunk with the position to resume from once it is processed. */
 export type ConsumerChunk<T> = Chunk<T> & { readonly position: string }
-/** What becomes of an entry whose handler has failed. */
+/** The action to take when a handler fails. */
 export type RunDecision = 'stop' | 'retry' | 'skip' | 'dead-letter'
-/** A log that takes entries that could not be handled. */
+/** A destination for entries that could not be processed. Any `Wal` qualifies. */
 export interface DeadLetterLog<T> {
   append(data: T, options?: EntryOptions): Promise<number>
   waitForDurable(index: number): Promise<void>
 }
-/** Options of `WalConsumer.run`. */
+/** Options for `WalConsumer.run()`. */
 export interface RunOptions<T> {
-  /** Entries in a chunk, at most. */
-  chunkMaxEntries?: number
-  /** Bytes at which a chunk ends. */
-  chunkMaxBytes?: number
-  /** Ends the run once the handler is done with the chunk in hand and its position is stored. */
-  signal?: AbortSignal
+  /** Maximum entries per chunk. */
+  chunkMaxEntries?: number | undefined
+  /** Maximum chunk size in bytes. */
+  chunkMaxBytes?: number | undefined
+  /** Stops the run after the current handler call returns. */
+  signal?: AbortSignal | undefined
   /**
-   * What happens when the handler fails. What of its chunk lies behind the position that it has noted is offered again entry by
-   * entry first. `'stop'` rejects the run, `'retry'` tries again after a pause, `'skip'` drops the entry and reports it,
-   * `'dead-letter'` puts it where `deadLetter` says. A function is asked at each failure: `attempt` counts from 1,
-   * `firstFailedAt` is milliseconds since the Unix epoch. Default `'retry'` where `retry` is given, else `'dead-letter'` where
-   * `deadLetter` is, else `'stop'`.
+   * The error policy. When a chunk fails, its entries after the checkpoint are first redelivered individually. For an
+   * entry that fails, `'stop'` rejects the run, `'retry'` retries with backoff, `'skip'` emits `'skip'` and continues,
+   * and `'dead-letter'` passes it to `deadLetter`. A function is called on each failure; `attempt` counts from 1 and
+   * `firstFailedAt` is in milliseconds since the Unix epoch.
+   * @defaultValue `'retry'` if `retry` is set, otherwise `'dead-letter'` if `deadLetter` is set, otherwise `'stop'`.
    */
   onError?:
     | RunDecision
@@ -623,182 +679,180 @@ export interface RunOptions<T> {
         entry: Entry<T>,
         failed: { attempt: number; firstFailedAt: number },
       ) => RunDecision | Promise<RunDecision>)
+    | undefined
   /**
-   * How `'retry'` tries: up to `attempts` times (10), after pauses that double from `minDelayMs` (100) to `maxDelayMs` (10,000
-   * milliseconds), of which `jitter` (0 to 1; true: 1; default 0) is the part that chance takes away. `then` is what happens
-   * after the last attempt; default `'dead-letter'` where `deadLetter` is given, else `'stop'`.
+   * Retry limits: up to `attempts` (default 10), with delays that double from `minDelayMs` (100) to `maxDelayMs`
+   * (10,000). `jitter` (0 to 1, true for 1, default 0) is the largest fraction randomly subtracted from a delay. `then`
+   * applies after the last attempt, and defaults to `'dead-letter'` if `deadLetter` is set, otherwise `'stop'`.
    */
-  retry?: {
-    attempts?: number
-    minDelayMs?: number
-    maxDelayMs?: number
-    jitter?: boolean | number
-    then?: Exclude<RunDecision, 'retry'>
-  }
+  retry?:
+    | {
+        attempts?: number | undefined
+        minDelayMs?: number | undefined
+        maxDelayMs?: number | undefined
+        jitter?: boolean | number | undefined
+        then?: Exclude<RunDecision, 'retry'> | undefined
+      }
+    | undefined
   /**
-   * Where `'dead-letter'` puts an entry: another log, which gets its data, term, timestamp and headers, or a function. The position passes the
-   * entry once that is stored. Where it cannot be, the run rejects with an AggregateError: `errors` are why, and what the handler had failed
-   * with; `code` is that of the first.
+   * Another log, or a function, that receives failed entries. The checkpoint advances only after the entry is stored.
+   * If storing fails, the run rejects with an `AggregateError` of the storage error and the handler's error, with the
+   * `code` of the former.
    */
-  deadLetter?: DeadLetterLog<T> | ((entry: Entry<T>, error: unknown) => Promise<void>)
+  deadLetter?: DeadLetterLog<T> | ((entry: Entry<T>, error: unknown) => Promise<void>) | undefined
   /**
-   * How many entries may be with the handler at a time, each by itself, in a chunk of its own. The position stays below the lowest one
-   * that is not processed; at most 1,024 entries (4 times `concurrency`, where that is more) and the rest of a chunk wait in memory.
-   * Default: one chunk after the other.
+   * Maximum concurrent handler calls, each with a single entry. The checkpoint stays below the lowest unfinished entry.
+   * Default: whole chunks, sequentially.
    */
-  concurrency?: number
+  concurrency?: number | undefined
   /**
-   * With `concurrency`: entries of one key go one after the other, in order. What it throws ends the run, and so does a key that is an
-   * object or a promise. Default: any may overtake any.
+   * With `concurrency`, entries with the same key are processed in order. The run fails if this throws or returns an
+   * object or a promise.
    */
-  key?: (entry: Entry<T>) => string
-  /** False: waiting for entries to come does not keep the process alive. Default true. */
-  ref?: boolean
+  key?: ((entry: Entry<T>) => string) | undefined
+  /** Whether waiting for new entries keeps the process alive. Default: true. */
+  ref?: boolean | undefined
 }
 /**
- * A named reader that sees every entry at least once, also across restarts. Its position is never stored above
- * `durableIndex`, and goes backwards only by `seek`. Reading rejects as a cursor does; a stored position beyond the end of
- * what it was taken from (after a power cut, `truncateAfter`, a restored backup) is `WAL_TRUNCATED` with `lost: 'after'`
- * until `seek`.
+ * A named reader with at-least-once delivery across restarts. Its checkpoint never exceeds `durableIndex` and moves
+ * backward only through `seek()`.
+ *
+ * Reads fail like those of a `Cursor`. If the checkpointed entry is no longer in the log's history, for example after
+ * `truncateAfter()` or a restore, reads fail with `WAL_TRUNCATED` and `lost: 'after'` until `seek()` is called.
  */
 export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncDisposable {
   readonly name: string
-  /** Index of the last entry processed; 0 for none. */
+  /** Index of the last processed entry, or 0. */
   readonly checkpointIndex: number
-  /** Entries committed and not yet processed. */
+  /** Number of committed entries not yet processed. */
   readonly lagEntries: number
-  /** The entries from its position on, in runs; goes on with what is committed later. */
+  /** Tails the log in chunks from the consumer's position. */
   chunks(options?: ConsumerReadOptions): WalIterator<ConsumerChunk<T>>
-  /** As `chunks`, entry by entry: `checkpoint()` and `position` go by the last entry handed out. */
+  /** Like `chunks()`, one entry at a time. */
   entries(options?: ConsumerReadOptions): WalIterator<Entry<T>>
-  /** `entries()`, for `for await (const entry of consumer)`. */
+  /** Equivalent to `entries()`. */
   [Symbol.asyncIterator](): WalIterator<Entry<T>>
-  /** Notes that all entries up to `index` are processed, by default up to the last one handed out; resolves once stored. */
+  /** Marks entries up to `index` (default: the last delivered) as processed. Resolves once that is durable. */
   checkpoint(index?: number): Promise<void>
   /**
-   * Where the last entry handed out lies, as a string to be stored together with a view, so that each entry takes effect
-   * there exactly once: resume with `seek({ position })`. Undefined before the first entry.
+   * An opaque position of the last delivered entry, or undefined before the first. For exactly-once effects, store it
+   * in the same transaction as the view and resume with `seek({ position })`.
    */
   readonly position: string | undefined
-  /** Sets the next entry to be handed out; after `{ position }`, that is the entry behind it. */
+  /** Sets the next entry to deliver. With `{ position }`, delivery resumes after that position. */
   seek(from: From | { position: string }): void
   /**
-   * Calls the handler with one chunk after the other and stores the position after each. Ends in order when it is aborted or the
-   * log is closed, and rejects when the handler fails and `onError` says stop.
+   * Calls the handler for each chunk and checkpoints after it succeeds. Resolves when the run is aborted or the log
+   * closes. Rejects if the handler fails and the error policy is `'stop'`.
    */
   run(
     handler: (entries: ConsumerChunk<T>, context: { signal: AbortSignal; position: string }) => unknown,
     options?: RunOptions<T>,
   ): Promise<void>
-  /** Resolves once everything committed at the call is processed. `WAL_TIMEOUT` after `timeoutMs` milliseconds. */
+  /** Resolves when all entries committed before the call are processed. Rejects with `WAL_TIMEOUT` on timeout. */
   waitForCaughtUp(options?: ConsumerWaitOptions): Promise<void>
-  /** Resolves once the entry at `index` is processed. `WAL_TIMEOUT` after `timeoutMs` milliseconds. */
+  /** Resolves when the entry at `index` is processed. Rejects with `WAL_TIMEOUT` on timeout. */
   waitForProcessed(index: number, options?: ConsumerWaitOptions): Promise<void>
-  /** Stores its position and ends its reads. Idempotent. */
+  /** Stores the checkpoint and ends reading. Idempotent. */
   close(): Promise<void>
 }
-/** Events of a consumer, with their arguments. */
+/** Consumer events and their arguments. */
 export interface ConsumerEvents {
-  /** It has read the last committed entry, that of this index. */
+  /** The consumer has read up to this index, the last one committed. */
   caughtUp: [number]
-  /** It has been overtaken and reads from disk again, from this index on. */
+  /** The consumer is lagging and reads from disk, starting at this index. */
   fellBehind: [number]
-  /** This index was stored. */
+  /** A checkpoint at this index was stored. */
   checkpoint: [number]
-  /** An entry was dropped by `onError: 'skip'`. */
+  /** The error policy skipped an entry. */
   skip: [{ index: number; error: unknown }]
-  /** An entry is tried again after a pause of so many milliseconds; `attempt` counts those that failed. */
+  /** An entry will be retried after `delayMs`. `attempt` is the number of failures so far. */
   retry: [{ index: number; error: unknown; attempt: number; delayMs: number }]
-  /** An entry was put where `deadLetter` says. */
+  /** An entry was passed to `deadLetter`. */
   deadLetter: [{ index: number; error: unknown }]
-  /** A run has failed, at what was handed out last. */
+  /** The run failed. */
   stop: [{ error: unknown }]
-  /** Retention waits for it, and holds this many bytes of the most it will. */
+  /** Retention is keeping `heldBytes` for this consumer. */
   held: [{ heldBytes: number; maxHeldBytes: number }]
 }
-/** A consumer as `consumers()` lists it. */
+/** The state of a consumer, as returned by `consumers()`. */
 export interface ConsumerInfo {
   name: string
-  /** Index of the last entry processed; 0 for none. */
+  /** Index of the last processed entry, or 0. */
   checkpointIndex: number
-  /** Entries committed and not yet processed. */
+  /** Number of committed entries not yet processed. */
   lagEntries: number
   /**
-   * Bytes that would be gone if retention did not wait for it, 0 where it is not waited for. Without `retention`, and in a tool's
-   * report: bytes of the segments that hold entries it has yet to process.
+   * Bytes that retention keeps only for this consumer. Without `retention`, and in `inspectWal()`, the size of the
+   * segments that contain its unprocessed entries.
    */
   heldBytes: number
-  /** Whether somebody reads under that name now. */
+  /** Whether the consumer is currently reading. */
   active: boolean
-  /** `'retrying'`: an entry has failed and is tried again; `'stopped'`: the last run has failed, or its stored position is of no use. */
+  /** `'retrying'`: an entry failed and is being retried. `'stopped'`: the run failed or the checkpoint is unusable. */
   state: 'idle' | 'running' | 'retrying' | 'stopped'
-  /** With `'retrying'` and `'stopped'`: what the handler, or the run, failed with, or why its position is of no use. */
+  /** The cause of the `'retrying'` or `'stopped'` state. */
   error?: unknown
-  /** With `'retrying'`, and where a run has failed: since when, in milliseconds since the Unix epoch. */
+  /** When the failure began, in milliseconds since the Unix epoch. */
   since?: number
 }
 
-// ---- events, reports, errors --------------------------------------------------------------------------------------
+// ---- events, reports, errors
 /**
- * Events of a log, with their arguments. Listeners run after the promises of the commit have settled; what they throw
- * surfaces as an uncaught exception later, never inside the log. The channels `walrus:commit` and so on of
- * node:diagnostics_channel carry the same, with `directory`.
+ * Log events and their arguments. Listeners run after the related promises settle. An exception in a listener is
+ * rethrown asynchronously and does not affect the log. Each event is also published, with `directory`, on a
+ * `node:diagnostics_channel` such as `walrus:commit`.
  */
 export interface WalEvents {
-  /**
-   * A commit did what the `sync` option asks. `durationMs`: from its first entry being accepted until then, in milliseconds; absent in a
-   * follower, which was not there.
-   */
+  /** Entries were committed. `durationMs` is measured from the acceptance of the first entry; followers omit it. */
   commit: [{ firstIndex: number; lastIndex: number; bytes: number; durationMs?: number }]
-  /** A segment was sealed and the next begun. */
+  /** The active segment was sealed and a new one opened. */
   rotate: [{ sealed: SegmentInfo; opened: SegmentInfo }]
-  /** The file of a segment was removed. */
+  /** A segment file was deleted. */
   remove: [{ segment: SegmentInfo; reason: 'retention' | 'truncate' }]
-  /** The log was truncated, to this range. */
+  /** The log was truncated. The indexes give the remaining range. */
   truncate: [{ firstIndex: number; lastIndex: number; side: 'before' | 'after' | 'reset' }]
-  /** A write found no space (`attempt` 0), or a try to go on after that still found none (1, 2, ... since the pause began). */
+  /** A write (`attempt` 0) or a retry (1, 2, ...) failed because the disk is full. */
   pause: [{ error: WalError; attempt: number }]
-  /** What was held is written. */
+  /** Writes resumed after a pause. */
   resume: []
-  /** A write or a sync failed; nothing more is accepted. */
+  /** A write or fsync failed. The log accepts no more entries. */
   fail: [{ error: WalError }]
-  /** After back-pressure, the bytes not committed are at half the high-water mark or less. */
+  /** Uncommitted bytes fell to half of `highWaterMark` after backpressure. */
   drain: []
   /** The log is closed. */
   close: []
 }
 /**
- * What the event `'clock'` tells, with limits by age: the time of day was set, forward or (negative) back, by `stepMs` milliseconds, which
- * do not count; or, `counted`, it has become certain that so much time had passed while the log was closed, and from now on segments are
- * older by it. The event is not among `WalEvents`, whose list the first contract has closed.
+ * Payload of the `'clock'` event, emitted if an age limit is configured. The wall clock stepped by `stepMs` (negative:
+ * backward), which is excluded from segment ages. If `counted` is true, an earlier apparent step was confirmed as real
+ * downtime and now counts.
  */
 export interface ClockStepInfo {
   stepMs: number
   whileOpen: boolean
   counted: boolean
 }
-/** What the event `'held'` of a log tells: retention waits for a consumer, or, above `maxHeldBytes`, is about to overtake it. */
+/** Payload of the `'held'` event: retention is keeping segments for a consumer, or is about to exceed the limit. */
 export interface HeldInfo {
   consumer: string
   heldBytes: number
   maxHeldBytes: number
 }
-/**
- * What the event `'fallbackRead'` of a log on a cluster tells: one replica did not give a message, or gave it damaged, and another one had it.
- */
+/** Payload of the JetStream `'fallbackRead'` event: a missing or corrupt message was read from another replica. */
 export interface FallbackReadInfo {
-  /** Sequence of the message in the stream. */
+  /** Stream sequence of the message. */
   seq: number
   /** Index of its first entry. */
   firstIndex: number
   /** Index of its last entry. */
   lastIndex: number
 }
-/** What `health` tells. */
+/** The result of `health()`. */
 export interface HealthReport {
-  /** Whether there is nothing to see to. */
+  /** True if no problem was detected. */
   ok: boolean
   status: WalReader<unknown>['status']
-  /** Why not, a sentence each; empty with `ok`. */
+  /** One sentence per problem. */
   reasons: string[]
 }

@@ -1,17 +1,16 @@
 import { asSentence, WalError } from './errors.js'
 import type { Timestamp } from './types.js'
 
-/** What an option's value must be. */
+/** A validation rule for one option. */
 export interface OptionRule {
-  /** In words, for the message: `must <be a number above 0>`. */
+  /** Completes the error message "... must <text>". */
   readonly must: string
-  /** False for a value of a wrong type: a TypeError. */
+  /** A false result raises TypeError. */
   readonly isType: (value: unknown) => boolean
-  /** False for a value of that type that will not do: WAL_INVALID_OPTION. */
+  /** A false result raises WAL_INVALID_OPTION. */
   readonly holds?: (value: unknown) => boolean
-  /** Not giving it is WAL_INVALID_OPTION. */
   readonly required?: true
-  /** Where the value is an object: the options it takes itself. */
+  /** Rules for nested options. */
   readonly options?: OptionRules
 }
 
@@ -23,23 +22,22 @@ const isInteger = (value: unknown) => Number.isSafeInteger(value)
 const hasMethods = (value: unknown, ...names: string[]) =>
   isObject(value) && names.every(name => typeof (value as Record<string, unknown>)[name] === 'function')
 
-/** The rules that options of several calls share. */
+/** Rules shared by several calls. */
 export const rules = {
   boolean: { must: 'be true or false', isType: value => typeof value === 'boolean' },
   function: { must: 'be a function', isType: value => typeof value === 'function' },
-  /** What `new AbortController().signal` is, on any runtime. */
+  /** Duck-typed to accept signals from other realms and runtimes. */
   signal: {
     must: 'be an AbortSignal',
     isType: value => isObject(value) && typeof (value as AbortSignal).aborted === 'boolean',
   },
   path: { must: 'be a path', isType: value => typeof value === 'string', holds: value => value !== '' },
-  /** The argument that says where a log is. */
   directory: { must: 'be the path of a directory', isType: value => typeof value === 'string' && value !== '' },
   fileSystem: {
-    must: 'be a FileSystem, as walrus-wal/testing has one',
+    must: 'be a FileSystem from walrus-wal/testing',
     isType: value => hasMethods(value, 'open', 'list', 'stat', 'rename', 'lock'),
   },
-  // A function of its own, because a bundler that sees a member read does not leave this table out.
+  // Wrapped in a function because a top-level property access would prevent tree shaking.
   array: { must: 'be an array', isType: value => Array.isArray(value) },
   number: { must: 'be a number', isType: isNumber },
   index: { must: 'be an integer', isType: isNumber, holds: isInteger },
@@ -53,19 +51,18 @@ export const rules = {
     isType: isNumber,
     holds: value => Number.isFinite(value) && Number(value) > 0,
   },
-  /** After which something is given up. */
   timeout: {
     must: 'be a number of milliseconds above 0 (Infinity: never)',
     isType: isNumber,
     holds: value => Number(value) > 0,
   },
-  /** How long something is waited for. */
+  /** A timeout for which 0 means "do not wait". */
   patience: {
-    must: 'be an integer of 0 or more (Infinity: for ever)',
+    must: 'be an integer of 0 or more, or Infinity',
     isType: isNumber,
     holds: value => value === Infinity || (isInteger(value) && Number(value) >= 0),
   },
-  /** Of an entry: whether the value can be stored is for the log to say (WAL_INVALID_ENTRY). */
+  /** The range is checked on append, which reports WAL_INVALID_ENTRY. */
   term: { must: 'be a number', isType: isNumber },
   timestamp: {
     must: 'be a number, a Date or a Temporal.Instant',
@@ -95,7 +92,7 @@ export function integerOf(min: number, max: number = Number.MAX_SAFE_INTEGER): O
   }
 }
 
-/** An object of options of its own. */
+/** A rule for a nested options object. */
 export function optionsOf(options: OptionRules): OptionRule {
   return { must: 'be an object of options', isType: value => isObject(value) && !Array.isArray(value), options }
 }
@@ -108,18 +105,18 @@ export function objectWith(...methods: string[]): OptionRule {
 }
 
 /**
- * Holds an options object to its rules. WAL_INVALID_OPTION names the option that is unknown, or whose value breaks its rule, with
- * the value; a value of a wrong type, and options that are no object, are a TypeError. Undefined counts as not given.
+ * Validates an options object. Throws WAL_INVALID_OPTION for an unknown option or invalid value, and TypeError for a
+ * wrong type. Undefined values are treated as absent.
  */
 export function checkOptions(call: string, options: unknown, known: OptionRules): void {
   if (options !== undefined && (!isObject(options) || Array.isArray(options)))
     throw wrongType(`${call} takes an object of options, got ${show(options)}`)
-  // Most calls are made without options, and appends are made often: they pay for nothing.
+  // Fast path for appends without options.
   if (options === undefined && !hasRequired(known)) return
   checkAll(call, options ?? {}, { known, parent: undefined })
 }
 
-/** By the rules of a call, which are made once: whether it has an option that must be given. */
+/** Caches whether a rule set has a required option. */
 const requiring = new WeakMap<OptionRules, boolean>()
 
 function hasRequired(known: OptionRules): boolean {
@@ -131,19 +128,18 @@ function hasRequired(known: OptionRules): boolean {
   return found
 }
 
-/** As `checkOptions`, for an argument that has a place instead of a name. */
+/** Validates a positional argument. */
 export function checkArgument(call: string, name: string, value: unknown, rule: OptionRule): void {
   const message = () => `Argument '${name}' of ${call} must ${rule.must}, got ${show(value)}`
   if (!rule.isType(value)) throw wrongType(message())
   if (rule.holds && !rule.holds(value)) throw invalidOption(message())
 }
 
-/** For options that each are fine and do not go together, or not with what is there. */
 export function invalidOption(message: string): WalError {
   return new WalError('WAL_INVALID_OPTION', message)
 }
 
-/** Misuse by type, with Node's own code for it. */
+/** Creates a TypeError with Node's ERR_INVALID_ARG_TYPE code. */
 export function wrongType(message: string, options?: ErrorOptions): TypeError {
   return Object.assign(new TypeError(asSentence(message), options), { code: 'ERR_INVALID_ARG_TYPE' })
 }
@@ -156,9 +152,8 @@ function checkAll(
   const named = (name: string) => (parent === undefined ? name : `${parent}.${name}`)
   for (const [name, value] of Object.entries(options)) {
     const rule = Object.hasOwn(known, name) ? known[name] : undefined
-    const knower = parent === undefined ? 'it' : `'${parent}'`
     if (!rule)
-      throw invalidOption(`${call} has no option '${named(name)}'; ${knower} knows ${Object.keys(known).join(', ')}`)
+      throw invalidOption(`${call} has no option '${named(name)}'. Valid options: ${Object.keys(known).join(', ')}`)
     if (value !== undefined) checkOption(call, named(name), value, rule)
   }
   for (const [name, { required, must }] of Object.entries(known)) {
@@ -183,7 +178,7 @@ function isTime(value: unknown, finite?: 'finite'): boolean {
   )
 }
 
-/** A value in a message. */
+/** Formats a value for an error message. */
 export function show(value: unknown): string {
   if (typeof value === 'string') return `'${value}'`
   if (typeof value === 'bigint') return `${value}n`
@@ -192,10 +187,10 @@ export function show(value: unknown): string {
   return `an instance of ${(value as object).constructor?.name ?? 'Object'}`
 }
 
-/** A time in milliseconds since 1970; what is no time at all comes back as it is, for whoever asks to refuse. */
+/** Converts to milliseconds since the Unix epoch. Returns other values unchanged for the caller to reject. */
 export function millisecondsOf(time: Timestamp): number {
   if (typeof time !== 'object' || time === null) return time
-  // Not instanceof: what fs.stat gives is no instance of the Date that jest has, and polyfills of Temporal have Instants of their own.
+  // instanceof would fail for Dates from another realm (Jest) and for Temporal polyfills.
   if ('getTime' in time) return time.getTime()
   return typeof time.epochMilliseconds === 'number' ? time.epochMilliseconds : (time as unknown as number)
 }

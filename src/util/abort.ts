@@ -1,7 +1,4 @@
-/**
- * Waiting with an AbortSignal. A service tends to have one signal and thousands of calls that carry it, so each distinct signal
- * gets one listener however many calls share it, and none once the last of them is done.
- */
+/** A service often passes one signal to thousands of calls, so all waiters on a signal share one event listener. */
 const waiting = new WeakMap<AbortSignal, Waiters>()
 
 interface Waiters {
@@ -10,8 +7,8 @@ interface Waiters {
 }
 
 /**
- * Calls back once, with `signal.reason`, when `signal` aborts; returns a function that unsubscribes. A signal that has aborted
- * already never calls back: look at `signal.aborted` first.
+ * Calls `callback` with the reason when `signal` aborts, and returns an unsubscribe function. The caller must check
+ * `signal.aborted` first.
  */
 export function onAbort(signal: AbortSignal, callback: (reason: unknown) => void): () => void {
   const waiters = waiting.get(signal) ?? listen(signal)
@@ -23,10 +20,7 @@ export function onAbort(signal: AbortSignal, callback: (reason: unknown) => void
   }
 }
 
-/**
- * Settles as `promise` does, or rejects with what `errorOf` makes of the signal's reason (default: the reason itself) when the
- * signal aborts first; then nobody hears how `promise` ends.
- */
+/** Races `promise` against `signal`. On abort, rejects with the mapped reason and ignores the promise's outcome. */
 export function abortable<T>(
   promise: Promise<T>,
   signal: AbortSignal | undefined,

@@ -1,23 +1,23 @@
 import { clearTimeout, monotonic, setTimeout } from './timers.js'
 
-/** Time as the library sees it. Injected, so that tests can hold it, jump it and count on it. */
+/** The time source, injectable for tests. */
 export interface Clock {
-  /** Milliseconds since the Unix epoch; jumps when somebody sets the machine's clock. */
+  /** Wall-clock milliseconds since the Unix epoch. May step in either direction. */
   now(): number
-  /** Milliseconds of a clock that only goes forward, whatever happens to the time of day. */
+  /** Monotonic milliseconds. */
   monotonic(): number
   /**
-   * Calls back once after `delayMs` (`Infinity`: never); returns a function that takes it back. Does not keep the process alive,
-   * unless `keepAlive`: for what somebody who asked for it waits for.
+   * Calls `callback` after `delayMs`, which may be Infinity, and returns a cancel function. The timer keeps the process
+   * alive only with `keepAlive`.
    */
   setTimer(callback: () => void, delayMs: number, options?: { keepAlive: boolean }): () => void
 }
 
-/** What setTimeout can wait at most; it takes anything longer for 1 ms. */
+/** setTimeout() treats a longer delay as 1 ms. */
 const LONGEST_TIMEOUT_MS = 2 ** 31 - 1
 
 export const systemClock: Clock = {
-  // Looked up anew: a test that fakes the date means the dates of entries too.
+  // Not captured at import, so that a faked Date applies to entry timestamps.
   now: () => Date.now(),
   monotonic,
   setTimer(callback, delayMs, { keepAlive } = { keepAlive: false }) {
@@ -32,7 +32,7 @@ export const systemClock: Clock = {
   },
 }
 
-/** Waits, and keeps the process alive meanwhile; rejects with the signal's reason once that is aborted. */
+/** Sleeps while keeping the process alive. Rejects with the signal's reason on abort. */
 export function pauseOrAbort(clock: Clock, delayMs: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve, reject) => {
     const abort = () => {

@@ -2,8 +2,8 @@ import type { EventEmitter } from 'node:events'
 import { setImmediate } from './timers.js'
 
 /**
- * Calls the listeners of an event, each on its own: what one throws is an uncaught exception of the program in a later turn, and
- * neither the caller nor another listener sees it.
+ * Emits an event. A listener's exception is rethrown asynchronously, so it affects neither the caller nor other
+ * listeners.
  */
 export function emitIsolated(emitter: EventEmitter, name: string, payload: readonly unknown[]): void {
   for (const listener of emitter.rawListeners(name)) callApart(() => Reflect.apply(listener, emitter, payload))

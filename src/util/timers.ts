@@ -3,16 +3,11 @@ import process from 'node:process'
 import timers from 'node:timers'
 import promises from 'node:timers/promises'
 
-/**
- * The runtime's timers as they were when this module was loaded. Test tools put fakes in the place of the globals, and some in the
- * place of what these modules export, and then nothing that waits for a disk would ever go on; time of day is another matter
- * (clock.ts), a fake date is meant to reach the log.
- */
+/** Captured at import so that fake timers in an application's tests do not stall the log's I/O. */
 export const { setTimeout, clearTimeout, setInterval, clearInterval, setImmediate } = timers
-/** Resolves in a later turn of the event loop. */
+/** Resolves in a later event loop iteration. */
 export const nextTurn = promises.setImmediate
-/** Resolves after so many milliseconds. */
 export const sleep = promises.setTimeout
 export const { nextTick } = process
-/** Milliseconds of a clock that only goes forward. */
+/** Monotonic milliseconds. */
 export const monotonic: () => number = performance.now.bind(performance)

@@ -136,7 +136,9 @@ describe('the command line', () => {
     expect(walrus(['cat', 'nowhere'])).toMatchObject({
       status: 1,
       out: '',
-      err: expect.stringMatching(/^walrus: WAL_NOT_FOUND: .*\. See walrus-wal\/docs\/ERRORS\.md#wal_not_found\n$/),
+      err: expect.stringMatching(
+        /^walrus: WAL_NOT_FOUND: .*\. See walrus-wal\/docs\/reference\/errors\.md#wal_not_found\n$/,
+      ),
     })
     expect(walrus(['cat', 'lines', '--from', 'x']).err).toBe("walrus: --from takes a whole number, got 'x'\n")
     expect(walrus(['cat', 'lines', '--format', 'xml']).err).toContain('table, json, ndjson, raw, hex')

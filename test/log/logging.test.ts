@@ -31,7 +31,7 @@ describe('the logger hears', () => {
     const at = { directory: wal.directory }
     const sealed = { segment: 1, firstIndex: 1, lastIndex: 3 }
     expect(lines).toMatchObject([
-      { ...at, level: 'info', message: 'the log is open', firstIndex: 1, lastIndex: 0, segments: 1, encoding: 'text' },
+      { ...at, level: 'info', message: 'log opened', firstIndex: 1, lastIndex: 0, segments: 1, encoding: 'text' },
       { ...at, level: 'debug', message: 'committed', firstIndex: 1, lastIndex: 3, durationMs: expect.any(Number) },
       { ...at, level: 'info', message: 'a segment was sealed and the next begun', ...sealed, next: 2 },
       { ...at, level: 'debug', message: 'committed', firstIndex: 4, lastIndex: 4 },
@@ -55,14 +55,14 @@ describe('the logger hears', () => {
     const wal = await openBytes(killed, { logger })
     expect(wal.recoveryReport.discardedBytes).toBeGreaterThan(0)
     expect(lines.filter(({ message }) => !message?.startsWith('removed'))).toMatchObject([
-      { level: 'info', message: 'the log was not closed in order and was recovered', clean: false },
+      { level: 'info', message: 'recovered from unclean shutdown', clean: false },
       {
         level: 'warn',
-        message: 'an unfinished write was left out at the end of the log',
+        message: 'discarded a torn write at the end of the log',
         discardedFromIndex: 3,
         tornSegmentPath: path,
       },
-      { level: 'info', message: 'the log is open', lastIndex: 2 },
+      { level: 'info', message: 'log opened', lastIndex: 2 },
     ])
     await wal.close()
   })
@@ -109,7 +109,7 @@ describe('the logger hears', () => {
     const { logger, lines } = fakeLogger()
     const follower = await followWal(directory, { encoding: text(), logger })
     const told = lines.filter(({ level }) => level === 'info')
-    expect(told).toMatchObject([{ message: 'the log is followed', lastIndex: 1, encoding: 'text' }])
+    expect(told).toMatchObject([{ message: 'follower opened', lastIndex: 1, encoding: 'text' }])
     await follower.close()
     await wal.close()
   })
@@ -132,7 +132,7 @@ describe('a logger may be', () => {
     })
     await work(pino({ level: 'info' }, sink))
     const lines = written.map(line => JSON.parse(line))
-    expect(lines.map(({ msg }) => msg)).toEqual(['the log is open', 'the log is closed'])
+    expect(lines.map(({ msg }) => msg)).toEqual(['log opened', 'the log is closed'])
     expect(lines[0]).toMatchObject({ level: 30, directory: expect.stringContaining('walrus-logging-'), lastIndex: 0 })
   })
 
@@ -141,7 +141,7 @@ describe('a logger may be', () => {
     await work(console)
     const told = printed.flatMap(({ mock }) => mock.calls.map(([, message]) => message))
     vi.restoreAllMocks()
-    expect(told).toEqual(['committed', 'the log is open', 'the log is closed'])
+    expect(told).toEqual(['committed', 'log opened', 'the log is closed'])
   })
 })
 

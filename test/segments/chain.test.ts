@@ -196,7 +196,7 @@ describe('the chain of segments', () => {
   test.each(refused)('%s is refused', (_what, files, patch, expected) => {
     const error = refusal(files, manifest(patch))
     expect(error).toMatchObject(expected)
-    expect(error.message).toMatch(/[.?!] See walrus-wal\/docs\/ERRORS\.md#wal_corrupt$/)
+    expect(error.message).toMatch(/[.?!] See walrus-wal\/docs\/reference\/errors\.md#wal_corrupt$/)
   })
 })
 
