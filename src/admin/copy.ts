@@ -9,31 +9,31 @@ import { systemClock } from '../util/clock.js'
 /** Options of `copyWal`. */
 export interface CopyOptions {
   /**
-   * Index of the first entry to copy. Default: the first there is. Where `to` holds entries already, the copy goes on behind the last of
-   * these whatever is given here.
+   * First index to copy. Default: the source's `firstIndex`. A non-empty destination always resumes after its last
+   * entry.
    */
   from?: number
-  /** Index of the last entry to copy, inclusive. Default, and at most: `committedIndex` at the call. */
+  /** Last index to copy, inclusive. Default and upper limit: the source's `committedIndex` at the time of the call. */
   to?: number
-  /** Whether the positions of consumers are copied, or the names of those whose position is. Default true. */
+  /** Whether to copy consumer checkpoints, or the names of the consumers to copy. Default: true. */
   consumers?: boolean | readonly string[]
-  /** Ends the copy, which rejects with its reason; what was copied stays, and the next call goes on behind it. */
+  /** Aborts the copy. Entries already copied remain, and the next call resumes after them. */
   signal?: AbortSignal
-  /** Told after each chunk: entries that `to` has taken in, of those that this call has to copy. What it throws ends the copy. */
+  /** Called after each chunk with entry counts for this call. An exception aborts the copy. */
   onProgress?: (progress: Progress) => void
 }
 
-/** What `copyWal` did. */
+/** Result of `copyWal`. */
 export interface CopyReport {
-  /** Index of the first entry that this call has copied. */
+  /** First index copied by this call. */
   firstIndex: number
-  /** Index of the last one, inclusive; `firstIndex - 1` where there was nothing left to copy. */
+  /** Last index copied, or `firstIndex - 1` if there was nothing to copy. */
   lastIndex: number
-  /** Entries that this call has copied. */
+  /** Number of entries copied by this call. */
   entries: number
-  /** Consumers whose position was copied, by name. */
+  /** Names of the consumers whose checkpoints were copied. */
   consumers: string[]
-  /** Consumers whose position was not, because it is of no use in the log it is of, and why. */
+  /** Consumers that were skipped because their checkpoint is invalid in the source. */
   lostConsumers: { name: string; error: WalError }[]
   durationMs: number
 }
@@ -42,7 +42,7 @@ const copyRules = {
   from: integerOf(1),
   to: integerOf(0),
   consumers: {
-    must: 'be true, false or an array of names of consumers',
+    must: 'be a boolean or an array of consumer names',
     isType: (value: unknown) => typeof value === 'boolean' || Array.isArray(value),
   },
   signal: rules.signal,
@@ -50,19 +50,18 @@ const copyRules = {
 }
 
 /**
- * Copies the entries of one log into another, of whatever kinds: on disk, in memory, on a cluster, a follower as the source. Each keeps its
- * index, term, timestamp, headers and transaction id; what was written as one batch is one there. Epochs and checksums are the new log's
- * own. Data pass through both encodings: with that of the log on either side, or `bytes()`, what is stored is the same.
+ * Copies entries from one open log to another, on any backends. The source may be a follower.
  *
- * Then come the positions of consumers, by name, at most at the last entry copied, and also where `to` has later ones. It resolves once all
- * of it is as durable in `to` as `'finish'` of its `writable()` promises.
+ * Indexes, entry metadata and batch boundaries are preserved; epochs and checksums are not. Payloads are decoded by the
+ * source and encoded by the destination, so open both with `bytes()` for a byte-exact copy. Consumer checkpoints are
+ * copied last, capped at the last copied entry, and replace those of the destination. Resolves with the same durability
+ * as `'finish'` of the destination's `writable()`.
  *
- * Can be killed and called again: it goes on behind the last entry of `to`, once that has shown to be the one that `from` has there. An
- * empty `to` is first set to begin where the copy does. Nobody else may write to `to` meanwhile.
+ * An interrupted copy can be rerun: it checks that the destination's last entry matches the source, then resumes. An
+ * empty destination is reset to the first copied index. Do not write to the destination during the copy.
  *
- * Rejects with WAL_MISMATCH (`to` holds other entries, or is ahead of `from`), with what reading `from` rejects with (WAL_TRUNCATED,
- * WAL_CORRUPT, WAL_CLOSED, ...) or writing to `to` (WAL_NO_SPACE, WAL_BATCH_TOO_LARGE, WAL_FAILED, ...), or with the signal's reason;
- * what was copied by then stays. Misuse by type is a TypeError.
+ * @throws WAL_MISMATCH if the destination is not a prefix of the source; any read error of the source or write error of
+ * the destination; the signal's reason. Entries already copied remain.
  */
 export async function copyWal<T>(
   from: WalReader<T>,
@@ -87,16 +86,15 @@ export async function copyWal<T>(
 function ownLog(name: string, reader: object): WalInternals {
   const behind = internalsOf(reader)
   if (behind !== undefined) return behind
-  throw wrongType(`Argument '${name}' of copyWal() must be a log that this package has opened, got ${show(reader)}`)
+  throw wrongType(`Argument '${name}' of copyWal() must be a log opened by walrus-wal, got ${show(reader)}`)
 }
 
-/** One copy under way. */
 class Copying {
   readonly #from: WalInternals
   readonly #to: Wal<unknown, unknown>
   readonly #target: LogBackend<unknown, unknown>
   readonly #options: CopyOptions
-  /** Of the batch that has begun. */
+  /** Entries of the current, incomplete batch. */
   #batch: Entry<unknown>[] = []
   readonly #ends = new Set<number>()
 
@@ -122,12 +120,12 @@ class Copying {
     return { firstIndex, lastIndex: Math.max(lastIndex, firstIndex - 1) }
   }
 
-  /** Where it goes on. */
+  /** Validates the destination and returns the first index to copy. */
   async #begin(lastIndex: number): Promise<number> {
     const { firstIndex, lastIndex: end } = this.#target
     if (end >= firstIndex) {
       if (end > lastIndex)
-        throw this.#mismatch(`has entries up to ${end}, and what is to be copied ends at ${lastIndex}`)
+        throw this.#mismatch(`ends at index ${end}, after the last index to copy (${lastIndex})`)
       await this.#target.committed(end)
       await this.#assertSame(end)
       return end + 1
@@ -137,11 +135,11 @@ class Copying {
     return first
   }
 
-  /** The last entry that is there must be the one that the source has there; one that it no longer has cannot be compared. */
+  /** Checks that both logs have the same entry at `index`, unless the source has already deleted it. */
   async #assertSame(index: number): Promise<void> {
     if (index < this.#from.log.firstIndex) return
     const [one, other] = await Promise.all([this.#from.log.get(index), this.#target.get(index)])
-    if (this.#printOf(one) !== this.#printOf(other)) throw this.#mismatch(`has another entry ${index}`)
+    if (this.#printOf(one) !== this.#printOf(other)) throw this.#mismatch(`has a different entry at index ${index}`)
   }
 
   #printOf({ term, timestamp, transactionId, headers = {}, data }: Entry<unknown>): string {
@@ -150,7 +148,7 @@ class Copying {
   }
 
   #mismatch(what: string): WalError {
-    const message = `The log in ${this.#target.name} is no beginning of a copy of ${this.#from.log.name}: it ${what}. Copy into an empty log.`
+    const message = `Cannot resume copying ${this.#from.log.name} to ${this.#target.name}: the destination ${what}. Copy into an empty log.`
     return new WalError('WAL_MISMATCH', message)
   }
 
@@ -171,7 +169,7 @@ class Copying {
   async #take(chunk: Chunk<unknown>, { firstIndex, lastIndex }: { firstIndex: number; lastIndex: number }) {
     for (const entry of chunk) {
       this.#batch.push(entry)
-      // The log may have gone on with a batch that the copy ends in.
+      // The requested range may end in the middle of a batch.
       if (!this.#ends.delete(entry.index) && entry.index !== lastIndex) continue
       if (this.#target.writableNeedDrain) await this.#target.drained()
       this.#accept()
@@ -209,7 +207,7 @@ class Copying {
     const consumer = this.#to.consumer(name)
     const place = Math.min(index, this.#target.lastIndex)
     try {
-      // It was sent back since the last copy: what it has yet to process again must not be passed over.
+      // The consumer was rewound since the last copy, and checkpoint() only moves forward.
       if (place < consumer.checkpointIndex) consumer.seek(place + 1)
       await consumer.checkpoint(place)
     } finally {

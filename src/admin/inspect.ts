@@ -22,28 +22,28 @@ import { scanSegment } from '../segments/reading/scan.js'
 import { drive } from '../segments/reading/window.js'
 import { chainSegments } from '../segments/recovery/open-store.js'
 
-/** What a log is, as its files say. */
+/** Result of `inspectWal`. */
 export interface WalInspection {
   format: 'binary' | 'ndjson'
   encoding: string
-  /** Version of the format that the newest segment has. */
+  /** Format version of the newest segment. */
   version: number
   firstIndex: number
   /**
-   * Last entry: beside a living writer the last one that it has marked as durable; otherwise the last one that an opening would bring
-   * back, as far as the page cache shows what the device has.
+   * With a live writer, its durable watermark. Otherwise, the last index that recovery would keep, assuming that the
+   * page cache matches the disk.
    */
   lastIndex: number
-  /** Last entry that something in the files proves to have been synced: at most `lastIndex`. */
+  /** Highest index that the files prove was synced. At most `lastIndex`. */
   durableIndex: number
   segments: SegmentInfo[]
   consumers: ConsumerInfo[]
-  /** The writer, if there is one. */
+  /** The process that holds the writer lock, if any. */
   lockedBy?: { pid: number; host: string }
 }
 
 export interface InspectOptions {
-  /** The FileSystem of walrus-wal/testing. Default: the real one. */
+  /** A file system from walrus-wal/testing. Default: the real file system. */
   fileSystem?: unknown
 }
 
@@ -52,10 +52,10 @@ const optionRules = {
 }
 
 /**
- * Tells what the log in `directory` is without opening it: reads manifest, headers and, where the log was not closed, the newest
- * segment. Writes nothing, takes no lock, may run beside the writer. It is no check of the content: that is `verifyWal`.
+ * Describes the log in `directory` without opening it. Reads the manifest, the segment headers and the newest segment.
+ * Writes nothing, takes no lock and is safe while a writer is running. Use `verifyWal` to check the content.
  *
- * Rejects with WAL_NOT_FOUND (no log there), WAL_CORRUPT, WAL_UNSUPPORTED_VERSION, WAL_IO.
+ * @throws WAL_NOT_FOUND, WAL_CORRUPT, WAL_UNSUPPORTED_VERSION, WAL_IO
  */
 export async function inspectWal(directory: string, options: InspectOptions = {}): Promise<WalInspection> {
   checkArgument('inspectWal()', 'directory', directory, rules.directory)
@@ -66,7 +66,7 @@ export async function inspectWal(directory: string, options: InspectOptions = {}
   return withIoErrors('inspecting the log in', path, () => inspectBesideWriter(fs, path))
 }
 
-/** A writer may remove a segment between our reading its name and its header: then the log is looked at anew. */
+/** A writer can delete a segment between the directory listing and the header read, which requires a retry. */
 const ATTEMPTS = 5
 
 async function inspectBesideWriter(fs: FileSystem, directory: string): Promise<WalInspection> {
@@ -94,7 +94,7 @@ async function inspect(fs: FileSystem, directory: string): Promise<WalInspection
   const lock = `${directory}/${LOCK_NAME}`
   const isLocked = await fs.isLocked?.(lock)
   const holder = isLocked === false ? undefined : await livingHolder(fs, lock)
-  // What claims how far the log reaches is read first, so that it never claims more than the files hold that are read then.
+  // Read the manifest and watermark before the segments, so that they cannot point past the files listed.
   const manifest = await readManifest(fs, directory)
   const mark = await readWatermark(fs, directory, manifest.logId)
   const format = createFormat(manifest.format, manifest.logId)
@@ -134,7 +134,7 @@ interface FoundEnd {
   durableIndex: number
 }
 
-/** Where the newest segment ends; undefined while there is none. */
+/** Finds the end of the newest segment. Returns undefined if the log has no segments. */
 async function endOf({ fs, format, manifest, mark, linked, isWritten }: Newest): Promise<FoundEnd | undefined> {
   const newest = linked.at(-1)
   if (newest === undefined) return undefined

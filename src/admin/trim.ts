@@ -19,28 +19,28 @@ import { takeLock } from '../segments/writing/lock.js'
 import { Reserve } from '../segments/writing/reserve.js'
 import { systemClock } from '../util/clock.js'
 
-/** What `trimWal` removes: either up to an index, or until no more than so many bytes are left. */
+/** Options of `trimWal`. Set exactly one of `before` and `keepBytes`. */
 export interface TrimOptions {
-  /** Becomes the first index; at most that of the newest segment, which stays. */
+  /** The new first index. Capped at the first index of the newest segment. */
   before?: number
-  /** Bytes that the segments may take together. The newest one stays, however large it is. */
+  /** Maximum total size of the remaining segments, in bytes. The newest segment always remains. */
   keepBytes?: number
-  /** Removes also what stored consumers have yet to process. Default false. */
+  /** Also delete entries that consumers have not processed. Default: false. */
   force?: boolean
   /** As in `WalOptions`. */
   lock?: WalOptions['lock']
-  /** The FileSystem of walrus-wal/testing. Default: the real one. */
+  /** A file system from walrus-wal/testing. Default: the real file system. */
   fileSystem?: unknown
 }
 
-/** What `trimWal` did. */
+/** Result of `trimWal`. */
 export interface TrimReport {
-  /** First index of the log from now on. */
+  /** First index after the trim. */
   firstIndex: number
   removedSegments: number
-  /** Bytes of the files that were removed. */
+  /** Total size of the deleted segments. */
   freedBytes: number
-  /** The consumers that kept it from removing as much as was asked for. */
+  /** Names of the consumers whose retention holds limited the trim. */
   heldFor: string[]
 }
 
@@ -55,22 +55,22 @@ const quiet = () => undefined
 const silent = { debug: quiet, info: quiet, warn: quiet, error: quiet }
 
 /**
- * Removes the oldest entries of a log that nobody has open for writing: for a disk so full that the log cannot be opened. Takes the
- * lock, copies nothing and looks at no entry. Whole segments go, never the newest one; what stored consumers have yet to process
- * stays, unless `force`. The log need not have been closed in order: it is recovered at its next opening, as ever.
+ * Deletes the oldest segments of a log that has no writer. Use it when the disk is too full to open the log. Takes the
+ * writer lock but does not run recovery. Keeps the newest segment and, unless `force` is set, entries that consumers
+ * have not processed.
  *
- * Rejects with WAL_NOT_FOUND, WAL_LOCKED, WAL_NO_SPACE (not even the manifest can be written), WAL_CORRUPT, WAL_UNSUPPORTED_VERSION,
- * WAL_IO, WAL_INVALID_OPTION; in every case nothing was removed.
+ * @throws WAL_NOT_FOUND, WAL_LOCKED, WAL_NO_SPACE (the manifest cannot be written), WAL_CORRUPT,
+ * WAL_UNSUPPORTED_VERSION, WAL_IO, WAL_INVALID_OPTION
  */
 export async function trimWal(directory: string, options: TrimOptions): Promise<TrimReport> {
   checkArgument('trimWal()', 'directory', directory, rules.directory)
   checkOptions('trimWal()', options, optionRules)
   if ((options?.before === undefined) === (options?.keepBytes === undefined))
-    throw invalidOption('trimWal() takes either before, an index, or keepBytes, a number of bytes')
+    throw invalidOption('trimWal() requires exactly one of the options before and keepBytes')
   const fs = (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem
   const path = resolve(directory)
   await assertIsLog(fs, path)
-  const advice = 'Call truncateBefore there, or close it first.'
+  const advice = 'Call truncateBefore() in that process, or stop it first.'
   const taken = { lock: options.lock, timeoutMs: 0, signal: undefined, advice }
   const lock = await takeLock({ fs, clock: systemClock, directory: path, ...taken })
   try {
@@ -90,7 +90,7 @@ async function trim(fs: FileSystem, directory: string, options: TrimOptions): Pr
   const opened = await TwoSlotFile.openOwn(fs, path, MANIFEST_MAGIC)
   if (opened.kind !== 'ok') {
     interpretManifest(path, opened.kind === 'missing' ? { kind: 'corrupt' } : opened)
-    throw new Error('unreachable: interpretManifest throws for these')
+    throw new Error('unreachable: interpretManifest() accepted an invalid manifest')
   }
   try {
     const manifest = interpretManifest(path, opened)
@@ -120,7 +120,7 @@ async function trimBy(
   )
   const firstIndex = Math.max(chain.firstIndex, Math.min(wanted, ...holds.map(({ from }) => from)))
   const doomed = [...chain.below, ...chain.linked.slice(0, -1).filter((_, i) => endOf(chain.linked, i) < firstIndex)]
-  // A consumer that was overtaken long ago holds nothing.
+  // Do not report holds if the log already starts at the requested index.
   const heldFor = holds.filter(({ from }) => from < wanted && firstIndex < wanted).map(({ name }) => name)
   const report = { firstIndex, removedSegments: doomed.length, freedBytes: sum(doomed), heldFor }
   if (firstIndex === chain.firstIndex && doomed.length === 0) return report
@@ -131,12 +131,12 @@ async function trimBy(
   return report
 }
 
-/** Last index of a segment that is not the newest: what the one after it says. */
+/** Last index of a sealed segment, from its successor's header. */
 function endOf(linked: readonly SegmentFile[], i: number): number {
   return linked[i + 1]!.header.predecessor?.lastIndex ?? linked[i + 1]!.firstIndex - 1
 }
 
-/** The first index of the oldest segment that may stay, so that all of them together have no more than `keepBytes`. */
+/** First index of the oldest segment that fits within `keepBytes` together with all newer ones. */
 function firstToKeep(linked: readonly SegmentFile[], keepBytes: number): number {
   let left = sum(linked)
   for (const segment of linked) {
@@ -150,7 +150,7 @@ function sum(files: readonly SegmentFile[]): number {
   return files.reduce((bytes, { fileBytes }) => bytes + fileBytes, 0)
 }
 
-/** What each stored consumer has yet to process. One whose checkpoint cannot be read needs everything, for all that is known. */
+/** The first unprocessed index of each consumer. An unreadable checkpoint holds the entire log. */
 async function heldFrom(
   fs: FileSystem,
   directory: string,

@@ -3,45 +3,45 @@ import type { Format, ScanStop, SegmentHeader } from '../codec/record/format.js'
 import { sizes } from '../core/tuning.js'
 import type { Walk } from '../segments/reading/window.js'
 
-/** Bytes of a segment that are no whole commit. */
+/** A byte range of a segment that contains no intact commit. */
 export interface Corruption {
   offset: number
-  /** Where whole commits go on, or the content ends. */
+  /** Offset of the next intact commit, or the end of the content. */
   end: number
   reason: string
-  /** First entry that is not there. */
+  /** Index of the first unreadable entry. */
   firstIndex: number
-  /** Last one: below the first whole commit behind; undefined when nothing follows in this file. */
+  /** Index of the last unreadable entry. Undefined if no commit follows in this file. */
   lastIndex: number | undefined
-  /** Set when an intact entry or commit of a later version stands at `offset`. */
+  /** Set if the record at `offset` is intact but uses flags of a newer format version. */
   unsupportedFlags: number | undefined
-  /** Entries in whole commits before it. */
+  /** Number of entries in intact commits before this range. */
   entriesBefore: number
 }
 
-/** What a walk over all of a segment's content found; it goes on behind damage. */
+/** The result of scanning an entire segment, including the content after any corruption. */
 export interface Audit {
-  /** Entries in whole commits. */
+  /** Number of entries in intact commits. */
   entries: number
-  /** Behind the last whole commit. */
+  /** End offset of the last intact commit. */
   endOffset: number
   lastIndex: number
-  /** Highest index that any readable commit header names, also of a commit that is not whole; 0 when there is none. */
+  /** Highest index in the commit headers found while searching past corruption, or 0. */
   lastIndexSeen: number
-  /** CRC of the last whole commit; undefined when there is none. */
+  /** CRC of the last intact commit, if any. */
   commitCrc: number | undefined
-  /** Offset of the last epoch record in front of any damage; 0 when there is none. */
+  /** Offset of the last epoch record before the first corruption, or 0. */
   epochOffset: number
   /** The largest `provenEnd` of any readable commit. */
   provenEnd: number
   minTimestamp: number
   maxTimestamp: number
   damages: Corruption[]
-  /** Whole commits, one right behind the other: what lies between damages. */
+  /** The runs of intact commits between the corrupt ranges. */
   stretches: Stretch[]
-  /** Damages beyond the first `sizes.maxDamages`. */
+  /** Number of corrupt ranges omitted to bound the size of the report. */
   damagesLeftOut: number
-  /** The last damage, also where it was left out. */
+  /** The last corrupt range, even if it was omitted. */
   lastDamage: Corruption | undefined
 }
 
@@ -54,11 +54,11 @@ export interface Stretch {
 
 export interface AuditRange {
   contentStart: number
-  /** The walk ends here: the end that the successor names, or the file's size. */
+  /** Offset at which to stop: the end recorded in the next segment's header, or the file size. */
   limit: number
 }
 
-/** Walks whole commits from the content's start, and on behind whatever is not one, to the limit. */
+/** Scans all commits in `range`. After a corrupt commit, searches for the next commit header and resumes there. */
 export function* auditContent(format: Format, header: SegmentHeader, range: AuditRange): Walk<Audit> {
   const { contentStart, limit } = range
   const audit = emptyAudit(header, contentStart)
@@ -75,7 +75,7 @@ export function* auditContent(format: Format, header: SegmentHeader, range: Audi
     if (next !== undefined || end > state.wholeEnd) noteDamage(audit, state, stop, { end, nextIndex: next?.firstIndex })
     if (next === undefined) return audit
     state = stateAt(format, header, { offset: next.offset, index: next.firstIndex, limit })
-    // Should this one prove to be damaged too, the search goes on behind it.
+    // Guarantees progress if this commit is corrupt too.
     searchFrom = next.offset + format.alignment
   }
 }
@@ -124,7 +124,7 @@ function* walkWholeCommits(format: Format, state: ScanState, audit: Audit): Walk
     })
     if (stop.kind !== 'more') return stop
     if (window.length < length && state.offset === offset)
-      return { kind: 'bad', offset, reason: 'the file ends before its content does', blank: false }
+      return { kind: 'bad', offset, reason: 'unexpected end of file', blank: false }
     wanted = Math.max(sizes.windowBytes, stop.need)
   }
 }
@@ -141,7 +141,7 @@ function noteWhole(audit: Audit, state: ScanState, from: { offset: number; index
   audit.commitCrc = state.previousCrc
 }
 
-/** Two damages with no whole commit between them are one. */
+/** Records a corrupt range, merging it with the previous one if no intact commit separates them. */
 function noteDamage(
   audit: Audit,
   state: ScanState,
@@ -157,7 +157,7 @@ function noteDamage(
   const damage: Corruption = {
     offset: state.wholeEnd,
     end,
-    reason: stop.kind === 'bad' ? stop.reason : 'an entry of a later version',
+    reason: stop.kind === 'bad' ? stop.reason : 'entry from a newer format version',
     firstIndex: state.wholeIndex,
     lastIndex,
     unsupportedFlags: stop.kind === 'unsupported' ? stop.flags : undefined,
@@ -168,7 +168,10 @@ function noteDamage(
   else audit.damagesLeftOut++
 }
 
-/** The first commit header from `from` on that can continue the log; what it meets on the way testifies all the same. */
+/**
+ * Finds the first commit header at or after `from` whose index can continue the log. Skipped headers still contribute
+ * their `provenEnd`.
+ */
 function* findCommit(
   format: Format,
   state: ScanState,
@@ -176,7 +179,7 @@ function* findCommit(
   audit: Audit,
 ): Walk<{ offset: number; firstIndex: number } | undefined> {
   const step = format.alignment
-  // Windows overlap by a page so that a commit header on their border is seen whole.
+  // Windows overlap so that a commit header on a window boundary is not missed.
   for (let offset = from; offset < state.limit; offset += sizes.windowBytes) {
     const window = yield { offset, length: Math.min(sizes.windowBytes + sizes.overlapBytes, state.limit - offset) }
     for (let position = 0; position < Math.min(sizes.windowBytes, window.length); position += step) {
@@ -193,7 +196,7 @@ function* findCommit(
   return undefined
 }
 
-/** Behind the last byte in [from, limit) that is not zero; `from` when all are. */
+/** Returns the offset after the last nonzero byte in [from, limit), or `from` if there is none. */
 function* lastNonZero(from: number, limit: number): Walk<number> {
   let end = from
   for (let offset = from; offset < limit; offset += sizes.windowBytes) {

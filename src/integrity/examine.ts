@@ -7,18 +7,18 @@ import { type Survey, surveyLog } from './survey.js'
 import { targetsOf } from './targets.js'
 import { isOk, type Verified, verifyTargets } from './verification.js'
 
-/** All that is known of a log after one look at all of it. */
+/** The result of one full pass over a log's files. */
 export interface Examined {
   survey: Survey
   lineage: Lineage
-  /** With the findings of survey and links, too. */
+  /** Includes findings about the manifest, the headers and the segment chain. */
   report: Verified['report']
   verdicts: Verified['verdicts']
 }
 
 /**
- * Surveys, links and reads a log once, from outside. `segment`: only that one is read, and those in front of missing ones, for somebody
- * who knows that something is wrong there.
+ * Checks the metadata, segment chain and content of a log without opening it. If `segment` is set, reads only the
+ * content of that segment and of segments that precede a missing one.
  */
 export async function examineLog(
   fs: FileSystem,

@@ -4,8 +4,8 @@ import type { FileSystem } from '../file-system/types.js'
 import { examineLog } from './examine.js'
 
 /**
- * An opening gives up at the first thing that is wrong, often before it knows how much that is. So that it names the same lost entries as
- * verifying and repairing do, the segment concerned is read once more, damage and all. What goes wrong with that changes nothing.
+ * Adds the affected index range to a WAL_CORRUPT error from openWal(). Recovery stops at the first bad byte without
+ * knowing the extent, so this rescans the segment to report the same range as verifyWal() and repairWal().
  */
 export async function explainCorruption(fs: FileSystem, directory: string, error: unknown): Promise<unknown> {
   if (!(error instanceof WalError) || error.code !== 'WAL_CORRUPT' || error.segment === undefined) return error
@@ -15,7 +15,7 @@ export async function explainCorruption(fs: FileSystem, directory: string, error
     const found = report.findings.find(finding => isSame(finding, error))
     return found === undefined ? error : withRangeOf(error, found)
   } catch {
-    // The first error is what the caller has to hear of.
+    // A failed rescan must not hide the original error.
     return error
   }
 }
@@ -27,7 +27,7 @@ function isSame({ kind, segment, lastIndex }: Finding, error: WalError): boolean
 function withRangeOf(error: WalError, { firstIndex, lastIndex }: Finding): WalError {
   if (firstIndex === undefined || (firstIndex === error.firstIndex && lastIndex === error.lastIndex)) return error
   const { kind, segment, offset, message, cause } = error
-  const lost = `Entries ${firstIndex} to ${lastIndex} are lost.`
+  const lost = `Entries ${firstIndex} to ${lastIndex} are unreadable.`
   const details = { kind: kind!, segment: segment!, firstIndex, ...(lastIndex !== undefined && { lastIndex }) }
   const place = { ...(offset !== undefined && { offset }), ...(cause !== undefined && { cause }) }
   return new WalError('WAL_CORRUPT', `${message} ${lost}`, { ...details, ...place })

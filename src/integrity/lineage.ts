@@ -1,16 +1,16 @@
 import { followLinks, type Link, type LinkFinding } from '../segments/catalog/links.js'
 import type { Survey } from './survey.js'
 
-/** The segments that make up a damaged log, as far as the links between them can be followed. */
+/** The segment chain of a possibly corrupt log. */
 export interface Lineage {
   /** Oldest first. */
   links: Link[]
   firstIndex: number
-  /** What the links show; what reading the content shows too is not among it. */
+  /** Problems in the chain, except those that the content scan also reports. */
   noted: LinkFinding[]
 }
 
-/** Follows the links by the same rules as opening does, but notes what is wrong and goes on. */
+/** Builds the chain with the same rules as openWal(), but collects problems instead of throwing. */
 export function traceLineage({ files, manifest, isManifestRebuilt }: Survey): Lineage {
   const walk = followLinks(files, manifest, { beginsAnywhere: isManifestRebuilt })
   const noted: LinkFinding[] = []

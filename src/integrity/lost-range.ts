@@ -5,8 +5,8 @@ import type { Survey } from './survey.js'
 import type { Verdict } from './verify-segment.js'
 
 /**
- * What the links of a log show, with the ranges that only its content can tell: the entries of missing segments begin behind the last one
- * of the segment in front of them. A segment that is there and has no readable header is one damage, and no missing segment beside it.
+ * Adds index ranges to the findings about the chain. A missing segment starts after its predecessor's last entry, which
+ * is known only after the content scan. A segment with an unreadable header is reported once, as corrupt.
  */
 export function linkFindings(survey: Survey, { noted }: Lineage, verdicts: readonly Verdict[]): Finding[] {
   const headerless = new Map(survey.headerless.map(file => [file.id, file.path]))
@@ -23,7 +23,7 @@ export function linkFindings(survey: Survey, { noted }: Lineage, verdicts: reado
 function headerFinding(finding: Finding, explained: ReadonlyMap<string, Finding>): Finding {
   const range = finding.kind === 'corrupt' && finding.segment !== undefined ? explained.get(finding.segment) : undefined
   if (range?.lastIndex === undefined) return finding
-  // The name says where it begins, unless that was in doubt too.
+  // Prefer the first index from the file name.
   const firstIndex = finding.firstIndex ?? range.firstIndex!
   return range.lastIndex < firstIndex ? finding : { ...finding, firstIndex, lastIndex: range.lastIndex }
 }
@@ -46,10 +46,10 @@ function withoutRange({ firstIndex: _, lastIndex: __, ...finding }: Finding): Fi
 }
 
 function unknownEnd(firstIndex: number): string {
-  return `What it held, from entry ${firstIndex} on if anything, is lost; nothing says how much that was.`
+  return `An unknown number of entries starting at index ${firstIndex} may be lost.`
 }
 
-/** The last entry that anything beside the segments knows to have been durable; later ones may have been. */
+/** The highest durable index according to the manifest and the watermark. This is a lower bound. */
 function lastKnown({ manifest, mark, isManifestRebuilt }: Survey): number {
   return Math.max(isManifestRebuilt ? 0 : manifest.recoveryPoint.index, mark?.index ?? 0)
 }

@@ -6,31 +6,31 @@ import type { Lineage } from './lineage.js'
 import type { Survey } from './survey.js'
 import type { Verdict } from './verify-segment.js'
 
-/** A run of bytes that holds entries worth keeping, or that may. */
+/** A byte range to copy: intact commits, or a corrupt range to search for individual intact entries. */
 export interface Source {
   kind: 'commits' | 'entries'
   path: string
-  /** Of the segment; undefined where it is not readable. */
+  /** Undefined if the segment header is unreadable. */
   header: SegmentHeader | undefined
   maxEntryBytes: number
   offset: number
   end: number
-  /** Indexes it has, or may have. */
+  /** Bounds of the indexes that the range can contain. */
   firstIndex: number
   lastIndex: number
 }
 
 export interface RepairPlan {
-  /** In the order of their indexes. */
+  /** Sorted by index. */
   sources: Source[]
   firstIndex: number
-  /** The last entry that is known to have been there. */
+  /** The highest index known to have existed. */
   lastIndex: number
 }
 
 const DEFAULT_MAX_ENTRY_BYTES = 16 << 20
 
-/** Decides what of a log is copied into the repaired one. */
+/** Selects the byte ranges to copy into the repaired log. */
 export function planRepair(
   { survey, lineage, verdicts }: { survey: Survey; lineage: Lineage; verdicts: readonly Verdict[] },
   findings: readonly Finding[],
@@ -56,20 +56,20 @@ function wholeCommits({ target, audit, info }: Verdict): Source[] {
     }))
 }
 
-/** Damage where content had been durable: what is torn had not been, and is left out as an opening would. */
+/** Corrupt ranges within durable data. A torn write was never durable and is discarded, as in recovery. */
 function damagedStretches({ target, audit, torn }: Verdict): Source[] {
   const { path, header, named, proven } = target
   const known = named?.lastIndex ?? Math.max(proven.lastIndex, audit.lastIndexSeen)
   const isLost = (damage: Corruption) => torn === undefined || damage.offset < torn.offset
   return audit.damages.filter(isLost).map(({ offset, end, firstIndex, lastIndex }) => ({
     ...({ kind: 'entries', path, header, maxEntryBytes: header.maxEntryBytes, offset, firstIndex } as const),
-    // Zeros at the end may be the last entry's: its padding, or data.
+    // Trailing zeros may be payload or padding of the last entry.
     end: lastIndex === undefined ? target.limit : end,
     lastIndex: lastIndex ?? (named === undefined ? Math.max(known, firstIndex + sizes.maxLostEntries) : known),
   }))
 }
 
-/** Files whose header is not readable: their entries can still be told by their checksums. */
+/** Entries in a segment with an unreadable header can still be identified by their checksums. */
 function headerless(survey: Survey, verdicts: readonly Verdict[], knownLastIndex: number): Source[] {
   return survey.headerless.map(({ path, id, firstIndex, fileBytes }) => {
     const successor = verdicts.find(({ target }) => target.header.predecessor?.id === id)?.target.header.predecessor
@@ -83,7 +83,7 @@ function headerless(survey: Survey, verdicts: readonly Verdict[], knownLastIndex
   })
 }
 
-/** The sources before the first index that is missing; one that an earlier repair declared lost is not. */
+/** Returns the ranges before the first missing index. Gaps declared by an earlier repair do not count as missing. */
 function untilDamage(commits: readonly Source[], firstIndex: number): Source[] {
   let next = firstIndex
   const kept: Source[] = []

@@ -27,17 +27,17 @@ import type { CommitContent } from './write-commit.js'
 
 export interface RepairOptions {
   /**
-   * `'truncate-at-damage'`: keeps what lies before the first damage. `'salvage'`: keeps every entry that can be verified, also behind
-   * damage, and declares what is missing between them as gaps.
+   * `'truncate-at-damage'` keeps the commits before the first corruption. `'salvage'` keeps every entry with a valid
+   * checksum, even part of a batch, and declares the missing index ranges as gaps.
    */
   strategy: 'truncate-at-damage' | 'salvage'
-  /** Only tells what would be done. Default true. */
+  /** Report the outcome without writing anything. Default: true. */
   dryRun?: boolean
   /** Directory of the repaired log; must not exist. Default: `<directory>.repaired`. */
   output?: string
   signal?: AbortSignal
   onProgress?: (progress: Progress) => void
-  /** The FileSystem of walrus-wal/testing. Default: the real one. */
+  /** A file system from walrus-wal/testing. Default: the real file system. */
   fileSystem?: unknown
 }
 
@@ -51,23 +51,24 @@ const optionRules = {
 }
 
 /**
- * Copies what can be kept of a damaged log into a new directory, as a log of its own with a new id; the damaged one stays as it is. Works
- * without a readable manifest too: the log's extent is then taken from its segments (the finding of kind 'manifest' has the first
- * index that was assumed). An end that was torn is left out, as opening would leave it out. Consumers go on where they were, at most
- * behind the last entry that was kept; positions that views hold are good up to the first entry that was lost, and `lost: 'after'` behind
- * it. New files have the mode that those of the damaged log have. Can be killed and run again: nothing stands under the output's name before all of it is durable.
+ * Copies the recoverable entries of a corrupt log into a new log with a new ID. The source is not modified.
  *
- * With `dryRun` it takes no lock and may run beside a writer. Otherwise it holds the log's lock meanwhile (where that file cannot be
- * written, on a read-only file system, without).
+ * A torn write at the end is discarded, as in crash recovery. If the manifest is unreadable, the index range is
+ * inferred from the segments, and the `'manifest'` finding reports the assumed first index. Consumer checkpoints are
+ * copied and capped at the last recovered entry. Positions stored outside the log stay valid up to the first lost
+ * entry; later ones fail with `lost: 'after'`. New files get the mode of the source files.
  *
- * Rejects with WAL_NOT_FOUND, WAL_LOCKED, WAL_UNSUPPORTED_VERSION, WAL_NO_SPACE, WAL_IO, WAL_INVALID_OPTION (also for an output that
- * exists), or the signal's reason.
+ * The output directory appears only once it is complete and durable, so an interrupted repair can be rerun. A dry run
+ * takes no lock. A real run holds the writer lock, unless the lock file is not writable.
+ *
+ * @throws WAL_NOT_FOUND, WAL_LOCKED, WAL_UNSUPPORTED_VERSION, WAL_NO_SPACE, WAL_IO, WAL_INVALID_OPTION (also if the
+ * output exists), or the signal's reason.
  */
 export function repairWal(directory: string, options: RepairOptions): Promise<RepairReport> {
   return repairUntil(undefined, directory, options)
 }
 
-/** As `repairWal`, of a log that ends in front of the first entry for which that is true. */
+/** Like `repairWal`, but stops before the first entry for which `isPastEnd` returns true. */
 export async function repairUntil(
   isBehind: Repair['isBehind'],
   directory: string,
@@ -115,17 +116,17 @@ async function run(repair: Repair): Promise<RepairReport> {
 async function refuseExisting({ fs, output }: Repair): Promise<void> {
   if ((await fs.stat(output)) === undefined) return
   throw invalidOption(
-    `Option 'output' of repairWal() must name nothing that exists, got '${output}': move that away first`,
+    `The repair output '${output}' already exists. Move it or choose another 'output' directory.`,
   )
 }
 
-/** Errors of a lock file that may not be written: then no writer can be at work through this path either. */
+/** A log on a read-only mount, or one that this user can only read, is repaired without the lock. */
 const NOT_WRITABLE = new Set(['EROFS', 'EACCES', 'EPERM'])
 
 async function lockSource({ fs, clock, directory }: Repair): Promise<() => Promise<void>> {
-  // Taking the lock makes its file, which a directory without a log must not get.
+  // Check first, because locking would create a lock file in a directory that is not a log.
   await examineNames(fs, directory)
-  const how = { lock: undefined, timeoutMs: 0, signal: undefined, advice: 'Close it there first.' }
+  const how = { lock: undefined, timeoutMs: 0, signal: undefined, advice: 'Stop the writer before repairing.' }
   try {
     return (await takeLock({ fs, clock, directory, ...how })).release
   } catch (error) {
@@ -141,7 +142,7 @@ async function examineNames(fs: FileSystem, directory: string): Promise<void> {
   if (!hasManifest && segments.length === 0) throw new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
 }
 
-/** `passes`: how often the log will have been read in the end, for those who watch the progress. */
+/** `passes` is the total number of passes over the log, used to scale progress. */
 function examine({ fs, directory, options: { signal, onProgress } }: Repair, passes: number): Promise<Examined> {
   return examineLog(fs, directory, {
     ...(signal && { signal }),
@@ -152,7 +153,7 @@ function examine({ fs, directory, options: { signal, onProgress } }: Repair, pas
 async function repairForGood(asked: Repair, examined: Examined): Promise<RepairReport> {
   const { output } = asked
   const newest = examined.survey.files.at(-1)?.path ?? `${asked.directory}/${MANIFEST_NAME}`
-  // Whoever may follow the log may follow the repaired one.
+  // Copy the file mode so that followers running as other users keep their access.
   const fs = await withModeOf(asked.fs, newest)
   const repair = { ...asked, fs }
   const draft = await StagingDirectory.begin(fs, output, { what: 'repair', refusal: 'WAL_INVALID_OPTION' })
@@ -167,7 +168,7 @@ async function repairForGood(asked: Repair, examined: Examined): Promise<RepairR
   }
 }
 
-/** Writes what is kept into `target`, or, without one, only counts it. */
+/** Writes the repaired log to `target`, or only computes the report if `target` is undefined. */
 async function repairTo(repair: Repair, examined: Examined, target: string | undefined): Promise<RepairReport> {
   const { strategy } = repair.options
   const { logId } = examined.survey.manifest
@@ -196,7 +197,7 @@ async function repairTo(repair: Repair, examined: Examined, target: string | und
   }
 }
 
-/** Where the consumers go on; stored in the repaired log, if there is one. */
+/** Maps consumer checkpoints to the repaired log and, except in a dry run, stores them. */
 async function carryPlaces(
   { fs, directory }: Repair,
   { examined, epochs, lastIndex }: { examined: Examined; epochs: readonly Epoch[]; lastIndex: number },
@@ -214,7 +215,7 @@ async function carryPlaces(
   return places.map(({ report }) => report)
 }
 
-/** Without a manifest the first index is a guess, which the finding names. */
+/** Without a manifest, the first index is inferred. Report it in the manifest finding. */
 function withAssumption({ survey, lineage, report }: Examined): Finding[] {
   if (!survey.isManifestRebuilt) return report.findings
   return report.findings.map(finding =>
@@ -251,7 +252,7 @@ function createLog(
   })
 }
 
-/** The ranges that were kept, and whether the log was to end there. */
+/** Copies the planned ranges. Returns the indexes copied and whether `isPastEnd` stopped the copy. */
 async function copyAll(
   { fs, options, isBehind }: Repair,
   { survey, report }: Examined,
@@ -297,7 +298,7 @@ async function copyAll(
   return { kept, isCut }
 }
 
-/** The same content where none of its entries is behind the end. */
+/** Drops the entries past the requested end. Returns the same object if there are none. */
 function until(isBehind: Repair['isBehind'], content: CommitContent): CommitContent {
   const count = isBehind === undefined ? -1 : content.entries.findIndex(isBehind)
   if (count === -1) return content
@@ -307,7 +308,7 @@ function until(isBehind: Repair['isBehind'], content: CommitContent): CommitCont
   }
 }
 
-/** Adds a run of entries to the ranges that were kept, and gives the index behind it. */
+/** Adds the entries to the recovered ranges and returns the next index. */
 function note(kept: IndexRange[], { entries }: CommitContent): number {
   const [firstIndex, lastIndex] = [entries[0]!.index, entries.at(-1)!.index]
   const before = kept.at(-1)
@@ -318,7 +319,7 @@ function note(kept: IndexRange[], { entries }: CommitContent): number {
   return lastIndex + 1
 }
 
-/** What had been there and is in none of the ranges that were kept; an earlier repair's gaps were lost before. */
+/** Index ranges that were not recovered, excluding gaps from earlier repairs. */
 function lostRanges(kept: readonly IndexRange[], { survey }: Examined, plan: RepairPlan): IndexRange[] {
   const gaps = survey.files.flatMap(({ header }) => (header.gap === undefined ? [] : [header.gap]))
   const known = [...kept, ...gaps].sort((a, b) => a.firstIndex - b.firstIndex)

@@ -10,19 +10,18 @@ import { MANIFEST_NAME, segmentName } from '../segments/model/name.js'
 import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
 import { type CommitContent, writeCommit } from './write-commit.js'
 
-/** What the new log takes over from the old one, or is given. */
 export interface RepairedLogConfig {
   fs: FileSystem
   /** Must exist and be empty. */
   directory: string
   logId: string
-  /** First index that the log had. */
+  /** First index of the source log. */
   firstIndex: number
-  /** Its epochs, as far as they are known, oldest first. */
+  /** Known epochs of the source log, oldest first. */
   epochs: readonly Epoch[]
-  /** What the epoch is called that begins where the first entry is lost, or, where none is, behind the last. */
+  /** The new epoch. It starts at the first lost entry, or after the last entry if none was lost. */
   ownEpoch: Omit<Epoch, 'startIndex'>
-  /** Entries that an earlier repair has declared lost. */
+  /** Gaps declared by earlier repairs. */
   knownGaps: readonly { firstIndex: number; lastIndex: number }[]
   formatName: FormatName
   encoding: string
@@ -31,22 +30,20 @@ export interface RepairedLogConfig {
   now: number
 }
 
-/** A segment of the new log, being written or done. */
 interface Written {
   header: SegmentHeader
   end: SegmentEnd
 }
 
 /**
- * Writes a log from entries given in the order of their indexes. Where indexes are left out the next segment declares the gap. Nothing
- * counts before `finish`: the caller makes the directory known only then.
+ * Builds a log directory from entries in index order. A jump in the indexes starts a new segment whose header declares
+ * the gap. The caller must not publish the directory before `finish()` resolves.
  */
 export class RepairedLog {
   readonly #config: RepairedLogConfig
   #current: Written | undefined
   #file: File | undefined
   #id = 0
-  /** Those that its entries are of, oldest first. */
   #epochs: readonly Epoch[]
   #hasOwnEpoch = false
 
@@ -67,12 +64,12 @@ export class RepairedLog {
     return this.#current?.end.lastIndex ?? this.#config.firstIndex - 1
   }
 
-  /** The epochs of its entries, oldest first; complete once it is finished. */
+  /** Oldest first. Complete only after `finish()`. */
   get epochs(): readonly Epoch[] {
     return this.#epochs
   }
 
-  /** Writes entries as one commit, or as several where an epoch begins among them, which it does in front of a batch. */
+  /** Writes the entries as one commit, split at epoch boundaries. */
   async append(content: CommitContent): Promise<void> {
     const firstIndex = content.entries[0]!.index
     const next = this.lastIndex + 1
@@ -114,14 +111,14 @@ export class RepairedLog {
     return this.#config.knownGaps.some(gap => gap.firstIndex <= firstIndex && lastIndex <= gap.lastIndex)
   }
 
-  /** A place in the log that lies behind this index is none in the repaired one: what was read up to it is not there any more. */
+  /** Starts the new epoch, which invalidates source positions at or after `startIndex`. */
   #beginOwnEpoch(startIndex: number): void {
     if (this.#hasOwnEpoch) return
     this.#hasOwnEpoch = true
     this.#epochs = inEffect([...this.#epochs, { ...this.#config.ownEpoch, startIndex }])
   }
 
-  /** Ends the segment being written, if there is one; the next entry begins another. */
+  /** Syncs and closes the current segment. The next append starts a new one. */
   async seal(): Promise<void> {
     const file = this.#file
     if (file === undefined) return
@@ -133,7 +130,7 @@ export class RepairedLog {
     await this.close()
   }
 
-  /** Makes everything durable, as a log that was closed in order. `nextIndex` is for one that holds no entry. */
+  /** Syncs everything and writes a clean-shutdown manifest. `nextIndex` is used only if the log is empty. */
   async finish(firstIndex: number, nextIndex: number): Promise<void> {
     const { fs, directory, logId, formatName: format, encoding } = this.#config
     this.#beginOwnEpoch(this.lastIndex + 1)
@@ -148,7 +145,6 @@ export class RepairedLog {
     await fs.syncDirectory(directory)
   }
 
-  /** Lets go of the file being written. */
   async close(): Promise<void> {
     const file = this.#file
     this.#file = undefined
@@ -191,7 +187,7 @@ export class RepairedLog {
   }
 }
 
-/** Without the epochs of which a later one has taken back everything. */
+/** Drops epochs whose entries were all truncated by a later epoch. */
 function inEffect(epochs: readonly Epoch[]): Epoch[] {
   const kept: Epoch[] = []
   for (const epoch of [...epochs].reverse())
@@ -199,7 +195,7 @@ function inEffect(epochs: readonly Epoch[]): Epoch[] {
   return kept
 }
 
-/** A commit ends with a batch: one that an epoch begins in was cut there. */
+/** The last entry of a slice always ends a batch, because batches cannot span commits. */
 function part({ entries, endsBatch }: CommitContent, from: number, to: number): CommitContent {
   return { entries: entries.slice(from, to), endsBatch: slot => from + slot === to - 1 || endsBatch(from + slot) }
 }

@@ -6,13 +6,13 @@ import type { Walk } from '../segments/reading/window.js'
 import type { Source } from './repair-plan.js'
 import type { CommitContent } from './write-commit.js'
 
-/** How often each byte is checksummed at most, on average, in search of entries that are longer than some KiB. */
+/** Limits how often each byte is checksummed, on average, while searching for large entries. */
 const SEARCHES_PER_BYTE = 16
 
-/** Called with entries that are good until the walk's next read. */
+/** Receives recovered entries. Their buffers are valid only until the next read. */
 export type Keep = (content: CommitContent) => void
 
-/** Walks a stretch of whole commits, as many at a time as a window holds, and keeps their entries in the wanted range. */
+/** Reads a run of intact commits and emits the entries within `wanted`. */
 export function* walkCommits(
   format: Format,
   source: Source,
@@ -37,7 +37,7 @@ export function* walkCommits(
     found.clear()
     const stop = format.scan(window, state, found)
     if (state.wholeEnd === offset) {
-      if (stop.kind !== 'more') throw new Error(`A commit that was whole is not any more: ${source.path} at ${offset}`)
+      if (stop.kind !== 'more') throw new Error(`${source.path} changed during the repair: the commit at offset ${offset} is no longer intact.`)
       length = Math.max(2 * length, stop.need, state.commitEnd - offset)
       continue
     }
@@ -67,8 +67,8 @@ function keepSlots(
 }
 
 /**
- * Looks for entries that are whole by their own checksum where no commit is: those of a commit whose header or neighbour is damaged.
- * The checksum covers log id and index, so nothing else is ever taken for one.
+ * Searches a corrupt range for entries whose own checksum is valid. The checksum covers the log ID and the index, so
+ * stale entries from another log or index do not match.
  */
 export function* walkEntries(
   format: Format,
@@ -81,7 +81,7 @@ export function* walkEntries(
   let { offset } = source
   let next = wanted.firstIndex
   let length = sizes.windowBytes
-  // What looks like the head of a long entry at every turn would be checksummed for days.
+  // Without a budget, data that resembles a large entry header at every offset would take quadratic time.
   let patience = sizes.identifyBytes + SEARCHES_PER_BYTE * (end - offset)
   while (offset < end && next <= lastIndex) {
     const window = yield { offset, length: Math.min(length, end - offset) }
@@ -97,7 +97,7 @@ export function* walkEntries(
       }
       const isCut = position + span > window.length
       if (isCut && !isLast && span <= maxEntryBytes + sizes.overlapBytes) {
-        // Twice as much as this one needs: the next window then begins that much further on, whatever else looks as long.
+        // Read twice the span so that a series of equally large candidates does not cause one read each.
         length = Math.max(sizes.windowBytes, 2 * span)
         break
       }
@@ -116,7 +116,7 @@ export function* walkEntries(
   }
 }
 
-/** The entry at `position`, if it is one of those that are missing. */
+/** Returns the entry at `position` if it is intact and its index is in the missing range. */
 function identify(
   format: Format,
   window: Window,
@@ -124,7 +124,7 @@ function identify(
   { span, next, lastIndex }: { span: number; next: number; lastIndex: number },
 ): Entry<Buffer> | undefined {
   const index = format.claimedIndex(window, position, span, next)
-  // Of what is no entry some fits an index too: the further away, the likelier it is that.
+  // Random bytes also yield some index. Limiting the distance keeps false positives unlikely.
   const isNear = index !== undefined && index >= next && index <= lastIndex && index < next + sizes.maxLostEntries
   return isNear ? format.readEntry(window, position, index) : undefined
 }

@@ -6,7 +6,7 @@ import type { Examined } from './examine.js'
 import type { RepairPlan } from './repair-plan.js'
 import type { Verdict } from './verify-segment.js'
 
-/** The epochs of a damaged log, oldest first, as far as anything that is whole still names them. */
+/** Collects the epochs of a corrupt log from all intact headers and records, oldest first. */
 export function epochsOf(fs: FileSystem, { survey, lineage, verdicts }: Examined): Epoch[] {
   const { manifest, format, mark } = survey
   const linked = lineage.links.flatMap(({ file: { header } }) => [header.epochBefore ?? header.epoch, header.epoch])
@@ -14,7 +14,7 @@ export function epochsOf(fs: FileSystem, { survey, lineage, verdicts }: Examined
   return mergeEpochs(linked, recorded, mark === undefined ? [] : [mark.epoch], manifest.epochs)
 }
 
-/** What cannot be read any more names no epoch; positions of those are then told to be lost. */
+/** Unreadable epoch records are skipped. Positions in those epochs are later reported as lost. */
 function namedBy(fs: FileSystem, format: Format, { target: { path, header }, audit }: Verdict): Epoch[] {
   const { endOffset: offset, epochOffset } = audit
   try {
@@ -25,8 +25,9 @@ function namedBy(fs: FileSystem, format: Format, { target: { path, header }, aud
 }
 
 /**
- * The same plan without entries that a truncation had taken back. Where the segment that said so is lost, an epoch that is later than all that
- * the segment before it names says it too. In a damaged one nobody knows which epochs it had.
+ * Removes from the plan entries that truncateAfter() had discarded. The next segment's header normally records the
+ * truncation. If that segment is lost, the start of any newer epoch gives the same bound. Corrupt segments are left
+ * alone because their own epochs are uncertain.
  */
 export function withoutTakenBack(
   plan: RepairPlan,

@@ -12,26 +12,26 @@ import { NO_RECOVERY_POINT } from '../segments/model/ends.js'
 import { type Catalog, MANIFEST_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 
-/** What a log's directory holds, damage included: where opening gives up, this goes on and notes what it found. */
+/** The metadata of a log directory. Corruption is collected in `findings` instead of being thrown. */
 export interface Survey {
   directory: string
   catalog: Catalog
-  /** As stored, or, where neither slot is readable, as the headers of the segments let it be guessed. */
+  /** Inferred from the segment headers if neither manifest slot is readable. */
   manifest: Manifest
   isManifestRebuilt: boolean
-  /** Read before the segments were listed, so that it never claims more than they hold. */
+  /** Read before listing the segments, so it cannot point past them while a writer is active. */
   mark: Claim | undefined
   format: Format
   /** Segments whose header is readable, by id. */
   files: SegmentFile[]
-  /** Files under the name of a segment whose header is not readable. */
+  /** Segment files with an unreadable header. */
   headerless: Headerless[]
   findings: Finding[]
 }
 
 export interface Headerless {
   path: string
-  /** What its name says. */
+  /** Parsed from the file name. */
   id: number
   firstIndex: number
   fileBytes: number
@@ -40,8 +40,9 @@ export interface Headerless {
 export type CreateFormat = (name: FormatName, logId: string) => Format
 
 /**
- * Reads names, manifest, mark and headers. Writes nothing and takes no lock. Throws WAL_NOT_FOUND where there is no log,
- * WAL_UNSUPPORTED_VERSION for files of a later version, WAL_IO; damage is never an exception.
+ * Reads the directory listing, manifest, watermark and segment headers, without writing or locking.
+ *
+ * @throws WAL_NOT_FOUND, WAL_UNSUPPORTED_VERSION, WAL_IO
  */
 export async function surveyLog(fs: FileSystem, directory: string, createFormat: CreateFormat): Promise<Survey> {
   const findings: Finding[] = []
@@ -50,7 +51,7 @@ export async function surveyLog(fs: FileSystem, directory: string, createFormat:
   const catalog = await listLog(fs, directory)
   if (stored === undefined && catalog.segments.length === 0 && findings.length === 0) throw noLog(directory)
   if (!catalog.hasManifest) {
-    const message = `${directory}/${MANIFEST_NAME} is not there, so the log's extent is known from the segments only.`
+    const message = `${directory}/${MANIFEST_NAME} is missing. The index range was inferred from the segments.`
     findings.push({ kind: 'manifest', message })
   }
   const headers = await readAllHeaders(fs, directory, { createFormat, catalog, stored })
@@ -73,7 +74,7 @@ export async function surveyLog(fs: FileSystem, directory: string, createFormat:
 
 type Headers = Pick<Survey, 'files' | 'headerless' | 'findings'>
 
-/** Without a manifest the format is the one in which more headers make sense. */
+/** Without a manifest, picks the format in which more headers decode. */
 async function readAllHeaders(
   fs: FileSystem,
   directory: string,
@@ -110,11 +111,11 @@ async function readStoredManifest(
   const manifest = found.kind === 'ok' ? decodeManifest(Buffer.from(found.payload)) : undefined
   if (found.kind === 'missing') return undefined
   if (manifest === undefined) {
-    const message = `${path} is damaged in both slots, so the log's extent is known from the segments only.`
+    const message = `${path} is corrupt in both slots. The index range was inferred from the segments.`
     findings.push({ kind: 'manifest', message })
   } else if (found.kind === 'ok' && found.damagedSlot !== undefined) {
     const { slot, offset } = found.damagedSlot
-    const message = `${path}: slot ${slot} of two is damaged; the other one counts. The next close of the log writes both.`
+    const message = `${path}: slot ${slot} is corrupt, so the other slot is used. The next clean shutdown rewrites both.`
     findings.push({ kind: 'manifest', offset, message })
   }
   return manifest
@@ -127,7 +128,7 @@ async function readHeaders(fs: FileSystem, directory: string, format: Format, ca
     try {
       headers.files.push({ id, firstIndex, ...(await readSegmentFile(fs, path, format)) })
     } catch (error) {
-      // One that went between being listed and being read is missed by the links if it was part of the log.
+      // Deleted since the listing. The chain check reports it if the log still needs it.
       if (isMissing(error)) continue
       const finding = unreadable(path, firstIndex, error)
       headers.findings.push(finding)
@@ -138,7 +139,7 @@ async function readHeaders(fs: FileSystem, directory: string, format: Format, ca
   return headers
 }
 
-/** The finding for a segment whose header could not be read; what is no damage is thrown. */
+/** Converts a header read error to a finding. Throws errors that do not indicate corruption. */
 function unreadable(path: string, firstIndex: number, error: unknown): Finding {
   const { code, message } = error as NodeJS.ErrnoException
   if (error instanceof WalError && error.code === 'WAL_CORRUPT')
@@ -149,12 +150,12 @@ function unreadable(path: string, firstIndex: number, error: unknown): Finding {
     return {
       kind: 'foreign',
       segment: path,
-      message: `${path} has a segment's name and is no regular file: ${message}`,
+      message: `${path} is named like a segment but is not a regular file: ${message}`,
     }
   throw ioError('reading', path, error)
 }
 
-/** What the headers of the segments say of the log: the first index is the lowest there is, and nothing is known to be durable. */
+/** Infers a manifest from segment headers: it starts at the lowest index found and has no recovery point. */
 function rebuildManifest(files: readonly SegmentFile[]): Manifest {
   const newest = newestOf(files)
   const own = files.filter(file => file.header.logId === newest?.header.logId)
@@ -175,7 +176,7 @@ function rebuildManifest(files: readonly SegmentFile[]): Manifest {
   }
 }
 
-/** The newest segment of the log most of them belong to: one that strayed here must not speak for all. */
+/** The newest segment with the most common log ID, so that a stray file cannot determine the log's identity. */
 function newestOf(files: readonly SegmentFile[]): SegmentFile | undefined {
   const votes = new Map<string, number>()
   for (const { header } of files) votes.set(header.logId, (votes.get(header.logId) ?? 0) + 1)

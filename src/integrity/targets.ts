@@ -4,18 +4,18 @@ import type { Lineage } from './lineage.js'
 import type { Survey } from './survey.js'
 import type { Target } from './verify-segment.js'
 
-/** What has to be read to verify a log, and how far each segment is known to reach. */
+/** Lists the segments to verify, each with its known durable extent. */
 export function targetsOf(survey: Survey, { links, firstIndex }: Lineage): Target[] {
   return links.map((link, i) => (i === links.length - 1 ? lastTarget(survey, links, firstIndex) : targetOf(link)))
 }
 
-/** A segment before the newest. One whose successor is missing has no known end: all that was written to it had been durable. */
+/** Describes a sealed segment. If its successor is missing, the end is unknown, but all of its content was durable. */
 function targetOf({ file, successor }: Link): Target {
   const { path, header, contentStart, fileBytes } = file
   const common = { path, header, contentStart, proven: { offset: 0, lastIndex: 0 }, sealed: true }
   if (successor?.predecessor === undefined) return { ...common, limit: fileBytes, named: undefined }
   const { endOffset, lastIndex, commitCrc } = successor.predecessor
-  // What a header says may be anything; there is no more to read than the file has.
+  // The recorded offset is untrusted, so cap it at the file size.
   return { ...common, limit: Math.min(endOffset, fileBytes), named: { lastIndex, commitCrc, endOffset } }
 }
 

@@ -11,12 +11,12 @@ export interface Verification {
   fs: FileSystem
   format: Format
   targets: readonly Target[]
-  /** Of the log: what lies below it is checked, and does not count. */
+  /** First index of the log. Earlier entries in the first segment are verified but not counted. */
   firstIndex: number
   options: VerifyOptions
-  /** Called after each read; throws when the verification must end. */
+  /** Called after each read. Throws to abort the verification. */
   check: () => void
-  /** Whether a segment that is gone has left the log meanwhile, so that nothing is wrong. */
+  /** Whether a missing segment was deleted by retention or truncation during the verification. */
   hasLeft: (target: Target) => boolean
 }
 
@@ -25,7 +25,7 @@ export interface Verified {
   verdicts: Verdict[]
 }
 
-/** Reads all content of the targets, one window at a time, and tells what is wrong with it. */
+/** Verifies the content of the segments, one read window at a time. */
 export async function verifyTargets(verification: Verification): Promise<Verified> {
   const { fs, targets, options } = verification
   const total = targets.reduce((sum, { limit }) => sum + limit, 0)
@@ -56,7 +56,7 @@ export async function verifyTargets(verification: Verification): Promise<Verifie
   return { report: { ok: isOk(findings), entries, bytes, segments, findings, throughPageCache }, verdicts }
 }
 
-/** Intact entries of a segment, without those that a truncation has left below the log's first index. */
+/** Counts a segment's intact entries at or after `firstIndex`. */
 function entriesFrom(firstIndex: number, { entries, audit }: Verdict): number {
   const below = audit.stretches.map(stretch => Math.min(stretch.lastIndex, firstIndex - 1) - stretch.firstIndex + 1)
   return Math.max(
@@ -65,12 +65,12 @@ function entriesFrom(firstIndex: number, { entries, audit }: Verdict): number {
   )
 }
 
-/** There is nothing that somebody has to know of; a gap that a repair has declared is such a thing. */
+/** Every finding makes a report not ok, including a gap declared by a repair. */
 export function isOk(findings: readonly Finding[]): boolean {
   return findings.length === 0
 }
 
-/** A finding when the file cannot be read at all; undefined when the segment has left the log. */
+/** Returns a finding if the file is unreadable, or undefined if the log has deleted the segment. */
 async function verifyOne(
   { format, hasLeft }: Verification,
   reader: ContentReader,
@@ -84,7 +84,7 @@ async function verifyOne(
   }
   const { path, header } = target
   if (verdict.unsupportedAt !== undefined) {
-    const message = `${path} holds an entry of a later version of walrus-wal at offset ${verdict.unsupportedAt}. Update the package.`
+    const message = `${path} has an entry from a newer version of walrus-wal at offset ${verdict.unsupportedAt}. Update the package.`
     throw new WalError('WAL_UNSUPPORTED_VERSION', message, { segment: path, offset: verdict.unsupportedAt })
   }
   if (header.gap !== undefined) verdict.findings.push(declaredGap(path, header.gap))
@@ -92,14 +92,14 @@ async function verifyOne(
 }
 
 function declaredGap(path: string, gap: { firstIndex: number; lastIndex: number }): Finding {
-  const message = `Entries ${gap.firstIndex} to ${gap.lastIndex}, before ${path}, were lost and left out by a repair.`
+  const message = `Entries ${gap.firstIndex} to ${gap.lastIndex}, before ${path}, were declared lost by a repair.`
   return { kind: 'gap', segment: path, ...gap, message }
 }
 
 function unreadable({ path, header, named }: Target, error: unknown): Finding {
   const { code, message } = error as NodeJS.ErrnoException
   const range = { firstIndex: header.firstIndex, ...(named && { lastIndex: named.lastIndex }) }
-  if (code === 'ENOENT') return { kind: 'missing', segment: path, ...range, message: `${path} is gone.` }
+  if (code === 'ENOENT') return { kind: 'missing', segment: path, ...range, message: `${path} is missing.` }
   if (code === 'EIO') return { kind: 'corrupt', segment: path, ...range, message: `${path} cannot be read: ${message}` }
   throw errnoOf(error) === 0 ? error : ioError('reading', path, error)
 }

@@ -13,22 +13,22 @@ import type { Clock } from '../util/clock.js'
 import { isOk, verifyTargets } from './verification.js'
 import type { Target } from './verify-segment.js'
 
-/** What verifying needs to know of an open log. */
+/** The state of an open log that verification reads. */
 export interface VerifiableState {
   readonly directory: string
   readonly format: Format
   /** The chain, oldest first. */
   readonly segments: readonly Segment[]
   readonly firstIndex: number
-  /** Set when what lies beyond the durable entries is in doubt. */
+  /** If set, the content after `durableIndex` is uncertain. */
   readonly failure: WalError | undefined
   readonly durableIndex: number
   readonly status: LogStatus
 }
 
 /**
- * Verifies a log that this process has open, up to `committedIndex` as of the call: the writer knows exactly where its content
- * ends, so there is nothing to guess. Segments that are removed meanwhile are left out.
+ * Verifies an open log up to its `committedIndex` at the time of the call. Skips segments that are deleted during the
+ * verification.
  */
 export async function verifyOpenLog(
   fs: FileSystem,
@@ -39,7 +39,7 @@ export async function verifyOpenLog(
   const startedAt = clock.monotonic()
   const check = () => {
     if (log.status === 'closing' || log.status === 'closed')
-      throw logClosed(log.directory, 'It was not verified to its end.')
+      throw logClosed(log.directory, 'Verification did not finish.')
   }
   check()
   const targets = log.segments.map(segment => targetOf(segment, log))
@@ -63,7 +63,7 @@ function targetOf({ path, header, contentStart, end, sealed }: Segment, log: Ver
   const common = { path, header, contentStart, limit: end.offset, sealed }
   const { offset, lastIndex, commitCrc, commitOffset } = end
   if (sealed || log.failure === undefined) {
-    // A follower knows where the newest segment ends, and not with which commit.
+    // A follower knows the end offset of the active segment but not the CRC of its last commit.
     const isNamed = sealed || commitOffset > 0 || lastIndex < header.firstIndex
     return {
       ...common,
@@ -71,7 +71,7 @@ function targetOf({ path, header, contentStart, end, sealed }: Segment, log: Ver
       proven: { offset, lastIndex },
     }
   }
-  // After a failed sync nobody knows what became of the entries above the durable ones.
+  // After a failed fsync, entries after durableIndex may or may not be on disk.
   return { ...common, named: undefined, proven: { offset: 0, lastIndex: log.durableIndex } }
 }
 
@@ -79,7 +79,7 @@ async function examineManifest(fs: FileSystem, directory: string): Promise<Findi
   const path = `${directory}/${MANIFEST_NAME}`
   const found = await withIoErrors('reading', path, () => TwoSlotFile.inspect(fs, path, MANIFEST_MAGIC))
   if (found.kind === 'ok' && found.damagedSlot === undefined) return []
-  if (found.kind !== 'ok') return [{ kind: 'manifest', message: `${path} is gone, or damaged in both slots.` }]
+  if (found.kind !== 'ok') return [{ kind: 'manifest', message: `${path} is missing or corrupt in both slots.` }]
   const { slot, offset } = found.damagedSlot!
-  return [{ kind: 'manifest', offset, message: `${path}: slot ${slot} of two is damaged; the other one counts.` }]
+  return [{ kind: 'manifest', offset, message: `${path}: slot ${slot} is corrupt, so the other slot is used.` }]
 }

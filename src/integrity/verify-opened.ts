@@ -6,7 +6,7 @@ import type { Clock } from '../util/clock.js'
 import { isOk } from './verification.js'
 import { type VerifiableState, verifyOpenLog } from './verify-open-log.js'
 
-/** Verifies a log that this process has open, with the positions of consumers that are stored in it. */
+/** Verifies an open log and its consumer checkpoints. */
 export async function verifyOpened(
   { fs, clock, log, logId }: { fs: FileSystem; clock: Clock; log: VerifiableState; logId: string },
   options: VerifyOptions,

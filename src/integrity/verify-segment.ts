@@ -6,35 +6,35 @@ import type { ContentReader } from '../segments/reading/direct-reader.js'
 import type { Walk } from '../segments/reading/window.js'
 import { type Audit, auditContent, type Corruption } from './audit.js'
 
-/** A segment to be verified, and what is known of its content. */
+/** A segment to verify and its known extent. */
 export interface Target {
   path: string
   header: SegmentHeader
   contentStart: number
-  /** Content is looked at up to here. */
+  /** Offset at which to stop reading. */
   limit: number
-  /** Where content ends as somebody else (the successor, the writer) says, and with what; undefined where nobody does. */
+  /** The exact end according to the next segment's header or the writer, if known. */
   named: { endOffset: number; lastIndex: number; commitCrc: number } | undefined
-  /** Where nobody names the end: what lies below had been durable, what is bad above is torn. */
+  /** Used if the exact end is unknown. Bad bytes before this point are corruption; later ones are a torn write. */
   proven: { offset: number; lastIndex: number }
   sealed: boolean
 }
 
 export interface Verdict {
   target: Target
-  /** The segment as far as it is part of the log. */
+  /** Describes only the part of the segment that belongs to the log. */
   info: SegmentInfo
   findings: Finding[]
   /** Intact entries. */
   entries: number
   audit: Audit
-  /** Where the log ends in an unfinished write. */
+  /** The torn write at the end of the log, if any. */
   torn: Corruption | undefined
-  /** Offset of an entry that a later version wrote. */
+  /** Offset of the first entry from a newer format version. */
   unsupportedAt: number | undefined
 }
 
-/** Reads a segment from its header to its end. Damage is read a second time before it is called that: a writer may be at work. */
+/** Verifies one segment. Confirms findings with a second read, because the first may have raced with a write. */
 export async function verifySegment(reader: ContentReader, format: Format, target: Target): Promise<Verdict> {
   const first = judge(target, await reader.drive(target.path, walkSegment(format, target)))
   if (first.findings.length === 0) return first
@@ -64,24 +64,24 @@ function judge(target: Target, { headerIsWhole, audit }: Walked): Verdict {
     unsupportedAt: audit.damages.find(damage => damage.unsupportedFlags !== undefined)?.offset,
   }
   if (!headerIsWhole) {
-    const message = `${target.path} has another header than it had, or none that can be read.`
+    const message = `The header of ${target.path} has changed or is unreadable.`
     verdict.findings.push({ kind: 'corrupt', segment: target.path, offset: 0, message })
   }
   if (target.named !== undefined) judgeNamed(target, target.named, verdict)
   else judgeOpenEnd(target, verdict)
   if (audit.damagesLeftOut > 0) {
-    const message = `${target.path} is damaged in ${audit.damagesLeftOut} more places.`
+    const message = `${target.path} has ${audit.damagesLeftOut} more corrupt ranges.`
     verdict.findings.push({ kind: 'corrupt', segment: target.path, message })
   }
   return verdict
 }
 
-/** Content whose end somebody names has to be whole up to there. */
+/** A segment with a known end must be intact up to that end. */
 function judgeNamed(target: Target, named: NonNullable<Target['named']>, verdict: Verdict): void {
   const { path, header } = target
   const { audit, findings } = verdict
   for (const damage of audit.damages) findings.push(corrupt(target, damage, named.lastIndex))
-  // A truncation may have ended the log in the middle of the last commit.
+  // truncateAfter() can end a segment in the middle of its last commit.
   if (audit.lastIndex > named.lastIndex) verdict.entries -= audit.lastIndex - named.lastIndex
   const lastIndex = Math.min(audit.lastIndex, named.lastIndex)
   verdict.info = infoOf(target, audit, { offset: audit.endOffset, lastIndex })
@@ -89,12 +89,12 @@ function judgeNamed(target: Target, named: NonNullable<Target['named']>, verdict
   const crc = audit.commitCrc ?? header.predecessor?.commitCrc ?? 0
   if (audit.endOffset === named.endOffset && audit.lastIndex >= named.lastIndex && crc === named.commitCrc) return
   if (audit.endOffset === named.endOffset && audit.lastIndex >= named.lastIndex) {
-    const message = `${path} ends with another commit than the one its successor goes on from. Is it from another copy of the log?`
+    const message = `The last commit of ${path} does not match the next segment's header. The files may come from different copies of the log.`
     findings.push({ kind: 'corrupt', segment: path, offset: audit.endOffset, message })
   } else findings.push(corrupt(target, endOf(audit), named.lastIndex))
 }
 
-/** The newest segment: above what is proven the first thing that is bad ends it, as it would at the next opening. */
+/** As in recovery, the first bad commit after the proven durable extent is a torn write and ends the log. */
 function judgeOpenEnd(target: Target, verdict: Verdict): void {
   const { audit, findings } = verdict
   const offset = Math.max(target.proven.offset, audit.provenEnd)
@@ -115,9 +115,9 @@ function judgeOpenEnd(target: Target, verdict: Verdict): void {
     findings.push(corrupt(target, endOf(audit), lastIndex))
 }
 
-/** What is missing where the content stops without anything else behind it. */
+/** Describes a segment that ends early with no corrupt bytes. */
 function endOf(audit: Audit): Pick<Corruption, 'offset' | 'reason' | 'firstIndex' | 'lastIndex'> {
-  return { offset: audit.endOffset, reason: 'the content ends', firstIndex: audit.lastIndex + 1, lastIndex: undefined }
+  return { offset: audit.endOffset, reason: 'unexpected end of data', firstIndex: audit.lastIndex + 1, lastIndex: undefined }
 }
 
 function corrupt(
@@ -128,8 +128,8 @@ function corrupt(
   const { offset, firstIndex } = damage
   const lastIndex = damage.lastIndex ?? Math.max(knownLastIndex, firstIndex - 1)
   const range = lastIndex < firstIndex ? {} : { firstIndex, lastIndex }
-  const lost = lastIndex < firstIndex ? 'no entry is missing' : `entries ${firstIndex} to ${lastIndex} are lost`
-  const message = `${path}: ${damage.reason} at offset ${offset}, where content had been durable; ${lost}.`
+  const lost = lastIndex < firstIndex ? 'no entry is missing' : `entries ${firstIndex} to ${lastIndex} are unreadable`
+  const message = `${path}: ${damage.reason} at offset ${offset}, within durable data; ${lost}.`
   return { kind: 'corrupt', segment: path, offset, ...range, message }
 }
 
@@ -138,7 +138,7 @@ function tornFinding(
   { offset, end, firstIndex, reason }: Corruption,
   lastIndexSeen: number,
 ): Finding {
-  const message = `${path} ends in an unfinished write: ${reason} at offset ${offset}, ${end - offset} bytes up to the last that is not zero.`
+  const message = `${path} ends in a torn write of ${end - offset} bytes: ${reason} at offset ${offset}.`
   const finding: Finding = { kind: 'torn', segment: path, offset, firstIndex, message }
   if (lastIndexSeen >= firstIndex) finding.lastIndex = lastIndexSeen
   return finding

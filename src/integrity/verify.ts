@@ -19,9 +19,9 @@ import { type Examined, examineLog } from './examine.js'
 import { type Survey, surveyLog } from './survey.js'
 import { isOk } from './verification.js'
 
-/** What `verifyWal` takes beside the options it shares with `wal.verify`. */
+/** Options of `verifyWal`. */
 export interface VerifyWalOptions extends VerifyOptions {
-  /** The FileSystem of walrus-wal/testing. Default: the real one. */
+  /** A file system from walrus-wal/testing. Default: the real file system. */
   fileSystem?: unknown
 }
 
@@ -32,10 +32,11 @@ const optionRules = {
 }
 
 /**
- * Reads all of the log in `directory` and reports, per segment, what is damaged, torn or missing. Writes nothing, takes no lock,
- * and may run beside the log's writer; memory stays bounded by the largest commit. Damage is never an exception but a finding.
+ * Checks every checksum of the log in `directory`. Corrupt, torn and missing data is reported in `findings`, not
+ * thrown. Writes nothing, takes no lock and is safe while a writer is running. Memory use is bounded by the largest
+ * commit.
  *
- * Rejects with WAL_NOT_FOUND (no log there), WAL_UNSUPPORTED_VERSION, WAL_IO, WAL_INVALID_OPTION, or the signal's reason.
+ * @throws WAL_NOT_FOUND, WAL_UNSUPPORTED_VERSION, WAL_IO, WAL_INVALID_OPTION, or the signal's reason.
  */
 export async function verifyWal(directory: string, options: VerifyWalOptions = {}): Promise<VerifyReport> {
   checkArgument('verifyWal()', 'directory', directory, rules.directory)
@@ -57,10 +58,10 @@ export interface VerifyConfig {
   options: VerifyOptions
 }
 
-/** A log that is cut or retained while it is read may have to be read again; one that never rests is reported as it was seen. */
+/** Concurrent truncation or retention can cause false findings, so verification restarts up to this many times. */
 const ATTEMPTS = 5
 
-/** As `verifyWal`, with file system, clock and waiting given: for tests. */
+/** `verifyWal` with injected dependencies. */
 export async function verifyWith(directory: string, config: VerifyConfig): Promise<VerifyReport> {
   const { fs, clock } = config
   const startedAt = clock.monotonic()
@@ -76,7 +77,7 @@ export async function verifyWith(directory: string, config: VerifyConfig): Promi
   return { ...examined.report, ok: isOk(findings), findings, durationMs: clock.monotonic() - startedAt }
 }
 
-/** Whether nobody cut, emptied or shortened the log between two looks at it. */
+/** Whether the log was neither truncated nor reset between two surveys. */
 function isSameHistory(a: Survey, b: Survey): boolean {
   const key = ({ manifest, files }: Survey) =>
     [
@@ -92,7 +93,7 @@ function isSameHistory(a: Survey, b: Survey): boolean {
 const LOOKS = 10
 const LOOK_INTERVAL_MS = 100
 
-/** Leaves out the torn end that a living writer is just about to finish: one whose files change while they are watched. */
+/** Drops a 'torn' finding if a live writer is still changing the files: that write is in flight. */
 async function withoutUnderWay(
   directory: string,
   { survey, report }: Examined,
@@ -110,7 +111,7 @@ async function withoutUnderWay(
   return findings
 }
 
-/** Changes when a writer is at work: the mark, the names, and the bytes where the log ended. */
+/** A value that changes when a writer makes progress. */
 async function fingerprint({ directory, manifest }: Survey, torn: Finding, fs: FileSystem): Promise<string> {
   const mark = await readWatermark(fs, directory, manifest.logId)
   const { segments } = await readCatalog(fs, directory)

@@ -7,20 +7,20 @@ import { writeFully } from '../file-system/transfer.js'
 import type { File } from '../file-system/types.js'
 import type { SegmentEnd } from '../segments/model/segment.js'
 
-/** Where a commit goes: behind `end`, which is durable once the file is published. */
+/** A commit is written at `end`. Everything before it counts as durable, because the file is synced before use. */
 export interface CommitPlace {
   file: File
   binding: number
   end: SegmentEnd
 }
 
-/** Entries in the order of their indexes, without gaps, and which of them end a batch. */
+/** Consecutive entries and their batch boundaries. */
 export interface CommitContent {
   entries: readonly Entry<Buffer>[]
   endsBatch: (slot: number) => boolean
 }
 
-/** Writes entries that exist already as one commit, and gives the content's new end. They keep all but, in another log, their checksum. */
+/** Writes existing entries as one commit and returns the new segment end. Only their checksums change. */
 export async function writeCommit(
   format: Format,
   { entries, endsBatch }: CommitContent,

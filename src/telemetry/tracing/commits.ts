@@ -7,14 +7,14 @@ interface Accepted {
   readonly span: Span
 }
 
-/** More links tell nobody more. */
+/** The default link limit of the OpenTelemetry SDK. */
 const MOST_LINKS = 128
 
-/** Makes a span of each commit that has entries of a traced append, below the first of these; it is linked to the others. */
+/** Creates a span for each group commit, as a child of its first traced append and with links to the others. */
 export class CommitSpans {
   readonly #tracer: Tracer
   readonly #directory: string
-  /** In rising order of index, not committed yet. */
+  /** Uncommitted appends in index order. */
   #accepted: Accepted[] = []
 
   constructor(wal: Wal<unknown, never>, tracer: Tracer) {
@@ -25,7 +25,7 @@ export class CommitSpans {
     wal.on('fail', () => this.#keep(() => false))
   }
 
-  /** These entries were accepted by an append with this span. */
+  /** Registers the span of an append that ends at `lastIndex`. */
   accepted(lastIndex: number, span: Span): void {
     this.#accepted.push({ lastIndex, span })
   }

@@ -7,7 +7,7 @@ type Handler = Parameters<WalConsumer<unknown>['run']>[0]
 
 const MOST_LINKS = 128
 
-/** A consumer whose `run` makes a span of each call of its handler, within which the handler runs. */
+/** Wraps a consumer so that `run()` calls its handler inside a span. */
 export function tracedConsumer(
   consumer: WalConsumer<unknown>,
   { tracer, directory }: { tracer: Tracer; directory: string },
@@ -22,7 +22,7 @@ export function tracedConsumer(
   return overriding(consumer, { run: run as WalConsumer<unknown>['run'] })
 }
 
-/** Below the span that has appended it where it is one entry; several have several, and are linked. */
+/** For a single entry, the span is a child of the append's span. For several entries, it links to their spans. */
 function startSpan(tracer: Tracer, chunk: ConsumerChunk<unknown>, about: Record<string, string>): Span {
   const origins = chunk.map(({ headers }) => spanContextIn(headers)).filter(found => found !== undefined)
   const { firstIndex, lastIndex, length } = chunk
@@ -41,7 +41,7 @@ function startSpan(tracer: Tracer, chunk: ConsumerChunk<unknown>, about: Record<
   return tracer.startSpan('walrus process', { kind: SpanKind.CONSUMER, attributes, links })
 }
 
-/** Ends the span when the call has come to its end, with what became of it. */
+/** Ends the span when `call` settles and records any error. */
 export async function ended<R>(span: Span, call: () => Promise<R>): Promise<R> {
   try {
     return await call()

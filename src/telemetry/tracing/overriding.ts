@@ -1,4 +1,4 @@
-/** The same object with some methods of its own; all else is the object's, called on the object itself. */
+/** Returns a proxy that overrides some methods. Other methods are bound to `target` so that private fields work. */
 export function overriding<T extends object>(target: T, own: Partial<T>): T {
   const bound = new Map<PropertyKey, unknown>()
   return new Proxy(target, {

@@ -7,19 +7,18 @@ import { overriding } from './overriding.js'
 import { withTraceparent } from './traceparent.js'
 
 export interface TraceOptions {
-  /** Starts the spans: `trace.getTracer('orders')` of @opentelemetry/api. */
+  /** For example, `trace.getTracer('orders')` from `@opentelemetry/api`. */
   tracer: Tracer
   /**
-   * True: each entry that is appended gets the header `traceparent` (W3C Trace Context; some 75 bytes), so that the span of its processing,
-   * in whatever process and however much later, is part of the trace that appended it. A header of that name given by the caller stays.
-   * Default false: nothing is stored.
+   * Stores a W3C Trace Context `traceparent` header (about 75 bytes) with each entry, so that consumers in any process
+   * continue the producer's trace. An existing `traceparent` header is preserved. Default: false.
    */
   traceparent?: boolean
 }
 
 const optionRules = {
   tracer: {
-    must: 'be a tracer of OpenTelemetry',
+    must: 'be an OpenTelemetry tracer',
     isType: (value: unknown) => typeof (value as Tracer | undefined)?.startSpan === 'function',
     required: true,
   },
@@ -27,16 +26,17 @@ const optionRules = {
 } as const
 
 /**
- * The same log, whose work is told to a tracer of OpenTelemetry. Spans: `walrus append` from a call of `append`, `appendBatch`,
- * `appendEntries`, `submit` or a transaction's `commit` until it is committed or refused; `walrus commit` below the first append it serves,
- * linked to the others; `walrus process` around each call of the handler of a consumer's `run`. What is appended through streams, or by
- * the log that was given, has no spans. A follower has those of its consumers. Costs nothing where it is not used.
+ * Wraps a log or follower with OpenTelemetry tracing. The wrapper creates three kinds of span:
  *
- * Throws WAL_INVALID_OPTION, and a TypeError for what is no log.
+ * `walrus append` lasts from `append`, `appendBatch`, `appendEntries`, `submit` or a transaction's `commit` until the
+ * entries are committed or rejected. `walrus commit` covers one group commit. `walrus process` covers one handler call
+ * of `consumer.run()`. Appends through streams or through the unwrapped log are not traced.
+ *
+ * @throws WAL_INVALID_OPTION, or TypeError if `wal` is not a log.
  */
 export function traced<W extends WalReader<unknown>>(wal: W, options: TraceOptions): W {
   checkArgument('traced()', 'wal', wal, {
-    must: 'be a log, as openWal and followWal give it',
+    must: 'be a log returned by openWal() or followWal()',
     isType: value => typeof (value as WalReader<unknown> | undefined)?.consumer === 'function',
   })
   checkOptions('traced()', options, optionRules)
@@ -49,7 +49,6 @@ export function traced<W extends WalReader<unknown>>(wal: W, options: TraceOptio
   return overriding<WalReader<unknown>>(wal, { consumer, ...writing } as Partial<WalReader<unknown>>) as W
 }
 
-/** The calls that append, with spans. */
 class TracedWriting {
   readonly #wal: Wal<unknown, never>
   readonly #tracer: Tracer
@@ -87,12 +86,12 @@ class TracedWriting {
   }
 
   #allMarked(entries: readonly EntryInput<never>[], span: Span): readonly EntryInput<never>[] {
-    // What is no entry is for the log to refuse.
+    // Pass invalid input through so that the log reports its usual error.
     if (!this.#stores || !Array.isArray(entries)) return entries
     return entries.map(entry => (typeof entry === 'object' && entry !== null ? this.#marked(entry, span)! : entry))
   }
 
-  /** Accepting is synchronous, so the last index tells what was. */
+  /** Indexes are assigned synchronously, so the change in lastIndex identifies the appended entries. */
   #accept<R>(span: Span, call: () => R): R {
     const before = this.#wal.lastIndex
     const result = call()
@@ -118,7 +117,7 @@ class TracedWriting {
       void ended(span, () => Promise.reject(error)).catch(() => undefined)
       throw error
     }
-    // Whoever submits asks `waitForCommit` what became of it; the span is told on its own.
+    // The caller gets any error from its own waitForCommit(). This wait only ends the span.
     void ended(span, () => this.#wal.waitForCommit(index, { ref: false })).catch(() => undefined)
     return index
   }
