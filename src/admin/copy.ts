@@ -12,15 +12,15 @@ export interface CopyOptions {
    * First index to copy. Default: the source's `firstIndex`. A non-empty destination always resumes after its last
    * entry.
    */
-  from?: number
+  from?: number | undefined
   /** Last index to copy, inclusive. Default and upper limit: the source's `committedIndex` at the time of the call. */
-  to?: number
+  to?: number | undefined
   /** Whether to copy consumer checkpoints, or the names of the consumers to copy. Default: true. */
-  consumers?: boolean | readonly string[]
+  consumers?: boolean | readonly string[] | undefined
   /** Aborts the copy. Entries already copied remain, and the next call resumes after them. */
-  signal?: AbortSignal
+  signal?: AbortSignal | undefined
   /** Called after each chunk with entry counts for this call. An exception aborts the copy. */
-  onProgress?: (progress: Progress) => void
+  onProgress?: ((progress: Progress) => void) | undefined
 }
 
 /** Result of `copyWal`. */
@@ -73,9 +73,9 @@ export async function copyWal<T>(
   checkOptions('copyWal()', options, copyRules)
   options.signal?.throwIfAborted()
   const startedAt = systemClock.monotonic()
-  const copying = new Copying(ownLog('from', from), to as unknown as Wal<unknown, unknown>, options)
-  const { firstIndex, lastIndex } = await copying.entries()
-  const { copied, lost } = await copying.consumers(options.consumers ?? true)
+  const copier = new LogCopier(requireInternals('from', from), to as unknown as Wal<unknown, unknown>, options)
+  const { firstIndex, lastIndex } = await copier.entries()
+  const { copied, lost } = await copier.consumers(options.consumers ?? true)
   return {
     ...{ firstIndex, lastIndex, entries: lastIndex - firstIndex + 1 },
     ...{ consumers: copied, lostConsumers: lost },
@@ -83,13 +83,13 @@ export async function copyWal<T>(
   }
 }
 
-function ownLog(name: string, reader: object): WalInternals {
-  const behind = internalsOf(reader)
-  if (behind !== undefined) return behind
+function requireInternals(name: string, reader: object): WalInternals {
+  const internals = internalsOf(reader)
+  if (internals !== undefined) return internals
   throw wrongType(`Argument '${name}' of copyWal() must be a log opened by walrus-wal, got ${show(reader)}`)
 }
 
-class Copying {
+class LogCopier {
   readonly #from: WalInternals
   readonly #to: Wal<unknown, unknown>
   readonly #target: LogBackend<unknown, unknown>
@@ -101,7 +101,7 @@ class Copying {
   constructor(from: WalInternals, to: Wal<unknown, unknown>, options: CopyOptions) {
     this.#from = from
     this.#to = to
-    this.#target = ownLog('to', to).log as LogBackend<unknown, unknown>
+    this.#target = requireInternals('to', to).log as LogBackend<unknown, unknown>
     this.#options = options
   }
 
@@ -124,8 +124,7 @@ class Copying {
   async #begin(lastIndex: number): Promise<number> {
     const { firstIndex, lastIndex: end } = this.#target
     if (end >= firstIndex) {
-      if (end > lastIndex)
-        throw this.#mismatch(`ends at index ${end}, after the last index to copy (${lastIndex})`)
+      if (end > lastIndex) throw this.#mismatch(`ends at index ${end}, after the last index to copy (${lastIndex})`)
       await this.#target.committed(end)
       await this.#assertSame(end)
       return end + 1
@@ -139,10 +138,11 @@ class Copying {
   async #assertSame(index: number): Promise<void> {
     if (index < this.#from.log.firstIndex) return
     const [one, other] = await Promise.all([this.#from.log.get(index), this.#target.get(index)])
-    if (this.#printOf(one) !== this.#printOf(other)) throw this.#mismatch(`has a different entry at index ${index}`)
+    if (this.#fingerprint(one) !== this.#fingerprint(other))
+      throw this.#mismatch(`has a different entry at index ${index}`)
   }
 
-  #printOf({ term, timestamp, transactionId, headers = {}, data }: Entry<unknown>): string {
+  #fingerprint({ term, timestamp, transactionId, headers = {}, data }: Entry<unknown>): string {
     const stored = Buffer.from(this.#target.encode(data)).toString('base64')
     return JSON.stringify([term, timestamp, transactionId, headers, stored])
   }
@@ -157,7 +157,7 @@ class Copying {
     const unsubscribe = signal && onAbort(signal, reason => cursor.close(reason))
     try {
       for (let chunk = await cursor.next(); chunk !== undefined; chunk = await cursor.next()) {
-        await this.#take(chunk, range)
+        await this.#copyChunk(chunk, range)
         signal?.throwIfAborted()
       }
     } finally {
@@ -166,19 +166,19 @@ class Copying {
     }
   }
 
-  async #take(chunk: Chunk<unknown>, { firstIndex, lastIndex }: { firstIndex: number; lastIndex: number }) {
+  async #copyChunk(chunk: Chunk<unknown>, { firstIndex, lastIndex }: { firstIndex: number; lastIndex: number }) {
     for (const entry of chunk) {
       this.#batch.push(entry)
       // The requested range may end in the middle of a batch.
       if (!this.#ends.delete(entry.index) && entry.index !== lastIndex) continue
       if (this.#target.writableNeedDrain) await this.#target.drained()
-      this.#accept()
+      this.#appendBatch()
     }
     const done = this.#target.lastIndex - firstIndex + 1
     this.#options.onProgress?.({ done, total: lastIndex - firstIndex + 1, unit: 'entries' })
   }
 
-  #accept(): void {
+  #appendBatch(): void {
     const batch = this.#batch
     this.#batch = []
     const { transactionId, index } = batch[0]!
@@ -195,21 +195,21 @@ class Copying {
     const copied: string[] = []
     const lost: CopyReport['lostConsumers'] = []
     if (wanted === false) return { copied, lost }
-    for (const place of await this.#from.consumers.places()) {
-      if (wanted !== true && !wanted.includes(place.name)) continue
-      if (place.loss !== undefined) lost.push({ name: place.name, error: place.loss })
-      else copied.push(await this.#setConsumer(place))
+    for (const position of await this.#from.consumers.places()) {
+      if (wanted !== true && !wanted.includes(position.name)) continue
+      if (position.loss !== undefined) lost.push({ name: position.name, error: position.loss })
+      else copied.push(await this.#setConsumer(position))
     }
     return { copied, lost }
   }
 
   async #setConsumer({ name, index }: ConsumerPosition): Promise<string> {
     const consumer = this.#to.consumer(name)
-    const place = Math.min(index, this.#target.lastIndex)
+    const position = Math.min(index, this.#target.lastIndex)
     try {
       // The consumer was rewound since the last copy, and checkpoint() only moves forward.
-      if (place < consumer.checkpointIndex) consumer.seek(place + 1)
-      await consumer.checkpoint(place)
+      if (position < consumer.checkpointIndex) consumer.seek(position + 1)
+      await consumer.checkpoint(position)
     } finally {
       await consumer.close()
     }

@@ -63,13 +63,13 @@ export async function inspectWal(directory: string, options: InspectOptions = {}
   const fs = (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem
   const path = resolve(directory)
   await assertIsLog(fs, path)
-  return withIoErrors('inspecting the log in', path, () => inspectBesideWriter(fs, path))
+  return withIoErrors('inspecting the log in', path, () => inspectWithRetry(fs, path))
 }
 
 /** A writer can delete a segment between the directory listing and the header read, which requires a retry. */
 const ATTEMPTS = 5
 
-async function inspectBesideWriter(fs: FileSystem, directory: string): Promise<WalInspection> {
+async function inspectWithRetry(fs: FileSystem, directory: string): Promise<WalInspection> {
   for (let attempt = 1; ; attempt++) {
     const before = await readManifest(fs, directory)
     try {
@@ -96,11 +96,11 @@ async function inspect(fs: FileSystem, directory: string): Promise<WalInspection
   const holder = isLocked === false ? undefined : await livingHolder(fs, lock)
   // Read the manifest and watermark before the segments, so that they cannot point past the files listed.
   const manifest = await readManifest(fs, directory)
-  const mark = await readWatermark(fs, directory, manifest.logId)
+  const watermark = await readWatermark(fs, directory, manifest.logId)
   const format = createFormat(manifest.format, manifest.logId)
   const files = await readSegmentFiles(fs, directory, format, await readCatalog(fs, directory))
   const { linked, firstIndex } = buildChain(files, manifest)
-  const found = await endOf({ fs, format, manifest, mark, linked, isWritten: isLocked === true })
+  const found = await findEnd({ fs, format, manifest, watermark, linked, hasWriter: isLocked === true })
   const end = found?.end
   const segments = end === undefined ? [] : chainSegments(linked, end).map(segment => segment.info())
   const lastIndex = end?.lastIndex ?? firstIndex - 1
@@ -124,9 +124,9 @@ interface Newest {
   fs: FileSystem
   format: Format
   manifest: Manifest
-  mark: Claim | undefined
+  watermark: Claim | undefined
   linked: readonly SegmentFile[]
-  isWritten: boolean
+  hasWriter: boolean
 }
 
 interface FoundEnd {
@@ -135,7 +135,7 @@ interface FoundEnd {
 }
 
 /** Finds the end of the newest segment. Returns undefined if the log has no segments. */
-async function endOf({ fs, format, manifest, mark, linked, isWritten }: Newest): Promise<FoundEnd | undefined> {
+async function findEnd({ fs, format, manifest, watermark, linked, hasWriter }: Newest): Promise<FoundEnd | undefined> {
   const newest = linked.at(-1)
   if (newest === undefined) return undefined
   const { recoveryPoint, closed } = manifest
@@ -143,11 +143,14 @@ async function endOf({ fs, format, manifest, mark, linked, isWritten }: Newest):
   const empty = emptyEnd(header, contentStart)
   if (closed && recoveryPoint.segmentId === newest.id)
     return { end: { ...empty, ...recoveryPoint, lastIndex: recoveryPoint.index }, durableIndex: recoveryPoint.index }
-  const claims: Claim[] = [{ ...recoveryPoint, epoch: manifest.epochs.at(-1)! }, ...(mark === undefined ? [] : [mark])]
+  const claims: Claim[] = [
+    { ...recoveryPoint, epoch: manifest.epochs.at(-1)! },
+    ...(watermark === undefined ? [] : [watermark]),
+  ]
   const bounds = claims.map(claim => boundBy(claim, linked))
   const offset = Math.max(contentStart, header.publishedEnd, ...bounds.map(bound => bound.offset))
   const lastIndex = Math.max(empty.lastIndex, header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex))
-  if (isWritten) return { end: { ...empty, offset, lastIndex }, durableIndex: lastIndex }
+  if (hasWriter) return { end: { ...empty, offset, lastIndex }, durableIndex: lastIndex }
   const file = await fs.open(path, 'read')
   try {
     const report = await drive(file, scanSegment(format, header, newest))

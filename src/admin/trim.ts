@@ -22,11 +22,11 @@ import { systemClock } from '../util/clock.js'
 /** Options of `trimWal`. Set exactly one of `before` and `keepBytes`. */
 export interface TrimOptions {
   /** The new first index. Capped at the first index of the newest segment. */
-  before?: number
+  before?: number | undefined
   /** Maximum total size of the remaining segments, in bytes. The newest segment always remains. */
-  keepBytes?: number
+  keepBytes?: number | undefined
   /** Also delete entries that consumers have not processed. Default: false. */
-  force?: boolean
+  force?: boolean | undefined
   /** As in `WalOptions`. */
   lock?: WalOptions['lock']
   /** A file system from walrus-wal/testing. Default: the real file system. */
@@ -71,8 +71,8 @@ export async function trimWal(directory: string, options: TrimOptions): Promise<
   const path = resolve(directory)
   await assertIsLog(fs, path)
   const advice = 'Call truncateBefore() in that process, or stop it first.'
-  const taken = { lock: options.lock, timeoutMs: 0, signal: undefined, advice }
-  const lock = await takeLock({ fs, clock: systemClock, directory: path, ...taken })
+  const lockOptions = { lock: options.lock, timeoutMs: 0, signal: undefined, advice }
+  const lock = await takeLock({ fs, clock: systemClock, directory: path, ...lockOptions })
   try {
     return await withIoErrors('trimming the log in', path, () => trim(fs, path, options))
   } finally {
@@ -81,7 +81,7 @@ export async function trimWal(directory: string, options: TrimOptions): Promise<
 }
 
 async function assertIsLog(fs: FileSystem, path: string): Promise<void> {
-  const found = await withIoErrors('looking at', path, () => fs.stat(`${path}/${MANIFEST_NAME}`))
+  const found = await withIoErrors('inspecting', path, () => fs.stat(`${path}/${MANIFEST_NAME}`))
   if (found === undefined) throw new WalError('WAL_NOT_FOUND', `There is no log in ${path}.`)
 }
 
@@ -113,26 +113,29 @@ async function trimBy(
 ): Promise<TrimReport> {
   const format = createFormat(manifest.format, manifest.logId)
   const chain = buildChain(await readSegmentFiles(fs, directory, format, await readCatalog(fs, directory)), manifest)
-  const holds = options.force ? [] : await heldFrom(fs, directory, manifest)
+  const holds = options.force ? [] : await readHolds(fs, directory, manifest)
   const wanted = Math.min(
     options.before ?? firstToKeep(chain.linked, options.keepBytes!),
     chain.linked.at(-1)?.firstIndex ?? 0,
   )
   const firstIndex = Math.max(chain.firstIndex, Math.min(wanted, ...holds.map(({ from }) => from)))
-  const doomed = [...chain.below, ...chain.linked.slice(0, -1).filter((_, i) => endOf(chain.linked, i) < firstIndex)]
+  const obsolete = [
+    ...chain.below,
+    ...chain.linked.slice(0, -1).filter((_, i) => sealedLastIndex(chain.linked, i) < firstIndex),
+  ]
   // Do not report holds if the log already starts at the requested index.
   const heldFor = holds.filter(({ from }) => from < wanted && firstIndex < wanted).map(({ name }) => name)
-  const report = { firstIndex, removedSegments: doomed.length, freedBytes: sum(doomed), heldFor }
-  if (firstIndex === chain.firstIndex && doomed.length === 0) return report
+  const report = { firstIndex, removedSegments: obsolete.length, freedBytes: sum(obsolete), heldFor }
+  if (firstIndex === chain.firstIndex && obsolete.length === 0) return report
   const reserve = new Reserve({ fs, directory, bytes: 0, logger: silent })
   await reserve.use(() => file.write(encodeManifest({ ...manifest, firstIndex }), { sync: true, both: true }))
-  for (const segment of doomed) await reserve.use(() => remove(fs, segment.path))
+  for (const segment of obsolete) await reserve.use(() => remove(fs, segment.path))
   await fs.syncDirectory(directory)
   return report
 }
 
 /** Last index of a sealed segment, from its successor's header. */
-function endOf(linked: readonly SegmentFile[], i: number): number {
+function sealedLastIndex(linked: readonly SegmentFile[], i: number): number {
   return linked[i + 1]!.header.predecessor?.lastIndex ?? linked[i + 1]!.firstIndex - 1
 }
 
@@ -151,7 +154,7 @@ function sum(files: readonly SegmentFile[]): number {
 }
 
 /** The first unprocessed index of each consumer. An unreadable checkpoint holds the entire log. */
-async function heldFrom(
+async function readHolds(
   fs: FileSystem,
   directory: string,
   { logId, firstIndex }: Manifest,

@@ -36,16 +36,16 @@ export interface Audit {
   provenEnd: number
   minTimestamp: number
   maxTimestamp: number
-  damages: Corruption[]
+  corruptions: Corruption[]
   /** The runs of intact commits between the corrupt ranges. */
-  stretches: Stretch[]
+  intactRuns: IntactRun[]
   /** Number of corrupt ranges omitted to bound the size of the report. */
-  damagesLeftOut: number
+  omittedCorruptions: number
   /** The last corrupt range, even if it was omitted. */
-  lastDamage: Corruption | undefined
+  lastCorruption: Corruption | undefined
 }
 
-export interface Stretch {
+export interface IntactRun {
   offset: number
   end: number
   firstIndex: number
@@ -67,12 +67,13 @@ export function* auditContent(format: Format, header: SegmentHeader, range: Audi
   let searchFrom = contentStart
   for (;;) {
     const { offset, index } = state
-    const stop = yield* walkWholeCommits(format, state, audit)
-    noteWhole(audit, state, { offset, index })
+    const stop = yield* scanIntactCommits(format, state, audit)
+    recordIntactRun(audit, state, { offset, index })
     if (stop.kind === 'end') return audit
     const next = yield* findCommit(format, state, Math.max(searchFrom, state.wholeEnd), audit)
     const end = next?.offset ?? (yield* lastNonZero(state.wholeEnd, limit))
-    if (next !== undefined || end > state.wholeEnd) noteDamage(audit, state, stop, { end, nextIndex: next?.firstIndex })
+    if (next !== undefined || end > state.wholeEnd)
+      recordCorruption(audit, state, stop, { end, nextIndex: next?.firstIndex })
     if (next === undefined) return audit
     state = stateAt(format, header, { offset: next.offset, index: next.firstIndex, limit })
     // Guarantees progress if this commit is corrupt too.
@@ -91,10 +92,10 @@ function emptyAudit(header: SegmentHeader, contentStart: number): Audit {
     provenEnd: 0,
     minTimestamp: Infinity,
     maxTimestamp: -Infinity,
-    damages: [],
-    stretches: [],
-    damagesLeftOut: 0,
-    lastDamage: undefined,
+    corruptions: [],
+    intactRuns: [],
+    omittedCorruptions: 0,
+    lastCorruption: undefined,
   }
 }
 
@@ -109,7 +110,7 @@ function stateAt(
 
 type Stop = Exclude<ScanStop, { kind: 'more' }>
 
-function* walkWholeCommits(format: Format, state: ScanState, audit: Audit): Walk<Stop> {
+function* scanIntactCommits(format: Format, state: ScanState, audit: Audit): Walk<Stop> {
   const found = new EntryPositions()
   let wanted = sizes.windowBytes
   for (;;) {
@@ -129,32 +130,32 @@ function* walkWholeCommits(format: Format, state: ScanState, audit: Audit): Walk
   }
 }
 
-function noteWhole(audit: Audit, state: ScanState, from: { offset: number; index: number }): void {
+function recordIntactRun(audit: Audit, state: ScanState, from: { offset: number; index: number }): void {
   audit.provenEnd = Math.max(audit.provenEnd, state.provenEnd)
-  if (audit.damages.length === 0) audit.epochOffset = state.epochOffset
+  if (audit.corruptions.length === 0) audit.epochOffset = state.epochOffset
   if (state.lastCommitOffset === 0) return
   audit.entries += state.wholeIndex - from.index
   const { wholeEnd: end, wholeIndex } = state
-  audit.stretches.push({ offset: from.offset, end, firstIndex: from.index, lastIndex: wholeIndex - 1 })
+  audit.intactRuns.push({ offset: from.offset, end, firstIndex: from.index, lastIndex: wholeIndex - 1 })
   audit.endOffset = state.wholeEnd
   audit.lastIndex = state.wholeIndex - 1
   audit.commitCrc = state.previousCrc
 }
 
 /** Records a corrupt range, merging it with the previous one if no intact commit separates them. */
-function noteDamage(
+function recordCorruption(
   audit: Audit,
   state: ScanState,
   stop: Exclude<Stop, { kind: 'end' }>,
   { end, nextIndex }: { end: number; nextIndex: number | undefined },
 ): void {
   const lastIndex = nextIndex === undefined ? undefined : nextIndex - 1
-  const before = audit.lastDamage
+  const before = audit.lastCorruption
   if (before !== undefined && before.entriesBefore === audit.entries && before.end >= state.wholeEnd) {
     Object.assign(before, { end, lastIndex })
     return
   }
-  const damage: Corruption = {
+  const corruption: Corruption = {
     offset: state.wholeEnd,
     end,
     reason: stop.kind === 'bad' ? stop.reason : 'entry from a newer format version',
@@ -163,9 +164,9 @@ function noteDamage(
     unsupportedFlags: stop.kind === 'unsupported' ? stop.flags : undefined,
     entriesBefore: audit.entries,
   }
-  audit.lastDamage = damage
-  if (audit.damages.length < sizes.maxDamages) audit.damages.push(damage)
-  else audit.damagesLeftOut++
+  audit.lastCorruption = corruption
+  if (audit.corruptions.length < sizes.maxDamages) audit.corruptions.push(corruption)
+  else audit.omittedCorruptions++
 }
 
 /**

@@ -4,16 +4,16 @@ import type { FileSystem } from '../file-system/types.js'
 import { type Lineage, traceLineage } from './lineage.js'
 import { linkFindings } from './lost-range.js'
 import { type Survey, surveyLog } from './survey.js'
-import { targetsOf } from './targets.js'
-import { isOk, type Verified, verifyTargets } from './verification.js'
+import { listTargets } from './targets.js'
+import { isOk, type VerificationResult, verifyTargets } from './verification.js'
 
 /** The result of one full pass over a log's files. */
-export interface Examined {
+export interface LogExamination {
   survey: Survey
   lineage: Lineage
   /** Includes findings about the manifest, the headers and the segment chain. */
-  report: Verified['report']
-  verdicts: Verified['verdicts']
+  report: VerificationResult['report']
+  results: VerificationResult['results']
 }
 
 /**
@@ -25,19 +25,19 @@ export async function examineLog(
   directory: string,
   options: VerifyOptions,
   segment?: string,
-): Promise<Examined> {
+): Promise<LogExamination> {
   const survey = await surveyLog(fs, directory, createFormat)
   const lineage = traceLineage(survey)
-  const read = new Set([segment, ...lineage.noted.map(({ follows }) => follows?.path)])
-  const { report, verdicts } = await verifyTargets({
+  const read = new Set([segment, ...lineage.problems.map(({ follows }) => follows?.path)])
+  const { report, results } = await verifyTargets({
     fs,
     format: survey.format,
-    targets: targetsOf(survey, lineage).filter(({ path }) => segment === undefined || read.has(path)),
+    targets: listTargets(survey, lineage).filter(({ path }) => segment === undefined || read.has(path)),
     firstIndex: lineage.firstIndex,
     options,
     check: () => undefined,
-    hasLeft: () => false,
+    wasDeleted: () => false,
   })
-  const findings = [...linkFindings(survey, lineage, verdicts), ...report.findings]
-  return { survey, lineage, report: { ...report, findings, ok: isOk(findings) }, verdicts }
+  const findings = [...linkFindings(survey, lineage, results), ...report.findings]
+  return { survey, lineage, report: { ...report, findings, ok: isOk(findings) }, results }
 }

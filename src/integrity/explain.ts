@@ -13,7 +13,7 @@ export async function explainCorruption(fs: FileSystem, directory: string, error
   try {
     const { report } = await examineLog(fs, directory, {}, error.segment)
     const found = report.findings.find(finding => isSame(finding, error))
-    return found === undefined ? error : withRangeOf(error, found)
+    return found === undefined ? error : withIndexRange(error, found)
   } catch {
     // A failed rescan must not hide the original error.
     return error
@@ -24,11 +24,11 @@ function isSame({ kind, segment, lastIndex }: Finding, error: WalError): boolean
   return kind === error.kind && segment === error.segment && lastIndex !== undefined
 }
 
-function withRangeOf(error: WalError, { firstIndex, lastIndex }: Finding): WalError {
+function withIndexRange(error: WalError, { firstIndex, lastIndex }: Finding): WalError {
   if (firstIndex === undefined || (firstIndex === error.firstIndex && lastIndex === error.lastIndex)) return error
   const { kind, segment, offset, message, cause } = error
   const lost = `Entries ${firstIndex} to ${lastIndex} are unreadable.`
   const details = { kind: kind!, segment: segment!, firstIndex, ...(lastIndex !== undefined && { lastIndex }) }
-  const place = { ...(offset !== undefined && { offset }), ...(cause !== undefined && { cause }) }
-  return new WalError('WAL_CORRUPT', `${message} ${lost}`, { ...details, ...place })
+  const location = { ...(offset !== undefined && { offset }), ...(cause !== undefined && { cause }) }
+  return new WalError('WAL_CORRUPT', `${message} ${lost}`, { ...details, ...location })
 }

@@ -7,18 +7,18 @@ export interface Lineage {
   links: Link[]
   firstIndex: number
   /** Problems in the chain, except those that the content scan also reports. */
-  noted: LinkFinding[]
+  problems: LinkFinding[]
 }
 
 /** Builds the chain with the same rules as openWal(), but collects problems instead of throwing. */
 export function traceLineage({ files, manifest, isManifestRebuilt }: Survey): Lineage {
   const walk = followLinks(files, manifest, { beginsAnywhere: isManifestRebuilt })
-  const noted: LinkFinding[] = []
+  const problems: LinkFinding[] = []
   let step = walk.next()
-  for (; !step.done; step = walk.next()) noted.push(step.value)
+  for (; !step.done; step = walk.next()) problems.push(step.value)
   return {
     links: step.value.links,
     firstIndex: step.value.firstIndex,
-    noted: noted.filter(({ showsInContent }) => showsInContent !== true),
+    problems: problems.filter(({ showsInContent }) => showsInContent !== true),
   }
 }

@@ -2,18 +2,18 @@ import type { Finding } from '../core/types.js'
 import type { LinkFinding } from '../segments/catalog/links.js'
 import type { Lineage } from './lineage.js'
 import type { Survey } from './survey.js'
-import type { Verdict } from './verify-segment.js'
+import type { SegmentResult } from './verify-segment.js'
 
 /**
  * Adds index ranges to the findings about the chain. A missing segment starts after its predecessor's last entry, which
  * is known only after the content scan. A segment with an unreadable header is reported once, as corrupt.
  */
-export function linkFindings(survey: Survey, { noted }: Lineage, verdicts: readonly Verdict[]): Finding[] {
+export function linkFindings(survey: Survey, { problems }: Lineage, results: readonly SegmentResult[]): Finding[] {
   const headerless = new Map(survey.headerless.map(file => [file.id, file.path]))
-  const ranged = noted.map(note => ({ note, finding: withRange(survey, note, verdicts) }))
+  const ranged = problems.map(problem => ({ note: problem, finding: withRange(survey, problem, results) }))
   const explained = new Map<string, Finding>()
-  for (const { note, finding } of ranged) {
-    const path = note.missingId === undefined ? undefined : headerless.get(note.missingId)
+  for (const { note: problem, finding } of ranged) {
+    const path = problem.missingId === undefined ? undefined : headerless.get(problem.missingId)
     if (path !== undefined) explained.set(path, finding)
   }
   const others = ranged.map(({ finding }) => finding).filter(finding => ![...explained.values()].includes(finding))
@@ -28,16 +28,16 @@ function headerFinding(finding: Finding, explained: ReadonlyMap<string, Finding>
   return range.lastIndex < firstIndex ? finding : { ...finding, firstIndex, lastIndex: range.lastIndex }
 }
 
-function withRange(survey: Survey, { finding, follows }: LinkFinding, verdicts: readonly Verdict[]): Finding {
-  const before = verdicts.find(({ target }) => target.path === follows?.path)
+function withRange(survey: Survey, { finding, follows }: LinkFinding, results: readonly SegmentResult[]): Finding {
+  const before = results.find(({ target }) => target.path === follows?.path)
   if (before === undefined) return finding
   const firstIndex = before.info.lastIndex + 1
-  const named = finding.lastIndex
-  const lastIndex = named ?? lastKnown(survey)
+  const knownEnd = finding.lastIndex
+  const lastIndex = knownEnd ?? lastKnown(survey)
   if (lastIndex < firstIndex)
     return { ...withoutRange(finding), message: `${finding.message} ${unknownEnd(firstIndex)}` }
-  const isLeast = named === undefined && !survey.manifest.closed
-  const lost = `Entries ${firstIndex} to ${lastIndex}${isLeast ? ' at least' : ''} are lost.`
+  const isLowerBound = knownEnd === undefined && !survey.manifest.closed
+  const lost = `Entries ${firstIndex} to ${lastIndex}${isLowerBound ? ' at least' : ''} are lost.`
   return { ...finding, firstIndex, lastIndex, message: `${finding.message} ${lost}` }
 }
 
@@ -50,6 +50,6 @@ function unknownEnd(firstIndex: number): string {
 }
 
 /** The highest durable index according to the manifest and the watermark. This is a lower bound. */
-function lastKnown({ manifest, mark, isManifestRebuilt }: Survey): number {
-  return Math.max(isManifestRebuilt ? 0 : manifest.recoveryPoint.index, mark?.index ?? 0)
+function lastKnown({ manifest, watermark, isManifestRebuilt }: Survey): number {
+  return Math.max(isManifestRebuilt ? 0 : manifest.recoveryPoint.index, watermark?.index ?? 0)
 }

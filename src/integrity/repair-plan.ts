@@ -4,7 +4,7 @@ import type { Finding, RepairReport } from '../core/types.js'
 import type { Corruption } from './audit.js'
 import type { Lineage } from './lineage.js'
 import type { Survey } from './survey.js'
-import type { Verdict } from './verify-segment.js'
+import type { SegmentResult } from './verify-segment.js'
 
 /** A byte range to copy: intact commits, or a corrupt range to search for individual intact entries. */
 export interface Source {
@@ -32,23 +32,24 @@ const DEFAULT_MAX_ENTRY_BYTES = 16 << 20
 
 /** Selects the byte ranges to copy into the repaired log. */
 export function planRepair(
-  { survey, lineage, verdicts }: { survey: Survey; lineage: Lineage; verdicts: readonly Verdict[] },
+  { survey, lineage, results }: { survey: Survey; lineage: Lineage; results: readonly SegmentResult[] },
   findings: readonly Finding[],
   strategy: RepairReport['strategy'],
 ): RepairPlan {
-  const commits = verdicts.flatMap(wholeCommits)
+  const commits = results.flatMap(intactSources)
   const { firstIndex } = lineage
   const known = [...commits, ...findings.filter(({ kind }) => kind !== 'torn')].map(({ lastIndex }) => lastIndex ?? 0)
   const lastIndex = Math.max(firstIndex - 1, ...known)
-  if (strategy === 'truncate-at-damage') return { sources: untilDamage(commits, firstIndex), firstIndex, lastIndex }
-  const damaged = [...verdicts.flatMap(damagedStretches), ...headerless(survey, verdicts, lastIndex)]
-  const sources = [...commits, ...damaged].sort((a, b) => a.firstIndex - b.firstIndex || a.lastIndex - b.lastIndex)
+  if (strategy === 'truncate-at-damage')
+    return { sources: beforeFirstCorruption(commits, firstIndex), firstIndex, lastIndex }
+  const corrupt = [...results.flatMap(corruptSources), ...headerless(survey, results, lastIndex)]
+  const sources = [...commits, ...corrupt].sort((a, b) => a.firstIndex - b.firstIndex || a.lastIndex - b.lastIndex)
   return { sources, firstIndex, lastIndex }
 }
 
-function wholeCommits({ target, audit, info }: Verdict): Source[] {
+function intactSources({ target, audit, info }: SegmentResult): Source[] {
   const { path, header } = target
-  return audit.stretches
+  return audit.intactRuns
     .filter(({ firstIndex }) => firstIndex <= info.lastIndex)
     .map(({ offset, end, firstIndex, lastIndex }) => ({
       ...({ kind: 'commits', path, header, maxEntryBytes: header.maxEntryBytes, offset, end, firstIndex } as const),
@@ -57,23 +58,23 @@ function wholeCommits({ target, audit, info }: Verdict): Source[] {
 }
 
 /** Corrupt ranges within durable data. A torn write was never durable and is discarded, as in recovery. */
-function damagedStretches({ target, audit, torn }: Verdict): Source[] {
-  const { path, header, named, proven } = target
-  const known = named?.lastIndex ?? Math.max(proven.lastIndex, audit.lastIndexSeen)
-  const isLost = (damage: Corruption) => torn === undefined || damage.offset < torn.offset
-  return audit.damages.filter(isLost).map(({ offset, end, firstIndex, lastIndex }) => ({
+function corruptSources({ target, audit, torn }: SegmentResult): Source[] {
+  const { path, header, knownEnd, proven } = target
+  const known = knownEnd?.lastIndex ?? Math.max(proven.lastIndex, audit.lastIndexSeen)
+  const isLost = (corruption: Corruption) => torn === undefined || corruption.offset < torn.offset
+  return audit.corruptions.filter(isLost).map(({ offset, end, firstIndex, lastIndex }) => ({
     ...({ kind: 'entries', path, header, maxEntryBytes: header.maxEntryBytes, offset, firstIndex } as const),
     // Trailing zeros may be payload or padding of the last entry.
     end: lastIndex === undefined ? target.limit : end,
-    lastIndex: lastIndex ?? (named === undefined ? Math.max(known, firstIndex + sizes.maxLostEntries) : known),
+    lastIndex: lastIndex ?? (knownEnd === undefined ? Math.max(known, firstIndex + sizes.maxLostEntries) : known),
   }))
 }
 
 /** Entries in a segment with an unreadable header can still be identified by their checksums. */
-function headerless(survey: Survey, verdicts: readonly Verdict[], knownLastIndex: number): Source[] {
+function headerless(survey: Survey, results: readonly SegmentResult[], knownLastIndex: number): Source[] {
   return survey.headerless.map(({ path, id, firstIndex, fileBytes }) => {
-    const successor = verdicts.find(({ target }) => target.header.predecessor?.id === id)?.target.header.predecessor
-    const limits = verdicts.map(({ target }) => target.header.maxEntryBytes)
+    const successor = results.find(({ target }) => target.header.predecessor?.id === id)?.target.header.predecessor
+    const limits = results.map(({ target }) => target.header.maxEntryBytes)
     return {
       ...({ kind: 'entries', path, header: undefined, offset: 0, firstIndex } as const),
       maxEntryBytes: Math.max(DEFAULT_MAX_ENTRY_BYTES, ...limits),
@@ -84,7 +85,7 @@ function headerless(survey: Survey, verdicts: readonly Verdict[], knownLastIndex
 }
 
 /** Returns the ranges before the first missing index. Gaps declared by an earlier repair do not count as missing. */
-function untilDamage(commits: readonly Source[], firstIndex: number): Source[] {
+function beforeFirstCorruption(commits: readonly Source[], firstIndex: number): Source[] {
   let next = firstIndex
   const kept: Source[] = []
   for (const source of [...commits].sort((a, b) => a.firstIndex - b.firstIndex)) {

@@ -18,11 +18,11 @@ import { ContentReader } from '../segments/reading/direct-reader.js'
 import { takeLock } from '../segments/writing/lock.js'
 import { abortable } from '../util/abort.js'
 import { type Clock, systemClock } from '../util/clock.js'
-import { type Examined, examineLog } from './examine.js'
+import { examineLog, type LogExamination } from './examine.js'
 import { planRepair, type RepairPlan, type Source } from './repair-plan.js'
 import { RepairedLog } from './repaired-log.js'
 import { walkCommits, walkEntries } from './salvage.js'
-import { epochsOf, withoutTakenBack } from './source-epochs.js'
+import { collectEpochs, withoutTruncatedEntries } from './source-epochs.js'
 import type { CommitContent } from './write-commit.js'
 
 export interface RepairOptions {
@@ -32,11 +32,11 @@ export interface RepairOptions {
    */
   strategy: 'truncate-at-damage' | 'salvage'
   /** Report the outcome without writing anything. Default: true. */
-  dryRun?: boolean
+  dryRun?: boolean | undefined
   /** Directory of the repaired log; must not exist. Default: `<directory>.repaired`. */
-  output?: string
-  signal?: AbortSignal
-  onProgress?: (progress: Progress) => void
+  output?: string | undefined
+  signal?: AbortSignal | undefined
+  onProgress?: ((progress: Progress) => void) | undefined
   /** A file system from walrus-wal/testing. Default: the real file system. */
   fileSystem?: unknown
 }
@@ -70,7 +70,7 @@ export function repairWal(directory: string, options: RepairOptions): Promise<Re
 
 /** Like `repairWal`, but stops before the first entry for which `isPastEnd` returns true. */
 export async function repairUntil(
-  isBehind: Repair['isBehind'],
+  isPastEnd: Repair['isPastEnd'],
   directory: string,
   options: RepairOptions,
 ): Promise<RepairReport> {
@@ -84,7 +84,7 @@ export async function repairUntil(
     directory: path,
     output: options.output === undefined ? `${path}.repaired` : resolve(options.output),
     options,
-    isBehind,
+    isPastEnd,
   }
   return abortable(
     withIoErrors('repairing the log in', path, () => run(repair)),
@@ -98,26 +98,24 @@ interface Repair {
   directory: string
   output: string
   options: RepairOptions
-  isBehind: ((entry: Entry<Buffer>) => boolean) | undefined
+  isPastEnd: ((entry: Entry<Buffer>) => boolean) | undefined
 }
 
 async function run(repair: Repair): Promise<RepairReport> {
   const { dryRun = true } = repair.options
-  await refuseExisting(repair)
+  await assertOutputAbsent(repair)
   if (dryRun) return repairTo(repair, await examine(repair, 1), undefined)
   const release = await lockSource(repair)
   try {
-    return await repairForGood(repair, await examine(repair, 2))
+    return await writeRepairedLog(repair, await examine(repair, 2))
   } finally {
     await release()
   }
 }
 
-async function refuseExisting({ fs, output }: Repair): Promise<void> {
+async function assertOutputAbsent({ fs, output }: Repair): Promise<void> {
   if ((await fs.stat(output)) === undefined) return
-  throw invalidOption(
-    `The repair output '${output}' already exists. Move it or choose another 'output' directory.`,
-  )
+  throw invalidOption(`The repair output '${output}' already exists. Move it or choose another 'output' directory.`)
 }
 
 /** A log on a read-only mount, or one that this user can only read, is repaired without the lock. */
@@ -125,10 +123,10 @@ const NOT_WRITABLE = new Set(['EROFS', 'EACCES', 'EPERM'])
 
 async function lockSource({ fs, clock, directory }: Repair): Promise<() => Promise<void>> {
   // Check first, because locking would create a lock file in a directory that is not a log.
-  await examineNames(fs, directory)
-  const how = { lock: undefined, timeoutMs: 0, signal: undefined, advice: 'Stop the writer before repairing.' }
+  await assertIsLog(fs, directory)
+  const lockOptions = { lock: undefined, timeoutMs: 0, signal: undefined, advice: 'Stop the writer before repairing.' }
   try {
-    return (await takeLock({ fs, clock, directory, ...how })).release
+    return (await takeLock({ fs, clock, directory, ...lockOptions })).release
   } catch (error) {
     const { cause } = error as { cause?: NodeJS.ErrnoException }
     if (NOT_WRITABLE.has(String(cause?.code))) return async () => undefined
@@ -136,59 +134,59 @@ async function lockSource({ fs, clock, directory }: Repair): Promise<() => Promi
   }
 }
 
-async function examineNames(fs: FileSystem, directory: string): Promise<void> {
+async function assertIsLog(fs: FileSystem, directory: string): Promise<void> {
   const found = await fs.stat(directory)
   const { hasManifest, segments } = found === undefined ? classifyNames([]) : await readCatalog(fs, directory)
   if (!hasManifest && segments.length === 0) throw new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
 }
 
 /** `passes` is the total number of passes over the log, used to scale progress. */
-function examine({ fs, directory, options: { signal, onProgress } }: Repair, passes: number): Promise<Examined> {
+function examine({ fs, directory, options: { signal, onProgress } }: Repair, passes: number): Promise<LogExamination> {
   return examineLog(fs, directory, {
     ...(signal && { signal }),
     onProgress: ({ done, total, unit }) => onProgress?.({ done, total: total * passes, unit }),
   })
 }
 
-async function repairForGood(asked: Repair, examined: Examined): Promise<RepairReport> {
-  const { output } = asked
-  const newest = examined.survey.files.at(-1)?.path ?? `${asked.directory}/${MANIFEST_NAME}`
+async function writeRepairedLog(request: Repair, examined: LogExamination): Promise<RepairReport> {
+  const { output } = request
+  const newest = examined.survey.files.at(-1)?.path ?? `${request.directory}/${MANIFEST_NAME}`
   // Copy the file mode so that followers running as other users keep their access.
-  const fs = await withModeOf(asked.fs, newest)
-  const repair = { ...asked, fs }
-  const draft = await StagingDirectory.begin(fs, output, { what: 'repair', refusal: 'WAL_INVALID_OPTION' })
+  const fs = await withModeOf(request.fs, newest)
+  const repair = { ...request, fs }
+  const staging = await StagingDirectory.begin(fs, output, { what: 'repair', refusal: 'WAL_INVALID_OPTION' })
   try {
-    const report = await repairTo(repair, examined, draft.path)
-    await refuseExisting(repair)
-    await draft.publish()
+    const report = await repairTo(repair, examined, staging.path)
+    await assertOutputAbsent(repair)
+    await staging.publish()
     return report
   } catch (error) {
-    await draft.discard()
+    await staging.discard()
     throw error
   }
 }
 
 /** Writes the repaired log to `target`, or only computes the report if `target` is undefined. */
-async function repairTo(repair: Repair, examined: Examined, target: string | undefined): Promise<RepairReport> {
+async function repairTo(repair: Repair, examined: LogExamination, target: string | undefined): Promise<RepairReport> {
   const { strategy } = repair.options
   const { logId } = examined.survey.manifest
   const checkpoints = await examineCheckpoints(repair.fs, `${repair.directory}/${CONSUMERS_NAME}`, logId)
-  const findings = [...withAssumption(examined), ...checkpoints]
-  const epochs = epochsOf(repair.fs, examined)
-  const plan = withoutTakenBack(planRepair(examined, findings, strategy), epochs, { fs: repair.fs, examined })
+  const findings = [...withInferredFirstIndex(examined), ...checkpoints]
+  const epochs = collectEpochs(repair.fs, examined)
+  const plan = withoutTruncatedEntries(planRepair(examined, findings, strategy), epochs, { fs: repair.fs, examined })
   const log = target === undefined ? undefined : createLog(repair, target, { examined, plan, epochs })
   try {
-    const { kept, isCut } = await copyAll(repair, examined, plan, log)
-    const firstKept = kept[0]?.firstIndex ?? plan.firstIndex
-    await log?.finish(firstKept, plan.firstIndex)
-    const lastIndex = kept.at(-1)?.lastIndex ?? plan.firstIndex - 1
-    const consumers = await carryPlaces(repair, { examined, epochs, lastIndex }, log)
+    const { recovered, reachedEnd } = await copyAll(repair, examined, plan, log)
+    const firstRecovered = recovered[0]?.firstIndex ?? plan.firstIndex
+    await log?.finish(firstRecovered, plan.firstIndex)
+    const lastIndex = recovered.at(-1)?.lastIndex ?? plan.firstIndex - 1
+    const consumers = await copyCheckpoints(repair, { examined, epochs, lastIndex }, log)
     return {
       dryRun: target === undefined,
       strategy,
       findings,
-      keptEntries: kept.reduce((sum, { count }) => sum + count, 0),
-      lostRanges: lostRanges(kept, examined, isCut ? { ...plan, lastIndex } : plan),
+      keptEntries: recovered.reduce((sum, { count }) => sum + count, 0),
+      lostRanges: lostRanges(recovered, examined, reachedEnd ? { ...plan, lastIndex } : plan),
       consumers,
       output: repair.output,
     }
@@ -198,25 +196,25 @@ async function repairTo(repair: Repair, examined: Examined, target: string | und
 }
 
 /** Maps consumer checkpoints to the repaired log and, except in a dry run, stores them. */
-async function carryPlaces(
+async function copyCheckpoints(
   { fs, directory }: Repair,
-  { examined, epochs, lastIndex }: { examined: Examined; epochs: readonly Epoch[]; lastIndex: number },
+  { examined, epochs, lastIndex }: { examined: LogExamination; epochs: readonly Epoch[]; lastIndex: number },
   log: RepairedLog | undefined,
 ): Promise<RepairedConsumer[]> {
   const { logId } = examined.survey.manifest
-  const carried = { fs, directory: `${directory}/${CONSUMERS_NAME}`, logId, epochs, lastIndex }
-  const places = await planCheckpointCopy(carried)
+  const source = { fs, directory: `${directory}/${CONSUMERS_NAME}`, logId, epochs, lastIndex }
+  const checkpoints = await planCheckpointCopy(source)
   if (log !== undefined)
-    await storeCheckpoints(places, carried, {
+    await storeCheckpoints(checkpoints, source, {
       directory: `${log.directory}/${CONSUMERS_NAME}`,
       logId: log.logId,
       epochs: log.epochs,
     })
-  return places.map(({ report }) => report)
+  return checkpoints.map(({ report }) => report)
 }
 
 /** Without a manifest, the first index is inferred. Report it in the manifest finding. */
-function withAssumption({ survey, lineage, report }: Examined): Finding[] {
+function withInferredFirstIndex({ survey, lineage, report }: LogExamination): Finding[] {
   if (!survey.isManifestRebuilt) return report.findings
   return report.findings.map(finding =>
     finding.kind === 'manifest' ? { ...finding, firstIndex: lineage.firstIndex } : finding,
@@ -226,7 +224,7 @@ function withAssumption({ survey, lineage, report }: Examined): Finding[] {
 function createLog(
   repair: Repair,
   target: string,
-  { examined: { survey }, plan, epochs }: { examined: Examined; plan: RepairPlan; epochs: readonly Epoch[] },
+  { examined: { survey }, plan, epochs }: { examined: LogExamination; plan: RepairPlan; epochs: readonly Epoch[] },
 ): RepairedLog {
   const { fs, clock } = repair
   const { manifest, files } = survey
@@ -254,12 +252,12 @@ function createLog(
 
 /** Copies the planned ranges. Returns the indexes copied and whether `isPastEnd` stopped the copy. */
 async function copyAll(
-  { fs, options, isBehind }: Repair,
-  { survey, report }: Examined,
+  { fs, options, isPastEnd }: Repair,
+  { survey, report }: LogExamination,
   { sources, firstIndex }: RepairPlan,
   log: RepairedLog | undefined,
-): Promise<{ kept: IndexRange[]; isCut: boolean }> {
-  const kept: IndexRange[] = []
+): Promise<{ recovered: IndexRange[]; reachedEnd: boolean }> {
+  const recovered: IndexRange[] = []
   const total = sources.reduce((sum, { offset, end }) => sum + end - offset, 0)
   let before = 0
   let current: Source | undefined
@@ -271,9 +269,9 @@ async function copyAll(
     options.onProgress?.({ done: read + done, total: read + total, unit: 'bytes' })
   })
   let next = firstIndex
-  let isCut = false
+  let reachedEnd = false
   for (const source of sources) {
-    if (isCut) break
+    if (reachedEnd) break
     if (log !== undefined && current !== undefined && current.path !== source.path) await log.seal()
     current = source
     const pending: CommitContent[] = []
@@ -284,23 +282,23 @@ async function copyAll(
       walk(survey.format, source, wanted, content => pending.push(content)),
       async () => {
         for (const found of pending.splice(0)) {
-          if (isCut) return
-          const content = until(isBehind, found)
-          isCut = content !== found
+          if (reachedEnd) return
+          const content = until(isPastEnd, found)
+          reachedEnd = content !== found
           if (content.entries.length === 0) return
           await log?.append(content)
-          next = note(kept, content)
+          next = recordRecovered(recovered, content)
         }
       },
     )
     before += source.end - source.offset
   }
-  return { kept, isCut }
+  return { recovered, reachedEnd }
 }
 
 /** Drops the entries past the requested end. Returns the same object if there are none. */
-function until(isBehind: Repair['isBehind'], content: CommitContent): CommitContent {
-  const count = isBehind === undefined ? -1 : content.entries.findIndex(isBehind)
+function until(isPastEnd: Repair['isPastEnd'], content: CommitContent): CommitContent {
+  const count = isPastEnd === undefined ? -1 : content.entries.findIndex(isPastEnd)
   if (count === -1) return content
   return {
     entries: content.entries.slice(0, count),
@@ -309,20 +307,20 @@ function until(isBehind: Repair['isBehind'], content: CommitContent): CommitCont
 }
 
 /** Adds the entries to the recovered ranges and returns the next index. */
-function note(kept: IndexRange[], { entries }: CommitContent): number {
+function recordRecovered(recovered: IndexRange[], { entries }: CommitContent): number {
   const [firstIndex, lastIndex] = [entries[0]!.index, entries.at(-1)!.index]
-  const before = kept.at(-1)
+  const before = recovered.at(-1)
   if (before !== undefined && before.lastIndex + 1 === firstIndex) {
     before.lastIndex = lastIndex
     before.count += entries.length
-  } else kept.push({ firstIndex, lastIndex, count: entries.length })
+  } else recovered.push({ firstIndex, lastIndex, count: entries.length })
   return lastIndex + 1
 }
 
 /** Index ranges that were not recovered, excluding gaps from earlier repairs. */
-function lostRanges(kept: readonly IndexRange[], { survey }: Examined, plan: RepairPlan): IndexRange[] {
+function lostRanges(recovered: readonly IndexRange[], { survey }: LogExamination, plan: RepairPlan): IndexRange[] {
   const gaps = survey.files.flatMap(({ header }) => (header.gap === undefined ? [] : [header.gap]))
-  const known = [...kept, ...gaps].sort((a, b) => a.firstIndex - b.firstIndex)
+  const known = [...recovered, ...gaps].sort((a, b) => a.firstIndex - b.firstIndex)
   const lost: IndexRange[] = []
   let next = plan.firstIndex
   for (const { firstIndex, lastIndex } of [...known, { firstIndex: plan.lastIndex + 1, lastIndex: plan.lastIndex }]) {

@@ -30,7 +30,7 @@ export interface RepairedLogConfig {
   now: number
 }
 
-interface Written {
+interface OutputSegment {
   header: SegmentHeader
   end: SegmentEnd
 }
@@ -41,7 +41,7 @@ interface Written {
  */
 export class RepairedLog {
   readonly #config: RepairedLogConfig
-  #current: Written | undefined
+  #current: OutputSegment | undefined
   #file: File | undefined
   #id = 0
   #epochs: readonly Epoch[]
@@ -93,8 +93,8 @@ export class RepairedLog {
     const epoch = epochAt(firstIndex, this.#epochs)
     if (epoch?.startIndex === firstIndex && epoch.counter > current.header.epoch.counter)
       current.end = await this.#writeEpoch(this.#file, epoch)
-    const place = { file: this.#file, binding: format.bind(current.header), end: current.end }
-    current.end = await writeCommit(format, content, place)
+    const location = { file: this.#file, binding: format.bind(current.header), end: current.end }
+    current.end = await writeCommit(format, content, location)
   }
 
   async #writeEpoch(file: File, epoch: Epoch): Promise<SegmentEnd> {
@@ -159,7 +159,7 @@ export class RepairedLog {
     return file
   }
 
-  #headerFor(firstIndex: number, before: Written | undefined): SegmentHeader {
+  #headerFor(firstIndex: number, before: OutputSegment | undefined): SegmentHeader {
     const { logId, formatName: format, encoding, limits, now } = this.#config
     const epoch = epochAt(firstIndex, this.#epochs) ?? this.#epochs[0]!
     const epochBefore = epochAt(firstIndex - 1, this.#epochs)

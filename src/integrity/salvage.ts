@@ -10,14 +10,14 @@ import type { CommitContent } from './write-commit.js'
 const SEARCHES_PER_BYTE = 16
 
 /** Receives recovered entries. Their buffers are valid only until the next read. */
-export type Keep = (content: CommitContent) => void
+export type EmitEntries = (content: CommitContent) => void
 
 /** Reads a run of intact commits and emits the entries within `wanted`. */
 export function* walkCommits(
   format: Format,
   source: Source,
   wanted: Omit<IndexRange, 'count'>,
-  keep: Keep,
+  emit: EmitEntries,
 ): Walk<void> {
   const { header, end } = source
   const found = new EntryPositions()
@@ -37,18 +37,19 @@ export function* walkCommits(
     found.clear()
     const stop = format.scan(window, state, found)
     if (state.wholeEnd === offset) {
-      if (stop.kind !== 'more') throw new Error(`${source.path} changed during the repair: the commit at offset ${offset} is no longer intact.`)
+      if (stop.kind !== 'more')
+        throw new Error(`${source.path} changed during the repair: the commit at offset ${offset} is no longer intact.`)
       length = Math.max(2 * length, stop.need, state.commitEnd - offset)
       continue
     }
-    keepSlots(format, { window, found, firstIndex: index, lastIndex: state.wholeIndex - 1 }, wanted, keep)
+    emitSlots(format, { window, found, firstIndex: index, lastIndex: state.wholeIndex - 1 }, wanted, emit)
     offset = state.wholeEnd
     index = state.wholeIndex
     length = sizes.windowBytes
   }
 }
 
-function keepSlots(
+function emitSlots(
   format: Format,
   {
     window,
@@ -57,13 +58,13 @@ function keepSlots(
     lastIndex,
   }: { window: Window; found: EntryPositions; firstIndex: number; lastIndex: number },
   wanted: Omit<IndexRange, 'count'>,
-  keep: Keep,
+  emit: EmitEntries,
 ): void {
   const from = Math.max(wanted.firstIndex - firstIndex, 0)
   const to = Math.min(wanted.lastIndex, lastIndex) + 1 - firstIndex
   if (from >= to) return
   const entries = format.materialize(window, found, { from, to, firstIndex: firstIndex + from })
-  keep({ entries, endsBatch: slot => (found.slots[from + slot]! & ENDS_BATCH) !== 0 || slot === to - from - 1 })
+  emit({ entries, endsBatch: slot => (found.slots[from + slot]! & ENDS_BATCH) !== 0 || slot === to - from - 1 })
 }
 
 /**
@@ -74,7 +75,7 @@ export function* walkEntries(
   format: Format,
   source: Source,
   wanted: Omit<IndexRange, 'count'>,
-  keep: Keep,
+  emit: EmitEntries,
 ): Walk<void> {
   const { end, maxEntryBytes } = source
   const { lastIndex } = wanted
@@ -82,7 +83,7 @@ export function* walkEntries(
   let next = wanted.firstIndex
   let length = sizes.windowBytes
   // Without a budget, data that resembles a large entry header at every offset would take quadratic time.
-  let patience = sizes.identifyBytes + SEARCHES_PER_BYTE * (end - offset)
+  let budget = sizes.identifyBytes + SEARCHES_PER_BYTE * (end - offset)
   while (offset < end && next <= lastIndex) {
     const window = yield { offset, length: Math.min(length, end - offset) }
     const isLast = window.length < length || offset + window.length >= end
@@ -91,23 +92,23 @@ export function* walkEntries(
     let position = 0
     while (position < stopAt && next <= lastIndex) {
       const span = format.entrySpan(window, position)
-      if (span === undefined || (patience <= 0 && span > sizes.overlapBytes)) {
+      if (span === undefined || (budget <= 0 && span > sizes.overlapBytes)) {
         position += format.alignment
         continue
       }
-      const isCut = position + span > window.length
-      if (isCut && !isLast && span <= maxEntryBytes + sizes.overlapBytes) {
+      const exceedsWindow = position + span > window.length
+      if (exceedsWindow && !isLast && span <= maxEntryBytes + sizes.overlapBytes) {
         // Read twice the span so that a series of equally large candidates does not cause one read each.
         length = Math.max(sizes.windowBytes, 2 * span)
         break
       }
-      const entry = isCut ? undefined : identify(format, window, position, { span, next, lastIndex })
+      const entry = exceedsWindow ? undefined : identify(format, window, position, { span, next, lastIndex })
       if (entry === undefined) {
         position += format.alignment
-        patience -= isCut ? 0 : span
+        budget -= exceedsWindow ? 0 : span
         continue
       }
-      keep({ entries: [entry], endsBatch: () => true })
+      emit({ entries: [entry], endsBatch: () => true })
       next = entry.index + 1
       position += span
     }

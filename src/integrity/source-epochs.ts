@@ -2,20 +2,24 @@ import type { Epoch, Format } from '../codec/record/format.js'
 import type { FileSystem } from '../file-system/types.js'
 import { mergeEpochs } from '../segments/model/epoch.js'
 import { readEpochs } from '../segments/reading/epoch-trail.js'
-import type { Examined } from './examine.js'
+import type { LogExamination } from './examine.js'
 import type { RepairPlan } from './repair-plan.js'
-import type { Verdict } from './verify-segment.js'
+import type { SegmentResult } from './verify-segment.js'
 
 /** Collects the epochs of a corrupt log from all intact headers and records, oldest first. */
-export function epochsOf(fs: FileSystem, { survey, lineage, verdicts }: Examined): Epoch[] {
-  const { manifest, format, mark } = survey
+export function collectEpochs(fs: FileSystem, { survey, lineage, results }: LogExamination): Epoch[] {
+  const { manifest, format, watermark } = survey
   const linked = lineage.links.flatMap(({ file: { header } }) => [header.epochBefore ?? header.epoch, header.epoch])
-  const recorded = verdicts.flatMap(verdict => namedBy(fs, format, verdict))
-  return mergeEpochs(linked, recorded, mark === undefined ? [] : [mark.epoch], manifest.epochs)
+  const recorded = results.flatMap(result => readSegmentEpochs(fs, format, result))
+  return mergeEpochs(linked, recorded, watermark === undefined ? [] : [watermark.epoch], manifest.epochs)
 }
 
 /** Unreadable epoch records are skipped. Positions in those epochs are later reported as lost. */
-function namedBy(fs: FileSystem, format: Format, { target: { path, header }, audit }: Verdict): Epoch[] {
+function readSegmentEpochs(
+  fs: FileSystem,
+  format: Format,
+  { target: { path, header }, audit }: SegmentResult,
+): Epoch[] {
   const { endOffset: offset, epochOffset } = audit
   try {
     return readEpochs(fs, format, [{ path, header, end: { offset, epochOffset } }])
@@ -29,16 +33,16 @@ function namedBy(fs: FileSystem, format: Format, { target: { path, header }, aud
  * truncation. If that segment is lost, the start of any newer epoch gives the same bound. Corrupt segments are left
  * alone because their own epochs are uncertain.
  */
-export function withoutTakenBack(
+export function withoutTruncatedEntries(
   plan: RepairPlan,
   epochs: readonly Epoch[],
-  { fs, examined }: { fs: FileSystem; examined: Examined },
+  { fs, examined }: { fs: FileSystem; examined: LogExamination },
 ): RepairPlan {
   const ends = new Map<string, number>()
-  for (const verdict of examined.verdicts) {
-    const { target, audit } = verdict
-    const own = namedBy(fs, examined.survey.format, verdict).map(({ counter }) => counter)
-    if (target.named !== undefined || audit.damages.length > 0 || own.length === 0) continue
+  for (const result of examined.results) {
+    const { target, audit } = result
+    const own = readSegmentEpochs(fs, examined.survey.format, result).map(({ counter }) => counter)
+    if (target.knownEnd !== undefined || audit.corruptions.length > 0 || own.length === 0) continue
     const later = epochs.filter(({ counter }) => counter > Math.max(...own))
     ends.set(target.path, Math.min(...later.map(({ startIndex }) => startIndex - 1)))
   }

@@ -20,7 +20,7 @@ export interface Survey {
   manifest: Manifest
   isManifestRebuilt: boolean
   /** Read before listing the segments, so it cannot point past them while a writer is active. */
-  mark: Claim | undefined
+  watermark: Claim | undefined
   format: Format
   /** Segments whose header is readable, by id. */
   files: SegmentFile[]
@@ -47,7 +47,7 @@ export type CreateFormat = (name: FormatName, logId: string) => Format
 export async function surveyLog(fs: FileSystem, directory: string, createFormat: CreateFormat): Promise<Survey> {
   const findings: Finding[] = []
   const stored = await readStoredManifest(fs, directory, findings)
-  const mark = stored && (await readWatermark(fs, directory, stored.logId))
+  const watermark = stored && (await readWatermark(fs, directory, stored.logId))
   const catalog = await listLog(fs, directory)
   if (stored === undefined && catalog.segments.length === 0 && findings.length === 0) throw noLog(directory)
   if (!catalog.hasManifest) {
@@ -64,7 +64,7 @@ export async function surveyLog(fs: FileSystem, directory: string, createFormat:
     catalog,
     manifest,
     isManifestRebuilt: stored === undefined,
-    mark,
+    watermark,
     format,
     files,
     headerless,
@@ -157,19 +157,19 @@ function unreadable(path: string, firstIndex: number, error: unknown): Finding {
 
 /** Infers a manifest from segment headers: it starts at the lowest index found and has no recovery point. */
 function rebuildManifest(files: readonly SegmentFile[]): Manifest {
-  const newest = newestOf(files)
+  const newest = findNewestSegment(files)
   const own = files.filter(file => file.header.logId === newest?.header.logId)
   const epochs = new Map<number, Epoch>()
   for (const { header } of own) epochs.set(header.epoch.counter, header.epoch)
   const firstIndex = Math.min(...own.map(file => file.header.firstIndex), Infinity)
-  const nothing = { counter: 0, id: '0'.repeat(16), startIndex: 1 }
+  const initialEpoch = { counter: 0, id: '0'.repeat(16), startIndex: 1 }
   return {
     logId: newest?.header.logId ?? '0'.repeat(32),
     format: newest?.header.format ?? 'binary',
     encoding: newest?.header.encoding ?? '',
     firstIndex: firstIndex === Infinity ? 1 : firstIndex,
     newestId: 0,
-    epochs: epochs.size === 0 ? [nothing] : [...epochs.values()].sort((a, b) => a.counter - b.counter),
+    epochs: epochs.size === 0 ? [initialEpoch] : [...epochs.values()].sort((a, b) => a.counter - b.counter),
     closed: false,
     backup: false,
     recoveryPoint: NO_RECOVERY_POINT,
@@ -177,7 +177,7 @@ function rebuildManifest(files: readonly SegmentFile[]): Manifest {
 }
 
 /** The newest segment with the most common log ID, so that a stray file cannot determine the log's identity. */
-function newestOf(files: readonly SegmentFile[]): SegmentFile | undefined {
+function findNewestSegment(files: readonly SegmentFile[]): SegmentFile | undefined {
   const votes = new Map<string, number>()
   for (const { header } of files) votes.set(header.logId, (votes.get(header.logId) ?? 0) + 1)
   const rank = ({ header }: SegmentFile) => votes.get(header.logId)!

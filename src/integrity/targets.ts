@@ -5,31 +5,35 @@ import type { Survey } from './survey.js'
 import type { Target } from './verify-segment.js'
 
 /** Lists the segments to verify, each with its known durable extent. */
-export function targetsOf(survey: Survey, { links, firstIndex }: Lineage): Target[] {
-  return links.map((link, i) => (i === links.length - 1 ? lastTarget(survey, links, firstIndex) : targetOf(link)))
+export function listTargets(survey: Survey, { links, firstIndex }: Lineage): Target[] {
+  return links.map((link, i) => (i === links.length - 1 ? lastTarget(survey, links, firstIndex) : toTarget(link)))
 }
 
 /** Describes a sealed segment. If its successor is missing, the end is unknown, but all of its content was durable. */
-function targetOf({ file, successor }: Link): Target {
+function toTarget({ file, successor }: Link): Target {
   const { path, header, contentStart, fileBytes } = file
   const common = { path, header, contentStart, proven: { offset: 0, lastIndex: 0 }, sealed: true }
-  if (successor?.predecessor === undefined) return { ...common, limit: fileBytes, named: undefined }
+  if (successor?.predecessor === undefined) return { ...common, limit: fileBytes, knownEnd: undefined }
   const { endOffset, lastIndex, commitCrc } = successor.predecessor
   // The recorded offset is untrusted, so cap it at the file size.
-  return { ...common, limit: Math.min(endOffset, fileBytes), named: { lastIndex, commitCrc, endOffset } }
+  return { ...common, limit: Math.min(endOffset, fileBytes), knownEnd: { lastIndex, commitCrc, endOffset } }
 }
 
-function lastTarget({ manifest, mark, isManifestRebuilt }: Survey, links: readonly Link[], firstIndex: number): Target {
+function lastTarget(
+  { manifest, watermark, isManifestRebuilt }: Survey,
+  links: readonly Link[],
+  firstIndex: number,
+): Target {
   const last = links.at(-1)!
   const { header, id, fileBytes } = last.file
-  if (id < manifest.newestId) return targetOf(last)
+  if (id < manifest.newestId) return toTarget(last)
   const claims: Claim[] = isManifestRebuilt ? [] : [{ ...manifest.recoveryPoint, epoch: manifest.epochs.at(-1)! }]
-  if (mark !== undefined) claims.push(mark)
+  if (watermark !== undefined) claims.push(watermark)
   const linked = links.map(link => link.file)
   const bounds = claims.map(claim => boundBy(claim, linked))
   const proven = {
     offset: Math.max(header.publishedEnd, ...bounds.map(bound => bound.offset)),
     lastIndex: Math.max(firstIndex - 1, header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex)),
   }
-  return { ...targetOf(last), limit: fileBytes, proven, sealed: false }
+  return { ...toTarget(last), limit: fileBytes, proven, sealed: false }
 }

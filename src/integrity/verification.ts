@@ -5,7 +5,7 @@ import { errnoOf, isMissing } from '../file-system/errno.js'
 import { ioError } from '../file-system/io-error.js'
 import type { FileSystem } from '../file-system/types.js'
 import { ContentReader } from '../segments/reading/direct-reader.js'
-import { type Target, type Verdict, verifySegment } from './verify-segment.js'
+import { type SegmentResult, type Target, verifySegment } from './verify-segment.js'
 
 export interface Verification {
   fs: FileSystem
@@ -17,16 +17,16 @@ export interface Verification {
   /** Called after each read. Throws to abort the verification. */
   check: () => void
   /** Whether a missing segment was deleted by retention or truncation during the verification. */
-  hasLeft: (target: Target) => boolean
+  wasDeleted: (target: Target) => boolean
 }
 
-export interface Verified {
+export interface VerificationResult {
   report: Omit<VerifyReport, 'durationMs'>
-  verdicts: Verdict[]
+  results: SegmentResult[]
 }
 
 /** Verifies the content of the segments, one read window at a time. */
-export async function verifyTargets(verification: Verification): Promise<Verified> {
+export async function verifyTargets(verification: Verification): Promise<VerificationResult> {
   const { fs, targets, options } = verification
   const total = targets.reduce((sum, { limit }) => sum + limit, 0)
   let before = 0
@@ -38,7 +38,7 @@ export async function verifyTargets(verification: Verification): Promise<Verifie
     options.onProgress?.({ done, total, unit: 'bytes' })
   })
   const findings: Finding[] = []
-  const verdicts: Verdict[] = []
+  const results: SegmentResult[] = []
   for (const target of targets) {
     current = target
     const outcome = await verifyOne(verification, reader, target)
@@ -46,19 +46,19 @@ export async function verifyTargets(verification: Verification): Promise<Verifie
     if (outcome === undefined) continue
     if ('message' in outcome) findings.push(outcome)
     else {
-      verdicts.push(outcome)
+      results.push(outcome)
       findings.push(...outcome.findings)
     }
   }
-  const entries = verdicts.reduce((sum, verdict) => sum + entriesFrom(verification.firstIndex, verdict), 0)
-  const segments = verdicts.map(({ info }) => info)
+  const entries = results.reduce((sum, result) => sum + entriesFrom(verification.firstIndex, result), 0)
+  const segments = results.map(({ info }) => info)
   const { bytesRead: bytes, throughPageCache } = reader
-  return { report: { ok: isOk(findings), entries, bytes, segments, findings, throughPageCache }, verdicts }
+  return { report: { ok: isOk(findings), entries, bytes, segments, findings, throughPageCache }, results }
 }
 
 /** Counts a segment's intact entries at or after `firstIndex`. */
-function entriesFrom(firstIndex: number, { entries, audit }: Verdict): number {
-  const below = audit.stretches.map(stretch => Math.min(stretch.lastIndex, firstIndex - 1) - stretch.firstIndex + 1)
+function entriesFrom(firstIndex: number, { entries, audit }: SegmentResult): number {
+  const below = audit.intactRuns.map(run => Math.min(run.lastIndex, firstIndex - 1) - run.firstIndex + 1)
   return Math.max(
     0,
     below.reduce((left, count) => left - Math.max(0, count), entries),
@@ -72,23 +72,23 @@ export function isOk(findings: readonly Finding[]): boolean {
 
 /** Returns a finding if the file is unreadable, or undefined if the log has deleted the segment. */
 async function verifyOne(
-  { format, hasLeft }: Verification,
+  { format, wasDeleted }: Verification,
   reader: ContentReader,
   target: Target,
-): Promise<Verdict | Finding | undefined> {
-  let verdict: Verdict
+): Promise<SegmentResult | Finding | undefined> {
+  let result: SegmentResult
   try {
-    verdict = await verifySegment(reader, format, target)
+    result = await verifySegment(reader, format, target)
   } catch (error) {
-    return isMissing(error) && hasLeft(target) ? undefined : unreadable(target, error)
+    return isMissing(error) && wasDeleted(target) ? undefined : unreadable(target, error)
   }
   const { path, header } = target
-  if (verdict.unsupportedAt !== undefined) {
-    const message = `${path} has an entry from a newer version of walrus-wal at offset ${verdict.unsupportedAt}. Update the package.`
-    throw new WalError('WAL_UNSUPPORTED_VERSION', message, { segment: path, offset: verdict.unsupportedAt })
+  if (result.unsupportedAt !== undefined) {
+    const message = `${path} has an entry from a newer version of walrus-wal at offset ${result.unsupportedAt}. Update the package.`
+    throw new WalError('WAL_UNSUPPORTED_VERSION', message, { segment: path, offset: result.unsupportedAt })
   }
-  if (header.gap !== undefined) verdict.findings.push(declaredGap(path, header.gap))
-  return verdict
+  if (header.gap !== undefined) result.findings.push(declaredGap(path, header.gap))
+  return result
 }
 
 function declaredGap(path: string, gap: { firstIndex: number; lastIndex: number }): Finding {
@@ -96,9 +96,9 @@ function declaredGap(path: string, gap: { firstIndex: number; lastIndex: number 
   return { kind: 'gap', segment: path, ...gap, message }
 }
 
-function unreadable({ path, header, named }: Target, error: unknown): Finding {
+function unreadable({ path, header, knownEnd }: Target, error: unknown): Finding {
   const { code, message } = error as NodeJS.ErrnoException
-  const range = { firstIndex: header.firstIndex, ...(named && { lastIndex: named.lastIndex }) }
+  const range = { firstIndex: header.firstIndex, ...(knownEnd && { lastIndex: knownEnd.lastIndex }) }
   if (code === 'ENOENT') return { kind: 'missing', segment: path, ...range, message: `${path} is missing.` }
   if (code === 'EIO') return { kind: 'corrupt', segment: path, ...range, message: `${path} cannot be read: ${message}` }
   throw errnoOf(error) === 0 ? error : ioError('reading', path, error)

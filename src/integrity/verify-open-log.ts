@@ -42,7 +42,7 @@ export async function verifyOpenLog(
       throw logClosed(log.directory, 'Verification did not finish.')
   }
   check()
-  const targets = log.segments.map(segment => targetOf(segment, log))
+  const targets = log.segments.map(segment => toTarget(segment, log))
   const findings = await examineManifest(fs, log.directory)
   check()
   const { report } = await verifyTargets({
@@ -52,27 +52,27 @@ export async function verifyOpenLog(
     firstIndex: log.firstIndex,
     options,
     check,
-    hasLeft: target => !log.segments.some(({ path }) => path === target.path),
+    wasDeleted: target => !log.segments.some(({ path }) => path === target.path),
   })
   check()
   findings.push(...report.findings)
   return { ...report, ok: isOk(findings), findings, durationMs: clock.monotonic() - startedAt }
 }
 
-function targetOf({ path, header, contentStart, end, sealed }: Segment, log: VerifiableState): Target {
+function toTarget({ path, header, contentStart, end, sealed }: Segment, log: VerifiableState): Target {
   const common = { path, header, contentStart, limit: end.offset, sealed }
   const { offset, lastIndex, commitCrc, commitOffset } = end
   if (sealed || log.failure === undefined) {
     // A follower knows the end offset of the active segment but not the CRC of its last commit.
-    const isNamed = sealed || commitOffset > 0 || lastIndex < header.firstIndex
+    const isEndKnown = sealed || commitOffset > 0 || lastIndex < header.firstIndex
     return {
       ...common,
-      named: isNamed ? { endOffset: offset, lastIndex, commitCrc } : undefined,
+      knownEnd: isEndKnown ? { endOffset: offset, lastIndex, commitCrc } : undefined,
       proven: { offset, lastIndex },
     }
   }
   // After a failed fsync, entries after durableIndex may or may not be on disk.
-  return { ...common, named: undefined, proven: { offset: 0, lastIndex: log.durableIndex } }
+  return { ...common, knownEnd: undefined, proven: { offset: 0, lastIndex: log.durableIndex } }
 }
 
 async function examineManifest(fs: FileSystem, directory: string): Promise<Finding[]> {

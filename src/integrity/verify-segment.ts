@@ -14,13 +14,13 @@ export interface Target {
   /** Offset at which to stop reading. */
   limit: number
   /** The exact end according to the next segment's header or the writer, if known. */
-  named: { endOffset: number; lastIndex: number; commitCrc: number } | undefined
+  knownEnd: { endOffset: number; lastIndex: number; commitCrc: number } | undefined
   /** Used if the exact end is unknown. Bad bytes before this point are corruption; later ones are a torn write. */
   proven: { offset: number; lastIndex: number }
   sealed: boolean
 }
 
-export interface Verdict {
+export interface SegmentResult {
   target: Target
   /** Describes only the part of the segment that belongs to the log. */
   info: SegmentInfo
@@ -35,101 +35,108 @@ export interface Verdict {
 }
 
 /** Verifies one segment. Confirms findings with a second read, because the first may have raced with a write. */
-export async function verifySegment(reader: ContentReader, format: Format, target: Target): Promise<Verdict> {
-  const first = judge(target, await reader.drive(target.path, walkSegment(format, target)))
+export async function verifySegment(reader: ContentReader, format: Format, target: Target): Promise<SegmentResult> {
+  const first = classify(target, await reader.drive(target.path, walkSegment(format, target)))
   if (first.findings.length === 0) return first
-  return judge(target, await reader.drive(target.path, walkSegment(format, target)))
+  return classify(target, await reader.drive(target.path, walkSegment(format, target)))
 }
 
-interface Walked {
-  headerIsWhole: boolean
+interface SegmentScan {
+  isHeaderIntact: boolean
   audit: Audit
 }
 
-function* walkSegment(format: Format, { header, contentStart, limit }: Target): Walk<Walked> {
+function* walkSegment(format: Format, { header, contentStart, limit }: Target): Walk<SegmentScan> {
   const window = yield { offset: 0, length: format.headerBytes }
   const found = format.decodeHeader(window.bytes.subarray(0, window.length))
-  const headerIsWhole = found.kind === 'ok' && areSameHeaders(found.header, header)
-  return { headerIsWhole, audit: yield* auditContent(format, header, { contentStart, limit }) }
+  const isHeaderIntact = found.kind === 'ok' && areSameHeaders(found.header, header)
+  return { isHeaderIntact, audit: yield* auditContent(format, header, { contentStart, limit }) }
 }
 
-function judge(target: Target, { headerIsWhole, audit }: Walked): Verdict {
-  const verdict: Verdict = {
+function classify(target: Target, { isHeaderIntact, audit }: SegmentScan): SegmentResult {
+  const result: SegmentResult = {
     target,
     torn: undefined,
-    info: infoOf(target, audit, { offset: audit.endOffset, lastIndex: audit.lastIndex }),
+    info: segmentInfo(target, audit, { offset: audit.endOffset, lastIndex: audit.lastIndex }),
     findings: [],
     entries: audit.entries,
     audit,
-    unsupportedAt: audit.damages.find(damage => damage.unsupportedFlags !== undefined)?.offset,
+    unsupportedAt: audit.corruptions.find(corruption => corruption.unsupportedFlags !== undefined)?.offset,
   }
-  if (!headerIsWhole) {
+  if (!isHeaderIntact) {
     const message = `The header of ${target.path} has changed or is unreadable.`
-    verdict.findings.push({ kind: 'corrupt', segment: target.path, offset: 0, message })
+    result.findings.push({ kind: 'corrupt', segment: target.path, offset: 0, message })
   }
-  if (target.named !== undefined) judgeNamed(target, target.named, verdict)
-  else judgeOpenEnd(target, verdict)
-  if (audit.damagesLeftOut > 0) {
-    const message = `${target.path} has ${audit.damagesLeftOut} more corrupt ranges.`
-    verdict.findings.push({ kind: 'corrupt', segment: target.path, message })
+  if (target.knownEnd !== undefined) checkKnownEnd(target, target.knownEnd, result)
+  else checkOpenEnd(target, result)
+  if (audit.omittedCorruptions > 0) {
+    const message = `${target.path} has ${audit.omittedCorruptions} more corrupt ranges.`
+    result.findings.push({ kind: 'corrupt', segment: target.path, message })
   }
-  return verdict
+  return result
 }
 
 /** A segment with a known end must be intact up to that end. */
-function judgeNamed(target: Target, named: NonNullable<Target['named']>, verdict: Verdict): void {
+function checkKnownEnd(target: Target, knownEnd: NonNullable<Target['knownEnd']>, result: SegmentResult): void {
   const { path, header } = target
-  const { audit, findings } = verdict
-  for (const damage of audit.damages) findings.push(corrupt(target, damage, named.lastIndex))
+  const { audit, findings } = result
+  for (const corruption of audit.corruptions) findings.push(corrupt(target, corruption, knownEnd.lastIndex))
   // truncateAfter() can end a segment in the middle of its last commit.
-  if (audit.lastIndex > named.lastIndex) verdict.entries -= audit.lastIndex - named.lastIndex
-  const lastIndex = Math.min(audit.lastIndex, named.lastIndex)
-  verdict.info = infoOf(target, audit, { offset: audit.endOffset, lastIndex })
-  if (audit.damages.length > 0) return
+  if (audit.lastIndex > knownEnd.lastIndex) result.entries -= audit.lastIndex - knownEnd.lastIndex
+  const lastIndex = Math.min(audit.lastIndex, knownEnd.lastIndex)
+  result.info = segmentInfo(target, audit, { offset: audit.endOffset, lastIndex })
+  if (audit.corruptions.length > 0) return
   const crc = audit.commitCrc ?? header.predecessor?.commitCrc ?? 0
-  if (audit.endOffset === named.endOffset && audit.lastIndex >= named.lastIndex && crc === named.commitCrc) return
-  if (audit.endOffset === named.endOffset && audit.lastIndex >= named.lastIndex) {
+  if (audit.endOffset === knownEnd.endOffset && audit.lastIndex >= knownEnd.lastIndex && crc === knownEnd.commitCrc)
+    return
+  if (audit.endOffset === knownEnd.endOffset && audit.lastIndex >= knownEnd.lastIndex) {
     const message = `The last commit of ${path} does not match the next segment's header. The files may come from different copies of the log.`
     findings.push({ kind: 'corrupt', segment: path, offset: audit.endOffset, message })
-  } else findings.push(corrupt(target, endOf(audit), named.lastIndex))
+  } else findings.push(corrupt(target, prematureEnd(audit), knownEnd.lastIndex))
 }
 
 /** As in recovery, the first bad commit after the proven durable extent is a torn write and ends the log. */
-function judgeOpenEnd(target: Target, verdict: Verdict): void {
-  const { audit, findings } = verdict
+function checkOpenEnd(target: Target, result: SegmentResult): void {
+  const { audit, findings } = result
   const offset = Math.max(target.proven.offset, audit.provenEnd)
   const lastIndex = Math.max(target.proven.lastIndex, 0)
-  const isTorn = (damage: Corruption) => !target.sealed && damage.offset >= offset && damage.firstIndex > lastIndex
-  const torn = audit.damages.find(isTorn)
+  const isTorn = (corruption: Corruption) =>
+    !target.sealed && corruption.offset >= offset && corruption.firstIndex > lastIndex
+  const torn = audit.corruptions.find(isTorn)
   const end = torn === undefined ? audit : { endOffset: torn.offset, lastIndex: torn.firstIndex - 1 }
-  verdict.info = infoOf(target, audit, { offset: end.endOffset, lastIndex: end.lastIndex })
-  for (const damage of audit.damages) {
-    if (damage === torn) break
-    findings.push(corrupt(target, damage, Math.max(lastIndex, audit.lastIndexSeen)))
+  result.info = segmentInfo(target, audit, { offset: end.endOffset, lastIndex: end.lastIndex })
+  for (const corruption of audit.corruptions) {
+    if (corruption === torn) break
+    findings.push(corrupt(target, corruption, Math.max(lastIndex, audit.lastIndexSeen)))
   }
-  verdict.torn = torn
+  result.torn = torn
   if (torn !== undefined) {
-    verdict.entries = torn.entriesBefore
+    result.entries = torn.entriesBefore
     findings.push(tornFinding(target, torn, audit.lastIndexSeen))
-  } else if (audit.damages.length === 0 && (audit.endOffset < offset || audit.lastIndex < lastIndex))
-    findings.push(corrupt(target, endOf(audit), lastIndex))
+  } else if (audit.corruptions.length === 0 && (audit.endOffset < offset || audit.lastIndex < lastIndex))
+    findings.push(corrupt(target, prematureEnd(audit), lastIndex))
 }
 
 /** Describes a segment that ends early with no corrupt bytes. */
-function endOf(audit: Audit): Pick<Corruption, 'offset' | 'reason' | 'firstIndex' | 'lastIndex'> {
-  return { offset: audit.endOffset, reason: 'unexpected end of data', firstIndex: audit.lastIndex + 1, lastIndex: undefined }
+function prematureEnd(audit: Audit): Pick<Corruption, 'offset' | 'reason' | 'firstIndex' | 'lastIndex'> {
+  return {
+    offset: audit.endOffset,
+    reason: 'unexpected end of data',
+    firstIndex: audit.lastIndex + 1,
+    lastIndex: undefined,
+  }
 }
 
 function corrupt(
   { path }: Target,
-  damage: Pick<Corruption, 'offset' | 'reason' | 'firstIndex' | 'lastIndex'>,
+  corruption: Pick<Corruption, 'offset' | 'reason' | 'firstIndex' | 'lastIndex'>,
   knownLastIndex: number,
 ): Finding {
-  const { offset, firstIndex } = damage
-  const lastIndex = damage.lastIndex ?? Math.max(knownLastIndex, firstIndex - 1)
+  const { offset, firstIndex } = corruption
+  const lastIndex = corruption.lastIndex ?? Math.max(knownLastIndex, firstIndex - 1)
   const range = lastIndex < firstIndex ? {} : { firstIndex, lastIndex }
   const lost = lastIndex < firstIndex ? 'no entry is missing' : `entries ${firstIndex} to ${lastIndex} are unreadable`
-  const message = `${path}: ${damage.reason} at offset ${offset}, within durable data; ${lost}.`
+  const message = `${path}: ${corruption.reason} at offset ${offset}, within durable data; ${lost}.`
   return { kind: 'corrupt', segment: path, offset, ...range, message }
 }
 
@@ -144,9 +151,9 @@ function tornFinding(
   return finding
 }
 
-function infoOf(target: Target, audit: Audit, end: { offset: number; lastIndex: number }): SegmentInfo {
+function segmentInfo(target: Target, audit: Audit, end: { offset: number; lastIndex: number }): SegmentInfo {
   const { header, path, contentStart, sealed } = target
   const { minTimestamp, maxTimestamp } = audit
-  const whole = { ...emptyEnd(header, contentStart), ...end, minTimestamp, maxTimestamp }
-  return new Segment(header, path, contentStart, whole, sealed).info()
+  const segmentEnd = { ...emptyEnd(header, contentStart), ...end, minTimestamp, maxTimestamp }
+  return new Segment(header, path, contentStart, segmentEnd, sealed).info()
 }

@@ -15,7 +15,7 @@ import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
 import { abortable } from '../util/abort.js'
 import { type Clock, systemClock } from '../util/clock.js'
 import { sleep } from '../util/timers.js'
-import { type Examined, examineLog } from './examine.js'
+import { examineLog, type LogExamination } from './examine.js'
 import { type Survey, surveyLog } from './survey.js'
 import { isOk } from './verification.js'
 
@@ -43,10 +43,10 @@ export async function verifyWal(directory: string, options: VerifyWalOptions = {
   checkOptions('verifyWal()', options, optionRules)
   options.signal?.throwIfAborted()
   const fs = (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem
-  const parts = { fs, clock: systemClock, pause: (ms: number) => sleep(ms), options }
+  const config = { fs, clock: systemClock, pause: (ms: number) => sleep(ms), options }
   const path = resolve(directory)
   return abortable(
-    withIoErrors('verifying the log in', path, () => verifyWith(path, parts)),
+    withIoErrors('verifying the log in', path, () => verifyWith(path, config)),
     options.signal,
   )
 }
@@ -71,7 +71,7 @@ export async function verifyWith(directory: string, config: VerifyConfig): Promi
     if (isSameHistory(examined.survey, again)) break
     examined = await examineLog(fs, directory, config.options)
   }
-  const findings = await withoutUnderWay(directory, examined, config)
+  const findings = await withoutInFlightWrite(directory, examined, config)
   const { logId } = examined.survey.manifest
   findings.push(...(await examineCheckpoints(fs, `${directory}/${CONSUMERS_NAME}`, logId)))
   return { ...examined.report, ok: isOk(findings), findings, durationMs: clock.monotonic() - startedAt }
@@ -90,22 +90,22 @@ function isSameHistory(a: Survey, b: Survey): boolean {
   return key(a) === key(b)
 }
 
-const LOOKS = 10
-const LOOK_INTERVAL_MS = 100
+const POLL_COUNT = 10
+const POLL_INTERVAL_MS = 100
 
 /** Drops a 'torn' finding if a live writer is still changing the files: that write is in flight. */
-async function withoutUnderWay(
+async function withoutInFlightWrite(
   directory: string,
-  { survey, report }: Examined,
+  { survey, report }: LogExamination,
   config: VerifyConfig,
 ): Promise<Finding[]> {
   const { findings } = report
   const torn = findings.find(({ kind }) => kind === 'torn')
   if (torn === undefined || (await livingHolder(config.fs, `${directory}/${LOCK_NAME}`)) === undefined) return findings
   const before = await fingerprint(survey, torn, config.fs)
-  for (let look = 0; look < LOOKS; look++) {
+  for (let poll = 0; poll < POLL_COUNT; poll++) {
     config.options.signal?.throwIfAborted()
-    await config.pause(LOOK_INTERVAL_MS)
+    await config.pause(POLL_INTERVAL_MS)
     if ((await fingerprint(survey, torn, config.fs)) !== before) return findings.filter(finding => finding !== torn)
   }
   return findings
@@ -113,14 +113,14 @@ async function withoutUnderWay(
 
 /** A value that changes when a writer makes progress. */
 async function fingerprint({ directory, manifest }: Survey, torn: Finding, fs: FileSystem): Promise<string> {
-  const mark = await readWatermark(fs, directory, manifest.logId)
+  const watermark = await readWatermark(fs, directory, manifest.logId)
   const { segments } = await readCatalog(fs, directory)
   if ((await fs.stat(torn.segment!)) === undefined) return 'removed'
   const file = await fs.open(torn.segment!, 'read')
   try {
     const bytes = Buffer.alloc(sizes.fingerprintBytes)
     const length = await readFully(file, bytes, bytes.length, torn.offset!)
-    return JSON.stringify([mark, segments, await file.size(), crc32(bytes, 0, length)])
+    return JSON.stringify([watermark, segments, await file.size(), crc32(bytes, 0, length)])
   } finally {
     await file.close()
   }

@@ -8,7 +8,7 @@ import type { File } from '../file-system/types.js'
 import type { SegmentEnd } from '../segments/model/segment.js'
 
 /** A commit is written at `end`. Everything before it counts as durable, because the file is synced before use. */
-export interface CommitPlace {
+export interface CommitLocation {
   file: File
   binding: number
   end: SegmentEnd
@@ -24,7 +24,7 @@ export interface CommitContent {
 export async function writeCommit(
   format: Format,
   { entries, endsBatch }: CommitContent,
-  { file, binding, end }: CommitPlace,
+  { file, binding, end }: CommitLocation,
 ): Promise<SegmentEnd> {
   let size = format.commitPrefixBytes + format.commitSuffixBytes
   const payloads = entries.map(({ headers, data }) => storedPayload(encodeHeaders(headers), data))

@@ -46,10 +46,10 @@ describe.each(formats.map(name => [name] as const))("an audit of a segment's con
 
   it('goes on behind damage, and says which entries are lost between two whole stretches', () => {
     const found = audit(broken(2))
-    expect(found.damages).toMatchObject([
+    expect(found.corruptions).toMatchObject([
       { offset: starts[2], end: ends[2], firstIndex: firstIndex + 4, lastIndex: firstIndex + 5, entriesBefore: 4 },
     ])
-    expect(found.stretches.map(({ offset, end }) => [offset, end])).toEqual([
+    expect(found.intactRuns.map(({ offset, end }) => [offset, end])).toEqual([
       [contentStart, starts[2]],
       [ends[2], bytes.length],
     ])
@@ -57,19 +57,21 @@ describe.each(formats.map(name => [name] as const))("an audit of a segment's con
   })
 
   it('takes damage in neighbours for one, and damage apart for two', () => {
-    expect(audit(broken(2, 3)).damages).toMatchObject([{ offset: starts[2], end: ends[3], lastIndex: firstIndex + 7 }])
-    expect(audit(broken(1, 5)).damages.map(({ offset }) => offset)).toEqual([starts[1], starts[5]])
+    expect(audit(broken(2, 3)).corruptions).toMatchObject([
+      { offset: starts[2], end: ends[3], lastIndex: firstIndex + 7 },
+    ])
+    expect(audit(broken(1, 5)).corruptions.map(({ offset }) => offset)).toEqual([starts[1], starts[5]])
   })
 
   it('knows no end of what is lost where nothing whole follows', () => {
     const found = audit(broken(COMMITS - 1))
-    expect(found.damages).toMatchObject([{ offset: starts[COMMITS - 1], lastIndex: undefined }])
+    expect(found.corruptions).toMatchObject([{ offset: starts[COMMITS - 1], lastIndex: undefined }])
     expect([found.endOffset, found.lastIndex]).toEqual([starts[COMMITS - 1], firstIndex + 2 * COMMITS - 3])
   })
 
   it('counts the damages that it has no room for', () => {
     restore = resize({ maxDamages: 2 })
     const found = audit(broken(0, 2, 4, 6))
-    expect([found.damages.length, found.damagesLeftOut, found.entries]).toEqual([2, 2, 2 * COMMITS - 8])
+    expect([found.corruptions.length, found.omittedCorruptions, found.entries]).toEqual([2, 2, 2 * COMMITS - 8])
   })
 })

@@ -28,7 +28,7 @@ const idsOf = ({ links }: ReturnType<typeof traceLineage>) => links.map(({ file 
 
 describe('the lineage of a damaged log', () => {
   it('is the chain where nothing is wrong, each link with the header that names it', () => {
-    const { links, firstIndex, noted } = traceLineage(survey(five))
+    const { links, firstIndex, problems: noted } = traceLineage(survey(five))
     expect([links.map(({ file }) => file.id), firstIndex, noted]).toEqual([[1, 2, 3, 4, 5], 1, []])
     expect(links.map(({ successor }) => successor?.id)).toEqual([2, 3, 4, 5, undefined])
   })
@@ -38,7 +38,7 @@ describe('the lineage of a damaged log', () => {
     expect(idsOf(found)).toEqual([1, 3, 5])
     // Nobody names the end of a segment whose successor is missing.
     expect(found.links.map(({ successor }) => successor?.id)).toEqual([undefined, undefined, undefined])
-    expect(found.noted).toMatchObject([
+    expect(found.problems).toMatchObject([
       { finding: { kind: 'missing', lastIndex: 40 }, missingId: 4, follows: { id: 3 } },
       { finding: { kind: 'missing', lastIndex: 20 }, missingId: 2, follows: { id: 1 } },
     ])
@@ -46,7 +46,7 @@ describe('the lineage of a damaged log', () => {
 
   it('leaves to the readers of the content what those see better', () => {
     const cut = [segment(1, {}, 8000), ...five.slice(1)]
-    expect(traceLineage(survey(cut)).noted).toEqual([])
+    expect(traceLineage(survey(cut)).problems).toEqual([])
     expect(() => buildChain(cut, survey(cut).manifest)).toThrow(/has 8000 bytes/)
   })
 
@@ -67,7 +67,7 @@ describe('the lineage of a damaged log', () => {
     ['the manifest knows another history', five, { epochs: [other] }],
   ])('an opening refuses with the first that is noted here: %s', async (_what, files, patch) => {
     const damaged = survey(files, patch)
-    const { noted } = traceLineage(damaged)
+    const { problems: noted } = traceLineage(damaged)
     const refusal = await rejection((async () => buildChain(files, damaged.manifest))())
     const { kind, message, segment: path } = noted[0]!.finding
     expect(refusal).toMatchObject({ code: 'WAL_CORRUPT', kind, ...(path !== undefined && { segment: path }) })

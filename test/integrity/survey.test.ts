@@ -28,7 +28,7 @@ describe.each(['binary', 'ndjson'] as const)('a survey of a directory, format %s
     const survey = await look(fs)
     expect(survey).toMatchObject({ isManifestRebuilt: false, headerless: [], findings: [], format: { name: format } })
     expect(survey.files.map(({ path }) => path)).toEqual(segments)
-    expect(survey.mark).toMatchObject({ index: 8 })
+    expect(survey.watermark).toMatchObject({ index: 8 })
     expect(fs.openFiles).toBe(0)
   })
 

@@ -8,7 +8,7 @@ interface Accepted {
 }
 
 /** The default link limit of the OpenTelemetry SDK. */
-const MOST_LINKS = 128
+const MAX_LINKS = 128
 
 /** Creates a span for each group commit, as a child of its first traced append and with links to the others. */
 export class CommitSpans {
@@ -21,8 +21,8 @@ export class CommitSpans {
     this.#tracer = tracer
     this.#directory = wal.directory
     wal.on('commit', commit => this.#committed(commit))
-    wal.on('truncate', ({ lastIndex }) => this.#keep(accepted => accepted.lastIndex <= lastIndex))
-    wal.on('fail', () => this.#keep(() => false))
+    wal.on('truncate', ({ lastIndex }) => this.#retain(accepted => accepted.lastIndex <= lastIndex))
+    wal.on('fail', () => this.#retain(() => false))
   }
 
   /** Registers the span of an append that ends at `lastIndex`. */
@@ -30,8 +30,8 @@ export class CommitSpans {
     this.#accepted.push({ lastIndex, span })
   }
 
-  #keep(isKept: (accepted: Accepted) => boolean): void {
-    this.#accepted = this.#accepted.filter(isKept)
+  #retain(predicate: (accepted: Accepted) => boolean): void {
+    this.#accepted = this.#accepted.filter(predicate)
   }
 
   #committed({ firstIndex, lastIndex, bytes, durationMs = 0 }: WalEvents['commit'][0]): void {
@@ -40,7 +40,7 @@ export class CommitSpans {
     const [first, ...others] = spans
     if (first === undefined) return
     const endTime = systemClock.now()
-    const links: Link[] = others.slice(0, MOST_LINKS).map(span => ({ context: span.spanContext() }))
+    const links: Link[] = others.slice(0, MAX_LINKS).map(span => ({ context: span.spanContext() }))
     const attributes = {
       'walrus.log': this.#directory,
       'walrus.first_index': firstIndex,

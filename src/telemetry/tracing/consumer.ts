@@ -1,11 +1,11 @@
 import { context, type Link, type Span, SpanKind, SpanStatusCode, type Tracer, trace } from '@opentelemetry/api'
 import type { ConsumerChunk, RunOptions, WalConsumer } from '../../core/types.js'
 import { overriding } from './overriding.js'
-import { spanContextIn } from './traceparent.js'
+import { parseTraceparent } from './traceparent.js'
 
 type Handler = Parameters<WalConsumer<unknown>['run']>[0]
 
-const MOST_LINKS = 128
+const MAX_LINKS = 128
 
 /** Wraps a consumer so that `run()` calls its handler inside a span. */
 export function tracedConsumer(
@@ -13,9 +13,11 @@ export function tracedConsumer(
   { tracer, directory }: { tracer: Tracer; directory: string },
 ): WalConsumer<unknown> {
   const run = (handler: Handler, options?: RunOptions<unknown>) => {
-    const inSpan: Handler = (chunk, given) => {
+    const inSpan: Handler = (chunk, runContext) => {
       const span = startSpan(tracer, chunk, { 'walrus.log': directory, 'walrus.consumer': consumer.name })
-      return context.with(trace.setSpan(context.active(), span), () => ended(span, async () => handler(chunk, given)))
+      return context.with(trace.setSpan(context.active(), span), () =>
+        endSpanAfter(span, async () => handler(chunk, runContext)),
+      )
     }
     return consumer.run(inSpan, options)
   }
@@ -23,11 +25,11 @@ export function tracedConsumer(
 }
 
 /** For a single entry, the span is a child of the append's span. For several entries, it links to their spans. */
-function startSpan(tracer: Tracer, chunk: ConsumerChunk<unknown>, about: Record<string, string>): Span {
-  const origins = chunk.map(({ headers }) => spanContextIn(headers)).filter(found => found !== undefined)
+function startSpan(tracer: Tracer, chunk: ConsumerChunk<unknown>, baseAttributes: Record<string, string>): Span {
+  const origins = chunk.map(({ headers }) => parseTraceparent(headers)).filter(found => found !== undefined)
   const { firstIndex, lastIndex, length } = chunk
   const attributes = {
-    ...about,
+    ...baseAttributes,
     'walrus.first_index': firstIndex,
     'walrus.last_index': lastIndex,
     'walrus.entries': length,
@@ -37,12 +39,12 @@ function startSpan(tracer: Tracer, chunk: ConsumerChunk<unknown>, about: Record<
     const parent = trace.setSpanContext(context.active(), only)
     return tracer.startSpan('walrus process', { kind: SpanKind.CONSUMER, attributes }, parent)
   }
-  const links: Link[] = origins.slice(0, MOST_LINKS).map(origin => ({ context: origin }))
+  const links: Link[] = origins.slice(0, MAX_LINKS).map(origin => ({ context: origin }))
   return tracer.startSpan('walrus process', { kind: SpanKind.CONSUMER, attributes, links })
 }
 
 /** Ends the span when `call` settles and records any error. */
-export async function ended<R>(span: Span, call: () => Promise<R>): Promise<R> {
+export async function endSpanAfter<R>(span: Span, call: () => Promise<R>): Promise<R> {
   try {
     return await call()
   } catch (error) {

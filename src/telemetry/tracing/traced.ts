@@ -2,7 +2,7 @@ import { context, type Span, SpanKind, type Tracer, trace } from '@opentelemetry
 import type { ConsumerOptions, EntryInput, EntryOptions, Wal, WalReader, WalTransaction } from '../../core/types.js'
 import { checkArgument, checkOptions, rules } from '../../core/validate.js'
 import { CommitSpans } from './commits.js'
-import { ended, tracedConsumer } from './consumer.js'
+import { endSpanAfter, tracedConsumer } from './consumer.js'
 import { overriding } from './overriding.js'
 import { withTraceparent } from './traceparent.js'
 
@@ -13,7 +13,7 @@ export interface TraceOptions {
    * Stores a W3C Trace Context `traceparent` header (about 75 bytes) with each entry, so that consumers in any process
    * continue the producer's trace. An existing `traceparent` header is preserved. Default: false.
    */
-  traceparent?: boolean
+  traceparent?: boolean | undefined
 }
 
 const optionRules = {
@@ -42,36 +42,37 @@ export function traced<W extends WalReader<unknown>>(wal: W, options: TraceOptio
   checkOptions('traced()', options, optionRules)
   const { tracer } = options
   const { directory } = wal
-  const consumer = (name: string, given?: ConsumerOptions<unknown>) =>
-    tracedConsumer(wal.consumer(name, given), { tracer, directory })
+  const consumer = (name: string, callOptions?: ConsumerOptions<unknown>) =>
+    tracedConsumer(wal.consumer(name, callOptions), { tracer, directory })
   const isWriter = typeof (wal as unknown as Partial<Wal<unknown>>).append === 'function'
-  const writing = isWriter ? new TracedWriting(wal as unknown as Wal<unknown, never>, options).methods() : {}
+  const writing = isWriter ? new TracedAppends(wal as unknown as Wal<unknown, never>, options).methods() : {}
   return overriding<WalReader<unknown>>(wal, { consumer, ...writing } as Partial<WalReader<unknown>>) as W
 }
 
-class TracedWriting {
+class TracedAppends {
   readonly #wal: Wal<unknown, never>
   readonly #tracer: Tracer
-  readonly #stores: boolean
+  readonly #storesTraceparent: boolean
   readonly #commits: CommitSpans
 
   constructor(wal: Wal<unknown, never>, { tracer, traceparent = false }: TraceOptions) {
     this.#wal = wal
     this.#tracer = tracer
-    this.#stores = traceparent
+    this.#storesTraceparent = traceparent
     this.#commits = new CommitSpans(wal, tracer)
   }
 
   methods(): Partial<Wal<unknown, never>> {
     const wal = this.#wal
     return {
-      append: (data, given) => this.#appended(1, span => wal.append(data, this.#marked(given, span))),
-      appendBatch: (data, given) =>
-        this.#appended(data.length, span => wal.appendBatch(data, this.#marked(given, span))),
-      appendEntries: (entries, given) =>
-        this.#appended(entries.length, span => wal.appendEntries(this.#allMarked(entries, span), given)),
-      submit: (data, given) => this.#submitted(span => wal.submit(data, this.#marked(given, span))),
-      transaction: given => this.#transaction(wal.transaction(given)),
+      append: (data, callOptions) =>
+        this.#traceAppend(1, span => wal.append(data, this.#withHeader(callOptions, span))),
+      appendBatch: (data, callOptions) =>
+        this.#traceAppend(data.length, span => wal.appendBatch(data, this.#withHeader(callOptions, span))),
+      appendEntries: (entries, callOptions) =>
+        this.#traceAppend(entries.length, span => wal.appendEntries(this.#withHeaders(entries, span), callOptions)),
+      submit: (data, callOptions) => this.#traceSubmit(span => wal.submit(data, this.#withHeader(callOptions, span))),
+      transaction: callOptions => this.#transaction(wal.transaction(callOptions)),
     }
   }
 
@@ -80,15 +81,15 @@ class TracedWriting {
     return this.#tracer.startSpan('walrus append', { kind: SpanKind.PRODUCER, attributes })
   }
 
-  #marked<O extends EntryOptions>(given: O | undefined, span: Span): O | undefined {
-    if (!this.#stores) return given
-    return { ...given, headers: withTraceparent(given?.headers, span.spanContext()) } as O
+  #withHeader<O extends EntryOptions>(callOptions: O | undefined, span: Span): O | undefined {
+    if (!this.#storesTraceparent) return callOptions
+    return { ...callOptions, headers: withTraceparent(callOptions?.headers, span.spanContext()) } as O
   }
 
-  #allMarked(entries: readonly EntryInput<never>[], span: Span): readonly EntryInput<never>[] {
+  #withHeaders(entries: readonly EntryInput<never>[], span: Span): readonly EntryInput<never>[] {
     // Pass invalid input through so that the log reports its usual error.
-    if (!this.#stores || !Array.isArray(entries)) return entries
-    return entries.map(entry => (typeof entry === 'object' && entry !== null ? this.#marked(entry, span)! : entry))
+    if (!this.#storesTraceparent || !Array.isArray(entries)) return entries
+    return entries.map(entry => (typeof entry === 'object' && entry !== null ? this.#withHeader(entry, span)! : entry))
   }
 
   /** Indexes are assigned synchronously, so the change in lastIndex identifies the appended entries. */
@@ -103,31 +104,32 @@ class TracedWriting {
     return result
   }
 
-  #appended<R>(entries: number, call: (span: Span) => Promise<R>): Promise<R> {
+  #traceAppend<R>(entries: number, call: (span: Span) => Promise<R>): Promise<R> {
     const span = this.#start(entries)
-    return ended(span, () => this.#accept(span, () => call(span)))
+    return endSpanAfter(span, () => this.#accept(span, () => call(span)))
   }
 
-  #submitted(call: (span: Span) => number): number {
+  #traceSubmit(call: (span: Span) => number): number {
     const span = this.#start(1)
     let index: number
     try {
       index = this.#accept(span, () => call(span))
     } catch (error) {
-      void ended(span, () => Promise.reject(error)).catch(() => undefined)
+      void endSpanAfter(span, () => Promise.reject(error)).catch(() => undefined)
       throw error
     }
     // The caller gets any error from its own waitForCommit(). This wait only ends the span.
-    void ended(span, () => this.#wal.waitForCommit(index, { ref: false })).catch(() => undefined)
+    void endSpanAfter(span, () => this.#wal.waitForCommit(index, { ref: false })).catch(() => undefined)
     return index
   }
 
   #transaction(transaction: WalTransaction<never>): WalTransaction<never> {
-    const append: WalTransaction<never>['append'] = (data, given) => {
+    const append: WalTransaction<never>['append'] = (data, callOptions) => {
       const span = trace.getSpan(context.active())
-      transaction.append(data, span === undefined ? given : this.#marked(given, span))
+      transaction.append(data, span === undefined ? callOptions : this.#withHeader(callOptions, span))
     }
-    const commit: WalTransaction<never>['commit'] = given => this.#appended(0, () => transaction.commit(given))
+    const commit: WalTransaction<never>['commit'] = callOptions =>
+      this.#traceAppend(0, () => transaction.commit(callOptions))
     return overriding(transaction, { append, commit })
   }
 }

@@ -13,7 +13,7 @@ export function withTraceparent(
 }
 
 /** Parses the traceparent header. Returns undefined if it is missing or invalid. */
-export function spanContextIn(headers: Readonly<Record<string, string>> | undefined): SpanContext | undefined {
+export function parseTraceparent(headers: Readonly<Record<string, string>> | undefined): SpanContext | undefined {
   const [, traceId = '', spanId = '', flags = ''] = VERSION_0.exec(headers?.[TRACEPARENT] ?? '') ?? []
   const found = { traceId, spanId, traceFlags: Number.parseInt(flags, 16), isRemote: true }
   return isSpanContextValid(found) ? found : undefined

@@ -11,14 +11,14 @@ export const DAMAGE: readonly Mutant[] = [
   {
     name: 'damage is never torn',
     file: 'src/integrity/verify-segment.ts',
-    from: '!target.sealed && damage.offset >= offset',
-    to: 'target.sealed && damage.offset >= offset',
+    from: '!target.sealed && corruption.offset >= offset',
+    to: 'target.sealed && corruption.offset >= offset',
     suites: ['test/integrity/verify.test.ts'],
   },
   {
     name: "the last commit's checksum is not compared by verify",
     file: 'src/integrity/verify-segment.ts',
-    from: '&& crc === named.commitCrc) return',
+    from: '&& crc === knownEnd.commitCrc) return',
     to: '&& crc !== undefined) return',
     suites: ['test/integrity/fork.test.ts', 'test/integrity/verify.test.ts'],
   },
