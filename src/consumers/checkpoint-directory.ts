@@ -3,9 +3,9 @@ import { isMissing } from '../file-system/errno.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import type { FileSystem } from '../file-system/types.js'
 import { CheckpointFile, readCheckpoint } from './checkpoint-file.js'
-import { isConsumerName, takenByTwin, twinOf } from './name.js'
+import { caseConflictError, findCaseConflict, isConsumerName } from './name.js'
 
-/** The names of the consumers that have a checkpoint in a directory; none when there is no such directory. */
+/** Lists the consumers that have a checkpoint file. A missing directory has none. */
 export async function listConsumers(fs: FileSystem, directory: string): Promise<string[]> {
   return withIoErrors('listing the consumers in', directory, async () => {
     try {
@@ -17,16 +17,16 @@ export async function listConsumers(fs: FileSystem, directory: string): Promise<
   })
 }
 
-/** Checkpoints in a directory, a file for each name. The directory is made with the first of them. */
+/** Stores one checkpoint file per consumer. The directory is created by the first write. */
 export class CheckpointDirectory implements CheckpointStore {
   readonly #fs: FileSystem
   readonly #directory: string
   readonly #names: readonly string[]
   readonly #files = new Map<string, CheckpointFile>()
-  /** Names that differ in case only may have one file, so they wait for each other. */
+  /** Write queues by lowercase name, because names that differ only in case may share a file. */
   readonly #queues = new Map<string, Promise<void>>()
 
-  /** `names`: what `listConsumers` found there. */
+  /** `names` is the result of `listConsumers()`. */
   constructor(fs: FileSystem, directory: string, names: readonly string[] = []) {
     this.#fs = fs
     this.#directory = directory
@@ -44,8 +44,8 @@ export class CheckpointDirectory implements CheckpointStore {
   load(name: string): StoredCheckpoint {
     const found = readCheckpoint(this.#fs, this.placeOf(name))
     if (found.kind === 'missing') return found
-    const twin = twinOf(name, this.#fs.listSync?.(this.#directory) ?? [])
-    if (twin !== undefined) throw takenByTwin(name, twin, this.#directory)
+    const conflict = findCaseConflict(name, this.#fs.listSync?.(this.#directory) ?? [])
+    if (conflict !== undefined) throw caseConflictError(name, conflict, this.#directory)
     return found
   }
 
@@ -61,7 +61,7 @@ export class CheckpointDirectory implements CheckpointStore {
     const stored = (this.#queues.get(key) ?? Promise.resolve()).then(() => file.store(position))
     this.#queues.set(
       key,
-      stored.catch(() => undefined), // Whoever stored it is told.
+      stored.catch(() => undefined), // The caller receives the error.
     )
     return stored
   }

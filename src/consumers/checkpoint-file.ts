@@ -5,8 +5,8 @@ import { ioError, withIoErrors } from '../file-system/io-error.js'
 import { syncNameOf } from '../file-system/sync-name.js'
 import { closingOnError, hasOtherNames, type SlotContent, TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
-import { ofAnotherLog } from './checkpoint.js'
-import { takenByTwin, twinOf } from './name.js'
+import { foreignCheckpointError } from './checkpoint.js'
+import { caseConflictError, findCaseConflict } from './name.js'
 
 const MAGIC = 'WALRUSCP'
 
@@ -21,7 +21,7 @@ const EPOCH_COUNTER_OFFSET = INDEX_OFFSET + 8
 const EPOCH_ID_OFFSET = EPOCH_COUNTER_OFFSET + 8
 const PAYLOAD_BYTES = EPOCH_ID_OFFSET + 8
 
-/** Reads a checkpoint file, blocking; for inspection also beside its writer. */
+/** Reads a checkpoint file synchronously. Safe while another process writes it. */
 export function readCheckpoint(fs: FileSystem, path: string): StoredCheckpoint {
   try {
     return interpret(path, TwoSlotFile.readSync(fs, path, MAGIC))
@@ -34,15 +34,15 @@ export function readCheckpoint(fs: FileSystem, path: string): StoredCheckpoint {
 
 function interpret(path: string, content: SlotContent | { kind: 'missing' }): StoredCheckpoint {
   if (content.kind === 'missing') return content
-  if (content.kind === 'unsupported') return { kind: 'unusable', error: laterVersion(path, content.version) }
+  if (content.kind === 'unsupported') return { kind: 'unusable', error: unsupportedVersionError(path, content.version) }
   const decoded = content.kind === 'ok' ? decode(Buffer.from(content.payload)) : undefined
   if (decoded !== undefined) return { kind: 'ok', ...decoded }
-  const message = `The checkpoint in ${path} is damaged in both of its copies. seek() to where the consumer shall go on, or restore the file.`
+  const message = `Both copies of the checkpoint in ${path} are corrupt. Call seek() to choose where the consumer resumes, or restore the file.`
   return { kind: 'unusable', error: new WalError('WAL_CORRUPT', message, { kind: 'corrupt' }) }
 }
 
-function laterVersion(path: string, version: number): WalError {
-  const message = `${path} was written by a later version of walrus-wal (${version}). Update the package.`
+function unsupportedVersionError(path: string, version: number): WalError {
+  const message = `${path} has unsupported format version ${version}. Upgrade walrus-wal.`
   return new WalError('WAL_UNSUPPORTED_VERSION', message)
 }
 
@@ -64,54 +64,58 @@ function decode(bytes: Buffer): { logId: string; position: Position } | undefine
   return { logId: bytes.toString('hex', 0, INDEX_OFFSET), position: { index, epochCounter, epochId } }
 }
 
-/** What is there under the name is not ours to replace: a later version's, another log's, another consumer's. */
-const REFUSALS: ReadonlySet<unknown> = new Set(['WAL_UNSUPPORTED_VERSION', 'WAL_MISMATCH', 'WAL_INVALID_OPTION'])
+/** These errors mean that the file belongs to a newer version, another log or another consumer. Never replace it. */
+const OWNERSHIP_ERRORS: ReadonlySet<unknown> = new Set([
+  'WAL_UNSUPPORTED_VERSION',
+  'WAL_MISMATCH',
+  'WAL_INVALID_OPTION',
+])
 
-/** How often a position is stored anew whose file loses its name meanwhile. */
+/** Limits the retries when the file is deleted or replaced during a write. */
 const ATTEMPTS = 3
 
-/** Stores one consumer's position. One call at a time. */
+/** One consumer's checkpoint file. Calls must not overlap. */
 export class CheckpointFile {
   readonly path: string
   readonly #fs: FileSystem
   readonly #logId: string
   #file: TwoSlotFile | undefined
-  /** A write or a sync of it failed: what a file holds then nobody can know, so the next store makes a new one. */
-  #distrusted: boolean
+  /** After a failed write or fsync the file's content is unknown, so the next write creates a new file. */
+  #mustReplace: boolean
 
-  /** `replace`: what is stored there now is of no use, and is replaced as a whole by the first store. */
+  /** With `replace`, the first write replaces the existing file instead of updating it. */
   constructor(fs: FileSystem, path: string, options: { logId: string; replace: boolean }) {
     this.#fs = fs
     this.path = path
     this.#logId = options.logId
-    this.#distrusted = options.replace
+    this.#mustReplace = options.replace
   }
 
-  /** The position is on stable storage, under its name, once this resolves. Rejects with WAL_IO or WAL_NO_SPACE; then an older one is there. */
+  /** Resolves once the position is durable. On WAL_IO or WAL_NO_SPACE, the previous position may remain. */
   async store(position: Position): Promise<void> {
     const payload = encode(this.#logId, position)
     try {
       await withIoErrors('storing the checkpoint', this.path, () => this.#write(payload))
     } catch (error) {
-      this.#distrusted ||= !REFUSALS.has((error as WalError).code)
+      this.#mustReplace ||= !OWNERSHIP_ERRORS.has((error as WalError).code)
       await this.close()
       throw error
     }
   }
 
-  /** The file is gone for good once this resolves. */
+  /** Resolves once the deletion is durable. */
   async remove(): Promise<void> {
     await this.close()
     await withIoErrors('removing the checkpoint', this.path, async () => {
       if ((await this.#fs.stat(this.path)) === undefined) return
-      await this.#assertOurs()
+      await this.#assertOwnership()
       await this.#fs.unlink(this.path)
       await this.#fs.syncDirectory(dirname(this.path))
     })
-    this.#distrusted = false
+    this.#mustReplace = false
   }
 
-  /** Lets go of the file; the next store opens it again. */
+  /** The next write reopens the file. */
   async close(): Promise<void> {
     const file = this.#file
     this.#file = undefined
@@ -119,19 +123,19 @@ export class CheckpointFile {
   }
 
   /**
-   * A clean-up or a tool that replaces files may take the name away from the open file, before or while it is written; nobody would
-   * find the position there again. It is stored anew then, in what has the name.
+   * Another program can unlink or replace the open file, which would make the write unreachable. Check the path before
+   * and after writing, and retry with the file that is there now.
    */
   async #write(payload: Buffer): Promise<void> {
     for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
-      if (!(await this.#hasItsName())) await this.close()
+      if (!(await this.#isLinked())) await this.close()
       await this.#writeOnce(payload)
-      if (await this.#hasItsName()) return
+      if (await this.#isLinked()) return
     }
-    throw new Error(`${this.path} was removed or replaced each time that it was written`)
+    throw new Error(`${this.path} was deleted or replaced during each of ${ATTEMPTS} writes`)
   }
 
-  async #hasItsName(): Promise<boolean> {
+  async #isLinked(): Promise<boolean> {
     const open = this.#file?.file.identify?.()
     if (open === undefined || this.#fs.identify === undefined) return this.#file !== undefined
     const [named] = await this.#fs.identify([this.path])
@@ -139,40 +143,40 @@ export class CheckpointFile {
   }
 
   async #writeOnce(payload: Buffer): Promise<void> {
-    this.#file ??= this.#distrusted ? undefined : await this.#open()
+    this.#file ??= this.#mustReplace ? undefined : await this.#open()
     if (this.#file !== undefined) return this.#file.write(payload, { sync: true })
     this.#file = await this.#publish(payload)
-    this.#distrusted = false
+    this.#mustReplace = false
   }
 
   async #open(): Promise<TwoSlotFile | undefined> {
     const opened = await TwoSlotFile.open(this.#fs, this.path, MAGIC)
-    if (opened.kind === 'unsupported') throw laterVersion(this.path, opened.version)
+    if (opened.kind === 'unsupported') throw unsupportedVersionError(this.path, opened.version)
     if (opened.kind !== 'ok') return undefined
-    await closingOnError(opened.file, this.#assertOurs(decode(Buffer.from(opened.payload))?.logId))
+    await closingOnError(opened.file, this.#assertOwnership(decode(Buffer.from(opened.payload))?.logId))
     if (!(await closingOnError(opened.file, hasOtherNames(opened.file.file)))) return opened.file
-    // It is the place of a copy's consumer too, which stays where it is.
+    // A hard-linked copy of the log shares this file, and its checkpoint must not move.
     await opened.file.close()
     return undefined
   }
 
-  /** Something is there under the name. Throws where it is that of another log, or of a consumer whose name differs in case only. */
-  async #assertOurs(logId = this.#logId): Promise<void> {
-    if (logId !== this.#logId) throw ofAnotherLog(this.path)
+  /** Throws if the existing file belongs to another log, or to a consumer whose name differs only in case. */
+  async #assertOwnership(logId = this.#logId): Promise<void> {
+    if (logId !== this.#logId) throw foreignCheckpointError(this.path)
     const [directory, name] = [dirname(this.path), basename(this.path)]
-    const twin = twinOf(name, await this.#fs.list(directory))
-    if (twin !== undefined) throw takenByTwin(name, twin, directory)
+    const conflict = findCaseConflict(name, await this.#fs.list(directory))
+    if (conflict !== undefined) throw caseConflictError(name, conflict, directory)
   }
 
-  /** A name with a leading dot is no consumer's, so the unfinished file cannot stand in for one. */
+  /** Creates the file atomically. The temporary name starts with a dot, which no consumer name does. */
   async #publish(payload: Buffer): Promise<TwoSlotFile | undefined> {
     const fs = this.#fs
     const directory = dirname(this.path)
     const temporary = `${directory}/.${this.path.slice(directory.length + 1)}.tmp`
     await makeDirectory(fs, directory)
-    // Whoever made it may have been killed before its name was durable.
+    // The process that created the directory may have died before syncing its parent.
     await syncNameOf(fs, directory)
-    if (await fs.stat(this.path)) await this.#assertOurs()
+    if (await fs.stat(this.path)) await this.#assertOwnership()
     const created = await TwoSlotFile.prepare(fs, temporary, MAGIC, payload)
     await created.close()
     await fs.rename(created.path, this.path)
@@ -181,7 +185,7 @@ export class CheckpointFile {
   }
 }
 
-/** Creates what is missing of a directory's path, each name durable in its parent. */
+/** Like `mkdir -p`, but syncs the parent of each directory it creates. */
 export async function makeDirectory(fs: FileSystem, path: string): Promise<void> {
   if ((await fs.stat(path)) !== undefined) return
   const parent = dirname(path)
@@ -189,7 +193,7 @@ export async function makeDirectory(fs: FileSystem, path: string): Promise<void>
   try {
     await fs.createDirectory(path)
   } catch (error) {
-    // Another consumer, or another process, was faster.
+    // Another consumer or process may have created it concurrently.
     if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
   }
   await fs.syncDirectory(parent)

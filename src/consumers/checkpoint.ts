@@ -62,7 +62,7 @@ export class Checkpoint {
     this.place = store.placeOf(name)
     const found = store.load(name)
     if (found.kind === 'unusable') this.#problem = found.error
-    else if (found.kind === 'ok' && found.logId !== history.logId) this.#problem = ofAnotherLog(this.place)
+    else if (found.kind === 'ok' && found.logId !== history.logId) this.#problem = foreignCheckpointError(this.place)
     else if (found.kind === 'ok') this.#noted = this.#stored = found.position
     this.#replace = this.#problem !== undefined
   }
@@ -253,7 +253,7 @@ export class Checkpoint {
 }
 
 /** The error of a consumer whose checkpoint was stored for another log. */
-export function ofAnotherLog(place: string): WalError {
+export function foreignCheckpointError(place: string): WalError {
   const message = `The checkpoint in ${place} is that of another log. Give the consumer another name or directory, or seek() to where it shall go on.`
   return new WalError('WAL_MISMATCH', message)
 }

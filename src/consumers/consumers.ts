@@ -4,10 +4,10 @@ import { logClosed, WalError } from '../core/errors.js'
 import type { ConsumerInfo, ConsumerOptions, Logger, WalConsumer } from '../core/types.js'
 import { checkOptions, invalidOption, rules } from '../core/validate.js'
 import type { Clock } from '../util/clock.js'
-import { Checkpoint, ofAnotherLog } from './checkpoint.js'
+import { Checkpoint, foreignCheckpointError } from './checkpoint.js'
 import { Consumer } from './consumer.js'
 import { checkName } from './name.js'
-import { formatPosition, lossAt, lostAfter, parsePosition, positionAt } from './position.js'
+import { divergedError, formatPosition, lossAt, parsePosition, positionAt } from './position.js'
 import { ConsumerState } from './state.js'
 
 const consumerRules = {
@@ -120,9 +120,9 @@ export class Consumers<T> {
     if (found.kind === 'missing') return undefined
     if (found.kind === 'unusable') return { name, index: 0, loss: found.error }
     const { index } = found.position
-    if (found.logId !== logId) return { name, index, loss: ofAnotherLog(store.placeOf(name)) }
+    if (found.logId !== logId) return { name, index, loss: foreignCheckpointError(store.placeOf(name)) }
     const loss = lossAt(found.position, epochs)
-    return loss === undefined ? { name, index } : { name, index, loss: lostAfter(name, loss) }
+    return loss === undefined ? { name, index } : { name, index, loss: divergedError(name, loss) }
   }
 
   /** Removes a consumer's checkpoint. Rejects with WAL_CONSUMER_ACTIVE while somebody reads under the name. */

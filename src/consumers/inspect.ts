@@ -1,5 +1,6 @@
-import type { ConsumerInfo, SegmentInfo } from '../core/types.js'
+import type { ConsumerInfo, Finding, SegmentInfo } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
+import { foreignCheckpointError } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'
 
@@ -19,4 +20,26 @@ export async function inspectConsumers(
     const info = { name, checkpointIndex, lagEntries, heldBytes, active: false }
     return found.kind === 'unusable' ? { ...info, state: 'stopped', error: found.error } : { ...info, state: 'idle' }
   })
+}
+
+/** Reports unusable checkpoints to verify and repair. Their consumers cannot read until seek() is called. */
+export async function examineCheckpoints(fs: FileSystem, directory: string, logId: string): Promise<Finding[]> {
+  const names = await listConsumers(fs, directory)
+  return names.sort().flatMap(name => examineFile(fs, `${directory}/${name}`, logId))
+}
+
+function examineFile(fs: FileSystem, path: string, logId: string): Finding[] {
+  const message = findProblem(fs, path, logId)
+  return message === undefined ? [] : [{ kind: 'checkpoint', segment: path, message }]
+}
+
+function findProblem(fs: FileSystem, path: string, logId: string): string | undefined {
+  try {
+    const found = readCheckpoint(fs, path)
+    if (found.kind === 'unusable') return found.error.message
+    return found.kind === 'ok' && found.logId !== logId ? foreignCheckpointError(path).message : undefined
+  } catch (error) {
+    // The path is unreadable or not a regular file.
+    return (error as Error).message
+  }
 }

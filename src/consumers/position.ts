@@ -1,21 +1,21 @@
 import type { LogEpoch, Position } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 
-/** The position behind the entry `index`, in the history these epochs tell. */
+/** Returns the position just after entry `index`. */
 export function positionAt(index: number, epochs: readonly LogEpoch[]): Position {
   const epoch = epochs.findLast(({ startIndex }) => startIndex <= index) ?? epochs[0]!
   return { index, epochCounter: epoch.counter, epochId: epoch.id }
 }
 
-/** Entries that a position counts as read and the log no longer has. */
+/** A range of entries that a consumer has read but that are no longer in the log. */
 export interface Loss {
   readonly firstIndex: number
   readonly lastIndex: number
 }
 
 /**
- * What a reader at this position has read of a history that was taken back, or that the log can no longer be told to have; undefined
- * when all of it stands: then the entry at the position is of the epoch that the position names.
+ * Returns undefined if the log's entry at the position's index has the position's epoch. Otherwise the histories have
+ * diverged, and the result is the range from the divergence to the position.
  */
 export function lossAt({ index, epochCounter, epochId }: Position, epochs: readonly LogEpoch[]): Loss | undefined {
   const here = positionAt(index, epochs)
@@ -28,20 +28,19 @@ export function lossAt({ index, epochCounter, epochId }: Position, epochs: reado
   return { firstIndex: Math.min(end + 1, index), lastIndex: index }
 }
 
-/** The error of a consumer at a position whose entries were taken back. */
-export function lostAfter(name: string, { firstIndex, lastIndex }: Loss): WalError {
+export function divergedError(name: string, { firstIndex, lastIndex }: Loss): WalError {
   const message =
-    `Consumer '${name}' has read up to entry ${lastIndex}, but what it read from ${firstIndex} on is no longer part of the log ` +
-    '(truncateAfter, a power cut under a lax sync policy, or a restored copy), or can no longer be told to be. Undo its effects, then seek().'
+    `Consumer '${name}' has read up to index ${lastIndex}, but the entries it read from index ${firstIndex} do not match the log. ` +
+    'The cause may be truncateAfter(), loss of unsynced entries, or a restore. Undo their effects, then call seek().'
   return new WalError('WAL_TRUNCATED', message, { lost: 'after', index: lastIndex, firstIndex, lastIndex })
 }
 
-/** As users store it with their views. */
+/** The public string form of a position. */
 export function formatPosition({ index, epochCounter, epochId }: Position): string {
   return `${index}-${epochCounter}-${epochId}`
 }
 
-/** What `formatPosition` gave; undefined for any other text. */
+/** Returns undefined if `text` did not come from `formatPosition()`. */
 export function parsePosition(text: string): Position | undefined {
   const match = /^(\d{1,16})-(\d{1,16})-([0-9a-f]{16})$/.exec(text)
   if (match === null) return undefined

@@ -5,7 +5,7 @@ import { millisecondsOf } from '../core/validate.js'
 import { emitIsolated } from '../util/emit.js'
 import { nextTick } from '../util/timers.js'
 import type { Checkpoint, StoreTerms } from './checkpoint.js'
-import { lossAt, lostAfter, positionAt } from './position.js'
+import { divergedError, lossAt, positionAt } from './position.js'
 
 /** Where reading begins. A time is looked for among the entries up to `upTo`. */
 export type Start =
@@ -256,7 +256,7 @@ export class ConsumerState<T> {
     } catch (error) {
       // The history is the same but shorter: a backup taken before the consumer came that far.
       if ((error as WalError).code !== 'WAL_INDEX_OUT_OF_RANGE') throw error
-      throw lostAfter(this.name, { firstIndex: this.log.lastIndex + 1, lastIndex: position.index })
+      throw divergedError(this.name, { firstIndex: this.log.lastIndex + 1, lastIndex: position.index })
     }
   }
 
@@ -278,7 +278,7 @@ export class ConsumerState<T> {
 
   #lossOf(position: Position): WalError | undefined {
     const loss = lossAt(position, this.history.epochs)
-    return loss && lostAfter(this.name, loss)
+    return loss && divergedError(this.name, loss)
   }
 
   async #indexAt({ timestamp, upTo }: { timestamp: number; upTo: number }): Promise<number> {

@@ -1,4 +1,4 @@
-import { examineCheckpoints } from '../consumers/examine.js'
+import { examineCheckpoints } from '../consumers/inspect.js'
 import type { VerifyOptions, VerifyReport } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
 import { CONSUMERS_NAME } from '../segments/model/name.js'

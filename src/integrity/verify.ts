@@ -1,7 +1,7 @@
 import { resolve } from 'node:path'
 import { crc32 } from '../codec/bytes/crc32.js'
 import { createFormat } from '../codec/create-format.js'
-import { examineCheckpoints } from '../consumers/examine.js'
+import { examineCheckpoints } from '../consumers/inspect.js'
 import { sizes } from '../core/tuning.js'
 import type { Finding, VerifyOptions, VerifyReport } from '../core/types.js'
 import { checkArgument, checkOptions, rules } from '../core/validate.js'

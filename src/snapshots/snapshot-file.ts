@@ -8,7 +8,7 @@ import type { File, FileSystem } from '../file-system/types.js'
  * A snapshot. Little endian.
  *
  *   0          8             12          16               20
- *   | WALRUSSN | version u32 | CRC-32 of what follows u32 | length of the description u32 | description, JSON | state |
+ *   | WALRUSSN | version u32 | CRC-32 of what follows u32 | length of the metadata u32 | metadata, JSON | state |
  */
 const MAGIC = Buffer.from('WALRUSSN')
 const VERSION = 1
@@ -16,35 +16,34 @@ const CRC_OFFSET = 12
 const LENGTH_OFFSET = 16
 const BODY_OFFSET = 20
 
-/** What a snapshot says of itself. */
-export interface Description {
-  /** Where the state lies in the log's history. */
+export interface SnapshotMetadata {
+  /** Position of the last entry included in the state. */
   position: string
-  /** Name of the encoding of the state. */
+  /** Name of the state's encoding. */
   encoding: string
   /** Milliseconds since the Unix epoch. */
   savedAt: number
 }
 
-/** Name of the snapshot behind the entry `index`. */
+/** File names sort by index, then by time. */
 export function snapshotName(index: number, savedAt: number): string {
   return `${String(index).padStart(16, '0')}-${String(Math.trunc(savedAt)).padStart(14, '0')}.snapshot`
 }
 
-/** Of a file under such a name: its index. Undefined for any other name. */
-export function indexInName(name: string): number | undefined {
+/** Returns the index in a snapshot file name, or undefined for any other name. */
+export function parseSnapshotIndex(name: string): number | undefined {
   const match = /^(\d{16})-\d{14}\.snapshot$/.exec(name)
   return match === null ? undefined : Number(match[1])
 }
 
-/** Whether that is what a crash leaves of a snapshot that was being written. */
-export function isUnfinished(name: string): boolean {
+/** Matches the temporary file that a crash during save() leaves. */
+export function isTempFile(name: string): boolean {
   const [temporary] = /(~\d+)?\.tmp$/.exec(name) ?? []
-  return temporary !== undefined && indexInName(name.slice(0, -temporary.length)) !== undefined
+  return temporary !== undefined && parseSnapshotIndex(name.slice(0, -temporary.length)) !== undefined
 }
 
-function encode(description: Description, state: Uint8Array): Buffer {
-  const text = Buffer.from(JSON.stringify(description))
+function encode(metadata: SnapshotMetadata, state: Uint8Array): Buffer {
+  const text = Buffer.from(JSON.stringify(metadata))
   const bytes = Buffer.alloc(BODY_OFFSET + text.length + state.length)
   MAGIC.copy(bytes)
   bytes.writeUInt32LE(VERSION, MAGIC.length)
@@ -55,23 +54,22 @@ function encode(description: Description, state: Uint8Array): Buffer {
   return bytes
 }
 
-/** What is wrong with the bytes in place of what they hold: damage is never an exception. */
-export type Read = { description: Description; state: Buffer } | { problem: string }
+/** Corruption is returned as a `problem` instead of being thrown. */
+export type ReadResult = { metadata: SnapshotMetadata; state: Buffer } | { problem: string }
 
-function decode(bytes: Buffer): Read {
+function decode(bytes: Buffer): ReadResult {
   if (bytes.length < BODY_OFFSET || !bytes.subarray(0, MAGIC.length).equals(MAGIC))
-    return { problem: 'it is no snapshot' }
+    return { problem: 'not a snapshot file' }
   const version = bytes.readUInt32LE(MAGIC.length)
-  if (version !== VERSION) return { problem: `it was written by a later version of walrus-wal (${version})` }
+  if (version !== VERSION) return { problem: `unsupported format version ${version}` }
   if (bytes.readUInt32LE(CRC_OFFSET) !== crc32(bytes, LENGTH_OFFSET, bytes.length))
-    return { problem: 'it does not match its checksum' }
+    return { problem: 'checksum mismatch' }
   const end = BODY_OFFSET + bytes.readUInt32LE(LENGTH_OFFSET)
-  const description = JSON.parse(bytes.toString('utf8', BODY_OFFSET, end)) as Description
-  return { description, state: bytes.subarray(end) }
+  const metadata = JSON.parse(bytes.toString('utf8', BODY_OFFSET, end)) as SnapshotMetadata
+  return { metadata, state: bytes.subarray(end) }
 }
 
-/** Reads a snapshot whole. */
-export async function readSnapshot(fs: FileSystem, path: string): Promise<Read> {
+export async function readSnapshot(fs: FileSystem, path: string): Promise<ReadResult> {
   const file = await fs.open(path, 'read')
   try {
     const bytes = Buffer.allocUnsafeSlow(await file.size())
@@ -81,14 +79,14 @@ export async function readSnapshot(fs: FileSystem, path: string): Promise<Read> 
   }
 }
 
-/** The snapshot is on stable storage under its name once this resolves; before that nothing is. Returns its size. */
+/** Writes the snapshot atomically and durably. Returns the file size. */
 export async function writeSnapshot(
   fs: FileSystem,
   path: string,
-  description: Description,
+  metadata: SnapshotMetadata,
   state: Uint8Array,
 ): Promise<number> {
-  const bytes = encode(description, state)
+  const bytes = encode(metadata, state)
   const file = await createTempFile(fs, `${path}.tmp`)
   await writeAndSync(file, bytes)
   await fs.rename(file.path, path)

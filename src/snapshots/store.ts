@@ -16,36 +16,36 @@ import { removeFile } from '../file-system/remove-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { systemClock } from '../util/clock.js'
 import {
-  type Description,
-  indexInName,
-  isUnfinished,
-  type Read,
+  isTempFile,
+  parseSnapshotIndex,
+  type ReadResult,
   readSnapshot,
+  type SnapshotMetadata,
   snapshotName,
   writeSnapshot,
 } from './snapshot-file.js'
 
 /** Options of `snapshotStore`. */
 export interface SnapshotStoreOptions<S> {
-  /** Turns the state into bytes and back; its name is stored with each snapshot. Default `structured()`. */
-  encoding?: Encoding<S>
-  /** Mode of new files, as with `openWal`. Default 0o600. */
-  fileMode?: number
-  /** Is told of snapshots that are left out because they are damaged, or of another history. Default: silence. */
-  logger?: Logger
-  /** The FileSystem of walrus-wal/testing. Default: that of the machine. */
+  /** Serializes the state. Its name is stored in each snapshot. Default: `structured()`. */
+  encoding?: Encoding<S> | undefined
+  /** Permission bits of new files. Default: 0o600. */
+  fileMode?: number | undefined
+  /** Receives a warning for each snapshot that is skipped. Default: no logging. */
+  logger?: Logger | undefined
+  /** A file system from `walrus-wal/testing`. Default: the real file system. */
   fileSystem?: unknown
 }
 
-/** A snapshot as it is stored. */
+/** Describes a stored snapshot. */
 export interface SnapshotInfo {
-  /** Index of the last entry that the state takes into account. */
+  /** Index of the last entry included in the state. */
   readonly index: number
-  /** The same in the log's history, for `consumer.seek({ position })`. */
+  /** Position of that entry, for `consumer.seek({ position })`. */
   readonly position: string
-  /** Path of its file. */
+  /** Path of the snapshot file. */
   readonly path: string
-  /** Size of its file. */
+  /** File size in bytes. */
   readonly bytes: number
   /** When it was saved, in milliseconds since the Unix epoch. */
   readonly savedAt: number
@@ -56,31 +56,38 @@ export interface Snapshot<S> extends SnapshotInfo {
 }
 
 /**
- * States that were built from a log, each with the place in the log's history that it was built up to. One process at a time may save and
+ * Stores state derived from a log together with the position it was built up to. Only one process at a time may save or
  * prune in a directory.
  */
 export interface SnapshotStore<S> {
-  /** Path of its directory. */
+  /** Absolute path of the snapshot directory. */
   readonly directory: string
   /**
-   * Stores the state as it is behind an entry: the `index` of that entry, or the `position` of a consumer's chunk, which stands for the
-   * entry as it was read, also if it is cut off meanwhile. The state is encoded at the call. Resolves once the entry and then the snapshot
-   * are on stable storage; a crash leaves all of it or nothing. Rejects with WAL_INDEX_OUT_OF_RANGE, WAL_TRUNCATED (the entry is not, or no
-   * longer, in the log), WAL_INVALID_ENTRY (the state cannot be encoded), WAL_IO, WAL_NO_SPACE.
+   * Saves `state` as of an entry. The state is encoded synchronously. Resolves once the entry and then the snapshot are
+   * durable. A crash never leaves a partial snapshot.
+   *
+   * @param at The entry's index, or a consumer `position`. A position also detects that the entry was truncated and its
+   * index reused.
+   * @throws `WAL_INDEX_OUT_OF_RANGE` or `WAL_TRUNCATED` if the entry is not in the log, `WAL_INVALID_ENTRY` if the
+   * state cannot be encoded, `WAL_IO`, `WAL_NO_SPACE`.
    */
   save(log: WalReader<unknown>, at: number | string, state: S): Promise<SnapshotInfo>
   /**
-   * The newest snapshot that the log still agrees with; undefined where there is none. Those are passed over, and the logger is told, that
-   * are damaged, or were built from entries that the log does not have any more (`truncateAfter`, a power cut under a lax `sync`, a
-   * restored copy). Go on with `log.replay({ from: snapshot.index + 1 })`, or `consumer.seek({ position })`. Rejects with WAL_TRUNCATED,
-   * `lost: 'before'`, where entries behind it were removed meanwhile; WAL_MISMATCH (another encoding), WAL_INVALID_ENTRY, WAL_IO.
+   * Returns the newest valid snapshot, or undefined. Continue with `log.replay({ from: snapshot.index + 1 })` or
+   * `consumer.seek({ position })`.
+   *
+   * A snapshot is skipped with a warning if it is corrupt or includes entries that the log has lost through
+   * `truncateAfter()`, power loss or a restore.
+   *
+   * @throws `WAL_TRUNCATED` with `lost: 'before'` if entries after the snapshot were deleted, `WAL_MISMATCH` if it has
+   * another encoding, `WAL_INVALID_ENTRY`, `WAL_IO`.
    */
   load(log: WalReader<unknown>): Promise<Snapshot<S> | undefined>
   /**
-   * Keeps the newest `keep` (default 2) that the log agrees with, and removes the others, and what crashes have left. Resolves with the
-   * paths that are gone.
+   * Keeps the newest `keep` valid snapshots (default 2). Deletes the rest and any temporary files, and returns their
+   * paths.
    */
-  prune(log: WalReader<unknown>, options?: { keep?: number }): Promise<string[]>
+  prune(log: WalReader<unknown>, options?: { keep?: number | undefined }): Promise<string[]>
 }
 
 const storeRules = {
@@ -92,8 +99,10 @@ const storeRules = {
 const pruneRules = { keep: integerOf(1) }
 
 /**
- * Snapshots of what is built from a log, in a directory of their own, so that a start need not read the log from its beginning. The
- * directory is made with the first snapshot. Throws WAL_INVALID_OPTION, and a TypeError for a wrong type.
+ * Creates a snapshot store, so that startup can load derived state instead of replaying the entire log. The directory
+ * is created by the first save().
+ *
+ * @throws `WAL_INVALID_OPTION`
  */
 export function snapshotStore<S>(directory: string, options: SnapshotStoreOptions<S> = {}): SnapshotStore<S> {
   checkArgument('snapshotStore()', 'directory', directory, rules.directory)
@@ -108,7 +117,7 @@ class FileSnapshots<S> implements SnapshotStore<S> {
   readonly #fs: FileSystem
   readonly #encoding: Encoding<S>
   readonly #logger: Logger | undefined
-  /** Saving and pruning go one after the other. */
+  /** Serializes save() and prune(). */
   #queue: Promise<unknown> = Promise.resolve()
 
   constructor(
@@ -123,86 +132,86 @@ class FileSnapshots<S> implements SnapshotStore<S> {
   }
 
   async save(log: WalReader<unknown>, at: number | string, state: S): Promise<SnapshotInfo> {
-    const behind = behindOf('save()', log)
-    const position = positionOf(behind, at)
+    const internals = requireInternals('save()', log)
+    const position = resolvePosition(internals, at)
     const bytes = encodeOwned(this.#encoding, state)
     const { index } = parsePosition(position)!
     await log.waitForDurable(index)
-    if (!behind.consumers.agrees(position)) throw goneMeanwhile(log.directory, index)
-    return this.#inTurn(() =>
+    if (!internals.consumers.agrees(position)) throw divergedError(log.directory, index)
+    return this.#enqueue(() =>
       this.#write({ position, encoding: this.#encoding.name, savedAt: systemClock.now() }, bytes),
     )
   }
 
-  async #write(description: Description, bytes: Uint8Array): Promise<SnapshotInfo> {
-    const { position, savedAt } = description
+  async #write(metadata: SnapshotMetadata, bytes: Uint8Array): Promise<SnapshotInfo> {
+    const { position, savedAt } = metadata
     const { index } = parsePosition(position)!
     const path = `${this.directory}/${snapshotName(index, savedAt)}`
     await makeDirectory(this.#fs, this.directory)
-    const size = await writeSnapshot(this.#fs, path, description, bytes)
+    const size = await writeSnapshot(this.#fs, path, metadata, bytes)
     return { index, position, path, bytes: size, savedAt }
   }
 
   async load(log: WalReader<unknown>): Promise<Snapshot<S> | undefined> {
-    const behind = behindOf('load()', log)
+    const internals = requireInternals('load()', log)
     return withIoErrors('reading the snapshots in', this.directory, async () => {
       for (const name of await this.#names()) {
         const path = `${this.directory}/${name}`
-        const read = await this.#read(path, behind)
+        const read = await this.#read(path, internals)
         if (read !== undefined) return this.#snapshot(path, read, log)
       }
       return undefined
     })
   }
 
-  prune(log: WalReader<unknown>, options: { keep?: number } = {}): Promise<string[]> {
-    return this.#inTurn(async () => {
-      const behind = behindOf('prune()', log)
+  prune(log: WalReader<unknown>, options: { keep?: number | undefined } = {}): Promise<string[]> {
+    return this.#enqueue(async () => {
+      const internals = requireInternals('prune()', log)
       checkOptions('prune()', options, pruneRules)
       const { keep = DEFAULT_KEEP } = options
-      const removed: string[] = []
+      const obsolete: string[] = []
       let kept = 0
       for (const name of await this.#names()) {
         const path = `${this.directory}/${name}`
-        if (kept < keep && (await this.#read(path, behind)) !== undefined) kept++
-        else removed.push(path)
+        if (kept < keep && (await this.#read(path, internals)) !== undefined) kept++
+        else obsolete.push(path)
       }
-      removed.push(...(await this.#list()).filter(isUnfinished).map(name => `${this.directory}/${name}`))
-      const gone: string[] = []
-      for (const path of removed) if (await removeFile(this.#fs, path)) gone.push(path)
-      if (gone.length > 0) await this.#fs.syncDirectory(this.directory)
-      return gone
+      obsolete.push(...(await this.#list()).filter(isTempFile).map(name => `${this.directory}/${name}`))
+      const unlinked: string[] = []
+      for (const path of obsolete) if (await removeFile(this.#fs, path)) unlinked.push(path)
+      if (unlinked.length > 0) await this.#fs.syncDirectory(this.directory)
+      return unlinked
     })
   }
 
-  /** What is whole, and of a history that is the log's. */
-  async #read(path: string, { consumers }: WalInternals): Promise<Whole | undefined> {
-    const read: Read = await readSnapshot(this.#fs, path)
-    if ('problem' in read) return this.#leaveOut(path, read.problem)
-    if (consumers.agrees(read.description.position)) return read
-    return this.#leaveOut(path, 'it was built from entries that are not, or no longer, part of the log')
+  /** Returns undefined if the snapshot is corrupt or does not match the log's history. */
+  async #read(path: string, { consumers }: WalInternals): Promise<IntactSnapshot | undefined> {
+    const read: ReadResult = await readSnapshot(this.#fs, path)
+    if ('problem' in read) return this.#skip(path, read.problem)
+    if (consumers.agrees(read.metadata.position)) return read
+    return this.#skip(path, 'it includes entries that are not in the log')
   }
 
-  #leaveOut(path: string, problem: string): undefined {
-    this.#logger?.warn({ path }, `a snapshot is left out: ${problem}`)
+  #skip(path: string, problem: string): undefined {
+    this.#logger?.warn({ path, reason: problem }, 'snapshot skipped')
   }
 
-  #snapshot(path: string, { description, state }: Whole, log: WalReader<unknown>): Snapshot<S> {
-    const { position, savedAt, encoding } = description
+  #snapshot(path: string, { metadata, state }: IntactSnapshot, log: WalReader<unknown>): Snapshot<S> {
+    const { position, savedAt, encoding } = metadata
     const { index } = parsePosition(position)!
     if (encoding !== this.#encoding.name) {
-      const message = `${path} was saved with the encoding '${encoding}', the store has '${this.#encoding.name}'. Give snapshotStore() that encoding, or remove the file.`
+      const message = `${path} was saved with encoding '${encoding}', but the store uses '${this.#encoding.name}'. Pass the same encoding to snapshotStore(), or delete the file.`
       throw new WalError('WAL_MISMATCH', message)
     }
-    if (index + 1 < log.firstIndex) throw overtaken(path, index, log)
+    if (index + 1 < log.firstIndex) throw gapError(path, index, log)
     const decoded = decodeData(this.#encoding, state, index, { index, term: 0, timestamp: savedAt, checksum: 0 })
     return { index, position, path, bytes: state.length, savedAt, state: decoded }
   }
 
-  /** The newest first: by index, and of one index by time. */
+  /** Snapshot file names, newest first. */
   async #names(): Promise<string[]> {
     return (await this.#list())
-      .filter(name => indexInName(name) !== undefined)
+      .filter(name => parseSnapshotIndex(name) !== undefined)
       .sort()
       .reverse()
   }
@@ -216,41 +225,41 @@ class FileSnapshots<S> implements SnapshotStore<S> {
     }
   }
 
-  #inTurn<R>(work: () => Promise<R>): Promise<R> {
-    const turn = this.#queue.then(() => withIoErrors('writing the snapshots in', this.directory, work))
-    // Who asked for it is told; the queue only orders.
-    this.#queue = turn.catch(() => undefined)
-    return turn
+  #enqueue<R>(work: () => Promise<R>): Promise<R> {
+    const result = this.#queue.then(() => withIoErrors('writing the snapshots in', this.directory, work))
+    // The caller receives the error; the queue only orders.
+    this.#queue = result.catch(() => undefined)
+    return result
   }
 }
 
-type Whole = Exclude<Read, { problem: string }>
+type IntactSnapshot = Exclude<ReadResult, { problem: string }>
 
-function behindOf(call: string, log: WalReader<unknown>): WalInternals {
-  const behind = typeof log === 'object' && log !== null ? internalsOf(log) : undefined
-  if (behind === undefined) throw wrongType(`${call} takes a log that this package has opened, got ${show(log)}`)
-  return behind
+function requireInternals(call: string, log: WalReader<unknown>): WalInternals {
+  const internals = typeof log === 'object' && log !== null ? internalsOf(log) : undefined
+  if (internals === undefined) throw wrongType(`${call} expects a log opened by walrus-wal, got ${show(log)}`)
+  return internals
 }
 
-function positionOf({ log, consumers }: WalInternals, at: number | string): string {
+function resolvePosition({ log, consumers }: WalInternals, at: number | string): string {
   if (typeof at === 'string') {
     if (parsePosition(at) !== undefined) return at
-    throw wrongType(`save() takes the position of a consumer's chunk, got ${show(at)}`)
+    throw wrongType(`save() expects an index or a consumer position, got ${show(at)}`)
   }
   checkArgument('save()', 'at', at, rules.index)
   const { firstIndex, committedIndex } = log
   if (at >= firstIndex - 1 && at <= committedIndex) return consumers.positionAt(at)
-  const message = `save() takes the index of an entry that is committed, the log in ${log.name} has ${firstIndex} to ${committedIndex}; got ${at}.`
+  const message = `Cannot save a snapshot at index ${at}: it must be between ${firstIndex - 1} and ${committedIndex}, the last committed index of ${log.name}.`
   throw new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index: at, firstIndex, lastIndex: committedIndex })
 }
 
-function goneMeanwhile(directory: string, index: number): WalError {
-  const message = `The state behind entry ${index} was built from entries that are not, or no longer, part of the log in ${directory}. It was not saved: build it anew.`
+function divergedError(directory: string, index: number): WalError {
+  const message = `The snapshot at index ${index} was not saved: it includes entries that are not in the log in ${directory}. Rebuild the state from the log.`
   return new WalError('WAL_TRUNCATED', message, { lost: 'after', index })
 }
 
-function overtaken(path: string, index: number, { firstIndex, directory }: WalReader<unknown>): WalError {
-  const message = `${path} ends behind entry ${index}, but the log in ${directory} begins at ${firstIndex}: what lies between was removed. Build the state anew from another source.`
+function gapError(path: string, index: number, { firstIndex, directory }: WalReader<unknown>): WalError {
+  const message = `${path} ends at index ${index}, but the log in ${directory} starts at ${firstIndex}. The entries in between were deleted. Rebuild the state from a backup or another source.`
   const range = { firstIndex: index + 1, lastIndex: firstIndex - 1 }
   return new WalError('WAL_TRUNCATED', message, { lost: 'before', index: index + 1, ...range })
 }

@@ -7,7 +7,7 @@ import { checkOptions, oneOf, rules, show, wrongType } from '../core/validate.js
 import { onAbort } from '../util/abort.js'
 import { whileAwaited } from '../util/keep-alive.js'
 import { nextTurn } from '../util/timers.js'
-import { abortError, destroyedError, settle } from './ending.js'
+import { abortError, destroyedError, settle } from './lifecycle.js'
 
 type Callback = (error?: Error | null) => void
 

@@ -3,57 +3,54 @@ import type { WalError } from '../core/errors.js'
 import type { Chunk, Cursor, Entry } from '../core/types.js'
 import { onAbort } from '../util/abort.js'
 import { holdProcess, releaseProcess } from '../util/keep-alive.js'
-import { closedError } from './ending.js'
+import { closedError } from './lifecycle.js'
 import type { ReadRequest } from './read-options.js'
 
 /**
- * Iterates a log's entries, or its chunks. The position is fixed at the call; that it is out of range, or that the log is
- * closed, is told by the first `next()`, as everything else that goes wrong.
+ * Creates the iterator returned by replay() and tail(). The start position is resolved immediately, but errors, such as
+ * an index out of range or a closed log, are reported by the first `next()`.
  */
 export function iterate<T>(log: LogReader<T>, request: ReadRequest<T>): Cursor<T> {
   return new EntryCursor(log, request)
 }
 
-/**
- * Closes what an iterator had open that was dropped without `return()`: nobody else can, after `(await wal.replay(42).next()).value`.
- */
-const dropped = /* @__PURE__ */ new FinalizationRegistry<() => void>(close => close())
+/** Closes the cursor of an iterator that is abandoned without `return()`, as in `await wal.replay(42).next()`. */
+const abandoned = /* @__PURE__ */ new FinalizationRegistry<() => void>(close => close())
 
 const done = { value: undefined, done: true } as const
-const nothing: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
+const EMPTY_CHUNK: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
 
 /**
- * Written by hand because an async generator takes a third longer: as long as a chunk lasts, an entry costs a result object
- * and a promise that is resolved already.
+ * Hand-written because an async generator is about a third slower. Within a chunk, each entry costs only a result
+ * object and a resolved promise.
  */
 class EntryCursor<T> implements Cursor<T> {
-  /** Undefined when it could not be opened, `#failure` says why. */
+  /** Undefined if the cursor could not be opened; see `#failure`. */
   readonly #cursor: LogCursor<T> | undefined
-  /** What the next read rejects with; it is told once. */
+  /** Thrown once, by the next read. */
   #failure: { readonly error: unknown } | undefined
-  /** Closes it, and leaves log and signal. */
+  /** Closes the cursor and unsubscribes from the log and the signal. */
   #release: () => void = () => undefined
   #ended = false
-  /** How it is being read; the other way is then a TypeError. */
+  /** Set by the first read. The two modes cannot be mixed. */
   #mode: 'entries' | 'chunks' | undefined
 
-  /** Somebody loops over it. */
   #isIterated = false
-  #chunk: Chunk<T> = nothing
-  /** Place in `#chunk` of the entry that is handed out next. */
+  #chunk: Chunk<T> = EMPTY_CHUNK
+  /** Offset in `#chunk` of the next entry to yield. */
   #position = 0
-  /** Place in `#chunk` where handing out stops: its length, or `#position` once the cursor was closed or aborted. */
+  /** Offset in `#chunk` at which to stop. Lowered on close, abort and truncation. */
   #limit = 0
-  /** Where the chunk starts that is being read, or was when the reading ended. */
+  /** First index of the read in flight, or of the read that ended the iteration. */
   #readingFrom: number | undefined
 
-  /** The chunk that is on its way holds entries that were removed; the cursor reads on from before it. */
+  /** The read in flight contains truncated entries. Its result is discarded and the cursor rereads the range. */
   #dropNext = false
 
   readonly #ref: boolean
   readonly #isReverse: boolean
 
-  /** Calls that have not settled; as long as there is one, the next waits for its turn. */
+  /** Number of unsettled `next()` calls. Concurrent calls are served in order. */
   #waiting = 0
   #lastCall: Promise<void> = Promise.resolve()
 
@@ -65,27 +62,27 @@ class EntryCursor<T> implements Cursor<T> {
       const { opened, close } = EntryCursor.#open(new WeakRef(this), log, request)
       this.#cursor = opened
       this.#release = close
-      dropped.register(this, close)
+      abandoned.register(this, close)
     } catch (error) {
       this.#failure = { error }
     }
   }
 
-  /** Log and signal know the iterator by this reference alone, so that one that was dropped can go. */
+  /** The log and the signal get only a weak reference, so that an abandoned iterator can be garbage collected. */
   static #open<T>(iterator: WeakRef<EntryCursor<T>>, log: LogReader<T>, { cursor, signal }: ReadRequest<T>) {
-    const ask = <R>(question: (held: EntryCursor<T>) => R): R | undefined => {
-      const held = iterator.deref()
-      return held && question(held)
+    const ifAlive = <R>(action: (target: EntryCursor<T>) => R): R | undefined => {
+      const target = iterator.deref()
+      return target && action(target)
     }
     const opened = log.cursor({
       ...cursor,
-      mayShare: () => ask(held => held.#mode === 'chunks') ?? false,
-      onTakenBack: (kept, next) => ask(held => held.#takenBack(kept, next)) ?? 0,
+      mayShare: () => ifAlive(target => target.#mode === 'chunks') ?? false,
+      onTakenBack: (kept, next) => ifAlive(target => target.#onTruncate(kept, next)) ?? 0,
     })
-    const leaves = [signal && onAbort(signal, reason => ask(held => held.#abort(reason)))]
-    if (!cursor.live) leaves.push(log.onEnd(error => ask(held => held.#logEnded(error, log.name))))
+    const subscriptions = [signal && onAbort(signal, reason => ifAlive(target => target.#abort(reason)))]
+    if (!cursor.live) subscriptions.push(log.onEnd(error => ifAlive(target => target.#onLogEnd(error, log.name))))
     const close = () => {
-      for (const leave of leaves) leave?.()
+      for (const unsubscribe of subscriptions) unsubscribe?.()
       opened.close()
     }
     return { opened, close }
@@ -106,21 +103,21 @@ class EntryCursor<T> implements Cursor<T> {
     if (this.#position < this.#limit && this.#waiting === 0) {
       return Promise.resolve({ value: this.#chunk[this.#position++] as Entry<T>, done: false })
     }
-    if (this.#mode === 'chunks') return Promise.reject(this.#inUse())
+    if (this.#mode === 'chunks') return Promise.reject(this.#modeError())
     this.#mode = 'entries'
-    return this.#inTurn(this.#nextEntry)
+    return this.#enqueue(this.#nextEntry)
   }
 
   chunks(): AsyncIterableIterator<Chunk<T>, void, undefined> {
-    if (this.#mode !== undefined) throw this.#inUse()
+    if (this.#mode !== undefined) throw this.#modeError()
     this.#mode = 'chunks'
     return new CursorChunks(
-      () => this.#inTurn(this.#nextChunk),
+      () => this.#enqueue(this.#nextChunk),
       () => this.#close(),
     )
   }
 
-  /** Does not wait for its turn: it is what ends a `next()` that waits for entries to come. */
+  /** Bypasses the queue, because it must be able to end a `next()` that is waiting for new entries. */
   return(): Promise<IteratorResult<Entry<T>, void>> {
     this.#close()
     return Promise.resolve(done)
@@ -130,7 +127,7 @@ class EntryCursor<T> implements Cursor<T> {
     this.#close()
   }
 
-  /** Two loops over one cursor would get a part each, in silence. */
+  /** Throws on a second loop, which would silently receive only some of the entries. */
   [Symbol.asyncIterator](): this {
     if (this.#isIterated) throw iteratedTwice('cursor')
     this.#isIterated = true
@@ -138,25 +135,25 @@ class EntryCursor<T> implements Cursor<T> {
   }
 
   readonly #nextEntry = (): Promise<IteratorResult<Entry<T>, void>> =>
-    this.#position < this.#limit ? Promise.resolve(this.#entryInHand()) : this.#load(this.#entryInHand)
+    this.#position < this.#limit ? Promise.resolve(this.#takeEntry()) : this.#load(this.#takeEntry)
 
-  readonly #nextChunk = (): Promise<IteratorResult<Chunk<T>, void>> => this.#load(this.#chunkInHand)
+  readonly #nextChunk = (): Promise<IteratorResult<Chunk<T>, void>> => this.#load(this.#takeChunk)
 
-  readonly #entryInHand = (): IteratorResult<Entry<T>, void> => ({
+  readonly #takeEntry = (): IteratorResult<Entry<T>, void> => ({
     value: this.#chunk[this.#position++] as Entry<T>,
     done: false,
   })
 
-  readonly #chunkInHand = (): IteratorResult<Chunk<T>, void> => {
+  readonly #takeChunk = (): IteratorResult<Chunk<T>, void> => {
     this.#position = this.#limit
     return { value: this.#chunk, done: false }
   }
 
   /**
-   * Reads the next chunk that has entries, and hands out what `handOut` takes of it. In a loop, not in a chain of promises: a filter may
-   * leave nothing of a million chunks in a row.
+   * Reads the next non-empty chunk and returns `toResult()`. Loops instead of recursing, because a filter can empty
+   * millions of consecutive chunks.
    */
-  async #load<R>(handOut: () => IteratorResult<R, void>): Promise<IteratorResult<R, void>> {
+  async #load<R>(toResult: () => IteratorResult<R, void>): Promise<IteratorResult<R, void>> {
     for (;;) {
       if (this.#failure !== undefined && !this.#ended) throw this.#fail(this.#failure.error)
       if (this.#ended || this.#cursor === undefined) return done
@@ -173,7 +170,7 @@ class EntryCursor<T> implements Cursor<T> {
       const isStale = this.#dropNext
       this.#dropNext = false
       if (chunk === undefined) this.#close()
-      else if (!isStale && chunk.length > 0 && this.#take(chunk)) return handOut()
+      else if (!isStale && chunk.length > 0 && this.#setChunk(chunk)) return toResult()
     }
   }
 
@@ -182,8 +179,8 @@ class EntryCursor<T> implements Cursor<T> {
     return error
   }
 
-  /** False when the cursor was closed or aborted while the chunk was on its way. */
-  #take(chunk: Chunk<T>): boolean {
+  /** Returns false if the iterator was closed or aborted during the read. */
+  #setChunk(chunk: Chunk<T>): boolean {
     if (this.#ended || this.#failure) return false
     this.#chunk = chunk
     this.#position = 0
@@ -192,10 +189,10 @@ class EntryCursor<T> implements Cursor<T> {
     return true
   }
 
-  #inTurn<R>(step: () => Promise<R>): Promise<R> {
-    const turn = this.#waiting++ === 0 ? step() : this.#lastCall.then(step)
-    this.#lastCall = turn.then(this.#settled, this.#settled)
-    return turn
+  #enqueue<R>(step: () => Promise<R>): Promise<R> {
+    const result = this.#waiting++ === 0 ? step() : this.#lastCall.then(step)
+    this.#lastCall = result.then(this.#settled, this.#settled)
+    return result
   }
 
   readonly #settled = () => {
@@ -208,26 +205,26 @@ class EntryCursor<T> implements Cursor<T> {
     this.#cursor?.close(reason)
   }
 
-  /** A bounded one that ends has handed out everything: one that the log's closing stops midway fails. */
-  #logEnded(error: WalError | undefined, name: string): void {
+  /** A replay that ends normally must have yielded every entry, so closing the log mid-chunk is an error. */
+  #onLogEnd(error: WalError | undefined, name: string): void {
     if (error === undefined && this.#position < this.#limit) this.#abort(closedError(name))
   }
 
-  /** Entries above `kept` were removed: of the chunk in hand they are dropped. Returns the last index that was or will be handed out. */
-  #takenBack(kept: number, next: number): number {
+  /** Drops buffered entries after index `kept`. Returns the last index that has been or will be yielded. */
+  #onTruncate(kept: number, next: number): number {
     if (this.#isReverse) return this.#dropRest()
-    const handedOut = this.nextIndex - 1
+    const delivered = this.nextIndex - 1
     if (this.#readingFrom !== undefined) {
       this.#dropNext ||= next > this.#readingFrom
-      return handedOut
+      return delivered
     }
     let limit = this.#position
     while (limit < this.#limit && (this.#chunk[limit]?.index ?? 0) <= kept) limit++
     this.#limit = limit
-    return Math.max(handedOut, Math.min(this.#chunk.lastIndex, kept))
+    return Math.max(delivered, Math.min(this.#chunk.lastIndex, kept))
   }
 
-  /** The next read is the one that fails. */
+  /** Drops the buffered entries, so that the next read reports the truncation. */
   #dropRest(): number {
     this.#limit = this.#position
     return 0
@@ -239,8 +236,10 @@ class EntryCursor<T> implements Cursor<T> {
     this.#release()
   }
 
-  #inUse(): TypeError {
-    return new TypeError(`This cursor already hands out ${this.#mode}; a cursor is read once, in one way.`)
+  #modeError(): TypeError {
+    return new TypeError(
+      `This cursor is already being read as ${this.#mode}. Create another one with replay() or tail().`,
+    )
   }
 }
 
@@ -264,14 +263,12 @@ class CursorChunks<T> implements AsyncIterableIterator<Chunk<T>, void, undefined
   }
 
   [Symbol.asyncIterator](): this {
-    if (this.#isIterated) throw iteratedTwice('iterator of chunks')
+    if (this.#isIterated) throw iteratedTwice('chunk iterator')
     this.#isIterated = true
     return this
   }
 }
 
 function iteratedTwice(what: string): TypeError {
-  return new TypeError(
-    `This ${what} is iterated already, or was; it is read once, in one loop. Call replay(), tail() or chunks() anew for another one.`,
-  )
+  return new TypeError(`This ${what} can be iterated only once. Create another one with replay() or tail().`)
 }

@@ -6,14 +6,13 @@ type Streams = Pick<typeof NodeStream, 'Duplex' | 'Readable' | 'Transform' | 'Wr
 type StreamClass = 'Duplex' | 'Readable' | 'Transform' | 'Writable'
 
 /**
- * The stream classes everything here is built on: readable-stream's, which behave alike on every runtime and release, typed as
- * Node's own so that users need no further types. This is the one place where the two are taken for each other. Loading them takes
- * as long as loading all the rest, so it waits until the first stream is made.
+ * The readable-stream classes, which behave the same on every runtime, typed as Node's so that users need no extra type
+ * package. The module takes as long to load as the rest of the library, so it is loaded on first use.
  */
-export const Duplex = /* @__PURE__ */ standIn('Duplex')
-export const Readable = /* @__PURE__ */ standIn('Readable')
-export const Transform = /* @__PURE__ */ standIn('Transform')
-export const Writable = /* @__PURE__ */ standIn('Writable')
+export const Duplex = /* @__PURE__ */ lazyBase('Duplex')
+export const Readable = /* @__PURE__ */ lazyBase('Readable')
+export const Transform = /* @__PURE__ */ lazyBase('Transform')
+export const Writable = /* @__PURE__ */ lazyBase('Writable')
 
 export function finished(stream: Parameters<Streams['finished']>[0], callback: (error?: Error | null) => void): void {
   streams().finished(stream, callback)
@@ -27,8 +26,8 @@ function streams(): Streams {
 }
 
 /**
- * A bundler that makes an ES module of all leaves calls in readable-stream of a `require` that ES modules do not have; esbuild's then
- * looks for a global one. So there is one, as long as it is being loaded.
+ * readable-stream calls `require`, which does not exist in an ESM bundle. esbuild's shim falls back to a global
+ * `require`, so one is provided for the duration of the load.
  */
 function loadWithRequire(): unknown {
   const scope = globalThis as { require?: unknown }
@@ -41,14 +40,14 @@ function loadWithRequire(): unknown {
   }
 }
 
-/** A class to extend whose own base is found when the first object is made. */
-function standIn<Name extends StreamClass>(name: Name): Streams[Name] {
+/** Returns a base class that links itself to the real stream class when it is first instantiated. */
+function lazyBase<Name extends StreamClass>(name: Name): Streams[Name] {
   let isLinked = false
-  function StandIn(...options: unknown[]): object {
+  function LazyBase(...options: unknown[]): object {
     const base = streams()[name]
-    if (!isLinked) Object.setPrototypeOf(StandIn.prototype, base.prototype)
+    if (!isLinked) Object.setPrototypeOf(LazyBase.prototype, base.prototype)
     isLinked = true
     return Reflect.construct(base, options, new.target as never)
   }
-  return StandIn as unknown as Streams[Name]
+  return LazyBase as unknown as Streams[Name]
 }

@@ -1,46 +1,45 @@
+import { types } from 'node:util'
 import type { LogCursor, LogReader } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
 import type { Chunk, Entry, EntryStream } from '../core/types.js'
 import { onAbort } from '../util/abort.js'
 import { whileAwaited } from '../util/keep-alive.js'
 import { nextTick } from '../util/timers.js'
-import { abortError, disposeStream } from './ending.js'
-import { entryLine } from './entry-line.js'
+import { abortError, disposeStream, rejectByteStream } from './lifecycle.js'
 import { Readable } from './node-stream.js'
 import type { ReadableRequest } from './read-options.js'
-import { refuseBytes } from './refuse-bytes.js'
 
 /**
- * A log's entries as a Readable in object mode. The position is fixed at the call; that it is out of range is told when the stream
- * is first read. A signal destroys it as `stream.addAbortSignal` does.
+ * Creates the stream returned by readable(). The start position is resolved immediately, but an index out of range is
+ * reported on the first read. The signal behaves like `stream.addAbortSignal()`.
  */
 export function readable<T>(log: LogReader<T>, request: ReadableRequest<T>): EntryStream<T> {
   return new LogReadable(log, request)
 }
 
-const nothing: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
+const EMPTY_CHUNK: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
 
 /**
- * It keeps the chunk in hand to itself and passes on what is asked for, so that entries which are removed meanwhile are still its own
- * to drop: what lies in a stream's buffer cannot be taken back.
+ * Keeps the current chunk outside the stream's buffer and pushes entries on demand, so that entries truncated in the
+ * meantime can be dropped.
  */
 class LogReadable<T> extends Readable implements EntryStream<T> {
   #cursor: LogCursor<T> | undefined
-  /** Why there is no cursor. */
+  /** The error from opening the cursor. */
   #failure: unknown
   #unsubscribe: () => void = () => undefined
-  #chunk: Chunk<T> = nothing
-  /** Place in `#chunk` of the entry that is passed on next, and where passing on stops. */
+  #chunk: Chunk<T> = EMPTY_CHUNK
+  /** Offset in `#chunk` of the next entry to push. Pushing stops at `#limit`. */
   #position = 0
   #limit = 0
-  /** Last index that was passed on. */
-  #passed = 0
-  /** Where the chunk starts that is being read. */
+  #lastPushed = 0
+  /** First index of the read in flight. */
   #readingFrom: number | undefined
-  /** The chunk that is on its way holds entries that were removed; the cursor reads on from before it. */
+  /** The read in flight contains truncated entries. Its result is discarded and the cursor rereads the range. */
   #dropNext = false
-  /** More was asked for while a chunk was on its way, or while the one in hand was passed on. */
-  #wanted = false
-  #isPassing = false
+  /** `_read()` was called and has not been satisfied yet. */
+  #hasDemand = false
+  #isPushing = false
   readonly #ref: boolean
 
   readonly #isText: boolean
@@ -56,10 +55,10 @@ class LogReadable<T> extends Readable implements EntryStream<T> {
     try {
       this.#cursor = log.cursor({
         ...cursor,
-        onTakenBack: (kept, next) => this.#takenBack(kept, next),
+        onTakenBack: (kept, next) => this.#onTruncate(kept, next),
         onLost: error => this.destroy(error),
       })
-      this.#passed = this.#cursor.nextIndex - 1
+      this.#lastPushed = this.#cursor.nextIndex - 1
     } catch (error) {
       this.#failure = error
     }
@@ -67,21 +66,21 @@ class LogReadable<T> extends Readable implements EntryStream<T> {
   }
 
   override pipe<D extends NodeJS.WritableStream>(target: D, options?: { end?: boolean }): D {
-    if (!this.#isText) refuseBytes(this, target, "ask for lines of JSON: readable({ as: 'ndjson' })")
+    if (!this.#isText) rejectByteStream(this, target, "use readable({ as: 'ndjson' })")
     return super.pipe(target, options)
   }
 
   override _read(): void {
-    this.#wanted = true
-    if (this.destroyed || this.#isPassing || this.#readingFrom !== undefined) return
-    this.#passOn()
-    if (this.#wanted && !this.destroyed) this.#load()
+    this.#hasDemand = true
+    if (this.destroyed || this.#isPushing || this.#readingFrom !== undefined) return
+    this.#pushEntries()
+    if (this.#hasDemand && !this.destroyed) this.#load()
   }
 
   override _destroy(error: Error | null, callback: (error?: Error | null) => void): void {
     this.#unsubscribe()
     this.#cursor?.close()
-    this.#chunk = nothing
+    this.#chunk = EMPTY_CHUNK
     this.#position = this.#limit = 0
     callback(error)
   }
@@ -90,24 +89,23 @@ class LogReadable<T> extends Readable implements EntryStream<T> {
     return disposeStream(this, this.readableEnded)
   }
 
-  /** Passes on what is in hand, as far as it is asked for. */
-  #passOn(): void {
-    this.#isPassing = true
+  #pushEntries(): void {
+    this.#isPushing = true
     try {
-      while (this.#wanted && this.#position < this.#limit) {
+      while (this.#hasDemand && this.#position < this.#limit) {
         const entry = this.#chunk[this.#position++]!
-        this.#passed = entry.index
-        this.#wanted = false
-        if (this.#pass(entry)) this.#wanted = true
+        this.#lastPushed = entry.index
+        this.#hasDemand = false
+        if (this.#pushEntry(entry)) this.#hasDemand = true
       }
     } finally {
-      // A listener for 'data' may throw, and the process go on.
-      this.#isPassing = false
+      // A 'data' listener can throw without ending the process.
+      this.#isPushing = false
     }
   }
 
-  /** False when nothing more is asked for. */
-  #pass(entry: Entry<T>): boolean {
+  /** Returns false on backpressure or error. */
+  #pushEntry(entry: Entry<T>): boolean {
     if (!this.#isText) return this.push(entry)
     let line: string
     try {
@@ -121,7 +119,7 @@ class LogReadable<T> extends Readable implements EntryStream<T> {
 
   #load(): void {
     this.#readingFrom = this.#cursor?.nextIndex ?? 0
-    // Each in a tick of its own: what a listener throws is then an uncaught exception, as with any stream.
+    // Leave the promise chain, so that a throwing listener causes an uncaught exception, as with any stream.
     this.#nextChunk().then(
       chunk => nextTick(() => this.#deliver(chunk)),
       error => nextTick(() => this.destroy(error)),
@@ -142,43 +140,69 @@ class LogReadable<T> extends Readable implements EntryStream<T> {
       this.push(null)
       return
     }
-    if (!isStale) this.#take(chunk)
+    if (!isStale) this.#setChunk(chunk)
     this._read()
   }
 
-  #take(chunk: Chunk<T>): void {
+  #setChunk(chunk: Chunk<T>): void {
     this.#chunk = chunk
     this.#position = 0
     this.#limit = chunk.length
   }
 
-  /** Entries above `kept` were removed: of what is in hand they are dropped. Returns the last index that was or will be passed on. */
-  #takenBack(kept: number, next: number): number {
+  /** Drops buffered entries after index `kept`. Returns the last index that has been or will be pushed. */
+  #onTruncate(kept: number, next: number): number {
     const isReading = this.#readingFrom !== undefined
-    if (this.#passed > kept) this.#unpass()
-    const handedOut = isReading && this.#chunk !== nothing ? this.#readingFrom! - 1 : this.#passed
+    if (this.#lastPushed > kept) this.#rewindBuffer()
+    const delivered = isReading && this.#chunk !== EMPTY_CHUNK ? this.#readingFrom! - 1 : this.#lastPushed
     if (isReading) {
       this.#dropNext ||= next > this.#readingFrom!
-      return handedOut
+      return delivered
     }
     let limit = this.#position
     while (limit < this.#limit && this.#chunk[limit]!.index <= kept) limit++
     this.#limit = limit
-    return Math.max(handedOut, Math.min(this.#chunk.lastIndex, kept))
+    return Math.max(delivered, Math.min(this.#chunk.lastIndex, kept))
   }
 
-  /** What lies in the buffer, and nobody has read: the cursor reads on from there. A listener for 'data' has it as good as read. */
-  #unpass(): void {
+  /**
+   * Empties the stream's buffer and rewinds to its first entry. Not possible with a 'data' listener, because read()
+   * would emit the entries.
+   */
+  #rewindBuffer(): void {
     if (this.#isText || this.readableLength === 0 || this.listenerCount('data') > 0) return
-    // Reading here asks for nothing more yet.
-    this.#isPassing = true
+    // Keep these read() calls from triggering another push.
+    this.#isPushing = true
     const unread = this.read() as Entry<T> | null
     while (this.readableLength > 0) this.read()
-    this.#isPassing = false
+    this.#isPushing = false
     if (unread === null) return
-    this.#passed = unread.index - 1
-    this.#chunk = nothing
+    this.#lastPushed = unread.index - 1
+    this.#chunk = EMPTY_CHUNK
     this.#position = this.#limit = 0
-    if (this.#wanted) nextTick(() => this._read())
+    if (this.#hasDemand) nextTick(() => this._read())
   }
+}
+
+/** Serializes an entry as one NDJSON line. A binary payload is written as `base64` instead of `data`. */
+export function entryLine<T>({ data, index, term, timestamp, transactionId, checksum, headers }: Entry<T>): string {
+  const head = JSON.stringify({ index, term, timestamp, transactionId, checksum, headers }).slice(0, -1)
+  if (types.isUint8Array(data)) {
+    const bytes = Buffer.from(data.buffer, data.byteOffset, data.byteLength)
+    return `${head},"base64":"${bytes.toString('base64')}"}\n`
+  }
+  return `${head},"data":${stringifyData(index, data)}}\n`
+}
+
+function stringifyData(index: number, data: unknown): string {
+  let text: string | undefined
+  let cause: unknown
+  try {
+    text = JSON.stringify(data)
+  } catch (error) {
+    cause = error
+  }
+  if (text !== undefined) return text
+  const message = `Entry ${index} cannot be serialized as JSON for readable({ as: 'ndjson' }). Read entries as objects and serialize them yourself.`
+  throw new WalError('WAL_INVALID_ENTRY', message, { index, cause })
 }

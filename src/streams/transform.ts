@@ -3,43 +3,41 @@ import type { Log, LogCursor } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import type { Chunk, StreamInputOptions } from '../core/types.js'
 import { nextTick } from '../util/timers.js'
-import { closedError, disposeStream, settle, settledUpTo } from './ending.js'
 import { IndexRuns } from './index-runs.js'
 import { acceptorOf, answerWrite, destroyOnAbort, Intake } from './intake.js'
+import { closedError, disposeStream, rejectByteStream, settle, waitForSettled } from './lifecycle.js'
 import { Duplex } from './node-stream.js'
-import { refuseBytes } from './refuse-bytes.js'
 
 type Callback = (error?: Error | null) => void
 
 /**
- * A Transform with data going in and the entries they became coming out once committed, as they read back, in order: durability in
- * the middle of a pipeline. Entries that others append meanwhile are not among them.
+ * Creates the stream returned by transform(). It appends each chunk and emits the entry once it is committed, in order,
+ * as read back from the log. Entries from other writers are not emitted.
  */
 export function transform<T, In>(log: Log<T, In>, options: StreamInputOptions = {}): Transform {
-  // A Duplex in truth: there is no step from one chunk to its result that could be overridden.
+  // Implemented as a Duplex, because `_transform` handles one chunk at a time and would prevent group commit.
   return new LogTransform(log, acceptorOf('transform()', log, options), options) as unknown as Transform
 }
 
 class LogTransform<T, In> extends Duplex {
   readonly #log: Log<T, In>
   readonly #intake: Intake<In>
-  readonly #leaves: (() => void)[] = []
-  /** What was accepted here and has not come out yet. */
-  readonly #own = new IndexRuns()
+  readonly #subscriptions: (() => void)[] = []
+  /** Indexes that this stream has appended but not yet emitted. */
+  readonly #unemitted = new IndexRuns()
   #lastIndex = 0
   #cursor: LogCursor<T> | undefined
-  /** True while `#own` is not empty: entries are read and pushed. */
   #pumping = false
-  /** Set while the reader's buffer is full. */
+  /** Set while the readable buffer is full. */
   #resume: (() => void) | undefined
-  /** The callback of a write, held back while the reader's buffer is full. */
-  #heldWrite: Callback | undefined
-  /** Set once all writes are accepted: what is left to do when all of them have come out. */
+  /** A write callback deferred until the readable buffer has room. */
+  #deferredWrite: Callback | undefined
+  /** Set by `_final`. Called once every entry has been emitted. */
   #finish: (() => void) | undefined
 
   constructor(log: Log<T, In>, accept: (chunk: unknown) => number, options: StreamInputOptions) {
     const { signal, highWaterMark: writableHighWaterMark } = options
-    // A mark of 1 for what comes out: the log's chunks are pushed whole, and the next one is read when the last is gone.
+    // A chunk of entries is pushed at once. A high-water mark of 1 delays the next read until it is consumed.
     super({
       objectMode: true,
       readableHighWaterMark: 1,
@@ -47,18 +45,18 @@ class LogTransform<T, In> extends Duplex {
     })
     this.#log = log
     this.#intake = new Intake(log, chunk => this.#accepted(accept(chunk)))
-    this.#leaves.push(log.onEnd(error => this.#logEnded(error)))
-    this.#leaves.push(log.onTakeBack(lastIndex => this.#takenBack(lastIndex)))
-    this.#leaves.push(destroyOnAbort(this, signal))
+    this.#subscriptions.push(log.onEnd(error => this.#onLogEnd(error)))
+    this.#subscriptions.push(log.onTakeBack(lastIndex => this.#onTruncate(lastIndex)))
+    this.#subscriptions.push(destroyOnAbort(this, signal))
   }
 
   override write(chunk: unknown, encoding?: BufferEncoding | Callback, callback?: Callback): boolean {
     const more = super.write(chunk, encoding as BufferEncoding, callback)
-    return answerWrite(this, more, this.#intake.isWaiting || this.#heldWrite !== undefined)
+    return answerWrite(this, more, this.#intake.isWaiting || this.#deferredWrite !== undefined)
   }
 
   override pipe<D extends NodeJS.WritableStream>(target: D, options?: { end?: boolean }): D {
-    refuseBytes(this, target)
+    rejectByteStream(this, target)
     return super.pipe(target, options)
   }
 
@@ -71,23 +69,23 @@ class LogTransform<T, In> extends Duplex {
   }
 
   override _read(): void {
-    const { resume, heldWrite } = this.#takeHeld()
+    const { resume, deferredWrite } = this.#takeDeferred()
     resume?.()
-    heldWrite?.()
+    deferredWrite?.()
   }
 
   override _final(callback: Callback): void {
-    this.#finish = () => settle(settledUpTo(this.#log, this.#lastIndex), error => this.#finished(callback, error))
+    this.#finish = () => settle(waitForSettled(this.#log, this.#lastIndex), error => this.#finished(callback, error))
     if (!this.#pumping) this.#finish()
   }
 
   override _destroy(error: Error | null, callback: Callback): void {
-    for (const leave of this.#leaves) leave()
+    for (const unsubscribe of this.#subscriptions) unsubscribe()
     this.#dropCursor()
     this.#intake.stop(error)
-    const { resume, heldWrite } = this.#takeHeld()
+    const { resume, deferredWrite } = this.#takeDeferred()
     resume?.()
-    heldWrite?.()
+    deferredWrite?.()
     callback(error)
   }
 
@@ -97,9 +95,9 @@ class LogTransform<T, In> extends Duplex {
 
   #accepted(index: number): void {
     this.#lastIndex = index
-    this.#own.add(index)
+    this.#unemitted.add(index)
     if (this.#pumping) return
-    // Where others have appended since it last read, their entries need not be read.
+    // Reopen the cursor instead of reading through entries from other writers.
     if (this.#cursor?.nextIndex !== index) this.#dropCursor()
     this.#pumping = true
     this.#pump().catch(error => this.destroy(error))
@@ -111,12 +109,12 @@ class LogTransform<T, In> extends Duplex {
   }
 
   async #pump(): Promise<void> {
-    while (!this.#own.isEmpty) {
-      this.#cursor ??= this.#log.cursor({ from: this.#own.first, live: true })
+    while (!this.#unemitted.isEmpty) {
+      this.#cursor ??= this.#log.cursor({ from: this.#unemitted.first, live: true })
       const chunk = await this.#cursor.next()
       if (this.destroyed) return
       if (chunk === undefined) throw closedError(this.#log.name)
-      await this.#passOn(chunk)
+      await this.#emitChunk(chunk)
       if (this.destroyed) return
     }
     this.#pumping = false
@@ -124,10 +122,10 @@ class LogTransform<T, In> extends Duplex {
   }
 
   /**
-   * Resolves once more is asked for, or the stream was destroyed. In a tick of its own: what a listener throws is then an uncaught
-   * exception, as with any stream.
+   * Pushes this stream's entries and resolves when there is demand for more or the stream is destroyed. Runs on its own
+   * tick, so that a throwing listener causes an uncaught exception, as with any stream.
    */
-  #passOn(chunk: Chunk<T>): Promise<void> {
+  #emitChunk(chunk: Chunk<T>): Promise<void> {
     return new Promise(resolve => {
       nextTick(() => {
         if (this.destroyed || this.#pushOwn(chunk)) resolve()
@@ -136,17 +134,17 @@ class LogTransform<T, In> extends Duplex {
     })
   }
 
-  /** False when the reader's buffer is full. */
+  /** Returns false on backpressure. */
   #pushOwn(chunk: Chunk<T>): boolean {
     let more = true
     for (const entry of chunk) {
-      if (this.#own.take(entry.index)) more = this.push(entry)
+      if (this.#unemitted.take(entry.index)) more = this.push(entry)
     }
     return more
   }
 
   #written(callback: Callback, error: Error | null | undefined): void {
-    if (!error && this.#resume && !this.destroyed) this.#heldWrite = callback
+    if (!error && this.#resume && !this.destroyed) this.#deferredWrite = callback
     else callback(error)
   }
 
@@ -155,23 +153,23 @@ class LogTransform<T, In> extends Duplex {
     callback(error)
   }
 
-  #takeHeld(): { resume: (() => void) | undefined; heldWrite: Callback | undefined } {
-    const held = { resume: this.#resume, heldWrite: this.#heldWrite }
-    this.#resume = this.#heldWrite = undefined
-    return held
+  #takeDeferred(): { resume: (() => void) | undefined; deferredWrite: Callback | undefined } {
+    const deferred = { resume: this.#resume, deferredWrite: this.#deferredWrite }
+    this.#resume = this.#deferredWrite = undefined
+    return deferred
   }
 
-  #takenBack(lastIndex: number): void {
-    const lost = this.#own.last
-    // What has come out already is no loss, but the cursor that has read it goes no further.
+  #onTruncate(lastIndex: number): void {
+    const lost = this.#unemitted.last
+    // Truncating emitted entries is not an error for the stream, but it invalidates the cursor that read them.
     if (lost === 0) this.#dropCursor()
     if (lost <= lastIndex) return
     const firstIndex = lastIndex + 1
-    const message = `Entries up to ${lost} were removed by truncateAfter or reset before they had come out of this stream.`
+    const message = `Entries up to ${lost} were removed by truncateAfter() or reset() before transform() emitted them.`
     this.destroy(new WalError('WAL_TRUNCATED', message, { firstIndex, lastIndex: lost, lost: 'after' }))
   }
 
-  #logEnded(error: WalError | undefined): void {
+  #onLogEnd(error: WalError | undefined): void {
     if (error) this.destroy(error)
     else if (!this.#finish) this.destroy(closedError(this.#log.name))
   }

@@ -2,8 +2,8 @@ import type { Writable as NodeWritable } from 'node:stream'
 import type { Log } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
 import type { StreamInputOptions } from '../core/types.js'
-import { closedError, disposeStream, settle, settledUpTo } from './ending.js'
 import { acceptorOf, answerWrite, destroyOnAbort, Intake } from './intake.js'
+import { closedError, disposeStream, settle, waitForSettled } from './lifecycle.js'
 import { Writable } from './node-stream.js'
 
 type Callback = (error?: Error | null) => void
@@ -19,7 +19,7 @@ export function writable<In>(log: Log<unknown, In>, options: StreamInputOptions 
 class LogWritable<In> extends Writable {
   readonly #log: Log<unknown, In>
   readonly #intake: Intake<In>
-  readonly #leaves: (() => void)[] = []
+  readonly #subscriptions: (() => void)[] = []
   /** All chunks are accepted: closing the log now makes them durable, so it is no reason to fail. */
   #finishing = false
   /** Of the last entry it has handed to the log; 0 before the first. */
@@ -36,8 +36,8 @@ class LogWritable<In> extends Writable {
       this.#lastIndex = accept(chunk)
     })
     this.on('pipe', source => this.#sources.add(source)).on('unpipe', source => this.#sources.delete(source))
-    this.#leaves.push(log.onEnd(error => this.#logEnded(error)))
-    this.#leaves.push(destroyOnAbort(this, signal))
+    this.#subscriptions.push(log.onEnd(error => this.#onLogEnd(error)))
+    this.#subscriptions.push(destroyOnAbort(this, signal))
   }
 
   override write(chunk: unknown, encoding?: BufferEncoding | Callback, callback?: Callback): boolean {
@@ -55,11 +55,11 @@ class LogWritable<In> extends Writable {
 
   override _final(callback: Callback): void {
     this.#finishing = true
-    settle(settledUpTo(this.#log, this.#lastIndex), callback)
+    settle(waitForSettled(this.#log, this.#lastIndex), callback)
   }
 
   override _destroy(error: Error | null, callback: Callback): void {
-    for (const leave of this.#leaves) leave()
+    for (const unsubscribe of this.#subscriptions) unsubscribe()
     this.#intake.stop(error)
     callback(error)
   }
@@ -68,7 +68,7 @@ class LogWritable<In> extends Writable {
     return disposeStream(this, this.writableFinished)
   }
 
-  #logEnded(error: WalError | undefined): void {
+  #onLogEnd(error: WalError | undefined): void {
     if (error) this.destroy(error)
     else if (this.#finishing) return
     else if (this.#isFed || this.writableLength > 0 || this.#intake.isWaiting) this.destroy(closedError(this.#log.name))

@@ -4,7 +4,7 @@ import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { fill, open, runUntil } from './scene.js'
+import { fill, open, runUntil } from './helpers.js'
 
 const isCheckpoint = ({ path }: SimulatedOperation) => path.includes('/consumers/')
 

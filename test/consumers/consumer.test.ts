@@ -4,7 +4,7 @@ import type { Chunk, Wal, WalConsumer } from '../../src/core/types.js'
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { fill, indexes, open, range, readUntil, runUntil } from './scene.js'
+import { fill, indexes, open, range, readUntil, runUntil } from './helpers.js'
 
 describe('a consumer', () => {
   it('begins at the start, and goes on behind its checkpoint after a restart', async () => {

@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { sealBlock } from '../../src/codec/metadata/block.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { turns, walError } from '../helpers/waiting.js'
-import { fill, indexes, open, range, readUntil, runUntil } from './scene.js'
+import { fill, indexes, open, range, readUntil, runUntil } from './helpers.js'
 
 describe('what a consumer has read and the log has no longer', () => {
   it('is told by truncateAfter, until it seeks', async () => {

@@ -5,7 +5,7 @@ import { traced } from '../../src/telemetry/opentelemetry.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { fill, indexes, open, range } from './scene.js'
+import { fill, indexes, open, range } from './helpers.js'
 
 /** Collects what is logged at a level. */
 function recordingLogger() {

@@ -2,7 +2,7 @@ import type { EventEmitter } from 'node:events'
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
 import { until, walError } from '../helpers/waiting.js'
-import { fill, open, range, runUntil } from './scene.js'
+import { fill, open, range, runUntil } from './helpers.js'
 
 /** Two segments are kept, of one entry each. */
 const retention = { maxSegments: 2 }

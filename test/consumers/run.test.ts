@@ -3,7 +3,7 @@ import type { Chunk, RunOptions } from '../../src/core/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { fill, indexes, open, range, runUntil } from './scene.js'
+import { fill, indexes, open, range, runUntil } from './helpers.js'
 
 /** Runs a handler that fails where it is told to, over five entries. */
 async function scene(fails: (index: number, call: number) => boolean, options: RunOptions<string> = {}) {

@@ -10,7 +10,7 @@ import { rejection, walError } from '../helpers/waiting.js'
 
 const open = openLogWithDefaults({ io: 'buffered' })
 
-async function filled(count = 6): Promise<{ fs: SimulatedFileSystem; wal: Wal<string> }> {
+async function openWithEntries(count = 6): Promise<{ fs: SimulatedFileSystem; wal: Wal<string> }> {
   const fs = new SimulatedFileSystem()
   const wal = await open(fs)
   for (let n = 1; n <= count; n++) await wal.append(`entry ${n}`)
@@ -18,8 +18,8 @@ async function filled(count = 6): Promise<{ fs: SimulatedFileSystem; wal: Wal<st
 }
 
 describe('snapshotStore', () => {
-  it('loads the newest snapshot, with its place in the log', async () => {
-    const { fs, wal } = await filled()
+  it('loads the newest snapshot with its position', async () => {
+    const { fs, wal } = await openWithEntries()
     const store = snapshotStore<Map<string, number>>('/snapshots', { fileSystem: fs })
     expect(await store.load(wal)).toBeUndefined()
     await store.save(wal, 2, new Map([['a', 2]]))
@@ -32,13 +32,13 @@ describe('snapshotStore', () => {
     consumer.seek({ position: found!.position })
     expect((await consumer.chunks().next()).value?.[0]?.index).toBe(6)
     await wal.close()
-    const again = await open(fs)
-    expect((await store.load(again))?.index).toBe(5)
-    await again.close()
+    const reopened = await open(fs)
+    expect((await store.load(reopened))?.index).toBe(5)
+    await reopened.close()
   })
 
-  it('passes over what was built from entries that were cut off, also where others have their indexes', async () => {
-    const { fs, wal } = await filled()
+  it('skips a snapshot of truncated entries, even if their indexes were reused', async () => {
+    const { fs, wal } = await openWithEntries()
     const { logger, lines } = fakeLogger()
     const store = snapshotStore<string>('/snapshots', { fileSystem: fs, encoding: text(), logger })
     const consumer = wal.consumer('view')
@@ -48,25 +48,25 @@ describe('snapshotStore', () => {
     await wal.truncateAfter(4)
     for (let n = 0; n < 4; n++) await wal.append('other')
     expect((await store.load(wal))?.state).toBe('up to 3')
-    expect(lines.map(({ message }) => message)).toEqual([expect.stringContaining('no longer, part of the log')])
-    // What was read before the cut is not what the index says now.
+    expect(lines.map(({ message }) => message)).toEqual([expect.stringContaining('snapshot skipped')])
+    // The position was taken before the truncation, so it refers to the old entry 6.
     await walError(store.save(wal, chunk!.position, 'stale'), 'WAL_TRUNCATED')
     await wal.close()
   })
 
-  it('passes over what is damaged, and says so', async () => {
-    const { fs, wal } = await filled()
+  it('skips a corrupt snapshot and logs a warning', async () => {
+    const { fs, wal } = await openWithEntries()
     const { logger, lines } = fakeLogger()
     const store = snapshotStore<string>('/snapshots', { fileSystem: fs, logger })
     await store.save(wal, 3, 'good')
     const { path, bytes } = await store.save(wal, 5, 'bad')
     for (let at = 0; at < bytes; at++) {
-      const whole = fs.contents(path)
-      const spoilt = Buffer.from(whole)
-      spoilt[at]! ^= 4
-      fs.place(path, spoilt)
+      const original = fs.contents(path)
+      const corrupted = Buffer.from(original)
+      corrupted[at]! ^= 4
+      fs.place(path, corrupted)
       expect((await store.load(wal))?.state).toBe('good')
-      fs.place(path, whole)
+      fs.place(path, original)
     }
     expect(lines).toHaveLength(bytes)
     fs.place(path, fs.contents(path).subarray(0, -1))
@@ -74,8 +74,8 @@ describe('snapshotStore', () => {
     await wal.close()
   })
 
-  it('rejects where entries behind the newest one were removed, instead of losing them in silence', async () => {
-    const { fs, wal } = await filled()
+  it('rejects load() if entries after the newest snapshot were deleted', async () => {
+    const { fs, wal } = await openWithEntries()
     const store = snapshotStore<string>('/snapshots', { fileSystem: fs })
     await store.save(wal, 3, 'up to 3')
     await wal.truncateBefore(4)
@@ -89,8 +89,8 @@ describe('snapshotStore', () => {
     await wal.close()
   })
 
-  it('prunes: the newest that the log agrees with stay, the rest and what crashes left go', async () => {
-    const { fs, wal } = await filled(8)
+  it('prunes everything except the newest valid snapshots and unrelated files', async () => {
+    const { fs, wal } = await openWithEntries(8)
     const store = snapshotStore<number>('/snapshots', { fileSystem: fs })
     for (const index of [1, 2, 3, 4, 8]) await store.save(wal, index, index)
     await wal.truncateAfter(6)
@@ -105,30 +105,30 @@ describe('snapshotStore', () => {
     await wal.close()
   })
 
-  it('is there whole or not at all, wherever a crash cuts; an older one stays good', async () => {
-    const { fs, wal } = await filled()
+  it('leaves the old or the new snapshot after a crash at any operation of save()', async () => {
+    const { fs, wal } = await openWithEntries()
     await snapshotStore<string>('/snapshots', { fileSystem: fs }).save(wal, 2, 'old')
     await wal.close()
-    const count = await operationsOf(fs)
+    const count = await countSaveOperations(fs)
     expect(count).toBeGreaterThan(4)
-    for (let cut = 1; cut <= count; cut++)
+    for (let operation = 1; operation <= count; operation++)
       for (const seed of [0, 1, 2, 3]) {
         const run = fs.crashImage({ seed: 0 })
         const log = await open(run)
-        run.crashAt(run.operations + cut)
+        run.crashAt(run.operations + operation)
         const saved = await snapshotStore<string>('/snapshots', { fileSystem: run })
           .save(log as never, 5, 'new')
           .then(() => true)
           .catch(() => false)
-        const left = run.crash({ seed })
-        const after = await open(left)
-        const found = await snapshotStore<string>('/snapshots', { fileSystem: left }).load(after as never)
+        const crashed = run.crash({ seed })
+        const after = await open(crashed)
+        const found = await snapshotStore<string>('/snapshots', { fileSystem: crashed }).load(after as never)
         expect(saved ? ['new'] : ['old', 'new']).toContain(found?.state)
         await after.close()
       }
   })
 
-  async function operationsOf(fs: SimulatedFileSystem): Promise<number> {
+  async function countSaveOperations(fs: SimulatedFileSystem): Promise<number> {
     const run = fs.crashImage({ seed: 0 })
     const log = await open(run)
     const before = run.operations
@@ -136,7 +136,7 @@ describe('snapshotStore', () => {
     return run.operations - before
   }
 
-  it('waits until the entry is durable: no snapshot is ahead of its log', async () => {
+  it('syncs the log before saving', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await open(fs, { sync: 'never' })
     await wal.append('a')
@@ -146,12 +146,12 @@ describe('snapshotStore', () => {
     await wal.close()
   })
 
-  it('works on a follower and on a log in memory', async () => {
-    const { fs, wal } = await filled()
+  it('works with a follower and with an in-memory log', async () => {
+    const { fs, wal } = await openWithEntries()
     const store = snapshotStore<string>('/snapshots', { fileSystem: fs })
-    await store.save(wal, 5, 'of the writer')
+    await store.save(wal, 5, 'from the writer')
     const follower = await followWal(directory, { fileSystem: fs, encoding: text() })
-    expect((await store.load(follower))?.state).toBe('of the writer')
+    expect((await store.load(follower))?.state).toBe('from the writer')
     await follower.close()
     await wal.close()
     const memory = openMemoryWal({ encoding: json<number>() })
@@ -162,8 +162,8 @@ describe('snapshotStore', () => {
     await memory.close()
   })
 
-  it('encodes at the call, holds to its encoding, and says what it refuses', async () => {
-    const { fs, wal } = await filled()
+  it('encodes synchronously and rejects invalid arguments', async () => {
+    const { fs, wal } = await openWithEntries()
     const store = snapshotStore<{ n: number }>('/snapshots', { fileSystem: fs, encoding: json() })
     const state = { n: 1 }
     const saving = store.save(wal, 6, state)
@@ -183,7 +183,7 @@ describe('snapshotStore', () => {
     await wal.close()
   })
 
-  it('gives its files the mode that was asked for, whatever the umask', async () => {
+  it('applies fileMode regardless of the umask', async () => {
     const root = mkdtempSync(join(tmpdir(), 'walrus-snapshots-'))
     onTestFinished(() => rmSync(root, { recursive: true }))
     await using wal = await openLog(join(root, 'log'))

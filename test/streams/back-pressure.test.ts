@@ -4,7 +4,7 @@ import { describe, expect, it } from 'vitest'
 import { sizes } from '../../src/core/tuning.js'
 import { deferred } from '../../src/log/writing/deferred.js'
 import { observe } from '../../src/streams/rxjs/index.js'
-import { open } from '../consumers/scene.js'
+import { open } from '../consumers/helpers.js'
 import { turns, until } from '../helpers/waiting.js'
 
 const ENTRIES = 20_000

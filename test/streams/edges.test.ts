@@ -31,7 +31,7 @@ afterEach(async () => {
 })
 
 describe('entries piped into a stream of bytes', () => {
-  const helpful = { code: 'ERR_INVALID_ARG_TYPE', message: expect.stringContaining('map them to bytes') }
+  const helpful = { code: 'ERR_INVALID_ARG_TYPE', message: expect.stringContaining('Serialize them') }
 
   test.each([
     ['a file', () => createWriteStream(file())],

@@ -1,7 +1,7 @@
 import { firstValueFrom, from, lastValueFrom, Subject, switchMap, take, toArray } from 'rxjs'
 import { describe, expect, it } from 'vitest'
 import { projection } from '../../src/streams/rxjs/index.js'
-import { fill, indexes, open, range } from '../consumers/scene.js'
+import { fill, indexes, open, range } from '../consumers/helpers.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 
 describe('projection', () => {

@@ -6,41 +6,43 @@ import type { Cursor, Entry, Wal, WalReader } from '../../core/types.js'
 import { Delivery, endWith } from './delivery.js'
 
 /**
- * Appends what the source emits, and emits the entries once they are committed, as they read back, in order. Completes when the
- * source has and all are out; an error of the source comes after the entries before it. Unsubscribing stops it; what was appended
- * stays. A source that emits faster than the log commits fills memory: pace it, or use `wal.transform()`.
+ * An operator that appends each value and emits its entry once it is committed, in order. Completion or an error of the
+ * source is forwarded after the preceding entries. Unsubscribing does not undo appends.
+ *
+ * RxJS has no backpressure, so a source that outpaces the log fills memory. Use `wal.transform()` for such sources.
+ *
+ * @throws `WAL_READ_ONLY` if `wal` is a follower.
  */
 export function appendTo<T, In>(wal: Wal<T, In>): OperatorFunction<In, Entry<T>> {
-  // A follower has no calls that write.
   if (typeof (wal as Partial<Wal<T, In>>).append !== 'function') throw readOnly(wal.directory)
   return source =>
     new Observable(subscriber => {
       const entries = new EntryFinder(wal)
-      const appending = new Appending(wal, source, () => entries.cuts)
+      const queue = new AppendQueue(wal, source, () => entries.truncations)
       subscriber.add(() => {
-        appending.stop()
+        queue.stop()
         entries.close()
       })
-      endWith(emitAppended(appending, entries, subscriber), subscriber)
+      endWith(emitAppended(queue, entries, subscriber), subscriber)
     })
 }
 
 function readOnly(directory: string): WalError {
-  const message = `appendTo() writes, and the log in ${directory} is only followed here. Give it the log in the process that has opened it with openWal.`
+  const message = `appendTo() cannot write to a follower of ${directory}. Pass a log opened with openWal().`
   return new WalError('WAL_READ_ONLY', message)
 }
 
 async function emitAppended<T, In>(
-  appending: Appending<In>,
+  queue: AppendQueue<In>,
   entries: EntryFinder<T>,
   subscriber: Subscriber<Entry<T>>,
 ): Promise<void> {
   const delivery = new Delivery(subscriber)
-  for (let batch = await appending.take(); batch; batch = await appending.take()) {
-    for (const { append, cuts } of batch) {
+  for (let batch = await queue.take(); batch; batch = await queue.take()) {
+    for (const { append, truncations } of batch) {
       const index = await append
       if (subscriber.closed) return
-      const entry = await entries.find(index, cuts)
+      const entry = await entries.find(index, truncations)
       if (subscriber.closed) return
       const pause = delivery.emit(entry)
       if (pause) await pause
@@ -48,34 +50,33 @@ async function emitAppended<T, In>(
   }
 }
 
-/** An entry on its way, and how often the log had been cut when it was accepted. */
-interface Appended {
+/** An append in flight, with the number of tail truncations that preceded it. */
+interface PendingAppend {
   readonly append: Promise<number>
-  readonly cuts: number
+  readonly truncations: number
 }
 
-/** The source's data on their way into the log. */
-class Appending<In> {
+/** Appends the source's values and queues the results. */
+class AppendQueue<In> {
   readonly #wal: Wal<unknown, In>
-  readonly #cuts: () => number
+  readonly #truncations: () => number
   readonly #source: Subscription
-  #appends: Appended[] = []
-  /** Set once nothing more is appended. */
+  #appends: PendingAppend[] = []
   #end: { readonly error: unknown } | 'complete' | undefined
   #wake: () => void = () => undefined
 
-  constructor(wal: Wal<unknown, In>, source: Observable<In>, cuts: () => number) {
+  constructor(wal: Wal<unknown, In>, source: Observable<In>, truncations: () => number) {
     this.#wal = wal
-    this.#cuts = cuts
-    // takeWhile stops a synchronous source too, at the first data that the log refuses.
+    this.#truncations = truncations
+    // takeWhile stops even a synchronous source at the first rejected append.
     this.#source = source.pipe(takeWhile(data => this.#append(data))).subscribe({
       error: error => this.#finish({ error }),
       complete: () => this.#finish('complete'),
     })
   }
 
-  /** What was appended since the last call, at least one; undefined when the source has completed. Rejects with its error. */
-  async take(): Promise<Appended[] | undefined> {
+  /** Waits for appends and returns all that are queued. Returns undefined on completion; rethrows a source error. */
+  async take(): Promise<PendingAppend[] | undefined> {
     while (this.#appends.length === 0 && this.#end === undefined) {
       await new Promise<void>(resolve => {
         this.#wake = resolve
@@ -93,13 +94,13 @@ class Appending<In> {
     this.#finish('complete')
   }
 
-  /** False when the log has refused it: what it accepts moves `lastIndex` within the call. */
+  /** Returns false if the log rejected the value. An accepted append advances `lastIndex` synchronously. */
   #append(data: In): boolean {
     const { lastIndex } = this.#wal
     const append = this.#wal.append(data)
-    // Its failure is told in its turn, which may be later; until then it must not count as unhandled.
+    // The promise is awaited later, in order. Avoid an unhandled rejection until then.
     append.catch(() => undefined)
-    this.#appends.push({ append, cuts: this.#cuts() })
+    this.#appends.push({ append, truncations: this.#truncations() })
     this.#wake()
     return this.#wal.lastIndex > lastIndex
   }
@@ -110,52 +111,51 @@ class Appending<In> {
   }
 }
 
-/** Finds committed entries by ascending index. */
+/** Reads committed entries back, in ascending index order. */
 class EntryFinder<T> {
-  /** Where others have appended more than this meanwhile, a new cursor is cheaper than reading all of it. */
-  static readonly #skip = 256
+  /** Beyond this many entries from other writers, opening a new cursor is cheaper than reading through them. */
+  static readonly #maxSkip = 256
   readonly #wal: WalReader<T>
-  readonly #leave: (() => void) | undefined
+  readonly #unsubscribe: (() => void) | undefined
   #cursor: Cursor<T> | undefined
-  /** Each time that entries were removed at the end: the last index that was left. */
+  /** The last surviving index of each tail truncation. */
   readonly #kept: number[] = []
 
   constructor(wal: WalReader<T>) {
     this.#wal = wal
     const log = internalsOf(wal)?.log as Partial<Log<T>> | undefined
-    this.#leave = log?.onTakeBack?.(lastIndex => {
+    this.#unsubscribe = log?.onTakeBack?.(lastIndex => {
       this.#kept.push(lastIndex)
-      // It may have handed out what is gone. Another one goes on.
+      // The cursor may have read truncated entries, which invalidates it.
       void this.#cursor?.return?.()
       this.#cursor = undefined
     })
   }
 
-  /** How often entries were removed at the end. */
-  get cuts(): number {
+  get truncations(): number {
     return this.#kept.length
   }
 
-  /** `cuts`: how often when the entry was accepted. After more of them another entry may have its index. */
-  async find(index: number, cuts: number): Promise<Entry<T>> {
+  /** `truncations` is the count at the time of the append. A later truncation may have reassigned the index. */
+  async find(index: number, truncations: number): Promise<Entry<T>> {
     for (;;) {
-      const kept = Math.min(...this.#kept.slice(cuts))
-      if (index > kept) throw takenBack(index, kept)
+      const kept = Math.min(...this.#kept.slice(truncations))
+      if (index > kept) throw truncatedError(index, kept)
       const cursor = this.#cursorBefore(index)
       const { value: entry, done } = await cursor.next()
       if (cursor !== this.#cursor) continue
-      if (done) throw logClosed(this.#wal.directory, `Entry ${index} is committed and was not read back.`)
+      if (done) throw logClosed(this.#wal.directory, `Entry ${index} was committed but not emitted.`)
       if (entry.index === index) return entry
     }
   }
 
   close(): void {
-    this.#leave?.()
+    this.#unsubscribe?.()
     void this.#cursor?.return?.()
   }
 
   #cursorBefore(index: number): Cursor<T> {
-    if (this.#cursor === undefined || index - this.#cursor.nextIndex > EntryFinder.#skip) {
+    if (this.#cursor === undefined || index - this.#cursor.nextIndex > EntryFinder.#maxSkip) {
       void this.#cursor?.return?.()
       this.#cursor = this.#wal.tail(index)
     }
@@ -163,7 +163,7 @@ class EntryFinder<T> {
   }
 }
 
-function takenBack(index: number, kept: number): WalError {
-  const message = `Entry ${index} was removed by truncateAfter or reset before it had come out of appendTo().`
+function truncatedError(index: number, kept: number): WalError {
+  const message = `Entry ${index} was removed by truncateAfter() or reset() before appendTo() emitted it.`
   return new WalError('WAL_TRUNCATED', message, { index, firstIndex: kept + 1, lastIndex: index, lost: 'after' })
 }

@@ -5,24 +5,26 @@ import { readableRules } from '../read-options.js'
 import { Delivery, endWith } from './delivery.js'
 
 export interface ObserveOptions<T> extends TailOptions<T> {
-  /** False: completes at what is committed when it is subscribed. Default true. */
-  live?: boolean
+  /** If false, completes at the last entry that was committed at subscription. Default: true. */
+  live?: boolean | undefined
 }
 
 export interface ProjectOptions<T, R> extends ObserveOptions<T> {
-  /** What becomes of an entry. The next one is read when there is a slot for it. */
+  /** Processes an entry, like the argument of `mergeMap`. The next entry is not read until a slot is free. */
   project: (entry: Entry<T>) => ObservableInput<R>
-  /** How many entries may be projected at a time. Default 1: in order. */
-  concurrency?: number
+  /** Maximum number of entries processed at once. Default: 1, which preserves order. */
+  concurrency?: number | undefined
 }
 
-// The overload with `project` stands first: the other way round TypeScript does not know the type of its parameter.
+// The `project` overload must come first, or TypeScript cannot infer the callback's parameter type.
 /**
- * A log's entries as an Observable: from a position that is fixed at subscription, in batches of bounded size between which the
- * event loop has its turn, never inside `subscribe()`. Throws WAL_INVALID_OPTION; what else goes wrong goes to the subscriber.
+ * Returns a cold Observable of the log's entries. The start position is resolved at subscription. Entries are emitted
+ * asynchronously, and long runs yield to the event loop. Read errors go to the subscriber.
  *
- * RxJS has no back-pressure: an operator that takes its time (`concatMap`, `mergeMap` with a limit) queues what it cannot handle,
- * without bound. Give such work as `project`: then the next entry is read from the log when there is a slot for it.
+ * RxJS has no backpressure: a slow `concatMap` or `mergeMap` queues entries without limit. Pass slow work as `project`
+ * instead.
+ *
+ * @throws `WAL_INVALID_OPTION`
  */
 export function observe<T, R>(wal: WalReader<T>, options: ProjectOptions<T, R>): Observable<R>
 export function observe<T>(wal: WalReader<T>, options?: ObserveOptions<T>): Observable<Entry<T>>
@@ -31,9 +33,9 @@ export function observe<T, R>(
   options: ObserveOptions<T> | ProjectOptions<T, R> = {},
 ): Observable<Entry<T> | R> {
   checkOptions('observe()', options, { ...readableRules, project: rules.function, concurrency: rules.count })
-  const { live = true, project, concurrency = 1, ...reading } = options as Partial<ProjectOptions<T, R>>
+  const { live = true, project, concurrency = 1, ...readOptions } = options as Partial<ProjectOptions<T, R>>
   const open = (subscriber: Subscriber<unknown>) => {
-    const cursor = live ? wal.tail(reading) : wal.replay(reading)
+    const cursor = live ? wal.tail(readOptions) : wal.replay(readOptions)
     subscriber.add(() => void cursor.return?.())
     return cursor
   }
@@ -50,7 +52,7 @@ async function emitEntries<T>(open: Open<T>, subscriber: Subscriber<Entry<T>>): 
   for await (const chunk of open(subscriber).chunks()) {
     for (const entry of chunk) {
       if (subscriber.closed) return
-      // Subscribers get entries of their own, as those who iterate do.
+      // Frozen entries are shared between tails, so give the subscriber a copy.
       const pause = delivery.emit(Object.isFrozen(entry) ? { ...entry } : entry)
       if (pause) await pause
     }
@@ -65,7 +67,7 @@ async function projectEntries<T, R>(
 ): Promise<void> {
   const cursor = open(subscriber)
   const delivery = new Delivery(subscriber)
-  const work = new Work()
+  const work = new InFlightCounter()
   for (;;) {
     await work.atMost(concurrency - 1)
     const { value: entry, done } = await cursor.next()
@@ -82,8 +84,7 @@ async function projectEntries<T, R>(
   await work.atMost(0)
 }
 
-/** Counts what is under way. */
-class Work {
+class InFlightCounter {
   #count = 0
   #wake: () => void = () => undefined
 

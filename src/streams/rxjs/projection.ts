@@ -2,30 +2,32 @@ import { Observable } from 'rxjs'
 import type { Chunk, ConsumerOptions, RunOptions, WalReader } from '../../core/types.js'
 import { onAbort } from '../../util/abort.js'
 
-/** How far a projection has come. */
+/** The value emitted by `projection()`. */
 export interface ProjectionProgress {
-  /** Index of the last entry processed; 0 for none. */
+  /** Index of the last processed entry, or 0. */
   checkpointIndex: number
-  /** Entries committed and not yet processed. */
+  /** Number of committed entries that are not processed yet. */
   lagEntries: number
 }
 
-/** Options of the consumer and of its run. */
+/** The options of `wal.consumer()` and `consumer.run()`. */
 export interface ProjectionOptions<T> extends ConsumerOptions<T>, RunOptions<T> {}
 
-/** What was unsubscribed from and finishes what it has in hand, by log and name. Who unsubscribes is given no promise to wait for. */
-const finishing = new WeakMap<object, Map<string, Promise<unknown>>>()
+/** Runs that are stopping, by log and consumer. unsubscribe() cannot be awaited, so the next subscriber waits here. */
+const stoppingRuns = new WeakMap<object, Map<string, Promise<unknown>>>()
 
-function finishingOf(wal: object): Map<string, Promise<unknown>> {
-  const known = finishing.get(wal) ?? new Map<string, Promise<unknown>>()
-  finishing.set(wal, known)
-  return known
+function getStoppingRuns(wal: object): Map<string, Promise<unknown>> {
+  const runs = stoppingRuns.get(wal) ?? new Map<string, Promise<unknown>>()
+  stoppingRuns.set(wal, runs)
+  return runs
 }
 
 /**
- * Runs a named consumer while it is subscribed to. Emits how far it has come whenever that is stored, at most once per
- * `checkpointIntervalMs`; completes when the log is closed, and errors as `WalConsumer.run` rejects. Unsubscribing lets the handler
- * in hand finish and stores its position; whoever subscribes meanwhile, with `repeat` or `switchMap` perhaps, goes on behind it.
+ * Runs a named consumer while subscribed and emits its progress each time a checkpoint is stored. Completes when the
+ * log closes, and errors if `WalConsumer.run()` rejects.
+ *
+ * Unsubscribing aborts the handler's signal. A new subscription, for example from `repeat` or `switchMap`, waits for
+ * the previous handler call to settle and resumes from the checkpoint.
  */
 export function projection<T>(
   wal: WalReader<T>,
@@ -33,33 +35,43 @@ export function projection<T>(
   handler: (entries: Chunk<T>, context: { signal: AbortSignal }) => unknown,
   options: ProjectionOptions<T> = {},
 ): Observable<ProjectionProgress> {
-  const { signal, chunkMaxEntries, chunkMaxBytes, onError, retry, deadLetter, concurrency, key, ref, ...consuming } =
-    options
+  const {
+    signal,
+    chunkMaxEntries,
+    chunkMaxBytes,
+    onError,
+    retry,
+    deadLetter,
+    concurrency,
+    key,
+    ref,
+    ...consumerOptions
+  } = options
   const limits = { chunkMaxEntries, chunkMaxBytes, concurrency, key, ref }
-  const running = withoutUndefined({ ...limits, onError, retry, deadLetter })
+  const runOptions = withoutUndefined({ ...limits, onError, retry, deadLetter })
   return new Observable(subscriber => {
-    const consumer = wal.consumer(name, consuming)
+    const consumer = wal.consumer(name, consumerOptions)
     const stop = new AbortController()
-    const place = `${consuming.directory ?? ''}/${name}`
-    const others = finishingOf(wal)
-    const former = others.get(place)
+    const consumerId = `${consumerOptions.directory ?? ''}/${name}`
+    const stopping = getStoppingRuns(wal)
+    const previous = stopping.get(consumerId)
     if (signal?.aborted) stop.abort(signal.reason)
     else if (signal) subscriber.add(onAbort(signal, reason => stop.abort(reason)))
-    let told = -1
-    const tell = () => {
+    let lastEmitted = -1
+    const emitProgress = () => {
       const { checkpointIndex, lagEntries } = consumer
-      told = checkpointIndex
+      lastEmitted = checkpointIndex
       subscriber.next({ checkpointIndex, lagEntries })
     }
-    consumer.on('checkpoint', tell)
+    consumer.on('checkpoint', emitProgress)
     const run = async () => {
       try {
-        await former
-        await consumer.run(handler, { ...running, signal: stop.signal })
+        await previous
+        await consumer.run(handler, { ...runOptions, signal: stop.signal })
       } finally {
         await consumer.close()
       }
-      if (consumer.checkpointIndex > Math.max(told, 0)) tell()
+      if (consumer.checkpointIndex > Math.max(lastEmitted, 0)) emitProgress()
     }
     const ended = run().then(
       () => subscriber.complete(),
@@ -67,7 +79,7 @@ export function projection<T>(
     )
     subscriber.add(() => {
       stop.abort()
-      others.set(place, ended)
+      stopping.set(consumerId, ended)
     })
   })
 }

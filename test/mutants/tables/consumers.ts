@@ -6,7 +6,7 @@ export const CONSUMERS: readonly Mutant[] = [
     file: 'src/consumers/run.ts',
     from: 'if (lanes === this.#lanes) this.#config.passed(lastIndex)',
     to: 'this.#config.passed(lastIndex)',
-    suites: ['test/consumers/given-up.test.ts'],
+    suites: ['test/consumers/interruption.test.ts'],
   },
   {
     name: 'a later checkpoint file is taken for a good one',

@@ -39,14 +39,14 @@ export const STREAMS: readonly Mutant[] = [
   {
     name: 'a transform pushes what is not its own',
     file: 'src/streams/transform.ts',
-    from: 'if (this.#own.take(entry.index)) more',
+    from: 'if (this.#unemitted.take(entry.index)) more',
     to: 'if (true) more',
     suites: ['test/streams/transform.test.ts'],
   },
   {
     name: 'a readable hands out what was taken back',
     file: 'src/streams/readable.ts',
-    from: 'if (this.#passed > kept) this.#unpass()',
+    from: 'if (this.#lastPushed > kept) this.#rewindBuffer()',
     to: '',
     suites: ['test/streams/readable.test.ts', 'test/log/taken-back.test.ts'],
   },
@@ -66,7 +66,7 @@ export const STREAMS: readonly Mutant[] = [
   },
   {
     name: 'bytes may be piped from entries',
-    file: 'src/streams/refuse-bytes.ts',
+    file: 'src/streams/lifecycle.ts',
     from: 'if (writableObjectMode !== false) return',
     to: 'return',
     suites: ['test/streams/edges.test.ts'],

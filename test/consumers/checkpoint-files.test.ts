@@ -144,7 +144,7 @@ describe('consumers whose names differ in upper and lower case only', () => {
       let wal = await openFilled({ fileSystem: folding })
       const first = wal.consumer('orders', options)
       await first.checkpoint(4)
-      expect(() => wal.consumer('Orders', options)).toThrow(/would have the checkpoint of consumer 'orders'/)
+      expect(() => wal.consumer('Orders', options)).toThrow(/consumer 'orders'/)
       await wal.close()
       wal = await openHere({ fileSystem: folding })
       expect(() => wal.consumer('ORDERS', options)).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))

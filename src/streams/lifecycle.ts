@@ -1,13 +1,13 @@
 import type { Duplex, Readable, Writable } from 'node:stream'
 import type { Log } from '../core/backend.js'
-import type { WalError } from '../core/errors.js'
-import { logClosed } from '../core/errors.js'
+import { logClosed, type WalError } from '../core/errors.js'
+import { wrongType } from '../core/validate.js'
 import { nextTick } from '../util/timers.js'
 import { finished } from './node-stream.js'
 
-/** For a stream or an iterator that was still open when its log was closed. */
+/** The error for a stream or iterator that was still open when its log closed. */
 export function closedError(name: string): WalError {
-  return logClosed(name, 'This reader or writer had not ended.')
+  return logClosed(name, 'The stream or iterator was interrupted before it finished.')
 }
 
 /** Node's error for a stream that an AbortSignal destroyed. */
@@ -15,14 +15,14 @@ export function abortError(reason: unknown): Error {
   return namedError('AbortError', 'ABORT_ERR', 'The operation was aborted', { cause: reason })
 }
 
-/** Node's error for a chunk that a destroyed stream no longer takes. */
+/** Node's error for a write to a destroyed stream. */
 export function destroyedError(): Error {
   return namedError('Error', 'ERR_STREAM_DESTROYED', 'Cannot call write after a stream was destroyed')
 }
 
 /**
- * What `await using` does with a stream, as Node's own do (readable-stream's have no such method): destroys it unless it is done,
- * and waits until it is closed.
+ * Implements `await using` as Node's streams do; readable-stream lacks it. Destroys the stream and waits for it to
+ * close.
  */
 export function disposeStream(stream: Readable | Writable | Duplex, isDone: boolean): Promise<void> {
   const error = isDone || stream.destroyed ? undefined : abortError(undefined)
@@ -33,10 +33,10 @@ export function disposeStream(stream: Readable | Writable | Duplex, isDone: bool
 }
 
 /**
- * Waits until what a stream was given, up to that index, is as durable as the log makes it by itself. A log that closes stores what it has
- * accepted: that is enough.
+ * Waits until entries up to `lastIndex` are as durable as the sync policy makes them. A concurrent close() is not an
+ * error if it synced those entries.
  */
-export async function settledUpTo(log: Log<unknown, never>, lastIndex: number): Promise<void> {
+export async function waitForSettled(log: Log<unknown, never>, lastIndex: number): Promise<void> {
   try {
     await log.settled()
   } catch (error) {
@@ -47,8 +47,8 @@ export async function settledUpTo(log: Log<unknown, never>, lastIndex: number): 
 }
 
 /**
- * Calls back with the outcome of a promise, in a tick of its own: what the callback throws (it may be a user's) is then an
- * uncaught exception, as with any stream, not the rejection of a promise that nobody has.
+ * Passes the outcome of a promise to a callback on the next tick. If the callback throws, the result is an uncaught
+ * exception, as with any stream, instead of an unhandled rejection.
  */
 export function settle(promise: Promise<void>, callback: (error?: Error) => void): void {
   promise.then(
@@ -59,4 +59,15 @@ export function settle(promise: Promise<void>, callback: (error?: Error) => void
 
 function namedError(name: string, code: string, message: string, options?: ErrorOptions): Error {
   return Object.assign(new Error(message, options), { name, code })
+}
+
+/**
+ * Destroys `source` if it is piped into a byte stream. Otherwise the first write() would throw asynchronously and crash
+ * the process; this way the pipeline rejects.
+ */
+export function rejectByteStream(source: Readable, target: NodeJS.WritableStream, remedy?: string): void {
+  const { writableObjectMode } = target as { writableObjectMode?: boolean }
+  if (writableObjectMode !== false) return
+  const what = 'Cannot pipe entry objects into a byte stream'
+  source.destroy(wrongType(`${what}. Serialize them first${remedy === undefined ? '' : `, or ${remedy}`}.`))
 }

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { fill, open, range } from './scene.js'
+import { fill, open, range } from './helpers.js'
 
 describe('seek under a run', () => {
   it('steps over an entry that is being tried again, and cuts the pause short', async () => {

@@ -3,60 +3,65 @@ import type { WalError } from '../core/errors.js'
 import type { RepairedConsumer } from '../core/types.js'
 import { readFully, writeFully } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
-import { ofAnotherLog } from './checkpoint.js'
+import { foreignCheckpointError } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { CheckpointFile, makeDirectory, readCheckpoint } from './checkpoint-file.js'
-import { lossAt, lostAfter, positionAt } from './position.js'
+import { divergedError, lossAt, positionAt } from './position.js'
 
-/** A log that was repaired, and what of the damaged one tells the places of its consumers. */
-export interface Carried {
+/** The corrupt log whose checkpoints repairWal() copies. */
+export interface RepairSource {
   fs: FileSystem
-  /** Where the checkpoints of the damaged log lie. */
+  /** Its checkpoint directory. */
   directory: string
   logId: string
-  /** Those of the damaged log, oldest first. */
+  /** Oldest first. */
   epochs: readonly LogEpoch[]
-  /** Last index of the repaired one. */
+  /** Last index of the repaired log. */
   lastIndex: number
 }
 
-/** What becomes of a consumer. Without a position its checkpoint goes as it is: one that cannot be used must not look as if it had never run. */
-interface Place {
+/**
+ * An unusable checkpoint has no position. It is copied unchanged, so that the consumer does not silently start over.
+ */
+interface PlannedCheckpoint {
   report: RepairedConsumer
   position: Position | undefined
 }
 
-/** Where the consumers of a damaged log go on in the repaired one. */
-export async function planCheckpointCopy(carried: Carried): Promise<Place[]> {
-  const names = await listConsumers(carried.fs, carried.directory)
-  return names.sort().map(name => placeOf(name, carried))
+/** Determines where each consumer resumes in the repaired log. */
+export async function planCheckpointCopy(source: RepairSource): Promise<PlannedCheckpoint[]> {
+  const names = await listConsumers(source.fs, source.directory)
+  return names.sort().map(name => planCheckpoint(name, source))
 }
 
-function placeOf(name: string, { fs, directory, logId, epochs, lastIndex }: Carried): Place {
+function planCheckpoint(name: string, { fs, directory, logId, epochs, lastIndex }: RepairSource): PlannedCheckpoint {
   const path = `${directory}/${name}`
   const found = readCheckpoint(fs, path)
   if (found.kind !== 'ok') return unusable(name, found.kind === 'unusable' ? found.error : undefined)
-  if (found.logId !== logId) return unusable(name, ofAnotherLog(path))
+  if (found.logId !== logId) return unusable(name, foreignCheckpointError(path))
   const { position } = found
   const { index: checkpointIndex } = position
   const loss = lossAt(position, epochs)
   if (loss !== undefined)
-    return { report: { name, checkpointIndex, repairedIndex: checkpointIndex, error: lostAfter(name, loss) }, position }
+    return {
+      report: { name, checkpointIndex, repairedIndex: checkpointIndex, error: divergedError(name, loss) },
+      position,
+    }
   const index = Math.min(checkpointIndex, lastIndex)
   return { report: { name, checkpointIndex, repairedIndex: index }, position: { ...position, index } }
 }
 
-function unusable(name: string, error: WalError | undefined): Place {
+function unusable(name: string, error: WalError | undefined): PlannedCheckpoint {
   return { report: { name, ...(error && { error }) }, position: undefined }
 }
 
-/** Stores them in the repaired log, whose entries are of these epochs. */
+/** Writes the planned checkpoints into the repaired log. */
 export async function storeCheckpoints(
-  places: readonly Place[],
-  { fs, directory }: Pick<Carried, 'fs' | 'directory'>,
+  plan: readonly PlannedCheckpoint[],
+  { fs, directory }: Pick<RepairSource, 'fs' | 'directory'>,
   target: { directory: string; logId: string; epochs: readonly LogEpoch[] },
 ): Promise<void> {
-  for (const { report, position } of places) {
+  for (const { report, position } of plan) {
     const [from, to] = [`${directory}/${report.name}`, `${target.directory}/${report.name}`]
     if (position === undefined) {
       await makeDirectory(fs, target.directory)
@@ -64,11 +69,11 @@ export async function storeCheckpoints(
       continue
     }
     const file = new CheckpointFile(fs, to, { logId: target.logId, replace: false })
-    // A loss that had been told before stays one.
+    // A position that was invalid before the repair must stay invalid.
     await file.store(report.error === undefined ? positionAt(position.index, target.epochs) : position)
     await file.close()
   }
-  if (places.length > 0) await fs.syncDirectory(target.directory)
+  if (plan.length > 0) await fs.syncDirectory(target.directory)
 }
 
 async function copyFile(fs: FileSystem, from: string, to: string): Promise<void> {
