@@ -84,7 +84,6 @@ export async function openWith(
       format: options.format,
       encoding: options.encoding.name,
       startIndex: options.startIndex,
-      formatVersion: options.formatVersion,
       createIfMissing: options.createIfMissing,
       strict: options.recovery === 'strict',
       limits: { maxEntryBytes: options.maxEntryBytes, maxBatchBytes: options.maxBatchBytes },
@@ -95,7 +94,7 @@ export async function openWith(
       lock: taken.held,
       createFormat: (name, logId) => {
         assertFits(name, options)
-        return createFormat(name, logId, options.encoding.name === 'text' && options.formatVersion > 1)
+        return createFormat(name, logId, options.encoding.name === 'text')
       },
     })
     watchLost(opened.store, taken.lost)

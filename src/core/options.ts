@@ -36,7 +36,6 @@ export interface ResolvedOptions<In, Out> {
   readonly encoding: Encoding<In, Out>
   /** Undefined selects the stored format, or binary for a new log. */
   readonly format: WalOptions['format']
-  readonly formatVersion: NonNullable<WalOptions['formatVersion']>
   readonly sync: SyncPolicy
   readonly segmentMaxBytes: number
   readonly rotation: NonNullable<WalOptions['rotation']>
@@ -138,7 +137,6 @@ const sharedRules = {
 export const walRules = {
   sync: syncRule,
   format: oneOf('binary', 'ndjson'),
-  formatVersion: integerOf(1, 2),
   ...sharedRules,
   segmentMaxBytes: integerOf(1, LARGEST_SEGMENT),
   rotation: optionsOf({ maxEntries: integerOf(1), maxAgeMs: integerOf(1), trigger: triggerRule }),
@@ -172,7 +170,6 @@ export function resolveOptions<In, Out>(
   return Object.freeze({
     encoding,
     format: given.format,
-    formatVersion: given.formatVersion ?? 2,
     sync: resolveSync(given.sync),
     segmentMaxBytes: given.segmentMaxBytes ?? 64 * MIB,
     rotation: { ...given.rotation },

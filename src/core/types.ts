@@ -186,13 +186,6 @@ export interface WalOptions {
   recovery?: 'tolerate-torn-tail' | 'strict' | undefined
   /** Index of the first entry when the log is created. Default: 1. */
   startIndex?: number | undefined
-  /**
-   * Version of the layout on disk for what is written from now on. Default: 2. With 1 a log can be read by followers that know no
-   * other, and knows neither `headers` (WAL_INVALID_ENTRY) nor, after a close in order, epochs that tell a restored copy from the log it
-   * was made of. A log that holds segments of version 2 refuses 1 with WAL_MISMATCH; one of version 1 goes on in a new segment of version
-   * 2 with its first write.
-   */
-  formatVersion?: 1 | 2 | undefined
   /** If false, opening fails with `WAL_NOT_FOUND` when the log does not exist. Default: true. */
   createIfMissing?: boolean | undefined
   /** Default limits for `transaction()`: 30,000 ms and 1,000 entries. */

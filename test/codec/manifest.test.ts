@@ -73,18 +73,6 @@ describe('the manifest', () => {
   })
 })
 
-test('manifest and mark of version 1 say nothing of epoch records', () => {
-  const [given] = fc.sample(manifest, 1) as [Manifest]
-  const older = encodeManifest(given).subarray(0, -8)
-  expect(decodeManifest(older)).toEqual({ ...given, recoveryPoint: { ...given.recoveryPoint, epochOffset: 0 } })
-  const place = { segmentId: 1, offset: 2, index: 3 }
-  const mark = { logId: '0'.repeat(32), epoch: given.epochs[0]!, ...place }
-  expect(decodeWatermark(encodeWatermark({ ...mark, epochOffset: 9 }).subarray(0, -8))).toEqual({
-    ...mark,
-    epochOffset: 0,
-  })
-})
-
 test('the mark gives back what it was given', () => {
   const place = { segmentId: count, offset: count, index: count, epochOffset: count }
   const mark: fc.Arbitrary<DurableWatermark> = fc.record({ logId: hex(16), epoch, ...place })

@@ -77,7 +77,7 @@ describe("format 'ndjson'", () => {
     await again.close()
   })
 
-  it('keeps bytes that are no UTF-8 as base64 in a log of text, and writes base64 in version 1', async () => {
+  it('keeps bytes that are no UTF-8 as base64 in a log of text', async () => {
     const damaged = {
       ...text(),
       encode: () => Buffer.from([0xff, 0xfe]),
@@ -88,11 +88,6 @@ describe("format 'ndjson'", () => {
     expect((await linesOnDisk())[1]).toMatchObject({ base64: '//4=' })
     expect((await wal.get(1)).data).toBe('fffe')
     await wal.close()
-    await rm(directory, { recursive: true })
-    const older = await openLog(directory, { format: 'ndjson', formatVersion: 1 })
-    await older.append('a line')
-    expect((await linesOnDisk())[1]).toMatchObject({ base64: Buffer.from('a line').toString('base64') })
-    await older.close()
   })
 
   it('is one JSON object per line, inline where the data are JSON and base64 where not', async () => {

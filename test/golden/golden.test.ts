@@ -5,19 +5,17 @@ import { inspectWal, verifyWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { directory } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
-import { describeLog, type GoldenLog, goldenLogs, goldenLogsOf2 } from './logs.js'
+import { describeLog, type GoldenLog, goldenLogs } from './logs.js'
 
 /**
  * Logs as versions of this library wrote them: they have to stay readable. `WALRUS_GOLDEN=write npx vitest run test/golden` writes those
  * of the present version anew, which only a change of the format that was never released may ask for; later versions get a folder of
  * their own beside this one.
  */
-const folderOf = (version: number) => fromRoot('test', 'golden', `format-${version}`)
-/** The version that is written today. */
-const WRITTEN = 2
+const folder = fromRoot('test', 'golden', 'format-2')
 const WRITES = process.env['WALRUS_GOLDEN'] === 'write'
 
-async function load(folder: string, name: string): Promise<SimulatedFileSystem> {
+async function load(name: string): Promise<SimulatedFileSystem> {
   const fs = new SimulatedFileSystem()
   await fs.createDirectory(directory)
   for (const file of readdirSync(join(folder, name)))
@@ -27,32 +25,26 @@ async function load(folder: string, name: string): Promise<SimulatedFileSystem> 
 
 async function write({ name, encoding, write: make }: GoldenLog): Promise<void> {
   const fs = await make(new SimulatedFileSystem())
-  const folder = folderOf(WRITTEN)
   const target = join(folder, name)
   rmSync(target, { recursive: true, force: true })
   mkdirSync(target, { recursive: true })
   for (const file of await fs.list(directory))
     if (file !== 'lock') writeFileSync(join(target, file), fs.contents(`${directory}/${file}`))
-  const content = await describeLog(await load(folder, name), encoding)
+  const content = await describeLog(await load(name), encoding)
   writeFileSync(`${target}.json`, `${JSON.stringify(content, null, 2)}\n`)
 }
 
-describe.each([
-  { version: 1, logs: goldenLogs },
-  { version: 2, logs: goldenLogsOf2 },
-])('golden files of version $version', ({ version, logs }) => {
-  const folder = folderOf(version)
-
-  it.each(logs)('$name reads as it was written', async log => {
-    if (WRITES && version === WRITTEN) await write(log)
+describe('golden files', () => {
+  it.each(goldenLogs)('$name reads as it was written', async log => {
+    if (WRITES) await write(log)
     const expected: unknown = JSON.parse(readFileSync(join(folder, `${log.name}.json`), 'utf8'))
-    const content = await describeLog(await load(folder, log.name), log.encoding)
+    const content = await describeLog(await load(log.name), log.encoding)
     expect(content).toEqual(expected)
     expect((content as { entries: unknown[] }).entries.length).toBeGreaterThan(1)
   })
 
-  it.each(logs)('$name verifies and inspects', async ({ name, encoding }) => {
-    const fs = await load(folder, name)
+  it.each(goldenLogs)('$name verifies and inspects', async ({ name, encoding }) => {
+    const fs = await load(name)
     const { findings, entries } = await verifyWal(directory, { fileSystem: fs })
     const expected = JSON.parse(readFileSync(join(folder, `${name}.json`), 'utf8'))
     const kinds: Record<string, string[]> = { 'binary-killed': ['torn'], 'binary-gap': ['gap'] }
@@ -61,7 +53,7 @@ describe.each([
     expect(await inspectWal(directory, { fileSystem: fs })).toMatchObject({
       format: name.split('-')[0],
       encoding: encoding.name,
-      version,
+      version: 2,
       firstIndex: expected.firstIndex,
       lastIndex: expected.lastIndex,
     })
@@ -69,6 +61,6 @@ describe.each([
 
   it('has no log that nobody reads', () => {
     const names = readdirSync(folder).filter(name => !name.endsWith('.json'))
-    expect(names.sort()).toEqual(logs.map(({ name }) => name).sort())
+    expect(names.sort()).toEqual(goldenLogs.map(({ name }) => name).sort())
   })
 })

@@ -12,7 +12,7 @@ export interface GoldenLog {
 type AnyWal = Wal<unknown, unknown>
 
 function open(fs: SimulatedFileSystem, encoding: unknown, options: WalOptions = {}): Promise<AnyWal> {
-  return openLog(fs, { io: 'buffered', ...options, encoding: encoding as Encoding<unknown, unknown> })
+  return openLog(fs, { io: 'buffered', reserveBytes: 0, ...options, encoding: encoding as Encoding<unknown, unknown> })
 }
 
 async function inTransaction(wal: AnyWal, ...data: unknown[]): Promise<void> {
@@ -128,11 +128,6 @@ export const goldenLogs: readonly GoldenLog[] = [
   withHistory,
   killed,
   salvaged,
-]
-
-/** What version 2 of the format has beside those. */
-export const goldenLogsOf2: readonly GoldenLog[] = [
-  ...goldenLogs,
   reopened('binary-openings', {}),
   reopened('ndjson-openings', { format: 'ndjson' }),
   closed('ndjson-text', text(), textOf, { format: 'ndjson' }),

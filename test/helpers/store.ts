@@ -31,7 +31,6 @@ export function storeContext(fs: FileSystem, patch: Partial<OpeningContext> = {}
     format: undefined,
     encoding: 'bytes',
     startIndex: 1,
-    formatVersion: 2,
     createIfMissing: true,
     strict: false,
     limits: { maxEntryBytes: 1 << 20, maxBatchBytes: 1 << 22 },

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { follow } from '../../src/api/follow.js'
 import type { Wal, WalOptions } from '../../src/core/types.js'
-import { followWal, inspectWal, text, verifyWal } from '../../src/index.js'
+import { followWal, text, verifyWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { expectToolsAgreeAfterEach } from '../helpers/agreement.js'
 import { ManualClock } from '../helpers/manual-clock.js'
@@ -252,34 +252,5 @@ describe('an opening', () => {
     await recovered.append('behind')
     expect(await resume(recovered, position)).toBe(4)
     await recovered.close()
-  })
-})
-
-describe.each(formats)('version 1 of the format, %s', format => {
-  it('is written on request, and followed by a segment of version 2 with the first write without it', async () => {
-    const fs = new SimulatedFileSystem()
-    const version = async () => (await inspectWal(directory, { fileSystem: fs })).version
-    await openTimes(fs, 3, { format, formatVersion: 1 })
-    expect([await version(), (await segments(fs)).length]).toEqual([1, 1])
-    const idle = await open(fs)
-    await idle.close()
-    expect([await version(), (await segments(fs)).length]).toEqual([1, 1])
-    const follower = await followWal(directory, { fileSystem: fs, encoding: text() })
-    await openTimes(fs, 2)
-    expect([await version(), (await segments(fs)).length]).toEqual([2, 2])
-    await follower.waitForCommit(5)
-    expect((await follower.get(5)).data).toBe('opening 1')
-    await follower.close()
-    await expect(open(fs, { formatVersion: 1 })).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
-    expect((await verifyWal(directory, { fileSystem: fs })).findings).toEqual([])
-    await expect(open(fs, { formatVersion: 3 as 2 })).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
-  })
-
-  it('that holds no entry yet gives way too', async () => {
-    const fs = new SimulatedFileSystem()
-    await (await open(fs, { format, formatVersion: 1, startIndex: 7 })).close()
-    await openTimes(fs, 2)
-    const { version, firstIndex, lastIndex } = await inspectWal(directory, { fileSystem: fs })
-    expect({ version, firstIndex, lastIndex }).toEqual({ version: 2, firstIndex: 7, lastIndex: 8 })
   })
 })

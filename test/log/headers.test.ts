@@ -85,32 +85,6 @@ describe.each(formats)("headers in the files of format '%s'", format => {
       await walError(read.get(1), 'WAL_CORRUPT')
     }
   })
-
-  it('are refused where formatVersion is 1, and nothing is accepted; a log of version 1 takes them once it is 2', async () => {
-    const fs = new SimulatedFileSystem()
-    const wal = await open(fs, { format, formatVersion: 1 })
-    const headers = { source: 'a' }
-    await wal.append('a', { headers: {} })
-    const refusals = [
-      wal.append('b', { headers }),
-      wal.appendBatch(['b'], { headers }),
-      wal.appendEntries([{ data: 'b', headers }]),
-      (async () => wal.submit('b', { headers }))(),
-      (async () => wal.transaction().append('b', { headers }))(),
-    ]
-    for (const refused of refusals) {
-      const { message } = await walError(refused, 'WAL_INVALID_ENTRY')
-      expect(message).toContain('formatVersion: 1')
-    }
-    expect(wal.lastIndex).toBe(1)
-    await wal.close()
-    const newer = await open(fs)
-    await newer.append('b', { headers })
-    await newer.close()
-    await using again = await open(fs)
-    expect((await again.get(2)).headers).toEqual(headers)
-    expect((await collectEntries(again.replay())).map(({ data }) => data)).toEqual(['a', 'b'])
-  })
 })
 
 describe('headers in lines of ndjson', () => {

@@ -60,7 +60,7 @@ describe('the packed files', () => {
   })
 
   it('have the documents and the examples a reader is sent to', () => {
-    const wanted = ['README.md', 'UPGRADING.md', 'SECURITY.md', 'LICENSE', 'examples/01-flights.ts']
+    const wanted = ['README.md', 'SECURITY.md', 'LICENSE', 'examples/01-flights.ts']
     expect(paths).toEqual(expect.arrayContaining(wanted))
   })
 })

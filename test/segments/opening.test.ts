@@ -53,7 +53,6 @@ describe('opening the files of a log', () => {
     const seen = watch(fs)
     await walError(openStore(storeContext(fs, { format: 'ndjson' })), 'WAL_MISMATCH')
     await walError(openStore(storeContext(fs, { encoding: 'json' })), 'WAL_MISMATCH')
-    await walError(openStore(storeContext(fs, { formatVersion: 1 })), 'WAL_MISMATCH')
     expect(seen.filter(one => !one.startsWith('syncDirectory'))).toEqual([])
     expect([await fs.list('/log'), fs.openFiles]).toEqual([names, 0])
   })

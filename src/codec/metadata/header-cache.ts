@@ -1,13 +1,7 @@
 import { crc32OfAll } from '../bytes/crc32.js'
 import type { Memory } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
-import {
-  type Epoch,
-  type FormatName,
-  type FormatVersion,
-  LATEST_VERSION,
-  type SegmentHeader,
-} from '../record/format.js'
+import { type Epoch, type FormatName, LATEST_VERSION, type SegmentHeader } from '../record/format.js'
 import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
 import { getHeaderFields, HEADER_FIELDS, putHeaderFields } from './segment-header.js'
 
@@ -107,7 +101,7 @@ export class HeaderCache {
     if (place < 0 || place >= this.count) return false
     const version = this.#memory.words[wordAt(place, VERSION_AT)]!
     return (
-      this.idAt(place) === id && this.firstIndexAt(place) === firstIndex && version > 0 && version <= LATEST_VERSION
+      this.idAt(place) === id && this.firstIndexAt(place) === firstIndex && version === LATEST_VERSION
     )
   }
 
@@ -140,8 +134,7 @@ export class HeaderCache {
   }
 
   headerAt(place: number): SegmentHeader {
-    const version = this.#memory.words[wordAt(place, VERSION_AT)] as FormatVersion
-    return { ...getHeaderFields(this.#memory.bytes, HEAD_BYTES + place * RECORD_BYTES, version), format: this.#format }
+    return { ...getHeaderFields(this.#memory.bytes, HEAD_BYTES + place * RECORD_BYTES), format: this.#format }
   }
 }
 

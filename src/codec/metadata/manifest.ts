@@ -96,7 +96,7 @@ export function decodeManifest(bytes: Buffer): Manifest | undefined {
   const count = bytes.readUInt32LE(AT.epochCount)
   const nameLength = bytes.readUInt32LE(AT.nameLength)
   if (format === undefined || count === 0 || count > MAX_EPOCHS || nameLength > 64) return undefined
-  if (bytes.length < AT.epochs + count * EPOCH_BYTES) return undefined
+  if (bytes.length < AT.epochs + count * EPOCH_BYTES + 8) return undefined
   const epochOffsetAt = AT.epochs + count * EPOCH_BYTES
   const u64 = (i: number) => getU64(bytes, AT.firstIndex + i * 8)
   const manifest: Manifest = {
@@ -116,7 +116,7 @@ export function decodeManifest(bytes: Buffer): Manifest | undefined {
       minTimestamp: bytes.readDoubleLE(AT.floorTimes),
       maxTimestamp: bytes.readDoubleLE(AT.floorTimes + 8),
       lastTerm: getU64(bytes, AT.floorTimes + 16),
-      epochOffset: bytes.length < epochOffsetAt + 8 ? 0 : getU64(bytes, epochOffsetAt),
+      epochOffset: getU64(bytes, epochOffsetAt),
     },
   }
   const epochNumbers = manifest.epochs.flatMap(({ counter, startIndex }) => [counter, startIndex])
@@ -156,16 +156,16 @@ export interface DurableWatermark {
 export const WATERMARK_MAGIC = 'WALRUSMK'
 
 /** Payload of a mark slot: log id (16), epoch (24, as above), then segment id, offset, index; from version 2 on the offset of the last epoch record. */
-const MARK_BYTES = 16 + EPOCH_BYTES + 3 * 8
+const MARK_BYTES = 16 + EPOCH_BYTES + 4 * 8
 
 export function encodeWatermark(mark: DurableWatermark): Buffer {
-  const bytes = Buffer.alloc(MARK_BYTES + 8)
+  const bytes = Buffer.alloc(MARK_BYTES)
   bytes.write(mark.logId, 0, 16, 'hex')
   putEpoch(bytes, 16, mark.epoch)
   putU64(bytes, 40, mark.segmentId)
   putU64(bytes, 48, mark.offset)
   putU64(bytes, 56, mark.index)
-  putU64(bytes, MARK_BYTES, mark.epochOffset)
+  putU64(bytes, 64, mark.epochOffset)
   return bytes
 }
 
@@ -178,7 +178,7 @@ export function decodeWatermark(bytes: Buffer): DurableWatermark | undefined {
     segmentId: getU64(bytes, 40),
     offset: getU64(bytes, 48),
     index: getU64(bytes, 56),
-    epochOffset: bytes.length < MARK_BYTES + 8 ? 0 : getU64(bytes, MARK_BYTES),
+    epochOffset: getU64(bytes, 64),
   }
   const { counter, startIndex } = mark.epoch
   const numbers = [mark.segmentId, mark.offset, mark.index, mark.epochOffset, counter, startIndex]

@@ -1,13 +1,6 @@
 import { viewMemory } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
-import {
-  type Epoch,
-  type FormatVersion,
-  type HeaderOutcome,
-  LATEST_VERSION,
-  type Predecessor,
-  type SegmentHeader,
-} from '../record/format.js'
+import { type Epoch, type HeaderOutcome, LATEST_VERSION, type Predecessor, type SegmentHeader } from '../record/format.js'
 import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
 
 /** The segment header fills the first page of the file; commits follow. */
@@ -25,8 +18,6 @@ const ENCODING_NAME_MAX_BYTES = 64
  *   224 gap first index       232 gap last index
  *   240 predecessor: id       248 end offset         256 last index          264 CRC of last commit u32, zero u32
  *   272 least timestamp f64   280 largest timestamp f64   288 sealed at f64     296 last term
- *
- * From version 2 on:
  *   304 predecessor: offset of its last epoch record
  *   312 epoch of the entry before the first index: counter   320 id (8)   328 start index (all zero for none)
  */
@@ -95,7 +86,7 @@ export function putHeaderFields(block: Buffer, header: SegmentHeader): void {
   putU64(block, AT.gapFirst, header.gap?.firstIndex ?? 0)
   putU64(block, AT.gapLast, header.gap?.lastIndex ?? 0)
   if (header.predecessor !== undefined) encodePredecessor(block, header.predecessor)
-  if (header.version > 1) encodeVersion2(block, header)
+  encodeEpochLinks(block, header)
 }
 
 function encodePredecessor(block: Buffer, predecessor: Predecessor): void {
@@ -110,7 +101,7 @@ function encodePredecessor(block: Buffer, predecessor: Predecessor): void {
   putU64(block, at + 56, predecessor.lastTerm)
 }
 
-function encodeVersion2(block: Buffer, { predecessor, epochBefore }: SegmentHeader): void {
+function encodeEpochLinks(block: Buffer, { predecessor, epochBefore }: SegmentHeader): void {
   putU64(block, AT.epochOffset, predecessor?.epochOffset ?? 0)
   if (epochBefore === undefined) return
   putU64(block, AT.epochBefore, epochBefore.counter)
@@ -122,17 +113,17 @@ export function decodeSegmentHeader(bytes: Buffer): HeaderOutcome {
   if (bytes.length < SEGMENT_HEADER_BYTES) return { kind: 'corrupt' }
   const block = bytes.subarray(0, SEGMENT_HEADER_BYTES)
   const state = openBlock(block, SEGMENT_MAGIC, LATEST_VERSION)
-  if (state.kind === 'unsupported') return { kind: 'unsupported', version: state.version }
+  if (state.kind === 'unsupported' || (state.kind === 'ok' && state.version !== LATEST_VERSION)) return { kind: 'unsupported', version: state.version }
   if (state.kind !== 'ok' || block.readUInt32LE(AT.format) !== FORMAT_BINARY) return { kind: 'corrupt' }
   scratch.bytes.set(block)
-  const header = readFields(state.version as FormatVersion)
+  const header = readFields()
   return hasSafeNumbers(header) ? { kind: 'ok', header, contentStart: SEGMENT_HEADER_BYTES } : { kind: 'corrupt' }
 }
 
 /** What `putHeaderFields` wrote: `bytes` has at `at` what stood in the block from the start of the fields to their end. */
-export function getHeaderFields(bytes: Buffer, at: number, version: FormatVersion): SegmentHeader {
+export function getHeaderFields(bytes: Buffer, at: number): SegmentHeader {
   bytes.copy(scratch.bytes, HEADER_FIELDS.start, at, at + HEADER_FIELDS.end - HEADER_FIELDS.start)
-  return readFields(version)
+  return readFields()
 }
 
 /** The block that is being read; its views are made once. */
@@ -170,14 +161,14 @@ const repeated = {
 }
 
 /** By words, because a log of a thousand segments is opened in code that has hardly run before, where every call counts. */
-function readFields(version: FormatVersion): SegmentHeader {
+function readFields(): SegmentHeader {
   const { bytes, words, doubles } = scratch
   const u64 = (at: number): number => readU64(words, at >> 2)
   const flags = words[AT.flags >> 2]!
   const begins = (flags & FLAG_BEGINS) !== 0
   const nameBytes = Math.min(words[AT.encodingLength >> 2]! >>> 0, ENCODING_NAME_MAX_BYTES)
   return {
-    version,
+    version: LATEST_VERSION,
     logId: repeated.logId.text(16),
     id: u64(AT.id),
     firstIndex: u64(AT.firstIndex),
@@ -186,7 +177,7 @@ function readFields(version: FormatVersion): SegmentHeader {
       id: repeated.epochId.text(8),
       startIndex: u64(AT.epochStart),
     },
-    epochBefore: version === 1 ? undefined : readEpochBefore(),
+    epochBefore: readEpochBefore(),
     format: 'binary',
     encoding: repeated.encoding.text(nameBytes),
     maxEntryBytes: u64(AT.maxEntry),

@@ -1,6 +1,6 @@
 import { crc32 } from '../bytes/crc32.js'
 import { hasSafeNumbers } from '../metadata/segment-header.js'
-import { type HeaderOutcome, LATEST_VERSION, type Predecessor, type SegmentHeader } from '../record/format.js'
+import { type HeaderOutcome, LATEST_VERSION, type SegmentHeader } from '../record/format.js'
 
 /** No header line is longer: its texts are bounded, and its numbers are. */
 export const NDJSON_HEADER_MAX_BYTES = 4096
@@ -14,7 +14,7 @@ const NUMBER_WIDTH = 16
  */
 export function encodeNdjsonHeader(header: SegmentHeader): Buffer {
   const { version, publishedEnd, publishedLastIndex, ...rest } = header
-  const fixed = { kind: KIND, version, compatible: 0, incompatible: 0, ...storable(rest, version) }
+  const fixed = { kind: KIND, version, compatible: 0, incompatible: 0, ...storable(rest) }
   const published = `,"publishedEnd":${wide(publishedEnd)},"publishedLastIndex":${wide(publishedLastIndex)}`
   const body = `${JSON.stringify(fixed).slice(0, -1)}${published}`
   const bytes = Buffer.from(body, 'utf8')
@@ -22,12 +22,12 @@ export function encodeNdjsonHeader(header: SegmentHeader): Buffer {
 }
 
 /** JSON has no infinities: an empty predecessor's time range is null. Version 1 knows of no epoch records. */
-function storable(header: Omit<SegmentHeader, 'version' | 'publishedEnd' | 'publishedLastIndex'>, version: number) {
+function storable(header: Omit<SegmentHeader, 'version' | 'publishedEnd' | 'publishedLastIndex'>) {
   if (header.predecessor === undefined) return header
-  const { epochOffset, ...stored }: Omit<Predecessor, 'epochOffset'> & { epochOffset?: number } = header.predecessor
+  const { epochOffset, ...stored } = header.predecessor
   const isEmpty = stored.minTimestamp > stored.maxTimestamp
   const times = isEmpty ? { minTimestamp: null, maxTimestamp: null } : {}
-  return { ...header, predecessor: { ...stored, ...times, ...(version === 1 ? {} : { epochOffset }) } }
+  return { ...header, predecessor: { ...stored, ...times, epochOffset } }
 }
 
 function wide(n: number): string {
@@ -44,7 +44,7 @@ export function decodeNdjsonHeader(bytes: Buffer): HeaderOutcome {
   if (trailer === null || crc32(line, 0, trailer.index) !== Number(trailer[1])) return { kind: 'corrupt' }
   const parsed = parse(line)
   if (parsed === undefined || parsed.kind !== KIND) return { kind: 'corrupt' }
-  if (parsed.version > LATEST_VERSION || parsed.incompatible !== 0)
+  if (parsed.version !== LATEST_VERSION || parsed.incompatible !== 0)
     return { kind: 'unsupported', version: parsed.version }
   if (!hasFields(parsed)) return { kind: 'corrupt' }
   return { kind: 'ok', header: headerOf(parsed), contentStart: end + 1 }
@@ -65,9 +65,7 @@ function hasFields({ logId, salt, encoding, epoch, format, begins, ...rest }: Pa
   const texts = [logId, salt, encoding, epoch?.id]
   if (!texts.every(value => typeof value === 'string') || format !== 'ndjson' || typeof begins !== 'boolean')
     return false
-  const { predecessor } = rest
-  const stored = predecessor && { ...predecessor, epochOffset: predecessor.epochOffset ?? 0 }
-  return hasSafeNumbers({ ...rest, predecessor: stored, logId, salt, encoding, epoch, format, begins })
+  return hasSafeNumbers({ ...rest, logId, salt, encoding, epoch, format, begins })
 }
 
 function headerOf(parsed: Parsed): SegmentHeader {
@@ -77,7 +75,6 @@ function headerOf(parsed: Parsed): SegmentHeader {
   const times = {
     minTimestamp: predecessor?.minTimestamp ?? Infinity,
     maxTimestamp: predecessor?.maxTimestamp ?? -Infinity,
-    epochOffset: predecessor?.epochOffset ?? 0,
   }
   return {
     ...{

@@ -157,9 +157,8 @@ export type ScanStop =
   /** An intact entry with a flag that a later version must have set. */
   | { kind: 'unsupported'; offset: number; flags: number }
 
-/** Versions of the layout on disk that this library writes; it reads both in one log. Version 1 has no epoch records and no headers. */
-export type FormatVersion = 1 | 2
-export const LATEST_VERSION: FormatVersion = 2
+/** The only segment format version that this library reads and writes. */
+export const LATEST_VERSION = 2
 
 /** What an epoch record says. */
 export interface EpochRecord {
@@ -193,19 +192,19 @@ export interface Predecessor {
   sealedAt: number
   /** Term of its last entry (or of the last one before). */
   lastTerm: number
-  /** Offset of the last epoch record below its end; 0 for none, and in version 1. */
+  /** Offset of the last epoch record below its end; 0 for none. */
   epochOffset: number
 }
 
 /** What the first bytes of a segment file say. */
 export interface SegmentHeader {
-  version: FormatVersion
+  version: number
   /** 32 hex digits. */
   logId: string
   id: number
   firstIndex: number
   epoch: Epoch
-  /** The epoch of the entry in front of the segment's first index; undefined where there never was one, and in version 1. */
+  /** The epoch of the entry in front of the segment's first index; undefined where there never was one. */
   epochBefore: Epoch | undefined
   format: FormatName
   encoding: string

@@ -1,12 +1,5 @@
 import { ENDS_BATCH, FIRST_OF_COMMIT } from '../../codec/bytes/memory.js'
-import {
-  type EntryFields,
-  FLAG_ENDS_BATCH,
-  FLAG_HAS_HEADERS,
-  FLAG_IN_TRANSACTION,
-  type Format,
-  type FormatVersion,
-} from '../../codec/record/format.js'
+import { type EntryFields, FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION, type Format } from '../../codec/record/format.js'
 import { storedPayload } from '../../codec/record/stored-payload.js'
 import { checkTerm, checkTimestamp, encodeHeaders, headersBytes } from '../../core/entry.js'
 import { WalError } from '../../core/errors.js'
@@ -23,8 +16,6 @@ import type { Watermarks } from './watermarks.js'
 export interface CommitLimits {
   maxEntryBytes: number
   maxBatchBytes: number
-  /** Version 1 knows no headers. */
-  formatVersion: FormatVersion
   segmentMaxBytes: number
   /** Entries per segment; Infinity when nobody limits them. */
   segmentMaxEntries: number
@@ -241,10 +232,7 @@ export class CommitBuilder {
 
   /** The headers as they are stored; undefined where there are none. Throws for those that cannot be stored. */
   headersText(headers: EntryOptions['headers']): Buffer | undefined {
-    const text = encodeHeaders(headers)
-    if (text === undefined || this.#limits.formatVersion > 1) return text
-    const message = `The log in ${this.#directory} is written with formatVersion: 1, which has no place for headers. Leave them out, or leave out that option once nothing that reads the log knows version 1 only.`
-    throw new WalError('WAL_INVALID_ENTRY', message)
+    return encodeHeaders(headers)
   }
 
   /** What is stored of an entry with these headers: its data themselves where they are empty. */

@@ -1,6 +1,6 @@
 import { randomBytes } from 'node:crypto'
 import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../../codec/metadata/manifest.js'
-import type { Epoch, Format, FormatName, FormatVersion, SegmentHeader } from '../../codec/record/format.js'
+import { type Epoch, type Format, type FormatName, type SegmentHeader, LATEST_VERSION } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import type { Logger, RecoveryReport } from '../../core/types.js'
 import { invalidOption } from '../../core/validate.js'
@@ -38,8 +38,6 @@ export interface OpeningContext {
   format: FormatName | undefined
   encoding: string
   startIndex: number
-  /** What is written from now on. */
-  formatVersion: FormatVersion
   createIfMissing: boolean
   strict: boolean
   limits: Limits
@@ -195,7 +193,6 @@ async function openNewest(
   { chain, newest }: { chain: Chain; newest: SegmentFile },
 ): Promise<Recovered> {
   const { fs, directory } = context
-  assertVersion(context, newest)
   const source = fs.openSync(newest.path)
   try {
     const mark = readWatermarkSync(fs, directory, opening.manifest.logId)
@@ -208,13 +205,6 @@ async function openNewest(
   } finally {
     source.closeSync()
   }
-}
-
-/** Followers of the older version could not read on in any case. */
-function assertVersion({ directory, formatVersion }: OpeningContext, { header, path }: SegmentFile): void {
-  if (header.version <= formatVersion) return
-  const message = `The log in ${directory} has format version ${header.version} (${path}), and formatVersion is ${formatVersion}. Leave the option out.`
-  throw new WalError('WAL_MISMATCH', message)
 }
 
 interface Tail {
@@ -281,7 +271,7 @@ async function succeed(context: Context, catalog: Catalog, opening: ManifestOpen
   const { epochBefore: lower } = newest.header
   const epochs = mergeEpochs(lower === undefined ? [] : [lower], [newest.header.epoch], manifest.epochs)
   const epoch = nextEpoch(epochs, finding.report.end.lastIndex + 1)
-  const epochBefore = context.formatVersion === 1 ? undefined : epochAt(cut.kept.lastIndex, epochs)
+  const epochBefore = epochAt(cut.kept.lastIndex, epochs)
   const plan = { id: newest.id + 1, firstIndex: cut.kept.lastIndex + 1, epoch, epochBefore, now }
   const header = {
     ...newHeader(context, manifest, plan),
@@ -356,7 +346,7 @@ function newHeader(
   { id, firstIndex, epoch, epochBefore, now }: HeaderPlan,
 ): SegmentHeader {
   return {
-    version: context.formatVersion,
+    version: LATEST_VERSION,
     logId: manifest.logId,
     id,
     firstIndex,
@@ -403,7 +393,7 @@ async function finish(
   opening: ManifestOpening & { hasBegun: boolean },
   segments: Segment[],
 ): Promise<SegmentStore> {
-  const { fs, clock, directory, limits, preallocation, lock, logger, formatVersion: version, reserve } = context
+  const { fs, clock, directory, limits, preallocation, lock, logger, reserve } = context
   const { manifest, format, hasBegun, file: manifestFile } = opening
   const active = segments.at(-1)!
   const writer = await openWriter(context, active)
@@ -427,7 +417,7 @@ async function finish(
   await mark.update(initial, 'now')
   await reserve.fill()
   const files = { manifestFile, mark, segments, writer, reserve }
-  const plan = { limits, preallocation, version, hasBegun, lock }
+  const plan = { limits, preallocation, hasBegun, lock }
   return new SegmentStore({ fs, clock, directory, format, manifest, ...files, ...plan })
 }
 

@@ -1,5 +1,5 @@
 import { randomBytes } from 'node:crypto'
-import type { Epoch, Format, FormatVersion, SegmentHeader } from '../../codec/record/format.js'
+import type { Epoch, Format, SegmentHeader } from '../../codec/record/format.js'
 import { isNoSpace, isOutOfDescriptors } from '../../file-system/errno.js'
 import { renameNoReplace } from '../../file-system/rename-no-replace.js'
 import { createTempFile } from '../../file-system/temp-file.js'
@@ -104,18 +104,16 @@ export type Limits = Pick<SegmentHeader, 'maxEntryBytes' | 'maxBatchBytes'>
 interface Given {
   /** Of the segment that is the newest so far. */
   before: SegmentHeader
-  version: FormatVersion
   limits: Limits
   epochBefore: Epoch | undefined
 }
 
 /** The header of the segment that comes next. */
 export function headerOf({ firstIndex, epoch, now, after, gap }: Successor, given: Given): SegmentHeader {
-  const { before, version, limits, epochBefore } = given
+  const { before, limits, epochBefore } = given
   return {
     ...before,
     ...limits,
-    version,
     id: before.id + 1,
     firstIndex,
     epoch,

@@ -6,7 +6,7 @@ import {
   type Manifest,
   type RecoveryPoint,
 } from '../../codec/metadata/manifest.js'
-import type { Epoch, Format, FormatVersion, SealedCommit, SegmentHeader } from '../../codec/record/format.js'
+import type { Epoch, Format, SealedCommit, SegmentHeader } from '../../codec/record/format.js'
 import { invariantViolation } from '../../core/errors.js'
 import { isNoSpace } from '../../file-system/errno.js'
 import { type IoTask, runAsync } from '../../file-system/io-task.js'
@@ -52,8 +52,6 @@ export interface StoreConfig {
   /** Limits for entries and batches, as the options say now. */
   limits: { maxEntryBytes: number; maxBatchBytes: number }
   preallocation: PreallocationPlan
-  /** What new segments are written in. */
-  version: FormatVersion
   /** Whether this opening has begun its epoch. */
   hasBegun: boolean
   reserve: Reserve
@@ -100,8 +98,7 @@ export class SegmentStore {
     this.#manifest = config.manifest
     this.#syncedEnd = this.active.end.offset
     this.#binding = config.format.bind(this.active.header)
-    // Version 1 has no place for an epoch but the header of a segment.
-    this.#hasBegun = config.hasBegun || config.version === 1
+    this.#hasBegun = config.hasBegun
     const known = [
       ...config.segments.slice(-MAX_EPOCHS).map(segment => segment.header.epoch),
       ...config.manifest.epochs,
@@ -153,9 +150,9 @@ export class SegmentStore {
     return header.maxEntryBytes < limits.maxEntryBytes || header.maxBatchBytes < limits.maxBatchBytes
   }
 
-  /** Whether nothing may be written to the active segment: it is a backup's, or of an older version than what is written now. */
+  /** Whether nothing may be written to the active segment: it is a backup's. */
   get mustSucceed(): boolean {
-    return this.#manifest.backup || this.active.header.version !== this.#config.version
+    return this.#manifest.backup
   }
 
   /** Bytes that the first commit of this opening brings along: the record of its epoch. */
@@ -465,9 +462,9 @@ export class SegmentStore {
   }
 
   #headerFor(successor: Successor): SegmentHeader {
-    const { version, limits } = this.#config
-    const epochBefore = version === 1 ? undefined : this.#history.at(successor.firstIndex - 1)
-    return headerOf(successor, { before: this.active.header, version, limits, epochBefore })
+    const { limits } = this.#config
+    const epochBefore = this.#history.at(successor.firstIndex - 1)
+    return headerOf(successor, { before: this.active.header, limits, epochBefore })
   }
 
   #held(): HeldFile[] {
