@@ -1,4 +1,5 @@
 import type { ConsumerPosition, LogBackend, LogCursor } from '../core/backend.js'
+import { copyEntryOptions, metadataOf } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf, type WalInternals } from '../core/internals.js'
 import type { Chunk, Entry, Progress, Wal, WalReader } from '../core/types.js'
@@ -142,9 +143,9 @@ class LogCopier {
       throw this.#mismatch(`has a different entry at index ${index}`)
   }
 
-  #fingerprint({ term, timestamp, transactionId, headers = {}, data }: Entry<unknown>): string {
-    const stored = Buffer.from(this.#target.encode(data)).toString('base64')
-    return JSON.stringify([term, timestamp, transactionId, headers, stored])
+  #fingerprint(entry: Entry<unknown>): string {
+    const stored = Buffer.from(this.#target.encode(entry.data)).toString('base64')
+    return JSON.stringify({ ...metadataOf(entry), checksum: undefined, stored })
   }
 
   #mismatch(what: string): WalError {
@@ -182,9 +183,7 @@ class LogCopier {
     const batch = this.#batch
     this.#batch = []
     const { transactionId, index } = batch[0]!
-    const inputs = batch.map(({ data, term, timestamp, headers }) =>
-      headers === undefined ? { data, term, timestamp } : { data, term, timestamp, headers },
-    )
+    const inputs = batch.map(entry => ({ data: entry.data, ...copyEntryOptions(entry) }))
     const expectedLastIndex = index - 1
     this.#target.acceptBatch(inputs, { expectedLastIndex, ...(transactionId !== undefined && { transactionId }) })
   }

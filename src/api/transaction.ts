@@ -1,6 +1,6 @@
 import { randomBytes } from 'node:crypto'
 import type { Log } from '../core/backend.js'
-import { checkTerm, checkTimestamp, copyOfHeaders, encodeHeaders, headersBytes } from '../core/entry.js'
+import { copyEntryOptions, entryRules, metadataBytes } from '../core/entry.js'
 import { logClosed, WalError } from '../core/errors.js'
 import type { BatchOptions, EntryInput, EntryOptions, IndexRange, WalTransaction } from '../core/types.js'
 import { checkOptions, rules } from '../core/validate.js'
@@ -95,23 +95,19 @@ class Transaction<In> implements WalTransaction<In> {
   }
 
   append(data: In, options?: EntryOptions): void {
-    checkOptions('append() of a transaction', options, {
-      term: rules.term,
-      timestamp: rules.timestamp,
-      headers: rules.headers,
-    })
+    checkOptions('append() of a transaction', options, entryRules)
     this.#checkPending()
     if (this.#entries.length >= this.#limits.maxEntries) {
       throw this.#tooLarge(`${this.#limits.maxEntries} entries, its limit (option 'maxEntries')`)
     }
-    const text = encodeHeaders(options?.headers)
-    const headers = copyOfHeaders(text)
-    const encoded = this.#log.encode(data, headers)
-    const bytes = encoded.length + headersBytes(text)
+    // Validate now, so that one invalid entry does not reject the entire transaction at commit.
+    const metadata = copyEntryOptions(options ?? {})
+    const encoded = this.#log.encode(data, metadata.headers)
+    const bytes = encoded.length + metadataBytes(metadata)
     if (this.#entries.length > 0 && this.#bytes + bytes > this.#limits.maxBatchBytes) {
       throw this.#tooLarge(`${this.#bytes} of at most ${this.#limits.maxBatchBytes} bytes (option 'maxBatchBytes')`)
     }
-    const entry = { data: encoded, ...stampOf(options), ...(headers && { headers }) }
+    const entry = { data: encoded, ...metadata }
     this.#bytes += bytes
     this.#entries.push(entry)
   }
@@ -167,14 +163,6 @@ class Transaction<In> implements WalTransaction<In> {
   #tooLarge(has: string): WalError {
     return new WalError('WAL_BATCH_TOO_LARGE', `Transaction ${this.id} is full: it has ${has}.`)
   }
-}
-
-/** Now rather than at commit, where what cannot be stored would refuse all of it; and a Date may be changed until then. */
-function stampOf({ term, timestamp }: EntryOptions = {}): { term?: number; timestamp?: number } {
-  const stamp: { term?: number; timestamp?: number } = {}
-  if (term !== undefined) stamp.term = checkTerm(term)
-  if (timestamp !== undefined) stamp.timestamp = checkTimestamp(timestamp)
-  return stamp
 }
 
 function outcomeUnknown({ firstIndex, lastIndex }: IndexRange, cause: unknown): WalError {

@@ -2,6 +2,7 @@ import type { EventEmitter } from 'node:events'
 import type { Transform, Writable } from 'node:stream'
 import type { BackupOptions, LogBackend } from '../core/backend.js'
 import { assertSupports } from '../core/capabilities.js'
+import { copyEntryOptions, entryRules } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import type {
   AppendOptions,
@@ -25,10 +26,9 @@ import { abortable } from '../util/abort.js'
 import { type ReaderLog, WalReaderImpl } from './reader.js'
 import { type TransactionLimits, Transactions } from './transaction.js'
 
-const stampRules = { term: rules.term, timestamp: rules.timestamp, headers: rules.headers }
 const batchRules = { expectedLastIndex: rules.index, signal: rules.signal }
-const appendRules = { ...stampRules, ...batchRules }
-const submitRules = { ...stampRules, expectedLastIndex: rules.index }
+const appendRules = { ...entryRules, ...batchRules }
+const submitRules = { ...entryRules, expectedLastIndex: rules.index }
 const backupRules = { signal: rules.signal, onProgress: rules.function }
 
 export interface WalConfig<Out, In> {
@@ -87,7 +87,11 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
 
   appendBatch(data: readonly In[], options: AppendOptions = {}): Promise<IndexRange> {
     return this.#accepting('appendBatch()', options, appendRules, () => {
-      const entries = asArray('appendBatch()', data).map(one => stamped(one, options))
+      const metadata = copyEntryOptions(options)
+      const hasMetadata = Object.values(metadata).some(value => value !== undefined)
+      const entries = asArray('appendBatch()', data).map(one =>
+        hasMetadata ? { data: one, ...metadata } : { data: one },
+      )
       return this.#log.appendBatch(entries, options)
     })
   }
@@ -192,12 +196,4 @@ function asEntries<In>(call: string, given: readonly EntryInput<In>[]): readonly
     )
   }
   return given
-}
-
-function stamped<In>(data: In, { term, timestamp, headers }: EntryOptions): EntryInput<In> {
-  const entry: EntryInput<In> = { data }
-  if (term !== undefined) entry.term = term
-  if (timestamp !== undefined) entry.timestamp = timestamp
-  if (headers !== undefined) entry.headers = headers
-  return entry
 }

@@ -1,20 +1,82 @@
+/*
+ * Entry metadata: validation, copying and size accounting. Code that passes metadata on (transactions, streams, dead
+ * letters, copyWal) uses these functions instead of naming fields. They are typed so that a field added to
+ * `EntryOptions` or `Entry` does not compile until it is handled here.
+ */
 import { WalError } from './errors.js'
-import type { Timestamp } from './types.js'
-import { millisecondsOf, show, wrongType } from './validate.js'
+import type { Entry, EntryMetadata, EntryOptions, Timestamp } from './types.js'
+import { millisecondsOf, type OptionRule, rules, show, wrongType } from './validate.js'
 
-/** What the length of the text takes, which stands in front of it. */
-const LENGTH_BYTES = 4
+/** Requires every property of `T` to be listed, even if its value is undefined. */
+type AllFields<T> = { [K in keyof Required<T>]: T[K] }
+
+/** Size of the length prefix of stored headers. */
+const HEADERS_LENGTH_BYTES = 4
+
+/** Option rules for every call that accepts `EntryOptions`. */
+export const entryRules: Record<keyof EntryOptions, OptionRule> = {
+  term: rules.term,
+  timestamp: rules.timestamp,
+  headers: rules.headers,
+}
 
 /**
- * The headers of an entry as they are stored: the text of a JSON object whose members are strings. Undefined where there are none: an
- * empty object is not stored. Throws WAL_INVALID_ENTRY for text that has no UTF-8, a TypeError for what is no plain object of strings.
+ * Validates and copies the metadata that a writer can set. The source may be an options object or an entry that was
+ * read; other properties are left out. The copy shares no mutable state with the source.
+ */
+export function copyEntryOptions({ term, timestamp, headers }: EntryOptions): AllFields<EntryOptions> {
+  return {
+    term: term === undefined ? undefined : checkTerm(term),
+    timestamp: timestamp === undefined ? undefined : checkTimestamp(timestamp),
+    headers: copyOfHeaders(encodeHeaders(headers)),
+  }
+}
+
+/** Bytes that the metadata counts toward `maxEntryBytes` and `maxBatchBytes`. Fixed-size fields do not count. */
+export function metadataBytes(options: EntryOptions): number {
+  const bytes: Record<keyof EntryOptions, number> = {
+    term: 0,
+    timestamp: 0,
+    headers: headersBytes(encodeHeaders(options.headers)),
+  }
+  return Object.values(bytes).reduce((sum, size) => sum + size)
+}
+
+/** Copies an entry that was read. The copy has its own headers and shares `data`. */
+export function copyEntry<T>(entry: Entry<T>): Entry<T> {
+  const { index, term, timestamp, data, checksum } = entry
+  return copyOptionalFields(entry, { index, term, timestamp, data, checksum })
+}
+
+/** Copies all fields of an entry except `data`. */
+export function metadataOf(entry: EntryMetadata): EntryMetadata {
+  const { index, term, timestamp, checksum } = entry
+  return copyOptionalFields(entry, { index, term, timestamp, checksum })
+}
+
+type OptionalFields = Omit<EntryMetadata, 'index' | 'term' | 'timestamp' | 'checksum'>
+
+/** Assigns field by field because this runs per entry on the read path, where spreading frozen objects is slow. */
+function copyOptionalFields<T extends EntryMetadata>(source: EntryMetadata, target: T): T {
+  const { transactionId, headers }: AllFields<OptionalFields> = {
+    transactionId: source.transactionId,
+    headers: source.headers,
+  }
+  if (transactionId !== undefined) target.transactionId = transactionId
+  if (headers !== undefined) target.headers = { ...headers }
+  return target
+}
+
+/**
+ * Serializes headers as a JSON object. Returns undefined for absent or empty headers, which are not stored.
+ * Throws WAL_INVALID_ENTRY for a lone surrogate, and a TypeError for anything but a plain object of strings.
  */
 export function encodeHeaders(headers: Readonly<Record<string, string>> | undefined): Buffer | undefined {
   if (headers === undefined) return undefined
   if (!isPlain(headers)) throw wrongType(`Headers must be a plain object of strings, got ${show(headers)}`)
   let text = ''
   for (const name of Object.keys(headers)) {
-    // Read once: what a getter says next may be another value.
+    // Read once, because a getter could return a different value after validation.
     const value = headers[name]
     if (typeof value !== 'string') throw wrongType(`Header '${name}' must be a string, got ${show(value)}`)
     assertWellFormed(name, value)
@@ -23,44 +85,44 @@ export function encodeHeaders(headers: Readonly<Record<string, string>> | undefi
   return text === '' ? undefined : Buffer.from(`${text}}`)
 }
 
-/** The headers that a text of `encodeHeaders` holds, as an object of the caller's own. */
+/** Parses the result of `encodeHeaders`. */
 export function copyOfHeaders(text: Buffer | undefined): Record<string, string> | undefined {
   return text === undefined ? undefined : (JSON.parse(text.toString()) as Record<string, string>)
 }
 
-/** What headers with that text take of `maxEntryBytes` and `maxBatchBytes`. */
+/** Stored size of the result of `encodeHeaders`. */
 export function headersBytes(text: Buffer | undefined): number {
-  return text === undefined ? 0 : LENGTH_BYTES + text.length
+  return text === undefined ? 0 : HEADERS_LENGTH_BYTES + text.length
 }
 
-/** Plain objects of another realm are plain too. */
+/** Also accepts plain objects from another realm (vm, Jest). */
 function isPlain(value: unknown): boolean {
   if (typeof value !== 'object' || value === null) return false
   const prototype: unknown = Object.getPrototypeOf(value)
   if (prototype !== null && Object.getPrototypeOf(prototype) !== null) return false
-  // JSON has no place for them, and what is given is stored or refused.
+  // JSON would silently drop symbol keys.
   return Object.getOwnPropertySymbols(value).length === 0
 }
 
 function assertWellFormed(name: string, value: string): void {
   if (name.isWellFormed() && value.isWellFormed()) return
-  const message = `Header ${JSON.stringify(name)} holds half of a surrogate pair, which has no UTF-8. Headers are text; put bytes into the data or encode them.`
+  const message = `Header ${JSON.stringify(name)} contains a lone surrogate, which UTF-8 cannot represent. Encode binary values as base64.`
   throw new WalError('WAL_INVALID_ENTRY', message)
 }
 
-/** The term as it is stored. Throws WAL_INVALID_ENTRY, a TypeError for what is no number. */
+/** Returns the term to store. Throws WAL_INVALID_ENTRY, or a TypeError for a wrong type. */
 export function checkTerm(term: number): number {
   if (typeof term !== 'number') throw wrongType(`The term must be a number, got ${show(term)}`)
   if (Number.isSafeInteger(term) && term >= 0) return term
   throw new WalError('WAL_INVALID_ENTRY', `The term must be an integer from 0 to 2^53 - 1, got ${term}.`)
 }
 
-/** The timestamp as it is stored. Throws WAL_INVALID_ENTRY, a TypeError for what is no time. */
+/** Returns the timestamp to store. Throws WAL_INVALID_ENTRY, or a TypeError for a wrong type. */
 export function checkTimestamp(timestamp: Timestamp): number {
   const value = millisecondsOf(timestamp)
   if (typeof value !== 'number')
     throw wrongType(`The timestamp must be a number of milliseconds, a Date or a Temporal.Instant, got ${show(value)}`)
-  if (Number.isFinite(value)) return value + 0 // Not -0, which has no text of its own.
+  if (Number.isFinite(value)) return value + 0 // Normalizes -0, which JSON cannot represent.
   throw new WalError(
     'WAL_INVALID_ENTRY',
     `The timestamp must be a finite number of milliseconds since 1970, got ${value}.`,

@@ -1,6 +1,6 @@
 import type { CursorOptions } from '../core/backend.js'
+import { metadataOf } from '../core/entry.js'
 import type { Entry, From } from '../core/types.js'
-import { metadataOf } from '../log/reading/entry-metadata.js'
 import { type HeldEntries, IndexedCursor, type IndexedLog } from '../log/reading/indexed-cursor.js'
 import { ownCopy } from '../log/reading/own-data.js'
 import { type StartLocation, startOf } from '../log/reading/seek.js'

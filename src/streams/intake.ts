@@ -1,5 +1,6 @@
 import type { Writable } from 'node:stream'
 import type { Log } from '../core/backend.js'
+import { copyEntryOptions } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { sizes } from '../core/tuning.js'
 import type { EntryInput, StreamInputOptions } from '../core/types.js'
@@ -136,7 +137,7 @@ export function acceptorOf<In>(
         `With input: 'entry' a chunk of ${call} is { data, term?, timestamp?, headers? }, got ${show(chunk)}`,
       )
     }
-    const { data, term, timestamp, headers } = chunk as EntryInput<In>
-    return log.accept(data, { term, timestamp, headers })
+    const entry = chunk as EntryInput<In>
+    return log.accept(entry.data, copyEntryOptions(entry))
   }
 }

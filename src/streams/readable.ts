@@ -1,5 +1,6 @@
 import { types } from 'node:util'
 import type { LogCursor, LogReader } from '../core/backend.js'
+import { metadataOf } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import type { Chunk, Entry, EntryStream } from '../core/types.js'
 import { onAbort } from '../util/abort.js'
@@ -185,8 +186,9 @@ class LogReadable<T> extends Readable implements EntryStream<T> {
 }
 
 /** Serializes an entry as one NDJSON line. A binary payload is written as `base64` instead of `data`. */
-export function entryLine<T>({ data, index, term, timestamp, transactionId, checksum, headers }: Entry<T>): string {
-  const head = JSON.stringify({ index, term, timestamp, transactionId, checksum, headers }).slice(0, -1)
+export function entryLine<T>(entry: Entry<T>): string {
+  const { index, data } = entry
+  const head = JSON.stringify(metadataOf(entry)).slice(0, -1)
   if (types.isUint8Array(data)) {
     const bytes = Buffer.from(data.buffer, data.byteOffset, data.byteLength)
     return `${head},"base64":"${bytes.toString('base64')}"}\n`

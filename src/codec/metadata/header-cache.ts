@@ -100,9 +100,7 @@ export class HeaderCache {
   has(place: number, id: number, firstIndex: number): boolean {
     if (place < 0 || place >= this.count) return false
     const version = this.#memory.words[wordAt(place, VERSION_AT)]!
-    return (
-      this.idAt(place) === id && this.firstIndexAt(place) === firstIndex && version === LATEST_VERSION
-    )
+    return this.idAt(place) === id && this.firstIndexAt(place) === firstIndex && version === LATEST_VERSION
   }
 
   epochAt(place: number): Pick<Epoch, 'counter' | 'id'> {

@@ -1,6 +1,12 @@
 import { viewMemory } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
-import { type Epoch, type HeaderOutcome, LATEST_VERSION, type Predecessor, type SegmentHeader } from '../record/format.js'
+import {
+  type Epoch,
+  type HeaderOutcome,
+  LATEST_VERSION,
+  type Predecessor,
+  type SegmentHeader,
+} from '../record/format.js'
 import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
 
 /** The segment header fills the first page of the file; commits follow. */
@@ -113,7 +119,8 @@ export function decodeSegmentHeader(bytes: Buffer): HeaderOutcome {
   if (bytes.length < SEGMENT_HEADER_BYTES) return { kind: 'corrupt' }
   const block = bytes.subarray(0, SEGMENT_HEADER_BYTES)
   const state = openBlock(block, SEGMENT_MAGIC, LATEST_VERSION)
-  if (state.kind === 'unsupported' || (state.kind === 'ok' && state.version !== LATEST_VERSION)) return { kind: 'unsupported', version: state.version }
+  if (state.kind === 'unsupported' || (state.kind === 'ok' && state.version !== LATEST_VERSION))
+    return { kind: 'unsupported', version: state.version }
   if (state.kind !== 'ok' || block.readUInt32LE(AT.format) !== FORMAT_BINARY) return { kind: 'corrupt' }
   scratch.bytes.set(block)
   const header = readFields()

@@ -1,8 +1,8 @@
 import type { Decoder } from '../../codec/encodings/encoding.js'
 import { TextRun } from '../../codec/encodings/text-run.js'
 import type { CursorOptions } from '../../core/backend.js'
+import { metadataOf } from '../../core/entry.js'
 import type { Entry } from '../../core/types.js'
-import { metadataOf } from './entry-metadata.js'
 import { ownCopy } from './own-data.js'
 
 /**

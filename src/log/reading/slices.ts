@@ -1,5 +1,6 @@
 import { ENDS_BATCH, POSITION_MASK } from '../../codec/bytes/memory.js'
 import type { Format } from '../../codec/record/format.js'
+import { copyEntry } from '../../core/entry.js'
 import { sizes } from '../../core/tuning.js'
 import type { Entry } from '../../core/types.js'
 import { keepInThread } from './own-data.js'
@@ -40,7 +41,7 @@ export class Slices {
 
   /** The next entries, for the caller alone. `isOneOfMany`: others are likely to want the same. */
   own(piece: EntryBlock, range: SliceRange, isOneOfMany: boolean): Entry<Buffer>[] {
-    if (piece.isShared && isOneOfMany) return copyAll(this.#common(piece, range))
+    if (piece.isShared && isOneOfMany) return this.#common(piece, range).map(copyEntry)
     return this.#materialize(piece, range)
   }
 
@@ -83,18 +84,6 @@ function freezeAll(entries: Entry<Buffer>[]): Entry<Buffer>[] {
 function keepAllInThread(entries: readonly Entry<Buffer>[], { window }: EntryBlock): void {
   const { buffer } = window.bytes
   for (const { data } of entries) if (data.buffer !== buffer) keepInThread(data)
-}
-
-function copyAll(entries: readonly Entry<Buffer>[]): Entry<Buffer>[] {
-  const copies = new Array<Entry<Buffer>>(entries.length)
-  for (let i = 0; i < copies.length; i++) {
-    const { index, term, timestamp, data, checksum, transactionId, headers } = entries[i]!
-    const copy: Entry<Buffer> = { index, term, timestamp, data, checksum }
-    if (transactionId !== undefined) copy.transactionId = transactionId
-    if (headers !== undefined) copy.headers = { ...headers }
-    copies[i] = copy
-  }
-  return copies
 }
 
 /**

@@ -1,5 +1,11 @@
 import { ENDS_BATCH, FIRST_OF_COMMIT } from '../../codec/bytes/memory.js'
-import { type EntryFields, FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION, type Format } from '../../codec/record/format.js'
+import {
+  type EntryFields,
+  FLAG_ENDS_BATCH,
+  FLAG_HAS_HEADERS,
+  FLAG_IN_TRANSACTION,
+  type Format,
+} from '../../codec/record/format.js'
 import { storedPayload } from '../../codec/record/stored-payload.js'
 import { checkTerm, checkTimestamp, encodeHeaders, headersBytes } from '../../core/entry.js'
 import { WalError } from '../../core/errors.js'

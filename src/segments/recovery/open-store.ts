@@ -1,6 +1,12 @@
 import { randomBytes } from 'node:crypto'
 import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../../codec/metadata/manifest.js'
-import { type Epoch, type Format, type FormatName, type SegmentHeader, LATEST_VERSION } from '../../codec/record/format.js'
+import {
+  type Epoch,
+  type Format,
+  type FormatName,
+  LATEST_VERSION,
+  type SegmentHeader,
+} from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import type { Logger, RecoveryReport } from '../../core/types.js'
 import { invalidOption } from '../../core/validate.js'
