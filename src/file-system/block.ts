@@ -1,7 +1,7 @@
-/** Direct writes come in whole blocks; larger than any sector, and the size of a page. */
+/** Alignment of direct I/O: one page, and a multiple of the common sector sizes. */
 export const BLOCK_BYTES = 4096
 
-/** The end of the block that `offset` lies in, or `offset` where a block begins. */
+/** Rounds `offset` up to a block boundary. */
 export function toBlockEnd(offset: number): number {
   return Math.ceil(offset / BLOCK_BYTES) * BLOCK_BYTES
 }

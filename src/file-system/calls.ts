@@ -1,13 +1,13 @@
-/** What ends an asynchronous call: an error of Node's own, or what the call gives. */
+/** A Node-style callback. */
 export type Done<T> = (error: NodeJS.ErrnoException | null, value?: T) => void
 
-/** What is asked of a file: its kind is in `mode`, as stat(2) has it. */
+/** The fields of `fs.Stats` that the log uses. */
 export interface Status {
   mode: number
   size: number
 }
 
-/** What is asked of a name that may lead to another file by now; numbers of inodes have up to 64 bits. */
+/** The fields of `fs.BigIntStats` that the log uses. Inode numbers need all 64 bits. */
 export interface WholeStatus {
   mode: bigint
   size: bigint
@@ -17,12 +17,11 @@ export interface WholeStatus {
   mtimeNs: bigint
 }
 
-/** What asks for a WholeStatus. */
 export interface Wholly {
   bigint: true
 }
 
-/** The calls of the operating system that an open file is made of, named, given and answered as in node:fs. */
+/** The subset of node:fs that operates on a file descriptor. */
 export interface FileCalls {
   close(fd: number, done: Done<void>): void
   closeSync(fd: number): void
@@ -42,7 +41,7 @@ export interface FileCalls {
   writevSync(fd: number, buffers: readonly Uint8Array[], position: number): number
 }
 
-/** Those, and what a writer needs to make files and to give them names. */
+/** The subset of node:fs that a writer needs. Implemented by node:fs itself and by the writer thread. */
 export interface Calls extends FileCalls {
   fsync(fd: number, done: Done<void>): void
   link(existing: string, path: string, done: Done<void>): void

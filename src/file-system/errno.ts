@@ -1,4 +1,4 @@
-/** The negative errno of a file system error; 0 for anything else. Names are not enough: Node has none for EDQUOT. */
+/** The negative errno of a system error, or 0. `error.code` is not enough, because Node has no name for EDQUOT. */
 export function errnoOf(error: unknown): number {
   const errno = (error as { errno?: unknown } | null)?.errno
   return typeof errno === 'number' ? errno : 0
@@ -8,27 +8,25 @@ const EMFILE = -24
 const ENFILE = -23
 const EFBIG = -27
 const ENOSPC = -28
-/** EDQUOT on Linux, on macOS. */
+/** Linux and macOS values. */
 const EDQUOT: ReadonlySet<number> = new Set([-122, -69])
 
-/** A write found no space: disk full, quota reached, file size limit. */
+/** True for a full disk, an exceeded quota or the file size limit. */
 export function isNoSpace(error: unknown): boolean {
   const errno = errnoOf(error)
   return errno === ENOSPC || errno === EFBIG || EDQUOT.has(errno)
 }
 
-/** The file may grow no further, though there may be space for another. */
+/** True if this file cannot grow. There may still be space for another file. */
 export function isFileTooBig(error: unknown): boolean {
   return errnoOf(error) === EFBIG
 }
 
-/** The process or the system is out of file descriptors. */
 export function isOutOfDescriptors(error: unknown): boolean {
   const errno = errnoOf(error)
   return errno === EMFILE || errno === ENFILE
 }
 
-/** Nothing is there under that name. */
 export function isMissing(error: unknown): boolean {
   return (error as NodeJS.ErrnoException | null)?.code === 'ENOENT'
 }

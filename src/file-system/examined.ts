@@ -2,13 +2,13 @@ import { standsBefore } from './file-mode.js'
 import { withOwn } from './guarded.js'
 import type { FileSystem } from './types.js'
 
-/** Looks at files before they are read; see segments/unread-headers.ts. */
+/** Validates a file before it is read. See segments/catalog/lazy-segment.ts. */
 interface Examiner {
   check(path: string): Promise<void>
   checkSync(path: string): void
 }
 
-/** A file system through which nobody reads a file, or gives it another name, before `examiner` has looked at it. */
+/** Wraps `fs` so that `validator` runs before a file is opened for reading or hard-linked. */
 export function examined(fs: FileSystem, examiner: Examiner): FileSystem {
   const own: Partial<FileSystem> = {
     async open(path, mode, options) {

@@ -3,20 +3,20 @@ import type { File, FileSystem } from './types.js'
 
 const bare = new WeakMap<FileSystem, FileSystem>()
 
-/** The file system below `withFileMode` and `examined`, which is the same for all who use it. */
+/** Returns the shared file system underneath any per-log wrappers, for use as a cache key. */
 export function bareOf(fs: FileSystem): FileSystem {
   return bare.get(fs) ?? fs
 }
 
-/** `outer` stands before `inner`, for one log alone. */
+/** Records that `outer` wraps `inner`, so that `unwrap` can find the original. */
 export function standsBefore(outer: FileSystem, inner: FileSystem): FileSystem {
   bare.set(outer, bareOf(inner))
   return outer
 }
 
 /**
- * A file system whose new files have the mode given, and whose new directories may be searched by all who may read those files.
- * `notKept` is called for the first file that has another mode all the same, for there are file systems that keep none.
+ * Wraps `fs` so that new files get `fileMode` and new directories the matching search permissions. Some file systems
+ * ignore modes; `onIgnored` is called for the first file that ends up with a different one.
  */
 export function withFileMode(
   fs: FileSystem,
@@ -51,16 +51,16 @@ export function withFileMode(
   return wrap(fs)
 }
 
-/** As `withFileMode`, with the mode that the file at `path` has; as it is where that cannot be known. */
+/** Like `withFileMode`, using the mode of the file at `path`. Returns `fs` if that mode is unknown. */
 export async function withModeOf(fs: FileSystem, path: string): Promise<FileSystem> {
-  const file = await fs.open(path, 'read').catch(() => undefined) // Whoever needs what is in the file is told.
+  const file = await fs.open(path, 'read').catch(() => undefined) // Reported when the file is read.
   if (file === undefined) return fs
   const permissions = await Promise.resolve(file.identify?.().permissions).finally(() => file.close())
-  // Its owner has to be able to write the copy, also where the original was made read-only.
+  // The owner must be able to write the copy even if the original is read-only.
   return permissions === undefined ? fs : withFileMode(fs, permissions | 0o600, () => undefined)
 }
 
-/** Who may read files may search their directory. */
+/** Adds search permission wherever `fileMode` grants read permission. */
 function directoryModeFor(fileMode: number): number {
   return fileMode | ((fileMode & 0o444) >> 2)
 }

@@ -1,14 +1,14 @@
 import type { File, FileSystem } from './types.js'
 
-/** Whether the writer still has its files; see segments/own-files.ts. */
+/** Checks that the writer still owns the log directory. See segments/writing/ownership.ts. */
 interface Guard {
   readonly isDue: boolean
   assert(): Promise<void>
 }
 
 /**
- * A file system whose calls change nothing once the writer that makes them has lost its files: what goes by path would reach those of
- * somebody else. Whether a file that was opened through it still has its name is for whoever writes to it to find out.
+ * Wraps `fs` so that modifying calls fail once the writer has lost its directory, because the same paths may now belong
+ * to another log. It does not detect that a file opened through it was replaced.
  */
 export function guarded(fs: FileSystem, guard: Guard): FileSystem {
   const first =
@@ -39,7 +39,7 @@ function guardedFile(file: File, guard: Guard): File {
   })
 }
 
-/** `target`, with some methods of its own. */
+/** Returns a view of `target` with some methods overridden. */
 export function withOwn<T extends object>(target: T, own: Partial<T>): T {
   return new Proxy(target, {
     get(_, key) {

@@ -1,7 +1,7 @@
 import { isError, reasonOf, WalError } from '../core/errors.js'
 import { isMissing, isNoSpace } from './errno.js'
 
-/** Runs what touches the file system while nothing is at stake yet, and turns its errors into WAL_IO or WAL_NO_SPACE. */
+/** Runs `work` and converts system errors to WAL_IO or WAL_NO_SPACE. Only for operations that are safe to retry. */
 export async function withIoErrors<T>(doing: string, path: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work()
@@ -10,39 +10,39 @@ export async function withIoErrors<T>(doing: string, path: string, work: () => P
   }
 }
 
-/** The WalError for a failed call while opening or reading; errors of our own pass unchanged. */
+/** Converts a system error from opening or reading to a WalError. WalErrors and TypeErrors pass through. */
 export function ioError(doing: string, path: string, error: unknown): unknown {
   if (error instanceof WalError || !isError(error) || error.name === 'TypeError') return error
   if (isNoSpace(error)) {
-    const message = `There was no space while ${doing} ${path}; nothing was changed. Free some and try again.`
+    const message = `No disk space while ${doing} ${path}; nothing was changed. Free some space and try again.`
     return new WalError('WAL_NO_SPACE', message, { cause: error })
   }
   const code = (error as NodeJS.ErrnoException).code
   if (code === 'ERR_ACCESS_DENIED') return denied(doing, path, error)
-  const advice = ADVICE[code ?? ''] ?? (isMissing(error) ? 'Was it removed?' : 'See the cause.')
+  const advice = ADVICE[code ?? ''] ?? (isMissing(error) ? 'Check that it exists.' : 'See error.cause for details.')
   return new WalError('WAL_IO', `${error.message} while ${doing} ${path}; nothing was changed. ${advice}`, {
     cause: error,
   })
 }
 
-/** What `node --permission` refuses. It has no flag that allows fsync, without which nothing can be promised. */
+/** Explains a denial by `node --permission`. No flag allows fsync, so a log cannot be written in that mode. */
 function denied(doing: string, path: string, error: Error & { permission?: string }): WalError {
   const advice = /fsync|fdatasync/.test(error.message)
-    ? 'There no process may sync a file, whatever is allowed, so no log can be written: write it in a process without the flag. followWal, inspectWal and verifyWal work there.'
-    : 'Allow it when the process is started (--allow-fs-read, --allow-fs-write, --allow-child-process for the lock, --allow-worker for writerThread).'
+    ? 'The permission model always denies fsync, so run the writer without --permission. followWal, inspectWal and verifyWal work with it.'
+    : 'Grant access with --allow-fs-read, --allow-fs-write, --allow-child-process (for the lock) or --allow-worker (for writerThread).'
   const asked = error.permission === undefined ? '' : ` (${error.permission})`
-  const message = `Node.js runs with --permission and refused a call${asked} while ${doing} ${path}: ${reasonOf(error)}. ${advice}`
+  const message = `Node.js --permission denied a call${asked} while ${doing} ${path}: ${reasonOf(error)}. ${advice}`
   return new WalError('WAL_IO', message, { cause: error })
 }
 
 const ADVICE: Record<string, string> = {
-  EACCES: 'The process may not access it: check owner and mode.',
-  EPERM: 'The process may not access it: check owner and mode.',
-  EROFS: 'The file system is read-only: use followWal to read there, or mount it for writing.',
-  ENOTDIR: 'A log is a directory: give the path of one, or of one to be created.',
-  EMFILE: 'The process has too many files open: raise its limit (ulimit -n).',
-  ENFILE: 'The system has too many files open.',
-  EAGAIN: 'The process or its user may start no more processes: raise the limit (ulimit -u).',
-  EEXIST: 'Somebody else has made it meanwhile: another writer, or a tool that copies files there.',
-  ELOOP: 'It is a symbolic link: segments and the other files of a log never are.',
+  EACCES: 'Check its owner and mode.',
+  EPERM: 'Check its owner and mode.',
+  EROFS: 'The file system is read-only. Mount it read-write, or read the log with followWal.',
+  ENOTDIR: 'A log is a directory. Pass the path of an existing or new directory.',
+  EMFILE: 'The process has too many open files. Raise the limit (ulimit -n).',
+  ENFILE: 'The system has too many open files. Raise the limit (fs.file-max).',
+  EAGAIN: 'The process limit was reached. Raise it (ulimit -u).',
+  EEXIST: 'Another process created the file. Check for a second writer or a tool that copies files there.',
+  ELOOP: 'Log files must not be symbolic links. Replace the link with the file.',
 }

@@ -1,18 +1,18 @@
 import { invariantViolation } from '../core/errors.js'
 
-/** A call that can be made in two ways: waited for, or blocking. */
+/** One I/O call in both forms: `wait` is asynchronous and `block` is synchronous. */
 export interface IoOp {
   wait(): Promise<unknown>
   block(): unknown
 }
 
 /**
- * Work that consists of such calls, written once for both ways: yields each call, gets what it answers (or its error, thrown where it
- * yielded), returns its result. Whoever drives it decides which way all of them are made.
+ * A sequence of I/O calls that is written once and can run synchronously or asynchronously, as in the gensync package.
+ * The generator yields each call and receives its result; a failure is thrown at the `yield`.
  */
 export type IoTask<Result> = Generator<IoOp, Result, unknown>
 
-/** Makes the calls of a course one after the other, waiting for each. */
+/** Runs a task with asynchronous I/O. */
 export async function runAsync<Result>(task: IoTask<Result>): Promise<Result> {
   let step = task.next()
   while (!step.done) {
@@ -28,7 +28,7 @@ export async function runAsync<Result>(task: IoTask<Result>): Promise<Result> {
   return step.value
 }
 
-/** As `followed`, blocking. */
+/** Runs a task with blocking I/O. */
 export function runSync<Result>(task: IoTask<Result>): Result {
   let step = task.next()
   while (!step.done) {
@@ -44,11 +44,11 @@ export function runSync<Result>(task: IoTask<Result>): Result {
   return step.value
 }
 
-/** A call that can only be waited for, as a course. */
+/** Wraps a call that has no synchronous form. */
 export function* asyncOnly<Result>(wait: () => Promise<Result>): IoTask<Result> {
   return (yield { wait, block: cannotBlock }) as Result
 }
 
 function cannotBlock(): never {
-  throw invariantViolation('A call that has to be waited for was to be made in a blocking way.')
+  throw invariantViolation('An asynchronous-only operation was run synchronously.')
 }

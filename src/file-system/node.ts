@@ -15,17 +15,17 @@ const { closeSync, constants, fstatSync, openSync, promises, readdirSync, watch 
 const FILE_MODE = 0o600
 const DIRECTORY_MODE = 0o700
 const PERMISSIONS = 0o777
-/** Of a directory: what is made in it is of its group. New directories have it from the one around them. */
+/** The setgid bit. Files in such a directory inherit its group, and subdirectories inherit the bit. */
 const SET_GROUP_ID = 0o2000
 
 const IS_WINDOWS = process.platform === 'win32'
-/** Without this flag (Windows) links are looked for before the file is opened. */
+/** Undefined on Windows, where lstat checks for a symbolic link before the file is opened. */
 const O_NOFOLLOW: number | undefined = constants.O_NOFOLLOW
-/** A pipe or device under the name must not make open(2) wait; for a regular file the flag means nothing. */
+/** Keeps open(2) from blocking on a FIFO or device. It has no effect on regular files. */
 const O_NONBLOCK: number = constants.O_NONBLOCK ?? 0
 const O_DIRECT: number | undefined = constants.O_DIRECT
 
-/** Each call is made by a thread of libuv's pool. */
+/** Runs each call on the libuv thread pool. */
 const poolCalls: Calls = nodeFs
 
 /** The real file system. */
@@ -50,7 +50,7 @@ export const nodeFileSystem: FileSystem = {
   async createDirectory(path, { permissions } = {}) {
     const mode = permissions ?? DIRECTORY_MODE
     await promises.mkdir(path, { mode })
-    // The umask may have taken something away: 0177, which is meant for files, shuts the owner out.
+    // Restore bits that the umask cleared. A umask of 0177 would make the directory inaccessible to its owner.
     const found = (await promises.lstat(path)).mode
     const inherited = found & SET_GROUP_ID
     if ((found & mode) !== mode) await promises.chmod(path, mode | inherited).catch(ignoreRefusal)
@@ -61,7 +61,7 @@ export const nodeFileSystem: FileSystem = {
 
   watch(path, onChange) {
     const watcher = watch(path, { persistent: false }, event => onChange(event === 'rename'))
-    // The caller looks by itself now and then.
+    // Callers also poll, so losing the watcher only adds latency.
     watcher.on('error', () => watcher.close())
     return () => watcher.close()
   },
@@ -71,10 +71,10 @@ export const nodeFileSystem: FileSystem = {
   async freeBytes(directory) {
     try {
       const { bavail, bsize, blocks } = await promises.statfs(directory)
-      // Some that lie on another machine, or in memory without a limit, count nothing.
+      // Some network and in-memory file systems report no capacity.
       return blocks === 0 ? undefined : bavail * bsize
     } catch {
-      return undefined // Not to be had here, or not allowed.
+      return undefined // Unsupported or not permitted.
     }
   },
 
@@ -83,7 +83,7 @@ export const nodeFileSystem: FileSystem = {
     if (lock === undefined) return undefined
     const file = new NodeFile(poolCalls, { path, fd: lock.fd, size: 0 })
     let released: Promise<void> | undefined
-    // Blocking: a worker that is terminated meanwhile never closes what it has asked the pool to, and the log would stay locked.
+    // Close synchronously. If a worker is terminated, its pending close never runs and the log would stay locked.
     return { file, release: () => (released ??= lock.empty().finally(() => file.closeSync())) }
   },
   isLocked: path => isLocked(nodeFileSystem, path),
@@ -101,7 +101,7 @@ export const nodeFileSystem: FileSystem = {
   },
 }
 
-/** What a writer does with files and their names, by the given calls. */
+/** Builds the FileSystem methods that a writer uses on top of `calls`. */
 export function writingBy(
   calls: Calls,
 ): Pick<FileSystem, 'open' | 'stat' | 'identify' | 'identifySync' | 'rename' | 'unlink' | 'link' | 'syncDirectory'> {
@@ -125,7 +125,7 @@ export function writingBy(
     rename: (from, to) => ended(done => calls.rename(from, to, done)),
     unlink: path => ended(done => calls.unlink(path, done)),
 
-    /** Windows cannot sync a directory from Node; NTFS journals names, in order, and that has to do there. */
+    /** Node cannot fsync a directory on Windows. There we rely on NTFS journaling metadata changes in order. */
     async syncDirectory(directory) {
       if (IS_WINDOWS) return
       const flags = constants.O_RDONLY | constants.O_DIRECTORY
@@ -133,28 +133,27 @@ export function writingBy(
       try {
         await ended(done => calls.fsync(fd, done))
       } finally {
-        // Nothing was written through it, so closing it has nothing to wait for.
+        // Nothing was written through this descriptor, so close does not block.
         calls.closeSync(fd)
       }
     },
   }
 }
 
-/** Where each thread numbers its open files by itself, as in Deno, what one opens another could neither read nor close. */
+/** Rejects in runtimes such as Deno, where each thread has its own descriptor table. */
 async function assertSharesDescriptors(calls: Calls): Promise<void> {
   const fd = openSync(devNull, 'r')
   try {
     await ended<Status>(done => calls.fstat(fd, done))
   } catch (cause) {
     const message =
-      'There can be no writer thread: in this runtime threads do not share open files. Leave the option writerThread out.'
+      'Cannot use a writer thread: threads do not share file descriptors in this runtime. Remove the writerThread option.'
     throw new WalError('WAL_IO', message, { cause })
   } finally {
     closeSync(fd)
   }
 }
 
-/** A call as a promise. */
 function ended<T = void>(start: (done: Done<T>) => void): Promise<T> {
   return new Promise((resolve, reject) => {
     start((error, value) => (error ? reject(error) : resolve(value as T)))
@@ -162,8 +161,8 @@ function ended<T = void>(start: (done: Done<T>) => void): Promise<T> {
 }
 
 /**
- * One descriptor. It counts the calls under way, because the kernel gives a closed number to the next file opened, and a call that
- * comes late would reach that one.
+ * An open file descriptor. close() waits for calls in flight, because the kernel reuses descriptor numbers and a late
+ * call could reach a different file.
  */
 class NodeFile implements File {
   readonly path: string
@@ -222,7 +221,7 @@ class NodeFile implements File {
     this.#blocking(() => this.#calls.ftruncateSync(this.#fd, length))
   }
 
-  /** Blocking: once a file is open the kernel has its attributes at hand. */
+  /** Synchronous, because the kernel caches the attributes of an open file. */
   identify(): Identity {
     if (this.#closing) throw this.#closed()
     return identityOf(this.#calls.fstatSync(this.#fd, { bigint: true }))
@@ -244,7 +243,7 @@ class NodeFile implements File {
   closeSync(): void {
     if (this.#closing) return
     if (this.#pending > 0) {
-      this.close().catch(() => undefined) // Documented: nobody is told.
+      this.close().catch(() => undefined) // File.closeSync() does not report deferred errors.
       return
     }
     this.#closing = Promise.resolve()
@@ -265,7 +264,7 @@ class NodeFile implements File {
         else resolve(value as T)
         if (this.#pending === 0) this.#whenIdle?.()
       })
-      // Counted after the call: one that throws for its arguments never started.
+      // Count afterwards: a call that throws on invalid arguments never invokes its callback.
       this.#pending++
     })
   }
@@ -298,14 +297,15 @@ async function openRegular(
   mode: OpenMode,
   { direct = false, permissions }: OpenOptions = {},
 ): Promise<File> {
-  if (direct && O_DIRECT === undefined) throw errnoError('EINVAL', -22, 'this platform has no direct I/O', path)
+  if (direct && O_DIRECT === undefined)
+    throw errnoError('EINVAL', -22, 'direct I/O is not supported on this platform', path)
   const flags = flagsFor(mode, direct)
   const fd = await ended<number>(done => calls.open(path, flags, permissions ?? FILE_MODE, done)).catch(async error => {
     if (direct && mode === 'create' && error.code === 'EINVAL') await removeRefused(calls, path)
     throw error
   })
   try {
-    // Blocking: once a file is open the kernel has its attributes at hand, and a trip to another thread costs fifty times as much.
+    // The attributes of an open file are cached, so a blocking fstat is much cheaper than a thread pool round trip.
     const status = calls.fstatSync(fd)
     refuseIrregular(path, status)
     if (permissions !== undefined && mode === 'create' && (status.mode & PERMISSIONS) !== permissions)
@@ -317,12 +317,12 @@ async function openRegular(
   }
 }
 
-/** A file system that keeps no modes may refuse to be told one; whoever asked looks at what came of it. */
+/** File systems without permission bits may reject chmod. Callers that care check the resulting mode. */
 function ignoreRefusal(error: NodeJS.ErrnoException): void {
   if (error.code !== 'EPERM' && error.code !== 'ENOTSUP' && error.code !== 'ENOSYS') throw error
 }
 
-/** Linux creates the file before it finds that the file system has no direct I/O. */
+/** Linux creates the file before it rejects O_DIRECT, so the failed open leaves an empty file. */
 async function removeRefused(calls: Calls, path: string): Promise<void> {
   await ended(done => calls.unlink(path, done)).catch(error => {
     if (!isMissing(error)) throw error

@@ -1,7 +1,7 @@
 import { isMissing } from './errno.js'
 import type { FileSystem } from './types.js'
 
-/** Removes a name. Resolves with false where somebody else has done it already. */
+/** Unlinks `path`. Resolves to false if it did not exist. */
 export async function removeIfExists(fs: FileSystem, path: string): Promise<boolean> {
   try {
     await fs.unlink(path)
@@ -13,8 +13,8 @@ export async function removeIfExists(fs: FileSystem, path: string): Promise<bool
 }
 
 /**
- * Removes a file that the log can do without, where there is one. Whatever else bears its name (a directory, a link, a pipe) was not
- * made here and stays. Resolves with whether there was a file.
+ * Unlinks `path` only if it is a regular file, and resolves to whether it did. The log never creates directories,
+ * symbolic links or FIFOs under its file names, so it does not delete them.
  */
 export async function removeFile(fs: FileSystem, path: string): Promise<boolean> {
   return (await fs.stat(path))?.kind === 'file' && removeIfExists(fs, path)

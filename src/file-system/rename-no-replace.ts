@@ -2,15 +2,16 @@ import { dirname } from 'node:path'
 import { errnoOf } from './errno.js'
 import type { FileSystem } from './types.js'
 
-/** EPERM, EACCES, EXDEV, EMLINK, ENOSYS, ENOTSUP: of Linux, and where they differ of macOS. */
+/** Errors that mean hard links are unavailable: EPERM, EACCES, EXDEV, EMLINK, ENOSYS and ENOTSUP (Linux and macOS). */
 const NO_LINKS: ReadonlySet<number> = new Set([-1, -13, -18, -31, -38, -78, -95, -45])
 const EEXIST = -17
 
 /**
- * Gives a finished file its real name, and never takes that of another: EEXIST where one is there. A rename would replace that one,
- * be it of another log by now. The link is the point at which the file is there; its first name goes afterwards. Where there are no
- * links, or where a mount makes of each a file of its own (sshfs 3.7, mergerfs 2.33: another inode, and what is open is no longer what
- * the name says), the name is looked at before the file is renamed.
+ * Renames `temporary` to `path`, failing with EEXIST instead of replacing a file that may belong to another log.
+ *
+ * Node has no RENAME_NOREPLACE, so this uses link(2) and then unlinks the temporary name. It falls back to a non-atomic
+ * stat and rename if hard links are unsupported, or if the mount gives each link its own inode number (sshfs 3.7,
+ * mergerfs 2.33), which would make the open file appear to have been replaced.
  */
 export async function renameNoReplace(fs: FileSystem, temporary: string, path: string): Promise<void> {
   try {
@@ -30,7 +31,7 @@ async function renameIfFree(fs: FileSystem, temporary: string, path: string): Pr
   await fs.rename(temporary, path)
 }
 
-/** Asked once of a directory: a log's files are published there again and again. */
+/** Cached per directory, because every rotation needs the answer. */
 const askedOf = new WeakMap<FileSystem, Map<string, boolean>>()
 
 function isInUserSpace(fs: FileSystem, directory: string): boolean {
@@ -41,15 +42,15 @@ function isInUserSpace(fs: FileSystem, directory: string): boolean {
   return known
 }
 
-/** A link that was made may be answered with EEXIST where a network file system asked twice. */
+/** A network file system can return EEXIST for a link that succeeded if the request was retransmitted. */
 async function isSameFile(fs: FileSystem, a: string, b: string): Promise<boolean> {
   const [one, other] = (await fs.identify?.([a, b])) ?? []
   return one !== undefined && other !== undefined && one.device === other.device && one.inode === other.inode
 }
 
 /**
- * A name too many harms nobody: the next publication and the next opening take it away. A file system that copies on write may have
- * no space for taking one away just then, hence the second try.
+ * Best effort: the next rotation or open also deletes the temporary name. Retries once, because unlink can fail briefly
+ * with ENOSPC on a copy-on-write file system.
  */
 async function removeName(fs: FileSystem, temporary: string): Promise<void> {
   const remove = () => fs.unlink(temporary)
@@ -59,6 +60,6 @@ async function removeName(fs: FileSystem, temporary: string): Promise<void> {
 }
 
 function alreadyThere(path: string): NodeJS.ErrnoException {
-  const message = `EEXIST: there is a file already, '${path}'`
+  const message = `EEXIST: file already exists, '${path}'`
   return Object.assign(new Error(message), { code: 'EEXIST', errno: EEXIST, path })
 }

@@ -2,8 +2,8 @@ import { dirname } from 'node:path'
 import type { FileSystem } from './types.js'
 
 /**
- * Makes the name of a directory durable, which lies in its parent. That of a mount point was made by whoever set up the machine, on a file
- * system that may have no syncs (squashfs) or be closed to this user: there a refusal concerns nobody.
+ * Makes the entry for `directory` durable by syncing its parent. Errors are ignored if `directory` is a mount point:
+ * the entry already existed, and the parent may be unreadable or may not support fsync (squashfs).
  */
 export async function syncNameOf(fs: FileSystem, directory: string): Promise<void> {
   const parent = dirname(directory)

@@ -1,13 +1,12 @@
 import { removeIfExists } from './remove-file.js'
 import type { File, FileSystem } from './types.js'
 
-/** So many names are tried before what stands there is somebody's doing. */
 const NAMES = 100
 
 /**
- * Creates a file under a temporary name, one that ends with `.tmp`; the file says which name it got. A file that an interrupted
- * operation left there gives way. Whatever else bears the name (a directory, a link, a pipe) was not made here and stays; then it is
- * `<name>~2.tmp`, and so on.
+ * Creates a file at `path`, which must end in `.tmp`, replacing any regular file left by an interrupted operation. If a
+ * directory, symbolic link or FIFO has that name, it is left alone and `<name>~2.tmp`, `<name>~3.tmp` and so on are
+ * tried. The returned file's `path` is the name that was used.
  */
 export async function createTempFile(fs: FileSystem, path: string): Promise<File> {
   for (let n = 1; ; n++) {
@@ -17,7 +16,7 @@ export async function createTempFile(fs: FileSystem, path: string): Promise<File
   }
 }
 
-/** Undefined where something stands in the way that is no file. */
+/** Resolves to undefined if `path` exists and is not a regular file. */
 async function createOver(fs: FileSystem, path: string, isLast: boolean): Promise<File | undefined> {
   try {
     return await fs.open(path, 'create')

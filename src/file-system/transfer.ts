@@ -1,10 +1,7 @@
 import { type IoTask, runAsync } from './io-task.js'
 import type { File } from './types.js'
 
-/**
- * Reads `length` bytes into the start of `buffer`, however many calls that takes, and returns how many there were: fewer only at
- * the end of the file.
- */
+/** Reads `length` bytes into `buffer`, retrying short reads. Returns fewer only at the end of the file. */
 export async function readFully(file: File, buffer: Uint8Array, length: number, position: number): Promise<number> {
   let done = 0
   while (done < length) {
@@ -15,7 +12,6 @@ export async function readFully(file: File, buffer: Uint8Array, length: number, 
   return done
 }
 
-/** As `readFully`, blocking. */
 export function readFullySync(file: File, buffer: Uint8Array, length: number, position: number): number {
   let done = 0
   while (done < length) {
@@ -27,19 +23,19 @@ export function readFullySync(file: File, buffer: Uint8Array, length: number, po
 }
 
 /**
- * Writes all of `bytes`, however many calls that takes. A full disk answers first with a short write and only the next call
- * with the error, so going on is how the errno is learned; a call that writes nothing counts as ENOSPC.
+ * Writes all of `bytes`, retrying short writes. On a full disk the first write is short and only the retry returns the
+ * errno. A write of zero bytes is treated as ENOSPC.
  */
 export function writeFully(file: File, bytes: Uint8Array, position: number): Promise<void> {
   return runAsync(writing(file, bytes, position))
 }
 
-/** As `writeFully`, of buffers each of which lies behind the one before: in one call, where the file system has that. */
+/** Like `writeFully` for consecutive buffers. Uses writev if available. */
 export function writeAllFully(file: File, buffers: readonly Uint8Array[], position: number): Promise<void> {
   return runAsync(writingAll(file, buffers, position))
 }
 
-/** `writeFully`, for either way of making the calls. */
+/** `writeFully` as an IoTask. */
 export function* writing(file: File, bytes: Uint8Array, position: number): IoTask<void> {
   let done = 0
   while (done < bytes.length) {
@@ -53,7 +49,7 @@ export function* writing(file: File, bytes: Uint8Array, position: number): IoTas
   }
 }
 
-/** `writeAllFully`, for either way of making the calls. */
+/** `writeAllFully` as an IoTask. */
 export function writingAll(file: File, buffers: readonly Uint8Array[], position: number): IoTask<void> {
   return buffers.length === 1 ? writing(file, buffers[0]!, position) : writingEach(file, buffers, position)
 }
@@ -76,12 +72,10 @@ function* writingTogether(file: File, buffers: readonly Uint8Array[], position: 
   }) as number
 }
 
-/** A sync, for either way of making it. */
 export function* syncing(file: File): IoTask<void> {
   yield { wait: () => file.sync(), block: () => file.syncSync!() }
 }
 
-/** A truncation, for either way of making it. */
 export function* truncating(file: File, length: number): IoTask<void> {
   yield { wait: () => file.truncate(length), block: () => file.truncateSync!(length) }
 }

@@ -7,62 +7,60 @@ import { readFully, readFullySync, syncing, writeFully, writing } from './transf
 import type { File, FileSystem } from './types.js'
 
 /**
- * A small value that is overwritten in place and survives every crash: manifest, mark and checkpoint files.
+ * A small value that is updated in place and survives torn writes. Used for the manifest, watermark and checkpoints.
  *
  * ```
- *  0                              4096                            8192
- *  | slot 0                        | slot 1                        |
+ *  File:  0                               4096                            8192
+ *         | slot 0                        | slot 1                        |
  *
- *  0 of a slot     32         40       44      48
- *  | envelope      | sequence | length | zeros | payload, zeros to the end |
- *  | see block.ts  | u64      | u32    | u32   | at most 4048 bytes        |
+ *  Slot:  0               32         40       44      48
+ *         | envelope      | sequence | length | zeros | payload, zero-padded |
+ *         | see block.ts  | u64      | u32    | u32   | at most 4048 bytes   |
  * ```
  *
- * Little endian. The newest valid slot counts. A write goes to the other slot, so one that is torn leaves the value before it.
+ * Integers are little endian. The valid slot with the highest sequence number holds the current value. Updates go to
+ * the other slot, so a torn write leaves the previous value intact.
  */
 const SLOT_BYTES = 4096
 const SEQUENCE_OFFSET = BLOCK_PAYLOAD_OFFSET
 const LENGTH_OFFSET = SEQUENCE_OFFSET + 8
 const PAYLOAD_OFFSET = LENGTH_OFFSET + 4 + 4
 
-/** The size of the file, from its creation on: overwriting it never needs space. */
+/** The file is created at its full size, so updates do not extend it. */
 export const TWO_SLOT_FILE_BYTES = 2 * SLOT_BYTES
-/** The largest payload. */
 export const TWO_SLOT_PAYLOAD_MAX_BYTES = SLOT_BYTES - PAYLOAD_OFFSET
 
-/** What a two-slot file holds. */
 export type SlotContent =
   | { kind: 'ok'; payload: Uint8Array }
   /** Neither slot is valid. */
   | { kind: 'corrupt' }
-  /** The newest slot was written by a later version. */
+  /** The newest slot was written by a newer version of the library. */
   | { kind: 'unsupported'; version: number; incompatible: number }
 
-/** What a look at both slots found: the value, and which slot could not have given it. */
+/** Like SlotContent, and also reports a corrupt slot when the other one is valid. */
 export type SlotInspection =
   | { kind: 'ok'; payload: Uint8Array; damagedSlot: { slot: 0 | 1; offset: number } | undefined }
   | { kind: 'missing' }
   | Exclude<SlotContent, { kind: 'ok' }>
 
-/** How often a slot is read before it counts as damaged rather than as being written. */
+/** A slot that is being written can appear torn, so it is read this many times before it counts as corrupt. */
 const INSPECTIONS = 4
 
-/** What opening a two-slot file for write found. */
 export type TwoSlotOpening =
   | { kind: 'ok'; file: TwoSlotFile; payload: Uint8Array }
   | { kind: 'missing' }
   | Exclude<SlotContent, { kind: 'ok' }>
 
-/** Answers with an Error of the file system only where the call itself failed; what lies in the file is never an exception. */
+/** Methods throw only for I/O errors. Missing files and invalid contents are returned as results. */
 export class TwoSlotFile {
   readonly path: string
-  /** For looking at. */
+  /** Exposed for ownership checks. Do not write to it. */
   readonly file: File
   readonly #magic: string
   #sequence: bigint
-  /** The slot the next write goes to. The other one holds the last value, and is not touched before this one is durable. */
+  /** The slot for the next write. The other slot is not modified until this one has been synced. */
   #target: 0 | 1
-  /** A value found at opening, whose sync nobody alive has seen: it is written again before the other slot is given up. */
+  /** The value read at open, which may never have been synced. See `#syncInitialValue`. */
   #unproven: { slot: 0 | 1; block: Uint8Array } | undefined
   #queue: Promise<void> = Promise.resolve()
 
@@ -75,8 +73,8 @@ export class TwoSlotFile {
   }
 
   /**
-   * Creates the file (EEXIST when there is one) with the payload in both slots. Its name is not durable before
-   * `fs.syncDirectory`, and a crash may leave it half written: where that matters, use `publish`.
+   * Creates the file with `payload` in both slots, or fails with EEXIST. A crash can leave it partly written; use
+   * `publish` if that matters. The caller must sync the directory.
    */
   static async create(
     fs: FileSystem,
@@ -92,8 +90,8 @@ export class TwoSlotFile {
   }
 
   /**
-   * Writes and syncs the file under a temporary name, which ends with `.tmp`, for the caller to give it its own: see createAnew, which
-   * may choose another than the one asked for.
+   * Writes and syncs a temporary file for the caller to rename. Its path may differ from `temporary`; see
+   * `createTempFile`.
    */
   static async prepare(fs: FileSystem, temporary: string, magic: string, payload: Uint8Array): Promise<File> {
     const both = bothSlots(magic, payload)
@@ -102,17 +100,14 @@ export class TwoSlotFile {
     return file
   }
 
-  /**
-   * Creates the file under its name whole or not at all: written as `<path>.tmp`, synced, given its name, which nobody else may have
-   * (EEXIST). The new name is durable once the caller has synced the directory.
-   */
+  /** Creates the file atomically, or fails with EEXIST. The caller must sync the directory. */
   static async publish(fs: FileSystem, path: string, magic: string, payload: Uint8Array): Promise<TwoSlotFile> {
     const file = await TwoSlotFile.prepare(fs, `${path}.tmp`, magic, payload)
     await closingOnError(file, renameNoReplace(fs, file.path, path))
     return new TwoSlotFile(path, file, magic, { slot: 1, sequence: 2n })
   }
 
-  /** Opens for write. */
+  /** Opens the file for writing. */
   static async open(fs: FileSystem, path: string, magic: string): Promise<TwoSlotOpening> {
     const file = await openIfThere(fs, path, 'write')
     if (!file) return { kind: 'missing' }
@@ -126,7 +121,9 @@ export class TwoSlotFile {
     return { kind: 'ok', file: opened, payload: payloadOf(newest.block) }
   }
 
-  /** As `open`, of a file without other names: one that has some gives way to a copy, unless `mayReplace` rejects. */
+  /**
+   * Like `open`, but first replaces a hard-linked file with a private copy. `beforeReplace` can reject to prevent that.
+   */
   static async openOwn(
     fs: FileSystem,
     path: string,
@@ -146,19 +143,19 @@ export class TwoSlotFile {
     return TwoSlotFile.open(fs, path, magic)
   }
 
-  /** Reads the value without opening for write: for followers and inspection, also beside a live writer. */
+  /** Reads the current value. Safe while another process is writing. */
   static async read(fs: FileSystem, path: string, magic: string): Promise<SlotContent | { kind: 'missing' }> {
     const file = await openIfThere(fs, path, 'read')
     if (!file) return { kind: 'missing' }
     try {
       return await readSlots(file, magic)
     } finally {
-      // Nothing was written through it, so closing it has nothing to wait for; followers do this many times a second.
+      // Closing a read-only file does not block, and followers do this many times a second.
       file.closeSync()
     }
   }
 
-  /** As `read`, and says when only one slot is whole: for tools that look for damage. */
+  /** Like `read`, and also reports a single corrupt slot. */
   static async inspect(fs: FileSystem, path: string, magic: string): Promise<SlotInspection> {
     const file = await openIfThere(fs, path, 'read')
     if (!file) return { kind: 'missing' }
@@ -174,7 +171,6 @@ export class TwoSlotFile {
     }
   }
 
-  /** As `read`, blocking: for a value that is asked for in a call that answers at once. */
   static readSync(fs: FileSystem, path: string, magic: string): SlotContent | { kind: 'missing' } {
     const file = openIfThereSync(fs, path)
     if (!file) return { kind: 'missing' }
@@ -186,26 +182,27 @@ export class TwoSlotFile {
   }
 
   /**
-   * Stores a new value; the payload is copied at the call. Calls take effect in order. With `sync` it is durable once this resolves.
-   * Without, a power cut may take back every value since the last synced one, but not that one. `both`: writes both slots, one
-   * after the other, each with its own sync, so that from then on one rotten slot loses nothing. After a failure
-   * the file holds the value before or this one.
+   * Stores a new value. The payload is copied, and writes apply in call order. After a failure the file holds either
+   * the old or the new value.
+   *
+   * With `sync`, the value is durable when the promise resolves. Without it, power loss can revert the file to the last
+   * synced value. `both` writes and syncs each slot in turn, so that the value survives corruption of either.
    */
   write(payload: Uint8Array, options: { sync: boolean; both?: boolean }): Promise<void> {
-    // Not `slice`, which a Buffer answers with a view.
+    // Buffer.slice() would return a view instead of a copy.
     const copy = new Uint8Array(payload)
     const result = this.#queue.then(() => runAsync(this.#storing(copy, options)))
-    // The caller gets the failure from `result`; the queue only orders.
+    // The caller sees the failure through `result`. Later writes must still run.
     this.#queue = result.catch(() => {})
     return result
   }
 
-  /** As `write`, blocking: only while no other write is under way. */
+  /** Like `write`, but blocking. No other write may be in flight. */
   writeSync(payload: Uint8Array, options: { sync: boolean; both?: boolean }): void {
     runSync(this.#storing(payload, options))
   }
 
-  /** Waits for the writes under way and closes the file. */
+  /** Waits for pending writes and closes the file. */
   async close(): Promise<void> {
     await this.#queue
     await this.file.close()
@@ -226,8 +223,8 @@ export class TwoSlotFile {
   }
 
   /**
-   * What was read at opening may be in the page cache only, its write-back having failed in a process that is gone. Writing the
-   * same bytes again in place and syncing makes it true, or says that it cannot be.
+   * Rewrites and syncs the value read at open before the other slot is overwritten. If writeback failed in an earlier
+   * process, that value exists only in the page cache and is marked clean, so fsync alone would not store it.
    */
   *#prove(): IoTask<void> {
     if (!this.#unproven) return
@@ -238,8 +235,8 @@ export class TwoSlotFile {
 }
 
 /**
- * Reads the value from an open file. A slot that a live writer is just overwriting looks torn, and the other one may be old, so
- * a bad slot is read a second time before it counts as bad.
+ * Reads the value from an open file. A slot can appear torn during a concurrent write while the other one is stale, so
+ * an invalid slot causes one more read.
  */
 export async function readSlots(file: File, magic: string): Promise<SlotContent> {
   const first = await readNewest(file, magic)
@@ -257,7 +254,7 @@ type Slot =
   | { kind: 'corrupt'; damaged: true }
 
 async function readNewest(file: File, magic: string): Promise<Slot> {
-  // Beyond a file's end the buffer stays zero, and a blank slot is a bad one.
+  // If the file is short, the rest of the buffer stays zero.
   const bytes = new Uint8Array(TWO_SLOT_FILE_BYTES)
   await readFully(file, bytes, bytes.length, 0)
   return newestOf(bytes, magic)
@@ -301,7 +298,7 @@ async function fill(file: File, both: Uint8Array, { sync }: { sync: boolean }): 
 
 function slotBlock(magic: string, sequence: bigint, payload: Uint8Array): Uint8Array {
   if (payload.length > TWO_SLOT_PAYLOAD_MAX_BYTES) {
-    throw new RangeError(`A slot holds ${TWO_SLOT_PAYLOAD_MAX_BYTES} bytes, got ${payload.length}`)
+    throw new RangeError(`A slot holds at most ${TWO_SLOT_PAYLOAD_MAX_BYTES} bytes, got ${payload.length}`)
   }
   const block = new Uint8Array(SLOT_BYTES)
   const view = viewOf(block)
@@ -329,12 +326,12 @@ function outcome(slot: Exclude<Slot, { kind: 'ok' }>): Exclude<SlotContent, { ki
   return { kind: 'unsupported', version: slot.version, incompatible: slot.incompatible }
 }
 
-/** Whether what is written to the file stands elsewhere too: `cp -al` and `rsync --link-dest` make copies of hard links. */
+/** True if writing to the file would also modify a copy made with `cp -al` or `rsync --link-dest`. */
 export async function hasOtherNames(file: File): Promise<boolean> {
   return (file.identify?.().links ?? 1n) > 1n
 }
 
-/** Closes what nobody will use when `work` fails. */
+/** Awaits `work`, and closes `closable` if it rejects. */
 export async function closingOnError<T>(closable: { close(): Promise<void> }, work: Promise<T>): Promise<T> {
   try {
     return await work

@@ -1,120 +1,125 @@
 /**
- * The boundary to the operating system: everything the log knows of files goes through these two interfaces, so that a
- * simulated file system can cut the power at any call. Errors are Node's own: `errno` (negative) and `code` are set; nothing
- * here retries, classifies or hides one.
+ * The log's interface to the operating system. All file access goes through FileSystem and File, so a simulated
+ * implementation can inject faults or power loss at any call. Methods fail with Node system errors (`code` and a
+ * negative `errno`) and never retry.
  */
 export interface FileSystem {
   /**
-   * Opens a regular file, never following a symbolic link in the last place (ELOOP) and never anything but a regular file.
-   * 'read': read only. 'write': existing file, read and write. 'create': must not exist (EEXIST), mode 0600, read and write.
-   * `permissions`: of a file that is created, whatever the umask, where the file system keeps them.
-   * `direct`: bypass the page cache for writes and make each write durable (O_DIRECT | O_DSYNC); EINVAL where it cannot be had.
+   * Opens a regular file. Fails for any other file type, with ELOOP for a symbolic link.
+   *
+   * - `'read'`: read-only.
+   * - `'write'`: read-write; the file must exist.
+   * - `'create'`: read-write; fails with EEXIST if the file exists.
    */
   open(path: string, mode: OpenMode, options?: OpenOptions): Promise<File>
-  /** As `open` with 'read' (the default) or 'write', blocking: for `getSync` and `appendSync`. */
+  /** Blocking form of `open`. The default mode is `'read'`. */
   openSync(path: string, mode?: 'read' | 'write'): File
-  /** Names in a directory, in no order. ENOENT, ENOTDIR. */
+  /** Lists the names in a directory, in no particular order. */
   list(directory: string): Promise<string[]>
-  /** As `list`, blocking: tells names apart that differ in upper and lower case only, where `stat` and `open` may not. */
+  /** Blocking form of `list`. Used to distinguish names that differ only in case. */
   listSync?(directory: string): string[]
-  /** Kind and size without following links; undefined when nothing is there. */
+  /** Like lstat(2). Resolves to undefined if the path does not exist. */
   stat(path: string): Promise<{ kind: 'file' | 'directory' | 'other'; size: number } | undefined>
-  /** Creates one directory, mode 0700 or `permissions`, whatever the umask; EEXIST when there is one. */
+  /**
+   * Creates one directory with `permissions` (default 0700), regardless of the umask. Fails with EEXIST if it exists.
+   */
   createDirectory(path: string, options?: { permissions?: number }): Promise<void>
-  /** Removes one empty directory (else ENOTEMPTY). Without it unfinished backups leave an empty one behind. */
+  /** Removes an empty directory. If not implemented, a failed backup leaves an empty staging directory. */
   removeDirectory?(path: string): Promise<void>
-  /** What each of the names leads to, not following a link in the last place; undefined where nothing is there. */
+  /** Like lstat(2) for each path. A missing path gives undefined. */
   identify?(paths: readonly string[]): Promise<(Identity | undefined)[]>
-  /** As `identify`, blocking. Absent where that is, and where files have no blocking calls that write. */
+  /** Blocking form of `identify`. `appendSync` requires it if `identify` is implemented. */
   identifySync?(paths: readonly string[]): (Identity | undefined)[]
-  /** The path without symbolic links. ENOENT. */
+  /** Resolves symbolic links, like realpath(3). */
   realPath?(path: string): Promise<string>
   rename(from: string, to: string): Promise<void>
   unlink(path: string): Promise<void>
-  /** Hard link; EEXIST when there is something under the new name. */
+  /** Creates a hard link. Fails with EEXIST if `path` exists. */
   link(existing: string, path: string): Promise<void>
-  /** Makes the names in a directory durable (creations, renames, unlinks). */
+  /** Makes creations, renames and unlinks in a directory durable. */
   syncDirectory(directory: string): Promise<void>
   /**
-   * Calls back when the contents of the file at `path` may have changed, without keeping the process alive; `replaced` when the
-   * name no longer leads to that file and wants to be watched anew. Returns a function that ends it. Throws where that cannot be
-   * had, for whatever reason; it may also miss changes, so nobody may rely on it alone.
+   * Calls `onChange` when the file may have changed, and returns a function that stops watching. `replaced` means that
+   * the path must be watched again. Does not keep the process alive. It may throw or miss events, so callers also poll.
    */
   watch?(path: string, onChange: (replaced: boolean) => void): () => void
   /**
-   * Takes the one writer's lock on `path` (created when missing) and writes `owner` into the file. Resolves undefined when
-   * another holder has it. The lock ends with the process, whatever ends the process.
+   * Takes the exclusive writer lock on `path`, creating the file if needed, and writes `owner` to it. Resolves to
+   * undefined if the lock is already held. The lock is released when the process exits for any reason.
    */
   lock(path: string, owner: string, options?: LockOptions): Promise<FileLock | undefined>
   /**
-   * What becomes of writes to a file at `path` that is opened with `direct`, as far as is known of its file system. Blocking; never
-   * throws. A file system without this call does what it says: 'direct'.
+   * Reports how the file system of `path` treats direct I/O. Never throws. If not implemented, `'direct'` is assumed.
    */
   directIo?(path: string): DirectIo
-  /** Bytes that the file system of a directory has left for this user. Undefined, as without the call: it cannot be told. */
+  /** Free bytes available to this user, or undefined if unknown. */
   freeBytes?(directory: string): Promise<number | undefined>
   /**
-   * Whether somebody holds that lock, found out without taking it, so that nobody who wants it is refused because somebody else has
-   * asked. Undefined: it cannot be told. A file system without this call can never tell.
+   * Reports whether the lock is held, or undefined if unknown. It must not take the lock, because that could make a
+   * starting writer fail.
    */
   isLocked?(path: string): Promise<boolean | undefined>
   /**
-   * This file system with a thread that is there for writers alone: what is opened, written, synced, renamed and removed through `fs`
-   * waits for other writers only, and takes effect in the order of the calls. `syncsAside`: syncs of files have another thread, so that
-   * writes go on meanwhile. `leave` is called once everything opened through it is closed. Rejects with WAL_IO where there can be no
-   * thread.
+   * Returns a view of this file system whose calls run in order on a dedicated thread instead of the libuv pool. With
+   * `syncsAside`, fsync runs on a second thread so that writes can continue. Call `leave` after closing all files
+   * opened through `fs`.
+   *
+   * @throws `WAL_IO` if the thread cannot be started.
    */
   writerThread?(options: { syncsAside: boolean }): Promise<{ fs: FileSystem; leave(): Promise<void> }>
 }
 
 /**
- * What writes around the page cache are. 'direct': that, and durable when they return. 'cached': durable, by way of the cache: nothing is
- * gained. 'unsynced': perhaps not durable without a sync.
+ * How a file system treats writes with O_DIRECT | O_DSYNC.
+ *
+ * - `'direct'`: they bypass the page cache and are durable on return.
+ * - `'cached'`: they are durable on return but go through the page cache, so direct I/O gains nothing.
+ * - `'unsynced'`: they may not be durable until fsync (FUSE).
  */
 export type DirectIo = 'direct' | 'cached' | 'unsynced'
 
 export interface OpenOptions {
+  /** Bypass the page cache and make each write durable (O_DIRECT, O_DSYNC). Fails with EINVAL if unsupported. */
   direct?: boolean
-  /** As chmod(2) has them. */
+  /** Mode of a created file, applied regardless of the umask. Default 0600. */
   permissions?: number
 }
 
 export interface LockOptions {
-  /** Of the lock's file where it has to be made. Default 0600. */
+  /** Mode of the lock file if it is created. Default 0600. */
   permissions?: number
   /**
-   * Asked once the lock is had, before anything is written: rejects where the lock is not to be taken all the same, resolves with what to
-   * write in the place of `owner`.
+   * Called after the lock is acquired and before the file is written. Resolve to the text to write instead of `owner`,
+   * or reject to release the lock.
    */
   mayTake?: (found: FoundLock) => Promise<string>
 }
 
-/** What the lock's file was before its new holder wrote to it. */
+/** The state of the lock file before the new owner writes to it. */
 export interface FoundLock {
   text: string
-  /** It was not there. */
+  /** True if the file did not exist. */
   isNew: boolean
-  /** Its number on the device, where it can be had. */
   inode?: string
 }
 
 export interface FileLock {
-  /** Frees the lock, and empties its file unless somebody else has written there. */
+  /** Releases the lock. Empties the lock file unless another process has overwritten it. */
   release(): Promise<void>
-  /** The lock's file, open as long as the lock is held. */
+  /** The lock file, which stays open while the lock is held. */
   readonly file?: File
 }
 
-/** Which file a name or an open file leads to, and what that file is. */
+/** File attributes. `device` and `inode` together identify a file. */
 export interface Identity {
   readonly kind: 'file' | 'directory' | 'other'
   readonly device: bigint
-  /** Nobody else's on the device while the file is there, or open. */
+  /** Unique on the device as long as the file exists or is open. */
   readonly inode: bigint
-  /** How many names it has. */
+  /** Number of hard links. */
   readonly links: bigint
   readonly size: number
-  /** As chmod(2) has them; undefined where there is no such thing. */
+  /** Permission bits. Undefined on platforms without them. */
   readonly permissions?: number
   /** Nanoseconds since the Unix epoch. */
   readonly modifiedNs: bigint
@@ -122,36 +127,34 @@ export interface Identity {
 
 export type OpenMode = 'read' | 'write' | 'create'
 
-/** An open regular file. `close` waits for the calls under way; afterwards every call rejects with EBADF, never reaching a reused descriptor. */
+/** An open regular file. `close` waits for calls in flight. Later calls fail with EBADF. */
 export interface File {
   readonly path: string
-  /** Its size in bytes as it was opened, where opening it learned that; a file that is being written is larger by now. */
+  /** Size in bytes when the file was opened, if known. */
   readonly sizeAtOpening?: number
-  /** Reads up to `length` bytes into `buffer` at `offset`; may be short, 0 means end of file. */
+  /** Reads up to `length` bytes into `buffer` at `offset`. Resolves to the count, which is 0 at the end of the file. */
   read(buffer: Uint8Array, offset: number, length: number, position: number): Promise<number>
   readSync(buffer: Uint8Array, offset: number, length: number, position: number): number
-  /** Writes up to `length` bytes; may be short. The buffer must not change until it settles. */
+  /** Writes up to `length` bytes and resolves to the count. Do not modify the buffer until the promise settles. */
   write(buffer: Uint8Array, offset: number, length: number, position: number): Promise<number>
-  /**
-   * As `write`, of several buffers, each of which lies behind the one before. A file system without it gets them one by one.
-   */
+  /** Like `write` for consecutive buffers. If not implemented, they are written one at a time. */
   writev?(buffers: readonly Uint8Array[], position: number): Promise<number>
-  /** fdatasync: contents and size. */
+  /** Makes the contents and size durable, like fdatasync(2). */
   sync(): Promise<void>
   truncate(length: number): Promise<void>
   /**
-   * The blocking forms of the calls above, all four of them or none: a file system without them has no `appendSync`. Made only while
-   * no other call that changes the file is under way.
+   * Blocking forms, required by `appendSync`. Implement all four or none. They are never called while another
+   * modification of the file is in flight.
    */
   writeSync?(buffer: Uint8Array, offset: number, length: number, position: number): number
   writevSync?(buffers: readonly Uint8Array[], position: number): number
   syncSync?(): void
   truncateSync?(length: number): void
-  /** Which file it is that is open. */
+  /** Like fstat(2). */
   identify?(): Identity
   size(): Promise<number>
   sizeSync(): number
   close(): Promise<void>
-  /** As `close`, at once; where calls are under way it waits for them all the same, and what goes wrong then is not told. */
+  /** Closes the file now. If calls are in flight, it is closed after them and errors are ignored. */
   closeSync(): void
 }

@@ -4,18 +4,18 @@ import { MAGIC } from './magic.js'
 import { mountAt } from './mounts.js'
 
 /**
- * What writes with O_DIRECT and O_DSYNC are, by the magic number of statfs(2). What is not in the table is 'cached': most file systems
- * take the flags, and put the bytes into the page cache all the same.
+ * The effect of O_DIRECT | O_DSYNC by statfs(2) magic number. Unlisted file systems count as 'cached', because most
+ * accept the flags and still use the page cache.
  */
 const BY_MAGIC: ReadonlyMap<number, DirectIo> = new Map([
   [MAGIC.ext, 'direct'],
   [MAGIC.xfs, 'direct'],
-  [MAGIC.fuse, 'unsynced'], // A server that opens files uncached is sent no sync by O_DSYNC.
+  [MAGIC.fuse, 'unsynced'], // O_DSYNC sends no fsync to a FUSE server that uses direct_io.
 ])
-/** Where no magic numbers are to be had, opening the file is the only test there is. */
+/** Other platforms have no magic numbers, so try direct I/O and let open(2) reject it. */
 const ELSEWHERE: DirectIo = 'direct'
 
-/** Never throws: what cannot be found out is 'cached'. */
+/** Classifies direct I/O on the file system of `path`. Returns 'cached' if detection fails. */
 export function directIoAt(path: string): DirectIo {
   if (process.platform !== 'linux') return ELSEWHERE
   try {
@@ -29,7 +29,7 @@ export function directIoAt(path: string): DirectIo {
   }
 }
 
-/** Whether a mount may keep to itself what is written, until a sync. Asked at each opening, so it reads no list of mounts. Never throws. */
+/** True if the mount may buffer writes until fsync. Runs on every open, so it avoids reading the mount table. */
 export function isUnsyncedAt(path: string): boolean {
   try {
     return process.platform === 'linux' && BY_MAGIC.get(statfsSync(path).type) === 'unsynced'
@@ -38,7 +38,7 @@ export function isUnsyncedAt(path: string): boolean {
   }
 }
 
-/** As `directIoAt`, of what the kernel says: pure. `mounts`: the text of mountinfo; asked for only where it matters. */
+/** The pure part of `directIoAt`. `mounts` returns /proc/self/mountinfo and is called only for ext file systems. */
 export function directIoOf(magic: number, mounts: () => string, path: () => string): DirectIo {
   const known = BY_MAGIC.get(magic) ?? 'cached'
   const journals = magic === MAGIC.ext && mountAt(mounts(), path())?.superOptions.includes('data=journal')

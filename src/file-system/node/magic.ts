@@ -1,4 +1,4 @@
-/** The file systems that something is known of, by the magic number that statfs(2) of Linux gives (linux/magic.h). */
+/** File system magic numbers as returned by statfs(2) on Linux. See linux/magic.h. */
 export const MAGIC = {
   ext: 0xef53, // ext2, ext3, ext4
   xfs: 0x58465342,

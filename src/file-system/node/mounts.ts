@@ -1,7 +1,7 @@
-/** A mount as mountinfo of Linux tells it. */
+/** One line of /proc/self/mountinfo. */
 export interface Mount {
   point: string
-  /** Kind of file system. */
+  /** File system type, such as `ext4`. */
   kind: string
   /** Options of this mount, such as `ro`. */
   options: string[]
@@ -9,7 +9,7 @@ export interface Mount {
   superOptions: string[]
 }
 
-/** The mount that the path lies on: the last, and so topmost, one with the longest mount point above it. `text`: all of mountinfo. */
+/** Finds the mount that contains `path` in mountinfo `text`. The longest mount point wins, then the latest mount. */
 export function mountAt(text: string, path: string): Mount | undefined {
   let found: Mount | undefined
   for (const line of text.split('\n')) {
@@ -24,7 +24,7 @@ export function mountAt(text: string, path: string): Mount | undefined {
   return found
 }
 
-/** Blanks, tabs, newlines and backslashes in a mount point stand there as \040 and the like. */
+/** mountinfo escapes whitespace and backslashes in octal, such as \040 for a space. */
 function unescapeOctal(text: string): string {
   return text.replace(/\\([0-7]{3})/g, (_, digits) => String.fromCharCode(Number.parseInt(digits, 8)))
 }

@@ -1,7 +1,7 @@
 import { readFileSync, readlinkSync } from 'node:fs'
 import { hostname } from 'node:os'
 
-/** The machine's name, for texts; some runtimes ask for permission before they tell it. */
+/** The host name, or a placeholder in runtimes that deny access to it. */
 export function hostName(): string {
   try {
     return hostname()
@@ -14,19 +14,19 @@ let thisBoot: string | undefined
 let thisStart: string | undefined
 let thisNamespace: string | undefined
 
-/** Tells this start of the machine from all others; undefined where there is no such thing. Read once: it outlives the process. */
+/** Identifies the current boot of the kernel. Containers share it with their host. Linux only. */
 export function bootId(): string | undefined {
   thisBoot ??= readText('/proc/sys/kernel/random/boot_id')?.trim()
   return thisBoot
 }
 
-/** Tells processes that see each other from those of other containers; undefined where there is no such thing. */
+/** Identifies the PID namespace of this process. Linux only. */
 export function pidNamespace(): string | undefined {
   thisNamespace ??= tried(() => readlinkSync('/proc/self/ns/pid'))
   return thisNamespace
 }
 
-/** When a process began, in ticks since the machine's start; undefined where that cannot be known, or where there is no such process. */
+/** Start time of a process in clock ticks since boot. Undefined if the process does not exist or /proc is missing. */
 export function processStart(pid: number): string | undefined {
   if (pid !== process.pid) return startOf(pid)
   thisStart ??= startOf(pid)
@@ -35,11 +35,11 @@ export function processStart(pid: number): string | undefined {
 
 function startOf(pid: number): string | undefined {
   const stat = readText(`/proc/${pid}/stat`)
-  // The second field is the name in parentheses and may hold anything; the start is the twenty-second.
+  // The start time is field 22. Field 2 is the command name in parentheses and may contain spaces.
   return stat?.slice(stat.lastIndexOf(')') + 2).split(' ')[19]
 }
 
-/** Whether there is a process of this id, also one of another user. */
+/** True if a process with this PID exists, even if it belongs to another user. */
 export function isAlive(pid: number): boolean {
   try {
     return process.kill(pid, 0)
@@ -56,7 +56,7 @@ function tried(read: () => string): string | undefined {
   try {
     return read()
   } catch {
-    // Not Linux, no such process, or no permission: then nothing is known.
+    // Not Linux, no such process, or no permission.
     return undefined
   }
 }

@@ -3,47 +3,46 @@ import { BLOCK_BYTES } from '../block.js'
 import type { Done, Wholly } from '../calls.js'
 import { Ring } from './ring.js'
 
-/** A call as it is sent. Of `read` and `write` the arguments are descriptor, place in the shared memory, length and position in the file. */
+/** A node:fs call. For `read` and `write`, `args` is descriptor, shared memory offset, length and file position. */
 export interface Request {
   name: string
   args: readonly (string | number | Wholly)[]
 }
 
-/** What came of it: what Node's call gave, or what its error says. */
+/** The return value or error of a call. */
 export interface Reply {
   value?: unknown
   error?: { message: string }
 }
 
-/** Whoever makes the calls: one after the other, in the order they are sent; the replies come in that order too. */
+/** Executes requests one at a time and replies in request order. */
 export interface Thread {
-  /** Memory that both sides see; begins at a page. */
+  /** Page-aligned memory shared with the thread. */
   readonly memory: Buffer
   send(request: Request): void
-  /** Whether the process is to live on until the next reply. */
+  /** Sets whether the thread keeps the process alive. */
   keepAlive(yes: boolean): void
 }
 
 interface Handed {
   done: Done<never>
-  /** Where its bytes are, for those that have some. */
+  /** Offset of the call's data in shared memory, if it has any. */
   at: number | undefined
-  /** Where bytes that are read go to. */
+  /** Destination of a read. */
   into: Uint8Array | undefined
 }
 
 /**
- * Hands calls over to a thread, in order, and settles them as the replies come. Bytes travel through memory that both sides see: those
- * to be written are copied at their turn, so what lies in a buffer that the caller may not change yet is what is stored; no view of that
- * memory ever gets out.
+ * Sends calls to a thread in order and completes them as replies arrive. Data is copied through shared memory when a
+ * call is sent, which can be later than when it was queued. Views of the shared memory are never exposed.
  */
 export class HandOver {
   readonly #thread: Thread
   readonly #ring: Ring
-  /** So that two fit in; whole blocks, as direct I/O wants them. */
+  /** Half the shared memory, so that two transfers fit. Block-aligned for direct I/O. */
   readonly #mostBytes: number
   readonly #underWay: Handed[] = []
-  /** Calls that wait because one of them finds no room in the memory. */
+  /** Calls waiting for free shared memory, and the calls queued after them. */
   readonly #held: (() => boolean)[] = []
   #whenIdle: (() => void)[] = []
   #ended: { cause: unknown } | undefined
@@ -58,7 +57,7 @@ export class HandOver {
     return this.#ended !== undefined
   }
 
-  /** Resolves once every call that was handed over by now is settled. */
+  /** Resolves when no calls are queued or in flight. */
   idle(): Promise<void> {
     if (this.#underWay.length === 0 && this.#held.length === 0) return Promise.resolve()
     return new Promise(resolve => this.#whenIdle.push(resolve))
@@ -71,7 +70,7 @@ export class HandOver {
     })
   }
 
-  /** Writes buffers, each behind the one before; may write less than is asked. */
+  /** Writes consecutive buffers. The write may be short. */
   write(fd: number, buffers: readonly Uint8Array[], position: number, done: Done<number>): void {
     const bytes = buffers.reduce((sum, buffer) => sum + buffer.length, 0)
     const length = Math.min(bytes, this.#mostBytes)
@@ -84,7 +83,7 @@ export class HandOver {
     })
   }
 
-  /** May read less than is asked. */
+  /** The read may be short. */
   read(fd: number, into: Uint8Array, position: number, done: Done<number>): void {
     const length = Math.min(into.length, this.#mostBytes)
     this.#inTurn(done, () => {
@@ -95,7 +94,7 @@ export class HandOver {
     })
   }
 
-  /** The reply to the oldest call under way. */
+  /** Completes the oldest call in flight. */
   settle({ value, error }: Reply): void {
     const { done, at, into } = this.#underWay.shift()!
     if (at !== undefined) {
@@ -109,7 +108,7 @@ export class HandOver {
     else done(Object.assign(new Error(error.message), error))
   }
 
-  /** The thread is gone: what it was given, and what comes later, fails. `cause`: what it died of, if that is known. */
+  /** Fails all pending and future calls after the thread has exited. `cause` is its error, if any. */
   end(cause: unknown): void {
     this.#ended = { cause }
     const held = this.#held.splice(0)

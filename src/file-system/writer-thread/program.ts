@@ -1,8 +1,8 @@
 /**
- * What the writer thread runs: source text, so that it needs no file of its own that a bundler could lose, and text from the start, not
- * a function's: what bundlers, compilers to older JavaScript and coverage tools put into functions refers to helpers that are not there.
- * ES2017 for the same reason. Makes the calls it is sent (`Request` of hand-over.ts), blocking, one after the other, by the node:fs of
- * its thread, and answers each (`Reply`).
+ * Source code of the writer thread. It runs each `Request` with the synchronous node:fs API and posts a `Reply`.
+ *
+ * It is a string because bundlers lose separate worker files. Function.toString() would not work either: compilers and
+ * coverage tools insert references to helpers that do not exist in the worker.
  */
 export const PROGRAM = `'use strict'
 const { workerData, parentPort } = require('node:worker_threads')
@@ -12,16 +12,16 @@ parentPort.on('message', ({ name, args }) => {
   const [first, ...rest] = args
   try {
     const call = fs[name + 'Sync']
-    const given = name === 'read' || name === 'write' ? call(first, memory, ...rest) : call(first, ...rest)
-    // Of a Stats object what crosses to the other side.
-    const { mode, size, dev, ino, nlink, mtimeNs } = Object(given)
-    parentPort.postMessage({ value: mode === undefined ? given : { mode, size, dev, ino, nlink, mtimeNs } })
+    const result = name === 'read' || name === 'write' ? call(first, memory, ...rest) : call(first, ...rest)
+    // Reduce a Stats object to the fields that the log uses.
+    const { mode, size, dev, ino, nlink, mtimeNs } = Object(result)
+    parentPort.postMessage({ value: mode === undefined ? result : { mode, size, dev, ino, nlink, mtimeNs } })
   } catch (error) {
-    const told = { message: error.message }
+    const fields = { message: error.message }
     for (const field of ['code', 'errno', 'syscall', 'path', 'dest']) {
-      if (error[field] !== undefined) told[field] = error[field]
+      if (error[field] !== undefined) fields[field] = error[field]
     }
-    parentPort.postMessage({ error: told })
+    parentPort.postMessage({ error: fields })
   }
 })
 parentPort.postMessage('ready')

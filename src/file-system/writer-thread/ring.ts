@@ -1,22 +1,21 @@
 import { toBlockEnd } from '../block.js'
 
-/**
- * Room in a run of memory that begins at a block, handed out in pieces that do too, and given back in the order in which they were
- * taken.
- */
+/** A ring allocator. Regions are block-aligned and are freed in allocation order. */
 export class Ring {
   readonly #bytes: number
-  /** Where the pieces that are out begin, the oldest first. */
+  /** Offsets of the allocated regions, oldest first. */
   readonly #starts: number[] = []
-  /** Behind the newest piece. */
+  /** End offset of the newest region. */
   #end = 0
 
-  /** `bytes`: whole blocks. */
+  /** `bytes` must be a multiple of the block size. */
   constructor(bytes: number) {
     this.#bytes = bytes
   }
 
-  /** Where a piece of `length` bytes, at most the whole, begins; undefined until there is room for it. */
+  /**
+   * Returns the offset of a new region, or undefined if there is no room yet. `length` must not exceed the capacity.
+   */
   take(length: number): number | undefined {
     const size = toBlockEnd(Math.max(1, length))
     const start = this.#place(size)
@@ -26,14 +25,14 @@ export class Ring {
     return start
   }
 
-  /** Gives the oldest piece back. */
+  /** Frees the oldest region. */
   give(): void {
     this.#starts.shift()
   }
 
   #place(size: number): number | undefined {
     const oldest = this.#starts[0]
-    // One piece after the other is what there mostly is: it stays in the same blocks.
+    // Usually only one region is in use. Restarting at 0 keeps reusing the same pages.
     if (oldest === undefined) return 0
     const isWrapped = this.#end <= oldest
     if (isWrapped) return this.#end + size <= oldest ? this.#end : undefined

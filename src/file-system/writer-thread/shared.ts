@@ -4,26 +4,26 @@ import { sizes } from '../../core/tuning.js'
 import { HandOver, type Reply, type Request, type Thread } from './hand-over.js'
 import { PROGRAM } from './program.js'
 
-/** What neither ES2023 nor the types of Node.js 20 declare. */
+/** Not declared by the ES2023 or Node.js 20 typings. */
 declare const WebAssembly: {
   Memory: new (limits: { initial: number; maximum: number; shared: true }) => { readonly buffer: SharedArrayBuffer }
 }
 
 /**
- * The files that a worker opened would be closed by Node when it ends; they belong to their logs. In a worker of a worker Node does
- * so all the same (KEEPS_BOOKS). No loader or hook of the process has business here.
+ * `trackUnmanagedFds: false` stops Node from closing the logs' files when the worker exits. The empty `execArgv` and
+ * `env` keep the application's loaders and hooks out of the thread.
  */
 const WORKER_OPTIONS = { eval: true, name: 'walrus-wal writer', trackUnmanagedFds: false, execArgv: [], env: {} }
-/** Node hands `trackUnmanagedFds` down from a worker to those that it starts, whatever they ask for. */
+/** A nested worker inherits `trackUnmanagedFds` from its parent and ignores its own setting. */
 export const KEEPS_BOOKS = !isMainThread
 
-/** A thread that is there while somebody uses it. */
+/** A reference-counted thread. */
 class SharedThread {
   #current: { running: Promise<WriterThread>; users: number } | undefined
 
   /**
-   * Starts the thread, or joins those who use it already. Every user has to leave; the thread ends with the last. Rejects with WAL_IO
-   * where it cannot be had.
+   * Takes a reference, starting the thread if needed. The last `leave` stops it. Rejects with WAL_IO if it cannot
+   * start.
    */
   async join(): Promise<{ handOver: HandOver; leave: () => Promise<void> }> {
     this.#current ??= { running: WriterThread.start(), users: 0 }
@@ -36,7 +36,7 @@ class SharedThread {
     } catch (cause) {
       this.#forget(joined)
       const reason = reasonOf(cause)
-      const message = `The writer thread cannot be started: ${reason}. Nothing was changed; leave the option writerThread out.`
+      const message = `The writer thread cannot be started: ${reason}. Remove the writerThread option.`
       throw new WalError('WAL_IO', message, { cause })
     }
   }
@@ -47,7 +47,7 @@ class SharedThread {
     await (await joined.running).stop()
   }
 
-  /** Who comes next starts another. */
+  /** Makes the next `join` start a new thread. */
   #forget(joined: object): void {
     if (this.#current === joined) this.#current = undefined
   }
@@ -56,7 +56,7 @@ class SharedThread {
 const writer = new SharedThread()
 const syncer = new SharedThread()
 
-/** Joins the writer thread of this process and, with `syncsAside`, the one beside it that syncs. */
+/** Takes a reference to the shared writer thread and, with `syncsAside`, to the shared fsync thread. */
 export async function joinWriterThread({ syncsAside }: { syncsAside: boolean }): Promise<{
   writing: HandOver
   syncing: HandOver
@@ -78,7 +78,7 @@ export async function joinWriterThread({ syncsAside }: { syncsAside: boolean }):
 class WriterThread implements Thread {
   readonly memory: Buffer
   readonly handOver: HandOver
-  /** Resolves once the thread is gone, with what it died of if that is known. */
+  /** Resolves when the thread exits, to its error if there was one. */
   readonly ended: Promise<unknown>
   readonly #worker: Worker
 
@@ -103,7 +103,7 @@ class WriterThread implements Thread {
     const thread = new WriterThread(worker, buffer)
     const ready = new Promise(resolve => worker.once('message', resolve))
     const reason = await Promise.race([ready.then(() => undefined), thread.ended])
-    if (thread.handOver.hasEnded) throw reason ?? new Error('it ended at once')
+    if (thread.handOver.hasEnded) throw reason ?? new Error('it exited during startup')
     worker.on('message', (reply: Reply) => thread.handOver.settle(reply))
     worker.unref()
     return thread
@@ -118,7 +118,7 @@ class WriterThread implements Thread {
     else this.#worker.unref()
   }
 
-  /** What is being closed is closed first: by number it might be somebody else's later. */
+  /** Waits for pending close calls first. Node could otherwise close a descriptor number that has been reused. */
   async stop(): Promise<void> {
     await this.handOver.idle()
     await this.#worker.terminate()

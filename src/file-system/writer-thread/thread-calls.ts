@@ -2,22 +2,20 @@ import { setImmediate } from '../../util/timers.js'
 import type { Calls, Done, FileCalls, Status, WholeStatus, Wholly } from '../calls.js'
 import type { HandOver } from './hand-over.js'
 
-/** What became of the files that a thread had open when it ended. */
 export interface Remains {
-  /**
-   * Whether Node closed them. It does so in a worker of a worker, whatever that one asks for: then their numbers may be somebody
-   * else's by now.
-   */
+  /** True if Node closes the thread's descriptors when it exits, as it does for nested workers. */
   areClosed: boolean
 }
 
-/** What this thread does by itself, beside closing files once the other one is gone. */
+/** Calls that run on the current thread. */
 export type BlockingCalls = FileCalls & Pick<Calls, 'lstatSync'>
 
 /**
- * The calls of a writer, made by a thread; `syncing` may be another one, for syncs of files. `own`: the calls of this one, for what
- * blocks anyway, and for closing files once the thread is gone. While it lives the thread closes what it opened: Node may keep books
- * of what a thread has open, and what stands there when the thread ends it closes, by number.
+ * Implements `Calls` on a writer thread. `syncChannel` runs fdatasync and may be the same as `channel`. `local` runs
+ * the blocking calls, and closes files after the thread has exited.
+ *
+ * A running thread must close the files it opened. Node may track them and would close those descriptor numbers again
+ * when the thread exits.
  */
 export function threadCalls(handOver: HandOver, syncing: HandOver, own: BlockingCalls, { areClosed }: Remains): Calls {
   const { fstatSync, readSync, writeSync, writevSync, fdatasyncSync, ftruncateSync, lstatSync } = own
@@ -27,7 +25,7 @@ export function threadCalls(handOver: HandOver, syncing: HandOver, own: Blocking
     else own.close(fd, done)
   }
   return {
-    // Documented: nobody is told. Whoever lets the thread go waits for it.
+    // Errors are ignored, as File.closeSync() allows. Stopping the thread waits for the call.
     closeSync: fd => close(fd, () => undefined),
     ...{ fstatSync, readSync, writeSync, writevSync, fdatasyncSync, ftruncateSync, lstatSync },
     close,
@@ -54,5 +52,5 @@ export function threadCalls(handOver: HandOver, syncing: HandOver, own: Blocking
 
 function part(buffer: Uint8Array, offset: number, length: number): Uint8Array {
   if (offset >= 0 && length >= 0 && offset + length <= buffer.length) return buffer.subarray(offset, offset + length)
-  throw new RangeError(`Bytes ${offset} to ${offset + length} lie outside of a buffer of ${buffer.length}`)
+  throw new RangeError(`Byte range ${offset} to ${offset + length} is outside a buffer of ${buffer.length} bytes`)
 }

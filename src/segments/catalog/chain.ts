@@ -6,15 +6,15 @@ import type { LazySegment } from './lazy-segment.js'
 import { followLinks, type Links } from './links.js'
 
 export interface Chain extends Omit<Links, 'links'> {
-  /** The segments the log consists of, oldest first; the last one is the newest. Empty only while a log is being created. */
+  /** The segments whose headers were read, oldest first. Empty only while the log is being created. */
   linked: SegmentFile[]
-  /** Those in front of them that an inventory tells of; see known-chain.ts. */
+  /** Earlier segments, loaded from the header cache. See read-chain.ts. */
   older?: readonly LazySegment[]
 }
 
 /**
- * Follows the links from the newest segment down to the one that holds the log's first index. Throws WAL_CORRUPT for whatever the rules
- * of docs/reference/format.md do not explain; decides nothing about the newest segment's content.
+ * Builds the segment chain by following predecessor links from the newest segment back to the log's first index. Throws
+ * WAL_CORRUPT for any violation of docs/reference/format.md. Validates headers only, not content.
  */
 export function buildChain(files: readonly SegmentFile[], manifest: Manifest): Chain {
   const links = followLinks(files, manifest)
@@ -26,11 +26,12 @@ export function buildChain(files: readonly SegmentFile[], manifest: Manifest): C
   const { kind, message, segment, offset, firstIndex, lastIndex } = step.value.finding
   const place = { ...(segment !== undefined && { segment }), ...(offset !== undefined && { offset }) }
   const range = { ...(firstIndex !== undefined && { firstIndex }), ...(lastIndex !== undefined && { lastIndex }) }
-  const advice = 'Restore what is missing or was replaced, or see verifyWal and repairWal.'
+  const advice =
+    'Restore the affected files from a backup, or run "walrus verify" (verifyWal) and "walrus repair" (repairWal).'
   throw new WalError('WAL_CORRUPT', `${message} ${advice}`, { kind, ...place, ...range })
 }
 
-/** A durable position some file of the log claims, with the epoch it was reached in. */
+/** A position that the watermark or the recovery point records as durable, with its epoch. */
 export interface Claim {
   epoch: Epoch
   segmentId: number
@@ -39,8 +40,8 @@ export interface Claim {
 }
 
 /**
- * What a claim of durability still binds: an offset in the newest segment and a last index. Later epochs may have taken
- * back what lies at or above their start, so of an older epoch's claim only what lies below binds.
+ * Returns the offset in the newest segment and the last index that `claim` proves durable. A later epoch may have
+ * truncated the log, so a claim holds only for the entries before the start of every later epoch.
  */
 export function boundBy(
   claim: Claim,
@@ -52,11 +53,11 @@ export function boundBy(
   for (const { header } of linked) {
     if (header.epoch.counter > claim.epoch.counter) lastIndex = Math.min(lastIndex, header.epoch.startIndex - 1)
   }
-  // Along the chain epochs only rise, and most claims are of the latest.
+  // Epochs never decrease along the chain, so stop early instead of decoding every cached header.
   for (let i = older.length - 1; i >= 0 && older[i]!.header.epoch.counter > claim.epoch.counter; i--)
     lastIndex = Math.min(lastIndex, older[i]!.header.epoch.startIndex - 1)
   const { counter, id } = newest.header.epoch
-  // Later epochs begin inside of the segment, behind what they found there.
+  // An epoch that starts in the middle of a segment never truncates, so its offsets remain valid.
   const sameHistory = claim.epoch.counter > counter || (claim.epoch.counter === counter && claim.epoch.id === id)
   return { offset: sameHistory && claim.segmentId === newest.id ? claim.offset : 0, lastIndex }
 }

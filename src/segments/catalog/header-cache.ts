@@ -8,10 +8,10 @@ import { HEADER_CACHE_NAME, NEW_HEADER_CACHE_NAME } from '../model/name.js'
 import type { Segment } from '../model/segment.js'
 import { writeCache } from './cache-file.js'
 
-/** Segments that are taken in, or read from an inventory, in one turn of the event loop: a few milliseconds' worth. */
+/** Cached headers to process before yielding to the event loop. */
 export const ITEMS_PER_TURN = 1024
 
-/** Writes the inventory of sealed segments. */
+/** Writes the headers of all sealed segments to one file, so that opening the log need not read each segment. */
 export async function writeHeaderCache(
   fs: FileSystem,
   directory: string,
@@ -27,7 +27,7 @@ export async function writeHeaderCache(
   await writeCache(fs, names, encoder.end(logId))
 }
 
-/** The inventory, where it is whole and of this log. Throws the errors of the file system. */
+/** Resolves to undefined if the cache is corrupt or belongs to another log. I/O errors are thrown. */
 export async function readHeaderCache(
   fs: FileSystem,
   directory: string,

@@ -16,7 +16,7 @@ import type { Segment } from '../model/segment.js'
 import type { Walk } from '../reading/window.js'
 import { writeCache } from './cache-file.js'
 
-/** What the index of a sealed segment says of where its entries lie, out of a table of all of them. */
+/** Samples a segment's full offset table into a sparse index, with about `apartBytes` between samples. */
 export function sparseIndexOf(segment: Segment, table: EntryPositions, apartBytes: number): SparseIndex {
   const stride = strideOf(segment, apartBytes)
   const slots = new Int32Array(Math.ceil(table.count / stride))
@@ -24,12 +24,12 @@ export function sparseIndexOf(segment: Segment, table: EntryPositions, apartByte
   return { stride, slots }
 }
 
-/** Whether a segment has an index, or should have one. */
+/** True if the segment is sealed and large enough to need an index file. */
 export function isIndexed({ sealed, end, contentStart }: Segment): boolean {
   return sealed && end.offset - contentStart > sizes.indexMinBytes
 }
 
-/** How many entries of a segment take about so many bytes. */
+/** The average number of entries in `apartBytes` bytes, at least 1. */
 function strideOf(segment: Segment, apartBytes: number): number {
   const entryBytes = (segment.end.offset - segment.contentStart) / Math.max(1, countOf(segment))
   return Math.max(1, Math.floor(apartBytes / entryBytes))
@@ -39,7 +39,6 @@ function countOf({ lastIndex, firstIndex }: Segment): number {
   return lastIndex - firstIndex + 1
 }
 
-/** Writes the index of a sealed segment. */
 export async function writeIndex(
   fs: FileSystem,
   directory: string,
@@ -54,8 +53,8 @@ export async function writeIndex(
 }
 
 /**
- * Reads an index; undefined where it is not of this segment, of less than it holds, or damaged: then it is of no use. What it says is
- * checked no further: who looks for an entry sees whether it may lie there, and its own checksum tells whether it does.
+ * Reads a segment's index file. Returns undefined if it is corrupt, incomplete or belongs to another segment. The
+ * offsets are only hints: readers check their bounds and verify each entry's checksum.
  */
 export function* readIndex(segment: Segment): Walk<SparseIndex | undefined> {
   const guess = 4 * Math.ceil(countOf(segment) / strideOf(segment, sizes.indexApartBytes))
@@ -74,7 +73,7 @@ export function* readIndex(segment: Segment): Walk<SparseIndex | undefined> {
   return { stride: section.parameter, slots: own.words.subarray(0, count) }
 }
 
-/** One that was cut since has an index of more than is left of it: what that says of the rest is right. */
+/** After a tail truncation the index covers more than the segment, and remains valid for the surviving entries. */
 function isOf(head: IndexHead, { header, end }: Segment): boolean {
   const isSame =
     head.logId === header.logId &&

@@ -13,7 +13,6 @@ import { LazySegment } from './lazy-segment.js'
 import { lowestIndexOf } from './links.js'
 import { readSegmentFiles } from './load.js'
 
-/** Where the files of a log are, and what its manifest says of them. */
 export interface ChainSource {
   fs: FileSystem
   directory: string
@@ -24,18 +23,18 @@ export interface ChainSource {
 
 export interface KnownChain {
   chain: Chain
-  /** Id of the newest segment in the inventory; 0 where that is missing or of no use. */
+  /** ID of the newest segment in the header cache, or 0 if the cache is missing or unusable. */
   listedUpTo: number
 }
 
 /**
- * The chain of a log. Where there is an inventory that fits, the headers of what it lists are not read, which the first reader of each of
- * them makes up for. Whatever is odd, a name or a link, or if something would have to be removed: then the files themselves have the say.
+ * Loads the segment chain. If the header cache matches the directory, cached segments are validated on first use
+ * instead of now. On any mismatch, or if a file would have to be deleted, all headers are read from the segments.
  */
 export async function readChain(source: ChainSource): Promise<KnownChain> {
   const { fs, directory, format, manifest, catalog } = source
   const mayList = catalog.hasInventory && catalog.segments.length > sizes.inventoryMinSegments
-  // What went wrong is found again by reading all headers, or does not matter.
+  // Ignore errors here. Reading all headers reports any that matter.
   const known = mayList ? await chainByInventory(source).catch(() => undefined) : undefined
   if (known !== undefined) return known
   const files = await readSegmentFiles(fs, directory, format, catalog)
@@ -43,8 +42,8 @@ export async function readChain(source: ChainSource): Promise<KnownChain> {
 }
 
 /**
- * The newest segment that is listed, and those behind it, are read. The header of that one names the segment before it, with the checksum
- * of that one's last commit, which goes on from the one before that, and so on: who has this header has a log with the segments listed.
+ * Reads only the newest cached segment and those after it. Its header holds the CRC of its predecessor's last commit,
+ * and commit CRCs are chained, so a matching header shows that the cache describes this history of the log.
  */
 async function chainByInventory(source: ChainSource): Promise<KnownChain | undefined> {
   const { fs, directory, format, manifest, catalog } = source
@@ -58,20 +57,20 @@ async function chainByInventory(source: ChainSource): Promise<KnownChain | undef
   const files = await readSegmentFiles(fs, directory, format, { ...catalog, segments: catalog.segments.slice(at) })
   const { header } = files[0]!
   if (!areSameHeaders(header, last)) return undefined
-  // Else a crash has left some that are to be removed, or one is missing.
+  // A segment is missing, or an interrupted head truncation left segments to delete.
   if (lowestIndexOf(oldest) > manifest.firstIndex || oldest.lastIndex < manifest.firstIndex) return undefined
   const chain = buildChain(files, { ...manifest, firstIndex: Math.max(manifest.firstIndex, lowestIndexOf(files[0]!)) })
   if (chain.linked[0] !== files[0] || chain.below.length + chain.dead.length > 0) return undefined
   return { chain: { ...chain, firstIndex: manifest.firstIndex, older }, listedUpTo: last.id }
 }
 
-/** The first `count` segments of the directory, by what the inventory says; undefined where it does not list each of them. */
+/** Loads the first `count` segments from the cache. Resolves to undefined if any of them is not cached. */
 async function listedSegments(
   { directory, catalog, manifest }: ChainSource,
   inventory: HeaderCache,
   count: number,
 ): Promise<LazySegment[] | undefined> {
-  // What was removed at the front since is in the inventory still.
+  // The cache may still list segments that retention has deleted.
   const first = inventory.count - 1 - count
   const epochs = new KnownEpochs(manifest)
   const segments: LazySegment[] = []

@@ -13,11 +13,11 @@ import { endBy, infoOf, type Segment, type SegmentEnd } from '../model/segment.j
 import { drive, driveSync, type Walk } from '../reading/window.js'
 import { decodeHeader } from './load.js'
 
-/** A sealed segment that an opening knows by the inventory: of thousands, most are never asked for more than their numbers. */
+/** A sealed segment backed by the header cache. Fields are decoded on demand, since most segments are never read. */
 export class LazySegment implements Segment {
   readonly path: string
   readonly sealed = true
-  /** Its file is not what the inventory says: no inventory may go on saying so. */
+  /** Set when the file does not match the cached header, which must then not be written to a new cache. */
   isRefuted = false
   offsets: EntryPositions | undefined
   offsetsUse = 0
@@ -26,7 +26,7 @@ export class LazySegment implements Segment {
   #header: SegmentHeader | undefined
   #end: SegmentEnd | undefined
 
-  /** `place`: in the inventory, which lists its successor too. */
+  /** `slot` is the segment's position in the cache. Its successor must be at `slot + 1`. */
   constructor(path: string, inventory: HeaderCache, place: number) {
     this.path = path
     this.#inventory = inventory
@@ -76,14 +76,11 @@ export class LazySegment implements Segment {
   }
 }
 
-/**
- * Segments that an opening knows by the inventory alone. Before anybody reads one of them, its header is read and compared, once: a file
- * that was damaged, exchanged or put back from an older copy gives no entry.
- */
+/** Compares a segment's header with the cached one before its first read, so a replaced file never yields entries. */
 class UnreadHeaders {
   readonly #fs: FileSystem
   readonly #format: Format
-  /** By rising ids, and so by their paths too. */
+  /** Sorted by ID, and therefore by path. */
   readonly #files: readonly LazySegment[]
   readonly #compared = new Set<LazySegment>()
 
@@ -93,7 +90,7 @@ class UnreadHeaders {
     this.#files = files
   }
 
-  /** Throws WAL_CORRUPT for a segment that is not what it was, each time; WAL_UNSUPPORTED_VERSION, and the errors of the file system. */
+  /** Throws WAL_CORRUPT or WAL_UNSUPPORTED_VERSION on every call for a segment that does not match. */
   async check(path: string): Promise<void> {
     const known = this.#find(path)
     if (known === undefined) return
@@ -108,7 +105,6 @@ class UnreadHeaders {
     }
   }
 
-  /** As `check`, blocking. */
   checkSync(path: string): void {
     const known = this.#find(path)
     if (known === undefined) return
@@ -130,11 +126,11 @@ class UnreadHeaders {
     this.#compared.add(known)
   }
 
-  /** File and inventory disagree, and the inventory is no evidence: the next opening reads all headers, and says what it thinks of them. */
+  /** Deletes the header cache after a mismatch, so that the next open validates all headers. */
   async #giveUp(known: LazySegment, error: unknown): Promise<void> {
     if (!(error instanceof WalError)) return
     known.isRefuted = true
-    // Where it stays the next opening comes to this point again.
+    // If this fails, the mismatch is detected again after the next open.
     await removeFile(this.#fs, `${dirname(known.path)}/${HEADER_CACHE_NAME}`).catch(() => undefined)
   }
 
@@ -151,12 +147,12 @@ class UnreadHeaders {
   }
 }
 
-/** `fs`, for a log of which an opening knows `unread` by the inventory alone. */
+/** Wraps `fs` so that the header of each segment in `unread` is validated on first access. */
 export function readingHeaders(fs: FileSystem, format: Format, unread: readonly LazySegment[]): FileSystem {
   return unread.length === 0 ? fs : examined(fs, new UnreadHeaders(fs, format, unread))
 }
 
 function exchanged(path: string): WalError {
-  const message = `${path} is not what it was: its header is another one. Was it restored from a copy?`
+  const message = `The header of ${path} has changed since the segment was sealed. It may come from a different backup. Run "walrus verify" for details.`
   return new WalError('WAL_CORRUPT', message, { kind: 'foreign', segment: path })
 }

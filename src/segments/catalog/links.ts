@@ -4,43 +4,43 @@ import type { Finding } from '../../core/types.js'
 import { KnownEpochs } from '../model/epoch.js'
 import type { SegmentFile } from '../model/segment.js'
 
-/** The segments of a log, as far as the links between them lead. */
+/** The result of following the predecessor links in the segment headers. */
 export interface Links {
   /** Oldest first. */
   links: Link[]
   firstIndex: number
-  /** Wholly below `firstIndex`: left over from a truncation or retention that a crash cut short. */
+  /** Segments entirely before `firstIndex`, left by an interrupted head truncation. */
   below: SegmentFile[]
-  /** Of an older epoch and no longer linked: cut off by a truncation or an unclean open. */
+  /** Segments of an older epoch that a tail truncation or recovery removed from the chain. */
   dead: SegmentFile[]
 }
 
 export interface Link {
   file: SegmentFile
-  /** Header of the segment that names this one as its predecessor; undefined when that one is missing, or this is the newest. */
+  /** Header of the next segment. Undefined for the newest segment, or if the next one is missing. */
   successor: SegmentHeader | undefined
 }
 
 export interface LinkFinding {
   finding: Finding
-  /** Whoever reads the content finds this too, and can tell the place. */
+  /** True if scanning the segment also finds this problem, with a more precise location. */
   showsInContent?: boolean
-  /** Of missing segments: the one in front of them, behind whose end the lost entries begin; reading it tells where that is. */
+  /** For missing segments: the segment before them. The lost entries start where it ends. */
   follows?: SegmentFile
-  /** The id of the newest of them. */
+  /** For missing segments: the highest missing ID. */
   missingId?: number
 }
 
-/** What is known where no manifest could be read. */
 export interface LinkOptions {
-  /** Nobody knows where the log begins: the oldest segment that the links lead to has to do. */
+  /** Set if the manifest is unreadable. The log is then assumed to start at the oldest reachable segment. */
   beginsAnywhere?: boolean
 }
 
 /**
- * The rules by which segments make up a log, in one place: opening gives up at the first finding, verifying notes them all. It goes from
- * the newest segment down to the one that holds the log's first index, behind a missing one with the next that is there, and each step
- * leads to a lower id, so that it comes to an end whatever the headers say. Pure.
+ * Validates the segment chain and yields each problem. Opening a log stops at the first one; verification collects all.
+ *
+ * It walks from the newest segment back to the log's first index, and skips over missing segments. Each step moves to a
+ * lower ID, so it terminates even if headers form a cycle. It does no I/O.
  */
 export function* followLinks(
   files: readonly SegmentFile[],
@@ -58,12 +58,12 @@ export function* followLinks(
   return { links, firstIndex, ...(yield* sortUnlinked(byId, links)) }
 }
 
-/** First index a segment answers for: entries that a repair declared lost in its header are not missing. */
+/** The first index that a segment accounts for, including a gap declared in its header. */
 export function lowestIndexOf({ header }: Pick<SegmentFile, 'header'>): number {
   return header.gap?.firstIndex ?? header.firstIndex
 }
 
-/** Those that are of this log and what their names say, the first of each id, by id. */
+/** Returns the segments sorted by ID, without those that are foreign, misnamed or duplicates. */
 function* ownFiles(files: readonly SegmentFile[], logId: string): Generator<LinkFinding, SegmentFile[]> {
   const byId = new Map<number, SegmentFile>()
   for (const file of files) {
@@ -76,21 +76,21 @@ function* ownFiles(files: readonly SegmentFile[], logId: string): Generator<Link
 
 function strangerness({ path, id, firstIndex, header }: SegmentFile, logId: string): Finding | undefined {
   if (header.logId !== logId) {
-    const message = `${path} belongs to another log (id ${header.logId}, this one is ${logId}). Move it away.`
+    const message = `${path} belongs to another log (ID ${header.logId}, expected ${logId}). Move it out of the directory.`
     return { kind: 'foreign', segment: path, message }
   }
   if (header.id === id && header.firstIndex === firstIndex) return undefined
-  const found = `its header says segment ${header.id} from index ${header.firstIndex}`
+  const found = `segment ${header.id}, first index ${header.firstIndex}`
   return {
     kind: 'duplicate',
     segment: path,
-    message: `${path} is not what its name says: ${found}. Was it renamed or copied?`,
+    message: `The name of ${path} does not match its header (${found}). It may have been renamed or copied.`,
   }
 }
 
 function twin({ path, id }: SegmentFile, other: SegmentFile | undefined): Finding | undefined {
   if (other === undefined) return undefined
-  const message = `${path} and ${other.path} are both segment ${id}. Was one of them restored from a copy?`
+  const message = `${path} and ${other.path} are both segment ${id}. One may come from a backup.`
   return { kind: 'duplicate', segment: path, message }
 }
 
@@ -134,8 +134,8 @@ class LinkWalk {
   }
 
   /**
-   * Where a segment without predecessor starts the log. One of a newer epoch than the manifest's which begins that epoch comes from a
-   * `reset` that was not noted there yet.
+   * Validates a segment without a predecessor. If it starts an epoch newer than the manifest's, it comes from a reset()
+   * that crashed before updating the manifest, and it defines the first index.
    */
   *#begin(at: SegmentFile): Generator<LinkFinding, void> {
     const { epoch, firstIndex } = at.header
@@ -144,12 +144,12 @@ class LinkWalk {
     if (resets) this.firstIndex = firstIndex
     else if (needed > 0 && lowestIndexOf(at) > needed) {
       const range = { firstIndex: needed, lastIndex: firstIndex - 1 }
-      const message = `The segments with the entries ${needed} to ${firstIndex - 1}, before ${at.path}, are missing.`
+      const message = `The segments with entries ${needed} to ${firstIndex - 1}, before ${at.path}, are missing.`
       yield { finding: { kind: 'missing', segment: at.path, ...range, message } }
     }
   }
 
-  /** The link below `at`: its predecessor, or, when that is missing, the newest segment that is older. */
+  /** Returns the predecessor of `at` or, if that is missing, the closest older segment. */
   *#below(
     at: SegmentFile,
     predecessor: NonNullable<SegmentHeader['predecessor']>,
@@ -172,11 +172,11 @@ class LinkWalk {
 }
 
 function beginsBehind(found: SegmentFile, at: SegmentFile): Finding {
-  const message = `${found.path} begins at index ${found.firstIndex}, behind ${at.path}, which says that it goes on from there. Was one of them copied?`
+  const message = `${found.path} starts at index ${found.firstIndex}, after its successor ${at.path}. One may come from a backup.`
   return { kind: 'index', segment: found.path, message }
 }
 
-/** Where the one before a missing segment ends is known only once it was read, so the range is at most this. */
+/** The reported range is an upper bound, because the end of the preceding segment is unknown until it is scanned. */
 function missingPredecessor(
   { path, id: own }: SegmentFile,
   { id, lastIndex }: NonNullable<SegmentHeader['predecessor']>,
@@ -186,11 +186,11 @@ function missingPredecessor(
     const message = `Segment ${id}, the predecessor of ${path}, is missing.`
     return { kind: 'missing', segment: path, ...rangeOf(firstIndex, lastIndex), message }
   }
-  const message = `${path} names segment ${id} as its predecessor, which can be no older one.`
+  const message = `${path} names segment ${id} as its predecessor, but a predecessor must have a lower ID.`
   return { kind: 'corrupt', segment: path, offset: 0, message }
 }
 
-/** A header may say anything, so what it says is missing need not be a range. */
+/** Omits an empty or inverted range, which an invalid header can produce. */
 function rangeOf(firstIndex: number, lastIndex: number): Pick<Finding, 'firstIndex' | 'lastIndex'> {
   return firstIndex <= lastIndex ? { firstIndex, lastIndex } : {}
 }
@@ -201,12 +201,12 @@ function* breaks(
   { lastIndex, endOffset }: NonNullable<SegmentHeader['predecessor']>,
 ): Generator<LinkFinding, void> {
   if (lastIndex + 1 !== lowestIndexOf(at) || lastIndex + 1 < found.firstIndex) {
-    const message = `${at.path} does not continue ${found.path}: their indexes do not meet.`
+    const message = `${at.path} does not continue ${found.path}: their indexes are not contiguous.`
     yield { finding: { kind: 'missing', segment: at.path, ...rangeOf(lastIndex + 1, at.firstIndex - 1), message } }
   }
   const range = rangeOf(found.firstIndex, lastIndex)
   if (found.fileBytes < endOffset) {
-    const message = `${found.path} has ${found.fileBytes} bytes, but its successor says that it ends at ${endOffset}. Is it an older copy?`
+    const message = `${found.path} has ${found.fileBytes} bytes, but the next segment's header expects ${endOffset}. It may be an older copy.`
     const finding: Finding = { kind: 'corrupt', segment: found.path, offset: found.fileBytes, ...range, message }
     yield { finding, showsInContent: true }
   }
@@ -216,11 +216,13 @@ function* breaks(
 }
 
 function otherHistory(path: string, { epoch }: SegmentHeader): Finding {
-  const message = `${path} was written in another history of this log (epoch ${epoch.counter}). Is it from a backup that went on by itself?`
+  const message = `${path} belongs to a diverged copy of this log (epoch ${epoch.counter}), such as a backup that was later written to.`
   return { kind: 'foreign', segment: path, message }
 }
 
-/** What is off the chain is left over from a cut when its epoch is older, and unexplained otherwise. */
+/**
+ * Classifies segments outside the chain. Truncation explains those before it or of an older epoch; others are errors.
+ */
 function* sortUnlinked(
   own: readonly SegmentFile[],
   links: readonly Link[],
@@ -235,7 +237,7 @@ function* sortUnlinked(
     if (file.id < oldest.id) below.push(file)
     else if (file.header.epoch.counter < newest.header.epoch.counter) dead.push(file)
     else {
-      const message = `${file.path} is not linked to the rest of the log although it is of the same epoch. Was it restored from a copy?`
+      const message = `${file.path} belongs to the current epoch but is not in the segment chain. It may come from a backup.`
       yield { finding: { kind: 'duplicate', segment: file.path, message } }
     }
   }

@@ -15,22 +15,22 @@ import { nextTurn } from '../../util/timers.js'
 import { type Catalog, classifyNames, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
 
-/** Reads what a log's directory says of itself. Nothing here writes, so writers, followers and tools share it. */
+/** Read-only access to a log's metadata, shared by writers, followers and tools. */
 
 const NAMES_PER_TURN = 4096
 
 export async function readCatalog(fs: FileSystem, directory: string): Promise<Catalog> {
   const names = await fs.list(directory)
-  // Taking in so many, and sorting them out, are a turn's work each.
+  // Listing and classifying a large directory are both slow, so yield to the event loop in between.
   if (names.length > NAMES_PER_TURN) await nextTurn()
   return classifyNames(names)
 }
 
-/** The manifest of a directory that has one. Throws WAL_CORRUPT (kind 'manifest') and WAL_UNSUPPORTED_VERSION. */
+/** Throws WAL_CORRUPT (kind 'manifest') if the manifest is missing or invalid, or WAL_UNSUPPORTED_VERSION. */
 export async function readManifest(fs: FileSystem, directory: string): Promise<Manifest> {
   const path = `${directory}/${MANIFEST_NAME}`
   const found = await TwoSlotFile.read(fs, path, MANIFEST_MAGIC)
-  if (found.kind === 'missing') throw damagedManifest(path, 'is not there')
+  if (found.kind === 'missing') throw damagedManifest(path, 'is missing')
   return interpretManifest(path, found)
 }
 
@@ -42,26 +42,26 @@ type ManifestContent =
 export function interpretManifest(path: string, found: ManifestContent): Manifest {
   if (found.kind === 'unsupported') throw newerVersion(path, found.version)
   const manifest = found.kind === 'ok' ? decodeManifest(Buffer.from(found.payload)) : undefined
-  if (manifest === undefined) throw damagedManifest(path, 'is damaged in both slots')
+  if (manifest === undefined) throw damagedManifest(path, 'is corrupt in both slots')
   return manifest
 }
 
 function damagedManifest(path: string, found: string): WalError {
-  const message = `${path} ${found}, so the log's extent is unknown. Restore it, or let repairWal rebuild it from the segments.`
+  const message = `${path} ${found}. Restore it from a backup, or rebuild it from the segments with "walrus repair" (repairWal).`
   return new WalError('WAL_CORRUPT', message, { kind: 'manifest' })
 }
 
 function newerVersion(path: string, version: number): WalError {
-  const message = `${path} was written by a later version of walrus-wal (format ${version}); nothing was changed. Update the package.`
+  const message = `${path} uses format version ${version}, which this version of walrus-wal cannot read; nothing was changed. Update the package.`
   return new WalError('WAL_UNSUPPORTED_VERSION', message)
 }
 
-/** Headers read in one turn of the event loop: a few milliseconds' worth. */
+/** Headers to read before yielding to the event loop. */
 const HEADERS_PER_TURN = 64
 
 /**
- * Reads the header of every segment. Throws WAL_CORRUPT and WAL_UNSUPPORTED_VERSION for one that cannot be understood. Blocking
- * calls, because each header would be four trips through the thread pool; other work gets its turn now and then, however many there are.
+ * Reads the header of every segment. Throws WAL_CORRUPT or WAL_UNSUPPORTED_VERSION for an invalid one. Uses blocking
+ * reads, because each header would otherwise take four thread pool round trips.
  */
 export async function readSegmentFiles(
   fs: FileSystem,
@@ -79,7 +79,7 @@ export async function readSegmentFiles(
   return files
 }
 
-/** `buffer`: room for a header, for many calls; nothing of it is kept. */
+/** `buffer` is scratch space that can be reused across calls. */
 export function readSegmentFile(
   fs: FileSystem,
   path: string,
@@ -96,7 +96,7 @@ export function readSegmentFile(
   }
 }
 
-/** Throws WAL_CORRUPT and WAL_UNSUPPORTED_VERSION. */
+/** Throws WAL_CORRUPT or WAL_UNSUPPORTED_VERSION. */
 export function decodeHeader(
   path: string,
   format: Format,
@@ -105,16 +105,16 @@ export function decodeHeader(
   const outcome = format.decodeHeader(bytes)
   if (outcome.kind === 'ok') return outcome
   if (outcome.kind === 'unsupported') throw newerVersion(path, outcome.version)
-  const message = `${path} has no readable header. A segment's header is durable before its name is, so this is damage, not a crash.`
+  const message = `${path} has a corrupt header. Restore the file from a backup, or run "walrus repair" (repairWal).`
   throw new WalError('WAL_CORRUPT', message, { kind: 'corrupt', segment: path, offset: 0 })
 }
 
-/** As `readMark`, blocking, for whoever holds the lock: nobody is writing it. */
+/** Blocking form of `readWatermark`. It does not retry torn reads, so the caller must hold the lock. */
 export function readWatermarkSync(fs: FileSystem, directory: string, logId: string): DurableWatermark | undefined {
   return claimOf(TwoSlotFile.readSync(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC), logId)
 }
 
-/** The mark as a claim of durability. A mark that is missing, damaged or of another log claims nothing. */
+/** Resolves to undefined if the watermark is missing, corrupt or belongs to another log. */
 export async function readWatermark(
   fs: FileSystem,
   directory: string,

@@ -6,32 +6,32 @@ import { type ScanReport, scanSegment } from '../reading/scan.js'
 import { drive, type Walk } from '../reading/window.js'
 import type { FollowView } from './view.js'
 
-/** Where the whole commits behind the published end of the newest segment end, as far as files can show it. */
+/** The valid commits that a dead writer left after its last published watermark. */
 export interface Unpublished {
-  /** What is known to be durable. */
+  /** End of the commits that are known to be durable. */
   shown: CommitsEnd | undefined
-  /** The last index that the files seem to hold. */
+  /** The last index found, whether or not it is durable. */
   lastIndexSeen: number
-  /** Why not all of that is known to be durable. */
+  /** The error that prevented confirming all commits as durable. */
   reason: unknown
 }
 
-/** A commit's end. */
 export interface CommitsEnd {
   offset: number
   lastIndex: number
 }
 
-/** The last index that a reader through the page cache finds whole in the newest segment. Proves nothing of the device. */
+/** The last valid index in the newest segment, read through the page cache. It is not necessarily durable. */
 export async function lastIndexWritten(fs: FileSystem, format: Format, view: FollowView): Promise<number> {
   return (await readCached(fs, format, view)).end.lastIndex
 }
 
 /**
- * Looks for what a writer that is gone has written behind the last end it published. What is whole there is kept by every recovery as
- * long as it is on the device, so it is brought there (a sync through a descriptor for reading, which writes no byte of its own) and
- * read again around the page cache: where a write-back has failed the cache shows what the device does not have. Where that cannot be
- * done, what later commits prove to have been synced before them is known all the same.
+ * Finds the commits that a dead writer wrote after its last watermark.
+ *
+ * Recovery keeps every valid commit that is on the device. This function therefore syncs the segment through a
+ * read-only descriptor and rereads it with direct I/O, because after a failed writeback the page cache can hold data
+ * that the device lacks. If that is not possible, it confirms only the commits that later commits record as synced.
  */
 export async function findUnpublished(fs: FileSystem, format: Format, view: FollowView): Promise<Unpublished> {
   const { path } = view.segments.at(-1)!
@@ -43,14 +43,14 @@ export async function findUnpublished(fs: FileSystem, format: Format, view: Foll
     const reader = new ContentReader(fs)
     const { size } = (await fs.stat(path)) ?? { size: 0 }
     const { end } = await reader.drive(path, behindPublished(format, view, size))
-    if (reader.throughPageCache) throw new Error('the file system does not let a reader pass by the page cache')
+    if (reader.throughPageCache) throw new Error('the file system does not support direct reads')
     return { shown: end, lastIndexSeen, reason: undefined }
   } catch (reason) {
     return { shown: provenCommits(cached), lastIndexSeen, reason }
   }
 }
 
-/** The commits that a walk has found and that others behind them prove to have been synced. */
+/** The end of the scanned commits that later commits record as synced. */
 export function provenCommits({ commits, end, provenEnd }: ScanReport): CommitsEnd | undefined {
   const unproven = commits.findIndex((_, i) => (commits[i + 1]?.offset ?? end.offset) > provenEnd)
   if (unproven === -1) return end
@@ -67,7 +67,7 @@ async function readCached(fs: FileSystem, format: Format, view: FollowView): Pro
   }
 }
 
-/** The file's content and its name: what lies in a file whose name a power cut takes away is lost as well. */
+/** Syncs the file and its directory entry. Power loss could otherwise remove the entire file. */
 async function syncForAll(fs: FileSystem, path: string): Promise<void> {
   await fs.syncDirectory(path.slice(0, path.lastIndexOf('/')))
   const file = await fs.open(path, 'read')

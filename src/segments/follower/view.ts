@@ -10,39 +10,38 @@ import type { SegmentFile } from '../model/segment.js'
 import { emptyEnd, type Segment } from '../model/segment.js'
 import { chainSegments } from '../recovery/open-store.js'
 
-/** What a follower may show of a log: nothing in it can be taken back by any recovery of the writer. */
+/** The part of a log that a follower may expose. Crash recovery never discards any of it. */
 export interface FollowView {
   manifest: Manifest
   firstIndex: number
   /** The last index that is known to be durable. */
   lastIndex: number
-  /** Oldest first. The newest one ends where it is known to be durable. */
+  /** Oldest first. The newest segment ends at its durable offset. */
   segments: readonly Segment[]
-  /** The one that the mark is in, or else that of the newest segment's header. */
+  /** The later of the watermark's epoch and the newest segment header's. */
   epoch: Epoch
-  /** The epochs that manifest, mark and headers name, oldest first. */
+  /** All epochs in the manifest, watermark and segment headers, oldest first. */
   epochs: readonly Epoch[]
 }
 
-/** The files were read while the writer changed them, and do not fit together. Reading them again helps. */
+/** The files are inconsistent, probably because the writer changed them between reads. The caller should retry. */
 export class Inconsistent extends Error {}
 
 /**
- * Segments that the manifest names are not to be seen, and all that is older is there: over a network names are listed from a cache that
- * may be a minute old. `cause`: what it would be if it stayed so.
+ * The manifest names a segment newer than any in the directory listing. Network file systems can cache listings for a
+ * minute. `cause` is the error to report if this persists.
  */
 export class NewerMissing extends Inconsistent {}
 
 /**
- * The log is as it was before it was followed so far: a cache may show that for a moment, and a copy that was put in its place for good.
- * `cause`: what it is then.
+ * The log is older than what the follower has already seen, because of a stale cache or a restored copy. `cause` is the
+ * error to report if this persists.
  */
 export class OlderState extends Inconsistent {}
 
 /**
- * Reads a log beside its writer. Takes no lock, so what is read one after the other may be of different moments: it is looked
- * at in an order in which the writer's own order of writing shows that. Throws Inconsistent when it does, and WAL_CORRUPT for
- * what looks like damage and may be the same.
+ * Loads a view of a log without taking its lock. The manifest, segments and watermark are read in that order, which
+ * makes concurrent changes detectable. Such a change throws Inconsistent or WAL_CORRUPT, so callers retry both.
  */
 export async function loadFollowView(
   fs: FileSystem,
@@ -57,12 +56,11 @@ export async function loadFollowView(
   const { linked, firstIndex } = chainOf(files, manifest, newestListed)
   const newest = linked.at(-1)
   if (newest === undefined) throw new Inconsistent('the log is being created')
-  // Last: what it says must be covered by what was read before.
+  // Read the watermark last. If it is ahead of the segments, they changed in the meantime.
   const mark = await readWatermark(fs, directory, manifest.logId)
-  if (mark !== undefined && isAhead(mark, newest)) throw new Inconsistent('the mark is ahead of the segments')
+  if (mark !== undefined && isAhead(mark, newest)) throw new Inconsistent('the watermark is ahead of the segments')
   const { offset, lastIndex, epochOffset } = boundOf(manifest, mark, linked)
-  if (lastIndex >= newest.firstIndex && offset === 0)
-    throw new Inconsistent('the end of the newest segment is not known')
+  if (lastIndex >= newest.firstIndex && offset === 0) throw new Inconsistent('the end of the newest segment is unknown')
   const end = { ...emptyEnd(newest.header, newest.contentStart), minTimestamp: -Infinity, maxTimestamp: Infinity }
   if (lastIndex >= newest.firstIndex) Object.assign(end, { offset, lastIndex, epochOffset })
   return {
@@ -75,7 +73,9 @@ export async function loadFollowView(
   }
 }
 
-/** The manifest says what the newest segment is called as long as nothing was written to it, and a name can be asked for where listing is slow. */
+/**
+ * Bypasses a stale listing. If the recovery point is at the start of the newest segment, it determines the file name.
+ */
 async function addByName(
   fs: FileSystem,
   directory: string,
@@ -94,7 +94,7 @@ function chainOf(files: SegmentFile[], manifest: Manifest, newestListed: number)
   } catch (cause) {
     const isNewer = newestListed > 0 && newestListed < manifest.newestId
     if (!isNewer || !(cause instanceof WalError) || cause.kind !== 'missing') throw cause
-    const message = `the manifest names segment ${manifest.newestId}, and none above ${newestListed} is to be seen yet`
+    const message = `the manifest names segment ${manifest.newestId}, but the newest visible segment is ${newestListed}`
     throw new NewerMissing(message, { cause })
   }
 }
@@ -103,19 +103,19 @@ async function readFiles(fs: FileSystem, directory: string, format: Format, cata
   try {
     return await readSegmentFiles(fs, directory, format, catalog)
   } catch (error) {
-    if (isMissing(error)) throw new Inconsistent('a segment was removed while it was looked at', { cause: error })
+    if (isMissing(error)) throw new Inconsistent('a segment was deleted while it was being read', { cause: error })
     throw error
   }
 }
 
 function isAhead(mark: Claim, { id, header }: SegmentFile): boolean {
-  // Later epochs begin inside of a segment.
+  // An epoch can also start in the middle of a segment.
   if (mark.segmentId === id && mark.epoch.counter > header.epoch.counter) return false
   if (mark.epoch.counter !== header.epoch.counter) return mark.epoch.counter > header.epoch.counter
   return mark.epoch.id !== header.epoch.id || mark.segmentId > id
 }
 
-/** The higher of mark and floor: both were written after the sync of what they name. */
+/** The higher of the watermark and the recovery point. Both are written only after the data is synced. */
 function boundOf(
   manifest: Manifest,
   mark: DurableWatermark | undefined,
@@ -147,7 +147,7 @@ function knownEpochs(manifest: Manifest, mark: DurableWatermark | undefined, lin
   return [...byCounter.values()].sort((a, b) => a.counter - b.counter)
 }
 
-/** Whether the mark only moves on in the segment that is known as the newest. */
+/** True if the watermark is in the view's current epoch and newest segment, so the view need not be reloaded. */
 export function isAdvance(mark: DurableWatermark, view: FollowView): boolean {
   const { epoch, segments, manifest } = view
   return (
@@ -159,9 +159,8 @@ export function isAdvance(mark: DurableWatermark, view: FollowView): boolean {
 }
 
 /**
- * The last index that both views have in common: entries above it that were shown are no longer part of the log, or other
- * ones by now. Infinity: nothing was taken back. Throws WAL_CORRUPT when the directory holds another log, and WAL_TRUNCATED when it holds
- * another history of it, which has other entries than some that were shown.
+ * Returns the last index on which both views agree, or Infinity if nothing was truncated. Throws WAL_CORRUPT if the
+ * directory now holds a different log, and WAL_TRUNCATED if it holds a copy that diverges from entries already exposed.
  */
 export function commonIndex(before: FollowView, after: FollowView): number {
   const path = after.segments.at(-1)!.path
@@ -170,16 +169,16 @@ export function commonIndex(before: FollowView, after: FollowView): number {
   const same = after.epochs.find(epoch => epoch.counter === last.counter)
   if (same !== undefined && same.id !== last.id) return forkOf(before, after)
   if (after.epochs.at(-1)!.counter < last.counter) return commonWithOlder(before, after)
-  // So many epochs have passed that nobody remembers where this one ended.
+  // The epoch is too old to appear in the new view, so assume that nothing is shared.
   if (same === undefined) return 0
   const since = after.epochs.filter(epoch => epoch.counter > last.counter)
   return Math.min(Number.POSITIVE_INFINITY, ...since.map(epoch => epoch.startIndex - 1))
 }
 
 /**
- * An opening after a crash copies into the segment it publishes what nobody had published, and says so in the manifest a moment later,
- * or never, if it is killed in between. What a follower has shown of it lies in the new segment from then on: once that one's name is
- * durable, which takes no byte to be written, its published content may be shown.
+ * Extends `after` to the commits that crash recovery copied into its new segment, if the follower has already exposed
+ * some of them. The manifest may not cover them yet, or at all if recovery was interrupted. They were synced before the
+ * segment was renamed, so syncing the directory makes them durable.
  */
 export async function takePublished(
   fs: FileSystem,
@@ -195,7 +194,7 @@ export async function takePublished(
   after.lastIndex = header.publishedLastIndex
 }
 
-/** A copy from before the last openings: written to since, or just as it was. */
+/** Handles a log that was replaced by a copy from an earlier epoch. */
 function commonWithOlder(before: FollowView, after: FollowView): number {
   if (differing(before, after).length > 0) return forkOf(before, after)
   const newest = after.epochs.at(-1)!.counter
@@ -203,40 +202,40 @@ function commonWithOlder(before: FollowView, after: FollowView): number {
   const common = Math.min(after.lastIndex, ...later.map(({ startIndex }) => startIndex - 1))
   const { lastIndex } = before
   if (common >= lastIndex) return Number.POSITIVE_INFINITY
-  const cause = replaced(after, `is older than what was followed so far: it ends before entry ${common + 1}`, {
+  const cause = replaced(after, `is older than the log followed so far: it ends before entry ${common + 1}`, {
     firstIndex: common + 1,
     lastIndex,
   })
-  throw new OlderState('an older state of the log', { cause })
+  throw new OlderState('the log reverted to an older state', { cause })
 }
 
-/** Epochs that either view gives another id. */
+/** Epochs that have the same counter but different IDs in the two views. */
 function differing(before: FollowView, after: FollowView): Epoch[] {
   return before.epochs.filter(({ counter, id }) => after.epochs.some(e => e.counter === counter && e.id !== id))
 }
 
-/** Both histories have written since they parted: a copy was put in the log's place, or the log in that of its copy. */
+/** Handles a log that was replaced by a copy, where both were written to after the copy was made. */
 function forkOf(before: FollowView, after: FollowView): number {
   const { counter } = differing(before, after)[0]!
   const starts = [...before.epochs, ...after.epochs].filter(epoch => epoch.counter >= counter)
   const common = Math.min(...starts.map(({ startIndex }) => startIndex - 1))
   const { lastIndex } = before
   if (common >= lastIndex) return Number.POSITIVE_INFINITY
-  const found = `has another history than was followed so far: from entry ${common + 1} on its entries are other ones`
+  const found = `diverges from the log followed so far, starting at entry ${common + 1}`
   throw replaced(after, found, { firstIndex: common + 1, lastIndex })
 }
 
 function replaced({ segments }: FollowView, found: string, range: { firstIndex: number; lastIndex: number }): WalError {
-  const message = `The log at ${segments.at(-1)!.path} ${found}. Was a copy put in its place? Follow it anew.`
+  const message = `The log at ${segments.at(-1)!.path} ${found}. It may have been restored from a backup. Call followWal() again.`
   return new WalError('WAL_TRUNCATED', message, { lost: 'after', ...range })
 }
 
 function otherHistory(path: string): WalError {
-  const message = `${path} belongs to another log, or to another history of this one, than was followed so far. Was a backup put in its place? Follow it anew.`
+  const message = `${path} belongs to a different log or a diverged copy. It may have been restored from a backup. Call followWal() again.`
   return new WalError('WAL_CORRUPT', message, { kind: 'foreign', segment: path })
 }
 
-/** The segments of a new view; those that only grew stay the same objects, with what readers know of them. */
+/** Returns the segments of `after`, reusing the objects of those that only grew so that their offset tables survive. */
 export function adoptSegments(before: readonly Segment[], after: readonly Segment[]): Segment[] {
   const known = new Map(before.map(segment => [segment.path, segment]))
   return after.map(fresh => {
@@ -251,8 +250,7 @@ export function adoptSegments(before: readonly Segment[], after: readonly Segmen
 }
 
 /**
- * What a follower tells of an error that did not pass. Beside a writer files that do not fit together do so soon after: those that
- * never do are damage, at the first look and at any later one.
+ * Converts an error that persisted through retries. A lasting inconsistency is corruption, not a race with the writer.
  */
 export function toPermanentError(directory: string, error: unknown): unknown {
   if (error instanceof NewerMissing || error instanceof OlderState) return error.cause
@@ -260,6 +258,6 @@ export function toPermanentError(directory: string, error: unknown): unknown {
 }
 
 function neverFits(directory: string, { message, cause }: Inconsistent): WalError {
-  const text = `The files of the log in ${directory} do not fit together: ${message}. Is one of them from another time? See verifyWal.`
+  const text = `Inconsistent log files in ${directory}: ${message}. They may come from different backups. Run "walrus verify" for details.`
   return new WalError('WAL_CORRUPT', text, { kind: 'manifest', cause })
 }

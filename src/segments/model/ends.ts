@@ -3,7 +3,7 @@ import type { DurableWatermark, RecoveryPoint } from '../../codec/metadata/manif
 import type { Epoch, Predecessor, SealedCommit } from '../../codec/record/format.js'
 import type { Segment, SegmentEnd } from './segment.js'
 
-/** The end of the content once the commit stands behind `before`. */
+/** The end of a segment after appending a commit at `before`. */
 export function endAfter(before: SegmentEnd, body: CommitBody, sealed: SealedCommit): SegmentEnd {
   return {
     offset: before.offset + sealed.end - body.start,
@@ -17,19 +17,19 @@ export function endAfter(before: SegmentEnd, body: CommitBody, sealed: SealedCom
   }
 }
 
-/** What a successor says about the segment it ends. */
+/** The link to a segment that is stored in its successor's header. */
 export function predecessorOf({ id, end }: Pick<Segment, 'id' | 'end'>, sealedAt: number): Predecessor {
   const { offset, lastIndex, commitCrc, minTimestamp, maxTimestamp, lastTerm, epochOffset } = end
   return { id, endOffset: offset, lastIndex, commitCrc, minTimestamp, maxTimestamp, lastTerm, epochOffset, sealedAt }
 }
 
-/** The end of a segment as the manifest notes it. */
+/** Converts the end of a segment to the manifest's recovery point. */
 export function recoveryPointAt(segmentId: number, end: SegmentEnd): RecoveryPoint {
   const { offset, lastIndex, commitOffset, minTimestamp, maxTimestamp, lastTerm, epochOffset } = end
   return { segmentId, offset, index: lastIndex, commitOffset, minTimestamp, maxTimestamp, lastTerm, epochOffset }
 }
 
-/** Of a log of which nothing is known to be durable. */
+/** The recovery point of a log with no data known to be durable. */
 export const NO_RECOVERY_POINT: RecoveryPoint = {
   segmentId: 0,
   offset: 0,
@@ -41,7 +41,7 @@ export const NO_RECOVERY_POINT: RecoveryPoint = {
   epochOffset: 0,
 }
 
-/** What the mark says once the active segment is durable up to `offset`, and the log up to `index`. */
+/** The watermark for a log that is durable up to `index`, at `offset` in the active segment. */
 export function watermarkOf(
   log: { logId: string; epoch: Epoch; active: Segment },
   offset: number,
@@ -51,10 +51,10 @@ export function watermarkOf(
   return { logId, epoch, segmentId: active.id, offset, index, epochOffset: active.end.epochOffset }
 }
 
-/** A commit as it lies in memory, ready but for its frame. */
+/** The serialized entries of a commit, before framing. */
 export interface CommitBody {
   memory: Memory
-  /** Position of the commit in `memory`; `end` is behind its last entry. */
+  /** Offset of the commit in `memory`. `end` is the offset after its last entry. */
   start: number
   end: number
   firstIndex: number
@@ -62,6 +62,6 @@ export interface CommitBody {
   minTimestamp: number
   maxTimestamp: number
   lastTerm: number
-  /** Positions of its entries in `memory`. */
+  /** Offsets of the entries in `memory`. */
   offsets: EntryPositions
 }

@@ -2,26 +2,31 @@ import { randomBytes } from 'node:crypto'
 import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { Epoch } from '../../codec/record/format.js'
 
-/** The epoch that follows the known ones, oldest first; its first entry gets `startIndex`. */
+/**
+ * Creates the epoch after `known` (oldest first).
+ *
+ * An epoch is a run of appends by one writer without a tail truncation, similar to a Kafka leader epoch. Its random ID
+ * distinguishes copies of a log that have diverged.
+ */
 export function nextEpoch(known: readonly Epoch[], startIndex: number): Epoch {
   return { counter: known.at(-1)!.counter + 1, id: randomBytes(8).toString('hex'), startIndex }
 }
 
-/** The epoch that the entry at `index` was written in, as these tell it, oldest first; undefined where none of them reaches down to it. */
+/** Finds the epoch of the entry at `index` in `epochs` (oldest first). Undefined if the entry predates them all. */
 export function epochAt(index: number, epochs: readonly Epoch[]): Epoch | undefined {
   return epochs.findLast(({ startIndex }) => startIndex <= index)
 }
 
-/** Those of several lists, each once, oldest first. */
+/** Merges lists of epochs without duplicates, oldest first. */
 export function mergeEpochs(...lists: (readonly Epoch[])[]): Epoch[] {
   const byCounter = new Map<number, Epoch>()
   for (const list of lists) for (const epoch of list) byCounter.set(epoch.counter, epoch)
   return [...byCounter.values()].sort((a, b) => a.counter - b.counter)
 }
 
-/** The epochs that a manifest knows. */
+/** The epochs recorded in a manifest. */
 export class KnownEpochs {
-  /** Counter of the last one. */
+  /** Counter of the newest epoch. */
   readonly newest: number
   readonly #ids: ReadonlyMap<number, string>
   readonly #newestSegment: number
@@ -33,8 +38,8 @@ export class KnownEpochs {
   }
 
   /**
-   * Whether a segment of that epoch is of another history. One that the manifest knows by its counter has the same id there, and of a
-   * segment that it knows it knows the epoch: only what was published since can be of a later one.
+   * True if the segment belongs to a diverged copy of the log. Either the manifest has another ID for its epoch, or the
+   * manifest covers the segment but not its epoch.
    */
   contradict(segmentId: number, { counter, id }: Pick<Epoch, 'counter' | 'id'>): boolean {
     const known = this.#ids.get(counter)
@@ -43,35 +48,32 @@ export class KnownEpochs {
   }
 }
 
-/**
- * The epochs of a log. The latest ones are known from the manifest and the headers; those before are read from the segments when
- * somebody asks for one, which most programs never do.
- */
+/** The epochs of a log. Recent ones come from the manifest and headers. Older ones are read from segments on demand. */
 export class EpochHistory {
-  /** Oldest first; replaced, never changed. */
+  /** Oldest first. The array is replaced on change. */
   #known: readonly Epoch[]
   readonly #read: () => readonly Epoch[]
   #isRead = false
 
-  /** `read`: the epochs that the segments name. */
+  /** `read` loads all epochs from the segments. */
   constructor(known: readonly Epoch[], read: () => readonly Epoch[]) {
     this.#known = mergeEpochs(known)
     this.#read = read
   }
 
   add(epoch: Epoch): void {
-    // A manifest that found no space is written again.
+    // A manifest write that is retried after ENOSPC adds the same epoch again.
     if (this.#known.at(-1)?.counter === epoch.counter) return
     this.#known = [...this.#known, epoch]
   }
 
-  /** All that can be told, oldest first, if every one since the `oldest` counter is to be among them. Throws what reading them does. */
+  /** Returns the known epochs, oldest first. Reads the segments if any epoch from counter `oldest` on is missing. */
   since(oldest: number): readonly Epoch[] {
     if (!this.#isRead && this.#firstOfRun() > oldest) this.#readAll()
     return this.#known
   }
 
-  /** The epoch of the entry at `index`; undefined where the log no longer tells. */
+  /** The epoch of the entry at `index`, or undefined if the log no longer records it. */
   at(index: number): Epoch | undefined {
     const first = this.#firstOfRun()
     const recent = this.#known.findLast(({ counter, startIndex }) => counter >= first && startIndex <= index)
@@ -85,7 +87,7 @@ export class EpochHistory {
     this.#isRead = true
   }
 
-  /** Counter from which on none is missing: each is one more than the one before. */
+  /** The lowest counter from which the known epochs are consecutive. */
   #firstOfRun(): number {
     const known = this.#known
     let first = known.length - 1

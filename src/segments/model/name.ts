@@ -1,12 +1,12 @@
 const DIGITS = 16
 const PATTERN = /^\d{16}-\d{16}\.wal$/
 
-/** `<segment id>-<first index>.wal`, zero-padded so that names sort as numbers do. */
+/** `<segment id>-<first index>.wal`, zero-padded so that names sort numerically. */
 export function segmentName(id: number, firstIndex: number): string {
   return `${pad(id)}-${pad(firstIndex)}.wal`
 }
 
-/** The numbers in a segment's name; undefined for every other name. */
+/** Returns undefined if `name` is not a segment file name. */
 export function parseSegmentName(name: string): { id: number; firstIndex: number } | undefined {
   if (!PATTERN.test(name)) return undefined
   return { id: Number(name.slice(0, DIGITS)), firstIndex: Number(name.slice(DIGITS + 1, 2 * DIGITS + 1)) }
@@ -17,23 +17,23 @@ export function indexName(segment: string): string {
   return segment.replace(/\.wal$/, '.idx')
 }
 
-/** The name of the segment that an index is of. */
+/** The inverse of `indexName`. */
 export function segmentOf(index: string): string {
   return `${index.slice(0, -'idx'.length)}wal`
 }
 
 const INDEX_PATTERN = /^\d{16}-\d{16}\.idx$/
 
-/** What the names in a log's directory are. */
+/** The files in a log directory, by type. */
 export interface Catalog {
   segments: { name: string; id: number; firstIndex: number }[]
   hasManifest: boolean
   hasWatermark: boolean
-  /** Our own unfinished files: removed at the next open for write. */
+  /** Temporary files, deleted when the log is next opened for writing. */
   temporary: string[]
   indexes: string[]
   hasInventory: boolean
-  /** Names of somebody else: left alone and reported. */
+  /** Files that the log did not create. They are reported and never modified. */
   foreign: string[]
 }
 
@@ -42,24 +42,24 @@ export const WATERMARK_NAME = 'watermark'
 export const LOCK_NAME = 'lock'
 export const CONSUMERS_NAME = 'consumers'
 export const CLOCK_NAME = 'clock'
-/** Space held back for a full disk, in parts. */
+/** See writing/reserve.ts. */
 export const RESERVE_NAMES = ['reserve-1', 'reserve-2', 'reserve-3', 'reserve-4']
 export const NEXT_SEGMENT_NAME = 'next.tmp'
 export const NEW_MANIFEST_NAME = 'manifest.tmp'
 export const NEW_INDEX_NAME = 'index.tmp'
-/** What the headers of the sealed segments say, all in one file. */
+/** See catalog/header-cache.ts. */
 export const HEADER_CACHE_NAME = 'header-cache'
 export const NEW_HEADER_CACHE_NAME = 'header-cache.tmp'
-/** Says what a directory that is still being made is to become. */
+/** Marker file of a staging directory. See backup/staging-directory.ts. */
 export const STAGING_NAME = 'draft.tmp'
-/** With a number where the plain name is taken: see createAnew. Marks were once made so too. */
+/** `createTempFile` adds the `~n` suffix if the plain name is unavailable. */
 const OWN_TEMPORARY = /^(next|manifest|watermark|index|header-cache|draft)(~[1-9]\d*)?\.tmp$/
 const OWN = new Set([
   ...[MANIFEST_NAME, WATERMARK_NAME, HEADER_CACHE_NAME, LOCK_NAME, CONSUMERS_NAME, CLOCK_NAME],
   ...RESERVE_NAMES,
 ])
 
-/** Sorts a directory's names by what they are. Names that only look like ours are foreign: nothing is matched by prefix. */
+/** Classifies directory entries. Only exact matches count, so a file such as `manifest.bak` is foreign. */
 export function classifyNames(names: readonly string[]): Catalog {
   const catalog: Catalog = {
     segments: [],

@@ -3,26 +3,25 @@ import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { SegmentHeader } from '../../codec/record/format.js'
 import type { SegmentInfo } from '../../core/types.js'
 
-/** Where the content of a segment ends, and what is known of it. */
+/** The end of a segment's content, with summary data up to that point. */
 export interface SegmentEnd {
-  /** Offset behind the last commit that is part of the log. */
+  /** Offset after the last commit that is part of the log. */
   offset: number
   lastIndex: number
-  /** CRC of that commit, or of the predecessor's last when there is none. */
+  /** CRC of that commit. For an empty segment, the CRC of the predecessor's last commit. */
   commitCrc: number
-  /** Start of that commit; 0 when unknown or there is none. */
+  /** Start offset of that commit, or 0 if it is unknown or the segment is empty. */
   commitOffset: number
   minTimestamp: number
   maxTimestamp: number
-  /** Term of the last entry; 0 in a log that never held one. */
+  /** Term of the last entry, or 0 if the log has never had one. */
   lastTerm: number
-  /** Offset of the last epoch record; 0 for none. */
+  /** Offset of the last epoch record, or 0 if there is none. */
   epochOffset: number
 }
 
 /**
- * A segment of the chain. All of it is fixed once sealed; of the active one `end` moves with each commit, and only the committer
- * moves it.
+ * A segment in the chain. The committer advances `end` of the active segment; a sealed segment's content is immutable.
  */
 export class Segment {
   readonly header: SegmentHeader
@@ -31,11 +30,11 @@ export class Segment {
   readonly contentStart: number
   end: SegmentEnd
   sealed: boolean
-  /** Milliseconds since the Unix epoch at which it was sealed; meaningless before. */
+  /** When the segment was sealed, in milliseconds since the Unix epoch. Valid only if `sealed`. */
   sealedAt = 0
-  /** Offset of every entry, in units of the format's alignment; undefined until somebody looks for an entry by index. */
+  /** Offset of every entry, in units of the format's alignment. Built on the first lookup by index. */
   offsets: EntryPositions | undefined
-  /** When `offsets` was last used, as its readers count; 0 while it is not among those that may be dropped. */
+  /** LRU counter for `offsets`, or 0 if the table is not subject to eviction. */
   offsetsUse = 0
 
   constructor(header: SegmentHeader, path: string, contentStart: number, end: SegmentEnd, sealed: boolean) {
@@ -62,7 +61,7 @@ export class Segment {
     return this.end.lastIndex < this.header.firstIndex
   }
 
-  /** Used bytes: where its content ends. */
+  /** Size of the header and content, without preallocated space. */
   get bytes(): number {
     return this.end.offset
   }
@@ -72,7 +71,6 @@ export class Segment {
   }
 }
 
-/** What users are told of a segment. */
 export function infoOf({ id, path, firstIndex, end, isEmpty, sealed }: Omit<Segment, 'info'>): SegmentInfo {
   const { minTimestamp, maxTimestamp, lastIndex, offset: bytes } = end
   const info: SegmentInfo = { id, path, firstIndex, lastIndex, entries: lastIndex - firstIndex + 1, bytes, sealed }
@@ -83,14 +81,14 @@ export function infoOf({ id, path, firstIndex, end, isEmpty, sealed }: Omit<Segm
   return info
 }
 
-/** Where a segment ends, as its successor's header says. */
+/** The end of a segment according to the link in its successor's header. */
 export function endBy(successor: NonNullable<SegmentHeader['predecessor']>): SegmentEnd {
   const { endOffset, lastIndex, commitCrc, minTimestamp, maxTimestamp, lastTerm, epochOffset } = successor
   const times = { minTimestamp, maxTimestamp }
   return { offset: endOffset, lastIndex, commitCrc, commitOffset: 0, ...times, lastTerm, epochOffset }
 }
 
-/** The end of a segment that holds nothing yet. */
+/** The end of an empty segment. */
 export function emptyEnd(header: SegmentHeader, contentStart: number): SegmentEnd {
   return {
     offset: contentStart,
@@ -104,7 +102,7 @@ export function emptyEnd(header: SegmentHeader, contentStart: number): SegmentEn
   }
 }
 
-/** The range of entries that a repair declared lost and `index` lies in; undefined when it is in none. */
+/** Finds the gap that contains `index`. A gap is a range of entries that a repair declared lost. */
 export function findGap(segments: readonly Segment[], index: number): (IndexGap & { segment: Segment }) | undefined {
   for (const segment of segments) {
     const { gap } = segment.header
@@ -115,7 +113,7 @@ export function findGap(segments: readonly Segment[], index: number): (IndexGap 
 
 type IndexGap = NonNullable<SegmentHeader['gap']>
 
-/** Finds the segment that holds `index` in a list ordered by index; undefined when none does. */
+/** Finds the segment that contains `index` by binary search. */
 export function findSegment(segments: readonly Segment[], index: number): Segment | undefined {
   let low = 0
   let high = segments.length - 1
@@ -133,7 +131,7 @@ export function findSegment(segments: readonly Segment[], index: number): Segmen
 /** A segment file whose header was read. */
 export interface SegmentFile {
   path: string
-  /** What its name says. */
+  /** `id` and `firstIndex` come from the file name and may disagree with the header. */
   id: number
   firstIndex: number
   header: SegmentHeader
@@ -141,16 +139,15 @@ export interface SegmentFile {
   fileBytes: number
 }
 
-/** A log at one moment: nothing that happens to it later changes this. */
+/** An immutable point-in-time view of a log. */
 export interface StoreSnapshot {
-  /** Oldest first; the last one is a copy of the active segment as it was. */
+  /** Oldest first. The last element is a frozen copy of the active segment. */
   segments: readonly Segment[]
   manifest: Manifest
-  /** Last index known to be on stable storage. */
   durableIndex: number
 }
 
-/** A segment as it is now, for somebody who looks at it while the writer goes on. */
+/** Copies a Segment so that later appends do not move its end. */
 export function freeze(active: Segment): Segment {
   return new Segment(active.header, active.path, active.contentStart, { ...active.end }, active.sealed)
 }

@@ -8,26 +8,25 @@ import type { Walk, WindowRequest } from './window.js'
 const EINVAL = 'EINVAL'
 
 /**
- * Reads segment files around the page cache where the file system lets it, because the cache may show what never reached the
- * disk. One window at a time: the memory is reused, so a window is good until the next one is read.
+ * Reads segments with direct I/O where supported, because the page cache can hold data that never reached the disk. The
+ * buffer is reused, so each window is valid only until the next read.
  */
 export class ContentReader {
   readonly #fs: FileSystem
   readonly #onRead: ((window: Window) => void) | undefined
   #memory: Memory = memoryFor(sizes.windowBytes + 2 * BLOCK_BYTES)
-  /** Whether anything was read through the page cache. */
+  /** True if any read fell back to the page cache. */
   throughPageCache = false
   bytesRead = 0
 
-  /** `onRead` is called with every window; what it throws ends the walk. */
+  /** `onRead` is called for every window and can throw to abort the walk. */
   constructor(fs: FileSystem, onRead?: (window: Window) => void) {
     this.#fs = fs
     this.#onRead = onRead
   }
 
   /**
-   * Drives a walk over the file at `path`. Errors are those of the file system. `between` is awaited after each step, while the
-   * window that the walk was given is still good.
+   * Runs `walk` over the file at `path`. `between` is awaited after each step, while that step's window is still valid.
    */
   async drive<Result>(path: string, walk: Walk<Result>, between?: () => Promise<void>): Promise<Result> {
     let source = await this.#open(path)
@@ -36,7 +35,8 @@ export class ContentReader {
       while (!step.done) {
         const window = await this.#read(source, step.value).catch(async error => {
           if (!source.direct || error.code !== EINVAL) throw error
-          // Opening directly was accepted, reading is not: larger sectors, or a file system that only seems to know it.
+          // The open succeeded but the read did not: sectors are larger than a block, or O_DIRECT is not really
+          // supported.
           await source.file.close()
           source = { file: await this.#fs.open(path, 'read'), direct: false }
           return this.#read(source, (step as { value: WindowRequest }).value)
@@ -70,7 +70,7 @@ export class ContentReader {
     while (done < span) {
       const count = await file.read(bytes, done, span - done, offset - skip + done)
       done += count
-      // A direct read that ends within a block has reached the end of the file; going on from there would not be aligned.
+      // A direct read ends inside a block only at the end of the file, and another read would be unaligned.
       if (count === 0 || (direct && done % BLOCK_BYTES !== 0)) break
     }
     if (!direct) this.throughPageCache = true
@@ -79,7 +79,7 @@ export class ContentReader {
   }
 }
 
-/** Memory for direct reads. Where there is no more of it, any: if that does not begin as they want it, they are refused, and go through the cache. */
+/** Allocates aligned memory if possible. With unaligned memory, direct reads fail and fall back to the page cache. */
 function memoryFor(bytes: number): Memory {
   try {
     return viewMemory(alignedBuffer(bytes))
@@ -93,10 +93,7 @@ interface Source {
   direct: boolean
 }
 
-/**
- * A file that is read around the page cache, where the file system lets it: for content that was not as it should be when it came
- * from the cache. Slow, and not for write.
- */
+/** A slow, read-only File that uses direct I/O. Used to reread data whose cached copy failed validation. */
 export class DirectFile implements File {
   readonly path: string
   readonly #fs: FileSystem
@@ -116,7 +113,7 @@ export class DirectFile implements File {
     return new ContentReader(this.#fs).drive(this.path, readInto(buffer, { offset, length, position }))
   }
 
-  /** Through the cache: what blocks cannot open a file in another way. */
+  /** Uses the page cache, because `openSync` has no direct mode. */
   readSync(buffer: Uint8Array, offset: number, length: number, position: number): number {
     return this.#file.readSync(buffer, offset, length, position)
   }
@@ -130,11 +127,11 @@ export class DirectFile implements File {
   }
 
   write(): Promise<number> {
-    return Promise.reject(new Error(`${this.path} is open for reading`))
+    return Promise.reject(new Error(`${this.path} is open read-only`))
   }
 
   truncate(): Promise<void> {
-    return Promise.reject(new Error(`${this.path} is open for reading`))
+    return Promise.reject(new Error(`${this.path} is open read-only`))
   }
 
   sync(): Promise<void> {

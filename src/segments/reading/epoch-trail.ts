@@ -6,22 +6,20 @@ import { readFullySync } from '../../file-system/transfer.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import type { Segment, SegmentEnd } from '../model/segment.js'
 
-/** So much is read at a time: the records of short openings lie close together. */
+/** Read size. After many short epochs, one read covers many records. */
 const TRAIL_BYTES = 64 << 10
-/** More than any record takes. */
+/** Upper bound on the size of an epoch record. */
 const RECORD_BYTES = 1024
-/** The codec's views begin at multiples of this, and records of lines of text anywhere. */
+/** Windows must start at a multiple of this, although NDJSON records can start at any offset. */
 const ALIGNMENT = 8
 
-/** What of a segment leads to the epochs that it names. */
 interface Trail extends Pick<Segment, 'path' | 'header'> {
   readonly end: Pick<SegmentEnd, 'offset' | 'epochOffset'>
 }
 
 /**
- * The epochs that segments name: in their headers, and in the records inside of them, each of which says where the one before it lies.
- * Blocking, and in a few reads: thousands of epochs may begin in one segment. Of a segment that was removed meanwhile nothing is told.
- * Throws WAL_CORRUPT where a record is not what it should be, and the errors of the file system.
+ * Collects the epochs in segment headers and epoch records, with blocking reads. The records of a segment form a
+ * backward linked list. Deleted segments are skipped. Throws WAL_CORRUPT for an invalid record.
  */
 export function readEpochs(fs: FileSystem, format: Format, segments: readonly Trail[]): Epoch[] {
   const epochs: Epoch[] = []
@@ -70,6 +68,6 @@ function followBack(file: File, format: Format, { header, path, end }: Trail): E
 }
 
 function unreadable(path: string, offset: number): WalError {
-  const message = `${path}: the record of an epoch at offset ${offset} cannot be read, so positions in the log's history cannot be checked. Restore the file, or see verifyWal and repairWal.`
+  const message = `The epoch record at offset ${offset} of ${path} is corrupt, so positions cannot be validated. Restore the file from a backup, or run "walrus repair" (repairWal).`
   return new WalError('WAL_CORRUPT', message, { kind: 'corrupt', segment: path, offset })
 }

@@ -13,32 +13,32 @@ import type { FileSystem } from '../../file-system/types.js'
 import { emptyEnd, type Segment, type SegmentEnd } from '../model/segment.js'
 import { drive, type Walk } from './window.js'
 
-/** What a walk over a segment's content found. Nothing is judged here: recovery, verify and repair do that. */
+/** The result of scanning a segment. Recovery, verification and repair each decide what it means. */
 export interface ScanReport {
-  /** Behind the last whole commit. */
+  /** End of the last valid commit. */
   end: SegmentEnd
-  /** The whole commits, in order; of one that was verified alone nothing is noted here. */
+  /** The valid commits, in order. Empty if only the last commit was verified. */
   commits: ScanNotes['commits']
-  /** Largest offset that some readable commit, also one behind the damage, proves to have been synced. */
+  /** The highest offset that any readable commit records as synced, including commits after the corruption. */
   provenEnd: number
   damage: ScanCorruption | undefined
 }
 
-/** Bytes behind the last whole commit that are not zero, or zeros where a later commit proves that there was one. */
+/** Nonzero bytes after the last valid commit, or zeros in a range that a later commit records as synced. */
 export interface ScanCorruption {
   offset: number
   reason: string
-  /** Bytes from there to the last one that is not zero. */
+  /** Length from `offset` through the last nonzero byte. */
   bytes: number
-  /** Highest index that a readable commit behind the damage names; 0 when there is none. */
+  /** The highest index in a readable commit after the corruption, or 0. */
   lastIndexSeen: number
-  /** Set when the first thing not understood is an intact entry or commit of a later version. */
+  /** Set if the scan stopped at an intact record from a newer version. */
   unsupportedFlags: number | undefined
 }
 
 /**
- * Walks a segment's commits from its start to the end of the file, then searches behind what stopped it. `index`: the walk begins
- * not at the segment's start but at that of a later commit, whose first entry this is.
+ * Scans a segment to the end of the file. After an invalid commit, it searches the rest for readable commit headers. To
+ * start at a later commit, pass its offset as `contentStart` and its first index as `index`.
  */
 export function* scanSegment(
   format: Format,
@@ -71,10 +71,7 @@ export function* scanSegment(
   return report
 }
 
-/**
- * Walks until something stops it that reading on cannot mend: a window that is too short for what lies there is followed by a longer one,
- * unless the file had no more to give for the one that was asked for.
- */
+/** Scans until the end of the file or invalid data, enlarging the window when a record does not fit. */
 function* walkToEnd(
   format: Format,
   state: ScanState,
@@ -110,7 +107,7 @@ export function termOf(format: Format, window: Window, found: EntryPositions, co
   return term
 }
 
-/** Term of the entry at `offset`; its bytes lie below `limit`. */
+/** Term of the entry at `offset`, which ends at or before `limit`. */
 function* termAt(format: Format, offset: number, limit: number): Walk<number> {
   const window = yield { offset, length: limit - offset }
   const first = new EntryPositions(1)
@@ -118,7 +115,10 @@ function* termAt(format: Format, offset: number, limit: number): Walk<number> {
   return termOf(format, window, first)
 }
 
-/** Looks for evidence behind the damage: the last byte that is not zero, and commits that are whole enough to testify. */
+/**
+ * Searches the data after the last valid commit. If a later commit header records that range as synced, the invalid
+ * data is corruption and not a torn write.
+ */
 function* searchBehind(
   format: Format,
   state: ScanState,
@@ -129,7 +129,7 @@ function* searchBehind(
   let lastByte = from
   let lastIndexSeen = 0
   const step = format.alignment
-  // Windows overlap by a page so that a commit header on their border is seen whole.
+  // Windows overlap so that a commit header on a boundary is not missed.
   for (let offset = from; offset < state.limit; offset += sizes.windowBytes) {
     const window = yield { offset, length: Math.min(sizes.windowBytes + sizes.overlapBytes, state.limit - offset) }
     const at = lastNonZero(window.bytes, window.length)
@@ -144,7 +144,7 @@ function* searchBehind(
   if (lastByte === from && report.provenEnd <= from) return
   report.damage = {
     offset: from,
-    reason: stop.kind === 'bad' ? stop.reason : 'an entry of a later version',
+    reason: stop.kind === 'bad' ? stop.reason : 'an entry from a newer version',
     bytes: lastByte - from,
     lastIndexSeen,
     unsupportedFlags: stop.kind === 'unsupported' ? stop.flags : undefined,
@@ -157,7 +157,7 @@ function lastNonZero(bytes: Uint8Array, length: number): number {
   return at
 }
 
-/** A walk over a segment of the chain from its first commit to its end. */
+/** Creates the state for scanning a segment from its first commit to its end. */
 export function startSegmentScan(format: Format, segment: Segment): ScanState {
   const { header, end, contentStart } = segment
   return startScan({
@@ -170,7 +170,7 @@ export function startSegmentScan(format: Format, segment: Segment): ScanState {
   })
 }
 
-/** Walks content that must be whole, up to `state.limit`; calls back after each window. Throws ScanFailure at the first bad byte. */
+/** Scans up to `state.limit` and calls `visit` for each window. Throws ScanFailure on invalid data. */
 export function* walkSegment(format: Format, segment: Segment, state: ScanState, visit: WindowVisitor): Walk<void> {
   const found = new EntryPositions()
   let wanted = sizes.windowBytes
@@ -182,7 +182,7 @@ export function* walkSegment(format: Format, segment: Segment, state: ScanState,
     const stop = format.scan(window, state, found)
     if (stop.kind === 'end') assertEndsAsNamed(segment, state)
     if (visit(window, found) === 'stop' || stop.kind === 'end') return
-    // The file ends before its content does. Where the window was whole, a longer one follows.
+    // No progress on a short read means that the file ends before its content does.
     const starved = stop.kind === 'more' && state.offset === offset && window.length < length
     if (stop.kind !== 'more' || starved) throw new ScanFailure(segment, stop)
     wanted = Math.max(sizes.windowBytes, stop.need)
@@ -190,19 +190,19 @@ export function* walkSegment(format: Format, segment: Segment, state: ScanState,
 }
 
 /**
- * A sealed segment ends with the commit that its successor goes on from. One of another copy of the log, which went on by itself,
- * can be whole, of the same length and of the right indexes: only this tells it.
+ * Checks the CRC of a sealed segment's last commit against its successor's header. Nothing else detects a segment from
+ * a diverged copy that is valid and has the same length and indexes.
  */
 export function assertEndsAsNamed(segment: Segment, { wholeEnd, previousCrc, lastCommitOffset }: ScanState): void {
   const { sealed, end } = segment
   if (!sealed || wholeEnd !== end.offset || previousCrc === undefined || previousCrc === end.commitCrc) return
-  const reason = 'its last commit is another than the one its successor goes on from'
+  const reason = 'its last commit does not match the checksum in the next segment header'
   throw new ScanFailure(segment, { kind: 'bad', offset: lastCommitOffset, reason, blank: false })
 }
 
 type WindowVisitor = (window: Window, found: EntryPositions) => 'stop' | undefined
 
-/** Adds to a segment's offset table what lies from `state` to its limit. */
+/** Appends the offsets of the entries between `state.offset` and `state.limit` to `offsets`. */
 export function walkOffsets(format: Format, segment: Segment, state: ScanState, offsets: EntryPositions): Walk<void> {
   return walkSegment(format, segment, state, (window, found) => {
     offsets.pushScaled(found, window.start, format.alignment)
@@ -210,12 +210,12 @@ export function walkOffsets(format: Format, segment: Segment, state: ScanState, 
   })
 }
 
-/** Where in its segment an entry lies, by its slot in the table of that. */
+/** Converts a value from an offset table to a file offset. */
 export function offsetOf(format: Format, slot: number): number {
   return (slot & POSITION_MASK) * format.alignment
 }
 
-/** A walk that begins at the commit which holds the entry in slot `at` of the segment's table. */
+/** Creates the state for scanning from the commit that contains entry `at` of the offset table. */
 export function startScanAt(format: Format, segment: Segment, slots: Int32Array, at: number): ScanState {
   let first = at
   while (slots[first]! >= 0) first--
@@ -232,8 +232,8 @@ export function startScanAt(format: Format, segment: Segment, slots: Int32Array,
 type CutEnd = Pick<SegmentEnd, 'offset' | 'commitCrc' | 'commitOffset' | 'lastTerm' | 'epochOffset'>
 
 /**
- * Finds the end and the CRC of the commit that holds `index`. All of the segment is read, and so checked, up to there; with `known`, the
- * table of all its entries, no more than has to be.
+ * Finds the end and CRC of the commit that contains `index`. Scans and verifies the segment, unless `known` (its full
+ * offset table) allows reading only that commit.
  */
 export function* walkToIndex(format: Format, segment: Segment, index: number, known?: EntryPositions): Walk<CutEnd> {
   const { slots, count } = known ?? (yield* offsetsIn(format, segment))
@@ -242,7 +242,7 @@ export function* walkToIndex(format: Format, segment: Segment, index: number, kn
   while (next < count && slots[next]! >= 0) next++
   const limit = next === count ? segment.end.offset : offsetOf(format, slots[next]!) - format.commitPrefixBytes
   const last = segment.end.epochOffset
-  // Where another epoch has begun behind the cut, only a walk from the start tells which was the last one before it.
+  // If an epoch starts after `index`, finding the preceding epoch record requires a scan from the start.
   const isShort = known !== undefined && last < limit
   const state = { ...(isShort ? startScanAt(format, segment, slots, at) : startSegmentScan(format, segment)), limit }
   yield* walkSegment(format, segment, state, () => undefined)
@@ -251,7 +251,7 @@ export function* walkToIndex(format: Format, segment: Segment, index: number, kn
   return { offset, commitCrc, commitOffset, lastTerm, epochOffset: isShort ? last : epochOffset }
 }
 
-/** What is left of a segment that is cut behind `index`, and where its entries lie. */
+/** Computes the end and offset table of a segment that is truncated after `index`. */
 export function* walkToKept(
   format: Format,
   segment: Segment,
@@ -265,14 +265,14 @@ export function* walkToKept(
   return { end, offsets }
 }
 
-/** Where the entries of a segment lie, by reading it. */
+/** Builds a segment's offset table by scanning it. */
 function* offsetsIn(format: Format, segment: Segment): Walk<EntryPositions> {
   const offsets = new EntryPositions()
   yield* walkOffsets(format, segment, startSegmentScan(format, segment), offsets)
   return offsets
 }
 
-/** The end of the log if it ended at `index`: behind the commit that holds it. With where the entries up to it lie. */
+/** The end and offset table that `segment` would have if `index` were its last entry. */
 export async function endAtIndex(
   fs: FileSystem,
   format: Format,
@@ -288,7 +288,7 @@ export async function endAtIndex(
   }
 }
 
-/** A walk over content that must be whole met something else. Callers turn it into a WalError with the range concerned. */
+/** A scan found invalid data in committed content. Callers convert it to a WalError with the affected index range. */
 export class ScanFailure extends Error {
   readonly segment: Segment
   readonly stop: ScanStop

@@ -5,16 +5,19 @@ import { readFully, readFullySync } from '../../file-system/transfer.js'
 import type { File } from '../../file-system/types.js'
 import { nextTurn } from '../../util/timers.js'
 
-/** A read that a walk asks for; what drives the walk decides whether the read blocks. */
+/** A byte range to read. */
 export interface WindowRequest {
   offset: number
   length: number
 }
 
-/** A walk over a file: yields what it wants to read, gets it as a window (shorter at the end of the file), returns its result. */
+/**
+ * A file traversal that does no I/O itself. It yields byte ranges and receives each as a Window, which is short at the
+ * end of the file. The `drive` functions perform the reads.
+ */
 export type Walk<Result> = Generator<WindowRequest, Result, Window>
 
-/** Reads [offset, offset + length) of a file, less where the file ends, into memory of its own. */
+/** Reads a range into a new buffer. */
 export async function readWindow(file: File, { offset, length }: WindowRequest): Promise<Window> {
   const memory = allocateMemory(length)
   return windowOf(memory, offset, await readFully(file, memory.bytes, length, offset))
@@ -26,7 +29,7 @@ export async function drive<Result>(file: File, walk: Walk<Result>): Promise<Res
   return step.value
 }
 
-/** As `drive`, into memory that all windows share: for a walk that keeps none of them. */
+/** Like `drive`, but reuses one buffer. The walk must not keep a window. */
 export async function driveSharing<Result>(file: File, walk: Walk<Result>): Promise<Result> {
   let memory = allocateMemory(0)
   let step = walk.next()
@@ -38,7 +41,7 @@ export async function driveSharing<Result>(file: File, walk: Walk<Result>): Prom
   return step.value
 }
 
-/** As `driveSharing`, blocking. */
+/** Like `driveSharing`, but blocking. */
 export function driveSync<Result>(file: File, walk: Walk<Result>): Result {
   const read = blockingReader(file)
   let step = walk.next()
@@ -47,8 +50,8 @@ export function driveSync<Result>(file: File, walk: Walk<Result>): Result {
 }
 
 /**
- * As `drive`, by blocking reads into memory that all windows share, for a walk that keeps none of them: a trip through the thread pool
- * and fresh memory for each would cost as much as verifying it. Other work gets its turn now and then, however much there is to read.
+ * Like `driveSync`, but yields to the event loop periodically. For long scans, where a thread pool round trip and a new
+ * buffer per window would cost as much as the verification.
  */
 export async function driveInTurns<Result>(file: File, walk: Walk<Result>): Promise<Result> {
   const read = blockingReader(file)
@@ -65,7 +68,7 @@ export async function driveInTurns<Result>(file: File, walk: Walk<Result>): Prom
   return step.value
 }
 
-/** Reads windows, blocking, into memory that they share: the kernel's own, as long as they fit in. */
+/** Returns a blocking reader that reuses one buffer, in WebAssembly memory if the windows fit. */
 function blockingReader(file: File): (request: WindowRequest) => Window {
   let memory = wasmCodec?.stage ?? allocateMemory(sizes.windowBytes)
   return ({ offset, length }) => {

@@ -40,7 +40,7 @@ export interface OpeningContext {
   clock: Clock
   directory: string
   logger: Logger
-  /** What the options ask of a log that is created here, or what an existing one must match. */
+  /** The format of a new log. An existing log must match it, if set. */
   format: FormatName | undefined
   encoding: string
   startIndex: number
@@ -49,13 +49,11 @@ export interface OpeningContext {
   limits: Limits
   io: Io | 'auto'
   preallocation: PreallocationPlan
-  /** What recovery may use where there is no space, and what the log holds back from then on. */
   reserve: Reserve
   lock: HeldLock | undefined
   createFormat: (name: FormatName, logId: string) => Format
 }
 
-/** `own`: the lock as it is held, for as long as the log is being opened; undefined where nothing is known of it. */
 interface Context extends OpeningContext {
   own: OwnershipCheck | undefined
 }
@@ -63,17 +61,19 @@ interface Context extends OpeningContext {
 export interface Opened {
   store: SegmentStore
   report: RecoveryReport
-  /** Id of the newest segment in the inventory; 0 where that is missing or of no use. */
+  /** ID of the newest segment in the header cache, or 0 if the cache is missing or unusable. */
   listedUpTo: number
-  /** Known by the inventory alone: nobody has read their headers. */
+  /** Segments loaded from the header cache, whose files have not been read. */
   unread: readonly LazySegment[]
 }
 
 /**
- * Opens the files of a log for write: creates it, or brings it back after whatever ended the last writer. The caller holds the
- * lock. Nothing is deleted before the manifest, all headers of the chain and the tail are understood; nothing is exposed that a
- * power cut could still take back. Nothing is named, noted or removed once somebody has taken the lock's file away: another opening
- * may be under way then.
+ * Opens a log for writing. The caller must hold the lock. Creates the log, resumes it after a clean shutdown, or runs
+ * crash recovery (see `recover`).
+ *
+ * - Nothing is deleted until the manifest, the segment chain and the tail have been validated.
+ * - No entry becomes visible unless it is durable.
+ * - Ownership is checked before each change, because another writer may have started if the lock file was removed.
  */
 export async function openStore(given: OpeningContext): Promise<Opened> {
   const { fs, clock, directory, lock } = given
@@ -83,7 +83,7 @@ export async function openStore(given: OpeningContext): Promise<Opened> {
   await withIoErrors('opening', directory, () => fs.syncDirectory(directory))
   const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
   for (const name of catalog.foreign)
-    context.logger.warn({ directory, name }, 'a name in the log directory is not ours and is left alone')
+    context.logger.warn({ directory, name }, 'ignoring unrecognized file in the log directory')
   const opening = await openManifest(context, catalog)
   try {
     const opened = await withIoErrors('opening the log in', directory, () => openSegments(context, catalog, opening))
@@ -124,7 +124,7 @@ async function openManifest(context: Context, catalog: Catalog): Promise<Manifes
   }
 }
 
-/** Throws WAL_MISMATCH where a log is to be opened as what it is not. */
+/** Throws WAL_MISMATCH if the requested format or encoding differs from the log's. */
 export function assertMatches(
   { directory, format, encoding }: Pick<OpeningContext, 'directory' | 'format' | 'encoding'>,
   manifest: Pick<Manifest, 'format' | 'encoding'>,
@@ -132,16 +132,16 @@ export function assertMatches(
   if (format !== undefined && format !== manifest.format) {
     throw new WalError(
       'WAL_MISMATCH',
-      `The log in ${directory} has format '${manifest.format}', not '${format}'. Leave the option out.`,
+      `The log in ${directory} has format '${manifest.format}', not '${format}'. Remove the format option.`,
     )
   }
   if (encoding !== manifest.encoding) {
-    const message = `The log in ${directory} was written with encoding '${manifest.encoding}', not '${encoding}'. Open it with that one.`
+    const message = `The log in ${directory} was written with encoding '${manifest.encoding}', not '${encoding}'. Pass the matching encoding option.`
     throw new WalError('WAL_MISMATCH', message)
   }
 }
 
-/** The manifest comes first and names no segment: what a crash leaves then is an unfinished creation, completed at the next open. */
+/** Creates a manifest that names no segment. If a crash follows, the next open creates the first segment. */
 async function createManifest(context: Context): Promise<ManifestOpening> {
   const { fs, directory } = context
   if (!context.createIfMissing)
@@ -169,7 +169,7 @@ async function createManifest(context: Context): Promise<ManifestOpening> {
       epochOffset: 0,
     },
   }
-  // Before the manifest has its name: once it is there, nobody looks after the directory's own name any more.
+  // Do this first: once the manifest exists, later opens assume that the directory entry is durable.
   await syncNameOf(fs, directory)
   await context.own?.assert()
   const file = await TwoSlotFile.publish(fs, `${directory}/${MANIFEST_NAME}`, MANIFEST_MAGIC, encodeManifest(manifest))
@@ -183,7 +183,7 @@ async function openSegments(context: Context, catalog: Catalog, opening: Manifes
   const { chain, listedUpTo } = await readChain({ fs, directory, format, manifest, catalog })
   const newest = chain.linked.at(-1)
   const unread = chain.older ?? []
-  // The store reads older segments too: one that is cut, and those that name an epoch.
+  // The store also reads older segments, for tail truncation and epoch lookups.
   const reading = { ...context, fs: readingHeaders(fs, format, unread) }
   const opened =
     newest === undefined
@@ -238,7 +238,10 @@ async function firstSegment(context: Context, catalog: Catalog, opening: Manifes
   return { store, report: { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles, durationMs: 0 } }
 }
 
-/** The log was closed in order: go on where it ended. Writes nothing but the mark. A segment that has other names is left as a backup's. */
+/**
+ * Resumes after a clean shutdown, without changing the manifest or the active segment. A hard-linked active segment is
+ * treated like a backup's, so the first write starts a new segment.
+ */
 async function continueIn(
   context: Context,
   catalog: Catalog,
@@ -258,12 +261,25 @@ async function continueIn(
 }
 
 /**
- * The log was not closed in order. The newest segment is divided at the end of what is proven to be on stable storage: what lies below
- * stays where it is, the whole commits above are copied into a successor of a new epoch, what is torn behind them is left out. The
- * successor is written under a temporary name, synced, and gets its name: from then on the log is what it says, and a crash before that
- * leaves all as it was, for the next opening to do again. Then the manifest notes it, in both slots; only now is anything removed, what the
- * links no longer lead to and unfinished files; and only then does anybody read or write. So nothing is ever shown that a power cut could
- * still take back, and no file goes that some state of the manifest needs.
+ * Recovers from an unclean shutdown.
+ *
+ * Commits after the last offset known to be durable may exist only in the page cache. If writeback failed, Linux has
+ * marked those pages clean and another fsync would not write them. Recovery therefore copies them to a new file.
+ *
+ * Invariant: recovery does not modify existing segments, exposes only durable entries, and deletes no file that either
+ * manifest slot still needs. It can be interrupted and repeated any number of times.
+ *
+ * 1. Split the newest segment at the durable offset. Commits before it stay, intact commits after it are copied, and a
+ *    torn write at the end is discarded.
+ * 2. Write the copied commits to a temporary file, as a segment of a new epoch, and fsync it. A crash leaves an orphan
+ *    file, and the next open starts over.
+ * 3. Rename it and sync the directory. This is the commit point: after a crash, the next open recovers from the new
+ *    segment, whose header proves that the copied commits are durable.
+ * 4. Record the segment and epoch in both manifest slots. A crash leaves only unused files to delete.
+ * 5. Delete orphan files and unlinked segments.
+ *
+ * If no commit stays in the old segment, the new one replaces it in the chain. A replaced segment with a torn write is
+ * kept for inspection until the next open.
  */
 async function succeed(context: Context, catalog: Catalog, opening: ManifestOpening, tail: Tail): Promise<Recovered> {
   const { fs, directory, clock } = context
@@ -273,7 +289,7 @@ async function succeed(context: Context, catalog: Catalog, opening: ManifestOpen
   const cut = await truncationAt(source, format, newest, finding)
   const replaces = cut.kept.commitOffset === 0
   const now = clock.now()
-  // A crash between publishing a segment and noting its epoch leaves the manifest one behind.
+  // After a crash between steps 3 and 4, the newest epoch is in the header but not in the manifest.
   const { epochBefore: lower } = newest.header
   const epochs = mergeEpochs(lower === undefined ? [] : [lower], [newest.header.epoch], manifest.epochs)
   const epoch = nextEpoch(epochs, finding.report.end.lastIndex + 1)
@@ -321,7 +337,7 @@ function linkBehind(
   return { begins: false, gap: undefined, predecessor: predecessorOf({ id: newest.id, end: cut.kept }, now) }
 }
 
-/** The chain as readers see it: of every segment but the newest the end is what its successor says. */
+/** Builds Segment objects for a chain. Each sealed segment's end comes from its successor's header. */
 export function chainSegments(linked: readonly SegmentFile[], newestEnd: SegmentEnd): Segment[] {
   return linked.map((file, i) => {
     const successor = linked[i + 1]?.header.predecessor
@@ -332,7 +348,6 @@ export function chainSegments(linked: readonly SegmentFile[], newestEnd: Segment
   })
 }
 
-/** The segment that was the newest has a successor now. */
 function sealedAt(segment: Segment, now: number): void {
   segment.sealed = true
   segment.sealedAt = now
@@ -413,8 +428,7 @@ async function finish(
     epochOffset: active.end.epochOffset,
   }
   const path = `${directory}/${WATERMARK_NAME}`
-  const report = (error: unknown) =>
-    logger.warn({ path, error }, 'the mark could not be written; followers lag until it can')
+  const report = (error: unknown) => logger.warn({ path, error }, 'cannot write the watermark, followers may lag')
   const markFile = await closingOnError(
     writer,
     reserve.use(() => WatermarkWriter.open(fs, path, initial)),
@@ -431,11 +445,11 @@ async function openWriter(
   { fs, io, preallocation }: OpeningContext,
   { header, path, end }: Segment,
 ): Promise<SegmentWriter> {
-  // Text grows line by line, and `tail -f` would see the zeros of a block that is not full.
+  // Direct I/O pads the last block with zeros, which would break `tail -f` on an NDJSON segment.
   const isText = header.format === 'ndjson'
   if (isText && io === 'direct')
     throw invalidOption(
-      `Option 'io' of openWal() must be 'auto' or 'buffered' where the format is 'ndjson', as that of ${path} is; got 'direct'`,
+      `Option 'io' of openWal() must be 'auto' or 'buffered' because ${path} has format 'ndjson'; got 'direct'`,
     )
   const at = { end: end.offset, preallocation }
   if (isText) return SegmentWriter.open(fs, path, 'buffered', at)
@@ -443,22 +457,20 @@ async function openWriter(
     return await SegmentWriter.open(fs, path, io, at)
   } catch (cause) {
     if (io !== 'direct' || !refusesDirectIo(cause)) throw cause
-    const message = `Option 'io' of openWal() is 'direct', but the file system of ${path} has no direct I/O. Use 'auto' or 'buffered'.`
+    const message = `Option 'io' of openWal() is 'direct', but the file system of ${path} does not support direct I/O. Use 'auto' or 'buffered'.`
     throw new WalError('WAL_INVALID_OPTION', message, { cause })
   }
 }
 
-/** A header, and both slots of the manifest, which take new space where the file system copies on write. */
+/** A segment header plus both manifest slots, which need new blocks on a copy-on-write file system. */
 const RECOVERY_BYTES = 3 * 4096
 
-/** What an opening rejects with whose recovery finds no space: it says how much that needs. */
 export function noSpaceToRecover(directory: string, { copied }: TailTruncation, cause: unknown): WalError {
   const bytes = copied.reduce((sum, { offset, end }) => sum + end - offset, RECOVERY_BYTES)
-  const message = `There is no space to open the log in ${directory}: recovery needs ${bytes} bytes; nothing was changed. Free as many, or let trimWal remove old segments, and open it again.`
+  const message = `Not enough disk space to open the log in ${directory}: recovery needs ${bytes} bytes; nothing was changed. Free some space or delete old segments with trimWal, then try again.`
   return new WalError('WAL_NO_SPACE', message, { cause })
 }
 
-/** What an opening that found the log not closed in order has to tell. */
 export function reportOf(
   newest: SegmentFile,
   finding: TailFinding,

@@ -9,14 +9,13 @@ export interface OrphanContext {
   fs: FileSystem
   directory: string
   logger: Logger
-  /** Undefined where nothing is known of the lock. */
   own: OwnershipCheck | undefined
 }
 
-/** Our own unfinished files, and indexes whose segment has gone. */
+/** Lists temporary files left by interrupted operations, and index files whose segment is gone. */
 export function orphanNames({ temporary, indexes, segments }: Catalog): string[] {
   let at = 0
-  // Both in the order of their numbers: there may be thousands.
+  // Merge the two sorted lists, since there may be thousands of files.
   const orphans = indexes.sort().filter(name => {
     const segment = segmentOf(name)
     while (at < segments.length && segments[at]!.name < segment) at++
@@ -25,7 +24,7 @@ export function orphanNames({ temporary, indexes, segments }: Catalog): string[]
   return [...temporary, ...orphans]
 }
 
-/** Removes them, and segments with their indexes; resolves with the paths of what went. */
+/** Deletes orphan files, and segments together with their index files. Resolves to the deleted paths. */
 export async function removeFiles(
   context: OrphanContext,
   doomed: { temporary: string[]; segments: SegmentFile[] },
@@ -41,12 +40,12 @@ export async function removeFiles(
   for (const path of paths) {
     const kind = (await fs.stat(path))?.kind
     if (kind !== undefined && kind !== 'file') {
-      logger.warn({ path }, 'what has this name is no file, so it is not ours and is left alone')
+      logger.warn({ path }, 'not deleting an orphan path that is not a regular file')
       continue
     }
-    // An unfinished segment gave its name to the successor that was just published, and went with that.
+    // The temporary segment is already gone if recovery reused its name.
     if (kind !== undefined) await removeIfExists(fs, path)
-    logger.info({ path }, 'removed a file that an interrupted operation left')
+    logger.info({ path }, 'deleted an orphan file')
     removed.push(path)
   }
   if (removed.length > 0) await fs.syncDirectory(directory)

@@ -1,38 +1,35 @@
-/**
- * What an opening for write must do about the newest segment. Decided from written evidence alone; pure, so that the test can go
- * through every combination.
- */
+/** What `openStore` does with the newest segment. The decision is pure, so tests can cover every input. */
 export type TailDecision =
-  /** The log was closed in order: go on in this segment. */
+  /** Clean shutdown: keep appending to this segment. */
   | 'continue'
-  /** Damage below what is proven to have been durable: refuse with WAL_CORRUPT. */
+  /** Data that was durable is invalid or missing: fail with WAL_CORRUPT. */
   | 'corrupt'
-  /** Understood by a later version only: refuse with WAL_UNSUPPORTED_VERSION. */
+  /** Written by a newer version: fail with WAL_UNSUPPORTED_VERSION. */
   | 'unsupported'
-  /** `recovery: 'strict'` and something was torn: refuse with WAL_CORRUPT, kind 'torn'. */
+  /** Torn write with `recovery: 'strict'`: fail with WAL_CORRUPT, kind 'torn'. */
   | 'refuse-torn'
-  /** Nothing valid in it: publish a successor in its place, which names the same predecessor. */
+  /** No valid commits: replace it with a new segment that has the same predecessor. */
   | 'replace'
-  /** Publish a successor that holds a copy of the valid commits above the proven end. */
+  /** Seal it, and copy the valid commits after the durable offset to a new segment. */
   | 'succeed'
 
 export interface TailEvidence {
-  /** The manifest says closed, and its floor is exactly where the content ends. */
+  /** The manifest records a clean shutdown, and its recovery point is exactly the end of the content. */
   closedAtEnd: boolean
-  /** Whole commits end at or above everything that is proven. */
+  /** Valid commits cover everything that is known to have been durable. */
   provenIsWhole: boolean
-  /** At least one whole commit, or published content. */
+  /** The segment has at least one valid commit. */
   hasCommits: boolean
-  /** Bytes behind the last whole commit that are not zero. */
+  /** Nonzero bytes follow the last valid commit. */
   torn: boolean
-  /** The first thing behind the last whole commit is intact, of a later version. */
+  /** An intact record from a newer version follows the last valid commit. */
   unsupported: boolean
   strict: boolean
 }
 
 type Rule = { when: Partial<TailEvidence>; decision: TailDecision }
 
-/** First match wins; the last rules match everything that is left, which recovery.test.ts proves. */
+/** The first matching rule wins. The last two cover all remaining cases. */
 export const TAIL_RULES: readonly Rule[] = [
   { when: { unsupported: true }, decision: 'unsupported' },
   { when: { provenIsWhole: false }, decision: 'corrupt' },

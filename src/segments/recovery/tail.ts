@@ -21,7 +21,6 @@ import { type ScanReport, scanSegment, termOf, walkSegment } from '../reading/sc
 import { driveInTurns, type Walk } from '../reading/window.js'
 import { decideTail, type TailDecision } from './rules.js'
 
-/** The newest segment as an opening finds it. */
 export interface TailContext {
   format: Format
   manifest: Manifest
@@ -35,15 +34,18 @@ export interface TailContext {
 export interface TailFinding {
   decision: TailDecision
   report: ScanReport
-  /** Content of the newest segment below this offset is proven to have been durable. */
+  /** The newest segment is known to have been durable up to this offset. */
   provenEnd: number
 }
 
-/** Looks at the newest segment and decides what to do about it. Throws for what must be refused. */
+/**
+ * Scans the newest segment and decides how to open it. Throws WAL_CORRUPT or WAL_UNSUPPORTED_VERSION if it cannot be
+ * opened.
+ */
 export async function examineTail(file: File, context: TailContext): Promise<TailFinding> {
   const newest = context.linked.at(-1)!
   const quick = await driveInTurns(file, verifyClosedEnd(newest, context))
-  // A mark beyond the end comes from a later state of the log than manifest and segments: they are an older copy.
+  // A watermark past the end means that the manifest and segments were replaced by an older copy.
   if (quick !== undefined && reaches(quick, provenOf(quick, newest, context)))
     return { decision: 'continue', report: quick, provenEnd: quick.end.offset }
   const report = await driveInTurns(file, scanSegment(context.format, newest.header, newest))
@@ -75,7 +77,7 @@ function provenOf(
   const bounds = claims.map(claim => boundBy(claim, linked, older))
   return {
     offset: Math.max(report.provenEnd, newest.header.publishedEnd, ...bounds.map(bound => bound.offset)),
-    // What is below the first index had been synced before that was raised.
+    // Entries before the first index were synced before it was advanced.
     lastIndex: Math.max(firstIndex - 1, newest.header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex)),
   }
 }
@@ -86,15 +88,15 @@ function refuse(decision: TailDecision, newest: SegmentFile, report: ScanReport,
   const lastIndex = Math.max(provenLastIndex, damage?.lastIndexSeen ?? 0, end.lastIndex + 1)
   const found = damage === undefined ? 'the content ends' : damage.reason
   if (decision === 'unsupported') {
-    const message = `${newest.path} holds an entry of a later version of walrus-wal at offset ${end.offset}. Update the package.`
+    const message = `${newest.path} has an entry from a newer version of walrus-wal at offset ${end.offset}. Update the package.`
     throw new WalError('WAL_UNSUPPORTED_VERSION', message, where)
   }
   if (decision === 'corrupt') {
-    const message = `${newest.path}: ${found} at offset ${end.offset}, but what stood there is known to have been durable (at most entries ${end.lastIndex + 1} to ${lastIndex}). Restore the file, or see repairWal.`
+    const message = `${newest.path} is corrupt at offset ${end.offset}: ${found}. Durable entries in the range ${end.lastIndex + 1} to ${lastIndex} are affected. Restore the file from a backup, or run "walrus repair" (repairWal).`
     throw new WalError('WAL_CORRUPT', message, { kind: 'corrupt', ...where, lastIndex })
   }
   if (decision === 'refuse-torn') {
-    const message = `${newest.path} ends in ${damage!.bytes} bytes of an unfinished write at offset ${end.offset}, and recovery is 'strict'. Open with recovery: 'tolerate-torn-tail' to leave them out.`
+    const message = `${newest.path} ends with a torn write of ${damage!.bytes} bytes at offset ${end.offset}, and recovery is 'strict'. Open with recovery: 'tolerate-torn-tail' to discard it.`
     throw new WalError('WAL_CORRUPT', message, { kind: 'torn', ...where, lastIndex })
   }
 }
@@ -109,7 +111,10 @@ function isClosedAt(manifest: Manifest, newest: SegmentFile, end: SegmentEnd): b
   )
 }
 
-/** After a close in order only the last commit and the zeros behind it need a look; undefined when that is not what is there. */
+/**
+ * Fast path after a clean shutdown: verifies only the last commit and that nothing but zeros follows it. Returns
+ * undefined if a full scan is needed.
+ */
 function* verifyClosedEnd(newest: SegmentFile, context: TailContext): Walk<ScanReport | undefined> {
   const { manifest, format } = context
   const { recoveryPoint } = manifest
@@ -157,15 +162,15 @@ function* isZeroFrom(from: number, end: number): Walk<boolean> {
   return true
 }
 
-/** What an unclean opening keeps of the newest segment where it is, and what it copies into the successor. */
+/** How recovery splits the newest segment. */
 export interface TailTruncation {
-  /** End of what stays: a commit's end, at or below what is proven. */
+  /** End of the last commit known to be durable. Everything up to here stays in the segment. */
   kept: SegmentEnd
-  /** Commits above, in order; copied because nothing proves that they are on stable storage. */
+  /** The valid commits after that, which are copied to the new segment. */
   copied: (ScanReport['commits'][number] & { end: number })[]
 }
 
-/** Divides the whole commits of a segment at the proven end. */
+/** Splits the valid commits of the newest segment at the durable offset. */
 export async function truncationAt(
   file: File,
   format: Format,
@@ -190,7 +195,7 @@ export async function truncationAt(
     cut.kept = { ...whole, offset: end, lastIndex: (next?.firstIndex ?? whole.lastIndex + 1) - 1 }
   }
   cut.kept.epochOffset = epochOffset
-  // A record with nothing behind it began an epoch that holds no entry.
+  // A trailing epoch record starts an epoch without entries, so it need not be copied.
   while (cut.copied.at(-1)?.isEpoch) cut.copied.pop()
   if (cut.kept.commitOffset === 0) return cut
   if (kept === undefined) cut.kept.lastTerm = emptyEnd(newest.header, newest.contentStart).lastTerm
@@ -228,7 +233,7 @@ export interface CopyTarget {
   contentStart: number
 }
 
-/** Writes the commits of `cut` again, framed for the new segment. Entries keep every byte, their checksums included. */
+/** Copies `split.copied` to the new segment with new commit framing. Entries and their checksums are unchanged. */
 export async function copyCommits(
   source: File,
   format: Format,
@@ -256,7 +261,7 @@ export async function copyCommits(
       provenEnd: end.offset,
       previousCrc: end.commitCrc,
     })
-    // A copy: until the write has settled others may scan on the memory that all share.
+    // Copy the bytes: another scan may reuse the shared buffer while the write is in flight.
     await writeFully(target.file, Buffer.from(memory.bytes.subarray(0, sealed.end)), end.offset)
     end.lastIndex = commit.firstIndex + found.count - 1
     end.commitCrc = sealed.crc
@@ -270,7 +275,7 @@ interface EpochCopy {
   from: SegmentFile
   commit: TailTruncation['copied'][number]
   binding: number
-  /** Where it goes; moved behind it. */
+  /** The write position, which `copyEpoch` advances. */
   end: SegmentEnd
   file: File
 }
@@ -280,7 +285,8 @@ async function copyEpoch(source: File, format: Format, copy: EpochCopy): Promise
   const memory = allocateMemory(commit.end - commit.offset)
   const length = readFullySync(source, memory.bytes, commit.end - commit.offset, commit.offset)
   const record = format.readEpoch({ ...memory, start: commit.offset, length }, 0, format.bind(from.header))
-  if (record === undefined) throw new Error(`A record that was whole is not any more: ${from.path} at ${commit.offset}`)
+  if (record === undefined)
+    throw new Error(`The epoch record at offset ${commit.offset} of ${from.path} changed during recovery`)
   const { offset, commitCrc: previousCrc, epochOffset: previous } = end
   const seal = { binding, offset, provenEnd: offset, previousCrc }
   const { bytes, crc } = format.encodeEpoch({ epoch: record.epoch, previous }, seal)
@@ -288,7 +294,7 @@ async function copyEpoch(source: File, format: Format, copy: EpochCopy): Promise
   Object.assign(end, { offset: offset + bytes.length, commitCrc: crc, commitOffset: offset, epochOffset: offset })
 }
 
-/** A commit that was found whole, read again, with room for another frame; by the kernel where it has the room. */
+/** Reads and verifies a commit again, leaving room for new framing. Uses WebAssembly memory if it fits. */
 function readCommit(
   file: File,
   format: Format,
@@ -304,6 +310,6 @@ function readCommit(
   const at = { offset, limit: end, index: firstIndex, previousCrc: undefined, notes }
   const state = startScan({ ...at, binding: format.bind(header), maxEntryBytes: header.maxEntryBytes })
   const stop = format.scan({ ...memory, start: offset, length }, state, found)
-  if (stop.kind !== 'end') throw new Error(`A commit that was whole is not any more: ${newest.path} at ${offset}`)
+  if (stop.kind !== 'end') throw new Error(`The commit at offset ${offset} of ${newest.path} changed during recovery`)
   return { memory, found, notes }
 }

@@ -3,7 +3,7 @@ import { wasmCodec } from '../../codec/bytes/wasm.js'
 import { defaultSizes, sizes } from '../../core/tuning.js'
 import { type IoTask, runAsync, runSync } from '../../file-system/io-task.js'
 
-/** So many writes of this kind go on at a time in a thread. A disk that does not answer keeps what it was given, and the others go on. */
+/** Buffers per thread. There are several so that one stalled disk does not block logs on other disks. */
 const MOST = 8
 
 const free: Buffer[] = wasmCodec === undefined ? [] : [wasmCodec.bounce.bytes]
@@ -11,18 +11,17 @@ let made = free.length
 const waiting: ((bounce: Buffer) => void)[] = []
 
 /**
- * Runs `use` with a megabyte of page-aligned memory, for direct writes of what lies elsewhere. The logs of a thread share what there is:
- * where all of it is in use they wait. A course that blocks cannot wait for the others, and then throws BounceTaken.
+ * Runs `use` with a page-aligned bounce buffer, for direct writes of unaligned data. All logs in a thread share the
+ * pool. If it is exhausted, an asynchronous task waits and a synchronous task throws BouncePoolExhausted.
  */
 export function* bouncing<R>(use: (bounce: Buffer) => IoTask<R>): IoTask<R> {
-  if (wasmCodec === undefined) throw new Error('direct I/O needs the memory of the kernel')
+  if (wasmCodec === undefined) throw new Error('Direct I/O requires WebAssembly for aligned memory')
   return (yield { wait: () => inTurn(use), block: () => atOnce(use) }) as R
 }
 
-/** All memory is in use by other logs of this thread, and nobody can wait for it who blocks. */
 export class BounceTaken extends Error {
   constructor() {
-    super('the memory for direct writes is in use')
+    super('all bounce buffers for direct I/O are in use')
   }
 }
 
@@ -53,7 +52,7 @@ function take(): Buffer | undefined {
     made++
     return more
   } catch {
-    // The process may have no more of it: what there is comes back.
+    // Out of memory. Wait for an existing buffer instead.
     return undefined
   }
 }

@@ -7,20 +7,20 @@ import type { Clock } from '../../util/clock.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../model/name.js'
 import type { SegmentEnd } from '../model/segment.js'
 
-/** A file that the writer has open, which its name must lead to. */
+/** An open file that must still be reachable at `path`. */
 export interface HeldFile {
   path: string
   file: File
-  /** Nobody but the writer shortens it, so it is never shorter than this. */
+  /** A smaller size means that another process truncated the file. */
   leastBytes: number
-  /** Of a file that grows; see landmark.ts. */
+  /** Set for the active segment. See TruncationProbe. */
   landmark?: number
 }
 
-/** The lock's file, and what the writer wrote there; of a lock of the user's own nothing is known. */
+/** The open lock file and the record that this writer stored in it. */
 export interface HeldLock {
   file: File
-  /** Nobody writes another for as long as the lock is ours. Undefined: there was no space for it. */
+  /** Undefined if the disk was too full to write it. */
   text: string | undefined
 }
 
@@ -29,34 +29,35 @@ export interface OwnershipCheckConfig {
   clock: Clock
   directory: string
   lock: HeldLock | undefined
-  /** What is open now besides. */
+  /** Returns the files to check in addition to the lock file. */
   held: () => readonly HeldFile[]
 }
 
-/** A writer that has looked at its files this long ago looks again before it tells anybody that something is stored. */
+/** Nothing is acknowledged if the last successful check is older than this. */
 const CHECK_INTERVAL_MS = 500
 /**
- * Beside a rest as long as this, asking an open file for its size costs nothing. It is more than the call itself: since Linux 6.13 the
- * first write after a look at a file's times has to store new ones.
+ * Idle time after which a write first checks the file size. Checking before every write is too expensive: since Linux
+ * 6.13, a stat forces the next write to update the file's timestamps.
  */
 const REST_MS = 1
 
-/** Of code that closes a descriptor twice the second call hits whoever has got its number meanwhile. */
-const STOLEN =
-  'has lost its descriptor: other code in this process has closed it, and what was opened next has got its number'
+/** A double close elsewhere in the process closes whichever file has reused the descriptor number. */
+const STOLEN = 'has lost its descriptor: other code in this process closed it and the number was reused'
 
 /**
- * Whether the names in the log's directory still lead to the files that this writer has open. They do not once somebody has moved or
- * removed the directory, mounted something over it, put a copy in the place of a file, or taken the lock through another view of the
- * same files, where the kernel cannot see that it is taken. All that is acknowledged from then on would be in files that nobody finds,
- * or among those of another writer.
+ * Verifies that the writer still owns its log, and fails it permanently if not.
  *
- * A name that leads to the device and inode of an open file leads to that file: the kernel does not give an inode away that is open.
+ * Ownership is lost if the directory is moved, deleted or mounted over, if a file is replaced or truncated, or if
+ * another writer takes over despite the lock. Entries acknowledged after that would not be found by the next open. The
+ * check runs before every change to the manifest or the set of segments, and before an acknowledgment if the last check
+ * is older than CHECK_INTERVAL_MS.
+ *
+ * Files are compared by device and inode, which is safe because the kernel does not reuse the inode of an open file.
  */
 export class OwnershipCheck {
   readonly #config: OwnershipCheckConfig
   readonly #known = new WeakMap<File, Identity>()
-  /** Where their landmarks were at the last look. */
+  /** Each file's probe offset at the last check. */
   readonly #landmarks = new WeakMap<File, number>()
   #directory: Identity | undefined
   #hasConsumers = false
@@ -64,53 +65,51 @@ export class OwnershipCheck {
   #writtenAt = Number.NEGATIVE_INFINITY
   #lost: WalError | undefined
   #timer: (() => void) | undefined
-  /** Called once when the files turn out not to be ours any more, whoever finds that. */
+  /** Called once when ownership is lost. */
   onLost: ((error: WalError) => void) | undefined
 
   constructor(config: OwnershipCheckConfig) {
     this.#config = config
   }
 
-  /** Why the files are not ours any more. */
+  /** The reason ownership was lost, if it was. */
   get lost(): WalError | undefined {
     return this.#lost
   }
 
-  /** Whether the last look is so long ago that nothing may be acknowledged without another. */
+  /** True if a check must run before the next acknowledgment. */
   get isDue(): boolean {
     return this.#lost !== undefined || this.#config.clock.monotonic() - this.#checkedAt >= CHECK_INTERVAL_MS
   }
 
-  /** Looks where the last look is too long ago for something to be acknowledged now. Throws as `assert`. */
   async assertIfDue(): Promise<void> {
     if (this.isDue) await this.assert()
   }
 
-  /** Something was acknowledged: also a writer that rests from now on hears within a moment where its files have gone. */
+  /** Schedules a check after an acknowledgment, so that a writer that goes idle still detects a loss promptly. */
   lookLater(): void {
     if (this.#timer !== undefined || this.#lost !== undefined) return
     const { clock } = this.#config
     const waitMs = Math.max(0, this.#checkedAt + CHECK_INTERVAL_MS - clock.monotonic())
     this.#timer = clock.setTimer(() => {
       this.#timer = undefined
-      // Somebody has looked meanwhile; what was acknowledged since then is still to be followed by a look;
-      // what it finds is told to `onLost`.
+      // If another check ran in the meantime, later acknowledgments still need one. Failures reach `onLost`.
       if (this.isDue) this.assert().catch(() => undefined)
       else this.lookLater()
     }, waitMs)
   }
 
-  /** No more looks by itself. */
+  /** Cancels the scheduled check. */
   stop(): void {
     this.#timer?.()
   }
 
-  /** Looks now. Throws WAL_FAILED, now and from then on, for what is not as it must be. */
+  /** Runs the check. Once it has failed, every call throws the same WAL_FAILED error. */
   async assert(): Promise<void> {
     await runAsync(this.asserting())
   }
 
-  /** `assert`, for either way of looking. A look that blocks does not find out who has the log now. */
+  /** `assert` as an IoTask. When run synchronously, the error does not name the new owner. */
   *asserting(): IoTask<void> {
     if (this.#lost !== undefined) throw this.#lost
     const startedAt = this.#config.clock.monotonic()
@@ -122,15 +121,16 @@ export class OwnershipCheck {
     this.#checkedAt = startedAt
   }
 
-  /** `assertIfDue`, likewise. */
   *assertingIfDue(): IoTask<void> {
     if (this.isDue) yield* this.asserting()
   }
 
   /**
-   * To be called before each write to a file that grows. Throws as `assert` where it was truncated since the write before: this one would
-   * give it its size again, and the next look might find nothing. A writer that never rests has no time to ask; what hits it between two
-   * of its writes is found by its landmarks, unless only what came since the last look was cut off.
+   * Call before each write to the active segment. Throws if another process has truncated it, because the write would
+   * extend the file again and hide the hole.
+   *
+   * A continuously busy writer skips this and relies on TruncationProbe, which misses a truncation that removes only
+   * data written since the last check.
    */
   assertUncut({ path, file, leastBytes }: HeldFile): void {
     if (this.#config.clock.monotonic() - this.#writtenAt < REST_MS) return
@@ -138,14 +138,14 @@ export class OwnershipCheck {
     if (size < leastBytes) throw this.lose({ what: `${path} ${truncated(size, leastBytes)}` })
   }
 
-  /** To be called behind each such write: a rest begins. */
+  /** Call after each write to the active segment. */
   rest(): void {
     this.#writtenAt = this.#config.clock.monotonic()
   }
 
   /**
-   * As `assert`, right after a file was given its name. The directory may have been exchanged meanwhile: in another log the file would
-   * be damage, so it is taken away from there before this one fails.
+   * Like `assert`, right after a segment was published. If the directory was swapped in the meantime, the file would
+   * corrupt the other log, so it is deleted before the error is thrown.
    */
   async assertPutHere(path: string, published: Identity | undefined): Promise<void> {
     try {
@@ -159,17 +159,17 @@ export class OwnershipCheck {
     }
   }
 
-  /** Throws WAL_FAILED where what was opened under a name is not what was just published there. */
+  /** Throws WAL_FAILED if `file` is not the file that was just published at `path`. */
   async assertPublished(path: string, published: Identity | undefined, file: File): Promise<void> {
     const opened = file.identify?.()
     if (published === undefined || opened === undefined || isSameFile(opened, published)) return
-    throw this.lose({ what: `${path} was replaced as soon as it had its name` })
+    throw this.lose({ what: `${path} was replaced immediately after it was created` })
   }
 
-  /** The files are no longer ours, for the reason given: a sentence without its full stop. */
+  /** Records the loss of ownership and returns the error. `reason` is a sentence without a final period. */
   lose({ what, cause }: Finding): WalError {
     if (this.#lost !== undefined) return this.#lost
-    const message = `${what}. That happened while the log in ${this.#config.directory} was open for writing; nothing more is acknowledged. Close the log, find out who did it, and open it where it is now.`
+    const message = `${what}. This happened while the log in ${this.#config.directory} was open for writing, so no more appends are acknowledged. Close the log, stop whatever changed its files, and reopen it.`
     this.#lost = new WalError('WAL_FAILED', message, { cause })
     this.onLost?.(this.#lost)
     return this.#lost
@@ -188,14 +188,14 @@ export class OwnershipCheck {
       return this.#compare(files, seen) ?? this.#lockFinding() ?? this.#consumersFinding(consumers, seen[1])
     } catch (cause) {
       const reason = reasonOf(cause)
-      return { what: `${reason} was the answer when the names of the open files were looked at`, cause }
+      return { what: `Cannot check the open log files: ${reason}`, cause }
     }
   }
 
   #compare(files: readonly HeldFile[], seen: readonly (Identity | undefined)[]): Finding | undefined {
     const [directory, , ...names] = seen
     for (const [i, file] of files.entries()) {
-      // It may have been given up meanwhile, for the next segment for instance: then its name is nobody's concern.
+      // A rotation may have closed the file while the stat was in flight.
       if (!this.#isHeld(file)) continue
       const what = this.#difference(file, names[i])
       if (what === undefined) continue
@@ -205,12 +205,12 @@ export class OwnershipCheck {
     return undefined
   }
 
-  /** Whoever made the lock's file anew says there who it is. */
+  /** Adds the new owner to the reason if the lock file names one. */
   async #withHolder({ what, cause }: Finding): Promise<Finding> {
     const { fs, directory, lock } = this.#config
     const holder = lock && (await readLockOwner(fs, `${directory}/${LOCK_NAME}`))
     if (holder === undefined || holder.nonce === undefined || lock?.text?.includes(holder.nonce)) return { what, cause }
-    return { what: `${what}, and process ${holder.pid} on ${holder.host} has the log there now`, cause }
+    return { what: `${what}, and process ${holder.pid} on ${holder.host} now holds the lock`, cause }
   }
 
   #isHeld({ file }: HeldFile): boolean {
@@ -222,33 +222,33 @@ export class OwnershipCheck {
     const open = file.identify?.()
     if (open === undefined) return undefined
     const known = this.#known.get(file) ?? open
-    // Where the numbers of inodes are made up they may change: then the open file has another one too.
+    // Some FUSE mounts renumber inodes, so compare with a fresh fstat instead of the remembered identity.
     if (seen === undefined || !isSameFile(seen, open)) return isSameFile(open, known) ? lossOf(open, seen) : STOLEN
     this.#known.set(file, seen)
     if (seen.size < leastBytes) return truncated(seen.size, leastBytes)
     return this.#cutBetween(held)
   }
 
-  /** What stood in a growing file at the last look is looked at again, where something was written since. */
+  /** Detects a truncation that later writes have hidden, by rereading the header and the previous probe offset. */
   #cutBetween(held: HeldFile): string | undefined {
     const { file, path, landmark } = held
     const before = this.#landmarks.get(file) ?? 0
     if (landmark === undefined || landmark === before || !this.#isHeld(held)) return undefined
     for (const offset of new Set([0, before])) {
       if (isBlankAt(this.#config.fs, path, offset))
-        return `was truncated while it was written: nothing is left of what stood at offset ${offset}`
+        return `was truncated during writing: the data at offset ${offset} is gone`
     }
     this.#landmarks.set(file, landmark)
     return undefined
   }
 
-  /** Where the whole directory is another one by now, or none, that is what there is to tell. */
+  /** If the directory itself is missing or different, reports that instead of the individual file. */
   #wordsFor(seen: Identity | undefined, { file }: HeldFile): string | undefined {
     const { directory } = this.#config
     const known = this.#directory
     if (seen === undefined) return `${directory} ${file.identify!().links === 0n ? 'was removed' : 'was moved away'}`
     if (known === undefined || isSameFile(seen, known)) return undefined
-    return `${directory} is another directory by now: what was there was moved or removed, or something was mounted over it`
+    return `${directory} is now a different directory: the original was moved, removed or mounted over`
   }
 
   #lockFinding(): Finding | undefined {
@@ -259,11 +259,11 @@ export class OwnershipCheck {
     if (found === lock.text) return undefined
     const holder = parseLockOwner(found)
     const path = `${directory}/${LOCK_NAME}`
-    if (holder === undefined) return { what: `${path} was written over: it does not name this writer any more` }
+    if (holder === undefined) return { what: `${path} was overwritten and no longer names this writer` }
     return { what: `${path} was taken by another writer` }
   }
 
-  /** The inode of a directory that nobody has open says nothing on file systems that make numbers up; a missing one does. */
+  /** Checks only for existence. On FUSE, the inode number of a directory that is not open can change. */
   #consumersFinding(path: string, seen: Identity | undefined): Finding | undefined {
     if (this.#hasConsumers && seen?.kind !== 'directory') return { what: `${path} was removed` }
     this.#hasConsumers = seen?.kind === 'directory'
@@ -277,7 +277,7 @@ interface Finding {
 }
 
 function truncated(size: number, leastBytes: number): string {
-  return `was truncated: it has ${size} bytes, of at least ${leastBytes} that were written`
+  return `was truncated: it has ${size} bytes, expected at least ${leastBytes}`
 }
 
 function isSameFile(a: Identity, b: Identity): boolean {
@@ -290,19 +290,19 @@ function lossOf(open: Identity, seen: Identity | undefined): string {
 }
 
 /**
- * A place in a growing segment where a commit begins that no write touches any more. A file that is truncated while somebody writes to
- * it has its size again with the next write, and zeros where entries were: there too, unless only the newest were cut off.
+ * Tracks the offset of a recent commit in a block that will not be rewritten. If another process truncates the segment,
+ * the next write restores its size and leaves a hole, which reads as zeros at this offset.
  */
 export class TruncationProbe {
   #offset = 0
   #next = 0
 
-  /** 0, where the header begins, until the segment has grown. */
+  /** Starts at 0, the offset of the segment header. */
   get offset(): number {
     return this.#offset
   }
 
-  /** The segment ends here now. */
+  /** Call when the end of the segment advances. */
   move({ offset, commitOffset }: Pick<SegmentEnd, 'offset' | 'commitOffset'>): void {
     if (this.#next + BLOCK_BYTES > offset - (offset % BLOCK_BYTES)) return
     this.#offset = this.#next
@@ -310,7 +310,7 @@ export class TruncationProbe {
   }
 }
 
-/** Whether there are only zeros, or nothing, where a header or a commit began. Where it cannot be read just now nothing is known. */
+/** True if the file has zeros or no data at `offset`. False if it cannot be read. */
 export function isBlankAt(fs: FileSystem, path: string, offset: number): boolean {
   const bytes = Buffer.alloc(8)
   try {

@@ -5,30 +5,33 @@ import { truncating, writingAll } from '../../file-system/transfer.js'
 import type { File } from '../../file-system/types.js'
 import { BounceTaken, bouncing } from './bounce.js'
 
-/** The policy with the size that the segment will not exceed by much. */
 export type PreallocationPlan = PreallocationPolicy & { segmentMaxBytes: number }
 
 /**
- * Keeps zeros behind the end of a segment that is written directly in small commits. Each write that extends a file makes the file
- * system write its own journal too before it is durable; writing over zeros that are there does not. Zeros are no evidence of
- * anything, and never decode as anything: to fail at writing them harms nobody. A log of few entries holds few zeros.
+ * Zero-fills the active segment ahead of small direct writes. A write that extends a file also needs a file system
+ * journal commit to become durable; overwriting allocated blocks does not.
+ *
+ * Recovery ignores trailing zeros, so a failed preallocation is harmless. The step grows with the bytes written, which
+ * keeps small logs small.
  */
 export class Preallocator {
   readonly #file: File
   readonly #plan: PreallocationPlan
-  /** The file holds content or zeros up to this block. */
+  /** Block-aligned end of the allocated part of the file. */
   #end: number
   #smallBytes = 0
   #gaveUp = false
 
-  /** `end`: where the content ends. */
+  /** `end` is the end offset of the segment's content. */
   constructor(file: File, plan: PreallocationPlan, end: number) {
     this.#file = file
     this.#plan = plan
     this.#end = toBlockEnd(end)
   }
 
-  /** Call before a commit is written to [from, to). Undefined where nothing is to be done first, as for nearly all small ones. */
+  /**
+   * Call before writing a commit to [from, to). Returns a task to run first, or undefined if the range is allocated.
+   */
   prepare(from: number, to: number): IoTask<void> | undefined {
     const isSmall = to - from < sizes.smallCommitBytes
     if (isSmall) this.#smallBytes += to - from
@@ -41,12 +44,11 @@ export class Preallocator {
     this.#end = Math.max(this.#end, toBlockEnd(to))
   }
 
-  /** Whether the file reaches beyond the block in which the content ends. */
+  /** True if there are preallocated blocks after `contentEnd`. */
   reachesBeyond(contentEnd: number): boolean {
     return this.#end > toBlockEnd(contentEnd)
   }
 
-  /** The file was cut to `length`. */
   wasCut(length: number): void {
     this.#end = toBlockEnd(length)
   }
@@ -63,7 +65,7 @@ export class Preallocator {
       this.#end += bytes
     } catch (error) {
       if (error instanceof BounceTaken) return
-      // A full disk: what zeros have taken of it others may need. Whatever else it was, the commit will meet it too.
+      // The disk is probably full, so release the space. Any other error will also fail the commit.
       this.#gaveUp = true
       yield* this.#cutting()
     }
@@ -80,7 +82,7 @@ export class Preallocator {
     try {
       yield* truncating(this.#file, this.#end)
     } catch {
-      // The zeros harm nobody where they are.
+      // Trailing zeros are harmless.
     }
   }
 }

@@ -9,10 +9,10 @@ import { predecessorOf } from '../model/ends.js'
 import { NEXT_SEGMENT_NAME, segmentName } from '../model/name.js'
 import type { Segment } from '../model/segment.js'
 
-/** Nothing was published and nothing is in doubt: there was no space or no descriptor for the new file. */
+/** A segment could not be created for lack of disk space or file descriptors. Nothing changed, so a retry is safe. */
 export class PublishDeclined extends Error {
   constructor(cause: unknown) {
-    super('A new segment could not be prepared', { cause })
+    super('Cannot create a new segment', { cause })
   }
 }
 
@@ -21,23 +21,28 @@ export interface Publication {
   directory: string
   format: Format
   header: SegmentHeader
-  /** Writes the content the segment is published with, from `contentStart` on; resolves with its end and last index. */
+  /** Writes the segment's initial commits at `contentStart`. Resolves to their end offset and last index. */
   writeContent?: (file: File, contentStart: number) => Promise<{ publishedEnd: number; publishedLastIndex: number }>
-  /** Asked once the file is whole: rejects where it is not to have its name all the same. */
+  /** Called after the file is synced. Reject to prevent the rename. */
   mayName?: () => Promise<void>
 }
 
 export interface Published {
   header: SegmentHeader
   path: string
-  /** The file that was made. */
   identity: Identity | undefined
   contentStart: number
 }
 
 /**
- * Gives the log a new segment: written under a temporary name, synced, given its name, directory synced. The link is the point at
- * which it exists; a name that is taken is EEXIST, and what has it is left alone. Throws PublishDeclined while nothing has happened yet; any other error leaves the outcome unknown.
+ * Adds a segment to the log atomically.
+ *
+ * 1. Write the content and header to a temporary file, and fsync it. A crash leaves an orphan file, which the next open
+ *    deletes.
+ * 2. Rename it without replacing an existing file. After a crash the segment is either absent or complete.
+ * 3. Sync the directory. The segment is now durable.
+ *
+ * Throws PublishDeclined if nothing changed. After any other error, the segment may or may not exist.
  */
 export async function publishSegment(publication: Publication): Promise<Published> {
   const { fs, directory } = publication
@@ -54,13 +59,13 @@ export async function publishSegment(publication: Publication): Promise<Publishe
   }
 }
 
-/** A file system that copies on write may have no space for a name. It has answered, so nothing is in doubt. */
+/** A copy-on-write file system can fail the rename with ENOSPC. If the target is absent, nothing changed. */
 async function name(fs: FileSystem, temporary: string, path: string): Promise<void> {
   try {
     await renameNoReplace(fs, temporary, path)
   } catch (error) {
     if (!isNoSpace(error) || (await fs.stat(path)) !== undefined) throw error
-    await fs.unlink(temporary).catch(() => undefined) // The next publication and the next opening remove it too.
+    await fs.unlink(temporary).catch(() => undefined) // Otherwise deleted by the next rotation or open.
     throw new PublishDeclined(error)
   }
 }
@@ -72,7 +77,7 @@ async function prepare(publication: Publication): Promise<Pick<Published, 'heade
   try {
     file = await createTempFile(fs, `${directory}/${NEXT_SEGMENT_NAME}`)
     const contentStart = format.encodeHeader(header).length
-    // The content first: only then is known what the header says of it.
+    // The header records where the content ends, so the content is written first.
     if (writeContent !== undefined) header = { ...header, ...(await writeContent(file, contentStart)) }
     await writeFully(file, format.encodeHeader(header), 0)
     return { header, file, contentStart }
@@ -82,33 +87,32 @@ async function prepare(publication: Publication): Promise<Pick<Published, 'heade
   }
 }
 
-/** Removes the unfinished file; where even that fails, the next opening removes it, and the first error is the one to tell. */
+/** Deletes the temporary file. A failed unlink must not mask the original error; the next open retries it. */
 async function discard(fs: FileSystem, file: File | undefined): Promise<void> {
   if (file === undefined) return
   await file.close()
   await fs.unlink(file.path).catch(() => undefined)
 }
 
-/** What the next segment begins with and follows. */
+/** Describes the next segment. `after` is its predecessor. */
 export interface Successor {
   firstIndex: number
   epoch: Epoch
   now: number
   after: Segment | 'nothing'
-  /** Entries before it that a repair declared lost. */
+  /** Entries immediately before this segment that a repair declared lost. */
   gap?: SegmentHeader['gap']
 }
 
 export type Limits = Pick<SegmentHeader, 'maxEntryBytes' | 'maxBatchBytes'>
 
 interface Given {
-  /** Of the segment that is the newest so far. */
+  /** Header of the current active segment. */
   before: SegmentHeader
   limits: Limits
   epochBefore: Epoch | undefined
 }
 
-/** The header of the segment that comes next. */
 export function headerOf({ firstIndex, epoch, now, after, gap }: Successor, given: Given): SegmentHeader {
   const { before, limits, epochBefore } = given
   return {
@@ -128,7 +132,9 @@ export function headerOf({ firstIndex, epoch, now, after, gap }: Successor, give
   }
 }
 
-/** Of a segment that entries are copied to: readers go by its limits, and the entries were written by those of another. */
+/**
+ * Readers enforce the limits in a segment's header, so a segment that receives copied entries needs the larger ones.
+ */
 export function limitsOfBoth(one: Limits, other: Limits): Limits {
   return {
     maxEntryBytes: Math.max(one.maxEntryBytes, other.maxEntryBytes),

@@ -10,17 +10,18 @@ import { PublishDeclined } from './publish.js'
 export interface ReserveConfig {
   fs: FileSystem
   directory: string
-  /** 0: none is held. */
+  /** 0 disables the reserve. */
   bytes: number
   logger: Logger
 }
 
 /**
- * Space that a log holds back for the day when there is none: files of bytes that no file system can make smaller. Rewriting the
- * manifest in place needs space too where the file system copies on write, and so does the segment that recovery publishes. Whoever
- * makes room, opens the log or ends it in order gives up one file after the other until there is enough; not all at once, because
- * others on the same disk take what is free. Entries never get it, or nothing would be left for those. Not to have it harms nobody
- * before that day, so it is never synced, and an error of taking it is no error of the log.
+ * Disk space set aside so that recovery, truncation, retention and close() can finish on a full disk. They create
+ * segments or update the manifest, and even an in-place update needs space on a copy-on-write file system. Appends
+ * never use the reserve.
+ *
+ * It consists of several files of incompressible bytes. They are deleted one at a time, because other processes may
+ * take whatever is freed. The reserve is best effort: it is never synced, and failing to create it is not an error.
  */
 export class Reserve {
   readonly #config: ReserveConfig
@@ -30,7 +31,7 @@ export class Reserve {
     this.#config = config
   }
 
-  /** Takes the space where it is not held, if there is some, and gives back what an earlier opening held beyond it. Never rejects. */
+  /** Creates or resizes the reserve files if there is space. Never rejects. */
   async fill(): Promise<void> {
     const { fs, bytes, logger, directory } = this.#config
     if (this.#isHeld) return
@@ -46,7 +47,7 @@ export class Reserve {
       this.#isHeld = true
     } catch (error) {
       if (!isNoSpace(error) && !isOutOfDescriptors(error))
-        logger.warn({ directory, error }, 'no space could be reserved; the log does without')
+        logger.warn({ directory, error }, 'cannot reserve disk space, continuing without a reserve')
     }
   }
 
@@ -57,14 +58,14 @@ export class Reserve {
       const half = Math.ceil(bytes / 2)
       await writeAllFully(file, [randomBytes(half), randomBytes(bytes - half)], 0)
     } catch (error) {
-      await fs.unlink(path).catch(() => undefined) // The first error tells; a file that is too short is replaced another time.
+      await fs.unlink(path).catch(() => undefined) // The next fill() replaces a short file.
       throw error
     } finally {
       await file.close()
     }
   }
 
-  /** Runs a call that makes room, or must not fail for want of it; again, with more of the reserve given up, while it finds no space. */
+  /** Runs `call`. Each time it fails for lack of space, deletes one reserve file and retries. */
   async use<T>(call: () => Promise<T>): Promise<T> {
     for (;;) {
       try {
@@ -75,7 +76,7 @@ export class Reserve {
     }
   }
 
-  /** Whether there was one to give up. */
+  /** Resolves to false if no reserve file could be deleted. */
   async #giveUpOne(): Promise<boolean> {
     const { fs, directory, logger } = this.#config
     this.#isHeld = false
@@ -83,22 +84,24 @@ export class Reserve {
       const path = `${directory}/${name}`
       try {
         if (!(await removeFile(fs, path))) continue
-        // Space that a file system frees with its next transaction is there once that is on the disk.
+        // Some file systems free the blocks only after the unlink is durable.
         await fs.syncDirectory(directory)
-        logger.info({ path }, 'there is no space: some of what was reserved is given up')
+        logger.info({ path }, 'disk full, released reserved space')
         return true
       } catch (error) {
-        logger.warn({ path, error }, 'the reserved space could not be given up')
+        logger.warn({ path, error }, 'cannot release reserved space')
       }
     }
     return false
   }
 }
 
-/** As Node names them, and the simulated file system. */
+/** Values of `error.syscall` for a failed sync, from Node and from the simulated file system. */
 const SYNCS: ReadonlySet<string> = new Set(['fsync', 'fdatasync', 'sync', 'syncDirectory'])
 
-/** A call was refused for want of space, with nothing changed. After a sync that says so nobody can know what was. */
+/**
+ * True if a call failed for lack of space and can be retried. A failed fsync cannot: dirty pages may have been lost.
+ */
 export function wasRefusedSpace(error: unknown): boolean {
   const cause = error instanceof PublishDeclined ? error.cause : error
   return isNoSpace(cause) && !SYNCS.has((cause as NodeJS.ErrnoException).syscall ?? '')

@@ -37,7 +37,7 @@ import { type Reserve, wasRefusedSpace } from './reserve.js'
 import { type ByteRun, type Io, SegmentWriter } from './segment-writer.js'
 import type { WatermarkWriter, When } from './watermark-writer.js'
 
-/** What the store is made of once recovery has run. */
+/** The state that `openStore` passes on after recovery. */
 export interface StoreConfig {
   fs: FileSystem
   clock: Clock
@@ -47,12 +47,12 @@ export interface StoreConfig {
   manifestFile: TwoSlotFile
   mark: WatermarkWriter
   segments: readonly Segment[]
-  /** Writes the newest segment. */
+  /** Writer for the active segment. */
   writer: SegmentWriter
-  /** Limits for entries and batches, as the options say now. */
+  /** The configured size limits, which may differ from those in existing segment headers. */
   limits: { maxEntryBytes: number; maxBatchBytes: number }
   preallocation: PreallocationPlan
-  /** Whether this opening has begun its epoch. */
+  /** True if creation or recovery has already started this writer's epoch. */
   hasBegun: boolean
   reserve: Reserve
   /** Undefined: a lock of the user's own. */
@@ -60,29 +60,29 @@ export interface StoreConfig {
 }
 
 /**
- * The files of an open log: the chain of segments, the active one, manifest and mark. Does what it is told, in the order it is
- * told: only the committer calls what writes, one call at a time. Errors are those of the file system; what they mean for the
- * log is the committer's business.
+ * Manages the files of a log that is open for writing: segments, manifest and watermark.
+ *
+ * The committer calls the modifying methods one at a time. File system errors pass through, and the committer decides
+ * whether they pause or fail the log.
  */
 export class SegmentStore {
   readonly directory: string
   readonly format: Format
-  /** Looked at before anything is published, removed or noted in the manifest, and by the committer before it acknowledges. */
   readonly own: OwnershipCheck
   readonly #config: StoreConfig
   #segments: readonly Segment[]
   #writer: SegmentWriter
   #landmark = new TruncationProbe()
   #manifest: Manifest
-  /** The manifest on disk is older than this one: it found no space. Written before the next commit, and before anything is removed. */
+  /** The last manifest write failed with ENOSPC. It must be retried before the next commit or segment deletion. */
   #manifestIsDue = false
-  /** Off the chain, and not removed yet. */
+  /** Segments that have left the chain but whose files still exist. */
   #doomed: Segment[] = []
-  /** Bytes of the active segment below this are on stable storage. */
+  /** The active segment is durable up to this offset. */
   #syncedEnd: number
   #binding: number
   readonly #history: EpochHistory
-  /** The epoch that begins with the first write of this opening; undefined before that is prepared, and once it has begun. */
+  /** The epoch that starts with this writer's first write. Created on first use and reused if that write is retried. */
   #opening: Epoch | undefined
   #hasBegun: boolean
   #isClosed = false
@@ -106,7 +106,7 @@ export class SegmentStore {
     this.#history = new EpochHistory(known, () => readEpochs(config.fs, config.format, this.#segments))
   }
 
-  /** The chain, oldest first; replaced as a whole when it changes, so a reader may keep it. */
+  /** The segment chain, oldest first. The array is replaced on change, so readers may keep a reference. */
   get segments(): readonly Segment[] {
     return this.#segments
   }
@@ -123,7 +123,7 @@ export class SegmentStore {
     return this.#manifest.epochs.at(-1)!
   }
 
-  /** Every epoch from the one of the first entry on, oldest first; replaced as a whole when one begins. May read, blocking. */
+  /** All epochs since that of the first entry, oldest first. May read segments with blocking I/O. */
   get epochs(): readonly Epoch[] {
     const { epoch, epochBefore } = this.#segments[0]!.header
     return this.#history.since((epochBefore ?? epoch).counter)
@@ -133,17 +133,17 @@ export class SegmentStore {
     return this.#manifest.logId
   }
 
-  /** 'direct': what `write` has written is durable. */
+  /** With 'direct', writes are durable without a separate fsync. */
   get io(): Io {
     return this.#writer.io
   }
 
-  /** What the kernel does with it. */
+  /** The effective I/O mode: 'buffered' if the file system accepts O_DIRECT but still uses the page cache. */
   get kernelIo(): Io {
     return this.#writer.kernelIo
   }
 
-  /** Whether the active segment was made for smaller entries or batches than may come now. */
+  /** True if the configured entry or batch limit exceeds the one in the active segment's header. */
   get limitsGrew(): boolean {
     const { header } = this.active
     const { limits } = this.#config
@@ -155,12 +155,12 @@ export class SegmentStore {
     return this.#manifest.backup
   }
 
-  /** Bytes that the first commit of this opening brings along: the record of its epoch. */
+  /** Size of the epoch record that the next write must add, or 0. */
   get openingBytes(): number {
     return this.#hasBegun || this.mustSucceed ? 0 : this.format.epochRecordBytes
   }
 
-  /** The files as they stand, for a backup of them. */
+  /** Captures the current state for a backup. */
   snapshot(durableIndex: number): StoreSnapshot {
     const { active } = this
     return {
@@ -171,8 +171,8 @@ export class SegmentStore {
   }
 
   /**
-   * Frames the commits for their places behind the last one, and writes them, all in one go. Returns the end that each makes; nothing
-   * counts before `advance`.
+   * Frames the commits and appends them to the active segment in one write. Returns the end of each commit. They are
+   * not visible to readers until `advance` is called.
    */
   *writing(bodies: readonly CommitBody[]): IoTask<SegmentEnd[]> {
     const { end: before, path } = this.active
@@ -195,7 +195,7 @@ export class SegmentStore {
     return ends
   }
 
-  /** Puts the record of a new epoch in front of the first commit of this opening; the manifest names it before the segment does. */
+  /** Adds an epoch record before this writer's first commit. The manifest records the epoch first. */
   *#beginEpoch(runs: ByteRun[]): IoTask<SegmentEnd> {
     const { end } = this.active
     const epoch = this.#openingEpoch()
@@ -230,22 +230,22 @@ export class SegmentStore {
 
   #assertFollows({ firstIndex, count, start, end: bodyEnd }: CommitBody, end: SegmentEnd): void {
     if (firstIndex === end.lastIndex + 1 && count > 0 && bodyEnd > start) return
-    const found = `A commit of ${count} entries from ${firstIndex} on was to be written behind entry ${end.lastIndex} of ${this.directory}.`
+    const found = `Cannot write ${count} entries starting at index ${firstIndex} after entry ${end.lastIndex} in ${this.directory}.`
     throw invariantViolation(found, { firstIndex, segment: this.active.path, offset: end.offset })
   }
 
-  /** Makes `end`, which `write` returned, the end of the log for everybody. */
+  /** Makes a written commit visible by moving the end of the active segment. */
   advance(end: SegmentEnd): void {
     const { end: before, path } = this.active
     if (end.offset <= before.offset || end.lastIndex <= before.lastIndex || end.commitOffset < before.offset) {
-      const found = `The end of ${path} was to move from offset ${before.offset} to ${end.offset}, from entry ${before.lastIndex} to ${end.lastIndex}.`
+      const found = `Cannot move the end of ${path} from offset ${before.offset} to ${end.offset} (entry ${before.lastIndex} to ${end.lastIndex}).`
       throw invariantViolation(found, { segment: path, offset: end.offset, lastIndex: end.lastIndex })
     }
     this.active.end = end
     this.#landmark.move(end)
   }
 
-  /** Syncs what the active segment holds; resolves with the end that is durable from then on, also when more was written meanwhile. */
+  /** Syncs the active segment up to its current end. */
   sync(): Promise<void> {
     return runAsync(this.syncing(this.active.end.offset))
   }
@@ -257,26 +257,26 @@ export class SegmentStore {
     if (writer === this.#writer && writtenEnd > this.#syncedEnd) this.#syncedEnd = writtenEnd
   }
 
-  /** Notes for readers in other processes how far the log is durable. */
+  /** Publishes the durable watermark for readers in other processes. */
   publishMark(index: number, when: When): Promise<void> {
     if (this.own.lost !== undefined) return Promise.resolve()
     const mark = this.markAt(index)
     return this.#config.mark.update(mark, when)
   }
 
-  /** What the mark says once `index` is the last one that is durable. */
+  /** The watermark for a log that is durable up to `index`. */
   markAt(index: number): DurableWatermark {
     return watermarkOf(this, this.#syncedEnd, index)
   }
 
-  /** Whether what it writes can be written in a blocking way. */
+  /** True if the file system supports the blocking calls that `appendSync` needs. */
   get canBlock(): boolean {
     const { fs, manifestFile } = this.#config
     const files = [this.#writer.file, manifestFile.file]
     return files.every(file => file.writeSync) && (fs.identify === undefined || fs.identifySync !== undefined)
   }
 
-  /** Throws PublishDeclined where there is no space for so many bytes more. */
+  /** Throws PublishDeclined if the active segment cannot grow by `bytes`. */
   async assertSpace(bytes: number): Promise<void> {
     try {
       await this.#writer.tryOut(this.active.end.offset, bytes)
@@ -285,22 +285,31 @@ export class SegmentStore {
     }
   }
 
-  /** Cuts off what a refused write left, so that no crash brings it back. */
+  /** Durably removes the bytes of a failed write, so that recovery cannot restore rejected entries. */
   *removingRefused(): IoTask<void> {
     yield* this.#writer.truncating(this.active.end.offset)
     yield* this.#writer.syncing()
   }
 
-  /** Cuts off what an unfinished write may have left behind the last commit. */
+  /** Removes any partial write after the last commit, without syncing. */
   async cutUnfinished(): Promise<void> {
     await this.#config.reserve.use(() => this.#writer.truncate(this.active.end.offset))
   }
 
   /**
-   * Seals the active segment and opens the next: what the old one holds is synced, then the new one is published, whose header says where
-   * the old one ends, and at last the manifest notes it. The name is the turning point: after a crash before it the log goes on in the old
-   * segment, after one behind it in the new one, also where the manifest does not know of that yet. Throws PublishDeclined with nothing changed.
-   * Resolves with undefined where the old one was replaced, because it held nothing of the log any more.
+   * Seals the active segment and starts the next one.
+   *
+   * Invariant: a segment header records where its predecessor ends, and the predecessor is durable up to that offset
+   * before the header exists. Only the newest segment can therefore contain a torn write.
+   *
+   * 1. Remove preallocated zeros from the active segment and fsync it. After a crash it is still the newest segment.
+   * 2. Publish the new segment. Its rename is the commit point: a crash before it leaves an orphan temporary file, and
+   *    after it recovery uses the new segment even though the manifest does not name it yet.
+   * 3. Record the new segment in the manifest. No entry is written to it before that, so the loss of a segment with
+   *    acknowledged entries is always detected.
+   *
+   * Throws PublishDeclined if nothing changed. Resolves to undefined if the old segment held no live entries and was
+   * replaced instead of sealed.
    */
   async rotate(): Promise<{ sealed: Segment; opened: Segment } | undefined> {
     await this.own.assertIfDue()
@@ -322,8 +331,14 @@ export class SegmentStore {
   }
 
   /**
-   * Raises the first index and removes the segments that lie wholly below. The manifest says so first: a crash in between leaves files that
-   * the log has no use for, never a log that misses some. Returns the segments that went.
+   * Truncates the head of the log and returns the removed segments. Entries before `index` must already be durable.
+   *
+   * Invariant: every entry from the manifest's first index on is in a segment that exists.
+   *
+   * 1. Write the new first index to both manifest slots. The first write is the commit point. The second ensures that
+   *    corruption of one slot cannot bring back an index whose segment is gone.
+   * 2. Delete the sealed segments that end before `index`, oldest first. A crash leaves some of them on disk, and the
+   *    next open deletes them.
    */
   async truncateBefore(index: number): Promise<Segment[]> {
     const { firstIndex } = this
@@ -342,10 +357,19 @@ export class SegmentStore {
   }
 
   /**
-   * Ends the log at `index`: the active segment is synced, as for a rotation, and a successor of a new epoch is published, which links to the
-   * end of that entry, wherever it lies. With its name the cut is made, for the next opening too; then the manifest notes it, and only then
-   * the segments go that no link leads to any more. What stands behind `index` in the segment that holds it stays there and does not count.
-   * Returns the segments that went.
+   * Truncates the tail of the log so that `index` is the last entry, and returns the removed segments.
+   *
+   * Invariant: committed bytes are never overwritten. Truncated entries stay in the segment that contains `index`, and
+   * the next segment's header excludes them. Reused indexes belong to a new epoch, so readers can detect the change.
+   *
+   * 1. Sync the active segment, as for a rotation. A crash leaves the log unchanged.
+   * 2. Publish an empty segment in a new epoch, whose header says that its predecessor ends at `index`. Its rename is
+   *    the commit point: recovery follows the links from the newest segment and no longer reaches the truncated
+   *    entries.
+   * 3. Record the segment and epoch in both manifest slots. After a crash before this, recovery takes them from the
+   *    header.
+   * 4. Delete the segments that are no longer linked. After a crash, the next open recognizes them by their older epoch
+   *    and deletes them.
    */
   async truncateAfter(index: number): Promise<Segment[]> {
     await this.own.assert()
@@ -359,21 +383,20 @@ export class SegmentStore {
     if (holder === undefined) return this.#truncateBetween(index, common)
     const { end, offsets } = await endAtIndex(this.#config.fs, this.format, { segment: holder, index })
     const cut = new Segment(holder.header, holder.path, holder.contentStart, end, true)
-    // Without them, the next blocking get would read the whole segment anew.
+    // Keep the offset table, or the next getSync() would have to scan the segment again.
     Object.assign(cut, { sealedAt: common.now, offsets })
     const below = this.#segments.slice(0, this.#segments.indexOf(holder))
     return this.#succeed({ ...common, after: cut }, [...below, cut], this.firstIndex)
   }
 
   /**
-   * Goes on in a segment and an epoch of its own: by the epoch a backup and the log it was made of are told apart, and what an older
-   * version wrote stays as that left it.
+   * Starts a new segment and epoch. The epoch distinguishes a restored backup's new entries from the original log's.
    */
   async beginSuccessor(): Promise<void> {
     await this.truncateAfter(this.active.lastIndex)
   }
 
-  /** Ends the log at an index that no segment holds: before all of them, or among entries that a repair declared lost. */
+  /** Truncates at an index that is in no segment: before the first entry, or in a gap left by a repair. */
   #truncateBetween(index: number, common: Omit<Successor, 'after'>): Promise<Segment[]> {
     const { firstIndex } = this
     const gap = index < firstIndex ? undefined : findGap(this.#segments, index)
@@ -383,7 +406,7 @@ export class SegmentStore {
     return this.#succeed({ ...common, after, gap: left }, kept, firstIndex)
   }
 
-  /** Empties the log; its next index is `nextIndex`. Returns the segments that went. */
+  /** Empties the log and returns the removed segments. Follows steps 2 to 4 of `truncateAfter`, with no predecessor. */
   reset(nextIndex: number): Promise<Segment[]> {
     const epoch = nextEpoch(this.#manifest.epochs, nextIndex)
     return this.#succeed(
@@ -393,7 +416,7 @@ export class SegmentStore {
     )
   }
 
-  /** Notes, where `clean`, that the log ended in order (everything written must have been synced), and lets go of its files. */
+  /** Closes the files. If `clean`, first records a clean shutdown, for which all writes must have been synced. */
   async close(clean: boolean): Promise<void> {
     const { manifestFile, mark, reserve } = this.#config
     try {
@@ -408,17 +431,17 @@ export class SegmentStore {
     }
   }
 
-  /** Brings the active segment to rest: what it holds is durable, and nothing stands behind it. */
+  /** Removes preallocated zeros from the active segment and syncs it. */
   async #seal(): Promise<void> {
     await this.#writer.cutZeros(this.active.end.offset)
-    // Also where every write was durable by itself, as far as anybody knows: a successor proves all that it names.
+    // Sync even with direct I/O: recovery treats the next segment's header as proof that this one is durable.
     await this.#writer.sync()
     this.#syncedEnd = Math.max(this.#syncedEnd, this.active.end.offset)
   }
 
-  /** Publishes a segment that starts a new epoch behind `kept`, and removes every other one. */
+  /** Publishes a segment that starts a new epoch after `kept`, and deletes all other segments. */
   async #succeed(successor: Successor, kept: readonly Segment[], firstIndex: number): Promise<Segment[]> {
-    // What is written to a backup first makes no room: it has no claim to the reserve.
+    // The first write to a restored backup frees no space, so it must not use the reserve.
     const publish = () => this.#publish(this.#headerFor(successor))
     const opened = await (this.#manifest.backup ? publish() : this.#config.reserve.use(publish))
     const keptIds = new Set(kept.map(({ id }) => id))
@@ -442,7 +465,7 @@ export class SegmentStore {
     return { writer, segment: new Segment(header, path, contentStart, emptyEnd(header, contentStart), false) }
   }
 
-  /** Makes the last of `segments` the active one, and says so in the manifest before anything is written to it. */
+  /** Makes the last of `segments` the active segment and records it in the manifest. */
   async #activate(segments: readonly Segment[], writer: SegmentWriter, patch: Partial<Manifest>): Promise<void> {
     const previous = this.#writer
     this.#segments = segments
@@ -456,7 +479,7 @@ export class SegmentStore {
     try {
       await this.#config.reserve.use(() => this.#saveManifest(saved, patch.epochs !== undefined))
     } catch (error) {
-      // The segment is there all the same, and counts without the manifest; nothing is written to it before that is.
+      // The segment is valid without the manifest update, which is retried before the next write.
       if (!wasRefusedSpace(error)) throw error
     }
   }
@@ -498,7 +521,9 @@ export class SegmentStore {
     this.#manifestIsDue = false
   }
 
-  /** Oldest first, so that what a crash leaves is still a chain. What cannot go now goes with the next ones, or at the next opening. */
+  /**
+   * Deletes oldest first, so a crash leaves a contiguous chain. After ENOSPC, the next call or open deletes the rest.
+   */
   async #removeFiles(segments: readonly Segment[]): Promise<void> {
     const { fs, directory, reserve } = this.#config
     this.#doomed.push(...segments)
@@ -506,10 +531,10 @@ export class SegmentStore {
     try {
       for (let segment = this.#doomed[0]; segment !== undefined; segment = this.#doomed[0]) {
         const { path } = segment
-        // Another log in this place has files of the same names.
+        // If the directory was swapped, the same path could name a segment of another log.
         await this.own.assert()
         const isRemoved = await reserve.use(() => removeIfExists(fs, path))
-        // Somebody did that already; or the directory is another one since the last look.
+        // The file was already gone, which may mean that the directory was just swapped.
         if (!isRemoved) await this.own.assert()
         this.#doomed.shift()
         await removeFile(fs, indexName(path))

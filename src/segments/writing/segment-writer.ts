@@ -8,17 +8,17 @@ import type { DirectIo, File, FileSystem } from '../../file-system/types.js'
 import { bouncing } from './bounce.js'
 import { type PreallocationPlan, Preallocator } from './preallocate.js'
 
-/** How the active segment is written: through the page cache, or around it, where every write is durable when it returns. */
+/** I/O mode of the active segment. Direct writes bypass the page cache and are durable on return. */
 export type Io = 'direct' | 'buffered'
 
-/** A run of bytes in memory that goes to the end of the segment. */
+/** A byte range in memory to append to the segment. */
 export interface ByteRun {
   memory: Memory
   start: number
   end: number
 }
 
-/** As `ByteRun`, in memory that begins at a block, and as far from the next one as in the file. */
+/** A byte range in block-aligned memory, with the same offset within its block as it will have in the file. */
 interface BlockRun {
   bytes: Buffer
   start: number
@@ -31,18 +31,18 @@ interface Directly {
 }
 
 /**
- * Writes the active segment, always at its end. With direct I/O the block that the end lies in is written again with every commit,
- * what it held before included: safe where a sector that is rewritten by a crashing disk is old or new (docs/reference/durability.md).
+ * Appends to the active segment. With direct I/O, each commit rewrites the last partial block, including its existing
+ * bytes. This assumes that sector writes are atomic; see docs/reference/durability.md.
  */
 export class SegmentWriter {
   readonly #fs: FileSystem
   #file: File
   #io: Io
-  /** What direct writes are here. */
+  /** How this file system treats direct I/O. */
   readonly directIo: DirectIo
-  /** Direct only: what the last, partly filled block of the file holds. */
+  /** Contents of the file's last partial block. Direct I/O only. */
   readonly #tail: Buffer
-  /** Direct only. */
+  /** Direct I/O only. */
   readonly #zeros: Preallocator | undefined
 
   private constructor(fs: FileSystem, file: File, directIo: DirectIo, direct: Directly | undefined) {
@@ -54,19 +54,19 @@ export class SegmentWriter {
     this.#zeros = direct?.zeros
   }
 
-  /** 'direct': what `write` has written is durable. Falls to 'buffered' with the first direct write that the file system refuses. */
+  /** Changes from 'direct' to 'buffered' if the file system rejects a direct write. */
   get io(): Io {
     return this.#io
   }
 
-  /** What the kernel does, whatever it was asked for. */
+  /** The effective I/O mode: 'buffered' if the file system accepts O_DIRECT but still uses the page cache. */
   get kernelIo(): Io {
     return this.directIo === 'direct' ? this.#io : 'buffered'
   }
 
   /**
-   * Opens a segment for write. 'auto' takes direct I/O where the file system has it. Throws EINVAL for 'direct' where it has not.
-   * `end`: where its content ends. `like`: the writer of another segment of the same log.
+   * Opens a segment for appending at offset `end`. 'auto' uses direct I/O if the file system supports it; 'direct'
+   * throws EINVAL if it does not. `like` is another writer of the same log, whose detection result is reused.
    */
   static async open(
     fs: FileSystem,
@@ -87,12 +87,12 @@ export class SegmentWriter {
     }
   }
 
-  /** For looking at. */
+  /** Exposed for ownership checks. Do not write to it. */
   get file(): File {
     return this.#file
   }
 
-  /** Writes runs, each behind the one before, from `offset` on, which is where the content ends. */
+  /** Writes `runs` consecutively at `offset`, which must be the end of the content. */
   writing(runs: readonly ByteRun[], offset: number): IoTask<void> {
     if (this.#io === 'direct') return this.#writeRuns(runs, offset)
     const bytes = runs.map(({ memory, start, end }) => memory.bytes.subarray(start, end))
@@ -108,7 +108,7 @@ export class SegmentWriter {
     try {
       yield* this.#writeEach(runs, offset)
     } catch (error) {
-      // Some of it is written: what is written next begins where this did, in the block that held the end then.
+      // The next write starts at the same offset, so restore the partial block that precedes it.
       before.copy(this.#tail)
       throw error
     }
@@ -124,7 +124,7 @@ export class SegmentWriter {
     }
   }
 
-  /** Gives back what zeros behind the content take. Harmless if it fails: they are not part of the log. */
+  /** Releases preallocated space. A failed truncate is ignored, because trailing zeros are harmless. */
   async cutZeros(contentEnd: number): Promise<void> {
     if (!this.#zeros?.reachesBeyond(contentEnd)) return
     await this.truncate(contentEnd).catch(() => undefined)
@@ -139,7 +139,7 @@ export class SegmentWriter {
     return syncing(this.#file)
   }
 
-  /** Writes `bytes` zeros behind the content and cuts them off again. Throws what the file system answers. */
+  /** Tests for free space by writing `bytes` zeros after the content and truncating them again. */
   async tryOut(contentEnd: number, bytes: number): Promise<void> {
     const at = toBlockEnd(contentEnd)
     const zeros = (buffer: Buffer) => writingAll(this.#file, blocksOf(buffer.fill(0), toBlockEnd(bytes)), at)
@@ -164,11 +164,10 @@ export class SegmentWriter {
   }
 
   /**
-   * Writes the blocks that the pieces touch.
+   * Writes the blocks that `runs` cover, and falls back to buffered I/O if the direct write is rejected.
    *
-   * Some file systems open a file for direct I/O and refuse the write. And a limit on the file's size that ends inside of a block answers
-   * a direct write with EINVAL, which says nothing. The page cache takes any length, so writing through it stores the bytes after all, and
-   * what is left of the segment too, or gives the error that tells what is wrong.
+   * Some file systems accept O_DIRECT at open and reject the write. A file size limit that is not block-aligned also
+   * causes EINVAL. The buffered write then either succeeds or returns the real error.
    */
   *#writeBlocks(pieces: readonly BlockRun[], offset: number): IoTask<void> {
     const blocks = this.#blocksOf(pieces, offset)
@@ -185,7 +184,7 @@ export class SegmentWriter {
     bytes.copy(this.#tail, 0, end - (end % BLOCK_BYTES), end)
   }
 
-  /** Fills up the blocks that the pieces touch: in front with what the first one held already, behind with zeros. */
+  /** Pads `runs` to full blocks, with the existing bytes at the start and zeros at the end. */
   #blocksOf(pieces: readonly BlockRun[], offset: number): Uint8Array[] {
     const blocks: Uint8Array[] = []
     let before: BlockRun = { bytes: this.#tail, start: 0, end: offset % BLOCK_BYTES }
@@ -194,7 +193,7 @@ export class SegmentWriter {
       const lead = start % BLOCK_BYTES
       before.bytes.copy(bytes, start - lead, before.end - lead, before.end)
       const isLast = piece === pieces.at(-1)
-      // A block that is not full goes with the piece behind.
+      // A trailing partial block is written with the next run.
       const blocksEnd = isLast ? toBlockEnd(end) : end - (end % BLOCK_BYTES)
       if (isLast) bytes.fill(0, end, blocksEnd)
       if (blocksEnd > start - lead) blocks.push(bytes.subarray(start - lead, blocksEnd))
@@ -220,7 +219,7 @@ export class SegmentWriter {
     yield* closing(direct)
   }
 
-  /** By way of memory that is aligned as the disk wants it, in as many writes as that takes. */
+  /** Copies unaligned data through a bounce buffer, in as many writes as needed. */
   *#writeThrough(bounce: Buffer, { memory, start, end }: ByteRun, offset: number): IoTask<void> {
     let from = start
     while (from < end) {
@@ -238,7 +237,7 @@ function* closing(file: File): IoTask<void> {
   yield { wait: () => file.close(), block: () => file.closeSync() }
 }
 
-/** Whether the runs can be written from where they lie. */
+/** True if the runs can be written with direct I/O without copying. */
 function areAligned(runs: readonly ByteRun[], offset: number): boolean {
   let at = offset
   return runs.every(({ memory, start, end }) => {
@@ -248,7 +247,7 @@ function areAligned(runs: readonly ByteRun[], offset: number): boolean {
   })
 }
 
-/** So many bytes, made of as many views of `buffer` as it takes. */
+/** Repeats views of `buffer` up to a total length of `bytes`. */
 function blocksOf(buffer: Buffer, bytes: number): Buffer[] {
   const views: Buffer[] = []
   for (let left = bytes; left > 0; left -= buffer.length) views.push(buffer.subarray(0, Math.min(left, buffer.length)))
@@ -269,10 +268,9 @@ async function openDirect(fs: FileSystem, path: string, wanted: Io | 'auto'): Pr
 }
 
 const EINVAL = -22
-/** ENOTSUP on Linux, on macOS. */
+/** Linux and macOS values. */
 const ENOTSUP: ReadonlySet<number> = new Set([-95, -45])
 
-/** The file system has no direct I/O. */
 export function refusesDirectIo(error: unknown): boolean {
   const errno = errnoOf(error)
   return errno === EINVAL || ENOTSUP.has(errno)
@@ -284,7 +282,7 @@ function readTail(fs: FileSystem, path: string, end: number): Buffer {
   if (length === 0) return tail
   const file = fs.openSync(path)
   try {
-    if (readFullySync(file, tail, length, end - length) < length) throw new Error(`${path} ends before ${end}`)
+    if (readFullySync(file, tail, length, end - length) < length) throw new Error(`${path} ends before offset ${end}`)
     return tail
   } finally {
     file.closeSync()

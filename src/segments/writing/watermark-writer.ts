@@ -3,17 +3,17 @@ import { TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import type { Clock } from '../../util/clock.js'
 
-/** Under load the mark moves at most this often, and lies at most this far behind the last sync. */
+/** Interval between watermark writes under load, and therefore the maximum lag after a sync. */
 const INTERVAL_MS = 10
-/** What comes so long after the mark was written last comes after a rest, and is published at once. */
+/** A 'soon' update is written immediately if the previous write is at least this old. */
 const REST_MS = 2
 
-/** 'soon': at once after a rest, else with others. 'later': more is being written already, so with others. */
+/** 'now' writes immediately. 'soon' does so if the writer was idle. 'later' waits for the end of the interval. */
 export type When = 'now' | 'soon' | 'later'
 
 /**
- * Keeps the mark file: how far the log is durable, for readers in other processes. It is never synced, so after a power cut it can
- * only be too low; a failure to write it harms nobody but those readers, and is reported.
+ * Maintains the watermark file, from which other processes learn how far the log is durable. It is never synced, so it
+ * may be too low after power loss, but it must never be too high. A failed write only delays followers.
  */
 export class WatermarkWriter {
   readonly #clock: Clock
@@ -30,7 +30,7 @@ export class WatermarkWriter {
     this.#onError = onError
   }
 
-  /** Opens the mark of a directory, or makes one where there is none or it is damaged: it holds nothing that is not known otherwise. */
+  /** Opens the watermark file. A missing or corrupt one is recreated, because it holds only derived state. */
   static async open(fs: FileSystem, path: string, initial: DurableWatermark): Promise<TwoSlotFile> {
     const opened = await TwoSlotFile.openOwn(fs, path, WATERMARK_MAGIC)
     if (opened.kind === 'ok') return opened.file
@@ -38,11 +38,7 @@ export class WatermarkWriter {
     return TwoSlotFile.create(fs, path, WATERMARK_MAGIC, encodeWatermark(initial), { sync: false })
   }
 
-  /**
-   * Notes a position; what is not written at once is written with others at the end of the interval. So readers hear at once of what comes
-   * a few hundred times a second, and a writer that is busy writes no more marks than it always did, however long each of its commits
-   * takes. Never rejects.
-   */
+  /** Sets the watermark. Updates are coalesced under load and written immediately at low rates. Never rejects. */
   update(mark: DurableWatermark, when: When): Promise<void> {
     this.#latest = mark
     if (when === 'now') return this.#write()
@@ -57,7 +53,7 @@ export class WatermarkWriter {
     return this.#file.file
   }
 
-  /** Writes no more. */
+  /** Discards any pending update. */
   drop(): void {
     this.#timer?.()
     this.#timer = this.#latest = undefined
