@@ -12,18 +12,18 @@ import type { Clock } from '../util/clock.js'
 import { unreadable } from './reading/errors.js'
 import type { WriteSide } from './writing/write-side.js'
 
-/** What is being written now, by any log of this process: two backups with one target would take each other's files away. */
+/** Backup targets in use in this process. Two backups to one target would delete each other's files. */
 const targets = new WeakMap<FileSystem, Set<string>>()
 
 export interface BackupHost {
   fs: FileSystem
   clock: Clock
   writing: Pick<WriteSide<never>, 'store' | 'syncedIndex' | 'betweenWrites'>
-  /** Keeps retention from every segment until the function it returns is called. */
+  /** Suspends retention until the returned function is called. */
   pin: () => () => void
 }
 
-/** The backups of one log that are under way. */
+/** Runs and tracks the backups of one log. */
 export class Backups {
   readonly #host: BackupHost
   readonly #running = new Set<Promise<unknown>>()
@@ -43,12 +43,12 @@ export class Backups {
     return running
   }
 
-  /** Ends what is under way with WAL_CLOSED. */
+  /** Aborts running backups with `WAL_CLOSED`. */
   stop(): void {
     this.#closed = true
   }
 
-  /** Resolves once nothing touches the log's files any more. */
+  /** Aborts running backups and waits until they stop accessing the log's files. */
   async close(): Promise<void> {
     this.stop()
     await Promise.all(this.#running)
@@ -60,7 +60,7 @@ export class Backups {
     const startedAt = clock.monotonic()
     const busy = targets.get(bareOf(fs)) ?? new Set()
     targets.set(bareOf(fs), busy)
-    if (busy.has(target)) throw new WalError('WAL_IO', `Another backup is just being written to ${target}.`)
+    if (busy.has(target)) throw new WalError('WAL_IO', `Another backup to ${target} is in progress. Wait for it or choose another directory.`)
     busy.add(target)
     const unpin = pin()
     const assertWanted = () => {
@@ -89,7 +89,7 @@ export class Backups {
   }
 }
 
-/** The log's files as they stand between two commits, or, while the log is paused, behind the last one. */
+/** Captures the segment list and manifest between two commits. Also works while writes are paused. */
 async function snapshotOf(writing: BackupHost['writing']): Promise<StoreSnapshot> {
   let taken: StoreSnapshot | undefined
   const take = async () => {

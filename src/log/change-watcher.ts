@@ -2,25 +2,25 @@ import type { Clock } from '../util/clock.js'
 
 export interface ChangeWatcherConfig {
   clock: Clock
-  /** Milliseconds between looks while nothing else tells of changes. */
+  /** Polling interval while no change events arrive. */
   pollIntervalMs: number
   /**
-   * Looks; resolves with whether something had changed. Never rejects. `closely`: somebody asked, or was told of a change; else it is one
-   * of many looks that find nothing, and may be at what changes most.
+   * Resolves to true if something changed, and never rejects. `full` is false for routine polls, which may use a
+   * cheaper check.
    */
   look: (closely: boolean) => Promise<boolean>
 }
 
-/** While the file system tells of changes in time, this is often enough to notice that it no longer does. */
+/** While change events arrive, polling only has to detect that they have stopped. */
 const RELAXED_MS = 100
 
 /**
- * Looks when the file system says that something changed, and now and then by itself: file systems on other machines say
- * nothing, and some say it of a part of the changes only. One look at a time.
+ * Runs a check on every file change event and also on a timer, because network file systems deliver events unreliably
+ * or not at all. Checks never overlap.
  */
 export class ChangeWatcher {
   readonly #config: ChangeWatcherConfig
-  /** The last change was noticed because somebody told of it. */
+  /** Whether the last change was detected by an event rather than by polling. */
   #isTold = false
   #looking: Promise<void> | undefined
   #again = false
@@ -32,23 +32,23 @@ export class ChangeWatcher {
     this.#sleep()
   }
 
-  /** The file system tells of a change. */
+  /** Handles a change event. */
   tell(): void {
     void this.#run({ told: true, closely: true })
   }
 
-  /** Somebody else tells of changes, and of what they are. */
+  /** Slows polling because changes are reported in process. */
   relax(): void {
     this.#isTold = true
   }
 
-  /** Looks now, or once more if a look is under way; resolves when that is done. */
+  /** Resolves after a check that started after this call. */
   async look(): Promise<void> {
     await this.#looking
     await this.#run({ told: false, closely: true })
   }
 
-  /** Resolves once no look is under way any more. */
+  /** Stops polling and waits for a running check. */
   async stop(): Promise<void> {
     this.#stopped = true
     this.#cancel?.()

@@ -1,7 +1,7 @@
 import { type Channel, channel } from 'node:diagnostics_channel'
 import type { ClockStepInfo, FallbackReadInfo, HeldInfo, WalEvents } from '../core/types.js'
 
-/** What a log announces, by the name of the event. */
+/** The public events, plus those published only on diagnostics channels. */
 export interface LogEvents extends WalEvents {
   clock: [ClockStepInfo]
   held: [HeldInfo]
@@ -10,8 +10,8 @@ export interface LogEvents extends WalEvents {
 export type ChannelName = keyof LogEvents | 'sync' | 'recovery'
 
 /**
- * Every channel there is, made when the module is loaded and held for good: runtimes keep unused ones weakly. Node.js 20.20 collects one
- * late at times, and a newer one of the same name loses its subscribers with it; Bun forgets subscribers of a channel that nobody holds.
+ * Strong references to all diagnostics channels, because runtimes hold channels weakly. When Node.js 20.20 collects one
+ * late, a newer channel of the same name loses its subscribers. Bun drops the subscribers of an unreferenced channel.
  */
 export const channels: Readonly<Record<ChannelName, Channel>> = {
   commit: channel('walrus:commit'),

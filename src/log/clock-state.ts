@@ -2,23 +2,23 @@ import { closingOnError, TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { CLOCK_NAME } from '../segments/model/name.js'
 
-/** The time of day moved by this much, and nothing says how much of it was lived. */
+/** A change of the wall clock that the monotonic clock did not confirm: a clock adjustment or downtime. */
 export interface ClockStep {
-  /** Segments of a lower id were sealed before it. */
+  /** Segments with a lower id were sealed before the step. */
   beforeId: number
-  /** Milliseconds; negative: the time of day was set back. */
+  /** Negative if the clock was set back. */
   ms: number
-  /** Of a time in which the log was closed, how much no agreement of the clocks can make certain any more; all of one while it was open. */
+  /** The part of `ms` that will never count toward segment age. Equal to `ms` for a step while the log was open. */
   never: number
-  /** Openings there had been by then. */
+  /** Value of `openCount` when the step was detected. */
   opening: number
-  /** The time of day behind it, in milliseconds since the Unix epoch. */
+  /** Wall clock after the step, in Unix milliseconds. */
   wall: number
 }
 
-/** What a log that goes by ages remembers of the time of day from one opening to the next. */
+/** The state that SegmentAgeTracker persists across restarts. */
 export interface ClockState {
-  /** The time of day when this was written, in milliseconds since the Unix epoch. */
+  /** Wall clock when the state was saved, in Unix milliseconds. */
   wall: number
   openings: number
   /** Oldest first. */
@@ -29,8 +29,8 @@ const MAGIC = 'WALRUSCL'
 const NUMBERS = ['beforeId', 'ms', 'never', 'opening', 'wall'] as const
 
 /**
- * Keeps that note in the file `clock`: JSON in a slot of a two-slot file. Never synced and never evidence; without it time in which the
- * log was closed counts later, not sooner. One call at a time.
+ * Stores the clock state as JSON in the two-slot file `clock`. It is never fsynced, because losing it only delays
+ * age-based deletion. Calls must not overlap.
  */
 export class ClockStateFile {
   readonly #fs: FileSystem
@@ -42,7 +42,7 @@ export class ClockStateFile {
     this.#path = `${directory}/${CLOCK_NAME}`
   }
 
-  /** The note that is there; undefined for none that can be read. */
+  /** Returns undefined if the file is missing or invalid. */
   async read(): Promise<ClockState | undefined> {
     const found = await TwoSlotFile.read(this.#fs, this.#path, MAGIC)
     return found.kind === 'ok' ? decode(Buffer.from(found.payload)) : undefined
@@ -66,7 +66,7 @@ export class ClockStateFile {
       await closingOnError(opened.file, opened.file.write(payload, { sync: false }))
       return opened.file
     }
-    // One that is damaged, or of a later version, holds nothing that cannot be missed.
+    // The state is expendable, so replace a file that is corrupt or has a newer version.
     if (opened.kind !== 'missing') await this.#fs.unlink(this.#path)
     return TwoSlotFile.create(this.#fs, this.#path, MAGIC, payload, { sync: false })
   }
@@ -78,7 +78,7 @@ function decode(payload: Buffer): ClockState | undefined {
     const isNote = [note.wall, note.openings, ...note.steps.flatMap(step => NUMBERS.map(name => step[name]))]
     return isNote.every(Number.isFinite) ? note : undefined
   } catch {
-    // A checksum that is good over nonsense is somebody else's file; it says nothing.
+    // Valid checksum, but not a clock state.
     return undefined
   }
 }

@@ -14,21 +14,21 @@ export interface DeadWriterScanConfig {
   logger: Logger
 }
 
-/** Whether somebody writes is asked this often while nothing is published. */
+/** Interval between lock checks while the watermark does not move. */
 const CHECK_MS = 1000
-/** Where nobody can tell who holds the lock, a writer that has published nothing for so long although there is more counts as gone. */
+/** If the lock cannot be queried, a writer is presumed dead after this long without a watermark update. */
 const QUIET_MS = 2000
 
 /**
- * What a writer that was killed has left behind its last mark: at most ten milliseconds of a busy log, which can be thousands of
- * entries. A living writer will publish it, and alone knows whether it was acknowledged; so nothing is looked for beside one.
+ * Finds commits that a killed writer left after its last watermark. The watermark lags by up to 10 ms, which can be
+ * thousands of entries. Nothing is scanned while the writer is alive, because only it knows which commits succeeded.
  */
 export class DeadWriterScan {
   readonly #config: DeadWriterScanConfig
-  /** All that can be found behind this view was found. */
+  /** The view for which the scan is complete. */
   #settledFor: FollowView | undefined
   #behind = 0
-  /** Nobody can tell whether somebody writes, and it is too early to take silence for an answer. */
+  /** True if the lock cannot be queried and `QUIET_MS` has not elapsed yet. */
   isEarly = false
   #changedAt: number
   #nextCheckAt: number
@@ -38,18 +38,18 @@ export class DeadWriterScan {
     this.#changedAt = this.#nextCheckAt = config.clock.monotonic()
   }
 
-  /** Entries that seem to be there behind this view and are not shown, because nothing shows them to be on the device. */
+  /** Number of entries after this view that are hidden because they cannot be proven durable. */
   behind(view: FollowView): number {
     return this.#settledFor === view ? this.#behind : 0
   }
 
-  /** The writer has published something. */
+  /** Records that the writer published a change. */
   changed(): void {
     this.#changedAt = this.#config.clock.monotonic()
     this.#nextCheckAt = this.#changedAt + CHECK_MS
   }
 
-  /** The end that may be shown beyond that of `view`, if it is time to look for it and nobody writes. `now`: it is time. */
+  /** If the writer is dead, returns the end of any durable commits after `view`. Rate-limited unless `force` is set. */
   async look(view: FollowView, now = false): Promise<CommitsEnd | undefined> {
     const at = this.#config.clock.monotonic()
     if (this.#settledFor === view || (!now && at < this.#nextCheckAt)) return undefined
@@ -75,7 +75,7 @@ export class DeadWriterScan {
     this.#behind = Math.max(0, behind)
     if (this.#behind === 0) return
     const message =
-      'the writer is gone, and what it wrote last cannot be shown to be on the device: it is not shown until somebody opens the log for writing'
-    logger.warn({ directory, behind: this.#behind, error: reason }, message)
+      'writer exited and its last entries cannot be proven durable; they are hidden until the log is opened for writing'
+    logger.warn({ directory, unconfirmedEntries: this.#behind, error: reason }, message)
   }
 }

@@ -9,34 +9,33 @@ interface EventLine<K extends keyof WalEvents> {
   readonly fields: (payload: Payload<K>) => object
 }
 
-/** What of an event the logger is told; docs/operations/logging.md has them as a table. The other lines come from where they happen. */
+/** The log line for each event. See docs/operations/logging.md. */
 const LINES: { readonly [K in keyof WalEvents]?: EventLine<K> } = {
   commit: { level: 'debug', message: 'committed', fields: commit => commit },
   rotate: {
     level: 'info',
-    message: 'a segment was sealed and the next begun',
+    message: 'segment rotated',
     fields: ({ sealed, opened }) => ({ ...shown(sealed), next: opened.id }),
   },
   remove: {
     level: 'info',
-    message: 'a segment was removed',
+    message: 'segment removed',
     fields: ({ segment, reason }) => ({ ...shown(segment), reason }),
   },
-  truncate: { level: 'info', message: 'the log was truncated', fields: range => range },
+  truncate: { level: 'info', message: 'log truncated', fields: range => range },
   resume: {
     level: 'warn',
-    message: 'the log has healed: what it held for want of space is written',
+    message: 'disk space available, writes resumed',
     fields: () => ({}),
   },
-  fail: { level: 'error', message: 'the log has failed: nothing more is accepted', fields: ({ error }) => ({ error }) },
-  close: { level: 'info', message: 'the log is closed', fields: () => ({}) },
+  fail: { level: 'error', message: 'log failed, appends are rejected', fields: ({ error }) => ({ error }) },
+  close: { level: 'info', message: 'log closed', fields: () => ({}) },
 }
 
 function shown({ id, path, firstIndex, lastIndex, bytes }: SegmentInfo): object {
   return { segment: id, path, firstIndex, lastIndex, bytes }
 }
 
-/** Tells the logger of an event, if it is one that has a line. */
 export function logEvent(logger: Logger, directory: string, name: string, payload: unknown): void {
   const line = LINES[name as keyof WalEvents] as EventLine<'commit'> | undefined
   if (line !== undefined) logger[line.level]({ directory, ...line.fields(payload as Payload<'commit'>) }, line.message)

@@ -6,16 +6,16 @@ import { type ChannelName, channels, type LogEvents } from './channels.js'
 import { logEvent } from './event-lines.js'
 
 /**
- * Tells the world what happened: the log's events and the diagnostics channels of the same names. Listeners run in a later turn,
- * after the promises of what they are told about have settled, each on its own: what one throws is an uncaught exception of the
- * program, and neither the log nor another listener sees it.
+ * Publishes events to the logger, event listeners and diagnostics channels. Listeners run asynchronously, after the
+ * related promises settle. An exception in a listener becomes an uncaught exception and affects neither the log nor
+ * other listeners.
  */
 export class EventPublisher {
   readonly #events: EventEmitter<WalEvents>
   readonly #directory: string
   readonly #logger: Logger | undefined
 
-  /** `logger`: undefined where there is none, so that commits cost nothing for its sake. */
+  /** Omit `logger` if logging is off, to avoid building fields for every commit. */
   constructor(events: EventEmitter<WalEvents>, directory: string, logger?: Logger) {
     this.#events = events
     this.#directory = directory
@@ -33,7 +33,7 @@ export class EventPublisher {
     })
   }
 
-  /** A channel without an event: `sync`, `recovery`. */
+  /** Publishes to a diagnostics channel only. */
   publish(name: ChannelName, payload: object): void {
     this.#publish(name, payload)
   }

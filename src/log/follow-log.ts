@@ -50,25 +50,25 @@ export interface FollowLogConfig<Out> {
   readCacheBytes: number
   view: FollowView
   events: EventEmitter<WalEvents>
-  /** Ends what reads through the log beside its cursors: consumers store their positions. */
+  /** Called on close to stop consumers and save their checkpoints. */
   release: () => Promise<void>
 }
 
-/** Errors that last so long are not the writer being in the middle of something. */
+/** Errors are retried for this long, because the writer may be partway through changing its files. */
 const PATIENCE_MS = 5000
-/** What no later look can mend: a newer format, another history of the log. */
+/** Errors that a retry cannot fix: a newer format or a diverged history. */
 const FINAL: ReadonlySet<string> = new Set(['WAL_UNSUPPORTED_VERSION', 'WAL_TRUNCATED'])
-/** Names of files that another machine has made may be listed a minute late, and later. */
+/** Network file systems cache directory listings, so a new segment can stay invisible for minutes. */
 const NEWER_PATIENCE_MS = 10 * 60_000
-/** A segment that cannot be read is read again, each time a little later, and in the end around the page cache. */
+/** Failed segment reads are retried with linear backoff. The last attempt uses direct I/O. */
 const READ_ATTEMPTS = 4
 const READ_DELAY_MS = 20
-/** Tries to read files that fit together, before the next look is waited for. */
+/** Attempts to load a consistent set of files within one poll. */
 const LOAD_ATTEMPTS = 5
 
 /**
- * A log that another process writes. Shows what is durable there and nothing else: its bound is what the writer has published
- * after a sync. Takes no lock and writes nothing.
+ * Read-only view of a log that another process writes. It exposes only durable entries, up to the watermark that the
+ * writer publishes after each fsync. It takes no lock and does not modify the log.
  */
 export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHistory {
   readonly name: string
@@ -111,7 +111,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#watcher.tell()
   }
 
-  // ---- where the log stands
+  // ---- state
 
   get segments(): readonly Segment[] {
     return this.#view.segments
@@ -201,8 +201,8 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   }
 
   /**
-   * The writer may have removed the segment, and what is in the page cache of a file that is written directly may be old: both
-   * are looked at again before they are believed.
+   * Refreshes the view before a read error is reported. The writer may have deleted the segment, or the page cache may
+   * be stale because the writer uses direct I/O.
    */
   async recheck(error: unknown, segment: Segment, attempt: number): Promise<boolean> {
     const isDoubtful = error instanceof ScanFailure || isMissing(error) || isCorrupt(error)
@@ -220,7 +220,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     })
   }
 
-  // ---- the log as a whole
+  // ---- inspection and lifecycle
 
   segmentInfos(): SegmentInfo[] {
     return this.segments.map(segment => segment.info())
@@ -239,19 +239,19 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     }
   }
 
-  /** Looks at the writer's files now; resolves once what they say is known here. */
+  /** Checks the writer's files now and resolves once the view is up to date. */
   refresh(): Promise<void> {
     return this.#watcher.look()
   }
 
-  /** The last index that is whole in the files, shown or not; see `settle`. */
+  /** The last intact entry in the files, even if it is not known to be durable. */
   lastIndexWritten(): Promise<number> {
     return lastIndexWritten(this.#config.fs, this.format, this.#view)
   }
 
   /**
-   * Looks now for what a writer that is gone could not publish any more. Resolves with true where only its silence will tell whether it is.
-   * Never rejects.
+   * Scans now for unpublished commits of a dead writer. Resolves to true if it is too early to know whether the writer
+   * is dead. Never rejects.
    */
   async settle(): Promise<boolean> {
     await this.refresh()
@@ -299,7 +299,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
 
   // ---- following the writer
 
-  /** One look: cheap while the writer only appends. Never rejects. */
+  /** Resolves to true if the view changed. Never rejects. */
   async #look(closely: boolean): Promise<boolean> {
     this.#watchAll()
     try {
@@ -327,19 +327,19 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     return seen !== undefined && this.#advance(seen)
   }
 
-  /** Shows what a writer that is gone has written and not published. */
+  /** Extends the view over the unpublished commits of a dead writer. */
   async #goBeyond(now: boolean): Promise<boolean> {
     const view = this.#view
     const end = this.isClosed ? undefined : await this.#deadWriterScan.look(view, now)
-    // Somebody who wrote meanwhile has published something, and more than was found.
+    // If the view changed during the scan, a new writer has published a later watermark.
     if (end === undefined || view !== this.#view) return false
     this.#advance({ offset: end.offset, index: end.lastIndex })
-    // Behind what is proven there may be more, of which nothing is.
+    // Scan again to count any unconfirmed entries that follow.
     await this.#goBeyond(true)
     return true
   }
 
-  /** The mark moved on in the newest segment. */
+  /** Advances the end of the active segment. */
   #advance({ offset, index }: Pick<DurableWatermark, 'offset' | 'index'>): boolean {
     const view = this.#view
     const active = view.segments.at(-1)!
@@ -352,7 +352,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     return true
   }
 
-  /** Reads all there is to read. Where the writer is in the midst of something, a moment later it is not. */
+  /** Reloads the manifest and segment list, retrying if the writer is changing them. */
   async #reload(): Promise<boolean> {
     for (let attempt = 1; ; attempt++) {
       try {
@@ -367,7 +367,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     }
   }
 
-  /** Takes a new view for the old one, and tells everybody whom that concerns. */
+  /** Installs a new view, updates cursors and emits events. Returns true if anything changed. */
   #apply(fresh: FollowView): boolean {
     const old = this.#view
     const common = commonIndex(old, fresh)
@@ -393,7 +393,9 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     return lastIndex !== old.lastIndex || fresh.firstIndex !== old.firstIndex || gone.length > 0
   }
 
-  /** What lay above `index` is gone. A cursor that waits beyond the end has handed out none of it. */
+  /**
+   * Handles a truncation after `index`. Cursors waiting beyond the old end have delivered nothing and are unaffected.
+   */
   #takeBack(index: number, lastIndex: number): void {
     const isReset = this.#view.segments[0]!.header.begins && this.firstIndex === index + 1
     for (const cursor of [...this.#reads.cursors]) {
@@ -403,9 +405,9 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#publisher.publishEvent('truncate', { firstIndex: this.firstIndex, lastIndex: index, side })
   }
 
-  // ---- trouble
+  // ---- errors
 
-  /** What cannot be read now may be readable soon; what cannot for long, or never, ends the following. */
+  /** Logs a transient error. Fails the follower if the error is permanent or outlasts the retry period. */
   #note(error: unknown): void {
     const { clock, logger } = this.#config
     const isNew = this.#troubleSince === undefined
@@ -415,21 +417,21 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     const patienceMs = isNewer ? NEWER_PATIENCE_MS : PATIENCE_MS
     if (!isFinal && clock.monotonic() - this.#troubleSince < patienceMs) {
       const details = { directory: this.directory, error }
-      if (isNewer && isNew) logger.warn(details, 'segments that the writer has begun are not to be seen yet: waiting')
-      else logger.debug(details, 'the files of the followed log cannot be read just now')
+      if (isNewer && isNew) logger.warn(details, 'waiting for new segments to become visible')
+      else logger.debug(details, 'cannot read the followed log, retrying')
       return
     }
     if (this.#status !== 'open') return
     this.#failure = asWalError(error, this.directory)
     this.#status = 'failed'
-    logger.error({ directory: this.directory, error }, 'the log can no longer be followed')
+    logger.error({ directory: this.directory, error }, 'follower failed')
     this.#publisher.publishEvent('fail', { error: this.#failure })
     this.#endListeners.tell()
     this.#side.changed()
     void this.#watcher.stop()
   }
 
-  // ---- being told of changes
+  // ---- file watching
 
   #watchAll(): void {
     if (this.#told === undefined) this.#watch(this.#path(WATERMARK_NAME))
@@ -447,7 +449,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
       })
       this.#watches.set(path, stop)
     } catch {
-      // Not there yet, or no more watches to be had: then it is looked at by the clock alone.
+      // The file does not exist yet or the watch limit is reached. Polling still detects changes.
     }
   }
 
@@ -461,7 +463,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   }
 }
 
-/** What was known of the end of a segment is still so, also where the files say less of it now. */
+/** Prevents a stale watermark from moving the end of the active segment backward. */
 function keepEnd(newest: Segment, fresh: FollowView, common: number): readonly Segment[] {
   const active = fresh.segments.at(-1)!
   const isSame = active.path === newest.path && active.header.salt === newest.header.salt
@@ -480,9 +482,8 @@ function isCorrupt(error: unknown): boolean {
   return error instanceof WalError && error.code === 'WAL_CORRUPT'
 }
 
-/** Nothing is damaged then, and nothing to be repaired. */
 function gone(directory: string): WalError {
-  const message = `There is no log in ${directory} any more: it was moved or removed while it was followed. Follow it where it is now.`
+  const message = `The followed log in ${directory} was moved or deleted. If it was moved, call followWal() with its new path.`
   return new WalError('WAL_NOT_FOUND', message)
 }
 

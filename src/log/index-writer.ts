@@ -13,11 +13,10 @@ import type { OffsetTables } from './reading/offset-tables.js'
 
 export interface IndexWriterConfig {
   fs: FileSystem
-  /** The chain as it is, and whether the names in its directory still lead to the log's own files: else nothing is written. */
   store: Pick<SegmentStore, 'directory' | 'logId' | 'own' | 'segments'>
   tables: Pick<OffsetTables, 'placesOf' | 'readPlaces' | 'hasIndex'>
   logger: Logger
-  /** Id of the newest segment in the inventory; 0 for none. */
+  /** Id of the newest segment in the header cache, or 0. */
   listedUpTo: number
 }
 
@@ -26,13 +25,12 @@ interface Job {
   places: SparseIndex | undefined
 }
 
-/** So many of all segments may be missing in the inventory while the log is open: writing it costs the more the more there are. */
+/** The header cache is rewritten once it lacks this share of the segments, which amortizes the cost. */
 const UNLISTED_SHARE = 1 / 8
 
 /**
- * Writes the indexes of sealed segments, one after the other, and the inventory of all of them, beside whatever else the log does: nothing
- * waits for it, and what goes wrong costs no more than reading a segment once when somebody looks for one of its entries, or all headers
- * at the next opening.
+ * Writes segment index files and the header cache in the background. Both are caches, so appends never wait for them
+ * and a failure is only logged.
  */
 export class IndexWriter {
   readonly #config: IndexWriterConfig
@@ -50,7 +48,7 @@ export class IndexWriter {
     this.add(segment, this.#config.tables.placesOf(segment))
   }
 
-  /** `places`: where its entries lie, where that is known; else the segment is read. */
+  /** Queues an index file. Without `sparseIndex`, the segment is scanned to build it. */
   add(segment: Segment, places: SparseIndex | undefined): void {
     if (isIndexed(segment)) this.#jobs.push({ segment, places })
     this.#start()
@@ -61,11 +59,11 @@ export class IndexWriter {
     if (this.#jobs.length === 0 && !this.#isBehind(share)) return
     this.#running ??= this.#run(share).finally(() => {
       this.#running = undefined
-      this.#start() // What came while the inventory was written.
+      this.#start() // Jobs may have been queued in the meantime.
     })
   }
 
-  /** Resolves once what is known is written. What would have to be read first is left to whoever needs it. */
+  /** Finishes the queued writes, except those that would need a segment scan. */
   async close(): Promise<void> {
     this.#jobs = this.#jobs.filter(({ places }) => places !== undefined)
     while (this.#running !== undefined) await this.#running
@@ -77,7 +75,7 @@ export class IndexWriter {
     if (this.#isBehind(share)) await this.#writeInventory()
   }
 
-  /** Whether more sealed segments than `share` are missing in the inventory, and more than an opening reads in no time. */
+  /** Whether enough sealed segments are missing from the header cache to justify a rewrite. */
   #isBehind(share: number): boolean {
     const { segments } = this.#config.store
     const listed = segments.findLastIndex(({ id }) => id === this.#listedUpTo) + 1
@@ -88,18 +86,18 @@ export class IndexWriter {
     const { fs, store, logger } = this.#config
     const { directory, logId } = store
     const sealed = store.segments.slice(0, -1)
-    // What cannot be written now is not tried again with each segment.
+    // Set first, so that a failed write is not retried on every rotation.
     this.#listedUpTo = sealed.at(-1)!.id
     const isRefuted = () => sealed.some(segment => segment instanceof LazySegment && segment.isRefuted)
     if (isRefuted()) return
     try {
       await store.own.assertIfDue()
       await writeHeaderCache(fs, directory, logId, sealed)
-      // By who has read one meanwhile.
+      // A reader may have found a stale header during the write.
       if (isRefuted()) await removeFile(fs, `${directory}/${HEADER_CACHE_NAME}`)
     } catch (error) {
       const path = `${directory}/${HEADER_CACHE_NAME}`
-      logger.warn({ path, error }, 'the inventory of segments could not be written')
+      logger.warn({ path, error }, 'cannot write the segment header cache')
     }
   }
 
@@ -112,12 +110,12 @@ export class IndexWriter {
       if (!this.#isThere(segment)) return
       await writeIndex(fs, store.directory, segment, known)
       tables.hasIndex(segment)
-      // It was removed meanwhile, and whoever removed it saw no index.
+      // The segment may have been deleted during the write, which would orphan the index.
       if (!this.#isThere(segment)) await fs.unlink(path)
     } catch (error) {
       logger.warn(
         { path, error },
-        'the index of a sealed segment could not be written; its entries are found by reading it',
+        'cannot write a segment index, reads will scan the segment',
       )
     }
   }

@@ -12,26 +12,36 @@ export interface RetentionHost {
   directory: string
   segments: () => readonly Segment[]
   /**
-   * Removes the segments up to the one that `choose` returns, which is asked when nothing else can change the chain any more.
-   * Resolves with whether there was one.
+   * Deletes all segments up to the one that `choose` returns. `choose` runs in the write queue, where the segment list
+   * cannot change. Resolves to false if it returns undefined.
    */
   remove: (choose: () => Segment | undefined) => Promise<boolean>
-  /** Bytes that the disk has left; undefined where that cannot be told. */
+  /** Free disk space, or undefined if unknown. */
   freeBytes?: () => Promise<number | undefined>
-  /** Tells the world what a consumer is waited for, and before it is overtaken. */
+  /** Reports that a hold delays deletion or is about to be overridden. */
   publishEvent?: (held: HeldInfo) => void
-  /** Absent where nothing goes by age. */
+  /** Absent if no age limit is configured. */
   ages?: SegmentAgeTracker | undefined
 }
 
-/** Looked at this often when nothing is known to be due: consumers move on, and an archive comes back. */
+/** Maximum interval between checks. Holds advance and failed hooks recover without notice. */
 const IDLE_MS = 5000
-/** And at most this often. */
 const SHORTEST_MS = 10
 
 /**
- * Removes old segments by itself: at rotation and by its own timer. Holds what it knows of those who are to be waited for; what goes
- * is decided by log/retention.ts.
+ * Deletes old segments in the background: after each rotation, when a pin is released, and on a timer.
+ *
+ * A hold (a consumer or the archive) delays deletion until it retains more than `maxHeldBytes`. A pin (a running
+ * backup) blocks deletion without limit. Each pass has these steps:
+ *
+ * 1. Select the oldest sealed segments that exceed a limit, and warn about holds that retain them.
+ * 2. Await the `archive` hook, if any. A failure or crash here deletes nothing, and the hook is called again later.
+ * 3. Select again inside the write queue, because holds and segments may have changed in the meantime.
+ * 4. Store the new first index in the manifest and fsync it. A crash before the fsync leaves the old or the new first
+ *    index, and all files.
+ * 5. Unlink the files. A crash here leaves orphan files below the first index, which the next startup deletes.
+ *
+ * Invariant: only a prefix of sealed segments is deleted, and the durable manifest never refers to a deleted file.
  */
 export class RetentionManager {
   readonly #options: ResolvedRetention | undefined
@@ -51,13 +61,13 @@ export class RetentionManager {
     if (options !== undefined) this.#wakeIn(SHORTEST_MS)
   }
 
-  /** Waits for a reader from now on, until the function it returns is called. */
+  /** Registers a hold until the returned function is called. */
   hold(hold: RetentionHold): () => void {
     this.#holds.set(hold, { toldBytes: 0 })
     return () => this.#holds.delete(hold)
   }
 
-  /** Keeps everything from `from` on, whatever it costs, until the function it returns is called. */
+  /** Retains all entries from index `from` until the returned function is called. */
   pin(from: number): () => void {
     const pin = { from }
     this.#pins.add(pin)
@@ -66,19 +76,18 @@ export class RetentionManager {
     }
   }
 
-  /** A segment was sealed, and the next one begun. */
+  /** Called after each rotation. */
   sealed(segment: Segment): void {
     this.#host.ages?.sealed(segment, this.#host.segments().at(-1)!)
     this.check()
   }
 
-  /** What is known of the clocks, where anything goes by age. */
   stats(): Pick<WalStats, 'clock'> {
     const clock = this.#host.ages?.stats()
     return clock === undefined ? {} : { clock }
   }
 
-  /** Looks soon whether something has to go. */
+  /** Starts a pass, or queues one if a pass is running. */
   check(): void {
     if (this.#options === undefined || this.#stopped) return
     this.#again = true
@@ -90,13 +99,13 @@ export class RetentionManager {
     this.#cancelTimer?.()
   }
 
-  /** Notes for the next opening how far time has come. */
+  /** Stops retention and saves the clock state. */
   async close(): Promise<void> {
     this.stop()
     await this.#host.ages?.close()
   }
 
-  /** Never rejects: what goes wrong is reported and tried again. */
+  /** Never rejects. Errors are logged and the next pass retries. */
   async #run(): Promise<void> {
     this.#running = true
     this.#cancelTimer?.()
@@ -107,7 +116,7 @@ export class RetentionManager {
       } catch (error) {
         if (this.#stopped) break
         const { logger, directory } = this.#host
-        logger.error({ directory, error }, 'retention could not remove a segment; it stays and is tried again')
+        logger.error({ directory, error }, 'retention cannot remove a segment, will retry')
         break
       }
     }
@@ -116,7 +125,7 @@ export class RetentionManager {
     this.#sleep()
   }
 
-  /** Removes what is due. With an archive one at a time: each goes as soon as it is safe elsewhere. */
+  /** With an `archive` hook, each segment is deleted as soon as its hook call succeeds. */
   async #pass(): Promise<void> {
     const { archive } = this.#options!
     await this.#host.ages?.look()
@@ -133,7 +142,7 @@ export class RetentionManager {
     }
   }
 
-  /** The last of the segments that may go now. */
+  /** The newest segment that can be deleted now. */
   #removable(): Segment | undefined {
     if (this.#stopped) return undefined
     const due = this.#decide().remove
@@ -164,12 +173,12 @@ export class RetentionManager {
     return typeof holdForConsumers === 'boolean' ? holdForConsumers : holdForConsumers.includes(name)
   }
 
-  /** Nobody is waited for until the disk is full: what is held is never more than what is left. */
+  /** Capped by free space, so that a stalled consumer cannot fill the disk. */
   get #maxHeldBytes(): number {
     return Math.min(this.#options!.maxHeldBytes, this.#freeBytes)
   }
 
-  /** Bytes that are there only because a reader has yet to read from `heldFrom` on; undefined where nothing goes by itself. */
+  /** Bytes retained only for a consumer at `heldFrom`, or undefined if retention is off. */
   heldBytes(name: string, heldFrom: number): number | undefined {
     if (this.#options === undefined) return undefined
     if (!this.#isWaitedFor(name)) return 0
@@ -181,12 +190,11 @@ export class RetentionManager {
     return expiredSegments({ segments: this.#host.segments(), limits, ageOf: this.#ageReader() })
   }
 
-  /** Log/lived-time.ts has what an age is. */
   #ageReader(): (segment: Segment) => number | undefined {
     return this.#host.ages?.sinceSealed ?? (() => undefined)
   }
 
-  /** Tells those who are waited for, before anything goes that they have not read. */
+  /** Reports each hold whose retained bytes have grown, before any unread entries are deleted. */
   #warn({ heldBytes }: RetentionDecision<Segment>): void {
     const expired = heldBytes === 0 ? [] : this.#expired()
     for (const [hold, state] of this.#holds) {
@@ -203,14 +211,14 @@ export class RetentionManager {
     const held = { heldBytes, maxHeldBytes: this.#maxHeldBytes }
     const message =
       heldBytes > held.maxHeldBytes
-        ? 'a consumer is overtaken by retention'
-        : 'retention keeps segments that a consumer has yet to read'
+        ? 'retention is removing entries that a consumer has not read'
+        : 'retention is delayed by a lagging consumer'
     logger.warn({ directory, consumer: hold.name, ...held }, message)
     publishEvent?.({ consumer: hold.name ?? '', ...held })
     hold.onHeld?.(held)
   }
 
-  /** Sleeps until the oldest sealed segment comes of age, or for a while. */
+  /** Schedules the next pass for when the oldest segment expires, at most `IDLE_MS` from now. */
   #sleep(): void {
     if (this.#options === undefined || this.#stopped) return
     const { maxAgeMs } = this.#options.limits

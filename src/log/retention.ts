@@ -1,6 +1,5 @@
 import type { RetentionLimits } from '../core/options.js'
 
-/** What the decision needs to know of a segment. */
 export interface RetainedSegment {
   readonly lastIndex: number
   readonly sealed: boolean
@@ -8,28 +7,29 @@ export interface RetainedSegment {
 }
 
 export interface RetentionSituation<S extends RetainedSegment> {
-  /** The chain, oldest first. */
+  /** Oldest first. */
   segments: readonly S[]
   limits: RetentionLimits
-  /** Milliseconds since a sealed segment was sealed; undefined while no clock can say. */
+  /** Milliseconds since the segment was sealed, or undefined if not yet known. */
   ageOf: (segment: S) => number | undefined
-  /** The first index somebody still has to read; Infinity: nobody waits. Held up to `maxHeldBytes`. */
+  /** First index that a hold still needs, or Infinity. Honored up to `maxHeldBytes`. */
   heldFrom: number
   maxHeldBytes: number
-  /** The first index a running backup still has to copy; Infinity: none runs. Never overtaken. */
+  /** First index that a running backup still needs, or Infinity. Always honored. */
   pinnedFrom: number
 }
 
 export interface RetentionDecision<S> {
-  /** Oldest first: the chain's beginning, and never its active segment. */
+  /** A prefix of the segment list. Never includes the active segment. */
   remove: S[]
-  /** Used bytes of what the limits give up and `heldFrom` asks to keep. More than `maxHeldBytes`: the oldest of it goes all the same. */
+  /**
+   * Size of the expired segments that holds still need, including any that are removed for exceeding `maxHeldBytes`.
+   */
   heldBytes: number
 }
 
 /**
- * Which segments go. The limits choose the oldest sealed segments; of these the last ones stay while somebody has yet to read them,
- * as long as that costs no more than it may. Pure.
+ * Selects the segments to delete: all expired segments, except pinned ones and the newest `maxHeldBytes` of held ones.
  */
 export function decideRetention<S extends RetainedSegment>(situation: RetentionSituation<S>): RetentionDecision<S> {
   const { heldFrom, maxHeldBytes, pinnedFrom } = situation
@@ -47,14 +47,14 @@ export function decideRetention<S extends RetainedSegment>(situation: RetentionS
   return decision
 }
 
-/** Used bytes of the segments that hold `heldFrom` or anything behind it. */
+/** Total size of the segments with entries at or after `heldFrom`. */
 export function heldBytesOf(segments: readonly RetainedSegment[], heldFrom: number): number {
   let bytes = 0
   for (const { lastIndex, end } of segments) if (lastIndex >= heldFrom) bytes += end.offset
   return bytes
 }
 
-/** The oldest sealed segments that a limit gives up, whoever may still want them. */
+/** The oldest sealed segments that exceed a limit, ignoring holds and pins. */
 export function expiredSegments<S extends RetainedSegment>({
   segments,
   limits,

@@ -12,18 +12,30 @@ export interface RotationHost {
   clock: Clock
   events: EventEmitter<WalEvents>
   active: () => Segment
-  /** Absent where nothing goes by age. */
+  /** Absent if no age limit is configured. */
   ages: SegmentAgeTracker | undefined
   rotate: () => Promise<unknown>
 }
 
 /**
- * Rotation by what the log cannot see in the entries: the age of the active segment and the user's trigger. (Size and number of
- * entries are the admission's business: they decide where an entry goes.) Returns a function that stops both.
+ * Starts the background rotation triggers and returns a function that stops them.
+ *
+ * Rotation seals the active segment and starts a new one. It has these triggers:
+ *
+ * - Size and entry count. CommitBuilder checks them when it accepts a batch, so a batch never spans segments.
+ * - `rotation.maxAgeMs`, by a timer in this module.
+ * - `rotation.trigger`, an observable or async iterable that this module subscribes to.
+ * - An explicit `rotate()` call.
+ *
+ * Every trigger goes through the write queue, so a rotation runs between two commits, and none seals an empty segment.
+ * The header of the new segment records where the old one ends, which makes its rename into the directory the atomic
+ * step. A crash before the rename leaves the old segment active and an orphan temporary file. A crash after the
+ * directory fsync leaves the old segment sealed. A crash in between leaves one or the other. See
+ * segments/writing/publish.ts for the I/O steps.
  */
 export function startRotation(rotation: NonNullable<WalOptions['rotation']>, host: RotationHost): () => void {
   const stops: (() => void)[] = []
-  // A log that failed or was closed has told everybody who waits; a rotation that nobody asked for has nothing to add.
+  // There is no caller to reject. A fatal error is reported by the 'fail' event, and others are retried.
   const rotate = () => void host.rotate().catch(() => undefined)
   if (rotation.maxAgeMs !== undefined) stops.push(rotateByAge(rotation.maxAgeMs, host, rotate))
   if (rotation.trigger !== undefined) stops.push(rotateByTrigger(rotation.trigger, rotate))
@@ -32,10 +44,10 @@ export function startRotation(rotation: NonNullable<WalOptions['rotation']>, hos
   }
 }
 
-/** While it is not certain how long the log was closed, the age may still grow by that. */
+/** Maximum check interval while unconfirmed downtime may still be added to the age. */
 const UNCERTAIN_MS = 60_000
 
-/** Counts from the segment's creation; an empty one is not sealed, and is looked at again an age later. */
+/** Age counts from segment creation. An empty segment is not rotated and is checked again after `maxAgeMs`. */
 function rotateByAge(maxAgeMs: number, { clock, active, ages }: RotationHost, rotate: () => void): () => void {
   let cancel: (() => void) | undefined
   let stopped = false
@@ -66,7 +78,7 @@ function rotateByTrigger(trigger: Trigger | AsyncIterable<unknown>, rotate: () =
   const pull = async () => {
     for (let step = await iterator.next(); !step.done && !stopped; step = await iterator.next()) rotate()
   }
-  // A trigger that fails triggers no more; the log goes on by its other limits.
+  // A failed trigger stops firing. The other rotation limits still apply.
   pull().catch(() => undefined)
   return () => {
     stopped = true
@@ -75,8 +87,8 @@ function rotateByTrigger(trigger: Trigger | AsyncIterable<unknown>, rotate: () =
 }
 
 /**
- * A rotation that was asked for. Where no new segment can be had, whoever asked is told so; the log goes on in the old one and tries
- * again with the next commit.
+ * Performs a requested rotation. If the new segment cannot be created, this rejects, but the log stays writable and
+ * retries the rotation with the next commit.
  */
 export async function rotateWherePossible(
   committer: Pick<Committer, 'rotate' | 'store'>,
@@ -87,6 +99,6 @@ export async function rotateWherePossible(
   } catch (error) {
     if (!(error instanceof PublishDeclined)) throw error
     builder.rotate()
-    throw ioError('beginning a segment in', committer.store.directory, error.cause)
+    throw ioError('creating a segment in', committer.store.directory, error.cause)
   }
 }

@@ -6,7 +6,7 @@ import type { Clock } from '../util/clock.js'
 import { type ClockState, ClockStateFile, type ClockStep } from './clock-state.js'
 import type { EventPublisher } from './event-publisher.js'
 
-/** Where anything goes by age. */
+/** Returns undefined unless rotation or retention has an age limit. */
 export function openAges(parts: {
   fs: FileSystem
   clock: Clock
@@ -30,53 +30,56 @@ export interface SegmentAgeConfig {
   clock: Clock
   directory: string
   logger: Logger
-  /** What is older is given up; infinite for nothing. */
+  /** The retention age limit, or Infinity. */
   maxAgeMs: number
   segments: () => readonly Segment[]
   publishEvent: (step: ClockStepInfo) => void
 }
 
-/** Nothing has an age before. */
+/** Age-based deletion waits this long after startup and after downtime is confirmed. */
 const FIRST_MS = 2000
-/** What the clocks may differ by from one look to the next, because they are read one after the other. */
+/** Differences between the wall clock and the monotonic clock up to this size are noise. */
 const TOLERANCE_MS = 1000
-/** A smaller step is taken into account, and is nobody's news. */
+/** Smaller steps are compensated for but not reported. */
 const TELL_MS = 10_000
-/** A time in which the log was closed counts once the clocks have agreed for so long, */
+/** Downtime is confirmed once the two clocks have agreed for this long. */
 const AGREED_MS = 5 * 60_000
-/** for longer after a longer time: ten years take nine hours, */
+/** Confirmation also takes at least the downtime divided by this: about nine hours for ten years. */
 const AGREED_SHARE = 10_000
-/** or once so many openings behind it, over at least `SPAN_MS`, have found the time of day going on as it should. */
+/**
+ * For short-lived processes, this many restarts without a clock step, over at least `SPAN_MS`, also confirm downtime.
+ */
 const OPENINGS = 3
 const SPAN_MS = 60_000
-/** Those that hold for segments that are gone are forgotten; more than this are joined. */
+/** Older steps are merged to bound the size of the state file. */
 const MAX_STEPS = 24
-/** How much of what is happening now may be lost with the power. */
 const NOTE_EVERY_MS = 60_000
 
 /**
- * How old things are, by the least of what the clocks allow. While the log is open the monotonic clock alone counts: it does not go on
- * while a machine sleeps, and nobody sets it. Between two openings there is only the time of day, which may have been wrong at either
- * end; so such a time counts only once it is certain, and a step of the clock never does.
+ * Computes a lower bound for the age of segments, so that a wrong wall clock cannot cause early deletion.
+ *
+ * While the log is open, only the monotonic clock counts. Downtime can only be measured with the wall clock, which may
+ * have been wrong at shutdown or at startup. It therefore counts only once it is confirmed, meaning that the wall clock
+ * has run for a while without being corrected. Clock steps and system sleep never count.
  */
 export class SegmentAgeTracker {
   readonly #config: SegmentAgeConfig
   readonly #file: ClockStateFile
   readonly #openedWall: number
   readonly #openedAt: number
-  /** By the monotonic clock: when segments were begun and sealed since the log was opened. */
+  /** Monotonic times of the segments that were created or sealed since startup. */
   readonly #begunAt = new WeakMap<Segment, number>()
   readonly #sealedAt = new WeakMap<Segment, number>()
-  /** Those that were there at the opening. */
+  /** Segments that existed at startup. */
   readonly #old: WeakSet<Segment>
-  /** Between segments below this and the opening the log was closed. */
+  /** Segments with a lower id were sealed before the latest downtime. */
   readonly #closedBefore: number
   #offset: number
-  /** Differences between the clocks that were too small to be a step, added up. */
+  /** Sum of the clock differences that were each too small to be a step. */
   #drift = 0
   #agreedSince: number
   #steps: ClockStep[] = []
-  /** Steps since the opening: they concern later ones. */
+  /** Steps since startup. They affect ages only after the next restart. */
   #newSteps: ClockStep[] = []
   #openings = 1
   #loaded: Promise<void> | undefined
@@ -87,7 +90,7 @@ export class SegmentAgeTracker {
   #told = { steps: 0, lastStepMs: 0 }
   #closed = false
 
-  /** `sealedByOpening`: the opening itself has sealed the segment before the active one. */
+  /** `sealedAtStartup` is true if recovery sealed the segment before the active one. */
   constructor(config: SegmentAgeConfig, { sealedByOpening }: { sealedByOpening: boolean }) {
     const { clock, segments } = config
     this.#config = config
@@ -102,7 +105,7 @@ export class SegmentAgeTracker {
     if (sealedByOpening) this.#begunAt.set(segments().at(-1)!, this.#openedAt)
   }
 
-  /** Milliseconds until any age is known, at least. */
+  /** Milliseconds left in the grace period. */
   get waitMs(): number {
     return Math.max(0, this.#waitUntil - this.#config.clock.monotonic())
   }
@@ -112,7 +115,7 @@ export class SegmentAgeTracker {
     return { ...this.#told, uncountedMs }
   }
 
-  /** Milliseconds since a segment was sealed; undefined while that cannot be said. */
+  /** Milliseconds since the segment was sealed, or undefined while loading and during the grace period. */
   readonly sinceSealed = (segment: Segment): number | undefined => {
     if (!this.#isLoaded || this.waitMs > 0) return undefined
     return this.#sinceSealed(segment)
@@ -122,12 +125,14 @@ export class SegmentAgeTracker {
     return this.#sinceOpened(this.#sealedAt, segment) ?? this.#age(segment.sealedAt, segment.id)
   }
 
-  /** Milliseconds since a segment was begun, at least. */
+  /** Lower bound for the milliseconds since the segment was created. */
   sinceBegun(segment: Segment): number {
     return this.#sinceOpened(this.#begunAt, segment) ?? this.#age(segment.header.createdAt, segment.id - 1)
   }
 
-  /** By the monotonic clock. A truncation seals and begins segments in passing: they are as old as they are known. */
+  /**
+   * Undefined for segments that predate startup. Segments created by a truncation age from when they are first seen.
+   */
   #sinceOpened(times: WeakMap<Segment, number>, segment: Segment): number | undefined {
     const now = this.#config.clock.monotonic()
     const at = times.get(segment) ?? (this.#old.has(segment) ? undefined : now)
@@ -136,7 +141,7 @@ export class SegmentAgeTracker {
     return now - at
   }
 
-  /** Since a time of day before the opening, in which segments above `id` were not there yet. */
+  /** Age of a wall clock time from before startup, excluding the steps since segment `id` was sealed. */
   #age(stamp: number, id: number): number {
     const open = this.#config.clock.monotonic() - this.#openedAt
     if (!this.#isLoaded) return open
@@ -145,16 +150,16 @@ export class SegmentAgeTracker {
     return Math.max(0, before) + open
   }
 
-  /** A segment was sealed, and the next one begun. */
+  /** Called after each rotation. */
   sealed(segment: Segment, next: Segment): void {
-    // A step that is noticed only now came before the time of day that the segment was sealed with.
+    // A step detected now happened before the segment's seal time was recorded.
     this.#look(segment.id)
     const now = this.#config.clock.monotonic()
     this.#sealedAt.set(segment, now)
     this.#begunAt.set(next, now)
   }
 
-  /** Compares the clocks, and counts what has become certain. Never rejects. */
+  /** Detects clock steps and confirms downtime. Never rejects. */
   async look(): Promise<void> {
     await this.#load()
     if (this.#closed) return
@@ -165,7 +170,7 @@ export class SegmentAgeTracker {
     if (now - this.#notedAt >= NOTE_EVERY_MS || certain > 0) this.#note()
   }
 
-  /** Notes how far time has come, and lets go of the file. Never rejects. */
+  /** Saves the state and closes its file. Never rejects. */
   async close(): Promise<void> {
     if (this.#closed) return
     await this.#load()
@@ -180,7 +185,7 @@ export class SegmentAgeTracker {
     return this.#config.segments().at(-1)!.id
   }
 
-  // ---- steps
+  // ---- clock steps
 
   #look(beforeId: number): void {
     const { clock } = this.#config
@@ -202,12 +207,11 @@ export class SegmentAgeTracker {
   #tellStep(stepMs: number, whileOpen: boolean): void {
     const { logger, directory, publishEvent } = this.#config
     this.#told = { steps: this.#told.steps + 1, lastStepMs: stepMs }
-    const when = whileOpen ? 'while the log was open, or the machine slept' : 'while the log was closed'
-    logger.warn({ directory, stepMs }, `the time of day was set ${when}: it does not count for the age of segments`)
+    logger.warn({ directory, stepMs }, 'wall clock step detected, ignored for segment age')
     publishEvent({ stepMs, whileOpen, counted: false })
   }
 
-  // ---- time in which the log was closed
+  // ---- downtime
 
   #load(): Promise<void> {
     this.#loaded ??= this.#readNote()
@@ -232,7 +236,7 @@ export class SegmentAgeTracker {
     const { logger, directory, maxAgeMs } = this.#config
     if (segment?.sealed && uncounted > maxAgeMs && this.#sinceSealed(segment) <= maxAgeMs) {
       const message =
-        'by the time of day segments are older than retention.maxAgeMs; they stay until it is certain that the clock was right'
+        'segments exceed retention.maxAgeMs by the wall clock, retained until the downtime is confirmed'
       logger.warn({ directory, closedMs: this.stats().uncountedMs, maxAgeMs }, message)
     }
   }
@@ -251,7 +255,7 @@ export class SegmentAgeTracker {
     if (ms <= -TELL_MS) this.#tellStep(ms, false)
   }
 
-  /** Takes what has become certain out of the steps; returns how much that is. */
+  /** Removes newly confirmed downtime from the steps and returns it in milliseconds. */
   #certain(): number {
     let counted = 0
     for (const step of this.#steps) {
@@ -272,19 +276,19 @@ export class SegmentAgeTracker {
     return this.#openings - opening >= OPENINGS && wentOn && isUnbroken
   }
 
-  /** Before anything goes for it, and with a moment in which somebody may react. */
+  /** Reports confirmed downtime and restarts the grace period, so that the report precedes any deletion. */
   #tellCounted(ms: number): void {
     const { logger, directory, publishEvent, clock, maxAgeMs } = this.#config
     const oldest = this.#config.segments()[0]
     const isOld = oldest?.sealed === true && this.#sinceSealed(oldest) > maxAgeMs
     this.#waitUntil = Math.max(this.#waitUntil, clock.monotonic() + FIRST_MS)
-    const message = 'time in which the log was closed counts for the age of segments from now on'
-    if (isOld) logger.warn({ directory, closedMs: ms, maxAgeMs }, `${message}, and some are older than maxAgeMs by it`)
+    const message = 'downtime now counts toward segment age'
+    if (isOld) logger.warn({ directory, closedMs: ms, maxAgeMs }, `${message}, some segments exceed retention.maxAgeMs`)
     else logger.debug({ directory, closedMs: ms }, message)
     if (isOld || ms >= TELL_MS) publishEvent({ stepMs: ms, whileOpen: false, counted: true })
   }
 
-  // ---- the note
+  // ---- persistence
 
   #note(): void {
     if (this.#closed) return
@@ -298,12 +302,14 @@ export class SegmentAgeTracker {
     const { logger, directory } = this.#config
     logger.warn(
       { directory, error },
-      'the note on the time of day failed; time in which the log is closed counts later',
+      'cannot access the clock state file, age-based retention may be delayed',
     )
   }
 }
 
-/** The clock was set back: so much of the times before it was no time at all. */
+/**
+ * If the clock was set back (`ms` is negative), that much unconfirmed downtime was a clock error and must never count.
+ */
 function takeBack(steps: ClockStep[], ms: number): void {
   let left = Math.max(0, -ms)
   for (const step of steps.toReversed()) {
@@ -313,7 +319,7 @@ function takeBack(steps: ClockStep[], ms: number): void {
   }
 }
 
-/** Few enough to be noted. What is joined makes nothing older than it is: of two, both hold for whatever the later one holds for. */
+/** Merges the oldest steps down to `MAX_STEPS`. Merging can only make segments appear younger. */
 function joined(steps: ClockStep[]): ClockStep[] {
   const kept = steps.map(step => ({ ...step }))
   while (kept.length > MAX_STEPS) {

@@ -110,8 +110,8 @@ export function readSuite(makeWorld: FixtureFactory): void {
     test('above committedIndex: accepted, not yet committed', async () => {
       const wal = await openFilled(3)
       wal.submit('later')
-      expect((await walError(wal.get(4), 'WAL_INDEX_OUT_OF_RANGE')).message).toMatch('accepted, not yet committed')
-      expect(() => wal.getSync(4)).toThrow('accepted, not yet committed')
+      expect((await walError(wal.get(4), 'WAL_INDEX_OUT_OF_RANGE')).message).toMatch('not yet committed')
+      expect(() => wal.getSync(4)).toThrow('not yet committed')
       await wal.waitForCommit(4)
       expect(wal.getSync(4).data).toBe('later')
     })

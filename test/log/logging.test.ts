@@ -33,11 +33,11 @@ describe('the logger hears', () => {
     expect(lines).toMatchObject([
       { ...at, level: 'info', message: 'log opened', firstIndex: 1, lastIndex: 0, segments: 1, encoding: 'text' },
       { ...at, level: 'debug', message: 'committed', firstIndex: 1, lastIndex: 3, durationMs: expect.any(Number) },
-      { ...at, level: 'info', message: 'a segment was sealed and the next begun', ...sealed, next: 2 },
+      { ...at, level: 'info', message: 'segment rotated', ...sealed, next: 2 },
       { ...at, level: 'debug', message: 'committed', firstIndex: 4, lastIndex: 4 },
-      { ...at, level: 'info', message: 'a segment was removed', ...sealed, reason: 'truncate' },
-      { ...at, level: 'info', message: 'the log was truncated', firstIndex: 4, lastIndex: 4, side: 'before' },
-      { ...at, level: 'info', message: 'the log is closed' },
+      { ...at, level: 'info', message: 'segment removed', ...sealed, reason: 'truncate' },
+      { ...at, level: 'info', message: 'log truncated', firstIndex: 4, lastIndex: 4, side: 'before' },
+      { ...at, level: 'info', message: 'log closed' },
     ])
   })
 
@@ -99,7 +99,7 @@ describe('the logger hears', () => {
     const told = lines.filter(({ level }) => level === 'warn').map(({ message }) => message)
     expect(told).toEqual([
       'the log is paused: there is no space',
-      'the log has healed: what it held for want of space is written',
+      'disk space available, writes resumed',
     ])
   })
 
@@ -132,7 +132,7 @@ describe('a logger may be', () => {
     })
     await work(pino({ level: 'info' }, sink))
     const lines = written.map(line => JSON.parse(line))
-    expect(lines.map(({ msg }) => msg)).toEqual(['log opened', 'the log is closed'])
+    expect(lines.map(({ msg }) => msg)).toEqual(['log opened', 'log closed'])
     expect(lines[0]).toMatchObject({ level: 30, directory: expect.stringContaining('walrus-logging-'), lastIndex: 0 })
   })
 
@@ -141,7 +141,7 @@ describe('a logger may be', () => {
     await work(console)
     const told = printed.flatMap(({ mock }) => mock.calls.map(([, message]) => message))
     vi.restoreAllMocks()
-    expect(told).toEqual(['committed', 'log opened', 'the log is closed'])
+    expect(told).toEqual(['committed', 'log opened', 'log closed'])
   })
 })
 

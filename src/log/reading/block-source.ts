@@ -16,32 +16,32 @@ import type { ReadSide } from './read-side.js'
 import type { EntryBlock } from './tail-cache.js'
 import { WindowReader } from './window-reader.js'
 
-/** How much longer each further window is, until they are as long as usual. */
+/** Factor by which each read grows until it reaches the target size. */
 const GROWTH = 4
-/** Entries differ: what is read for some of them may be that much more than their share. */
+/** Headroom for size estimates, because entries vary in size. */
 const GUESS_MARGIN = 1.1
 
-/** What a reader wants next: entries from `index` on, none behind `lastIndex`. */
+/** The range that a cursor needs next, both ends inclusive. */
 export interface Wanted {
   segment: Segment
   index: number
   lastIndex: number
 }
 
-/** Where entries are read one by one: within a commit. */
+/** Start of a run: consecutive entries that are verified one by one, beginning in the middle of a commit. */
 interface RunStart {
   offset: number
-  /** What must be read at least to come to the entry. */
+  /** Minimum read size that reaches the entry. */
   leastBytes: number
-  /** Entries in front of it. */
+  /** Number of entries between `offset` and the entry at `index`. */
   skip: number
   index: number
 }
 
-/** A window, and what is being found in it. */
+/** A window and the entries found in it so far. */
 interface Reading extends Wanted {
   window: Window
-  /** How much of the file was asked for. */
+  /** Bytes requested from the file. The window is shorter if the file ends early. */
   asked: number
   found: EntryPositions
   /** Index of the first entry found. */
@@ -49,22 +49,23 @@ interface Reading extends Wanted {
 }
 
 /**
- * Where a cursor has its entries from while it is behind: the files. It begins with a small window, so that who wants a few entries
- * pays for a few, and asks for more each time. Commits are checked as a whole, but for the one that the first entry lies in the middle
- * of: from there to its end, and in a short range throughout, entries are checked one by one, as `get` does.
+ * Reads blocks of verified entries from segment files for one cursor. Reads start small and grow, so a short replay
+ * does little I/O.
+ *
+ * There are two modes. A scan verifies complete commits and the checksum chain between them. A run verifies individual
+ * entries, like `get()`. A bounded read uses a run up to the end of its first commit, or throughout if it is short.
  */
 export class BlockSource {
   readonly #side: ReadSide
   readonly #reader: WindowReader
-  /** The longest window, but for an entry or a batch that needs more. */
+  /** Maximum read size, unless a single entry or batch is larger. */
   readonly #windowBytes: number
   readonly #usualBytes: number
   #nextBytes: number
   #segment: Segment | undefined
-  /** Where `#segment` is read on, if the last piece came from there: one of the two. */
+  /** Where reading continues in `#segment`. At most one of `#scan` and `#run` is set. */
   #scan: ScanState | undefined
   #run: RunStart | undefined
-  /** How often the log was cut: a read that was under way meanwhile is stale. */
   #cuts = 0
   #isClosed = false
 
@@ -76,12 +77,12 @@ export class BlockSource {
     this.#nextBytes = Math.min(sizes.firstWindowBytes, usualBytes)
   }
 
-  /** Changes whenever what was read before is of no use any more. */
+  /** Incremented by `invalidate()`. A read that started in an earlier generation is stale. */
   get cuts(): number {
     return this.#cuts
   }
 
-  /** The next entries, from `index` or before it on; undefined where they are not of use any more. */
+  /** Returns a block that starts at or before the requested index, or undefined if the read was invalidated. */
   async next(wanted: Wanted): Promise<EntryBlock | undefined> {
     const cuts = this.#cuts
     const at = this.#scan ?? this.#run
@@ -92,7 +93,7 @@ export class BlockSource {
     return cuts === this.#cuts ? piece : undefined
   }
 
-  /** What comes behind the piece in hand is read while the reader works on it. */
+  /** Starts reading the next window while the caller processes the current one. */
   readAhead(lastIndex: number): void {
     if (this.#scan === undefined) return
     const { offset, index } = this.#scan
@@ -101,18 +102,18 @@ export class BlockSource {
     this.#reader.readAhead(segment, offset, Math.min(bytes, this.#windowBytes))
   }
 
-  /** The window in hand is done with. */
+  /** Releases the current window. */
   drop(): void {
     this.#reader.drop()
   }
 
-  /** What was read, and what is on its way, may be stale. */
+  /** Discards buffered and in-flight reads. */
   forget(): void {
     this.#cuts++
     this.restart()
   }
 
-  /** The next entries are read from where they lie, not from where the last ones ended. */
+  /** Makes the next read look up its offset instead of continuing from the previous read. */
   restart(): void {
     this.#scan = this.#run = undefined
     this.#reader.forget()
@@ -130,7 +131,7 @@ export class BlockSource {
     this.#scan = this.#run = undefined
     if (index === segment.firstIndex) this.#scan = startSegmentScan(state.format, segment)
     else if (lastIndex >= segment.lastIndex) {
-      // Who reads on to the end is told of commits that do not follow on each other: entry by entry nobody would be.
+      // Start at a commit boundary, because only a scan detects a break in the commit chain.
       const scan = await tables.scanFrom(segment, index)
       if (cuts === this.#cuts) this.#scan = scan
     } else {
@@ -139,7 +140,7 @@ export class BlockSource {
     }
   }
 
-  // ---- entry by entry
+  // ---- runs
 
   async #byRun(start: RunStart, wanted: Wanted): Promise<EntryBlock | undefined> {
     const { format } = this.#side.state
@@ -186,7 +187,7 @@ export class BlockSource {
     }
   }
 
-  /** Within a short range the frames of commits are passed, as between two gets. */
+  /** In a short range, the run skips commit framing and continues with the next commit. */
   #readRun(window: Window, run: EntryRun, { found, isShort }: { found: EntryPositions; isShort: boolean }) {
     const { format } = this.#side.state
     let stop = format.readRun(window, run, found)
@@ -199,7 +200,7 @@ export class BlockSource {
     return stop
   }
 
-  /** Notes where it goes on: behind the last whole batch, or with the next commit, of which as much as the window holds is taken along. */
+  /** Records where to continue: after the last complete batch, or with a scan from the next commit. */
   #endRun(run: EntryRun, stop: 'done' | 'commit' | 'more', reading: Reading): EntryBlock {
     const { window, found, firstIndex } = reading
     this.#run = undefined
@@ -211,7 +212,7 @@ export class BlockSource {
       this.#run = { offset: window.start + next, leastBytes: 0, skip: 0, index: firstIndex + found.count }
       return { window, found, firstIndex }
     }
-    // Within a commit only where nothing behind is wanted.
+    // The run may have stopped in the middle of a commit, but nothing more is requested.
     if (stop === 'done' && run.lastIndex === reading.lastIndex) return { window, found, firstIndex }
     const { binding, maxEntryBytes, index } = run
     const limit = reading.segment.end.offset
@@ -222,7 +223,7 @@ export class BlockSource {
     return { window, found, firstIndex }
   }
 
-  /** The entry does not lie where it should, or is not whole: reading on from the start of its commit tells. */
+  /** The entry is corrupt or not at its indexed offset. A scan from a commit boundary determines which. */
   async #scanInstead({ index }: RunStart, { segment }: Wanted): Promise<void> {
     const cuts = this.#cuts
     this.#run = undefined
@@ -231,7 +232,7 @@ export class BlockSource {
     if (cuts === this.#cuts) this.#scan = scan
   }
 
-  // ---- commit by commit
+  // ---- scans
 
   async #byScan(wanted: Wanted): Promise<EntryBlock | undefined> {
     const { segment } = wanted
@@ -244,7 +245,7 @@ export class BlockSource {
     while (!this.#isClosed) {
       const { offset } = scan
       if (offset >= limit) {
-        const reason = `the content ends before entry ${wanted.index}, which is said to be there`
+        const reason = `the data ends before entry ${wanted.index}`
         throw new ScanFailure(segment, { kind: 'bad', offset, reason, blank: false })
       }
       const length = Math.min(bytes, Math.max(bound, offset + 1) - offset, limit - offset)
@@ -255,7 +256,7 @@ export class BlockSource {
       const stop = this.#scanWindow(scan, reading)
       if (reading.found.count > 0 && !this.#isCutBatch(scan, bytes, reading)) return reading
       if (reading.found.count > 0) {
-        // The batch at hand may still fit into a chunk: once more, with a longer window, up to all that it may have.
+        // The window ends inside its first batch. Retry with a larger one to deliver the batch as one chunk.
         bytes = Math.min(Math.max(bytes * GROWTH, length), this.#windowBytes)
         Object.assign(scan, before)
       } else if (stop.kind === 'more') bytes = grow(bytes, stop.need, window.length < asked, segment)
@@ -265,13 +266,13 @@ export class BlockSource {
     return undefined
   }
 
-  /** Adds what the window holds from `scan` on to what was found. */
+  /** Scans the rest of the window and appends the entry positions to `found`. */
   #scanWindow(scan: ScanState, reading: Reading): ReturnType<ReadSide['state']['format']['scan']> {
     const { window, found, firstIndex, segment, lastIndex } = reading
     const stop = this.#side.state.format.scan(window, scan, found)
     if (stop.kind === 'bad' || stop.kind === 'unsupported') throw new ScanFailure(segment, stop)
     if (stop.kind === 'end') assertEndsAsNamed(segment, scan)
-    // A batch that the window cuts in two is left for the next one, unless it fills this one alone.
+    // Leave a partial batch for the next window, unless it is the only batch in this one.
     const isCut = stop.kind === 'more' && scan.remaining > 0 && scan.index <= lastIndex
     if (isCut && scan.batch.found > 0) rewindToBatch(scan, found)
     if (firstIndex + found.count !== scan.index) {
@@ -286,16 +287,16 @@ export class BlockSource {
     return !isWhole && bytes < this.#windowBytes
   }
 
-  /** A read that found none moves on, or asks for more. */
+  /** Guards against an endless loop: a read that found no entry must advance or increase the read size. */
   #assertMoves({ offset, limit, index }: ScanState, before: { offset: number; length: number }, bytes: number): void {
     if (offset !== before.offset || Math.min(bytes, limit - offset) > before.length) return
     const segment = this.#segment!.path
-    throw invariantViolation(`A reader stands still at offset ${offset} of ${segment}.`, { index, segment, offset })
+    throw invariantViolation(`A cursor made no progress at offset ${offset} of ${segment}.`, { index, segment, offset })
   }
 
-  // ---- how much
+  // ---- read sizes
 
-  /** Behind the last entry wanted, as far as is known without reading. */
+  /** An upper bound for the end offset of the requested range, computed without I/O. */
   #boundOf({ segment, lastIndex }: Wanted): number {
     const { end } = segment
     return lastIndex >= end.lastIndex ? end.offset : (this.#side.tables.boundOf(segment, lastIndex) ?? end.offset)
@@ -308,20 +309,20 @@ export class BlockSource {
   }
 }
 
-/** About how much so many entries of a segment take, with something to spare. */
+/** Estimates the size of `count` entries from the segment's average entry size. */
 function guessBytes({ end, contentStart, firstIndex }: Segment, count: number): number {
   const entryBytes = (end.offset - contentStart) / (end.lastIndex - firstIndex + 1)
   return sizes.overlapBytes + Math.ceil(count * entryBytes * GUESS_MARGIN)
 }
 
-/** How many of the entries found lie in batches that end among them. */
+/** Number of leading entries that belong to complete batches. */
 function batchesIn({ slots, count }: EntryPositions): number {
   let kept = count
   while (kept > 0 && (slots[kept - 1]! & ENDS_BATCH) === 0) kept--
   return kept
 }
 
-/** How much to read when a window held no whole entry. A file that gives less than is written in it has been cut. */
+/** The next read size after a window without a complete entry. A short read means that the file was truncated. */
 function grow(bytes: number, need: number, isShort: boolean, segment: Segment): number {
   if (isShort) throw new ScanFailure(segment, { kind: 'more', need })
   return Math.max(bytes, need)

@@ -1,11 +1,11 @@
 import type { CursorOptions } from '../../core/backend.js'
 import type { CaughtUpMarker, Chunk } from '../../core/types.js'
 
-/** Whether a cursor has read all there is, who is told of it, and with `markers` what is handed out between two chunks. */
+/** Tracks whether a cursor has reached the end of the log, calls its callbacks and creates `caughtUp` markers. */
 export class CatchUp<T> {
   readonly #options: Pick<CursorOptions<T>, 'markers' | 'onCaughtUp' | 'onFellBehind'>
   #isCaughtUp = false
-  /** The last entry that was committed when the cursor had read it, to be told between two chunks. */
+  /** Index of the pending `caughtUp` marker. */
   #marker: number | undefined
 
   constructor(options: CursorOptions<T>) {
@@ -20,7 +20,7 @@ export class CatchUp<T> {
     return this.#marker !== undefined
   }
 
-  /** Everything up to `lastIndex` is read, and nothing more is there. */
+  /** The cursor has read up to `lastIndex`, the end of the log. */
   reached(lastIndex: number): void {
     if (this.#isCaughtUp) return
     this.#isCaughtUp = true
@@ -28,21 +28,21 @@ export class CatchUp<T> {
     this.#options.onCaughtUp?.(lastIndex)
   }
 
-  /** There is more behind `lastIndex` than the cursor has read. */
+  /** The cursor has read up to `lastIndex`, and more entries follow. */
   fellBehind(lastIndex: number): void {
     if (!this.#isCaughtUp) return
     this.#isCaughtUp = false
     this.#options.onFellBehind?.(lastIndex)
   }
 
-  /** Of an end that was cut off before anybody was told: it is told of the one that the log has now. */
+  /** Drops a pending marker beyond `index`, the new end of the log. A new one is created when the cursor gets there. */
   takenBack(index: number): void {
     if (this.#marker === undefined || this.#marker <= index) return
     this.#marker = undefined
     this.#isCaughtUp = false
   }
 
-  /** A chunk of nothing but the marker, which covers no entry; undefined where there is none to tell. */
+  /** Returns the pending marker, if any, as a chunk with an empty index range. */
   takeMarker(): Chunk<T> | undefined {
     const index = this.#marker
     if (index === undefined) return undefined

@@ -16,12 +16,13 @@ import { findTime, type StartLocation, type TimeSought } from './seek.js'
 import type { SliceLimits, SliceRange } from './slices.js'
 import { type EntryBlock, lastIndexOf } from './tail-cache.js'
 
-/** What `next()` gets when there is something to wait for: a read that is under way, or the next change of the log. */
+/** No chunk is ready: the cursor is waiting for a read or for the log to change. */
 const LATER = Symbol('later')
 
 /**
- * The one cursor state machine: entries from files while it is behind, from memory once it follows, the same way in both. It
- * stands at an index; what it holds beside that only saves work. It moves when it has its turn, after `next()` was called.
+ * Forward cursor over a file log. It reads segment files while it lags and the tail cache once it has caught up. Its
+ * position is an index, so buffered data can be discarded at any time. `next()` only queues the cursor in the
+ * ReaderScheduler, which then calls `run()`.
  */
 export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   readonly #side: ReadSide
@@ -29,33 +30,32 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   readonly #decode: CursorStart<T>['decode']
   readonly #onClose: (cursor: FileCursor<T>) => void
   readonly #limits: SliceLimits
-  /** Last index it may hand out. */
+  /** Last index to deliver. */
   readonly #to: number
   #next: number
-  /** The log's first entry, whichever that is when it begins to read. */
+  /** See `StartLocation.floating`. */
   #floating: boolean
-  /** Set while a `{ timestamp }` has to be found first. */
+  /** Set until a `{ timestamp }` start is resolved to an index. */
   #seek: TimeSought | undefined
   #piece: EntryBlock | undefined
   readonly #source: BlockSource
-  /** Set once it has handed out a chunk, or waits at the end: then it reads the next commit along with all who follow. */
+  /** Set after the first chunk or wait. Until then, entries from the tail cache are verified again. */
   #isUnderWay = false
-  /** Slot of the piece that comes next. */
+  /** Next slot to deliver from `#block`. */
   #slot = 0
-  /** Slots of the piece that belonged to the log when it was taken: what was cut off stays in its file. */
+  /** Number of slots in `#block` that belong to the log. Truncated entries remain in the file and may follow them. */
   #usable = 0
   readonly #catchUp: CatchUp<T>
   #isAtEnd = false
   #closed = false
-  /** What every further `next()` gets. */
+  /** Once set, every `next()` rejects with it. */
   #error: unknown
   #hasError = false
-  /** Who waits for the next chunk; undefined when nobody does. */
+  /** Set while a `next()` call is pending. */
   #resolve: ((chunk: Chunk<T> | undefined) => void) | undefined
   #reject: ((error: unknown) => void) | undefined
-  /** Takes the wish to be told of the next change back. */
   #forgetWaiting: (() => void) | undefined
-  /** How often in a row what it read was not as it should be. */
+  /** Consecutive failed reads. */
   #attempts = 0
 
   constructor(side: ReadSide, options: CursorOptions<T>, start: CursorStart<T>) {
@@ -69,7 +69,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     this.#floating = start.floating
     this.#seek = start.seek
     const last = options.to ?? Infinity
-    // A batch that fits into a chunk must fit into what is read at a time, with the frame of its commit.
+    // A window must hold the largest batch that fits in a chunk, plus its commit header.
     const ownBytes = options.chunkMaxBytes ?? (options.live ? sizes.windowBytes : 0)
     const windowBytes = Math.max(sizes.windowBytes, ownBytes + side.state.format.commitPrefixBytes)
     const usualBytes = options.live ? Math.min(sizes.liveWindowBytes, windowBytes) : windowBytes
@@ -86,7 +86,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     return this.#catchUp.isCaughtUp
   }
 
-  /** It has read everything and waits for more. */
+  /** Whether the cursor is waiting for new entries. */
   get isAtEnd(): boolean {
     return this.#isAtEnd
   }
@@ -124,7 +124,10 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     this.#release()
   }
 
-  /** The log now ends at `index` and has nothing above `kept` any more: a cursor that has handed out more cannot go on. */
+  /**
+   * Handles `truncateAfter()` or `reset()`. The log now ends at `index`, and `kept` is the last surviving entry (0
+   * after a reset). The cursor fails if it has already delivered a removed entry.
+   */
   takenBack(index: number, kept: number): void {
     if (this.#closed) return
     this.forgetRead()
@@ -144,7 +147,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     this.#options.onLost?.(error)
   }
 
-  /** What was read and not handed out yet may be of entries that are gone, and whose indexes others have by now. */
+  /** Discards buffered entries, whose indexes may have been truncated and reused. */
   forgetRead(): void {
     this.#piece = undefined
     this.#source.forget()
@@ -165,20 +168,20 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
       const { state } = this.#side
       if (this.#next <= state.committedIndex) {
         if (this.#takeRecent()) continue
-        // Of a closed log only what is in memory can still be had: enough for a reader that kept up with it.
+        // After close only the tail cache is readable, which lets a caught-up cursor finish.
         return state.isClosed ? this.#end() : this.#afterwards(this.#load())
       }
       if (state.failure !== undefined) throw state.failure
       if (state.isClosed || !this.#options.live) return this.#end()
       this.#catchUp.reached(this.#next - 1)
       if (this.#catchUp.hasMarker) continue
-      // What follows from the callback above may have happened already.
+      // The onCaughtUp callback may have appended to the log or closed it.
       if (!this.#closed && this.#next > state.committedIndex && !state.isClosed && state.failure === undefined)
         return this.#waitForMore()
     }
   }
 
-  /** It goes on when `work` is done, in a turn of its own. */
+  /** Schedules the cursor again when `work` completes. */
   #afterwards(work: Promise<void>): typeof LATER {
     work.then(
       () => this.#side.turns.ask(this),
@@ -198,7 +201,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     this.#side.turns.ask(this)
   }
 
-  /** Fixes where `'start'` is, and fails when the next entry was removed. */
+  /** If the next entry was deleted, moves a floating cursor to the first index and fails any other. */
   #settleStart(): void {
     const { firstIndex } = this.#side.state
     if (this.#next >= firstIndex) return
@@ -213,12 +216,12 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   }
 
   #failByClose(): never {
-    throw logClosed(this.#side.state.directory, `This reader had not come to entry ${this.#to}.`)
+    throw logClosed(this.#side.state.directory, `The reader had not reached entry ${this.#to}.`)
   }
 
-  // ---- what is in hand
+  // ---- delivering chunks
 
-  /** The next chunk of the piece in hand, as large as the reader may be given and ending with a batch where possible. */
+  /** Returns the next chunk of the current block, or undefined if the block is exhausted. */
   #fromPiece(): Chunk<T> | undefined {
     const piece = this.#piece
     if (piece === undefined) return undefined
@@ -243,11 +246,11 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     return chunk
   }
 
-  /** What is handed out begins with the entry asked for, goes on at least one, and ends with one that is committed. */
+  /** A chunk must start at the cursor position, cover at least one entry and contain only committed entries. */
   #assertGoesOn({ firstIndex, lastIndex }: Chunk<T>): void {
     const { committedIndex } = this.#side.state
     if (firstIndex === this.#next && lastIndex >= firstIndex && lastIndex <= committedIndex) return
-    const message = `A reader at entry ${this.#next} of ${committedIndex} was about to hand out entries ${firstIndex} to ${lastIndex}.`
+    const message = `A cursor at entry ${this.#next} of ${committedIndex} was about to deliver entries ${firstIndex} to ${lastIndex}.`
     throw invariantViolation(message, { index: this.#next, firstIndex, lastIndex })
   }
 
@@ -265,9 +268,9 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     return asChunk(entries as unknown as Entry<T>[], firstIndex, firstIndex + entries.length - 1)
   }
 
-  // ---- getting more
+  // ---- loading blocks
 
-  /** Reads the next piece; there is at least one committed entry ahead. */
+  /** Reads the next block. The entry at the cursor position must be committed. */
   async #load(): Promise<void> {
     this.#catchUp.fellBehind(this.#next - 1)
     if (this.#options.skipGaps && this.#skipGap()) return
@@ -279,7 +282,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
       if (piece !== undefined && !this.#closed) this.#take(piece, segment.lastIndex)
     } catch (error) {
       this.#source.restart()
-      // What it read may have been removed meanwhile, and is not what it will read next.
+      // Retry if a concurrent truncation or deletion explains the error.
       if (cuts !== this.#source.cuts || (await this.#side.state.recheck?.(error, segment, ++this.#attempts))) return
       throw this.#side.explain(error, segment, this.#next)
     }
@@ -299,13 +302,13 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     return true
   }
 
-  /** What comes behind the piece is read while the reader works on it: one who came back for a second chunk will for more. */
+  /** Read-ahead starts with the second chunk, because many callers stop after the first. */
   #readAhead(piece: EntryBlock): void {
     if (!this.#isUnderWay) this.#isUnderWay = true
     else if (!this.#options.live && lastIndexOf(piece) < this.#to) this.#source.readAhead(this.#to)
   }
 
-  /** `lastIndex`: entries of the piece above it are not part of the log. */
+  /** Entries of the block after `lastIndex` are ignored. */
   #take(piece: EntryBlock, lastIndex: number): void {
     if (lastIndexOf(piece) < this.#next) return
     this.#assertHolds(piece)
@@ -315,20 +318,20 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     this.#slot = Math.max(0, this.#next - piece.firstIndex)
   }
 
-  /** What was found must begin at or before the entry asked for: nothing between may be passed over in silence. */
+  /** A block that starts after the cursor position would silently skip entries. */
   #assertHolds({ firstIndex }: EntryBlock): void {
     if (firstIndex <= this.#next) return
     const range = { index: this.#next, firstIndex: this.#next, lastIndex: firstIndex - 1 }
-    throw invariantViolation(`A reader asked for entry ${this.#next} and was given those from ${firstIndex} on.`, range)
+    throw invariantViolation(`A cursor at entry ${this.#next} received a block that starts at ${firstIndex}.`, range)
   }
 
-  // ---- { timestamp }
+  // ---- seeking by timestamp
 
   async #find(seek: TimeSought): Promise<void> {
     const { cuts } = this.#source
     try {
       const index = await findTime(this.#side.state, seek, (from, to) => this.#within(from, to))
-      // What was found may have been removed meanwhile: then it is the first index behind what is left.
+      // A truncation during the search lowers `upTo`.
       this.#next = Math.min(index ?? Infinity, seek.upTo + 1)
       this.#seek = undefined
     } catch (error) {
@@ -339,7 +342,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     }
   }
 
-  /** A reader of its own for the search: bytes, and only within one segment. */
+  /** Opens a temporary cursor that does not decode payloads. */
   #within(from: number, to: number): FileCursor<Buffer> {
     const start = {
       index: from,
@@ -352,7 +355,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     return new FileCursor<Buffer>(this.#side, { live: false, to }, start)
   }
 
-  // ---- the end
+  // ---- closing
 
   #finish(error: unknown): void {
     this.#error = error
@@ -374,14 +377,14 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     this.#source.close()
     if (this.#options.live) this.#side.leaveLive(this)
     this.#onClose(this)
-    // Whoever waits for a change has nothing more to wait for.
+    // Settle a `next()` call that is waiting for new entries.
     if (this.#forgetWaiting !== undefined) this.#side.turns.ask(this)
   }
 }
 
 export interface CursorStart<T> extends StartLocation {
   committedIndex: number
-  /** Undefined where the bytes are what is handed out. */
+  /** Undefined if payloads are delivered as bytes. */
   decode: Decoder<T> | undefined
   onClose: (cursor: FileCursor<T>) => void
 }

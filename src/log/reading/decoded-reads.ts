@@ -5,9 +5,8 @@ import { FileCursor } from './cursor.js'
 import type { ReadSide } from './read-side.js'
 import type { StartLocation } from './seek.js'
 
-/** The read side as users of a log have it, its writer's and its followers': entries decoded, and the cursors that are open. */
+/** Adds payload decoding to a ReadSide and tracks its open cursors. Used by both the writer and followers. */
 export class DecodedReads<Out> {
-  /** Those that are not closed. */
   readonly cursors = new Set<FileCursor<Out>>()
   readonly #side: ReadSide
   readonly #encoding: Encoding<never, Out>

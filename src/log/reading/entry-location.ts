@@ -3,15 +3,15 @@ import type { Format } from '../../codec/record/format.js'
 import type { Segment } from '../../segments/model/segment.js'
 import type { WindowRequest } from '../../segments/reading/window.js'
 
-/** What has to be read for an entry. */
+/** A byte range of a segment that contains an entry. */
 export interface EntryLocation extends WindowRequest {
-  /** How many entries stand before it in what is read. */
+  /** Number of entries in the range that precede it. */
   skip: number
 }
 
 /**
- * Position of the entry that stands `skip` entries behind the one at `from` in a window; undefined where the bytes on the way do not look
- * like entries. What is passed on the way is not verified: whether it is the right entry is for the reader to check, as always.
+ * Skips `skip` entries from window position `from` and returns the new position, or undefined if the bytes are
+ * malformed. Checksums are not verified, so the caller must verify the entry that it arrives at.
  */
 export function passEntries(
   format: Format,
@@ -26,7 +26,7 @@ export function passEntries(
   for (let left = skip; left > 0; left--) {
     const span = format.entrySpan(window, position)
     if (span === undefined || position + span >= window.length) return undefined
-    // Between the last entry of a commit and the first of the next lies the frame of that one.
+    // Skip the commit framing if this was the last entry of a commit.
     position = format.skipFrames(window, position + span, binding)
   }
   return position

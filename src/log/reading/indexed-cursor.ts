@@ -6,7 +6,7 @@ import { CatchUp } from './catch-up.js'
 import { deliveredEntriesTruncated, truncatedBefore } from './errors.js'
 import type { StartLocation, TimeSought } from './seek.js'
 
-/** What a cursor needs of a log that finds its entries by index. */
+/** The log state that an IndexedCursor depends on. */
 export interface IndexedLog<T> {
   readonly name: string
   readonly status: LogStatus
@@ -14,34 +14,33 @@ export interface IndexedLog<T> {
   readonly failure: WalError | undefined
   readonly firstIndex: number
   readonly committedIndex: number
-  /** Those that are not closed, told of every change. */
+  /** The log notifies these cursors of every change. */
   readonly openCursors: Set<IndexedCursor<T>>
-  /** The lowest index up to `upTo` whose timestamp is that or later; the one behind it when there is none. */
+  /** The lowest index up to `upTo` with a timestamp at or after `timestamp`, or `upTo + 1` if there is none. */
   indexAtTime(timestamp: number, upTo: number): number | Promise<number>
-  /** Of a log that somebody else writes: resolves once all is known here that was in it at the call. */
+  /** Followers only. Resolves once the follower has seen everything that was committed before the call. */
   untilInformed?(): Promise<void>
 }
 
-/** Entries in hand, one behind the other. */
+/** Consecutive entries in memory. */
 export interface HeldEntries<T> {
   readonly firstIndex: number
   readonly lastIndex: number
   bytesOf(index: number): number
-  /** Whether it is the last of the batch it was written in. */
   endsBatch(index: number): boolean
-  /** The entry as readers get it; undefined where its head was filtered out. Throws where it cannot be decoded. */
+  /** Decodes an entry. Returns undefined if `filterMetadata` skips it, and throws if decoding fails. */
   read(index: number): Entry<T> | undefined
 }
 
-/** How one cursor gets at the entries. */
+/** Loads entries for one cursor. */
 export interface EntrySource<T> {
-  /** Entries that are there, that of `index` among them. */
+  /** Loads a range of entries that includes `index`. */
   holding(index: number): HeldEntries<T> | Promise<HeldEntries<T>>
-  /** What was read may be of entries that are gone. */
+  /** Discards buffered entries. */
   forget(): void
-  /** Whether a live cursor gets what it has not read yet once the log is closed. */
+  /** Whether a live cursor can finish reading after the log is closed. */
   readonly outlivesLog: boolean
-  /** How large a chunk is where nobody says. */
+  /** Default chunk limits. */
   readonly chunkMaxEntries: number
   readonly chunkMaxBytes: number
 }
@@ -49,11 +48,11 @@ export interface EntrySource<T> {
 type State = { kind: 'open' } | { kind: 'ended' } | { kind: 'failed'; error: unknown }
 
 /**
- * The cursor of logs that find their entries by index, in memory or on a cluster. Each step looks at the log as it is then and does the
- * one thing there is to do; what was read while the log was cut is read again.
+ * Forward cursor for backends that fetch entries by index, such as JetStream. Each step checks the current log state,
+ * and a read that overlaps a truncation is repeated.
  */
 export class IndexedCursor<T> implements LogCursor<T> {
-  /** How many chunks were asked for. */
+  /** Number of `next()` calls. */
   reads = 0
   readonly #log: IndexedLog<T>
   readonly #source: EntrySource<T>
@@ -62,15 +61,15 @@ export class IndexedCursor<T> implements LogCursor<T> {
   readonly #to: number
   #state: State = { kind: 'open' }
   #next: number
-  /** It begins at the first entry there is when it is first read. */
+  /** See `StartLocation.floating`. */
   #floating: boolean
-  /** A time to begin at, until the first read. */
+  /** Set until a `{ timestamp }` start is resolved to an index. */
   #seek: TimeSought | undefined
   #isReading = false
   #wake: (() => void) | undefined
-  /** Rises with each cut: what was read before is stale. */
+  /** Incremented by `invalidate()`. A read that started in an earlier generation is stale. */
   #cuts = 0
-  /** After how many cuts it was asked what lies behind the last one. */
+  /** The generation in which the follower was last refreshed. */
   #informedCuts = 0
 
   constructor(log: IndexedLog<T>, source: EntrySource<T>, start: StartLocation, options: CursorOptions<T>) {
@@ -95,11 +94,11 @@ export class IndexedCursor<T> implements LogCursor<T> {
   }
 
   async next(): Promise<Chunk<T> | undefined> {
-    if (this.#isReading) throw new Error('next() was called before the last one had settled')
+    if (this.#isReading) throw new Error('next() was called while a previous call was pending')
     this.#isReading = true
     this.reads++
     try {
-      // A disk takes its time too.
+      // Never run filters or callbacks synchronously inside next().
       await undefined
       return await this.#nextChunk()
     } finally {
@@ -110,11 +109,11 @@ export class IndexedCursor<T> implements LogCursor<T> {
   async #nextChunk(): Promise<Chunk<T> | undefined> {
     for (;;) {
       const stepped = this.#step()
-      // Without a turn in between: what happens in one would wake nobody.
+      // Await only promises: a wake-up during an extra microtask would be lost.
       const step = stepped instanceof Promise ? await stepped : stepped
       if (step === 'again') continue
       if (step !== 'wait') return step
-      // Whoever is told may close the cursor, or the log, at once: that is looked at before anything is waited for.
+      // The onCaughtUp callback may close the cursor or the log, so check again before waiting.
       if (!this.#catchUp.isCaughtUp) {
         this.#catchUp.reached(this.nextIndex - 1)
         continue
@@ -135,7 +134,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
     this.#wake?.()
   }
 
-  /** Of the entries that were accepted nothing above `kept` is left; the log ends at `index`. */
+  /** The log now ends at `index`, and `kept` is the last surviving entry (0 after a reset). */
   takenBack(index: number, kept: number): void {
     this.forgetRead()
     this.#catchUp.takenBack(index)
@@ -145,7 +144,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
     this.wake()
   }
 
-  /** What was read and not handed out is of entries that may be gone. */
+  /** Discards buffered and in-flight reads. */
   forgetRead(): void {
     this.#cuts++
     this.#source.forget()
@@ -179,7 +178,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
     return status === 'closed' ? this.#end() : 'wait'
   }
 
-  /** The log was cut before the end of a bounded reader. Who only follows it may not have heard yet of what was written since. */
+  /** A truncation shortened a bounded read. A follower checks for newer entries before it ends the read. */
   #lookBehindCut(): Promise<'again'> | undefined {
     const cuts = this.#cuts
     const informed = this.#informedCuts === cuts ? undefined : this.#log.untilInformed?.()
@@ -213,7 +212,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
     try {
       run = await this.#source.holding(from)
     } catch (error) {
-      // It may have been removed, or the log closed, while it was read: then that is what there is to say.
+      // If a concurrent truncation or close caused the error, the next step reports that instead.
       if (cuts !== this.#cuts || this.#state.kind !== 'open' || from < this.#log.firstIndex) return 'again'
       return this.#fail(error)
     }
@@ -235,7 +234,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
     return asChunk(entries, from, to)
   }
 
-  /** Up to the first one that cannot be decoded or whose filter throws: the error is that of the read that begins there. */
+  /** Stops before an entry whose decoder or filter throws. The next read starts there and reports the error. */
   #take(run: HeldEntries<T>, from: number, last: number): { entries: Entry<T>[]; to: number } {
     const { filter } = this.#options
     const entries: Entry<T>[] = []
@@ -251,7 +250,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
     return { entries, to: last }
   }
 
-  /** With a batch, unless that is larger than a chunk. */
+  /** Ends the chunk at a batch boundary, unless one batch exceeds the chunk limits. */
   #chunkEnd(run: HeldEntries<T>, from: number): number {
     const { chunkMaxEntries = this.#source.chunkMaxEntries, chunkMaxBytes = this.#source.chunkMaxBytes } = this.#options
     const last = Math.min(this.#log.committedIndex, this.#to, run.lastIndex)
@@ -287,6 +286,6 @@ export class IndexedCursor<T> implements LogCursor<T> {
 }
 
 function givenOthers(index: number, { firstIndex, lastIndex }: HeldEntries<unknown>): WalError {
-  const message = `A reader asked for entry ${index} and was given those from ${firstIndex} to ${lastIndex}.`
+  const message = `A cursor requested entry ${index} but received entries ${firstIndex} to ${lastIndex}.`
   return invariantViolation(message, { index, firstIndex, lastIndex })
 }

@@ -6,8 +6,8 @@ import type { Entry } from '../../core/types.js'
 import { ownCopy } from './own-data.js'
 
 /**
- * Filters and decodes the entries of a chunk. One that fails ends the chunk before it, so that it fails the next read and no other
- * entry is missed. `lastIndex`: of the range that was looked at.
+ * Filters and decodes a chunk. If a filter or the decoder throws, the chunk ends before that entry, so the preceding
+ * entries are delivered and the next read reports the error. `lastIndex` is the last entry processed.
  */
 export function prepare<T>(
   stored: Entry<Buffer>[],
@@ -17,7 +17,7 @@ export function prepare<T>(
   const isFiltered = filter !== undefined || filterMetadata !== undefined
   const all = stored as unknown as Entry<T>[]
   const kept = isFiltered ? [] : all
-  // Of what is copied each has memory of its own; of what is filtered by its head, little is decoded.
+  // Bulk text decoding shares memory between entries, and is wasted on entries that `filterMetadata` skips.
   const texts = decode?.fromText === undefined || copy || filterMetadata ? undefined : new TextRun(stored)
   let done = 0
   try {

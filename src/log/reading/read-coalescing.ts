@@ -2,13 +2,13 @@ import { sizes } from '../../core/tuning.js'
 import type { Segment } from '../../segments/model/segment.js'
 import type { EntryLocation } from './entry-location.js'
 
-/** An entry that is asked for, and which of those that were it is. */
+/** A requested index and its position (`at`) in the result. */
 export interface Asked {
   readonly index: number
   readonly at: number
 }
 
-/** Entries of a segment that lie so near each other that one read for all of them takes less than one for each. */
+/** One read that covers several nearby entries of a segment. */
 export interface CoalescedRead {
   readonly segment: Segment
   readonly asked: (Asked & { place: EntryLocation })[]
@@ -16,7 +16,7 @@ export interface CoalescedRead {
   length: number
 }
 
-/** Finds neighbours among what is asked for. `placeOf` is undefined for what is to be read alone. */
+/** Groups nearby entries into shared reads. Entries that `locate` cannot find are read alone. */
 export function coalesceReads(
   indexes: readonly number[],
   placeOf: (index: number) => { segment: Segment; place: EntryLocation } | undefined,

@@ -35,33 +35,32 @@ import { Slices } from './slices.js'
 import { blockOf, type EntryBlock, lastIndexOf, TailCache } from './tail-cache.js'
 import { WindowBudget } from './window-budget.js'
 
-/** What readers must know of the log they read; the writer and the follower each have theirs. */
+/** The log state that readers depend on. Implemented by the writer and by followers. */
 export interface ReadableState extends Marks {
   readonly directory: string
   readonly format: Format
-  /** The chain, oldest first. */
+  /** Oldest first. */
   readonly segments: readonly Segment[]
   /**
-   * What a follower does before it believes an error of reading a segment: looks whether the writer has removed it meanwhile, and lets
-   * it be read anew. Resolves with whether to read again.
+   * Followers only. Checks whether a read error may be due to a concurrent change by the writer. Resolves to true if
+   * the read should be retried.
    */
   recheck?(error: unknown, segment: Segment, attempt: number): Promise<boolean>
-  /** A sealed segment has no index that is of use: where its entries lie was found by reading it. */
+  /** Called after a sealed segment was scanned because its index file is missing or invalid. */
   onRead?(segment: Segment, places: SparseIndex): void
 }
 
-/** The last commits get this part of a cache that is too small for them and the tables. */
+/** Maximum share of the read cache that the tail cache may use. Offset tables get the rest. */
 const RECENT_SHARE = 1 / 4
 
-/** A cursor that follows the log. */
+/** A cursor that tails the log. */
 interface LiveCursor {
-  /** What it hands out next. */
   readonly nextIndex: number
-  /** It has read everything and waits for more. */
+  /** Whether it is waiting for new entries. */
   readonly isAtEnd: boolean
 }
 
-/** Reading by index and by position: what `get` and all cursors of a log share. */
+/** Serves reads by index and owns what all cursors of a log share: open files, offset tables and the tail cache. */
 export class ReadSide {
   readonly state: ReadableState
   readonly recent: TailCache
@@ -72,7 +71,6 @@ export class ReadSide {
   readonly #waiters = new Set<() => void>()
   readonly #scratches: Scratch[] = []
   readonly windows = new WindowBudget()
-  /** Cursors that follow the log and would read the next commit from memory. */
   readonly liveCursors = new Set<LiveCursor>()
 
   constructor(fs: FileSystem, state: ReadableState, cacheBytes: number = DEFAULT_READ_CACHE_BYTES) {
@@ -90,13 +88,13 @@ export class ReadSide {
     })
   }
 
-  /** Calls back once at the next change of the log; returns a function that takes the wish back. */
+  /** Calls `callback` once, on the next change of the log. Returns a function that unsubscribes. */
   onceChanged(callback: () => void): () => void {
     this.#waiters.add(callback)
     return () => this.#waiters.delete(callback)
   }
 
-  /** Wakes everybody who waits for a change. */
+  /** Runs the `onceChanged()` callbacks. */
   changed(): void {
     if (this.#waiters.size === 0) return
     const waiting = [...this.#waiters]
@@ -111,7 +109,7 @@ export class ReadSide {
     }
   }
 
-  /** From now on the segment is read around the page cache where that can be had. */
+  /** Switches the segment to direct I/O, if available. */
   readDirectly(segment: Segment): void {
     this.#files.readDirectly(segment)
   }
@@ -123,7 +121,6 @@ export class ReadSide {
     this.changed()
   }
 
-  /** A cursor that followed the log is done. */
   leaveLive(cursor: LiveCursor): void {
     this.liveCursors.delete(cursor)
     if (this.liveCursors.size > 0) return
@@ -132,8 +129,8 @@ export class ReadSide {
   }
 
   /**
-   * A commit counts: it is kept for those who follow. What all of them have read by now goes at once, so that its memory is free again
-   * while it is young. What those who wait at the end have yet to read stays, also where many commits count at the same moment.
+   * Adds a commit to the tail cache. Commits that every live cursor has read are evicted at once, so that a minor GC
+   * can free them. Commits that a waiting cursor is about to read stay even if the cache is over its limit.
    */
   keep(commit: PendingCommit, start: number, length: number): void {
     if (this.liveCursors.size === 0) return
@@ -147,7 +144,6 @@ export class ReadSide {
     this.recent.add(blockOf(commit, start, length), awaited)
   }
 
-  /** Throws what reading `index` gets when there is no such entry (yet, or any more). */
   assertReadable(index: number): void {
     assertReadable(index, this.state)
   }
@@ -172,7 +168,7 @@ export class ReadSide {
     }
   }
 
-  /** As `get` of each, in this order; those that lie near each other are read together. Rejects as the first `get` that does. */
+  /** Returns the entries in the requested order, coalescing nearby reads. Rejects if any read fails. */
   async getAll(indexes: readonly number[]): Promise<Entry<Buffer>[]> {
     for (const index of indexes) this.assertReadable(index)
     const entries = new Array<Entry<Buffer>>(indexes.length)
@@ -188,14 +184,14 @@ export class ReadSide {
     return entries
   }
 
-  /** Where an entry lies, if that is known without reading, and it has to be read from its file. */
+  /** Returns undefined if the entry is in the tail cache or cannot be located without I/O. */
   #placeOf(index: number): { segment: Segment; place: EntryLocation } | undefined {
     const segment = this.recent.find(index) === undefined ? findSegment(this.state.segments, index) : undefined
     const place = segment && this.tables.place(segment, index)
     return place && { segment: segment!, place }
   }
 
-  /** What is not found, for whatever reason, is undefined: reading it alone tells why. */
+  /** Omits entries that cannot be read. The caller retries them individually to get a precise error. */
   async #readTogether({ segment, asked, ...run }: CoalescedRead): Promise<(Entry<Buffer> | undefined)[]> {
     const scratch = this.#scratches.pop() ?? new Scratch()
     try {
@@ -234,8 +230,8 @@ export class ReadSide {
   }
 
   /**
-   * The entry out of the last commits, as long as they are kept in memory for somebody who follows the log. Those who follow have views
-   * of that memory: what one of them has changed is read from its file instead.
+   * Reads an entry from the tail cache. Live cursors receive views of that memory and could have modified it, so the
+   * checksum is verified and a mismatch clears the cache.
    */
   #getRecent(index: number): Entry<Buffer> | undefined {
     const piece = this.recent.find(index)
@@ -246,11 +242,13 @@ export class ReadSide {
     return entry && withOwnData(entry)
   }
 
-  /** The commit in memory that holds `index`. Of a reader that is new to it every entry is checked which it may be given, up to `lastIndex`. */
+  /**
+   * Returns the cached commit that contains `index`. For a new cursor, first verifies its entries up to `lastIndex`.
+   */
   findRecent(index: number, isNew: boolean, lastIndex: number): EntryBlock | undefined {
     const piece = this.recent.find(index)
     if (piece === undefined || !isNew) return piece
-    // Nor is it given what others were handed and may have changed, where that does not lie in the piece itself.
+    // Cached entry objects may have payloads outside the block, which the check below does not cover.
     this.slices.clear()
     if (this.#isIntact(piece, index, lastIndex)) return piece
     this.recent.clear()
@@ -268,7 +266,7 @@ export class ReadSide {
     return true
   }
 
-  /** Term of an accepted entry, which `pending` holds until it is committed; 0 of one that is not there. */
+  /** The term of an entry, or 0 if it was deleted. `pending` is its commit if that is not yet written. */
   termOf(index: number, pending: PendingCommit | undefined): number {
     if (index < this.state.firstIndex) return 0
     return pending === undefined ? this.getSync(index).term : pending.termOf(index, this.state.format)
@@ -288,19 +286,19 @@ export class ReadSide {
     return window
   }
 
-  /** What an error met while reading `index` means to the reader. */
+  /** Converts an error from reading `index` into a public error. */
   explain(error: unknown, segment: Segment, index: number): unknown {
     const { firstIndex, committedIndex } = this.state
     if (error instanceof ScanFailure) return unreadable(error, index)
     if (error instanceof WalError) return error
     if (index < firstIndex) return truncatedBefore(index, firstIndex)
     if (index > committedIndex) return this.state.failure ?? truncatedAfter(index, committedIndex)
-    // Of a follower that could not look again: the writer has removed it.
+    // For a follower, a missing file means that the writer deleted the segment.
     if (isMissing(error) && this.state.recheck !== undefined) return truncatedBefore(index, segment.lastIndex + 1)
     return isMissing(error) ? segmentDeleted(segment, error) : ioError('reading', segment.path, error)
   }
 
-  /** The entry, if what was read leads to it; where it does not, reading all of the segment tells why. */
+  /** Returns a copy of the entry, or undefined if it is corrupt or not at this location. */
   #ownAt(segment: Segment, index: number, { offset, skip }: EntryLocation, window: Window): Entry<Buffer> | undefined {
     const { format } = this.state
     const position = passEntries(format, segment, window, skip, offset - window.start)
@@ -308,22 +306,22 @@ export class ReadSide {
     return entry && withOwnData(entry)
   }
 
-  /** The entry that lies in the window, with data of its own. */
+  /** Returns a copy of the entry at the start of the window, or throws `WAL_CORRUPT`. */
   #own(segment: Segment, index: number, window: Window): Entry<Buffer> {
     const entry = this.state.format.readEntry(window, 0, index)
     if (entry === undefined) {
-      throw corruptionAt(segment, { index, offset: window.start, reason: `entry ${index} does not match its checksum` })
+      throw corruptionAt(segment, { index, offset: window.start, reason: `checksum mismatch in entry ${index}` })
     }
     return withOwnData(entry)
   }
 }
 
-/** False once its memory was transferred to another thread. */
+/** False if the block's memory was transferred to another thread. */
 function isAttached({ window }: EntryBlock): boolean {
   return window.bytes.length >= window.length
 }
 
-/** Reads into the memory that all blocking gets share. */
+/** The result is valid until the next synchronous read. */
 function readSync(file: File, place: WindowRequest): Window {
   const window = syncScratch.open(place)
   window.length = readFullySync(file, window.bytes, window.length, window.start)

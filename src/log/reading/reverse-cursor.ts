@@ -4,37 +4,37 @@ import type { Chunk, Entry } from '../../core/types.js'
 import { asChunk } from './as-chunk.js'
 import { deliveredEntriesTruncated } from './errors.js'
 
-/** Entries of the first block; each block that fits is followed by one twice as large, up to the most. */
+/** Blocks start small, so that reading the last few entries is cheap. */
 const FIRST_BLOCK_ENTRIES = 64
 const MAX_BLOCK_ENTRIES = 8192
-/** Chunks of which a block consists at most: what is held in memory at a time. Small ones are more, for each block is read anew. */
+/** Bounds memory: a block has at most this many chunks, or `MAX_BLOCK_BYTES` if the chunks are small. */
 const MAX_BLOCK_CHUNKS = 4
 const MAX_BLOCK_BYTES = 1 << 18
 
 /**
- * Hands a log's entries out from the last to the first. They are found forwards only, so it reads one block after the other, each in
- * front of the one before, and turns them round. A block that is larger than it should be, or holds an entry that cannot be read, is
- * tried again with half the entries: so everything behind that entry is handed out before its error.
+ * Delivers entries from last to first. Entries can only be parsed forward, so it reads a block with a forward cursor,
+ * reverses it and moves to the preceding block. A block that is too large or has an unreadable entry is retried at half
+ * the size, so all later entries are delivered before the error.
  */
 export class ReverseCursor<T> implements LogCursor<T> {
   caughtUp = false
   readonly #log: LogReader<T>
   readonly #options: CursorOptions<T>
-  /** Reads nothing: it is told when entries are removed at the end. */
+  /** Never read. It exists to receive truncation notifications. */
   readonly #anchor: LogCursor<T>
-  /** Where it ends: an index, or undefined for the log's first entry, whichever that is when it gets there. */
+  /** Lowest index to deliver. Undefined means the log's first index, which may advance during the read. */
   #from: number | undefined
-  /** Set while a `{ timestamp }` has to be found first: the cursor that begins there. */
+  /** Resolves a `{ timestamp }` bound to an index. */
   #seeker: LogCursor<T> | undefined
   #reading: LogCursor<T> | undefined
-  /** Index of the next entry to be read. */
+  /** Last index of the next block. */
   #next: number
-  /** The highest index that was handed out. */
+  /** Highest index delivered. */
   #top = 0
-  /** What was read and not handed out, the next one last. */
+  /** Undelivered chunks in log order. */
   #ready: Chunk<T>[] = []
   #blockEntries = FIRST_BLOCK_ENTRIES
-  /** How often the log was cut: a read that was under way meanwhile is stale. */
+  /** Incremented by each truncation. A read that started in an earlier generation is stale. */
   #cuts = 0
   #failure: { readonly error: unknown } | undefined
   #closed = false
@@ -90,7 +90,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
     throw error
   }
 
-  /** Nothing above `kept` is left. What was handed out of it cannot be taken back, as little as by a reader forwards. */
+  /** Entries after `kept` were removed. Like a forward cursor, this one fails if it has delivered any of them. */
   #takenBack(kept: number): number {
     this.#cuts++
     this.#ready = []
@@ -131,7 +131,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
     this.#blockEntries = Math.max(1, Math.floor((last - first + 1) / 2))
   }
 
-  /** The chunks of a block in the order of the log; undefined where they are too many. */
+  /** Returns a block's chunks in log order, or undefined if the block is too large. */
   async #read(from: number, to: number): Promise<Chunk<T>[] | undefined> {
     const { filter, chunkMaxEntries, onTakenBack, reverse, mayShare, ...options } = this.#options
     const cursor = this.#log.cursor({ ...options, from, to })
@@ -149,7 +149,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
     }
   }
 
-  /** A chunk in parts of no more entries than were asked for, its last ones last and full. */
+  /** Splits a chunk by `chunkMaxEntries`, counting from its end. */
   #cut(chunk: Chunk<T>): Chunk<T>[] {
     const { chunkMaxEntries = Infinity } = this.#options
     if (chunk.length <= chunkMaxEntries) return [chunk]
@@ -164,7 +164,9 @@ export class ReverseCursor<T> implements LogCursor<T> {
     return parts
   }
 
-  /** Up to the entry whose filter throws: its error is that of the next read, unless nothing comes before it. */
+  /**
+   * Reverses and filters a chunk. If the filter throws, the entries processed so far are delivered before the error.
+   */
   #handOut(chunk: Chunk<T>): Chunk<T> {
     const { firstIndex, lastIndex } = chunk
     const { filter } = this.#options

@@ -5,7 +5,7 @@ import type { WindowRequest } from '../../segments/reading/window.js'
 
 type MutableWindow = { -readonly [K in keyof Window]: Window[K] }
 
-/** Memory for one entry at a time, reused from get to get: typed arrays cost more to make than an entry to read. */
+/** A reusable read buffer. Allocating typed arrays costs more than reading an entry. */
 export class Scratch {
   readonly #memory: Memory
   readonly #window: MutableWindow
@@ -15,7 +15,7 @@ export class Scratch {
     this.#window = { ...memory, start: 0, length: 0 }
   }
 
-  /** A window to read the bytes into; valid until the next call. */
+  /** Returns a window to read into, valid until the next call. */
   open({ offset, length }: WindowRequest): MutableWindow {
     if (length > this.#memory.bytes.length) return { ...allocateMemory(length), start: offset, length }
     this.#window.start = offset
@@ -24,5 +24,5 @@ export class Scratch {
   }
 }
 
-/** For blocking gets: nothing else runs between its opening and its last use, so one is enough, and the kernel's stage will do. */
+/** Synchronous reads cannot overlap, so they share one buffer. WebAssembly memory saves a copy for the checksum. */
 export const syncScratch = new Scratch(wasmCodec?.stage)

@@ -5,22 +5,20 @@ import type { Segment } from '../../segments/model/segment.js'
 import { beginsOutside, type Marks, truncatedBefore } from './errors.js'
 import type { ReadableState } from './read-side.js'
 
-/** Where a cursor begins. */
 export interface StartLocation {
-  /** First index to hand out, as of now. */
   index: number
-  /** `'start'`: the log's first entry, also when that moves before the first read. */
+  /** If true, the cursor moves along with the log's first index until it delivers its first chunk. */
   floating: boolean
   seek: TimeSought | undefined
 }
 
-/** Where a cursor begins that is asked for `from` now. Throws WAL_TRUNCATED or WAL_INDEX_OUT_OF_RANGE where it cannot. */
+/** Resolves the `from` option. Throws `WAL_TRUNCATED` or `WAL_INDEX_OUT_OF_RANGE` if it is outside the log. */
 export function startOf(
   from: From,
   { firstIndex, committedIndex, lastIndex }: Pick<Marks, 'firstIndex' | 'committedIndex' | 'lastIndex'>,
 ): StartLocation {
   if (from === 'start') return { index: firstIndex, floating: true, seek: undefined }
-  // While a reset is under way that goes on further up, what is committed ends below the first index.
+  // During a reset to a higher index, committedIndex is still below firstIndex.
   if (from === 'end') return { index: Math.max(firstIndex, committedIndex + 1), floating: false, seek: undefined }
   if (typeof from === 'object') {
     const timestamp = millisecondsOf(from.timestamp)
@@ -32,16 +30,15 @@ export function startOf(
   throw beginsOutside(from, { firstIndex, lastIndex })
 }
 
-/** A time to start from, in milliseconds since the Unix epoch, and the last index that is looked at. */
+/** A search for `timestamp` (Unix milliseconds) among the entries up to index `upTo`. */
 export interface TimeSought {
   timestamp: number
   upTo: number
 }
 
-/** Opens a reader of the entries from one index up to another. */
 type OpenWithin = (from: number, to: number) => LogCursor<Buffer>
 
-/** The lowest index whose timestamp is not below the one asked for: segments say their range, so only one is read through. */
+/** Finds the lowest index with a timestamp at or after the target, skipping segments by their maximum timestamp. */
 export async function findTime(
   { segments, firstIndex }: ReadableState,
   sought: TimeSought,

@@ -7,20 +7,20 @@ import { DirectFile } from '../../segments/reading/direct-reader.js'
 interface Shared {
   path: string
   opening: Promise<File>
-  /** Set once it is open. */
+  /** Set once `opening` has resolved. */
   file: File | undefined
   users: number
 }
 
 /**
- * Files open for reading, shared by all readers of a log: a thousand cursors in one segment use one descriptor, and a segment
- * that is removed stays readable for whoever is in the middle of it.
+ * Reference-counted cache of read-only file descriptors. All readers of a segment share one descriptor, and deleting a
+ * segment does not interrupt reads in flight.
  */
 export class SegmentFiles {
   readonly #fs: FileSystem
-  /** By path, in the order of last use. */
+  /** By path, least recently used first. */
   readonly #shared = new Map<string, Shared>()
-  /** Paths that are read around the page cache. */
+  /** Paths to open with direct I/O. */
   readonly #direct = new Set<string>()
   #closed = false
 
@@ -28,7 +28,7 @@ export class SegmentFiles {
     this.#fs = fs
   }
 
-  /** From now on the segment is read around the page cache where that can be had. */
+  /** Switches the segment to direct I/O, if available. */
   readDirectly(segment: Segment): void {
     this.#direct.add(segment.path)
     this.forget(segment)
@@ -46,7 +46,6 @@ export class SegmentFiles {
     }
   }
 
-  /** As `using`, blocking. */
   usingSync<R>(segment: Segment, read: (file: File) => R): R {
     let shared = this.#shared.get(segment.path)
     if (shared?.file === undefined) {
@@ -59,7 +58,7 @@ export class SegmentFiles {
     return result
   }
 
-  /** Forgets a removed segment; its file closes once nobody reads it any more. */
+  /** Evicts a segment. Its file is closed when the reads in flight finish. */
   forget(segment: Segment): void {
     const shared = this.#shared.get(segment.path)
     if (shared === undefined) return
@@ -67,7 +66,7 @@ export class SegmentFiles {
     this.#trim(shared)
   }
 
-  /** Closes what is not in use; what is closes with its last user. */
+  /** Closes idle files now, and the others when their reads finish. */
   close(): void {
     this.#closed = true
     for (const shared of [...this.#shared.values()]) {
@@ -89,12 +88,12 @@ export class SegmentFiles {
       file => {
         shared.file = file
       },
-      () => this.#drop(shared), // Whoever asked gets the error; the next one tries anew.
+      () => this.#drop(shared), // Do not cache the failure.
     )
     return shared
   }
 
-  /** Out of descriptors, those that are only kept for later go first. */
+  /** On EMFILE or ENFILE, closes the idle files and retries once. */
   async #open(path: string): Promise<File> {
     if (this.#direct.has(path)) return DirectFile.open(this.#fs, path)
     try {
@@ -120,7 +119,7 @@ export class SegmentFiles {
     if (this.#shared.get(shared.path) === shared) this.#shared.delete(shared.path)
   }
 
-  /** Closes `used` if it was forgotten meanwhile, and the longest unused files above the limit. */
+  /** Closes `used` if it was evicted, and the least recently used files over the limit. */
   #trim(used: Shared): void {
     if (used.users === 0 && (this.#closed || this.#shared.get(used.path) !== used)) this.#close(used)
     if (this.#shared.size > sizes.maxIdleFiles) this.#closeIdle(sizes.maxIdleFiles)
@@ -135,7 +134,7 @@ export class SegmentFiles {
 
   #close(shared: Shared): void {
     this.#drop(shared)
-    // Nothing was written through it, so there is nothing that a failing close could lose.
+    // The file is read-only, so a failed close cannot lose data.
     if (shared.file !== undefined) shared.file.closeSync()
     else shared.opening.then(file => file.close()).catch(() => undefined)
   }

@@ -6,22 +6,22 @@ import type { Entry } from '../../core/types.js'
 import { keepInThread } from './own-data.js'
 import type { EntryBlock } from './tail-cache.js'
 
-/** What a reader wants at most at a time; undefined where it leaves that open. */
+/** A reader's chunk limits. Undefined selects the default. */
 export interface SliceLimits {
   readonly maxBytes: number | undefined
   readonly maxEntries: number | undefined
 }
 
-/** What a reader may have of a piece: the entries in the slots from `from` up to `available`, as far as one chunk goes. */
+/** The slots of a block that a chunk may use: `from` inclusive, `available` exclusive. */
 export interface SliceRange extends SliceLimits {
   readonly from: number
   readonly available: number
 }
 
 /**
- * Cuts pieces into chunks. Readers that follow a log together get the same parts of its commits one after the other, so the last
- * part is kept: its end is found once, and its entries are read from their bytes once and frozen. Those who only want to read get
- * these very entries, the others get copies; the array is always the reader's own (one that is frozen takes twice as long to walk).
+ * Splits blocks into chunks. Live cursors request the same slice of a commit one after another, so the last slice is
+ * cached and its entries are parsed only once. Read-only callers share the frozen entries and the others get copies.
+ * The array itself is always copied, because iterating a frozen array is slow.
  */
 export class Slices {
   readonly #format: Format
@@ -33,13 +33,15 @@ export class Slices {
     this.#format = format
   }
 
-  /** The next entries, which others may be handed too: frozen. */
+  /** Returns frozen entries that other readers may also receive. */
   shared(piece: EntryBlock, range: SliceRange): Entry<Buffer>[] {
     if (!piece.isShared) return freezeAll(this.#materialize(piece, range))
     return this.#common(piece, range).slice()
   }
 
-  /** The next entries, for the caller alone. `isOneOfMany`: others are likely to want the same. */
+  /**
+   * Returns entries that the caller may modify. Set `isOneOfMany` if other readers are likely to want the same slice.
+   */
   own(piece: EntryBlock, range: SliceRange, isOneOfMany: boolean): Entry<Buffer>[] {
     if (piece.isShared && isOneOfMany) return this.#common(piece, range).map(copyEntry)
     return this.#materialize(piece, range)
@@ -55,7 +57,6 @@ export class Slices {
     return this.#entries
   }
 
-  /** Forgets what it keeps. */
   clear(): void {
     this.#piece = undefined
     this.#entries = []
@@ -80,15 +81,15 @@ function freezeAll(entries: Entry<Buffer>[]): Entry<Buffer>[] {
   return entries
 }
 
-/** Data that do not stand in the piece as they are have memory of their own, which all of its readers are handed just the same. */
+/** Unescaped or base64-decoded payloads are stored outside the block, but readers share them too. */
 function keepAllInThread(entries: readonly Entry<Buffer>[], { window }: EntryBlock): void {
   const { buffer } = window.bytes
   for (const { data } of entries) if (data.buffer !== buffer) keepInThread(data)
 }
 
 /**
- * Where the next chunk ends: with a batch. Chunks are kept small, because the entries of a large one outlive the collector's
- * young generation; a batch may take as much as the reader allows, and only one that is larger is cut.
+ * Chooses the end of the next chunk. Chunks are small, so that a minor GC frees their entries, and end at a batch
+ * boundary. A batch is split only if it exceeds the reader's limits.
  */
 function sliceEnd(piece: EntryBlock, { from, available, ...limits }: SliceRange): number {
   const maxBytes = limits.maxBytes ?? sizes.chunkBytes
@@ -109,7 +110,7 @@ function sliceEnd(piece: EntryBlock, { from, available, ...limits }: SliceRange)
   return available
 }
 
-/** The last of the slots [from, to] before whose entry no more than `end` bytes of the window lie. */
+/** The last slot in [from, to] that starts at or before window position `end`. */
 function lastBelow({ window, found }: EntryBlock, end: number, { from, to }: { from: number; to: number }): number {
   if (to === found.count && window.length <= end) return to
   let low = from

@@ -3,13 +3,13 @@ import { sizes } from '../../core/tuning.js'
 import type { PendingCommit } from '../writing/pending-commit.js'
 import { keepInThread } from './own-data.js'
 
-/** Verified entries in memory: what a cursor walks, whether it came from a file or from the last commits. */
+/** Verified entries in memory, from a segment file or the tail cache. */
 export interface EntryBlock {
   window: Window
   found: EntryPositions
   /** Index of the entry in the first slot. */
   firstIndex: number
-  /** Of the last commits, and so in the hands of all who follow. */
+  /** True for tail cache blocks, which all live cursors share. */
   isShared?: boolean
 }
 
@@ -17,7 +17,7 @@ export function lastIndexOf(piece: EntryBlock): number {
   return piece.firstIndex + piece.found.count - 1
 }
 
-/** A commit in memory of its own: that which it was laid out in is used again. `start`: its offset in the file. */
+/** Copies a commit out of the writer's reusable buffer. `start` is its file offset. */
 export function blockOf(
   { memory, start: at, offsets, firstIndex }: PendingCommit,
   start: number,
@@ -26,20 +26,17 @@ export function blockOf(
   const own = allocateMemory(length)
   own.bytes.set(memory.bytes.subarray(at, at + length))
   const found = offsets.compact(at)
-  // Nobody reads back what was just laid out, and written as it lies here.
+  // The writer has just computed these checksums, so they need no verification.
   found.checkedIn = own.bytes
   keepInThread(own.bytes)
   return { window: { ...own, start, length }, found, firstIndex, isShared: true }
 }
 
-/**
- * The last commits, kept in memory for the cursors that follow the log: each is copied once and handed to all of them. A cursor
- * that is too slow for this reads the file instead.
- */
+/** Keeps the latest commits in memory for live cursors. A cursor that lags beyond the cache reads from disk. */
 export class TailCache {
   readonly #maxBytes: number
   #pieces: (EntryBlock | undefined)[] = []
-  /** Pieces before this one are gone, their places empty; the array is cut only now and then. */
+  /** First occupied slot. The array is compacted periodically. */
   #head = 0
   #bytes = 0
 
@@ -47,7 +44,7 @@ export class TailCache {
     this.#maxBytes = maxBytes
   }
 
-  /** What is not below `awaited` stays, though it is more than there should be: somebody is about to read it. */
+  /** Blocks with entries from `awaited` onward are not evicted, because a cursor is about to read them. */
   add(piece: EntryBlock, awaited = Infinity): void {
     const previous = this.#pieces.at(-1)
     if (previous !== undefined && lastIndexOf(previous) + 1 !== piece.firstIndex) this.clear()
@@ -60,7 +57,7 @@ export class TailCache {
     }
   }
 
-  /** Forgets the pieces that lie wholly below `index`. */
+  /** Evicts blocks that end before `index`. */
   dropBelow(index: number): void {
     while (this.#head < this.#pieces.length && lastIndexOf(this.#pieces[this.#head]!) < index) this.#dropFirst()
   }
@@ -70,13 +67,12 @@ export class TailCache {
     this.#pieces[this.#head++] = undefined
   }
 
-  /** The newest piece stays, however large it is. */
+  /** The newest block is retained regardless of its size. */
   #isFull(): boolean {
     const count = this.#pieces.length - this.#head
     return count > 1 && (this.#bytes > this.#maxBytes || count > sizes.maxRecentPieces)
   }
 
-  /** The piece that holds `index`, if it is still here. */
   find(index: number): EntryBlock | undefined {
     const pieces = this.#pieces
     let low = this.#head

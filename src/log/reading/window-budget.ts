@@ -1,6 +1,6 @@
 import { sizes } from '../../core/tuning.js'
 
-/** The memory that all cursors of a log read into: what they have in hand, and what is on its way. */
+/** Accounts for the read buffers of all cursors of a log, including read-ahead. */
 export class WindowBudget {
   #bytes = 0
 
@@ -12,7 +12,7 @@ export class WindowBudget {
     this.#bytes += bytes
   }
 
-  /** How much to read of the `wanted` bytes. */
+  /** Returns the permitted read size, which is reduced once the budget is used up. */
   grant(wanted: number): number {
     return this.#bytes + wanted <= sizes.fullWindowsBytes ? wanted : Math.min(wanted, sizes.smallWindowBytes)
   }

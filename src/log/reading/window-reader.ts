@@ -8,23 +8,21 @@ interface Ahead extends WindowRequest {
   window: Promise<Window>
 }
 
-/** Reads a segment's windows for one cursor, one of them ahead, while the cursor hands out the one before. */
+/** Reads windows (byte ranges of a segment) for one cursor, with one window of read-ahead. */
 export class WindowReader {
   readonly #side: ReadSide
   #ahead: Ahead | undefined
-  /** Bytes of the window in hand. */
   #inHand = 0
 
   constructor(side: ReadSide) {
     this.#side = side
   }
 
-  /** How much to read at a time, where `wanted` would be best. */
   grant(wanted: number): number {
     return this.#side.windows.grant(wanted)
   }
 
-  /** The window asked for, or the one read ahead that begins there. `asked`: how much of the file was read for it. */
+  /** Uses the read-ahead window if it starts at the requested offset. Its size may differ from the request. */
   async read(segment: Segment, request: WindowRequest): Promise<{ window: Window; asked: number }> {
     const ahead = this.#ahead
     const isIt = ahead?.segment === segment && ahead.offset === request.offset
@@ -36,7 +34,7 @@ export class WindowReader {
     return { window, asked: isIt ? ahead.length : request.length }
   }
 
-  /** Begins to read what follows on `offset`, in the segment or the next one, unless that is under way or there is no room. */
+  /** Starts a read at `offset`, or in the next segment, unless one is in flight or the memory budget is used up. */
   readAhead(segment: Segment, offset: number, wanted: number): void {
     if (this.#ahead !== undefined) return
     const isAtEnd = offset >= segment.end.offset
@@ -46,18 +44,18 @@ export class WindowReader {
     const length = Math.min(wanted, from.end.offset - start)
     if (length <= 0 || this.grant(length) < length) return
     const window = this.#side.readWindow(from, { offset: start, length })
-    // Whoever asks for the window gets the error; if nobody does, it does not matter.
+    // read() reports the error if the window is ever used.
     window.catch(() => undefined)
     this.#ahead = { segment: from, offset: start, length, window }
     this.#side.windows.add(length)
   }
 
-  /** The window in hand is done with. */
+  /** Releases the current window. */
   drop(): void {
     this.#hold(0)
   }
 
-  /** What was read, and what is on its way, may be stale. */
+  /** Releases the current window and discards the read-ahead. */
   forget(): void {
     this.drop()
     this.#forgetAhead()

@@ -169,7 +169,7 @@ describe('a follower that cannot read the log any more', () => {
     clock.advance(6000)
     await until(() => wal.status === 'failed')
     expect(log.failure).toMatchObject({ code: 'WAL_NOT_FOUND' })
-    expect(log.failure?.message).toMatch(/moved or removed/)
+    expect(log.failure?.message).toMatch(/moved or deleted/)
     expect(log.failure?.message).not.toMatch(/repair/)
   })
 
@@ -250,7 +250,7 @@ describe('a follower over a network that lists names late', () => {
     expect(wal.status).toBe('open')
     expect(String((await wal.get(2)).data)).toBe('entry 2')
     const warnings = lines.filter(({ level }) => level === 'warn')
-    expect(warnings.map(({ message }) => message)).toEqual([expect.stringContaining('not to be seen yet')])
+    expect(warnings.map(({ message }) => message)).toEqual([expect.stringContaining('waiting for new segments')])
     expect(JSON.stringify(lines.map(({ message }) => message))).not.toMatch(/repair/i)
     catchUp()
     await wal.waitForCommit(4)
