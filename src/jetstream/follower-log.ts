@@ -82,7 +82,7 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
   }
 
   /** Rejects with WAL_IO where nobody answers. */
-  untilInformed(): Promise<void> {
+  refresh(): Promise<void> {
     return this.frames.retrying('following', async () => {
       const trouble = await this.#news()
       if (trouble !== undefined) throw trouble
@@ -174,7 +174,7 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
   #takenBack(lastIndex: number, wasReset: boolean): void {
     this.frames.cut()
     if (wasReset || lastIndex < this.committedIndex) this.committedIndex = lastIndex
-    for (const cursor of [...this.openCursors]) cursor.takenBack(lastIndex, wasReset ? 0 : lastIndex)
+    for (const cursor of [...this.openCursors]) cursor.truncated(lastIndex, wasReset ? 0 : lastIndex)
     const side = wasReset ? 'reset' : 'after'
     this.publisher.publishEvent('truncate', { firstIndex: this.firstIndex, lastIndex, side })
   }

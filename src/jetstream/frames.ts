@@ -1,5 +1,5 @@
 import { WalError } from '../core/errors.js'
-import { assertReadable, type Marks, truncatedBefore } from '../log/reading/errors.js'
+import { assertReadable, type LogBounds, truncatedBefore } from '../log/reading/errors.js'
 import type { StoredMessage, StreamApi } from './api.js'
 import { type Bracket, bracketOf, type ControlState, livingPart } from './control.js'
 import { codeOf, engineFailure, isFinal, STREAM_NOT_FOUND } from './errors.js'
@@ -7,7 +7,7 @@ import { FRAME_VERSION, type Frame, frameVersion, readFrame } from './frame.js'
 import { FrameCache } from './frame-cache.js'
 
 /** Where the log stands, as far as its readers may see. */
-export interface FrameView extends Marks {
+export interface FrameView extends LogBounds {
   readonly control: ControlState
   /** The last message that counts. */
   readonly tip: number

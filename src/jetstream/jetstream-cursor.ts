@@ -1,7 +1,7 @@
 import type { CursorOptions } from '../core/backend.js'
 import { metadataOf } from '../core/entry.js'
 import type { Entry, From } from '../core/types.js'
-import { type HeldEntries, IndexedCursor, type IndexedLog } from '../log/reading/indexed-cursor.js'
+import { IndexedCursor, type IndexedLog, type LoadedEntries } from '../log/reading/indexed-cursor.js'
 import { ownCopy } from '../log/reading/own-data.js'
 import { type StartLocation, startOf } from '../log/reading/seek.js'
 import type { ControlState } from './control.js'
@@ -23,8 +23,8 @@ export interface CursorHost<T> extends IndexedLog<T> {
 export function frameCursor<T>(log: CursorHost<T>, options: CursorOptions<T>): IndexedCursor<T> {
   const run = new FrameRun(log)
   const source = {
-    holding: async (index: number) => entriesOf(await run.holding(index), log, options),
-    forget: () => run.forget(),
+    load: async (index: number) => entriesOf(await run.holding(index), log, options),
+    invalidate: () => run.forget(),
     outlivesLog: false,
     chunkMaxEntries: Number.POSITIVE_INFINITY,
     chunkMaxBytes: 1 << 18,
@@ -32,7 +32,7 @@ export function frameCursor<T>(log: CursorHost<T>, options: CursorOptions<T>): I
   return new IndexedCursor(log, source, startIn(log, options.from ?? 'start'), options)
 }
 
-function entriesOf<T>(frame: Frame, log: CursorHost<T>, { filterMetadata, copy }: CursorOptions<T>): HeldEntries<T> {
+function entriesOf<T>(frame: Frame, log: CursorHost<T>, { filterMetadata, copy }: CursorOptions<T>): LoadedEntries<T> {
   return {
     firstIndex: frame.firstIndex,
     lastIndex: frame.lastIndex,

@@ -53,12 +53,12 @@ export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements 
       cutState({ ...state, lastTerm: term, epochs }, { side, seq, firstIndex, next: lastIndex + 1 }),
     )
     this.backlog.commits.rejectAbove(kept, index => truncatedAfter(index, lastIndex), upTo)
-    for (const cursor of [...this.openCursors]) cursor.takenBack(lastIndex, kept)
+    for (const cursor of [...this.openCursors]) cursor.truncated(lastIndex, kept)
     for (const listener of [...this.takeBackListeners]) listener(kept)
     this.settleWaiters()
     return stored.then(seq => {
       this.frames.cut()
-      for (const cursor of this.openCursors) cursor.forgetRead()
+      for (const cursor of this.openCursors) cursor.invalidate()
       this.publisher.publishEvent('truncate', { firstIndex, lastIndex, side })
       return seq
     })

@@ -60,7 +60,11 @@ export class Backups {
     const startedAt = clock.monotonic()
     const busy = targets.get(bareOf(fs)) ?? new Set()
     targets.set(bareOf(fs), busy)
-    if (busy.has(target)) throw new WalError('WAL_IO', `Another backup to ${target} is in progress. Wait for it or choose another directory.`)
+    if (busy.has(target))
+      throw new WalError(
+        'WAL_IO',
+        `Another backup to ${target} is in progress. Wait for it or choose another directory.`,
+      )
     busy.add(target)
     const unpin = pin()
     const assertWanted = () => {
@@ -74,7 +78,7 @@ export class Backups {
         format,
         source: directory,
         target,
-        takeSnapshot: () => snapshotOf(writing),
+        takeSnapshot: () => takeSnapshot(writing),
         assertWanted,
         onProgress: bytes => onProgress?.({ ...bytes, unit: 'bytes' }),
       })
@@ -90,12 +94,12 @@ export class Backups {
 }
 
 /** Captures the segment list and manifest between two commits. Also works while writes are paused. */
-async function snapshotOf(writing: BackupHost['writing']): Promise<StoreSnapshot> {
-  let taken: StoreSnapshot | undefined
+async function takeSnapshot(writing: BackupHost['writing']): Promise<StoreSnapshot> {
+  let snapshot: StoreSnapshot | undefined
   const take = async () => {
     await writing.store.own.assert()
-    taken = writing.store.snapshot(writing.syncedIndex)
+    snapshot = writing.store.snapshot(writing.syncedIndex)
   }
   await writing.betweenWrites(take)
-  return taken!
+  return snapshot!
 }

@@ -1,3 +1,6 @@
+import { type DurableWatermark, decodeWatermark, WATERMARK_MAGIC } from '../codec/metadata/manifest.js'
+import { type SlotContent, TwoSlotFile } from '../file-system/two-slot-file.js'
+import type { FileSystem } from '../file-system/types.js'
 import type { Clock } from '../util/clock.js'
 
 export interface ChangeWatcherConfig {
@@ -8,11 +11,11 @@ export interface ChangeWatcherConfig {
    * Resolves to true if something changed, and never rejects. `full` is false for routine polls, which may use a
    * cheaper check.
    */
-  look: (closely: boolean) => Promise<boolean>
+  check: (full: boolean) => Promise<boolean>
 }
 
 /** While change events arrive, polling only has to detect that they have stopped. */
-const RELAXED_MS = 100
+const FALLBACK_POLL_MS = 100
 
 /**
  * Runs a check on every file change event and also on a timer, because network file systems deliver events unreliably
@@ -21,8 +24,8 @@ const RELAXED_MS = 100
 export class ChangeWatcher {
   readonly #config: ChangeWatcherConfig
   /** Whether the last change was detected by an event rather than by polling. */
-  #isTold = false
-  #looking: Promise<void> | undefined
+  #eventsWork = false
+  #checking: Promise<void> | undefined
   #again = false
   #cancel: (() => void) | undefined
   #stopped = false
@@ -33,50 +36,86 @@ export class ChangeWatcher {
   }
 
   /** Handles a change event. */
-  tell(): void {
-    void this.#run({ told: true, closely: true })
+  notify(): void {
+    void this.#run({ isEvent: true, full: true })
   }
 
   /** Slows polling because changes are reported in process. */
   relax(): void {
-    this.#isTold = true
+    this.#eventsWork = true
   }
 
   /** Resolves after a check that started after this call. */
-  async look(): Promise<void> {
-    await this.#looking
-    await this.#run({ told: false, closely: true })
+  async check(): Promise<void> {
+    await this.#checking
+    await this.#run({ isEvent: false, full: true })
   }
 
   /** Stops polling and waits for a running check. */
   async stop(): Promise<void> {
     this.#stopped = true
     this.#cancel?.()
-    await this.#looking
+    await this.#checking
   }
 
-  #run({ told, closely }: { told: boolean; closely: boolean }): Promise<void> {
+  #run({ isEvent, full }: { isEvent: boolean; full: boolean }): Promise<void> {
     if (this.#stopped) return Promise.resolve()
-    if (this.#looking !== undefined) this.#again = true
-    else this.#looking = this.#lookUntilQuiet(told, closely)
-    return this.#looking
+    if (this.#checking !== undefined) this.#again = true
+    else this.#checking = this.#checkUntilQuiet(isEvent, full)
+    return this.#checking
   }
 
-  async #lookUntilQuiet(told: boolean, closely: boolean): Promise<void> {
+  async #checkUntilQuiet(isEvent: boolean, full: boolean): Promise<void> {
     this.#cancel?.()
     do {
       const isFirst = !this.#again
       this.#again = false
-      if (await this.#config.look(closely || !isFirst)) this.#isTold = told
+      if (await this.#config.check(full || !isFirst)) this.#eventsWork = isEvent
     } while (this.#again && !this.#stopped)
-    this.#looking = undefined
+    this.#checking = undefined
     this.#sleep()
   }
 
   #sleep(): void {
     if (this.#stopped) return
     const { clock, pollIntervalMs } = this.#config
-    const delayMs = this.#isTold ? Math.max(RELAXED_MS, pollIntervalMs) : pollIntervalMs
-    this.#cancel = clock.setTimer(() => void this.#run({ told: false, closely: false }), delayMs)
+    const delayMs = this.#eventsWork ? Math.max(FALLBACK_POLL_MS, pollIntervalMs) : pollIntervalMs
+    this.#cancel = clock.setTimer(() => void this.#run({ isEvent: false, full: false }), delayMs)
+  }
+}
+
+/** Every nth poll also reads the manifest. */
+const FULL_CHECK_EVERY = 4
+
+type WatermarkContent = SlotContent | { kind: 'missing' }
+
+/** A cheap change check for followers. Every change to the log except head truncation updates the watermark file. */
+export class WatermarkPoller {
+  readonly #fs: FileSystem
+  readonly #path: string
+  #lastPayload: Buffer | undefined
+  #count = 0
+
+  constructor(fs: FileSystem, path: string) {
+    this.#fs = fs
+    this.#path = path
+  }
+
+  read(): Promise<WatermarkContent> {
+    return TwoSlotFile.read(this.#fs, this.#path, WATERMARK_MAGIC)
+  }
+
+  /** Remembers the file content for later comparison and returns the decoded watermark. */
+  record(found: WatermarkContent): DurableWatermark | undefined {
+    this.#lastPayload = found.kind === 'ok' ? Buffer.from(found.payload) : undefined
+    return this.#lastPayload && decodeWatermark(this.#lastPayload)
+  }
+
+  /** Whether a full check is needed. */
+  async mayHaveChanged(): Promise<boolean> {
+    this.#count = (this.#count + 1) % FULL_CHECK_EVERY
+    if (this.#count === 0) return true
+    const current = await this.read()
+    return current.kind !== 'ok' || this.#lastPayload === undefined || !this.#lastPayload.equals(current.payload)
   }
 }

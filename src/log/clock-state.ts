@@ -9,9 +9,9 @@ export interface ClockStep {
   /** Negative if the clock was set back. */
   ms: number
   /** The part of `ms` that will never count toward segment age. Equal to `ms` for a step while the log was open. */
-  never: number
+  excludedMs: number
   /** Value of `openCount` when the step was detected. */
-  opening: number
+  openCount: number
   /** Wall clock after the step, in Unix milliseconds. */
   wall: number
 }
@@ -20,13 +20,13 @@ export interface ClockStep {
 export interface ClockState {
   /** Wall clock when the state was saved, in Unix milliseconds. */
   wall: number
-  openings: number
+  openCount: number
   /** Oldest first. */
   steps: ClockStep[]
 }
 
 const MAGIC = 'WALRUSCL'
-const NUMBERS = ['beforeId', 'ms', 'never', 'opening', 'wall'] as const
+const NUMBERS = ['beforeId', 'ms', 'excludedMs', 'openCount', 'wall'] as const
 
 /**
  * Stores the clock state as JSON in the two-slot file `clock`. It is never fsynced, because losing it only delays
@@ -48,8 +48,8 @@ export class ClockStateFile {
     return found.kind === 'ok' ? decode(Buffer.from(found.payload)) : undefined
   }
 
-  async write(note: ClockState): Promise<void> {
-    const payload = Buffer.from(JSON.stringify(note))
+  async write(state: ClockState): Promise<void> {
+    const payload = Buffer.from(JSON.stringify(state))
     if (this.#file !== undefined) return this.#file.write(payload, { sync: false })
     this.#file = await this.#open(payload)
   }
@@ -74,9 +74,9 @@ export class ClockStateFile {
 
 function decode(payload: Buffer): ClockState | undefined {
   try {
-    const note = JSON.parse(payload.toString('utf8')) as ClockState
-    const isNote = [note.wall, note.openings, ...note.steps.flatMap(step => NUMBERS.map(name => step[name]))]
-    return isNote.every(Number.isFinite) ? note : undefined
+    const state = JSON.parse(payload.toString('utf8')) as ClockState
+    const numbers = [state.wall, state.openCount, ...state.steps.flatMap(step => NUMBERS.map(name => step[name]))]
+    return numbers.every(Number.isFinite) ? state : undefined
   } catch {
     // Valid checksum, but not a clock state.
     return undefined

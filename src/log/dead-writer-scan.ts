@@ -26,10 +26,10 @@ const QUIET_MS = 2000
 export class DeadWriterScan {
   readonly #config: DeadWriterScanConfig
   /** The view for which the scan is complete. */
-  #settledFor: FollowView | undefined
-  #behind = 0
+  #scannedView: FollowView | undefined
+  #unconfirmedEntries = 0
   /** True if the lock cannot be queried and `QUIET_MS` has not elapsed yet. */
-  isEarly = false
+  isUndecided = false
   #changedAt: number
   #nextCheckAt: number
 
@@ -39,8 +39,8 @@ export class DeadWriterScan {
   }
 
   /** Number of entries after this view that are hidden because they cannot be proven durable. */
-  behind(view: FollowView): number {
-    return this.#settledFor === view ? this.#behind : 0
+  unconfirmedEntries(view: FollowView): number {
+    return this.#scannedView === view ? this.#unconfirmedEntries : 0
   }
 
   /** Records that the writer published a change. */
@@ -50,32 +50,32 @@ export class DeadWriterScan {
   }
 
   /** If the writer is dead, returns the end of any durable commits after `view`. Rate-limited unless `force` is set. */
-  async look(view: FollowView, now = false): Promise<CommitsEnd | undefined> {
+  async scan(view: FollowView, force = false): Promise<CommitsEnd | undefined> {
     const at = this.#config.clock.monotonic()
-    if (this.#settledFor === view || (!now && at < this.#nextCheckAt)) return undefined
+    if (this.#scannedView === view || (!force && at < this.#nextCheckAt)) return undefined
     this.#nextCheckAt = at + CHECK_MS
-    if (await this.#isWritten(at)) return undefined
+    if (await this.#mayBeAlive(at)) return undefined
     const { fs, format } = this.#config
     const { shown, lastIndexSeen, reason } = await findUnpublished(fs, format, view)
     if (shown !== undefined && shown.lastIndex > view.lastIndex) return shown
-    this.#settledFor = view
-    this.#note(lastIndexSeen - view.lastIndex, reason)
+    this.#scannedView = view
+    this.#reportUnconfirmed(lastIndexSeen - view.lastIndex, reason)
     return undefined
   }
 
-  async #isWritten(now: number): Promise<boolean> {
+  async #mayBeAlive(now: number): Promise<boolean> {
     const { fs, directory } = this.#config
     const isLocked = await fs.isLocked?.(`${directory}/${LOCK_NAME}`)
-    this.isEarly = isLocked === undefined && now - this.#changedAt < QUIET_MS
-    return isLocked ?? this.isEarly
+    this.isUndecided = isLocked === undefined && now - this.#changedAt < QUIET_MS
+    return isLocked ?? this.isUndecided
   }
 
-  #note(behind: number, reason: unknown): void {
+  #reportUnconfirmed(unconfirmedEntries: number, reason: unknown): void {
     const { logger, directory } = this.#config
-    this.#behind = Math.max(0, behind)
-    if (this.#behind === 0) return
+    this.#unconfirmedEntries = Math.max(0, unconfirmedEntries)
+    if (this.#unconfirmedEntries === 0) return
     const message =
       'writer exited and its last entries cannot be proven durable; they are hidden until the log is opened for writing'
-    logger.warn({ directory, unconfirmedEntries: this.#behind, error: reason }, message)
+    logger.warn({ directory, unconfirmedEntries: this.#unconfirmedEntries, error: reason }, message)
   }
 }

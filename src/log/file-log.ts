@@ -328,20 +328,20 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
     return {
       termOf: kept => this.#side.termOf(kept, this.#writing.pendingCommitOf(kept)),
       onPlanned: (lastIndex, kept) => {
-        for (const cursor of [...this.#reads.cursors]) cursor.takenBack(lastIndex, kept)
+        for (const cursor of [...this.#reads.cursors]) cursor.truncated(lastIndex, kept)
         for (const listener of [...this.#takeBackListeners]) listener(kept)
       },
       onDone: (removed, lastIndex) => {
-        this.#side.recent.clear()
+        this.#side.tailCache.clear()
         this.#removed(removed)
-        for (const cursor of this.#reads.cursors) cursor.forgetRead()
+        for (const cursor of this.#reads.cursors) cursor.invalidate()
         this.publisher.publishEvent('truncate', { firstIndex: this.#store.firstIndex, lastIndex, side })
       },
     }
   }
 
   #removed(segments: readonly Segment[], reason: 'retention' | 'truncate' = 'truncate'): void {
-    this.#side.forget(segments)
+    this.#side.evict(segments)
     for (const segment of segments) this.publisher.publishEvent('remove', { segment: segment.info(), reason })
     this.#side.changed()
   }
@@ -412,7 +412,7 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
     const { tables } = this.#side
     if (commit.firstIndex === active.firstIndex) this.#beginTable(active)
     tables.grow(active, commit, start - commit.start)
-    this.#side.keep(commit, start, active.end.offset - start)
+    this.#side.cacheCommit(commit, start, active.end.offset - start)
   }
 
   /** A segment's offset table grows with it from its first commit; that of the one before may be dropped from now on. */

@@ -29,14 +29,13 @@ import type { Segment } from '../segments/model/segment.js'
 import { readEpochs } from '../segments/reading/epoch-trail.js'
 import { ScanFailure } from '../segments/reading/scan.js'
 import type { Clock } from '../util/clock.js'
-import { ChangeWatcher } from './change-watcher.js'
+import { ChangeWatcher, WatermarkPoller } from './change-watcher.js'
 import { DeadWriterScan } from './dead-writer-scan.js'
 import { EventPublisher } from './event-publisher.js'
 import { DecodedReads } from './reading/decoded-reads.js'
 import { type ReadableState, ReadSide } from './reading/read-side.js'
 import { ReverseCursor } from './reading/reverse-cursor.js'
 import { startOf } from './reading/seek.js'
-import { WatermarkPoller } from './watermark-poller.js'
 import { CommitStatistics } from './writing/statistics.js'
 
 export interface FollowLogConfig<Out> {
@@ -55,11 +54,11 @@ export interface FollowLogConfig<Out> {
 }
 
 /** Errors are retried for this long, because the writer may be partway through changing its files. */
-const PATIENCE_MS = 5000
+const RETRY_PERIOD_MS = 5000
 /** Errors that a retry cannot fix: a newer format or a diverged history. */
-const FINAL: ReadonlySet<string> = new Set(['WAL_UNSUPPORTED_VERSION', 'WAL_TRUNCATED'])
+const PERMANENT_ERRORS: ReadonlySet<string> = new Set(['WAL_UNSUPPORTED_VERSION', 'WAL_TRUNCATED'])
 /** Network file systems cache directory listings, so a new segment can stay invisible for minutes. */
-const NEWER_PATIENCE_MS = 10 * 60_000
+const NEW_SEGMENT_RETRY_PERIOD_MS = 10 * 60_000
 /** Failed segment reads are retried with linear backoff. The last attempt uses direct I/O. */
 const READ_ATTEMPTS = 4
 const READ_DELAY_MS = 20
@@ -88,7 +87,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   #history: EpochHistory
   #status: LogStatus = 'open'
   #failure: WalError | undefined
-  #troubleSince: number | undefined
+  #failingSince: number | undefined
   readonly #poller: WatermarkPoller
   /** See `told`. */
   #told: DurableWatermark | undefined
@@ -101,14 +100,14 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.events = events
     this.format = format
     this.#view = view
-    this.#history = this.#historyOf(view)
+    this.#history = this.#createHistory(view)
     this.#publisher = new EventPublisher(events, directory, loggerOf(config))
     this.#deadWriterScan = new DeadWriterScan(config)
     this.#poller = new WatermarkPoller(fs, this.#path(WATERMARK_NAME))
     this.#side = new ReadSide(fs, this, config.readCacheBytes)
     this.#reads = new DecodedReads(this.#side, config.encoding)
-    this.#watcher = new ChangeWatcher({ clock, pollIntervalMs, look: closely => this.#look(closely) })
-    this.#watcher.tell()
+    this.#watcher = new ChangeWatcher({ clock, pollIntervalMs, check: full => this.#poll(full) })
+    this.#watcher.notify()
   }
 
   // ---- state
@@ -154,7 +153,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     return this.#history.since((epochBefore ?? epoch).counter)
   }
 
-  #historyOf({ epochs }: FollowView): EpochHistory {
+  #createHistory({ epochs }: FollowView): EpochHistory {
     const { fs, format } = this.#config
     return new EpochHistory(epochs, () => readEpochs(fs, format, this.segments))
   }
@@ -204,13 +203,13 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
    * Refreshes the view before a read error is reported. The writer may have deleted the segment, or the page cache may
    * be stale because the writer uses direct I/O.
    */
-  async recheck(error: unknown, segment: Segment, attempt: number): Promise<boolean> {
-    const isDoubtful = error instanceof ScanFailure || isMissing(error) || isCorrupt(error)
-    if (!isDoubtful || attempt >= READ_ATTEMPTS || this.isClosed) return false
-    this.#side.forget([segment])
-    if (attempt === READ_ATTEMPTS - 1) this.#side.readDirectly(segment)
+  async shouldRetryRead(error: unknown, segment: Segment, attempt: number): Promise<boolean> {
+    const mayBeTransient = error instanceof ScanFailure || isMissing(error) || isCorrupt(error)
+    if (!mayBeTransient || attempt >= READ_ATTEMPTS || this.isClosed) return false
+    this.#side.evict([segment])
+    if (attempt === READ_ATTEMPTS - 1) this.#side.useDirectIo(segment)
     await this.#pause(attempt * READ_DELAY_MS)
-    await this.#watcher.look()
+    await this.#watcher.check()
     return !this.isClosed
   }
 
@@ -235,13 +234,13 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
       usedBytes: this.segments.reduce((sum, { end }) => sum + end.offset, 0),
       cursors: this.#reads.cursors.size,
       io: 'buffered',
-      unconfirmedEntries: this.#deadWriterScan.behind(this.#view),
+      unconfirmedEntries: this.#deadWriterScan.unconfirmedEntries(this.#view),
     }
   }
 
   /** Checks the writer's files now and resolves once the view is up to date. */
   refresh(): Promise<void> {
-    return this.#watcher.look()
+    return this.#watcher.check()
   }
 
   /** The last intact entry in the files, even if it is not known to be durable. */
@@ -255,25 +254,25 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
    */
   async settle(): Promise<boolean> {
     await this.refresh()
-    await this.#goBeyond(true).catch(error => this.#note(error))
-    return this.#deadWriterScan.isEarly
+    await this.#scanDeadWriter(true).catch(error => this.#handleError(error))
+    return this.#deadWriterScan.isUndecided
   }
 
   /**
    * The files are written in this process, and durable up to here. Then nothing has to be read to know it, hundreds of times a second, and
    * the mark is not watched any more.
    */
-  told(mark: DurableWatermark): void {
-    this.#told = mark
+  told(watermark: DurableWatermark): void {
+    this.#told = watermark
     this.#unwatch(this.#path(WATERMARK_NAME))
     this.#watcher.relax()
-    if (isAdvance(mark, this.#view)) this.#takeTold()
-    else this.#watcher.tell()
+    if (isAdvance(watermark, this.#view)) this.#takeTold()
+    else this.#watcher.notify()
   }
 
   #takeTold(): boolean {
-    const mark = this.#told
-    if (mark === undefined || !isAdvance(mark, this.#view) || !this.#advance(mark)) return false
+    const watermark = this.#told
+    if (watermark === undefined || !isAdvance(watermark, this.#view) || !this.#advance(watermark)) return false
     this.#deadWriterScan.changed()
     return true
   }
@@ -300,42 +299,42 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   // ---- following the writer
 
   /** Resolves to true if the view changed. Never rejects. */
-  async #look(closely: boolean): Promise<boolean> {
+  async #poll(full: boolean): Promise<boolean> {
     this.#watchAll()
     try {
-      const isClose = closely || this.#troubleSince !== undefined || (await this.#poller.mayHaveChanged())
-      const changed = isClose && (await this.#catchUp())
-      this.#troubleSince = undefined
+      const needsFullCheck = full || this.#failingSince !== undefined || (await this.#poller.mayHaveChanged())
+      const changed = needsFullCheck && (await this.#catchUp())
+      this.#failingSince = undefined
       if (changed) this.#deadWriterScan.changed()
-      return this.#takeTold() || changed || (await this.#goBeyond(false))
+      return this.#takeTold() || changed || (await this.#scanDeadWriter(false))
     } catch (error) {
-      this.#note(error)
+      this.#handleError(error)
       return false
     }
   }
 
   async #catchUp(): Promise<boolean> {
-    const [manifest, mark] = await Promise.all([
+    const [manifest, watermark] = await Promise.all([
       TwoSlotFile.read(this.#config.fs, this.#path(MANIFEST_NAME), MANIFEST_MAGIC),
       this.#poller.read(),
     ])
-    if (manifest.kind === 'missing') throw gone(this.directory)
+    if (manifest.kind === 'missing') throw logDeleted(this.directory)
     const known = JSON.stringify(this.#view.manifest)
     const isSame = manifest.kind === 'ok' && JSON.stringify(decodeManifest(Buffer.from(manifest.payload))) === known
-    const seen = this.#poller.saw(mark)
+    const seen = this.#poller.record(watermark)
     if (!isSame || (seen !== undefined && !isAdvance(seen, this.#view))) return this.#reload()
     return seen !== undefined && this.#advance(seen)
   }
 
   /** Extends the view over the unpublished commits of a dead writer. */
-  async #goBeyond(now: boolean): Promise<boolean> {
+  async #scanDeadWriter(force: boolean): Promise<boolean> {
     const view = this.#view
-    const end = this.isClosed ? undefined : await this.#deadWriterScan.look(view, now)
+    const end = this.isClosed ? undefined : await this.#deadWriterScan.scan(view, force)
     // If the view changed during the scan, a new writer has published a later watermark.
     if (end === undefined || view !== this.#view) return false
     this.#advance({ offset: end.offset, index: end.lastIndex })
     // Scan again to count any unconfirmed entries that follow.
-    await this.#goBeyond(true)
+    await this.#scanDeadWriter(true)
     return true
   }
 
@@ -371,35 +370,35 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   #apply(fresh: FollowView): boolean {
     const old = this.#view
     const common = commonIndex(old, fresh)
-    const cut = Math.min(common, old.lastIndex)
-    const lastIndex = Math.max(cut, fresh.lastIndex, fresh.firstIndex - 1)
-    const segments = adoptSegments(old.segments, keepEnd(old.segments.at(-1)!, fresh, common))
-    const stays = new Set(segments)
-    const gone = old.segments.filter(segment => !stays.has(segment))
+    const lastUnchanged = Math.min(common, old.lastIndex)
+    const lastIndex = Math.max(lastUnchanged, fresh.lastIndex, fresh.firstIndex - 1)
+    const segments = adoptSegments(old.segments, preserveActiveEnd(old.segments.at(-1)!, fresh, common))
+    const retained = new Set(segments)
+    const removed = old.segments.filter(segment => !retained.has(segment))
     this.#view = { ...fresh, lastIndex, segments }
-    this.#history = this.#historyOf(fresh)
-    this.#side.forget(gone)
+    this.#history = this.#createHistory(fresh)
+    this.#side.evict(removed)
     if (common < old.lastIndex) {
-      // What was told of the entries that are gone is not true of those that came in their place.
+      // What was told of the entries that are removed is not true of those that came in their place.
       if ((this.#told?.segmentId ?? 0) <= old.segments.at(-1)!.id) this.#told = undefined
-      this.#takeBack(common, old.lastIndex)
+      this.#truncated(common, old.lastIndex)
     }
     if (fresh.firstIndex > old.firstIndex)
       this.#publisher.publishEvent('truncate', { firstIndex: fresh.firstIndex, lastIndex, side: 'before' })
-    const firstNew = Math.max(cut + 1, fresh.firstIndex)
+    const firstNew = Math.max(lastUnchanged + 1, fresh.firstIndex)
     if (lastIndex >= firstNew)
       this.#publisher.publishEvent('commit', { firstIndex: firstNew, lastIndex, bytes: grownBy(old, segments) })
     this.#side.changed()
-    return lastIndex !== old.lastIndex || fresh.firstIndex !== old.firstIndex || gone.length > 0
+    return lastIndex !== old.lastIndex || fresh.firstIndex !== old.firstIndex || removed.length > 0
   }
 
   /**
    * Handles a truncation after `index`. Cursors waiting beyond the old end have delivered nothing and are unaffected.
    */
-  #takeBack(index: number, lastIndex: number): void {
+  #truncated(index: number, lastIndex: number): void {
     const isReset = this.#view.segments[0]!.header.begins && this.firstIndex === index + 1
     for (const cursor of [...this.#reads.cursors]) {
-      if (cursor.nextIndex <= lastIndex + 1) cursor.takenBack(index, isReset ? 0 : index)
+      if (cursor.nextIndex <= lastIndex + 1) cursor.truncated(index, isReset ? 0 : index)
     }
     const side = isReset ? 'reset' : 'after'
     this.#publisher.publishEvent('truncate', { firstIndex: this.firstIndex, lastIndex: index, side })
@@ -408,14 +407,14 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   // ---- errors
 
   /** Logs a transient error. Fails the follower if the error is permanent or outlasts the retry period. */
-  #note(error: unknown): void {
+  #handleError(error: unknown): void {
     const { clock, logger } = this.#config
-    const isNew = this.#troubleSince === undefined
-    this.#troubleSince ??= clock.monotonic()
-    const isFinal = error instanceof WalError && (FINAL.has(error.code) || error.kind === 'foreign')
+    const isNew = this.#failingSince === undefined
+    this.#failingSince ??= clock.monotonic()
+    const isPermanent = error instanceof WalError && (PERMANENT_ERRORS.has(error.code) || error.kind === 'foreign')
     const isNewer = error instanceof NewerMissing
-    const patienceMs = isNewer ? NEWER_PATIENCE_MS : PATIENCE_MS
-    if (!isFinal && clock.monotonic() - this.#troubleSince < patienceMs) {
+    const retryPeriodMs = isNewer ? NEW_SEGMENT_RETRY_PERIOD_MS : RETRY_PERIOD_MS
+    if (!isPermanent && clock.monotonic() - this.#failingSince < retryPeriodMs) {
       const details = { directory: this.directory, error }
       if (isNewer && isNew) logger.warn(details, 'waiting for new segments to become visible')
       else logger.debug(details, 'cannot read the followed log, retrying')
@@ -445,7 +444,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
       const stop = fs.watch(path, replaced => {
         if (replaced) this.#unwatch(path)
         if (replaced) this.#watch(path)
-        this.#watcher.tell()
+        this.#watcher.notify()
       })
       this.#watches.set(path, stop)
     } catch {
@@ -464,7 +463,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
 }
 
 /** Prevents a stale watermark from moving the end of the active segment backward. */
-function keepEnd(newest: Segment, fresh: FollowView, common: number): readonly Segment[] {
+function preserveActiveEnd(newest: Segment, fresh: FollowView, common: number): readonly Segment[] {
   const active = fresh.segments.at(-1)!
   const isSame = active.path === newest.path && active.header.salt === newest.header.salt
   if (isSame && common === Number.POSITIVE_INFINITY && active.end.offset < newest.end.offset) active.end = newest.end
@@ -482,7 +481,7 @@ function isCorrupt(error: unknown): boolean {
   return error instanceof WalError && error.code === 'WAL_CORRUPT'
 }
 
-function gone(directory: string): WalError {
+function logDeleted(directory: string): WalError {
   const message = `The followed log in ${directory} was moved or deleted. If it was moved, call followWal() with its new path.`
   return new WalError('WAL_NOT_FOUND', message)
 }

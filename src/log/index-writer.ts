@@ -22,11 +22,11 @@ export interface IndexWriterConfig {
 
 interface Job {
   segment: Segment
-  places: SparseIndex | undefined
+  sparseIndex: SparseIndex | undefined
 }
 
 /** The header cache is rewritten once it lacks this share of the segments, which amortizes the cost. */
-const UNLISTED_SHARE = 1 / 8
+const MAX_UNCACHED_SHARE = 1 / 8
 
 /**
  * Writes segment index files and the header cache in the background. Both are caches, so appends never wait for them
@@ -36,11 +36,11 @@ export class IndexWriter {
   readonly #config: IndexWriterConfig
   #jobs: Job[] = []
   #running: Promise<void> | undefined
-  #listedUpTo: number
+  #lastCachedId: number
 
   constructor(config: IndexWriterConfig) {
     this.#config = config
-    this.#listedUpTo = config.listedUpTo
+    this.#lastCachedId = config.listedUpTo
     this.#start()
   }
 
@@ -49,14 +49,14 @@ export class IndexWriter {
   }
 
   /** Queues an index file. Without `sparseIndex`, the segment is scanned to build it. */
-  add(segment: Segment, places: SparseIndex | undefined): void {
-    if (isIndexed(segment)) this.#jobs.push({ segment, places })
+  add(segment: Segment, sparseIndex: SparseIndex | undefined): void {
+    if (isIndexed(segment)) this.#jobs.push({ segment, sparseIndex })
     this.#start()
   }
 
   #start(): void {
-    const share = this.#config.store.segments.length * UNLISTED_SHARE
-    if (this.#jobs.length === 0 && !this.#isBehind(share)) return
+    const share = this.#config.store.segments.length * MAX_UNCACHED_SHARE
+    if (this.#jobs.length === 0 && !this.#isHeaderCacheStale(share)) return
     this.#running ??= this.#run(share).finally(() => {
       this.#running = undefined
       this.#start() // Jobs may have been queued in the meantime.
@@ -65,29 +65,29 @@ export class IndexWriter {
 
   /** Finishes the queued writes, except those that would need a segment scan. */
   async close(): Promise<void> {
-    this.#jobs = this.#jobs.filter(({ places }) => places !== undefined)
+    this.#jobs = this.#jobs.filter(({ sparseIndex }) => sparseIndex !== undefined)
     while (this.#running !== undefined) await this.#running
     await this.#run(0)
   }
 
   async #run(share: number): Promise<void> {
     for (let job = this.#jobs.shift(); job !== undefined; job = this.#jobs.shift()) await this.#write(job)
-    if (this.#isBehind(share)) await this.#writeInventory()
+    if (this.#isHeaderCacheStale(share)) await this.#writeHeaderCache()
   }
 
   /** Whether enough sealed segments are missing from the header cache to justify a rewrite. */
-  #isBehind(share: number): boolean {
+  #isHeaderCacheStale(share: number): boolean {
     const { segments } = this.#config.store
-    const listed = segments.findLastIndex(({ id }) => id === this.#listedUpTo) + 1
-    return segments.length - 1 - listed >= Math.max(share, sizes.inventoryMinSegments)
+    const cached = segments.findLastIndex(({ id }) => id === this.#lastCachedId) + 1
+    return segments.length - 1 - cached >= Math.max(share, sizes.inventoryMinSegments)
   }
 
-  async #writeInventory(): Promise<void> {
+  async #writeHeaderCache(): Promise<void> {
     const { fs, store, logger } = this.#config
     const { directory, logId } = store
     const sealed = store.segments.slice(0, -1)
     // Set first, so that a failed write is not retried on every rotation.
-    this.#listedUpTo = sealed.at(-1)!.id
+    this.#lastCachedId = sealed.at(-1)!.id
     const isRefuted = () => sealed.some(segment => segment instanceof LazySegment && segment.isRefuted)
     if (isRefuted()) return
     try {
@@ -101,26 +101,23 @@ export class IndexWriter {
     }
   }
 
-  async #write({ segment, places }: Job): Promise<void> {
+  async #write({ segment, sparseIndex }: Job): Promise<void> {
     const { fs, store, tables, logger } = this.#config
     const path = indexName(segment.path)
     try {
-      const known = places ?? (await tables.readPlaces(segment))
+      const known = sparseIndex ?? (await tables.readPlaces(segment))
       await store.own.assertIfDue()
-      if (!this.#isThere(segment)) return
+      if (!this.#exists(segment)) return
       await writeIndex(fs, store.directory, segment, known)
       tables.hasIndex(segment)
       // The segment may have been deleted during the write, which would orphan the index.
-      if (!this.#isThere(segment)) await fs.unlink(path)
+      if (!this.#exists(segment)) await fs.unlink(path)
     } catch (error) {
-      logger.warn(
-        { path, error },
-        'cannot write a segment index, reads will scan the segment',
-      )
+      logger.warn({ path, error }, 'cannot write a segment index, reads will scan the segment')
     }
   }
 
-  #isThere({ path }: Segment): boolean {
+  #exists({ path }: Segment): boolean {
     return this.#config.store.segments.some(segment => segment.path === path)
   }
 }

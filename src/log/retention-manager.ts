@@ -26,7 +26,7 @@ export interface RetentionHost {
 
 /** Maximum interval between checks. Holds advance and failed hooks recover without notice. */
 const IDLE_MS = 5000
-const SHORTEST_MS = 10
+const MIN_DELAY_MS = 10
 
 /**
  * Deletes old segments in the background: after each rotation, when a pin is released, and on a timer.
@@ -46,7 +46,7 @@ const SHORTEST_MS = 10
 export class RetentionManager {
   readonly #options: ResolvedRetention | undefined
   readonly #host: RetentionHost
-  readonly #holds = new Map<RetentionHold, { toldBytes: number }>()
+  readonly #holds = new Map<RetentionHold, { reportedBytes: number }>()
   readonly #pins = new Set<{ from: number }>()
   readonly #archived = new WeakSet<Segment>()
   #freeBytes = Number.POSITIVE_INFINITY
@@ -58,12 +58,12 @@ export class RetentionManager {
   constructor(options: ResolvedRetention | undefined, host: RetentionHost) {
     this.#options = options
     this.#host = host
-    if (options !== undefined) this.#wakeIn(SHORTEST_MS)
+    if (options !== undefined) this.#wakeIn(MIN_DELAY_MS)
   }
 
   /** Registers a hold until the returned function is called. */
   hold(hold: RetentionHold): () => void {
-    this.#holds.set(hold, { toldBytes: 0 })
+    this.#holds.set(hold, { reportedBytes: 0 })
     return () => this.#holds.delete(hold)
   }
 
@@ -128,7 +128,7 @@ export class RetentionManager {
   /** With an `archive` hook, each segment is deleted as soon as its hook call succeeds. */
   async #pass(): Promise<void> {
     const { archive } = this.#options!
-    await this.#host.ages?.look()
+    await this.#host.ages?.update()
     if (this.#holds.size > 0) this.#freeBytes = (await this.#host.freeBytes?.()) ?? Number.POSITIVE_INFINITY
     this.#warn(this.#decide())
     for (;;) {
@@ -147,8 +147,8 @@ export class RetentionManager {
     if (this.#stopped) return undefined
     const due = this.#decide().remove
     if (this.#options?.archive === undefined) return due.at(-1)
-    const kept = due.findIndex(segment => !this.#archived.has(segment))
-    return due[kept === -1 ? due.length - 1 : kept - 1]
+    const firstUnarchived = due.findIndex(segment => !this.#archived.has(segment))
+    return due[firstUnarchived === -1 ? due.length - 1 : firstUnarchived - 1]
   }
 
   #decide(): RetentionDecision<Segment> {
@@ -164,11 +164,11 @@ export class RetentionManager {
   }
 
   #heldFrom(): number {
-    const holds = [...this.#holds.keys()].filter(({ name, always }) => always === true || this.#isWaitedFor(name))
+    const holds = [...this.#holds.keys()].filter(({ name, always }) => always === true || this.#holdsRetention(name))
     return Math.min(...holds.map(hold => hold.heldFrom() ?? Number.POSITIVE_INFINITY))
   }
 
-  #isWaitedFor(name = ''): boolean {
+  #holdsRetention(name = ''): boolean {
     const { holdForConsumers } = this.#options!
     return typeof holdForConsumers === 'boolean' ? holdForConsumers : holdForConsumers.includes(name)
   }
@@ -181,7 +181,7 @@ export class RetentionManager {
   /** Bytes retained only for a consumer at `heldFrom`, or undefined if retention is off. */
   heldBytes(name: string, heldFrom: number): number | undefined {
     if (this.#options === undefined) return undefined
-    if (!this.#isWaitedFor(name)) return 0
+    if (!this.#holdsRetention(name)) return 0
     return heldBytesOf(this.#expired(), heldFrom)
   }
 
@@ -198,15 +198,15 @@ export class RetentionManager {
   #warn({ heldBytes }: RetentionDecision<Segment>): void {
     const expired = heldBytes === 0 ? [] : this.#expired()
     for (const [hold, state] of this.#holds) {
-      if (hold.always !== true && !this.#isWaitedFor(hold.name)) continue
+      if (hold.always !== true && !this.#holdsRetention(hold.name)) continue
       const bytes = heldBytesOf(expired, hold.heldFrom() ?? Number.POSITIVE_INFINITY)
-      const grew = bytes > state.toldBytes
-      state.toldBytes = bytes
-      if (grew) this.#tell(hold, bytes)
+      const grew = bytes > state.reportedBytes
+      state.reportedBytes = bytes
+      if (grew) this.#reportHold(hold, bytes)
     }
   }
 
-  #tell(hold: RetentionHold, heldBytes: number): void {
+  #reportHold(hold: RetentionHold, heldBytes: number): void {
     const { logger, directory, publishEvent } = this.#host
     const held = { heldBytes, maxHeldBytes: this.#maxHeldBytes }
     const message =
@@ -225,7 +225,7 @@ export class RetentionManager {
     const oldest = this.#host.segments()[0]
     const age = oldest?.sealed ? this.#ageReader()(oldest) : undefined
     const untilDue = age === undefined ? (this.#host.ages?.waitMs ?? 0) : maxAgeMs - age + 1
-    this.#wakeIn(untilDue <= 0 ? IDLE_MS : Math.min(IDLE_MS, Math.max(SHORTEST_MS, untilDue)))
+    this.#wakeIn(untilDue <= 0 ? IDLE_MS : Math.min(IDLE_MS, Math.max(MIN_DELAY_MS, untilDue)))
   }
 
   #wakeIn(delayMs: number): void {

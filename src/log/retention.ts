@@ -6,7 +6,7 @@ export interface RetainedSegment {
   readonly end: { readonly offset: number }
 }
 
-export interface RetentionSituation<S extends RetainedSegment> {
+export interface RetentionInput<S extends RetainedSegment> {
   /** Oldest first. */
   segments: readonly S[]
   limits: RetentionLimits
@@ -31,9 +31,9 @@ export interface RetentionDecision<S> {
 /**
  * Selects the segments to delete: all expired segments, except pinned ones and the newest `maxHeldBytes` of held ones.
  */
-export function decideRetention<S extends RetainedSegment>(situation: RetentionSituation<S>): RetentionDecision<S> {
-  const { heldFrom, maxHeldBytes, pinnedFrom } = situation
-  const expired = expiredSegments(situation)
+export function decideRetention<S extends RetainedSegment>(input: RetentionInput<S>): RetentionDecision<S> {
+  const { heldFrom, maxHeldBytes, pinnedFrom } = input
+  const expired = expiredSegments(input)
   let heldBytes = heldBytesOf(expired, heldFrom)
   const decision: RetentionDecision<S> = { remove: [], heldBytes }
   for (const segment of expired) {
@@ -59,7 +59,7 @@ export function expiredSegments<S extends RetainedSegment>({
   segments,
   limits,
   ageOf,
-}: Pick<RetentionSituation<S>, 'segments' | 'limits' | 'ageOf'>): S[] {
+}: Pick<RetentionInput<S>, 'segments' | 'limits' | 'ageOf'>): S[] {
   let count = segments.length
   let bytes = 0
   for (const { end } of segments) bytes += end.offset

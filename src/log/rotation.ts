@@ -45,22 +45,22 @@ export function startRotation(rotation: NonNullable<WalOptions['rotation']>, hos
 }
 
 /** Maximum check interval while unconfirmed downtime may still be added to the age. */
-const UNCERTAIN_MS = 60_000
+const UNCONFIRMED_CHECK_MS = 60_000
 
 /** Age counts from segment creation. An empty segment is not rotated and is checked again after `maxAgeMs`. */
 function rotateByAge(maxAgeMs: number, { clock, active, ages }: RotationHost, rotate: () => void): () => void {
   let cancel: (() => void) | undefined
   let stopped = false
-  const look = async () => {
-    await ages?.look()
+  const check = async () => {
+    await ages?.update()
     if (stopped) return
-    const age = ages?.sinceBegun(active()) ?? 0
+    const age = ages?.sinceCreated(active()) ?? 0
     if (age >= maxAgeMs) rotate()
     const left = age >= maxAgeMs ? maxAgeMs : maxAgeMs - age
-    const isCertain = (ages?.stats().uncountedMs ?? 0) === 0
-    cancel = clock.setTimer(() => void look(), isCertain ? left : Math.min(left, UNCERTAIN_MS))
+    const isConfirmed = (ages?.stats().uncountedMs ?? 0) === 0
+    cancel = clock.setTimer(() => void check(), isConfirmed ? left : Math.min(left, UNCONFIRMED_CHECK_MS))
   }
-  void look()
+  void check()
   return () => {
     stopped = true
     cancel?.()
@@ -69,8 +69,8 @@ function rotateByAge(maxAgeMs: number, { clock, active, ages }: RotationHost, ro
 
 function rotateByTrigger(trigger: Trigger | AsyncIterable<unknown>, rotate: () => void): () => void {
   if ('subscribe' in trigger) {
-    const quiet = () => undefined
-    const subscription = trigger.subscribe({ next: rotate, error: quiet, complete: quiet })
+    const ignore = () => undefined
+    const subscription = trigger.subscribe({ next: rotate, error: ignore, complete: ignore })
     return () => subscription.unsubscribe()
   }
   const iterator = trigger[Symbol.asyncIterator]()

@@ -21,8 +21,8 @@ export function openAges(parts: {
   if (rotation.maxAgeMs === undefined && limit === Number.POSITIVE_INFINITY) return undefined
   const { directory } = store
   const publishEvent = (step: ClockStepInfo) => publisher.publishEvent('clock', step)
-  const given = { fs, clock, directory, logger, maxAgeMs: limit, segments: () => store.segments, publishEvent }
-  return new SegmentAgeTracker(given, { sealedByOpening })
+  const config = { fs, clock, directory, logger, maxAgeMs: limit, segments: () => store.segments, publishEvent }
+  return new SegmentAgeTracker(config, { sealedByOpening })
 }
 
 export interface SegmentAgeConfig {
@@ -37,23 +37,23 @@ export interface SegmentAgeConfig {
 }
 
 /** Age-based deletion waits this long after startup and after downtime is confirmed. */
-const FIRST_MS = 2000
+const GRACE_MS = 2000
 /** Differences between the wall clock and the monotonic clock up to this size are noise. */
 const TOLERANCE_MS = 1000
 /** Smaller steps are compensated for but not reported. */
-const TELL_MS = 10_000
+const MIN_REPORTED_STEP_MS = 10_000
 /** Downtime is confirmed once the two clocks have agreed for this long. */
-const AGREED_MS = 5 * 60_000
+const CONFIRM_MS = 5 * 60_000
 /** Confirmation also takes at least the downtime divided by this: about nine hours for ten years. */
-const AGREED_SHARE = 10_000
+const CONFIRM_DIVISOR = 10_000
 /**
  * For short-lived processes, this many restarts without a clock step, over at least `SPAN_MS`, also confirm downtime.
  */
-const OPENINGS = 3
+const CONFIRM_RESTARTS = 3
 const SPAN_MS = 60_000
 /** Older steps are merged to bound the size of the state file. */
 const MAX_STEPS = 24
-const NOTE_EVERY_MS = 60_000
+const SAVE_INTERVAL_MS = 60_000
 
 /**
  * Computes a lower bound for the age of segments, so that a wrong wall clock cannot cause early deletion.
@@ -68,10 +68,10 @@ export class SegmentAgeTracker {
   readonly #openedWall: number
   readonly #openedAt: number
   /** Monotonic times of the segments that were created or sealed since startup. */
-  readonly #begunAt = new WeakMap<Segment, number>()
+  readonly #createdAt = new WeakMap<Segment, number>()
   readonly #sealedAt = new WeakMap<Segment, number>()
   /** Segments that existed at startup. */
-  readonly #old: WeakSet<Segment>
+  readonly #preexisting: WeakSet<Segment>
   /** Segments with a lower id were sealed before the latest downtime. */
   readonly #closedBefore: number
   #offset: number
@@ -81,16 +81,16 @@ export class SegmentAgeTracker {
   #steps: ClockStep[] = []
   /** Steps since startup. They affect ages only after the next restart. */
   #newSteps: ClockStep[] = []
-  #openings = 1
+  #openCount = 1
   #loaded: Promise<void> | undefined
   #isLoaded = false
-  #notedAt = Number.NEGATIVE_INFINITY
+  #savedAt = Number.NEGATIVE_INFINITY
   #writing: Promise<void> = Promise.resolve()
   #waitUntil: number
-  #told = { steps: 0, lastStepMs: 0 }
+  #reported = { steps: 0, lastStepMs: 0 }
   #closed = false
 
-  /** `sealedAtStartup` is true if recovery sealed the segment before the active one. */
+  /** `sealedByOpening` is true if recovery sealed the segment before the active one. */
   constructor(config: SegmentAgeConfig, { sealedByOpening }: { sealedByOpening: boolean }) {
     const { clock, segments } = config
     this.#config = config
@@ -98,11 +98,11 @@ export class SegmentAgeTracker {
     this.#openedWall = clock.now()
     this.#openedAt = this.#agreedSince = clock.monotonic()
     this.#offset = this.#openedWall - this.#openedAt
-    this.#waitUntil = this.#openedAt + FIRST_MS
+    this.#waitUntil = this.#openedAt + GRACE_MS
     const [before, active] = segments().slice(-2)
     this.#closedBefore = ((sealedByOpening ? before : active) ?? before)?.id ?? 0
-    this.#old = new WeakSet(segments())
-    if (sealedByOpening) this.#begunAt.set(segments().at(-1)!, this.#openedAt)
+    this.#preexisting = new WeakSet(segments())
+    if (sealedByOpening) this.#createdAt.set(segments().at(-1)!, this.#openedAt)
   }
 
   /** Milliseconds left in the grace period. */
@@ -112,7 +112,7 @@ export class SegmentAgeTracker {
 
   stats(): NonNullable<WalStats['clock']> {
     const uncountedMs = this.#steps.reduce((sum, { ms }) => sum + Math.max(0, ms), 0)
-    return { ...this.#told, uncountedMs }
+    return { ...this.#reported, uncountedMs }
   }
 
   /** Milliseconds since the segment was sealed, or undefined while loading and during the grace period. */
@@ -126,8 +126,8 @@ export class SegmentAgeTracker {
   }
 
   /** Lower bound for the milliseconds since the segment was created. */
-  sinceBegun(segment: Segment): number {
-    return this.#sinceOpened(this.#begunAt, segment) ?? this.#age(segment.header.createdAt, segment.id - 1)
+  sinceCreated(segment: Segment): number {
+    return this.#sinceOpened(this.#createdAt, segment) ?? this.#age(segment.header.createdAt, segment.id - 1)
   }
 
   /**
@@ -135,17 +135,17 @@ export class SegmentAgeTracker {
    */
   #sinceOpened(times: WeakMap<Segment, number>, segment: Segment): number | undefined {
     const now = this.#config.clock.monotonic()
-    const at = times.get(segment) ?? (this.#old.has(segment) ? undefined : now)
+    const at = times.get(segment) ?? (this.#preexisting.has(segment) ? undefined : now)
     if (at === undefined) return undefined
     times.set(segment, at)
     return now - at
   }
 
   /** Age of a wall clock time from before startup, excluding the steps since segment `id` was sealed. */
-  #age(stamp: number, id: number): number {
+  #age(wallTime: number, id: number): number {
     const open = this.#config.clock.monotonic() - this.#openedAt
     if (!this.#isLoaded) return open
-    let before = this.#openedWall - stamp
+    let before = this.#openedWall - wallTime
     for (const { beforeId, ms } of this.#steps) if (id < beforeId) before -= ms
     return Math.max(0, before) + open
   }
@@ -153,29 +153,29 @@ export class SegmentAgeTracker {
   /** Called after each rotation. */
   sealed(segment: Segment, next: Segment): void {
     // A step detected now happened before the segment's seal time was recorded.
-    this.#look(segment.id)
+    this.#detectStep(segment.id)
     const now = this.#config.clock.monotonic()
     this.#sealedAt.set(segment, now)
-    this.#begunAt.set(next, now)
+    this.#createdAt.set(next, now)
   }
 
   /** Detects clock steps and confirms downtime. Never rejects. */
-  async look(): Promise<void> {
+  async update(): Promise<void> {
     await this.#load()
     if (this.#closed) return
-    this.#look(this.#activeId)
-    const certain = this.#certain()
-    if (certain > 0) this.#tellCounted(certain)
+    this.#detectStep(this.#activeId)
+    const confirmedMs = this.#confirmDowntime()
+    if (confirmedMs > 0) this.#reportConfirmed(confirmedMs)
     const now = this.#config.clock.monotonic()
-    if (now - this.#notedAt >= NOTE_EVERY_MS || certain > 0) this.#note()
+    if (now - this.#savedAt >= SAVE_INTERVAL_MS || confirmedMs > 0) this.#save()
   }
 
   /** Saves the state and closes its file. Never rejects. */
   async close(): Promise<void> {
     if (this.#closed) return
     await this.#load()
-    this.#look(this.#activeId)
-    this.#note()
+    this.#detectStep(this.#activeId)
+    this.#save()
     this.#closed = true
     await this.#writing
     await this.#file.close().catch(error => this.#report(error))
@@ -187,7 +187,7 @@ export class SegmentAgeTracker {
 
   // ---- clock steps
 
-  #look(beforeId: number): void {
+  #detectStep(beforeId: number): void {
     const { clock } = this.#config
     const wall = clock.now()
     const offset = wall - clock.monotonic()
@@ -195,18 +195,18 @@ export class SegmentAgeTracker {
     this.#offset = offset
     this.#drift += ms
     if (Math.abs(ms) <= TOLERANCE_MS && Math.abs(this.#drift) <= TOLERANCE_MS) return
-    const step = { beforeId, ms: this.#drift, never: this.#drift, opening: this.#openings, wall }
+    const step = { beforeId, ms: this.#drift, excludedMs: this.#drift, openCount: this.#openCount, wall }
     this.#drift = 0
     this.#newSteps.push(step)
-    takeBack(this.#steps, step.ms)
+    excludeDowntime(this.#steps, step.ms)
     this.#agreedSince = clock.monotonic()
-    if (Math.abs(step.ms) >= TELL_MS) this.#tellStep(step.ms, true)
-    if (this.#isLoaded) this.#note()
+    if (Math.abs(step.ms) >= MIN_REPORTED_STEP_MS) this.#reportStep(step.ms, true)
+    if (this.#isLoaded) this.#save()
   }
 
-  #tellStep(stepMs: number, whileOpen: boolean): void {
+  #reportStep(stepMs: number, whileOpen: boolean): void {
     const { logger, directory, publishEvent } = this.#config
-    this.#told = { steps: this.#told.steps + 1, lastStepMs: stepMs }
+    this.#reported = { steps: this.#reported.steps + 1, lastStepMs: stepMs }
     logger.warn({ directory, stepMs }, 'wall clock step detected, ignored for segment age')
     publishEvent({ stepMs, whileOpen, counted: false })
   }
@@ -214,118 +214,116 @@ export class SegmentAgeTracker {
   // ---- downtime
 
   #load(): Promise<void> {
-    this.#loaded ??= this.#readNote()
+    this.#loaded ??= this.#readState()
     return this.#loaded
   }
 
-  async #readNote(): Promise<void> {
-    const note = await this.#file.read().catch(error => this.#report(error))
+  async #readState(): Promise<void> {
+    const state = await this.#file.read().catch(error => this.#report(error))
     const oldest = this.#config.segments()[0]!.id
-    this.#steps = (note?.steps ?? []).filter(step => step.beforeId > oldest)
-    this.#openings = (note?.openings ?? 0) + 1
+    this.#steps = (state?.steps ?? []).filter(step => step.beforeId > oldest)
+    this.#openCount = (state?.openCount ?? 0) + 1
     for (const step of this.#newSteps) {
-      step.opening = this.#openings
-      takeBack(this.#steps, step.ms)
+      step.openCount = this.#openCount
+      excludeDowntime(this.#steps, step.ms)
     }
     const { createdAt } = this.#config.segments().at(-1)!.header
-    this.#closedFor(this.#openedWall - (note?.wall ?? createdAt))
+    this.#recordDowntime(this.#openedWall - (state?.wall ?? createdAt))
     this.#isLoaded = true
-    this.#note()
+    this.#save()
     const [segment] = this.#config.segments()
     const uncounted = segment === undefined ? 0 : this.#openedWall - segment.sealedAt
     const { logger, directory, maxAgeMs } = this.#config
     if (segment?.sealed && uncounted > maxAgeMs && this.#sinceSealed(segment) <= maxAgeMs) {
-      const message =
-        'segments exceed retention.maxAgeMs by the wall clock, retained until the downtime is confirmed'
+      const message = 'segments exceed retention.maxAgeMs by the wall clock, retained until the downtime is confirmed'
       logger.warn({ directory, closedMs: this.stats().uncountedMs, maxAgeMs }, message)
     }
   }
 
-  #closedFor(ms: number): void {
+  #recordDowntime(ms: number): void {
     if (ms === 0) return
     const step = {
       beforeId: this.#closedBefore,
       ms,
-      never: Math.min(0, ms),
-      opening: this.#openings,
+      excludedMs: Math.min(0, ms),
+      openCount: this.#openCount,
       wall: this.#openedWall,
     }
-    if (ms < 0) takeBack(this.#steps, ms)
+    if (ms < 0) excludeDowntime(this.#steps, ms)
     this.#steps.push(step)
-    if (ms <= -TELL_MS) this.#tellStep(ms, false)
+    if (ms <= -MIN_REPORTED_STEP_MS) this.#reportStep(ms, false)
   }
 
   /** Removes newly confirmed downtime from the steps and returns it in milliseconds. */
-  #certain(): number {
+  #confirmDowntime(): number {
     let counted = 0
     for (const step of this.#steps) {
-      const open = step.ms - step.never
-      if (open <= 0 || !this.#isCertain(step, open)) continue
+      const open = step.ms - step.excludedMs
+      if (open <= 0 || !this.#isConfirmed(step, open)) continue
       counted += open
-      step.ms = step.never
+      step.ms = step.excludedMs
     }
     this.#steps = this.#steps.filter(({ ms }) => ms !== 0)
     return counted
   }
 
-  #isCertain({ opening, wall }: ClockStep, ms: number): boolean {
+  #isConfirmed({ openCount: opening, wall }: ClockStep, ms: number): boolean {
     const agreed = this.#config.clock.monotonic() - this.#agreedSince
-    if (agreed >= Math.max(AGREED_MS, ms / AGREED_SHARE)) return true
-    const wentOn = this.#openedWall - wall >= Math.max(SPAN_MS, ms / AGREED_SHARE)
-    const isUnbroken = ![...this.#steps, ...this.#newSteps].some(step => step.never !== 0 && step.opening >= opening)
-    return this.#openings - opening >= OPENINGS && wentOn && isUnbroken
+    if (agreed >= Math.max(CONFIRM_MS, ms / CONFIRM_DIVISOR)) return true
+    const hasElapsed = this.#openedWall - wall >= Math.max(SPAN_MS, ms / CONFIRM_DIVISOR)
+    const hasNoSteps = ![...this.#steps, ...this.#newSteps].some(
+      step => step.excludedMs !== 0 && step.openCount >= opening,
+    )
+    return this.#openCount - opening >= CONFIRM_RESTARTS && hasElapsed && hasNoSteps
   }
 
   /** Reports confirmed downtime and restarts the grace period, so that the report precedes any deletion. */
-  #tellCounted(ms: number): void {
+  #reportConfirmed(ms: number): void {
     const { logger, directory, publishEvent, clock, maxAgeMs } = this.#config
     const oldest = this.#config.segments()[0]
     const isOld = oldest?.sealed === true && this.#sinceSealed(oldest) > maxAgeMs
-    this.#waitUntil = Math.max(this.#waitUntil, clock.monotonic() + FIRST_MS)
+    this.#waitUntil = Math.max(this.#waitUntil, clock.monotonic() + GRACE_MS)
     const message = 'downtime now counts toward segment age'
     if (isOld) logger.warn({ directory, closedMs: ms, maxAgeMs }, `${message}, some segments exceed retention.maxAgeMs`)
     else logger.debug({ directory, closedMs: ms }, message)
-    if (isOld || ms >= TELL_MS) publishEvent({ stepMs: ms, whileOpen: false, counted: true })
+    if (isOld || ms >= MIN_REPORTED_STEP_MS) publishEvent({ stepMs: ms, whileOpen: false, counted: true })
   }
 
   // ---- persistence
 
-  #note(): void {
+  #save(): void {
     if (this.#closed) return
-    this.#notedAt = this.#config.clock.monotonic()
-    const steps = joined([...this.#steps, ...this.#newSteps])
-    const note: ClockState = { wall: this.#config.clock.now(), openings: this.#openings, steps }
-    this.#writing = this.#writing.then(() => this.#file.write(note)).catch(error => this.#report(error))
+    this.#savedAt = this.#config.clock.monotonic()
+    const steps = mergeOldest([...this.#steps, ...this.#newSteps])
+    const state: ClockState = { wall: this.#config.clock.now(), openCount: this.#openCount, steps }
+    this.#writing = this.#writing.then(() => this.#file.write(state)).catch(error => this.#report(error))
   }
 
   #report(error: unknown): undefined {
     const { logger, directory } = this.#config
-    logger.warn(
-      { directory, error },
-      'cannot access the clock state file, age-based retention may be delayed',
-    )
+    logger.warn({ directory, error }, 'cannot access the clock state file, age-based retention may be delayed')
   }
 }
 
 /**
  * If the clock was set back (`ms` is negative), that much unconfirmed downtime was a clock error and must never count.
  */
-function takeBack(steps: ClockStep[], ms: number): void {
+function excludeDowntime(steps: ClockStep[], ms: number): void {
   let left = Math.max(0, -ms)
   for (const step of steps.toReversed()) {
-    const part = Math.min(left, Math.max(0, step.ms - step.never))
-    step.never += part
+    const part = Math.min(left, Math.max(0, step.ms - step.excludedMs))
+    step.excludedMs += part
     left -= part
   }
 }
 
 /** Merges the oldest steps down to `MAX_STEPS`. Merging can only make segments appear younger. */
-function joined(steps: ClockStep[]): ClockStep[] {
-  const kept = steps.map(step => ({ ...step }))
-  while (kept.length > MAX_STEPS) {
-    const [first, second] = kept.splice(0, 2) as [ClockStep, ClockStep]
+function mergeOldest(steps: ClockStep[]): ClockStep[] {
+  const merged = steps.map(step => ({ ...step }))
+  while (merged.length > MAX_STEPS) {
+    const [first, second] = merged.splice(0, 2) as [ClockStep, ClockStep]
     const ms = Math.max(0, first.ms) + second.ms
-    kept.unshift({ ...second, ms, never: Math.max(0, first.never) + second.never })
+    merged.unshift({ ...second, ms, excludedMs: Math.max(0, first.excludedMs) + second.excludedMs })
   }
-  return kept
+  return merged
 }

@@ -97,10 +97,7 @@ describe('the logger hears', () => {
     await wal.resume()
     await wal.close()
     const told = lines.filter(({ level }) => level === 'warn').map(({ message }) => message)
-    expect(told).toEqual([
-      'the log is paused: there is no space',
-      'disk space available, writes resumed',
-    ])
+    expect(told).toEqual(['the log is paused: there is no space', 'disk space available, writes resumed'])
   })
 
   it('of a follower that begins', async () => {

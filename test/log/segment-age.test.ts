@@ -45,7 +45,7 @@ class Machine {
       },
       { sealedByOpening },
     )
-    await this.ages.look()
+    await this.ages.update()
   }
 
   seal(): void {
@@ -62,7 +62,7 @@ class Machine {
   async run(ms: number): Promise<void> {
     for (let left = ms; left > 0; left -= 5000) {
       this.pass(Math.min(5000, left))
-      await this.ages.look()
+      await this.ages.update()
     }
   }
 
@@ -335,7 +335,7 @@ describe('over random histories of the clocks', () => {
 it('a note that finds no space leaves no file open, however often it is tried', async () => {
   const fs = new SimulatedFileSystem()
   await fs.createDirectory('/log')
-  const note = { wall: 0, openings: 1, steps: [] }
+  const note = { wall: 0, openCount: 1, steps: [] }
   const first = new ClockStateFile(fs, '/log')
   await first.write(note)
   await first.close()

@@ -85,14 +85,14 @@ test('turns are taken one after the other, never within the call, and what asks 
   const turns = new ReaderScheduler()
   const taken: string[] = []
   const taker = (name: string, again: number) => ({
-    takeTurn() {
+    run() {
       taken.push(name)
-      if (again-- > 0) turns.ask(this)
+      if (again-- > 0) turns.schedule(this)
     },
   })
-  turns.ask(taker('a', 2))
-  turns.ask(taker('b', 0))
-  turns.ask(taker('c', 1))
+  turns.schedule(taker('a', 2))
+  turns.schedule(taker('b', 0))
+  turns.schedule(taker('c', 1))
   expect(taken).toEqual([])
   await new Promise(resolve => setImmediate(resolve))
   expect(taken.join('')).toBe('abcaca')

@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { decideRetention, heldBytesOf, type RetentionSituation } from '../../src/log/retention.js'
+import { decideRetention, heldBytesOf, type RetentionInput } from '../../src/log/retention.js'
 
 interface Scene {
   lastIndex: number
@@ -21,7 +21,7 @@ function segments(count: number): Scene[] {
   }))
 }
 
-function decide(given: Partial<RetentionSituation<Scene>> & Partial<RetentionSituation<Scene>['limits']>) {
+function decide(given: Partial<RetentionInput<Scene>> & Partial<RetentionInput<Scene>['limits']>) {
   const { maxSegments = NONE, maxBytes = NONE, maxAgeMs = NONE, ...rest } = given
   const { remove, heldBytes } = decideRetention({
     segments: segments(5),

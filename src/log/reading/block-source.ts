@@ -11,7 +11,7 @@ import { invariantViolation } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { assertEndsAsNamed, ScanFailure, startSegmentScan } from '../../segments/reading/scan.js'
-import { passEntries } from './entry-location.js'
+import { skipEntries } from './entry-location.js'
 import type { ReadSide } from './read-side.js'
 import type { EntryBlock } from './tail-cache.js'
 import { WindowReader } from './window-reader.js'
@@ -19,10 +19,10 @@ import { WindowReader } from './window-reader.js'
 /** Factor by which each read grows until it reaches the target size. */
 const GROWTH = 4
 /** Headroom for size estimates, because entries vary in size. */
-const GUESS_MARGIN = 1.1
+const ESTIMATE_MARGIN = 1.1
 
 /** The range that a cursor needs next, both ends inclusive. */
-export interface Wanted {
+export interface ReadRequest {
   segment: Segment
   index: number
   lastIndex: number
@@ -32,17 +32,15 @@ export interface Wanted {
 interface RunStart {
   offset: number
   /** Minimum read size that reaches the entry. */
-  leastBytes: number
+  minBytes: number
   /** Number of entries between `offset` and the entry at `index`. */
   skip: number
   index: number
 }
 
 /** A window and the entries found in it so far. */
-interface Reading extends Wanted {
+interface WindowScan extends ReadRequest {
   window: Window
-  /** Bytes requested from the file. The window is shorter if the file ends early. */
-  asked: number
   found: EntryPositions
   /** Index of the first entry found. */
   firstIndex: number
@@ -60,37 +58,38 @@ export class BlockSource {
   readonly #reader: WindowReader
   /** Maximum read size, unless a single entry or batch is larger. */
   readonly #windowBytes: number
-  readonly #usualBytes: number
+  readonly #targetBytes: number
   #nextBytes: number
   #segment: Segment | undefined
   /** Where reading continues in `#segment`. At most one of `#scan` and `#run` is set. */
   #scan: ScanState | undefined
   #run: RunStart | undefined
-  #cuts = 0
+  #generation = 0
   #isClosed = false
 
-  constructor(side: ReadSide, { windowBytes, usualBytes }: { windowBytes: number; usualBytes: number }) {
+  constructor(side: ReadSide, { windowBytes, targetBytes }: { windowBytes: number; targetBytes: number }) {
     this.#side = side
     this.#reader = new WindowReader(side)
     this.#windowBytes = windowBytes
-    this.#usualBytes = usualBytes
-    this.#nextBytes = Math.min(sizes.firstWindowBytes, usualBytes)
+    this.#targetBytes = targetBytes
+    this.#nextBytes = Math.min(sizes.firstWindowBytes, targetBytes)
   }
 
   /** Incremented by `invalidate()`. A read that started in an earlier generation is stale. */
-  get cuts(): number {
-    return this.#cuts
+  get generation(): number {
+    return this.#generation
   }
 
   /** Returns a block that starts at or before the requested index, or undefined if the read was invalidated. */
-  async next(wanted: Wanted): Promise<EntryBlock | undefined> {
-    const cuts = this.#cuts
+  async next(request: ReadRequest): Promise<EntryBlock | undefined> {
+    const generation = this.#generation
     const at = this.#scan ?? this.#run
-    if (this.#segment !== wanted.segment || at === undefined || at.index > wanted.index) await this.#begin(wanted)
-    let piece: EntryBlock | undefined
-    if (this.#run !== undefined && cuts === this.#cuts) piece = await this.#byRun(this.#run, wanted)
-    if (piece === undefined && this.#scan !== undefined && cuts === this.#cuts) piece = await this.#byScan(wanted)
-    return cuts === this.#cuts ? piece : undefined
+    if (this.#segment !== request.segment || at === undefined || at.index > request.index) await this.#seek(request)
+    let block: EntryBlock | undefined
+    if (this.#run !== undefined && generation === this.#generation) block = await this.#readByRun(this.#run, request)
+    if (block === undefined && this.#scan !== undefined && generation === this.#generation)
+      block = await this.#readByScan(request)
+    return generation === this.#generation ? block : undefined
   }
 
   /** Starts reading the next window while the caller processes the current one. */
@@ -98,34 +97,34 @@ export class BlockSource {
     if (this.#scan === undefined) return
     const { offset, index } = this.#scan
     const segment = this.#segment!
-    const bytes = lastIndex < segment.lastIndex ? guessBytes(segment, lastIndex - index + 1) : this.#windowBytes
+    const bytes = lastIndex < segment.lastIndex ? estimateBytes(segment, lastIndex - index + 1) : this.#windowBytes
     this.#reader.readAhead(segment, offset, Math.min(bytes, this.#windowBytes))
   }
 
   /** Releases the current window. */
-  drop(): void {
-    this.#reader.drop()
+  release(): void {
+    this.#reader.release()
   }
 
   /** Discards buffered and in-flight reads. */
-  forget(): void {
-    this.#cuts++
+  invalidate(): void {
+    this.#generation++
     this.restart()
   }
 
   /** Makes the next read look up its offset instead of continuing from the previous read. */
   restart(): void {
     this.#scan = this.#run = undefined
-    this.#reader.forget()
+    this.#reader.reset()
   }
 
   close(): void {
     this.#isClosed = true
-    this.forget()
+    this.invalidate()
   }
 
-  async #begin({ segment, index, lastIndex }: Wanted): Promise<void> {
-    const cuts = this.#cuts
+  async #seek({ segment, index, lastIndex }: ReadRequest): Promise<void> {
+    const generation = this.#generation
     const { state, tables } = this.#side
     this.#segment = segment
     this.#scan = this.#run = undefined
@@ -133,49 +132,58 @@ export class BlockSource {
     else if (lastIndex >= segment.lastIndex) {
       // Start at a commit boundary, because only a scan detects a break in the commit chain.
       const scan = await tables.scanFrom(segment, index)
-      if (cuts === this.#cuts) this.#scan = scan
+      if (generation === this.#generation) this.#scan = scan
     } else {
       const { offset, length, skip } = await tables.find(segment, index)
-      if (cuts === this.#cuts) this.#run = { offset, leastBytes: length, skip, index }
+      if (generation === this.#generation) this.#run = { offset, minBytes: length, skip, index }
     }
   }
 
   // ---- runs
 
-  async #byRun(start: RunStart, wanted: Wanted): Promise<EntryBlock | undefined> {
+  async #readByRun(start: RunStart, request: ReadRequest): Promise<EntryBlock | undefined> {
     const { format } = this.#side.state
-    const { segment, lastIndex } = wanted
-    const cuts = this.#cuts
-    const bound = this.#boundOf(wanted)
+    const { segment, lastIndex } = request
+    const generation = this.#generation
+    const bound = this.#endOffsetBound(request)
     const isShort = bound - start.offset <= sizes.firstWindowBytes
-    let bytes = Math.max(this.#grantNext(), start.leastBytes)
+    let bytes = Math.max(this.#nextReadSize(), start.minBytes)
     while (!this.#isClosed) {
       const length = Math.min(bytes, bound - start.offset)
-      const { window, asked } = await this.#reader.read(segment, { offset: start.offset, length })
-      if (cuts !== this.#cuts) return undefined
+      const { window, requestedBytes } = await this.#reader.read(segment, { offset: start.offset, length })
+      if (generation !== this.#generation) return undefined
       const found = new EntryPositions()
-      const position = passEntries(format, segment, window, start.skip)
+      const position = skipEntries(format, segment, window, start.skip)
       if (position === undefined) break
       const run = this.#runFrom(position, start.index, { segment, lastIndex })
       const stop = this.#readRun(window, run, { found, isShort })
-      const reading = { ...wanted, window, asked, found, firstIndex: start.index }
+      const current = { ...request, window, found, firstIndex: start.index }
       if (stop === 'bad' || (stop === 'commit' && found.count === 0)) break
-      if (stop === 'more' && batchesIn(found) === 0 && bytes < this.#windowBytes && length < bound - start.offset) {
+      if (
+        stop === 'more' &&
+        countInCompleteBatches(found) === 0 &&
+        bytes < this.#windowBytes &&
+        length < bound - start.offset
+      ) {
         bytes = Math.max(run.position + run.need, Math.min(bytes * GROWTH, this.#windowBytes))
         continue
       }
       if (stop === 'more' && found.count === 0) {
-        if (run.position + run.need > bound - start.offset || window.length < asked) break
+        if (run.position + run.need > bound - start.offset || window.length < requestedBytes) break
         bytes = run.position + run.need
         continue
       }
-      return this.#endRun(run, stop, reading)
+      return this.#endRun(run, stop, current)
     }
-    if (!this.#isClosed) await this.#scanInstead(start, wanted)
+    if (!this.#isClosed) await this.#fallBackToScan(start, request)
     return undefined
   }
 
-  #runFrom(position: number, index: number, { segment, lastIndex }: Pick<Wanted, 'segment' | 'lastIndex'>): EntryRun {
+  #runFrom(
+    position: number,
+    index: number,
+    { segment, lastIndex }: Pick<ReadRequest, 'segment' | 'lastIndex'>,
+  ): EntryRun {
     const { header } = segment
     return {
       position,
@@ -201,80 +209,80 @@ export class BlockSource {
   }
 
   /** Records where to continue: after the last complete batch, or with a scan from the next commit. */
-  #endRun(run: EntryRun, stop: 'done' | 'commit' | 'more', reading: Reading): EntryBlock {
-    const { window, found, firstIndex } = reading
+  #endRun(run: EntryRun, stop: 'done' | 'commit' | 'more', current: WindowScan): EntryBlock {
+    const { window, found, firstIndex } = current
     this.#run = undefined
     if (stop === 'more') {
-      const kept = batchesIn(found)
-      const isCut = kept > 0 && kept < found.count
-      const next = isCut ? found.slots[kept]! & ~ENDS_BATCH : run.position
-      if (isCut) found.keep(kept)
-      this.#run = { offset: window.start + next, leastBytes: 0, skip: 0, index: firstIndex + found.count }
+      const complete = countInCompleteBatches(found)
+      const isPartial = complete > 0 && complete < found.count
+      const next = isPartial ? found.slots[complete]! & ~ENDS_BATCH : run.position
+      if (isPartial) found.keep(complete)
+      this.#run = { offset: window.start + next, minBytes: 0, skip: 0, index: firstIndex + found.count }
       return { window, found, firstIndex }
     }
     // The run may have stopped in the middle of a commit, but nothing more is requested.
-    if (stop === 'done' && run.lastIndex === reading.lastIndex) return { window, found, firstIndex }
+    if (stop === 'done' && run.lastIndex === current.lastIndex) return { window, found, firstIndex }
     const { binding, maxEntryBytes, index } = run
-    const limit = reading.segment.end.offset
+    const limit = current.segment.end.offset
     const offset = window.start + run.position
     this.#scan = startScan({ binding, maxEntryBytes, offset, limit, index, previousCrc: undefined })
-    const mayGoOn = stop === 'commit' && index <= reading.lastIndex && offset < window.start + window.length
-    if (mayGoOn) this.#scanWindow(this.#scan, reading)
+    const hasMore = stop === 'commit' && index <= current.lastIndex && offset < window.start + window.length
+    if (hasMore) this.#scanWindow(this.#scan, current)
     return { window, found, firstIndex }
   }
 
   /** The entry is corrupt or not at its indexed offset. A scan from a commit boundary determines which. */
-  async #scanInstead({ index }: RunStart, { segment }: Wanted): Promise<void> {
-    const cuts = this.#cuts
+  async #fallBackToScan({ index }: RunStart, { segment }: ReadRequest): Promise<void> {
+    const generation = this.#generation
     this.#run = undefined
-    this.#reader.forget()
+    this.#reader.reset()
     const scan = await this.#side.tables.scanFrom(segment, index)
-    if (cuts === this.#cuts) this.#scan = scan
+    if (generation === this.#generation) this.#scan = scan
   }
 
   // ---- scans
 
-  async #byScan(wanted: Wanted): Promise<EntryBlock | undefined> {
-    const { segment } = wanted
-    const cuts = this.#cuts
+  async #readByScan(request: ReadRequest): Promise<EntryBlock | undefined> {
+    const { segment } = request
+    const generation = this.#generation
     const scan = this.#scan!
     const limit = segment.end.offset
     scan.limit = limit
-    let bound = this.#boundOf(wanted)
-    let bytes = this.#grantNext()
+    let bound = this.#endOffsetBound(request)
+    let bytes = this.#nextReadSize()
     while (!this.#isClosed) {
       const { offset } = scan
       if (offset >= limit) {
-        const reason = `the data ends before entry ${wanted.index}`
+        const reason = `the data ends before entry ${request.index}`
         throw new ScanFailure(segment, { kind: 'bad', offset, reason, blank: false })
       }
       const length = Math.min(bytes, Math.max(bound, offset + 1) - offset, limit - offset)
-      const { window, asked } = await this.#reader.read(segment, { offset, length })
-      if (cuts !== this.#cuts) return undefined
-      const reading = { ...wanted, window, asked, found: new EntryPositions(), firstIndex: scan.index }
+      const { window, requestedBytes } = await this.#reader.read(segment, { offset, length })
+      if (generation !== this.#generation) return undefined
+      const current = { ...request, window, found: new EntryPositions(), firstIndex: scan.index }
       const before = { ...scan, batch: { ...scan.batch } }
-      const stop = this.#scanWindow(scan, reading)
-      if (reading.found.count > 0 && !this.#isCutBatch(scan, bytes, reading)) return reading
-      if (reading.found.count > 0) {
+      const stop = this.#scanWindow(scan, current)
+      if (current.found.count > 0 && !this.#needsLargerWindow(scan, bytes, current)) return current
+      if (current.found.count > 0) {
         // The window ends inside its first batch. Retry with a larger one to deliver the batch as one chunk.
         bytes = Math.min(Math.max(bytes * GROWTH, length), this.#windowBytes)
         Object.assign(scan, before)
-      } else if (stop.kind === 'more') bytes = grow(bytes, stop.need, window.length < asked, segment)
+      } else if (stop.kind === 'more') bytes = grow(bytes, stop.need, window.length < requestedBytes, segment)
       bound = limit
-      if (reading.found.count === 0) this.#assertMoves(scan, { offset, length: window.length }, bytes)
+      if (current.found.count === 0) this.#assertProgress(scan, { offset, length: window.length }, bytes)
     }
     return undefined
   }
 
   /** Scans the rest of the window and appends the entry positions to `found`. */
-  #scanWindow(scan: ScanState, reading: Reading): ReturnType<ReadSide['state']['format']['scan']> {
-    const { window, found, firstIndex, segment, lastIndex } = reading
+  #scanWindow(scan: ScanState, current: WindowScan): ReturnType<ReadSide['state']['format']['scan']> {
+    const { window, found, firstIndex, segment, lastIndex } = current
     const stop = this.#side.state.format.scan(window, scan, found)
     if (stop.kind === 'bad' || stop.kind === 'unsupported') throw new ScanFailure(segment, stop)
     if (stop.kind === 'end') assertEndsAsNamed(segment, scan)
     // Leave a partial batch for the next window, unless it is the only batch in this one.
-    const isCut = stop.kind === 'more' && scan.remaining > 0 && scan.index <= lastIndex
-    if (isCut && scan.batch.found > 0) rewindToBatch(scan, found)
+    const isPartial = stop.kind === 'more' && scan.remaining > 0 && scan.index <= lastIndex
+    if (isPartial && scan.batch.found > 0) rewindToBatch(scan, found)
     if (firstIndex + found.count !== scan.index) {
       const message = `A scan from entry ${firstIndex} to ${scan.index} found ${found.count} entries.`
       throw invariantViolation(message, { index: firstIndex, segment: segment.path, offset: window.start })
@@ -282,13 +290,17 @@ export class BlockSource {
     return stop
   }
 
-  #isCutBatch(scan: ScanState, bytes: number, { found, lastIndex }: Reading): boolean {
-    const isWhole = scan.remaining === 0 || scan.index > lastIndex || batchesIn(found) > 0
-    return !isWhole && bytes < this.#windowBytes
+  #needsLargerWindow(scan: ScanState, bytes: number, { found, lastIndex }: WindowScan): boolean {
+    const hasCompleteBatch = scan.remaining === 0 || scan.index > lastIndex || countInCompleteBatches(found) > 0
+    return !hasCompleteBatch && bytes < this.#windowBytes
   }
 
   /** Guards against an endless loop: a read that found no entry must advance or increase the read size. */
-  #assertMoves({ offset, limit, index }: ScanState, before: { offset: number; length: number }, bytes: number): void {
+  #assertProgress(
+    { offset, limit, index }: ScanState,
+    before: { offset: number; length: number },
+    bytes: number,
+  ): void {
     if (offset !== before.offset || Math.min(bytes, limit - offset) > before.length) return
     const segment = this.#segment!.path
     throw invariantViolation(`A cursor made no progress at offset ${offset} of ${segment}.`, { index, segment, offset })
@@ -297,29 +309,29 @@ export class BlockSource {
   // ---- read sizes
 
   /** An upper bound for the end offset of the requested range, computed without I/O. */
-  #boundOf({ segment, lastIndex }: Wanted): number {
+  #endOffsetBound({ segment, lastIndex }: ReadRequest): number {
     const { end } = segment
     return lastIndex >= end.lastIndex ? end.offset : (this.#side.tables.boundOf(segment, lastIndex) ?? end.offset)
   }
 
-  #grantNext(): number {
+  #nextReadSize(): number {
     const bytes = this.#nextBytes
-    this.#nextBytes = Math.min(bytes * GROWTH, this.#usualBytes)
+    this.#nextBytes = Math.min(bytes * GROWTH, this.#targetBytes)
     return this.#reader.grant(bytes)
   }
 }
 
 /** Estimates the size of `count` entries from the segment's average entry size. */
-function guessBytes({ end, contentStart, firstIndex }: Segment, count: number): number {
+function estimateBytes({ end, contentStart, firstIndex }: Segment, count: number): number {
   const entryBytes = (end.offset - contentStart) / (end.lastIndex - firstIndex + 1)
-  return sizes.overlapBytes + Math.ceil(count * entryBytes * GUESS_MARGIN)
+  return sizes.overlapBytes + Math.ceil(count * entryBytes * ESTIMATE_MARGIN)
 }
 
 /** Number of leading entries that belong to complete batches. */
-function batchesIn({ slots, count }: EntryPositions): number {
-  let kept = count
-  while (kept > 0 && (slots[kept - 1]! & ENDS_BATCH) === 0) kept--
-  return kept
+function countInCompleteBatches({ slots, count }: EntryPositions): number {
+  let complete = count
+  while (complete > 0 && (slots[complete - 1]! & ENDS_BATCH) === 0) complete--
+  return complete
 }
 
 /** The next read size after a window without a complete entry. A short read means that the file was truncated. */

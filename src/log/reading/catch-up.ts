@@ -36,7 +36,7 @@ export class CatchUp<T> {
   }
 
   /** Drops a pending marker beyond `index`, the new end of the log. A new one is created when the cursor gets there. */
-  takenBack(index: number): void {
+  truncated(index: number): void {
     if (this.#marker === undefined || this.#marker <= index) return
     this.#marker = undefined
     this.#isCaughtUp = false

@@ -1,6 +1,8 @@
 import { ENDS_BATCH } from '../../codec/bytes/memory.js'
 import type { Decoder } from '../../codec/encodings/encoding.js'
+import { TextRun } from '../../codec/encodings/text-run.js'
 import type { CursorOptions, LogCursor } from '../../core/backend.js'
+import { metadataOf } from '../../core/entry.js'
 import { invariantViolation, logClosed, WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import type { Chunk, Entry } from '../../core/types.js'
@@ -9,15 +11,15 @@ import { asChunk } from './as-chunk.js'
 import { BlockSource } from './block-source.js'
 import { CatchUp } from './catch-up.js'
 import { deliveredEntriesTruncated, truncatedBefore } from './errors.js'
-import { prepare } from './prepare.js'
+import { ownCopy } from './own-data.js'
 import type { ReadSide } from './read-side.js'
 import type { ScheduledReader } from './reader-scheduler.js'
-import { findTime, type StartLocation, type TimeSought } from './seek.js'
+import { findTime, type StartLocation, type TimeSeek } from './seek.js'
 import type { SliceLimits, SliceRange } from './slices.js'
 import { type EntryBlock, lastIndexOf } from './tail-cache.js'
 
 /** No chunk is ready: the cursor is waiting for a read or for the log to change. */
-const LATER = Symbol('later')
+const PENDING = Symbol('later')
 
 /**
  * Forward cursor over a file log. It reads segment files while it lags and the tail cache once it has caught up. Its
@@ -36,11 +38,11 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   /** See `StartLocation.floating`. */
   #floating: boolean
   /** Set until a `{ timestamp }` start is resolved to an index. */
-  #seek: TimeSought | undefined
-  #piece: EntryBlock | undefined
+  #seek: TimeSeek | undefined
+  #block: EntryBlock | undefined
   readonly #source: BlockSource
   /** Set after the first chunk or wait. Until then, entries from the tail cache are verified again. */
-  #isUnderWay = false
+  #hasStarted = false
   /** Next slot to deliver from `#block`. */
   #slot = 0
   /** Number of slots in `#block` that belong to the log. Truncated entries remain in the file and may follow them. */
@@ -54,7 +56,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   /** Set while a `next()` call is pending. */
   #resolve: ((chunk: Chunk<T> | undefined) => void) | undefined
   #reject: ((error: unknown) => void) | undefined
-  #forgetWaiting: (() => void) | undefined
+  #unsubscribe: (() => void) | undefined
   /** Consecutive failed reads. */
   #attempts = 0
 
@@ -70,10 +72,10 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     this.#seek = start.seek
     const last = options.to ?? Infinity
     // A window must hold the largest batch that fits in a chunk, plus its commit header.
-    const ownBytes = options.chunkMaxBytes ?? (options.live ? sizes.windowBytes : 0)
-    const windowBytes = Math.max(sizes.windowBytes, ownBytes + side.state.format.commitPrefixBytes)
-    const usualBytes = options.live ? Math.min(sizes.liveWindowBytes, windowBytes) : windowBytes
-    this.#source = new BlockSource(side, { windowBytes, usualBytes })
+    const chunkBytes = options.chunkMaxBytes ?? (options.live ? sizes.windowBytes : 0)
+    const windowBytes = Math.max(sizes.windowBytes, chunkBytes + side.state.format.commitPrefixBytes)
+    const targetBytes = options.live ? Math.min(sizes.liveWindowBytes, windowBytes) : windowBytes
+    this.#source = new BlockSource(side, { windowBytes, targetBytes })
     this.#to = options.live ? last : Math.min(last, start.committedIndex)
     if (options.live) side.liveCursors.add(this)
   }
@@ -92,21 +94,21 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   }
 
   next(): Promise<Chunk<T> | undefined> {
-    this.#side.turns.ask(this)
+    this.#side.scheduler.schedule(this)
     return new Promise((resolve, reject) => {
       this.#resolve = resolve
       this.#reject = reject
     })
   }
 
-  takeTurn(): void {
+  run(): void {
     if (this.#resolve === undefined) return
-    this.#forgetWaiting?.()
-    this.#forgetWaiting = undefined
+    this.#unsubscribe?.()
+    this.#unsubscribe = undefined
     this.#isAtEnd = false
     try {
       const chunk = this.#advance()
-      if (chunk === LATER) return
+      if (chunk === PENDING) return
       const resolve = this.#resolve
       this.#resolve = this.#reject = undefined
       resolve(chunk)
@@ -128,10 +130,10 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
    * Handles `truncateAfter()` or `reset()`. The log now ends at `index`, and `kept` is the last surviving entry (0
    * after a reset). The cursor fails if it has already delivered a removed entry.
    */
-  takenBack(index: number, kept: number): void {
+  truncated(index: number, kept: number): void {
     if (this.#closed) return
-    this.forgetRead()
-    this.#catchUp.takenBack(index)
+    this.invalidate()
+    this.#catchUp.truncated(index)
     if (this.#seek !== undefined) this.#seek.upTo = Math.min(this.#seek.upTo, index)
     if (this.#floating) {
       this.#next = Math.min(this.#next, index + 1)
@@ -148,28 +150,28 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   }
 
   /** Discards buffered entries, whose indexes may have been truncated and reused. */
-  forgetRead(): void {
-    this.#piece = undefined
-    this.#source.forget()
+  invalidate(): void {
+    this.#block = undefined
+    this.#source.invalidate()
   }
 
-  #advance(): Chunk<T> | undefined | typeof LATER {
+  #advance(): Chunk<T> | undefined | typeof PENDING {
     for (;;) {
       if (this.#hasError) throw this.#error
       if (this.#closed) return undefined
       const marker = this.#catchUp.takeMarker()
       if (marker !== undefined) return marker
-      if (this.#seek !== undefined) return this.#afterwards(this.#find(this.#seek))
-      if (this.#side.state.isClosed && !this.#options.live && this.#next <= this.#to) this.#failByClose()
-      const ready = this.#fromPiece()
+      if (this.#seek !== undefined) return this.#resumeAfter(this.#seekTimestamp(this.#seek))
+      if (this.#side.state.isClosed && !this.#options.live && this.#next <= this.#to) this.#throwClosed()
+      const ready = this.#nextChunk()
       if (ready !== undefined) return ready
       if (this.#next > this.#to) return this.#end()
-      this.#settleStart()
+      this.#checkFirstIndex()
       const { state } = this.#side
       if (this.#next <= state.committedIndex) {
-        if (this.#takeRecent()) continue
+        if (this.#loadFromTailCache()) continue
         // After close only the tail cache is readable, which lets a caught-up cursor finish.
-        return state.isClosed ? this.#end() : this.#afterwards(this.#load())
+        return state.isClosed ? this.#end() : this.#resumeAfter(this.#load())
       }
       if (state.failure !== undefined) throw state.failure
       if (state.isClosed || !this.#options.live) return this.#end()
@@ -182,27 +184,27 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   }
 
   /** Schedules the cursor again when `work` completes. */
-  #afterwards(work: Promise<void>): typeof LATER {
+  #resumeAfter(work: Promise<void>): typeof PENDING {
     work.then(
-      () => this.#side.turns.ask(this),
+      () => this.#side.scheduler.schedule(this),
       error => this.#fail(error),
     )
-    return LATER
+    return PENDING
   }
 
-  #waitForMore(): typeof LATER {
-    this.#isAtEnd = this.#isUnderWay = true
-    this.#forgetWaiting = this.#side.onceChanged(this.#onChange)
-    return LATER
+  #waitForMore(): typeof PENDING {
+    this.#isAtEnd = this.#hasStarted = true
+    this.#unsubscribe = this.#side.onceChanged(this.#onChange)
+    return PENDING
   }
 
   readonly #onChange = () => {
-    this.#forgetWaiting = undefined
-    this.#side.turns.ask(this)
+    this.#unsubscribe = undefined
+    this.#side.scheduler.schedule(this)
   }
 
   /** If the next entry was deleted, moves a floating cursor to the first index and fails any other. */
-  #settleStart(): void {
+  #checkFirstIndex(): void {
     const { firstIndex } = this.#side.state
     if (this.#next >= firstIndex) return
     if (!this.#floating) throw truncatedBefore(this.#next, firstIndex)
@@ -215,56 +217,56 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     return undefined
   }
 
-  #failByClose(): never {
+  #throwClosed(): never {
     throw logClosed(this.#side.state.directory, `The reader had not reached entry ${this.#to}.`)
   }
 
   // ---- delivering chunks
 
   /** Returns the next chunk of the current block, or undefined if the block is exhausted. */
-  #fromPiece(): Chunk<T> | undefined {
-    const piece = this.#piece
-    if (piece === undefined) return undefined
+  #nextChunk(): Chunk<T> | undefined {
+    const block = this.#block
+    if (block === undefined) return undefined
     const available = Math.min(
       this.#usable,
-      this.#to - piece.firstIndex + 1,
-      this.#side.state.committedIndex - piece.firstIndex + 1,
+      this.#to - block.firstIndex + 1,
+      this.#side.state.committedIndex - block.firstIndex + 1,
     )
     if (this.#slot >= available) {
-      this.#piece = undefined
-      this.#source.drop()
+      this.#block = undefined
+      this.#source.release()
       return undefined
     }
-    const chunk = this.#cut(piece, { from: this.#slot, available, ...this.#limits })
-    this.#assertGoesOn(chunk)
-    if (this.#options.onBatchEnd !== undefined) tellBatchEnds(piece, chunk, this.#options.onBatchEnd)
+    const chunk = this.#buildChunk(block, { from: this.#slot, available, ...this.#limits })
+    this.#assertContiguous(chunk)
+    if (this.#options.onBatchEnd !== undefined) reportBatchEnds(block, chunk, this.#options.onBatchEnd)
     this.#next = chunk.lastIndex + 1
-    this.#slot = this.#next - piece.firstIndex
+    this.#slot = this.#next - block.firstIndex
     this.#floating = false
-    this.#readAhead(piece)
+    this.#readAhead(block)
     if (this.#next > this.#side.state.committedIndex) this.#catchUp.reached(this.#next - 1)
     return chunk
   }
 
   /** A chunk must start at the cursor position, cover at least one entry and contain only committed entries. */
-  #assertGoesOn({ firstIndex, lastIndex }: Chunk<T>): void {
+  #assertContiguous({ firstIndex, lastIndex }: Chunk<T>): void {
     const { committedIndex } = this.#side.state
     if (firstIndex === this.#next && lastIndex >= firstIndex && lastIndex <= committedIndex) return
     const message = `A cursor at entry ${this.#next} of ${committedIndex} was about to deliver entries ${firstIndex} to ${lastIndex}.`
     throw invariantViolation(message, { index: this.#next, firstIndex, lastIndex })
   }
 
-  #cut(piece: EntryBlock, range: SliceRange): Chunk<T> {
+  #buildChunk(block: EntryBlock, range: SliceRange): Chunk<T> {
     const { slices, liveCursors } = this.#side
     const { filter, filterMetadata, copy, live, mayShare } = this.#options
-    const firstIndex = piece.firstIndex + range.from
+    const firstIndex = block.firstIndex + range.from
     if (this.#decode !== undefined || filter !== undefined || filterMetadata !== undefined || copy) {
-      const stored = slices.own(piece, range, live && liveCursors.size > 1)
-      const { entries, lastIndex } = prepare<T>(stored, this.#options, this.#decode)
+      const stored = slices.own(block, range, live && liveCursors.size > 1)
+      const { entries, lastIndex } = filterAndDecode<T>(stored, this.#options, this.#decode)
       return asChunk(entries, firstIndex, lastIndex)
     }
     const entries =
-      live && mayShare?.() ? slices.shared(piece, range) : slices.own(piece, range, live && liveCursors.size > 1)
+      live && mayShare?.() ? slices.shared(block, range) : slices.own(block, range, live && liveCursors.size > 1)
     return asChunk(entries as unknown as Entry<T>[], firstIndex, firstIndex + entries.length - 1)
   }
 
@@ -275,16 +277,20 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     this.#catchUp.fellBehind(this.#next - 1)
     if (this.#options.skipGaps && this.#skipGap()) return
     const segment = this.#side.segmentOf(this.#next)
-    const { cuts } = this.#source
+    const { generation } = this.#source
     try {
-      const piece = await this.#source.next({ segment, index: this.#next, lastIndex: this.#to })
+      const block = await this.#source.next({ segment, index: this.#next, lastIndex: this.#to })
       this.#attempts = 0
-      if (piece !== undefined && !this.#closed) this.#take(piece, segment.lastIndex)
+      if (block !== undefined && !this.#closed) this.#setBlock(block, segment.lastIndex)
     } catch (error) {
       this.#source.restart()
       // Retry if a concurrent truncation or deletion explains the error.
-      if (cuts !== this.#source.cuts || (await this.#side.state.recheck?.(error, segment, ++this.#attempts))) return
-      throw this.#side.explain(error, segment, this.#next)
+      if (
+        generation !== this.#source.generation ||
+        (await this.#side.state.shouldRetryRead?.(error, segment, ++this.#attempts))
+      )
+        return
+      throw this.#side.toReadError(error, segment, this.#next)
     }
   }
 
@@ -294,32 +300,32 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     return gap !== undefined
   }
 
-  #takeRecent(): boolean {
-    const recent = this.#side.findRecent(this.#next, !this.#isUnderWay, this.#to)
-    if (recent === undefined) return false
+  #loadFromTailCache(): boolean {
+    const cached = this.#side.findCached(this.#next, !this.#hasStarted, this.#to)
+    if (cached === undefined) return false
     this.#source.restart()
-    this.#take(recent, lastIndexOf(recent))
+    this.#setBlock(cached, lastIndexOf(cached))
     return true
   }
 
   /** Read-ahead starts with the second chunk, because many callers stop after the first. */
-  #readAhead(piece: EntryBlock): void {
-    if (!this.#isUnderWay) this.#isUnderWay = true
-    else if (!this.#options.live && lastIndexOf(piece) < this.#to) this.#source.readAhead(this.#to)
+  #readAhead(block: EntryBlock): void {
+    if (!this.#hasStarted) this.#hasStarted = true
+    else if (!this.#options.live && lastIndexOf(block) < this.#to) this.#source.readAhead(this.#to)
   }
 
   /** Entries of the block after `lastIndex` are ignored. */
-  #take(piece: EntryBlock, lastIndex: number): void {
-    if (lastIndexOf(piece) < this.#next) return
-    this.#assertHolds(piece)
-    const last = Math.min(lastIndexOf(piece), lastIndex, this.#side.state.committedIndex)
-    this.#piece = piece
-    this.#usable = last - piece.firstIndex + 1
-    this.#slot = Math.max(0, this.#next - piece.firstIndex)
+  #setBlock(block: EntryBlock, lastIndex: number): void {
+    if (lastIndexOf(block) < this.#next) return
+    this.#assertCoversPosition(block)
+    const last = Math.min(lastIndexOf(block), lastIndex, this.#side.state.committedIndex)
+    this.#block = block
+    this.#usable = last - block.firstIndex + 1
+    this.#slot = Math.max(0, this.#next - block.firstIndex)
   }
 
   /** A block that starts after the cursor position would silently skip entries. */
-  #assertHolds({ firstIndex }: EntryBlock): void {
+  #assertCoversPosition({ firstIndex }: EntryBlock): void {
     if (firstIndex <= this.#next) return
     const range = { index: this.#next, firstIndex: this.#next, lastIndex: firstIndex - 1 }
     throw invariantViolation(`A cursor at entry ${this.#next} received a block that starts at ${firstIndex}.`, range)
@@ -327,23 +333,23 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
 
   // ---- seeking by timestamp
 
-  async #find(seek: TimeSought): Promise<void> {
-    const { cuts } = this.#source
+  async #seekTimestamp(seek: TimeSeek): Promise<void> {
+    const { generation } = this.#source
     try {
-      const index = await findTime(this.#side.state, seek, (from, to) => this.#within(from, to))
+      const index = await findTime(this.#side.state, seek, (from, to) => this.#openRange(from, to))
       // A truncation during the search lowers `upTo`.
       this.#next = Math.min(index ?? Infinity, seek.upTo + 1)
       this.#seek = undefined
     } catch (error) {
-      const isGone = error instanceof WalError && error.code === 'WAL_TRUNCATED'
+      const wasTruncated = error instanceof WalError && error.code === 'WAL_TRUNCATED'
       const wasClosed = this.#side.state.isClosed && this.#options.live
       if (wasClosed) this.#release()
-      else if (!isGone && cuts === this.#source.cuts) throw error
+      else if (!wasTruncated && generation === this.#source.generation) throw error
     }
   }
 
   /** Opens a temporary cursor that does not decode payloads. */
-  #within(from: number, to: number): FileCursor<Buffer> {
+  #openRange(from: number, to: number): FileCursor<Buffer> {
     const start = {
       index: from,
       floating: true,
@@ -373,12 +379,12 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   #release(): void {
     if (this.#closed) return
     this.#closed = true
-    this.#piece = undefined
+    this.#block = undefined
     this.#source.close()
-    if (this.#options.live) this.#side.leaveLive(this)
+    if (this.#options.live) this.#side.removeLiveCursor(this)
     this.#onClose(this)
     // Settle a `next()` call that is waiting for new entries.
-    if (this.#forgetWaiting !== undefined) this.#side.turns.ask(this)
+    if (this.#unsubscribe !== undefined) this.#side.scheduler.schedule(this)
   }
 }
 
@@ -389,11 +395,45 @@ export interface CursorStart<T> extends StartLocation {
   onClose: (cursor: FileCursor<T>) => void
 }
 
-function tellBatchEnds(
+function reportBatchEnds(
   { found, firstIndex }: EntryBlock,
   chunk: Pick<Chunk<unknown>, 'firstIndex' | 'lastIndex'>,
-  tell: (index: number) => void,
+  onBatchEnd: (index: number) => void,
 ): void {
   for (let index = chunk.firstIndex; index <= chunk.lastIndex; index++)
-    if ((found.slots[index - firstIndex]! & ENDS_BATCH) !== 0) tell(index)
+    if ((found.slots[index - firstIndex]! & ENDS_BATCH) !== 0) onBatchEnd(index)
+}
+
+/**
+ * Filters and decodes a chunk. If a filter or the decoder throws, the chunk ends before that entry, so the preceding
+ * entries are delivered and the next read reports the error. `lastIndex` is the last entry processed.
+ */
+function filterAndDecode<T>(
+  stored: Entry<Buffer>[],
+  { filter, filterMetadata, copy }: Pick<CursorOptions<T>, 'filter' | 'filterMetadata' | 'copy'>,
+  decode: Decoder<T> | undefined,
+): { entries: Entry<T>[]; lastIndex: number } {
+  const isFiltered = filter !== undefined || filterMetadata !== undefined
+  const all = stored as unknown as Entry<T>[]
+  const matches = isFiltered ? [] : all
+  // Bulk text decoding shares memory between entries, and is wasted on entries that `filterMetadata` skips.
+  const texts = decode?.fromText === undefined || copy || filterMetadata ? undefined : new TextRun(stored)
+  let done = 0
+  try {
+    for (const item of stored) {
+      if (filterMetadata === undefined || filterMetadata(metadataOf(item))) {
+        if (copy) item.data = ownCopy(item.data)
+        const entry = item as unknown as Entry<T>
+        const text = texts?.at(done)
+        if (text !== undefined) entry.data = decode!.fromText!(text, item.index, item)
+        else if (decode !== undefined) entry.data = decode(item.data, item.index, item)
+        if (isFiltered && (filter === undefined || filter(entry))) matches.push(entry)
+      }
+      done++
+    }
+  } catch (error) {
+    if (done === 0) throw error
+    if (!isFiltered) all.length = done
+  }
+  return { entries: matches, lastIndex: stored[0]!.index + done - 1 }
 }

@@ -13,7 +13,7 @@ export interface EntryLocation extends WindowRequest {
  * Skips `skip` entries from window position `from` and returns the new position, or undefined if the bytes are
  * malformed. Checksums are not verified, so the caller must verify the entry that it arrives at.
  */
-export function passEntries(
+export function skipEntries(
   format: Format,
   { header }: Segment,
   window: Window,

@@ -4,9 +4,8 @@ import { checkArgument, rules, show, wrongType } from '../../core/validate.js'
 import type { Segment } from '../../segments/model/segment.js'
 import type { ScanFailure } from '../../segments/reading/scan.js'
 
-
 /** The log state that determines whether an index is readable. */
-export interface Marks {
+export interface LogBounds {
   readonly name: string
   readonly firstIndex: number
   readonly lastIndex: number
@@ -17,7 +16,7 @@ export interface Marks {
 }
 
 /** The error for waiting on an index that will never be committed. */
-export function unreachableIndex(index: number, log: Pick<LogReader<unknown>, 'status'> & Marks): WalError {
+export function unreachableIndex(index: number, log: Pick<LogReader<unknown>, 'status'> & LogBounds): WalError {
   const { failure, status, name, lastIndex } = log
   if (failure !== undefined) return failure
   if (status === 'closed' || status === 'closing') return logClosed(name)
@@ -29,7 +28,7 @@ export function unreachableIndex(index: number, log: Pick<LogReader<unknown>, 's
 export function assertCanTruncate(
   call: string,
   index: number,
-  log: Pick<Marks, 'firstIndex' | 'lastIndex'>,
+  log: Pick<LogBounds, 'firstIndex' | 'lastIndex'>,
   isWithin: boolean,
 ): void {
   checkArgument(`${call}()`, 'index', index, rules.number)
@@ -48,12 +47,16 @@ export function assertExpected(expected: number, lastIndex: number): void {
 }
 
 /** Throws unless the log is open and `index` is a committed, retained entry. */
-export function assertReadable(index: number, marks: Marks): void {
-  const { firstIndex, committedIndex, isClosed } = marks
-  if (!Number.isSafeInteger(index) || index < firstIndex || index > committedIndex || isClosed) refuse(index, marks)
+export function assertReadable(index: number, bounds: LogBounds): void {
+  const { firstIndex, committedIndex, isClosed } = bounds
+  if (!Number.isSafeInteger(index) || index < firstIndex || index > committedIndex || isClosed)
+    throwUnreadable(index, bounds)
 }
 
-function refuse(index: number, { firstIndex, lastIndex, committedIndex, failure, name, isClosed }: Marks): never {
+function throwUnreadable(
+  index: number,
+  { firstIndex, lastIndex, committedIndex, failure, name, isClosed }: LogBounds,
+): never {
   if (typeof index !== 'number') throw wrongType(`An index must be a number, got ${show(index)}`)
   if (isClosed) throw logClosed(name)
   const range = { index, firstIndex, lastIndex: committedIndex }
@@ -66,7 +69,7 @@ function refuse(index: number, { firstIndex, lastIndex, committedIndex, failure,
   throw outOfRange(`Entry ${index} does not exist: ${describeRange({ firstIndex, lastIndex })}.`, range)
 }
 
-function describeRange({ firstIndex, lastIndex }: Pick<Marks, 'firstIndex' | 'lastIndex'>): string {
+function describeRange({ firstIndex, lastIndex }: Pick<LogBounds, 'firstIndex' | 'lastIndex'>): string {
   if (lastIndex < firstIndex) return `the log is empty and its next index is ${firstIndex}`
   return `the log contains entries ${firstIndex} to ${lastIndex}`
 }
@@ -96,9 +99,9 @@ export function commitInProgress(name: string): WalError {
   return new WalError('WAL_BACKPRESSURE', message)
 }
 
-export function beginsOutside(
+export function startOutOfRange(
   from: number,
-  { firstIndex, lastIndex }: Pick<Marks, 'firstIndex' | 'lastIndex'>,
+  { firstIndex, lastIndex }: Pick<LogBounds, 'firstIndex' | 'lastIndex'>,
 ): WalError {
   return outOfRange(`Cannot read from index ${from}: ${describeRange({ firstIndex, lastIndex })}.`, {
     index: from,
@@ -109,13 +112,13 @@ export function beginsOutside(
 
 // ---- corruption
 
-export function inNoSegment(directory: string, index: number): WalError {
+export function missingSegment(directory: string, index: number): WalError {
   const message = `Entry ${index} is within the range of the log in ${directory}, but no segment contains it. Run "walrus verify" for details.`
   return new WalError('WAL_CORRUPT', message, { kind: 'missing', index, firstIndex: index, lastIndex: index })
 }
 
 /** The error for an index inside a gap that a repair recorded. */
-export function leftOutByRepair(
+export function entryInGap(
   index: number,
   { firstIndex, lastIndex, segment }: { firstIndex: number; lastIndex: number; segment: Segment },
 ): WalError {

@@ -4,7 +4,7 @@ import type { Chunk, Entry } from '../../core/types.js'
 import { asChunk } from './as-chunk.js'
 import { CatchUp } from './catch-up.js'
 import { deliveredEntriesTruncated, truncatedBefore } from './errors.js'
-import type { StartLocation, TimeSought } from './seek.js'
+import type { StartLocation, TimeSeek } from './seek.js'
 
 /** The log state that an IndexedCursor depends on. */
 export interface IndexedLog<T> {
@@ -19,11 +19,11 @@ export interface IndexedLog<T> {
   /** The lowest index up to `upTo` with a timestamp at or after `timestamp`, or `upTo + 1` if there is none. */
   indexAtTime(timestamp: number, upTo: number): number | Promise<number>
   /** Followers only. Resolves once the follower has seen everything that was committed before the call. */
-  untilInformed?(): Promise<void>
+  refresh?(): Promise<void>
 }
 
 /** Consecutive entries in memory. */
-export interface HeldEntries<T> {
+export interface LoadedEntries<T> {
   readonly firstIndex: number
   readonly lastIndex: number
   bytesOf(index: number): number
@@ -35,9 +35,9 @@ export interface HeldEntries<T> {
 /** Loads entries for one cursor. */
 export interface EntrySource<T> {
   /** Loads a range of entries that includes `index`. */
-  holding(index: number): HeldEntries<T> | Promise<HeldEntries<T>>
+  load(index: number): LoadedEntries<T> | Promise<LoadedEntries<T>>
   /** Discards buffered entries. */
-  forget(): void
+  invalidate(): void
   /** Whether a live cursor can finish reading after the log is closed. */
   readonly outlivesLog: boolean
   /** Default chunk limits. */
@@ -64,13 +64,13 @@ export class IndexedCursor<T> implements LogCursor<T> {
   /** See `StartLocation.floating`. */
   #floating: boolean
   /** Set until a `{ timestamp }` start is resolved to an index. */
-  #seek: TimeSought | undefined
+  #seek: TimeSeek | undefined
   #isReading = false
   #wake: (() => void) | undefined
   /** Incremented by `invalidate()`. A read that started in an earlier generation is stale. */
-  #cuts = 0
+  #generation = 0
   /** The generation in which the follower was last refreshed. */
-  #informedCuts = 0
+  #refreshedGeneration = 0
 
   constructor(log: IndexedLog<T>, source: EntrySource<T>, start: StartLocation, options: CursorOptions<T>) {
     this.#log = log
@@ -135,22 +135,22 @@ export class IndexedCursor<T> implements LogCursor<T> {
   }
 
   /** The log now ends at `index`, and `kept` is the last surviving entry (0 after a reset). */
-  takenBack(index: number, kept: number): void {
-    this.forgetRead()
-    this.#catchUp.takenBack(index)
+  truncated(index: number, kept: number): void {
+    this.invalidate()
+    this.#catchUp.truncated(index)
     if (this.#seek !== undefined) this.#seek.upTo = Math.min(this.#seek.upTo, index)
     if (this.#floating) this.#next = Math.min(this.#next, index + 1)
-    else this.#stepBack(index, kept)
+    else this.#rewind(index, kept)
     this.wake()
   }
 
   /** Discards buffered and in-flight reads. */
-  forgetRead(): void {
-    this.#cuts++
-    this.#source.forget()
+  invalidate(): void {
+    this.#generation++
+    this.#source.invalidate()
   }
 
-  #stepBack(index: number, kept: number): void {
+  #rewind(index: number, kept: number): void {
     const lastIndex = this.#options.onTakenBack?.(kept, this.#next) ?? this.#next - 1
     if (lastIndex <= index) {
       this.#next = Math.min(this.#next, lastIndex + 1)
@@ -174,73 +174,73 @@ export class IndexedCursor<T> implements LogCursor<T> {
     if (next > this.#to) return this.#end()
     if (next <= committedIndex && (status !== 'closed' || this.#source.outlivesLog)) return this.#read(next)
     if (failure) return this.#fail(failure)
-    if (!this.#options.live) return this.#lookBehindCut()
+    if (!this.#options.live) return this.#refreshOrEnd()
     return status === 'closed' ? this.#end() : 'wait'
   }
 
   /** A truncation shortened a bounded read. A follower checks for newer entries before it ends the read. */
-  #lookBehindCut(): Promise<'again'> | undefined {
-    const cuts = this.#cuts
-    const informed = this.#informedCuts === cuts ? undefined : this.#log.untilInformed?.()
-    if (informed === undefined) return this.#end()
-    return informed.then(
+  #refreshOrEnd(): Promise<'again'> | undefined {
+    const generation = this.#generation
+    const refreshed = this.#refreshedGeneration === generation ? undefined : this.#log.refresh?.()
+    if (refreshed === undefined) return this.#end()
+    return refreshed.then(
       () => {
-        this.#informedCuts = cuts
+        this.#refreshedGeneration = generation
         return 'again'
       },
       error => this.#fail(error),
     )
   }
 
-  async #findStart(seek: TimeSought): Promise<'again'> {
-    const cuts = this.#cuts
+  async #findStart(seek: TimeSeek): Promise<'again'> {
+    const generation = this.#generation
     try {
       const index = await this.#log.indexAtTime(seek.timestamp, seek.upTo)
-      if (cuts !== this.#cuts) return 'again'
+      if (generation !== this.#generation) return 'again'
       this.#seek = undefined
       this.#floating = false
       this.#next = Math.min(index, seek.upTo + 1)
     } catch (error) {
-      if (cuts === this.#cuts) this.#fail(error)
+      if (generation === this.#generation) this.#fail(error)
     }
     return 'again'
   }
 
   async #read(from: number): Promise<Chunk<T> | 'again'> {
-    const cuts = this.#cuts
-    let run: HeldEntries<T>
+    const generation = this.#generation
+    let loaded: LoadedEntries<T>
     try {
-      run = await this.#source.holding(from)
+      loaded = await this.#source.load(from)
     } catch (error) {
       // If a concurrent truncation or close caused the error, the next step reports that instead.
-      if (cuts !== this.#cuts || this.#state.kind !== 'open' || from < this.#log.firstIndex) return 'again'
+      if (generation !== this.#generation || this.#state.kind !== 'open' || from < this.#log.firstIndex) return 'again'
       return this.#fail(error)
     }
-    const isStale = cuts !== this.#cuts || this.#state.kind !== 'open' || this.nextIndex !== from
+    const isStale = generation !== this.#generation || this.#state.kind !== 'open' || this.nextIndex !== from
     if (isStale || from < this.#log.firstIndex || (!this.#options.live && this.#log.isClosed)) return 'again'
-    return this.#handOut(run, from)
+    return this.#deliver(loaded, from)
   }
 
-  #handOut(run: HeldEntries<T>, from: number): Chunk<T> {
-    if (from < run.firstIndex || from > run.lastIndex) return this.#fail(givenOthers(from, run))
-    const { entries, to } = this.#take(run, from, this.#chunkEnd(run, from))
+  #deliver(loaded: LoadedEntries<T>, from: number): Chunk<T> {
+    if (from < loaded.firstIndex || from > loaded.lastIndex) return this.#fail(wrongRange(from, loaded))
+    const { entries, to } = this.#decodeRange(loaded, from, this.#chunkEnd(loaded, from))
     const { committedIndex } = this.#log
     if (to < committedIndex) this.#catchUp.fellBehind(from - 1)
     this.#next = to + 1
     this.#floating = false
     const { onBatchEnd } = this.#options
-    if (onBatchEnd) for (let index = from; index <= to; index++) if (run.endsBatch(index)) onBatchEnd(index)
+    if (onBatchEnd) for (let index = from; index <= to; index++) if (loaded.endsBatch(index)) onBatchEnd(index)
     if (to >= committedIndex) this.#catchUp.reached(to)
     return asChunk(entries, from, to)
   }
 
   /** Stops before an entry whose decoder or filter throws. The next read starts there and reports the error. */
-  #take(run: HeldEntries<T>, from: number, last: number): { entries: Entry<T>[]; to: number } {
+  #decodeRange(loaded: LoadedEntries<T>, from: number, last: number): { entries: Entry<T>[]; to: number } {
     const { filter } = this.#options
     const entries: Entry<T>[] = []
     for (let index = from; index <= last; index++) {
       try {
-        const entry = run.read(index)
+        const entry = loaded.read(index)
         if (entry !== undefined && (filter === undefined || filter(entry))) entries.push(entry)
       } catch (error) {
         if (index === from) return this.#fail(error)
@@ -251,18 +251,18 @@ export class IndexedCursor<T> implements LogCursor<T> {
   }
 
   /** Ends the chunk at a batch boundary, unless one batch exceeds the chunk limits. */
-  #chunkEnd(run: HeldEntries<T>, from: number): number {
+  #chunkEnd(loaded: LoadedEntries<T>, from: number): number {
     const { chunkMaxEntries = this.#source.chunkMaxEntries, chunkMaxBytes = this.#source.chunkMaxBytes } = this.#options
-    const last = Math.min(this.#log.committedIndex, this.#to, run.lastIndex)
+    const last = Math.min(this.#log.committedIndex, this.#to, loaded.lastIndex)
     const limit = Math.min(last, from + chunkMaxEntries - 1)
     let to = from
-    let bytes = run.bytesOf(from)
-    let batchEnd = run.endsBatch(from) ? from : 0
+    let bytes = loaded.bytesOf(from)
+    let batchEnd = loaded.endsBatch(from) ? from : 0
     while (to < limit) {
-      bytes += run.bytesOf(to + 1)
+      bytes += loaded.bytesOf(to + 1)
       if (bytes > chunkMaxBytes) return batchEnd || to
       to++
-      if (run.endsBatch(to)) batchEnd = to
+      if (loaded.endsBatch(to)) batchEnd = to
     }
     return to < last && batchEnd > 0 ? batchEnd : to
   }
@@ -279,13 +279,13 @@ export class IndexedCursor<T> implements LogCursor<T> {
 
   #finish(state: State): void {
     this.#state = state
-    this.#source.forget()
+    this.#source.invalidate()
     this.#log.openCursors.delete(this)
     this.wake()
   }
 }
 
-function givenOthers(index: number, { firstIndex, lastIndex }: HeldEntries<unknown>): WalError {
+function wrongRange(index: number, { firstIndex, lastIndex }: LoadedEntries<unknown>): WalError {
   const message = `A cursor requested entry ${index} but received entries ${firstIndex} to ${lastIndex}.`
   return invariantViolation(message, { index, firstIndex, lastIndex })
 }

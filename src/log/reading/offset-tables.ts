@@ -20,7 +20,7 @@ export interface OffsetTablesConfig {
   /** What the tables of sealed segments may take together; they are built anew when they are needed again. */
   maxBytes: number
   /** A sealed segment had to be read because it has no index that is of use. */
-  onRead?: ((segment: Segment, places: SparseIndex) => void) | undefined
+  onRead?: ((segment: Segment, sparseIndex: SparseIndex) => void) | undefined
 }
 
 /**
@@ -195,8 +195,8 @@ export class OffsetTables {
     const { fs } = this.#config
     try {
       const file = await fs.open(indexName(segment.path), 'read')
-      const places = await drive(file, readIndex(segment)).finally(() => file.close())
-      return this.#take(segment, places)
+      const sparseIndex = await drive(file, readIndex(segment)).finally(() => file.close())
+      return this.#take(segment, sparseIndex)
     } catch {
       return this.#take(segment, undefined)
     }
@@ -217,19 +217,19 @@ export class OffsetTables {
     }
   }
 
-  #take(segment: Segment, places: SparseIndex | undefined): boolean {
-    if (places === undefined) this.#without.add(segment)
+  #take(segment: Segment, sparseIndex: SparseIndex | undefined): boolean {
+    if (sparseIndex === undefined) this.#without.add(segment)
     else if (!this.#thinned.has(segment) && !this.#whole.has(segment)) {
-      this.#keepThin(segment, places)
+      this.#keepThin(segment, sparseIndex)
       this.#isUsed = true
       this.#makeRoom()
     }
-    return places !== undefined
+    return sparseIndex !== undefined
   }
 
   #wasRead(segment: Segment): void {
-    const places = isIndexed(segment) ? this.placesOf(segment) : undefined
-    if (places !== undefined) this.#config.onRead?.(segment, places)
+    const sparseIndex = isIndexed(segment) ? this.placesOf(segment) : undefined
+    if (sparseIndex !== undefined) this.#config.onRead?.(segment, sparseIndex)
   }
 
   /** Brings a segment's table up to its end. The table may be dropped, and the segment grow, before the caller looks again. */
@@ -305,8 +305,8 @@ export class OffsetTables {
     if (isWhole(segment, table)) this.#keepThin(segment, sparseIndexOf(segment, table, sizes.thinApartBytes))
   }
 
-  #keepThin(segment: Segment, places: SparseIndex): void {
-    const thin = new SparseOffsets(segment, places, this.#config.format.alignment)
+  #keepThin(segment: Segment, sparseIndex: SparseIndex): void {
+    const thin = new SparseOffsets(segment, sparseIndex, this.#config.format.alignment)
     this.#thinned.set(segment, thin)
     this.#bytes += thin.bytes
   }

@@ -15,6 +15,6 @@ export function withOwnData(entry: Entry<Buffer>): Entry<Buffer> {
 }
 
 /** Prevents a transfer to another thread from detaching memory that other entries share, if the runtime supports it. */
-export function keepInThread(bytes: Uint8Array): void {
+export function markUntransferable(bytes: Uint8Array): void {
   threads.markAsUntransferable?.(bytes.buffer)
 }

@@ -1,4 +1,5 @@
-import { POSITION_MASK, type Window } from '../../codec/bytes/memory.js'
+import { allocateMemory, type Memory, POSITION_MASK, type Window } from '../../codec/bytes/memory.js'
+import { wasmCodec } from '../../codec/bytes/wasm.js'
 import type { SparseIndex } from '../../codec/metadata/segment-index.js'
 import type { Format } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
@@ -13,30 +14,28 @@ import { findGap, findSegment, type Segment } from '../../segments/model/segment
 import { ScanFailure } from '../../segments/reading/scan.js'
 import { readWindow, type WindowRequest } from '../../segments/reading/window.js'
 import type { PendingCommit } from '../writing/pending-commit.js'
-import { type EntryLocation, passEntries } from './entry-location.js'
+import { type EntryLocation, skipEntries } from './entry-location.js'
 import {
   assertReadable,
   corruptionAt,
-  inNoSegment,
-  leftOutByRepair,
-  type Marks,
+  entryInGap,
+  type LogBounds,
+  missingSegment,
   segmentDeleted,
   truncatedAfter,
   truncatedBefore,
   unreadable,
 } from './errors.js'
 import { OffsetTables } from './offset-tables.js'
-import { keepInThread, withOwnData } from './own-data.js'
-import { type CoalescedRead, coalesceReads } from './read-coalescing.js'
+import { markUntransferable, withOwnData } from './own-data.js'
 import { ReaderScheduler } from './reader-scheduler.js'
-import { Scratch, syncScratch } from './scratch.js'
 import { SegmentFiles } from './segment-files.js'
 import { Slices } from './slices.js'
-import { blockOf, type EntryBlock, lastIndexOf, TailCache } from './tail-cache.js'
-import { WindowBudget } from './window-budget.js'
+import { copyCommit, type EntryBlock, lastIndexOf, TailCache } from './tail-cache.js'
+import { WindowBudget } from './window-reader.js'
 
 /** The log state that readers depend on. Implemented by the writer and by followers. */
-export interface ReadableState extends Marks {
+export interface ReadableState extends LogBounds {
   readonly directory: string
   readonly format: Format
   /** Oldest first. */
@@ -45,13 +44,13 @@ export interface ReadableState extends Marks {
    * Followers only. Checks whether a read error may be due to a concurrent change by the writer. Resolves to true if
    * the read should be retried.
    */
-  recheck?(error: unknown, segment: Segment, attempt: number): Promise<boolean>
+  shouldRetryRead?(error: unknown, segment: Segment, attempt: number): Promise<boolean>
   /** Called after a sealed segment was scanned because its index file is missing or invalid. */
-  onRead?(segment: Segment, places: SparseIndex): void
+  onRead?(segment: Segment, sparseIndex: SparseIndex): void
 }
 
 /** Maximum share of the read cache that the tail cache may use. Offset tables get the rest. */
-const RECENT_SHARE = 1 / 4
+const TAIL_CACHE_SHARE = 1 / 4
 
 /** A cursor that tails the log. */
 interface LiveCursor {
@@ -63,9 +62,9 @@ interface LiveCursor {
 /** Serves reads by index and owns what all cursors of a log share: open files, offset tables and the tail cache. */
 export class ReadSide {
   readonly state: ReadableState
-  readonly recent: TailCache
+  readonly tailCache: TailCache
   readonly slices: Slices
-  readonly turns = new ReaderScheduler()
+  readonly scheduler = new ReaderScheduler()
   readonly tables: OffsetTables
   readonly #files: SegmentFiles
   readonly #waiters = new Set<() => void>()
@@ -75,16 +74,16 @@ export class ReadSide {
 
   constructor(fs: FileSystem, state: ReadableState, cacheBytes: number = DEFAULT_READ_CACHE_BYTES) {
     this.state = state
-    const recentBytes = Math.min(sizes.recentBytes, cacheBytes * RECENT_SHARE)
-    this.recent = new TailCache(recentBytes)
+    const tailBytes = Math.min(sizes.recentBytes, cacheBytes * TAIL_CACHE_SHARE)
+    this.tailCache = new TailCache(tailBytes)
     this.slices = new Slices(state.format)
     this.#files = new SegmentFiles(fs)
     this.tables = new OffsetTables({
       fs,
       files: this.#files,
       format: state.format,
-      maxBytes: cacheBytes - recentBytes,
-      onRead: (segment, places) => state.onRead?.(segment, places),
+      maxBytes: cacheBytes - tailBytes,
+      onRead: (segment, sparseIndex) => state.onRead?.(segment, sparseIndex),
     })
   }
 
@@ -102,37 +101,37 @@ export class ReadSide {
     for (const wake of waiting) wake()
   }
 
-  forget(segments: readonly Segment[]): void {
+  evict(segments: readonly Segment[]): void {
     for (const segment of segments) {
-      this.#files.forget(segment)
+      this.#files.evict(segment)
       this.tables.forget(segment)
     }
   }
 
   /** Switches the segment to direct I/O, if available. */
-  readDirectly(segment: Segment): void {
-    this.#files.readDirectly(segment)
+  useDirectIo(segment: Segment): void {
+    this.#files.useDirectIo(segment)
   }
 
   close(): void {
     this.#files.close()
     this.slices.clear()
-    if (this.liveCursors.size === 0) this.recent.clear()
+    if (this.liveCursors.size === 0) this.tailCache.clear()
     this.changed()
   }
 
-  leaveLive(cursor: LiveCursor): void {
+  removeLiveCursor(cursor: LiveCursor): void {
     this.liveCursors.delete(cursor)
     if (this.liveCursors.size > 0) return
     this.slices.clear()
-    if (this.state.isClosed) this.recent.clear()
+    if (this.state.isClosed) this.tailCache.clear()
   }
 
   /**
    * Adds a commit to the tail cache. Commits that every live cursor has read are evicted at once, so that a minor GC
    * can free them. Commits that a waiting cursor is about to read stay even if the cache is over its limit.
    */
-  keep(commit: PendingCommit, start: number, length: number): void {
+  cacheCommit(commit: PendingCommit, start: number, length: number): void {
     if (this.liveCursors.size === 0) return
     let unread = Infinity
     let awaited = Infinity
@@ -140,8 +139,8 @@ export class ReadSide {
       if (nextIndex < unread) unread = nextIndex
       if (isAtEnd && nextIndex < awaited) awaited = nextIndex
     }
-    this.recent.dropBelow(unread)
-    this.recent.add(blockOf(commit, start, length), awaited)
+    this.tailCache.dropBelow(unread)
+    this.tailCache.add(copyCommit(commit, start, length), awaited)
   }
 
   assertReadable(index: number): void {
@@ -150,19 +149,19 @@ export class ReadSide {
 
   async get(index: number, attempt = 1): Promise<Entry<Buffer>> {
     this.assertReadable(index)
-    const recent = this.#getRecent(index)
-    if (recent !== undefined) return recent
+    const cached = this.#getCached(index)
+    if (cached !== undefined) return cached
     const segment = this.segmentOf(index)
     const scratch = this.#scratches.pop() ?? new Scratch()
     try {
-      const place = await this.tables.find(segment, index)
-      const found = this.#ownAt(segment, index, place, await this.#read(segment, place, scratch))
+      const location = await this.tables.find(segment, index)
+      const found = this.#tryCopyEntry(segment, index, location, await this.#read(segment, location, scratch))
       if (found !== undefined) return found
       const exact = await this.tables.rebuild(segment, index)
-      return this.#own(segment, index, await this.#read(segment, exact, scratch))
+      return this.#copyEntry(segment, index, await this.#read(segment, exact, scratch))
     } catch (error) {
-      if (await this.state.recheck?.(error, segment, attempt)) return this.get(index, attempt + 1)
-      throw this.explain(error, segment, index)
+      if (await this.state.shouldRetryRead?.(error, segment, attempt)) return this.get(index, attempt + 1)
+      throw this.toReadError(error, segment, index)
     } finally {
       if (this.#scratches.length < sizes.maxScratches) this.#scratches.push(scratch)
     }
@@ -172,31 +171,31 @@ export class ReadSide {
   async getAll(indexes: readonly number[]): Promise<Entry<Buffer>[]> {
     for (const index of indexes) this.assertReadable(index)
     const entries = new Array<Entry<Buffer>>(indexes.length)
-    const { alone, groups } = coalesceReads(indexes, index => this.#placeOf(index))
+    const { alone, groups } = coalesceReads(indexes, index => this.#locate(index))
     const getInto = async ({ index, at }: { index: number; at: number }) => {
       entries[at] = await this.get(index)
     }
     const readInto = async (group: CoalescedRead) => {
-      const found = await this.#readTogether(group)
-      for (const [i, { index, at }] of group.asked.entries()) entries[at] = found[i] ?? (await this.get(index))
+      const found = await this.#readCoalesced(group)
+      for (const [i, { index, at }] of group.requests.entries()) entries[at] = found[i] ?? (await this.get(index))
     }
     await Promise.all([...groups.map(readInto), ...alone.map(getInto)])
     return entries
   }
 
   /** Returns undefined if the entry is in the tail cache or cannot be located without I/O. */
-  #placeOf(index: number): { segment: Segment; place: EntryLocation } | undefined {
-    const segment = this.recent.find(index) === undefined ? findSegment(this.state.segments, index) : undefined
-    const place = segment && this.tables.place(segment, index)
-    return place && { segment: segment!, place }
+  #locate(index: number): { segment: Segment; location: EntryLocation } | undefined {
+    const segment = this.tailCache.find(index) === undefined ? findSegment(this.state.segments, index) : undefined
+    const location = segment && this.tables.place(segment, index)
+    return location && { segment: segment!, location }
   }
 
   /** Omits entries that cannot be read. The caller retries them individually to get a precise error. */
-  async #readTogether({ segment, asked, ...run }: CoalescedRead): Promise<(Entry<Buffer> | undefined)[]> {
+  async #readCoalesced({ segment, requests, ...run }: CoalescedRead): Promise<(Entry<Buffer> | undefined)[]> {
     const scratch = this.#scratches.pop() ?? new Scratch()
     try {
       const window = await this.#read(segment, run, scratch)
-      return asked.map(({ index, place }) => this.#ownAt(segment, index, place, window))
+      return requests.map(({ index, location }) => this.#tryCopyEntry(segment, index, location, window))
     } catch {
       return []
     } finally {
@@ -204,8 +203,8 @@ export class ReadSide {
     }
   }
 
-  async #read(segment: Segment, place: WindowRequest, scratch: Scratch): Promise<Window> {
-    const window = scratch.open(place)
+  async #read(segment: Segment, location: WindowRequest, scratch: Scratch): Promise<Window> {
+    const window = scratch.open(location)
     await this.#files.using(segment, async file => {
       window.length = await readFully(file, window.bytes, window.length, window.start)
     })
@@ -214,18 +213,18 @@ export class ReadSide {
 
   getSync(index: number): Entry<Buffer> {
     this.assertReadable(index)
-    const recent = this.#getRecent(index)
-    if (recent !== undefined) return recent
+    const cached = this.#getCached(index)
+    if (cached !== undefined) return cached
     const segment = this.segmentOf(index)
     try {
       return this.#files.usingSync(segment, file => {
-        const place = this.tables.findSync(file, segment, index)
-        const found = this.#ownAt(segment, index, place, readSync(file, place))
+        const location = this.tables.findSync(file, segment, index)
+        const found = this.#tryCopyEntry(segment, index, location, readSync(file, location))
         if (found !== undefined) return found
-        return this.#own(segment, index, readSync(file, this.tables.rebuildSync(file, segment, index)))
+        return this.#copyEntry(segment, index, readSync(file, this.tables.rebuildSync(file, segment, index)))
       })
     } catch (error) {
-      throw this.explain(error, segment, index)
+      throw this.toReadError(error, segment, index)
     }
   }
 
@@ -233,32 +232,32 @@ export class ReadSide {
    * Reads an entry from the tail cache. Live cursors receive views of that memory and could have modified it, so the
    * checksum is verified and a mismatch clears the cache.
    */
-  #getRecent(index: number): Entry<Buffer> | undefined {
-    const piece = this.recent.find(index)
-    if (piece === undefined) return undefined
-    const slot = piece.found.slots[index - piece.firstIndex]!
-    const entry = isAttached(piece) ? this.state.format.readEntry(piece.window, slot & POSITION_MASK, index) : undefined
-    if (entry === undefined) this.recent.clear()
+  #getCached(index: number): Entry<Buffer> | undefined {
+    const block = this.tailCache.find(index)
+    if (block === undefined) return undefined
+    const slot = block.found.slots[index - block.firstIndex]!
+    const entry = isAttached(block) ? this.state.format.readEntry(block.window, slot & POSITION_MASK, index) : undefined
+    if (entry === undefined) this.tailCache.clear()
     return entry && withOwnData(entry)
   }
 
   /**
    * Returns the cached commit that contains `index`. For a new cursor, first verifies its entries up to `lastIndex`.
    */
-  findRecent(index: number, isNew: boolean, lastIndex: number): EntryBlock | undefined {
-    const piece = this.recent.find(index)
-    if (piece === undefined || !isNew) return piece
+  findCached(index: number, isNew: boolean, lastIndex: number): EntryBlock | undefined {
+    const block = this.tailCache.find(index)
+    if (block === undefined || !isNew) return block
     // Cached entry objects may have payloads outside the block, which the check below does not cover.
     this.slices.clear()
-    if (this.#isIntact(piece, index, lastIndex)) return piece
-    this.recent.clear()
+    if (this.#isIntact(block, index, lastIndex)) return block
+    this.tailCache.clear()
     return undefined
   }
 
-  #isIntact(piece: EntryBlock, from: number, to: number): boolean {
-    if (!isAttached(piece)) return false
-    const { window, found, firstIndex } = piece
-    const last = Math.min(to, lastIndexOf(piece))
+  #isIntact(block: EntryBlock, from: number, to: number): boolean {
+    if (!isAttached(block)) return false
+    const { window, found, firstIndex } = block
+    const last = Math.min(to, lastIndexOf(block))
     for (let index = from; index <= last; index++) {
       const position = found.slots[index - firstIndex]! & POSITION_MASK
       if (this.state.format.readEntry(window, position, index) === undefined) return false
@@ -276,38 +275,44 @@ export class ReadSide {
     const segment = findSegment(this.state.segments, index)
     if (segment !== undefined) return segment
     const gap = findGap(this.state.segments, index)
-    if (gap === undefined) throw inNoSegment(this.state.directory, index)
-    throw leftOutByRepair(index, gap)
+    if (gap === undefined) throw missingSegment(this.state.directory, index)
+    throw entryInGap(index, gap)
   }
 
   async readWindow(segment: Segment, request: WindowRequest): Promise<EntryBlock['window']> {
     const window = await this.#files.using(segment, file => readWindow(file, request))
-    keepInThread(window.bytes)
+    markUntransferable(window.bytes)
     return window
   }
 
   /** Converts an error from reading `index` into a public error. */
-  explain(error: unknown, segment: Segment, index: number): unknown {
+  toReadError(error: unknown, segment: Segment, index: number): unknown {
     const { firstIndex, committedIndex } = this.state
     if (error instanceof ScanFailure) return unreadable(error, index)
     if (error instanceof WalError) return error
     if (index < firstIndex) return truncatedBefore(index, firstIndex)
     if (index > committedIndex) return this.state.failure ?? truncatedAfter(index, committedIndex)
     // For a follower, a missing file means that the writer deleted the segment.
-    if (isMissing(error) && this.state.recheck !== undefined) return truncatedBefore(index, segment.lastIndex + 1)
+    if (isMissing(error) && this.state.shouldRetryRead !== undefined)
+      return truncatedBefore(index, segment.lastIndex + 1)
     return isMissing(error) ? segmentDeleted(segment, error) : ioError('reading', segment.path, error)
   }
 
   /** Returns a copy of the entry, or undefined if it is corrupt or not at this location. */
-  #ownAt(segment: Segment, index: number, { offset, skip }: EntryLocation, window: Window): Entry<Buffer> | undefined {
+  #tryCopyEntry(
+    segment: Segment,
+    index: number,
+    { offset, skip }: EntryLocation,
+    window: Window,
+  ): Entry<Buffer> | undefined {
     const { format } = this.state
-    const position = passEntries(format, segment, window, skip, offset - window.start)
+    const position = skipEntries(format, segment, window, skip, offset - window.start)
     const entry = position === undefined ? undefined : format.readEntry(window, position, index)
     return entry && withOwnData(entry)
   }
 
   /** Returns a copy of the entry at the start of the window, or throws `WAL_CORRUPT`. */
-  #own(segment: Segment, index: number, window: Window): Entry<Buffer> {
+  #copyEntry(segment: Segment, index: number, window: Window): Entry<Buffer> {
     const entry = this.state.format.readEntry(window, 0, index)
     if (entry === undefined) {
       throw corruptionAt(segment, { index, offset: window.start, reason: `checksum mismatch in entry ${index}` })
@@ -322,8 +327,78 @@ function isAttached({ window }: EntryBlock): boolean {
 }
 
 /** The result is valid until the next synchronous read. */
-function readSync(file: File, place: WindowRequest): Window {
-  const window = syncScratch.open(place)
+function readSync(file: File, location: WindowRequest): Window {
+  const window = syncScratch.open(location)
   window.length = readFullySync(file, window.bytes, window.length, window.start)
   return window
+}
+
+type MutableWindow = { -readonly [K in keyof Window]: Window[K] }
+
+/** A reusable read buffer. Allocating typed arrays costs more than reading an entry. */
+class Scratch {
+  readonly #memory: Memory
+  readonly #window: MutableWindow
+
+  constructor(memory: Memory = allocateMemory(sizes.scratchBytes)) {
+    this.#memory = memory
+    this.#window = { ...memory, start: 0, length: 0 }
+  }
+
+  /** Returns a window to read into, valid until the next call. */
+  open({ offset, length }: WindowRequest): MutableWindow {
+    if (length > this.#memory.bytes.length) return { ...allocateMemory(length), start: offset, length }
+    this.#window.start = offset
+    this.#window.length = length
+    return this.#window
+  }
+}
+
+/** Synchronous reads cannot overlap, so they share one buffer. WebAssembly memory saves a copy for the checksum. */
+const syncScratch = new Scratch(wasmCodec?.stage)
+
+/** A requested index and its position (`at`) in the result. */
+export interface RequestedEntry {
+  readonly index: number
+  readonly at: number
+}
+
+/** One read that covers several nearby entries of a segment. */
+export interface CoalescedRead {
+  readonly segment: Segment
+  readonly requests: (RequestedEntry & { location: EntryLocation })[]
+  readonly offset: number
+  length: number
+}
+
+/** Groups nearby entries into shared reads. Entries that `locate` cannot find are read alone. */
+export function coalesceReads(
+  indexes: readonly number[],
+  locate: (index: number) => { segment: Segment; location: EntryLocation } | undefined,
+): { alone: RequestedEntry[]; groups: CoalescedRead[] } {
+  const requests = Array.from(indexes, (index, at) => ({ index, at })).sort((a, b) => a.index - b.index)
+  const alone: RequestedEntry[] = []
+  const groups: CoalescedRead[] = []
+  for (const request of requests) {
+    const found = locate(request.index)
+    if (found === undefined) alone.push(request)
+    else addToGroup(groups, { ...request, location: found.location }, found.segment)
+  }
+  const singles = groups.filter(({ requests }) => requests.length === 1).flatMap(group => group.requests)
+  return { alone: [...alone, ...singles], groups: groups.filter(group => group.requests.length > 1) }
+}
+
+function addToGroup(groups: CoalescedRead[], request: CoalescedRead['requests'][number], segment: Segment): void {
+  const { offset, length } = request.location
+  const last = groups.at(-1)
+  const isNear =
+    last?.segment === segment &&
+    offset - (last.offset + last.length) <= sizes.nearBytes &&
+    offset + length - last.offset <= sizes.togetherMaxBytes
+  if (!isNear) {
+    groups.push({ segment, requests: [request], offset, length })
+    return
+  }
+  last.requests.push(request)
+  last.length = Math.max(last.length, offset + length - last.offset)
 }

@@ -1,6 +1,6 @@
 /** `run()` delivers at most one chunk and must not throw. */
 export interface ScheduledReader {
-  takeTurn(): void
+  run(): void
 }
 
 /**
@@ -12,19 +12,19 @@ export class ReaderScheduler {
   #isRunning = false
 
   /** Queues a reader. It never runs synchronously. */
-  ask(taker: ScheduledReader): void {
-    this.#waiting.push(taker)
-    if (!this.#isRunning) void this.#run()
+  schedule(reader: ScheduledReader): void {
+    this.#waiting.push(reader)
+    if (!this.#isRunning) void this.#drain()
   }
 
-  async #run(): Promise<void> {
+  async #drain(): Promise<void> {
     this.#isRunning = true
     while (this.#waiting.length > 0) {
       const round = this.#waiting
       this.#waiting = []
-      for (const taker of round) {
+      for (const reader of round) {
         await undefined
-        taker.takeTurn()
+        reader.run()
       }
     }
     this.#isRunning = false

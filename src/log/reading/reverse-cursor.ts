@@ -21,7 +21,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
   readonly #log: LogReader<T>
   readonly #options: CursorOptions<T>
   /** Never read. It exists to receive truncation notifications. */
-  readonly #anchor: LogCursor<T>
+  readonly #truncationListener: LogCursor<T>
   /** Lowest index to deliver. Undefined means the log's first index, which may advance during the read. */
   #from: number | undefined
   /** Resolves a `{ timestamp }` bound to an index. */
@@ -30,12 +30,12 @@ export class ReverseCursor<T> implements LogCursor<T> {
   /** Last index of the next block. */
   #next: number
   /** Highest index delivered. */
-  #top = 0
+  #highestDelivered = 0
   /** Undelivered chunks in log order. */
   #ready: Chunk<T>[] = []
   #blockEntries = FIRST_BLOCK_ENTRIES
   /** Incremented by each truncation. A read that started in an earlier generation is stale. */
-  #cuts = 0
+  #generation = 0
   #failure: { readonly error: unknown } | undefined
   #closed = false
 
@@ -48,7 +48,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
     if (typeof from === 'object') this.#seeker = start
     else start.close()
     if (from !== 'start') this.#from = from === 'end' ? log.committedIndex + 1 : Number(from)
-    this.#anchor = log.cursor({ from: 'end', live: false, onTakenBack: kept => this.#takenBack(kept) })
+    this.#truncationListener = log.cursor({ from: 'end', live: false, onTakenBack: kept => this.#truncated(kept) })
   }
 
   get nextIndex(): number {
@@ -60,8 +60,8 @@ export class ReverseCursor<T> implements LogCursor<T> {
       if (this.#failure !== undefined) throw this.#failure.error
       if (this.#closed) return undefined
       const chunk = this.#ready.pop()
-      if (chunk !== undefined) return this.#handOut(chunk)
-      if (this.#seeker !== undefined) await this.#find(this.#seeker)
+      if (chunk !== undefined) return this.#deliver(chunk)
+      if (this.#seeker !== undefined) await this.#seekTimestamp(this.#seeker)
       else if (this.#next < this.#end) return this.#finish()
       else await this.#readBlock()
     }
@@ -72,7 +72,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
     this.#closed = true
     if (reason !== undefined) this.#failure ??= { error: reason }
     this.#ready = []
-    for (const cursor of [this.#anchor, this.#seeker, this.#reading]) cursor?.close()
+    for (const cursor of [this.#truncationListener, this.#seeker, this.#reading]) cursor?.close()
   }
 
   get #end(): number {
@@ -91,18 +91,18 @@ export class ReverseCursor<T> implements LogCursor<T> {
   }
 
   /** Entries after `kept` were removed. Like a forward cursor, this one fails if it has delivered any of them. */
-  #takenBack(kept: number): number {
-    this.#cuts++
+  #truncated(kept: number): number {
+    this.#generation++
     this.#ready = []
-    if (this.#top <= kept) this.#next = Math.min(this.#next, kept)
+    if (this.#highestDelivered <= kept) this.#next = Math.min(this.#next, kept)
     else {
-      this.#failure = { error: deliveredEntriesTruncated(kept, this.#top) }
+      this.#failure = { error: deliveredEntriesTruncated(kept, this.#highestDelivered) }
       this.#options.onTakenBack?.(kept, this.#next)
     }
     return 0
   }
 
-  async #find(seeker: LogCursor<T>): Promise<void> {
+  async #seekTimestamp(seeker: LogCursor<T>): Promise<void> {
     const found = await seeker.next()
     this.#seeker = undefined
     seeker.close()
@@ -110,18 +110,18 @@ export class ReverseCursor<T> implements LogCursor<T> {
   }
 
   async #readBlock(): Promise<void> {
-    const cuts = this.#cuts
+    const generation = this.#generation
     const last = this.#next
     const first = Math.max(this.#end, last - this.#blockEntries + 1)
     try {
       const chunks = await this.#read(first, last)
-      if (this.#closed || cuts !== this.#cuts) return
+      if (this.#closed || generation !== this.#generation) return
       if (chunks === undefined) return this.#halve(first, last)
       this.#blockEntries = Math.min(MAX_BLOCK_ENTRIES, this.#blockEntries * 2)
-      this.#ready = chunks.flatMap(chunk => this.#cut(chunk))
+      this.#ready = chunks.flatMap(chunk => this.#split(chunk))
       this.#next = first - 1
     } catch (error) {
-      if (this.#closed || cuts !== this.#cuts || (this.#from === undefined && isRemoved(error))) return
+      if (this.#closed || generation !== this.#generation || (this.#from === undefined && isRemoved(error))) return
       if (first === last || (error as WalError).code === 'WAL_CLOSED') this.#fail(error)
       this.#halve(first, last)
     }
@@ -150,7 +150,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
   }
 
   /** Splits a chunk by `chunkMaxEntries`, counting from its end. */
-  #cut(chunk: Chunk<T>): Chunk<T>[] {
+  #split(chunk: Chunk<T>): Chunk<T>[] {
     const { chunkMaxEntries = Infinity } = this.#options
     if (chunk.length <= chunkMaxEntries) return [chunk]
     const parts: Chunk<T>[] = []
@@ -167,10 +167,10 @@ export class ReverseCursor<T> implements LogCursor<T> {
   /**
    * Reverses and filters a chunk. If the filter throws, the entries processed so far are delivered before the error.
    */
-  #handOut(chunk: Chunk<T>): Chunk<T> {
+  #deliver(chunk: Chunk<T>): Chunk<T> {
     const { firstIndex, lastIndex } = chunk
     const { filter } = this.#options
-    this.#top = Math.max(this.#top, lastIndex)
+    this.#highestDelivered = Math.max(this.#highestDelivered, lastIndex)
     const kept: Entry<T>[] = []
     for (const entry of [...chunk].reverse()) {
       try {

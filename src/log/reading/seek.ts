@@ -2,20 +2,20 @@ import type { LogCursor } from '../../core/backend.js'
 import type { From } from '../../core/types.js'
 import { millisecondsOf } from '../../core/validate.js'
 import type { Segment } from '../../segments/model/segment.js'
-import { beginsOutside, type Marks, truncatedBefore } from './errors.js'
+import { type LogBounds, startOutOfRange, truncatedBefore } from './errors.js'
 import type { ReadableState } from './read-side.js'
 
 export interface StartLocation {
   index: number
   /** If true, the cursor moves along with the log's first index until it delivers its first chunk. */
   floating: boolean
-  seek: TimeSought | undefined
+  seek: TimeSeek | undefined
 }
 
 /** Resolves the `from` option. Throws `WAL_TRUNCATED` or `WAL_INDEX_OUT_OF_RANGE` if it is outside the log. */
 export function startOf(
   from: From,
-  { firstIndex, committedIndex, lastIndex }: Pick<Marks, 'firstIndex' | 'committedIndex' | 'lastIndex'>,
+  { firstIndex, committedIndex, lastIndex }: Pick<LogBounds, 'firstIndex' | 'committedIndex' | 'lastIndex'>,
 ): StartLocation {
   if (from === 'start') return { index: firstIndex, floating: true, seek: undefined }
   // During a reset to a higher index, committedIndex is still below firstIndex.
@@ -27,11 +27,11 @@ export function startOf(
   if (from >= 1 && from < firstIndex) throw truncatedBefore(from, firstIndex)
   if (Number.isSafeInteger(from) && from >= 1 && from <= lastIndex + 1)
     return { index: from, floating: false, seek: undefined }
-  throw beginsOutside(from, { firstIndex, lastIndex })
+  throw startOutOfRange(from, { firstIndex, lastIndex })
 }
 
 /** A search for `timestamp` (Unix milliseconds) among the entries up to index `upTo`. */
-export interface TimeSought {
+export interface TimeSeek {
   timestamp: number
   upTo: number
 }
@@ -41,12 +41,12 @@ type OpenWithin = (from: number, to: number) => LogCursor<Buffer>
 /** Finds the lowest index with a timestamp at or after the target, skipping segments by their maximum timestamp. */
 export async function findTime(
   { segments, firstIndex }: ReadableState,
-  sought: TimeSought,
+  seek: TimeSeek,
   open: OpenWithin,
 ): Promise<number | undefined> {
   for (const segment of segments) {
-    if (segment.isEmpty || segment.firstIndex > sought.upTo || segment.end.maxTimestamp < sought.timestamp) continue
-    const index = await findIn(segment, Math.max(segment.firstIndex, firstIndex), sought, open)
+    if (segment.isEmpty || segment.firstIndex > seek.upTo || segment.end.maxTimestamp < seek.timestamp) continue
+    const index = await findIn(segment, Math.max(segment.firstIndex, firstIndex), seek, open)
     if (index !== undefined) return index
   }
   return undefined
@@ -55,7 +55,7 @@ export async function findTime(
 async function findIn(
   segment: Segment,
   from: number,
-  { timestamp, upTo }: TimeSought,
+  { timestamp, upTo }: TimeSeek,
   open: OpenWithin,
 ): Promise<number | undefined> {
   const walk = open(from, Math.min(segment.lastIndex, upTo))

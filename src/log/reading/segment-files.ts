@@ -4,12 +4,12 @@ import type { File, FileSystem } from '../../file-system/types.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { DirectFile } from '../../segments/reading/direct-reader.js'
 
-interface Shared {
+interface SharedFile {
   path: string
   opening: Promise<File>
   /** Set once `opening` has resolved. */
   file: File | undefined
-  users: number
+  refCount: number
 }
 
 /**
@@ -19,7 +19,7 @@ interface Shared {
 export class SegmentFiles {
   readonly #fs: FileSystem
   /** By path, least recently used first. */
-  readonly #shared = new Map<string, Shared>()
+  readonly #shared = new Map<string, SharedFile>()
   /** Paths to open with direct I/O. */
   readonly #direct = new Set<string>()
   #closed = false
@@ -29,19 +29,19 @@ export class SegmentFiles {
   }
 
   /** Switches the segment to direct I/O, if available. */
-  readDirectly(segment: Segment): void {
+  useDirectIo(segment: Segment): void {
     this.#direct.add(segment.path)
-    this.forget(segment)
+    this.evict(segment)
   }
 
   /** Runs `read` with the segment's file open. */
   async using<R>(segment: Segment, read: (file: File) => Promise<R>): Promise<R> {
     const shared = this.#acquire(segment.path)
-    shared.users++
+    shared.refCount++
     try {
       return await read(await shared.opening)
     } finally {
-      shared.users--
+      shared.refCount--
       this.#trim(shared)
     }
   }
@@ -50,7 +50,7 @@ export class SegmentFiles {
     let shared = this.#shared.get(segment.path)
     if (shared?.file === undefined) {
       const file = this.#openSync(segment.path)
-      shared = { path: segment.path, opening: Promise.resolve(file), file, users: 0 }
+      shared = { path: segment.path, opening: Promise.resolve(file), file, refCount: 0 }
       this.#shared.set(segment.path, shared)
     }
     const result = read(shared.file!)
@@ -59,7 +59,7 @@ export class SegmentFiles {
   }
 
   /** Evicts a segment. Its file is closed when the reads in flight finish. */
-  forget(segment: Segment): void {
+  evict(segment: Segment): void {
     const shared = this.#shared.get(segment.path)
     if (shared === undefined) return
     this.#shared.delete(segment.path)
@@ -75,14 +75,14 @@ export class SegmentFiles {
     }
   }
 
-  #acquire(path: string): Shared {
-    const known = this.#shared.get(path)
-    if (known !== undefined) {
+  #acquire(path: string): SharedFile {
+    const cached = this.#shared.get(path)
+    if (cached !== undefined) {
       this.#shared.delete(path)
-      this.#shared.set(path, known)
-      return known
+      this.#shared.set(path, cached)
+      return cached
     }
-    const shared: Shared = { path, opening: this.#open(path), file: undefined, users: 0 }
+    const shared: SharedFile = { path, opening: this.#open(path), file: undefined, refCount: 0 }
     this.#shared.set(path, shared)
     shared.opening.then(
       file => {
@@ -115,24 +115,24 @@ export class SegmentFiles {
     }
   }
 
-  #drop(shared: Shared): void {
+  #drop(shared: SharedFile): void {
     if (this.#shared.get(shared.path) === shared) this.#shared.delete(shared.path)
   }
 
   /** Closes `used` if it was evicted, and the least recently used files over the limit. */
-  #trim(used: Shared): void {
-    if (used.users === 0 && (this.#closed || this.#shared.get(used.path) !== used)) this.#close(used)
+  #trim(used: SharedFile): void {
+    if (used.refCount === 0 && (this.#closed || this.#shared.get(used.path) !== used)) this.#close(used)
     if (this.#shared.size > sizes.maxIdleFiles) this.#closeIdle(sizes.maxIdleFiles)
   }
 
   #closeIdle(keep: number): void {
     for (const shared of this.#shared.values()) {
       if (this.#shared.size <= keep) return
-      if (shared.users === 0 && shared.file !== undefined) this.#close(shared)
+      if (shared.refCount === 0 && shared.file !== undefined) this.#close(shared)
     }
   }
 
-  #close(shared: Shared): void {
+  #close(shared: SharedFile): void {
     this.#drop(shared)
     // The file is read-only, so a failed close cannot lose data.
     if (shared.file !== undefined) shared.file.closeSync()

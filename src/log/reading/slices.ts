@@ -3,7 +3,7 @@ import type { Format } from '../../codec/record/format.js'
 import { copyEntry } from '../../core/entry.js'
 import { sizes } from '../../core/tuning.js'
 import type { Entry } from '../../core/types.js'
-import { keepInThread } from './own-data.js'
+import { markUntransferable } from './own-data.js'
 import type { EntryBlock } from './tail-cache.js'
 
 /** A reader's chunk limits. Undefined selects the default. */
@@ -25,7 +25,7 @@ export interface SliceRange extends SliceLimits {
  */
 export class Slices {
   readonly #format: Format
-  #piece: EntryBlock | undefined
+  #block: EntryBlock | undefined
   #range: SliceRange = { from: 0, available: 0, maxBytes: undefined, maxEntries: undefined }
   #entries: readonly Entry<Buffer>[] = []
 
@@ -34,38 +34,38 @@ export class Slices {
   }
 
   /** Returns frozen entries that other readers may also receive. */
-  shared(piece: EntryBlock, range: SliceRange): Entry<Buffer>[] {
-    if (!piece.isShared) return freezeAll(this.#materialize(piece, range))
-    return this.#common(piece, range).slice()
+  shared(block: EntryBlock, range: SliceRange): Entry<Buffer>[] {
+    if (!block.isShared) return freezeAll(this.#materialize(block, range))
+    return this.#cachedSlice(block, range).slice()
   }
 
   /**
    * Returns entries that the caller may modify. Set `isOneOfMany` if other readers are likely to want the same slice.
    */
-  own(piece: EntryBlock, range: SliceRange, isOneOfMany: boolean): Entry<Buffer>[] {
-    if (piece.isShared && isOneOfMany) return this.#common(piece, range).map(copyEntry)
-    return this.#materialize(piece, range)
+  own(block: EntryBlock, range: SliceRange, isOneOfMany: boolean): Entry<Buffer>[] {
+    if (block.isShared && isOneOfMany) return this.#cachedSlice(block, range).map(copyEntry)
+    return this.#materialize(block, range)
   }
 
-  #common(piece: EntryBlock, range: SliceRange): readonly Entry<Buffer>[] {
-    if (piece !== this.#piece || !isSame(range, this.#range)) {
-      this.#entries = freezeAll(this.#materialize(piece, range))
-      if (!this.#format.viewsWindow) keepAllInThread(this.#entries, piece)
-      this.#piece = piece
+  #cachedSlice(block: EntryBlock, range: SliceRange): readonly Entry<Buffer>[] {
+    if (block !== this.#block || !isSame(range, this.#range)) {
+      this.#entries = freezeAll(this.#materialize(block, range))
+      if (!this.#format.viewsWindow) markPayloadsUntransferable(this.#entries, block)
+      this.#block = block
       this.#range = range
     }
     return this.#entries
   }
 
   clear(): void {
-    this.#piece = undefined
+    this.#block = undefined
     this.#entries = []
   }
 
-  #materialize(piece: EntryBlock, range: SliceRange): Entry<Buffer>[] {
+  #materialize(block: EntryBlock, range: SliceRange): Entry<Buffer>[] {
     const { from } = range
-    const to = sliceEnd(piece, range)
-    return this.#format.materialize(piece.window, piece.found, { from, to, firstIndex: piece.firstIndex + from })
+    const to = sliceEnd(block, range)
+    return this.#format.materialize(block.window, block.found, { from, to, firstIndex: block.firstIndex + from })
   }
 }
 
@@ -82,26 +82,26 @@ function freezeAll(entries: Entry<Buffer>[]): Entry<Buffer>[] {
 }
 
 /** Unescaped or base64-decoded payloads are stored outside the block, but readers share them too. */
-function keepAllInThread(entries: readonly Entry<Buffer>[], { window }: EntryBlock): void {
+function markPayloadsUntransferable(entries: readonly Entry<Buffer>[], { window }: EntryBlock): void {
   const { buffer } = window.bytes
-  for (const { data } of entries) if (data.buffer !== buffer) keepInThread(data)
+  for (const { data } of entries) if (data.buffer !== buffer) markUntransferable(data)
 }
 
 /**
  * Chooses the end of the next chunk. Chunks are small, so that a minor GC frees their entries, and end at a batch
  * boundary. A batch is split only if it exceeds the reader's limits.
  */
-function sliceEnd(piece: EntryBlock, { from, available, ...limits }: SliceRange): number {
+function sliceEnd(block: EntryBlock, { from, available, ...limits }: SliceRange): number {
   const maxBytes = limits.maxBytes ?? sizes.chunkBytes
   const wantedBytes = Math.min(maxBytes, sizes.wantedChunkBytes)
   const maxEntries = limits.maxEntries ?? Infinity
-  const { slots, count } = piece.found
+  const { slots, count } = block.found
   const start = slots[from]! & POSITION_MASK
-  const near = lastBelow(piece, start + wantedBytes, { from, to: Math.min(available, from + maxEntries) })
+  const near = lastBelow(block, start + wantedBytes, { from, to: Math.min(available, from + maxEntries) })
   let batchEnd = near
   while (batchEnd > from && (slots[batchEnd - 1]! & ENDS_BATCH) === 0) batchEnd--
   for (let to = near + 1; to <= available; to++) {
-    const bytes = (to < count ? slots[to]! & POSITION_MASK : piece.window.length) - start
+    const bytes = (to < count ? slots[to]! & POSITION_MASK : block.window.length) - start
     const isOver = to - from > maxEntries || bytes > maxBytes
     if (batchEnd > from && (isOver || bytes > wantedBytes)) return batchEnd
     if (isOver) return Math.max(from + 1, to - 1)

@@ -12,9 +12,9 @@ export class SparseOffsets {
   readonly #segment: Segment
   readonly #alignment: number
 
-  constructor(segment: Segment, places: SparseIndex, alignment: number) {
+  constructor(segment: Segment, sparseIndex: SparseIndex, alignment: number) {
     this.#segment = segment
-    this.#places = places
+    this.#places = sparseIndex
     this.#alignment = alignment
   }
 

@@ -1,7 +1,7 @@
 import { allocateMemory, type EntryPositions, type Window } from '../../codec/bytes/memory.js'
 import { sizes } from '../../core/tuning.js'
 import type { PendingCommit } from '../writing/pending-commit.js'
-import { keepInThread } from './own-data.js'
+import { markUntransferable } from './own-data.js'
 
 /** Verified entries in memory, from a segment file or the tail cache. */
 export interface EntryBlock {
@@ -13,29 +13,29 @@ export interface EntryBlock {
   isShared?: boolean
 }
 
-export function lastIndexOf(piece: EntryBlock): number {
-  return piece.firstIndex + piece.found.count - 1
+export function lastIndexOf(block: EntryBlock): number {
+  return block.firstIndex + block.found.count - 1
 }
 
 /** Copies a commit out of the writer's reusable buffer. `start` is its file offset. */
-export function blockOf(
+export function copyCommit(
   { memory, start: at, offsets, firstIndex }: PendingCommit,
   start: number,
   length: number,
 ): EntryBlock {
-  const own = allocateMemory(length)
-  own.bytes.set(memory.bytes.subarray(at, at + length))
+  const copy = allocateMemory(length)
+  copy.bytes.set(memory.bytes.subarray(at, at + length))
   const found = offsets.compact(at)
   // The writer has just computed these checksums, so they need no verification.
-  found.checkedIn = own.bytes
-  keepInThread(own.bytes)
-  return { window: { ...own, start, length }, found, firstIndex, isShared: true }
+  found.checkedIn = copy.bytes
+  markUntransferable(copy.bytes)
+  return { window: { ...copy, start, length }, found, firstIndex, isShared: true }
 }
 
 /** Keeps the latest commits in memory for live cursors. A cursor that lags beyond the cache reads from disk. */
 export class TailCache {
   readonly #maxBytes: number
-  #pieces: (EntryBlock | undefined)[] = []
+  #blocks: (EntryBlock | undefined)[] = []
   /** First occupied slot. The array is compacted periodically. */
   #head = 0
   #bytes = 0
@@ -45,49 +45,49 @@ export class TailCache {
   }
 
   /** Blocks with entries from `awaited` onward are not evicted, because a cursor is about to read them. */
-  add(piece: EntryBlock, awaited = Infinity): void {
-    const previous = this.#pieces.at(-1)
-    if (previous !== undefined && lastIndexOf(previous) + 1 !== piece.firstIndex) this.clear()
-    this.#pieces.push(piece)
-    this.#bytes += piece.window.length
-    while (this.#isFull() && lastIndexOf(this.#pieces[this.#head]!) < awaited) this.#dropFirst()
+  add(block: EntryBlock, awaited = Infinity): void {
+    const previous = this.#blocks.at(-1)
+    if (previous !== undefined && lastIndexOf(previous) + 1 !== block.firstIndex) this.clear()
+    this.#blocks.push(block)
+    this.#bytes += block.window.length
+    while (this.#isFull() && lastIndexOf(this.#blocks[this.#head]!) < awaited) this.#dropFirst()
     if (this.#head > 1024) {
-      this.#pieces = this.#pieces.slice(this.#head)
+      this.#blocks = this.#blocks.slice(this.#head)
       this.#head = 0
     }
   }
 
   /** Evicts blocks that end before `index`. */
   dropBelow(index: number): void {
-    while (this.#head < this.#pieces.length && lastIndexOf(this.#pieces[this.#head]!) < index) this.#dropFirst()
+    while (this.#head < this.#blocks.length && lastIndexOf(this.#blocks[this.#head]!) < index) this.#dropFirst()
   }
 
   #dropFirst(): void {
-    this.#bytes -= this.#pieces[this.#head]!.window.length
-    this.#pieces[this.#head++] = undefined
+    this.#bytes -= this.#blocks[this.#head]!.window.length
+    this.#blocks[this.#head++] = undefined
   }
 
   /** The newest block is retained regardless of its size. */
   #isFull(): boolean {
-    const count = this.#pieces.length - this.#head
+    const count = this.#blocks.length - this.#head
     return count > 1 && (this.#bytes > this.#maxBytes || count > sizes.maxRecentPieces)
   }
 
   find(index: number): EntryBlock | undefined {
-    const pieces = this.#pieces
+    const blocks = this.#blocks
     let low = this.#head
-    let high = pieces.length - 1
-    if (low > high || index < pieces[low]!.firstIndex || index > lastIndexOf(pieces[high]!)) return undefined
+    let high = blocks.length - 1
+    if (low > high || index < blocks[low]!.firstIndex || index > lastIndexOf(blocks[high]!)) return undefined
     while (low < high) {
       const middle = (low + high + 1) >>> 1
-      if (pieces[middle]!.firstIndex <= index) low = middle
+      if (blocks[middle]!.firstIndex <= index) low = middle
       else high = middle - 1
     }
-    return pieces[low]
+    return blocks[low]
   }
 
   clear(): void {
-    this.#pieces = []
+    this.#blocks = []
     this.#head = 0
     this.#bytes = 0
   }

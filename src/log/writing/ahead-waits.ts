@@ -1,10 +1,10 @@
 import type { LogReader } from '../../core/backend.js'
-import { type Marks, unreachableIndex } from '../reading/errors.js'
+import { type LogBounds, unreachableIndex } from '../reading/errors.js'
 import type { PendingCommit } from './pending-commit.js'
 
 /** What of a log tells how far it is, and when that may have changed. */
 interface Awaited {
-  readonly log: Pick<LogReader<unknown>, 'status'> & Marks
+  readonly log: Pick<LogReader<unknown>, 'status'> & LogBounds
   readonly pendingCommitOf: (index: number) => PendingCommit | undefined
   readonly onceChanged: (callback: () => void) => void
 }

@@ -1,6 +1,6 @@
 import type { CursorOptions } from '../../core/backend.js'
 import type { Entry } from '../../core/types.js'
-import { type HeldEntries, IndexedCursor, type IndexedLog } from '../../log/reading/indexed-cursor.js'
+import { IndexedCursor, type IndexedLog, type LoadedEntries } from '../../log/reading/indexed-cursor.js'
 import { startOf } from '../../log/reading/seek.js'
 
 /** What a cursor needs of the log in memory that it reads. */
@@ -18,7 +18,7 @@ export type MemoryCursor<T> = IndexedCursor<T>
 
 /** A cursor over the entries of a log in memory. */
 export function memoryCursor<T>(log: MemorySource<T>, options: CursorOptions<T>): MemoryCursor<T> {
-  const all: HeldEntries<T> = {
+  const all: LoadedEntries<T> = {
     get firstIndex() {
       return log.firstIndex
     },
@@ -30,8 +30,8 @@ export function memoryCursor<T>(log: MemorySource<T>, options: CursorOptions<T>)
     read: index => log.read(index, index, options.filterMetadata)[0],
   }
   const source = {
-    holding: () => all,
-    forget: () => {},
+    load: () => all,
+    invalidate: () => {},
     outlivesLog: true,
     chunkMaxEntries: 256,
     chunkMaxBytes: 1 << 16,

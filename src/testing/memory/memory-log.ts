@@ -352,7 +352,7 @@ export class MemoryLog<T, In = T> implements LogBackend<T, In>, LogHistory {
     this.epochs = beginEpoch(this.epochs, lastIndex + 1)
     this.#tellRemoved(before)
     this.#commits.rejectAbove(kept, index => truncatedAfter(index, lastIndex), upTo)
-    for (const cursor of [...this.openCursors]) cursor.takenBack(lastIndex, kept)
+    for (const cursor of [...this.openCursors]) cursor.truncated(lastIndex, kept)
     for (const listener of [...this.takeBackListeners]) listener(kept)
     this.#publisher.publishEvent('truncate', { firstIndex: this.firstIndex, lastIndex, side })
     this.#settleWaiters()

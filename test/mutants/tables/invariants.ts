@@ -91,7 +91,7 @@ export const INVARIANTS: readonly Mutant[] = [
   {
     name: 'a reader by index takes any entries',
     file: 'src/log/reading/indexed-cursor.ts',
-    from: 'if (from < run.firstIndex || from > run.lastIndex) return',
+    from: 'if (from < loaded.firstIndex || from > loaded.lastIndex) return',
     to: 'if (false) return',
     suites,
   },

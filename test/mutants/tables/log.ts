@@ -84,7 +84,7 @@ export const LOG: readonly Mutant[] = [
   {
     name: 'names that hold are not looked at',
     file: 'src/log/retention-manager.ts',
-    from: 'filter(({ name, always }) => always === true || this.#isWaitedFor(name))',
+    from: 'filter(({ name, always }) => always === true || this.#holdsRetention(name))',
     to: 'filter(() => true)',
     suites: ['test/log/retention.test.ts', 'test/log/retention-manager.test.ts', 'test/consumers/retention.test.ts'],
   },
@@ -112,22 +112,22 @@ export const LOG: readonly Mutant[] = [
   {
     name: 'time while closed is certain at once',
     file: 'src/log/segment-age.ts',
-    from: 'if (agreed >= Math.max(AGREED_MS, ms / AGREED_SHARE)) return true',
+    from: 'if (agreed >= Math.max(CONFIRM_MS, ms / CONFIRM_DIVISOR)) return true',
     to: 'return true',
     suites: ['test/log/segment-age.test.ts'],
   },
   {
     name: 'openings alone make time certain',
     file: 'src/log/segment-age.ts',
-    from: 'this.#openings - opening >= OPENINGS && wentOn && isUnbroken',
-    to: 'this.#openings - opening >= OPENINGS',
+    from: 'this.#openCount - opening >= CONFIRM_RESTARTS && hasElapsed && hasNoSteps',
+    to: 'this.#openCount - openCount >= CONFIRM_RESTARTS',
     suites: ['test/log/segment-age.test.ts'],
   },
   {
     name: 'openings need not be many',
     file: 'src/log/segment-age.ts',
-    from: 'return this.#openings - opening >= OPENINGS && wentOn',
-    to: 'return wentOn',
+    from: 'return this.#openCount - opening >= CONFIRM_RESTARTS && hasElapsed',
+    to: 'return hasElapsed',
     suites: ['test/log/segment-age.test.ts'],
   },
   {
@@ -140,7 +140,7 @@ export const LOG: readonly Mutant[] = [
   {
     name: 'nothing is waited for after an opening',
     file: 'src/log/segment-age.ts',
-    from: 'clock.monotonic() + FIRST_MS)',
+    from: 'clock.monotonic() + GRACE_MS)',
     to: 'clock.monotonic())',
     suites: ['test/log/segment-age.test.ts'],
   },
@@ -210,7 +210,7 @@ export const LOG: readonly Mutant[] = [
   {
     name: 'a follower goes beyond a living writer',
     file: 'src/log/dead-writer-scan.ts',
-    from: 'if (await this.#isWritten(at)) return undefined',
+    from: 'if (await this.#mayBeAlive(at)) return undefined',
     to: '',
     suites: ['test/log/follower/abandoned.test.ts'],
   },

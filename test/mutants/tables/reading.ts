@@ -10,7 +10,7 @@ export const READING: readonly Mutant[] = [
   },
   {
     name: 'windows are as large as asked for, whatever is in use',
-    file: 'src/log/reading/window-budget.ts',
+    file: 'src/log/reading/window-reader.ts',
     from: '? wanted : Math.min(wanted, sizes.smallWindowBytes)',
     to: '? wanted : wanted',
     suites: ['test/log/read-ahead.test.ts', 'test/log/windows.test.ts'],
@@ -32,7 +32,7 @@ export const READING: readonly Mutant[] = [
   {
     name: 'what is awaited is dropped too',
     file: 'src/log/reading/tail-cache.ts',
-    from: 'while (this.#isFull() && lastIndexOf(this.#pieces[this.#head]!) < awaited)',
+    from: 'while (this.#isFull() && lastIndexOf(this.#blocks[this.#head]!) < awaited)',
     to: 'while (this.#isFull())',
     suites: ['test/log/tail-cache.test.ts'],
   },
@@ -46,7 +46,7 @@ export const READING: readonly Mutant[] = [
   {
     name: 'a file in use is closed',
     file: 'src/log/reading/segment-files.ts',
-    from: 'if (shared.users === 0 && shared.file !== undefined) this.#close(shared)',
+    from: 'if (shared.refCount === 0 && shared.file !== undefined) this.#close(shared)',
     to: 'if (shared.file !== undefined) this.#close(shared)',
     suites: ['test/log/segment-files.test.ts'],
   },
@@ -67,8 +67,8 @@ export const READING: readonly Mutant[] = [
   {
     name: 'a cursor begins with a whole window',
     file: 'src/log/reading/block-source.ts',
-    from: 'this.#nextBytes = Math.min(sizes.firstWindowBytes, usualBytes)',
-    to: 'this.#nextBytes = usualBytes',
+    from: 'this.#nextBytes = Math.min(sizes.firstWindowBytes, targetBytes)',
+    to: 'this.#nextBytes = targetBytes',
     suites: ['test/guard/calls.test.ts'],
   },
 ]
