@@ -1,0 +1,24 @@
+import { expect, it } from 'vitest'
+import { backoffDelay } from '../../src/util/backoff.js'
+import { IndexWaiters } from '../../src/util/waiters.js'
+
+it('IndexWaiters settles exactly the requested range, in any registration order', async () => {
+  const waiters = new IndexWaiters()
+  const outcomes = [5, 1, 4, 2, 3].map(index => waiters.wait(index).catch(reason => reason))
+  waiters.rejectAbove(2, 'truncated', 4)
+  waiters.resolveUpTo(4)
+  waiters.rejectAll('closed')
+  expect(await Promise.all(outcomes)).toEqual(['closed', undefined, 'truncated', undefined, 'truncated'])
+  expect(waiters.size).toBe(0)
+})
+
+it('IndexWaiters keeps one promise per index', () => {
+  const waiters = new IndexWaiters()
+  expect(waiters.wait(7)).toBe(waiters.wait(7))
+  expect(waiters.size).toBe(1)
+})
+
+it('backoffDelay() doubles up to the maximum', () => {
+  expect([0, 1, 2, 3, 5000].map(attempt => backoffDelay(attempt, 10, 50))).toEqual([10, 20, 40, 50, 50])
+  expect(backoffDelay(5000, 0, 50)).toBe(0)
+})
