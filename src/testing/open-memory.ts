@@ -1,100 +1,84 @@
-import { WalImpl } from '../api/wal.js'
-import { bytes } from '../codec/encodings/encoding.js'
-import { Consumers } from '../consumers/consumers.js'
-import { logClosed } from '../core/errors.js'
-import { resolveOptions, walRules } from '../core/options.js'
-import type { Encoding, VerifyReport, Wal, WalOptions } from '../core/types.js'
-import { checkOptions } from '../core/validate.js'
-import { type Clock, systemClock } from '../util/clock.js'
-import { MemoryLog } from './memory/memory-log.js'
-import type { MemoryDisk, MemoryLogOptions } from './memory/memory-options.js'
-import { MemoryStorage } from './memory/memory-storage.js'
+import { openWith } from '../api/open.js'
+import { walRules } from '../core/options.js'
+import type { Encoding, Wal, WalOptions } from '../core/types.js'
+import { checkArgument, checkOptions, oneOf } from '../core/validate.js'
+import { systemClock } from '../util/clock.js'
+import { DiskSwitch, type MemoryDisk } from './disk-switch.js'
+import { SimulatedFileSystem } from './simulated.js'
 
-/** What `openMemoryWal` takes. What a log in a directory takes beside these has no meaning in memory and is refused. */
-export interface MemoryWalOptions
-  extends Pick<WalOptions, 'highWaterMark' | 'maxEntryBytes' | 'maxBatchBytes' | 'startIndex' | 'transaction'> {
-  /** Where its entries and checkpoints stay when it is closed. Default: nowhere. */
+const DIRECTORY = '/memory'
+const OPERATIONS_PER_WRITEBACK = 256
+
+/** Holds the files of an in-memory log. Pass the same instance to {@link openMemoryWal} again to reopen the log. */
+export class MemoryStorage {
+  /** Pass this as the `fileSystem` option, with `wal.directory`, to use `followWal()` or `verifyWal()` on the log. */
+  readonly fileSystem: SimulatedFileSystem = new SimulatedFileSystem()
+
+  constructor() {
+    // The simulation records every unsynced write so that a crash can tear it, and the log never fsyncs its watermark
+    // file. Periodic writeback, as a kernel does it, keeps that record from growing.
+    this.fileSystem.onOperation = ({ number }) => {
+      if (number % OPERATIONS_PER_WRITEBACK === 0) this.fileSystem.syncAll()
+    }
+  }
+}
+
+/** The options of `openWal()`, except those that need a real file system. `reserveBytes` defaults to 0. */
+export interface MemoryWalOptions extends Omit<WalOptions, 'fileSystem' | 'fileMode' | 'writerThread'> {
+  /** Keeps entries and consumer checkpoints after `close()`. By default each call creates an empty log. */
   storage?: MemoryStorage | undefined
 }
 
-/** A `Wal` in memory, whose disk does what a test wants. */
+/** An in-memory log with fault injection. */
 export interface MemoryWal<Out, In = Out> extends Wal<Out, In> {
-  /** What becomes of commits from now on; `'ok'` at first. `'full'` pauses the log at its next commit, `'broken'` fails it. */
+  /** Sets the outcome of segment writes until the next call or `close()`. The initial state is `'ok'`. */
   setDisk(disk: MemoryDisk): void
 }
 
-const memoryRules = {
-  encoding: walRules.encoding,
-  highWaterMark: walRules.highWaterMark,
-  maxEntryBytes: walRules.maxEntryBytes,
-  maxBatchBytes: walRules.maxBatchBytes,
-  startIndex: walRules.startIndex,
-  transaction: walRules.transaction,
-  storage: { must: 'be a MemoryStorage', isType: (value: unknown) => value instanceof MemoryStorage },
-}
-
 /**
- * The whole `Wal` contract in memory, for unit tests: no directory, no lock, ready at once. What it commits is `durableIndex` at once
- * too, and nothing of it outlives the process. `backup()` is WAL_UNSUPPORTED: there are no files.
+ * Opens a log for unit tests. It is the engine of `openWal()` on a {@link SimulatedFileSystem}, so it behaves the same
+ * but never touches the disk. Paths passed to it, such as the target of `backup()`, refer to that file system.
  *
- * Throws WAL_INVALID_OPTION; with `storage` also WAL_LOCKED (another log is open on it) and WAL_MISMATCH (another encoding).
+ * @throws `WAL_INVALID_OPTION`; with `storage`, also `WAL_LOCKED` if the log is already open and `WAL_MISMATCH` if it
+ * was created with another encoding or format.
+ * @example
+ * const wal = await openMemoryWal({ encoding: json() })
+ * await wal.append({ item: 'tea' })
  */
-export function openMemoryWal<In, Out>(options: MemoryWalOptions & { encoding: Encoding<In, Out> }): MemoryWal<Out, In>
+export function openMemoryWal<In, Out>(
+  options: MemoryWalOptions & { encoding: Encoding<In, Out> },
+): Promise<MemoryWal<Out, In>>
 export function openMemoryWal(
   options?: MemoryWalOptions & { encoding?: undefined },
-): MemoryWal<Buffer, Uint8Array | string>
-export function openMemoryWal(
-  options: MemoryWalOptions & { encoding?: Encoding<never, unknown> | undefined } = {},
-): MemoryWal<unknown, never> {
-  return openMemory(options, systemClock)
-}
+): Promise<MemoryWal<Buffer, Uint8Array | string>>
+export async function openMemoryWal(
+  options: MemoryWalOptions & { encoding?: Encoding<never, unknown> } = {},
+): Promise<MemoryWal<unknown, never>> {
+  const { fileSystem: _fileSystem, fileMode: _fileMode, writerThread: _writerThread, ...rules } = walRules
+  checkOptions('openMemoryWal()', options, {
+    ...rules,
+    storage: { must: 'be a MemoryStorage', isType: value => value instanceof MemoryStorage },
+  })
+  const { storage: { fileSystem } = new MemoryStorage(), reserveBytes = 0, ...walOptions } = options
+  const wal = await openWith(DIRECTORY, { ...walOptions, reserveBytes, fileSystem }, systemClock)
 
-/** As `openMemoryWal`, with the clock given. */
-export function openMemory(
-  options: MemoryWalOptions & { encoding?: Encoding<never, unknown> | undefined },
-  clock: Clock,
-): MemoryWal<unknown, never> {
-  checkOptions('openMemoryWal()', options, memoryRules)
-  const { storage, ...given } = options
-  const resolved = resolveOptions<never, unknown>(given, bytes() as Encoding<never, unknown>)
-  const { encoding, highWaterMark, maxEntryBytes, maxBatchBytes, startIndex, transaction } = resolved
-  const parts: MemoryLogOptions<unknown, never> = { encoding, highWaterMark, maxEntryBytes, maxBatchBytes, startIndex }
-  if (storage !== undefined) parts.storage = storage
-  const kept = storage ?? new MemoryStorage()
-  let log: MemoryLog<unknown, never> | undefined
-  const wal = new WalImpl<unknown, never>({
-    recoveryReport: { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles: [], durationMs: 0 },
-    transaction: { ...transaction, maxBatchBytes },
-    createLog: events => {
-      const release = (): Promise<void> => consumers.end()
-      const made = new MemoryLog<unknown, never>({ ...parts, storage: kept, clock, events, release })
-      const consumers = new Consumers({
-        log: made,
-        history: made,
-        clock,
-        store: kept.checkpoints,
-        storeIn: undefined,
-      })
-      log = made
-      return { log: made, verify: async () => verified(made), consumers }
+  let disk: DiskSwitch | undefined = new DiskSwitch(fileSystem)
+  const close = wal.close.bind(wal)
+  const detach = () => {
+    disk?.set('ok')
+    // The storage may now belong to another log, which a late setDisk() must not affect.
+    disk = undefined
+  }
+  return Object.assign(wal, {
+    // The 'close' event would be too late for a caller that reopens the log as soon as this promise resolves.
+    close() {
+      const closed = close()
+      closed.then(detach, detach)
+      return closed
+    },
+    setDisk(state: MemoryDisk) {
+      checkArgument('setDisk()', 'disk', state, oneOf('ok', 'held', 'full', 'broken'))
+      disk?.set(state)
     },
   })
-  const opened = wal as unknown as MemoryWal<unknown, never>
-  opened.setDisk = disk => log!.setDisk(disk)
-  return opened
-}
-
-/** Memory does not rot: what there is is whole. */
-function verified(log: MemoryLog<unknown, never>): VerifyReport {
-  if (log.isClosed) throw logClosed(log.name)
-  const segments = log.segmentInfos()
-  return {
-    ok: true,
-    entries: log.committedIndex - log.firstIndex + 1,
-    bytes: segments.reduce((sum, segment) => sum + segment.bytes, 0),
-    segments,
-    findings: [],
-    throughPageCache: false,
-    durationMs: 0,
-  }
 }

@@ -125,6 +125,11 @@ export class SimulatedFileSystem implements FileSystem {
     return this.#successor(disk, options.seed)
   }
 
+  /** Makes every completed change durable, like sync(2). Does not count as an operation. */
+  syncAll(): void {
+    this.#disk.syncAll()
+  }
+
   // ---- faults ---------------------------------------------------------------------------------------------------------
 
   /**

@@ -11,7 +11,7 @@ import type { Entry, Progress, Wal, WalOptions, WalReader } from '../../src/core
 import { openMemoryWal } from '../../src/testing/index.js'
 import { collectEntries, range } from '../contract/fixture.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
-import { rejection, walError } from '../helpers/waiting.js'
+import { rejection, turns, until, walError } from '../helpers/waiting.js'
 
 const root = mkdtempSync(join(tmpdir(), 'walrus-copy-'))
 afterAll(() => rmSync(root, { recursive: true }))
@@ -24,7 +24,7 @@ async function onDisk(options: WalOptions = {}): Promise<Wal<string>> {
   return wal
 }
 
-function inMemory(startIndex = 1): Wal<string> {
+function inMemory(startIndex = 1): Promise<Wal<string>> {
   return openMemoryWal({ encoding: text(), startIndex })
 }
 
@@ -65,8 +65,8 @@ const ENDS = [7, 8, 48, 50, 51]
 
 describe('copyWal', () => {
   it.each([
-    ['memory', 'disk', async () => [inMemory(5), await onDisk()]],
-    ['disk', 'memory', async () => [await onDisk({ startIndex: 5 }), inMemory()]],
+    ['memory', 'disk', async () => [await inMemory(5), await onDisk()]],
+    ['disk', 'memory', async () => [await onDisk({ startIndex: 5 }), await inMemory()]],
     ['disk', 'ndjson', async () => [await onDisk({ startIndex: 5 }), await onDisk({ format: 'ndjson' })]],
     [
       'ndjson of small segments',
@@ -128,17 +128,17 @@ describe('copyWal', () => {
   })
 
   it('refuses a log that is no beginning of the copy, and leaves it as it is', async () => {
-    const from = inMemory()
+    const from = await inMemory()
     await from.appendBatch(['a', 'b', 'c'])
-    const other = inMemory()
+    const other = await inMemory()
     await other.append('a')
     await other.append('B')
     expect((await walError(copyWal(from, other), 'WAL_MISMATCH')).message).toContain('another entry 2')
-    const ahead = inMemory()
+    const ahead = await inMemory()
     await ahead.appendBatch(['a', 'b', 'c', 'd'])
     expect((await walError(copyWal(from, ahead), 'WAL_MISMATCH')).message).toContain('up to 4')
     expect([other.lastIndex, ahead.lastIndex]).toEqual([2, 4])
-    const behind = inMemory()
+    const behind = await inMemory()
     await behind.append('a')
     await from.truncateBefore(3)
     expect(await walError(copyWal(from, behind), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before', index: 2 })
@@ -147,9 +147,9 @@ describe('copyWal', () => {
   })
 
   it('copies part of a log, and what another encoding makes of it', async () => {
-    const from = openMemoryWal({ encoding: json<{ n: number }>() })
+    const from = await openMemoryWal({ encoding: json<{ n: number }>() })
     await from.appendBatch(range(1, 9).map(n => ({ n })))
-    const to = openMemoryWal({ encoding: json<{ n: number }>() })
+    const to = await openMemoryWal({ encoding: json<{ n: number }>() })
     expect(await copyWal(from, to, { from: 3, to: 6 })).toMatchObject({ firstIndex: 3, lastIndex: 6 })
     expect((await contentOf(to)).map(({ index, data }) => [index, data])).toEqual(range(3, 6).map(n => [n, { n }]))
     expect(await batchEnds(to)).toEqual([6])
@@ -164,21 +164,21 @@ describe('copyWal', () => {
     const follower = await followWal(from.directory)
     await follower.waitForDurable(3)
     for (const source of [from, follower]) {
-      const to = openMemoryWal()
+      const to = await openMemoryWal()
       const report = await copyWal(source, to)
       expect(report).toMatchObject({ consumers: ['near'], lostConsumers: [{ name: 'far', error: { lost: 'after' } }] })
       expect(to.consumer('near').checkpointIndex).toBe(2)
       expect(to.consumers().map(({ name }) => name)).toEqual(['near'])
       await to.close()
     }
-    const none = openMemoryWal()
+    const none = await openMemoryWal()
     expect(await copyWal(from, none, { consumers: false })).toMatchObject({ consumers: [], lostConsumers: [] })
     expect(await copyWal(from, none, { consumers: ['near'] })).toMatchObject({ consumers: ['near'], lostConsumers: [] })
     await Promise.all([from.close(), follower.close()])
   })
 
   it('sets consumers back in the copy that were sent back since the last one', async () => {
-    const [from, to] = [inMemory(), inMemory()]
+    const [from, to] = [await inMemory(), await inMemory()]
     await from.appendBatch(['1', '2', '3', '4'])
     const consumer = from.consumer('views')
     await consumer.checkpoint(4)
@@ -194,11 +194,16 @@ describe('copyWal', () => {
   })
 
   it('is back-pressured by the log it writes to', async () => {
-    const from = inMemory()
+    const from = await inMemory()
     await Promise.all(range(1, 200).map(n => from.append(`${n} ${'x'.repeat(1000)}`)))
-    const to = openMemoryWal({ encoding: text(), highWaterMark: 10_000 })
-    await copyWal(from, to)
-    expect((internalsOf(to)!.log as unknown as { maxPendingBytes: number }).maxPendingBytes).toBeLessThan(12_000)
+    const to = await openMemoryWal({ encoding: text(), highWaterMark: 10_000 })
+    to.setDisk('held')
+    const copied = copyWal(from, to)
+    await until(() => to.lastIndex > 0)
+    await turns(20)
+    expect(to.stats().pendingBytes).toBeLessThan(12_000)
+    to.setDisk('ok')
+    await copied
     expect(to.lastIndex).toBe(200)
   })
 })

@@ -1,22 +1,20 @@
 import { describe, expect, test } from 'vitest'
 import { Transactions } from '../../src/api/transaction.js'
-import { text } from '../../src/codec/encodings/encoding.js'
 import type { WalTransaction } from '../../src/core/types.js'
-import { MemoryLog } from '../../src/testing/memory/memory-log.js'
 import { systemClock } from '../../src/util/clock.js'
 import { transactionSuite } from '../contract/transaction-suite.js'
 import { countRetained } from '../helpers/garbage.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import { openMemoryLog } from '../helpers/open-memory-log.js'
+import { openFileLog, openTrackedLog } from '../helpers/open-file-log.js'
 
-transactionSuite(openMemoryLog)
+transactionSuite(openFileLog)
 
 const clock = new ManualClock()
 const limits = { timeoutMs: 5, maxEntries: 10, maxBatchBytes: 1000 }
 
 describe('by the real clock', () => {
   test('a transaction expires', async () => {
-    const transactions = new Transactions(new MemoryLog({ encoding: text() }), limits)
+    const transactions = new Transactions((await openTrackedLog()).log, limits)
     const transaction = transactions.begin()
     await new Promise(resolve => setTimeout(resolve, 50))
     expect([transactions.open, transaction.state]).toEqual([0, 'expired'])
@@ -35,7 +33,7 @@ test.each([
   ['was rolled back', (transaction: WalTransaction<string>) => transaction.rollback(), 30_000],
   ['has expired', () => clock.advance(10), 10],
 ])('what %s holds no memory', async (_how, end, timeoutMs) => {
-  const log = new MemoryLog({ encoding: text() })
+  const { log } = await openTrackedLog()
   const encoded: WeakRef<Uint8Array>[] = []
   const encode = log.encode.bind(log)
   log.encode = data => {

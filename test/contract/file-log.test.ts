@@ -9,7 +9,6 @@ import { writableSuite } from './writable-suite.js'
 
 // In one segment, and with a new one every few entries.
 describe.each([
-  ['large segments', {}],
   ['small segments', { segmentMaxBytes: 2000, rotation: { maxEntries: 50 } }],
   ['large segments of ndjson', { format: 'ndjson' }],
   ['small segments of ndjson', { format: 'ndjson', segmentMaxBytes: 2000, rotation: { maxEntries: 50 } }],

@@ -1,70 +1,56 @@
-import { WalImpl } from '../../src/api/wal.js'
-import { CheckpointDirectory } from '../../src/consumers/checkpoint-directory.js'
-import { Consumers } from '../../src/consumers/consumers.js'
-import { resolveOptions } from '../../src/core/options.js'
-import { sizes } from '../../src/core/tuning.js'
-import type { Wal, WalOptions } from '../../src/core/types.js'
-import { verifyOpenLog } from '../../src/integrity/verify-open-log.js'
-import { FileLog } from '../../src/log/file-log.js'
-import { openStore } from '../../src/segments/recovery/open-store.js'
-import { Reserve } from '../../src/segments/writing/reserve.js'
-import { systemClock } from '../../src/util/clock.js'
-import type { ControlledLogOptions } from '../contract/controlled-log.js'
-import type { OpenWal } from '../contract/rxjs-suite.js'
-import { DiskSwitch } from './disk-switch.js'
-import { emptyDisk, storeContext } from './store.js'
+import { text } from '../../src/codec/encodings/encoding.js'
+import type { Log } from '../../src/core/backend.js'
+import { internalsOf } from '../../src/core/internals.js'
+import type { Encoding } from '../../src/core/types.js'
+import { type MemoryWalOptions, openMemoryWal } from '../../src/testing/index.js'
 
-/** The suites' way to the real log, on a simulated disk; also to the Wal around it. */
-export const openFileLog: OpenWal = async <T, In>(given: ControlledLogOptions<T, In> & WalOptions) => {
-  const fs = await emptyDisk()
-  const options = resolveOptions<In, T>({ segmentMaxBytes: 1 << 16, ...given }, given.encoding)
-  const { store, report } = await openStore(
-    storeContext(fs, {
-      logger: options.logger,
-      format: options.format,
-      encoding: options.encoding.name,
-      startIndex: options.startIndex,
-      io: options.io,
-      preallocation: { ...sizes.preallocation, segmentMaxBytes: options.segmentMaxBytes },
-      limits: { maxEntryBytes: options.maxEntryBytes, maxBatchBytes: options.maxBatchBytes },
-      reserve: new Reserve({ fs, directory: '/log', bytes: options.reserveBytes, logger: options.logger }),
-    }),
-  )
-  let log: FileLog<In, T> | undefined
-  const wal = new WalImpl<T, In>({
-    recoveryReport: report,
-    transaction: { ...options.transaction, maxBatchBytes: options.maxBatchBytes },
-    createLog: events => {
-      const made = new FileLog({
-        fs,
-        clock: systemClock,
-        store,
-        options,
-        tuning: sizes,
-        release: async () => {},
-        events,
-      })
-      log = made
-      const consumers = new Consumers({
-        log: made,
-        history: store,
-        clock: systemClock,
-        store: new CheckpointDirectory(fs, '/log/consumers'),
-        storeIn: own => new CheckpointDirectory(fs, own),
-      })
-      return { log: made, verify: asked => verifyOpenLog(fs, systemClock, made, asked), consumers }
-    },
-  })
-  if (log === undefined) throw new Error('the Wal has made no log')
-  const opened = log
-  const disk = new DiskSwitch(fs)
+/** Opens a log on a simulated disk and exposes its backend, for tests of the layers between `Wal` and the backend. */
+export async function openFileLog<T, In>(options: MemoryWalOptions & { encoding: Encoding<In, T> }) {
+  const wal = await openMemoryWal({ segmentMaxBytes: 1 << 16, ...options })
   return {
-    log: opened,
-    wal: wal as unknown as Wal<T, In>,
-    setDisk: state => disk.set(state),
-    resume: () => opened.resume(),
-    truncateAfter: index => opened.truncateAfter(index),
-    truncateBefore: index => opened.truncateBefore(index),
-    close: () => opened.close(),
+    wal,
+    log: internalsOf(wal)!.log as unknown as Log<T, In>,
+    setDisk: wal.setDisk,
+    resume: () => wal.resume(),
+    truncateAfter: (index: number) => wal.truncateAfter(index),
+    truncateBefore: (index: number) => wal.truncateBefore(index),
+    close: () => wal.close(),
   }
+}
+
+/** Opens a text log and tracks the cursors and listeners that are open on its backend, to detect leaks. */
+export async function openTrackedLog(options: MemoryWalOptions = {}) {
+  const { wal, log } = await openFileLog({ ...options, encoding: text() })
+  const cursors = new Set<{ reads: number }>()
+  const openCursor = log.cursor.bind(log)
+  log.cursor = cursorOptions => {
+    const cursor = openCursor(cursorOptions)
+    const [next, close] = [cursor.next.bind(cursor), cursor.close.bind(cursor)]
+    const usage = { reads: 0 }
+    cursors.add(usage)
+    cursor.next = (...args) => {
+      usage.reads++
+      return next(...args)
+    }
+    cursor.close = () => {
+      cursors.delete(usage)
+      close()
+    }
+    return cursor
+  }
+
+  const listeners = new Set<unknown>()
+  const track =
+    <Listener>(subscribe: (listener: Listener) => () => void) =>
+    (listener: Listener) => {
+      const unsubscribe = subscribe(listener)
+      listeners.add(listener)
+      return () => {
+        listeners.delete(listener)
+        unsubscribe()
+      }
+    }
+  log.onEnd = track(log.onEnd.bind(log))
+  log.onTakeBack = track(log.onTakeBack.bind(log))
+  return { wal, log, cursors, listeners }
 }

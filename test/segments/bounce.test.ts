@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
+import { DiskSwitch } from '../../src/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { DiskSwitch } from '../helpers/disk-switch.js'
 import { openLog } from '../helpers/open-log.js'
 import { turns } from '../helpers/waiting.js'
 

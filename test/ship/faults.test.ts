@@ -9,7 +9,6 @@ import { restoreWal } from '../../src/ship/restore.js'
 import { shipWal } from '../../src/ship/ship-wal.js'
 import { StoreError } from '../../src/ship/store-error.js'
 import { verifyArchive } from '../../src/ship/verify-archive.js'
-import { openMemoryWal } from '../../src/testing/open-memory.js'
 import { MemoryStore } from './memory-store.js'
 import { entriesOf, expectSame, fill, scene } from './scene.js'
 
@@ -120,9 +119,6 @@ describe('another writer', () => {
     const store = new MemoryStore()
     await at.ship(await at.wal(), store)
     await expect(shipWal(await at.wal(), store)).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
-    const memory = await openMemoryWal()
-    await expect(shipWal(memory as never, store)).rejects.toMatchObject({ code: 'WAL_UNSUPPORTED' })
-    await memory.close()
   })
 
   it('could not be kept out by a store that lets two win: no archive is made', async () => {

@@ -154,7 +154,7 @@ describe('snapshotStore', () => {
     expect((await store.load(follower))?.state).toBe('from the writer')
     await follower.close()
     await wal.close()
-    const memory = openMemoryWal({ encoding: json<number>() })
+    const memory = await openMemoryWal({ encoding: json<number>() })
     await memory.append(1)
     const other = snapshotStore<string>('/others', { fileSystem: fs })
     await other.save(memory, 1, 'in memory')

@@ -1,10 +1,10 @@
 import { afterEach, expect, test } from 'vitest'
-import { text } from '../../src/codec/encodings/encoding.js'
+import type { Log } from '../../src/core/backend.js'
 import { readableRequest } from '../../src/streams/read-options.js'
 import { readable } from '../../src/streams/readable.js'
 import { transform } from '../../src/streams/transform.js'
 import { writable } from '../../src/streams/writable.js'
-import { MemoryLog } from '../../src/testing/memory/memory-log.js'
+import { openTrackedLog } from '../helpers/open-file-log.js'
 import { turns } from '../helpers/waiting.js'
 
 const events = ['uncaughtException', 'unhandledRejection'] as const
@@ -31,7 +31,7 @@ function overhear(): string[] {
 
 test('what a write callback throws after a wait is an uncaught exception, as with any stream', async () => {
   const heard = overhear()
-  const log = new MemoryLog({ encoding: text(), highWaterMark: 1 })
+  const { log } = await openTrackedLog({ highWaterMark: 1 })
   const stream = writable(log)
   stream.write('above the mark', () => {
     throw new Error('of the user')
@@ -41,12 +41,12 @@ test('what a write callback throws after a wait is an uncaught exception, as wit
 })
 
 test.each([
-  ['readable()', (log: MemoryLog<string>) => readable(log, readableRequest({ live: false }))],
-  ['transform()', (log: MemoryLog<string>) => startedTransform(log)],
+  ['readable()', (log: Log<string, string>) => readable(log, readableRequest({ live: false }))],
+  ['transform()', (log: Log<string, string>) => startedTransform(log)],
 ])("what a listener for 'data' of %s throws is one too, and no error of the stream", async (_what, open) => {
   const heard = overhear()
-  const log = new MemoryLog({ encoding: text() })
-  await log.append('a')
+  const { wal, log } = await openTrackedLog()
+  await wal.append('a')
   const stream = open(log)
   const errors: unknown[] = []
   stream.on('error', error => errors.push(error))
@@ -57,7 +57,7 @@ test.each([
   expect([heard, errors]).toEqual([['uncaughtException: of the listener'], []])
 })
 
-function startedTransform(log: MemoryLog<string>) {
+function startedTransform(log: Log<string, string>) {
   const stream = transform(log)
   stream.write('b')
   return stream

@@ -1,18 +1,16 @@
 import { once } from 'node:events'
 import { expect, test } from 'vitest'
-import { text } from '../../src/codec/encodings/encoding.js'
-import { MemoryLog } from '../../src/testing/memory/memory-log.js'
 import { open, readableSuite } from '../contract/readable-suite.js'
-import { openMemoryLog } from '../helpers/open-memory-log.js'
+import { openFileLog, openTrackedLog } from '../helpers/open-file-log.js'
 
-readableSuite(openMemoryLog)
+readableSuite(openFileLog)
 
 test('a destroyed one leaves no cursor behind', async () => {
-  const log = new MemoryLog({ encoding: text() })
+  const { log, cursors } = await openTrackedLog()
   const stream = open(log)
   stream.resume()
-  expect(log.openCursors.size).toBe(1)
+  expect(cursors.size).toBe(1)
   stream.destroy()
   await once(stream, 'close')
-  expect(log.openCursors.size).toBe(0)
+  expect(cursors.size).toBe(0)
 })

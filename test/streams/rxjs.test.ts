@@ -1,21 +1,14 @@
 import { from, lastValueFrom, Subject, take } from 'rxjs'
 import { expect, test } from 'vitest'
-import { text } from '../../src/codec/encodings/encoding.js'
 import { appendTo, observe } from '../../src/streams/rxjs/index.js'
-import { MemoryLog } from '../../src/testing/memory/memory-log.js'
 import { rxjsSuite } from '../contract/rxjs-suite.js'
-import { walOver } from '../helpers/memory-wal.js'
-import { openMemoryLog } from '../helpers/open-memory-log.js'
+import { openFileLog, openTrackedLog } from '../helpers/open-file-log.js'
 import { turns } from '../helpers/waiting.js'
 
-rxjsSuite(async options => {
-  const opened = await openMemoryLog(options)
-  return { ...opened, wal: walOver(opened.log) }
-})
+rxjsSuite(openFileLog)
 
 test('appendTo reads with one cursor, and with another one where others have appended much meanwhile', async () => {
-  const log = new MemoryLog({ encoding: text() })
-  const wal = walOver(log)
+  const { wal, log } = await openTrackedLog()
   const tails: unknown[] = []
   const tail = wal.tail.bind(wal) as (from?: number) => ReturnType<typeof wal.tail>
   wal.tail = (from?: unknown) => {
@@ -33,14 +26,13 @@ test('appendTo reads with one cursor, and with another one where others have app
 })
 
 test('no cursor lies open once a subscriber has left, was served or failed', async () => {
-  const log = new MemoryLog({ encoding: text() })
-  const wal = walOver(log)
-  expect(log.openCursors.size).toBe(0)
+  const { wal, cursors } = await openTrackedLog()
+  expect(cursors.size).toBe(0)
   await lastValueFrom(from(['a', 'b']).pipe(appendTo(wal)))
   await lastValueFrom(observe(wal, { live: false }))
   await lastValueFrom(observe(wal).pipe(take(1)))
   await lastValueFrom(observe(wal, { project: () => [1] }).pipe(take(1)))
   await expect(lastValueFrom(observe(wal, { project: () => Promise.reject('no') }))).rejects.toBe('no')
   await turns()
-  expect(log.openCursors.size).toBe(0)
+  expect(cursors.size).toBe(0)
 })

@@ -1,23 +1,21 @@
 import { once } from 'node:events'
 import { expect, test } from 'vitest'
-import { text } from '../../src/codec/encodings/encoding.js'
 import { transform } from '../../src/streams/transform.js'
-import { MemoryLog } from '../../src/testing/memory/memory-log.js'
 import { transformSuite } from '../contract/transform-suite.js'
-import { openMemoryLog } from '../helpers/open-memory-log.js'
+import { openFileLog, openTrackedLog } from '../helpers/open-file-log.js'
 import { turns } from '../helpers/waiting.js'
 
-transformSuite(openMemoryLog)
+transformSuite(openFileLog)
 
 test("it finishes when its entries are as durable as 'finish' promises, also while the log is being closed", async () => {
-  const log = new MemoryLog({ encoding: text() })
+  const { wal, log } = await openTrackedLog()
   let settle: () => void = () => undefined
   log.settled = () => new Promise(resolve => (settle = resolve))
   const stream = transform(log)
   const entries = stream.toArray()
   stream.end('a')
   await turns()
-  const closed = log.close()
+  const closed = wal.close()
   await turns()
   expect([stream.writableFinished, stream.destroyed]).toEqual([false, false])
   settle()
@@ -27,18 +25,18 @@ test("it finishes when its entries are as durable as 'finish' promises, also whi
 })
 
 test('a transform that is done leaves no cursor and no listener at the log', async () => {
-  const log = new MemoryLog({ encoding: text() })
+  const { log, cursors, listeners } = await openTrackedLog()
   const [ended, destroyed] = [transform(log), transform(log)]
   destroyed.write('a')
   destroyed.destroy()
   ended.end('b')
   expect(await ended.toArray()).toHaveLength(1)
   if (!ended.closed) await once(ended, 'close')
-  expect([log.openCursors.size, log.endListeners.size, log.takeBackListeners.size]).toEqual([0, 0, 0])
+  expect([cursors.size, listeners.size]).toEqual([0, 0])
 })
 
 test('nor does one that is destroyed while nobody reads what comes out', async () => {
-  const log = new MemoryLog({ encoding: text() })
+  const { log, cursors } = await openTrackedLog()
   const stream = transform(log)
   for (const data of ['a', 'b', 'c']) {
     stream.write(data)
@@ -46,5 +44,5 @@ test('nor does one that is destroyed while nobody reads what comes out', async (
   }
   stream.destroy()
   await turns()
-  expect(log.openCursors.size).toBe(0)
+  expect(cursors.size).toBe(0)
 })

@@ -186,6 +186,13 @@ export class Disk {
     this.#forgetUnreachable()
   }
 
+  syncAll(): void {
+    for (const node of this.#nodes.values()) {
+      if (node.kind === 'file') node.sync(this.#sequence)
+      else if (node.kind === 'directory') this.syncDirectory(node.id, this.#sequence)
+    }
+  }
+
   /** A directory's sync fails: what it was asked to write is never written by a later one, though it may have been by this. */
   failDirectorySync(id: number): void {
     for (const change of this.#nameChanges) if (concerns(change, id)) this.#stuckNames.add(change.sequence)

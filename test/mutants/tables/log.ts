@@ -156,7 +156,7 @@ export const LOG: readonly Mutant[] = [
     file: 'src/core/entry.ts',
     from: 'if (name.isWellFormed() && value.isWellFormed()) return',
     to: 'return',
-    suites: ['test/contract/memory-wal.test.ts'],
+    suites: ['test/contract/wal.test.ts'],
   },
   {
     name: 'a header may be a number',
