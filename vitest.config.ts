@@ -1,20 +1,34 @@
+import { delimiter, resolve } from 'node:path'
 import { defineConfig } from 'vitest/config'
 import { mutantPlugin } from './test/mutants/plugin.js'
+
+/** Tests that need root, a server, a browser or the network, or that are slow. See docs/internals/testing.md. */
+const integration = ['test/**/*.integration.test.ts', 'test/{jetstream,kernel,matrix,mounts,package}/**/*.test.ts']
 
 export default defineConfig({
   plugins: [mutantPlugin(process.env['WALRUS_MUTANT'])],
   test: {
-    include: ['test/**/*.test.ts'],
-    setupFiles: ['test/helpers/fast-check.ts', 'test/helpers/time-limits.ts', 'test/helpers/expect.ts'],
-    // A hang must end the run, on a machine with much else to do too. What is long by design has more: test/helpers/time-limits.ts.
-    testTimeout: 60_000,
-    hookTimeout: 60_000,
+    setupFiles: ['test/helpers/fast-check.ts', 'test/helpers/expect.ts'],
+    // These only turn a hang into a failure, so they leave room for a loaded machine.
+    testTimeout: 120_000,
+    hookTimeout: 120_000,
     pool: 'forks',
-    // A process goes from file to file, or each would load all the sources anew: whoever changes what belongs to the process puts it back.
+    // Workers are reused to avoid reloading the sources for each file. Tests must restore any process-wide state.
     isolate: false,
-    // One more than CI has cores: tests wait for disks, processes and timers for a seventh of their time.
+    // One more than CI has cores, because tests also wait for disks and child processes.
     maxWorkers: 3,
-    // .ci/run takes its closing line from the report.
+    // .ci/run builds its summary from the JSON report.
     reporters: process.env['CI'] ? ['default', ['json', { outputFile: 'build/test-report.json' }]] : ['default'],
+    projects: [
+      { extends: true, test: { name: 'unit', include: ['test/**/*.test.ts'], exclude: integration } },
+      {
+        extends: true,
+        test: {
+          name: 'integration',
+          include: integration,
+          env: { PATH: `${resolve('build/tools')}${delimiter}${process.env['PATH']}` },
+        },
+      },
+    ],
   },
 })

@@ -12,21 +12,21 @@ const TYPES = {
 const LIBRARIES = ['vite', 'preact', 'uplot']
 
 /**
- * Builds the inspector's page with Vite: `files` has `{ type, base64 }` of each, by name, compressed. The name of the page itself is `''`.
- * Kept in build/inspector-page.json, and made anew only where something that it is made of has changed.
+ * Builds the inspector page with Vite into build/inspector-page.json, unless its inputs are unchanged. `files` maps
+ * each asset name ('' for index.html) to its content type and Brotli-compressed content.
  */
 export async function inspectorPage(root) {
-  const kept = join(root, 'build', 'inspector-page.json')
-  const made = madeOf(root)
-  const known = existsSync(kept) ? JSON.parse(readFileSync(kept, 'utf8')) : undefined
-  if (known?.made === made) return known
-  const page = { made, files: await build(root) }
+  const cachePath = join(root, 'build', 'inspector-page.json')
+  const inputHash = hashInputs(root)
+  const cached = existsSync(cachePath) ? JSON.parse(readFileSync(cachePath, 'utf8')) : undefined
+  if (cached?.inputHash === inputHash) return cached
+  const page = { inputHash, files: await build(root) }
   mkdirSync(join(root, 'build'), { recursive: true })
-  writeFileSync(kept, JSON.stringify(page))
+  writeFileSync(cachePath, JSON.stringify(page))
   return page
 }
 
-function madeOf(root) {
+function hashInputs(root) {
   const hash = createHash('sha256').update(readFileSync(new URL(import.meta.url)))
   const folder = join(root, 'inspector')
   const files = readdirSync(folder, { recursive: true, withFileTypes: true }).filter(entry => entry.isFile())
@@ -56,9 +56,11 @@ async function build(root) {
   })
   const files = output.map(file => [file.fileName, file.type === 'chunk' ? file.code : file.source])
   files.push(['icon.svg', readFileSync(join(root, 'inspector', 'public', 'icon.svg'))])
-  return Object.fromEntries(files.map(([name, content]) => [name === 'index.html' ? '' : name, packed(name, content)]))
+  return Object.fromEntries(
+    files.map(([name, content]) => [name === 'index.html' ? '' : name, compress(name, content)]),
+  )
 }
 
-function packed(name, content) {
+function compress(name, content) {
   return { type: TYPES[extname(name)], base64: brotliCompressSync(content).toString('base64') }
 }

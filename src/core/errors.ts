@@ -59,11 +59,11 @@ const BRAND: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.WalError')
 const PAGE = 'walrus-wal/docs/reference/errors.md#'
 
 /** Appends the documentation link, removing links from any nested messages. */
-function withSection(message: string, code: WalErrorCode): string {
-  return `${asSentence(withoutSections(message))} See ${PAGE}${code.toLowerCase()}`
+function withDocsLink(message: string, code: WalErrorCode): string {
+  return `${asSentence(withoutDocsLinks(message))} See ${PAGE}${code.toLowerCase()}`
 }
 
-function withoutSections(message: string): string {
+function withoutDocsLinks(message: string): string {
   return message.replaceAll(/ See walrus-wal\/docs\/reference\/errors\.md#wal_\w+/g, '')
 }
 
@@ -78,7 +78,7 @@ export function isError(value: unknown): value is Error {
 
 /** Formats an error's message for embedding in another message. */
 export function reasonOf(error: unknown): string {
-  return withoutSections(isError(error) ? error.message : String(error)).replace(/\.$/, '')
+  return withoutDocsLinks(isError(error) ? error.message : String(error)).replace(/\.$/, '')
 }
 
 /** The error class for all log failures. Branch on `code`; message text may change between releases. */
@@ -113,12 +113,12 @@ export class WalError extends Error {
   declare readonly fenced?: boolean
 
   constructor(code: WalErrorCode, message: string, details: WalErrorDetails = {}) {
-    const { cause, ...coordinates } = details
-    super(withSection(message, code), cause === undefined ? undefined : { cause })
+    const { cause, ...fields } = details
+    super(withDocsLink(message, code), cause === undefined ? undefined : { cause })
     Object.defineProperty(this, BRAND, { value: true })
     this.name = 'WalError'
     this.code = code
-    for (const [key, value] of Object.entries(coordinates)) {
+    for (const [key, value] of Object.entries(fields)) {
       if (value !== undefined) Object.assign(this, { [key]: value })
     }
   }

@@ -16,15 +16,15 @@ export interface WalInternals {
 }
 
 /** A registered symbol, because a process may load both the ESM and the CommonJS build. */
-const BEHIND: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.internals')
+const INTERNALS: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.internals')
 
-export function setInternals(user: object, behind: WalInternals): void {
-  Object.defineProperty(user, BEHIND, { value: behind })
+export function setInternals(wal: object, internals: WalInternals): void {
+  Object.defineProperty(wal, INTERNALS, { value: internals })
 }
 
 /** Returns undefined if the object is not a log or follower. */
-export function internalsOf(user: object): WalInternals | undefined {
-  return (user as { [BEHIND]?: WalInternals })[BEHIND]
+export function internalsOf(wal: object): WalInternals | undefined {
+  return (wal as { [INTERNALS]?: WalInternals })[INTERNALS]
 }
 
 /** The view of a shipper that metrics and health checks use. */
@@ -37,10 +37,10 @@ export interface ShipperInternals {
 const SHIPPERS: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.shippers')
 
 /** Returns the shippers attached to a log. A failed shipper stays listed until it is closed. */
-export function shippersOf(user: object): Set<ShipperInternals> {
-  const known = (user as { [SHIPPERS]?: Set<ShipperInternals> })[SHIPPERS]
-  if (known !== undefined) return known
+export function shippersOf(wal: object): Set<ShipperInternals> {
+  const existing = (wal as { [SHIPPERS]?: Set<ShipperInternals> })[SHIPPERS]
+  if (existing !== undefined) return existing
   const shippers = new Set<ShipperInternals>()
-  Object.defineProperty(user, SHIPPERS, { value: shippers })
+  Object.defineProperty(wal, SHIPPERS, { value: shippers })
   return shippers
 }

@@ -67,8 +67,8 @@ const MIB = 1 << 20
 /** Offset tables for eight million entries, plus 4 MiB of recent commits. */
 export const DEFAULT_READ_CACHE_BYTES = 36 * MIB
 /** Lengths are 32 bits on disk, and a commit must fit in one buffer. */
-const LARGEST_BATCH = 1 << 30
-const LARGEST_SEGMENT = 8 * 1024 * MIB
+const BATCH_BYTES_LIMIT = 1 << 30
+const SEGMENT_BYTES_LIMIT = 8 * 1024 * MIB
 const ENCODING_NAME_MAX_BYTES = 64
 const LONGEST_INTERVAL_MS = 0x7fffffff
 const MAX_HELD_BYTES = 8 * 1024 * MIB
@@ -138,14 +138,14 @@ export const walRules = {
   sync: syncRule,
   format: oneOf('binary', 'ndjson'),
   ...sharedRules,
-  segmentMaxBytes: integerOf(1, LARGEST_SEGMENT),
+  segmentMaxBytes: integerOf(1, SEGMENT_BYTES_LIMIT),
   rotation: optionsOf({ maxEntries: integerOf(1), maxAgeMs: integerOf(1), trigger: triggerRule }),
   retention: optionsOf(retentionRules),
   highWaterMark: integerOf(1),
   resumeRetryMs: integerOf(0, LONGEST_INTERVAL_MS),
   reserveBytes: integerOf(0, 1 << 30),
-  maxEntryBytes: integerOf(1, LARGEST_BATCH),
-  maxBatchBytes: integerOf(1, LARGEST_BATCH),
+  maxEntryBytes: integerOf(1, BATCH_BYTES_LIMIT),
+  maxBatchBytes: integerOf(1, BATCH_BYTES_LIMIT),
   writerThread: rules.boolean,
   io: oneOf('auto', 'direct', 'buffered'),
   recovery: oneOf('tolerate-torn-tail', 'strict'),
@@ -161,44 +161,44 @@ export const walRules = {
 
 /** Validates options and applies defaults. Throws WAL_INVALID_OPTION, or TypeError for a wrong type. */
 export function resolveOptions<In, Out>(
-  given: WalOptions & { encoding?: Encoding<In, Out> },
+  input: WalOptions & { encoding?: Encoding<In, Out> },
   defaultEncoding: Encoding<In, Out>,
 ): ResolvedOptions<In, Out> {
-  checkOptions('openWal()', given, walRules)
-  const { encoding = defaultEncoding, startIndex = 1, createIfMissing = true, recovery = 'tolerate-torn-tail' } = given
+  checkOptions('openWal()', input, walRules)
+  const { encoding = defaultEncoding, startIndex = 1, createIfMissing = true, recovery = 'tolerate-torn-tail' } = input
   checkEncodingName('openWal()', encoding)
   return Object.freeze({
     encoding,
-    format: given.format,
-    sync: resolveSync(given.sync),
-    segmentMaxBytes: given.segmentMaxBytes ?? 64 * MIB,
-    rotation: { ...given.rotation },
-    retention: resolveRetention(given.retention),
-    highWaterMark: given.highWaterMark ?? 8 * MIB,
-    resumeRetryMs: given.resumeRetryMs ?? 1000,
-    reserveBytes: given.reserveBytes ?? 256 * 1024,
-    ...resolveLargest(given),
-    readCacheBytes: given.readCacheBytes ?? DEFAULT_READ_CACHE_BYTES,
-    writerThread: given.writerThread ?? false,
+    format: input.format,
+    sync: resolveSync(input.sync),
+    segmentMaxBytes: input.segmentMaxBytes ?? 64 * MIB,
+    rotation: { ...input.rotation },
+    retention: resolveRetention(input.retention),
+    highWaterMark: input.highWaterMark ?? 8 * MIB,
+    resumeRetryMs: input.resumeRetryMs ?? 1000,
+    reserveBytes: input.reserveBytes ?? 256 * 1024,
+    ...resolveSizeLimits(input),
+    readCacheBytes: input.readCacheBytes ?? DEFAULT_READ_CACHE_BYTES,
+    writerThread: input.writerThread ?? false,
     recovery,
     startIndex,
-    io: resolveIo(given),
+    io: resolveIo(input),
     createIfMissing,
-    transaction: { timeoutMs: 30_000, maxEntries: 1000, ...withoutUndefined(given.transaction) },
-    lock: given.lock,
-    lockTimeoutMs: given.lockTimeoutMs ?? 0,
-    fileMode: given.fileMode,
-    signal: given.signal,
-    slowSyncMs: given.slowSyncMs ?? 1000,
-    logger: resolveLogger(given.logger),
+    transaction: { timeoutMs: 30_000, maxEntries: 1000, ...withoutUndefined(input.transaction) },
+    lock: input.lock,
+    lockTimeoutMs: input.lockTimeoutMs ?? 0,
+    fileMode: input.fileMode,
+    signal: input.signal,
+    slowSyncMs: input.slowSyncMs ?? 1000,
+    logger: resolveLogger(input.logger),
   })
 }
 
 /** maxBatchBytes may be below the default maxEntryBytes, but not below an explicit one. */
-function resolveLargest(given: WalOptions): { maxEntryBytes: number; maxBatchBytes: number } {
-  const { maxEntryBytes = MAX_ENTRY_BYTES } = given
-  const { maxBatchBytes = Math.max(MAX_BATCH_BYTES, maxEntryBytes) } = given
-  if (given.maxEntryBytes === undefined || maxBatchBytes >= maxEntryBytes) return { maxEntryBytes, maxBatchBytes }
+function resolveSizeLimits(input: WalOptions): { maxEntryBytes: number; maxBatchBytes: number } {
+  const { maxEntryBytes = MAX_ENTRY_BYTES } = input
+  const { maxBatchBytes = Math.max(MAX_BATCH_BYTES, maxEntryBytes) } = input
+  if (input.maxEntryBytes === undefined || maxBatchBytes >= maxEntryBytes) return { maxEntryBytes, maxBatchBytes }
   throw invalidOption(
     `Option 'maxBatchBytes' of openWal() must be maxEntryBytes (${maxEntryBytes}) or more, got ${maxBatchBytes}`,
   )
@@ -227,19 +227,19 @@ const POLL_INTERVAL_MS = 25
 
 /** Validates the options of followWal() and applies defaults. */
 export function resolveFollowOptions(
-  given: FollowOptions & { encoding?: FollowEncoding },
+  input: FollowOptions & { encoding?: FollowEncoding },
   defaultEncoding: Encoding<never, unknown>,
 ): ResolvedFollowOptions {
-  checkOptions('followWal()', given, followRules)
-  const { encoding = defaultEncoding } = given
+  checkOptions('followWal()', input, followRules)
+  const { encoding = defaultEncoding } = input
   if (encoding !== 'stored') checkEncodingName('followWal()', encoding)
   return {
     encoding,
-    pollIntervalMs: given.pollIntervalMs ?? POLL_INTERVAL_MS,
-    waitForLog: given.waitForLog ?? false,
-    signal: given.signal,
-    readCacheBytes: given.readCacheBytes ?? DEFAULT_READ_CACHE_BYTES,
-    logger: resolveLogger(given.logger),
+    pollIntervalMs: input.pollIntervalMs ?? POLL_INTERVAL_MS,
+    waitForLog: input.waitForLog ?? false,
+    signal: input.signal,
+    readCacheBytes: input.readCacheBytes ?? DEFAULT_READ_CACHE_BYTES,
+    logger: resolveLogger(input.logger),
   }
 }
 
@@ -279,12 +279,12 @@ export function loggerOf({ logger }: { logger: Logger }): Logger | undefined {
 const SILENT: Logger = { debug() {}, info() {}, warn() {}, error() {} }
 
 function resolveLogger(value: Logger | undefined): Logger {
-  return value === undefined ? SILENT : shielded(value)
+  return value === undefined ? SILENT : isolateLogger(value)
 }
 
 /** Rethrows logger exceptions asynchronously so that they cannot interrupt a commit. */
-function shielded(logger: Logger): Logger {
-  const shield = (level: keyof Logger) => (fields: object, message?: string) => {
+function isolateLogger(logger: Logger): Logger {
+  const wrap = (level: keyof Logger) => (fields: object, message?: string) => {
     try {
       logger[level](fields, message)
     } catch (error) {
@@ -293,9 +293,9 @@ function shielded(logger: Logger): Logger {
       })
     }
   }
-  return { debug: shield('debug'), info: shield('info'), warn: shield('warn'), error: shield('error') }
+  return { debug: wrap('debug'), info: wrap('info'), warn: wrap('warn'), error: wrap('error') }
 }
 
-function withoutUndefined<T extends object>(given: T | undefined): Partial<T> {
-  return Object.fromEntries(Object.entries(given ?? {}).filter(([, value]) => value !== undefined)) as Partial<T>
+function withoutUndefined<T extends object>(input: T | undefined): Partial<T> {
+  return Object.fromEntries(Object.entries(input ?? {}).filter(([, value]) => value !== undefined)) as Partial<T>
 }

@@ -108,22 +108,22 @@ export function objectWith(...methods: string[]): OptionRule {
  * Validates an options object. Throws WAL_INVALID_OPTION for an unknown option or invalid value, and TypeError for a
  * wrong type. Undefined values are treated as absent.
  */
-export function checkOptions(call: string, options: unknown, known: OptionRules): void {
+export function checkOptions(call: string, options: unknown, ruleSet: OptionRules): void {
   if (options !== undefined && (!isObject(options) || Array.isArray(options)))
     throw wrongType(`${call} takes an object of options, got ${show(options)}`)
   // Fast path for appends without options.
-  if (options === undefined && !hasRequired(known)) return
-  checkAll(call, options ?? {}, { known, parent: undefined })
+  if (options === undefined && !hasRequired(ruleSet)) return
+  checkAll(call, options ?? {}, { ruleSet, parent: undefined })
 }
 
 /** Caches whether a rule set has a required option. */
-const requiring = new WeakMap<OptionRules, boolean>()
+const hasRequiredCache = new WeakMap<OptionRules, boolean>()
 
-function hasRequired(known: OptionRules): boolean {
-  let found = requiring.get(known)
+function hasRequired(ruleSet: OptionRules): boolean {
+  let found = hasRequiredCache.get(ruleSet)
   if (found === undefined) {
-    found = Object.values(known).some(({ required }) => required === true)
-    requiring.set(known, found)
+    found = Object.values(ruleSet).some(({ required }) => required === true)
+    hasRequiredCache.set(ruleSet, found)
   }
   return found
 }
@@ -147,16 +147,16 @@ export function wrongType(message: string, options?: ErrorOptions): TypeError {
 function checkAll(
   call: string,
   options: object,
-  { known, parent }: { known: OptionRules; parent: string | undefined },
+  { ruleSet, parent }: { ruleSet: OptionRules; parent: string | undefined },
 ): void {
   const named = (name: string) => (parent === undefined ? name : `${parent}.${name}`)
   for (const [name, value] of Object.entries(options)) {
-    const rule = Object.hasOwn(known, name) ? known[name] : undefined
+    const rule = Object.hasOwn(ruleSet, name) ? ruleSet[name] : undefined
     if (!rule)
-      throw invalidOption(`${call} has no option '${named(name)}'. Valid options: ${Object.keys(known).join(', ')}`)
+      throw invalidOption(`${call} has no option '${named(name)}'. Valid options: ${Object.keys(ruleSet).join(', ')}`)
     if (value !== undefined) checkOption(call, named(name), value, rule)
   }
-  for (const [name, { required, must }] of Object.entries(known)) {
+  for (const [name, { required, must }] of Object.entries(ruleSet)) {
     if (required && (options as Record<string, unknown>)[name] === undefined)
       throw invalidOption(`${call} needs the option '${named(name)}', which must ${must}`)
   }
@@ -166,7 +166,7 @@ function checkOption(call: string, name: string, value: unknown, rule: OptionRul
   const message = () => `Option '${name}' of ${call} must ${rule.must}, got ${show(value)}`
   if (!rule.isType(value)) throw wrongType(message())
   if (rule.holds && !rule.holds(value)) throw invalidOption(message())
-  if (rule.options && isObject(value)) checkAll(call, value as object, { known: rule.options, parent: name })
+  if (rule.options && isObject(value)) checkAll(call, value as object, { ruleSet: rule.options, parent: name })
 }
 
 function isTime(value: unknown, finite?: 'finite'): boolean {

@@ -24,11 +24,11 @@ export function onAbort(signal: AbortSignal, callback: (reason: unknown) => void
 export function abortable<T>(
   promise: Promise<T>,
   signal: AbortSignal | undefined,
-  errorOf: (reason: unknown) => unknown = reason => reason,
+  mapReason: (reason: unknown) => unknown = reason => reason,
 ): Promise<T> {
   if (signal === undefined) return promise
   return new Promise((resolve, reject) => {
-    const abort = (reason: unknown) => reject(errorOf(reason))
+    const abort = (reason: unknown) => reject(mapReason(reason))
     const unsubscribe = signal.aborted ? abort(signal.reason) : onAbort(signal, abort)
     promise.then(resolve, reject).finally(() => unsubscribe?.())
   })

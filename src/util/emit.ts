@@ -6,10 +6,10 @@ import { setImmediate } from './timers.js'
  * listeners.
  */
 export function emitIsolated(emitter: EventEmitter, name: string, payload: readonly unknown[]): void {
-  for (const listener of emitter.rawListeners(name)) callApart(() => Reflect.apply(listener, emitter, payload))
+  for (const listener of emitter.rawListeners(name)) callIsolated(() => Reflect.apply(listener, emitter, payload))
 }
 
-function callApart(listener: () => unknown): void {
+function callIsolated(listener: () => unknown): void {
   try {
     listener()
   } catch (error) {

@@ -12,7 +12,7 @@ import { openLog } from '../helpers/open-log.js'
 import { rejection } from '../helpers/waiting.js'
 
 type Call = (value?: unknown) => unknown
-/** Every call that takes options, with what it is called in messages; `made` gives the call its options. */
+/** Every call that takes options, with its name in error messages. */
 const calls: [string, (wal: Wal<string>, options: never) => unknown][] = [
   ['openWal()', (_, options) => openWal('/other', options)],
   ['followWal()', (_, options) => followWal('/other', options)],
@@ -47,19 +47,19 @@ const calls: [string, (wal: Wal<string>, options: never) => unknown][] = [
   ['waitForProcessed()', (wal, options) => wal.consumer('a').waitForProcessed(1, options)],
 ]
 
-/** What a call throws, or what the promise that it gives rejects with. */
-async function refusal(call: Call): Promise<Error & { code?: string }> {
+/** Returns the error that a call throws or rejects with. */
+async function caughtError(call: Call): Promise<Error & { code?: string }> {
   return (await rejection((async () => call())())) as Error
 }
 
-describe('every call says the same of its options', () => {
-  test.each(calls)('%s', async (name, call) => {
+describe('unknown and non-object options', () => {
+  test.each(calls)('are rejected by %s', async (name, call) => {
     const wal = await openLog()
-    const unknown = await refusal(() => call(wal, { nonsense: 1 } as never))
+    const unknown = await caughtError(() => call(wal, { nonsense: 1 } as never))
     expect(unknown).toMatchObject({ code: 'WAL_INVALID_OPTION' })
-    expect(unknown.message).toMatch(`${name} has no option 'nonsense'; it knows `)
+    expect(unknown.message).toMatch(`${name} has no option 'nonsense'. Valid options: `)
     for (const noObject of [null, true, []]) {
-      const error = await refusal(() => call(wal, noObject as never))
+      const error = await caughtError(() => call(wal, noObject as never))
       expect(error).toBeInstanceOf(TypeError)
       expect(error).toMatchObject({ code: 'ERR_INVALID_ARG_TYPE' })
       expect(error.message).toMatch(`${name} takes an object of options, got `)
@@ -68,7 +68,7 @@ describe('every call says the same of its options', () => {
   })
 })
 
-describe('one answer everywhere', () => {
+describe('argument validation', () => {
   const wrongTypes: [string, string, (wal: Wal<string>) => unknown][] = [
     ['openWal', 'directory', () => openWal(7 as never)],
     ['followWal', 'directory', () => followWal('')],
@@ -92,9 +92,9 @@ describe('one answer everywhere', () => {
     ['checkpoint', 'index', wal => wal.consumer('a').checkpoint('1' as never)],
     ['openWal', 'retention.archive', () => openWal('/log', { retention: { archive: 'x' as never } })],
   ]
-  test.each(wrongTypes)('%s: a wrong type of %s is a TypeError that names it', async (call, name, make) => {
+  test.each(wrongTypes)('%s throws a TypeError naming %s', async (call, name, make) => {
     const wal = await openLog()
-    const error = await refusal(() => make(wal))
+    const error = await caughtError(() => make(wal))
     expect(error).toBeInstanceOf(TypeError)
     expect(error).toMatchObject({ code: 'ERR_INVALID_ARG_TYPE' })
     expect(error.message).toMatch(`'${name}' of ${call}() must `)
@@ -111,16 +111,16 @@ describe('one answer everywhere', () => {
     ['consumer', 'checkpointIntervalMs', wal => wal.consumer('a', { checkpointIntervalMs: Infinity })],
     ['seek', 'position', wal => wal.consumer('a').seek({ position: '1-1' })],
   ]
-  test.each(wrongValues)('%s: a wrong value of %s is WAL_INVALID_OPTION that names it', async (call, name, make) => {
+  test.each(wrongValues)('%s throws WAL_INVALID_OPTION naming %s', async (call, name, make) => {
     const wal = await openLog()
-    const error = await refusal(() => make(wal))
+    const error = await caughtError(() => make(wal))
     expect(error).toMatchObject({ code: 'WAL_INVALID_OPTION' })
     expect(error.message).toMatch(new RegExp(`${call}\\(\\)`))
     expect(error.message).toMatch(`'${name}'`)
     await wal.close()
   })
 
-  test('a transaction without end is one with a timeout of Infinity, by default or by call', async () => {
+  test('accepts Infinity as a transaction timeout', async () => {
     const fileSystem = new SimulatedFileSystem()
     const wal = await openLog(fileSystem, { transaction: { timeoutMs: Infinity } })
     for (const transaction of [wal.transaction(), wal.transaction({ timeoutMs: Infinity })]) {
@@ -130,7 +130,7 @@ describe('one answer everywhere', () => {
     await wal.close()
   })
 
-  test('what one append may be, a batch and a transaction of it may be too', async () => {
+  test('exempts a single-entry batch or transaction from maxBatchBytes', async () => {
     const fileSystem = new SimulatedFileSystem()
     const wal = await openLog(fileSystem, { maxBatchBytes: 10 })
     const large = 'x'.repeat(11)
@@ -144,7 +144,7 @@ describe('one answer everywhere', () => {
   })
 })
 
-test('closed is one sentence', async () => {
+test('every call on a closed log fails with WAL_CLOSED and the directory', async () => {
   const wal = await openLog()
   await wal.append('a')
   const replay = wal.replay()
@@ -164,13 +164,13 @@ test('closed is one sentence', async () => {
     () => wal.replay().next(),
   ]
   for (const each of tries) {
-    const error = await refusal(each)
+    const error = await caughtError(each)
     expect(error).toMatchObject({ code: 'WAL_CLOSED' })
     expect(error.message).toMatch(/^The log in \/log is closed\./)
   }
 })
 
-test('appendTo() of a follower says that it is no writer', async () => {
+test('appendTo() rejects a follower with WAL_READ_ONLY', async () => {
   const fileSystem = new SimulatedFileSystem()
   const wal = await openLog(fileSystem)
   const follower = (await followWal('/log', { encoding: text(), fileSystem })) as unknown as Wal<string>

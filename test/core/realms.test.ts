@@ -7,20 +7,20 @@ import { walError } from '../helpers/waiting.js'
 
 const keep = closeAfterEach()
 
-/** Jest gives the code under test globals of its own; what Node.js itself makes is of another realm there. */
-describe('what another realm has made', () => {
-  it('is an error of the file system all the same', async () => {
-    const refusal = runInNewContext(
+/** Jest runs code in a separate realm, so objects created by Node.js fail instanceof checks. */
+describe('objects from another realm', () => {
+  it('wraps a file system error in WAL_IO', async () => {
+    const caughtError = runInNewContext(
       `Object.assign(new Error('ENOTDIR: not a directory'), { code: 'ENOTDIR', errno: -20 })`,
     )
     const disk = new SimulatedFileSystem()
-    const fs: FileSystem = Object.assign(disk, { stat: () => Promise.reject(refusal) })
+    const fs: FileSystem = Object.assign(disk, { stat: () => Promise.reject(caughtError) })
     const error = await walError(openLog(fs), 'WAL_IO')
     expect(error.message).toMatch(/^ENOTDIR: not a directory while opening \/log/)
-    expect(error.cause).toBe(refusal)
+    expect(error.cause).toBe(caughtError)
   })
 
-  it('is a time', async () => {
+  it('accepts a Date as a timestamp', async () => {
     const wal = keep(await openLog())
     await wal.append('of a file', { timestamp: runInNewContext('new Date(5000)') })
     expect((await wal.get(1)).timestamp).toBe(5000)

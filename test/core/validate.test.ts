@@ -8,25 +8,27 @@ const check =
     checkOptions('call()', { name: value }, { name: rule })
 
 describe('checkOptions', () => {
-  test('an option that is not known is refused by name, with what is known', () => {
+  test('rejects an unknown option and lists the valid ones', () => {
     const unknown = () => checkOptions('call()', { nmae: 1 }, { name: rules.count, other: rules.boolean })
-    expect(unknown).toThrow(new WalError('WAL_INVALID_OPTION', "call() has no option 'nmae'; it knows name, other"))
+    expect(unknown).toThrow(
+      new WalError('WAL_INVALID_OPTION', "call() has no option 'nmae'. Valid options: name, other"),
+    )
     expect(() => checkOptions('call()', { toString: 1 }, {})).toThrow(/no option 'toString'/)
   })
 
-  test('a value that breaks its rule is refused with the option, the rule and the value', () => {
+  test('reports the option, rule and value for an invalid value', () => {
     const message = "Option 'name' of call() must be an integer of 1 or more, got 0"
     expect(check(0)).toThrow(new WalError('WAL_INVALID_OPTION', message))
   })
 
   test.each([['text'], [null], [[]], [{}], [Symbol('s')], [() => 1], [Object.create(null)]])(
-    'a value of a wrong type (%o) is a TypeError with the code Node has for it',
+    'throws ERR_INVALID_ARG_TYPE for %o',
     value => {
       expect(check(value)).toThrow(expect.objectContaining({ name: 'TypeError', code: 'ERR_INVALID_ARG_TYPE' }))
     },
   )
 
-  test('undefined counts as not given, for an option and for all of them', () => {
+  test('treats undefined as absent', () => {
     expect(check(undefined)).not.toThrow()
     expect(() => checkOptions('call()', undefined, {})).not.toThrow()
     expect(() => checkOptions('call()', null, {})).toThrow(TypeError)
@@ -41,7 +43,7 @@ describe('checkOptions', () => {
     [{ timestamp: 0.5 }],
     [{ timestamp: new Date(0) }],
     [{ timestamp: { epochMilliseconds: 1 } }],
-  ])('from: %o', from => {
+  ])('accepts from: %o', from => {
     expect(check(from, rules.from)).not.toThrow()
   })
 
@@ -52,7 +54,7 @@ describe('checkOptions', () => {
     [{ timestamp: Number.NaN }],
     [{ timestamp: new Date('never') }],
     [{ timestamp: { epochMilliseconds: Number.NaN } }],
-  ])('from: %o is refused', from => {
+  ])('rejects from: %o', from => {
     expect(check(from, rules.from)).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
   })
 
@@ -69,12 +71,12 @@ describe('checkOptions', () => {
     expect(check(from, rules.from)).toThrow(TypeError)
   })
 
-  test('signal: what an AbortController has', () => {
+  test('accepts an AbortSignal but not an AbortController', () => {
     expect(check(new AbortController().signal, rules.signal)).not.toThrow()
     expect(check(new AbortController(), rules.signal)).toThrow(TypeError)
   })
 
-  test('one of a few words', () => {
+  test('oneOf() accepts only the listed strings', () => {
     const rule = { name: oneOf('data', 'entry') }
     expect(() => checkOptions('call()', { name: 'entry' }, rule)).not.toThrow()
     expect(() => checkOptions('call()', { name: 'row' }, rule)).toThrow(/must be 'data' or 'entry', got 'row'/)

@@ -2,18 +2,18 @@ import { existsSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { describe, expect, it } from 'vitest'
 import { fromRoot } from '../helpers/project.js'
-import { projectFiles } from '../tidy/source.js'
+import { projectFiles } from '../helpers/project-files.js'
 
 const documents = projectFiles().filter(path => path.endsWith('.md'))
 const textOf = (path: string) => readFileSync(fromRoot(path), 'utf8').replace(/^```.*?^```/gms, '')
 
-/** The link targets of a document, without the ones that lead out of the repository. */
+/** Returns the relative link targets of a document. */
 function linksOf(text: string): string[] {
   const targets = [...text.matchAll(/\]\(([^)\s]+)\)/g)].map(match => match[1]!)
   return targets.filter(target => !/^[a-z]+:/.test(target))
 }
 
-/** The anchors that a renderer gives to headings. */
+/** Returns the heading anchors as GitHub generates them. */
 function anchorsOf(text: string): string[] {
   const headings = [...text.matchAll(/^#+ (.*)$/gm)].map(match => match[1]!)
   const plain = (heading: string) => heading.replace(/\[([^\]]*)\]\([^)]*\)/g, '$1').toLowerCase()
@@ -24,8 +24,8 @@ function anchorsOf(text: string): string[] {
   )
 }
 
-/** Why a link of the document leads nowhere; undefined if it leads somewhere. */
-function broken(document: string, target: string): string | undefined {
+/** Returns a message if the link is broken. */
+function checkLink(document: string, target: string): string | undefined {
   const [file = '', anchor] = target.split('#')
   const path = file === '' ? document : join(dirname(document), decodeURIComponent(file))
   if (!existsSync(fromRoot(path))) return `${document}: there is no ${path}`
@@ -33,17 +33,17 @@ function broken(document: string, target: string): string | undefined {
   return `${document}: ${path} has no heading for #${anchor}`
 }
 
-describe('links between the documents', () => {
-  it.each(documents)('%s leads to files and headings that are there', path => {
-    const complaints = linksOf(textOf(path)).map(target => broken(path, target))
-    expect(complaints.filter(complaint => complaint !== undefined)).toEqual([])
+describe('documentation links', () => {
+  it.each(documents)('%s has no broken links', path => {
+    const errors = linksOf(textOf(path)).map(target => checkLink(path, target))
+    expect(errors.filter(error => error !== undefined)).toEqual([])
   })
 
-  it('would be seen leading nowhere', () => {
+  it('detects a missing file or heading (control)', () => {
     expect(linksOf('[a](b.md#c) and [d](https://example.org) ![e](f.png)')).toEqual(['b.md#c', 'f.png'])
     expect(anchorsOf('## How to `read`, and [write](x.md)?')).toEqual(['how-to-read-and-write'])
-    expect(broken('README.md', 'nowhere.md')).toBe('README.md: there is no nowhere.md')
-    expect(broken('README.md', 'CONTRIBUTING.md#nowhere')).toBe(
+    expect(checkLink('README.md', 'nowhere.md')).toBe('README.md: there is no nowhere.md')
+    expect(checkLink('README.md', 'CONTRIBUTING.md#nowhere')).toBe(
       'README.md: CONTRIBUTING.md has no heading for #nowhere',
     )
   })

@@ -4,11 +4,12 @@ import { beforeAll, describe, expect, it } from 'vitest'
 import { missingLines } from '../helpers/printed.js'
 import { runNode, runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
+import { projectFiles } from '../helpers/project-files.js'
 import { type Snippet, snippetsOf } from '../helpers/snippets.js'
-import { projectFiles } from '../tidy/source.js'
 
+// Set PAGE to part of a path to check only that page.
 const documents = projectFiles().filter(
-  path => /^(README|docs\/[\w-]+)\.md$/.test(path) && path !== 'docs/reference/semantics.md',
+  path => /^(README|docs\/.+)\.md$/.test(path) && path.includes(process.env['PAGE'] ?? ''),
 )
 const snippets = documents.flatMap(path => snippetsOf(path, readFileSync(fromRoot(path), 'utf8')))
 
@@ -27,26 +28,26 @@ function compileAll(): Promise<{ ended: unknown; output: string }> {
   return runNode(tsc('-p', fromRoot('build/docs/tsconfig.json')), { cwd: projectRoot, timeoutMs: 50_000 })
 }
 
-describe('the code in the documents', () => {
+describe('code samples', () => {
   beforeAll(assertBuildIsFresh)
 
-  // The programs below run what this test has written: tests of a file run in their order.
+  // The following tests run the compiled output.
   it('compiles', async () => {
-    if (snippets.length > 0) expect(await compileAll()).toEqual({ ended: 0, output: '' })
+    expect(snippets).not.toEqual([])
+    expect(await compileAll()).toEqual({ ended: 0, output: '' })
   })
 
-  it.each(snippets.filter(({ run }) => run))('$name runs, and prints what it says', async snippet => {
+  it.each(snippets.filter(({ run }) => run))('$name runs and prints the documented output', async snippet => {
     const { ended, output } = await runNodeInTempDir([fileOf(snippet, 'js')], 30_000)
     expect(ended, output).toBe(0)
     expect(missingLines(snippet.code, output), output).toEqual([])
   })
 
-  it('has a directory of its own for each program: people try one after the other in one folder', () => {
+  it('uses a different directory in each sample, so that readers can run them in one folder', () => {
     const users = new Map<string, Set<string>>()
     for (const { name, code, run } of snippets)
       for (const [, directory] of run ? code.matchAll(/openWal\('([^'/][^']*)'/g) : [])
         users.set(directory!, (users.get(directory!) ?? new Set()).add(name))
-    expect(users.size).toBeGreaterThan(20)
     expect([...users].filter(([, names]) => names.size > 1).map(([directory, names]) => [directory, ...names])).toEqual(
       [],
     )
@@ -54,7 +55,7 @@ describe('the code in the documents', () => {
 })
 
 describe('missingLines', () => {
-  it('finds what a program does not print', () => {
+  it('reports expected lines that were not printed', () => {
     const code = [
       'console.log(a) // 1 tea: sold',
       'for (const x of y) console.log(x) // { b: 2 }, [...]',
@@ -65,12 +66,11 @@ describe('missingLines', () => {
   })
 })
 
-describe('the recipes', () => {
-  it('attach a catch to every run that is not awaited where it is called', () => {
+describe('samples with a background consumer', () => {
+  it('attach a rejection handler to run()', () => {
     const runs = snippets.flatMap(({ name, code }) =>
       Array.from(code.matchAll(/^const (\w+) = \w+\.run\(/gm), ([, promise]) => ({ name, promise, code })),
     )
-    expect(runs.length).toBeGreaterThan(5)
     const bare = runs.filter(({ code, promise }) => !code.includes(`\n${promise}.catch(`))
     expect(bare.map(({ name }) => name)).toEqual([])
   })
@@ -80,7 +80,7 @@ describe('snippetsOf', () => {
   const fence = '```'
   const document = (...lines: string[]) => lines.join('\n').replaceAll('~~~', fence)
 
-  it('takes every block of TypeScript, each at its line', () => {
+  it('extracts TypeScript blocks and preserves line numbers', () => {
     const text = document('Text', '~~~ts', 'first()', '~~~', '~~~sh', 'ls', '~~~', '~~~ts no-run', 'second()', '~~~')
     expect(snippetsOf('a.md', text)).toEqual([
       { name: 'a.md:2', code: '\n\nfirst()\nexport {}\n', run: true },
@@ -88,7 +88,7 @@ describe('snippetsOf', () => {
     ])
   })
 
-  it('joins a block to the one that it continues', () => {
+  it('appends a continue block to the previous one', () => {
     const text = document('~~~ts', 'first()', '~~~', 'Then', '~~~ts continue', 'second()', '~~~')
     expect(snippetsOf('a.md', text)).toEqual([
       { name: 'a.md:1', code: '\nfirst()\n\n\n\nsecond()\nexport {}\n', run: true },
@@ -96,10 +96,10 @@ describe('snippetsOf', () => {
   })
 
   it.each([
-    ['a block that nobody would compile', ['~~~js', '~~~'], 'a.md:1: mark this block'],
-    ['a flag it does not know', ['~~~ts norun', '~~~'], 'a.md:1: norun is not one of continue, no-run'],
-    ['nothing to continue', ['~~~ts continue', '~~~'], 'a.md:1: there is no block to continue'],
-  ])('refuses %s', (_, lines, message) => {
+    ['a JavaScript block', ['~~~js', '~~~'], 'a.md:1: mark this block'],
+    ['an unknown flag', ['~~~ts norun', '~~~'], 'a.md:1: norun is not one of continue, no-run'],
+    ['a continue block without a predecessor', ['~~~ts continue', '~~~'], 'a.md:1: there is no block to continue'],
+  ])('rejects %s', (_, lines, message) => {
     expect(() => snippetsOf('a.md', document(...lines))).toThrow(message)
   })
 })

@@ -1,35 +1,30 @@
 import { accessSync, constants } from 'node:fs'
 import { delimiter, join } from 'node:path'
 
-/** What of this machine a test may depend on; a test of this module gives another. */
-export interface Machine {
-  isRoot: boolean
-  isCi: boolean
-  has(tool: string): boolean
+/** Throws unless all the programs are on PATH. Integration tests fail rather than skip if one is missing. */
+export function requireTools(...tools: string[]): void {
+  const missing = tools.filter(tool => findTool(tool) === undefined)
+  if (missing.length > 0) throw new Error(`This test needs ${missing.join(', ')}. Run scripts/install-test-tools.sh.`)
 }
 
-const thisMachine: Machine = {
-  isRoot: process.getuid?.() === 0,
-  isCi: Boolean(process.env['CI']),
-  has: isInstalled,
+/** Like requireTools(), for tests that also mount file systems or create namespaces. */
+export function requireRoot(...tools: string[]): void {
+  if (process.getuid?.() !== 0) throw new Error('This test must run as root on Linux.')
+  requireTools(...tools)
 }
 
-/**
- * For `describe.runIf`: whether scenes that need root and these tools can be played here. A laptop may leave them out; in
- * CI they have to run, so there it throws and names what is missing.
- */
-export function rootWith(tools: readonly string[], machine: Machine = thisMachine): boolean {
-  const missing = tools.filter(tool => !machine.has(tool))
-  if (!machine.isRoot) missing.unshift('root')
-  if (missing.length > 0 && machine.isCi)
-    throw new Error(`these tests have to run in CI; missing: ${missing.join(', ')}`)
-  return missing.length === 0
-}
-
-export function isInstalled(tool: string): boolean {
+/** Returns the path of a program on PATH. */
+export function findTool(tool: string): string | undefined {
   const directories = (process.env['PATH'] ?? '').split(delimiter)
-  return directories.some(directory => isExecutable(join(directory, tool)))
+  return directories.map(directory => join(directory, tool)).find(isExecutable)
 }
+
+export function rootWith(tools: readonly string[]): boolean {
+  requireRoot(...tools)
+  return true
+}
+
+export const isInstalled = (tool: string): boolean => findTool(tool) !== undefined
 
 function isExecutable(path: string): boolean {
   try {

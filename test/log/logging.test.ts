@@ -11,7 +11,7 @@ import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
-import { parse, projectFiles, readProjectFile } from '../tidy/source.js'
+import { parse, projectFiles, readProjectFile } from '../helpers/project-files.js'
 
 let directory: string
 beforeEach(async () => {

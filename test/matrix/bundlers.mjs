@@ -1,6 +1,6 @@
-// `npm run test:bundlers`: a program that uses the package, bundled by each bundler and run where nothing is installed.
+// Bundles smoke.mjs with each bundler and runs the result in a directory without node_modules.
 import { chmodSync, cpSync, writeFileSync } from 'node:fs'
-import { Project, report, runAlone, sceneFault } from './lib.mjs'
+import { Project, report, runIsolated, smokeFailure } from './lib.mjs'
 
 const packages = [
   'rxjs@7.8.2',
@@ -17,32 +17,32 @@ const packages = [
   'postject@1.0.0-alpha.6',
 ]
 const project = new Project(packages, { scripts: ['esbuild', 'bun'] })
-project.copy('scene.mjs')
+project.copy('smoke.mjs')
 const node = process.execPath
-const made = name => project.path('out', name)
+const outputPath = name => project.path('out', name)
 const bundled = (file, command, ...args) => {
   project.must(command, ...args)
-  return sceneFault(runAlone(file, node, '%'))
+  return smokeFailure(runIsolated(file, node, '%'))
 }
 const esbuild =
   (name, ...args) =>
   () =>
     bundled(
-      made(name),
+      outputPath(name),
       project.bin('esbuild'),
-      'scene.mjs',
+      'smoke.mjs',
       '--bundle',
       '--platform=node',
-      `--outfile=${made(name)}`,
+      `--outfile=${outputPath(name)}`,
       ...args,
     )
 
 function webpack() {
   project.write(
     'webpack.config.mjs',
-    `export default { target: 'node', mode: 'production', entry: './scene.mjs', output: { path: ${JSON.stringify(made('.'))}, filename: 'webpack.cjs' } }`,
+    `export default { target: 'node', mode: 'production', entry: './smoke.mjs', output: { path: ${JSON.stringify(outputPath('.'))}, filename: 'webpack.cjs' } }`,
   )
-  return bundled(made('webpack.cjs'), project.bin('webpack'), '--config', 'webpack.config.mjs')
+  return bundled(outputPath('webpack.cjs'), project.bin('webpack'), '--config', 'webpack.config.mjs')
 }
 
 function rollup() {
@@ -50,35 +50,35 @@ function rollup() {
     'rollup.config.mjs',
     `import commonjs from '@rollup/plugin-commonjs'
 import { nodeResolve } from '@rollup/plugin-node-resolve'
-export default { input: 'scene.mjs', external: /^node:/, plugins: [nodeResolve({ preferBuiltins: true }), commonjs()], output: { file: ${JSON.stringify(made('rollup.mjs'))}, inlineDynamicImports: true } }`,
+export default { input: 'smoke.mjs', external: /^node:/, plugins: [nodeResolve({ preferBuiltins: true }), commonjs()], output: { file: ${JSON.stringify(outputPath('rollup.mjs'))}, inlineDynamicImports: true } }`,
   )
-  return bundled(made('rollup.mjs'), project.bin('rollup'), '--config', 'rollup.config.mjs')
+  return bundled(outputPath('rollup.mjs'), project.bin('rollup'), '--config', 'rollup.config.mjs')
 }
 
 function vite() {
   project.write(
     'vite.config.mjs',
-    `export default { ssr: { noExternal: true }, build: { ssr: 'scene.mjs', outDir: 'out/vite', rolldownOptions: { output: { entryFileNames: 'vite.mjs' } } } }`,
+    `export default { ssr: { noExternal: true }, build: { ssr: 'smoke.mjs', outDir: 'out/vite', rolldownOptions: { output: { entryFileNames: 'vite.mjs' } } } }`,
   )
-  return bundled(made('vite/vite.mjs'), project.bin('vite'), 'build')
+  return bundled(outputPath('vite/vite.mjs'), project.bin('vite'), 'build')
 }
 
 function ncc() {
-  project.must(project.bin('ncc'), 'build', 'scene.mjs', '--out', made('ncc'))
-  return sceneFault(runAlone(made('ncc'), node, 'ncc/index.mjs'))
+  project.must(project.bin('ncc'), 'build', 'smoke.mjs', '--out', outputPath('ncc'))
+  return smokeFailure(runIsolated(outputPath('ncc'), node, 'ncc/index.mjs'))
 }
 
 function bunCompile() {
-  project.must(project.bin('bun'), 'build', '--compile', 'scene.mjs', '--outfile', made('bun-program'))
-  return sceneFault(runAlone(made('bun-program')))
+  project.must(project.bin('bun'), 'build', '--compile', 'smoke.mjs', '--outfile', outputPath('bun-program'))
+  return smokeFailure(runIsolated(outputPath('bun-program')))
 }
 
-/** A single executable application: Node.js itself, with the program inside. */
+/** Builds a Node.js single executable application. */
 function sea() {
-  const program = made('sea.cjs')
+  const program = outputPath('sea.cjs')
   project.must(
     project.bin('esbuild'),
-    'scene.mjs',
+    'smoke.mjs',
     '--bundle',
     '--platform=node',
     '--format=cjs',
@@ -86,24 +86,24 @@ function sea() {
   )
   writeFileSync(
     project.path('sea.json'),
-    JSON.stringify({ main: program, output: made('sea.blob'), disableExperimentalSEAWarning: true }),
+    JSON.stringify({ main: program, output: outputPath('sea.blob'), disableExperimentalSEAWarning: true }),
   )
   project.must(node, '--experimental-sea-config', 'sea.json')
-  cpSync(node, made('sea-program'))
-  chmodSync(made('sea-program'), 0o755)
+  cpSync(node, outputPath('sea-program'))
+  chmodSync(outputPath('sea-program'), 0o755)
   project.must(
     project.bin('postject'),
-    made('sea-program'),
+    outputPath('sea-program'),
     'NODE_SEA_BLOB',
-    made('sea.blob'),
+    outputPath('sea.blob'),
     '--sentinel-fuse',
     'NODE_SEA_FUSE_fce680ab2cc467b6e072b8b5df1996b2',
   )
-  return sceneFault(runAlone(made('sea-program')))
+  return smokeFailure(runIsolated(outputPath('sea-program')))
 }
 
-/** How much of the package a program bundles that uses one function of it. */
-function sizeOf(name, limit, ...args) {
+/** Checks the bundle size of a program that imports a single export. */
+function checkSize(name, limit, ...args) {
   project.write('one.mjs', `import { ${name} } from 'walrus-wal'\nconsole.log(${name})`)
   const text = project.must(
     project.bin('esbuild'),
@@ -114,7 +114,7 @@ function sizeOf(name, limit, ...args) {
     '--minify',
     ...args,
   )
-  return text.length < limit ? undefined : `${text.length} bytes, ${limit} are allowed`
+  return text.length < limit ? undefined : `${text.length} bytes, limit ${limit}`
 }
 
 await report('bundlers', [
@@ -135,13 +135,13 @@ await report('bundlers', [
     'rolldown',
     () =>
       bundled(
-        made('rolldown.mjs'),
+        outputPath('rolldown.mjs'),
         project.bin('rolldown'),
-        'scene.mjs',
+        'smoke.mjs',
         '--platform',
         'node',
         '--file',
-        made('rolldown.mjs'),
+        outputPath('rolldown.mjs'),
       ),
   ],
   ['webpack', webpack],
@@ -149,7 +149,7 @@ await report('bundlers', [
   ['ncc', ncc],
   ['single executable application', sea],
   ['bun build --compile', bunCompile],
-  ['the size of `text`', () => sizeOf('text', 3000)],
-  ['the size of `lines`, readable-stream left out', () => sizeOf('lines', 3000, '--external:readable-stream')],
+  ['bundle size of text()', () => checkSize('text', 3000)],
+  ['bundle size of lines() without readable-stream', () => checkSize('lines', 3000, '--external:readable-stream')],
 ])
 project.remove()

@@ -7,7 +7,7 @@ import { fileURLToPath } from 'node:url'
 const root = fileURLToPath(new URL('../..', import.meta.url))
 export const here = fileURLToPath(new URL('.', import.meta.url))
 
-/** A project in a temporary directory that has installed the packed package, and other packages, from their registry. */
+/** A temporary project with the packed package and the given packages installed. */
 export class Project {
   directory = mkdtempSync(join(tmpdir(), 'walrus-matrix-'))
 
@@ -48,12 +48,12 @@ export class Project {
     for (const name of names) cpSync(join(here, name), this.path(name))
   }
 
-  /** Runs a command there; gives its exit code and what it printed. */
+  /** Runs a command in the project and returns its exit code and output. */
   run(command, ...args) {
     return run(this.directory, command, ...args)
   }
 
-  /** As `run`; throws what it printed when it fails. */
+  /** Like run(), but throws if the command fails. */
   must(command, ...args) {
     const { status, output } = this.run(command, ...args)
     if (status !== 0) throw new Error(`${command} ${args.join(' ')}\n${output}`)
@@ -65,8 +65,8 @@ export class Project {
   }
 }
 
-/** Copies a file into a directory where nothing else is, with nothing installed above it, and runs it there. */
-export function runAlone(file, ...command) {
+/** Runs a copy of a bundle in an empty directory. The argument '%' is replaced by its path. */
+export function runIsolated(file, ...command) {
   const directory = mkdtempSync(join(tmpdir(), 'walrus-alone-'))
   const name = file.split('/').at(-1)
   try {
@@ -90,8 +90,8 @@ function run(cwd, command, ...args) {
 }
 
 /**
- * Runs cases one after the other, says how each went, and sets the exit code. A case throws, or gives what is wrong. Words on the command
- * line choose those whose names have one of them.
+ * Runs cases in order, prints the results and sets the exit code. A case fails by throwing or by returning a message.
+ * Command-line arguments filter cases by name.
  */
 export async function report(title, all) {
   const words = process.argv.slice(2)
@@ -99,10 +99,10 @@ export async function report(title, all) {
   let failed = 0
   for (const [name, check] of cases) {
     const from = Date.now()
-    const wrong = await outcome(check)
-    if (wrong) failed++
+    const failure = await outcome(check)
+    if (failure) failed++
     console.log(
-      `${wrong ? 'FAILED' : 'ok    '} ${title}: ${name} (${((Date.now() - from) / 1000).toFixed(1)} s)${wrong ? `\n${wrong}` : ''}`,
+      `${failure ? 'FAILED' : 'ok    '} ${title}: ${name} (${((Date.now() - from) / 1000).toFixed(1)} s)${failure ? `\n${failure}` : ''}`,
     )
   }
   console.log(`${title}: ${cases.length - failed} passed, ${failed} failed`)
@@ -117,7 +117,9 @@ async function outcome(check) {
   }
 }
 
-/** What is wrong with a run of scene.mjs; undefined for nothing. */
-export function sceneFault({ status, output }) {
-  return status === 0 && output.includes('scene ok') ? undefined : `exit code ${status}\n${output.slice(0, 3000)}`
+/** Returns a failure message if smoke.mjs did not succeed. */
+export function smokeFailure({ status, output }) {
+  return status === 0 && output.includes('smoke test passed')
+    ? undefined
+    : `exit code ${status}\n${output.slice(0, 3000)}`
 }

@@ -1,4 +1,4 @@
-// What a runtime has to do with the installed package: a function for each step, which throws what went wrong.
+// The checks that each runtime must pass. A step fails by throwing.
 import { spawn } from 'node:child_process'
 import { subscribe } from 'node:diagnostics_channel'
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -29,20 +29,20 @@ import { openMemoryWal } from 'walrus-wal/testing'
 const encoding = text()
 const base = mkdtempSync(join(tmpdir(), 'walrus-runtime-'))
 const log = name => join(base, name)
-const program = fileURLToPath(new URL('runtime-scene.mjs', import.meta.url))
+const program = fileURLToPath(new URL('runtime-main.mjs', import.meta.url))
 
 export const removeLogs = () => rmSync(base, { recursive: true, force: true })
 
-function must(holds, what) {
-  if (!holds) throw new Error(`expected ${what}`)
+function assert(condition, what) {
+  if (!condition) throw new Error(`expected ${what}`)
 }
 
-async function mustReject(promise, code) {
+async function assertRejects(promise, code) {
   const reason = await promise.then(
     () => new Error('it did not reject'),
     error => error,
   )
-  must((reason.code ?? reason.name) === code, `${code}, not ${reason.code ?? reason.name}: ${reason.message}`)
+  assert((reason.code ?? reason.name) === code, `${code}, not ${reason.code ?? reason.name}: ${reason.message}`)
   return reason
 }
 
@@ -52,35 +52,35 @@ async function readAll(wal, options) {
   return found
 }
 
-async function openAndAgain(name, options) {
+async function appendAndReopen(name, options) {
   const wal = await openWal(log(name), { encoding, ...options })
-  for (let i = 1; i <= 100; i++) must((await wal.append(`entry ${i}`)) === i, `index ${i}`)
-  must((await wal.get(100)).data === 'entry 100', 'the last entry')
+  for (let i = 1; i <= 100; i++) assert((await wal.append(`entry ${i}`)) === i, `index ${i}`)
+  assert((await wal.get(100)).data === 'entry 100', 'the last entry')
   await wal.close()
   const again = await openWal(log(name), { encoding, ...options })
-  must(again.lastIndex === 100, '100 entries after opening again')
+  assert(again.lastIndex === 100, '100 entries after reopening')
   await again.close()
 }
 
-/** What a child process of this runtime does, by name: see `children`. */
+/** Starts one of `children` under the current runtime. */
 function startChild(...args) {
   const permissions = globalThis.Deno ? ['run', '-A'] : []
   const child = spawn(process.execPath, [...permissions, program, ...args])
-  const state = { child, output: '', complaint: '' }
+  const state = { child, output: '', stderr: '' }
   child.stdout.on('data', data => (state.output += data))
-  child.stderr.on('data', data => (state.complaint += data))
+  child.stderr.on('data', data => (state.stderr += data))
   state.ended = new Promise(resolve => child.once('close', resolve))
   return state
 }
 
 async function untilLines(state, count) {
   for (let i = 0; i < 2000 && state.output.split('\n').length <= count; i++) await sleep(10)
-  must(state.output.split('\n').length > count, `${count} lines from the child: ${state.complaint}`)
+  assert(state.output.split('\n').length > count, `${count} lines from the child: ${state.stderr}`)
 }
 
 const sleep = ms => new Promise(resolve => setTimeout(resolve, ms))
 
-/** Programs of child processes. */
+/** Entry points of child processes. */
 export const children = {
   async append(directory) {
     const wal = await openWal(directory, { encoding })
@@ -101,7 +101,7 @@ export const children = {
   },
 }
 
-/** A writer is killed with SIGKILL; what it was told is stored is there, whole and in order. */
+/** Kills a writer and checks that every acknowledged entry is intact and in order. */
 async function killedWriter(kind) {
   const directory = log(`killed-${kind}`)
   const writer = startChild(kind, directory)
@@ -110,14 +110,14 @@ async function killedWriter(kind) {
   await writer.ended
   const acknowledged = Number(writer.output.trim().split('\n').at(-1))
   const wal = await openWal(directory, { encoding })
-  must(wal.lastIndex >= acknowledged, `${acknowledged} entries, not ${wal.lastIndex}`)
+  assert(wal.lastIndex >= acknowledged, `${acknowledged} entries, not ${wal.lastIndex}`)
   const found = await readAll(wal)
-  must(
+  assert(
     found.every((data, at) => data === (kind === 'pipe' ? `entry ${at + 1}` : 'entry')),
     'entries as written',
   )
   await wal.close()
-  must((await verifyWal(directory)).ok, 'a whole log')
+  assert((await verifyWal(directory)).ok, 'verification to pass')
 }
 
 async function encodings() {
@@ -133,9 +133,9 @@ async function encodings() {
     await wal.append(data, { headers: { kind: 'test' } })
     const { data: found, headers } = await wal.get(1)
     await wal.close()
-    must(JSON.stringify(found) === JSON.stringify(data), `${each.name}: the data that were given`)
-    must(found.constructor === data.constructor, `${each.name}: data of the same class`)
-    must(headers.kind === 'test', 'the header')
+    assert(JSON.stringify(found) === JSON.stringify(data), `${each.name}: the original payload`)
+    assert(found.constructor === data.constructor, `${each.name}: data of the same class`)
+    assert(headers.kind === 'test', 'the header')
   }
 }
 
@@ -153,13 +153,13 @@ async function repair() {
   const content = readFileSync(segment)
   content[content.indexOf('entry 15') + 2] ^= 1
   writeFileSync(segment, content)
-  must(!(await verifyWal(directory)).ok, 'damage')
+  assert(!(await verifyWal(directory)).ok, 'damage')
   await repairWal(directory, { strategy: 'truncate-at-damage', dryRun: false })
   const repaired = `${directory}.repaired`
   const report = await verifyWal(repaired)
-  must(report.ok, `a whole log after the repair, not ${JSON.stringify(report.findings)}`)
+  assert(report.ok, `verification to pass after repair, got ${JSON.stringify(report.findings)}`)
   const again = await openWal(repaired, { encoding })
-  must(again.lastIndex >= 10 && again.lastIndex < 16, `entries before the damage, not ${again.lastIndex}`)
+  assert(again.lastIndex >= 10 && again.lastIndex < 16, `the entries before the corruption, got ${again.lastIndex}`)
   await again.close()
 }
 
@@ -171,29 +171,29 @@ async function aborted() {
     for await (const _entry of wal.tail({ from: 'end', signal: stop.signal }));
   })()
   setTimeout(() => stop.abort(), 20)
-  await mustReject(waiting, 20 /* DOMException's code for AbortError */)
-  await mustReject(wal.append('two', { signal: AbortSignal.abort() }), 20)
-  must(wal.lastIndex === 1, 'one entry')
+  await assertRejects(waiting, 20 /* DOMException's code for AbortError */)
+  await assertRejects(wal.append('two', { signal: AbortSignal.abort() }), 20)
+  assert(wal.lastIndex === 1, 'one entry')
   await wal.close()
 }
 
 async function rxjs() {
   const wal = await openWal(log('rxjs'), { encoding })
   const stored = await lastValueFrom(from(['a', 'b', 'c']).pipe(appendTo(wal), toArray()))
-  must(stored.map(({ index }) => index).join() === '1,2,3', 'three entries stored')
+  assert(stored.map(({ index }) => index).join() === '1,2,3', 'three entries stored')
   const seen = await lastValueFrom(observe(wal, { live: false }).pipe(toArray()))
-  must(seen.map(({ data }) => data).join('') === 'abc', 'three entries observed')
+  assert(seen.map(({ data }) => data).join('') === 'abc', 'three entries observed')
   await wal.close()
 }
 
 async function diagnostics() {
-  const heard = []
-  subscribe('walrus:commit', ({ directory }) => heard.push(directory))
+  const received = []
+  subscribe('walrus:commit', ({ directory }) => received.push(directory))
   globalThis.Bun?.gc(true)
   const wal = await openWal(log('heard'), { encoding })
   await wal.append('one')
   await wal.close()
-  must(heard.includes(wal.directory), 'a message on walrus:commit')
+  assert(received.includes(wal.directory), 'a message on walrus:commit')
 }
 
 async function followerProcess() {
@@ -206,10 +206,9 @@ async function followerProcess() {
   follower.child.kill('SIGKILL')
   await follower.ended
   await wal.close()
-  must(follower.output === 'follows\n1 first\n2 second\n', `two entries in the follower: ${follower.output}`)
+  assert(follower.output === 'follows\n1 first\n2 second\n', `two entries in the follower: ${follower.output}`)
 }
 
-/** A log may be opened in a worker, which has a lock of its own. */
 async function inWorker() {
   const directory = log('worker')
   const code = `import(${JSON.stringify(import.meta.resolve('walrus-wal'))}).then(async ({ openWal, text }) => {
@@ -223,30 +222,30 @@ async function inWorker() {
   await new Promise((resolve, reject) => worker.once('message', resolve).once('error', reject))
   await worker.terminate()
   const wal = await openWal(directory, { encoding })
-  must((await wal.get(1)).data === 'from a worker', 'the entry of the worker')
+  assert((await wal.get(1)).data === 'from a worker', 'the entry of the worker')
   await wal.close()
 }
 
 export const steps = {
-  'open, append, open again': () => openAndAgain('plain', {}),
-  "io: 'direct'": () => openAndAgain('direct', { io: 'direct' }),
-  "io: 'buffered'": () => openAndAgain('buffered', { io: 'buffered' }),
-  'writer thread': () => openAndAgain('thread', { writerThread: true }),
+  'open, append, reopen': () => appendAndReopen('plain', {}),
+  "io: 'direct'": () => appendAndReopen('direct', { io: 'direct' }),
+  "io: 'buffered'": () => appendAndReopen('buffered', { io: 'buffered' }),
+  'writer thread': () => appendAndReopen('thread', { writerThread: true }),
   'an entry of 3 MiB': async () => {
     const wal = await openWal(log('big'))
     await wal.append(Buffer.alloc(3 << 20, 7))
     const { data } = await wal.get(1)
-    must(data.length === 3 << 20 && data[3_000_000] === 7, 'the entry as it was')
+    assert(data.length === 3 << 20 && data[3_000_000] === 7, 'an unchanged payload')
     await wal.close()
   },
   'pipeline in and out': async () => {
     const wal = await openWal(log('pipeline'), { encoding })
     await pipeline(Readable.from([Buffer.from('a\nb'), Buffer.from('\nc\n')]), lines(), wal.writable())
-    must((await readAll(wal)).join('') === 'abc', 'a, b and c')
+    assert((await readAll(wal)).join('') === 'abc', 'a, b and c')
     let written = ''
     const sink = new Writable({ write: (chunk, _encoding, done) => done(void (written += chunk)) })
     await pipeline(wal.readable({ live: false, as: 'ndjson' }), sink)
-    must(written.split('\n').length === 4, `three lines, not ${written}`)
+    assert(written.split('\n').length === 4, `three lines, not ${written}`)
     await wal.close()
   },
   'pipeline killed with SIGKILL': () => killedWriter('pipe'),
@@ -259,7 +258,7 @@ export const steps = {
     })
     for (let i = 0; i < 100; i++) await wal.append('entry')
     await wal.sync()
-    must(wal.stats().segments > 1, 'several segments')
+    assert(wal.stats().segments > 1, 'several segments')
     await wal.close()
   },
   transactions: async () => {
@@ -271,7 +270,7 @@ export const steps = {
     const dropped = wal.transaction()
     dropped.append({ c: 3 })
     await dropped.rollback()
-    must(wal.lastIndex === 2, `two entries, not ${wal.lastIndex}`)
+    assert(wal.lastIndex === 2, `two entries, not ${wal.lastIndex}`)
     await wal.close()
   },
   consumers: async () => {
@@ -284,43 +283,43 @@ export const steps = {
     await consumer.waitForProcessed(await wal.append('one'))
     await wal.close()
     await running
-    must(seen.join() === 'one', `one entry, not ${seen.join()}`)
+    assert(seen.join() === 'one', `one entry, not ${seen.join()}`)
   },
   rxjs,
-  'refused second writer': async () => {
+  'second writer rejected': async () => {
     const wal = await openWal(log('locked'), { encoding })
-    const reason = await mustReject(openWal(log('locked'), { encoding }), 'WAL_LOCKED')
-    must(reason instanceof WalError, 'a WalError')
+    const reason = await assertRejects(openWal(log('locked'), { encoding }), 'WAL_LOCKED')
+    assert(reason instanceof WalError, 'a WalError')
     await wal.close()
   },
   'follow, inspect, verify': async () => {
     const wal = await openWal(log('followed'), { encoding })
     await wal.append('seen')
     const follower = await followWal(log('followed'), { encoding })
-    must((await follower.get(1)).data === 'seen', 'the entry in the follower')
+    assert((await follower.get(1)).data === 'seen', 'the entry in the follower')
     await follower.close()
     await wal.close()
-    must((await inspectWal(log('followed'))).lastIndex === 1, 'one entry in inspectWal')
-    must((await verifyWal(log('followed'))).ok, 'a whole log')
+    assert((await inspectWal(log('followed'))).lastIndex === 1, 'one entry in inspectWal')
+    assert((await verifyWal(log('followed'))).ok, 'verification to pass')
   },
   'follower process': followerProcess,
-  'damage found and repaired': repair,
+  'corruption detected and repaired': repair,
   'encodings and headers': encodings,
   abort: aborted,
   'diagnostics channels': diagnostics,
   'in a worker': inWorker,
-  'a log in memory': async () => {
+  'in-memory log': async () => {
     const wal = await openMemoryWal({ encoding })
     await wal.append('one')
-    must((await readAll(wal)).join() === 'one', 'one entry')
+    assert((await readAll(wal)).join() === 'one', 'one entry')
     await wal.close()
   },
   CommonJS: async () => {
     const required = createRequire(import.meta.url)('walrus-wal')
     const wal = await required.openWal(log('required'), { encoding: required.text() })
     await wal.append('one')
-    const reason = await mustReject(openWal(log('required'), { encoding }), 'WAL_LOCKED')
-    must(reason instanceof required.WalError, 'a WalError for both')
+    const reason = await assertRejects(openWal(log('required'), { encoding }), 'WAL_LOCKED')
+    assert(reason instanceof required.WalError, 'instanceof to work across module formats')
     await wal.close()
   },
 }

@@ -1,4 +1,4 @@
-// Each case uses the log through a stream of another package, as its documentation says, and throws what it finds wrong.
+// Each case connects the log to another package's streams, as that package documents, and throws on failure.
 import { spawnSync } from 'node:child_process'
 import { createReadStream, createWriteStream, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -14,13 +14,13 @@ import { appendTo, observe } from 'walrus-wal/rxjs'
 const base = mkdtempSync(join(tmpdir(), 'walrus-clients-'))
 const path = name => join(base, name)
 
-function must(holds, what) {
+function assert(holds, what) {
   if (!holds) throw new Error(`expected ${what}`)
 }
 
-function mustBe(found, expected) {
+function assertEqual(found, expected) {
   const [a, b] = [JSON.stringify(found), JSON.stringify(expected)]
-  must(a === b, `${b}, not ${a?.slice(0, 500)}`)
+  assert(a === b, `${b}, not ${a?.slice(0, 500)}`)
 }
 
 async function withLog(name, encoding, use) {
@@ -29,15 +29,15 @@ async function withLog(name, encoding, use) {
   await wal.close()
 }
 
-async function dataOf(wal) {
+async function readData(wal) {
   const found = []
   for await (const { data } of wal.replay()) found.push(data)
   return found
 }
 
-async function dataIn(directory, encoding) {
+async function readDirectory(directory, encoding) {
   const wal = await openWal(directory, { encoding })
-  const found = await dataOf(wal)
+  const found = await readData(wal)
   await wal.close()
   return found
 }
@@ -52,19 +52,19 @@ async function pinoDestination() {
     for (const i of numbers(1000)) logger.info({ i }, 'said')
     into.end()
     await finished(into)
-    const found = (await dataOf(wal)).map(line => JSON.parse(line))
-    mustBe(
+    const found = (await readData(wal)).map(line => JSON.parse(line))
+    assertEqual(
       found.map(({ i }) => i),
       numbers(1000),
     )
-    must(
+    assert(
       found.every(({ msg, level }) => msg === 'said' && level === 30),
       'the messages',
     )
   })
 }
 
-/** The transport runs in a worker; the program logs and ends without waiting for anything. */
+/** The transport runs in a worker. The main thread logs and returns without flushing. */
 async function pinoTransport() {
   const directory = path('pino-transport')
   writeFileSync(
@@ -89,9 +89,9 @@ async function pinoTransport() {
     for (let i = 0; i < 1000; i++) logger.info({ i }, 'said')`,
   )
   const { status, stderr } = spawnSync(process.execPath, ['pino-main.mjs'], { encoding: 'utf8', timeout: 30_000 })
-  must(status === 0, `exit code 0, not ${status}: ${stderr}`)
-  const found = await dataIn(directory, json())
-  mustBe(
+  assert(status === 0, `exit code 0, not ${status}: ${stderr}`)
+  const found = await readDirectory(directory, json())
+  assertEqual(
     found.map(({ i }) => i),
     numbers(1000),
   )
@@ -110,8 +110,8 @@ async function winston() {
     logger.on('finish', () => into.end())
     logger.end()
     await stored
-    mustBe(
-      (await dataOf(wal)).map(line => JSON.parse(line).i),
+    assertEqual(
+      (await readData(wal)).map(line => JSON.parse(line).i),
       numbers(500),
     )
   })
@@ -127,8 +127,8 @@ async function csvParse() {
   )
   await withLog('csv', json(), async wal => {
     await pipeline(createReadStream(path('in.csv')), parse({ columns: true }), wal.writable())
-    mustBe(
-      await dataOf(wal),
+    assertEqual(
+      await readData(wal),
       numbers(300).map(i => ({ name: `n, ${i}`, amount: String(i) })),
     )
   })
@@ -141,8 +141,8 @@ async function split2() {
     .join('')
   await withLog('split2', json(), async wal => {
     await pipeline(Readable.from(input.match(/.{1,7}/gs)), split(JSON.parse), wal.writable())
-    mustBe(
-      await dataOf(wal),
+    assertEqual(
+      await readData(wal),
       numbers(300).map(i => ({ i })),
     )
   })
@@ -155,14 +155,14 @@ async function zlib() {
     const out = path('out.gz')
     await pipeline(wal.readable({ live: false, as: 'ndjson' }), createGzip(), createWriteStream(out))
     const found = gunzipSync(readFileSync(out)).toString().trimEnd().split('\n')
-    mustBe(
+    assertEqual(
       found.map(line => JSON.parse(line).data),
       numbers(5000).map(String),
     )
   })
   await withLog('compressed', bytes(), async wal => {
     await pipeline(Readable.from(['some text']), createBrotliCompress(), wal.writable())
-    must(wal.lastIndex > 0, 'the compressed bytes')
+    assert(wal.lastIndex > 0, 'the compressed bytes')
   })
 }
 
@@ -176,10 +176,10 @@ async function streamJson() {
       objectMode: true,
       transform: ({ value }, _encoding, done) => done(null, value),
     })
-    const asStream = made => (typeof made === 'function' ? made.asStream?.() : made)
+    const asStream = outputPath => (typeof outputPath === 'function' ? outputPath.asStream?.() : outputPath)
     const steps = [parser.asStream?.() ?? asStream(parser()), streamArray.asStream?.() ?? asStream(streamArray())]
     await pipeline(createReadStream(path('in.json')), ...steps, onlyValues, wal.writable())
-    mustBe(await dataOf(wal), values)
+    assertEqual(await readData(wal), values)
   })
 }
 
@@ -188,25 +188,25 @@ async function webStreams() {
     await pipeline(Readable.fromWeb(ReadableStream.from(['a', 'b']), { objectMode: true }), wal.writable())
     await pipeline(ReadableStream.from(['c', 'd']), wal.writable())
     await ReadableStream.from(['e', 'f']).pipeTo(Writable.toWeb(wal.writable()))
-    mustBe((await dataOf(wal)).join(''), 'abcdef')
+    assertEqual((await readData(wal)).join(''), 'abcdef')
 
     const entries = Readable.toWeb(wal.readable({ live: false }))
     const seen = []
     await entries
       .pipeThrough(new TransformStream({ transform: ({ data }, controller) => controller.enqueue(data.toUpperCase()) }))
       .pipeTo(new WritableStream({ write: data => void seen.push(data) }))
-    mustBe(seen.join(''), 'ABCDEF')
+    assertEqual(seen.join(''), 'ABCDEF')
 
     const replayed = []
     for await (const { data } of ReadableStream.from(wal.replay())) replayed.push(data)
-    mustBe(replayed.join(''), 'abcdef')
+    assertEqual(replayed.join(''), 'abcdef')
 
-    // A live stream that is cancelled gives its reader back.
+    // Canceling a live stream must release its cursor.
     const live = Readable.toWeb(wal.readable()).getReader()
-    must((await live.read()).value.data === 'a', 'the first entry')
+    assert((await live.read()).value.data === 'a', 'the first entry')
     await live.cancel()
     const response = new Response(Readable.toWeb(wal.readable({ live: false, as: 'ndjson' })))
-    mustBe((await response.text()).trimEnd().split('\n').length, 6)
+    assertEqual((await response.text()).trimEnd().split('\n').length, 6)
   })
 }
 
@@ -217,16 +217,16 @@ async function composed() {
       .compose(wal.transform())
       .map(({ index, data }) => `${index}${data}`)
       .toArray()
-    mustBe(acknowledged, ['1a', '2b', '3c'])
+    assertEqual(acknowledged, ['1a', '2b', '3c'])
     const upper = new Transform({
       objectMode: true,
       transform: ({ data }, _encoding, done) => done(null, data.toUpperCase()),
     })
-    mustBe(await compose(wal.readable({ live: false }), upper).toArray(), ['A', 'B', 'C'])
+    assertEqual(await compose(wal.readable({ live: false }), upper).toArray(), ['A', 'B', 'C'])
     const stored = compose(lines(), wal.writable())
     stored.end('d\ne')
     await finished(stored)
-    mustBe(
+    assertEqual(
       await wal
         .readable({ live: false, from: 2 })
         .filter(({ data }) => data !== 'c')
@@ -266,7 +266,7 @@ async function rxjs() {
       mergeMap(group => group.pipe(reduce((sum, { data }) => sum + data.i, 0))),
       toArray(),
     )
-    mustBe(
+    assertEqual(
       (await lastValueFrom(sums)).reduce((a, b) => a + b),
       2450,
     )
@@ -281,24 +281,24 @@ async function rxjs() {
       take(10),
       reduce((a, b) => a + b),
     )
-    mustBe(await lastValueFrom(slow), 100)
+    assertEqual(await lastValueFrom(slow), 100)
   })
 }
 
-/** The first thing people type; entries are objects and a file takes bytes. */
+/** A common mistake: piping entry objects into a byte stream. */
 async function intoFile() {
   await withLog('file', text(), async wal => {
     await wal.append('a')
     const reason = await pipeline(wal.readable({ live: false }), createWriteStream(path('wrong'))).catch(error => error)
-    must(/bytes/.test(reason?.message), `a message that helps, not ${reason?.message}`)
+    assert(/bytes/.test(reason?.message), `an explanatory message, got ${reason?.message}`)
     await pipeline(wal.readable({ live: false, as: 'ndjson' }), createWriteStream(path('right')))
-    mustBe(JSON.parse(readFileSync(path('right'), 'utf8')).data, 'a')
+    assertEqual(JSON.parse(readFileSync(path('right'), 'utf8')).data, 'a')
   })
 }
 
 const clients = {
-  'pino, as its destination': pinoDestination,
-  'pino, in a transport worker, main exits': pinoTransport,
+  'pino destination': pinoDestination,
+  'pino transport': pinoTransport,
   winston,
   'csv-parse': csvParse,
   split2,
@@ -310,7 +310,6 @@ const clients = {
   'a file': intoFile,
 }
 
-/** One client in a process of its own; prints what is wrong, or that nothing is. */
 async function runOne(name) {
   try {
     await clients[name]()

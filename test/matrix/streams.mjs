@@ -1,4 +1,4 @@
-// `npm run test:streams`: the installed package with the streams of other packages, on the Node.js that runs this and on the oldest one.
+// Runs the installed package with other packages' streams, on the current and the oldest supported Node.js.
 import { Project, report } from './lib.mjs'
 
 const packages = [
@@ -16,7 +16,7 @@ project.copy('stream-clients.mjs')
 const oldest = project.path('node_modules', 'node20', 'bin', 'node')
 const { clients } = JSON.parse(project.must(process.execPath, 'stream-clients.mjs'))
 
-function clientFault({ status, output }) {
+function clientFailure({ status, output }) {
   return status === 0 && output.includes('client ok') ? undefined : `exit code ${status}\n${output.slice(0, 3000)}`
 }
 
@@ -26,7 +26,7 @@ for (const [name, executable] of [
   ['Node.js 20', oldest],
 ]) {
   for (const client of clients)
-    cases.push([`${client}, ${name}`, () => clientFault(project.run(executable, 'stream-clients.mjs', client))])
+    cases.push([`${client}, ${name}`, () => clientFailure(project.run(executable, 'stream-clients.mjs', client))])
 }
 await report('streams', cases)
 project.remove()

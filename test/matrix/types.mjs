@@ -1,9 +1,9 @@
-// `npm run test:types`: the packed declarations, compiled by every compiler from 5.0 on, in every way of resolving modules.
+// Compiles the packed declarations with each TypeScript version since 5.0 and each module resolution mode.
 import { Project, report } from './lib.mjs'
 
 const compilers = ['5.0', '5.1', '5.2', '5.3', '5.4', '5.5', '5.6', '5.7', '5.8', '5.9', '6.0', '7.0']
 const installed = compilers.map(version => `ts-${version}@npm:typescript@${version}`)
-/** Old compilers cannot read the newest types of Node.js, as nobody has them together. */
+/** Old compilers cannot parse the latest @types/node. */
 const old = new Project(['rxjs@7.8.2', '@types/node@20.19', ...installed])
 const current = new Project(['rxjs@7.8.2', '@types/node@26', ...installed])
 for (const project of [old, current]) {
@@ -38,46 +38,46 @@ const common = {
   lib: ['es2023', 'dom'],
   skipLibCheck: false,
 }
-/** Ways of resolving modules, each with the compilers that have it. */
-const ways = [
+/** `until` is the last major version that supports the mode. */
+const modes = [
   { name: 'node10', until: 6, options: { module: 'commonjs', moduleResolution: 'node10', esModuleInterop: true } },
   { name: 'node16', options: { module: 'node16', moduleResolution: 'node16' } },
   { name: 'nodenext', options: { module: 'nodenext', moduleResolution: 'nodenext' } },
   { name: 'bundler', options: { module: 'esnext', moduleResolution: 'bundler' } },
 ]
 
-/** Compiles with the types of Node.js that a compiler of that age can read, unless `more` says otherwise. */
-function compile(version, way, files, more = {}) {
+/** Compiles with an @types/node version that suits the compiler. */
+function compile(version, mode, files, more = {}) {
   const project = Number(version) >= 5.9 ? current : old
-  const deprecated = way.name === 'node10' && Number(version) >= 6 ? { ignoreDeprecations: '6.0' } : {}
-  const compilerOptions = { ...common, types: ['node'], ...way.options, ...deprecated, ...more }
+  const deprecated = mode.name === 'node10' && Number(version) >= 6 ? { ignoreDeprecations: '6.0' } : {}
+  const compilerOptions = { ...common, types: ['node'], ...mode.options, ...deprecated, ...more }
   project.write('tsconfig.json', JSON.stringify({ compilerOptions, files }))
   return project.run(process.execPath, project.path('node_modules', `ts-${version}`, 'bin', 'tsc'), '-p', '.')
 }
 
 const compiled = ({ status, output }) => (status === 0 ? undefined : output.slice(0, 3000))
-const refused =
+const failsWith =
   code =>
   ({ status, output }) =>
-    status !== 0 && output.includes(code) ? undefined : `should have been refused with ${code}: ${output}`
+    status !== 0 && output.includes(code) ? undefined : `expected error ${code}: ${output}`
 const cases = []
 for (const version of compilers) {
-  for (const way of ways.filter(({ until = 99 }) => Number(version) <= until)) {
-    cases.push([`${version}, ${way.name}`, () => compiled(compile(version, way, ['use.ts', 'use-rxjs.ts']))])
+  for (const mode of modes.filter(({ until = 99 }) => Number(version) <= until)) {
+    cases.push([`${version}, ${mode.name}`, () => compiled(compile(version, mode, ['use.ts', 'use-rxjs.ts']))])
   }
-  const [, node16] = ways
+  const [, node16] = modes
   cases.push([`${version}, CommonJS under node16`, () => compiled(compile(version, node16, ['use.cts']))])
   cases.push([
-    `${version}, without the types of Node.js`,
+    `${version}, without @types/node`,
     () => compiled(compile(version, node16, ['without.ts'], { types: [], skipLibCheck: true })),
   ])
-  cases.push([`${version} finds a mistake`, () => refused('TS2322')(compile(version, node16, ['mistake.ts']))])
+  cases.push([`${version} reports a type error`, () => failsWith('TS2322')(compile(version, node16, ['mistake.ts']))])
 }
 await report('types', cases)
 current.must('npm', 'uninstall', '--no-audit', '--no-fund', 'rxjs')
 await report(
   'types without rxjs',
-  ways.slice(1).map(way => [`7.0, ${way.name}`, () => compiled(compile('7.0', way, ['use.ts']))]),
+  modes.slice(1).map(mode => [`7.0, ${mode.name}`, () => compiled(compile('7.0', mode, ['use.ts']))]),
 )
 old.remove()
 current.remove()

@@ -1,4 +1,4 @@
-// As use.ts, where rxjs is installed.
+// Like use.ts, for walrus-wal/rxjs.
 import type { Observable } from 'rxjs'
 import type { Entry, Wal } from 'walrus-wal'
 import { appendTo, observe, projection } from 'walrus-wal/rxjs'

@@ -1,4 +1,4 @@
-// Compiled by test/matrix/types.mjs with every compiler and every way of resolving modules.
+// Compiled by types.mjs with each compiler version and module resolution mode.
 
 import type { AppendOptions, Cursor, Entry, EntryStream, ReadOptions, Wal, WalOptions, WalReader } from 'walrus-wal'
 import { bytes, followWal, json, lines, openWal, verifyWal, WalError } from 'walrus-wal'
@@ -34,7 +34,7 @@ export async function use(directory: string): Promise<string> {
 export function codeOf(error: unknown): string {
   return error instanceof WalError ? error.code : ''
 }
-/** Every optional member takes undefined, as programs have it that hand options on. */
+/** Optional properties must accept undefined under exactOptionalPropertyTypes. */
 export const options: WalOptions = {
   sync: undefined,
   segmentMaxBytes: undefined,

@@ -5,13 +5,14 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
-import { clear, copyDevice, KINDS, mountCopy, undoAll } from './kinds.mjs'
+import { clear, copyDevice, FILE_SYSTEMS, mountCopy, undoAll } from './file-systems.mjs'
 import { lastIndexIn, STEPS, writer } from './steps.mjs'
 
-/*
- * Takes a log through its life on file systems of all kinds and prints what came of it; root, Linux and the tools are needed.
+/**
+ * Runs the log on real file systems and prints a compatibility table. Requires Linux and root.
  *
- *   node test/mounts/main.mjs [--write] [part of a name]...        --write: the table goes into docs/operations/file-systems.md
+ * Usage: node test/mounts/main.mjs [--write] [name...]
+ * --write updates the table in docs/operations/file-systems.md.
  */
 const { values, positionals } = parseArgs({ options: { write: { type: 'boolean' } }, allowPositionals: true })
 const page = fileURLToPath(new URL('../../docs/operations/file-systems.md', import.meta.url))
@@ -19,12 +20,12 @@ const steps = fileURLToPath(new URL('steps.mjs', import.meta.url))
 const [BEGIN, END] = ['<!-- made by npm run mounts -->', '<!-- end -->']
 const COLUMNS = [...Object.keys(STEPS), 'other view', 'full', 'power cut']
 
-const kinds = KINDS.filter(({ name }) => positionals.length === 0 || positionals.some(part => name.includes(part)))
+const kinds = FILE_SYSTEMS.filter(({ name }) => positionals.length === 0 || positionals.includes(name))
 const rows = []
 const faults = []
 for (const kind of kinds) {
   const root = mkdtempSync(join(tmpdir(), 'walrus-mounts-'))
-  const cells = await cellsOf(kind, root)
+  const cells = await testFileSystem(kind, root)
   clear(root)
   rows.push([kind.name, versionOf(kind), ...cells])
   console.log([kind.name, ...cells].join(' | '))
@@ -39,21 +40,21 @@ for (const fault of faults) console.log(fault)
 console.log(`file systems: ${rows.length}, steps that failed: ${faults.length}`)
 process.exitCode = faults.length === 0 ? 0 : 1
 
-async function cellsOf(kind, root) {
-  let place
+async function testFileSystem(kind, root) {
+  let mount
   try {
-    place = await kind.make(root)
+    mount = await kind.make(root)
   } catch (error) {
     const reason = `${error.stderr || error.message}`.trim().split('\n')[0]
-    console.log(`${kind.name} cannot be made here: ${reason}`)
+    faults.push(`${kind.name}: cannot mount: ${reason}`)
     return COLUMNS.map(() => 'not run')
   }
-  const cells = Object.keys(STEPS).map(step => cell(kind, step, take(step, join(place.path, step))))
-  cells.push(cell(kind, 'other view', await throughOtherView(place)))
-  const cut = await cutPower(place, `${root}/copy`)
-  // The last one, because whatever comes of it the disk is not to be full for the others.
-  cells.push(cell(kind, 'full', take('full', join(place.path, 'full'))))
-  undoAll(place)
+  const cells = Object.keys(STEPS).map(step => cell(kind, step, runStep(step, join(mount.path, step))))
+  cells.push(cell(kind, 'other view', await throughOtherView(mount)))
+  const cut = await simulatePowerLoss(mount, `${root}/copy`)
+  // Runs last because a failure may leave the disk full.
+  cells.push(cell(kind, 'full', runStep('full', join(mount.path, 'full'))))
+  undoAll(mount)
   return [...cells, cell(kind, 'power cut', await afterPowerCut(kind, `${root}/copy`, cut))]
 }
 
@@ -62,28 +63,28 @@ function cell(kind, step, { fault, word }) {
   return fault === undefined ? (word ?? 'yes') : 'no'
 }
 
-/** A step in a process of its own, so that one that hangs ends too. */
-function take(step, directory) {
+/** Runs a step in a child process so that it can be timed out. */
+function runStep(step, directory) {
   const { status, stdout } = spawnSync(process.execPath, [steps, step, directory], {
     encoding: 'utf8',
-    // What a step leaves behind must not keep this one waiting.
+    // An inherited stderr would let orphaned grandchildren block this call.
     stdio: ['ignore', 'pipe', 'ignore'],
     timeout: 120_000,
     killSignal: 'SIGKILL',
   })
-  const said = stdout.trim()
-  return status === 0 && said !== '' ? { word: said.split('\n').at(-1) } : { fault: said || 'it hung' }
+  const output = stdout.trim()
+  return status === 0 && output !== '' ? { word: output.split('\n').at(-1) } : { fault: output || 'timed out' }
 }
 
-/** A writer beside another, which sees the same files through what lies below. */
+/** Checks that a second writer is excluded when it uses the underlying directory. */
 async function throughOtherView({ path, otherView }) {
   if (otherView === undefined) return { word: '-' }
   const { child, until } = writer(join(path, 'shared'))
   try {
     await until(20)
-    const { word, fault } = take('refused', join(otherView, 'shared'))
+    const { word, fault } = runStep('tryOpen', join(otherView, 'shared'))
     if (fault !== undefined || word === 'WAL_LOCKED') return { fault }
-    return { word: word === 'let in' ? 'not told apart' : word }
+    return { word: word === 'opened' ? 'not detected' : word }
   } catch (error) {
     return { fault: error.message }
   } finally {
@@ -91,14 +92,14 @@ async function throughOtherView({ path, otherView }) {
   }
 }
 
-/** How much a writer had acknowledged, and what was on the device then. */
-async function cutPower(place, root) {
-  if (place.image === undefined) return { word: 'nothing stays' }
-  const { child, until } = writer(join(place.path, 'cut'))
+/** Stops a writer and returns its acknowledged index with a copy of the device. */
+async function simulatePowerLoss(mount, root) {
+  if (mount.image === undefined) return { word: 'volatile' }
+  const { child, until } = writer(join(mount.path, 'cut'))
   try {
     const acknowledged = await until(300)
     child.kill('SIGSTOP')
-    return { acknowledged, image: copyDevice(place, root) }
+    return { acknowledged, image: copyDevice(mount, root) }
   } catch (error) {
     return { fault: error.message }
   } finally {
@@ -106,8 +107,8 @@ async function cutPower(place, root) {
   }
 }
 
-async function afterPowerCut(kind, root, { acknowledged, image, ...said }) {
-  if (image === undefined) return said
+async function afterPowerCut(kind, root, { acknowledged, image, ...output }) {
+  if (image === undefined) return output
   let copy
   try {
     copy = await mountCopy(kind, root, image)

@@ -6,9 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { followWal, openWal, text, verifyWal } from '../../dist/index.js'
 
-/*
- * What a log does on a place, each a step that throws what went wrong and may tell a word. `node steps.mjs STEP DIRECTORY` takes one.
- */
+/* Usage: node steps.mjs STEP DIRECTORY. A step throws on failure and may return a label for the table. */
 
 const quiet = { debug() {}, info() {}, warn() {}, error() {} }
 const open = (directory, options) => openWal(directory, { encoding: text(), logger: quiet, ...options })
@@ -22,7 +20,7 @@ async function fill(wal, count) {
   await Promise.all(Array.from({ length: count }, (_, i) => wal.append(`entry ${from + i}`)))
 }
 
-/** Every entry from the first to the last is what `fill` made it. */
+/** Checks that the log contains exactly the entries written by fill(). */
 async function check(log, lastIndex) {
   let next = log.firstIndex
   for await (const { index, data } of log.replay()) {
@@ -34,31 +32,31 @@ async function check(log, lastIndex) {
 
 const code = error => error.code ?? error.message
 
-async function refused(directory) {
+async function tryOpen(directory) {
   return open(directory).then(
     async wal => {
       await wal.close()
-      return 'let in'
+      return 'opened'
     },
     error => code(error),
   )
 }
 
-/** A writer in a process of its own, which acknowledges in lines; they are read as they come, or it would stand still. */
+/** Starts a writer process that prints each acknowledged index. Its output is drained so that it never blocks. */
 export function writer(directory) {
   const child = spawn(process.execPath, [fileURLToPath(import.meta.url), 'write', directory], {
     stdio: ['ignore', 'pipe', 'ignore'],
   })
   const lines = createInterface(child.stdout)
   let acknowledged = 0
-  let said = ''
+  let output = ''
   lines.on('line', line => {
-    said = line
+    output = line
     if (/^\d+$/.test(line)) acknowledged = Number(line)
   })
   const until = async count => {
     while (acknowledged < count) {
-      if (child.exitCode !== null) throw new Error(`the writer ended: ${said}`)
+      if (child.exitCode !== null) throw new Error(`the writer exited: ${output}`)
       await sleep(5)
     }
     return acknowledged
@@ -105,7 +103,7 @@ export const STEPS = {
     await wal.close()
     equal(await lastIndexIn(directory), 50, 'last index')
   },
-  async cuts(directory) {
+  async truncate(directory) {
     const wal = await open(directory)
     for (let i = 0; i < 5; i++) {
       await fill(wal, 20)
@@ -136,7 +134,7 @@ export const STEPS = {
     try {
       const before = await until(1)
       const follower = await followWal(directory, { encoding: text(), logger: quiet })
-      if (follower.lastIndex < before) throw new Error(`${follower.lastIndex} entries shown of ${before}`)
+      if (follower.lastIndex < before) throw new Error(`follower sees ${follower.lastIndex} of ${before} entries`)
       let seen = 0
       for await (const { index } of follower.tail({ from: 'start' })) {
         equal(index, ++seen, 'index')
@@ -154,15 +152,14 @@ export const STEPS = {
       await wal.rotate()
     }
     await fill(wal, 7)
-    const { linkedSegments } = await wal.backup(`${directory}-backup`)
+    await wal.backup(`${directory}-backup`)
     await wal.close()
     equal(await lastIndexIn(`${directory}-backup`), 67, 'last index')
-    return linkedSegments > 0 ? undefined : 'copies'
   },
   async lock(directory) {
     const wal = await open(directory)
     await fill(wal, 3)
-    const child = spawn(process.execPath, [fileURLToPath(import.meta.url), 'refused', directory], {
+    const child = spawn(process.execPath, [fileURLToPath(import.meta.url), 'tryOpen', directory], {
       stdio: ['ignore', 'pipe', 'ignore'],
     })
     const { value } = await createInterface(child.stdout)[Symbol.asyncIterator]().next()
@@ -179,7 +176,7 @@ export const STEPS = {
   },
 }
 
-async function goesOn(wal, appends, filler) {
+async function expectResume(wal, appends, filler) {
   equal(await wal.append('no').catch(code), 'WAL_NO_SPACE', 'an append to a paused log')
   rmSync(filler)
   await wal.resume()
@@ -189,14 +186,14 @@ async function goesOn(wal, appends, filler) {
   equal(await lastIndexIn(wal.directory), appends.length + 10, 'last index')
 }
 
-/** Behind a cache that takes every write, the sync is what is refused: that is final for this opening. */
-async function opensAgain(wal, appends, filler) {
-  const ends = await Promise.allSettled(appends)
-  const refused = ends.find(({ status }) => status === 'rejected')
-  equal(refused && code(refused.reason), 'WAL_FAILED', 'an append on a full disk')
+/** With a write-back cache, ENOSPC surfaces at fsync, which fails the log until it is reopened. */
+async function expectRecovery(wal, appends, filler) {
+  const outcomes = await Promise.allSettled(appends)
+  const rejected = outcomes.find(({ status }) => status === 'rejected')
+  equal(rejected && code(rejected.reason), 'WAL_FAILED', 'an append on a full disk')
   await wal.close()
   rmSync(filler)
-  const acknowledged = ends.filter(({ status }) => status === 'fulfilled').length
+  const acknowledged = outcomes.filter(({ status }) => status === 'fulfilled').length
   const found = await lastIndexIn(wal.directory)
   if (found < acknowledged) throw new Error(`${acknowledged} acknowledged, ${found} found`)
   return 'WAL_FAILED'
@@ -235,9 +232,9 @@ const PROGRAMS = {
       appends.push(wal.append('y'.repeat(60_000)))
       await Promise.race([ended, appends.at(-1).catch(() => undefined)])
     }
-    return wal.status === 'paused' ? goesOn(wal, appends, filler) : opensAgain(wal, appends, filler)
+    return wal.status === 'paused' ? expectResume(wal, appends, filler) : expectRecovery(wal, appends, filler)
   },
-  refused,
+  tryOpen,
   async write(directory) {
     const wal = await open(directory, { rotation: { maxEntries: 100 } })
     for (;;) console.log(await wal.append(`entry ${wal.lastIndex + 1}`))

@@ -1,8 +1,8 @@
-/** A duty that one line of the product no longer does, and the suites that have to notice. */
+/** A deliberate defect, and the test suites that must detect it. */
 export interface Mutant {
   name: string
   file: string
-  /** In that file: exactly one place. */
+  /** Source text to replace. Must occur exactly once in the file. */
   from: string
   to: string
   suites: readonly string[]

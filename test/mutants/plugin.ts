@@ -1,7 +1,7 @@
 import { relative } from 'node:path'
 import { MUTANTS } from './table.js'
 
-/** Makes the mutant that WALRUS_MUTANT names while the sources are loaded: no file is ever changed. */
+/** A Vite plugin that applies the mutant named by WALRUS_MUTANT at load time, without modifying files. */
 export function mutantPlugin(name: string | undefined) {
   const mutant = MUTANTS.find(known => known.name === name)
   if (name !== undefined && mutant === undefined) throw new Error(`There is no mutant '${name}'`)

@@ -10,7 +10,6 @@ import { SEGMENTS } from './tables/segments.js'
 import { STREAMS } from './tables/streams.js'
 import { WRITING } from './tables/writing.js'
 
-/** By the room of the code that is broken. */
 export const MUTANTS: readonly Mutant[] = [
   ...CODEC,
   ...CONSUMERS,

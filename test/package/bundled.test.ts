@@ -4,7 +4,7 @@ import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 
 const LIMIT_BYTES = 3000
 
-/** The program of somebody who uses these exports of the built package, bundled and minified. */
+/** Returns the minified bundle of a program that imports the given exports. */
 async function bundleWith(names: string): Promise<string> {
   const program = {
     name: 'program',
@@ -24,14 +24,14 @@ async function bundleWith(names: string): Promise<string> {
 
 beforeAll(() => assertBuildIsFresh())
 
-describe('a bundle of', () => {
-  it.each(['text', 'bytes', 'lines'])(`\`${'%s'}\` alone is less than ${LIMIT_BYTES} bytes`, async name => {
+describe('tree shaking', () => {
+  it.each(['text', 'bytes', 'lines'])(`bundles %s() in less than ${LIMIT_BYTES} bytes`, async name => {
     const { length } = await bundleWith(name)
     expect(length).toBeGreaterThan(300)
     expect(length).toBeLessThan(LIMIT_BYTES)
   })
 
-  it('`openWal` holds a log', async () => {
+  it('includes the engine for openWal()', async () => {
     expect((await bundleWith('openWal')).length).toBeGreaterThan(100_000)
   })
 })

@@ -40,7 +40,7 @@ describe('"go to definition" in a program that uses the installed package', () =
     ['lines()', 'src/streams/lines.ts', /^export function lines\b/],
     ['SimulatedFileSystem()', 'src/testing/simulated.ts', /^export class SimulatedFileSystem\b/],
     ['observe(wal)', 'src/streams/rxjs/observe.ts', /^export function observe\b/],
-  ])('leads from %s to %s', async (text, file, expected) => {
+  ])('resolves %s to %s', async (text, file, expected) => {
     const { path, line } = await server.definitionOf(join(consumer.directory, 'program.ts'), text)
     const installed = realpathSync(join(consumer.directory, 'node_modules', 'walrus-wal'))
     expect({ file: relative(installed, realpathSync(path)), line }).toEqual({

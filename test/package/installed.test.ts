@@ -23,12 +23,12 @@ describe('the installed package', () => {
     expect(run(program)).toEqual({ status: 0, output: 'WAL_CLOSED' })
   })
 
-  it('can be required, without a warning, and is the same module then', () => {
+  it('returns the same module from require() and import, without a warning', () => {
     const program = `import('walrus-wal').then(module => console.log(module.WalError === require('walrus-wal').WalError))`
     expect(consumer.node('--input-type=commonjs', '--eval', program)).toEqual({ status: 0, output: 'true' })
   })
 
-  it('has stack traces that lead to the sources, where they are asked for', () => {
+  it('maps stack traces to the sources with --enable-source-maps', () => {
     const program = `
       import { openWal } from 'walrus-wal'
       await openWal('').catch(reason => console.log(reason.stack))
@@ -39,17 +39,21 @@ describe('the installed package', () => {
     const source = readFileSync(path!, 'utf8').split('\n').slice(0, Number(line))
     expect(source.at(-1)).toContain('(')
     expect(source.join('\n')).toContain(`function ${name}(`)
-    expect(run(program).output).toMatch(/at \w+ \(.*walrus-wal\/dist\/core\.code\.cjs:\d+/)
+    expect(run(program).output).toMatch(/at \w+ \(.*walrus-wal\/dist\/\w+\.js:\d+/)
   })
 
-  it('is one and the same for those who import and those who require, in one process', () => {
+  it('shares errors and logs between the ESM and CommonJS builds', () => {
     const program = `
       import { createRequire } from 'node:module'
       import { dirname, join } from 'node:path'
       import { openWal, WalError } from 'walrus-wal'
       const require = createRequire(process.cwd() + '/x.js')
       const required = require(join(dirname(require.resolve('walrus-wal/package.json')), 'dist', 'index.cjs'))
-      console.log(openWal === required.openWal, new WalError('WAL_CLOSED', 'Done.') instanceof required.WalError)
+      const wal = await openWal('shared')
+      await wal.append('a')
+      const copy = await required.openWal('copy')
+      await required.copyWal(wal, copy)
+      console.log(copy.lastIndex === 1, new WalError('WAL_CLOSED', 'Done.') instanceof required.WalError)
     `
     expect(run(program)).toEqual({ status: 0, output: 'true true' })
   })
@@ -58,23 +62,23 @@ describe('the installed package', () => {
     expect(run(`await import('${specifier}')\n${printWhetherRxjsIsLoaded}`)).toEqual({ status: 0, output: 'no rxjs' })
   })
 
-  it.each(['walrus-wal/dist/errors.js', 'walrus-wal/codec/crc32'])('hides what is internal: %s', specifier => {
+  it.each(['walrus-wal/dist/errors.js', 'walrus-wal/codec/crc32'])('does not export %s', specifier => {
     expect(run(`await import('${specifier}')`).output).toContain('ERR_PACKAGE_PATH_NOT_EXPORTED')
   })
 })
 
-describe('the installed package beside rxjs', () => {
+describe('the installed package with rxjs present', () => {
   beforeAll(() => consumer.addPackageWithDependencies('rxjs'))
 
-  it.each(['walrus-wal', 'walrus-wal/testing'])('does not load it: %s', specifier => {
+  it.each(['walrus-wal', 'walrus-wal/testing'])('does not load rxjs from %s', specifier => {
     expect(run(`await import('${specifier}')\n${printWhetherRxjsIsLoaded}`).output).toBe('no rxjs')
   })
 
-  it('would be seen loading it', () => {
+  it('detects rxjs when it is loaded (control)', () => {
     expect(run(`await import('rxjs')\n${printWhetherRxjsIsLoaded}`).output).toBe('rxjs')
   })
 
-  it('offers walrus-wal/rxjs', () => {
+  it('exports walrus-wal/rxjs', () => {
     expect(run(`await import('walrus-wal/rxjs')`)).toEqual({ status: 0, output: '' })
   })
 })
@@ -87,7 +91,7 @@ describe('a TypeScript program that uses the installed package', () => {
   }
   beforeAll(() => consumer.addPackageWithDependencies('@types/node'))
 
-  it('compiles with the types of Node.js alone beside it, all declarations checked', () => {
+  it('compiles with only @types/node and without skipLibCheck', () => {
     const program = `
       import { WalError, type Entry, type EntryStream, type Wal } from 'walrus-wal'
       import type { FileSystem } from 'walrus-wal/testing'
@@ -102,12 +106,12 @@ describe('a TypeScript program that uses the installed package', () => {
     expect(compile(program)).toEqual({ status: 0, output: '' })
   })
 
-  it('compiles with walrus-wal/rxjs where rxjs is installed', () => {
+  it('compiles with walrus-wal/rxjs', () => {
     consumer.addPackageWithDependencies('rxjs')
     expect(compile(`export * from 'walrus-wal/rxjs'`)).toEqual({ status: 0, output: '' })
   })
 
-  it('is told of its mistakes', () => {
+  it('reports a type error', () => {
     const program = `import type { Entry } from 'walrus-wal'; export const data = (entry: Entry<string>): number => entry.data`
     expect(compile(program)).toMatchObject({ status: 1, output: expect.stringContaining('TS2322') })
   })

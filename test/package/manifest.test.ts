@@ -5,18 +5,18 @@ import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 const manifest = JSON.parse(readFileSync(fromRoot('package.json'), 'utf8'))
 
 describe('package.json', () => {
-  it('names files that are built', () => {
+  it('exports only files that the build produces', () => {
     assertBuildIsFresh()
     const files = JSON.stringify([manifest.exports, manifest.typesVersions]).match(/\.\/dist\/[^"]+/g) ?? []
     expect(files.length).toBeGreaterThan(10)
     expect(files.filter(file => !existsSync(fromRoot(file)))).toEqual([])
   })
 
-  it('has a version that the changelog has a heading for', () => {
+  it('has a changelog entry for its version', () => {
     expect(readFileSync(fromRoot('CHANGELOG.md'), 'utf8')).toContain(`\n## [${manifest.version}]\n`)
   })
 
-  it('builds nothing where it is installed', () => {
+  it('has no install scripts', () => {
     expect(Object.keys(manifest.scripts)).not.toContain('prepare')
     expect(Object.keys(manifest.scripts).filter(name => /install$/.test(name))).toEqual([])
   })

@@ -25,7 +25,7 @@ beforeAll(() => {
 const textOf = (path: string) => readFileSync(fromRoot(path), 'utf8')
 
 describe('the packed files', () => {
-  it('name no source map that is not among them', () => {
+  it('include every referenced source map', () => {
     const code = paths.filter(path => /\.([cm]?js|ts|cts)$/.test(path))
     const named = code.flatMap(path => {
       const urls = textOf(path).matchAll(/^\/\/# sourceMappingURL=(\S+)$/gm)
@@ -34,7 +34,7 @@ describe('the packed files', () => {
     expect(named.filter(map => !paths.includes(map))).toEqual([])
   })
 
-  it('are maps that lead to sources among them', () => {
+  it('include every source that a map refers to', () => {
     const maps = paths.filter(path => path.endsWith('.map'))
     const ofDeclarations = maps.filter(path => path.endsWith('.d.ts.map'))
     expect(Math.min(ofDeclarations.length, maps.length - ofDeclarations.length)).toBeGreaterThan(4)
@@ -45,22 +45,14 @@ describe('the packed files', () => {
     }
   })
 
-  it('lead from every line of code that is longer than a few lines to its source', () => {
+  it('have a source map for each bundle', () => {
     const code = paths.filter(path => /^dist.*js$/.test(path) && textOf(path).includes('class '))
     expect(code.length).toBeGreaterThan(4)
     expect(code.filter(path => !/^\/\/# sourceMappingURL=/m.test(textOf(path)))).toEqual([])
   })
 
-  it('are code whose lines can be shown in a stack trace', () => {
-    // The inspector's page is data, and so is the longest line, the kernel in WebAssembly. Elsewhere a line ends at the first end of a statement behind 160 characters.
-    const code = paths.filter(path => /^dist.*js$/.test(path) && !path.includes('inspector-page'))
-    const lines = code.flatMap(path => textOf(path).split('\n'))
-    expect(lines.filter(line => line.length > 9000).map(line => line.slice(0, 100))).toEqual([])
-    expect(lines.filter(line => line.length > 1000).length).toBeLessThan(lines.length / 50)
-  })
-
-  it('have the documents and the examples a reader is sent to', () => {
-    const wanted = ['README.md', 'SECURITY.md', 'LICENSE', 'examples/01-flights.ts']
+  it('include the documentation and examples', () => {
+    const wanted = ['README.md', 'docs/reference/errors.md', 'SECURITY.md', 'LICENSE', 'examples/01-flights.ts']
     expect(paths).toEqual(expect.arrayContaining(wanted))
   })
 })

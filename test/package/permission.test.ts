@@ -23,7 +23,7 @@ beforeAll(async () => {
 })
 afterAll(() => rmSync(base, { recursive: true }))
 
-/** Runs the program with Node.js's permissions; `module` is the package, `directory` the log. */
+/** Runs the program under the permission model, with `module` and `directory` in scope. */
 async function run(allowed: readonly string[], program: string): Promise<string> {
   const code = `const [, url, directory] = process.argv
     const module = await import(url)
@@ -39,19 +39,19 @@ const open = (options: string) =>
   `await module.openWal(directory, ${options}).catch(reason => console.log(reason.code, reason.message))`
 
 describe(`a process under node ${flag}`, () => {
-  it.each(['{}', `{ io: 'buffered' }`])('is told that it cannot write a log, and what it can do: %s', async options => {
+  it.each(['{}', `{ io: 'buffered' }`])('rejects openWal() because fsync is unavailable: %s', async options => {
     const output = await run(everything, open(options))
     expect(output).toMatch(/^WAL_IO Node\.js runs with --permission .* while opening .*sync/)
     expect(output).toContain(directory)
     expect(output).toContain('in a process without the flag. followWal, inspectWal and verifyWal work there.')
   })
 
-  it('is told what to allow where that would help', async () => {
+  it('names the missing permission flag', async () => {
     const output = await run(reading, open('{}'))
     expect(output).toMatch(/^WAL_IO Node\.js runs with --permission .*--allow-fs-write/)
   })
 
-  it('reads, looks into and checks a log', async () => {
+  it('can follow, inspect and verify a log', async () => {
     const program = `const wal = await module.followWal(directory)
       console.log(String((await wal.get(1)).data), (await module.inspectWal(directory)).lastIndex, (await module.verifyWal(directory)).ok)
       await wal.close()`

@@ -10,7 +10,7 @@ interface Flight {
   delay: number
 }
 
-test('an encoding says what goes in and what comes out', () => {
+test('built-in encodings declare their input and output types', () => {
   expectTypeOf(bytes()).toEqualTypeOf<Encoding<Uint8Array | string, Buffer>>()
   expectTypeOf(text()).toEqualTypeOf<Encoding<string>>()
   expectTypeOf(json<Flight>()).toEqualTypeOf<Encoding<Flight>>()

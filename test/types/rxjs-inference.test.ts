@@ -5,7 +5,7 @@ import { observe } from '../../src/streams/rxjs/index.js'
 
 declare const wal: Wal<{ a: number }>
 
-test('observe infers what its project is given and what it gives', () => {
+test('observe() infers the argument and result types of project', () => {
   const typed = () => {
     expectTypeOf(observe(wal)).toEqualTypeOf<Observable<Entry<{ a: number }>>>()
     expectTypeOf(observe(wal, { live: false })).toEqualTypeOf<Observable<Entry<{ a: number }>>>()

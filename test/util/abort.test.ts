@@ -6,7 +6,7 @@ import { rejection } from '../helpers/waiting.js'
 const listeners = (signal: AbortSignal) => getEventListeners(signal, 'abort').length
 
 describe('onAbort', () => {
-  test('a thousand callbacks share one listener, and all are called once', () => {
+  test('shares one listener among callbacks and calls each once', () => {
     const controller = new AbortController()
     const reasons: unknown[] = []
     for (let n = 0; n < 1000; n++) onAbort(controller.signal, reason => reasons.push(reason))
@@ -16,7 +16,7 @@ describe('onAbort', () => {
     expect(listeners(controller.signal)).toBe(0)
   })
 
-  test('the same function twice is two callbacks', () => {
+  test('tracks two subscriptions of the same function separately', () => {
     const controller = new AbortController()
     let calls = 0
     const count = () => calls++
@@ -27,7 +27,7 @@ describe('onAbort', () => {
     expect(calls).toBe(1)
   })
 
-  test('the last to unsubscribe takes the listener away, and the next one brings it back', () => {
+  test('removes the listener after the last unsubscribe and adds it again on demand', () => {
     const controller = new AbortController()
     let calls = 0
     const [one, two] = [onAbort(controller.signal, () => calls++), onAbort(controller.signal, () => calls++)]
@@ -46,7 +46,7 @@ describe('onAbort', () => {
 })
 
 describe('abortable', () => {
-  test('settles as the promise does and lets the signal go', async () => {
+  test('settles with the promise and removes its listener', async () => {
     const { signal } = new AbortController()
     expect(await abortable(Promise.resolve(1), signal)).toBe(1)
     expect(await abortable(Promise.resolve(2), undefined)).toBe(2)
@@ -54,17 +54,17 @@ describe('abortable', () => {
     expect(listeners(signal)).toBe(0)
   })
 
-  test('rejects with the reason, or what is made of it, when the signal is first', async () => {
+  test('rejects with the reason, optionally mapped, if the signal aborts first', async () => {
     const controller = new AbortController()
     const never = new Promise<void>(() => undefined)
     const plain = rejection(abortable(never, controller.signal))
-    const made = rejection(abortable(never, controller.signal, reason => `made of ${reason}`))
+    const made = rejection(abortable(never, controller.signal, reason => `mapped ${reason}`))
     expect(listeners(controller.signal)).toBe(1)
     controller.abort('reason')
-    expect([await plain, await made]).toEqual(['reason', 'made of reason'])
+    expect([await plain, await made]).toEqual(['reason', 'mapped reason'])
   })
 
-  test('a signal that has aborted wins, and a late rejection of the promise is nobody’s concern', async () => {
+  test('rejects for an aborted signal and handles a later rejection of the promise', async () => {
     const late = new Promise((_resolve, reject) => setImmediate(reject, new Error('late')))
     expect(await rejection(abortable(late, AbortSignal.abort('reason')))).toBe('reason')
     await new Promise(resolve => setImmediate(() => setImmediate(resolve)))

@@ -17,7 +17,7 @@ afterEach(() => {
   rmSync(directory, { recursive: true })
 })
 
-/** Opens, appends, reads by a stream and closes a log; gives the timestamp of its entry. */
+/** Appends and streams one entry, and returns its timestamp. */
 async function work(path: string): Promise<number> {
   const wal = await openLog(path, { encoding: json(), sync: { intervalMs: 20 } })
   await wal.append({ a: 1 })
@@ -29,12 +29,12 @@ async function work(path: string): Promise<number> {
 }
 
 describe('with fake timers', () => {
-  it('of vitest a log goes on, and takes the date that is faked', async () => {
+  it('works under Vitest and uses the faked date', async () => {
     vi.useFakeTimers({ now: 1234 })
     expect(await work(join(directory, 'log'))).toBe(1234)
   })
 
-  it('of node:test a log goes on, and takes the date that is faked', () => {
+  it('works under node:test and uses the faked date', () => {
     assertBuildIsFresh()
     const program = `
       import { mock } from 'node:test'

@@ -280,7 +280,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     const fs = new SimulatedFileSystem()
     keep(await openLog(fs, { encoding: { ...json(), name: 'toString' }, format }))
     const error = await walError(followWal('/log', { encoding: 'stored', fileSystem: fs }), 'WAL_MISMATCH')
-    expect(error.message).toContain("'toString', which is none of text, json, bytes, structured")
+    expect(error.message).toContain("'toString', which is not built in (text, json, bytes, structured)")
     await walError(followWal('/log', { encoding: 'json' as never, fileSystem: fs }), 'WAL_INVALID_OPTION')
   })
 

@@ -1,4 +1,4 @@
-// Awaits something of a log that nobody else brings about. Prints 'end' when the event loop runs dry in the middle of it.
+// Awaits an operation that never completes. Prints 'end' if the process exits anyway.
 import { followWal, openWal } from '../../dist/index.js'
 
 const [directory, what, ref] = process.argv.slice(2)

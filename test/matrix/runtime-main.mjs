@@ -1,13 +1,13 @@
-// Runs every step and prints one line of JSON for each. With arguments: a child process of a step.
+// Runs every step and prints one JSON line for each. With arguments, acts as a child process of a step.
 import { children, removeLogs, steps } from './runtime-steps.mjs'
 
 const LIMIT_MS = 30_000
 
-/** What went wrong with a step; null for nothing. */
-async function faultOf(step) {
+/** Returns the step's error message, or null. */
+async function runStep(step) {
   let timer
   const late = new Promise((_, reject) => {
-    timer = setTimeout(() => reject(new Error(`not done after ${LIMIT_MS / 1000} seconds`)), LIMIT_MS)
+    timer = setTimeout(() => reject(new Error(`timed out after ${LIMIT_MS / 1000} seconds`)), LIMIT_MS)
   })
   try {
     await Promise.race([step(), late])
@@ -20,7 +20,7 @@ async function faultOf(step) {
 }
 
 async function runAll() {
-  for (const [name, step] of Object.entries(steps)) console.log(JSON.stringify({ name, fault: await faultOf(step) }))
+  for (const [name, step] of Object.entries(steps)) console.log(JSON.stringify({ name, fault: await runStep(step) }))
   removeLogs()
   process.exit(0)
 }

@@ -7,9 +7,9 @@ import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import { assertBuildIsFresh } from '../helpers/project.js'
 
 const program = fileURLToPath(new URL('waiter.mjs', import.meta.url))
-/** So long a process has to stay that somebody keeps alive. */
+/** A process that survives this long is considered kept alive. */
 const HELD_MS = 700
-/** An event loop that nobody keeps alive runs dry at once, but on a busy machine the process has yet to end. */
+/** Exit is immediate in principle, but can be slow on a loaded machine. */
 const ENDED_MS = 20_000
 
 let directory: string
@@ -18,7 +18,7 @@ beforeEach(() => {
 })
 afterEach(() => rmSync(directory, { recursive: true }))
 
-/** Whether a process that awaits that is still there so long after it began to wait. */
+/** Whether the child is still running `forMs` after it started waiting. */
 async function isHeld(what: string, ref: boolean, forMs: number): Promise<boolean> {
   const child = spawn(process.execPath, [program, directory, what, `${ref}`], { stdio: ['ignore', 'pipe', 'inherit'] })
   let output = ''
@@ -37,7 +37,7 @@ async function isHeld(what: string, ref: boolean, forMs: number): Promise<boolea
   return held
 }
 
-describe('who awaits keeps the process alive', () => {
+describe('process lifetime', () => {
   beforeAll(assertBuildIsFresh)
   const waits = [
     'tail',
@@ -56,12 +56,12 @@ describe('who awaits keeps the process alive', () => {
     'waitForCommitOfFollower',
   ]
 
-  it.each(waits)('%s, unless ref is false', async what => {
+  it.each(waits)('%s keeps the process alive unless ref is false', async what => {
     expect(await isHeld(what, true, HELD_MS)).toBe(true)
     expect(await isHeld(what, false, ENDED_MS)).toBe(false)
   })
 
-  it.each(['nothing', 'waitThatWasAborted'])('%s: an idle log does not, nor does its follower', async what => {
+  it.each(['nothing', 'waitThatWasAborted'])('an idle log and follower let the process exit (%s)', async what => {
     expect(await isHeld(what, true, ENDED_MS)).toBe(false)
   })
 })

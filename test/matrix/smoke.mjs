@@ -41,7 +41,7 @@ const main = async () => {
     await big.close()
     const report = await verifyWal(log)
     if (!report.ok) throw new Error(JSON.stringify(report))
-    console.log('scene ok')
+    console.log('smoke test passed')
   } finally {
     rmSync(dir, { recursive: true, force: true })
   }

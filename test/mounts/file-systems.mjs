@@ -5,16 +5,16 @@ import { userInfo } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 
-/*
- * What a log is put on: `make` gives the directory, the block device's image below it (for the copy that a power cut leaves), and the
- * other directory through which the same files are seen, where there is one.
+/**
+ * File systems under test. `make` returns the mount point, the backing image (copied to simulate power loss) and, for
+ * stacked file systems, the underlying directory.
  *
- * @typedef {{ path: string, image?: string, otherView?: string, undo: (() => void)[] }} Place
+ * @typedef {{ path: string, image?: string, otherView?: string, undo: (() => void)[] }} Mount
  */
 
 const run = (command, ...args) => execFileSync(command, args, { stdio: ['ignore', 'pipe', 'pipe'], encoding: 'utf8' })
 
-/** A device of so many MiB in a file, made into a file system. */
+/** Creates and formats a disk image. */
 function device(root, mebibytes, ...make) {
   const image = join(root, 'image')
   run('truncate', '-s', `${mebibytes}M`, image)
@@ -29,13 +29,13 @@ function mounted(root, image, { name = 'disk', args = [] } = {}) {
   return { path, image, undo: [() => run('umount', path)] }
 }
 
-/** A file system of the kernel on a device of its own. */
+/** A kernel file system on a loop device. */
 const block =
   (mebibytes, make, ...options) =>
   root =>
     mounted(root, device(root, mebibytes, ...make), { args: options })
 
-/** What reached the device so far, and nothing later: nobody writes meanwhile. */
+/** Copies the image without flushing the page cache. The writer must be stopped. */
 export function copyDevice({ image }, root) {
   mkdirSync(root, { recursive: true })
   const copy = join(root, 'image')
@@ -43,7 +43,7 @@ export function copyDevice({ image }, root) {
   return copy
 }
 
-/** A file system in user space on a device of its own: `command image path`. */
+/** A FUSE file system on a loop device. */
 const userSpace =
   (mebibytes, make, ...command) =>
   root => {
@@ -54,22 +54,22 @@ const userSpace =
 function fuseOn(root, image, command) {
   const path = join(root, 'disk')
   mkdirSync(path, { recursive: true })
-  const device = run('losetup', '--find', '--show', image).trim() // exfat-fuse takes nothing else.
+  const device = run('losetup', '--find', '--show', image).trim() // exfat-fuse requires a block device.
   run(command[0], device, path, ...command.slice(1))
   return { path, image, undo: [() => run('umount', path), () => run('losetup', '--detach', device)] }
 }
 
-/** Something in front of an ext4: `lay(base, path)` mounts it and gives what to undo beside the mount. */
-const above = lay => {
+/** A file system stacked on ext4. The callback mounts it and returns any additional cleanup functions. */
+const stacked = mountLayer => {
   const put = async (root, below) => {
     const base = join(below.path, 'base')
     mkdirSync(base, { recursive: true })
     const path = join(root, 'view')
     mkdirSync(path, { recursive: true })
-    const undo = (await lay({ base, path, root, disk: below.path })) ?? []
+    const undo = (await mountLayer({ base, path, root, disk: below.path })) ?? []
     return {
       path,
-      otherView: lay === lockedAway ? undefined : base,
+      otherView: mountLayer === mountEncrypted ? undefined : base,
       image: below.image,
       undo: [() => run('umount', path), ...undo, ...below.undo],
     }
@@ -95,8 +95,8 @@ async function freePort() {
   return port
 }
 
-/** A server of its own on loopback, with keys of its own. */
-async function secureShell(root) {
+/** Starts an sshd on loopback with temporary keys. */
+async function startSshd(root) {
   const keys = join(root, 'keys')
   if (!existsSync(keys)) {
     mkdirSync(keys)
@@ -119,29 +119,29 @@ async function secureShell(root) {
 }
 
 const throughSsh = (...more) =>
-  above(async ({ base, path, root }) => {
-    const { port, identity, stop } = await secureShell(root)
+  stacked(async ({ base, path, root }) => {
+    const { port, identity, stop } = await startSshd(root)
     const options = ['StrictHostKeyChecking=no', 'UserKnownHostsFile=/dev/null', `IdentityFile=${identity}`, ...more]
     run('sshfs', `${userInfo().username}@127.0.0.1:${base}`, path, '-p', `${port}`, ...options.flatMap(o => ['-o', o]))
     return [stop]
   })
 
-/** From below it shows nothing of a log. */
-function lockedAway({ base, path, root }) {
+/** The underlying directory is encrypted, so it offers no second view of the log. */
+function mountEncrypted({ base, path, root }) {
   const secret = join(root, 'secret')
   writeFileSync(secret, 'walrus\n')
   if (!existsSync(join(base, 'gocryptfs.conf')))
     run('gocryptfs', '-q', '-init', '-scryptn', '10', '-passfile', secret, base)
   run('gocryptfs', '-q', '-passfile', secret, base, path)
 }
-const encrypted = above(lockedAway)
+const encrypted = stacked(mountEncrypted)
 
 const ext = (type, options = [], ...mountOptions) =>
   block(96, ['mkfs.ext4', '-q', '-F', '-t', type, ...options], ...mountOptions)
 const btrfs = (...options) => block(160, ['mkfs.btrfs', '-q', '-f'], ...options)
 
-/** Name, what makes it, the Debian package whose version is told, and what else is to be said. */
-export const KINDS = [
+/** Name, factory, and the Debian package whose version is reported. */
+export const FILE_SYSTEMS = [
   ['ext4', ext('ext4')],
   ['ext4, data=journal', ext('ext4', [], 'data=journal')],
   ['ext4 without journal', ext('ext4', ['-O', '^has_journal'])],
@@ -160,10 +160,14 @@ export const KINDS = [
       return { path, undo: [() => run('umount', path)] }
     },
   ],
-  ['overlay on ext4', above(parts => overlaid(parts, 'overlay'))],
-  ['fuse-overlayfs on ext4', above(parts => overlaid(parts, 'fuse')), 'fuse-overlayfs'],
-  ['bindfs on ext4', above(({ base, path }) => void run('bindfs', base, path)), 'bindfs'],
-  ['mergerfs on ext4', above(({ base, path }) => void run('mergerfs', '-o', 'minfreespace=0', base, path)), 'mergerfs'],
+  ['overlay on ext4', stacked(parts => overlaid(parts, 'overlay'))],
+  ['fuse-overlayfs on ext4', stacked(parts => overlaid(parts, 'fuse')), 'fuse-overlayfs'],
+  ['bindfs on ext4', stacked(({ base, path }) => void run('bindfs', base, path)), 'bindfs'],
+  [
+    'mergerfs on ext4',
+    stacked(({ base, path }) => void run('mergerfs', '-o', 'minfreespace=0', base, path)),
+    'mergerfs',
+  ],
   ['gocryptfs on ext4', encrypted, 'gocryptfs'],
   ['sshfs to ext4', throughSsh(), 'sshfs'],
   ['sshfs -o direct_io to ext4', throughSsh('direct_io'), 'sshfs'],
@@ -172,10 +176,10 @@ export const KINDS = [
   ['exfat-fuse', userSpace(96, ['mkfs.exfat'], 'mount.exfat-fuse'), 'exfat-fuse'],
 ].map(([name, make, debian]) => ({ name, make, debian }))
 
-/** Without a journal a check comes before the mount. It ends with 1 or 2 where it had to mend something. */
-function checkedAtBoot(image) {
+/** A file system without a journal needs fsck first. Exit codes 1 and 2 mean that errors were corrected. */
+function runFsck(image) {
   const { status } = spawnSync('e2fsck', ['-fy', image], { stdio: 'ignore' })
-  if (status === null || status > 2) throw new Error(`e2fsck ended with ${status}`)
+  if (status === null || status > 2) throw new Error(`e2fsck exited with ${status}`)
 }
 
 const FUSE_COMMANDS = {
@@ -184,25 +188,25 @@ const FUSE_COMMANDS = {
   'exfat-fuse': ['mount.exfat-fuse'],
 }
 
-/** Mounts the copy of a device as `make` had mounted the device. */
+/** Mounts a copied image the same way as the original. */
 export function mountCopy({ name, make }, root, image) {
   if (make.again !== undefined) return make.again(root, image)
   if (FUSE_COMMANDS[name] !== undefined) return fuseOn(root, image, FUSE_COMMANDS[name])
-  if (name === 'ext2' || name.includes('without journal')) checkedAtBoot(image)
+  if (name === 'ext2' || name.includes('without journal')) runFsck(image)
   return mounted(root, image, { args: name.includes('data=journal') ? ['data=journal'] : [] })
 }
 
-export function undoAll(place) {
-  for (const undo of place.undo) undoPatiently(undo)
+export function undoAll(mount) {
+  for (const undo of mount.undo) undoWithRetry(undo)
 }
 
-/** The server of a mount ends a moment after it was taken away, and until then has files open on what lies below. */
-function undoPatiently(undo) {
+/** A FUSE daemon briefly keeps files open on the underlying file system after it is unmounted. */
+function undoWithRetry(undo) {
   for (let attempt = 1; ; attempt++) {
     try {
       return undo()
     } catch (error) {
-      if (attempt === 50) return console.error(`could not be undone: ${error.message}`)
+      if (attempt === 50) return console.error(`cleanup failed: ${error.message}`)
       spawnSync('sleep', ['0.1'])
     }
   }

@@ -1,0 +1,28 @@
+#!/usr/bin/env bash
+# Installs everything that `npm run test:integration` needs. Run it as root on Debian or Ubuntu.
+# Requires Go 1.24 or later and micromamba. Servers go to build/tools, which the integration tier adds to PATH.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+tools=$PWD/build/tools
+mkdir -p "$tools"
+
+packages=(btrfs-progs chromium e2fsprogs iproute2 mount python3 strace util-linux xfsprogs)
+if ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
+  apt-get update -qq
+  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}"
+fi
+
+# Usage: from_go PROGRAM MODULE@VERSION
+from_go() {
+  [ -x "$tools/$1" ] || GOBIN=$tools go install "$2"
+}
+
+# Usage: from_conda PROGRAM PACKAGE=VERSION
+from_conda() {
+  [ -x "$tools/$1" ] && return
+  micromamba create -y -q -p "$tools/conda/$1" -c conda-forge "$2"
+  ln -sf "$tools/conda/$1/bin/$1" "$tools/$1"
+}
+
+from_go nats-server github.com/nats-io/nats-server/v2@v2.15.3
+from_go versitygw github.com/versity/versitygw/cmd/versitygw@v1.8.0

@@ -1,0 +1,83 @@
+// Repository rules that Biome cannot express. Import rules are in biome.json.
+import { describe, expect, it } from 'vitest'
+import { projectFiles, readProjectFile } from './helpers/project-files.js'
+
+interface Rule {
+  name: string
+  paths: RegExp
+  forbidden: RegExp
+  /** A violation, to prove that the pattern can match. */
+  example: string
+}
+
+const codeRules: Rule[] = [
+  {
+    name: 'reads time through the injected Clock',
+    paths: /^src\/(?!util\/(clock|timers)|file-system\/)/,
+    forbidden: /\bDate\.now\b|\bnew Date\(\)|\bperformance\.|\bset(Timeout|Interval)\(/,
+    example: 'const now = Date.now()',
+  },
+  {
+    name: 'imports timers from util/timers.ts, which fake timers do not affect',
+    paths: /^src\/(?!util\/timers)/,
+    forbidden:
+      /\bprocess\.(nextTick|hrtime)\b|\bnode:timers\b|^(?!.*\btimers\.js').*\b(set|clear)(Immediate|Timeout|Interval)\(/s,
+    example: 'setImmediate(flush)',
+  },
+  {
+    name: 'keeps the codec synchronous',
+    paths: /^src\/codec\//,
+    forbidden:
+      /\basync (function\b|\w*\()|\bawait\b|\bnew Promise\b|\bPromise\.|\b(setImmediate|queueMicrotask|nextTick)\(/,
+    example: 'async function read() {}',
+  },
+  {
+    name: 'accesses the operating system through FileSystem',
+    paths: /^src\/(?!file-system\/|cli\/|jetstream\/backup)/,
+    forbidden: /'node:(fs|fs\/promises|child_process|net|dgram)'/,
+    example: "import fs from 'node:fs'",
+  },
+]
+
+// The examples are split so that searching the repository does not find them.
+const textRules: Rule[] = [
+  {
+    name: 'has no unfinished-work markers',
+    paths: /./,
+    forbidden: /\b(TO[D]O|FIX[M]E|X{3}|HA[C]K)\b/,
+    example: 'TO' + 'DO',
+  },
+  {
+    name: 'has no machine-specific paths',
+    paths: /./,
+    forbidden: /[\s'"`(=:]\/(work|root|home)\//,
+    example: 'cd /ho' + 'me/me',
+  },
+  {
+    name: 'has no package registry addresses',
+    paths: /./,
+    forbidden: /\/\/registry\.|\b(npmjs|pypi)\.(org|com)/,
+    example: '//regis' + 'try.example',
+  },
+  {
+    name: 'has no disabled tests or type checks',
+    paths: /\.[cm]?[jt]sx?$/,
+    forbidden: /\b(it|test|describe)\.(only|skip|todo)\(|@ts-(ignore|nocheck)/,
+    example: 'it.sk' + 'ip()',
+  },
+]
+
+const files = projectFiles().filter(path => !/\.png$|package-lock\.json$|^test\/golden\/.*\//.test(path))
+const readCode = (path: string) => readProjectFile(path).replace(/^\s*(\/\/|\/?\*).*$/gm, '')
+
+describe.each([
+  { subject: 'the source', rules: codeRules, read: readCode },
+  { subject: 'the repository', rules: textRules, read: readProjectFile },
+])('$subject', ({ rules, read }) => {
+  it.each(rules)('$name', ({ paths, forbidden, example }) => {
+    const checked = files.filter(path => paths.test(path))
+    expect(example).toMatch(forbidden)
+    expect(checked).not.toEqual([])
+    expect(checked.filter(path => forbidden.test(read(path)))).toEqual([])
+  })
+})
