@@ -1,4 +1,4 @@
-# The whole suite where the tests that need root can run; what needs neither root nor Linux elsewhere. CONTRIBUTING.md says which of these have been run.
+# Linux runs every tier. Other platforms run the portable part of the unit tier.
 name: ci
 on:
   push:
@@ -12,7 +12,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-24.04, ubuntu-24.04-arm]
+        os: [ubuntu-24.04]
         node: [22, 24]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 90
@@ -21,7 +21,11 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: ${{ matrix.node }}
-      - run: sudo --preserve-env=PATH bash .ci/run
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo env "PATH=$PATH" bash .ci/run
 
   musl:
     runs-on: ubuntu-24.04
@@ -31,7 +35,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: npm ci
       - run: npm run build
-      - run: npx vitest run test/contract test/package test/segments/recovery test/segments test/consumers
+      - run: npx vitest run --project unit test/contract test/segments test/consumers
 
   elsewhere:
     strategy:
@@ -47,4 +51,4 @@ jobs:
           node-version: 22
       - run: npm ci
       - run: npm run build
-      - run: npx vitest run test/contract test/package test/segments/recovery test/segments test/consumers
+      - run: npx vitest run --project unit test/contract test/segments test/consumers

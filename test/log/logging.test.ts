@@ -11,7 +11,7 @@ import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
-import { parse, projectFiles, readProjectFile } from '../helpers/project-files.js'
+import { projectFiles, readProjectFile } from '../helpers/project-files.js'
 
 let directory: string
 beforeEach(async () => {
@@ -146,7 +146,7 @@ describe('a logger may be', () => {
 function textsInSources(): Set<string> {
   const sources = projectFiles()
     .filter(path => /^src\/(?!cli|ship|jetstream)[\w/-]+\.ts$/.test(path))
-    .map(path => parse(readProjectFile(path)).code)
+    .map(path => readProjectFile(path))
   const calls = sources.flatMap(code => [
     ...code.matchAll(/logger\.(?:debug|info|warn|error)\([^;]*?,\s*(['`])((?:(?!\1).)*)\1,?\s*\)/g),
     ...code.matchAll(/report\('warn',[^;]*?,\s*(['`])((?:(?!\1).)*)\1\)/g),
@@ -170,7 +170,7 @@ describe('docs/operations/logging.md', () => {
   it('has no line that they do not', () => {
     const all = projectFiles()
       .filter(path => path.startsWith('src/'))
-      .map(path => readProjectFile(path).text)
+      .map(path => readProjectFile(path))
       .join('\n')
     const gone = rows.filter(
       row =>

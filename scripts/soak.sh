@@ -1,0 +1,12 @@
+#!/usr/bin/env bash
+# Runs the long tests, which take hours. Requires root and scripts/install-test-tools.sh.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+export PATH=$PWD/build/tools:$PATH
+
+npm run build
+for script in soak:crash soak:corruption soak:consumers fuzz kill9 powercuts drill failover mutants; do
+  npm run "$script"
+done
+node test/matrix/types.mjs
+node test/matrix/runtimes.mjs --suites
