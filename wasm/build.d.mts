@@ -1,1 +1,1 @@
-export function compileKernel(): Promise<Buffer>
+export function compileCodec(): Promise<Buffer>

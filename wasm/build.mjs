@@ -1,5 +1,5 @@
-// Compiles wasm/kernel.assemblyscript and writes it, as base64, into src/codec/bytes/wasm-binary.ts. The package ships the result, so that neither
-// its users nor its tests need the compiler; test/codec/wasm.test.ts holds the two together.
+// Compiles codec.assemblyscript into src/codec/bytes/wasm-binary.ts. The result is committed, so that building the
+// package needs no AssemblyScript compiler. test/codec/wasm.test.ts checks that it is up to date.
 import { readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -9,10 +9,10 @@ const here = dirname(fileURLToPath(import.meta.url))
 const target = join(here, '../src/codec/bytes/wasm-binary.ts')
 
 /** The compiled module. */
-export async function compileKernel() {
+export async function compileCodec() {
   let binary
   const options = [
-    'kernel.ts',
+    'codec.ts',
     '-O3',
     '--runtime',
     'stub',
@@ -23,10 +23,10 @@ export async function compileKernel() {
     '--initialMemory',
     '1',
     '-o',
-    'kernel.wasm',
+    'codec.wasm',
   ]
   const { error, stderr } = await asc.main(options, {
-    readFile: name => (name === 'kernel.ts' ? readFileSync(join(here, 'kernel.assemblyscript'), 'utf8') : null),
+    readFile: name => (name === 'codec.ts' ? readFileSync(join(here, 'codec.assemblyscript'), 'utf8') : null),
     writeFile: (_name, contents) => {
       binary = contents
     },
@@ -37,8 +37,8 @@ export async function compileKernel() {
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
-  const text = (await compileKernel()).toString('base64')
+  const text = (await compileCodec()).toString('base64')
   const lines = text.match(/.{1,100}/g).map(line => `  '${line}',`)
-  const header = '/** Compiled from wasm/kernel.assemblyscript by `npm run build:wasm`; not to be edited. */\n'
-  writeFileSync(target, `${header}export const KERNEL_BASE64 = [\n${lines.join('\n')}\n].join('')\n`)
+  const header = '/** Compiled from wasm/codec.assemblyscript by `npm run build:wasm`. Do not edit. */\n'
+  writeFileSync(target, `${header}export const WASM_BASE64 = [\n${lines.join('\n')}\n].join('')\n`)
 }

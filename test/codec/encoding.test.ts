@@ -218,7 +218,7 @@ describe('encodeInto', () => {
   test('refuses what encode refuses', () => {
     expect(() => text().encodeInto!('\ud800', target)).toThrow(/lone surrogate/)
     expect(() => json().encodeInto!(new Map(), target)).toThrow(/Map/)
-    expect(() => json().encodeInto!(undefined, target)).toThrow(/no JSON form/)
+    expect(() => json().encodeInto!(undefined, target)).toThrow(/as JSON/)
   })
 })
 

@@ -139,7 +139,7 @@ describe("format 'ndjson'", () => {
       const stop = format.scan({ ...memory, start: 1000, length: 24_576 }, state, new EntryPositions())
       expect([filling, stop]).toEqual([
         filling,
-        { kind: 'bad', offset: 1000, reason: 'a line that is no entry', blank: false },
+        { kind: 'bad', offset: 1000, reason: 'a line is not an entry', blank: false },
       ])
     }
   })

@@ -3,12 +3,12 @@ import { crc32 as zlibCrc32 } from 'node:zlib'
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { HEADS_AT, wasmCodec } from '../../src/codec/bytes/wasm.js'
-import { KERNEL_BASE64 } from '../../src/codec/bytes/wasm-binary.js'
-import { compileKernel } from '../../wasm/build.mjs'
+import { WASM_BASE64 } from '../../src/codec/bytes/wasm-binary.js'
+import { compileCodec } from '../../wasm/build.mjs'
 
 describe('the checksum kernel', () => {
-  it('is what wasm/kernel.assemblyscript compiles to', async () => {
-    expect(Buffer.from(KERNEL_BASE64, 'base64').equals(await compileKernel())).toBe(true)
+  it('is what wasm/codec.assemblyscript compiles to', async () => {
+    expect(Buffer.from(WASM_BASE64, 'base64').equals(await compileCodec())).toBe(true)
   })
 
   it('gives the CRC-32 that zlib gives, at every length and alignment', () => {

@@ -8,13 +8,13 @@ import {
   type EntryPositions,
   FIRST_OF_COMMIT,
   type Memory,
-  noteTime,
   POSITION_MASK,
-  passFrame,
   type ScanState,
+  skipEpochRecord,
+  trackTimestamp,
   type Window,
 } from '../bytes/memory.js'
-import { noteProgress, noteTimes, stage } from '../bytes/staged-scan.js'
+import { applyScanResult, stage, trackTimestamps } from '../bytes/staged-scan.js'
 import { indexSeed, readU64, valueOfSeed, writeU64 } from '../bytes/u64.js'
 import { SCAN_BAD, SCAN_DONE, SCAN_MORE, wasmCodec } from '../bytes/wasm.js'
 import { decodeSegmentHeader, encodeSegmentHeader, SEGMENT_HEADER_BYTES } from '../metadata/segment-header.js'
@@ -52,30 +52,29 @@ import {
 import { ENTRY_HEADER_BYTES, entryAt, TRANSACTION_ID_BYTES } from './entry.js'
 
 /*
- * The binary layout behind the segment header. Little endian, everything at multiples of 8.
+ * The binary layout of commits. Little endian, aligned to 8 bytes.
  *
  *   commit   0        4        8        12       16          24           32          40           44
  *            | magic  | header | body   | count  | body      | first      | proven    | previous   | flags |  entries ...
  *            | 'WLCM' |  CRC   |  CRC   |        | bytes u64 | index u64  | end u64   | commit CRC |       |
  *
  *   entry    0          4        8        12         16             24         32
- *            | checksum | length | flags  | reserved | timestamp    | term u64 | [transaction id, 8 bytes] | data | zeros to 8
+ *            | checksum | length | flags  | reserved | timestamp    | term u64 | [transaction id] | data | padding
  *            |          | u32    | u32    | (0)      | f64          |          |
  *
- *   epoch    a commit with flag 1 and count 0, whose body says where an epoch of the log begins: counter u64, id (8), first index u64, and
- *            the offset of the epoch record before it in this segment, u64; its body CRC is over these 32 bytes
+ *   epoch    a commit with flag 1 and count 0. Its 32-byte body holds the epoch counter, id and first index, and the
+ *            offset of the previous epoch record in this segment. The body CRC covers all of it.
  *
- *   data        of an entry with flag 4: its headers and its data, as stored-payload.ts draws them
- *
- *   header CRC  over salt, segment id, own offset in the file, and the header's bytes from `body CRC` on
- *   body CRC    over the first 8 bytes (checksum, length) of every entry: the checksum covers all else
- *   checksum    over log id, index, and the entry's bytes from `length` to the end of the data; without the salt, so that an entry
- *               has one checksum in every format and every copy of the log
- *   index       of an entry: the commit's first index plus its ordinal
+ *   data        the stored payload (stored-payload.ts)
+ *   header CRC  covers the salt, the segment id, the commit's file offset and the header from `body CRC` on
+ *   body CRC    covers the first 8 bytes (checksum, length) of each entry
+ *   checksum    covers the log id, the index and the entry from `length` to the end of the data. It excludes the salt,
+ *               so it is the same in both formats and in every backup.
+ *   index       not stored: the commit's first index plus the entry's ordinal
  */
 const ENTRY_CHECKED_FROM = 4
 
-/** The binary layout of one log: its entries' checksums begin with the log's id. */
+/** The binary segment format. An instance belongs to one log, whose id seeds the entry checksums. */
 export class BinaryFormat implements Format {
   readonly name = 'binary'
   readonly headerBytes = SEGMENT_HEADER_BYTES
@@ -146,7 +145,7 @@ export class BinaryFormat implements Format {
   }
 
   sealCommit(memory: Memory, start: number, end: number, seal: CommitSeal): SealedCommit {
-    const crc = bodyCrcOf(memory, start + COMMIT_HEADER_BYTES, end, seal.positions)
+    const crc = computeBodyCrc(memory, start + COMMIT_HEADER_BYTES, end, seal.positions)
     return { end, crc: sealHeader(memory, { start, end }, seal, { crc, flags: 0 }) }
   }
 
@@ -165,7 +164,7 @@ export class BinaryFormat implements Format {
   scan(window: Window, state: ScanState, found: EntryPositions): ScanStop {
     const available = Math.min(window.start + window.length, state.limit)
     found.beginScan(window.bytes)
-    // Of another window's: a batch that ended there is none to go back to here.
+    // A batch that ended in a previous window is not a rewind target in this one.
     state.batch.found = found.count
     const staged = stage(window, state.offset, available)
     for (;;) {
@@ -226,7 +225,7 @@ export class BinaryFormat implements Format {
     return align8(ENTRY_HEADER_BYTES + ((flags & FLAG_IN_TRANSACTION) === 0 ? 0 : TRANSACTION_ID_BYTES) + bytes)
   }
 
-  /** The checksum begins with the index, and only one fits what is behind it: to try them all would take thousands of times as long. */
+  /** Derives the index by running the CRC backward, which is far cheaper than trying each candidate. */
   claimedIndex({ bytes, words }: Window, position: number, span: number, least: number): number {
     const word = position >> 2
     const padding = -(words[word + 1]! >>> 0) & 7
@@ -241,7 +240,7 @@ export class BinaryFormat implements Format {
     }
   }
 
-  /** The header is written anew in its place. */
+  /** Nothing to remove: `sealCommit` overwrites the header in place. */
   unsealCommit(_memory: Memory, end: number): number {
     return end
   }
@@ -250,15 +249,15 @@ export class BinaryFormat implements Format {
     assertChecked(window, found, range)
     const entries = new Array<Entry<Buffer>>(range.to - range.from)
     const { slots } = found
-    const place = locationOf(window.bytes)
+    const location = locationOf(window.bytes)
     let index = range.firstIndex
     for (let i = range.from; i < range.to; i++) {
-      entries[i - range.from] = entryAt(window, place, slots[i]! & POSITION_MASK, index++)
+      entries[i - range.from] = entryAt(window, location, slots[i]! & POSITION_MASK, index++)
     }
     return entries
   }
 
-  /** Checks the commit header at `state.offset` and steps behind it. */
+  /** Validates the commit header at `state.offset` and advances past it. */
   #enterCommit(window: Window, state: ScanState, available: number): ScanStop | undefined {
     const { words } = window
     const { offset, limit } = state
@@ -274,23 +273,18 @@ export class BinaryFormat implements Format {
     const flags = words[word + 11]!
     if ((flags & ~COMMIT_FLAG_EPOCH) !== 0) return { kind: 'unsupported', offset, flags }
     if (commit.firstIndex !== state.index) {
-      return bad(
-        window,
-        state,
-        available,
-        `a commit that begins with index ${commit.firstIndex} instead of ${state.index}`,
-      )
+      return bad(window, state, available, `a commit starts at index ${commit.firstIndex}, expected ${state.index}`)
     }
     if (state.previousCrc !== undefined && words[word + 10]! >>> 0 !== state.previousCrc) {
-      return bad(window, state, available, 'a commit that follows another than the one before it')
+      return bad(window, state, available, 'a commit does not link to the previous commit')
     }
-    if (flags === COMMIT_FLAG_EPOCH) return this.#passEpoch(window, state, available)
+    if (flags === COMMIT_FLAG_EPOCH) return this.#skipEpoch(window, state, available)
     const bodyBytes = readU64(words, word + 4)
     const end = offset + COMMIT_HEADER_BYTES + bodyBytes
     if (commit.count === 0 || bodyBytes % 8 !== 0 || end > limit) {
-      return bad(window, state, available, 'a commit that reaches beyond the end of the file')
+      return bad(window, state, available, 'a commit extends past the end of the file')
     }
-    // A commit that the window cuts is left for a window that begins with it, so that most are verified whole before use.
+    // Restart the window at a partially loaded commit, so that most commits are fully verified before use.
     if (end > available && offset !== window.start) return { kind: 'more', need: end - offset }
     state.commitOffset = offset
     state.commitEnd = end
@@ -309,17 +303,17 @@ export class BinaryFormat implements Format {
     return undefined
   }
 
-  /** Steps over the epoch record at `state.offset`, whose frame was checked. */
-  #passEpoch(window: Window, state: ScanState, available: number): ScanStop | undefined {
+  /** Advances past the epoch record at `state.offset`, whose commit header is already validated. */
+  #skipEpoch(window: Window, state: ScanState, available: number): ScanStop | undefined {
     const { offset, limit } = state
     const bytes = EPOCH_RECORD_BYTES
     if (offset + bytes > available && offset + bytes <= limit) return { kind: 'more', need: bytes }
     const position = offset - window.start
     const record = readEpoch(window, position, state.binding)
     if (offset + bytes > limit || record === undefined || record.epoch.startIndex !== state.index)
-      return bad(window, state, available, 'a record of an epoch that is not whole')
+      return bad(window, state, available, 'invalid epoch record')
     const { words } = window
-    passFrame(
+    skipEpochRecord(
       state,
       { end: offset + bytes, crc: words[(position >> 2) + 1]! >>> 0 },
       readU64(words, (position >> 2) + 8),
@@ -327,7 +321,7 @@ export class BinaryFormat implements Format {
     return undefined
   }
 
-  /** Walks the entries of the commit under way; undefined once it is whole. */
+  /** Verifies the remaining entries of the current commit. Returns undefined if the commit is valid. */
   #scanEntries(window: Window, state: ScanState, found: EntryPositions, available: number): ScanStop | undefined {
     const { bytes, words, start } = window
     const end = Math.min(available, state.commitEnd) - start
@@ -335,10 +329,10 @@ export class BinaryFormat implements Format {
     while (state.remaining > 0) {
       const position = state.offset - start
       const size = this.#checkEntry(window, position, end, state.index, state.maxEntryBytes)
-      if (size <= 0) return this.#explain(window, state, available, -size)
+      if (size <= 0) return this.#entryFailure(window, state, available, -size)
       const flags = words[(position >> 2) + 2]!
       if ((flags & UNKNOWN_INCOMPATIBLE_FLAGS) !== 0) return { kind: 'unsupported', offset: state.offset, flags }
-      if (state.notes !== undefined) noteTime(state.notes, window.doubles[(position + 16) >> 3]!)
+      if (state.notes !== undefined) trackTimestamp(state.notes, window.doubles[(position + 16) >> 3]!)
       state.bodyCrc = crc32(bytes, position, position + 8, state.bodyCrc)
       state.offset += size
       state.index++
@@ -357,7 +351,7 @@ export class BinaryFormat implements Format {
     return this.#leaveCommit(window, state, available)
   }
 
-  /** As `#scanEntries`, by the kernel, over the copy of the window that lies on its stage. */
+  /** WebAssembly version of `#scanEntries`. Reads the copy of the window in the staging buffer. */
   #scanStaged(window: Window, state: ScanState, found: EntryPositions, available: number): ScanStop | undefined {
     const { slots, result, stage } = wasmCodec!
     const base = stage.address
@@ -379,13 +373,13 @@ export class BinaryFormat implements Format {
       )
       const before = found.count
       found.pushAll(slots.subarray(0, count))
-      if (state.notes !== undefined) noteTimes(state.notes, base, count)
+      if (state.notes !== undefined) trackTimestamps(state.notes, base, count)
       if (first && count > 0) found.slots[before]! |= FIRST_OF_COMMIT
-      noteProgress(state, result, { base, start: window.start, count, before })
+      applyScanResult(state, result, { base, start: window.start, count, before })
       const status = result[1]
       if (status === SCAN_DONE) continue
-      if (status === SCAN_MORE) return this.#explain(window, state, available, result[2]!)
-      if (status === SCAN_BAD) return this.#explain(window, state, available, 0)
+      if (status === SCAN_MORE) return this.#entryFailure(window, state, available, result[2]!)
+      if (status === SCAN_BAD) return this.#entryFailure(window, state, available, 0)
       return {
         kind: 'unsupported',
         offset: state.offset,
@@ -396,11 +390,11 @@ export class BinaryFormat implements Format {
   }
 
   #leaveCommit(window: Window, state: ScanState, available: number): ScanStop | undefined {
-    const whole =
+    const isValid =
       state.offset === state.commitEnd && state.bodyCrc === state.expectedBodyCrc && state.batch.offset === state.offset
-    if (!whole) {
+    if (!isValid) {
       state.offset = state.commitOffset
-      return bad(window, state, available, 'a commit whose entries are not the ones its header names')
+      return bad(window, state, available, 'the entries of a commit do not match its header')
     }
     state.previousCrc = state.commitCrc
     state.provenEnd = Math.max(state.provenEnd, state.commitProvenEnd)
@@ -410,7 +404,9 @@ export class BinaryFormat implements Format {
     return undefined
   }
 
-  /** Size of the intact entry at `position`; 0 when it is bad; -n when the window ends before its n bytes do. */
+  /**
+   * Returns the size of the entry at `position`, 0 if it is corrupt, or -n if it needs n bytes and `end` comes first.
+   */
   #checkEntry(window: Window, position: number, end: number, index: number, maxBytes = Infinity): number {
     const { words } = window
     if (position + ENTRY_HEADER_BYTES > end) return -ENTRY_HEADER_BYTES
@@ -429,7 +425,6 @@ export class BinaryFormat implements Format {
     return size
   }
 
-  /** Checksum of the entry at `position` whose data end at `dataEnd`. */
   #checksum(memory: Memory, position: number, dataEnd: number, index: number): number {
     const from = position + ENTRY_CHECKED_FROM
     const length = dataEnd - from
@@ -437,20 +432,20 @@ export class BinaryFormat implements Format {
     if (wasmCodec === undefined || length >= NATIVE_MIN_BYTES) {
       return crc32(memory.bytes, from, dataEnd, indexSeed(index, this.#logSeed))
     }
-    // Even with the copy the kernel is faster. What lies on the stage is of use only as long as a scan runs, which calls no other.
+    // WebAssembly is faster even with the copy. The staging buffer is free, because staged scans never get here.
     const { stage } = wasmCodec
     stage.bytes.set(memory.bytes.subarray(from, dataEnd))
     return wasmCodec.indexedCrc(stage.address, length, this.#logSeed, index) >>> 0
   }
 
-  /** Why the entry at `state.offset` was not accepted: the window may be too short (`need`), the commit, or the entry bad (0). */
-  #explain(window: Window, state: ScanState, available: number, need: number): ScanStop {
+  /** Distinguishes a window that is too short (`need` bytes, within the commit) from a corrupt entry. */
+  #entryFailure(window: Window, state: ScanState, available: number, need: number): ScanStop {
     if (need > 0 && state.offset + need <= state.commitEnd) return { kind: 'more', need }
     return bad(window, state, available, `entry ${state.index} does not match its checksum`)
   }
 }
 
-function bodyCrcOf(memory: Memory, from: number, end: number, positions: EntryPositions | undefined): number {
+function computeBodyCrc(memory: Memory, from: number, end: number, positions: EntryPositions | undefined): number {
   if (memory.address < 0) return bodyCrcByWalking(memory, from, end)
   if (positions === undefined) return wasmCodec!.bodyCrc(memory.address + from, memory.address + end)
   return bodyCrcAt(memory, positions)

@@ -11,7 +11,7 @@ import {
 } from '../record/format.js'
 import { ENTRY_HEADER_BYTES, TRANSACTION_ID_BYTES } from './entry.js'
 
-/* The frames of binary commits; binary.ts has the drawing. */
+/* Commit headers and epoch records of the binary format. See binary.ts for the layout. */
 
 const COMMIT_MAGIC = 0x4d434c57
 export const COMMIT_HEADER_BYTES = 4 + 4 + 4 + 4 + 8 + 8 + 8 + 4 + 4
@@ -19,7 +19,7 @@ export const COMMIT_FLAG_EPOCH = 1
 const EPOCH_BODY_BYTES = 8 + 8 + 8 + 8
 export const EPOCH_RECORD_BYTES = COMMIT_HEADER_BYTES + EPOCH_BODY_BYTES
 
-/** Writes the header of the commit [start, end), and gives its CRC. */
+/** Writes the header of the commit at [start, end) and returns its CRC. */
 export function sealHeader(
   { bytes, words }: Memory,
   { start, end }: { start: number; end: number },
@@ -49,7 +49,7 @@ export function probeCommit(window: Window, position: number, binding: number): 
   if (crc32(bytes, position + 8, position + COMMIT_HEADER_BYTES, seed) !== words[word + 1]! >>> 0) return undefined
   const offset = window.start + position
   const provenEnd = readU64(words, word + 8)
-  // When it was written nothing behind it was there yet, so whatever says more is no commit of ours.
+  // A valid commit cannot claim that bytes past its own offset were already synced.
   if (provenEnd > offset) return undefined
   return { offset, firstIndex: readU64(words, word + 6), count: words[word + 3]! >>> 0, provenEnd }
 }
@@ -87,7 +87,7 @@ export function readEpoch(window: Window, position: number, binding: number): Ep
   return isSafe && epoch.startIndex === frame.firstIndex ? { epoch, previous } : undefined
 }
 
-/** Between the last entry of a commit and the first of the next lie the frame of that one, and perhaps a record of an epoch. */
+/** Skips the commit headers and epoch records at `position`. */
 export function skipFrames(window: Window, position: number, binding: number): number {
   let at = position
   for (;;) {
@@ -98,8 +98,8 @@ export function skipFrames(window: Window, position: number, binding: number): n
 }
 
 /**
- * CRC of the first 8 bytes (checksum and length) of the entries at the positions, by the kernel. Its own walk over them does without
- * positions; but entries that were laid out a while ago have left the cache, and it can fetch each only once the one before is there.
+ * Computes the body CRC, over the checksum and length of each entry, from known positions. This beats following the
+ * length fields once the entries have left the CPU cache, because the loads do not depend on each other.
  */
 export function bodyCrcAt({ words }: Memory, { slots, count }: EntryPositions): number {
   const { heads, crc } = wasmCodec!
@@ -117,7 +117,7 @@ export function bodyCrcAt({ words }: Memory, { slots, count }: EntryPositions): 
   return bodyCrc
 }
 
-/** As `bodyCrcAt`, of entries one behind the other, without the kernel. */
+/** JavaScript fallback for `bodyCrcAt` that follows the length fields. */
 export function bodyCrcByWalking(memory: Memory, from: number, end: number): number {
   const { bytes } = memory
   let crc = 0
@@ -128,7 +128,7 @@ export function bodyCrcByWalking(memory: Memory, from: number, end: number): num
   return crc
 }
 
-/** Where the data end of an entry that was laid out here. */
+/** End of the payload of an entry that this process serialized. Does not validate the length. */
 export function dataEndAt({ words }: Memory, position: number): number {
   const word = position >> 2
   const extra = (words[word + 2]! & FLAG_IN_TRANSACTION) === 0 ? 0 : TRANSACTION_ID_BYTES

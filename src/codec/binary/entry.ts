@@ -5,13 +5,13 @@ import { readU64 } from '../bytes/u64.js'
 import { FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION } from '../record/format.js'
 import { takeHeaders } from '../record/stored-payload.js'
 
-/* Entries of binary segments; binary.ts has the drawing. */
+/* Entries of the binary format. See binary.ts for the layout. */
 
 export const ENTRY_HEADER_BYTES = 4 + 4 + 4 + 4 + 8 + 8
 export const TRANSACTION_ID_BYTES = 8
 
-/** The entry whose header lies at `position`, already checked. Its data are a view of the window. */
-export function entryAt(window: Window, place: BufferLocation, position: number, index: number): Entry<Buffer> {
+/** Decodes the verified entry at `position`. Its data is a view of the window. */
+export function entryAt(window: Window, location: BufferLocation, position: number, index: number): Entry<Buffer> {
   const { bytes, words } = window
   const word = position >> 2
   const flags = words[word + 2]!
@@ -21,7 +21,7 @@ export function entryAt(window: Window, place: BufferLocation, position: number,
     index,
     term: readU64(words, word + 6),
     timestamp: window.doubles[(position + 16) >> 3]!,
-    data: new BufferView(place.buffer, place.byteOffset + dataAt, words[word + 1]!),
+    data: new BufferView(location.buffer, location.byteOffset + dataAt, words[word + 1]!),
     checksum: words[word]! >>> 0,
   }
   if (inTransaction) entry.transactionId = bytes.toString('hex', position + ENTRY_HEADER_BYTES, dataAt)

@@ -1,21 +1,21 @@
 type BufferViewClass = new (buffer: ArrayBufferLike, byteOffset: number, length: number) => Buffer
 
 /**
- * A Buffer over part of an ArrayBuffer: what `subarray` gives, in a third of its time. Node names the class that its own views are made
- * with as the species of Buffer; where that is not so, `Buffer.from` makes them.
+ * Creates a Buffer view of an ArrayBuffer, faster than `subarray`. Node.js exposes its internal view class as
+ * `Buffer[Symbol.species]`. Other runtimes fall back to `Buffer.from`.
  */
 export const BufferView: BufferViewClass = findViewClass()
 
 function findViewClass(): BufferViewClass {
   const species = (Buffer as unknown as { [Symbol.species]?: BufferViewClass })[Symbol.species]
-  // The constructor of Buffer itself is deprecated, and warns.
+  // Calling the Buffer constructor itself prints a deprecation warning.
   if (species !== undefined && species !== (Buffer as unknown) && species.prototype === Buffer.prototype) return species
   return function viewOf(buffer: ArrayBufferLike, byteOffset: number, length: number): Buffer {
     return Buffer.from(buffer as ArrayBuffer, byteOffset, length)
   } as unknown as BufferViewClass
 }
 
-/** Where the bytes of a Buffer lie: asked of it for each view, it costs as much as the view. */
+/** Caches two Buffer getters that together cost as much as creating a view. */
 export interface BufferLocation {
   buffer: ArrayBufferLike
   byteOffset: number
@@ -27,12 +27,12 @@ export function locationOf({ buffer, byteOffset }: Buffer): BufferLocation {
 
 const WASM_PAGE_BYTES = 1 << 16
 
-/** TypeScript declares this one for browsers only. */
+/** TypeScript declares this global for browsers only. */
 declare const WebAssembly: { Memory: new (size: { initial: number; maximum: number }) => { buffer: ArrayBuffer } }
 
 /**
- * Memory that begins at a page, as direct I/O wants it: that of a WebAssembly instance does, and of a Buffer nobody knows. Throws where the
- * process may not have the address space that each such memory reserves.
+ * Allocates page-aligned memory for direct I/O. WebAssembly memory is aligned; a Buffer may not be. Throws if the
+ * process cannot reserve the address space that a WebAssembly memory needs.
  */
 export function alignedBuffer(bytes: number): Buffer {
   const pages = Math.ceil(bytes / WASM_PAGE_BYTES)

@@ -1,6 +1,6 @@
 import { crc32 as zlibCrc32 } from 'node:zlib'
 
-/** From about this length on the native call, with the view it needs, is faster than the loop below. */
+/** From about this length, zlib is faster than the JavaScript loop despite the call overhead. */
 export const NATIVE_MIN_BYTES = 768
 
 const POLYNOMIAL = 0xedb88320
@@ -22,14 +22,14 @@ function makeTables(): Int32Array {
   return tables
 }
 
-/** As `crc32` of all of `bytes`, by the native call whatever their number: for code that runs too rarely for its loops to be compiled. */
+/** CRC-32 of an entire buffer, always by zlib. For code that runs too rarely to be JIT-compiled. */
 export function crc32OfAll(bytes: Uint8Array, seed = 0): number {
   return zlibCrc32(bytes, seed)
 }
 
 /**
- * CRC-32 (IEEE 802.3, as zlib and Ethernet have it) of `bytes[start, end)`, an unsigned number. `seed` is the CRC of the bytes
- * that came before, so a CRC can be taken in pieces; default 0, that of no bytes.
+ * Unsigned CRC-32 (IEEE 802.3, as in zlib) of `bytes[start, end)`. To compute a CRC incrementally, pass the previous
+ * result as `seed`.
  */
 export function crc32(bytes: Uint8Array, start: number, end: number, seed = 0): number {
   if (end - start >= NATIVE_MIN_BYTES) return zlibCrc32(bytes.subarray(start, end), seed)
@@ -52,10 +52,10 @@ export function crc32(bytes: Uint8Array, start: number, end: number, seed = 0): 
   return ~crc >>> 0
 }
 
-/** For each upper byte of an entry in the first table, which entry that is: no two have the same. */
+/** Inverse of the first table, keyed by the top byte of each value, which is unique. */
 let byUpperByte: Uint8Array | undefined
 
-/** The inverse of `crc32`: the seed with which `bytes[start, end)` have this CRC. There is exactly one. */
+/** Inverts `crc32`: returns the unique seed for which `bytes[start, end)` has this CRC. */
 export function crc32Before(bytes: Uint8Array, start: number, end: number, crc: number): number {
   if (byUpperByte === undefined) {
     byUpperByte = new Uint8Array(256)

@@ -1,21 +1,21 @@
 import { invariantViolation } from '../../core/errors.js'
 
-/** Memory that entries are written to and scanned in: one run of bytes with the views the codec needs. */
+/** A byte range with the typed views that the codec uses to serialize and scan entries. */
 export interface Memory {
   readonly bytes: Buffer
   readonly words: Int32Array
   readonly doubles: Float64Array
-  /** Where the kernel sees it; -1 for memory of JavaScript. */
+  /** Address in the WebAssembly memory, or -1 for an ordinary buffer. */
   readonly address: number
 }
 
-/** Memory that holds the bytes of a segment file from offset `start` on; the first `length` of them are valid. */
+/** A range of a segment file in memory: `length` valid bytes from file offset `start`. */
 export interface Window extends Memory {
   readonly start: number
   readonly length: number
 }
 
-/** `size` bytes (rounded up to 8) of memory, not zeroed: whoever writes it pads it. */
+/** Allocates `size` uninitialized bytes, rounded up to a multiple of 8. */
 export function allocateMemory(size: number): Memory {
   return viewMemory(Buffer.allocUnsafeSlow(Math.ceil(size / 8) * 8))
 }
@@ -31,7 +31,7 @@ export function viewMemory(bytes: Buffer, address = -1): Memory {
   }
 }
 
-/** Bits of a slot in `EntryPositions` beside the position: the entry is the first of its commit, the last of its batch. */
+/** Flag bits of an `EntryPositions` slot. The remaining bits are the position. */
 export const FIRST_OF_COMMIT = 0x80000000 | 0
 export const ENDS_BATCH = 0x40000000
 export const POSITION_MASK = 0x3fffffff
@@ -41,11 +41,11 @@ export class EntryPositions {
   /** Position, in the unit its owner chose, with FIRST_OF_COMMIT and ENDS_BATCH where they apply. */
   slots: Int32Array
   count = 0
-  /** The bytes that the entries were checked in by a scan, or laid out in: from no others may they be read. */
+  /** The buffer in which the entries were verified or serialized. They must not be read from any other. */
   checkedIn: Uint8Array | undefined
-  /** Of the first `#texts` entries: where in their lines the data lie that stand there as they are; see ndjson-line.ts. */
-  #textPlaces: Int32Array | undefined
-  #texts = 0
+  /** Data spans of the first `#spanCount` entries (NDJSON only). See ndjson/line.ts. */
+  #dataSpans: Int32Array | undefined
+  #spanCount = 0
 
   constructor(capacity = 64) {
     this.slots = new Int32Array(capacity)
@@ -53,23 +53,23 @@ export class EntryPositions {
 
   clear(): void {
     this.count = 0
-    this.#texts = 0
+    this.#spanCount = 0
     this.checkedIn = undefined
   }
 
-  /** A scan of `bytes` is about to add what it finds there. */
+  /** Call before adding positions that were verified in `bytes`. */
   beginScan(bytes: Uint8Array): void {
     if (this.count > 0 && this.checkedIn !== bytes)
-      throw invariantViolation('A scan went on with what was found in another window.')
+      throw invariantViolation('A scan continued with positions from another window.')
     this.checkedIn = bytes
   }
 
-  /** Forgets all but the first `count`. */
+  /** Discards all but the first `count` positions. */
   keep(count: number): void {
     if (count < 0 || count > this.count)
-      throw invariantViolation(`A scan went back to ${count} entries, but had found only ${this.count}.`)
+      throw invariantViolation(`A scan rewound to ${count} entries but had found only ${this.count}.`)
     this.count = count
-    this.#texts = Math.min(this.#texts, count)
+    this.#spanCount = Math.min(this.#spanCount, count)
   }
 
   push(slot: number): void {
@@ -83,38 +83,38 @@ export class EntryPositions {
     this.count += slots.length
   }
 
-  /** As `push`, with where the data lie. */
-  pushText(slot: number, place: number): void {
+  /** Like `push`, with the data span of an NDJSON line. */
+  pushText(slot: number, span: number): void {
     const { count } = this
     this.push(slot)
-    if (this.#texts !== count) return
-    this.#roomForTexts()[count] = place
-    this.#texts = this.count
+    if (this.#spanCount !== count) return
+    this.#growSpans()[count] = span
+    this.#spanCount = this.count
   }
 
-  /** As `pushAll`, with where the data of each lie. */
-  pushTexts(slots: Int32Array, places: Int32Array): void {
+  /** Like `pushAll`, with the data span of each line. */
+  pushTexts(slots: Int32Array, spans: Int32Array): void {
     const { count } = this
     this.pushAll(slots)
-    if (this.#texts !== count) return
-    this.#roomForTexts().set(places, count)
-    this.#texts = this.count
+    if (this.#spanCount !== count) return
+    this.#growSpans().set(spans, count)
+    this.#spanCount = this.count
   }
 
-  #roomForTexts(): Int32Array {
-    const places = this.#textPlaces
-    if (places !== undefined && places.length >= this.count) return places
-    this.#textPlaces = new Int32Array(this.slots.length)
-    if (places !== undefined) this.#textPlaces.set(places)
-    return this.#textPlaces
+  #growSpans(): Int32Array {
+    const spans = this.#dataSpans
+    if (spans !== undefined && spans.length >= this.count) return spans
+    this.#dataSpans = new Int32Array(this.slots.length)
+    if (spans !== undefined) this.#dataSpans.set(spans)
+    return this.#dataSpans
   }
 
-  /** 0 where it is not known. */
-  textPlaceAt(slot: number): number {
-    return slot < this.#texts ? this.#textPlaces![slot]! : 0
+  /** Returns 0 if the span is unknown. */
+  dataSpanAt(slot: number): number {
+    return slot < this.#spanCount ? this.#dataSpans![slot]! : 0
   }
 
-  /** Adds what was found in a window that begins at `start` of the file, as positions in the file in units of `alignment`. */
+  /** Adds the positions of a window at file offset `start`, converted to file offsets in units of `alignment`. */
   pushScaled({ slots, count }: EntryPositions, start: number, alignment: number): void {
     if (this.count + count > this.slots.length) this.#grow(this.count + count)
     const target = this.slots
@@ -132,7 +132,7 @@ export class EntryPositions {
     this.slots = larger
   }
 
-  /** A copy of its own size with every position lowered by `shift`: for what is kept. */
+  /** Returns a copy without spare capacity, with `shift` subtracted from every position. */
   compact(shift: number): EntryPositions {
     const copy = new EntryPositions(0)
     copy.slots = this.slots.slice(0, this.count)
@@ -142,65 +142,64 @@ export class EntryPositions {
   }
 }
 
-/** Where a walk through a segment stands. Mutable: `scan` moves it forward. */
+/** Progress of a segment scan. `Format.scan` updates it in place. */
 export interface ScanState {
   binding: number
   /** The limit stored in the segment's header. */
   maxEntryBytes: number
   /** Offset of the next byte to interpret. */
   offset: number
-  /** The walk ends here: file size, committed end, or the end the successor names. */
+  /** End of the scan: the file size, the committed end, or the end recorded by the next segment. */
   limit: number
   /** Index of the next entry. */
   index: number
-  /** Entries of the commit under way still to come; 0 means `offset` is at a commit's start. */
+  /** Entries left in the current commit. 0 means that `offset` is at a commit boundary. */
   remaining: number
-  /** Offset where the commit under way ends. */
+  /** End offset of the current commit. */
   commitEnd: number
   bodyCrc: number
   expectedBodyCrc: number
-  /** CRC of the last commit begun. */
+  /** CRC of the current or most recent commit. */
   commitCrc: number
-  /** CRC the next commit must name; undefined when the walk began in the middle of the segment. */
+  /** CRC that the next commit must link to. Undefined if the scan started in the middle of the segment. */
   previousCrc: number | undefined
-  /** Largest `provenEnd` of the commits seen whole. */
+  /** Largest `provenEnd` of the fully verified commits. */
   provenEnd: number
-  /** `provenEnd` of the commit under way. */
+  /** `provenEnd` of the current commit. */
   commitProvenEnd: number
-  /** Start of the last commit seen whole; 0 when there was none. */
+  /** Offset of the last fully verified commit, or 0. */
   lastCommitOffset: number
-  /** End of the last commit seen whole, or where the walk began. */
+  /** End of the last fully verified commit, or the start of the scan. */
   wholeEnd: number
-  /** Index behind the last entry of a whole commit. */
+  /** Index that follows the last fully verified commit. */
   wholeIndex: number
   /** Start of the last epoch record seen; 0 when there was none. */
   epochOffset: number
-  /** Start of the commit under way. */
+  /** Offset of the current commit. */
   commitOffset: number
-  /** Where given, what the walk passes on its way is noted there, also of a commit that turns out not to be whole. */
+  /** If set, collects commit offsets and timestamps, including those of a commit that later fails verification. */
   notes: ScanNotes | undefined
   /**
-   * The state behind the last whole batch of the commit under way: where `rewindToBatch` goes back to. `found` is how many entries the
-   * scan had found by then, and 0 when no batch ended in what it was given.
+   * State after the last complete batch of the current commit, for `rewindToBatch`. `found` is the number of positions
+   * at that point, or 0 if no batch ended in this window.
    */
   batch: { offset: number; index: number; remaining: number; bodyCrc: number; found: number }
 }
 
-/** What an opening wants to know of what it scans; a reader does not pay for it. */
+/** Details that recovery collects during a scan. Ordinary reads skip this work. */
 export interface ScanNotes {
-  /** Where commits begin: offset in the file, index of the first entry; `isEpoch`: it is a record without entries. */
+  /** File offset and first index of each commit. `isEpoch` identifies epoch records. */
   commits: { offset: number; firstIndex: number; isEpoch?: true }[]
   /** Infinity and -Infinity before the first entry. */
   minTimestamp: number
   maxTimestamp: number
 }
 
-/** For a walk that notes what it passes. */
 export function noNotes(): ScanNotes {
   return { commits: [], minTimestamp: Infinity, maxTimestamp: -Infinity }
 }
 
-/** A walk that begins at the start of a commit. */
+/** Creates the state for a scan that starts at a commit boundary. */
 export function startScan(at: ScanStart): ScanState {
   return {
     ...at,
@@ -224,20 +223,20 @@ export function startScan(at: ScanStart): ScanState {
 export type ScanStart = Pick<ScanState, 'binding' | 'maxEntryBytes' | 'offset' | 'limit' | 'index' | 'previousCrc'> &
   Partial<Pick<ScanState, 'notes'>>
 
-/** Widens the range of times that is noted. */
-export function noteTime(notes: ScanNotes, timestamp: number): void {
+/** Extends the timestamp range to include `timestamp`. */
+export function trackTimestamp(notes: ScanNotes, timestamp: number): void {
   if (timestamp < notes.minTimestamp) notes.minTimestamp = timestamp
   if (timestamp > notes.maxTimestamp) notes.maxTimestamp = timestamp
 }
 
-/** Goes back to the end of the last whole batch, so that a window that cuts a batch in two hands out none of it. */
+/** Rewinds to the end of the last complete batch, so that readers never receive part of a batch. */
 export function rewindToBatch(state: ScanState, found: EntryPositions): void {
   const { offset, index, remaining, bodyCrc } = state.batch
   Object.assign(state, { offset, index, remaining, bodyCrc })
   found.keep(state.batch.found)
 }
 
-/** Throws when entries [from, to) were not checked in this very window. Whoever reads entries out of one asks this first. */
+/** Throws unless entries [from, to) were verified in this window. Must be called before decoding them. */
 export function assertChecked(
   window: Window,
   found: EntryPositions,
@@ -246,16 +245,13 @@ export function assertChecked(
   const { from, to, firstIndex } = range
   if (found.checkedIn === window.bytes && 0 <= from && from <= to && to <= found.count) return
   const checked =
-    found.checkedIn === window.bytes ? `only ${found.count} of its window were` : 'those were of another window'
+    found.checkedIn === window.bytes ? `only ${found.count} were verified` : 'the positions belong to another window'
   const details = { firstIndex, lastIndex: firstIndex + to - from - 1 }
-  throw invariantViolation(
-    `A reader was about to take entries ${from} to ${to} of a window as checked; ${checked}.`,
-    details,
-  )
+  throw invariantViolation(`Cannot decode entries ${from} to ${to} of a window: ${checked}.`, details)
 }
 
-/** Steps over a whole record of an epoch, which is framed as a commit and holds no entry. */
-export function passFrame(state: ScanState, { end, crc }: { end: number; crc: number }, provenEnd: number): void {
+/** Advances past a verified epoch record. */
+export function skipEpochRecord(state: ScanState, { end, crc }: { end: number; crc: number }, provenEnd: number): void {
   const { offset, index, batch } = state
   state.notes?.commits.push({ offset, firstIndex: index, isEpoch: true })
   state.commitOffset = state.lastCommitOffset = state.epochOffset = offset

@@ -1,10 +1,10 @@
 import { sizes } from '../../core/tuning.js'
-import { noteTime, type ScanNotes, type ScanState, type Window } from './memory.js'
+import { type ScanNotes, type ScanState, trackTimestamp, type Window } from './memory.js'
 import { wasmCodec } from './wasm.js'
 
-/* What a scan of binary content by the kernel needs around it. */
+/* Moves input and results between JavaScript and the WebAssembly scan loop. */
 
-/** Copies what is to be scanned to where the kernel sees it; false where it has to be done without. */
+/** Copies the range to the WebAssembly staging buffer. Returns false if the scan must run in JavaScript. */
 export function stage(window: Window, from: number, available: number): boolean {
   if (wasmCodec === undefined || window.length > sizes.stageBytes) return false
   const { start, bytes } = window
@@ -13,34 +13,34 @@ export function stage(window: Window, from: number, available: number): boolean 
   return true
 }
 
-interface KernelRun {
+interface WasmScan {
   base: number
-  /** Offset in the file of what lies at `base`. */
+  /** File offset of the byte at address `base`. */
   start: number
   count: number
   /** How many entries had been found before this run. */
   before: number
 }
 
-/** Notes the times of the entries that the kernel has just found. */
-export function noteTimes(notes: ScanNotes, base: number, count: number): void {
+/** Extends the timestamp range by the entries of the last WebAssembly scan. */
+export function trackTimestamps(notes: ScanNotes, base: number, count: number): void {
   const { slots, times } = wasmCodec!
   if (count === 0) return
   wasmCodec!.timeRange(base, count, slots.byteOffset)
-  noteTime(notes, times[0]!)
-  noteTime(notes, times[1]!)
+  trackTimestamp(notes, times[0]!)
+  trackTimestamp(notes, times[1]!)
 }
 
-/** Moves the state to where the kernel stopped. */
-export function noteProgress(state: ScanState, result: Int32Array, { base, start, count, before }: KernelRun): void {
+/** Advances `state` to where the WebAssembly scan stopped. */
+export function applyScanResult(state: ScanState, result: Int32Array, { base, start, count, before }: WasmScan): void {
   const { batch, remaining, index } = state
-  const wholeBatches = result[4]!
-  if (wholeBatches > 0) {
+  const batchEntries = result[4]!
+  if (batchEntries > 0) {
     batch.offset = start + result[5]! - base
-    batch.index = index + wholeBatches
-    batch.remaining = remaining - wholeBatches
+    batch.index = index + batchEntries
+    batch.remaining = remaining - batchEntries
     batch.bodyCrc = result[6]! >>> 0
-    batch.found = before + wholeBatches
+    batch.found = before + batchEntries
   }
   state.offset = start + result[0]! - base
   state.index = index + count

@@ -9,20 +9,20 @@ export function writeU64(words: Int32Array, word: number, value: number): void {
   words[word + 1] = value < HIGH ? 0 : Math.floor(value / HIGH)
 }
 
-/** Reads a little-endian u64. Beyond 2^53 the result is inexact, and so not a safe integer: callers that trust nothing check. */
+/** Reads a little-endian u64. The result is inexact above 2^53, so check untrusted input with isSafeInteger. */
 export function readU64(words: Int32Array, word: number): number {
   const low = words[word]! >>> 0
   const high = words[word + 1]!
   return high === 0 ? low : low + (high >>> 0) * HIGH
 }
 
-/** The CRC of what came before (`seed`) continued over `value` as a little-endian u64. */
+/** Continues the CRC `seed` over `value` as a little-endian u64. */
 export function indexSeed(value: number, seed: number): number {
   putHalves(value, value < HIGH ? 0 : Math.floor(value / HIGH))
   return crc32(scratch, 0, 8, seed)
 }
 
-/** The inverse of `indexSeed`: the lowest value from `least` on that makes `result` of `seed`. Of 2^32 in a row there is exactly one. */
+/** Inverts `indexSeed`: the lowest value >= `least` that yields `result`. It is unique for each high word. */
 export function valueOfSeed(result: number, seed: number, least: number): number {
   const high = Math.floor(least / HIGH)
   const value = valueWithHigh(high, result, seed)
@@ -31,7 +31,7 @@ export function valueOfSeed(result: number, seed: number, least: number): number
 
 function valueWithHigh(high: number, result: number, seed: number): number {
   putHalves(0, high)
-  // Four bytes go into a CRC as if they were zeros and the CRC before had them added, bit by bit.
+  // CRC is linear: feeding four bytes equals feeding zeros with those bytes XORed into the seed.
   return high * HIGH + ((crc32Before(scratch, 0, 8, result) ^ seed) >>> 0)
 }
 

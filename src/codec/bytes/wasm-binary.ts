@@ -1,5 +1,5 @@
-/** Compiled from wasm/kernel.assemblyscript by `npm run build:wasm`; not to be edited. */
-export const KERNEL_BASE64 = [
+/** Compiled from wasm/codec.assemblyscript by `npm run build:wasm`. Do not edit. */
+export const WASM_BASE64 = [
   'AGFzbQEAAAABVgpgAn9/AX9gA39/fwF/YAd+f358fn9/AX9gA39/fwBgBH9/f3wAYAl/f39/fH9/f38Bf2AIf39/f3x8fH8Bf2AI',
   'f39/f3x/f38Bf2AAAGAEf39/fAF/Ag8BA2VudgZtZW1vcnkCAAEDDg0BAgMEBQYHAAAICQEABgYBfwFBAAsHbgwEaW5pdAAJA2Ny',
   'YwALCmluZGV4ZWRDcmMACgdib2R5Q3JjAAwEc2VhbAADBHNjYW4ABAdpc1BsYWluAAcHcHV0TGluZQAFBWxpbmVzAAYHaXNBc2Np',

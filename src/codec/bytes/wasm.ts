@@ -1,15 +1,15 @@
 import { defaultSizes } from '../../core/tuning.js'
 import { type Memory, viewMemory } from './memory.js'
-import { KERNEL_BASE64 } from './wasm-binary.js'
+import { WASM_BASE64 } from './wasm-binary.js'
 
-/** What is used of the global that neither ES2023 nor the types of Node.js 20 declare. */
+/** Neither ES2023 nor the Node.js 20 types declare this global. */
 declare const WebAssembly: {
   Memory: new (limits: { initial: number; maximum: number }) => { readonly buffer: ArrayBuffer }
   Module: new (binary: Uint8Array) => object
   Instance: new (module: object, imports: object) => { readonly exports: object }
 }
 
-/** The checksum loops in WebAssembly, and the one memory they work in: all logs of a thread share both. */
+/** The WebAssembly checksum and scan loops with their memory, shared by all logs of a thread. */
 export interface WasmCodec {
   crc(address: number, length: number, seed: number): number
   indexedCrc(address: number, length: number, seed: number, index: number): number
@@ -36,7 +36,7 @@ export interface WasmCodec {
     maxBytes: number,
     slots: number,
   ): number
-  /** Whether text stands in a JSON string as it is, and is ASCII. The byte behind it is written. */
+  /** Whether the text is ASCII and needs no JSON escapes. Overwrites the byte at `end`. */
   isPlain(address: number, end: number): number
   putLine(
     address: number,
@@ -51,24 +51,24 @@ export interface WasmCodec {
   timeRange(base: number, count: number, slots: number): void
   /** Whether no byte of [address, end) is above 127; 0 or 1. */
   isAscii(address: number, end: number): number
-  /** Where `timeRange` leaves the least and the largest timestamp. */
+  /** Output of `timeRange`: minimum and maximum timestamp. */
   readonly times: Float64Array
-  /** Where `scan` leaves what it found: stop, status, need, body CRC; slots, stop and body CRC of the last whole batch. */
+  /** Output of `scan`: end, status, bytes needed, body CRC; then count, end and body CRC at the last batch end. */
   readonly result: Int32Array
-  /** Room for what is to be scanned. */
+  /** Staging buffer for the input of a scan. */
   readonly stage: Memory
-  /** Where `scan` writes slots, at most `maxSlots` of them. */
+  /** Output of `scan` and `lines`: entry positions. */
   readonly slots: Int32Array
-  /** Scratch, at HEADS_AT: `scan` and `bodyCrc` gather the first 8 bytes of entries there, `lines` says where their data lie. */
+  /** Scratch buffer at HEADS_AT. Holds the first 8 bytes of each entry (`scan`, `bodyCrc`) or data spans (`lines`). */
   readonly heads: Int32Array
-  /** The same memory, for whoever needs some within one call. */
+  /** The same scratch buffer as bytes. Its content does not survive other codec calls. */
   readonly scratch: Uint8Array
-  /** Memory for commits, handed out once each. All of it begins at a page. */
+  /** Page-aligned buffers for commits. */
   readonly arenas: Memory[]
   readonly bounce: Memory
 }
 
-/** Status words of `scan`. */
+/** Status codes of `scan`. */
 export const SCAN_DONE = 0
 export const SCAN_MORE = 1
 export const SCAN_BAD = 2
@@ -81,20 +81,19 @@ const SLOTS_AT = 16384
 export const HEADS_AT = 32768
 const HEADS_BYTES = 8 * 4096
 const SLOTS_BYTES = 4 * defaultSizes.scanSlots
-/** The first page holds the kernel's own: tables, results, slots, and behind them what `scan` gathers. */
+/** The first page holds the CRC tables, results, slots and scratch buffer. */
 const STAGE_AT = PAGE_BYTES
 const STAGE_BYTES = defaultSizes.stageBytes
 const ARENAS_AT = STAGE_AT + STAGE_BYTES
 const BOUNCE_AT = ARENAS_AT + ARENAS * ARENA_BYTES
 const BOUNCE_BYTES = defaultSizes.bounceBytes
-/** The checksum loop loads a few bytes behind what it checks. */
-const BEHIND_BYTES = 8
-const PAGES = Math.ceil((BOUNCE_AT + BOUNCE_BYTES + BEHIND_BYTES) / PAGE_BYTES)
+/** The checksum loop reads a few bytes past its input. */
+const OVERREAD_BYTES = 8
+const PAGES = Math.ceil((BOUNCE_AT + BOUNCE_BYTES + OVERREAD_BYTES) / PAGE_BYTES)
 
 /**
- * The kernel; undefined where a WebAssembly memory cannot be had (each reserves gigabytes of address space, which a limit on
- * virtual memory forbids), or a machine has no vector instructions. Everything then works by the loops in JavaScript, several
- * times slower.
+ * Undefined if the CPU lacks SIMD, or if a virtual memory limit prevents WebAssembly from reserving its address space.
+ * The codec then uses the slower JavaScript loops.
  */
 export const wasmCodec: WasmCodec | undefined = instantiate()
 
@@ -106,8 +105,8 @@ function instantiate(): WasmCodec | undefined {
   let module: object
   try {
     memory = new WebAssembly.Memory({ initial: PAGES, maximum: PAGES })
-    // Not compressed: Node.js aborts the process where a worker is terminated while it makes something of zlib's.
-    module = new WebAssembly.Module(Buffer.from(KERNEL_BASE64, 'base64'))
+    // Stored uncompressed, because terminating a worker during zlib initialization aborts the process.
+    module = new WebAssembly.Module(Buffer.from(WASM_BASE64, 'base64'))
   } catch {
     return undefined
   }

@@ -4,10 +4,10 @@ import { structured } from './structured.js'
 
 const BUILT_IN = { text, json, bytes, structured } as unknown as Record<string, () => Encoding<unknown, unknown>>
 
-/** The names that the encodings of this package are stored under. */
+/** Stored names of the built-in encodings. */
 export const BUILT_IN_NAMES: readonly string[] = Object.keys(BUILT_IN)
 
-/** The encoding of this package that is stored under that name; undefined for one of somebody's own. */
+/** Returns the built-in encoding with this name, or undefined for a custom one. */
 export function builtIn(name: string): Encoding<unknown, unknown> | undefined {
   return Object.hasOwn(BUILT_IN, name) ? BUILT_IN[name]!() : undefined
 }

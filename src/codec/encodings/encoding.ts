@@ -7,25 +7,25 @@ import { BufferView } from '../bytes/buffers.js'
 import { jsonLoss } from './json-loss.js'
 
 /**
- * On decoders of ours that are told of which entry the bytes are. No other gets a second argument: many of those that people name in an
- * encoding take options there, or a length.
+ * Tags built-in decoders that accept entry metadata. Custom decoders get no second argument, because many library
+ * functions would interpret it as options or a length.
  */
-const TAKES_HEAD: unique symbol = Symbol.for('walrus-wal.takesHead')
+const TAKES_METADATA: unique symbol = Symbol.for('walrus-wal.takesMetadata')
 
-/** On decoders of ours that take a string instead: what the bytes are as UTF-8. */
+/** Property of built-in decoders: a variant that accepts an already decoded UTF-8 string. */
 const FROM_TEXT: unique symbol = Symbol.for('walrus-wal.fromText')
 type FromText<Out> = (stored: string, entry: EntryMetadata) => Out
 
-/** On `encodeInto` of ours: gives the text that is stored of data as UTF-8. */
+/** Property of built-in `encodeInto` functions: returns the string to store. */
 const TO_TEXT: unique symbol = Symbol.for('walrus-wal.toText')
 type ToText<In> = (data: In) => string
 
-/** Takes bytes (any view) or a string (stored as UTF-8), gives a Buffer. The default encoding. */
+/** The default encoding. Accepts any ArrayBuffer view or a string (stored as UTF-8), and decodes to a Buffer. */
 export function bytes(): Encoding<Uint8Array | string, Buffer> {
   return { name: 'bytes', encode: encodeBytes, decode: keepBytes }
 }
 
-/** Takes and gives strings, stored as UTF-8. A string with a lone surrogate has no UTF-8 form and is WAL_INVALID_ENTRY. */
+/** Stores strings as UTF-8. Appending a string with a lone surrogate fails with `WAL_INVALID_ENTRY`. */
 export function text(): Encoding<string> {
   const decode = (stored: Buffer): string => decodeUtf8(stored)
   const encoding = { name: 'text', encode: encodeText, decode: Object.assign(decode, { [FROM_TEXT]: keepText }) }
@@ -34,25 +34,25 @@ export function text(): Encoding<string> {
 
 export interface JsonOptions<T> {
   /** Any Standard Schema validator (zod, valibot, arktype, ...). */
-  schema?: StandardSchema<T>
-  /** True: the schema is asked on reading too, of what `upcast` has made. Default false. */
-  validateOnRead?: boolean
-  /** Makes of what was read what is handed out, so that entries of old versions read as new ones do. */
-  upcast?: (value: unknown, entry: EntryMetadata) => T
-  /** True: what JSON changes or drops without a word (Map, Set, NaN, functions, ...) is stored as JSON has it. Default false: refused. */
-  lossy?: boolean
+  schema?: StandardSchema<T> | undefined
+  /** Also validates entries when they are read, after `upcast`. Default: false. */
+  validateOnRead?: boolean | undefined
+  /** Converts each parsed value before it is returned, for example to migrate old event schemas. */
+  upcast?: ((value: unknown, entry: EntryMetadata) => T) | undefined
+  /** Accepts values that JSON changes or drops (Map, Set, NaN, functions). Default: false, which rejects them. */
+  lossy?: boolean | undefined
 }
 
 /**
- * Takes and gives whatever JSON can hold, stored as JSON text. What JSON would change or drop without a word is refused: Map, Set, NaN,
- * Infinity, typed arrays, functions, undefined in an array, ... Members that are undefined are left out, a Date is read back as a string.
+ * Stores values as JSON. Undefined properties are omitted, and a Date is read back as a string.
  *
- * The schema is asked on append, synchronously, and only accepts or refuses: what is stored is the value given, not the validator's
- * output. Reading does not validate unless `validateOnRead`. Refused and unserialisable data are WAL_INVALID_ENTRY.
+ * An append fails with `WAL_INVALID_ENTRY` if the schema rejects the value, or if JSON would silently change it: Map,
+ * Set, NaN, Infinity, typed arrays, functions, or undefined in an array. The schema must be synchronous. The log stores
+ * the original value, not the validator's output.
  */
 export function json<T = unknown>(options: JsonOptions<T> = {}): Encoding<T> {
   checkOptions('json()', options, jsonRules)
-  const validate = validatorOf(options)
+  const validate = createValidator(options)
   const { upcast, lossy = false } = options
   const check = options.validateOnRead ? validate : undefined
   const fromText = (stored: string, entry?: EntryMetadata): T => {
@@ -62,19 +62,22 @@ export function json<T = unknown>(options: JsonOptions<T> = {}): Encoding<T> {
     return value as T
   }
   const decode = (stored: Buffer, entry?: EntryMetadata): T => fromText(decodeUtf8(stored), entry)
-  const textOf = (data: T): string => {
+  const serialize = (data: T): string => {
     validate?.(data)
     return jsonText(data, lossy)
   }
   const encoding = {
     name: 'json',
-    encode: (data: T) => Buffer.from(textOf(data), 'utf8'),
-    decode: Object.assign(decode, { [FROM_TEXT]: fromText, ...(upcast === undefined ? {} : { [TAKES_HEAD]: true }) }),
+    encode: (data: T) => Buffer.from(serialize(data), 'utf8'),
+    decode: Object.assign(decode, {
+      [FROM_TEXT]: fromText,
+      ...(upcast === undefined ? {} : { [TAKES_METADATA]: true }),
+    }),
   }
-  return withEncodeInto(encoding, textOf)
+  return withEncodeInto(encoding, serialize)
 }
 
-/** Not enumerable: whoever spreads an encoding and replaces its `encode` must not have it passed over. */
+/** Not enumerable, so that `{ ...json(), encode }` uses the replaced `encode` instead of bypassing it. */
 function withEncodeInto<In, Out>(encoding: Encoding<In, Out>, toText: ToText<In>): Encoding<In, Out> {
   const encodeInto = (data: In, target: Buffer) => writeUtf8(toText(data), target)
   return Object.defineProperty(encoding, 'encodeInto', { value: Object.assign(encodeInto, { [TO_TEXT]: toText }) })
@@ -86,90 +89,90 @@ const schemaRule: OptionRule = {
   holds: value => typeof (value as StandardSchema<unknown> | null)?.['~standard']?.validate === 'function',
 }
 
-/** Made by a call that is said to be pure: a bundler leaves out then what only `json` needs, the rules of all options with it. */
-const jsonRules = /* @__PURE__ */ rulesOfJson()
+/** The pure annotation lets bundlers drop the option rules if `json` is unused. */
+const jsonRules = /* @__PURE__ */ createJsonRules()
 
-function rulesOfJson() {
+function createJsonRules() {
   return { schema: schemaRule, validateOnRead: rules.boolean, upcast: rules.function, lossy: rules.boolean }
 }
 
 /**
- * Runs an encoding's `encodeInto` or `encode` and holds it to its contract: bytes, or WAL_INVALID_ENTRY. The result may be the caller's
- * own memory, or memory that the next call uses again: whoever keeps it copies it. Only misuse by type stays the TypeError it is.
+ * Encodes data and validates the result. Encoder errors become WAL_INVALID_ENTRY, except argument type errors. The
+ * result may alias the input or a buffer that the encoder reuses, so copy it to retain it.
  */
 export function encodeData<In>(encoding: Encoding<In, unknown>, data: In): Uint8Array {
   return encodeChecked(encoding, data, false)
 }
 
-/** As `encodeData`, for who keeps the result while others are encoded: it is copied, unless `encode` is one of ours that makes it anew. */
+/** Like `encodeData`, but the result stays valid after later calls. */
 export function encodeOwned<In>(encoding: Encoding<In, unknown>, data: In): Uint8Array {
   const encoded = encodeData(encoding, data)
-  return toTextOf(encoding) === undefined ? Buffer.from(encoded) : encoded
+  return textSerializer(encoding) === undefined ? Buffer.from(encoded) : encoded
 }
 
 /**
- * As `encodeData`, by `encodeInto` where there is one: what is returned lies in memory that the next call uses again. To be called, and the
- * result copied, between `beginBrief` and `endBrief`: whoever encodes in there (an encoder or a getter that appends) gets other memory.
+ * Like `encodeData`, but uses `encodeInto` and a shared scratch buffer if possible. Call it and copy the result between
+ * `acquireScratch` and `releaseScratch`. Reentrant calls (an encoder or getter that appends) get their own memory.
  */
 export function encodeToScratch<In>(encoding: Encoding<In, unknown>, data: In): Uint8Array {
-  return encodeChecked(encoding, data, briefUsers === 1)
+  return encodeChecked(encoding, data, scratchUsers === 1)
 }
 
 export function acquireScratch(): void {
-  briefUsers++
+  scratchUsers++
 }
 
 export function releaseScratch(): void {
-  briefUsers--
+  scratchUsers--
 }
 
-function encodeChecked<In>(encoding: Encoding<In, unknown>, data: In, briefly: boolean): Uint8Array {
+function encodeChecked<In>(encoding: Encoding<In, unknown>, data: In, useScratch: boolean): Uint8Array {
   let encoded: unknown
   try {
-    encoded = (briefly ? encodeIntoScratch(encoding, data) : undefined) ?? encoding.encode(data)
+    encoded = (useScratch ? encodeIntoScratch(encoding, data) : undefined) ?? encoding.encode(data)
   } catch (error) {
-    throw isOurs(error)
+    throw isLibraryError(error)
       ? error
       : invalid(`Encoding '${encoding.name}' could not encode the data: ${reasonOf(error)}`, error)
   }
-  // Not instanceof: where code runs in a realm of its own (jest, vm), a Buffer is no instance of that realm's Uint8Array.
-  if (types.isUint8Array(encoded)) return encoded.length > 0 ? encoded : assertThere(encoded)
-  // Nobody waits for it; without a handler its rejection would end the process.
+  // instanceof fails across realms (Jest, vm).
+  if (types.isUint8Array(encoded)) return encoded.length > 0 ? encoded : assertAttached(encoded)
+  // Prevents an unhandled rejection.
   if (isPromise(encoded)) encoded.then(undefined, () => undefined)
-  throw invalid(`encode() of encoding '${encoding.name}' must return a Uint8Array, it returned ${describe(encoded)}`)
+  throw invalid(`encode() of encoding '${encoding.name}' must return a Uint8Array, got ${describe(encoded)}`)
 }
 
-/** Bytes whose memory was transferred to another thread look like none at all. */
-function assertThere(empty: Uint8Array): Uint8Array {
+/** A view of a detached ArrayBuffer has length 0 and would be stored as an empty entry. */
+function assertAttached(empty: Uint8Array): Uint8Array {
   try {
     return new Uint8Array(empty)
   } catch (cause) {
-    throw invalid(`The data's memory is no longer there: it was transferred away (to a thread, perhaps)`, cause)
+    throw invalid("The data's ArrayBuffer is detached. Append it before it is transferred to another thread", cause)
   }
 }
 
-/** What one entry is encoded into before it is laid out; one for all logs of the thread. Not the log's own memory: encoders are the user's code. */
+/** Shared by all logs of the thread. Separate from commit buffers, because user-supplied encoders write to it. */
 const scratch = Buffer.allocUnsafeSlow(1 << 20)
-let briefUsers = 0
+let scratchUsers = 0
 
-/** A view of the scratch; undefined where the encoding has no `encodeInto`, or it declines. */
+/** Returns a view of the scratch buffer, or undefined if `encodeInto` is missing or returns -1. */
 function encodeIntoScratch<In>(encoding: Encoding<In, unknown>, data: In): Uint8Array | undefined {
-  const toText = toTextOf(encoding)
+  const toText = textSerializer(encoding)
   if (toText !== undefined) return textIntoScratch(toText(data))
   const bytes = encoding.encodeInto?.(data, scratch) ?? -1
   if (bytes === -1) return undefined
   const isCount = Number.isInteger(bytes) && bytes >= 0 && bytes <= scratch.length
   if (isCount) return new BufferView(scratch.buffer, 0, bytes)
   throw invalid(
-    `encodeInto() of encoding '${encoding.name}' must return how many bytes it wrote, or -1; it returned ${String(bytes)}`,
+    `encodeInto() of encoding '${encoding.name}' must return the number of bytes written or -1, got ${String(bytes)}`,
   )
 }
 
-function toTextOf<In>({ encodeInto }: Encoding<In, unknown>): ToText<In> | undefined {
+function textSerializer<In>({ encodeInto }: Encoding<In, unknown>): ToText<In> | undefined {
   return (encodeInto as { [TO_TEXT]?: ToText<In> } | undefined)?.[TO_TEXT]
 }
 
-/** Where it does not fit, the text is not asked for again: a `toJSON` may say something else the second time. */
+/** Allocates if the text does not fit, instead of serializing again: `toJSON` could return a different value. */
 function textIntoScratch(text: string): Uint8Array {
   const bytes = writeUtf8(text, scratch)
   return bytes === -1 ? Buffer.from(text, 'utf8') : new BufferView(scratch.buffer, 0, bytes)
@@ -178,11 +181,11 @@ function textIntoScratch(text: string): Uint8Array {
 /** Decodes the entries of a cursor. */
 export interface Decoder<Out> {
   (stored: Buffer, index: number, entry: EntryMetadata): Out
-  /** As the call, of what the bytes are as text. Absent where the encoding wants the bytes. */
+  /** Decodes from a string. Absent if the encoding needs bytes. */
   fromText?: (stored: string, index: number, entry: EntryMetadata) => Out
 }
 
-/** What decodes the entries of a cursor, as `decodeData` does; undefined where the bytes are what is handed out. */
+/** Creates the decoder for a cursor. Returns undefined if the stored bytes need no decoding. */
 export function decoderOf<Out>(encoding: Encoding<never, Out>): Decoder<Out> | undefined {
   if ((encoding.decode as (stored: Buffer) => unknown) === keepBytes) return undefined
   const decoder: Decoder<Out> = (stored, index, entry) => decodeData(encoding, stored, index, entry)
@@ -203,10 +206,13 @@ function decodingText<Out>(name: string, fromText: FromText<Out>): Decoder<Out>[
 
 function undecodable(name: string, { index, bytes }: { index: number; bytes: number }, cause: unknown): WalError {
   const message = `Entry ${index} (${bytes} bytes) cannot be decoded as '${name}': ${reasonOf(cause)}`
-  return new WalError('WAL_INVALID_ENTRY', `${message}. Was it written with another encoding?`, { cause, index })
+  return new WalError('WAL_INVALID_ENTRY', `${message}. Check that the log is read with the encoding that wrote it.`, {
+    cause,
+    index,
+  })
 }
 
-/** Runs an encoding's `decode`; what it throws becomes WAL_INVALID_ENTRY with the entry's index. */
+/** Decodes one entry. Decoder errors become WAL_INVALID_ENTRY with the entry's index. */
 export function decodeData<Out>(
   encoding: Encoding<never, Out>,
   stored: Buffer,
@@ -214,22 +220,26 @@ export function decodeData<Out>(
   entry?: EntryMetadata,
 ): Out {
   try {
-    return TAKES_HEAD in encoding.decode ? withHead(encoding, stored, entry) : encoding.decode(stored)
+    return TAKES_METADATA in encoding.decode ? decodeWithMetadata(encoding, stored, entry) : encoding.decode(stored)
   } catch (cause) {
     throw undecodable(encoding.name, { index, bytes: stored.length }, cause)
   }
 }
 
-function withHead<Out>(encoding: Encoding<never, Out>, stored: Buffer, entry: EntryMetadata | undefined): Out {
+function decodeWithMetadata<Out>(
+  encoding: Encoding<never, Out>,
+  stored: Buffer,
+  entry: EntryMetadata | undefined,
+): Out {
   return (encoding.decode as (stored: Buffer, entry: EntryMetadata | undefined) => Out)(stored, entry)
 }
 
-/** Whether data go to the log as they were given: bytes, where the encoding is `bytes()`. Asked for each entry, so made once. */
+/** Returns a predicate for data that can be stored without calling the encoder. */
 export function isPassThrough(encoding: Encoding<never, unknown>): (data: unknown) => data is Uint8Array {
   return (encoding.encode as unknown) === encodeBytes ? hasBytes : isNever
 }
 
-/** What is empty is looked at more closely by `encodeData`. */
+/** Empty views go through `encodeData`, which detects detached buffers. */
 function hasBytes(data: unknown): data is Uint8Array {
   return types.isUint8Array(data) && data.length > 0
 }
@@ -265,10 +275,10 @@ function checkedText(data: string): string {
   throw unexpected('a string', data)
 }
 
-/** The most bytes that one unit of a string takes in UTF-8. */
+/** Maximum UTF-8 size of one UTF-16 code unit. */
 const UTF8_BYTES = 3
 
-/** Bytes written to `target`, or -1 where it may be too small. */
+/** Returns the number of bytes written, or -1 if `target` is too small. */
 function writeUtf8(text: string, target: Buffer): number {
   const mayNotFit = text.length * UTF8_BYTES > target.length
   return mayNotFit && Buffer.byteLength(text) > target.length ? -1 : target.write(text, 0, target.length, 'utf8')
@@ -279,42 +289,42 @@ function encodeUtf8(data: string): Uint8Array {
 }
 
 function wellFormed(data: string): string {
-  // Buffer.from() would put U+FFFD in the place of a lone surrogate: other data than what was given.
+  // Buffer.from() would silently replace a lone surrogate with U+FFFD.
   if (data.isWellFormed()) return data
-  throw invalid('The string holds a lone surrogate (half of a character), which UTF-8 cannot store')
+  throw invalid('The string contains a lone surrogate, which UTF-8 cannot represent')
 }
 
 function decodeUtf8(stored: Buffer): string {
   const decoded = stored.toString('utf8')
-  // toString() puts U+FFFD in the place of what is no UTF-8, so only a string that holds one needs the closer look.
-  if (decoded.includes('\ufffd') && !isUtf8(stored)) throw invalid('The bytes are no valid UTF-8')
+  // toString() replaces invalid sequences with U+FFFD, so other strings need no validation.
+  if (decoded.includes('\ufffd') && !isUtf8(stored)) throw invalid('The bytes are not valid UTF-8')
   return decoded
 }
 
 function jsonText(data: unknown, lossy: boolean): string {
   const encoded: string | undefined = JSON.stringify(data)
   const loss = lossy || encoded === undefined ? undefined : jsonLoss(data)
-  if (loss !== undefined) throw invalid(`${loss}; convert it, use structured(), or say json({ lossy: true })`)
+  if (loss !== undefined) throw invalid(`${loss}. Convert it, or use structured() or json({ lossy: true })`)
   if (encoded !== undefined) return encoded
-  throw invalid(`${describe(data)} has no JSON form; use null for "nothing"`)
+  throw invalid(`Cannot serialize ${describe(data)} as JSON. Use null for an absent value`)
 }
 
-function validatorOf<T>(options: { schema?: StandardSchema<T> }): ((data: unknown) => void) | undefined {
+function createValidator<T>(options: { schema?: StandardSchema<T> }): ((data: unknown) => void) | undefined {
   if (options.schema === undefined) return undefined
   const standard = options.schema['~standard']
-  return data => refuseIssues(standard.validate(data))
+  return data => assertNoIssues(standard.validate(data))
 }
 
-function refuseIssues(result: unknown): void {
+function assertNoIssues(result: unknown): void {
   if (isPromise(result)) {
-    // Nobody waits for it any more; without a handler its rejection would end the process.
+    // Prevents an unhandled rejection.
     result.then(undefined, () => undefined)
     throw invalid(
-      'The schema validates asynchronously; append decides synchronously, so use a schema without async parts',
+      'The schema validates asynchronously, but appends are validated synchronously. Remove its async checks',
     )
   }
   const issues = (result as { issues?: readonly SchemaIssue[] } | null | undefined)?.issues
-  if (issues) throw invalid(`The schema refused the data: ${issues.map(describeIssue).join('; ')}`, issues)
+  if (issues) throw invalid(`Schema validation failed: ${issues.map(describeIssue).join('; ')}`, issues)
 }
 
 interface SchemaIssue {
@@ -331,12 +341,11 @@ function isPromise(value: unknown): value is PromiseLike<unknown> {
   return typeof (value as { then?: unknown } | null | undefined)?.then === 'function'
 }
 
-function isOurs(error: unknown): boolean {
+function isLibraryError(error: unknown): boolean {
   if (error instanceof WalError) return true
   return error instanceof TypeError && (error as { code?: unknown }).code === WRONG_TYPE
 }
 
-/** Node's own code for an argument of a wrong type. */
 const WRONG_TYPE = 'ERR_INVALID_ARG_TYPE'
 
 function unexpected(expected: string, got: unknown): TypeError {

@@ -1,54 +1,52 @@
 import { types } from 'node:util'
 
 /**
- * What JSON text would not give back: the first thing in `data` that JSON.stringify changes or drops without a word, as a sentence;
- * undefined when there is none. Members that are undefined are left out, as everybody expects of JSON, and what has a `toJSON` (a Date)
- * speaks for itself. `data` must have been stringified before: then it holds no circle.
+ * Describes the first value in `data` that JSON.stringify silently changes or drops, or returns undefined. Undefined
+ * properties and objects with `toJSON` are accepted. Stringify `data` first to rule out cycles.
  */
 export function jsonLoss(data: unknown): string | undefined {
-  return keepsAll(data) ? undefined : lossOf(data, 'data')
+  return isLossless(data) ? undefined : findLoss(data, 'data')
 }
 
-/** Most data lose nothing: whether they do is found out without making a sentence of the way there. */
-function keepsAll(data: unknown): boolean {
+/** Fast path that builds no property paths. */
+function isLossless(data: unknown): boolean {
   switch (typeof data) {
     case 'number':
       return Number.isFinite(data)
     case 'object':
-      return data === null || objectKeepsAll(data)
+      return data === null || isLosslessObject(data)
     default:
       return typeof data !== 'function' && typeof data !== 'symbol'
   }
 }
 
-function objectKeepsAll(data: object): boolean {
-  if (Array.isArray(data)) return arrayKeepsAll(data)
+function isLosslessObject(data: object): boolean {
+  if (Array.isArray(data)) return isLosslessArray(data)
   const prototype: unknown = Object.getPrototypeOf(data)
   const isPlain = prototype === Object.prototype && typeof (data as { toJSON?: unknown }).toJSON !== 'function'
-  if (!isPlain) return lossOfObject(data, 'data') === undefined
+  if (!isPlain) return findObjectLoss(data, 'data') === undefined
   for (const key in data) {
     const value = (data as Record<string, unknown>)[key]
-    // Whose member it is matters only of what may lose something, and asking costs more than all else here.
-    if (isKept(value) || !Object.hasOwn(data, key) || keepsAll(value)) continue
+    // Object.hasOwn is the most expensive step, so common primitives skip it.
+    if (isSafePrimitive(value) || !Object.hasOwn(data, key) || isLossless(value)) continue
     return false
   }
   return true
 }
 
-/** What most members are, and no object. */
-function isKept(value: unknown): boolean {
+function isSafePrimitive(value: unknown): boolean {
   return typeof value === 'string' || Number.isFinite(value) || typeof value === 'boolean' || value === undefined
 }
 
-function arrayKeepsAll(data: readonly unknown[]): boolean {
+function isLosslessArray(data: readonly unknown[]): boolean {
   for (let i = 0; i < data.length; i++) {
     const value = data[i]
-    if (typeof value !== 'string' && (value === undefined || !keepsAll(value))) return false
+    if (typeof value !== 'string' && (value === undefined || !isLossless(value))) return false
   }
   return true
 }
 
-function lossOf(data: unknown, path: string): string | undefined {
+function findLoss(data: unknown, path: string): string | undefined {
   switch (typeof data) {
     case 'number':
       return Number.isFinite(data) ? undefined : `${path} is ${data}, which JSON turns into null`
@@ -56,42 +54,42 @@ function lossOf(data: unknown, path: string): string | undefined {
     case 'symbol':
       return `${path} is a ${typeof data}, which JSON leaves out`
     case 'object':
-      return data === null ? undefined : lossOfObject(data, path)
+      return data === null ? undefined : findObjectLoss(data, path)
     default:
       return undefined
   }
 }
 
-function lossOfObject(data: object, path: string): string | undefined {
-  if (Array.isArray(data)) return lossOfArray(data, path)
+function findObjectLoss(data: object, path: string): string | undefined {
+  if (Array.isArray(data)) return findArrayLoss(data, path)
   if (types.isDate(data)) return Number.isNaN(data.getTime()) ? `${path} is an invalid Date` : undefined
-  if (ArrayBuffer.isView(data) || types.isAnyArrayBuffer(data)) return unlike(data, path)
+  if (ArrayBuffer.isView(data) || types.isAnyArrayBuffer(data)) return describeInstance(data, path)
   if (typeof (data as { toJSON?: unknown }).toJSON === 'function') return undefined
   const prototype = Object.getPrototypeOf(data)
-  if (prototype !== Object.prototype && prototype !== null && hasHiddenContent(data)) return unlike(data, path)
+  if (prototype !== Object.prototype && prototype !== null && hasHiddenContent(data))
+    return describeInstance(data, path)
   for (const key in data) {
     if (!Object.hasOwn(data, key)) continue
     const value = (data as Record<string, unknown>)[key]
-    // Strings, booleans and undefined members are what most members are.
     if (typeof value === 'string' || value === undefined || typeof value === 'boolean') continue
-    const loss = lossOf(value, `${path}.${key}`)
+    const loss = findLoss(value, `${path}.${key}`)
     if (loss !== undefined) return loss
   }
   return undefined
 }
 
-function lossOfArray(data: readonly unknown[], path: string): string | undefined {
+function findArrayLoss(data: readonly unknown[], path: string): string | undefined {
   for (let i = 0; i < data.length; i++) {
     const loss =
       data[i] === undefined
         ? `${path}[${i}] is undefined, which JSON turns into null`
-        : lossOf(data[i], `${path}[${i}]`)
+        : findLoss(data[i], `${path}[${i}]`)
     if (loss !== undefined) return loss
   }
   return undefined
 }
 
-/** What keeps its content elsewhere than in members of its own. */
+/** Whether the object has state outside its own enumerable properties. */
 function hasHiddenContent(data: object): boolean {
   const isKnown =
     types.isMap(data) ||
@@ -101,14 +99,14 @@ function hasHiddenContent(data: object): boolean {
     types.isRegExp(data) ||
     types.isNativeError(data) ||
     types.isPromise(data)
-  return isKnown || (Object.keys(data).length === 0 && !types.isBoxedPrimitive(data) && isOfClass(data))
+  return isKnown || (Object.keys(data).length === 0 && !types.isBoxedPrimitive(data) && isClassInstance(data))
 }
 
-/** A Blob, or what has private members only. An empty object of another realm (jest, vm) is plain: nothing is above its prototype. */
-function isOfClass(data: object): boolean {
+/** Detects class instances such as Blob. A plain object from another realm (Jest, vm) has only one prototype. */
+function isClassInstance(data: object): boolean {
   return Symbol.iterator in data || Object.getPrototypeOf(Object.getPrototypeOf(data)) !== null
 }
 
-function unlike(data: object, path: string): string {
+function describeInstance(data: object, path: string): string {
   return `${path} is an instance of ${data.constructor?.name ?? 'Object'}, whose content JSON does not keep`
 }

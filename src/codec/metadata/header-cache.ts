@@ -6,14 +6,14 @@ import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
 import { getHeaderFields, HEADER_FIELDS, putHeaderFields } from './segment-header.js'
 
 /*
- * The inventory of a log: what the headers of its sealed segments say, one after the other, so that an opening has one file to read in
- * the place of thousands. It is a cache. The first block (block.ts draws its envelope) says whose it is, and what stands behind it:
+ * The header cache holds the headers of all sealed segments, so that startup reads one file instead of thousands.
+ * It starts with a block (block.ts):
  *
- *   32  log id (16)        48  number of segments u32       52  bytes for each of them u32       56  CRC u32 of all of them
+ *   32  log id (16)        48  number of segments u32       52  record size u32       56  CRC u32 of the records
  *
- * For each segment, by id:
+ * One record per segment follows, in id order:
  *
- *    0  bytes 32 to 335 of the block that a binary segment with this header begins with (segment-header.ts)
+ *    0  bytes 32 to 335 of the binary header block (segment-header.ts)
  *  304  offset of the first commit u32       308  version of the header u32
  */
 const MAGIC = 'WALRUSIV'
@@ -22,7 +22,7 @@ const AT = { logId: BLOCK_PAYLOAD_OFFSET, count: 48, recordBytes: 52, crc: 56 }
 const FIELDS_BYTES = HEADER_FIELDS.end - HEADER_FIELDS.start
 const VERSION_AT = FIELDS_BYTES + 4
 const RECORD_BYTES = FIELDS_BYTES + 8
-/** In a record. */
+/** Offsets within a record. */
 const FIELD_AT = {
   id: HEADER_FIELDS.id - HEADER_FIELDS.start,
   firstIndex: HEADER_FIELDS.firstIndex - HEADER_FIELDS.start,
@@ -38,7 +38,7 @@ export interface HeaderCacheItem {
   contentStart: number
 }
 
-/** Writes the bytes of an inventory, segment by segment, so that whoever has thousands may do something else in between. */
+/** Builds the header cache incrementally, so that the caller can yield to the event loop between segments. */
 export class HeaderCacheEncoder {
   readonly #bytes: Buffer
   readonly #block = Buffer.alloc(HEADER_FIELDS.end)
@@ -48,7 +48,7 @@ export class HeaderCacheEncoder {
     this.#bytes = Buffer.alloc(HEAD_BYTES + segments * RECORD_BYTES)
   }
 
-  /** By rising ids, as many as were announced. */
+  /** Call once per segment, in ascending id order. */
   add({ header, contentStart }: HeaderCacheItem): void {
     const at = HEAD_BYTES + this.#count++ * RECORD_BYTES
     putHeaderFields(this.#block.fill(0), header)
@@ -69,8 +69,8 @@ export class HeaderCacheEncoder {
 }
 
 /**
- * An inventory that is whole; what it says may still be of another time. Segments have their place in it, from 0 on. Most of what it
- * holds nobody ever asks for, so it is taken out when somebody does.
+ * A header cache with a valid checksum. It may still be stale. Segments are addressed by slot, starting at 0, and
+ * fields are decoded on demand because most are never read.
  */
 export class HeaderCache {
   readonly count: number
@@ -83,59 +83,59 @@ export class HeaderCache {
     this.count = (memory.bytes.length - HEAD_BYTES) / RECORD_BYTES
   }
 
-  /** Undefined where there is no inventory of this log, or one that is damaged or of a later version. */
+  /** Returns undefined if the bytes are corrupt, belong to another log or have a newer version. */
   static open(memory: Memory, logId: string, format: FormatName): HeaderCache | undefined {
     const { bytes } = memory
     if (bytes.length <= HEAD_BYTES) return undefined
     const head = bytes.subarray(0, HEAD_BYTES)
     if (openBlock(head, MAGIC).kind !== 'ok' || head.toString('hex', AT.logId, AT.logId + 16) !== logId)
       return undefined
-    const isOwn = head.readUInt32LE(AT.recordBytes) === RECORD_BYTES
-    if (!isOwn || bytes.length !== HEAD_BYTES + head.readUInt32LE(AT.count) * RECORD_BYTES) return undefined
+    const hasKnownLayout = head.readUInt32LE(AT.recordBytes) === RECORD_BYTES
+    if (!hasKnownLayout || bytes.length !== HEAD_BYTES + head.readUInt32LE(AT.count) * RECORD_BYTES) return undefined
     if (crc32OfAll(bytes.subarray(HEAD_BYTES)) !== head.readUInt32LE(AT.crc)) return undefined
     return new HeaderCache(memory, format)
   }
 
-  /** Whether that segment is there, with a header that this version understands. */
-  has(place: number, id: number, firstIndex: number): boolean {
-    if (place < 0 || place >= this.count) return false
-    const version = this.#memory.words[wordAt(place, VERSION_AT)]!
-    return this.idAt(place) === id && this.firstIndexAt(place) === firstIndex && version === LATEST_VERSION
+  /** Whether `slot` holds this segment, in a supported version. */
+  has(slot: number, id: number, firstIndex: number): boolean {
+    if (slot < 0 || slot >= this.count) return false
+    const version = this.#memory.words[wordAt(slot, VERSION_AT)]!
+    return this.idAt(slot) === id && this.firstIndexAt(slot) === firstIndex && version === LATEST_VERSION
   }
 
-  epochAt(place: number): Pick<Epoch, 'counter' | 'id'> {
-    const at = HEAD_BYTES + place * RECORD_BYTES + FIELD_AT.epochId
-    const counter = readU64(this.#memory.words, wordAt(place, FIELD_AT.epochCounter))
+  epochAt(slot: number): Pick<Epoch, 'counter' | 'id'> {
+    const at = HEAD_BYTES + slot * RECORD_BYTES + FIELD_AT.epochId
+    const counter = readU64(this.#memory.words, wordAt(slot, FIELD_AT.epochCounter))
     return { counter, id: this.#memory.bytes.toString('hex', at, at + 8) }
   }
 
-  idAt(place: number): number {
-    return readU64(this.#memory.words, wordAt(place, FIELD_AT.id))
+  idAt(slot: number): number {
+    return readU64(this.#memory.words, wordAt(slot, FIELD_AT.id))
   }
 
-  firstIndexAt(place: number): number {
-    return readU64(this.#memory.words, wordAt(place, FIELD_AT.firstIndex))
+  firstIndexAt(slot: number): number {
+    return readU64(this.#memory.words, wordAt(slot, FIELD_AT.firstIndex))
   }
 
-  /** Where the content of a segment ends that is not the last one here, as the header behind it says. */
-  endOffsetAt(place: number): number {
-    return readU64(this.#memory.words, wordAt(place + 1, FIELD_AT.predecessorEnd))
+  /** Read from the successor's header, so not available for the last slot. */
+  endOffsetAt(slot: number): number {
+    return readU64(this.#memory.words, wordAt(slot + 1, FIELD_AT.predecessorEnd))
   }
 
-  /** As `endOffsetAt`, of its last index. */
-  lastIndexAt(place: number): number {
-    return readU64(this.#memory.words, wordAt(place + 1, FIELD_AT.predecessorLast))
+  /** Like `endOffsetAt`, not available for the last slot. */
+  lastIndexAt(slot: number): number {
+    return readU64(this.#memory.words, wordAt(slot + 1, FIELD_AT.predecessorLast))
   }
 
-  contentStartAt(place: number): number {
-    return this.#memory.words[wordAt(place, FIELDS_BYTES)]!
+  contentStartAt(slot: number): number {
+    return this.#memory.words[wordAt(slot, FIELDS_BYTES)]!
   }
 
-  headerAt(place: number): SegmentHeader {
-    return { ...getHeaderFields(this.#memory.bytes, HEAD_BYTES + place * RECORD_BYTES), format: this.#format }
+  headerAt(slot: number): SegmentHeader {
+    return { ...getHeaderFields(this.#memory.bytes, HEAD_BYTES + slot * RECORD_BYTES), format: this.#format }
   }
 }
 
-function wordAt(place: number, offset: number): number {
-  return (HEAD_BYTES + place * RECORD_BYTES + offset) >> 2
+function wordAt(slot: number, offset: number): number {
+  return (HEAD_BYTES + slot * RECORD_BYTES + offset) >> 2
 }

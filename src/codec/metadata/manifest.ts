@@ -1,6 +1,6 @@
 import type { Epoch, FormatName } from '../record/format.js'
 
-/** What a log remembers of itself beside its segments. Never ahead of a sync: everything named here is on stable storage. */
+/** Log-wide metadata. It refers only to data that is already on stable storage. */
 export interface Manifest {
   logId: string
   format: FormatName
@@ -8,9 +8,9 @@ export interface Manifest {
   firstIndex: number
   /** Lower bound of the newest segment's id; 0: the log is still being created. */
   newestId: number
-  /** The latest epochs, oldest first; the last one is the epoch of `floor`. */
+  /** The most recent epochs, oldest first. The last one is the epoch of `recoveryPoint`. */
   epochs: Epoch[]
-  /** The log ended in order, exactly at `floor`. */
+  /** The log was shut down cleanly, exactly at `recoveryPoint`. */
   closed: boolean
   /** This directory is a backup that was never written to. */
   backup: boolean
@@ -22,9 +22,9 @@ export interface RecoveryPoint {
   segmentId: number
   offset: number
   index: number
-  /** Start of the commit that ends there; 0: none in this segment. */
+  /** Offset of the commit that ends at `offset`, or 0 if the segment has none. */
   commitOffset: number
-  /** Time range of that segment's entries up to there. */
+  /** Timestamp range of the segment's entries up to `offset`. */
   minTimestamp: number
   maxTimestamp: number
   /** Term of the entry at `index`. */
@@ -37,14 +37,14 @@ export const MANIFEST_MAGIC = 'WALRUSMF'
 export const MAX_EPOCHS = 100
 
 /*
- * Payload of a manifest slot (two-slot-file.ts has the slot). Little endian; u64 unless said otherwise.
+ * Payload of a manifest slot (see two-slot-file.ts). Little endian; u64 unless noted.
  *
  *     0 log id (16)      16 format u32, flags u32 (1 closed, 2 backup)      24 encoding name (u32 length, 64 bytes), zero u32
  *    96 first index     104 newest segment id
- *   112 floor: segment id, offset, index, start of its last commit
- *   144 floor: least and largest timestamp f64, last term
+ *   112 recovery point: segment id, offset, index, start of its last commit
+ *   144 recovery point: minimum and maximum timestamp f64, last term
  *   168 number of epochs u32, zero u32     176 epochs, each: counter, id (8), start index
- *   behind them: floor: offset of the last epoch record (not there in manifests of version 1 of the format)
+ *   after the epochs: offset of the last epoch record before the recovery point
  */
 const AT = {
   logId: 0,
@@ -55,7 +55,7 @@ const AT = {
   firstIndex: 96,
   newestId: 104,
   recoveryPoint: 112,
-  floorTimes: 144,
+  timestamps: 144,
   epochCount: 168,
   epochs: 176,
 }
@@ -74,12 +74,12 @@ export function encodeManifest(manifest: Manifest): Buffer {
   bytes.writeUInt32LE(name.length, AT.nameLength)
   name.copy(bytes, AT.name)
   const { recoveryPoint } = manifest
-  numbersOf(manifest).forEach((value, i) => {
+  positionFields(manifest).forEach((value, i) => {
     putU64(bytes, AT.firstIndex + i * 8, value)
   })
-  bytes.writeDoubleLE(recoveryPoint.minTimestamp, AT.floorTimes)
-  bytes.writeDoubleLE(recoveryPoint.maxTimestamp, AT.floorTimes + 8)
-  putU64(bytes, AT.floorTimes + 16, recoveryPoint.lastTerm)
+  bytes.writeDoubleLE(recoveryPoint.minTimestamp, AT.timestamps)
+  bytes.writeDoubleLE(recoveryPoint.maxTimestamp, AT.timestamps + 8)
+  putU64(bytes, AT.timestamps + 16, recoveryPoint.lastTerm)
   bytes.writeUInt32LE(epochs.length, AT.epochCount)
   epochs.forEach((epoch, i) => {
     putEpoch(bytes, AT.epochs + i * EPOCH_BYTES, epoch)
@@ -88,7 +88,7 @@ export function encodeManifest(manifest: Manifest): Buffer {
   return bytes
 }
 
-/** Decodes the payload of a slot whose checksum is good; undefined when it makes no sense all the same. */
+/** Decodes a slot payload that passed its checksum. Returns undefined if a field is invalid. */
 export function decodeManifest(bytes: Buffer): Manifest | undefined {
   if (bytes.length < AT.epochs) return undefined
   const format = FORMATS[bytes.readUInt32LE(AT.format)]
@@ -113,25 +113,25 @@ export function decodeManifest(bytes: Buffer): Manifest | undefined {
       offset: u64(3),
       index: u64(4),
       commitOffset: u64(5),
-      minTimestamp: bytes.readDoubleLE(AT.floorTimes),
-      maxTimestamp: bytes.readDoubleLE(AT.floorTimes + 8),
-      lastTerm: getU64(bytes, AT.floorTimes + 16),
+      minTimestamp: bytes.readDoubleLE(AT.timestamps),
+      maxTimestamp: bytes.readDoubleLE(AT.timestamps + 8),
+      lastTerm: getU64(bytes, AT.timestamps + 16),
       epochOffset: getU64(bytes, epochOffsetAt),
     },
   }
   const epochNumbers = manifest.epochs.flatMap(({ counter, startIndex }) => [counter, startIndex])
   const numbers = [
-    ...numbersOf(manifest),
+    ...positionFields(manifest),
     manifest.recoveryPoint.lastTerm,
     manifest.recoveryPoint.epochOffset,
     ...epochNumbers,
   ]
-  // Indexes begin at 1; a manifest of 0, "unknown", is made by a survey and never read.
+  // Indexes start at 1. Repair uses 0 for "unknown" but never stores it.
   return manifest.firstIndex > 0 && numbers.every(Number.isSafeInteger) ? manifest : undefined
 }
 
 /** The numbers from `AT.firstIndex` on, in their order on disk. */
-function numbersOf({ firstIndex, newestId, recoveryPoint }: Manifest): number[] {
+function positionFields({ firstIndex, newestId, recoveryPoint }: Manifest): number[] {
   return [
     firstIndex,
     newestId,
@@ -142,7 +142,7 @@ function numbersOf({ firstIndex, newestId, recoveryPoint }: Manifest): number[] 
   ]
 }
 
-/** How far the log is durable, for readers in other processes: as the manifest's floor, but newer and never synced. */
+/** The durable position, published for followers. More recent than the recovery point, but never synced. */
 export interface DurableWatermark {
   logId: string
   epoch: Epoch
@@ -155,24 +155,24 @@ export interface DurableWatermark {
 
 export const WATERMARK_MAGIC = 'WALRUSMK'
 
-/** Payload of a mark slot: log id (16), epoch (24, as above), then segment id, offset, index; from version 2 on the offset of the last epoch record. */
-const MARK_BYTES = 16 + EPOCH_BYTES + 4 * 8
+/** Payload of a watermark slot: log id (16), epoch (24), segment id, offset, index, offset of the last epoch record. */
+const WATERMARK_BYTES = 16 + EPOCH_BYTES + 4 * 8
 
-export function encodeWatermark(mark: DurableWatermark): Buffer {
-  const bytes = Buffer.alloc(MARK_BYTES)
-  bytes.write(mark.logId, 0, 16, 'hex')
-  putEpoch(bytes, 16, mark.epoch)
-  putU64(bytes, 40, mark.segmentId)
-  putU64(bytes, 48, mark.offset)
-  putU64(bytes, 56, mark.index)
-  putU64(bytes, 64, mark.epochOffset)
+export function encodeWatermark(watermark: DurableWatermark): Buffer {
+  const bytes = Buffer.alloc(WATERMARK_BYTES)
+  bytes.write(watermark.logId, 0, 16, 'hex')
+  putEpoch(bytes, 16, watermark.epoch)
+  putU64(bytes, 40, watermark.segmentId)
+  putU64(bytes, 48, watermark.offset)
+  putU64(bytes, 56, watermark.index)
+  putU64(bytes, 64, watermark.epochOffset)
   return bytes
 }
 
-/** Decodes the payload of a slot whose checksum is good; undefined when it makes no sense all the same. */
+/** Decodes a slot payload that passed its checksum. Returns undefined if a field is invalid. */
 export function decodeWatermark(bytes: Buffer): DurableWatermark | undefined {
-  if (bytes.length < MARK_BYTES) return undefined
-  const mark: DurableWatermark = {
+  if (bytes.length < WATERMARK_BYTES) return undefined
+  const watermark: DurableWatermark = {
     logId: bytes.toString('hex', 0, 16),
     epoch: getEpoch(bytes, 16),
     segmentId: getU64(bytes, 40),
@@ -180,9 +180,9 @@ export function decodeWatermark(bytes: Buffer): DurableWatermark | undefined {
     index: getU64(bytes, 56),
     epochOffset: getU64(bytes, 64),
   }
-  const { counter, startIndex } = mark.epoch
-  const numbers = [mark.segmentId, mark.offset, mark.index, mark.epochOffset, counter, startIndex]
-  return numbers.every(Number.isSafeInteger) ? mark : undefined
+  const { counter, startIndex } = watermark.epoch
+  const numbers = [watermark.segmentId, watermark.offset, watermark.index, watermark.epochOffset, counter, startIndex]
+  return numbers.every(Number.isSafeInteger) ? watermark : undefined
 }
 
 function putEpoch(bytes: Buffer, at: number, epoch: Epoch): void {

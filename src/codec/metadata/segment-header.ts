@@ -9,13 +9,13 @@ import {
 } from '../record/format.js'
 import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
 
-/** The segment header fills the first page of the file; commits follow. */
+/** The segment header fills the first page of the file. */
 export const SEGMENT_HEADER_BYTES = 4096
 const SEGMENT_MAGIC = 'WALRUSSG'
 const ENCODING_NAME_MAX_BYTES = 64
 
 /*
- * Byte drawing, behind the 32 bytes of the block's envelope (block.ts). Little endian; u64 unless said otherwise.
+ * Layout after the 32-byte block envelope (block.ts). Little endian; u64 unless noted.
  *
  *    32 log id (16)            48 segment id          56 first index          64 epoch counter
  *    72 epoch id (8)           80 epoch start index   88 format u32, flags u32
@@ -62,15 +62,15 @@ export function encodeSegmentHeader(header: SegmentHeader): Buffer {
   return block
 }
 
-/** Whether two headers, of either format, say the same. */
+/** Compares two headers of either format. */
 export function areSameHeaders(a: SegmentHeader, b: SegmentHeader): boolean {
   return encodeSegmentHeader(a).equals(encodeSegmentHeader(b))
 }
 
-/** Where all that a header says stands in its block. */
+/** Byte offsets of the header fields within the block. */
 export const HEADER_FIELDS = { ...AT, start: BLOCK_PAYLOAD_OFFSET, end: AT.epochBefore + 24 } as const
 
-/** Writes what a header says to its places in a block of zeros. */
+/** Writes the header fields into a zeroed block. */
 export function putHeaderFields(block: Buffer, header: SegmentHeader): void {
   const name = Buffer.from(header.encoding, 'utf8')
   block.write(header.logId, AT.logId, 16, 'hex')
@@ -127,16 +127,16 @@ export function decodeSegmentHeader(bytes: Buffer): HeaderOutcome {
   return hasSafeNumbers(header) ? { kind: 'ok', header, contentStart: SEGMENT_HEADER_BYTES } : { kind: 'corrupt' }
 }
 
-/** What `putHeaderFields` wrote: `bytes` has at `at` what stood in the block from the start of the fields to their end. */
+/** Decodes a copy of the block range [HEADER_FIELDS.start, HEADER_FIELDS.end) that starts at `at`. */
 export function getHeaderFields(bytes: Buffer, at: number): SegmentHeader {
   bytes.copy(scratch.bytes, HEADER_FIELDS.start, at, at + HEADER_FIELDS.end - HEADER_FIELDS.start)
   return readFields()
 }
 
-/** The block that is being read; its views are made once. */
+/** Holds the block being decoded, so that the typed views are created once. */
 const scratch = viewMemory(Buffer.alloc(SEGMENT_HEADER_BYTES))
 
-/** Text that one header has as the one before it: made of the bytes again only where they differ. */
+/** Caches a string field that is usually identical in consecutive headers. */
 class RepeatedText {
   readonly #at: number
   readonly #kind: 'hex' | 'utf8'
@@ -148,7 +148,7 @@ class RepeatedText {
     this.#kind = kind
   }
 
-  /** Of the `length` bytes in the scratch block. */
+  /** Decodes `length` bytes of the scratch block. */
   text(length: number): string {
     const { bytes } = scratch
     const at = this.#at
@@ -167,7 +167,7 @@ const repeated = {
   encoding: new RepeatedText(AT.encoding, 'utf8'),
 }
 
-/** By words, because a log of a thousand segments is opened in code that has hardly run before, where every call counts. */
+/** Reads typed arrays directly: this runs once per segment at startup, before the JIT can inline Buffer methods. */
 function readFields(): SegmentHeader {
   const { bytes, words, doubles } = scratch
   const u64 = (at: number): number => readU64(words, at >> 2)
@@ -210,7 +210,7 @@ function readEpochBefore(): Epoch | undefined {
   }
 }
 
-/** In the order that a new one has: an inventory keeps headers of text so too, and they are to be written as the same line. */
+/** Property order matches `predecessorOf`, so that a cached NDJSON header serializes to the same line. */
 function readPredecessor(words: Int32Array, doubles: Float64Array): Predecessor {
   const word = AT.predecessor >> 2
   const double = AT.predecessor >> 3
@@ -227,10 +227,10 @@ function readPredecessor(words: Int32Array, doubles: Float64Array): Predecessor 
   }
 }
 
-/** Numbers are u64 on disk and JavaScript's safe integers in the interface: beyond them a header cannot be used. */
+/** Whether all u64 fields are safe integers and consistent with each other. */
 export function hasSafeNumbers(header: SegmentHeader): boolean {
   const { predecessor, epoch, epochBefore, gap } = header
-  // A header of text may say anything.
+  // Fields of an NDJSON header can have any JSON type.
   const safe = (value: number) => Number.isSafeInteger(value) && value >= 0
   if (!safe(header.id) || !safe(header.firstIndex) || !safe(epoch.counter) || !safe(epoch.startIndex)) return false
   if (!safe(header.publishedEnd) || !safe(header.publishedLastIndex)) return false

@@ -2,26 +2,26 @@ import { crc32 } from '../bytes/crc32.js'
 import { hasSafeNumbers } from '../metadata/segment-header.js'
 import { type HeaderOutcome, LATEST_VERSION, type SegmentHeader } from '../record/format.js'
 
-/** No header line is longer: its texts are bounded, and its numbers are. */
+/** Every header field has a bounded length, so the line fits in this size. */
 export const NDJSON_HEADER_MAX_BYTES = 4096
 const KIND = 'walrus-segment'
-/** Digits of the largest safe integer: these two numbers are only known when the content is written, and must not change the length. */
+/** The published end and last index are padded to this width, because they are filled in after the content. */
 const NUMBER_WIDTH = 16
 
-/*
- * Line 1 of an ndjson segment: one JSON object. `kind`, `version`, `compatible` and `incompatible` come first in every version; `crc` is
- * last and covers the line's bytes in front of `,"crc":`.
+/**
+ * Serializes line 1 of an NDJSON segment. `kind`, `version`, `compatible` and `incompatible` come first in every
+ * version. `crc` comes last and covers the bytes before `,"crc":`.
  */
 export function encodeNdjsonHeader(header: SegmentHeader): Buffer {
   const { version, publishedEnd, publishedLastIndex, ...rest } = header
   const fixed = { kind: KIND, version, compatible: 0, incompatible: 0, ...storable(rest) }
-  const published = `,"publishedEnd":${wide(publishedEnd)},"publishedLastIndex":${wide(publishedLastIndex)}`
+  const published = `,"publishedEnd":${padNumber(publishedEnd)},"publishedLastIndex":${padNumber(publishedLastIndex)}`
   const body = `${JSON.stringify(fixed).slice(0, -1)}${published}`
   const bytes = Buffer.from(body, 'utf8')
   return Buffer.concat([bytes, Buffer.from(`,"crc":${String(crc32(bytes, 0, bytes.length)).padEnd(10)}}\n`)])
 }
 
-/** JSON has no infinities: an empty predecessor's time range is null. Version 1 knows of no epoch records. */
+/** JSON has no infinities, so the timestamp range of an empty predecessor is stored as null. */
 function storable(header: Omit<SegmentHeader, 'version' | 'publishedEnd' | 'publishedLastIndex'>) {
   if (header.predecessor === undefined) return header
   const { epochOffset, ...stored } = header.predecessor
@@ -30,7 +30,7 @@ function storable(header: Omit<SegmentHeader, 'version' | 'publishedEnd' | 'publ
   return { ...header, predecessor: { ...stored, ...times, epochOffset } }
 }
 
-function wide(n: number): string {
+function padNumber(n: number): string {
   return String(n).padEnd(NUMBER_WIDTH)
 }
 
@@ -47,7 +47,7 @@ export function decodeNdjsonHeader(bytes: Buffer): HeaderOutcome {
   if (parsed.version !== LATEST_VERSION || parsed.incompatible !== 0)
     return { kind: 'unsupported', version: parsed.version }
   if (!hasFields(parsed)) return { kind: 'corrupt' }
-  return { kind: 'ok', header: headerOf(parsed), contentStart: end + 1 }
+  return { kind: 'ok', header: toHeader(parsed), contentStart: end + 1 }
 }
 
 type Parsed = SegmentHeader & { kind: string; incompatible: number }
@@ -56,11 +56,11 @@ function parse(line: Buffer): Parsed | undefined {
   try {
     return JSON.parse(line.toString('utf8')) as Parsed
   } catch {
-    return undefined // Not JSON: not a header.
+    return undefined // The caller reports the header as corrupt.
   }
 }
 
-/** Whether the fields are there, of the types and within the bounds that all who use them count on. */
+/** Validates the presence, type and range of the fields. */
 function hasFields({ logId, salt, encoding, epoch, format, begins, ...rest }: Parsed): boolean {
   const texts = [logId, salt, encoding, epoch?.id]
   if (!texts.every(value => typeof value === 'string') || format !== 'ndjson' || typeof begins !== 'boolean')
@@ -68,7 +68,7 @@ function hasFields({ logId, salt, encoding, epoch, format, begins, ...rest }: Pa
   return hasSafeNumbers({ ...rest, logId, salt, encoding, epoch, format, begins })
 }
 
-function headerOf(parsed: Parsed): SegmentHeader {
+function toHeader(parsed: Parsed): SegmentHeader {
   const { logId, id, firstIndex, epoch, format, encoding, maxEntryBytes, maxBatchBytes, salt, createdAt, begins } =
     parsed
   const { version, predecessor, publishedEnd, publishedLastIndex, gap, epochBefore } = parsed
@@ -83,7 +83,7 @@ function headerOf(parsed: Parsed): SegmentHeader {
       id,
       firstIndex,
       epoch,
-      // In the place it has in a header that is new: what was read is written as the same line.
+      // Property order matches a new header, so that a decoded header serializes to the same line.
       epochBefore,
       format,
       encoding,

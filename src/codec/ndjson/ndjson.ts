@@ -8,10 +8,10 @@ import {
   type EntryPositions,
   FIRST_OF_COMMIT,
   type Memory,
-  noteTime,
   POSITION_MASK,
-  passFrame,
   type ScanState,
+  skipEpochRecord,
+  trackTimestamp,
   viewMemory,
   type Window,
 } from '../bytes/memory.js'
@@ -37,46 +37,49 @@ import {
   UNKNOWN_INCOMPATIBLE_FLAGS,
 } from '../record/format.js'
 import { dataStart, headersText } from '../record/stored-payload.js'
-import { ESCAPE_BYTES, escapedBytes, putAscii, putInteger, putNumber, putText, showKernel } from './data.js'
+import { copyToWasm, ESCAPE_BYTES, escapedBytes, putAscii, putInteger, putNumber, putText } from './data.js'
 import { decodeNdjsonHeader, encodeNdjsonHeader, NDJSON_HEADER_MAX_BYTES } from './header.js'
 import { isJsonLine } from './json-line.js'
 import {
+  dataSpan,
   ENTRY_PREFIX_MAX_BYTES,
   entryFrom,
   type Line,
+  linePayload,
   parseLine,
   parseLineTo,
-  payloadOf,
   plainEntry,
-  textPlaceOf,
 } from './line.js'
-import { COMMIT_MAX_BYTES, COMMIT_START, type CommitTrailer, findTrailer, isSealed, parseTrailer } from './trailer.js'
+import {
+  COMMIT_MAX_BYTES,
+  COMMIT_START,
+  type CommitTrailer,
+  findTrailer,
+  isValidTrailer,
+  parseTrailer,
+} from './trailer.js'
 
 /*
- * Text from the first byte to the last: after the header's line one line per entry,
+ * After the header, an NDJSON segment has one line per entry:
  *
- *   {"index":7,"term":0,"timestamp":1700000000000,"flags":1,"checksum":123,"data":<the data's own text>}
- *   {"index":8,"term":0,"timestamp":1700000000000,"flags":3,"transactionId":"00112233aabbccdd","checksum":123,"base64":"/w=="}
- *   {"index":9,"term":0,"timestamp":1700000000000,"flags":1,"checksum":123,"text":"of a log whose encoding is 'text'"}
+ *   {"index":7,"term":0,"timestamp":1700000000000,"flags":1,"checksum":123,"data":{"any":"JSON"}}
  *
- * with, in front of its data, the headers of an entry that has some,
+ * "transactionId" precedes the checksum if present. "key" and "version", "producer" and "headers" follow it, in this
+ * order. Data that is a single line of JSON is stored verbatim under "data", anything else under "base64". With the
+ * 'text' encoding, valid UTF-8 is always a JSON string under "text", so that tools find all entries in one member.
  *
- *   {"index":10,"term":0,"timestamp":1700000000000,"flags":5,"checksum":123,"headers":{"source":"7"},"data":1}
- *
- * and in the last line of a commit, before its closing brace,
+ * The last line of a commit has a trailer before its closing brace:
  *
  *   ,"commit":{"first":7,"count":2,"bytes":198,"provenEnd":812,"previous":123,"crc":123,"seal":123}
  *
- *   bytes  length of the commit's lines up to the comma in front of "commit"; crc is over exactly these
- *   seal   CRC over salt, segment id, the commit's offset in the file, and the text from that comma up to the one in front of "seal"
+ *   bytes  length of the commit up to the trailer; crc covers these bytes
+ *   seal   CRC of the salt, the segment id, the commit's file offset and the trailer up to the comma before "seal"
  *
- * A line of its own, in front of the first commit of an epoch that begins inside of a segment, says so; it is a commit without entries:
+ * An epoch record is a commit without entries:
  *
  *   {"epoch":{"counter":9,"id":"00112233aabbccdd","first":7,"previous":812},"commit":{"first":7,"count":0, ...}}
  *
- * The order of the keys and the absence of white space are part of the format. `data` is inline where it is one line of valid JSON, and then
- * to the letter what was given; anything else is `base64`. Where the encoding is 'text' all that is UTF-8 is a JSON string under `text`: the
- * encoding decides and not the content, so that whoever reads the lines finds every text in the same place.
+ * Member order and the absence of whitespace are part of the format.
  */
 const ENTRY_START = Buffer.from('{"index":')
 const EPOCH = /^\{"epoch":\{"counter":(\d+),"id":"([\da-f]{16})","first":(\d+),"previous":(\d+)\}$/
@@ -84,7 +87,7 @@ const EPOCH_START = Buffer.from('{"epoch":')
 const NEWLINE = 10
 const OPENING_BRACE = 0x7b
 
-/** The ndjson layout of one log: a line of JSON per entry, for `jq` and `tail -f`. */
+/** The NDJSON segment format: one line of JSON per entry, readable with `jq` and `tail -f`. */
 export class NdjsonFormat implements Format {
   readonly name = 'ndjson'
   readonly headerBytes = NDJSON_HEADER_MAX_BYTES
@@ -96,7 +99,7 @@ export class NdjsonFormat implements Format {
   readonly #logSeed: number
   readonly #isText: boolean
 
-  /** `logId`: 32 hex digits. `isText`: what is written is text. */
+  /** `logId` has 32 hex digits. `isText` is set for logs with the 'text' encoding. */
   constructor(logId: string, isText = false) {
     this.#logSeed = logSeed(logId)
     this.#isText = isText
@@ -121,8 +124,8 @@ export class NdjsonFormat implements Format {
 
   writeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
     if (this.#isText) {
-      const behind = this.#putPlainLine(memory, position, fields, payload)
-      if (behind > 0) return behind
+      const end = this.#putPlainLine(memory, position, fields, payload)
+      if (end > 0) return end
     }
     const { bytes } = memory
     const { index, term, timestamp, flags, transactionId } = fields
@@ -139,18 +142,18 @@ export class NdjsonFormat implements Format {
     return putAscii(bytes, this.#writeData(bytes, at, data), '}\n')
   }
 
-  /** Has the kernel write the line, if it is of the plainest kind; returns the position behind it, or -1. */
+  /** Writes a plain line (see line.ts) in WebAssembly. Returns its end, or a negative number for any other line. */
   #putPlainLine(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
     const { index, term, timestamp, flags } = fields
     const hasNumbers = flags <= FLAG_ENDS_BATCH && Number.isSafeInteger(timestamp) && timestamp >= 0
-    const data = hasNumbers && memory.address >= 0 ? showKernel(payload) : -1
+    const data = hasNumbers && memory.address >= 0 ? copyToWasm(payload) : -1
     if (data < 0) return -1
     const { address } = memory
     const { putLine } = wasmCodec!
     return putLine(address + position, data, payload.length, this.#logSeed, index, term, timestamp, flags) - address
   }
 
-  /** A line is whole as it is written. */
+  /** The checksum has a variable width, so it cannot be filled in later. */
   placeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
     return this.writeEntry(memory, position, fields, payload)
   }
@@ -158,8 +161,8 @@ export class NdjsonFormat implements Format {
   sealEntries(): void {}
 
   #writeData(bytes: Buffer, at: number, data: Uint8Array): number {
-    const behind = this.#isText ? putText(bytes, at, data) : -1
-    if (behind >= 0) return behind
+    const end = this.#isText ? putText(bytes, at, data) : -1
+    if (end >= 0) return end
     if (!isJsonLine(data)) {
       const text = Buffer.from(data.buffer, data.byteOffset, data.length).toString('base64')
       return at + bytes.write(`"base64":"${text}"`, at, 'latin1')
@@ -170,7 +173,7 @@ export class NdjsonFormat implements Format {
   }
 
   sealCommit({ bytes }: Memory, start: number, end: number, seal: CommitSeal): SealedCommit {
-    // The last line's closing brace and newline make room for the seal, and follow it again.
+    // The trailer goes before the closing brace and newline of the last line.
     const at = end - 2
     const { firstIndex, count, provenEnd, previousCrc } = seal
     const crc = crc32(bytes, start, at)
@@ -195,7 +198,7 @@ export class NdjsonFormat implements Format {
     const end = bytes.indexOf(NEWLINE, position)
     const seal = end < 0 || end >= length ? undefined : findTrailer(bytes, position, end)
     if (seal === undefined || seal.count !== 0 || seal.bytes !== seal.position - position) return undefined
-    if (!isSealed(window, seal, binding) || crc32(bytes, position, seal.position) !== seal.crc) return undefined
+    if (!isValidTrailer(window, seal, binding) || crc32(bytes, position, seal.position) !== seal.crc) return undefined
     return parseEpoch(bytes.toString('latin1', position, seal.position), seal.first)
   }
 
@@ -214,7 +217,7 @@ export class NdjsonFormat implements Format {
       const lines = this.#linesOfCommit(window, position, { available, maxLineBytes: maxLineBytes(state) })
       if (lines === undefined) return unfinished(window, state, available)
       if (lines === 'no entry')
-        return { kind: 'bad', offset: state.offset, reason: 'a line that is no entry', blank: false }
+        return { kind: 'bad', offset: state.offset, reason: 'a line is not an entry', blank: false }
       const stop = this.#scanCommit(window, state, found, lines)
       if (stop !== undefined) return stop
     }
@@ -230,7 +233,7 @@ export class NdjsonFormat implements Format {
     if (!startsWith(bytes, position, COMMIT_START)) return undefined
     const end = bytes.indexOf(NEWLINE, position)
     const seal = end < 0 || end >= window.length ? undefined : parseTrailer(window, position, end)
-    if (seal === undefined || !isSealed(window, seal, binding)) return undefined
+    if (seal === undefined || !isValidTrailer(window, seal, binding)) return undefined
     return {
       offset: window.start + seal.position - seal.bytes,
       firstIndex: seal.first,
@@ -241,7 +244,7 @@ export class NdjsonFormat implements Format {
 
   readEntry(window: Window, position: number, index: number): Entry<Buffer> | undefined {
     const line = parseLine(window, position, window.length)
-    return line !== undefined && line.fields.index === index ? this.#entryOf(window, line) : undefined
+    return line !== undefined && line.fields.index === index ? this.#decodeLine(window, line) : undefined
   }
 
   readRun(window: Window, run: EntryRun, found: EntryPositions): 'done' | 'commit' | 'more' | 'bad' {
@@ -258,10 +261,10 @@ export class NdjsonFormat implements Format {
       const dataBytes = this.#check(window, line, run.index, run.maxEntryBytes)
       if (typeof dataBytes === 'string') return 'bad'
       const slot = run.position | ((line.fields.flags & FLAG_ENDS_BATCH) === 0 ? 0 : ENDS_BATCH)
-      found.pushText(slot, textPlaceOf(line, run.position, dataBytes))
+      found.pushText(slot, dataSpan(line, run.position, dataBytes))
       run.position = end + 1
       run.index++
-      // The seal stands in the last line of a commit, in front of its closing brace.
+      // Bytes between the data and the closing brace are the commit trailer.
       if (line.dataEnd < end - 1) return 'commit'
     }
     return 'done'
@@ -294,22 +297,22 @@ export class NdjsonFormat implements Format {
     assertChecked(window, found, range)
     const entries: Entry<Buffer>[] = []
     const { bytes } = window
-    const place = locationOf(bytes)
+    const location = locationOf(bytes)
     const index = range.firstIndex - range.from
     for (let i = range.from; i < range.to; i++) {
       const position = found.slots[i]! & POSITION_MASK
-      const textPlace = found.textPlaceAt(i)
-      if (textPlace === 0) {
+      const span = found.dataSpanAt(i)
+      if (span === 0) {
         const line = parseLine(window, position, window.length)!
-        entries.push(entryFrom(line, payloadOf(window, line)!)!)
-      } else entries.push(plainEntry(bytes, place, { position, textPlace, index: index + i }))
+        entries.push(entryFrom(line, linePayload(window, line)!)!)
+      } else entries.push(plainEntry(bytes, location, { position, span, index: index + i }))
     }
     return entries
   }
 
   /**
-   * Ends of the lines of the commit that begins at `position`, with its seal; undefined when the window does not hold all of it. What
-   * cannot be an entry's line ends the search: nobody reads on to the end of a large file in the hope of a seal.
+   * Finds the line ends and the trailer of the commit at `position`. Returns undefined if the window ends first. Stops
+   * at a line that cannot be an entry, so that corruption does not cause a search through the entire file.
    */
   #linesOfCommit(
     { bytes }: Window,
@@ -319,9 +322,9 @@ export class NdjsonFormat implements Format {
     const ends: number[] = []
     for (let at = position; at < available; ) {
       const end = bytes.indexOf(NEWLINE, at)
-      const isCut = end < 0 || end >= available
-      if (bytes[at] !== OPENING_BRACE || (isCut ? available : end) - at > maxLineBytes) return 'no entry'
-      if (isCut) return undefined
+      const isPartial = end < 0 || end >= available
+      if (bytes[at] !== OPENING_BRACE || (isPartial ? available : end) - at > maxLineBytes) return 'no entry'
+      if (isPartial) return undefined
       ends.push(end)
       const seal = findTrailer(bytes, at, end)
       if (seal !== undefined) return { ends, seal }
@@ -339,15 +342,16 @@ export class NdjsonFormat implements Format {
     const { bytes } = window
     const start = state.offset - window.start
     const bad = (reason: string): ScanStop => ({ kind: 'bad', offset: state.offset, reason, blank: false })
-    if (seal.bytes !== seal.position - start || !isSealed(window, seal, state.binding)) return bad('no valid commit')
-    if (crc32(bytes, start, seal.position) !== seal.crc) return bad('a commit that does not match its checksum')
-    if (seal.count === 0) return this.#passEpoch(window, state, seal)
+    if (seal.bytes !== seal.position - start || !isValidTrailer(window, seal, state.binding))
+      return bad('no valid commit')
+    if (crc32(bytes, start, seal.position) !== seal.crc) return bad('commit checksum mismatch')
+    if (seal.count === 0) return this.#skipEpoch(window, state, seal)
     if (seal.first !== state.index || seal.count !== ends.length)
-      return bad(`a commit that begins with index ${seal.first} instead of ${state.index}`)
+      return bad(`a commit starts at index ${seal.first}, expected ${state.index}`)
     if (state.previousCrc !== undefined && seal.previous !== state.previousCrc)
-      return bad('a commit that follows another than the one before it')
+      return bad('a commit does not link to the previous commit')
     const before = found.count
-    // All of them but the last, which has the seal; what an opening notes of each only the loop below knows.
+    // WebAssembly handles neither the last line, which has the trailer, nor the timestamps that recovery collects.
     const end = ends.length < 3 || state.notes !== undefined ? start : ends.at(-2)! + 1
     const isStaged = end > start && stage(window, state.offset, window.start + end)
     let at = start
@@ -361,7 +365,7 @@ export class NdjsonFormat implements Format {
       }
       const line = parseLineTo(bytes, at, ends[i]!)
       const dataBytes =
-        line === undefined ? 'a line that is no entry' : this.#check(window, line, state.index + i, state.maxEntryBytes)
+        line === undefined ? 'a line is not an entry' : this.#check(window, line, state.index + i, state.maxEntryBytes)
       if (typeof dataBytes === 'string') {
         found.keep(before)
         return bad(dataBytes)
@@ -371,9 +375,9 @@ export class NdjsonFormat implements Format {
         found.keep(before)
         return { kind: 'unsupported', offset: state.offset, flags }
       }
-      if (state.notes !== undefined) noteTime(state.notes, timestamp)
+      if (state.notes !== undefined) trackTimestamp(state.notes, timestamp)
       const slot = at | (i === 0 ? FIRST_OF_COMMIT : 0) | ((flags & FLAG_ENDS_BATCH) === 0 ? 0 : ENDS_BATCH)
-      found.pushText(slot, textPlaceOf(line!, at, dataBytes))
+      found.pushText(slot, dataSpan(line!, at, dataBytes))
       at = ends[i]! + 1
     }
     state.notes?.commits.push({ offset: state.offset, firstIndex: state.index })
@@ -381,18 +385,18 @@ export class NdjsonFormat implements Format {
     return undefined
   }
 
-  /** Steps over the epoch record at `state.offset`, whose bytes are right. */
-  #passEpoch(window: Window, state: ScanState, seal: CommitTrailer): ScanStop | undefined {
+  /** Advances past the epoch record at `state.offset`, whose checksum is already verified. */
+  #skipEpoch(window: Window, state: ScanState, seal: CommitTrailer): ScanStop | undefined {
     const record = this.readEpoch(window, state.offset - window.start, state.binding)
     const follows = state.previousCrc === undefined || seal.previous === state.previousCrc
     if (record === undefined || record.epoch.startIndex !== state.index || !follows)
-      return { kind: 'bad', offset: state.offset, reason: 'a record of an epoch that is not whole', blank: false }
+      return { kind: 'bad', offset: state.offset, reason: 'invalid epoch record', blank: false }
     const end = window.bytes.indexOf(NEWLINE, seal.position) + 1
-    passFrame(state, { end: window.start + end, crc: seal.seal }, seal.provenEnd)
+    skipEpochRecord(state, { end: window.start + end, crc: seal.seal }, seal.provenEnd)
     return undefined
   }
 
-  /** Lines that the kernel checks, up to the first that is not of the plainest kind; returns how many are good. */
+  /** Verifies lines in WebAssembly up to the first that is not plain or not valid. Returns how many passed. */
   #checkPlainLines(
     { from, end, count }: { from: number; end: number; count: number },
     index: number,
@@ -400,27 +404,27 @@ export class NdjsonFormat implements Format {
     found: EntryPositions,
   ): number {
     const { slots, heads, stage, lines } = wasmCodec!
-    const [base, most] = [stage.address, Math.min(count, sizes.scanSlots)]
-    const good = lines(base + from, base + end, base, this.#logSeed, index, most, maxEntryBytes, slots.byteOffset)
-    found.pushTexts(slots.subarray(0, good), heads.subarray(0, good))
-    return good
+    const [base, maxLines] = [stage.address, Math.min(count, sizes.scanSlots)]
+    const valid = lines(base + from, base + end, base, this.#logSeed, index, maxLines, maxEntryBytes, slots.byteOffset)
+    found.pushTexts(slots.subarray(0, valid), heads.subarray(0, valid))
+    return valid
   }
 
-  /** How many bytes of data the line has, or what is wrong with it. */
+  /** Returns the payload size of a valid line, or a description of the problem. */
   #check(window: Window, line: Line, index: number, maxEntryBytes: number): number | string {
-    const payload = payloadOf(window, line)
+    const payload = linePayload(window, line)
     if (payload === undefined || payload.length > maxEntryBytes || line.fields.index !== index)
-      return `a line that is not entry ${index}`
+      return `a line is not the expected entry ${index}`
     if (entryChecksum(this.#logSeed, line.fields, payload) !== line.checksum)
       return `entry ${index} does not match its checksum`
     const hasHeaders = (line.fields.flags & FLAG_HAS_HEADERS) !== 0
     return hasHeaders && entryFrom(line, payload) === undefined
-      ? `entry ${index} has headers that are no object of strings`
+      ? `entry ${index} has malformed metadata`
       : payload.length
   }
 
-  #entryOf(window: Window, line: Line): Entry<Buffer> | undefined {
-    const payload = payloadOf(window, line)
+  #decodeLine(window: Window, line: Line): Entry<Buffer> | undefined {
+    const payload = linePayload(window, line)
     if (payload === undefined || entryChecksum(this.#logSeed, line.fields, payload) !== line.checksum) return undefined
     return entryFrom(line, payload)
   }
@@ -435,7 +439,7 @@ function maxLineBytes({ maxEntryBytes }: ScanState): number {
   return ENTRY_PREFIX_MAX_BYTES + ESCAPE_BYTES * maxEntryBytes + 4 + COMMIT_MAX_BYTES
 }
 
-/** A commit whose end is not in the window: more is needed, unless there is no more. */
+/** Handles a commit that extends past the window: requests more bytes, or reports a torn commit at the limit. */
 function unfinished(window: Window, state: ScanState, available: number): ScanStop {
   const { offset, limit } = state
   if (window.start + available < limit)

@@ -2,7 +2,7 @@ import { crc32 } from '../bytes/crc32.js'
 import type { Window } from '../bytes/memory.js'
 import { indexSeed } from '../bytes/u64.js'
 
-/* The end of a commit's last line; ndjson.ts draws it. */
+/* The trailer in the last line of a commit. See ndjson.ts for the layout. */
 
 const COMMIT =
   /^,"commit":\{"first":(\d+),"count":(\d+),"bytes":(\d+),"provenEnd":(\d+),"previous":(\d+),"crc":(\d+),"seal":(\d+)\}\}$/
@@ -10,7 +10,7 @@ export const COMMIT_START = Buffer.from(',"commit":{"first":')
 export const COMMIT_MAX_BYTES = 256
 const BRACE = 0x7d
 
-/** The closing part of a commit: what it says, and where in the window it begins. */
+/** The fields of a trailer and its position in the window. */
 export interface CommitTrailer {
   position: number
   first: number
@@ -22,10 +22,10 @@ export interface CommitTrailer {
   seal: number
 }
 
-/** The seal at the end of the line [at, end), if it has one. */
+/** Returns the trailer of the line at [at, end), if it has one. */
 export function findTrailer(bytes: Buffer, at: number, end: number): CommitTrailer | undefined {
   if (bytes[end - 1] !== BRACE || bytes[end - 2] !== BRACE || !isDigit(bytes[end - 3])) return undefined
-  // No further back than a seal is long: behind the last one there may be a megabyte without any.
+  // Bound the backward search, because a line can be megabytes long.
   const from = Math.max(at, end - COMMIT_MAX_BYTES)
   const position = bytes.subarray(from, end).lastIndexOf(COMMIT_START)
   return position < 0 ? undefined : parseTrailer({ bytes }, from + position, end)
@@ -50,8 +50,8 @@ export function parseTrailer({ bytes }: { bytes: Buffer }, position: number, end
   return { position, first, count, bytes: length, provenEnd, previous, crc, seal }
 }
 
-/** Whether a seal belongs to this place of this segment. When it was written nothing behind its commit's start was there yet. */
-export function isSealed({ bytes, start }: Window, seal: CommitTrailer, binding: number): boolean {
+/** Whether the trailer was written for this offset of this segment, and claims no synced bytes past that offset. */
+export function isValidTrailer({ bytes, start }: Window, seal: CommitTrailer, binding: number): boolean {
   const offset = start + seal.position - seal.bytes
   if (offset < 0 || seal.provenEnd > offset) return false
   const textEnd = bytes.indexOf(',"seal":', seal.position, 'latin1')

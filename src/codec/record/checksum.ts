@@ -3,15 +3,15 @@ import { indexSeed, writeU64 } from '../bytes/u64.js'
 import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'
 import { type EntryFields, FLAG_IN_TRANSACTION, type SegmentHeader } from './format.js'
 
-/** The part of a binary entry that its checksum covers before the data: length, flags, zero, timestamp, term, transaction id. */
+/** Fixed fields covered by the checksum: length, flags, reserved, timestamp and term. */
 const HEAD_BYTES = 28
 const TRANSACTION_ID_BYTES = 8
-/** Puts the timestamp, 12 bytes behind, where a double can stand. */
+/** Aligns the timestamp, 12 bytes further on, to 8 bytes. */
 const HEAD_AT = 4
 const DATA_AT = HEAD_AT + HEAD_BYTES
 const ROOM_BYTES = DATA_AT + TRANSACTION_ID_BYTES + NATIVE_MIN_BYTES
 
-/** In the kernel's scratch, of which nothing outlives a call, so that short data are checked there together with what stands before them. */
+/** Uses the WebAssembly scratch buffer, so that the fields and a short payload are checksummed in one call. */
 const buffer = wasmCodec?.heads.buffer ?? new ArrayBuffer(ROOM_BYTES)
 const address = wasmCodec === undefined ? 0 : HEADS_AT
 const bytes = Buffer.from(buffer as ArrayBuffer, address, ROOM_BYTES)
@@ -19,8 +19,8 @@ const words = new Int32Array(buffer, address, DATA_AT / 4)
 const doubles = new Float64Array(buffer, address, DATA_AT / 8)
 
 /**
- * The checksum of an entry that does not lie in memory as the binary format lays it out: the same number as there, because an
- * entry keeps its checksum in whatever format it is stored.
+ * Computes an entry's checksum from its fields. The result equals that of the binary layout, because checksums do not
+ * depend on the format.
  */
 export function entryChecksum(logSeed: number, fields: EntryFields, payload: Uint8Array): number {
   words[1] = payload.length
@@ -40,13 +40,13 @@ export function entryChecksum(logSeed: number, fields: EntryFields, payload: Uin
   return payload.length === 0 ? head : crc32(payload, 0, payload.length, head)
 }
 
-/** What the checksum of every entry of a log begins with: its id, 32 hex digits. */
+/** CRC seed of all entries of a log, derived from its id (32 hex digits). */
 export function logSeed(logId: string): number {
   const id = Buffer.from(logId, 'hex')
   return crc32(id, 0, id.length)
 }
 
-/** What the checksum of every commit of a segment begins with: the file's salt and the segment's id. */
+/** CRC seed of all commits of a segment, derived from its salt and id. */
 export function segmentBinding({ salt, id }: SegmentHeader): number {
   const bytes = Buffer.from(salt, 'hex')
   return indexSeed(id, crc32(bytes, 0, bytes.length))

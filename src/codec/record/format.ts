@@ -1,93 +1,86 @@
 import type { Entry } from '../../core/types.js'
 import type { EntryPositions, Memory, ScanState, Window } from '../bytes/memory.js'
 
-/**
- * What a layout of segment files must be able to do. `binary.ts` draws the bytes of the one, `ndjson.ts` of the other; nothing
- * outside this folder knows a byte position inside a commit.
- */
+/** A segment file format: binary or NDJSON. Byte positions within a commit are private to the codec. */
 export interface Format {
   readonly name: FormatName
-  /** Bytes a reader must have to decode any header. */
+  /** Bytes to read in order to decode any segment header. */
   readonly headerBytes: number
-  /** Commits lie at multiples of this. */
+  /** Commit offsets are multiples of this. */
   readonly alignment: number
   /** Bytes a commit needs before its first entry. */
   readonly commitPrefixBytes: number
-  /** Bytes of an epoch record; where they differ, most of them. */
+  /** Maximum size of an epoch record. */
   readonly epochRecordBytes: number
-  /** Most bytes `sealCommit` adds behind the last entry. */
+  /** Maximum number of bytes that `sealCommit` adds after the last entry. */
   readonly commitSuffixBytes: number
-  /** The header's bytes; the first commit starts right behind them. */
   encodeHeader(header: SegmentHeader): Buffer
   decodeHeader(bytes: Buffer): HeaderOutcome
-  /** The data of an entry are a view of the window that it is read from, and never memory of their own. */
+  /** Whether entry data is always a view of the window it was read from. */
   readonly viewsWindow: boolean
-  /** What ties a segment's commits to it: goes into `CommitSeal.binding` and `ScanState.binding`. */
+  /** Returns the binding: the CRC seed that makes commits valid only in this segment. */
   bind(header: SegmentHeader): number
-  /** Most bytes an entry with this payload can take. */
+  /** Upper bound of the serialized size of an entry. */
   entryBytes(payload: Uint8Array, inTransaction: boolean): number
-  /**
-   * Writes one entry into `memory` at `position` and returns the position behind it. `payload` is what is stored of it: of one with
-   * headers more than its data.
-   */
+  /** Serializes one entry at `position` and returns its end. `payload` is the stored payload (stored-payload.ts). */
   writeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number
-  /** As `writeEntry`, for one of many in a row: whole only once `sealEntries` was called. */
+  /** Like `writeEntry`, but may leave the checksum to `sealEntries`. */
   placeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number
-  /** Completes the entries in `memory` at [from, end), the first of which has `firstIndex`: in one go that costs each of them less. */
+  /** Writes the checksums of the entries at [from, end) in one pass. The first entry has `firstIndex`. */
   sealEntries(memory: Memory, from: number, end: number, firstIndex: number): void
-  /** Completes the commit whose bytes lie in `memory` at [start, end): its place is known only now. */
+  /** Writes the header or trailer of the commit at [start, end), once its file offset is known. */
   sealCommit(memory: Memory, start: number, end: number, seal: CommitSeal): SealedCommit
-  /** Walks commits and entries from `state`, checking everything, until the window ends or something is bad. */
+  /** Verifies commits and entries from `state` until the window ends or a check fails. */
   scan(window: Window, state: ScanState, found: EntryPositions): ScanStop
   /**
-   * The record that begins an epoch inside of a segment. It is framed as a commit without entries, so that it is verified and linked as
-   * one; the first entry behind it is the epoch's first.
+   * Serializes the record that starts an epoch within a segment. It is framed as a commit without entries, so it is
+   * checksummed and linked like any other commit.
    */
   encodeEpoch(record: EpochRecord, seal: EpochSeal): { bytes: Buffer; crc: number }
-  /** The record at `position` of the window, verified; undefined when none stands there. */
+  /** Verifies and decodes the epoch record at `position`, if there is one. */
   readEpoch(window: Window, position: number, binding: number): EpochRecord | undefined
-  /** Where the next entry begins, if only frames stand between it and `position`. */
+  /** Skips commit headers and epoch records, and returns the position of the next entry. */
   skipFrames(window: Window, position: number, binding: number): number
-  /** Index of the entry that begins a commit at `position`; undefined when none does. For a commit that is known to be there. */
+  /** First index of the commit that is expected at `position`, or undefined if it is unreadable. */
   firstIndexAt(window: Window, position: number, binding: number): number | undefined
   /**
-   * Checks one entry after the other as `readEntry` does and adds them to `found`, from the one that is known to begin at `run.position`
-   * on, and moves `run` behind them. It ends with `run.lastIndex`, before the commit behind theirs, where the window holds no more whole
-   * one ('more': all of the next takes `run.need` bytes), or at one that is not whole ('bad'): what that is only `scan` says.
+   * Verifies consecutive entries from `run.position`, adds them to `found` and advances `run`. Stops after
+   * `run.lastIndex` ('done'), at a commit boundary ('commit'), when the next entry needs `run.need` bytes that the
+   * window lacks ('more'), or at an invalid entry ('bad'; use `scan` to diagnose it).
    */
   readRun(window: Window, run: EntryRun, found: EntryPositions): 'done' | 'commit' | 'more' | 'bad'
-  /** The commit frame that belongs exactly at `position` of the window, if one is readable: for searching behind damage. */
+  /** Decodes a valid commit header or trailer at exactly `position`. Used to resynchronize after corruption. */
   probeCommit(window: Window, position: number, binding: number): CommitProbe | undefined
-  /** Checks one entry alone, as `get` reads it; undefined when it is not whole or not that entry. */
+  /** Verifies and decodes one entry. Returns undefined if it is corrupt or has a different index. */
   readEntry(window: Window, position: number, index: number): Entry<Buffer> | undefined
   /**
-   * Bytes of the entry whose beginning may stand at `position` (more than the window has: look again with so many); undefined when
-   * nothing there looks like one. For searching entries in damaged content: whether it is one only `readEntry` knows.
+   * Size of the candidate entry at `position`, or undefined if there is none. If the size exceeds the window, retry
+   * with a larger one. Used by salvage, which confirms candidates with `readEntry`.
    */
   entrySpan(window: Window, position: number): number | undefined
-  /** Which index from `least` on the entry has whose `span` bytes stand at `position`, if it is one. */
+  /** The index, at least `least`, that the candidate entry of `span` bytes at `position` would have. */
   claimedIndex(window: Window, position: number, span: number, least: number): number | undefined
-  /** Calls back with timestamp and term of every entry found. */
+  /** Calls `visit` with the timestamp and term of each entry in `found`. */
   eachStamp(window: Window, found: EntryPositions, visit: (timestamp: number, term: number) => void): void
   /**
-   * Takes the frame off a whole commit whose bytes are memory[0, end), as far as it is in the way of `sealCommit`; returns where its
-   * entries end then. The first of them lies at `commitPrefixBytes`.
+   * Undoes `sealCommit` for the commit at [0, end), so that it can be sealed for another offset. Returns the end of its
+   * entries, which start at `commitPrefixBytes`.
    */
   unsealCommit(memory: Memory, end: number): number
-  /** Builds the entries [from, to) of a scanned window, the first of which has `firstIndex`; their data are views of it. */
+  /** Decodes entries [from, to) of a verified window. Their data may be views of the window. */
   materialize(window: Window, found: EntryPositions, range: EntrySlice): Entry<Buffer>[]
 }
 
-/** Entries that are read one by one, without the frames of their commits. */
+/** Progress of `readRun`, which verifies entry checksums but not commit headers. */
 export interface EntryRun {
-  /** Position in the window of the next one. */
+  /** Position of the next entry in the window. */
   position: number
   index: number
-  /** No entry behind this one is wanted. */
+  /** Last index to read, inclusive. */
   lastIndex: number
   binding: number
   maxEntryBytes: number
-  /** Bytes that the next one takes, where the window does not hold all of it. */
+  /** Size of the next entry if it extends past the window. */
   need: number
 }
 
@@ -100,7 +93,7 @@ export interface EntrySlice {
   firstIndex: number
 }
 
-/** The fields of the entry being written: one object per writer, reused, so that an append allocates nothing here. */
+/** Fields of the entry being serialized. Each writer reuses one object to avoid an allocation per append. */
 export interface EntryFields {
   index: number
   term: number
@@ -110,14 +103,14 @@ export interface EntryFields {
   transactionId: string | undefined
 }
 
-/** Entry flags. The low half must be understood by a reader, the high half may be ignored by it. */
+/** Entry flags. A reader must reject unknown flags in the low 16 bits and may ignore the high 16 bits. */
 export const FLAG_ENDS_BATCH = 1
 export const FLAG_IN_TRANSACTION = 2
-/** The payload begins with headers: stored-payload.ts draws it. */
+/** The payload includes headers. See stored-payload.ts. */
 export const FLAG_HAS_HEADERS = 4
 export const UNKNOWN_INCOMPATIBLE_FLAGS = 0xffff & ~(FLAG_ENDS_BATCH | FLAG_IN_TRANSACTION | FLAG_HAS_HEADERS)
 
-/** What a commit's frame says that is known only when its place is. */
+/** Commit fields that are known only once the commit has a file offset. */
 export interface CommitSeal {
   binding: number
   /** Byte offset of the commit in its segment. */
@@ -126,16 +119,16 @@ export interface CommitSeal {
   count: number
   /** Bytes of the segment below this offset had been synced when this commit was written. */
   provenEnd: number
-  /** CRC of the commit before, or of the predecessor's last. */
+  /** CRC of the previous commit, which may be in the previous segment. */
   previousCrc: number
-  /** Positions of its entries in the memory, where they are known: then nobody has to look for them. */
+  /** Positions of the entries, if known. Speeds up the body CRC. */
   positions?: EntryPositions
 }
 
 export interface SealedCommit {
-  /** Position in the memory behind the commit. */
+  /** End position of the commit in memory. */
   end: number
-  /** Identifies the commit; the next one repeats it. */
+  /** The next commit stores this as its `previousCrc`. */
   crc: number
 }
 
@@ -148,31 +141,30 @@ export interface CommitProbe {
 }
 
 export type ScanStop =
-  /** The window ends here; the walk must see `need` bytes from `state.offset` on to go on. */
+  /** The scan needs a window with `need` bytes from `state.offset` to continue. */
   | { kind: 'more'; need: number }
-  /** Everything up to `state.limit` was walked. */
+  /** The scan reached `state.limit`. */
   | { kind: 'end' }
-  /** Nothing valid begins at `offset`. `blank`: only because zeros stand there. */
+  /** The bytes at `offset` are invalid. `blank` means they are zeros. */
   | { kind: 'bad'; offset: number; reason: string; blank: boolean }
-  /** An intact entry with a flag that a later version must have set. */
+  /** An intact entry or commit has a flag from a newer format version. */
   | { kind: 'unsupported'; offset: number; flags: number }
 
 /** The only segment format version that this library reads and writes. */
 export const LATEST_VERSION = 2
 
-/** What an epoch record says. */
 export interface EpochRecord {
   epoch: Epoch
-  /** Offset of the record before it in the same segment; 0 for none. Following them back finds every epoch that begins in it. */
+  /** Offset of the previous epoch record in this segment, or 0. The links list all epochs without a scan. */
   previous: number
 }
 
-/** What frames an epoch record for its place; its first index is the epoch's. */
+/** Commit fields of an epoch record. Its first index is the epoch's start index. */
 export type EpochSeal = Pick<CommitSeal, 'binding' | 'offset' | 'provenEnd' | 'previousCrc'>
 
 export interface Epoch {
   counter: number
-  /** 16 hex digits, random: two histories with the same counter are told apart by it. */
+  /** 16 random hex digits. Distinguishes diverged histories that have the same counter. */
   id: string
   /** First index written in this epoch. */
   startIndex: number
@@ -183,20 +175,19 @@ export interface Predecessor {
   /** Bytes from here on in the predecessor's file are not part of the log. */
   endOffset: number
   lastIndex: number
-  /** CRC of its last commit (of its own predecessor's, when it holds none). */
+  /** CRC of its last commit, inherited from its own predecessor if it is empty. */
   commitCrc: number
   /** Infinity and -Infinity when it holds no entry. */
   minTimestamp: number
   maxTimestamp: number
   /** Milliseconds since the Unix epoch, by the writer's clock. */
   sealedAt: number
-  /** Term of its last entry (or of the last one before). */
+  /** Term of its last entry, inherited from its own predecessor if it is empty. */
   lastTerm: number
   /** Offset of the last epoch record below its end; 0 for none. */
   epochOffset: number
 }
 
-/** What the first bytes of a segment file say. */
 export interface SegmentHeader {
   version: number
   /** 32 hex digits. */
@@ -204,16 +195,16 @@ export interface SegmentHeader {
   id: number
   firstIndex: number
   epoch: Epoch
-  /** The epoch of the entry in front of the segment's first index; undefined where there never was one. */
+  /** Epoch of the entry at `firstIndex - 1`, or undefined if there never was one. */
   epochBefore: Epoch | undefined
   format: FormatName
   encoding: string
   maxEntryBytes: number
   maxBatchBytes: number
-  /** 32 hex digits, random per file: stale bytes of another file never decode in this one. */
+  /** 32 random hex digits. Prevents stale blocks of another file from passing as commits of this one. */
   salt: string
   createdAt: number
-  /** Content the file was published with, durable before its name was: its end (0: none) and last index. */
+  /** End offset (0 if none) and last index of the content that was synced before the file got its final name. */
   publishedEnd: number
   publishedLastIndex: number
   /** No predecessor: the chain starts here. */

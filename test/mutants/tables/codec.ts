@@ -18,7 +18,7 @@ export const CODEC: readonly Mutant[] = [
   {
     name: "a block's checksum is not compared",
     file: 'src/codec/metadata/block.ts',
-    from: 'if (view.getUint32(CRC_OFFSET, true) !== checksumOf(block)) return',
+    from: 'if (view.getUint32(CRC_OFFSET, true) !== blockCrc(block)) return',
     to: 'if (false) return',
     suites: ['test/codec/block.test.ts'],
   },
