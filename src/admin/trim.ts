@@ -87,7 +87,7 @@ async function assertIsLog(fs: FileSystem, path: string): Promise<void> {
 
 async function trim(fs: FileSystem, directory: string, options: TrimOptions): Promise<TrimReport> {
   const path = `${directory}/${MANIFEST_NAME}`
-  const opened = await TwoSlotFile.openOwn(fs, path, MANIFEST_MAGIC)
+  const opened = await TwoSlotFile.openUnshared(fs, path, MANIFEST_MAGIC)
   if (opened.kind !== 'ok') {
     interpretManifest(path, opened.kind === 'missing' ? { kind: 'corrupt' } : opened)
     throw new Error('unreachable: interpretManifest() accepted an invalid manifest')

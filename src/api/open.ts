@@ -17,7 +17,7 @@ import type { FileSystem } from '../file-system/types.js'
 import { explainCorruption } from '../integrity/explain.js'
 import { verifyOpened } from '../integrity/verify-opened.js'
 import { FileLog } from '../log/file-log.js'
-import { readingHeaders } from '../segments/catalog/lazy-segment.js'
+import { withHeaderValidation } from '../segments/catalog/lazy-segment.js'
 import { CONSUMERS_NAME } from '../segments/model/name.js'
 import { type Opened, openStore } from '../segments/recovery/open-store.js'
 import { takeLock } from '../segments/writing/lock.js'
@@ -133,7 +133,7 @@ interface Composition {
 
 function compose({ fs, clock, options, tuning, opened, release, consumers }: Composition): Wal<unknown, never> {
   const { store, report, unread, listedUpTo } = opened
-  const reading = readingHeaders(fs, store.format, unread)
+  const reading = withHeaderValidation(fs, store.format, unread)
   tellOfRecovery(store.directory, report, options.logger)
   const wal = new WalImpl<unknown, never>({
     recoveryReport: report,

@@ -2,8 +2,8 @@ import { basename, dirname } from 'node:path'
 import type { Position, StoredCheckpoint } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import { ioError, withIoErrors } from '../file-system/io-error.js'
-import { syncNameOf } from '../file-system/sync-name.js'
-import { closingOnError, hasOtherNames, type SlotContent, TwoSlotFile } from '../file-system/two-slot-file.js'
+import { syncParentDirectory } from '../file-system/sync-parent.js'
+import { closingOnError, isHardLinked, type SlotContent, TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { foreignCheckpointError } from './checkpoint.js'
 import { caseConflictError, findCaseConflict } from './name.js'
@@ -154,7 +154,7 @@ export class CheckpointFile {
     if (opened.kind === 'unsupported') throw unsupportedVersionError(this.path, opened.version)
     if (opened.kind !== 'ok') return undefined
     await closingOnError(opened.file, this.#assertOwnership(decode(Buffer.from(opened.payload))?.logId))
-    if (!(await closingOnError(opened.file, hasOtherNames(opened.file.file)))) return opened.file
+    if (!(await closingOnError(opened.file, isHardLinked(opened.file.file)))) return opened.file
     // A hard-linked copy of the log shares this file, and its checkpoint must not move.
     await opened.file.close()
     return undefined
@@ -175,7 +175,7 @@ export class CheckpointFile {
     const temporary = `${directory}/.${this.path.slice(directory.length + 1)}.tmp`
     await makeDirectory(fs, directory)
     // The process that created the directory may have died before syncing its parent.
-    await syncNameOf(fs, directory)
+    await syncParentDirectory(fs, directory)
     if (await fs.stat(this.path)) await this.#assertOwnership()
     const created = await TwoSlotFile.prepare(fs, temporary, MAGIC, payload)
     await created.close()

@@ -1,16 +1,16 @@
-import { withOwn } from './guarded.js'
+import { withOverrides } from './guarded.js'
 import type { File, FileSystem } from './types.js'
 
-const bare = new WeakMap<FileSystem, FileSystem>()
+const originals = new WeakMap<FileSystem, FileSystem>()
 
 /** Returns the shared file system underneath any per-log wrappers, for use as a cache key. */
-export function bareOf(fs: FileSystem): FileSystem {
-  return bare.get(fs) ?? fs
+export function unwrap(fs: FileSystem): FileSystem {
+  return originals.get(fs) ?? fs
 }
 
 /** Records that `outer` wraps `inner`, so that `unwrap` can find the original. */
-export function standsBefore(outer: FileSystem, inner: FileSystem): FileSystem {
-  bare.set(outer, bareOf(inner))
+export function registerWrapper(outer: FileSystem, inner: FileSystem): FileSystem {
+  originals.set(outer, unwrap(inner))
   return outer
 }
 
@@ -21,32 +21,32 @@ export function standsBefore(outer: FileSystem, inner: FileSystem): FileSystem {
 export function withFileMode(
   fs: FileSystem,
   fileMode: number,
-  notKept: (path: string, mode: number) => void,
+  onIgnored: (path: string, mode: number) => void,
 ): FileSystem {
-  let isTold = false
-  const examine = (path: string, file: File | undefined) => {
+  let isReported = false
+  const checkMode = (path: string, file: File | undefined) => {
     const mode = file?.identify?.().permissions
-    if (isTold || mode === undefined || mode === fileMode) return
-    isTold = true
-    notKept(path, mode)
+    if (isReported || mode === undefined || mode === fileMode) return
+    isReported = true
+    onIgnored(path, mode)
   }
   const wrap = (inner: FileSystem): FileSystem => {
-    const own: Partial<FileSystem> = {
+    const overrides: Partial<FileSystem> = {
       async open(path, mode, options) {
         if (mode !== 'create') return inner.open(path, mode, options)
         const file = await inner.open(path, mode, { ...options, permissions: fileMode })
-        examine(path, file)
+        checkMode(path, file)
         return file
       },
       createDirectory: path => inner.createDirectory(path, { permissions: directoryModeFor(fileMode) }),
       lock: (path, owner, options) => inner.lock(path, owner, { ...options, permissions: fileMode }),
     }
     if (inner.writerThread !== undefined)
-      own.writerThread = async options => {
+      overrides.writerThread = async options => {
         const thread = await inner.writerThread!(options)
         return { ...thread, fs: wrap(thread.fs) }
       }
-    return standsBefore(withOwn(inner, own), fs)
+    return registerWrapper(withOverrides(inner, overrides), fs)
   }
   return wrap(fs)
 }

@@ -11,40 +11,40 @@ interface Guard {
  * to another log. It does not detect that a file opened through it was replaced.
  */
 export function guarded(fs: FileSystem, guard: Guard): FileSystem {
-  const first =
-    <Given extends unknown[], Result>(call: (...given: Given) => Promise<Result>) =>
-    async (...given: Given): Promise<Result> => {
+  const checked =
+    <Args extends unknown[], Result>(call: (...args: Args) => Promise<Result>) =>
+    async (...args: Args): Promise<Result> => {
       await guard.assert()
-      return call.apply(fs, given)
+      return call.apply(fs, args)
     }
-  return withOwn(fs, {
+  return withOverrides(fs, {
     async open(path, mode, options) {
       if (mode === 'read') return fs.open(path, mode, options)
       await guard.assert()
       return guardedFile(await fs.open(path, mode, options), guard)
     },
-    createDirectory: first(fs.createDirectory),
-    rename: first(fs.rename),
-    unlink: first(fs.unlink),
-    link: first(fs.link),
+    createDirectory: checked(fs.createDirectory),
+    rename: checked(fs.rename),
+    unlink: checked(fs.unlink),
+    link: checked(fs.link),
   })
 }
 
 function guardedFile(file: File, guard: Guard): File {
-  return withOwn(file, {
-    async write(...given) {
+  return withOverrides(file, {
+    async write(...args) {
       if (guard.isDue) await guard.assert()
-      return file.write(...given)
+      return file.write(...args)
     },
   })
 }
 
 /** Returns a view of `target` with some methods overridden. */
-export function withOwn<T extends object>(target: T, own: Partial<T>): T {
+export function withOverrides<T extends object>(target: T, overrides: Partial<T>): T {
   return new Proxy(target, {
     get(_, key) {
-      const value = own[key as keyof T] ?? target[key as keyof T]
-      return typeof value === 'function' && !(key in own) ? value.bind(target) : value
+      const value = overrides[key as keyof T] ?? target[key as keyof T]
+      return typeof value === 'function' && !(key in overrides) ? value.bind(target) : value
     },
   })
 }

@@ -2,36 +2,36 @@ import { isError, reasonOf, WalError } from '../core/errors.js'
 import { isMissing, isNoSpace } from './errno.js'
 
 /** Runs `work` and converts system errors to WAL_IO or WAL_NO_SPACE. Only for operations that are safe to retry. */
-export async function withIoErrors<T>(doing: string, path: string, work: () => Promise<T>): Promise<T> {
+export async function withIoErrors<T>(action: string, path: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work()
   } catch (error) {
-    throw ioError(doing, path, error)
+    throw ioError(action, path, error)
   }
 }
 
 /** Converts a system error from opening or reading to a WalError. WalErrors and TypeErrors pass through. */
-export function ioError(doing: string, path: string, error: unknown): unknown {
+export function ioError(action: string, path: string, error: unknown): unknown {
   if (error instanceof WalError || !isError(error) || error.name === 'TypeError') return error
   if (isNoSpace(error)) {
-    const message = `No disk space while ${doing} ${path}; nothing was changed. Free some space and try again.`
+    const message = `No disk space while ${action} ${path}; nothing was changed. Free some space and try again.`
     return new WalError('WAL_NO_SPACE', message, { cause: error })
   }
   const code = (error as NodeJS.ErrnoException).code
-  if (code === 'ERR_ACCESS_DENIED') return denied(doing, path, error)
+  if (code === 'ERR_ACCESS_DENIED') return permissionModelError(action, path, error)
   const advice = ADVICE[code ?? ''] ?? (isMissing(error) ? 'Check that it exists.' : 'See error.cause for details.')
-  return new WalError('WAL_IO', `${error.message} while ${doing} ${path}; nothing was changed. ${advice}`, {
+  return new WalError('WAL_IO', `${error.message} while ${action} ${path}; nothing was changed. ${advice}`, {
     cause: error,
   })
 }
 
 /** Explains a denial by `node --permission`. No flag allows fsync, so a log cannot be written in that mode. */
-function denied(doing: string, path: string, error: Error & { permission?: string }): WalError {
+function permissionModelError(action: string, path: string, error: Error & { permission?: string }): WalError {
   const advice = /fsync|fdatasync/.test(error.message)
     ? 'The permission model always denies fsync, so run the writer without --permission. followWal, inspectWal and verifyWal work with it.'
     : 'Grant access with --allow-fs-read, --allow-fs-write, --allow-child-process (for the lock) or --allow-worker (for writerThread).'
-  const asked = error.permission === undefined ? '' : ` (${error.permission})`
-  const message = `Node.js --permission denied a call${asked} while ${doing} ${path}: ${reasonOf(error)}. ${advice}`
+  const permission = error.permission === undefined ? '' : ` (${error.permission})`
+  const message = `Node.js --permission denied a call${permission} while ${action} ${path}: ${reasonOf(error)}. ${advice}`
   return new WalError('WAL_IO', message, { cause: error })
 }
 

@@ -16,14 +16,14 @@ export type IoTask<Result> = Generator<IoOp, Result, unknown>
 export async function runAsync<Result>(task: IoTask<Result>): Promise<Result> {
   let step = task.next()
   while (!step.done) {
-    let answer: unknown
+    let result: unknown
     try {
-      answer = await step.value.wait()
+      result = await step.value.wait()
     } catch (error) {
       step = task.throw(error)
       continue
     }
-    step = task.next(answer)
+    step = task.next(result)
   }
   return step.value
 }
@@ -32,14 +32,14 @@ export async function runAsync<Result>(task: IoTask<Result>): Promise<Result> {
 export function runSync<Result>(task: IoTask<Result>): Result {
   let step = task.next()
   while (!step.done) {
-    let answer: unknown
+    let result: unknown
     try {
-      answer = step.value.block()
+      result = step.value.block()
     } catch (error) {
       step = task.throw(error)
       continue
     }
-    step = task.next(answer)
+    step = task.next(result)
   }
   return step.value
 }

@@ -1,13 +1,13 @@
 import * as nodeFs from 'node:fs'
 import { devNull } from 'node:os'
 import { WalError } from '../core/errors.js'
-import type { Calls, Done, FileCalls, Status, WholeStatus } from './calls.js'
+import type { BigIntStats, Callback, Calls, FileCalls, Stats } from './calls.js'
 import { isMissing } from './errno.js'
 import { kernelLock } from './lock.js'
 import { directIoAt } from './node/direct-io.js'
 import { isLocked } from './node/locked.js'
 import type { File, FileSystem, Identity, OpenMode, OpenOptions } from './types.js'
-import { joinWriterThread, KEEPS_BOOKS } from './writer-thread/shared.js'
+import { CLOSES_FDS_ON_EXIT, joinWriterThread } from './writer-thread/shared.js'
 import { threadCalls } from './writer-thread/thread-calls.js'
 
 const { closeSync, constants, fstatSync, openSync, promises, readdirSync, watch } = nodeFs
@@ -30,14 +30,14 @@ const poolCalls: Calls = nodeFs
 
 /** The real file system. */
 export const nodeFileSystem: FileSystem = {
-  ...writingBy(poolCalls),
+  ...writerMethods(poolCalls),
 
   openSync(path, mode = 'read') {
     const fd = openSync(path, flagsFor(mode, false))
     try {
-      const status = fstatSync(fd)
-      refuseIrregular(path, status)
-      return new NodeFile(poolCalls, { path, fd, size: status.size })
+      const stats = fstatSync(fd)
+      assertRegularFile(path, stats)
+      return new NodeFile(poolCalls, { path, fd, size: stats.size })
     } catch (error) {
       closeSync(fd)
       throw error
@@ -53,7 +53,7 @@ export const nodeFileSystem: FileSystem = {
     // Restore bits that the umask cleared. A umask of 0177 would make the directory inaccessible to its owner.
     const found = (await promises.lstat(path)).mode
     const inherited = found & SET_GROUP_ID
-    if ((found & mode) !== mode) await promises.chmod(path, mode | inherited).catch(ignoreRefusal)
+    if ((found & mode) !== mode) await promises.chmod(path, mode | inherited).catch(ignoreUnsupportedChmod)
   },
 
   removeDirectory: path => promises.rmdir(path),
@@ -90,48 +90,48 @@ export const nodeFileSystem: FileSystem = {
 
   async writerThread(options) {
     const { writing, syncing, leave } = await joinWriterThread(options)
-    const calls = threadCalls(writing, syncing, poolCalls, { areClosed: KEEPS_BOOKS })
+    const calls = threadCalls(writing, syncing, poolCalls, { closesFdsOnExit: CLOSES_FDS_ON_EXIT })
     try {
       await assertSharesDescriptors(calls)
     } catch (error) {
       await leave()
       throw error
     }
-    return { fs: { ...nodeFileSystem, ...writingBy(calls) }, leave }
+    return { fs: { ...nodeFileSystem, ...writerMethods(calls) }, leave }
   },
 }
 
 /** Builds the FileSystem methods that a writer uses on top of `calls`. */
-export function writingBy(
+export function writerMethods(
   calls: Calls,
 ): Pick<FileSystem, 'open' | 'stat' | 'identify' | 'identifySync' | 'rename' | 'unlink' | 'link' | 'syncDirectory'> {
   return {
     async open(path, mode, options) {
-      if (O_NOFOLLOW === undefined) refuseLink(path, await lstatIfThere(calls, path))
+      if (O_NOFOLLOW === undefined) assertNotSymlink(path, await lstatIfExists(calls, path))
       return openRegular(calls, path, mode, options)
     },
 
     async stat(path) {
-      const status = await lstatIfThere(calls, path)
-      if (!status) return undefined
-      const isFile = isA(status, constants.S_IFREG)
-      return { kind: isFile ? 'file' : isA(status, constants.S_IFDIR) ? 'directory' : 'other', size: status.size }
+      const stats = await lstatIfExists(calls, path)
+      if (!stats) return undefined
+      const isFile = hasType(stats, constants.S_IFREG)
+      return { kind: isFile ? 'file' : hasType(stats, constants.S_IFDIR) ? 'directory' : 'other', size: stats.size }
     },
 
-    identify: paths => Promise.all(paths.map(path => identityIfThere(calls, path))),
-    identifySync: paths => paths.map(path => identityIfThereSync(calls, path)),
+    identify: paths => Promise.all(paths.map(path => identityIfExists(calls, path))),
+    identifySync: paths => paths.map(path => identityIfExistsSync(calls, path)),
 
-    link: (existing, path) => ended(done => calls.link(existing, path, done)),
-    rename: (from, to) => ended(done => calls.rename(from, to, done)),
-    unlink: path => ended(done => calls.unlink(path, done)),
+    link: (existing, path) => toPromise(done => calls.link(existing, path, done)),
+    rename: (from, to) => toPromise(done => calls.rename(from, to, done)),
+    unlink: path => toPromise(done => calls.unlink(path, done)),
 
     /** Node cannot fsync a directory on Windows. There we rely on NTFS journaling metadata changes in order. */
     async syncDirectory(directory) {
       if (IS_WINDOWS) return
       const flags = constants.O_RDONLY | constants.O_DIRECTORY
-      const fd = await ended<number>(done => calls.open(directory, flags, 0, done))
+      const fd = await toPromise<number>(done => calls.open(directory, flags, 0, done))
       try {
-        await ended(done => calls.fsync(fd, done))
+        await toPromise(done => calls.fsync(fd, done))
       } finally {
         // Nothing was written through this descriptor, so close does not block.
         calls.closeSync(fd)
@@ -144,7 +144,7 @@ export function writingBy(
 async function assertSharesDescriptors(calls: Calls): Promise<void> {
   const fd = openSync(devNull, 'r')
   try {
-    await ended<Status>(done => calls.fstat(fd, done))
+    await toPromise<Stats>(done => calls.fstat(fd, done))
   } catch (cause) {
     const message =
       'Cannot use a writer thread: threads do not share file descriptors in this runtime. Remove the writerThread option.'
@@ -154,7 +154,7 @@ async function assertSharesDescriptors(calls: Calls): Promise<void> {
   }
 }
 
-function ended<T = void>(start: (done: Done<T>) => void): Promise<T> {
+function toPromise<T = void>(start: (done: Callback<T>) => void): Promise<T> {
   return new Promise((resolve, reject) => {
     start((error, value) => (error ? reject(error) : resolve(value as T)))
   })
@@ -171,7 +171,7 @@ class NodeFile implements File {
   readonly #fd: number
   #pending = 0
   #closing: Promise<void> | undefined
-  #whenIdle: (() => void) | undefined
+  #onIdle: (() => void) | undefined
 
   constructor(calls: FileCalls, { path, fd, size }: { path: string; fd: number; size: number }) {
     this.path = path
@@ -185,7 +185,7 @@ class NodeFile implements File {
   }
 
   readSync(buffer: Uint8Array, offset: number, length: number, position: number): number {
-    if (this.#closing) throw this.#closed()
+    if (this.#closing) throw this.#closedError()
     return this.#calls.readSync(this.#fd, buffer, offset, length, position)
   }
 
@@ -223,16 +223,16 @@ class NodeFile implements File {
 
   /** Synchronous, because the kernel caches the attributes of an open file. */
   identify(): Identity {
-    if (this.#closing) throw this.#closed()
-    return identityOf(this.#calls.fstatSync(this.#fd, { bigint: true }))
+    if (this.#closing) throw this.#closedError()
+    return toIdentity(this.#calls.fstatSync(this.#fd, { bigint: true }))
   }
 
   async size(): Promise<number> {
-    return (await this.#run<Status>(done => this.#calls.fstat(this.#fd, done))).size
+    return (await this.#run<Stats>(done => this.#calls.fstat(this.#fd, done))).size
   }
 
   sizeSync(): number {
-    if (this.#closing) throw this.#closed()
+    if (this.#closing) throw this.#closedError()
     return this.#calls.fstatSync(this.#fd).size
   }
 
@@ -251,18 +251,18 @@ class NodeFile implements File {
   }
 
   async #close(): Promise<void> {
-    if (this.#pending > 0) await new Promise<void>(resolve => (this.#whenIdle = resolve))
-    await ended(done => this.#calls.close(this.#fd, done))
+    if (this.#pending > 0) await new Promise<void>(resolve => (this.#onIdle = resolve))
+    await toPromise(done => this.#calls.close(this.#fd, done))
   }
 
-  #run<T>(start: (done: Done<T>) => void): Promise<T> {
-    if (this.#closing) return Promise.reject(this.#closed())
+  #run<T>(start: (done: Callback<T>) => void): Promise<T> {
+    if (this.#closing) return Promise.reject(this.#closedError())
     return new Promise((resolve, reject) => {
       start((error, value) => {
         this.#pending--
         if (error) reject(Object.assign(error, { path: this.path }))
         else resolve(value as T)
-        if (this.#pending === 0) this.#whenIdle?.()
+        if (this.#pending === 0) this.#onIdle?.()
       })
       // Count afterwards: a call that throws on invalid arguments never invokes its callback.
       this.#pending++
@@ -270,7 +270,7 @@ class NodeFile implements File {
   }
 
   #blocking<T>(call: () => T): T {
-    if (this.#closing) throw this.#closed()
+    if (this.#closing) throw this.#closedError()
     try {
       return call()
     } catch (error) {
@@ -278,17 +278,17 @@ class NodeFile implements File {
     }
   }
 
-  #closed(): NodeJS.ErrnoException {
+  #closedError(): NodeJS.ErrnoException {
     return errnoError('EBADF', -9, `the file is closed`, this.path)
   }
 }
 
 function flagsFor(mode: OpenMode, direct: boolean): number {
   const base = (O_NOFOLLOW ?? 0) | O_NONBLOCK
-  const directly = direct ? (O_DIRECT ?? 0) : 0
-  if (mode === 'read') return base | directly | constants.O_RDONLY
+  const directFlag = direct ? (O_DIRECT ?? 0) : 0
+  if (mode === 'read') return base | directFlag | constants.O_RDONLY
   const create = mode === 'create' ? constants.O_CREAT | constants.O_EXCL : 0
-  return base | directly | (direct ? constants.O_DSYNC : 0) | create | constants.O_RDWR
+  return base | directFlag | (direct ? constants.O_DSYNC : 0) | create | constants.O_RDWR
 }
 
 async function openRegular(
@@ -300,59 +300,61 @@ async function openRegular(
   if (direct && O_DIRECT === undefined)
     throw errnoError('EINVAL', -22, 'direct I/O is not supported on this platform', path)
   const flags = flagsFor(mode, direct)
-  const fd = await ended<number>(done => calls.open(path, flags, permissions ?? FILE_MODE, done)).catch(async error => {
-    if (direct && mode === 'create' && error.code === 'EINVAL') await removeRefused(calls, path)
-    throw error
-  })
+  const fd = await toPromise<number>(done => calls.open(path, flags, permissions ?? FILE_MODE, done)).catch(
+    async error => {
+      if (direct && mode === 'create' && error.code === 'EINVAL') await removeAfterFailedOpen(calls, path)
+      throw error
+    },
+  )
   try {
     // The attributes of an open file are cached, so a blocking fstat is much cheaper than a thread pool round trip.
-    const status = calls.fstatSync(fd)
-    refuseIrregular(path, status)
-    if (permissions !== undefined && mode === 'create' && (status.mode & PERMISSIONS) !== permissions)
-      await ended(done => calls.fchmod(fd, permissions, done)).catch(ignoreRefusal)
-    return new NodeFile(calls, { path, fd, size: status.size })
+    const stats = calls.fstatSync(fd)
+    assertRegularFile(path, stats)
+    if (permissions !== undefined && mode === 'create' && (stats.mode & PERMISSIONS) !== permissions)
+      await toPromise(done => calls.fchmod(fd, permissions, done)).catch(ignoreUnsupportedChmod)
+    return new NodeFile(calls, { path, fd, size: stats.size })
   } catch (error) {
-    await ended(done => calls.close(fd, done))
+    await toPromise(done => calls.close(fd, done))
     throw error
   }
 }
 
 /** File systems without permission bits may reject chmod. Callers that care check the resulting mode. */
-function ignoreRefusal(error: NodeJS.ErrnoException): void {
+function ignoreUnsupportedChmod(error: NodeJS.ErrnoException): void {
   if (error.code !== 'EPERM' && error.code !== 'ENOTSUP' && error.code !== 'ENOSYS') throw error
 }
 
 /** Linux creates the file before it rejects O_DIRECT, so the failed open leaves an empty file. */
-async function removeRefused(calls: Calls, path: string): Promise<void> {
-  await ended(done => calls.unlink(path, done)).catch(error => {
+async function removeAfterFailedOpen(calls: Calls, path: string): Promise<void> {
+  await toPromise(done => calls.unlink(path, done)).catch(error => {
     if (!isMissing(error)) throw error
   })
 }
 
-async function lstatIfThere(calls: Calls, path: string): Promise<Status | undefined> {
+async function lstatIfExists(calls: Calls, path: string): Promise<Stats | undefined> {
   try {
-    return await ended<Status>(done => calls.lstat(path, done))
+    return await toPromise<Stats>(done => calls.lstat(path, done))
   } catch (error) {
     if (isMissing(error)) return undefined
     throw error
   }
 }
 
-function permissionsOf({ mode }: Status): { permissions?: number } {
+function permissionBits({ mode }: Stats): { permissions?: number } {
   return IS_WINDOWS ? {} : { permissions: mode & PERMISSIONS }
 }
 
-async function identityIfThere(calls: Calls, path: string): Promise<Identity | undefined> {
+async function identityIfExists(calls: Calls, path: string): Promise<Identity | undefined> {
   try {
-    return identityOf(await ended<WholeStatus>(done => calls.lstat(path, { bigint: true }, done)))
+    return toIdentity(await toPromise<BigIntStats>(done => calls.lstat(path, { bigint: true }, done)))
   } catch (error) {
     return noneIfMissing(error)
   }
 }
 
-function identityIfThereSync(calls: Calls, path: string): Identity | undefined {
+function identityIfExistsSync(calls: Calls, path: string): Identity | undefined {
   try {
-    return identityOf(calls.lstatSync(path, { bigint: true }))
+    return toIdentity(calls.lstatSync(path, { bigint: true }))
   } catch (error) {
     return noneIfMissing(error)
   }
@@ -363,31 +365,31 @@ function noneIfMissing(error: unknown): undefined {
   throw error
 }
 
-function identityOf({ mode, dev, ino, nlink, size, mtimeNs }: WholeStatus): Identity {
-  const status = { mode: Number(mode), size: Number(size) }
-  const kind = isA(status, constants.S_IFREG) ? 'file' : isA(status, constants.S_IFDIR) ? 'directory' : 'other'
+function toIdentity({ mode, dev, ino, nlink, size, mtimeNs }: BigIntStats): Identity {
+  const stats = { mode: Number(mode), size: Number(size) }
+  const kind = hasType(stats, constants.S_IFREG) ? 'file' : hasType(stats, constants.S_IFDIR) ? 'directory' : 'other'
   return {
     kind,
     device: dev,
     inode: ino,
     links: nlink,
-    size: status.size,
-    ...permissionsOf(status),
+    size: stats.size,
+    ...permissionBits(stats),
     modifiedNs: mtimeNs,
   }
 }
 
-function isA({ mode }: Status, kind: number): boolean {
+function hasType({ mode }: Stats, kind: number): boolean {
   return (mode & constants.S_IFMT) === kind
 }
 
-function refuseLink(path: string, status: Status | undefined): void {
-  if (status && isA(status, constants.S_IFLNK)) throw errnoError('ELOOP', -40, 'it is a symbolic link', path)
+function assertNotSymlink(path: string, stats: Stats | undefined): void {
+  if (stats && hasType(stats, constants.S_IFLNK)) throw errnoError('ELOOP', -40, 'it is a symbolic link', path)
 }
 
-function refuseIrregular(path: string, status: Status): void {
-  if (isA(status, constants.S_IFREG)) return
-  if (isA(status, constants.S_IFDIR)) throw errnoError('EISDIR', -21, 'it is a directory', path)
+function assertRegularFile(path: string, stats: Stats): void {
+  if (hasType(stats, constants.S_IFREG)) return
+  if (hasType(stats, constants.S_IFDIR)) throw errnoError('EISDIR', -21, 'it is a directory', path)
   throw errnoError('EINVAL', -22, 'it is not a regular file', path)
 }
 

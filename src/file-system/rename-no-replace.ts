@@ -17,29 +17,29 @@ export async function renameNoReplace(fs: FileSystem, temporary: string, path: s
   try {
     await fs.link(temporary, path)
   } catch (error) {
-    if (errnoOf(error) === EEXIST && (await isSameFile(fs, temporary, path))) return removeName(fs, temporary)
+    if (errnoOf(error) === EEXIST && (await isSameFile(fs, temporary, path))) return unlinkTemporary(fs, temporary)
     if (!NO_LINKS.has(errnoOf(error))) throw error
-    return renameIfFree(fs, temporary, path)
+    return renameIfAbsent(fs, temporary, path)
   }
-  if (!isInUserSpace(fs, dirname(path)) || (await isSameFile(fs, temporary, path))) return removeName(fs, temporary)
+  if (!isFuse(fs, dirname(path)) || (await isSameFile(fs, temporary, path))) return unlinkTemporary(fs, temporary)
   await fs.unlink(path)
-  await renameIfFree(fs, temporary, path)
+  await renameIfAbsent(fs, temporary, path)
 }
 
-async function renameIfFree(fs: FileSystem, temporary: string, path: string): Promise<void> {
-  if ((await fs.stat(path)) !== undefined) throw alreadyThere(path)
+async function renameIfAbsent(fs: FileSystem, temporary: string, path: string): Promise<void> {
+  if ((await fs.stat(path)) !== undefined) throw existsError(path)
   await fs.rename(temporary, path)
 }
 
 /** Cached per directory, because every rotation needs the answer. */
-const askedOf = new WeakMap<FileSystem, Map<string, boolean>>()
+const fuseCache = new WeakMap<FileSystem, Map<string, boolean>>()
 
-function isInUserSpace(fs: FileSystem, directory: string): boolean {
-  const asked = askedOf.get(fs) ?? new Map<string, boolean>()
-  askedOf.set(fs, asked)
-  const known = asked.get(directory) ?? fs.directIo?.(directory) === 'unsynced'
-  asked.set(directory, known)
-  return known
+function isFuse(fs: FileSystem, directory: string): boolean {
+  const byDirectory = fuseCache.get(fs) ?? new Map<string, boolean>()
+  fuseCache.set(fs, byDirectory)
+  const result = byDirectory.get(directory) ?? fs.directIo?.(directory) === 'unsynced'
+  byDirectory.set(directory, result)
+  return result
 }
 
 /** A network file system can return EEXIST for a link that succeeded if the request was retransmitted. */
@@ -52,14 +52,14 @@ async function isSameFile(fs: FileSystem, a: string, b: string): Promise<boolean
  * Best effort: the next rotation or open also deletes the temporary name. Retries once, because unlink can fail briefly
  * with ENOSPC on a copy-on-write file system.
  */
-async function removeName(fs: FileSystem, temporary: string): Promise<void> {
+async function unlinkTemporary(fs: FileSystem, temporary: string): Promise<void> {
   const remove = () => fs.unlink(temporary)
   await remove()
     .catch(remove)
     .catch(() => undefined)
 }
 
-function alreadyThere(path: string): NodeJS.ErrnoException {
+function existsError(path: string): NodeJS.ErrnoException {
   const message = `EEXIST: file already exists, '${path}'`
   return Object.assign(new Error(message), { code: 'EEXIST', errno: EEXIST, path })
 }

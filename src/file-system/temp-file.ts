@@ -1,7 +1,7 @@
 import { removeIfExists } from './remove-file.js'
 import type { File, FileSystem } from './types.js'
 
-const NAMES = 100
+const MAX_ATTEMPTS = 100
 
 /**
  * Creates a file at `path`, which must end in `.tmp`, replacing any regular file left by an interrupted operation. If a
@@ -11,13 +11,13 @@ const NAMES = 100
 export async function createTempFile(fs: FileSystem, path: string): Promise<File> {
   for (let n = 1; ; n++) {
     const name = n === 1 ? path : path.replace(/\.tmp$/, `~${n}.tmp`)
-    const file = await createOver(fs, name, n === NAMES)
+    const file = await createOrReplace(fs, name, n === MAX_ATTEMPTS)
     if (file !== undefined) return file
   }
 }
 
 /** Resolves to undefined if `path` exists and is not a regular file. */
-async function createOver(fs: FileSystem, path: string, isLast: boolean): Promise<File | undefined> {
+async function createOrReplace(fs: FileSystem, path: string, isLast: boolean): Promise<File | undefined> {
   try {
     return await fs.open(path, 'create')
   } catch (error) {

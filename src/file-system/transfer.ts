@@ -27,16 +27,16 @@ export function readFullySync(file: File, buffer: Uint8Array, length: number, po
  * errno. A write of zero bytes is treated as ENOSPC.
  */
 export function writeFully(file: File, bytes: Uint8Array, position: number): Promise<void> {
-  return runAsync(writing(file, bytes, position))
+  return runAsync(writeTask(file, bytes, position))
 }
 
 /** Like `writeFully` for consecutive buffers. Uses writev if available. */
 export function writeAllFully(file: File, buffers: readonly Uint8Array[], position: number): Promise<void> {
-  return runAsync(writingAll(file, buffers, position))
+  return runAsync(writeAllTask(file, buffers, position))
 }
 
 /** `writeFully` as an IoTask. */
-export function* writing(file: File, bytes: Uint8Array, position: number): IoTask<void> {
+export function* writeTask(file: File, bytes: Uint8Array, position: number): IoTask<void> {
   let done = 0
   while (done < bytes.length) {
     const from = done
@@ -44,43 +44,43 @@ export function* writing(file: File, bytes: Uint8Array, position: number): IoTas
       wait: () => file.write(bytes, from, bytes.length - from, position + from),
       block: () => file.writeSync!(bytes, from, bytes.length - from, position + from),
     }) as number
-    if (count === 0) throw nothingWritten(file.path)
+    if (count === 0) throw emptyWriteError(file.path)
     done += count
   }
 }
 
 /** `writeAllFully` as an IoTask. */
-export function writingAll(file: File, buffers: readonly Uint8Array[], position: number): IoTask<void> {
-  return buffers.length === 1 ? writing(file, buffers[0]!, position) : writingEach(file, buffers, position)
+export function writeAllTask(file: File, buffers: readonly Uint8Array[], position: number): IoTask<void> {
+  return buffers.length === 1 ? writeTask(file, buffers[0]!, position) : writeManyTask(file, buffers, position)
 }
 
-function* writingEach(file: File, buffers: readonly Uint8Array[], position: number): IoTask<void> {
-  let written = file.writev === undefined ? 0 : yield* writingTogether(file, buffers, position)
+function* writeManyTask(file: File, buffers: readonly Uint8Array[], position: number): IoTask<void> {
+  let written = file.writev === undefined ? 0 : yield* writevTask(file, buffers, position)
   let at = position
   for (const buffer of buffers) {
-    const there = Math.min(written, buffer.length)
-    written -= there
-    if (there < buffer.length) yield* writing(file, buffer.subarray(there), at + there)
+    const done = Math.min(written, buffer.length)
+    written -= done
+    if (done < buffer.length) yield* writeTask(file, buffer.subarray(done), at + done)
     at += buffer.length
   }
 }
 
-function* writingTogether(file: File, buffers: readonly Uint8Array[], position: number): IoTask<number> {
+function* writevTask(file: File, buffers: readonly Uint8Array[], position: number): IoTask<number> {
   return (yield {
     wait: () => file.writev!(buffers, position),
     block: () => file.writevSync!(buffers, position),
   }) as number
 }
 
-export function* syncing(file: File): IoTask<void> {
+export function* syncTask(file: File): IoTask<void> {
   yield { wait: () => file.sync(), block: () => file.syncSync!() }
 }
 
-export function* truncating(file: File, length: number): IoTask<void> {
+export function* truncateTask(file: File, length: number): IoTask<void> {
   yield { wait: () => file.truncate(length), block: () => file.truncateSync!(length) }
 }
 
-function nothingWritten(path: string): Error {
+function emptyWriteError(path: string): Error {
   const error = new Error(`ENOSPC: a write to '${path}' wrote nothing`)
   return Object.assign(error, { code: 'ENOSPC', errno: -28, syscall: 'write', path })
 }

@@ -3,7 +3,7 @@ import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from '../codec/metadata/bl
 import { type IoTask, runAsync, runSync } from './io-task.js'
 import { renameNoReplace } from './rename-no-replace.js'
 import { createTempFile } from './temp-file.js'
-import { readFully, readFullySync, syncing, writeFully, writing } from './transfer.js'
+import { readFully, readFullySync, syncTask, writeFully, writeTask } from './transfer.js'
 import type { File, FileSystem } from './types.js'
 
 /**
@@ -39,14 +39,14 @@ export type SlotContent =
 
 /** Like SlotContent, and also reports a corrupt slot when the other one is valid. */
 export type SlotInspection =
-  | { kind: 'ok'; payload: Uint8Array; damagedSlot: { slot: 0 | 1; offset: number } | undefined }
+  | { kind: 'ok'; payload: Uint8Array; corruptSlot: { slot: 0 | 1; offset: number } | undefined }
   | { kind: 'missing' }
   | Exclude<SlotContent, { kind: 'ok' }>
 
 /** A slot that is being written can appear torn, so it is read this many times before it counts as corrupt. */
-const INSPECTIONS = 4
+const MAX_READS = 4
 
-export type TwoSlotOpening =
+export type TwoSlotOpenResult =
   | { kind: 'ok'; file: TwoSlotFile; payload: Uint8Array }
   | { kind: 'missing' }
   | Exclude<SlotContent, { kind: 'ok' }>
@@ -61,7 +61,7 @@ export class TwoSlotFile {
   /** The slot for the next write. The other slot is not modified until this one has been synced. */
   #target: 0 | 1
   /** The value read at open, which may never have been synced. See `#syncInitialValue`. */
-  #unproven: { slot: 0 | 1; block: Uint8Array } | undefined
+  #initialValue: { slot: 0 | 1; block: Uint8Array } | undefined
   #queue: Promise<void> = Promise.resolve()
 
   private constructor(path: string, file: File, magic: string, newest: { slot: 0 | 1; sequence: bigint }) {
@@ -108,44 +108,44 @@ export class TwoSlotFile {
   }
 
   /** Opens the file for writing. */
-  static async open(fs: FileSystem, path: string, magic: string): Promise<TwoSlotOpening> {
-    const file = await openIfThere(fs, path, 'write')
+  static async open(fs: FileSystem, path: string, magic: string): Promise<TwoSlotOpenResult> {
+    const file = await openIfExists(fs, path, 'write')
     if (!file) return { kind: 'missing' }
     const newest = await closingOnError(file, (async () => readNewestSync(file, magic))())
     if (newest.kind !== 'ok') {
       await file.close()
-      return outcome(newest)
+      return toFailure(newest)
     }
     const opened = new TwoSlotFile(path, file, magic, newest)
-    opened.#unproven = newest
-    return { kind: 'ok', file: opened, payload: payloadOf(newest.block) }
+    opened.#initialValue = newest
+    return { kind: 'ok', file: opened, payload: slotPayload(newest.block) }
   }
 
   /**
    * Like `open`, but first replaces a hard-linked file with a private copy. `beforeReplace` can reject to prevent that.
    */
-  static async openOwn(
+  static async openUnshared(
     fs: FileSystem,
     path: string,
     magic: string,
-    mayReplace: () => Promise<void> = async () => {},
-  ): Promise<TwoSlotOpening> {
+    beforeReplace: () => Promise<void> = async () => {},
+  ): Promise<TwoSlotOpenResult> {
     const opened = await TwoSlotFile.open(fs, path, magic)
     if (opened.kind !== 'ok') return opened
     const { file } = opened.file
-    if (!(await closingOnError(file, hasOtherNames(file)))) return opened
+    if (!(await closingOnError(file, isHardLinked(file)))) return opened
     await file.close()
-    const own = await TwoSlotFile.prepare(fs, `${path}.tmp`, magic, opened.payload)
-    await own.close()
-    await mayReplace()
-    await fs.rename(own.path, path)
+    const copy = await TwoSlotFile.prepare(fs, `${path}.tmp`, magic, opened.payload)
+    await copy.close()
+    await beforeReplace()
+    await fs.rename(copy.path, path)
     await fs.syncDirectory(dirname(path))
     return TwoSlotFile.open(fs, path, magic)
   }
 
   /** Reads the current value. Safe while another process is writing. */
   static async read(fs: FileSystem, path: string, magic: string): Promise<SlotContent | { kind: 'missing' }> {
-    const file = await openIfThere(fs, path, 'read')
+    const file = await openIfExists(fs, path, 'read')
     if (!file) return { kind: 'missing' }
     try {
       return await readSlots(file, magic)
@@ -157,25 +157,25 @@ export class TwoSlotFile {
 
   /** Like `read`, and also reports a single corrupt slot. */
   static async inspect(fs: FileSystem, path: string, magic: string): Promise<SlotInspection> {
-    const file = await openIfThere(fs, path, 'read')
+    const file = await openIfExists(fs, path, 'read')
     if (!file) return { kind: 'missing' }
     try {
       let newest = await readNewest(file, magic)
-      for (let times = 1; times < INSPECTIONS && newest.damaged; times++) newest = await readNewest(file, magic)
-      if (newest.kind !== 'ok') return outcome(newest)
+      for (let times = 1; times < MAX_READS && newest.hasCorruptSlot; times++) newest = await readNewest(file, magic)
+      if (newest.kind !== 'ok') return toFailure(newest)
       const bad = other(newest.slot)
-      const damagedSlot = newest.damaged ? { slot: bad, offset: bad * SLOT_BYTES } : undefined
-      return { kind: 'ok', payload: payloadOf(newest.block), damagedSlot }
+      const corruptSlot = newest.hasCorruptSlot ? { slot: bad, offset: bad * SLOT_BYTES } : undefined
+      return { kind: 'ok', payload: slotPayload(newest.block), corruptSlot }
     } finally {
       await file.close()
     }
   }
 
   static readSync(fs: FileSystem, path: string, magic: string): SlotContent | { kind: 'missing' } {
-    const file = openIfThereSync(fs, path)
+    const file = openIfExistsSync(fs, path)
     if (!file) return { kind: 'missing' }
     try {
-      return contentOf(readNewestSync(file, magic))
+      return toContent(readNewestSync(file, magic))
     } finally {
       file.closeSync()
     }
@@ -191,7 +191,7 @@ export class TwoSlotFile {
   write(payload: Uint8Array, options: { sync: boolean; both?: boolean }): Promise<void> {
     // Buffer.slice() would return a view instead of a copy.
     const copy = new Uint8Array(payload)
-    const result = this.#queue.then(() => runAsync(this.#storing(copy, options)))
+    const result = this.#queue.then(() => runAsync(this.#update(copy, options)))
     // The caller sees the failure through `result`. Later writes must still run.
     this.#queue = result.catch(() => {})
     return result
@@ -199,7 +199,7 @@ export class TwoSlotFile {
 
   /** Like `write`, but blocking. No other write may be in flight. */
   writeSync(payload: Uint8Array, options: { sync: boolean; both?: boolean }): void {
-    runSync(this.#storing(payload, options))
+    runSync(this.#update(payload, options))
   }
 
   /** Waits for pending writes and closes the file. */
@@ -208,17 +208,17 @@ export class TwoSlotFile {
     await this.file.close()
   }
 
-  *#storing(payload: Uint8Array, { sync, both = false }: { sync: boolean; both?: boolean }): IoTask<void> {
-    if (both) yield* this.#store(payload, true)
-    yield* this.#store(payload, sync || both)
+  *#update(payload: Uint8Array, { sync, both = false }: { sync: boolean; both?: boolean }): IoTask<void> {
+    if (both) yield* this.#writeSlot(payload, true)
+    yield* this.#writeSlot(payload, sync || both)
   }
 
-  *#store(payload: Uint8Array, sync: boolean): IoTask<void> {
-    if (sync) yield* this.#prove()
-    yield* writing(this.file, slotBlock(this.#magic, this.#sequence + 1n, payload), this.#target * SLOT_BYTES)
+  *#writeSlot(payload: Uint8Array, sync: boolean): IoTask<void> {
+    if (sync) yield* this.#syncInitialValue()
+    yield* writeTask(this.file, encodeSlot(this.#magic, this.#sequence + 1n, payload), this.#target * SLOT_BYTES)
     this.#sequence++
     if (!sync) return
-    yield* syncing(this.file)
+    yield* syncTask(this.file)
     this.#target = other(this.#target)
   }
 
@@ -226,11 +226,11 @@ export class TwoSlotFile {
    * Rewrites and syncs the value read at open before the other slot is overwritten. If writeback failed in an earlier
    * process, that value exists only in the page cache and is marked clean, so fsync alone would not store it.
    */
-  *#prove(): IoTask<void> {
-    if (!this.#unproven) return
-    yield* writing(this.file, this.#unproven.block, this.#unproven.slot * SLOT_BYTES)
-    yield* syncing(this.file)
-    this.#unproven = undefined
+  *#syncInitialValue(): IoTask<void> {
+    if (!this.#initialValue) return
+    yield* writeTask(this.file, this.#initialValue.block, this.#initialValue.slot * SLOT_BYTES)
+    yield* syncTask(this.file)
+    this.#initialValue = undefined
   }
 }
 
@@ -240,54 +240,54 @@ export class TwoSlotFile {
  */
 export async function readSlots(file: File, magic: string): Promise<SlotContent> {
   const first = await readNewest(file, magic)
-  const newest = first.damaged ? await readNewest(file, magic) : first
-  return contentOf(newest)
+  const newest = first.hasCorruptSlot ? await readNewest(file, magic) : first
+  return toContent(newest)
 }
 
-function contentOf(newest: Slot): SlotContent {
-  return newest.kind === 'ok' ? { kind: 'ok', payload: payloadOf(newest.block) } : outcome(newest)
+function toContent(newest: Slot): SlotContent {
+  return newest.kind === 'ok' ? { kind: 'ok', payload: slotPayload(newest.block) } : toFailure(newest)
 }
 
 type Slot =
-  | { kind: 'ok'; slot: 0 | 1; sequence: bigint; block: Uint8Array; damaged: boolean }
-  | { kind: 'unsupported'; sequence: bigint; version: number; incompatible: number; damaged: boolean }
-  | { kind: 'corrupt'; damaged: true }
+  | { kind: 'ok'; slot: 0 | 1; sequence: bigint; block: Uint8Array; hasCorruptSlot: boolean }
+  | { kind: 'unsupported'; sequence: bigint; version: number; incompatible: number; hasCorruptSlot: boolean }
+  | { kind: 'corrupt'; hasCorruptSlot: true }
 
 async function readNewest(file: File, magic: string): Promise<Slot> {
   // If the file is short, the rest of the buffer stays zero.
   const bytes = new Uint8Array(TWO_SLOT_FILE_BYTES)
   await readFully(file, bytes, bytes.length, 0)
-  return newestOf(bytes, magic)
+  return newestSlot(bytes, magic)
 }
 
 function readNewestSync(file: File, magic: string): Slot {
   const bytes = new Uint8Array(TWO_SLOT_FILE_BYTES)
   readFullySync(file, bytes, bytes.length, 0)
-  return newestOf(bytes, magic)
+  return newestSlot(bytes, magic)
 }
 
-function newestOf(bytes: Uint8Array, magic: string): Slot {
-  const a = judge(bytes.subarray(0, SLOT_BYTES), 0, magic)
-  const b = judge(bytes.subarray(SLOT_BYTES), 1, magic)
-  if (a.kind === 'corrupt') return { ...b, damaged: true }
-  if (b.kind === 'corrupt') return { ...a, damaged: true }
+function newestSlot(bytes: Uint8Array, magic: string): Slot {
+  const a = decodeSlot(bytes.subarray(0, SLOT_BYTES), 0, magic)
+  const b = decodeSlot(bytes.subarray(SLOT_BYTES), 1, magic)
+  if (a.kind === 'corrupt') return { ...b, hasCorruptSlot: true }
+  if (b.kind === 'corrupt') return { ...a, hasCorruptSlot: true }
   return a.sequence > b.sequence ? a : b
 }
 
-function judge(block: Uint8Array, slot: 0 | 1, magic: string): Slot {
+function decodeSlot(block: Uint8Array, slot: 0 | 1, magic: string): Slot {
   const state = openBlock(block, magic)
-  if (state.kind === 'blank' || state.kind === 'corrupt') return { kind: 'corrupt', damaged: true }
-  const view = viewOf(block)
+  if (state.kind === 'blank' || state.kind === 'corrupt') return { kind: 'corrupt', hasCorruptSlot: true }
+  const view = dataView(block)
   const sequence = view.getBigUint64(SEQUENCE_OFFSET, true)
-  if (state.kind === 'unsupported') return { ...state, sequence, damaged: false }
-  if (view.getUint32(LENGTH_OFFSET, true) > TWO_SLOT_PAYLOAD_MAX_BYTES) return { kind: 'corrupt', damaged: true }
-  return { kind: 'ok', slot, sequence, block, damaged: false }
+  if (state.kind === 'unsupported') return { ...state, sequence, hasCorruptSlot: false }
+  if (view.getUint32(LENGTH_OFFSET, true) > TWO_SLOT_PAYLOAD_MAX_BYTES) return { kind: 'corrupt', hasCorruptSlot: true }
+  return { kind: 'ok', slot, sequence, block, hasCorruptSlot: false }
 }
 
 function bothSlots(magic: string, payload: Uint8Array): Uint8Array {
   const both = new Uint8Array(TWO_SLOT_FILE_BYTES)
-  both.set(slotBlock(magic, 1n, payload), 0)
-  both.set(slotBlock(magic, 2n, payload), SLOT_BYTES)
+  both.set(encodeSlot(magic, 1n, payload), 0)
+  both.set(encodeSlot(magic, 2n, payload), SLOT_BYTES)
   return both
 }
 
@@ -296,12 +296,12 @@ async function fill(file: File, both: Uint8Array, { sync }: { sync: boolean }): 
   if (sync) await file.sync()
 }
 
-function slotBlock(magic: string, sequence: bigint, payload: Uint8Array): Uint8Array {
+function encodeSlot(magic: string, sequence: bigint, payload: Uint8Array): Uint8Array {
   if (payload.length > TWO_SLOT_PAYLOAD_MAX_BYTES) {
     throw new RangeError(`A slot holds at most ${TWO_SLOT_PAYLOAD_MAX_BYTES} bytes, got ${payload.length}`)
   }
   const block = new Uint8Array(SLOT_BYTES)
-  const view = viewOf(block)
+  const view = dataView(block)
   view.setBigUint64(SEQUENCE_OFFSET, sequence, true)
   view.setUint32(LENGTH_OFFSET, payload.length, true)
   block.set(payload, PAYLOAD_OFFSET)
@@ -309,11 +309,11 @@ function slotBlock(magic: string, sequence: bigint, payload: Uint8Array): Uint8A
   return block
 }
 
-function payloadOf(block: Uint8Array): Uint8Array {
-  return block.slice(PAYLOAD_OFFSET, PAYLOAD_OFFSET + viewOf(block).getUint32(LENGTH_OFFSET, true))
+function slotPayload(block: Uint8Array): Uint8Array {
+  return block.slice(PAYLOAD_OFFSET, PAYLOAD_OFFSET + dataView(block).getUint32(LENGTH_OFFSET, true))
 }
 
-function viewOf(block: Uint8Array): DataView {
+function dataView(block: Uint8Array): DataView {
   return new DataView(block.buffer, block.byteOffset, block.byteLength)
 }
 
@@ -321,13 +321,13 @@ function other(slot: 0 | 1): 0 | 1 {
   return slot === 0 ? 1 : 0
 }
 
-function outcome(slot: Exclude<Slot, { kind: 'ok' }>): Exclude<SlotContent, { kind: 'ok' }> {
+function toFailure(slot: Exclude<Slot, { kind: 'ok' }>): Exclude<SlotContent, { kind: 'ok' }> {
   if (slot.kind === 'corrupt') return { kind: 'corrupt' }
   return { kind: 'unsupported', version: slot.version, incompatible: slot.incompatible }
 }
 
 /** True if writing to the file would also modify a copy made with `cp -al` or `rsync --link-dest`. */
-export async function hasOtherNames(file: File): Promise<boolean> {
+export async function isHardLinked(file: File): Promise<boolean> {
   return (file.identify?.().links ?? 1n) > 1n
 }
 
@@ -341,7 +341,7 @@ export async function closingOnError<T>(closable: { close(): Promise<void> }, wo
   }
 }
 
-async function openIfThere(fs: FileSystem, path: string, mode: 'read' | 'write'): Promise<File | undefined> {
+async function openIfExists(fs: FileSystem, path: string, mode: 'read' | 'write'): Promise<File | undefined> {
   try {
     return await fs.open(path, mode)
   } catch (error) {
@@ -350,7 +350,7 @@ async function openIfThere(fs: FileSystem, path: string, mode: 'read' | 'write')
   }
 }
 
-function openIfThereSync(fs: FileSystem, path: string): File | undefined {
+function openIfExistsSync(fs: FileSystem, path: string): File | undefined {
   try {
     return fs.openSync(path)
   } catch (error) {

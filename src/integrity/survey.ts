@@ -113,8 +113,8 @@ async function readStoredManifest(
   if (manifest === undefined) {
     const message = `${path} is corrupt in both slots. The index range was inferred from the segments.`
     findings.push({ kind: 'manifest', message })
-  } else if (found.kind === 'ok' && found.damagedSlot !== undefined) {
-    const { slot, offset } = found.damagedSlot
+  } else if (found.kind === 'ok' && found.corruptSlot !== undefined) {
+    const { slot, offset } = found.corruptSlot
     const message = `${path}: slot ${slot} is corrupt, so the other slot is used. The next clean shutdown rewrites both.`
     findings.push({ kind: 'manifest', offset, message })
   }

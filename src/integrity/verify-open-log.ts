@@ -78,8 +78,8 @@ function toTarget({ path, header, contentStart, end, sealed }: Segment, log: Ver
 async function examineManifest(fs: FileSystem, directory: string): Promise<Finding[]> {
   const path = `${directory}/${MANIFEST_NAME}`
   const found = await withIoErrors('reading', path, () => TwoSlotFile.inspect(fs, path, MANIFEST_MAGIC))
-  if (found.kind === 'ok' && found.damagedSlot === undefined) return []
+  if (found.kind === 'ok' && found.corruptSlot === undefined) return []
   if (found.kind !== 'ok') return [{ kind: 'manifest', message: `${path} is missing or corrupt in both slots.` }]
-  const { slot, offset } = found.damagedSlot!
+  const { slot, offset } = found.corruptSlot!
   return [{ kind: 'manifest', offset, message: `${path}: slot ${slot} is corrupt, so the other slot is used.` }]
 }

@@ -2,7 +2,7 @@ import { resolve } from 'node:path'
 import type { BackupOptions } from '../core/backend.js'
 import { logClosed, WalError } from '../core/errors.js'
 import type { BackupReport } from '../core/types.js'
-import { bareOf } from '../file-system/file-mode.js'
+import { unwrap } from '../file-system/file-mode.js'
 import { ioError } from '../file-system/io-error.js'
 import type { FileSystem } from '../file-system/types.js'
 import { writeBackup } from '../segments/backup/backup.js'
@@ -58,8 +58,8 @@ export class Backups {
     const { fs, clock, writing, pin } = this.#host
     const { directory, format } = writing.store
     const startedAt = clock.monotonic()
-    const busy = targets.get(bareOf(fs)) ?? new Set()
-    targets.set(bareOf(fs), busy)
+    const busy = targets.get(unwrap(fs)) ?? new Set()
+    targets.set(unwrap(fs), busy)
     if (busy.has(target))
       throw new WalError(
         'WAL_IO',

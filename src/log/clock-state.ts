@@ -61,7 +61,7 @@ export class ClockStateFile {
   }
 
   async #open(payload: Buffer): Promise<TwoSlotFile> {
-    const opened = await TwoSlotFile.openOwn(this.#fs, this.#path, MAGIC)
+    const opened = await TwoSlotFile.openUnshared(this.#fs, this.#path, MAGIC)
     if (opened.kind === 'ok') {
       await closingOnError(opened.file, opened.file.write(payload, { sync: false }))
       return opened.file

@@ -4,7 +4,7 @@ import { checkArgument, rules } from '../core/validate.js'
 import { isMissing, isNoSpace } from '../file-system/errno.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { renameNoReplace } from '../file-system/rename-no-replace.js'
-import { syncNameOf } from '../file-system/sync-name.js'
+import { syncParentDirectory } from '../file-system/sync-parent.js'
 import { readFully, writeFully } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
 import type { ArchiveStore, StoreCallOptions, StoredObject, StoreGetOptions } from './store.js'
@@ -136,7 +136,7 @@ class DirectoryStore implements ArchiveStore {
         throw new StoreError('misconfigured', `There is no directory ${parent}. Is its disk mounted?`)
       if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
     }
-    await syncNameOf(this.#fs, path)
+    await syncParentDirectory(this.#fs, path)
     this.#made.add(path)
   }
 

@@ -37,8 +37,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-writer.js',
-        from: 'return syncing(this.#file);',
-        to: 'return syncing({ sync: () => Promise.resolve(), syncSync: () => undefined });',
+        from: 'return syncTask(this.#file);',
+        to: 'return syncTask({ sync: () => Promise.resolve(), syncSync: () => undefined });',
       },
     ],
     look: crash('--policy', 'buffered'),
@@ -60,8 +60,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-store.js',
-        from: 'yield* this.#writer.writing(runs, before.offset);',
-        to: 'yield* this.#writer.writing(runs.slice(0, Math.max(1, runs.length - 1)), before.offset);',
+        from: 'yield* this.#writer.writeTask(runs, before.offset);',
+        to: 'yield* this.#writer.writeTask(runs.slice(0, Math.max(1, runs.length - 1)), before.offset);',
       },
     ],
     look: crash(),
@@ -71,8 +71,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/preallocate.js',
-        from: 'yield* writingAll(this.#file, pieces, this.#end);',
-        to: 'yield* writingAll(this.#file, pieces, this.#end - 4096);',
+        from: 'yield* writeAllTask(this.#file, buffers, this.#end);',
+        to: 'yield* writeAllTask(this.#file, buffers, this.#end - 4096);',
       },
     ],
     look: crash(),
@@ -114,8 +114,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/recovery/rules.js',
-        from: "{ when: { provenIsWhole: false }, decision: 'corrupt' }",
-        to: "{ when: { provenIsWhole: false, hasCommits: true }, decision: 'succeed' }",
+        from: "{ when: { durableIsIntact: false }, decision: 'corrupt' }",
+        to: "{ when: { durableIsIntact: false, hasCommits: true }, decision: 'succeed' }",
       },
     ],
     look: damage('--policy', 'always'),
@@ -125,11 +125,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-writer.js',
-        from: 'return syncing(this.#file);',
-        to: `return syncing({
-            sync: () => this.#file.sync().catch(() => this.#file.sync()),
-            syncSync: () => this.#file.syncSync(),
-        });`,
+        from: 'return syncTask(this.#file);',
+        to: 'return syncTask({\n            sync: () => this.#file.sync().catch(() => this.#file.sync()),\n            syncSync: () => this.#file.syncSync(),\n        });',
       },
     ],
     look: fault('--policy', 'buffered'),
@@ -148,8 +145,8 @@ export const CONTROLS: readonly Control[] = [
       { file: 'src/segments/recovery/tail.js', from: 'if (end > provenEnd)', to: 'if (end < 0)' },
       {
         file: 'src/segments/recovery/open-store.js',
-        from: 'const mark = readWatermarkSync(fs, directory, opening.manifest.logId);',
-        to: "await fs.open(newest.path, 'write').then(file => file.sync().finally(() => file.close()));\n        const mark = readWatermarkSync(fs, directory, opening.manifest.logId);",
+        from: 'const mark = readWatermarkSync(fs, directory, current.manifest.logId);',
+        to: "await fs.open(newest.path, 'write').then(file => file.sync().finally(() => file.close()));\n        const mark = readWatermarkSync(fs, directory, current.manifest.logId);",
       },
     ],
     look: crash('--policy', 'interval'),
@@ -222,8 +219,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/file-system/writer-thread/thread-calls.js',
-        from: "syncing.call('fdatasync', [fd], done)",
-        to: "syncing.call('fdatasync', [fd], () => undefined) ?? done(null)",
+        from: "syncChannel.call('fdatasync', [fd], done)",
+        to: "syncChannel.call('fdatasync', [fd], () => undefined) ?? done(null)",
       },
     ],
     look: crash('--policy', 'thread-buffered'),

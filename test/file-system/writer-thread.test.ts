@@ -5,7 +5,7 @@ import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
-import { HandOver, type Reply, type Request, type Thread } from '../../src/file-system/writer-thread/hand-over.js'
+import { type Reply, type Request, type Thread, ThreadChannel } from '../../src/file-system/writer-thread/channel.js'
 import { Ring } from '../../src/file-system/writer-thread/ring.js'
 import { threadCalls } from '../../src/file-system/writer-thread/thread-calls.js'
 import { fileSystemConformance } from './conformance.js'
@@ -79,7 +79,7 @@ class HeldThread implements Thread {
 
 function held() {
   const thread = new HeldThread()
-  const handOver = new HandOver(thread)
+  const handOver = new ThreadChannel(thread)
   const ended: unknown[] = []
   const done = (error: Error | null, value?: unknown) => ended.push(error ?? value)
   const reply = (value: unknown) => handOver.settle({ value } as Reply)
@@ -173,7 +173,7 @@ describe('handing over', () => {
     const { thread, handOver } = held()
     const closed: number[] = []
     const own = { close: (fd: number) => closed.push(fd) } as never
-    const calls = threadCalls(handOver, handOver, own, { areClosed: false })
+    const calls = threadCalls(handOver, handOver, own, { closesFdsOnExit: false })
     calls.close(1, () => undefined)
     handOver.end(new Error('gone'))
     calls.close(2, () => undefined)
@@ -184,7 +184,7 @@ describe('handing over', () => {
   test('what Node has closed with the thread is not closed again: the number may belong to somebody else', async () => {
     const { handOver } = held()
     const own = { close: () => expect.unreachable(), closeSync: () => expect.unreachable() } as never
-    const calls = threadCalls(handOver, handOver, own, { areClosed: true })
+    const calls = threadCalls(handOver, handOver, own, { closesFdsOnExit: true })
     handOver.end(new Error('gone'))
     calls.closeSync(2)
     expect(await new Promise(resolve => calls.close(1, resolve))).toBeNull()
@@ -193,7 +193,7 @@ describe('handing over', () => {
   test('files are closed by the thread that opened them, and waited for before it goes', async () => {
     const { thread, handOver, reply } = held()
     const own = { close: () => expect.unreachable(), closeSync: () => expect.unreachable() } as never
-    const calls = threadCalls(handOver, handOver, own, { areClosed: false })
+    const calls = threadCalls(handOver, handOver, own, { closesFdsOnExit: false })
     calls.closeSync(1)
     let isIdle = false
     const idle = handOver.idle().then(() => (isIdle = true))
@@ -206,7 +206,7 @@ describe('handing over', () => {
 
   test('syncs of files go to the thread that is there for them, everything else does not', () => {
     const [writing, syncing] = [held(), held()]
-    const calls = threadCalls(writing.handOver, syncing.handOver, {} as never, { areClosed: false })
+    const calls = threadCalls(writing.handOver, syncing.handOver, {} as never, { closesFdsOnExit: false })
     calls.fdatasync(1, () => undefined)
     calls.fsync(2, () => undefined)
     calls.ftruncate(3, 0, () => undefined)
@@ -224,11 +224,11 @@ describe('the memory shared with a thread', () => {
         const out: number[][] = []
         for (const one of steps) {
           if (one === 'give') {
-            if (out.shift() !== undefined) ring.give()
+            if (out.shift() !== undefined) ring.free()
             continue
           }
           const wanted = Math.max(1, Math.ceil(one / PAGE))
-          const at = ring.take(one)
+          const at = ring.allocate(one)
           if (at === undefined) {
             // Where nothing is out there is room; so nobody waits for ever.
             expect(out.length).toBeGreaterThan(0)
@@ -239,8 +239,8 @@ describe('the memory shared with a thread', () => {
           expect(out.flat().filter(page => taken.includes(page))).toEqual([])
           out.push(taken)
         }
-        while (out.shift() !== undefined) ring.give()
-        expect(ring.take(pages * PAGE)).toBe(0)
+        while (out.shift() !== undefined) ring.free()
+        expect(ring.allocate(pages * PAGE)).toBe(0)
       }),
       { numRuns: 2000 },
     )

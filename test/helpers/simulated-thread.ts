@@ -1,9 +1,9 @@
 import { constants } from 'node:fs'
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import type { FileCalls, Status, WholeStatus, Wholly } from '../../src/file-system/calls.js'
-import { writingBy } from '../../src/file-system/node.js'
+import type { BigIntOption, BigIntStats, FileCalls, Stats } from '../../src/file-system/calls.js'
+import { writerMethods } from '../../src/file-system/node.js'
 import type { File, FileSystem, Identity } from '../../src/file-system/types.js'
-import { HandOver, type Reply, type Request, type Thread } from '../../src/file-system/writer-thread/hand-over.js'
+import { type Reply, type Request, type Thread, ThreadChannel } from '../../src/file-system/writer-thread/channel.js'
 import { type BlockingCalls, threadCalls } from '../../src/file-system/writer-thread/thread-calls.js'
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { errnoError } from '../../src/testing/simulation/errors.js'
@@ -19,7 +19,7 @@ type Arguments = Request['args']
  */
 class SimulatedThread implements Thread {
   readonly memory: Buffer
-  readonly handOver: HandOver
+  readonly handOver: ThreadChannel
   readonly #fs: SimulatedFileSystem
   readonly #random: Random
   readonly #files: OpenFiles
@@ -32,7 +32,7 @@ class SimulatedThread implements Thread {
     this.#files = files
     this.#random = new Random(seed)
     this.memory = Buffer.alloc(memoryBytes)
-    this.handOver = new HandOver(this)
+    this.handOver = new ThreadChannel(this)
   }
 
   keepAlive(yes: boolean): void {
@@ -62,7 +62,7 @@ class SimulatedThread implements Thread {
       closeSync: () => {
         throw new Error('the thread closes what it opened')
       },
-      fstatSync: ((fd: number, statOptions?: Wholly) =>
+      fstatSync: ((fd: number, statOptions?: BigIntOption) =>
         statOptions === undefined
           ? { mode: constants.S_IFREG, size: this.#file(fd).sizeSync() }
           : toBigIntStatus(this.#file(fd).identify!())) as FileCalls['fstatSync'],
@@ -111,7 +111,7 @@ class SimulatedThread implements Thread {
       if (typeof this.#files.get(fd) === 'string') this.#files.delete(fd)
       else await this.#take(fd).close()
     },
-    fstat: async (fd: number): Promise<Status> => ({ mode: constants.S_IFREG, size: await this.#file(fd).size() }),
+    fstat: async (fd: number): Promise<Stats> => ({ mode: constants.S_IFREG, size: await this.#file(fd).size() }),
     fchmod: async () => undefined,
     fsync: (fd: number) => this.#fs.syncDirectory(this.#files.get(fd) as string),
     fdatasync: (fd: number) => this.#file(fd).sync(),
@@ -123,7 +123,7 @@ class SimulatedThread implements Thread {
     rename: (from: string, to: string) => this.#fs.rename(from, to),
     unlink: (path: string) => this.#fs.unlink(path),
     link: (existing: string, path: string) => this.#fs.link(existing, path),
-    lstat: async (path: string, statOptions?: Wholly): Promise<Status | WholeStatus> => {
+    lstat: async (path: string, statOptions?: BigIntOption): Promise<Stats | BigIntStats> => {
       if (statOptions !== undefined) {
         const [identity] = await this.#fs.identify([path])
         if (identity === undefined) throw errnoError('ENOENT', 'lstat', path)
@@ -154,7 +154,7 @@ class SimulatedThread implements Thread {
   }
 }
 
-function toBigIntStatus({ kind, device, inode, links, size, modifiedNs }: Identity): WholeStatus {
+function toBigIntStatus({ kind, device, inode, links, size, modifiedNs }: Identity): BigIntStats {
   const kinds = { file: constants.S_IFREG, directory: constants.S_IFDIR, other: constants.S_IFLNK }
   const mode = BigInt(kinds[kind])
   return { mode, size: BigInt(size), dev: device, ino: inode, nlink: links, mtimeNs: modifiedNs }
@@ -175,7 +175,7 @@ export function withThread(fs: SimulatedFileSystem, options: Partial<ThreadOptio
     const writer = new SimulatedThread(fs, files, { seed, memoryBytes })
     const syncer = syncsAside ? new SimulatedThread(fs, files, { seed: seed + 1, memoryBytes }) : writer
     const written: FileSystem = {
-      ...writingBy(threadCalls(writer.handOver, syncer.handOver, writer.ownCalls, { areClosed: false })),
+      ...writerMethods(threadCalls(writer.handOver, syncer.handOver, writer.ownCalls, { closesFdsOnExit: false })),
       openSync: path => fs.openSync(path),
       list: directory => fs.list(directory),
       createDirectory: path => fs.createDirectory(path),

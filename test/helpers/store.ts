@@ -5,7 +5,7 @@ import { sizes } from '../../src/core/tuning.js'
 import { runAsync } from '../../src/file-system/io-task.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import type { CommitBody } from '../../src/segments/model/ends.js'
-import type { OpeningContext } from '../../src/segments/recovery/open-store.js'
+import type { OpenStoreOptions } from '../../src/segments/recovery/open-store.js'
 import { Reserve } from '../../src/segments/writing/reserve.js'
 import type { SegmentStore } from '../../src/segments/writing/segment-store.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
@@ -21,7 +21,7 @@ export async function emptyDisk(): Promise<SimulatedFileSystem> {
 }
 
 /** What the files of a log in `/log` are opened with where no openWal is around them. */
-export function storeContext(fs: FileSystem, patch: Partial<OpeningContext> = {}): OpeningContext {
+export function storeContext(fs: FileSystem, patch: Partial<OpenStoreOptions> = {}): OpenStoreOptions {
   const { logger } = fakeLogger()
   return {
     fs,

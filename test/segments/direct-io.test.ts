@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { directIoOf } from '../../src/file-system/node/direct-io.js'
+import { classifyDirectIo } from '../../src/file-system/node/direct-io.js'
 import { mountAt } from '../../src/file-system/node/mounts.js'
 import type { DirectIo, FileSystem } from '../../src/file-system/types.js'
 import type { WalOptions } from '../../src/index.js'
@@ -12,7 +12,7 @@ const MOUNTS = `22 1 8:1 / / rw,relatime - ext4 /dev/sda1 rw,discard,errors=remo
 40 22 0:50 / /database rw - ext4 /dev/sdd1 rw
 `
 const at = (magic: number, path = '/log') =>
-  directIoOf(
+  classifyDirectIo(
     magic,
     () => MOUNTS,
     () => path,

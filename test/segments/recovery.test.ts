@@ -3,7 +3,7 @@ import { decideTail, TAIL_RULES, type TailDecision, type TailEvidence } from '..
 
 const FACTS: readonly (keyof TailEvidence)[] = [
   'closedAtEnd',
-  'provenIsWhole',
+  'durableIsIntact',
   'hasCommits',
   'torn',
   'unsupported',
@@ -51,16 +51,16 @@ describe('the table of what an opening does about the newest segment', () => {
     ],
     [
       'damage below what is proven is never passed over',
-      ({ provenIsWhole, unsupported }, decision) => unsupported || provenIsWhole || decision === 'corrupt',
+      ({ durableIsIntact, unsupported }, decision) => unsupported || durableIsIntact || decision === 'corrupt',
     ],
     [
       'nothing is called corrupt that was not proven',
-      ({ provenIsWhole }, decision) => decision !== 'corrupt' || !provenIsWhole,
+      ({ durableIsIntact }, decision) => decision !== 'corrupt' || !durableIsIntact,
     ],
     [
       'the log goes on in the same file only after a close in order, with nothing behind the end',
-      ({ closedAtEnd, torn, provenIsWhole }, decision) =>
-        decision !== 'continue' || (closedAtEnd && !torn && provenIsWhole),
+      ({ closedAtEnd, torn, durableIsIntact }, decision) =>
+        decision !== 'continue' || (closedAtEnd && !torn && durableIsIntact),
     ],
     [
       "only 'strict' refuses what is torn",

@@ -50,7 +50,7 @@ describe('the writer of the active segment', () => {
     for (const [i, length] of [1, 300, BLOCK - 401, BLOCK, 3 * BLOCK + 5, 17].entries()) {
       const [first, second] = [bytesOf(length, i), bytesOf(9, i + 50)]
       const runs = [runOf(first, content.length), runOf(second, content.length + length)]
-      await runAsync(writer.writing(runs, content.length))
+      await runAsync(writer.writeTask(runs, content.length))
       for (const { memory } of runs) releaseArena(memory)
       content = Buffer.concat([content, first, second])
       const file = fs.contents(PATH)
@@ -69,7 +69,7 @@ describe('the writer of the active segment', () => {
     const { fs, before, writer } = await writerOf({ length: BLOCK + 100 })
     const [lost, kept] = [bytesOf(3 * BLOCK, 1), bytesOf(2 * BLOCK, 2)]
     const write = (content: Buffer) =>
-      runAsync(writer.writing([anyRun(content.subarray(0, 50)), anyRun(content.subarray(50))], before.length))
+      runAsync(writer.writeTask([anyRun(content.subarray(0, 50)), anyRun(content.subarray(50))], before.length))
     fs.failNth(2, { error: 'ENOSPC', filter: ({ kind }) => kind === 'write' })
     await expect(write(lost)).rejects.toMatchObject({ code: 'ENOSPC' })
     await writer.truncate(before.length)
@@ -82,7 +82,7 @@ describe('the writer of the active segment', () => {
     const { fs, before, writer } = await writerOf()
     fs.failNth(1, { error: 'EINVAL', filter: ({ kind }) => kind === 'write' })
     const content = bytesOf(500, 3)
-    await runAsync(writer.writing([anyRun(content)], before.length))
+    await runAsync(writer.writeTask([anyRun(content)], before.length))
     expect(writer.io).toBe('buffered')
     expect(
       fs
@@ -96,7 +96,7 @@ describe('the writer of the active segment', () => {
         .contents(PATH)
         .subarray(before.length + 500, before.length + 1000)
     // From then on a write is durable once somebody syncs.
-    await runAsync(writer.writing([anyRun(content)], before.length + 500))
+    await runAsync(writer.writeTask([anyRun(content)], before.length + 500))
     expect(durable()).not.toEqual(content)
     await writer.sync()
     expect(durable()).toEqual(content)
@@ -116,10 +116,10 @@ describe('the writer of the active segment', () => {
 
   it('tries space out without a trace', async () => {
     const { fs, before, writer } = await writerOf({ length: BLOCK + 10 })
-    await writer.tryOut(before.length, 3 * BLOCK)
+    await writer.probeSpace(before.length, 3 * BLOCK)
     expect(fs.contents(PATH)).toEqual(before)
     fs.capacityBytes = 2 * BLOCK
-    await expect(writer.tryOut(before.length, 3 * BLOCK)).rejects.toMatchObject({ code: 'ENOSPC' })
+    await expect(writer.probeSpace(before.length, 3 * BLOCK)).rejects.toMatchObject({ code: 'ENOSPC' })
     expect(fs.contents(PATH)).toEqual(before)
     await writer.close()
   })

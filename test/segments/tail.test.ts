@@ -4,7 +4,7 @@ import type { Manifest } from '../../src/codec/metadata/manifest.js'
 import { recoveryPointAt } from '../../src/segments/model/ends.js'
 import type { SegmentFile } from '../../src/segments/model/segment.js'
 import { scanSegment } from '../../src/segments/reading/scan.js'
-import { copyCommits, examineTail, type TailContext, truncationAt } from '../../src/segments/recovery/tail.js'
+import { copyCommits, examineTail, splitTail, type TailContext } from '../../src/segments/recovery/tail.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { formats, headerFor } from '../codec/segment-bytes.js'
 import { driveOver, write } from '../codec/written-segment.js'
@@ -64,7 +64,7 @@ describe.each(formats.map(name => [name] as const))("the newest segment as an op
     const { fs, file, newest, examine } = found(bytes)
     const finding = await examine()
     expect([finding.decision, finding.provenEnd]).toEqual(['succeed', proven])
-    const cut = await truncationAt(file, format, newest, finding)
+    const cut = await splitTail(file, format, newest, finding)
     expect(cut.kept).toMatchObject({ offset: proven, lastIndex: lastIndex - 1, lastTerm: SIZES.length - 2 })
     expect(cut.copied).toMatchObject([{ offset: proven, end: bytes.length, firstIndex: lastIndex }])
     const next = { ...header, id: header.id + 1, firstIndex: lastIndex, salt: '0'.repeat(32) }

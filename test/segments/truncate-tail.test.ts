@@ -6,7 +6,7 @@ import { createFormat } from '../../src/codec/create-format.js'
 import { decodeSegmentHeader } from '../../src/codec/metadata/segment-header.js'
 import { decodeNdjsonHeader } from '../../src/codec/ndjson/header.js'
 import { Segment } from '../../src/segments/model/segment.js'
-import { scanSegment, walkToIndex, walkToKept } from '../../src/segments/reading/scan.js'
+import { scanSegment, walkToIndex, walkTruncated } from '../../src/segments/reading/scan.js'
 import { driveOver } from '../codec/written-segment.js'
 import { openLog } from '../helpers/open-log.js'
 
@@ -36,10 +36,10 @@ it.each(['binary', 'ndjson'] as const)(
     for (let index = 1; index <= 18; index++) {
       const whole = driveOver(bytes, walkToIndex(layout, segment, index), all)
       segment.offsets = undefined
-      const { end: found, offsets } = driveOver(bytes, walkToKept(layout, segment, index), all)
+      const { end: found, offsets } = driveOver(bytes, walkTruncated(layout, segment, index), all)
       expect([found, offsets.count]).toEqual([whole, index])
-      segment.offsets = driveOver(bytes, walkToKept(layout, segment, 18), all).offsets
-      expect(driveOver(bytes, walkToKept(layout, segment, index), all).end).toEqual(whole)
+      segment.offsets = driveOver(bytes, walkTruncated(layout, segment, 18), all).offsets
+      expect(driveOver(bytes, walkTruncated(layout, segment, index), all).end).toEqual(whole)
       expect(segment.offsets.count).toBe(18)
     }
   },

@@ -13,13 +13,13 @@ const BY_MAGIC: ReadonlyMap<number, DirectIo> = new Map([
   [MAGIC.fuse, 'unsynced'], // O_DSYNC sends no fsync to a FUSE server that uses direct_io.
 ])
 /** Other platforms have no magic numbers, so try direct I/O and let open(2) reject it. */
-const ELSEWHERE: DirectIo = 'direct'
+const NON_LINUX: DirectIo = 'direct'
 
 /** Classifies direct I/O on the file system of `path`. Returns 'cached' if detection fails. */
 export function directIoAt(path: string): DirectIo {
-  if (process.platform !== 'linux') return ELSEWHERE
+  if (process.platform !== 'linux') return NON_LINUX
   try {
-    return directIoOf(
+    return classifyDirectIo(
       statfsSync(path).type,
       () => readFileSync('/proc/self/mountinfo', 'utf8'),
       () => realpathSync(path),
@@ -39,8 +39,8 @@ export function isUnsyncedAt(path: string): boolean {
 }
 
 /** The pure part of `directIoAt`. `mounts` returns /proc/self/mountinfo and is called only for ext file systems. */
-export function directIoOf(magic: number, mounts: () => string, path: () => string): DirectIo {
+export function classifyDirectIo(magic: number, mounts: () => string, path: () => string): DirectIo {
   const known = BY_MAGIC.get(magic) ?? 'cached'
-  const journals = magic === MAGIC.ext && mountAt(mounts(), path())?.superOptions.includes('data=journal')
-  return journals ? 'cached' : known
+  const journalsData = magic === MAGIC.ext && mountAt(mounts(), path())?.superOptions.includes('data=journal')
+  return journalsData ? 'cached' : known
 }

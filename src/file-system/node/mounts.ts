@@ -14,10 +14,10 @@ export function mountAt(text: string, path: string): Mount | undefined {
   let found: Mount | undefined
   for (const line of text.split('\n')) {
     const [fields = '', rest = ''] = line.split(' - ')
-    const [, , , , at = '', options = ''] = fields.split(' ')
-    const point = unescapeOctal(at)
-    const isAbove = point === '/' || path === point || path.startsWith(`${point}/`)
-    if (point === '' || !isAbove || point.length < (found?.point.length ?? 0)) continue
+    const [, , , , escapedPoint = '', options = ''] = fields.split(' ')
+    const point = unescapeOctal(escapedPoint)
+    const contains = point === '/' || path === point || path.startsWith(`${point}/`)
+    if (point === '' || !contains || point.length < (found?.point.length ?? 0)) continue
     const [kind = '', , superOptions = ''] = rest.split(' ')
     found = { point, kind, options: options.split(','), superOptions: superOptions.split(',') }
   }

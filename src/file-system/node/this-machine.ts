@@ -22,18 +22,18 @@ export function bootId(): string | undefined {
 
 /** Identifies the PID namespace of this process. Linux only. */
 export function pidNamespace(): string | undefined {
-  thisNamespace ??= tried(() => readlinkSync('/proc/self/ns/pid'))
+  thisNamespace ??= tryRead(() => readlinkSync('/proc/self/ns/pid'))
   return thisNamespace
 }
 
 /** Start time of a process in clock ticks since boot. Undefined if the process does not exist or /proc is missing. */
 export function processStart(pid: number): string | undefined {
-  if (pid !== process.pid) return startOf(pid)
-  thisStart ??= startOf(pid)
+  if (pid !== process.pid) return readStartTime(pid)
+  thisStart ??= readStartTime(pid)
   return thisStart
 }
 
-function startOf(pid: number): string | undefined {
+function readStartTime(pid: number): string | undefined {
   const stat = readText(`/proc/${pid}/stat`)
   // The start time is field 22. Field 2 is the command name in parentheses and may contain spaces.
   return stat?.slice(stat.lastIndexOf(')') + 2).split(' ')[19]
@@ -49,10 +49,10 @@ export function isAlive(pid: number): boolean {
 }
 
 function readText(path: string): string | undefined {
-  return tried(() => readFileSync(path, 'utf8'))
+  return tryRead(() => readFileSync(path, 'utf8'))
 }
 
-function tried(read: () => string): string | undefined {
+function tryRead(read: () => string): string | undefined {
   try {
     return read()
   } catch {

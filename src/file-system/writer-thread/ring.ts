@@ -16,9 +16,9 @@ export class Ring {
   /**
    * Returns the offset of a new region, or undefined if there is no room yet. `length` must not exceed the capacity.
    */
-  take(length: number): number | undefined {
+  allocate(length: number): number | undefined {
     const size = toBlockEnd(Math.max(1, length))
-    const start = this.#place(size)
+    const start = this.#findSpace(size)
     if (start === undefined) return undefined
     this.#starts.push(start)
     this.#end = start + size
@@ -26,11 +26,11 @@ export class Ring {
   }
 
   /** Frees the oldest region. */
-  give(): void {
+  free(): void {
     this.#starts.shift()
   }
 
-  #place(size: number): number | undefined {
+  #findSpace(size: number): number | undefined {
     const oldest = this.#starts[0]
     // Usually only one region is in use. Restarting at 0 keeps reusing the same pages.
     if (oldest === undefined) return 0

@@ -1,7 +1,7 @@
 import { isMainThread, Worker } from 'node:worker_threads'
 import { reasonOf, WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
-import { HandOver, type Reply, type Request, type Thread } from './hand-over.js'
+import { type Reply, type Request, type Thread, ThreadChannel } from './channel.js'
 import { PROGRAM } from './program.js'
 
 /** Not declared by the ES2023 or Node.js 20 typings. */
@@ -15,7 +15,7 @@ declare const WebAssembly: {
  */
 const WORKER_OPTIONS = { eval: true, name: 'walrus-wal writer', trackUnmanagedFds: false, execArgv: [], env: {} }
 /** A nested worker inherits `trackUnmanagedFds` from its parent and ignores its own setting. */
-export const KEEPS_BOOKS = !isMainThread
+export const CLOSES_FDS_ON_EXIT = !isMainThread
 
 /** A reference-counted thread. */
 class SharedThread {
@@ -25,14 +25,14 @@ class SharedThread {
    * Takes a reference, starting the thread if needed. The last `leave` stops it. Rejects with WAL_IO if it cannot
    * start.
    */
-  async join(): Promise<{ handOver: HandOver; leave: () => Promise<void> }> {
+  async join(): Promise<{ channel: ThreadChannel; leave: () => Promise<void> }> {
     this.#current ??= { running: WriterThread.start(), users: 0 }
     const joined = this.#current
     joined.users++
     try {
       const thread = await joined.running
       void thread.ended.then(() => this.#forget(joined))
-      return { handOver: thread.handOver, leave: () => this.#leave(joined) }
+      return { channel: thread.channel, leave: () => this.#leave(joined) }
     } catch (cause) {
       this.#forget(joined)
       const reason = reasonOf(cause)
@@ -58,8 +58,8 @@ const syncer = new SharedThread()
 
 /** Takes a reference to the shared writer thread and, with `syncsAside`, to the shared fsync thread. */
 export async function joinWriterThread({ syncsAside }: { syncsAside: boolean }): Promise<{
-  writing: HandOver
-  syncing: HandOver
+  writing: ThreadChannel
+  syncing: ThreadChannel
   leave: () => Promise<void>
 }> {
   const joined = await Promise.allSettled(syncsAside ? [writer.join(), syncer.join()] : [writer.join()])
@@ -67,17 +67,17 @@ export async function joinWriterThread({ syncsAside }: { syncsAside: boolean }):
   const leave = async () => {
     await Promise.all(threads.map(thread => thread.leave()))
   }
-  const refused = joined.find(result => result.status === 'rejected')
-  if (refused !== undefined) {
+  const failed = joined.find(result => result.status === 'rejected')
+  if (failed !== undefined) {
     await leave()
-    throw refused.reason
+    throw failed.reason
   }
-  return { writing: threads[0]!.handOver, syncing: threads.at(-1)!.handOver, leave }
+  return { writing: threads[0]!.channel, syncing: threads.at(-1)!.channel, leave }
 }
 
 class WriterThread implements Thread {
   readonly memory: Buffer
-  readonly handOver: HandOver
+  readonly channel: ThreadChannel
   /** Resolves when the thread exits, to its error if there was one. */
   readonly ended: Promise<unknown>
   readonly #worker: Worker
@@ -85,12 +85,12 @@ class WriterThread implements Thread {
   private constructor(worker: Worker, memory: SharedArrayBuffer) {
     this.#worker = worker
     this.memory = Buffer.from(memory)
-    this.handOver = new HandOver(this)
+    this.channel = new ThreadChannel(this)
     let failure: unknown
     worker.on('error', error => (failure = error))
     this.ended = new Promise(resolve => {
       worker.once('exit', () => {
-        this.handOver.end(failure)
+        this.channel.end(failure)
         resolve(failure)
       })
     })
@@ -103,8 +103,8 @@ class WriterThread implements Thread {
     const thread = new WriterThread(worker, buffer)
     const ready = new Promise(resolve => worker.once('message', resolve))
     const reason = await Promise.race([ready.then(() => undefined), thread.ended])
-    if (thread.handOver.hasEnded) throw reason ?? new Error('it exited during startup')
-    worker.on('message', (reply: Reply) => thread.handOver.settle(reply))
+    if (thread.channel.hasEnded) throw reason ?? new Error('it exited during startup')
+    worker.on('message', (reply: Reply) => thread.channel.settle(reply))
     worker.unref()
     return thread
   }
@@ -113,14 +113,14 @@ class WriterThread implements Thread {
     this.#worker.postMessage(request)
   }
 
-  keepAlive(yes: boolean): void {
-    if (yes) this.#worker.ref()
+  keepAlive(enabled: boolean): void {
+    if (enabled) this.#worker.ref()
     else this.#worker.unref()
   }
 
   /** Waits for pending close calls first. Node could otherwise close a descriptor number that has been reused. */
   async stop(): Promise<void> {
-    await this.handOver.idle()
+    await this.channel.idle()
     await this.#worker.terminate()
   }
 }

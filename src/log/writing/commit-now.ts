@@ -3,7 +3,7 @@ import type { SyncPolicy } from '../../core/options.js'
 import { isFileTooBig, isNoSpace } from '../../file-system/errno.js'
 import { runSync } from '../../file-system/io-task.js'
 import type { SegmentEnd } from '../../segments/model/segment.js'
-import { BounceTaken } from '../../segments/writing/bounce.js'
+import { BouncePoolExhausted } from '../../segments/writing/bounce.js'
 import { wasRefusedSpace } from '../../segments/writing/reserve.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
 import { commitInProgress } from '../reading/errors.js'
@@ -76,7 +76,7 @@ function write(host: CommitNowHost, commits: readonly PendingCommit[], own: OwnC
     runSync(store.own.assertingIfDue())
     return runSync(store.writing(commits))
   } catch (error) {
-    const mayTryAgain = isNoSpace(error) || error instanceof BounceTaken
+    const mayTryAgain = isNoSpace(error) || error instanceof BouncePoolExhausted
     if (!mayTryAgain) throw host.fail(error, 'writing')
     throw refused(host, error, own)
   }

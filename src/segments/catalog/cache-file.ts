@@ -11,9 +11,9 @@ export async function writeCache(
   { path, temporary }: { path: string; temporary: string },
   bytes: Uint8Array,
 ): Promise<void> {
-  const there = await fs.stat(path)
+  const existing = await fs.stat(path)
   // The rename would replace a symbolic link or FIFO that the log did not create.
-  if (there !== undefined && there.kind !== 'file') throw new Error(`${path} exists and is not a regular file`)
+  if (existing !== undefined && existing.kind !== 'file') throw new Error(`${path} exists and is not a regular file`)
   const file = await createTempFile(fs, temporary)
   try {
     await writeFully(file, bytes, 0).finally(() => file.close())

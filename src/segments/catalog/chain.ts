@@ -24,11 +24,11 @@ export function buildChain(files: readonly SegmentFile[], manifest: Manifest): C
     return { linked: links.map(({ file }) => file), firstIndex, below, dead }
   }
   const { kind, message, segment, offset, firstIndex, lastIndex } = step.value.finding
-  const place = { ...(segment !== undefined && { segment }), ...(offset !== undefined && { offset }) }
+  const location = { ...(segment !== undefined && { segment }), ...(offset !== undefined && { offset }) }
   const range = { ...(firstIndex !== undefined && { firstIndex }), ...(lastIndex !== undefined && { lastIndex }) }
   const advice =
     'Restore the affected files from a backup, or run "walrus verify" (verifyWal) and "walrus repair" (repairWal).'
-  throw new WalError('WAL_CORRUPT', `${message} ${advice}`, { kind, ...place, ...range })
+  throw new WalError('WAL_CORRUPT', `${message} ${advice}`, { kind, ...location, ...range })
 }
 
 /** A position that the watermark or the recovery point records as durable, with its epoch. */

@@ -18,7 +18,7 @@ import { writeCache } from './cache-file.js'
 
 /** Samples a segment's full offset table into a sparse index, with about `apartBytes` between samples. */
 export function sparseIndexOf(segment: Segment, table: EntryPositions, apartBytes: number): SparseIndex {
-  const stride = strideOf(segment, apartBytes)
+  const stride = strideFor(segment, apartBytes)
   const slots = new Int32Array(Math.ceil(table.count / stride))
   for (let i = 0; i < slots.length; i++) slots[i] = table.slots[i * stride]! & POSITION_MASK
   return { stride, slots }
@@ -30,12 +30,12 @@ export function isIndexed({ sealed, end, contentStart }: Segment): boolean {
 }
 
 /** The average number of entries in `apartBytes` bytes, at least 1. */
-function strideOf(segment: Segment, apartBytes: number): number {
-  const entryBytes = (segment.end.offset - segment.contentStart) / Math.max(1, countOf(segment))
+function strideFor(segment: Segment, apartBytes: number): number {
+  const entryBytes = (segment.end.offset - segment.contentStart) / Math.max(1, entryCount(segment))
   return Math.max(1, Math.floor(apartBytes / entryBytes))
 }
 
-function countOf({ lastIndex, firstIndex }: Segment): number {
+function entryCount({ lastIndex, firstIndex }: Segment): number {
   return lastIndex - firstIndex + 1
 }
 
@@ -43,12 +43,12 @@ export async function writeIndex(
   fs: FileSystem,
   directory: string,
   segment: Segment,
-  places: SparseIndex,
+  index: SparseIndex,
 ): Promise<void> {
   const { header, end } = segment
   const { logId, id: segmentId, firstIndex, salt } = header
   const { offset: endOffset, lastIndex, commitCrc } = end
-  const bytes = encodeIndex({ logId, segmentId, firstIndex, salt, endOffset, lastIndex, commitCrc }, places)
+  const bytes = encodeIndex({ logId, segmentId, firstIndex, salt, endOffset, lastIndex, commitCrc }, index)
   await writeCache(fs, { path: indexName(segment.path), temporary: `${directory}/${NEW_INDEX_NAME}` }, bytes)
 }
 
@@ -57,24 +57,24 @@ export async function writeIndex(
  * offsets are only hints: readers check their bounds and verify each entry's checksum.
  */
 export function* readIndex(segment: Segment): Walk<SparseIndex | undefined> {
-  const guess = 4 * Math.ceil(countOf(segment) / strideOf(segment, sizes.indexApartBytes))
+  const guess = 4 * Math.ceil(entryCount(segment) / strideFor(segment, sizes.indexApartBytes))
   const first = yield { offset: 0, length: INDEX_HEAD_BYTES + guess }
   const head = decodeIndexHead(first.bytes.subarray(0, first.length))
-  if (head === undefined || !isOf(head, segment)) return undefined
+  if (head === undefined || !matchesSegment(head, segment)) return undefined
   const section = head.sections.find(({ kind }) => kind === SECTION_OFFSETS)
-  if (section === undefined || !makesSense(head, section)) return undefined
-  const isThere = section.offset + section.length <= first.length
-  const window = isThere ? first : yield { offset: section.offset, length: section.length }
+  if (section === undefined || !isValidSection(head, section)) return undefined
+  const isLoaded = section.offset + section.length <= first.length
+  const window = isLoaded ? first : yield { offset: section.offset, length: section.length }
   const bytes = sectionBytes(window, section)
   if (bytes === undefined || crc32OfAll(bytes) !== section.crc) return undefined
-  const count = Math.ceil(countOf(segment) / section.parameter)
+  const count = Math.ceil(entryCount(segment) / section.parameter)
   const own = allocateMemory(4 * count)
   own.bytes.set(bytes.subarray(0, 4 * count))
   return { stride: section.parameter, slots: own.words.subarray(0, count) }
 }
 
 /** After a tail truncation the index covers more than the segment, and remains valid for the surviving entries. */
-function isOf(head: IndexHead, { header, end }: Segment): boolean {
+function matchesSegment(head: IndexHead, { header, end }: Segment): boolean {
   const isSame =
     head.logId === header.logId &&
     head.salt === header.salt &&
@@ -84,7 +84,7 @@ function isOf(head: IndexHead, { header, end }: Segment): boolean {
   return head.endOffset > end.offset || head.commitCrc === end.commitCrc
 }
 
-function makesSense({ lastIndex, firstIndex }: IndexHead, { offset, length, parameter }: IndexSection): boolean {
+function isValidSection({ lastIndex, firstIndex }: IndexHead, { offset, length, parameter }: IndexSection): boolean {
   if (![lastIndex, offset, length, parameter].every(Number.isSafeInteger) || parameter < 1) return false
   return offset >= INDEX_HEAD_BYTES && length === 4 * Math.ceil((lastIndex - firstIndex + 1) / parameter)
 }

@@ -5,11 +5,11 @@ import { areSameHeaders } from '../../codec/metadata/segment-header.js'
 import type { Format, SegmentHeader } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import type { SegmentInfo } from '../../core/types.js'
-import { examined } from '../../file-system/examined.js'
+import { withReadValidation } from '../../file-system/read-validation.js'
 import { removeFile } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { HEADER_CACHE_NAME } from '../model/name.js'
-import { endBy, infoOf, type Segment, type SegmentEnd } from '../model/segment.js'
+import { endBy, type Segment, type SegmentEnd, segmentInfo } from '../model/segment.js'
 import { drive, driveSync, type Walk } from '../reading/window.js'
 import { decodeHeader } from './load.js'
 
@@ -21,50 +21,50 @@ export class LazySegment implements Segment {
   isRefuted = false
   offsets: EntryPositions | undefined
   offsetsUse = 0
-  readonly #inventory: HeaderCache
-  readonly #place: number
+  readonly #cache: HeaderCache
+  readonly #slot: number
   #header: SegmentHeader | undefined
   #end: SegmentEnd | undefined
 
   /** `slot` is the segment's position in the cache. Its successor must be at `slot + 1`. */
-  constructor(path: string, inventory: HeaderCache, place: number) {
+  constructor(path: string, cache: HeaderCache, slot: number) {
     this.path = path
-    this.#inventory = inventory
-    this.#place = place
+    this.#cache = cache
+    this.#slot = slot
   }
 
   get header(): SegmentHeader {
-    this.#header ??= this.#inventory.headerAt(this.#place)
+    this.#header ??= this.#cache.headerAt(this.#slot)
     return this.#header
   }
 
   get contentStart(): number {
-    return this.#inventory.contentStartAt(this.#place)
+    return this.#cache.contentStartAt(this.#slot)
   }
 
   get end(): SegmentEnd {
-    this.#end ??= endBy(this.#inventory.headerAt(this.#place + 1).predecessor!)
+    this.#end ??= endBy(this.#cache.headerAt(this.#slot + 1).predecessor!)
     return this.#end
   }
 
   get sealedAt(): number {
-    return this.#inventory.headerAt(this.#place + 1).predecessor!.sealedAt
+    return this.#cache.headerAt(this.#slot + 1).predecessor!.sealedAt
   }
 
   get id(): number {
-    return this.#inventory.idAt(this.#place)
+    return this.#cache.idAt(this.#slot)
   }
 
   get firstIndex(): number {
-    return this.#inventory.firstIndexAt(this.#place)
+    return this.#cache.firstIndexAt(this.#slot)
   }
 
   get lastIndex(): number {
-    return this.#inventory.lastIndexAt(this.#place)
+    return this.#cache.lastIndexAt(this.#slot)
   }
 
   get bytes(): number {
-    return this.#inventory.endOffsetAt(this.#place)
+    return this.#cache.endOffsetAt(this.#slot)
   }
 
   get isEmpty(): boolean {
@@ -72,12 +72,12 @@ export class LazySegment implements Segment {
   }
 
   info(): SegmentInfo {
-    return infoOf(this)
+    return segmentInfo(this)
   }
 }
 
 /** Compares a segment's header with the cached one before its first read, so a replaced file never yields entries. */
-class UnreadHeaders {
+class HeaderValidator {
   readonly #fs: FileSystem
   readonly #format: Format
   /** Sorted by ID, and therefore by path. */
@@ -92,13 +92,13 @@ class UnreadHeaders {
 
   /** Throws WAL_CORRUPT or WAL_UNSUPPORTED_VERSION on every call for a segment that does not match. */
   async check(path: string): Promise<void> {
-    const known = this.#find(path)
-    if (known === undefined) return
+    const cached = this.#find(path)
+    if (cached === undefined) return
     const file = await this.#fs.open(path, 'read')
     try {
-      await drive(file, this.#comparing(known))
+      await drive(file, this.#compare(cached))
     } catch (error) {
-      await this.#giveUp(known, error)
+      await this.#invalidateCache(cached, error)
       throw error
     } finally {
       await file.close()
@@ -106,32 +106,32 @@ class UnreadHeaders {
   }
 
   checkSync(path: string): void {
-    const known = this.#find(path)
-    if (known === undefined) return
+    const cached = this.#find(path)
+    if (cached === undefined) return
     const file = this.#fs.openSync(path)
     try {
-      driveSync(file, this.#comparing(known))
+      driveSync(file, this.#compare(cached))
     } catch (error) {
-      void this.#giveUp(known, error)
+      void this.#invalidateCache(cached, error)
       throw error
     } finally {
       file.closeSync()
     }
   }
 
-  *#comparing(known: LazySegment): Walk<void> {
+  *#compare(cached: LazySegment): Walk<void> {
     const { bytes, length } = yield { offset: 0, length: this.#format.headerBytes }
-    const { header } = decodeHeader(known.path, this.#format, bytes.subarray(0, length))
-    if (!areSameHeaders(header, known.header)) throw exchanged(known.path)
-    this.#compared.add(known)
+    const { header } = decodeHeader(cached.path, this.#format, bytes.subarray(0, length))
+    if (!areSameHeaders(header, cached.header)) throw headerChangedError(cached.path)
+    this.#compared.add(cached)
   }
 
   /** Deletes the header cache after a mismatch, so that the next open validates all headers. */
-  async #giveUp(known: LazySegment, error: unknown): Promise<void> {
+  async #invalidateCache(cached: LazySegment, error: unknown): Promise<void> {
     if (!(error instanceof WalError)) return
-    known.isRefuted = true
+    cached.isRefuted = true
     // If this fails, the mismatch is detected again after the next open.
-    await removeFile(this.#fs, `${dirname(known.path)}/${HEADER_CACHE_NAME}`).catch(() => undefined)
+    await removeFile(this.#fs, `${dirname(cached.path)}/${HEADER_CACHE_NAME}`).catch(() => undefined)
   }
 
   #find(path: string): LazySegment | undefined {
@@ -148,11 +148,11 @@ class UnreadHeaders {
 }
 
 /** Wraps `fs` so that the header of each segment in `unread` is validated on first access. */
-export function readingHeaders(fs: FileSystem, format: Format, unread: readonly LazySegment[]): FileSystem {
-  return unread.length === 0 ? fs : examined(fs, new UnreadHeaders(fs, format, unread))
+export function withHeaderValidation(fs: FileSystem, format: Format, unread: readonly LazySegment[]): FileSystem {
+  return unread.length === 0 ? fs : withReadValidation(fs, new HeaderValidator(fs, format, unread))
 }
 
-function exchanged(path: string): WalError {
+function headerChangedError(path: string): WalError {
   const message = `The header of ${path} has changed since the segment was sealed. It may come from a different backup. Run "walrus verify" for details.`
   return new WalError('WAL_CORRUPT', message, { kind: 'foreign', segment: path })
 }

@@ -47,7 +47,7 @@ export function* followLinks(
   manifest: Manifest,
   { beginsAnywhere = false }: LinkOptions = {},
 ): Generator<LinkFinding, Links> {
-  const byId = yield* ownFiles(files, manifest.logId)
+  const byId = yield* validFiles(files, manifest.logId)
   const newest = byId.at(-1)
   if (newest === undefined || newest.id < manifest.newestId) yield* missingNewest(newest, manifest)
   if (newest === undefined) return { links: [], firstIndex: manifest.firstIndex, below: [], dead: [] }
@@ -55,7 +55,7 @@ export function* followLinks(
   yield* walk.run(newest)
   const links = walk.links.reverse()
   const firstIndex = beginsAnywhere ? links[0]!.file.header.firstIndex : walk.firstIndex
-  return { links, firstIndex, ...(yield* sortUnlinked(byId, links)) }
+  return { links, firstIndex, ...(yield* classifyUnlinked(byId, links)) }
 }
 
 /** The first index that a segment accounts for, including a gap declared in its header. */
@@ -64,17 +64,17 @@ export function lowestIndexOf({ header }: Pick<SegmentFile, 'header'>): number {
 }
 
 /** Returns the segments sorted by ID, without those that are foreign, misnamed or duplicates. */
-function* ownFiles(files: readonly SegmentFile[], logId: string): Generator<LinkFinding, SegmentFile[]> {
+function* validFiles(files: readonly SegmentFile[], logId: string): Generator<LinkFinding, SegmentFile[]> {
   const byId = new Map<number, SegmentFile>()
   for (const file of files) {
-    const finding = strangerness(file, logId) ?? twin(file, byId.get(file.id))
+    const finding = checkIdentity(file, logId) ?? checkDuplicate(file, byId.get(file.id))
     if (finding !== undefined) yield { finding }
     else byId.set(file.id, file)
   }
   return [...byId.values()].sort((a, b) => a.id - b.id)
 }
 
-function strangerness({ path, id, firstIndex, header }: SegmentFile, logId: string): Finding | undefined {
+function checkIdentity({ path, id, firstIndex, header }: SegmentFile, logId: string): Finding | undefined {
   if (header.logId !== logId) {
     const message = `${path} belongs to another log (ID ${header.logId}, expected ${logId}). Move it out of the directory.`
     return { kind: 'foreign', segment: path, message }
@@ -88,7 +88,7 @@ function strangerness({ path, id, firstIndex, header }: SegmentFile, logId: stri
   }
 }
 
-function twin({ path, id }: SegmentFile, other: SegmentFile | undefined): Finding | undefined {
+function checkDuplicate({ path, id }: SegmentFile, other: SegmentFile | undefined): Finding | undefined {
   if (other === undefined) return undefined
   const message = `${path} and ${other.path} are both segment ${id}. One may come from a backup.`
   return { kind: 'duplicate', segment: path, message }
@@ -108,12 +108,12 @@ class LinkWalk {
   readonly links: Link[] = []
   firstIndex: number
   /** Ordered by id. */
-  readonly #own: readonly SegmentFile[]
+  readonly #files: readonly SegmentFile[]
   readonly #byId: ReadonlyMap<number, SegmentFile>
   readonly #epochs: KnownEpochs
 
   constructor(own: readonly SegmentFile[], manifest: Manifest, firstIndex: number) {
-    this.#own = own
+    this.#files = own
     this.#byId = new Map(own.map(file => [file.id, file]))
     this.#epochs = new KnownEpochs(manifest)
     this.firstIndex = firstIndex
@@ -124,12 +124,13 @@ class LinkWalk {
     while (link !== undefined) {
       const { file }: Link = link
       this.links.push(link)
-      if (this.#epochs.contradict(file.id, file.header.epoch)) yield { finding: otherHistory(file.path, file.header) }
+      if (this.#epochs.contradict(file.id, file.header.epoch))
+        yield { finding: divergedSegment(file.path, file.header) }
       if (file.header.predecessor === undefined) {
-        yield* this.#begin(file)
+        yield* this.#checkStart(file)
         return
       }
-      link = lowestIndexOf(file) <= this.firstIndex ? undefined : yield* this.#below(file, file.header.predecessor)
+      link = lowestIndexOf(file) <= this.firstIndex ? undefined : yield* this.#previous(file, file.header.predecessor)
     }
   }
 
@@ -137,7 +138,7 @@ class LinkWalk {
    * Validates a segment without a predecessor. If it starts an epoch newer than the manifest's, it comes from a reset()
    * that crashed before updating the manifest, and it defines the first index.
    */
-  *#begin(at: SegmentFile): Generator<LinkFinding, void> {
+  *#checkStart(at: SegmentFile): Generator<LinkFinding, void> {
     const { epoch, firstIndex } = at.header
     const resets = epoch.counter > this.#epochs.newest && epoch.startIndex === firstIndex
     const needed = this.firstIndex
@@ -150,18 +151,18 @@ class LinkWalk {
   }
 
   /** Returns the predecessor of `at` or, if that is missing, the closest older segment. */
-  *#below(
+  *#previous(
     at: SegmentFile,
     predecessor: NonNullable<SegmentHeader['predecessor']>,
   ): Generator<LinkFinding, Link | undefined> {
     const found = this.#byId.get(predecessor.id)
     if (found !== undefined && found.id < at.id && found.firstIndex <= at.firstIndex) {
-      yield* breaks(found, at, predecessor)
+      yield* checkLink(found, at, predecessor)
       return { file: found, successor: at.header }
     }
-    if (found !== undefined && found.id < at.id) yield { finding: beginsBehind(found, at) }
-    const mostId = Math.min(predecessor.id, at.id)
-    const next = this.#own.filter(({ id, firstIndex }) => id < mostId && firstIndex <= at.firstIndex).at(-1)
+    if (found !== undefined && found.id < at.id) yield { finding: startsAfterSuccessor(found, at) }
+    const maxId = Math.min(predecessor.id, at.id)
+    const next = this.#files.filter(({ id, firstIndex }) => id < maxId && firstIndex <= at.firstIndex).at(-1)
     const isBeginning = next === undefined && this.firstIndex === 0
     if (!isBeginning) {
       const finding = missingPredecessor(at, predecessor, next?.firstIndex ?? this.firstIndex)
@@ -171,7 +172,7 @@ class LinkWalk {
   }
 }
 
-function beginsBehind(found: SegmentFile, at: SegmentFile): Finding {
+function startsAfterSuccessor(found: SegmentFile, at: SegmentFile): Finding {
   const message = `${found.path} starts at index ${found.firstIndex}, after its successor ${at.path}. One may come from a backup.`
   return { kind: 'index', segment: found.path, message }
 }
@@ -184,27 +185,27 @@ function missingPredecessor(
 ): Finding {
   if (id < own) {
     const message = `Segment ${id}, the predecessor of ${path}, is missing.`
-    return { kind: 'missing', segment: path, ...rangeOf(firstIndex, lastIndex), message }
+    return { kind: 'missing', segment: path, ...indexRange(firstIndex, lastIndex), message }
   }
   const message = `${path} names segment ${id} as its predecessor, but a predecessor must have a lower ID.`
   return { kind: 'corrupt', segment: path, offset: 0, message }
 }
 
 /** Omits an empty or inverted range, which an invalid header can produce. */
-function rangeOf(firstIndex: number, lastIndex: number): Pick<Finding, 'firstIndex' | 'lastIndex'> {
+function indexRange(firstIndex: number, lastIndex: number): Pick<Finding, 'firstIndex' | 'lastIndex'> {
   return firstIndex <= lastIndex ? { firstIndex, lastIndex } : {}
 }
 
-function* breaks(
+function* checkLink(
   found: SegmentFile,
   at: SegmentFile,
   { lastIndex, endOffset }: NonNullable<SegmentHeader['predecessor']>,
 ): Generator<LinkFinding, void> {
   if (lastIndex + 1 !== lowestIndexOf(at) || lastIndex + 1 < found.firstIndex) {
     const message = `${at.path} does not continue ${found.path}: their indexes are not contiguous.`
-    yield { finding: { kind: 'missing', segment: at.path, ...rangeOf(lastIndex + 1, at.firstIndex - 1), message } }
+    yield { finding: { kind: 'missing', segment: at.path, ...indexRange(lastIndex + 1, at.firstIndex - 1), message } }
   }
-  const range = rangeOf(found.firstIndex, lastIndex)
+  const range = indexRange(found.firstIndex, lastIndex)
   if (found.fileBytes < endOffset) {
     const message = `${found.path} has ${found.fileBytes} bytes, but the next segment's header expects ${endOffset}. It may be an older copy.`
     const finding: Finding = { kind: 'corrupt', segment: found.path, offset: found.fileBytes, ...range, message }
@@ -212,10 +213,10 @@ function* breaks(
   }
   const [older, newer] = [found.header.epoch, at.header.epoch]
   if (older.counter > newer.counter || (older.counter === newer.counter && older.id !== newer.id))
-    yield { finding: otherHistory(found.path, found.header) }
+    yield { finding: divergedSegment(found.path, found.header) }
 }
 
-function otherHistory(path: string, { epoch }: SegmentHeader): Finding {
+function divergedSegment(path: string, { epoch }: SegmentHeader): Finding {
   const message = `${path} belongs to a diverged copy of this log (epoch ${epoch.counter}), such as a backup that was later written to.`
   return { kind: 'foreign', segment: path, message }
 }
@@ -223,7 +224,7 @@ function otherHistory(path: string, { epoch }: SegmentHeader): Finding {
 /**
  * Classifies segments outside the chain. Truncation explains those before it or of an older epoch; others are errors.
  */
-function* sortUnlinked(
+function* classifyUnlinked(
   own: readonly SegmentFile[],
   links: readonly Link[],
 ): Generator<LinkFinding, Pick<Links, 'below' | 'dead'>> {

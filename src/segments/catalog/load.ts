@@ -30,7 +30,7 @@ export async function readCatalog(fs: FileSystem, directory: string): Promise<Ca
 export async function readManifest(fs: FileSystem, directory: string): Promise<Manifest> {
   const path = `${directory}/${MANIFEST_NAME}`
   const found = await TwoSlotFile.read(fs, path, MANIFEST_MAGIC)
-  if (found.kind === 'missing') throw damagedManifest(path, 'is missing')
+  if (found.kind === 'missing') throw corruptManifestError(path, 'is missing')
   return interpretManifest(path, found)
 }
 
@@ -40,18 +40,18 @@ type ManifestContent =
   | { kind: 'unsupported'; version: number; incompatible: number }
 
 export function interpretManifest(path: string, found: ManifestContent): Manifest {
-  if (found.kind === 'unsupported') throw newerVersion(path, found.version)
+  if (found.kind === 'unsupported') throw unsupportedVersionError(path, found.version)
   const manifest = found.kind === 'ok' ? decodeManifest(Buffer.from(found.payload)) : undefined
-  if (manifest === undefined) throw damagedManifest(path, 'is corrupt in both slots')
+  if (manifest === undefined) throw corruptManifestError(path, 'is corrupt in both slots')
   return manifest
 }
 
-function damagedManifest(path: string, found: string): WalError {
+function corruptManifestError(path: string, found: string): WalError {
   const message = `${path} ${found}. Restore it from a backup, or rebuild it from the segments with "walrus repair" (repairWal).`
   return new WalError('WAL_CORRUPT', message, { kind: 'manifest' })
 }
 
-function newerVersion(path: string, version: number): WalError {
+function unsupportedVersionError(path: string, version: number): WalError {
   const message = `${path} uses format version ${version}, which this version of walrus-wal cannot read; nothing was changed. Update the package.`
   return new WalError('WAL_UNSUPPORTED_VERSION', message)
 }
@@ -104,14 +104,14 @@ export function decodeHeader(
 ): { header: SegmentHeader; contentStart: number } {
   const outcome = format.decodeHeader(bytes)
   if (outcome.kind === 'ok') return outcome
-  if (outcome.kind === 'unsupported') throw newerVersion(path, outcome.version)
+  if (outcome.kind === 'unsupported') throw unsupportedVersionError(path, outcome.version)
   const message = `${path} has a corrupt header. Restore the file from a backup, or run "walrus repair" (repairWal).`
   throw new WalError('WAL_CORRUPT', message, { kind: 'corrupt', segment: path, offset: 0 })
 }
 
 /** Blocking form of `readWatermark`. It does not retry torn reads, so the caller must hold the lock. */
 export function readWatermarkSync(fs: FileSystem, directory: string, logId: string): DurableWatermark | undefined {
-  return claimOf(TwoSlotFile.readSync(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC), logId)
+  return parseWatermark(TwoSlotFile.readSync(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC), logId)
 }
 
 /** Resolves to undefined if the watermark is missing, corrupt or belongs to another log. */
@@ -120,10 +120,10 @@ export async function readWatermark(
   directory: string,
   logId: string,
 ): Promise<DurableWatermark | undefined> {
-  return claimOf(await TwoSlotFile.read(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC), logId)
+  return parseWatermark(await TwoSlotFile.read(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC), logId)
 }
 
-function claimOf(found: SlotContent | { kind: 'missing' }, logId: string): DurableWatermark | undefined {
+function parseWatermark(found: SlotContent | { kind: 'missing' }, logId: string): DurableWatermark | undefined {
   if (found.kind !== 'ok') return undefined
   const mark = decodeWatermark(Buffer.from(found.payload))
   return mark?.logId === logId ? mark : undefined

@@ -39,10 +39,10 @@ export async function findUnpublished(fs: FileSystem, format: Format, view: Foll
   const lastIndexSeen = cached.end.lastIndex
   if (lastIndexSeen <= view.lastIndex) return { shown: undefined, lastIndexSeen, reason: undefined }
   try {
-    await syncForAll(fs, path)
+    await syncFileAndDirectory(fs, path)
     const reader = new ContentReader(fs)
     const { size } = (await fs.stat(path)) ?? { size: 0 }
-    const { end } = await reader.drive(path, behindPublished(format, view, size))
+    const { end } = await reader.drive(path, scanAfterWatermark(format, view, size))
     if (reader.throughPageCache) throw new Error('the file system does not support direct reads')
     return { shown: end, lastIndexSeen, reason: undefined }
   } catch (reason) {
@@ -52,23 +52,23 @@ export async function findUnpublished(fs: FileSystem, format: Format, view: Foll
 
 /** The end of the scanned commits that later commits record as synced. */
 export function provenCommits({ commits, end, provenEnd }: ScanReport): CommitsEnd | undefined {
-  const unproven = commits.findIndex((_, i) => (commits[i + 1]?.offset ?? end.offset) > provenEnd)
-  if (unproven === -1) return end
-  const { offset, firstIndex } = commits[unproven]!
-  return unproven === 0 ? undefined : { offset, lastIndex: firstIndex - 1 }
+  const firstUnsynced = commits.findIndex((_, i) => (commits[i + 1]?.offset ?? end.offset) > provenEnd)
+  if (firstUnsynced === -1) return end
+  const { offset, firstIndex } = commits[firstUnsynced]!
+  return firstUnsynced === 0 ? undefined : { offset, lastIndex: firstIndex - 1 }
 }
 
 async function readCached(fs: FileSystem, format: Format, view: FollowView): Promise<ScanReport> {
   const file = await fs.open(view.segments.at(-1)!.path, 'read')
   try {
-    return await drive(file, behindPublished(format, view, await file.size()))
+    return await drive(file, scanAfterWatermark(format, view, await file.size()))
   } finally {
     await file.close()
   }
 }
 
 /** Syncs the file and its directory entry. Power loss could otherwise remove the entire file. */
-async function syncForAll(fs: FileSystem, path: string): Promise<void> {
+async function syncFileAndDirectory(fs: FileSystem, path: string): Promise<void> {
   await fs.syncDirectory(path.slice(0, path.lastIndexOf('/')))
   const file = await fs.open(path, 'read')
   try {
@@ -78,7 +78,7 @@ async function syncForAll(fs: FileSystem, path: string): Promise<void> {
   }
 }
 
-function behindPublished(format: Format, view: FollowView, fileBytes: number): Walk<ScanReport> {
+function scanAfterWatermark(format: Format, view: FollowView, fileBytes: number): Walk<ScanReport> {
   const newest = view.segments.at(-1)!
   const { offset, index } = publishedEnd(newest, view.lastIndex)
   return scanSegment(format, newest.header, { contentStart: offset, fileBytes, index })

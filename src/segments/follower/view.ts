@@ -53,13 +53,13 @@ export async function loadFollowView(
   const newestListed = Math.max(0, ...catalog.segments.map(({ id }) => id))
   if (newestListed < manifest.newestId) await addByName(fs, directory, manifest, catalog)
   const files = await readFiles(fs, directory, format, catalog)
-  const { linked, firstIndex } = chainOf(files, manifest, newestListed)
+  const { linked, firstIndex } = buildVisibleChain(files, manifest, newestListed)
   const newest = linked.at(-1)
   if (newest === undefined) throw new Inconsistent('the log is being created')
   // Read the watermark last. If it is ahead of the segments, they changed in the meantime.
   const mark = await readWatermark(fs, directory, manifest.logId)
   if (mark !== undefined && isAhead(mark, newest)) throw new Inconsistent('the watermark is ahead of the segments')
-  const { offset, lastIndex, epochOffset } = boundOf(manifest, mark, linked)
+  const { offset, lastIndex, epochOffset } = durableBound(manifest, mark, linked)
   if (lastIndex >= newest.firstIndex && offset === 0) throw new Inconsistent('the end of the newest segment is unknown')
   const end = { ...emptyEnd(newest.header, newest.contentStart), minTimestamp: -Infinity, maxTimestamp: Infinity }
   if (lastIndex >= newest.firstIndex) Object.assign(end, { offset, lastIndex, epochOffset })
@@ -88,7 +88,7 @@ async function addByName(
   if ((await fs.stat(`${directory}/${name}`)) !== undefined) catalog.segments.push({ name, id: newestId, firstIndex })
 }
 
-function chainOf(files: SegmentFile[], manifest: Manifest, newestListed: number): Chain {
+function buildVisibleChain(files: SegmentFile[], manifest: Manifest, newestListed: number): Chain {
   try {
     return buildChain(files, manifest)
   } catch (cause) {
@@ -116,7 +116,7 @@ function isAhead(mark: Claim, { id, header }: SegmentFile): boolean {
 }
 
 /** The higher of the watermark and the recovery point. Both are written only after the data is synced. */
-function boundOf(
+function durableBound(
   manifest: Manifest,
   mark: DurableWatermark | undefined,
   linked: readonly SegmentFile[],
@@ -132,16 +132,16 @@ function boundOf(
   }
 }
 
-function laterEpoch(ofHeader: Epoch, mark: DurableWatermark | undefined): Epoch {
-  return mark !== undefined && mark.epoch.counter > ofHeader.counter ? mark.epoch : ofHeader
+function laterEpoch(headerEpoch: Epoch, mark: DurableWatermark | undefined): Epoch {
+  return mark !== undefined && mark.epoch.counter > headerEpoch.counter ? mark.epoch : headerEpoch
 }
 
 function knownEpochs(manifest: Manifest, mark: DurableWatermark | undefined, linked: readonly SegmentFile[]): Epoch[] {
   const byCounter = new Map<number, Epoch>()
-  const ofMark = mark === undefined ? [] : [mark.epoch]
-  for (const epoch of [...manifest.epochs, ...ofMark, ...linked.map(file => file.header.epoch)]) {
+  const watermarkEpochs = mark === undefined ? [] : [mark.epoch]
+  for (const epoch of [...manifest.epochs, ...watermarkEpochs, ...linked.map(file => file.header.epoch)]) {
     const known = byCounter.get(epoch.counter)
-    if (known !== undefined && known.id !== epoch.id) throw otherHistory(linked.at(-1)!.path)
+    if (known !== undefined && known.id !== epoch.id) throw foreignLogError(linked.at(-1)!.path)
     byCounter.set(epoch.counter, epoch)
   }
   return [...byCounter.values()].sort((a, b) => a.counter - b.counter)
@@ -164,10 +164,10 @@ export function isAdvance(mark: DurableWatermark, view: FollowView): boolean {
  */
 export function commonIndex(before: FollowView, after: FollowView): number {
   const path = after.segments.at(-1)!.path
-  if (before.manifest.logId !== after.manifest.logId) throw otherHistory(path)
+  if (before.manifest.logId !== after.manifest.logId) throw foreignLogError(path)
   const last = before.epochs.at(-1)!
   const same = after.epochs.find(epoch => epoch.counter === last.counter)
-  if (same !== undefined && same.id !== last.id) return forkOf(before, after)
+  if (same !== undefined && same.id !== last.id) return commonWithDiverged(before, after)
   if (after.epochs.at(-1)!.counter < last.counter) return commonWithOlder(before, after)
   // The epoch is too old to appear in the new view, so assume that nothing is shared.
   if (same === undefined) return 0
@@ -187,8 +187,8 @@ export async function takePublished(
   after: FollowView,
 ): Promise<void> {
   const { header, end, firstIndex } = after.segments.at(-1)!
-  const shown = Math.min(before.lastIndex, commonIndex(before, after))
-  if (shown < firstIndex || end.lastIndex >= shown || header.publishedLastIndex < shown) return
+  const exposed = Math.min(before.lastIndex, commonIndex(before, after))
+  if (exposed < firstIndex || end.lastIndex >= exposed || header.publishedLastIndex < exposed) return
   await fs.syncDirectory(directory)
   Object.assign(end, { offset: header.publishedEnd, lastIndex: header.publishedLastIndex })
   after.lastIndex = header.publishedLastIndex
@@ -196,13 +196,13 @@ export async function takePublished(
 
 /** Handles a log that was replaced by a copy from an earlier epoch. */
 function commonWithOlder(before: FollowView, after: FollowView): number {
-  if (differing(before, after).length > 0) return forkOf(before, after)
+  if (divergedEpochs(before, after).length > 0) return commonWithDiverged(before, after)
   const newest = after.epochs.at(-1)!.counter
   const later = before.epochs.filter(({ counter }) => counter > newest)
   const common = Math.min(after.lastIndex, ...later.map(({ startIndex }) => startIndex - 1))
   const { lastIndex } = before
   if (common >= lastIndex) return Number.POSITIVE_INFINITY
-  const cause = replaced(after, `is older than the log followed so far: it ends before entry ${common + 1}`, {
+  const cause = replacedError(after, `is older than the log followed so far: it ends before entry ${common + 1}`, {
     firstIndex: common + 1,
     lastIndex,
   })
@@ -210,27 +210,31 @@ function commonWithOlder(before: FollowView, after: FollowView): number {
 }
 
 /** Epochs that have the same counter but different IDs in the two views. */
-function differing(before: FollowView, after: FollowView): Epoch[] {
+function divergedEpochs(before: FollowView, after: FollowView): Epoch[] {
   return before.epochs.filter(({ counter, id }) => after.epochs.some(e => e.counter === counter && e.id !== id))
 }
 
 /** Handles a log that was replaced by a copy, where both were written to after the copy was made. */
-function forkOf(before: FollowView, after: FollowView): number {
-  const { counter } = differing(before, after)[0]!
+function commonWithDiverged(before: FollowView, after: FollowView): number {
+  const { counter } = divergedEpochs(before, after)[0]!
   const starts = [...before.epochs, ...after.epochs].filter(epoch => epoch.counter >= counter)
   const common = Math.min(...starts.map(({ startIndex }) => startIndex - 1))
   const { lastIndex } = before
   if (common >= lastIndex) return Number.POSITIVE_INFINITY
   const found = `diverges from the log followed so far, starting at entry ${common + 1}`
-  throw replaced(after, found, { firstIndex: common + 1, lastIndex })
+  throw replacedError(after, found, { firstIndex: common + 1, lastIndex })
 }
 
-function replaced({ segments }: FollowView, found: string, range: { firstIndex: number; lastIndex: number }): WalError {
+function replacedError(
+  { segments }: FollowView,
+  found: string,
+  range: { firstIndex: number; lastIndex: number },
+): WalError {
   const message = `The log at ${segments.at(-1)!.path} ${found}. It may have been restored from a backup. Call followWal() again.`
   return new WalError('WAL_TRUNCATED', message, { lost: 'after', ...range })
 }
 
-function otherHistory(path: string): WalError {
+function foreignLogError(path: string): WalError {
   const message = `${path} belongs to a different log or a diverged copy. It may have been restored from a backup. Call followWal() again.`
   return new WalError('WAL_CORRUPT', message, { kind: 'foreign', segment: path })
 }
@@ -254,10 +258,10 @@ export function adoptSegments(before: readonly Segment[], after: readonly Segmen
  */
 export function toPermanentError(directory: string, error: unknown): unknown {
   if (error instanceof NewerMissing || error instanceof OlderState) return error.cause
-  return error instanceof Inconsistent ? neverFits(directory, error) : error
+  return error instanceof Inconsistent ? inconsistentFilesError(directory, error) : error
 }
 
-function neverFits(directory: string, { message, cause }: Inconsistent): WalError {
+function inconsistentFilesError(directory: string, { message, cause }: Inconsistent): WalError {
   const text = `Inconsistent log files in ${directory}: ${message}. They may come from different backups. Run "walrus verify" for details.`
   return new WalError('WAL_CORRUPT', text, { kind: 'manifest', cause })
 }

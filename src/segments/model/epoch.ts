@@ -69,13 +69,13 @@ export class EpochHistory {
 
   /** Returns the known epochs, oldest first. Reads the segments if any epoch from counter `oldest` on is missing. */
   since(oldest: number): readonly Epoch[] {
-    if (!this.#isRead && this.#firstOfRun() > oldest) this.#readAll()
+    if (!this.#isRead && this.#firstConsecutive() > oldest) this.#readAll()
     return this.#known
   }
 
   /** The epoch of the entry at `index`, or undefined if the log no longer records it. */
   at(index: number): Epoch | undefined {
-    const first = this.#firstOfRun()
+    const first = this.#firstConsecutive()
     const recent = this.#known.findLast(({ counter, startIndex }) => counter >= first && startIndex <= index)
     if (recent !== undefined) return recent
     if (!this.#isRead) this.#readAll()
@@ -88,7 +88,7 @@ export class EpochHistory {
   }
 
   /** The lowest counter from which the known epochs are consecutive. */
-  #firstOfRun(): number {
+  #firstConsecutive(): number {
     const known = this.#known
     let first = known.length - 1
     while (first > 0 && known[first - 1]!.counter === known[first]!.counter - 1) first--

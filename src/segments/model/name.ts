@@ -18,7 +18,7 @@ export function indexName(segment: string): string {
 }
 
 /** The inverse of `indexName`. */
-export function segmentOf(index: string): string {
+export function segmentNameForIndex(index: string): string {
   return `${index.slice(0, -'idx'.length)}wal`
 }
 
@@ -32,7 +32,7 @@ export interface Catalog {
   /** Temporary files, deleted when the log is next opened for writing. */
   temporary: string[]
   indexes: string[]
-  hasInventory: boolean
+  hasHeaderCache: boolean
   /** Files that the log did not create. They are reported and never modified. */
   foreign: string[]
 }
@@ -67,7 +67,7 @@ export function classifyNames(names: readonly string[]): Catalog {
     hasWatermark: names.includes(WATERMARK_NAME),
     temporary: [],
     indexes: [],
-    hasInventory: names.includes(HEADER_CACHE_NAME),
+    hasHeaderCache: names.includes(HEADER_CACHE_NAME),
     foreign: [],
   }
   for (const name of names) {

@@ -67,11 +67,11 @@ export class Segment {
   }
 
   info(): SegmentInfo {
-    return infoOf(this)
+    return segmentInfo(this)
   }
 }
 
-export function infoOf({ id, path, firstIndex, end, isEmpty, sealed }: Omit<Segment, 'info'>): SegmentInfo {
+export function segmentInfo({ id, path, firstIndex, end, isEmpty, sealed }: Omit<Segment, 'info'>): SegmentInfo {
   const { minTimestamp, maxTimestamp, lastIndex, offset: bytes } = end
   const info: SegmentInfo = { id, path, firstIndex, lastIndex, entries: lastIndex - firstIndex + 1, bytes, sealed }
   if (!isEmpty && Number.isFinite(minTimestamp) && Number.isFinite(maxTimestamp)) {

@@ -27,12 +27,12 @@ export function readEpochs(fs: FileSystem, format: Format, segments: readonly Tr
     const { epoch, epochBefore } = segment.header
     if (epochBefore !== undefined) epochs.push(epochBefore)
     epochs.push(epoch)
-    if (segment.end.epochOffset !== 0) epochs.push(...recordsOf(fs, format, segment))
+    if (segment.end.epochOffset !== 0) epochs.push(...readEpochRecords(fs, format, segment))
   }
   return epochs
 }
 
-function recordsOf(fs: FileSystem, format: Format, segment: Trail): Epoch[] {
+function readEpochRecords(fs: FileSystem, format: Format, segment: Trail): Epoch[] {
   let file: File
   try {
     file = fs.openSync(segment.path)
@@ -60,14 +60,14 @@ function followBack(file: File, format: Format, { header, path, end }: Trail): E
       window = { ...memory, start: from, length }
     }
     const record = format.readEpoch(window, offset - window.start, binding)
-    if (record === undefined || record.previous >= offset) throw unreadable(path, offset)
+    if (record === undefined || record.previous >= offset) throw corruptRecordError(path, offset)
     epochs.push(record.epoch)
     offset = record.previous
   }
   return epochs
 }
 
-function unreadable(path: string, offset: number): WalError {
+function corruptRecordError(path: string, offset: number): WalError {
   const message = `The epoch record at offset ${offset} of ${path} is corrupt, so positions cannot be validated. Restore the file from a backup, or run "walrus repair" (repairWal).`
   return new WalError('WAL_CORRUPT', message, { kind: 'corrupt', segment: path, offset })
 }

@@ -67,7 +67,7 @@ export function* scanSegment(
   report.end.commitOffset = state.lastCommitOffset
   report.end.epochOffset = state.epochOffset
   report.provenEnd = state.provenEnd
-  if (stop.kind !== 'end') yield* searchBehind(format, state, stop, report)
+  if (stop.kind !== 'end') yield* searchAfterCorruption(format, state, stop, report)
   return report
 }
 
@@ -86,8 +86,8 @@ function* walkToEnd(
     const window = yield { offset, length }
     found.clear()
     const stop = format.scan(window, state, found)
-    const whole = state.wholeIndex - index
-    if (whole > 0) report.end.lastTerm = termOf(format, window, found, whole)
+    const validCount = state.wholeIndex - index
+    if (validCount > 0) report.end.lastTerm = termOf(format, window, found, validCount)
     if (stop.kind !== 'more') return stop
     if (window.length < length && state.offset === offset) {
       return { kind: 'bad', offset: state.offset, reason: 'the file ends inside an entry', blank: false }
@@ -98,10 +98,10 @@ function* walkToEnd(
 
 /** Term of the last of the first `count` entries found in a window. */
 export function termOf(format: Format, window: Window, found: EntryPositions, count = found.count): number {
-  const alone = new EntryPositions(1)
-  alone.push(found.slots[count - 1]! & POSITION_MASK)
+  const last = new EntryPositions(1)
+  last.push(found.slots[count - 1]! & POSITION_MASK)
   let term = 0
-  format.eachStamp(window, alone, (_, found) => {
+  format.eachStamp(window, last, (_, found) => {
     term = found
   })
   return term
@@ -119,7 +119,7 @@ function* termAt(format: Format, offset: number, limit: number): Walk<number> {
  * Searches the data after the last valid commit. If a later commit header records that range as synced, the invalid
  * data is corruption and not a torn write.
  */
-function* searchBehind(
+function* searchAfterCorruption(
   format: Format,
   state: ScanState,
   stop: Exclude<ScanStop, { kind: 'more' | 'end' }>,
@@ -229,13 +229,18 @@ export function startScanAt(format: Format, segment: Segment, slots: Int32Array,
   })
 }
 
-type CutEnd = Pick<SegmentEnd, 'offset' | 'commitCrc' | 'commitOffset' | 'lastTerm' | 'epochOffset'>
+type TruncatedEnd = Pick<SegmentEnd, 'offset' | 'commitCrc' | 'commitOffset' | 'lastTerm' | 'epochOffset'>
 
 /**
  * Finds the end and CRC of the commit that contains `index`. Scans and verifies the segment, unless `known` (its full
  * offset table) allows reading only that commit.
  */
-export function* walkToIndex(format: Format, segment: Segment, index: number, known?: EntryPositions): Walk<CutEnd> {
+export function* walkToIndex(
+  format: Format,
+  segment: Segment,
+  index: number,
+  known?: EntryPositions,
+): Walk<TruncatedEnd> {
   const { slots, count } = known ?? (yield* offsetsIn(format, segment))
   const at = index - segment.firstIndex
   let next = at + 1
@@ -252,11 +257,11 @@ export function* walkToIndex(format: Format, segment: Segment, index: number, kn
 }
 
 /** Computes the end and offset table of a segment that is truncated after `index`. */
-export function* walkToKept(
+export function* walkTruncated(
   format: Format,
   segment: Segment,
   index: number,
-): Walk<{ end: CutEnd; offsets: EntryPositions }> {
+): Walk<{ end: TruncatedEnd; offsets: EntryPositions }> {
   const count = segment.lastIndex - segment.firstIndex + 1
   const isKnown = segment.offsets?.count === count
   const offsets = isKnown ? segment.offsets!.compact(0) : yield* offsetsIn(format, segment)
@@ -281,7 +286,7 @@ export async function endAtIndex(
   if (index === segment.lastIndex) return { end: segment.end, offsets: segment.offsets }
   const file = await fs.open(segment.path, 'read')
   try {
-    const { end, offsets } = await drive(file, walkToKept(format, segment, index))
+    const { end, offsets } = await drive(file, walkTruncated(format, segment, index))
     return { end: { ...segment.end, ...end, lastIndex: index }, offsets }
   } finally {
     await file.close()

@@ -20,7 +20,7 @@ export type Walk<Result> = Generator<WindowRequest, Result, Window>
 /** Reads a range into a new buffer. */
 export async function readWindow(file: File, { offset, length }: WindowRequest): Promise<Window> {
   const memory = allocateMemory(length)
-  return windowOf(memory, offset, await readFully(file, memory.bytes, length, offset))
+  return toWindow(memory, offset, await readFully(file, memory.bytes, length, offset))
 }
 
 export async function drive<Result>(file: File, walk: Walk<Result>): Promise<Result> {
@@ -36,7 +36,7 @@ export async function driveSharing<Result>(file: File, walk: Walk<Result>): Prom
   while (!step.done) {
     const { offset, length } = step.value
     if (length > memory.bytes.length) memory = allocateMemory(length)
-    step = walk.next(windowOf(memory, offset, await readFully(file, memory.bytes, length, offset)))
+    step = walk.next(toWindow(memory, offset, await readFully(file, memory.bytes, length, offset)))
   }
   return step.value
 }
@@ -73,10 +73,10 @@ function blockingReader(file: File): (request: WindowRequest) => Window {
   let memory = wasmCodec?.stage ?? allocateMemory(sizes.windowBytes)
   return ({ offset, length }) => {
     if (length > memory.bytes.length) memory = allocateMemory(length)
-    return windowOf(memory, offset, readFullySync(file, memory.bytes, length, offset))
+    return toWindow(memory, offset, readFullySync(file, memory.bytes, length, offset))
   }
 }
 
-function windowOf(memory: Memory, start: number, length: number): Window {
+function toWindow(memory: Memory, start: number, length: number): Window {
   return { ...memory, start, length }
 }

@@ -11,15 +11,15 @@ import { WalError } from '../../core/errors.js'
 import type { Logger, RecoveryReport } from '../../core/types.js'
 import { invalidOption } from '../../core/validate.js'
 import { withIoErrors } from '../../file-system/io-error.js'
-import { syncNameOf } from '../../file-system/sync-name.js'
-import { closingOnError, hasOtherNames, TwoSlotFile } from '../../file-system/two-slot-file.js'
+import { syncParentDirectory } from '../../file-system/sync-parent.js'
+import { closingOnError, isHardLinked, TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import type { Clock } from '../../util/clock.js'
 import type { Chain } from '../catalog/chain.js'
-import { readChain } from '../catalog/known-chain.js'
 import type { LazySegment } from '../catalog/lazy-segment.js'
-import { readingHeaders } from '../catalog/lazy-segment.js'
+import { withHeaderValidation } from '../catalog/lazy-segment.js'
 import { interpretManifest, readCatalog, readWatermarkSync } from '../catalog/load.js'
+import { readChain } from '../catalog/read-chain.js'
 import { predecessorOf, recoveryPointAt } from '../model/ends.js'
 import { epochAt, mergeEpochs, nextEpoch } from '../model/epoch.js'
 import { type Catalog, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
@@ -27,15 +27,15 @@ import type { SegmentFile } from '../model/segment.js'
 import { emptyEnd, endBy, Segment, type SegmentEnd } from '../model/segment.js'
 import { type HeldLock, OwnershipCheck } from '../writing/ownership.js'
 import type { PreallocationPlan } from '../writing/preallocate.js'
-import { type Limits, limitsOfBoth, PublishDeclined, publishSegment } from '../writing/publish.js'
+import { type Limits, maxLimits, PublishDeclined, publishSegment } from '../writing/publish.js'
 import { type Reserve, wasRefusedSpace } from '../writing/reserve.js'
 import { SegmentStore } from '../writing/segment-store.js'
-import { type Io, refusesDirectIo, SegmentWriter } from '../writing/segment-writer.js'
+import { type Io, isDirectIoUnsupported, SegmentWriter } from '../writing/segment-writer.js'
 import { WatermarkWriter } from '../writing/watermark-writer.js'
 import { orphanNames, removeFiles } from './orphans.js'
-import { copyCommits, examineTail, type TailFinding, type TailTruncation, truncationAt } from './tail.js'
+import { copyCommits, examineTail, splitTail, type TailFinding, type TailSplit } from './tail.js'
 
-export interface OpeningContext {
+export interface OpenStoreOptions {
   fs: FileSystem
   clock: Clock
   directory: string
@@ -54,7 +54,7 @@ export interface OpeningContext {
   createFormat: (name: FormatName, logId: string) => Format
 }
 
-interface Context extends OpeningContext {
+interface Context extends OpenStoreOptions {
   own: OwnershipCheck | undefined
 }
 
@@ -75,38 +75,38 @@ export interface Opened {
  * - No entry becomes visible unless it is durable.
  * - Ownership is checked before each change, because another writer may have started if the lock file was removed.
  */
-export async function openStore(given: OpeningContext): Promise<Opened> {
-  const { fs, clock, directory, lock } = given
+export async function openStore(options: OpenStoreOptions): Promise<Opened> {
+  const { fs, clock, directory, lock } = options
   const own = lock && new OwnershipCheck({ fs, clock, directory, lock, held: () => [] })
-  const context = { ...given, own }
+  const context = { ...options, own }
   const startedAt = clock.monotonic()
   await withIoErrors('opening', directory, () => fs.syncDirectory(directory))
   const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
   for (const name of catalog.foreign)
     context.logger.warn({ directory, name }, 'ignoring unrecognized file in the log directory')
-  const opening = await openManifest(context, catalog)
+  const current = await openManifest(context, catalog)
   try {
-    const opened = await withIoErrors('opening the log in', directory, () => openSegments(context, catalog, opening))
+    const opened = await withIoErrors('opening the log in', directory, () => openSegments(context, catalog, current))
     opened.report.durationMs = clock.monotonic() - startedAt
     return opened
   } catch (error) {
-    await opening.file.close()
+    await current.file.close()
     throw error
   }
 }
 
 type Recovered = Pick<Opened, 'store' | 'report'>
 
-interface ManifestOpening {
+interface OpenManifest {
   file: TwoSlotFile
   manifest: Manifest
   format: Format
 }
 
-async function openManifest(context: Context, catalog: Catalog): Promise<ManifestOpening> {
+async function openManifest(context: Context, catalog: Catalog): Promise<OpenManifest> {
   const { fs, directory, own, reserve } = context
   const path = `${directory}/${MANIFEST_NAME}`
-  const open = () => TwoSlotFile.openOwn(fs, path, MANIFEST_MAGIC, async () => own?.assert())
+  const open = () => TwoSlotFile.openUnshared(fs, path, MANIFEST_MAGIC, async () => own?.assert())
   const opened = await withIoErrors('opening', path, () => reserve.use(open))
   if (opened.kind === 'missing') {
     if (catalog.segments.length > 0) interpretManifest(path, { kind: 'corrupt' })
@@ -126,7 +126,7 @@ async function openManifest(context: Context, catalog: Catalog): Promise<Manifes
 
 /** Throws WAL_MISMATCH if the requested format or encoding differs from the log's. */
 export function assertMatches(
-  { directory, format, encoding }: Pick<OpeningContext, 'directory' | 'format' | 'encoding'>,
+  { directory, format, encoding }: Pick<OpenStoreOptions, 'directory' | 'format' | 'encoding'>,
   manifest: Pick<Manifest, 'format' | 'encoding'>,
 ): void {
   if (format !== undefined && format !== manifest.format) {
@@ -142,7 +142,7 @@ export function assertMatches(
 }
 
 /** Creates a manifest that names no segment. If a crash follows, the next open creates the first segment. */
-async function createManifest(context: Context): Promise<ManifestOpening> {
+async function createManifest(context: Context): Promise<OpenManifest> {
   const { fs, directory } = context
   if (!context.createIfMissing)
     throw new WalError('WAL_NOT_FOUND', `There is no log in ${directory}, and createIfMissing is false.`)
@@ -170,44 +170,44 @@ async function createManifest(context: Context): Promise<ManifestOpening> {
     },
   }
   // Do this first: once the manifest exists, later opens assume that the directory entry is durable.
-  await syncNameOf(fs, directory)
+  await syncParentDirectory(fs, directory)
   await context.own?.assert()
   const file = await TwoSlotFile.publish(fs, `${directory}/${MANIFEST_NAME}`, MANIFEST_MAGIC, encodeManifest(manifest))
   await closingOnError(file, fs.syncDirectory(directory))
   return { file, manifest, format }
 }
 
-async function openSegments(context: Context, catalog: Catalog, opening: ManifestOpening): Promise<Opened> {
+async function openSegments(context: Context, catalog: Catalog, current: OpenManifest): Promise<Opened> {
   const { fs, directory } = context
-  const { format, manifest } = opening
+  const { format, manifest } = current
   const { chain, listedUpTo } = await readChain({ fs, directory, format, manifest, catalog })
   const newest = chain.linked.at(-1)
   const unread = chain.older ?? []
   // The store also reads older segments, for tail truncation and epoch lookups.
-  const reading = { ...context, fs: readingHeaders(fs, format, unread) }
+  const reading = { ...context, fs: withHeaderValidation(fs, format, unread) }
   const opened =
     newest === undefined
-      ? await firstSegment(context, catalog, opening)
-      : await openNewest(reading, catalog, opening, { chain, newest })
+      ? await createFirstSegment(context, catalog, current)
+      : await openNewest(reading, catalog, current, { chain, newest })
   return { ...opened, listedUpTo, unread }
 }
 
 async function openNewest(
   context: Context,
   catalog: Catalog,
-  opening: ManifestOpening,
+  current: OpenManifest,
   { chain, newest }: { chain: Chain; newest: SegmentFile },
 ): Promise<Recovered> {
   const { fs, directory } = context
   const source = fs.openSync(newest.path)
   try {
-    const mark = readWatermarkSync(fs, directory, opening.manifest.logId)
-    const { format, manifest } = opening
+    const mark = readWatermarkSync(fs, directory, current.manifest.logId)
+    const { format, manifest } = current
     const finding = await examineTail(source, { ...chain, format, manifest, mark, strict: context.strict })
     const tail = { chain, source, finding }
     return await (finding.decision === 'continue'
-      ? continueIn(context, catalog, opening, tail)
-      : succeed(context, catalog, opening, tail))
+      ? resume(context, catalog, current, tail)
+      : recover(context, catalog, current, tail))
   } finally {
     source.closeSync()
   }
@@ -220,9 +220,9 @@ interface Tail {
   finding: TailFinding
 }
 
-async function firstSegment(context: Context, catalog: Catalog, opening: ManifestOpening): Promise<Recovered> {
+async function createFirstSegment(context: Context, catalog: Catalog, current: OpenManifest): Promise<Recovered> {
   const { fs, directory, clock } = context
-  const { manifest, format } = opening
+  const { manifest, format } = current
   const header = newHeader(context, manifest, {
     id: 1,
     firstIndex: manifest.firstIndex,
@@ -232,9 +232,9 @@ async function firstSegment(context: Context, catalog: Catalog, opening: Manifes
   })
   const { path, contentStart } = await publish(context, { fs, directory, format, header })
   const segment = new Segment(header, path, contentStart, emptyEnd(header, contentStart), false)
-  const saved = await saveManifest(context, opening, { newestId: 1, recoveryPoint: recoveryPointAt(1, segment.end) })
+  const saved = await saveManifest(context, current, { newestId: 1, recoveryPoint: recoveryPointAt(1, segment.end) })
   const removedFiles = await removeFiles(context, { temporary: orphanNames(catalog), segments: [] })
-  const store = await finish(context, { ...opening, manifest: saved, hasBegun: true }, [segment])
+  const store = await createStore(context, { ...current, manifest: saved, hasStartedEpoch: true }, [segment])
   return { store, report: { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles, durationMs: 0 } }
 }
 
@@ -242,21 +242,16 @@ async function firstSegment(context: Context, catalog: Catalog, opening: Manifes
  * Resumes after a clean shutdown, without changing the manifest or the active segment. A hard-linked active segment is
  * treated like a backup's, so the first write starts a new segment.
  */
-async function continueIn(
-  context: Context,
-  catalog: Catalog,
-  opening: ManifestOpening,
-  tail: Tail,
-): Promise<Recovered> {
+async function resume(context: Context, catalog: Catalog, current: OpenManifest, tail: Tail): Promise<Recovered> {
   const { chain, source, finding } = tail
   const segments = [...(chain.older ?? []), ...chainSegments(chain.linked, finding.report.end)]
   const removedFiles = await removeFiles(context, {
     temporary: orphanNames(catalog),
     segments: [...chain.below, ...chain.dead],
   })
-  const backup = opening.manifest.backup || (await hasOtherNames(source))
-  const manifest = { ...opening.manifest, firstIndex: chain.firstIndex, backup }
-  const store = await finish(context, { ...opening, manifest, hasBegun: false }, segments)
+  const backup = current.manifest.backup || (await isHardLinked(source))
+  const manifest = { ...current.manifest, firstIndex: chain.firstIndex, backup }
+  const store = await createStore(context, { ...current, manifest, hasStartedEpoch: false }, segments)
   return { store, report: { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles, durationMs: 0 } }
 }
 
@@ -281,60 +276,60 @@ async function continueIn(
  * If no commit stays in the old segment, the new one replaces it in the chain. A replaced segment with a torn write is
  * kept for inspection until the next open.
  */
-async function succeed(context: Context, catalog: Catalog, opening: ManifestOpening, tail: Tail): Promise<Recovered> {
+async function recover(context: Context, catalog: Catalog, current: OpenManifest, tail: Tail): Promise<Recovered> {
   const { fs, directory, clock } = context
-  const { format, manifest } = opening
+  const { format, manifest } = current
   const { chain, source, finding } = tail
   const newest = chain.linked.at(-1)!
-  const cut = await truncationAt(source, format, newest, finding)
-  const replaces = cut.kept.commitOffset === 0
+  const split = await splitTail(source, format, newest, finding)
+  const replaces = split.kept.commitOffset === 0
   const now = clock.now()
   // After a crash between steps 3 and 4, the newest epoch is in the header but not in the manifest.
   const { epochBefore: lower } = newest.header
   const epochs = mergeEpochs(lower === undefined ? [] : [lower], [newest.header.epoch], manifest.epochs)
   const epoch = nextEpoch(epochs, finding.report.end.lastIndex + 1)
-  const epochBefore = epochAt(cut.kept.lastIndex, epochs)
-  const plan = { id: newest.id + 1, firstIndex: cut.kept.lastIndex + 1, epoch, epochBefore, now }
+  const epochBefore = epochAt(split.kept.lastIndex, epochs)
+  const plan = { id: newest.id + 1, firstIndex: split.kept.lastIndex + 1, epoch, epochBefore, now }
   const header = {
     ...newHeader(context, manifest, plan),
-    ...limitsOfBoth(newest.header, context.limits),
-    ...linkBehind(newest, cut, replaces, now),
+    ...maxLimits(newest.header, context.limits),
+    ...linkToPredecessor(newest, split, replaces, now),
   }
   let end: SegmentEnd | undefined
   const writeContent = async (file: File, contentStart: number) => {
-    end = await copyCommits(source, format, newest, cut, { file, header, contentStart })
+    end = await copyCommits(source, format, newest, split, { file, header, contentStart })
     return { publishedEnd: end.offset, publishedLastIndex: end.lastIndex }
   }
   const published = await publish(context, { fs, directory, format, header, writeContent }).catch(error => {
-    throw wasRefusedSpace(error) ? noSpaceToRecover(directory, cut, error) : error
+    throw wasRefusedSpace(error) ? noSpaceToRecover(directory, split, error) : error
   })
   const active = new Segment(published.header, published.path, published.contentStart, end!, false)
-  const older = chainSegments(chain.linked, cut.kept)
+  const older = chainSegments(chain.linked, split.kept)
   const replaced = replaces ? older.pop()! : undefined
-  if (replaced === undefined) sealedAt(older.at(-1)!, now)
+  if (replaced === undefined) markSealed(older.at(-1)!, now)
   const segments = [...(chain.older ?? []), ...older, active]
-  const saved = await saveManifest(context, opening, {
+  const saved = await saveManifest(context, current, {
     firstIndex: chain.firstIndex,
     newestId: active.id,
     epochs: [...epochs, epoch],
     recoveryPoint: recoveryPointAt(active.id, active.end),
   })
   const isTorn = (finding.report.damage?.bytes ?? 0) > 0
-  const doomed = [...chain.below, ...chain.dead, ...(replaced !== undefined && !isTorn ? [newest] : [])]
-  const removedFiles = await removeFiles(context, { temporary: orphanNames(catalog), segments: doomed })
-  const store = await finish(context, { ...opening, manifest: saved, hasBegun: true }, segments)
-  return { store, report: reportOf(newest, finding, active.lastIndex - plan.firstIndex + 1, removedFiles) }
+  const obsolete = [...chain.below, ...chain.dead, ...(replaced !== undefined && !isTorn ? [newest] : [])]
+  const removedFiles = await removeFiles(context, { temporary: orphanNames(catalog), segments: obsolete })
+  const store = await createStore(context, { ...current, manifest: saved, hasStartedEpoch: true }, segments)
+  return { store, report: recoveryReport(newest, finding, active.lastIndex - plan.firstIndex + 1, removedFiles) }
 }
 
-function linkBehind(
+function linkToPredecessor(
   newest: SegmentFile,
-  cut: TailTruncation,
+  split: TailSplit,
   replaces: boolean,
   now: number,
 ): Pick<SegmentHeader, 'begins' | 'gap' | 'predecessor'> {
   const { begins, gap, predecessor } = newest.header
   if (replaces) return { begins, gap, predecessor }
-  return { begins: false, gap: undefined, predecessor: predecessorOf({ id: newest.id, end: cut.kept }, now) }
+  return { begins: false, gap: undefined, predecessor: predecessorOf({ id: newest.id, end: split.kept }, now) }
 }
 
 /** Builds Segment objects for a chain. Each sealed segment's end comes from its successor's header. */
@@ -348,7 +343,7 @@ export function chainSegments(linked: readonly SegmentFile[], newestEnd: Segment
   })
 }
 
-function sealedAt(segment: Segment, now: number): void {
+function markSealed(segment: Segment, now: number): void {
   segment.sealed = true
   segment.sealedAt = now
 }
@@ -362,7 +357,7 @@ interface HeaderPlan {
 }
 
 function newHeader(
-  context: OpeningContext,
+  context: OpenStoreOptions,
   manifest: Manifest,
   { id, firstIndex, epoch, epochBefore, now }: HeaderPlan,
 ): SegmentHeader {
@@ -390,9 +385,9 @@ async function publish(
   { reserve, own }: Context,
   publication: Parameters<typeof publishSegment>[0],
 ): ReturnType<typeof publishSegment> {
-  const mayName = async () => own?.assert()
+  const beforeRename = async () => own?.assert()
   try {
-    return await reserve.use(() => publishSegment({ ...publication, mayName }))
+    return await reserve.use(() => publishSegment({ ...publication, beforeRename }))
   } catch (error) {
     throw error instanceof PublishDeclined ? error.cause : error
   }
@@ -400,7 +395,7 @@ async function publish(
 
 async function saveManifest(
   { reserve, own }: Context,
-  { file, manifest }: ManifestOpening,
+  { file, manifest }: OpenManifest,
   patch: Partial<Manifest>,
 ): Promise<Manifest> {
   const saved = { ...manifest, closed: false, backup: false, ...patch }
@@ -409,13 +404,13 @@ async function saveManifest(
   return saved
 }
 
-async function finish(
-  context: OpeningContext,
-  opening: ManifestOpening & { hasBegun: boolean },
+async function createStore(
+  context: OpenStoreOptions,
+  current: OpenManifest & { hasStartedEpoch: boolean },
   segments: Segment[],
 ): Promise<SegmentStore> {
   const { fs, clock, directory, limits, preallocation, lock, logger, reserve } = context
-  const { manifest, format, hasBegun, file: manifestFile } = opening
+  const { manifest, format, hasStartedEpoch, file: manifestFile } = current
   const active = segments.at(-1)!
   const writer = await openWriter(context, active)
   const epoch = manifest.epochs.at(-1)!
@@ -429,20 +424,20 @@ async function finish(
   }
   const path = `${directory}/${WATERMARK_NAME}`
   const report = (error: unknown) => logger.warn({ path, error }, 'cannot write the watermark, followers may lag')
-  const markFile = await closingOnError(
+  const watermarkFile = await closingOnError(
     writer,
     reserve.use(() => WatermarkWriter.open(fs, path, initial)),
   )
-  const mark = new WatermarkWriter(clock, markFile, report)
+  const mark = new WatermarkWriter(clock, watermarkFile, report)
   await mark.update(initial, 'now')
   await reserve.fill()
   const files = { manifestFile, mark, segments, writer, reserve }
-  const plan = { limits, preallocation, hasBegun, lock }
+  const plan = { limits, preallocation, hasStartedEpoch, lock }
   return new SegmentStore({ fs, clock, directory, format, manifest, ...files, ...plan })
 }
 
 async function openWriter(
-  { fs, io, preallocation }: OpeningContext,
+  { fs, io, preallocation }: OpenStoreOptions,
   { header, path, end }: Segment,
 ): Promise<SegmentWriter> {
   // Direct I/O pads the last block with zeros, which would break `tail -f` on an NDJSON segment.
@@ -456,7 +451,7 @@ async function openWriter(
   try {
     return await SegmentWriter.open(fs, path, io, at)
   } catch (cause) {
-    if (io !== 'direct' || !refusesDirectIo(cause)) throw cause
+    if (io !== 'direct' || !isDirectIoUnsupported(cause)) throw cause
     const message = `Option 'io' of openWal() is 'direct', but the file system of ${path} does not support direct I/O. Use 'auto' or 'buffered'.`
     throw new WalError('WAL_INVALID_OPTION', message, { cause })
   }
@@ -465,13 +460,13 @@ async function openWriter(
 /** A segment header plus both manifest slots, which need new blocks on a copy-on-write file system. */
 const RECOVERY_BYTES = 3 * 4096
 
-export function noSpaceToRecover(directory: string, { copied }: TailTruncation, cause: unknown): WalError {
+export function noSpaceToRecover(directory: string, { copied }: TailSplit, cause: unknown): WalError {
   const bytes = copied.reduce((sum, { offset, end }) => sum + end - offset, RECOVERY_BYTES)
   const message = `Not enough disk space to open the log in ${directory}: recovery needs ${bytes} bytes; nothing was changed. Free some space or delete old segments with trimWal, then try again.`
   return new WalError('WAL_NO_SPACE', message, { cause })
 }
 
-export function reportOf(
+export function recoveryReport(
   newest: SegmentFile,
   finding: TailFinding,
   copiedEntries: number,

@@ -1,7 +1,7 @@
 import type { Logger } from '../../core/types.js'
 import { removeIfExists } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
-import { type Catalog, indexName, segmentOf } from '../model/name.js'
+import { type Catalog, indexName, segmentNameForIndex } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
 import type { OwnershipCheck } from '../writing/ownership.js'
 
@@ -17,7 +17,7 @@ export function orphanNames({ temporary, indexes, segments }: Catalog): string[]
   let at = 0
   // Merge the two sorted lists, since there may be thousands of files.
   const orphans = indexes.sort().filter(name => {
-    const segment = segmentOf(name)
+    const segment = segmentNameForIndex(name)
     while (at < segments.length && segments[at]!.name < segment) at++
     return segments[at]?.name !== segment
   })
@@ -27,11 +27,11 @@ export function orphanNames({ temporary, indexes, segments }: Catalog): string[]
 /** Deletes orphan files, and segments together with their index files. Resolves to the deleted paths. */
 export async function removeFiles(
   context: OrphanContext,
-  doomed: { temporary: string[]; segments: SegmentFile[] },
+  files: { temporary: string[]; segments: SegmentFile[] },
 ): Promise<string[]> {
   const { fs, directory, logger } = context
-  const paths = doomed.temporary.map(name => `${directory}/${name}`)
-  for (const { path } of doomed.segments) {
+  const paths = files.temporary.map(name => `${directory}/${name}`)
+  for (const { path } of files.segments) {
     paths.push(path)
     if ((await fs.stat(indexName(path))) !== undefined) paths.push(indexName(path))
   }

@@ -17,7 +17,7 @@ export interface TailEvidence {
   /** The manifest records a clean shutdown, and its recovery point is exactly the end of the content. */
   closedAtEnd: boolean
   /** Valid commits cover everything that is known to have been durable. */
-  provenIsWhole: boolean
+  durableIsIntact: boolean
   /** The segment has at least one valid commit. */
   hasCommits: boolean
   /** Nonzero bytes follow the last valid commit. */
@@ -32,7 +32,7 @@ type Rule = { when: Partial<TailEvidence>; decision: TailDecision }
 /** The first matching rule wins. The last two cover all remaining cases. */
 export const TAIL_RULES: readonly Rule[] = [
   { when: { unsupported: true }, decision: 'unsupported' },
-  { when: { provenIsWhole: false }, decision: 'corrupt' },
+  { when: { durableIsIntact: false }, decision: 'corrupt' },
   { when: { closedAtEnd: true, torn: false }, decision: 'continue' },
   { when: { torn: true, strict: true }, decision: 'refuse-torn' },
   { when: { hasCommits: false }, decision: 'replace' },

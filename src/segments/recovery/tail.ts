@@ -46,27 +46,27 @@ export async function examineTail(file: File, context: TailContext): Promise<Tai
   const newest = context.linked.at(-1)!
   const quick = await driveInTurns(file, verifyClosedEnd(newest, context))
   // A watermark past the end means that the manifest and segments were replaced by an older copy.
-  if (quick !== undefined && reaches(quick, provenOf(quick, newest, context)))
+  if (quick !== undefined && reaches(quick, durableBound(quick, newest, context)))
     return { decision: 'continue', report: quick, provenEnd: quick.end.offset }
   const report = await driveInTurns(file, scanSegment(context.format, newest.header, newest))
-  const proven = provenOf(report, newest, context)
+  const durable = durableBound(report, newest, context)
   const decision = decideTail({
     closedAtEnd: isClosedAt(context.manifest, newest, report.end),
-    provenIsWhole: reaches(report, proven),
+    durableIsIntact: reaches(report, durable),
     hasCommits: report.end.commitOffset > 0,
     torn: report.damage !== undefined && report.damage.bytes > 0,
     unsupported: report.damage?.unsupportedFlags !== undefined,
     strict: context.strict,
   })
-  refuse(decision, newest, report, proven.lastIndex)
-  return { decision, report, provenEnd: proven.offset }
+  throwIfUnrecoverable(decision, newest, report, durable.lastIndex)
+  return { decision, report, provenEnd: durable.offset }
 }
 
-function reaches({ end }: ScanReport, proven: { offset: number; lastIndex: number }): boolean {
-  return end.offset >= proven.offset && end.lastIndex >= proven.lastIndex
+function reaches({ end }: ScanReport, durable: { offset: number; lastIndex: number }): boolean {
+  return end.offset >= durable.offset && end.lastIndex >= durable.lastIndex
 }
 
-function provenOf(
+function durableBound(
   report: ScanReport,
   newest: SegmentFile,
   { manifest, linked, firstIndex, older, mark }: TailContext,
@@ -82,10 +82,15 @@ function provenOf(
   }
 }
 
-function refuse(decision: TailDecision, newest: SegmentFile, report: ScanReport, provenLastIndex: number): void {
+function throwIfUnrecoverable(
+  decision: TailDecision,
+  newest: SegmentFile,
+  report: ScanReport,
+  durableIndex: number,
+): void {
   const { end, damage } = report
   const where = { segment: newest.path, offset: end.offset, firstIndex: end.lastIndex + 1 }
-  const lastIndex = Math.max(provenLastIndex, damage?.lastIndexSeen ?? 0, end.lastIndex + 1)
+  const lastIndex = Math.max(durableIndex, damage?.lastIndexSeen ?? 0, end.lastIndex + 1)
   const found = damage === undefined ? 'the content ends' : damage.reason
   if (decision === 'unsupported') {
     const message = `${newest.path} has an entry from a newer version of walrus-wal at offset ${end.offset}. Update the package.`
@@ -155,15 +160,15 @@ function* verifyClosedEnd(newest: SegmentFile, context: TailContext): Walk<ScanR
 function* isZeroFrom(from: number, end: number): Walk<boolean> {
   for (let offset = from; offset < end; offset += sizes.windowBytes) {
     const { words, bytes, length } = yield { offset, length: Math.min(sizes.windowBytes, end - offset) }
-    const wholeWords = length >> 2
-    for (let i = 0; i < wholeWords; i++) if (words[i] !== 0) return false
-    for (let i = wholeWords << 2; i < length; i++) if (bytes[i] !== 0) return false
+    const wordCount = length >> 2
+    for (let i = 0; i < wordCount; i++) if (words[i] !== 0) return false
+    for (let i = wordCount << 2; i < length; i++) if (bytes[i] !== 0) return false
   }
   return true
 }
 
 /** How recovery splits the newest segment. */
-export interface TailTruncation {
+export interface TailSplit {
   /** End of the last commit known to be durable. Everything up to here stays in the segment. */
   kept: SegmentEnd
   /** The valid commits after that, which are copied to the new segment. */
@@ -171,38 +176,38 @@ export interface TailTruncation {
 }
 
 /** Splits the valid commits of the newest segment at the durable offset. */
-export async function truncationAt(
+export async function splitTail(
   file: File,
   format: Format,
   newest: SegmentFile,
   finding: TailFinding,
-): Promise<TailTruncation> {
+): Promise<TailSplit> {
   const { report, provenEnd } = finding
   const segment = new Segment(newest.header, newest.path, newest.contentStart, report.end, false)
-  const cut: TailTruncation = { kept: emptyEnd(newest.header, newest.contentStart), copied: [] }
-  const { commits, end: whole } = report
+  const split: TailSplit = { kept: emptyEnd(newest.header, newest.contentStart), copied: [] }
+  const { commits, end: validEnd } = report
   let kept: ScanReport['commits'][number] | undefined
   let epochOffset = 0
   for (const [i, commit] of commits.entries()) {
     const next = commits[i + 1]
-    const end = next?.offset ?? whole.offset
+    const end = next?.offset ?? validEnd.offset
     if (end > provenEnd) {
-      cut.copied.push({ ...commit, end })
+      split.copied.push({ ...commit, end })
       continue
     }
     if (commit.isEpoch) epochOffset = commit.offset
     else kept = commit
-    cut.kept = { ...whole, offset: end, lastIndex: (next?.firstIndex ?? whole.lastIndex + 1) - 1 }
+    split.kept = { ...validEnd, offset: end, lastIndex: (next?.firstIndex ?? validEnd.lastIndex + 1) - 1 }
   }
-  cut.kept.epochOffset = epochOffset
+  split.kept.epochOffset = epochOffset
   // A trailing epoch record starts an epoch without entries, so it need not be copied.
-  while (cut.copied.at(-1)?.isEpoch) cut.copied.pop()
-  if (cut.kept.commitOffset === 0) return cut
-  if (kept === undefined) cut.kept.lastTerm = emptyEnd(newest.header, newest.contentStart).lastTerm
+  while (split.copied.at(-1)?.isEpoch) split.copied.pop()
+  if (split.kept.commitOffset === 0) return split
+  if (kept === undefined) split.kept.lastTerm = emptyEnd(newest.header, newest.contentStart).lastTerm
   kept ??= commits[0]!
-  cut.kept.commitOffset = kept.offset
-  Object.assign(cut.kept, await driveInTurns(file, endOfLastCommit(format, segment, cut.kept, kept.firstIndex)))
-  return cut
+  split.kept.commitOffset = kept.offset
+  Object.assign(split.kept, await driveInTurns(file, endOfLastCommit(format, segment, split.kept, kept.firstIndex)))
+  return split
 }
 
 function* endOfLastCommit(
@@ -238,12 +243,12 @@ export async function copyCommits(
   source: File,
   format: Format,
   newest: SegmentFile,
-  cut: TailTruncation,
+  split: TailSplit,
   target: CopyTarget,
 ): Promise<SegmentEnd> {
   const binding = format.bind(target.header)
   const end = emptyEnd(target.header, target.contentStart)
-  for (const commit of cut.copied) {
+  for (const commit of split.copied) {
     if (commit.isEpoch) {
       await copyEpoch(source, format, { from: newest, commit, binding, end, file: target.file })
       continue
@@ -273,7 +278,7 @@ export async function copyCommits(
 
 interface EpochCopy {
   from: SegmentFile
-  commit: TailTruncation['copied'][number]
+  commit: TailSplit['copied'][number]
   binding: number
   /** The write position, which `copyEpoch` advances. */
   end: SegmentEnd
@@ -299,7 +304,7 @@ function readCommit(
   file: File,
   format: Format,
   newest: SegmentFile,
-  { offset, end, firstIndex }: TailTruncation['copied'][number],
+  { offset, end, firstIndex }: TailSplit['copied'][number],
 ): { memory: Memory; found: EntryPositions; notes: ScanNotes } {
   const room = end - offset + format.commitSuffixBytes
   const memory = wasmCodec !== undefined && room <= sizes.stageBytes ? wasmCodec.stage : allocateMemory(room)

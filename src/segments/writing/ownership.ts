@@ -8,13 +8,13 @@ import { CONSUMERS_NAME, LOCK_NAME } from '../model/name.js'
 import type { SegmentEnd } from '../model/segment.js'
 
 /** An open file that must still be reachable at `path`. */
-export interface HeldFile {
+export interface OwnedFile {
   path: string
   file: File
   /** A smaller size means that another process truncated the file. */
-  leastBytes: number
+  minBytes: number
   /** Set for the active segment. See TruncationProbe. */
-  landmark?: number
+  probeOffset?: number
 }
 
 /** The open lock file and the record that this writer stored in it. */
@@ -30,7 +30,7 @@ export interface OwnershipCheckConfig {
   directory: string
   lock: HeldLock | undefined
   /** Returns the files to check in addition to the lock file. */
-  held: () => readonly HeldFile[]
+  held: () => readonly OwnedFile[]
 }
 
 /** Nothing is acknowledged if the last successful check is older than this. */
@@ -39,10 +39,10 @@ const CHECK_INTERVAL_MS = 500
  * Idle time after which a write first checks the file size. Checking before every write is too expensive: since Linux
  * 6.13, a stat forces the next write to update the file's timestamps.
  */
-const REST_MS = 1
+const IDLE_MS = 1
 
 /** A double close elsewhere in the process closes whichever file has reused the descriptor number. */
-const STOLEN = 'has lost its descriptor: other code in this process closed it and the number was reused'
+const DESCRIPTOR_REUSED = 'has lost its descriptor: other code in this process closed it and the number was reused'
 
 /**
  * Verifies that the writer still owns its log, and fails it permanently if not.
@@ -56,9 +56,9 @@ const STOLEN = 'has lost its descriptor: other code in this process closed it an
  */
 export class OwnershipCheck {
   readonly #config: OwnershipCheckConfig
-  readonly #known = new WeakMap<File, Identity>()
+  readonly #identities = new WeakMap<File, Identity>()
   /** Each file's probe offset at the last check. */
-  readonly #landmarks = new WeakMap<File, number>()
+  readonly #probeOffsets = new WeakMap<File, number>()
   #directory: Identity | undefined
   #hasConsumers = false
   #checkedAt = Number.NEGATIVE_INFINITY
@@ -115,8 +115,8 @@ export class OwnershipCheck {
     const startedAt = this.#config.clock.monotonic()
     const finding = yield* this.#find()
     if (finding !== undefined) {
-      const said = { wait: () => this.#withHolder(finding), block: () => finding }
-      throw this.lose((yield said) as Finding)
+      const describe = { wait: () => this.#withHolder(finding), block: () => finding }
+      throw this.lose((yield describe) as Finding)
     }
     this.#checkedAt = startedAt
   }
@@ -132,14 +132,14 @@ export class OwnershipCheck {
    * A continuously busy writer skips this and relies on TruncationProbe, which misses a truncation that removes only
    * data written since the last check.
    */
-  assertUncut({ path, file, leastBytes }: HeldFile): void {
-    if (this.#config.clock.monotonic() - this.#writtenAt < REST_MS) return
+  assertNotTruncated({ path, file, minBytes }: OwnedFile): void {
+    if (this.#config.clock.monotonic() - this.#writtenAt < IDLE_MS) return
     const size = file.sizeSync()
-    if (size < leastBytes) throw this.lose({ what: `${path} ${truncated(size, leastBytes)}` })
+    if (size < minBytes) throw this.lose({ what: `${path} ${truncated(size, minBytes)}` })
   }
 
   /** Call after each write to the active segment. */
-  rest(): void {
+  recordWrite(): void {
     this.#writtenAt = this.#config.clock.monotonic()
   }
 
@@ -147,14 +147,14 @@ export class OwnershipCheck {
    * Like `assert`, right after a segment was published. If the directory was swapped in the meantime, the file would
    * corrupt the other log, so it is deleted before the error is thrown.
    */
-  async assertPutHere(path: string, published: Identity | undefined): Promise<void> {
+  async assertAfterPublish(path: string, published: Identity | undefined): Promise<void> {
     try {
       await this.assert()
     } catch (error) {
       const { fs, directory } = this.#config
-      const [there, found] = (await fs.identify?.([directory, path])) ?? []
-      const isElsewhere = there && this.#directory && !isSameFile(there, this.#directory)
-      if (isElsewhere && found && published && isSameFile(found, published)) await fs.unlink(path)
+      const [current, found] = (await fs.identify?.([directory, path])) ?? []
+      const isSwapped = current && this.#directory && !isSameFile(current, this.#directory)
+      if (isSwapped && found && published && isSameFile(found, published)) await fs.unlink(path)
       throw error
     }
   }
@@ -179,12 +179,12 @@ export class OwnershipCheck {
     const { fs, directory, lock, held } = this.#config
     if (fs.identify === undefined) return this.#lockFinding()
     const path = `${directory}/${LOCK_NAME}`
-    const files = [...(lock === undefined ? [] : [{ path, file: lock.file, leastBytes: 0 }]), ...held()]
+    const files = [...(lock === undefined ? [] : [{ path, file: lock.file, minBytes: 0 }]), ...held()]
     const consumers = `${directory}/${CONSUMERS_NAME}`
     try {
       const paths = [directory, consumers, ...files.map(file => file.path)]
-      const look = { wait: () => fs.identify!(paths), block: () => fs.identifySync!(paths) }
-      const seen = (yield look) as (Identity | undefined)[]
+      const stat = { wait: () => fs.identify!(paths), block: () => fs.identifySync!(paths) }
+      const seen = (yield stat) as (Identity | undefined)[]
       return this.#compare(files, seen) ?? this.#lockFinding() ?? this.#consumersFinding(consumers, seen[1])
     } catch (cause) {
       const reason = reasonOf(cause)
@@ -192,14 +192,14 @@ export class OwnershipCheck {
     }
   }
 
-  #compare(files: readonly HeldFile[], seen: readonly (Identity | undefined)[]): Finding | undefined {
+  #compare(files: readonly OwnedFile[], seen: readonly (Identity | undefined)[]): Finding | undefined {
     const [directory, , ...names] = seen
     for (const [i, file] of files.entries()) {
       // A rotation may have closed the file while the stat was in flight.
-      if (!this.#isHeld(file)) continue
+      if (!this.#isOpen(file)) continue
       const what = this.#difference(file, names[i])
       if (what === undefined) continue
-      return { what: this.#wordsFor(directory, file) ?? `${file.path} ${what}` }
+      return { what: this.#describeDirectoryChange(directory, file) ?? `${file.path} ${what}` }
     }
     this.#directory = directory
     return undefined
@@ -213,37 +213,38 @@ export class OwnershipCheck {
     return { what: `${what}, and process ${holder.pid} on ${holder.host} now holds the lock`, cause }
   }
 
-  #isHeld({ file }: HeldFile): boolean {
+  #isOpen({ file }: OwnedFile): boolean {
     return file === this.#config.lock?.file || this.#config.held().some(held => held.file === file)
   }
 
-  #difference(held: HeldFile, seen: Identity | undefined): string | undefined {
-    const { file, leastBytes } = held
+  #difference(held: OwnedFile, seen: Identity | undefined): string | undefined {
+    const { file, minBytes } = held
     const open = file.identify?.()
     if (open === undefined) return undefined
-    const known = this.#known.get(file) ?? open
+    const known = this.#identities.get(file) ?? open
     // Some FUSE mounts renumber inodes, so compare with a fresh fstat instead of the remembered identity.
-    if (seen === undefined || !isSameFile(seen, open)) return isSameFile(open, known) ? lossOf(open, seen) : STOLEN
-    this.#known.set(file, seen)
-    if (seen.size < leastBytes) return truncated(seen.size, leastBytes)
-    return this.#cutBetween(held)
+    if (seen === undefined || !isSameFile(seen, open))
+      return isSameFile(open, known) ? describeLoss(open, seen) : DESCRIPTOR_REUSED
+    this.#identities.set(file, seen)
+    if (seen.size < minBytes) return truncated(seen.size, minBytes)
+    return this.#findHiddenTruncation(held)
   }
 
   /** Detects a truncation that later writes have hidden, by rereading the header and the previous probe offset. */
-  #cutBetween(held: HeldFile): string | undefined {
-    const { file, path, landmark } = held
-    const before = this.#landmarks.get(file) ?? 0
-    if (landmark === undefined || landmark === before || !this.#isHeld(held)) return undefined
+  #findHiddenTruncation(held: OwnedFile): string | undefined {
+    const { file, path, probeOffset } = held
+    const before = this.#probeOffsets.get(file) ?? 0
+    if (probeOffset === undefined || probeOffset === before || !this.#isOpen(held)) return undefined
     for (const offset of new Set([0, before])) {
-      if (isBlankAt(this.#config.fs, path, offset))
+      if (isZeroAt(this.#config.fs, path, offset))
         return `was truncated during writing: the data at offset ${offset} is gone`
     }
-    this.#landmarks.set(file, landmark)
+    this.#probeOffsets.set(file, probeOffset)
     return undefined
   }
 
   /** If the directory itself is missing or different, reports that instead of the individual file. */
-  #wordsFor(seen: Identity | undefined, { file }: HeldFile): string | undefined {
+  #describeDirectoryChange(seen: Identity | undefined, { file }: OwnedFile): string | undefined {
     const { directory } = this.#config
     const known = this.#directory
     if (seen === undefined) return `${directory} ${file.identify!().links === 0n ? 'was removed' : 'was moved away'}`
@@ -276,15 +277,15 @@ interface Finding {
   cause?: unknown
 }
 
-function truncated(size: number, leastBytes: number): string {
-  return `was truncated: it has ${size} bytes, expected at least ${leastBytes}`
+function truncated(size: number, minBytes: number): string {
+  return `was truncated: it has ${size} bytes, expected at least ${minBytes}`
 }
 
 function isSameFile(a: Identity, b: Identity): boolean {
   return a.device === b.device && a.inode === b.inode
 }
 
-function lossOf(open: Identity, seen: Identity | undefined): string {
+function describeLoss(open: Identity, seen: Identity | undefined): string {
   if (seen !== undefined) return 'was replaced by another file'
   return open.links === 0n ? 'was removed' : 'was moved away'
 }
@@ -311,7 +312,7 @@ export class TruncationProbe {
 }
 
 /** True if the file has zeros or no data at `offset`. False if it cannot be read. */
-export function isBlankAt(fs: FileSystem, path: string, offset: number): boolean {
+export function isZeroAt(fs: FileSystem, path: string, offset: number): boolean {
   const bytes = Buffer.alloc(8)
   try {
     const file = fs.openSync(path)

@@ -1,9 +1,9 @@
 import { type PreallocationPolicy, sizes } from '../../core/tuning.js'
 import { BLOCK_BYTES, toBlockEnd } from '../../file-system/block.js'
 import type { IoTask } from '../../file-system/io-task.js'
-import { truncating, writingAll } from '../../file-system/transfer.js'
+import { truncateTask, writeAllTask } from '../../file-system/transfer.js'
 import type { File } from '../../file-system/types.js'
-import { BounceTaken, bouncing } from './bounce.js'
+import { BouncePoolExhausted, withBounceBuffer } from './bounce.js'
 
 export type PreallocationPlan = PreallocationPolicy & { segmentMaxBytes: number }
 
@@ -20,7 +20,7 @@ export class Preallocator {
   /** Block-aligned end of the allocated part of the file. */
   #end: number
   #smallBytes = 0
-  #gaveUp = false
+  #isDisabled = false
 
   /** `end` is the end offset of the segment's content. */
   constructor(file: File, plan: PreallocationPlan, end: number) {
@@ -35,52 +35,52 @@ export class Preallocator {
   prepare(from: number, to: number): IoTask<void> | undefined {
     const isSmall = to - from < sizes.smallCommitBytes
     if (isSmall) this.#smallBytes += to - from
-    return to <= this.#end ? undefined : this.#preparing(to, isSmall)
+    return to <= this.#end ? undefined : this.#allocate(to, isSmall)
   }
 
-  *#preparing(to: number, isSmall: boolean): IoTask<void> {
+  *#allocate(to: number, isSmall: boolean): IoTask<void> {
     const bytes = isSmall && this.#smallBytes >= this.#plan.afterBytes ? this.#stepBytes() : 0
-    if (bytes > 0) yield* this.#extending(bytes)
+    if (bytes > 0) yield* this.#extend(bytes)
     this.#end = Math.max(this.#end, toBlockEnd(to))
   }
 
   /** True if there are preallocated blocks after `contentEnd`. */
-  reachesBeyond(contentEnd: number): boolean {
+  extendsPast(contentEnd: number): boolean {
     return this.#end > toBlockEnd(contentEnd)
   }
 
-  wasCut(length: number): void {
+  onTruncate(length: number): void {
     this.#end = toBlockEnd(length)
   }
 
   #stepBytes(): number {
-    if (this.#gaveUp) return 0
+    if (this.#isDisabled) return 0
     const bytes = Math.min(this.#smallBytes, this.#plan.maxBytes, this.#plan.segmentMaxBytes - this.#end)
     return bytes - (bytes % BLOCK_BYTES)
   }
 
-  *#extending(bytes: number): IoTask<void> {
+  *#extend(bytes: number): IoTask<void> {
     try {
-      yield* bouncing(zeros => this.#writing(zeros, bytes))
+      yield* withBounceBuffer(zeros => this.#writeZeros(zeros, bytes))
       this.#end += bytes
     } catch (error) {
-      if (error instanceof BounceTaken) return
+      if (error instanceof BouncePoolExhausted) return
       // The disk is probably full, so release the space. Any other error will also fail the commit.
-      this.#gaveUp = true
-      yield* this.#cutting()
+      this.#isDisabled = true
+      yield* this.#rollBack()
     }
   }
 
-  *#writing(zeros: Buffer, bytes: number): IoTask<void> {
+  *#writeZeros(zeros: Buffer, bytes: number): IoTask<void> {
     zeros.fill(0, 0, bytes)
-    const pieces: Uint8Array[] = []
-    for (let left = bytes; left > 0; left -= zeros.length) pieces.push(zeros.subarray(0, Math.min(left, zeros.length)))
-    yield* writingAll(this.#file, pieces, this.#end)
+    const buffers: Uint8Array[] = []
+    for (let left = bytes; left > 0; left -= zeros.length) buffers.push(zeros.subarray(0, Math.min(left, zeros.length)))
+    yield* writeAllTask(this.#file, buffers, this.#end)
   }
 
-  *#cutting(): IoTask<void> {
+  *#rollBack(): IoTask<void> {
     try {
-      yield* truncating(this.#file, this.#end)
+      yield* truncateTask(this.#file, this.#end)
     } catch {
       // Trailing zeros are harmless.
     }

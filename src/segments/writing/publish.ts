@@ -24,7 +24,7 @@ export interface Publication {
   /** Writes the segment's initial commits at `contentStart`. Resolves to their end offset and last index. */
   writeContent?: (file: File, contentStart: number) => Promise<{ publishedEnd: number; publishedLastIndex: number }>
   /** Called after the file is synced. Reject to prevent the rename. */
-  mayName?: () => Promise<void>
+  beforeRename?: () => Promise<void>
 }
 
 export interface Published {
@@ -50,8 +50,8 @@ export async function publishSegment(publication: Publication): Promise<Publishe
   const path = `${directory}/${segmentName(header.id, header.firstIndex)}`
   try {
     await file.sync()
-    await publication.mayName?.()
-    await name(fs, file.path, path)
+    await publication.beforeRename?.()
+    await renameSegment(fs, file.path, path)
     await fs.syncDirectory(directory)
     return { header, path, contentStart, identity: file.identify?.() }
   } finally {
@@ -60,7 +60,7 @@ export async function publishSegment(publication: Publication): Promise<Publishe
 }
 
 /** A copy-on-write file system can fail the rename with ENOSPC. If the target is absent, nothing changed. */
-async function name(fs: FileSystem, temporary: string, path: string): Promise<void> {
+async function renameSegment(fs: FileSystem, temporary: string, path: string): Promise<void> {
   try {
     await renameNoReplace(fs, temporary, path)
   } catch (error) {
@@ -106,15 +106,15 @@ export interface Successor {
 
 export type Limits = Pick<SegmentHeader, 'maxEntryBytes' | 'maxBatchBytes'>
 
-interface Given {
+interface HeaderContext {
   /** Header of the current active segment. */
   before: SegmentHeader
   limits: Limits
   epochBefore: Epoch | undefined
 }
 
-export function headerOf({ firstIndex, epoch, now, after, gap }: Successor, given: Given): SegmentHeader {
-  const { before, limits, epochBefore } = given
+export function nextHeader({ firstIndex, epoch, now, after, gap }: Successor, context: HeaderContext): SegmentHeader {
+  const { before, limits, epochBefore } = context
   return {
     ...before,
     ...limits,
@@ -135,7 +135,7 @@ export function headerOf({ firstIndex, epoch, now, after, gap }: Successor, give
 /**
  * Readers enforce the limits in a segment's header, so a segment that receives copied entries needs the larger ones.
  */
-export function limitsOfBoth(one: Limits, other: Limits): Limits {
+export function maxLimits(one: Limits, other: Limits): Limits {
   return {
     maxEntryBytes: Math.max(one.maxEntryBytes, other.maxEntryBytes),
     maxBatchBytes: Math.max(one.maxBatchBytes, other.maxBatchBytes),

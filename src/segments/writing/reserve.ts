@@ -25,7 +25,7 @@ export interface ReserveConfig {
  */
 export class Reserve {
   readonly #config: ReserveConfig
-  #isHeld = false
+  #isFilled = false
 
   constructor(config: ReserveConfig) {
     this.#config = config
@@ -34,17 +34,17 @@ export class Reserve {
   /** Creates or resizes the reserve files if there is space. Never rejects. */
   async fill(): Promise<void> {
     const { fs, bytes, logger, directory } = this.#config
-    if (this.#isHeld) return
-    const share = Math.ceil(bytes / RESERVE_NAMES.length)
+    if (this.#isFilled) return
+    const fileBytes = Math.ceil(bytes / RESERVE_NAMES.length)
     try {
       for (const name of RESERVE_NAMES) {
         const path = `${directory}/${name}`
         const found = await fs.stat(path)
-        if (found?.kind === 'file' && found.size === share) continue
+        if (found?.kind === 'file' && found.size === fileBytes) continue
         if (found?.kind === 'file') await fs.unlink(path)
-        if (share > 0) await this.#write(path, share)
+        if (fileBytes > 0) await this.#write(path, fileBytes)
       }
-      this.#isHeld = true
+      this.#isFilled = true
     } catch (error) {
       if (!isNoSpace(error) && !isOutOfDescriptors(error))
         logger.warn({ directory, error }, 'cannot reserve disk space, continuing without a reserve')
@@ -71,15 +71,15 @@ export class Reserve {
       try {
         return await call()
       } catch (error) {
-        if (!wasRefusedSpace(error) || !(await this.#giveUpOne())) throw error
+        if (!wasRefusedSpace(error) || !(await this.#releaseOne())) throw error
       }
     }
   }
 
   /** Resolves to false if no reserve file could be deleted. */
-  async #giveUpOne(): Promise<boolean> {
+  async #releaseOne(): Promise<boolean> {
     const { fs, directory, logger } = this.#config
-    this.#isHeld = false
+    this.#isFilled = false
     for (const name of RESERVE_NAMES) {
       const path = `${directory}/${name}`
       try {

@@ -30,12 +30,12 @@ import {
 } from '../model/segment.js'
 import { readEpochs } from '../reading/epoch-trail.js'
 import { endAtIndex } from '../reading/scan.js'
-import { type HeldFile, type HeldLock, OwnershipCheck, TruncationProbe } from './ownership.js'
+import { type HeldLock, type OwnedFile, OwnershipCheck, TruncationProbe } from './ownership.js'
 import type { PreallocationPlan } from './preallocate.js'
-import { headerOf, PublishDeclined, publishSegment, type Successor } from './publish.js'
+import { nextHeader, PublishDeclined, publishSegment, type Successor } from './publish.js'
 import { type Reserve, wasRefusedSpace } from './reserve.js'
 import { type ByteRun, type Io, SegmentWriter } from './segment-writer.js'
-import type { WatermarkWriter, When } from './watermark-writer.js'
+import type { Urgency, WatermarkWriter } from './watermark-writer.js'
 
 /** The state that `openStore` passes on after recovery. */
 export interface StoreConfig {
@@ -53,7 +53,7 @@ export interface StoreConfig {
   limits: { maxEntryBytes: number; maxBatchBytes: number }
   preallocation: PreallocationPlan
   /** True if creation or recovery has already started this writer's epoch. */
-  hasBegun: boolean
+  hasStartedEpoch: boolean
   reserve: Reserve
   /** Undefined: a lock of the user's own. */
   lock: HeldLock | undefined
@@ -72,19 +72,19 @@ export class SegmentStore {
   readonly #config: StoreConfig
   #segments: readonly Segment[]
   #writer: SegmentWriter
-  #landmark = new TruncationProbe()
+  #probe = new TruncationProbe()
   #manifest: Manifest
   /** The last manifest write failed with ENOSPC. It must be retried before the next commit or segment deletion. */
-  #manifestIsDue = false
+  #isManifestDirty = false
   /** Segments that have left the chain but whose files still exist. */
-  #doomed: Segment[] = []
+  #pendingDeletes: Segment[] = []
   /** The active segment is durable up to this offset. */
   #syncedEnd: number
   #binding: number
   readonly #history: EpochHistory
   /** The epoch that starts with this writer's first write. Created on first use and reused if that write is retried. */
-  #opening: Epoch | undefined
-  #hasBegun: boolean
+  #pendingEpoch: Epoch | undefined
+  #hasStartedEpoch: boolean
   #isClosed = false
 
   constructor(config: StoreConfig) {
@@ -92,13 +92,13 @@ export class SegmentStore {
     this.directory = config.directory
     this.format = config.format
     const { fs, clock, directory, lock } = config
-    this.own = new OwnershipCheck({ fs, clock, directory, lock, held: () => this.#held() })
+    this.own = new OwnershipCheck({ fs, clock, directory, lock, held: () => this.#ownedFiles() })
     this.#segments = config.segments
     this.#writer = config.writer
     this.#manifest = config.manifest
     this.#syncedEnd = this.active.end.offset
     this.#binding = config.format.bind(this.active.header)
-    this.#hasBegun = config.hasBegun
+    this.#hasStartedEpoch = config.hasStartedEpoch
     const known = [
       ...config.segments.slice(-MAX_EPOCHS).map(segment => segment.header.epoch),
       ...config.manifest.epochs,
@@ -157,7 +157,7 @@ export class SegmentStore {
 
   /** Size of the epoch record that the next write must add, or 0. */
   get openingBytes(): number {
-    return this.#hasBegun || this.mustSucceed ? 0 : this.format.epochRecordBytes
+    return this.#hasStartedEpoch || this.mustSucceed ? 0 : this.format.epochRecordBytes
   }
 
   /** Captures the current state for a backup. */
@@ -176,11 +176,11 @@ export class SegmentStore {
    */
   *writing(bodies: readonly CommitBody[]): IoTask<SegmentEnd[]> {
     const { end: before, path } = this.active
-    this.own.assertUncut({ path, file: this.#writer.file, leastBytes: before.offset })
+    this.own.assertNotTruncated({ path, file: this.#writer.file, minBytes: before.offset })
     const runs: ByteRun[] = []
     const ends: SegmentEnd[] = []
-    let end = this.#hasBegun ? before : yield* this.#beginEpoch(runs)
-    if (this.#manifest.closed || this.#manifestIsDue) yield* this.#savingManifest({})
+    let end = this.#hasStartedEpoch ? before : yield* this.#beginEpoch(runs)
+    if (this.#manifest.closed || this.#isManifestDirty) yield* this.#saveManifestTask({})
     for (const body of bodies) {
       this.#assertFollows(body, end)
       const sealed = this.#frame(body, end)
@@ -188,9 +188,9 @@ export class SegmentStore {
       end = endAfter(end, body, sealed)
       ends.push(end)
     }
-    yield* this.#writer.writing(runs, before.offset)
-    this.own.rest()
-    this.#hasBegun = true
+    yield* this.#writer.writeTask(runs, before.offset)
+    this.own.recordWrite()
+    this.#hasStartedEpoch = true
     if (this.io === 'direct') this.#syncedEnd = end.offset
     return ends
   }
@@ -198,8 +198,8 @@ export class SegmentStore {
   /** Adds an epoch record before this writer's first commit. The manifest records the epoch first. */
   *#beginEpoch(runs: ByteRun[]): IoTask<SegmentEnd> {
     const { end } = this.active
-    const epoch = this.#openingEpoch()
-    if (this.epoch !== epoch) yield* this.#savingManifest({ epochs: [...this.#manifest.epochs, epoch] })
+    const epoch = this.#firstEpoch()
+    if (this.epoch !== epoch) yield* this.#saveManifestTask({ epochs: [...this.#manifest.epochs, epoch] })
     const seal = {
       binding: this.#binding,
       offset: end.offset,
@@ -211,9 +211,9 @@ export class SegmentStore {
     return { ...end, offset: end.offset + bytes.length, commitCrc: crc, epochOffset: end.offset }
   }
 
-  #openingEpoch(): Epoch {
-    this.#opening ??= nextEpoch(this.#manifest.epochs, this.active.lastIndex + 1)
-    return this.#opening
+  #firstEpoch(): Epoch {
+    this.#pendingEpoch ??= nextEpoch(this.#manifest.epochs, this.active.lastIndex + 1)
+    return this.#pendingEpoch
   }
 
   #frame(body: CommitBody, { offset, commitCrc }: SegmentEnd): SealedCommit {
@@ -230,19 +230,19 @@ export class SegmentStore {
 
   #assertFollows({ firstIndex, count, start, end: bodyEnd }: CommitBody, end: SegmentEnd): void {
     if (firstIndex === end.lastIndex + 1 && count > 0 && bodyEnd > start) return
-    const found = `Cannot write ${count} entries starting at index ${firstIndex} after entry ${end.lastIndex} in ${this.directory}.`
-    throw invariantViolation(found, { firstIndex, segment: this.active.path, offset: end.offset })
+    const message = `Cannot write ${count} entries starting at index ${firstIndex} after entry ${end.lastIndex} in ${this.directory}.`
+    throw invariantViolation(message, { firstIndex, segment: this.active.path, offset: end.offset })
   }
 
   /** Makes a written commit visible by moving the end of the active segment. */
   advance(end: SegmentEnd): void {
     const { end: before, path } = this.active
     if (end.offset <= before.offset || end.lastIndex <= before.lastIndex || end.commitOffset < before.offset) {
-      const found = `Cannot move the end of ${path} from offset ${before.offset} to ${end.offset} (entry ${before.lastIndex} to ${end.lastIndex}).`
-      throw invariantViolation(found, { segment: path, offset: end.offset, lastIndex: end.lastIndex })
+      const message = `Cannot move the end of ${path} from offset ${before.offset} to ${end.offset} (entry ${before.lastIndex} to ${end.lastIndex}).`
+      throw invariantViolation(message, { segment: path, offset: end.offset, lastIndex: end.lastIndex })
     }
     this.active.end = end
-    this.#landmark.move(end)
+    this.#probe.move(end)
   }
 
   /** Syncs the active segment up to its current end. */
@@ -253,12 +253,12 @@ export class SegmentStore {
   *syncing(writtenEnd: number): IoTask<void> {
     if (this.#syncedEnd >= writtenEnd) return
     const writer = this.#writer
-    yield* writer.syncing()
+    yield* writer.syncTask()
     if (writer === this.#writer && writtenEnd > this.#syncedEnd) this.#syncedEnd = writtenEnd
   }
 
   /** Publishes the durable watermark for readers in other processes. */
-  publishMark(index: number, when: When): Promise<void> {
+  publishMark(index: number, when: Urgency): Promise<void> {
     if (this.own.lost !== undefined) return Promise.resolve()
     const mark = this.markAt(index)
     return this.#config.mark.update(mark, when)
@@ -279,7 +279,7 @@ export class SegmentStore {
   /** Throws PublishDeclined if the active segment cannot grow by `bytes`. */
   async assertSpace(bytes: number): Promise<void> {
     try {
-      await this.#writer.tryOut(this.active.end.offset, bytes)
+      await this.#writer.probeSpace(this.active.end.offset, bytes)
     } catch (error) {
       throw isNoSpace(error) ? new PublishDeclined(error) : error
     }
@@ -287,8 +287,8 @@ export class SegmentStore {
 
   /** Durably removes the bytes of a failed write, so that recovery cannot restore rejected entries. */
   *removingRefused(): IoTask<void> {
-    yield* this.#writer.truncating(this.active.end.offset)
-    yield* this.#writer.syncing()
+    yield* this.#writer.truncateTask(this.active.end.offset)
+    yield* this.#writer.syncTask()
   }
 
   /** Removes any partial write after the last commit, without syncing. */
@@ -320,7 +320,7 @@ export class SegmentStore {
     const sealed = this.active
     await this.#seal()
     const now = this.#config.clock.now()
-    const epoch = this.#hasBegun ? this.epoch : this.#openingEpoch()
+    const epoch = this.#hasStartedEpoch ? this.epoch : this.#firstEpoch()
     const header = this.#headerFor({ firstIndex: sealed.lastIndex + 1, epoch, now, after: sealed })
     const { segment, writer } = await this.#publish(header)
     Object.assign(sealed, { sealed: true, sealedAt: now })
@@ -374,19 +374,19 @@ export class SegmentStore {
   async truncateAfter(index: number): Promise<Segment[]> {
     await this.own.assert()
     await this.#seal()
-    const holder = index < this.firstIndex ? undefined : findSegment(this.#segments, index)
+    const containing = index < this.firstIndex ? undefined : findSegment(this.#segments, index)
     const common = {
       firstIndex: index + 1,
       epoch: nextEpoch(this.#manifest.epochs, index + 1),
       now: this.#config.clock.now(),
     }
-    if (holder === undefined) return this.#truncateBetween(index, common)
-    const { end, offsets } = await endAtIndex(this.#config.fs, this.format, { segment: holder, index })
-    const cut = new Segment(holder.header, holder.path, holder.contentStart, end, true)
+    if (containing === undefined) return this.#truncateOutsideSegments(index, common)
+    const { end, offsets } = await endAtIndex(this.#config.fs, this.format, { segment: containing, index })
+    const truncated = new Segment(containing.header, containing.path, containing.contentStart, end, true)
     // Keep the offset table, or the next getSync() would have to scan the segment again.
-    Object.assign(cut, { sealedAt: common.now, offsets })
-    const below = this.#segments.slice(0, this.#segments.indexOf(holder))
-    return this.#succeed({ ...common, after: cut }, [...below, cut], this.firstIndex)
+    Object.assign(truncated, { sealedAt: common.now, offsets })
+    const earlier = this.#segments.slice(0, this.#segments.indexOf(containing))
+    return this.#startEpochSegment({ ...common, after: truncated }, [...earlier, truncated], this.firstIndex)
   }
 
   /**
@@ -397,19 +397,19 @@ export class SegmentStore {
   }
 
   /** Truncates at an index that is in no segment: before the first entry, or in a gap left by a repair. */
-  #truncateBetween(index: number, common: Omit<Successor, 'after'>): Promise<Segment[]> {
+  #truncateOutsideSegments(index: number, common: Omit<Successor, 'after'>): Promise<Segment[]> {
     const { firstIndex } = this
     const gap = index < firstIndex ? undefined : findGap(this.#segments, index)
     const kept = this.#segments.filter(segment => gap !== undefined && segment.lastIndex < index)
     const after = kept.at(-1) ?? 'nothing'
-    const left = gap && { firstIndex: gap.firstIndex, lastIndex: index }
-    return this.#succeed({ ...common, after, gap: left }, kept, firstIndex)
+    const remainingGap = gap && { firstIndex: gap.firstIndex, lastIndex: index }
+    return this.#startEpochSegment({ ...common, after, gap: remainingGap }, kept, firstIndex)
   }
 
   /** Empties the log and returns the removed segments. Follows steps 2 to 4 of `truncateAfter`, with no predecessor. */
   reset(nextIndex: number): Promise<Segment[]> {
     const epoch = nextEpoch(this.#manifest.epochs, nextIndex)
-    return this.#succeed(
+    return this.#startEpochSegment(
       { firstIndex: nextIndex, epoch, now: this.#config.clock.now(), after: 'nothing' },
       [],
       nextIndex,
@@ -420,7 +420,7 @@ export class SegmentStore {
   async close(clean: boolean): Promise<void> {
     const { manifestFile, mark, reserve } = this.#config
     try {
-      if (clean) await this.#writer.cutZeros(this.active.end.offset)
+      if (clean) await this.#writer.trimPreallocation(this.active.end.offset)
       if (clean)
         await reserve.use(() => this.#saveManifest({ closed: true, recoveryPoint: this.#recoveryPoint() }, true))
     } finally {
@@ -433,14 +433,14 @@ export class SegmentStore {
 
   /** Removes preallocated zeros from the active segment and syncs it. */
   async #seal(): Promise<void> {
-    await this.#writer.cutZeros(this.active.end.offset)
+    await this.#writer.trimPreallocation(this.active.end.offset)
     // Sync even with direct I/O: recovery treats the next segment's header as proof that this one is durable.
     await this.#writer.sync()
     this.#syncedEnd = Math.max(this.#syncedEnd, this.active.end.offset)
   }
 
   /** Publishes a segment that starts a new epoch after `kept`, and deletes all other segments. */
-  async #succeed(successor: Successor, kept: readonly Segment[], firstIndex: number): Promise<Segment[]> {
+  async #startEpochSegment(successor: Successor, kept: readonly Segment[], firstIndex: number): Promise<Segment[]> {
     // The first write to a restored backup frees no space, so it must not use the reserve.
     const publish = () => this.#publish(this.#headerFor(successor))
     const opened = await (this.#manifest.backup ? publish() : this.#config.reserve.use(publish))
@@ -459,7 +459,7 @@ export class SegmentStore {
     const { fs, directory, format, preallocation } = this.#config
     await this.own.assert()
     const { path, contentStart, identity } = await publishSegment({ fs, directory, format, header })
-    await this.own.assertPutHere(path, identity)
+    await this.own.assertAfterPublish(path, identity)
     const writer = await SegmentWriter.open(fs, path, this.io, { end: contentStart, preallocation, like: this.#writer })
     await closingOnError(writer, this.own.assertPublished(path, identity, writer.file))
     return { writer, segment: new Segment(header, path, contentStart, emptyEnd(header, contentStart), false) }
@@ -470,10 +470,10 @@ export class SegmentStore {
     const previous = this.#writer
     this.#segments = segments
     this.#writer = writer
-    this.#landmark = new TruncationProbe()
+    this.#probe = new TruncationProbe()
     this.#syncedEnd = this.active.end.offset
     this.#binding = this.format.bind(this.active.header)
-    this.#hasBegun = true
+    this.#hasStartedEpoch = true
     await previous.close()
     const saved = { newestId: this.active.id, recoveryPoint: this.#recoveryPoint(), ...patch }
     try {
@@ -487,17 +487,17 @@ export class SegmentStore {
   #headerFor(successor: Successor): SegmentHeader {
     const { limits } = this.#config
     const epochBefore = this.#history.at(successor.firstIndex - 1)
-    return headerOf(successor, { before: this.active.header, limits, epochBefore })
+    return nextHeader(successor, { before: this.active.header, limits, epochBefore })
   }
 
-  #held(): HeldFile[] {
+  #ownedFiles(): OwnedFile[] {
     if (this.#isClosed) return []
     const { manifestFile, mark, directory } = this.#config
     const { path, end } = this.active
     return [
-      { path, file: this.#writer.file, leastBytes: end.offset, landmark: this.#landmark.offset },
-      { path: manifestFile.path, file: manifestFile.file, leastBytes: TWO_SLOT_FILE_BYTES },
-      { path: `${directory}/${WATERMARK_NAME}`, file: mark.file, leastBytes: TWO_SLOT_FILE_BYTES },
+      { path, file: this.#writer.file, minBytes: end.offset, probeOffset: this.#probe.offset },
+      { path: manifestFile.path, file: manifestFile.file, minBytes: TWO_SLOT_FILE_BYTES },
+      { path: `${directory}/${WATERMARK_NAME}`, file: mark.file, minBytes: TWO_SLOT_FILE_BYTES },
     ]
   }
 
@@ -506,19 +506,19 @@ export class SegmentStore {
   }
 
   #saveManifest(patch: Partial<Manifest>, both = false): Promise<void> {
-    return runAsync(this.#savingManifest(patch, both))
+    return runAsync(this.#saveManifestTask(patch, both))
   }
 
-  *#savingManifest(patch: Partial<Manifest>, both = false): IoTask<void> {
+  *#saveManifestTask(patch: Partial<Manifest>, both = false): IoTask<void> {
     yield* this.own.asserting()
     this.#manifest = { ...this.#manifest, closed: false, ...patch }
     if (patch.epochs !== undefined) this.#history.add(this.epoch)
-    this.#manifestIsDue = true
+    this.#isManifestDirty = true
     const { manifestFile } = this.#config
     const payload = encodeManifest(this.#manifest)
-    const how = { sync: true, both }
-    yield { wait: () => manifestFile.write(payload, how), block: () => manifestFile.writeSync(payload, how) }
-    this.#manifestIsDue = false
+    const options = { sync: true, both }
+    yield { wait: () => manifestFile.write(payload, options), block: () => manifestFile.writeSync(payload, options) }
+    this.#isManifestDirty = false
   }
 
   /**
@@ -526,17 +526,17 @@ export class SegmentStore {
    */
   async #removeFiles(segments: readonly Segment[]): Promise<void> {
     const { fs, directory, reserve } = this.#config
-    this.#doomed.push(...segments)
-    if (this.#manifestIsDue || this.#doomed.length === 0) return
+    this.#pendingDeletes.push(...segments)
+    if (this.#isManifestDirty || this.#pendingDeletes.length === 0) return
     try {
-      for (let segment = this.#doomed[0]; segment !== undefined; segment = this.#doomed[0]) {
+      for (let segment = this.#pendingDeletes[0]; segment !== undefined; segment = this.#pendingDeletes[0]) {
         const { path } = segment
         // If the directory was swapped, the same path could name a segment of another log.
         await this.own.assert()
         const isRemoved = await reserve.use(() => removeIfExists(fs, path))
         // The file was already gone, which may mean that the directory was just swapped.
         if (!isRemoved) await this.own.assert()
-        this.#doomed.shift()
+        this.#pendingDeletes.shift()
         await removeFile(fs, indexName(path))
       }
     } catch (error) {

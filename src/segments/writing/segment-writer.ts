@@ -3,9 +3,9 @@ import { wasmCodec } from '../../codec/bytes/wasm.js'
 import { BLOCK_BYTES, toBlockEnd } from '../../file-system/block.js'
 import { errnoOf } from '../../file-system/errno.js'
 import { type IoTask, runAsync } from '../../file-system/io-task.js'
-import { readFullySync, syncing, truncating, writingAll } from '../../file-system/transfer.js'
+import { readFullySync, syncTask, truncateTask, writeAllTask } from '../../file-system/transfer.js'
 import type { DirectIo, File, FileSystem } from '../../file-system/types.js'
-import { bouncing } from './bounce.js'
+import { withBounceBuffer } from './bounce.js'
 import { type PreallocationPlan, Preallocator } from './preallocate.js'
 
 /** I/O mode of the active segment. Direct writes bypass the page cache and are durable on return. */
@@ -25,7 +25,7 @@ interface BlockRun {
   end: number
 }
 
-interface Directly {
+interface DirectState {
   tail: Buffer
   zeros: Preallocator
 }
@@ -43,15 +43,15 @@ export class SegmentWriter {
   /** Contents of the file's last partial block. Direct I/O only. */
   readonly #tail: Buffer
   /** Direct I/O only. */
-  readonly #zeros: Preallocator | undefined
+  readonly #preallocator: Preallocator | undefined
 
-  private constructor(fs: FileSystem, file: File, directIo: DirectIo, direct: Directly | undefined) {
+  private constructor(fs: FileSystem, file: File, directIo: DirectIo, direct: DirectState | undefined) {
     this.#fs = fs
     this.#file = file
     this.directIo = directIo
     this.#io = direct === undefined ? 'buffered' : 'direct'
     this.#tail = direct?.tail ?? Buffer.alloc(0)
-    this.#zeros = direct?.zeros
+    this.#preallocator = direct?.zeros
   }
 
   /** Changes from 'direct' to 'buffered' if the file system rejects a direct write. */
@@ -71,12 +71,13 @@ export class SegmentWriter {
   static async open(
     fs: FileSystem,
     path: string,
-    wanted: Io | 'auto',
+    requested: Io | 'auto',
     { end, preallocation, like }: { end: number; preallocation: PreallocationPlan; like?: SegmentWriter },
   ): Promise<SegmentWriter> {
-    const directIo = wanted === 'buffered' ? 'cached' : (like?.directIo ?? fs.directIo?.(path) ?? 'direct')
-    const pays = wanted === 'direct' || (wanted === 'auto' && directIo === 'direct' && wasmCodec !== undefined)
-    const direct = pays ? await openDirect(fs, path, wanted) : undefined
+    const directIo = requested === 'buffered' ? 'cached' : (like?.directIo ?? fs.directIo?.(path) ?? 'direct')
+    const useDirect =
+      requested === 'direct' || (requested === 'auto' && directIo === 'direct' && wasmCodec !== undefined)
+    const direct = useDirect ? await openDirect(fs, path, requested) : undefined
     if (direct === undefined) return new SegmentWriter(fs, await fs.open(path, 'write'), 'cached', undefined)
     try {
       const tail = readTail(fs, path, end)
@@ -93,17 +94,17 @@ export class SegmentWriter {
   }
 
   /** Writes `runs` consecutively at `offset`, which must be the end of the content. */
-  writing(runs: readonly ByteRun[], offset: number): IoTask<void> {
+  writeTask(runs: readonly ByteRun[], offset: number): IoTask<void> {
     if (this.#io === 'direct') return this.#writeRuns(runs, offset)
     const bytes = runs.map(({ memory, start, end }) => memory.bytes.subarray(start, end))
-    return writingAll(this.#file, bytes, offset)
+    return writeAllTask(this.#file, bytes, offset)
   }
 
   *#writeRuns(runs: readonly ByteRun[], offset: number): IoTask<void> {
     const bytes = runs.reduce((sum, { start, end }) => sum + end - start, 0)
-    const preparing = this.#zeros?.prepare(offset, offset + bytes)
+    const preparing = this.#preallocator?.prepare(offset, offset + bytes)
     if (preparing !== undefined) yield* preparing
-    if (areAligned(runs, offset)) return yield* this.#writeBlocks(runs.map(blockRunOf), offset)
+    if (areAligned(runs, offset)) return yield* this.#writeBlocks(runs.map(toBlockRun), offset)
     const before = Buffer.from(this.#tail)
     try {
       yield* this.#writeEach(runs, offset)
@@ -117,46 +118,46 @@ export class SegmentWriter {
   *#writeEach(runs: readonly ByteRun[], offset: number): IoTask<void> {
     let at = offset
     for (const run of runs) {
-      const place = at
-      if (areAligned([run], place)) yield* this.#writeBlocks([blockRunOf(run)], place)
-      else yield* bouncing(bounce => this.#writeThrough(bounce, run, place))
+      const runOffset = at
+      if (areAligned([run], runOffset)) yield* this.#writeBlocks([toBlockRun(run)], runOffset)
+      else yield* withBounceBuffer(bounce => this.#writeBounced(bounce, run, runOffset))
       at += run.end - run.start
     }
   }
 
   /** Releases preallocated space. A failed truncate is ignored, because trailing zeros are harmless. */
-  async cutZeros(contentEnd: number): Promise<void> {
-    if (!this.#zeros?.reachesBeyond(contentEnd)) return
+  async trimPreallocation(contentEnd: number): Promise<void> {
+    if (!this.#preallocator?.extendsPast(contentEnd)) return
     await this.truncate(contentEnd).catch(() => undefined)
     await this.sync()
   }
 
   sync(): Promise<void> {
-    return runAsync(this.syncing())
+    return runAsync(this.syncTask())
   }
 
-  syncing(): IoTask<void> {
-    return syncing(this.#file)
+  syncTask(): IoTask<void> {
+    return syncTask(this.#file)
   }
 
   /** Tests for free space by writing `bytes` zeros after the content and truncating them again. */
-  async tryOut(contentEnd: number, bytes: number): Promise<void> {
+  async probeSpace(contentEnd: number, bytes: number): Promise<void> {
     const at = toBlockEnd(contentEnd)
-    const zeros = (buffer: Buffer) => writingAll(this.#file, blocksOf(buffer.fill(0), toBlockEnd(bytes)), at)
+    const zeros = (buffer: Buffer) => writeAllTask(this.#file, repeatBuffer(buffer.fill(0), toBlockEnd(bytes)), at)
     try {
-      await runAsync(this.#io === 'direct' ? bouncing(zeros) : zeros(Buffer.alloc(toBlockEnd(1))))
+      await runAsync(this.#io === 'direct' ? withBounceBuffer(zeros) : zeros(Buffer.alloc(toBlockEnd(1))))
     } finally {
       await this.truncate(contentEnd)
     }
   }
 
   truncate(length: number): Promise<void> {
-    return runAsync(this.truncating(length))
+    return runAsync(this.truncateTask(length))
   }
 
-  *truncating(length: number): IoTask<void> {
-    yield* truncating(this.#file, length)
-    this.#zeros?.wasCut(length)
+  *truncateTask(length: number): IoTask<void> {
+    yield* truncateTask(this.#file, length)
+    this.#preallocator?.onTruncate(length)
   }
 
   close(): Promise<void> {
@@ -169,35 +170,35 @@ export class SegmentWriter {
    * Some file systems accept O_DIRECT at open and reject the write. A file size limit that is not block-aligned also
    * causes EINVAL. The buffered write then either succeeds or returns the real error.
    */
-  *#writeBlocks(pieces: readonly BlockRun[], offset: number): IoTask<void> {
-    const blocks = this.#blocksOf(pieces, offset)
+  *#writeBlocks(runs: readonly BlockRun[], offset: number): IoTask<void> {
+    const blocks = this.#padToBlocks(runs, offset)
     const at = offset - (offset % BLOCK_BYTES)
     const isDirect = this.#io === 'direct'
     try {
-      yield* writingAll(this.#file, blocks, at)
-      if (isDirect && this.directIo === 'unsynced') yield* syncing(this.#file)
+      yield* writeAllTask(this.#file, blocks, at)
+      if (isDirect && this.directIo === 'unsynced') yield* syncTask(this.#file)
     } catch (error) {
-      if (!isDirect || !refusesDirectIo(error)) throw error
+      if (!isDirect || !isDirectIoUnsupported(error)) throw error
       yield* this.#fallBack(blocks, at)
     }
-    const { bytes, end } = pieces.at(-1)!
+    const { bytes, end } = runs.at(-1)!
     bytes.copy(this.#tail, 0, end - (end % BLOCK_BYTES), end)
   }
 
   /** Pads `runs` to full blocks, with the existing bytes at the start and zeros at the end. */
-  #blocksOf(pieces: readonly BlockRun[], offset: number): Uint8Array[] {
+  #padToBlocks(runs: readonly BlockRun[], offset: number): Uint8Array[] {
     const blocks: Uint8Array[] = []
     let before: BlockRun = { bytes: this.#tail, start: 0, end: offset % BLOCK_BYTES }
-    for (const piece of pieces) {
-      const { bytes, start, end } = piece
+    for (const run of runs) {
+      const { bytes, start, end } = run
       const lead = start % BLOCK_BYTES
       before.bytes.copy(bytes, start - lead, before.end - lead, before.end)
-      const isLast = piece === pieces.at(-1)
+      const isLast = run === runs.at(-1)
       // A trailing partial block is written with the next run.
       const blocksEnd = isLast ? toBlockEnd(end) : end - (end % BLOCK_BYTES)
       if (isLast) bytes.fill(0, end, blocksEnd)
       if (blocksEnd > start - lead) blocks.push(bytes.subarray(start - lead, blocksEnd))
-      before = piece
+      before = run
     }
     return blocks
   }
@@ -205,22 +206,22 @@ export class SegmentWriter {
   *#fallBack(blocks: readonly Uint8Array[], offset: number): IoTask<void> {
     const direct = this.#file
     const { path } = direct
-    const opening = { wait: () => this.#fs.open(path, 'write'), block: () => this.#fs.openSync(path, 'write') }
-    const buffered = (yield opening) as File
+    const open = { wait: () => this.#fs.open(path, 'write'), block: () => this.#fs.openSync(path, 'write') }
+    const buffered = (yield open) as File
     try {
-      yield* writingAll(buffered, blocks, offset)
-      yield* syncing(buffered)
+      yield* writeAllTask(buffered, blocks, offset)
+      yield* syncTask(buffered)
     } catch (error) {
-      yield* closing(buffered)
+      yield* closeTask(buffered)
       throw error
     }
     this.#file = buffered
     this.#io = 'buffered'
-    yield* closing(direct)
+    yield* closeTask(direct)
   }
 
   /** Copies unaligned data through a bounce buffer, in as many writes as needed. */
-  *#writeThrough(bounce: Buffer, { memory, start, end }: ByteRun, offset: number): IoTask<void> {
+  *#writeBounced(bounce: Buffer, { memory, start, end }: ByteRun, offset: number): IoTask<void> {
     let from = start
     while (from < end) {
       const at = offset + from - start
@@ -233,7 +234,7 @@ export class SegmentWriter {
   }
 }
 
-function* closing(file: File): IoTask<void> {
+function* closeTask(file: File): IoTask<void> {
   yield { wait: () => file.close(), block: () => file.closeSync() }
 }
 
@@ -248,21 +249,21 @@ function areAligned(runs: readonly ByteRun[], offset: number): boolean {
 }
 
 /** Repeats views of `buffer` up to a total length of `bytes`. */
-function blocksOf(buffer: Buffer, bytes: number): Buffer[] {
+function repeatBuffer(buffer: Buffer, bytes: number): Buffer[] {
   const views: Buffer[] = []
   for (let left = bytes; left > 0; left -= buffer.length) views.push(buffer.subarray(0, Math.min(left, buffer.length)))
   return views
 }
 
-function blockRunOf({ memory, start, end }: ByteRun): BlockRun {
+function toBlockRun({ memory, start, end }: ByteRun): BlockRun {
   return { bytes: memory.bytes, start, end }
 }
 
-async function openDirect(fs: FileSystem, path: string, wanted: Io | 'auto'): Promise<File | undefined> {
+async function openDirect(fs: FileSystem, path: string, requested: Io | 'auto'): Promise<File | undefined> {
   try {
     return await fs.open(path, 'write', { direct: true })
   } catch (error) {
-    if (wanted === 'auto' && refusesDirectIo(error)) return undefined
+    if (requested === 'auto' && isDirectIoUnsupported(error)) return undefined
     throw error
   }
 }
@@ -271,7 +272,7 @@ const EINVAL = -22
 /** Linux and macOS values. */
 const ENOTSUP: ReadonlySet<number> = new Set([-95, -45])
 
-export function refusesDirectIo(error: unknown): boolean {
+export function isDirectIoUnsupported(error: unknown): boolean {
   const errno = errnoOf(error)
   return errno === EINVAL || ENOTSUP.has(errno)
 }

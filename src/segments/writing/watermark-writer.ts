@@ -6,10 +6,10 @@ import type { Clock } from '../../util/clock.js'
 /** Interval between watermark writes under load, and therefore the maximum lag after a sync. */
 const INTERVAL_MS = 10
 /** A 'soon' update is written immediately if the previous write is at least this old. */
-const REST_MS = 2
+const IDLE_MS = 2
 
 /** 'now' writes immediately. 'soon' does so if the writer was idle. 'later' waits for the end of the interval. */
-export type When = 'now' | 'soon' | 'later'
+export type Urgency = 'now' | 'soon' | 'later'
 
 /**
  * Maintains the watermark file, from which other processes learn how far the log is durable. It is never synced, so it
@@ -32,20 +32,20 @@ export class WatermarkWriter {
 
   /** Opens the watermark file. A missing or corrupt one is recreated, because it holds only derived state. */
   static async open(fs: FileSystem, path: string, initial: DurableWatermark): Promise<TwoSlotFile> {
-    const opened = await TwoSlotFile.openOwn(fs, path, WATERMARK_MAGIC)
+    const opened = await TwoSlotFile.openUnshared(fs, path, WATERMARK_MAGIC)
     if (opened.kind === 'ok') return opened.file
     if (opened.kind !== 'missing') await fs.unlink(path)
     return TwoSlotFile.create(fs, path, WATERMARK_MAGIC, encodeWatermark(initial), { sync: false })
   }
 
   /** Sets the watermark. Updates are coalesced under load and written immediately at low rates. Never rejects. */
-  update(mark: DurableWatermark, when: When): Promise<void> {
+  update(mark: DurableWatermark, when: Urgency): Promise<void> {
     this.#latest = mark
     if (when === 'now') return this.#write()
     if (this.#timer !== undefined) return Promise.resolve()
-    const rested = this.#clock.monotonic() - this.#writtenAt
-    if (when === 'soon' && rested >= REST_MS) return this.#write()
-    this.#timer = this.#clock.setTimer(() => void this.#write(), Math.max(0, INTERVAL_MS - rested))
+    const idleMs = this.#clock.monotonic() - this.#writtenAt
+    if (when === 'soon' && idleMs >= IDLE_MS) return this.#write()
+    this.#timer = this.#clock.setTimer(() => void this.#write(), Math.max(0, INTERVAL_MS - idleMs))
     return Promise.resolve()
   }
 

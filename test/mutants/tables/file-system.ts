@@ -10,9 +10,9 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   },
   {
     name: 'a hand-over settles the newest call first',
-    file: 'src/file-system/writer-thread/hand-over.ts',
-    from: 'this.#underWay.shift()!',
-    to: 'this.#underWay.pop()!',
+    file: 'src/file-system/writer-thread/channel.ts',
+    from: 'this.#inFlight.shift()!',
+    to: 'this.#inFlight.pop()!',
     suites: ['test/file-system/writer-thread.test.ts'],
   },
   {
@@ -104,7 +104,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: 'a name that is taken is written over',
     file: 'src/file-system/rename-no-replace.ts',
-    from: 'if ((await fs.stat(path)) !== undefined) throw alreadyThere(path)',
+    from: 'if ((await fs.stat(path)) !== undefined) throw existsError(path)',
     to: '',
     suites: ['test/file-system/rename-no-replace.test.ts'],
   },
@@ -125,14 +125,14 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: 'a slot is not synced',
     file: 'src/file-system/two-slot-file.ts',
-    from: '    if (!sync) return\n    yield* syncing(this.file)',
+    from: '    if (!sync) return\n    yield* syncTask(this.file)',
     to: '    return',
     suites: ['test/file-system/two-slot-file.test.ts'],
   },
   {
     name: 'what is not proven is written over',
     file: 'src/file-system/two-slot-file.ts',
-    from: 'if (!this.#unproven) return',
+    from: 'if (!this.#initialValue) return',
     to: 'return',
     suites: ['test/file-system/two-slot-file.test.ts'],
   },
@@ -146,8 +146,8 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: 'a short write is not gone on with',
     file: 'src/file-system/transfer.ts',
-    from: 'if (there < buffer.length) yield* writing(',
-    to: 'if (false) yield* writing(',
+    from: 'if (done < buffer.length) yield* writeTask(',
+    to: 'if (false) yield* writeTask(',
     suites: [
       'test/log/written-together.test.ts',
       'test/file-system/node.test.ts',

@@ -87,8 +87,8 @@ export const SEGMENTS: readonly Mutant[] = [
   },
   {
     name: 'an inventory of another history is believed',
-    file: 'src/segments/catalog/known-chain.ts',
-    from: ' || epochs.contradict(id, inventory.epochAt(first + i))',
+    file: 'src/segments/catalog/read-chain.ts',
+    from: ' || epochs.contradict(id, cache.epochAt(first + i))',
     to: '',
     suites: ['test/segments/header-cache.test.ts'],
   },
@@ -123,7 +123,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'damage below the proven end is torn',
     file: 'src/segments/recovery/rules.ts',
-    from: "{ when: { provenIsWhole: false }, decision: 'corrupt' },",
+    from: "{ when: { durableIsIntact: false }, decision: 'corrupt' },",
     to: '',
     suites: ['test/segments/recovery.test.ts'],
   },
@@ -200,7 +200,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'a file that was cut is ours',
     file: 'src/segments/writing/ownership.ts',
-    from: 'if (seen.size < leastBytes)',
+    from: 'if (seen.size < minBytes)',
     to: 'if (seen.size < 0)',
     suites: ['test/segments/ownership.test.ts'],
   },
@@ -256,22 +256,22 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'direct where the kernel buffers is not synced',
     file: 'src/segments/writing/segment-writer.ts',
-    from: "if (isDirect && this.directIo === 'unsynced') yield* syncing(this.#file)",
+    from: "if (isDirect && this.directIo === 'unsynced') yield* syncTask(this.#file)",
     to: '',
     suites: ['test/segments/direct-io.test.ts'],
   },
   {
     name: 'a refused direct write is tried directly again',
     file: 'src/segments/writing/segment-writer.ts',
-    from: 'if (!isDirect || !refusesDirectIo(error)) throw error',
+    from: 'if (!isDirect || !isDirectIoUnsupported(error)) throw error',
     to: 'throw error',
     suites: ['test/segments/direct-io.test.ts', 'test/kernel/faults.test.ts'],
   },
   {
     name: 'the manifest is not written before what it names is removed',
     file: 'src/segments/writing/segment-store.ts',
-    from: 'if (this.#manifestIsDue || this.#doomed.length === 0) return',
-    to: 'if (this.#doomed.length === 0) return',
+    from: 'if (this.#isManifestDirty || this.#pendingDeletes.length === 0) return',
+    to: 'if (this.#pendingDeletes.length === 0) return',
     suites: [
       'test/log/truncation.test.ts',
       'test/segments/retention.test.ts',
@@ -294,21 +294,21 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'reserve is given up whatever is refused',
     file: 'src/segments/writing/reserve.ts',
-    from: 'if (!wasRefusedSpace(error) || !(await this.#giveUpOne())) throw error',
-    to: 'if (!(await this.#giveUpOne())) throw error',
+    from: 'if (!wasRefusedSpace(error) || !(await this.#releaseOne())) throw error',
+    to: 'if (!(await this.#releaseOne())) throw error',
     suites: ['test/log/space.test.ts'],
   },
   {
     name: 'a mark is written with every commit',
     file: 'src/segments/writing/watermark-writer.ts',
-    from: "if (when === 'soon' && rested >= REST_MS) return this.#write()",
+    from: "if (when === 'soon' && idleMs >= IDLE_MS) return this.#write()",
     to: 'return this.#write()',
     suites: ['test/guard/calls.test.ts', 'test/log/follower/follow.test.ts'],
   },
   {
     name: 'what is left behind is shown unsynced',
     file: 'src/segments/follower/unpublished.ts',
-    from: 'await syncForAll(fs, path)',
+    from: 'await syncFileAndDirectory(fs, path)',
     to: '',
     suites: ['test/log/follower/abandoned.test.ts'],
   },
@@ -322,7 +322,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'a follower takes another log',
     file: 'src/segments/follower/view.ts',
-    from: 'if (before.manifest.logId !== after.manifest.logId) throw otherHistory(path)',
+    from: 'if (before.manifest.logId !== after.manifest.logId) throw foreignLogError(path)',
     to: '',
     suites: ['test/log/follower/trouble.test.ts', 'test/log/follower/follow.test.ts'],
   },
@@ -342,7 +342,7 @@ export const SEGMENTS: readonly Mutant[] = [
   },
   {
     name: 'an inventory is believed whatever the newest segment it lists is',
-    file: 'src/segments/catalog/known-chain.ts',
+    file: 'src/segments/catalog/read-chain.ts',
     from: 'if (!areSameHeaders(header, last)) return undefined',
     to: '',
     suites: ['test/segments/header-cache.test.ts'],
@@ -350,7 +350,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'headers that were not read are not read later either',
     file: 'src/segments/catalog/lazy-segment.ts',
-    from: 'if (!areSameHeaders(header, known.header)) throw exchanged(known.path)',
+    from: 'if (!areSameHeaders(header, cached.header)) throw headerChangedError(cached.path)',
     to: '',
     suites: ['test/segments/header-cache.test.ts'],
   },

@@ -11,7 +11,7 @@ export const WRITING: readonly Mutant[] = [
   {
     name: 'entries are copied to a segment that was made for smaller ones',
     file: 'src/segments/recovery/open-store.ts',
-    from: '...limitsOfBoth(newest.header, context.limits),',
+    from: '...maxLimits(newest.header, context.limits),',
     to: '',
     suites: ['test/segments/recovery/limits.test.ts'],
   },

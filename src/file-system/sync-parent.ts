@@ -5,12 +5,12 @@ import type { FileSystem } from './types.js'
  * Makes the entry for `directory` durable by syncing its parent. Errors are ignored if `directory` is a mount point:
  * the entry already existed, and the parent may be unreadable or may not support fsync (squashfs).
  */
-export async function syncNameOf(fs: FileSystem, directory: string): Promise<void> {
+export async function syncParentDirectory(fs: FileSystem, directory: string): Promise<void> {
   const parent = dirname(directory)
   try {
     await fs.syncDirectory(parent)
   } catch (error) {
-    const [own, above] = (await fs.identify?.([directory, parent])) ?? []
-    if (own === undefined || above === undefined || own.device === above.device) throw error
+    const [inner, outer] = (await fs.identify?.([directory, parent])) ?? []
+    if (inner === undefined || outer === undefined || inner.device === outer.device) throw error
   }
 }

@@ -1,28 +1,28 @@
-import { standsBefore } from './file-mode.js'
-import { withOwn } from './guarded.js'
+import { registerWrapper } from './file-mode.js'
+import { withOverrides } from './guarded.js'
 import type { FileSystem } from './types.js'
 
 /** Validates a file before it is read. See segments/catalog/lazy-segment.ts. */
-interface Examiner {
+interface Validator {
   check(path: string): Promise<void>
   checkSync(path: string): void
 }
 
 /** Wraps `fs` so that `validator` runs before a file is opened for reading or hard-linked. */
-export function examined(fs: FileSystem, examiner: Examiner): FileSystem {
-  const own: Partial<FileSystem> = {
+export function withReadValidation(fs: FileSystem, validator: Validator): FileSystem {
+  const overrides: Partial<FileSystem> = {
     async open(path, mode, options) {
-      if (mode === 'read') await examiner.check(path)
+      if (mode === 'read') await validator.check(path)
       return fs.open(path, mode, options)
     },
     openSync(path, mode) {
-      if (mode !== 'write') examiner.checkSync(path)
+      if (mode !== 'write') validator.checkSync(path)
       return fs.openSync(path, mode)
     },
     async link(existing, path) {
-      await examiner.check(existing)
+      await validator.check(existing)
       return fs.link(existing, path)
     },
   }
-  return standsBefore(withOwn(fs, own), fs)
+  return registerWrapper(withOverrides(fs, overrides), fs)
 }

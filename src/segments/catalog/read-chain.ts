@@ -21,7 +21,7 @@ export interface ChainSource {
   catalog: Catalog
 }
 
-export interface KnownChain {
+export interface LoadedChain {
   chain: Chain
   /** ID of the newest segment in the header cache, or 0 if the cache is missing or unusable. */
   listedUpTo: number
@@ -31,11 +31,11 @@ export interface KnownChain {
  * Loads the segment chain. If the header cache matches the directory, cached segments are validated on first use
  * instead of now. On any mismatch, or if a file would have to be deleted, all headers are read from the segments.
  */
-export async function readChain(source: ChainSource): Promise<KnownChain> {
+export async function readChain(source: ChainSource): Promise<LoadedChain> {
   const { fs, directory, format, manifest, catalog } = source
-  const mayList = catalog.hasInventory && catalog.segments.length > sizes.inventoryMinSegments
+  const useCache = catalog.hasHeaderCache && catalog.segments.length > sizes.inventoryMinSegments
   // Ignore errors here. Reading all headers reports any that matter.
-  const known = mayList ? await chainByInventory(source).catch(() => undefined) : undefined
+  const known = useCache ? await chainFromCache(source).catch(() => undefined) : undefined
   if (known !== undefined) return known
   const files = await readSegmentFiles(fs, directory, format, catalog)
   return { chain: buildChain(files, manifest), listedUpTo: 0 }
@@ -45,13 +45,13 @@ export async function readChain(source: ChainSource): Promise<KnownChain> {
  * Reads only the newest cached segment and those after it. Its header holds the CRC of its predecessor's last commit,
  * and commit CRCs are chained, so a matching header shows that the cache describes this history of the log.
  */
-async function chainByInventory(source: ChainSource): Promise<KnownChain | undefined> {
+async function chainFromCache(source: ChainSource): Promise<LoadedChain | undefined> {
   const { fs, directory, format, manifest, catalog } = source
-  const inventory = await readHeaderCache(fs, directory, manifest)
-  if (inventory === undefined) return undefined
-  const last = inventory.headerAt(inventory.count - 1)
+  const cache = await readHeaderCache(fs, directory, manifest)
+  if (cache === undefined) return undefined
+  const last = cache.headerAt(cache.count - 1)
   const at = catalog.segments.findLastIndex(({ id }) => id === last.id)
-  const older = await listedSegments(source, inventory, at)
+  const older = await cachedSegments(source, cache, at)
   const oldest = older?.[0]
   if (older === undefined || oldest === undefined) return undefined
   const files = await readSegmentFiles(fs, directory, format, { ...catalog, segments: catalog.segments.slice(at) })
@@ -65,21 +65,20 @@ async function chainByInventory(source: ChainSource): Promise<KnownChain | undef
 }
 
 /** Loads the first `count` segments from the cache. Resolves to undefined if any of them is not cached. */
-async function listedSegments(
+async function cachedSegments(
   { directory, catalog, manifest }: ChainSource,
-  inventory: HeaderCache,
+  cache: HeaderCache,
   count: number,
 ): Promise<LazySegment[] | undefined> {
   // The cache may still list segments that retention has deleted.
-  const first = inventory.count - 1 - count
+  const first = cache.count - 1 - count
   const epochs = new KnownEpochs(manifest)
   const segments: LazySegment[] = []
   for (let i = 0; i < count; i++) {
     if (i > 0 && i % ITEMS_PER_TURN === 0) await nextTurn()
     const { name, id, firstIndex } = catalog.segments[i]!
-    if (!inventory.has(first + i, id, firstIndex) || epochs.contradict(id, inventory.epochAt(first + i)))
-      return undefined
-    segments.push(new LazySegment(`${directory}/${name}`, inventory, first + i))
+    if (!cache.has(first + i, id, firstIndex) || epochs.contradict(id, cache.epochAt(first + i))) return undefined
+    segments.push(new LazySegment(`${directory}/${name}`, cache, first + i))
   }
   return segments
 }
