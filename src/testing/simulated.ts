@@ -4,125 +4,130 @@ import { crashedError, errnoError, misuseError } from './simulation/errors.js'
 import { ArmedFault, type SimulatedFault } from './simulation/faults.js'
 import { SimulatedFile } from './simulation/file.js'
 import type { FileNode } from './simulation/file-node.js'
-import type { Access, Call, Flight } from './simulation/flight.js'
-import { changes, type SimulatedOperation } from './simulation/operation.js'
+import type { FileHost, Call, Effect } from './simulation/effect.js'
+import { isModifying, type SimulatedOperation } from './simulation/operation.js'
 import { Random } from './simulation/random.js'
 
 export interface SimulatedFileSystemOptions {
-  /** Of the choices the simulation makes by itself (what a failed sync wrote all the same). Default 0. */
-  seed?: number
-  /** Space for file contents, in bytes, counted in pages of 4096. A write that needs more is short, the next one ENOSPC. Default: no limit. */
-  capacityBytes?: number
-  /** False: opening with `direct` is EINVAL, as on a file system that has no direct I/O. Default true. */
-  supportsDirect?: boolean
-  /** A disk that lies: file syncs, and direct writes, answer ok and make nothing durable. A test that passes with it proves nothing. */
-  ignoreSync?: boolean
-  /** As `ignoreSync`, for directory syncs. */
-  ignoreDirectorySync?: boolean
+  /** Seeds the simulation's own choices, such as which sectors a failed fsync wrote. Default 0. */
+  seed?: number | undefined
+  /**
+   * Space for file contents in bytes, allocated in 4096-byte pages. A write that exceeds it is short, and the next one
+   * fails with ENOSPC. Default: unlimited.
+   */
+  capacityBytes?: number | undefined
+  /** If false, opening a file for direct I/O fails with EINVAL. Default true. */
+  supportsDirect?: boolean | undefined
+  /**
+   * Makes file fsyncs and direct writes succeed without persisting anything. Use it to check that a crash test can
+   * fail. Default false.
+   */
+  ignoreSync?: boolean | undefined
+  /** Like `ignoreSync`, for directory fsyncs. Default false. */
+  ignoreDirectorySync?: boolean | undefined
 }
 
 /**
- * A file system in memory for crash tests. Everything exists twice, as the processes see it and as the disk has it: a write is
- * seen at once and durable after `sync`, a name after `syncDirectory`. `crash` gives a file system as the power cut may have left
- * it: of what was not synced each 512-byte sector, each file's size and each change of a name is there or is not, so writes are
- * dropped, reordered and torn, and unlinked files come back; a sector that was rewritten is old or new.
+ * An in-memory file system for crash tests. It models the page cache and the disk separately: a write is visible at
+ * once but durable only after `sync()`, and a directory entry only after `syncDirectory()`. After `crash()`, each
+ * unsynced 512-byte sector, file size and directory change may or may not have survived. Writes can therefore be lost,
+ * reordered or torn, and unlinked files can reappear.
  *
- * Every asynchronous call takes effect and settles in a later microtask, in the order of the calls; `slow` delays it. A blocking one
- * takes effect at once. Paths are
- * separated by `/`, and only the root directory exists at first. Errors are Node's own with Linux's numbers; besides them there
- * are `SIM_CRASHED` (the call was made on, or was under way in, a file system that crashed) and `SIM_MISUSE` (the buffer of a
- * write changed before it settled, or two writes to the same bytes were under way at a time).
+ * Asynchronous operations complete in a later microtask, in call order, unless `slow` delays them. Initially only the
+ * root directory exists. Errors have the shape of `node:fs` errors on Linux. There are two additional codes:
+ * `SIM_CRASHED` for operations during or after a crash, and `SIM_MISUSE` if a buffer changes during its write or two
+ * concurrent writes overlap.
  *
  * @example
  * const fs = new SimulatedFileSystem()
  * const wal = await openWal('/log', { fileSystem: fs })
  * await wal.append('kept')
- * const afterwards = fs.crash({ seed: 42 })
- * const reopened = await openWal('/log', { fileSystem: afterwards })
+ * const rebooted = fs.crash({ seed: 42 })
+ * const reopened = await openWal('/log', { fileSystem: rebooted })
  */
 export class SimulatedFileSystem implements FileSystem {
-  /** Called at the start of every call that changes or syncs something; `crashImage` in it shows a cut in the midst of that call. */
+  /** Called at the start of each modifying operation. `crashImage()` called from here sees it in flight. */
   onOperation: ((operation: SimulatedOperation) => void) | undefined
-  /** Delays a call: it takes effect and settles once the promise has. */
+  /** Delays an asynchronous operation until the returned promise settles. */
   slow: ((operation: SimulatedOperation) => Promise<void> | undefined) | undefined
-  /** See the option; may be changed at any time. */
+  /** See {@link SimulatedFileSystemOptions.capacityBytes}. May be changed at any time. */
   capacityBytes: number
   readonly #options: SimulatedFileSystemOptions
   readonly #random: Random
-  readonly #flights = new Set<Flight>()
+  readonly #inFlight = new Set<Effect>()
   readonly #locks = new Set<number>()
-  readonly #access: Access
+  readonly #host: FileHost
   #disk = new Disk()
   #faults: ArmedFault[] = []
   #operations = 0
   #crashAt = Number.POSITIVE_INFINITY
-  #dead = false
+  #crashed = false
 
   constructor(options: SimulatedFileSystemOptions = {}) {
     this.#options = options
     this.#random = new Random(options.seed ?? 0)
     this.capacityBytes = options.capacityBytes ?? Number.POSITIVE_INFINITY
-    this.#access = {
-      perform: (call, flight) => this.#perform(call, flight),
-      performSync: (call, flight) => this.#performSync(call, flight),
+    this.#host = {
+      perform: (call, effect) => this.#perform(call, effect),
+      performSync: (call, effect) => this.#performSync(call, effect),
       nextSequence: () => this.#disk.nextSequence(),
       freeBytes: () => this.#freeBytes(),
       ignoresSync: options.ignoreSync === true,
     }
   }
 
-  // ---- crashes --------------------------------------------------------------------------------------------------------
 
-  /** How many calls so far change or sync something: each is a point where a crash makes a difference. */
+  /** Number of modifying operations, including fsyncs, so far. Each is a distinct crash point. */
   get operations(): number {
     return this.#operations
   }
 
-  /** Whether the power is off or the process was killed. */
+  /** Whether a power loss or kill has been simulated. */
   get crashed(): boolean {
-    return this.#dead
+    return this.#crashed
   }
 
-  /** The power goes while the operation of this number (see `operations`) is under way. Take what is left with `crash`. */
+  /** Schedules a power loss during the operation with this number. Call `crash()` afterward to get the result. */
   crashAt(operation: number): void {
     this.#crashAt = operation
   }
 
   /**
-   * Cuts the power and returns a file system as it may come up again; call it again for other seeds. Seed 0 keeps nothing that was
-   * not synced, seed 1 all of it, any other one some of it. All calls under way, and all later ones, reject with SIM_CRASHED.
+   * Simulates a power loss and returns the file system after the reboot. Seed 0 loses all unsynced changes, seed 1
+   * keeps them all, and other seeds keep some. May be called again with other seeds. In-flight and later operations on
+   * this instance reject with `SIM_CRASHED`.
    */
   crash(options: { seed: number }): SimulatedFileSystem {
-    this.#dead = true
+    this.#crashed = true
     return this.crashImage(options)
   }
 
-  /** As `crash`, but this file system goes on: one run of a workload can be looked at after every operation. */
+  /** Like `crash()`, but this instance keeps running, so one run can be checked at every operation. */
   crashImage(options: { seed: number }): SimulatedFileSystem {
     const disk = this.#disk.clone()
-    for (const flight of this.#flights) leave(() => (flight.cut ?? flight.apply)(disk))
-    disk.cut(options.seed)
-    return this.#successor(disk, options.seed)
+    for (const effect of this.#inFlight) ignoreConflict(() => (effect.powerLoss ?? effect.apply)(disk))
+    disk.powerLoss(options.seed)
+    return this.#withDisk(disk, options.seed)
   }
 
   /**
-   * Kills the process (`kill -9`): locks are free, what was written is still seen, and what was not synced is still not durable. Of
-   * the calls under way each is done or not, a write perhaps in part. Can be called again for other seeds.
+   * Simulates `kill -9` and returns the file system that the next process sees. Locks are released, and unsynced writes
+   * remain visible but not durable. The seed decides which in-flight operations complete; writes may be partial.
    */
   kill(options: { seed: number } = { seed: 0 }): SimulatedFileSystem {
-    this.#dead = true
+    this.#crashed = true
     return this.killImage(options)
   }
 
-  /** As `kill`, but this file system goes on, as with `crashImage`. */
+  /** Like `kill()`, but this instance keeps running. */
   killImage(options: { seed: number }): SimulatedFileSystem {
     const disk = this.#disk.clone()
     const random = new Random(options.seed)
-    for (const flight of this.#flights) {
-      if (flight.kill) leave(() => flight.kill?.(disk, random))
-      else if (random.chance(0.5)) leave(() => flight.apply(disk))
+    for (const effect of this.#inFlight) {
+      if (effect.kill) ignoreConflict(() => effect.kill?.(disk, random))
+      else if (random.chance(0.5)) ignoreConflict(() => effect.apply(disk))
     }
-    return this.#successor(disk, options.seed)
+    return this.#withDisk(disk, options.seed)
   }
 
   /** Makes every completed change durable, like sync(2). Does not count as an operation. */
@@ -130,11 +135,10 @@ export class SimulatedFileSystem implements FileSystem {
     this.#disk.syncAll()
   }
 
-  // ---- faults ---------------------------------------------------------------------------------------------------------
 
   /**
-   * Makes the nth call from now on (1 is the next) that `filter` accepts fail. A sync that fails drops the unsynced data while
-   * reads go on showing them, and the next sync answers ok.
+   * Fails the nth operation from now (1 is the next) that matches `fault.filter`. As on Linux, a failed fsync marks the
+   * dirty pages clean: reads still return the lost data, and the next fsync succeeds.
    */
   failNth(nth: number, fault: SimulatedFault = {}): ArmedFault {
     const armed = new ArmedFault(nth, fault)
@@ -147,9 +151,9 @@ export class SimulatedFileSystem implements FileSystem {
   }
 
   /**
-   * The kernel writes a file back by itself and fails: its unsynced data are lost while reads go on showing them. `reported`:
-   * 'next-sync': the next sync, whichever process makes it, rejects with EIO, and only that one. 'nobody': a process that is gone
-   * was told, and no sync will ever reject.
+   * Simulates a failed background writeback: the file's unsynced data is lost, although reads still return it. With
+   * `reported: 'next-sync'`, the next fsync fails once with EIO. With `'nobody'`, no fsync fails, as if an earlier
+   * process had consumed the error.
    */
   failWriteBack(path: string, options: { reported: 'next-sync' | 'nobody' }): void {
     const file = this.#fileAt(path)
@@ -157,9 +161,9 @@ export class SimulatedFileSystem implements FileSystem {
     file.unreportedError = options.reported === 'next-sync'
   }
 
-  // ---- looking and damaging, outside of all counting --------------------------------------------------------------------
+  // The following helpers do not count as operations and ignore injected faults.
 
-  /** What a process would read from a file. */
+  /** Returns the contents of a file, including unsynced writes. */
   contents(path: string): Buffer {
     const file = this.#fileAt(path)
     const bytes = Buffer.alloc(file.size)
@@ -167,39 +171,39 @@ export class SimulatedFileSystem implements FileSystem {
     return bytes
   }
 
-  /** Puts a file there as if it had always held these bytes, on disk too: for bit rot, foreign files, restored backups. */
+  /** Durably creates or replaces a file. Use it to simulate corruption or a restored backup. */
   place(path: string, bytes: Uint8Array): void {
     this.#disk.place(path, bytes)
   }
 
-  /** Takes a name away as if it had never been there. */
+  /** Durably removes a directory entry. */
   remove(path: string): void {
     this.#disk.remove(path)
   }
 
-  /** Puts something there that is neither file nor directory; opening it is ELOOP, as for a symbolic link. */
+  /** Creates an entry that is neither a file nor a directory. Opening it fails with ELOOP, like a symbolic link. */
   placeOther(path: string): void {
     this.#disk.createOther(path)
   }
 
-  /** Bytes of space that file contents take, in whole pages. */
+  /** Bytes allocated to file contents, in 4096-byte pages. */
   get usedBytes(): number {
     return this.#disk.usedBytes()
   }
 
-  /** How many files are open, and locks held: none is once everything was closed. */
+  /** Number of open file handles and held locks. */
   get openFiles(): number {
     return this.#disk.openFiles()
   }
 
-  // ---- FileSystem -----------------------------------------------------------------------------------------------------
+  // FileSystem implementation
 
   open(path: string, mode: OpenMode, options: { direct?: boolean } = {}): Promise<File> {
     const direct = options.direct === true
     const open = (disk: Disk) => this.#open(disk, path, mode, direct)
-    const cut = (disk: Disk) => void disk.createFile(path)
+    const powerLoss = (disk: Disk) => void disk.createFile(path)
     const kind = mode === 'create' ? 'create' : 'open'
-    return this.#perform({ kind, path, direct }, { apply: open, cut, kill: coin(cut) })
+    return this.#perform({ kind, path, direct }, { apply: open, powerLoss, kill: maybeApply(powerLoss) })
   }
 
   openSync(path: string, mode: 'read' | 'write' = 'read'): File {
@@ -249,16 +253,16 @@ export class SimulatedFileSystem implements FileSystem {
           const id = disk.directoryId(directory, 'fsync')
           if (!this.#options.ignoreDirectorySync) disk.syncDirectory(id, before)
         },
-        cut: () => {},
+        powerLoss: () => {},
         fail: disk => disk.failDirectorySync(disk.directoryId(directory, 'fsync')),
       },
     )
   }
 
   async lock(path: string, owner: string): Promise<{ release(): Promise<void> } | undefined> {
-    const cut = (disk: Disk) => void (disk.find(path) ?? disk.createFile(path))
+    const powerLoss = (disk: Disk) => void (disk.find(path) ?? disk.createFile(path))
     const apply = (disk: Disk) => this.#lock(disk, path, owner)
-    const file = await this.#perform({ kind: 'lock', path }, { apply, cut, kill: coin(cut) })
+    const file = await this.#perform({ kind: 'lock', path }, { apply, powerLoss, kill: maybeApply(powerLoss) })
     if (!file) return undefined
     return { release: async () => this.#release(file, path) }
   }
@@ -268,85 +272,83 @@ export class SimulatedFileSystem implements FileSystem {
   }
 
   isLocked(path: string): Promise<boolean> {
-    const isHeld = (disk: Disk) => this.#locks.has(findIfThere(disk, path)?.id ?? Number.NaN)
+    const isHeld = (disk: Disk) => this.#locks.has(findIfExists(disk, path)?.id ?? Number.NaN)
     return this.#perform({ kind: 'stat', path }, { apply: isHeld })
   }
 
-  // ---- the course of a call -------------------------------------------------------------------------------------------
 
-  async #perform<T>(call: Call, flight: Flight<T>): Promise<T> {
-    const operation = this.#begin(call, flight)
-    const fault = this.#strike(operation)
+  async #perform<T>(call: Call, effect: Effect<T>): Promise<T> {
+    const operation = this.#begin(call, effect)
+    const fault = this.#matchFault(operation)
     try {
       await this.slow?.(operation)
     } finally {
-      // What was under way as the power went stays so, for `crash` to be asked again.
-      if (!this.#dead) this.#flights.delete(flight)
+      // After a crash, keep the operation in flight so that crash() can be called with other seeds.
+      if (!this.#crashed) this.#inFlight.delete(effect)
     }
-    if (this.#dead) throw crashedError(call.path)
-    return this.#finish(operation, flight, fault)
+    if (this.#crashed) throw crashedError(call.path)
+    return this.#finish(operation, effect, fault)
   }
 
-  /** For calls that block: they are under way only while the hooks look, and nothing delays them. */
-  #performSync<T>(call: Call, flight: Flight<T>): T {
-    const operation = this.#begin(call, flight)
-    const fault = this.#strike(operation)
-    if (this.#dead) throw crashedError(call.path)
-    this.#flights.delete(flight)
-    return this.#finish(operation, flight, fault)
+  /** Blocking operations are in flight only during `onOperation`, and `slow` does not apply. */
+  #performSync<T>(call: Call, effect: Effect<T>): T {
+    const operation = this.#begin(call, effect)
+    const fault = this.#matchFault(operation)
+    if (this.#crashed) throw crashedError(call.path)
+    this.#inFlight.delete(effect)
+    return this.#finish(operation, effect, fault)
   }
 
-  /** Every armed fault counts the call, the first that strikes decides. */
-  #strike(operation: SimulatedOperation): ArmedFault | undefined {
+  /** Every armed fault counts the operation. The first that fires is used. */
+  #matchFault(operation: SimulatedOperation): ArmedFault | undefined {
     if (this.#faults.length === 0) return undefined
-    return this.#faults.filter(armed => armed.strikes(operation))[0]
+    return this.#faults.filter(armed => armed.fires(operation))[0]
   }
 
-  #begin(call: Call, flight: Flight): SimulatedOperation {
-    if (this.#dead) throw crashedError(call.path)
-    if (!changes(call.kind)) return numbered(call, 0)
-    this.#refuseDisorder(call.path, flight)
+  #begin(call: Call, effect: Effect): SimulatedOperation {
+    if (this.#crashed) throw crashedError(call.path)
+    if (!isModifying(call.kind)) return numbered(call, 0)
+    this.#assertNoOverlap(call.path, effect)
     const operation = numbered(call, ++this.#operations)
-    this.#flights.add(flight)
-    if (operation.number === this.#crashAt) this.#dead = true
+    this.#inFlight.add(effect)
+    if (operation.number === this.#crashAt) this.#crashed = true
     else this.onOperation?.(operation)
     return operation
   }
 
-  #finish<T>(operation: SimulatedOperation, flight: Flight<T>, armed: ArmedFault | undefined): T {
-    if (!armed) return flight.apply(this.#disk)
+  #finish<T>(operation: SimulatedOperation, effect: Effect<T>, armed: ArmedFault | undefined): T {
+    if (!armed) return effect.apply(this.#disk)
     const { applied, shortWrite, shortRead } = armed.fault
     const length = operation.kind === 'write' ? shortWrite : operation.kind === 'read' ? shortRead : undefined
-    if (length !== undefined && flight.short) return flight.short(this.#disk, length)
-    if (applied) flight.apply(this.#disk)
-    else if (!armed.fault.harmless) flight.fail?.(this.#disk, this.#random)
+    if (length !== undefined && effect.short) return effect.short(this.#disk, length)
+    if (applied) effect.apply(this.#disk)
+    else if (!armed.fault.harmless) effect.fail?.(this.#disk, this.#random)
     throw armed.error(operation)
   }
 
-  #refuseDisorder(path: string, { range }: Flight): void {
+  #assertNoOverlap(path: string, { range }: Effect): void {
     if (!range) return
-    for (const { range: other } of this.#flights) {
+    for (const { range: other } of this.#inFlight) {
       if (other?.file === range.file && other.from < range.to && range.from < other.to) {
-        throw misuseError('two writes to the same bytes are under way, and have no order', path)
+        throw misuseError('concurrent writes overlap, so their order is undefined', path)
       }
     }
   }
 
-  #successor(disk: Disk, seed: number): SimulatedFileSystem {
+  #withDisk(disk: Disk, seed: number): SimulatedFileSystem {
     const options = { ...this.#options, seed, capacityBytes: this.capacityBytes }
     const successor = new SimulatedFileSystem(options)
     successor.#disk = disk
     return successor
   }
 
-  // ---- what the calls do ----------------------------------------------------------------------------------------------
 
   #open(disk: Disk, path: string, mode: OpenMode, direct: boolean): File {
     if (direct && this.#options.supportsDirect === false) throw errnoError('EINVAL', 'open', path)
     const node = mode === 'create' ? disk.createFile(path) : disk.find(path)
     if (!node) throw errnoError('ENOENT', 'open', path)
     if (node.kind !== 'file') throw errnoError(node.kind === 'directory' ? 'EISDIR' : 'ELOOP', 'open', path)
-    return new SimulatedFile(this.#access, { path, file: node, writable: mode !== 'read', direct })
+    return new SimulatedFile(this.#host, { path, file: node, writable: mode !== 'read', direct })
   }
 
   #lock(disk: Disk, path: string, owner: string): FileNode | undefined {
@@ -361,7 +363,7 @@ export class SimulatedFileSystem implements FileSystem {
   }
 
   #release(file: FileNode, path: string): void {
-    if (this.#dead) throw crashedError(path)
+    if (this.#crashed) throw crashedError(path)
     if (!this.#locks.delete(file.id)) return
     file.truncate(this.#disk.nextSequence(), 0)
     file.handles--
@@ -378,43 +380,43 @@ export class SimulatedFileSystem implements FileSystem {
   }
 }
 
-/** Each call is described anew, so its description may become the operation: copying it would cost more than many a call. */
+/** Mutates `call`, which is never shared: a copy would cost more than most simulated operations. */
 function numbered(call: Call & { number?: number }, number: number): SimulatedOperation {
   call.number = number
   return call as SimulatedOperation
 }
 
 function stat(disk: Disk, path: string): { kind: 'file' | 'directory' | 'other'; size: number } | undefined {
-  const node = findIfThere(disk, path)
+  const node = findIfExists(disk, path)
   return node && { kind: node.kind, size: node.kind === 'file' ? node.size : 0 }
 }
 
 function identityAt(disk: Disk, path: string): Identity | undefined {
-  const node = findIfThere(disk, path, ['ENOENT', 'ENOTDIR'])
+  const node = findIfExists(disk, path, ['ENOENT', 'ENOTDIR'])
   return node && disk.identityOf(node.id)
 }
 
-function findIfThere(disk: Disk, path: string, missing: readonly unknown[] = ['ENOENT']): ReturnType<Disk['find']> {
+function findIfExists(disk: Disk, path: string, missing: readonly unknown[] = ['ENOENT']): ReturnType<Disk['find']> {
   try {
     return disk.find(path)
   } catch (error) {
-    // A missing directory on the way: then nothing is there either.
+    // A parent directory is missing.
     if (missing.includes((error as NodeJS.ErrnoException).code)) return undefined
     throw error
   }
 }
 
-/** Calls that were under way together may exclude each other; the one that is too late then leaves nothing. */
-function leave(what: () => void): void {
+/** Concurrent operations can conflict, such as two creations of one file. The later one then has no effect. */
+function ignoreConflict(apply: () => void): void {
   try {
-    what()
+    apply()
   } catch (error) {
     if (!(error instanceof Error) || !('code' in error)) throw error
   }
 }
 
-function coin(effect: (disk: Disk) => void): (disk: Disk, random: Random) => void {
+function maybeApply(apply: (disk: Disk) => void): (disk: Disk, random: Random) => void {
   return (disk, random) => {
-    if (random.chance(0.5)) effect(disk)
+    if (random.chance(0.5)) apply(disk)
   }
 }

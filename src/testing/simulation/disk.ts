@@ -4,15 +4,15 @@ import { errnoError } from './errors.js'
 import { FileNode } from './file-node.js'
 import { Survival } from './survival.js'
 
-/** A directory, twice: as the processes see it, and as the disk has it. */
+/** The entries of a directory as processes see them, and as they are on disk. */
 interface DirectoryNode {
   readonly kind: 'directory'
   readonly id: number
-  readonly seen: Map<string, number>
+  readonly visible: Map<string, number>
   readonly durable: Map<string, number>
 }
 
-/** A symbolic link, pipe or socket: something that is there and must be left alone. */
+/** A symbolic link, pipe or socket. */
 interface OtherNode {
   readonly kind: 'other'
   readonly id: number
@@ -20,7 +20,7 @@ interface OtherNode {
 
 type Node = FileNode | DirectoryNode | OtherNode
 
-/** One change of names that the journal takes whole or not at all: a rename is two entries at once. */
+/** An atomic, journaled change of directory entries. A rename changes two. */
 interface NameChange {
   readonly sequence: number
   readonly entries: readonly Entry[]
@@ -32,7 +32,7 @@ interface Entry {
   readonly node: number | undefined
 }
 
-interface Place {
+interface ResolvedPath {
   directory: DirectoryNode
   name: string
   node: Node | undefined
@@ -41,11 +41,11 @@ interface Place {
 const ROOT = 1
 const SEPARATOR = sep === '\\' ? /[\\/]/ : '/'
 
-/** The state of a simulated disk and of the page cache above it. Synchronous and without faults: those come from above. */
+/** The state of the simulated disk and page cache. `SimulatedFileSystem` adds asynchrony and faults. */
 export class Disk {
   #nodes = new Map<number, Node>([[ROOT, directoryNode(ROOT)]])
   #nameChanges: NameChange[] = []
-  #stuckNames = new Set<number>()
+  #failedChanges = new Set<number>()
   #nextId = ROOT + 1
   #sequence = 1
 
@@ -54,35 +54,34 @@ export class Disk {
     copy.#nodes = new Map()
     for (const [id, node] of this.#nodes) copy.#nodes.set(id, cloneNode(node))
     copy.#nameChanges = this.#nameChanges.slice()
-    copy.#stuckNames = new Set(this.#stuckNames)
+    copy.#failedChanges = new Set(this.#failedChanges)
     copy.#nextId = this.#nextId
     copy.#sequence = this.#sequence
     return copy
   }
 
-  /** Changes are numbered as they take effect; a sync that draws a number when it is called covers the lower ones. */
+  /** Changes are numbered as they take effect. An fsync takes a number when it starts and covers all lower ones. */
   nextSequence(): number {
     return this.#sequence++
   }
 
-  // ---- looking ------------------------------------------------------------------------------------------------------
 
   find(path: string): Node | undefined {
-    const names = namesIn(path)
-    return names.length === 0 ? this.#directory(ROOT) : this.#placeOf(names, path, 'stat').node
+    const names = splitPath(path)
+    return names.length === 0 ? this.#directory(ROOT) : this.#resolveNames(names, path, 'stat').node
   }
 
-  /** The node, if the crash or the clone has kept it. */
+  /** Returns undefined if the file did not survive a crash. */
   file(id: number): FileNode | undefined {
     const node = this.#nodes.get(id)
     return node?.kind === 'file' ? node : undefined
   }
 
-  /** Of a node that is there, or open. */
+  /** Also works for a file that is unlinked but still open. */
   identityOf(id: number): Identity {
     const node = this.#nodes.get(id)
     const size = node?.kind === 'file' ? node.size : 0
-    const links = BigInt(this.#linksOf(id))
+    const links = BigInt(this.#linkCount(id))
     return {
       kind: node?.kind ?? 'file',
       device: 1n,
@@ -93,15 +92,15 @@ export class Disk {
     }
   }
 
-  #linksOf(id: number): number {
+  #linkCount(id: number): number {
     let links = 0
     for (const node of this.#nodes.values())
-      if (node.kind === 'directory') for (const child of node.seen.values()) if (child === id) links++
+      if (node.kind === 'directory') for (const child of node.visible.values()) if (child === id) links++
     return links
   }
 
   list(path: string): string[] {
-    return [...this.#directoryAt(path, 'scandir').seen.keys()]
+    return [...this.#directoryAt(path, 'scandir').visible.keys()]
   }
 
   directoryId(path: string, syscall: string): number {
@@ -110,7 +109,7 @@ export class Disk {
 
   usedBytes(): number {
     let used = 0
-    const linked = this.#reachable(directory => directory.seen)
+    const linked = this.#reachable(directory => directory.visible)
     for (const node of this.#nodes.values()) {
       if (node.kind === 'file' && (linked.has(node.id) || node.handles > 0)) used += node.allocatedBytes
     }
@@ -123,67 +122,65 @@ export class Disk {
     return open
   }
 
-  // ---- changing names -----------------------------------------------------------------------------------------------
 
   createFile(path: string): FileNode {
-    const place = this.#vacancy(path, 'open')
+    const resolved = this.#resolveUnused(path, 'open')
     const file = new FileNode(this.#nextId++)
     this.#nodes.set(file.id, file)
-    this.#changeNames([entry(place, file.id)])
+    this.#changeNames([entry(resolved, file.id)])
     return file
   }
 
   createDirectory(path: string): void {
-    const place = this.#vacancy(path, 'mkdir')
+    const resolved = this.#resolveUnused(path, 'mkdir')
     const directory = directoryNode(this.#nextId++)
     this.#nodes.set(directory.id, directory)
-    this.#changeNames([entry(place, directory.id)])
+    this.#changeNames([entry(resolved, directory.id)])
   }
 
   createOther(path: string): void {
-    const place = this.#vacancy(path, 'symlink')
+    const resolved = this.#resolveUnused(path, 'symlink')
     this.#nodes.set(this.#nextId, { kind: 'other', id: this.#nextId })
-    this.#setBoth(place, this.#nextId++)
+    this.#setDurably(resolved, this.#nextId++)
   }
 
   rename(from: string, to: string): void {
-    const source = this.#place(from, 'rename')
-    const target = this.#place(to, 'rename')
+    const source = this.#resolve(from, 'rename')
+    const target = this.#resolve(to, 'rename')
     if (!source.node) throw errnoError('ENOENT', 'rename', from)
-    if (this.#holds(source.node, target.directory)) throw errnoError('EINVAL', 'rename', from)
-    if (target.node && this.#holds(target.node, source.directory)) throw errnoError('ENOTEMPTY', 'rename', to)
+    if (this.#contains(source.node, target.directory)) throw errnoError('EINVAL', 'rename', from)
+    if (target.node && this.#contains(target.node, source.directory)) throw errnoError('ENOTEMPTY', 'rename', to)
     if (target.node === source.node) return
-    const clash = target.node && kindClash(source.node, target.node)
-    if (clash) throw errnoError(clash, 'rename', to)
+    const conflict = target.node && renameConflict(source.node, target.node)
+    if (conflict) throw errnoError(conflict, 'rename', to)
     this.#changeNames([entry(source, undefined), entry(target, source.node.id)])
   }
 
   unlink(path: string): void {
-    const place = this.#place(path, 'unlink')
-    if (!place.node) throw errnoError('ENOENT', 'unlink', path)
-    if (place.node.kind === 'directory') throw errnoError('EISDIR', 'unlink', path)
-    this.#changeNames([entry(place, undefined)])
+    const resolved = this.#resolve(path, 'unlink')
+    if (!resolved.node) throw errnoError('ENOENT', 'unlink', path)
+    if (resolved.node.kind === 'directory') throw errnoError('EISDIR', 'unlink', path)
+    this.#changeNames([entry(resolved, undefined)])
   }
 
   link(existing: string, path: string): void {
-    const { node } = this.#place(existing, 'link')
+    const { node } = this.#resolve(existing, 'link')
     if (!node) throw errnoError('ENOENT', 'link', existing)
-    const vacancy = this.#vacancy(path, 'link')
+    const target = this.#resolveUnused(path, 'link')
     if (node.kind === 'directory') throw errnoError('EPERM', 'link', existing)
-    this.#changeNames([entry(vacancy, node.id)])
+    this.#changeNames([entry(target, node.id)])
   }
 
-  // ---- durability ---------------------------------------------------------------------------------------------------
 
-  /** Makes the names in a directory durable that were changed before call number `before`, and what those changes rest on. */
+  /** Persists the directory's changes with a sequence below `before`, and the earlier changes they depend on. */
   syncDirectory(id: number, before: number): void {
     const due = (change: NameChange) =>
-      change.sequence < before && !this.#stuckNames.has(change.sequence) && concerns(change, id)
+      change.sequence < before && !this.#failedChanges.has(change.sequence) && affects(change, id)
     const needed = new Set(this.#nameChanges.filter(due))
     this.#addPredecessors(needed)
     for (const change of this.#nameChanges) if (needed.has(change)) this.#makeDurable(change)
     this.#nameChanges = this.#nameChanges.filter(change => !needed.has(change))
-    this.#forgetUnreachable()
+    this.#removeUnreachable()
   }
 
   syncAll(): void {
@@ -193,44 +190,41 @@ export class Disk {
     }
   }
 
-  /** A directory's sync fails: what it was asked to write is never written by a later one, though it may have been by this. */
+  /** Simulates a failed directory fsync. Later fsyncs skip the pending changes, which may or may not be on disk. */
   failDirectorySync(id: number): void {
-    for (const change of this.#nameChanges) if (concerns(change, id)) this.#stuckNames.add(change.sequence)
+    for (const change of this.#nameChanges) if (affects(change, id)) this.#failedChanges.add(change.sequence)
   }
 
-  /** The power goes. */
-  cut(seed: number): void {
+  powerLoss(seed: number): void {
     const survival = new Survival(seed, this.#unsynced())
     const lost = new Set<string>()
     for (const change of this.#nameChanges) {
       const keys = change.entries.map(keyOf)
-      // A change that rests on one that is lost is lost with it.
+      // A change that depends on a lost change is lost too.
       if (keys.some(key => lost.has(key)) || !survival.name(change.sequence)) for (const key of keys) lost.add(key)
       else this.#makeDurable(change)
     }
     this.#nameChanges = []
-    this.#stuckNames.clear()
+    this.#failedChanges.clear()
     for (const node of this.#nodes.values()) if (node.kind === 'directory') restore(node)
-    this.#forgetUnreachable()
-    for (const node of this.#nodes.values()) if (node.kind === 'file') node.cut(survival)
+    this.#removeUnreachable()
+    for (const node of this.#nodes.values()) if (node.kind === 'file') node.powerLoss(survival)
   }
 
-  // ---- for tests that damage ----------------------------------------------------------------------------------------
 
-  /** Puts a file there as if it had been there for long. */
+  /** Durably creates or replaces a file. */
   place(path: string, bytes: Uint8Array): void {
-    const place = this.#place(path, 'open')
-    const file = place.node?.kind === 'file' ? place.node : new FileNode(this.#nextId++)
+    const resolved = this.#resolve(path, 'open')
+    const file = resolved.node?.kind === 'file' ? resolved.node : new FileNode(this.#nextId++)
     this.#nodes.set(file.id, file)
     file.replace(bytes)
-    this.#setBoth(place, file.id)
+    this.#setDurably(resolved, file.id)
   }
 
   remove(path: string): void {
-    this.#setBoth(this.#place(path, 'unlink'), undefined)
+    this.#setDurably(this.#resolve(path, 'unlink'), undefined)
   }
 
-  // -------------------------------------------------------------------------------------------------------------------
 
   #unsynced(): number[] {
     const sequences = new Set(this.#nameChanges.map(change => change.sequence))
@@ -259,15 +253,15 @@ export class Disk {
 
   #changeNames(entries: Entry[]): void {
     for (const { directory, name, node } of entries) {
-      const seen = this.#directory(directory)?.seen
-      if (node === undefined) seen?.delete(name)
-      else seen?.set(name, node)
+      const visible = this.#directory(directory)?.visible
+      if (node === undefined) visible?.delete(name)
+      else visible?.set(name, node)
     }
     this.#nameChanges.push({ sequence: this.nextSequence(), entries })
   }
 
-  #setBoth({ directory, name }: Place, node: number | undefined): void {
-    for (const names of [directory.seen, directory.durable]) {
+  #setDurably({ directory, name }: ResolvedPath, node: number | undefined): void {
+    for (const names of [directory.visible, directory.durable]) {
       if (node === undefined) names.delete(name)
       else names.set(name, node)
     }
@@ -287,38 +281,38 @@ export class Disk {
     return node
   }
 
-  #place(path: string, syscall: string): Place {
-    return this.#placeOf(namesIn(path), path, syscall)
+  #resolve(path: string, syscall: string): ResolvedPath {
+    return this.#resolveNames(splitPath(path), path, syscall)
   }
 
-  #placeOf(names: string[], path: string, syscall: string): Place {
+  #resolveNames(names: string[], path: string, syscall: string): ResolvedPath {
     const name = names.pop()
     if (name === undefined) throw errnoError('EINVAL', syscall, path)
     if (Buffer.byteLength(name) > 255) throw errnoError('ENAMETOOLONG', syscall, path)
     let directory = this.#directory(ROOT) as DirectoryNode
     for (const step of names) {
-      const node = this.#nodes.get(directory.seen.get(step) ?? 0)
+      const node = this.#nodes.get(directory.visible.get(step) ?? 0)
       if (!node) throw errnoError('ENOENT', syscall, path)
       if (node.kind !== 'directory') throw errnoError('ENOTDIR', syscall, path)
       directory = node
     }
-    return { directory, name, node: this.#nodes.get(directory.seen.get(name) ?? 0) }
+    return { directory, name, node: this.#nodes.get(directory.visible.get(name) ?? 0) }
   }
 
-  /** Whether a directory is, or has somewhere below it, another one. */
-  #holds(node: Node, directory: DirectoryNode): boolean {
+  /** Whether `node` is `directory` or one of its ancestors. */
+  #contains(node: Node, directory: DirectoryNode): boolean {
     if (node.kind !== 'directory') return false
-    return node === directory || this.#childrenOf(node).some(child => this.#holds(child, directory))
+    return node === directory || this.#childrenOf(node).some(child => this.#contains(child, directory))
   }
 
   #childrenOf(directory: DirectoryNode): Node[] {
-    return [...directory.seen.values()].flatMap(id => this.#nodes.get(id) ?? [])
+    return [...directory.visible.values()].flatMap(id => this.#nodes.get(id) ?? [])
   }
 
-  #vacancy(path: string, syscall: string): Place {
-    const place = this.#place(path, syscall)
-    if (place.node) throw errnoError('EEXIST', syscall, path)
-    return place
+  #resolveUnused(path: string, syscall: string): ResolvedPath {
+    const resolved = this.#resolve(path, syscall)
+    if (resolved.node) throw errnoError('EEXIST', syscall, path)
+    return resolved
   }
 
   #reachable(names: (directory: DirectoryNode) => Map<string, number>): Set<number> {
@@ -330,12 +324,12 @@ export class Disk {
     return reached
   }
 
-  #forgetUnreachable(): void {
+  #removeUnreachable(): void {
     const pending = this.#nameChanges.flatMap(change => change.entries.map(({ node }) => node))
     const roots = new Set([ROOT, ...pending])
     for (const id of roots) {
       const directory = this.#directory(id ?? 0)
-      for (const names of directory ? [directory.seen, directory.durable] : []) {
+      for (const names of directory ? [directory.visible, directory.durable] : []) {
         for (const child of names.values()) roots.add(child)
       }
     }
@@ -346,21 +340,21 @@ export class Disk {
 }
 
 function directoryNode(id: number): DirectoryNode {
-  return { kind: 'directory', id, seen: new Map(), durable: new Map() }
+  return { kind: 'directory', id, visible: new Map(), durable: new Map() }
 }
 
 function cloneNode(node: Node): Node {
   if (node.kind === 'file') return node.clone()
   if (node.kind === 'other') return node
-  return { kind: 'directory', id: node.id, seen: new Map(node.seen), durable: new Map(node.durable) }
+  return { kind: 'directory', id: node.id, visible: new Map(node.visible), durable: new Map(node.durable) }
 }
 
 function restore(directory: DirectoryNode): void {
-  directory.seen.clear()
-  for (const [name, node] of directory.durable) directory.seen.set(name, node)
+  directory.visible.clear()
+  for (const [name, node] of directory.durable) directory.visible.set(name, node)
 }
 
-function entry({ directory, name }: Place, node: number | undefined): Entry {
+function entry({ directory, name }: ResolvedPath, node: number | undefined): Entry {
   return { directory: directory.id, name, node }
 }
 
@@ -368,16 +362,16 @@ function keyOf({ directory, name }: { directory: number; name: string }): string
   return `${directory}/${name}`
 }
 
-function concerns(change: NameChange, directory: number): boolean {
+function affects(change: NameChange, directory: number): boolean {
   return change.entries.some(entry => entry.directory === directory)
 }
 
-function kindClash(source: Node, target: Node): 'EISDIR' | 'ENOTDIR' | 'ENOTEMPTY' | undefined {
+function renameConflict(source: Node, target: Node): 'EISDIR' | 'ENOTDIR' | 'ENOTEMPTY' | undefined {
   if (target.kind !== 'directory') return source.kind === 'directory' ? 'ENOTDIR' : undefined
   if (source.kind !== 'directory') return 'EISDIR'
-  return target.seen.size > 0 ? 'ENOTEMPTY' : undefined
+  return target.visible.size > 0 ? 'ENOTEMPTY' : undefined
 }
 
-function namesIn(path: string): string[] {
+function splitPath(path: string): string[] {
   return path.split(SEPARATOR).filter(name => name !== '' && name !== '.')
 }

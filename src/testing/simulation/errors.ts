@@ -1,4 +1,4 @@
-/** Linux's numbers; a name that Node 20 does not know itself is given the way Node gives it. */
+/** Linux errno values. */
 const ERRNO = {
   EPERM: 1,
   ENOENT: 2,
@@ -27,7 +27,7 @@ const ERRNO = {
 
 export type ErrnoName = keyof typeof ERRNO
 
-/** An error as Node gives it: `errno` negative, `code`, `syscall`, `path`. */
+/** Creates an error shaped like those of `node:fs`: negative `errno`, `code`, `syscall` and `path`. */
 export function errnoError(failure: ErrnoName | number, syscall: string, path: string): NodeJS.ErrnoException {
   const errno = typeof failure === 'number' ? failure : -ERRNO[failure]
   const code = nameOf(errno)
@@ -40,12 +40,12 @@ function nameOf(errno: number): string {
   return NAMES.get(errno) ?? `Unknown system error ${errno}`
 }
 
-/** What every call on a simulated file system that lost its power, or whose process was killed, rejects with. */
+/** The error for any operation after a simulated power loss or kill. */
 export function crashedError(path: string): Error {
-  return Object.assign(new Error(`SIM_CRASHED: the power is off, '${path}'`), { code: 'SIM_CRASHED', path })
+  return Object.assign(new Error(`SIM_CRASHED: cannot access '${path}' after a simulated crash`), { code: 'SIM_CRASHED', path })
 }
 
-/** A call that no real file system would complain about and that would yet go wrong on one. */
+/** The error for a call that a real file system would accept, with an undefined result. */
 export function misuseError(reason: string, path: string): Error {
   return Object.assign(new Error(`SIM_MISUSE: ${reason}, '${path}'`), { code: 'SIM_MISUSE', path })
 }

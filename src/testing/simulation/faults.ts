@@ -1,28 +1,28 @@
 import { type ErrnoName, errnoError } from './errors.js'
 import type { SimulatedOperation } from './operation.js'
 
-/** What goes wrong with a call. Without `error` and without a short transfer it is an EIO. */
+/** Describes a fault for `failNth()`. */
 export interface SimulatedFault {
-  /** The name, or a negative number for one Node has no name for (EDQUOT is -122). Default `'EIO'`. */
-  error?: ErrnoName | number
-  /** Which calls count and can fail; default: all. */
-  filter?: (operation: SimulatedOperation) => boolean
-  /** True: every matching call from the nth on fails, until `clearFaults`. Default: only the nth. */
-  sticky?: boolean
-  /** The call fails and has taken effect all the same, as a rename can whose answer was lost. */
-  applied?: boolean
-  /** Only the answer is wrong: what a failing sync was to write can still be written by the next one. */
-  harmless?: boolean
-  /** A write succeeds with so many bytes instead of failing. */
-  shortWrite?: number
-  /** A read succeeds with at most so many bytes instead of failing. */
-  shortRead?: number
+  /** An errno name, or a negative errno that Node.js has no name for (EDQUOT is -122). Default `'EIO'`. */
+  error?: ErrnoName | number | undefined
+  /** Selects the operations that count and can fail. Default: all. */
+  filter?: ((operation: SimulatedOperation) => boolean) | undefined
+  /** Also fails every later matching operation, until `clearFaults()`. Default false. */
+  sticky?: boolean | undefined
+  /** The operation takes effect despite the error, like an NFS rename whose reply is lost. Default false. */
+  applied?: boolean | undefined
+  /** The failure has no side effects: after a failed fsync, the next one still persists the data. Default false. */
+  harmless?: boolean | undefined
+  /** Instead of failing, a write transfers at most this many bytes. */
+  shortWrite?: number | undefined
+  /** Instead of failing, a read returns at most this many bytes. */
+  shortRead?: number | undefined
 }
 
-/** A fault that was armed; tells whether it has happened. */
+/** A fault scheduled by `failNth()`. */
 export class ArmedFault {
   readonly fault: SimulatedFault
-  /** How often it has struck. */
+  /** Number of operations that it has affected. */
   fired = 0
   #untilNth: number
 
@@ -31,12 +31,12 @@ export class ArmedFault {
     this.fault = fault
   }
 
-  strikes(operation: SimulatedOperation): boolean {
+  fires(operation: SimulatedOperation): boolean {
     if (this.fault.filter && !this.fault.filter(operation)) return false
     this.#untilNth--
-    const strikes = this.#untilNth === 0 || (this.#untilNth < 0 && this.fault.sticky === true)
-    if (strikes) this.fired++
-    return strikes
+    const fires = this.#untilNth === 0 || (this.#untilNth < 0 && this.fault.sticky === true)
+    if (fires) this.fired++
+    return fires
   }
 
   error(operation: SimulatedOperation): Error {

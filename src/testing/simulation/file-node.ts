@@ -2,30 +2,30 @@ import { PAGE_BYTES, Pages } from './pages.js'
 import type { Random } from './random.js'
 import type { Survival } from './survival.js'
 
-/** The unit a disk writes whole: after a power cut each one is old or new. */
+/** The unit of atomic writes: after a power loss, each sector is either old or new. */
 const SECTOR_BYTES = 512
 
-/** A change the page cache has and the disk need not have. */
+/** A change that is in the page cache but not necessarily on disk. */
 type Change =
   | { kind: 'write'; sequence: number; position: number; data: Uint8Array }
   | { kind: 'truncate'; sequence: number; length: number }
 
-/** One file, twice: as the processes see it, and as the disk has it, with the changes in between, in order. */
+/** A file's contents in the page cache and on disk, and the ordered unsynced changes between the two. */
 export class FileNode {
   readonly kind = 'file'
   readonly id: number
-  /** Open handles keep an unlinked file and its space. */
+  /** An unlinked file keeps its space while it has open handles. */
   handles = 0
   size = 0
   #cache = new Pages()
   #diskSize = 0
   #disk = new Pages()
   #changes: Change[] = []
-  /** Sectors whose write-back failed: the cache shows what the disk does not have, and believes to be clean. */
+  /** Sectors whose writeback failed. They are marked clean although the cache differs from the disk. */
   #stale = new Set<number>()
-  /** Stale sectors in space that was never allocated: ext4 loses them even when they are written and synced again, until cut off. */
+  /** Stale sectors in unallocated space. ext4 loses even later fsynced writes to them, until they are truncated. */
   #poisoned = new Set<number>()
-  /** A failed write-back that no sync has reported yet. */
+  /** Whether the next fsync must report a failed writeback. */
   unreportedError = false
 
   constructor(id: number) {
@@ -53,8 +53,8 @@ export class FileNode {
     return this.#cache.allocated * PAGE_BYTES
   }
 
-  /** How many of `length` bytes from `position` on fit when only `freeBytes` of space are left. */
-  fitting(position: number, length: number, freeBytes: number): number {
+  /** Returns how many bytes of a write fit into `freeBytes` of free space. */
+  bytesThatFit(position: number, length: number, freeBytes: number): number {
     let free = Math.floor(freeBytes / PAGE_BYTES)
     const end = position + length
     for (let at = position; at < end; at = (Math.floor(at / PAGE_BYTES) + 1) * PAGE_BYTES) {
@@ -63,7 +63,7 @@ export class FileNode {
     return length
   }
 
-  /** Returns the number of bytes read. `direct` shows the disk where cache and disk have silently parted. */
+  /** Returns the number of bytes read. A direct read returns the on-disk contents of stale sectors. */
   read(target: Uint8Array, offset: number, length: number, position: number, direct: boolean): number {
     const count = Math.max(0, Math.min(length, this.size - position))
     if (count === 0) return 0
@@ -82,15 +82,15 @@ export class FileNode {
     this.#cache.write(data, position)
     this.size = Math.max(this.size, position + data.length)
     this.#changes.push({ kind: 'write', sequence, position, data })
-    if (this.#stale.size > 0) for (const sector of sectorsOf(position, data.length)) this.#stale.delete(sector)
+    if (this.#stale.size > 0) for (const sector of sectorRange(position, data.length)) this.#stale.delete(sector)
   }
 
-  /** As O_DIRECT | O_DSYNC: on disk when it returns, along with every change of the size before it. */
+  /** Simulates O_DIRECT | O_DSYNC: the data and all earlier size changes are durable on return. */
   writeThrough(sequence: number, data: Uint8Array, position: number): void {
-    this.#settleSizes()
+    this.#persistTruncations()
     this.write(sequence, data, position)
     const end = position + data.length
-    // The kernel writes the cached pages of the range back before it goes past them.
+    // The kernel flushes dirty pages in the range before a direct write.
     const inRange = (change: Change) =>
       change.kind === 'write' && change.position < end && change.position + change.data.length > position
     for (const change of this.#changes) if (inRange(change)) this.#writeToDisk(change)
@@ -104,7 +104,7 @@ export class FileNode {
     dropFrom(this.#stale, length)
   }
 
-  /** Makes durable what was changed before call number `before`. */
+  /** Persists the changes with a sequence below `before`. */
   sync(before: number): void {
     const [now, later] = split(this.#changes, change => change.sequence < before)
     for (const change of now) this.#writeToDisk(change)
@@ -112,8 +112,8 @@ export class FileNode {
   }
 
   /**
-   * Write-back fails: an arbitrary few of the dirty sectors reach the disk, all of them count as clean, reads go on showing
-   * them. Changes of the size are in the journal and stay pending.
+   * Simulates a failed writeback. A random subset of the dirty sectors reaches the disk, all are marked clean, and
+   * reads still return them. Size changes are journaled and stay pending.
    */
   failWriteBack(random: Random): void {
     const [writes, rest] = split(this.#changes, change => change.kind === 'write')
@@ -121,7 +121,7 @@ export class FileNode {
     const diskSize = this.#diskSize
     for (const change of writes) {
       if (change.kind !== 'write') continue
-      for (const sector of sectorsOf(change.position, change.data.length)) {
+      for (const sector of sectorRange(change.position, change.data.length)) {
         if (random.chance(survival)) this.#writeSector(change, sector)
         else this.#lose(sector, diskSize)
       }
@@ -129,8 +129,8 @@ export class FileNode {
     this.#changes = rest
   }
 
-  /** The power goes: the disk keeps what `survival` says, and that is what everybody sees from now on. */
-  cut(survival: Survival): void {
+  /** Applies the unsynced changes that `survival` selects and discards the page cache. */
+  powerLoss(survival: Survival): void {
     if (this.#changes.length > 0) {
       const size = this.#survivingSize(survival)
       for (const [sector, changes] of this.#changesBySector()) {
@@ -148,7 +148,7 @@ export class FileNode {
     this.size = this.#diskSize
   }
 
-  /** For tests that damage a file: both sides hold exactly these bytes. */
+  /** Sets the contents of both the cache and the disk. */
   replace(bytes: Uint8Array): void {
     this.#disk = new Pages()
     this.#disk.write(bytes, 0)
@@ -173,7 +173,7 @@ export class FileNode {
   }
 
   #writeAroundPoisoned(change: Change & { kind: 'write' }): void {
-    for (const sector of sectorsOf(change.position, change.data.length)) {
+    for (const sector of sectorRange(change.position, change.data.length)) {
       if (this.#poisoned.has(sector)) this.#stale.add(sector)
       else this.#writeSector(change, sector)
     }
@@ -195,8 +195,8 @@ export class FileNode {
     if (sector * SECTOR_BYTES >= diskSize) this.#poisoned.add(sector)
   }
 
-  /** Every change of the size becomes durable, data in what stays of the file do not. */
-  #settleSizes(): void {
+  /** Persists pending truncations, but not pending writes. */
+  #persistTruncations(): void {
     let pending: Change[] = []
     for (const change of this.#changes) {
       if (change.kind === 'truncate') {
@@ -220,13 +220,13 @@ export class FileNode {
     return sizes[survival.versions(sequences)] as number
   }
 
-  /** The changes that touch each sector, in order. Poisoned sectors reach the disk no more. */
+  /** Groups the changes by sector, in order. Omits poisoned sectors, which cannot reach the disk. */
   #changesBySector(): Map<number, Change[]> {
     const bySector = new Map<number, Change[]>()
     const highest = this.#changes.reduce((end, change) => Math.max(end, endOf(change)), this.#diskSize)
     for (const change of this.#changes) {
       const [from, to] = change.kind === 'write' ? [change.position, endOf(change)] : [change.length, highest]
-      for (const sector of sectorsOf(from, to - from)) {
+      for (const sector of sectorRange(from, to - from)) {
         if (this.#poisoned.has(sector)) continue
         const changes = bySector.get(sector)
         if (changes) changes.push(change)
@@ -247,7 +247,7 @@ function clip(change: Change, length: number): Change[] {
   return [{ ...change, data: change.data.subarray(0, length - change.position) }]
 }
 
-function* sectorsOf(position: number, length: number): Generator<number> {
+function* sectorRange(position: number, length: number): Generator<number> {
   if (length <= 0) return
   const last = Math.floor((position + length - 1) / SECTOR_BYTES)
   for (let sector = Math.floor(position / SECTOR_BYTES); sector <= last; sector++) yield sector

@@ -2,23 +2,23 @@ import type { File, Identity } from '../../file-system/types.js'
 import type { Disk } from './disk.js'
 import { errnoError, misuseError } from './errors.js'
 import type { FileNode } from './file-node.js'
-import type { Access, Call, Flight } from './flight.js'
+import type { FileHost, Call, Effect } from './effect.js'
 import { PAGE_BYTES } from './pages.js'
 
-/** Strictest of the alignments a disk may ask of address, length and position of direct I/O. */
+/** The strictest alignment that disks require for the address, length and position of direct I/O. */
 const DIRECT_ALIGNMENT_BYTES = 4096
 
-export interface Opening {
+export interface OpenFileOptions {
   path: string
   file: FileNode
   writable: boolean
   direct: boolean
 }
 
-/** An open file of the simulation. Its calls name the file by id, so that they can also be played on a copy of the disk. */
+/** An open file. Operations refer to the file by id, so that they can also be applied to a clone of the disk. */
 export class SimulatedFile implements File {
   readonly path: string
-  readonly #access: Access
+  readonly #host: FileHost
   readonly #file: FileNode
   readonly #writable: boolean
   readonly #direct: boolean
@@ -26,80 +26,80 @@ export class SimulatedFile implements File {
   #closing: Promise<void> | undefined
   #whenIdle: (() => void) | undefined
 
-  constructor(access: Access, opening: Opening) {
-    this.path = opening.path
-    this.#access = access
-    this.#file = opening.file
-    this.#writable = opening.writable
-    this.#direct = opening.direct
-    opening.file.handles++
+  constructor(host: FileHost, options: OpenFileOptions) {
+    this.path = options.path
+    this.#host = host
+    this.#file = options.file
+    this.#writable = options.writable
+    this.#direct = options.direct
+    options.file.handles++
   }
 
   read(buffer: Uint8Array, offset: number, length: number, position: number): Promise<number> {
     return this.#run({ kind: 'read', path: this.path, position, length }, () =>
-      this.#reading(buffer, offset, length, position),
+      this.#readEffect(buffer, offset, length, position),
     )
   }
 
   readSync(buffer: Uint8Array, offset: number, length: number, position: number): number {
     if (this.#closing) throw this.#error('EBADF', 'read')
-    const flight = this.#reading(buffer, offset, length, position)
-    return this.#access.performSync({ kind: 'read', path: this.path, position, length }, flight)
+    const effect = this.#readEffect(buffer, offset, length, position)
+    return this.#host.performSync({ kind: 'read', path: this.path, position, length }, effect)
   }
 
   write(buffer: Uint8Array, offset: number, length: number, position: number): Promise<number> {
     return this.#run({ kind: 'write', path: this.path, position, length, direct: this.#direct }, () =>
-      this.#writing(buffer, offset, length, position),
+      this.#writeEffect(buffer, offset, length, position),
     )
   }
 
   writev(buffers: readonly Uint8Array[], position: number): Promise<number> {
-    return this.#run(this.#together(buffers, position), () => this.#writingTogether(buffers, position))
+    return this.#run(this.#describeWritev(buffers, position), () => this.#writevEffect(buffers, position))
   }
 
-  #together(buffers: readonly Uint8Array[], position: number): Call {
+  #describeWritev(buffers: readonly Uint8Array[], position: number): Call {
     const length = buffers.reduce((sum, buffer) => sum + buffer.length, 0)
     return { kind: 'write', path: this.path, position, length, direct: this.#direct }
   }
 
-  #writingTogether(buffers: readonly Uint8Array[], position: number): Flight<number> {
-    this.#refuseUnaligned('writev', ...buffers.flatMap(buffer => [buffer.byteOffset, buffer.length]))
-    const together = () => Buffer.concat(buffers)
-    return this.#storing(together(), together, position)
+  #writevEffect(buffers: readonly Uint8Array[], position: number): Effect<number> {
+    this.#assertAligned('writev', ...buffers.flatMap(buffer => [buffer.byteOffset, buffer.length]))
+    const concat = () => Buffer.concat(buffers)
+    return this.#storeEffect(concat(), concat, position)
   }
 
   sync(): Promise<void> {
-    return this.#run({ kind: 'sync', path: this.path }, () => this.#syncing())
+    return this.#run({ kind: 'sync', path: this.path }, () => this.#syncEffect())
   }
 
   truncate(length: number): Promise<void> {
-    return this.#run({ kind: 'truncate', path: this.path, length }, () => this.#truncating(length))
+    return this.#run({ kind: 'truncate', path: this.path, length }, () => this.#truncateEffect(length))
   }
 
   writeSync(buffer: Uint8Array, offset: number, length: number, position: number): number {
     if (this.#closing) throw this.#error('EBADF', 'write')
-    const flight = this.#writing(buffer, offset, length, position)
-    return this.#access.performSync({ kind: 'write', path: this.path, position, length, direct: this.#direct }, flight)
+    const effect = this.#writeEffect(buffer, offset, length, position)
+    return this.#host.performSync({ kind: 'write', path: this.path, position, length, direct: this.#direct }, effect)
   }
 
   writevSync(buffers: readonly Uint8Array[], position: number): number {
     if (this.#closing) throw this.#error('EBADF', 'writev')
-    return this.#access.performSync(this.#together(buffers, position), this.#writingTogether(buffers, position))
+    return this.#host.performSync(this.#describeWritev(buffers, position), this.#writevEffect(buffers, position))
   }
 
   syncSync(): void {
     if (this.#closing) throw this.#error('EBADF', 'fdatasync')
-    this.#access.performSync({ kind: 'sync', path: this.path }, this.#syncing())
+    this.#host.performSync({ kind: 'sync', path: this.path }, this.#syncEffect())
   }
 
   truncateSync(length: number): void {
     if (this.#closing) throw this.#error('EBADF', 'ftruncate')
-    this.#access.performSync({ kind: 'truncate', path: this.path, length }, this.#truncating(length))
+    this.#host.performSync({ kind: 'truncate', path: this.path, length }, this.#truncateEffect(length))
   }
 
   identify(): Identity {
     if (this.#closing) throw this.#error('EBADF', 'fstat')
-    return this.#access.performSync(
+    return this.#host.performSync(
       { kind: 'stat', path: this.path },
       { apply: disk => disk.identityOf(this.#file.id) },
     )
@@ -111,7 +111,7 @@ export class SimulatedFile implements File {
 
   sizeSync(): number {
     if (this.#closing) throw this.#error('EBADF', 'size')
-    return this.#access.performSync({ kind: 'size', path: this.path }, { apply: () => this.#file.size })
+    return this.#host.performSync({ kind: 'size', path: this.path }, { apply: () => this.#file.size })
   }
 
   close(): Promise<void> {
@@ -133,45 +133,45 @@ export class SimulatedFile implements File {
     this.#file.handles--
   }
 
-  async #run<T>(call: Call, flight: () => Flight<T>): Promise<T> {
+  async #run<T>(call: Call, effect: () => Effect<T>): Promise<T> {
     if (this.#closing) throw this.#error('EBADF', call.kind)
     this.#pending++
     try {
-      return await this.#access.perform(call, flight())
+      return await this.#host.perform(call, effect())
     } finally {
       this.#pending--
       if (this.#pending === 0) this.#whenIdle?.()
     }
   }
 
-  #reading(buffer: Uint8Array, offset: number, length: number, position: number): Flight<number> {
-    this.#refuseOutside('read', buffer, offset, length)
-    this.#refuseUnaligned('read', buffer.byteOffset + offset, length, position)
+  #readEffect(buffer: Uint8Array, offset: number, length: number, position: number): Effect<number> {
+    this.#assertInBounds('read', buffer, offset, length)
+    this.#assertAligned('read', buffer.byteOffset + offset, length, position)
     const read = (count: number) => this.#file.read(buffer, offset, count, position, this.#direct)
     return { apply: () => read(length), short: (_, count) => read(Math.min(count, length)) }
   }
 
-  #writing(buffer: Uint8Array, offset: number, length: number, position: number): Flight<number> {
-    this.#refuseOutside('write', buffer, offset, length)
-    this.#refuseUnaligned('write', buffer.byteOffset + offset, length, position)
-    const given = buffer.subarray(offset, offset + length)
-    return this.#storing(new Uint8Array(given), () => given, position)
+  #writeEffect(buffer: Uint8Array, offset: number, length: number, position: number): Effect<number> {
+    this.#assertInBounds('write', buffer, offset, length)
+    this.#assertAligned('write', buffer.byteOffset + offset, length, position)
+    const source = buffer.subarray(offset, offset + length)
+    return this.#storeEffect(new Uint8Array(source), () => source, position)
   }
 
-  /** `data` is a copy of what is to be written, `given` what the caller holds: asked when the call takes effect, to see whether it changed. */
-  #storing(data: Uint8Array, given: () => Uint8Array, position: number): Flight<number> {
+  /** `data` is a copy of the caller's buffer. `source` returns the original, to detect changes during the write. */
+  #storeEffect(data: Uint8Array, source: () => Uint8Array, position: number): Effect<number> {
     if (!this.#writable) throw this.#error('EBADF', 'write')
     const { length } = data
     const write = (disk: Disk, limit: number) => {
-      if (Buffer.compare(given(), data) !== 0) throw misuseError('the buffer of a write changed on the way', this.path)
+      if (Buffer.compare(source(), data) !== 0) throw misuseError('the buffer was modified while its write was in flight', this.path)
       return this.#store(disk, data.subarray(0, limit), position)
     }
     return {
       apply: disk => write(disk, length),
       short: (disk, limit) => write(disk, Math.min(limit, length)),
-      cut: disk => disk.file(this.#file.id)?.write(disk.nextSequence(), data, position),
+      powerLoss: disk => disk.file(this.#file.id)?.write(disk.nextSequence(), data, position),
       kill: (disk, random) => {
-        // A dying process's write stops between two pages; direct ones are with the disk already, or not yet.
+        // SIGKILL interrupts a buffered write at a page boundary. A direct write is submitted entirely or not at all.
         const pages = this.#direct ? random.below(2) * length : random.below(length / PAGE_BYTES + 2) * PAGE_BYTES
         this.#put(disk, data.subarray(0, pages), position)
       },
@@ -183,37 +183,37 @@ export class SimulatedFile implements File {
   }
 
   #store(disk: Disk, data: Uint8Array, position: number): number {
-    const fitting = this.#file.fitting(position, data.length, this.#access.freeBytes())
-    if (fitting === 0 && data.length > 0) throw this.#error('ENOSPC', 'write')
-    this.#put(disk, data.subarray(0, fitting), position)
-    return fitting
+    const bytesThatFit = this.#file.bytesThatFit(position, data.length, this.#host.freeBytes())
+    if (bytesThatFit === 0 && data.length > 0) throw this.#error('ENOSPC', 'write')
+    this.#put(disk, data.subarray(0, bytesThatFit), position)
+    return bytesThatFit
   }
 
   #put(disk: Disk, data: Uint8Array, position: number): void {
     const file = disk.file(this.#file.id)
-    if (this.#direct && !this.#access.ignoresSync) file?.writeThrough(disk.nextSequence(), data, position)
+    if (this.#direct && !this.#host.ignoresSync) file?.writeThrough(disk.nextSequence(), data, position)
     else file?.write(disk.nextSequence(), data, position)
   }
 
-  #syncing(): Flight<void> {
-    const before = this.#access.nextSequence()
+  #syncEffect(): Effect<void> {
+    const before = this.#host.nextSequence()
     return {
       apply: disk => this.#sync(disk, before),
-      cut: () => {},
+      powerLoss: () => {},
       fail: (disk, random) => disk.file(this.#file.id)?.failWriteBack(random),
     }
   }
 
   #sync(disk: Disk, before: number): void {
     const file = disk.file(this.#file.id)
-    if (!file || this.#access.ignoresSync) return
+    if (!file || this.#host.ignoresSync) return
     file.sync(before)
     if (!file.unreportedError) return
     file.unreportedError = false
     throw this.#error('EIO', 'fdatasync')
   }
 
-  #truncating(length: number): Flight<void> {
+  #truncateEffect(length: number): Effect<void> {
     if (!this.#writable || length < 0) throw this.#error('EINVAL', 'ftruncate')
     return {
       apply: disk => disk.file(this.#file.id)?.truncate(disk.nextSequence(), length),
@@ -221,12 +221,12 @@ export class SimulatedFile implements File {
     }
   }
 
-  #refuseOutside(syscall: string, buffer: Uint8Array, offset: number, length: number): void {
+  #assertInBounds(syscall: string, buffer: Uint8Array, offset: number, length: number): void {
     if (offset >= 0 && length >= 0 && offset + length <= buffer.length) return
-    throw new RangeError(`${syscall}: bytes ${offset} to ${offset + length} lie outside a buffer of ${buffer.length}`)
+    throw new RangeError(`${syscall}: range ${offset} to ${offset + length} exceeds the ${buffer.length}-byte buffer`)
   }
 
-  #refuseUnaligned(syscall: string, ...values: number[]): void {
+  #assertAligned(syscall: string, ...values: number[]): void {
     if (this.#direct && values.some(value => value % DIRECT_ALIGNMENT_BYTES !== 0)) throw this.#error('EINVAL', syscall)
   }
 

@@ -1,4 +1,4 @@
-/** What a call on the file system is. `create` is `open` with mode 'create'; `sync` is a file's, `syncDirectory` a directory's. */
+/** `create` is `open` with mode `'create'`. `sync` is the fsync of a file. */
 export type SimulatedOperationKind =
   | 'open'
   | 'create'
@@ -16,22 +16,22 @@ export type SimulatedOperationKind =
   | 'truncate'
   | 'size'
 
-/** One call, as hooks and fault filters see it. */
+/** A file system operation, as passed to hooks and fault filters. */
 export interface SimulatedOperation {
   readonly kind: SimulatedOperationKind
   readonly path: string
-  /** Counts the calls that change or sync something, from 1; 0 for all others. */
+  /** Numbers the modifying operations from 1. It is 0 for read-only operations. */
   readonly number: number
-  /** Of rename and link: the new name. */
+  /** The new path of a rename or link. */
   readonly to?: string
   readonly position?: number
   readonly length?: number
   readonly direct?: boolean
 }
 
-const LOOKING: ReadonlySet<SimulatedOperationKind> = new Set(['open', 'list', 'stat', 'read', 'size'])
+const READ_ONLY: ReadonlySet<SimulatedOperationKind> = new Set(['open', 'list', 'stat', 'read', 'size'])
 
-/** Whether a call changes or syncs something, and so is a point where a crash makes a difference. */
-export function changes(kind: SimulatedOperationKind): boolean {
-  return !LOOKING.has(kind)
+/** Whether an operation modifies or fsyncs something, which makes it a crash point. */
+export function isModifying(kind: SimulatedOperationKind): boolean {
+  return !READ_ONLY.has(kind)
 }

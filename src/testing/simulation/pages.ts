@@ -3,11 +3,11 @@ const ZEROS = new Uint8Array(PAGE_BYTES)
 
 interface Page {
   readonly bytes: Uint8Array
-  /** Whoever created the page; anybody else copies it before writing. */
+  /** Only the owner may modify the page. Clones copy it first. */
   readonly owner: object
 }
 
-/** Bytes of a file, without its size: sparse pages, cloned by sharing and copied on write. What was never written is zero. */
+/** File contents as sparse, copy-on-write pages. Unwritten bytes read as zero. */
 export class Pages {
   #pages: (Page | undefined)[]
   #owner = {}
@@ -21,7 +21,7 @@ export class Pages {
     return new Pages(this.#pages.slice())
   }
 
-  /** Pages that hold something. */
+  /** Number of allocated pages. */
   get allocated(): number {
     let count = 0
     for (const page of this.#pages) if (page) count++
@@ -53,7 +53,6 @@ export class Pages {
     }
   }
 
-  /** Everything from `position` on becomes zero. */
   zeroFrom(position: number): void {
     const first = Math.floor(position / PAGE_BYTES)
     if (this.#pages.length > first + 1) this.#pages.length = first + 1
@@ -63,7 +62,7 @@ export class Pages {
     else if (!this.#isZeroFrom(first, kept)) this.#writable(first).fill(0, kept)
   }
 
-  /** Mostly so: then the page stays shared. */
+  /** Usually true, which avoids copying a shared page. */
   #isZeroFrom(index: number, kept: number): boolean {
     return Buffer.compare(this.#pages[index]!.bytes.subarray(kept), ZEROS.subarray(kept)) === 0
   }
