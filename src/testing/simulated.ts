@@ -1,10 +1,10 @@
 import type { File, FileSystem, Identity, OpenMode } from '../file-system/types.js'
 import { Disk } from './simulation/disk.js'
+import type { Call, Effect, FileHost } from './simulation/effect.js'
 import { crashedError, errnoError, misuseError } from './simulation/errors.js'
 import { ArmedFault, type SimulatedFault } from './simulation/faults.js'
 import { SimulatedFile } from './simulation/file.js'
 import type { FileNode } from './simulation/file-node.js'
-import type { FileHost, Call, Effect } from './simulation/effect.js'
 import { isModifying, type SimulatedOperation } from './simulation/operation.js'
 import { Random } from './simulation/random.js'
 
@@ -76,7 +76,6 @@ export class SimulatedFileSystem implements FileSystem {
     }
   }
 
-
   /** Number of modifying operations, including fsyncs, so far. Each is a distinct crash point. */
   get operations(): number {
     return this.#operations
@@ -134,7 +133,6 @@ export class SimulatedFileSystem implements FileSystem {
   syncAll(): void {
     this.#disk.syncAll()
   }
-
 
   /**
    * Fails the nth operation from now (1 is the next) that matches `fault.filter`. As on Linux, a failed fsync marks the
@@ -276,7 +274,6 @@ export class SimulatedFileSystem implements FileSystem {
     return this.#perform({ kind: 'stat', path }, { apply: isHeld })
   }
 
-
   async #perform<T>(call: Call, effect: Effect<T>): Promise<T> {
     const operation = this.#begin(call, effect)
     const fault = this.#matchFault(operation)
@@ -341,7 +338,6 @@ export class SimulatedFileSystem implements FileSystem {
     successor.#disk = disk
     return successor
   }
-
 
   #open(disk: Disk, path: string, mode: OpenMode, direct: boolean): File {
     if (direct && this.#options.supportsDirect === false) throw errnoError('EINVAL', 'open', path)

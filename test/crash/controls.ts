@@ -1,23 +1,23 @@
-/** A duty that the product or the disk no longer does, and where the checker has to notice. */
+/** A deliberate bug in the log or the simulated disk, which the crash simulation must detect. */
 export interface Control {
   name: string
-  /** In compiled files, relative to the build: exactly one place each. */
+  /** Replacements in compiled files, relative to the build directory. Each must match exactly once. */
   edits: readonly { file: string; from: string; to: string }[]
-  /** Arguments of the search. */
-  look: readonly string[]
+  /** Command-line arguments for main.ts. */
+  args: readonly string[]
 }
 
 const crash = (...more: string[]) => ['--only', 'crash', '--states', '6000', ...more]
 const fault = (...more: string[]) => ['--only', 'fault', '--stride', '1', ...more]
-const damage = (...more: string[]) => ['--only', 'damage', '--stride', '5', ...more]
+const corruption = (...more: string[]) => ['--only', 'corruption', '--stride', '5', ...more]
 
 /**
- * The negative controls: a checker that finds nothing proves something only if it finds each of these. They are made in a copy of
- * the compiled code, so that no switch for them is in the product.
+ * A simulation that reports no violations is only meaningful if it detects each of these bugs. They are applied to a
+ * copy of the compiled code, so the library needs no test switches.
  */
 export const CONTROLS: readonly Control[] = [
   {
-    name: 'syncs of files do nothing',
+    name: 'file fsync does nothing',
     edits: [
       {
         file: 'src/testing/simulated.js',
@@ -25,12 +25,12 @@ export const CONTROLS: readonly Control[] = [
         to: 'ignoresSync: true',
       },
     ],
-    look: crash(),
+    args: crash(),
   },
   {
-    name: 'syncs of directories do nothing',
+    name: 'directory fsync does nothing',
     edits: [{ file: 'src/testing/simulated.js', from: 'if (!this.#options.ignoreDirectorySync)', to: 'if (!disk)' }],
-    look: crash(),
+    args: crash(),
   },
   {
     name: 'the active segment is not synced',
@@ -41,10 +41,10 @@ export const CONTROLS: readonly Control[] = [
         to: 'return syncTask({ sync: () => Promise.resolve(), syncSync: () => undefined });',
       },
     ],
-    look: crash('--policy', 'buffered'),
+    args: crash('--policy', 'buffered'),
   },
   {
-    name: 'appends are answered before the sync',
+    name: 'appends resolve before the fsync',
     edits: [
       {
         file: 'src/log/writing/committer.js',
@@ -53,10 +53,10 @@ export const CONTROLS: readonly Control[] = [
             commits[0].resolve();`,
       },
     ],
-    look: crash('--policy', 'buffered'),
+    args: crash('--policy', 'buffered'),
   },
   {
-    name: 'of commits that are written together the last is not',
+    name: 'a vectored write omits its last commit',
     edits: [
       {
         file: 'src/segments/writing/segment-store.js',
@@ -64,10 +64,10 @@ export const CONTROLS: readonly Control[] = [
         to: 'yield* this.#writer.writeTask(runs.slice(0, Math.max(1, runs.length - 1)), before.offset);',
       },
     ],
-    look: crash(),
+    args: crash(),
   },
   {
-    name: 'zeros ahead begin in the last block of the content',
+    name: 'preallocation overwrites the last block of data',
     edits: [
       {
         file: 'src/segments/writing/preallocate.js',
@@ -75,10 +75,10 @@ export const CONTROLS: readonly Control[] = [
         to: 'yield* writeAllTask(this.#file, buffers, this.#end - 4096);',
       },
     ],
-    look: crash(),
+    args: crash(),
   },
   {
-    name: 'no checksum over the length',
+    name: 'the checksum does not cover the entry length',
     edits: [
       {
         file: 'src/codec/bytes/wasm.js',
@@ -106,11 +106,11 @@ export const CONTROLS: readonly Control[] = [
         to: 'crc = crc32(bytes, position, position + 4, crc);',
       },
     ],
-    // Most lengths end where their padding does, so that few flips show: this seed meets one.
-    look: damage('--policy', 'buffered', '--seed', '3'),
+    // Padding hides most bit flips in a length. This seed produces one that is visible.
+    args: corruption('--policy', 'buffered', '--seed', '3'),
   },
   {
-    name: 'what is bad below the proven end is left out instead of refused',
+    name: 'recovery discards corrupt data before the recovery point',
     edits: [
       {
         file: 'src/segments/recovery/rules.js',
@@ -118,10 +118,10 @@ export const CONTROLS: readonly Control[] = [
         to: "{ when: { durableIsIntact: false, hasCommits: true }, decision: 'succeed' }",
       },
     ],
-    look: damage('--policy', 'always'),
+    args: corruption('--policy', 'always'),
   },
   {
-    name: 'a sync that failed is tried again',
+    name: 'a failed fsync is retried',
     edits: [
       {
         file: 'src/segments/writing/segment-writer.js',
@@ -129,18 +129,18 @@ export const CONTROLS: readonly Control[] = [
         to: 'return syncTask({\n            sync: () => this.#file.sync().catch(() => this.#file.sync()),\n            syncSync: () => this.#file.syncSync(),\n        });',
       },
     ],
-    look: fault('--policy', 'buffered'),
+    args: fault('--policy', 'buffered'),
   },
   {
-    name: 'a log that failed goes on',
+    name: 'a failed log keeps accepting writes',
     edits: [
       { file: 'src/log/writing/committer.js', from: "this.#status = 'failed';", to: '' },
       { file: 'src/log/writing/committer.js', from: 'this.#marks.failed();', to: '' },
     ],
-    look: fault('--policy', 'buffered'),
+    args: fault('--policy', 'buffered'),
   },
   {
-    name: 'recovery trusts the tail after a sync, without copying it',
+    name: 'recovery fsyncs the unsynced tail instead of copying it',
     edits: [
       { file: 'src/segments/recovery/tail.js', from: 'if (end > provenEnd)', to: 'if (end < 0)' },
       {
@@ -149,15 +149,15 @@ export const CONTROLS: readonly Control[] = [
         to: "await fs.open(newest.path, 'write').then(file => file.sync().finally(() => file.close()));\n        const mark = readWatermarkSync(fs, directory, current.manifest.logId);",
       },
     ],
-    look: crash('--policy', 'interval'),
+    args: crash('--policy', 'interval'),
   },
   {
-    name: 'the content of a recovered segment is not synced before its name is',
+    name: 'a recovered segment is renamed before it is fsynced',
     edits: [{ file: 'src/segments/writing/publish.js', from: 'await file.sync();', to: '' }],
-    look: crash('--policy', 'interval'),
+    args: crash('--policy', 'interval'),
   },
   {
-    name: 'a last segment without a readable header is made anew',
+    name: 'a last segment with an unreadable header is recreated',
     edits: [
       {
         file: 'src/segments/catalog/load.js',
@@ -174,10 +174,10 @@ export const CONTROLS: readonly Control[] = [
       },
       { file: 'src/segments/catalog/links.js', from: 'newest.id < manifest.newestId', to: 'newest.id < 0' },
     ],
-    look: damage('--policy', 'always'),
+    args: corruption('--policy', 'always'),
   },
   {
-    name: 'the mark is published before the sync',
+    name: 'the watermark is published before the fsync',
     edits: [
       {
         file: 'src/segments/writing/segment-store.js',
@@ -185,10 +185,10 @@ export const CONTROLS: readonly Control[] = [
         to: "const { offset, lastIndex: index } = end;\n        void this.#config.mark.update({ logId: this.logId, epoch: this.epoch, segmentId: this.active.id, offset, index }, 'now');\n        if (this.io === 'direct')",
       },
     ],
-    look: crash('--policy', 'interval'),
+    args: crash('--policy', 'interval'),
   },
   {
-    name: 'a batch is written as entries of their own',
+    name: 'a batch is split across commits',
     edits: [
       {
         file: 'src/log/writing/commit-builder.js',
@@ -207,15 +207,15 @@ export const CONTROLS: readonly Control[] = [
         }`,
       },
     ],
-    look: crash('--policy', 'always', '--workload', 'batch'),
+    args: crash('--policy', 'always', '--workload', 'batch'),
   },
   {
     name: 'a checkpoint is stored ahead of the log',
     edits: [{ file: 'src/consumers/checkpoint.js', from: 'await this.#untilDurable(position);', to: '' }],
-    look: crash('--policy', 'never', '--workload', 'consume'),
+    args: crash('--policy', 'never', '--workload', 'consume'),
   },
   {
-    name: 'a sync is answered before the thread has made it',
+    name: 'fsync resolves before the writer thread has run it',
     edits: [
       {
         file: 'src/file-system/writer-thread/thread-calls.js',
@@ -223,11 +223,11 @@ export const CONTROLS: readonly Control[] = [
         to: "syncChannel.call('fdatasync', [fd], () => undefined) ?? done(null)",
       },
     ],
-    look: crash('--policy', 'thread-buffered'),
+    args: crash('--policy', 'thread-buffered'),
   },
   {
-    name: 'the memory shared with the thread is handed out twice',
+    name: 'the ring buffer of the writer thread allocates a range twice',
     edits: [{ file: 'src/file-system/writer-thread/ring.js', from: 'this.#starts.push(start);', to: '' }],
-    look: crash('--policy', 'thread-buffered'),
+    args: crash('--policy', 'thread-buffered'),
   },
 ]

@@ -51,7 +51,7 @@ describe('the promises of docs/reference/durability.md', () => {
   it(
     'are kept when bits flip: the same data or a typed error',
     async () => {
-      expect(counted('damages tried', await explore('--only', 'damage'))).toBeGreaterThan(1000)
+      expect(counted('corruptions tried', await explore('--only', 'corruption'))).toBeGreaterThan(1000)
     },
     45 * MINUTE_MS,
   )
@@ -61,7 +61,7 @@ describe('the promises of docs/reference/durability.md', () => {
     async () => {
       const count = process.env['CI'] === undefined ? '300' : '2000'
       const output = await run('structure/main.js', '--count', count)
-      expect(counted('damaged directories tried', output)).toBeGreaterThanOrEqual(Number(count))
+      expect(counted('corrupt directories tried', output)).toBeGreaterThanOrEqual(Number(count))
     },
     45 * MINUTE_MS,
   )

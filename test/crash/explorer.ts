@@ -1,26 +1,25 @@
 import type { WalOptions } from '../../src/core/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { Random } from '../../src/testing/simulation/random.js'
-import { useRandomBytesOf } from './determinism.js'
-import { checkFollower } from './followed.js'
+import { checkFollower } from './check-follower.js'
+import { seedRandomBytes } from './determinism.js'
+import { asViolation, DIRECTORY, Harness } from './harness.js'
 import { Oracle } from './oracle.js'
-import { formatPath, type Loss, type Shot } from './path.js'
-import { asViolation, DIRECTORY, Scene } from './scene.js'
+import { type Crash, type CrashPoint, formatPath } from './path.js'
 import { Violation } from './violation.js'
 import { POLICIES, type PolicyName, type Workload } from './workload.js'
 
-export interface Course {
+export interface Scenario {
   workload: Workload
   policy: PolicyName
   seed: number
 }
 
-/** How thoroughly. */
 export interface Effort {
-  /** Seeds of loss for each power cut of a workload, beside 'nothing survives' and 'all does'. */
-  losses: number
-  /** Of the calls that the life after a crash makes, one in so many is crashed too. */
-  innerEvery: number
+  /** Random outcomes to try for each power loss, in addition to losing all and none of the unsynced writes. */
+  crashes: number
+  /** After a recovery, crash again at one in this many operations. */
+  nestedEvery: number
 }
 
 export interface Failure {
@@ -37,164 +36,180 @@ export interface Outcome {
   failures: Failure[]
 }
 
-/** A disk as a crash left it, and what may be found on it. */
-interface Wreck {
+/** The disk after a crash, and the oracle for what it may contain. */
+interface CrashImage {
   fs: SimulatedFileSystem
   oracle: Oracle
-  path: readonly Shot[]
+  path: readonly CrashPoint[]
 }
 
 const START_INDEX = 1
-const DEEPEST = 2
-/** One violation is often seen from many states; the first few tell all. */
+const MAX_DEPTH = 2
+/** One bug usually shows in many states, so the first few are enough. */
 const MAX_FAILURES = 5
 
 /**
- * Runs a workload once, and at each call that changes or syncs something takes what several kinds of crashes would leave. Each
- * of those states is opened, compared with the oracle, written to, and crashed again, also in the midst of the opening.
+ * Runs a workload once and takes several crash images at every modifying file operation. Each image is recovered,
+ * checked against the oracle, written to and crashed again, including during recovery.
  */
 export class Explorer {
-  readonly #course: Course
+  readonly #scenario: Scenario
   readonly #effort: Effort
-  readonly #only: readonly Shot[] | undefined
+  readonly #only: readonly CrashPoint[] | undefined
   readonly #trace: ((line: string) => void) | undefined
-  readonly #options: (scene: Scene) => WalOptions
+  readonly #options: (harness: Harness) => WalOptions
   readonly #outcome: Outcome = { states: 0, failures: [] }
 
-  /** `only`: explores nothing but this path. */
-  constructor(course: Course, effort: Effort, only?: readonly Shot[], trace?: (line: string) => void) {
-    this.#course = course
+  /** `only` restricts the exploration to one sequence of crashes. */
+  constructor(scenario: Scenario, effort: Effort, only?: readonly CrashPoint[], trace?: (line: string) => void) {
+    this.#scenario = scenario
     this.#effort = effort
     this.#only = only
     this.#trace = trace
-    const { workload, policy } = course
+    const { workload, policy } = scenario
     const { startIndex = START_INDEX } = workload
-    this.#options = scene => ({ ...workload.options?.(scene), startIndex, ...POLICIES[policy] })
+    this.#options = harness => ({ ...workload.options?.(harness), startIndex, ...POLICIES[policy] })
   }
 
   async explore(): Promise<Outcome> {
-    const restore = useRandomBytesOf(this.#course.seed)
+    const restore = seedRandomBytes(this.#scenario.seed)
     try {
-      const { workload, seed } = this.#course
-      const oracle = new Oracle({ firstIndex: workload.startIndex ?? START_INDEX, entries: [] }, workload.floats)
-      await this.#live({ fs: new SimulatedFileSystem({ seed }), oracle, path: [] }, scene => workload.run(scene))
+      const { workload, seed } = this.#scenario
+      const oracle = new Oracle(
+        { firstIndex: workload.startIndex ?? START_INDEX, entries: [] },
+        workload.headMayAdvance,
+      )
+      await this.#runAndCrash({ fs: new SimulatedFileSystem({ seed }), oracle, path: [] }, harness =>
+        workload.run(harness),
+      )
     } finally {
       restore()
     }
     return this.#outcome
   }
 
-  /** Runs a life and explores what its crashes leave. */
-  async #live(wreck: Wreck, run: (scene: Scene) => Promise<void>): Promise<void> {
-    const depth = wreck.path.length
-    const seed = mix(this.#course.seed, formatPath(wreck.path))
+  /** Runs `run` on an image, then explores the crash images taken during it. */
+  async #runAndCrash(image: CrashImage, run: (harness: Harness) => Promise<void>): Promise<void> {
+    const depth = image.path.length
+    const seed = mix(this.#scenario.seed, formatPath(image.path))
     const choice = new Random(seed + 2)
-    const wrecks: Wreck[] = []
-    const look = (scene: Scene) => {
-      scene.observe()
-      for (const loss of this.#losses(depth, scene.steps, choice)) wrecks.push(crash(scene, wreck.path, loss))
+    const images: CrashImage[] = []
+    const takeImages = (harness: Harness) => {
+      harness.observe()
+      for (const crash of this.#crashesAt(depth, harness.steps, choice))
+        images.push(takeImage(harness, image.path, crash))
     }
-    const { fs, oracle } = wreck
-    const parts = { fs, oracle, options: this.#options, seed, onStep: look, slow: depth === 0, trace: this.#trace }
-    const scene = new Scene(parts)
+    const { fs, oracle } = image
+    const config = {
+      fs,
+      oracle,
+      options: this.#options,
+      seed,
+      onStep: takeImages,
+      slow: depth === 0,
+      trace: this.#trace,
+    }
+    const harness = new Harness(config)
     try {
-      await run(scene)
-      scene.steps++
-      scene.observe()
-      for (const loss of this.#finalLosses(depth, scene.steps, choice)) wrecks.push(crash(scene, wreck.path, loss))
+      await run(harness)
+      harness.steps++
+      harness.observe()
+      for (const crash of this.#finalCrashes(depth, harness.steps, choice))
+        images.push(takeImage(harness, image.path, crash))
     } catch (error) {
-      this.#note(error, wreck.path)
+      this.#recordFailure(error, image.path)
     }
-    // Each is let go of before the next: the collector would go through thousands of disks and dead logs again and again.
-    for (let next = wrecks.shift(); next !== undefined; next = wrecks.shift()) {
+    // Release each image before the next, or every GC cycle would traverse thousands of them.
+    for (let next = images.shift(); next !== undefined; next = images.shift()) {
       if (this.#outcome.failures.length >= MAX_FAILURES) return
       this.#outcome.states++
       this.#trace?.(`---- ${formatPath(next.path)}`)
-      await this.#live(next, scene => relive(scene, next.path))
+      await this.#runAndCrash(next, harness => recoverAndContinue(harness, next.path))
     }
   }
 
-  /** Which crashes to try at a step of a life at this depth. */
-  #losses(depth: number, step: number, choice: Random): Loss[] {
+  /** Selects the crashes to try at a step. `depth` is the number of earlier crashes. */
+  #crashesAt(depth: number, step: number, choice: Random): Crash[] {
     if (this.#only !== undefined) return this.#wanted(depth, step)
-    if (depth === 0) return this.#allLosses(choice)
-    if (depth >= DEEPEST || choice.below(this.#effort.innerEvery) > 0) return []
-    return [someLoss(choice)]
+    if (depth === 0) return this.#allCrashes(choice)
+    if (depth >= MAX_DEPTH || choice.below(this.#effort.nestedEvery) > 0) return []
+    return [randomCrash(choice)]
   }
 
-  /** As `#losses`, for the moment after the last step, when everything was answered. */
-  #finalLosses(depth: number, step: number, choice: Random): Loss[] {
+  /** Selects the crashes to try after the last step, when all calls have settled. */
+  #finalCrashes(depth: number, step: number, choice: Random): Crash[] {
     if (this.#only !== undefined) return this.#wanted(depth, step)
-    if (depth === 0) return this.#allLosses(choice)
-    return depth < DEEPEST ? [someLoss(choice)] : []
+    if (depth === 0) return this.#allCrashes(choice)
+    return depth < MAX_DEPTH ? [randomCrash(choice)] : []
   }
 
-  #allLosses(choice: Random): Loss[] {
-    const cuts = Array.from({ length: this.#effort.losses }, () => choice.below(1e6) + 2)
-    const kinds: Loss[] = [0, 1, ...cuts].map(seed => ({ kind: 'cut', seed }))
-    return [...kinds, { kind: 'kill', seed: choice.below(1e6) }, { kind: 'rot', seed: choice.below(1e6) }]
+  #allCrashes(choice: Random): Crash[] {
+    const seeds = Array.from({ length: this.#effort.crashes }, () => choice.below(1e6) + 2)
+    const kinds: Crash[] = [0, 1, ...seeds].map(seed => ({ kind: 'power', seed }))
+    return [...kinds, { kind: 'kill', seed: choice.below(1e6) }, { kind: 'writeback', seed: choice.below(1e6) }]
   }
 
-  #wanted(depth: number, step: number): Loss[] {
-    const shot = this.#only![depth]
-    return shot?.step === step ? [shot.loss] : []
+  #wanted(depth: number, step: number): Crash[] {
+    const point = this.#only![depth]
+    return point?.step === step ? [point.crash] : []
   }
 
-  #note(error: unknown, path: readonly Shot[]): void {
+  #recordFailure(error: unknown, path: readonly CrashPoint[]): void {
     if (!(error instanceof Violation)) throw error
-    const { workload, policy, seed } = this.#course
+    const { workload, policy, seed } = this.#scenario
     const { message, stack = '' } = error
     this.#outcome.failures.push({ workload: workload.name, policy, seed, path: formatPath(path), message, stack })
   }
 }
 
-/** What is done with every state: it is opened, written to and changed in some way, and now and then closed in order. */
-async function relive(scene: Scene, path: readonly Shot[]): Promise<void> {
-  const { loss } = path.at(-1)!
-  if (loss.kind === 'rot') await loseWriteBack(scene.fs, loss.seed)
-  // A write-back error that nobody was told of yet is told at the next sync, but not over a power cut.
-  const lives = path.map(shot => shot.loss.kind)
-  await scene.open({ mayFail: lives.lastIndexOf('rot') > lives.lastIndexOf('cut') })
-  await checkFollower(scene).catch(error => {
-    if (!scene.mayFail) throw asViolation(error, 'following')
+/** Recovers a crash image, checks it and applies a few random operations. */
+async function recoverAndContinue(harness: Harness, path: readonly CrashPoint[]): Promise<void> {
+  const { crash } = path.at(-1)!
+  if (crash.kind === 'writeback') await loseWriteBack(harness.fs, crash.seed)
+  // The next fsync reports a pending writeback error, unless a power loss cleared it first.
+  const kinds = path.map(point => point.crash.kind)
+  await harness.open({ mayFail: kinds.lastIndexOf('writeback') > kinds.lastIndexOf('power') })
+  await checkFollower(harness).catch(error => {
+    if (!harness.mayFail) throw asViolation(error, 'following')
   })
-  if (path.length === DEEPEST) return
-  scene.append()
-  await scene.stir(scene.random.below(3))
-  for (const deed of someDeeds(scene.random)) if (scene.wal.status === 'open') await deed(scene)
-  await scene.settle()
+  if (path.length === MAX_DEPTH) return
+  harness.append()
+  await harness.yieldTurns(harness.random.below(3))
+  for (const action of randomActions(harness.random)) if (harness.wal.status === 'open') await action(harness)
+  await harness.settle()
 }
 
-type Deed = (scene: Scene) => void | Promise<void>
+type Action = (harness: Harness) => void | Promise<void>
 
-const DEEDS: readonly Deed[] = [
-  scene => scene.append(2),
-  scene => scene.batch(2),
-  scene => scene.transaction(2),
-  scene => scene.rotate(),
-  scene => scene.truncateAfter(scene.last - scene.random.below(Math.min(3, scene.last - scene.first + 2))),
-  scene => scene.truncateBefore(scene.first + scene.random.below(Math.min(4, scene.last - scene.first + 2))),
-  scene => scene.reset(scene.last + 3),
-  scene => scene.pass(60),
-  scene => scene.settle(),
-  async scene => {
-    await scene.close()
-    await scene.open()
+const ACTIONS: readonly Action[] = [
+  harness => harness.append(2),
+  harness => harness.batch(2),
+  harness => harness.transaction(2),
+  harness => harness.rotate(),
+  harness => harness.truncateAfter(harness.last - harness.random.below(Math.min(3, harness.last - harness.first + 2))),
+  harness =>
+    harness.truncateBefore(harness.first + harness.random.below(Math.min(4, harness.last - harness.first + 2))),
+  harness => harness.reset(harness.last + 3),
+  harness => harness.advanceClock(60),
+  harness => harness.settle(),
+  async harness => {
+    await harness.close()
+    await harness.open()
   },
 ]
 
-function someDeeds(random: Random): Deed[] {
-  return Array.from({ length: random.below(4) }, () => DEEDS[random.below(DEEDS.length)]!)
+function randomActions(random: Random): Action[] {
+  return Array.from({ length: random.below(4) }, () => ACTIONS[random.below(ACTIONS.length)]!)
 }
 
-function crash(scene: Scene, path: readonly Shot[], loss: Loss): Wreck {
-  const { fs, oracle, steps: step } = scene
-  const next = [...path, { step, loss }]
-  if (loss.kind === 'cut') return { fs: fs.crashImage(loss), oracle: oracle.afterCut(), path: next }
-  return { fs: fs.killImage(loss), oracle: oracle.afterKill(), path: next }
+function takeImage(harness: Harness, path: readonly CrashPoint[], crash: Crash): CrashImage {
+  const { fs, oracle, steps: step } = harness
+  const next = [...path, { step, crash }]
+  if (crash.kind === 'power') return { fs: fs.crashImage(crash), oracle: oracle.afterPowerLoss(), path: next }
+  return { fs: fs.killImage(crash), oracle: oracle.afterKill(), path: next }
 }
 
-/** The process was killed, and the kernel failed to write back what it left: it is seen, and not on disk. */
+/** Fails the writeback of all dirty pages: reads still return them, but they are not on disk. */
 async function loseWriteBack(fs: SimulatedFileSystem, seed: number): Promise<void> {
   const reported = seed % 2 === 0 ? 'nobody' : 'next-sync'
   const lose = async (path: string): Promise<void> => {
@@ -205,12 +220,12 @@ async function loseWriteBack(fs: SimulatedFileSystem, seed: number): Promise<voi
   await lose(DIRECTORY)
 }
 
-function someLoss(choice: Random): Loss {
-  const kind = (['cut', 'cut', 'cut', 'cut', 'kill', 'rot'] as const)[choice.below(6)]!
+function randomCrash(choice: Random): Crash {
+  const kind = (['power', 'power', 'power', 'power', 'kill', 'writeback'] as const)[choice.below(6)]!
   return { kind, seed: choice.below(3) === 0 ? choice.below(2) : choice.below(1e6) }
 }
 
-/** A seed for each life, the same in every run. */
+/** Derives a deterministic seed for each crash path. */
 function mix(seed: number, text: string): number {
   let hash = seed | 0
   for (let i = 0; i < text.length; i++) hash = Math.imul(hash ^ text.charCodeAt(i), 0x01000193)

@@ -1,22 +1,22 @@
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { ArmedFault } from '../../src/testing/simulation/faults.js'
 import { Random } from '../../src/testing/simulation/random.js'
-import { useRandomBytesOf } from './determinism.js'
-import type { Course } from './explorer.js'
+import { seedRandomBytes } from './determinism.js'
+import type { Scenario } from './explorer.js'
 import { FAULTS, type FaultKind } from './faults.js'
+import { Harness, type HarnessOptions } from './harness.js'
 import { Oracle } from './oracle.js'
-import { Scene, type SceneParts } from './scene.js'
 import { Violation } from './violation.js'
 import { POLICIES } from './workload.js'
 
-/** What happens at the nth call. */
-export type Mishap = 'run' | 'open' | 'close' | 'abort'
+/** What is injected at the nth operation: an I/O error in the workload or in recovery, a close(), or an abort. */
+export type Injection = 'run' | 'open' | 'close' | 'abort'
 
 export interface Point {
-  mishap: Mishap
+  injection: Injection
   fault: string
   nth: number
-  /** Of mishap 'open': the step of the workload whose crash is recovered from. */
+  /** For 'open': the workload step at which the preceding crash happens. */
   step: number
 }
 
@@ -34,32 +34,31 @@ export interface FaultOutcome {
   failures: FaultFailure[]
 }
 
-type Parts = Pick<SceneParts, 'fs' | 'oracle'> & Partial<SceneParts>
+type HarnessOverrides = Pick<HarnessOptions, 'fs' | 'oracle'> & Partial<HarnessOptions>
 
-/** No workload makes so many calls that one fails; a loop that gets here would go on for ever. */
-const MOST_CALLS = 3000
+/** More operations than any workload performs. Guards against an endless loop. */
+const MAX_OPERATIONS = 3000
 const MAX_FAILURES = 5
-/** How thoroughly. */
 export interface FaultEffort {
-  /** Every so many calls one is failed. */
+  /** Inject at every nth operation. */
   stride: number
-  /** How many of a workload's crashes are recovered from with failing calls. */
-  wrecks: number
+  /** Number of crash images to recover with injected errors. */
+  images: number
 }
 
 /**
- * Repeats a workload, each time with the next call failing, until it passes unfailed; the same for the recovery of what crashes
- * leave; and closes the log, and aborts what is under way, at each step.
+ * Repeats a workload, failing a later file operation each time, until the fault no longer fires. Does the same for
+ * recovery, and also closes the log or aborts its appends at each step.
  */
 export class FaultLoop {
-  readonly #course: Course
+  readonly #scenario: Scenario
   readonly #effort: FaultEffort
   readonly #only: Point | undefined
   readonly #trace: ((line: string) => void) | undefined
   readonly #outcome: FaultOutcome = { points: 0, failures: [] }
 
-  constructor(course: Course, effort: FaultEffort, only?: Point, trace?: (line: string) => void) {
-    this.#course = course
+  constructor(scenario: Scenario, effort: FaultEffort, only?: Point, trace?: (line: string) => void) {
+    this.#scenario = scenario
     this.#effort = effort
     this.#only = only
     this.#trace = trace
@@ -68,39 +67,39 @@ export class FaultLoop {
   async run(): Promise<FaultOutcome> {
     const faults = FAULTS.filter(({ name }) => this.#only === undefined || this.#only.fault === name)
     for (const kind of faults)
-      await this.#loop({ mishap: 'run', fault: kind.name, step: 0 }, nth => this.#fail(kind, nth))
+      await this.#loop({ injection: 'run', fault: kind.name, step: 0 }, nth => this.#fail(kind, nth))
     const steps = await this.#countSteps()
-    const { wrecks } = this.#effort
-    for (let i = 1; i <= wrecks; i++) {
-      const step = this.#only?.step ?? Math.max(1, Math.floor((steps * i) / wrecks) - (this.#course.seed % 7))
+    const { images } = this.#effort
+    for (let i = 1; i <= images; i++) {
+      const step = this.#only?.step ?? Math.max(1, Math.floor((steps * i) / images) - (this.#scenario.seed % 7))
       for (const kind of faults)
-        await this.#loop({ mishap: 'open', fault: kind.name, step }, nth => this.#failRecovery(kind, nth, step))
+        await this.#loop({ injection: 'open', fault: kind.name, step }, nth => this.#failRecovery(kind, nth, step))
     }
-    for (const mishap of ['close', 'abort'] as const)
-      await this.#loop({ mishap, fault: '', step: 0 }, nth => this.#interrupt(mishap, nth))
+    for (const injection of ['close', 'abort'] as const)
+      await this.#loop({ injection, fault: '', step: 0 }, nth => this.#interrupt(injection, nth))
     return this.#outcome
   }
 
-  /** Goes on until a try says that nothing happened to it. */
+  /** Repeats until `attempt` returns false, which means that its fault did not fire. */
   async #loop(point: Omit<Point, 'nth'>, attempt: (nth: number) => Promise<boolean>): Promise<void> {
     const { failures } = this.#outcome
     const only = this.#only
-    if (only !== undefined && (only.mishap !== point.mishap || only.step !== point.step)) return
+    if (only !== undefined && (only.injection !== point.injection || only.step !== point.step)) return
     const { stride } = this.#effort
-    for (let nth = only?.nth ?? 1 + (this.#course.seed % stride); failures.length < MAX_FAILURES; nth += stride) {
-      if (nth > MOST_CALLS) throw new Error(`${point.mishap} ${point.fault} comes to no end`)
+    for (let nth = only?.nth ?? 1 + (this.#scenario.seed % stride); failures.length < MAX_FAILURES; nth += stride) {
+      if (nth > MAX_OPERATIONS) throw new Error(`${point.injection} ${point.fault} does not terminate`)
       if (!(await this.#attempt({ ...point, nth }, attempt)) || only !== undefined) return
     }
   }
 
   async #attempt(point: Point, attempt: (nth: number) => Promise<boolean>): Promise<boolean> {
-    const restore = useRandomBytesOf(this.#course.seed)
+    const restore = seedRandomBytes(this.#scenario.seed)
     try {
       this.#outcome.points++
       return await attempt(point.nth)
     } catch (error) {
       if (!(error instanceof Violation)) throw error
-      const { workload, policy, seed } = this.#course
+      const { workload, policy, seed } = this.#scenario
       const { message, stack = '' } = error
       this.#outcome.failures.push({ workload: workload.name, policy, seed, point, message, stack })
       return true
@@ -110,111 +109,117 @@ export class FaultLoop {
   }
 
   async #fail({ fault }: FaultKind, nth: number): Promise<boolean> {
-    const fs = new SimulatedFileSystem({ seed: this.#course.seed })
+    const fs = new SimulatedFileSystem({ seed: this.#scenario.seed })
     const armed = fs.failNth(nth, fault)
-    const scene = this.#scene({ fs, oracle: this.#fresh(), heal: () => fs.clearFaults() })
-    if (this.#trace) this.#publishEvent(fs, armed)
-    await this.#course.workload.run(scene)
+    const harness = this.#createHarness({ fs, oracle: this.#emptyOracle(), clearFaults: () => fs.clearFaults() })
+    if (this.#trace) this.#traceFaults(fs, armed)
+    await this.#scenario.workload.run(harness)
     fs.clearFaults()
-    await this.#checkWhatIsLeft(scene, nth)
+    await this.#checkDurability(harness, nth)
     return armed.fired > 0
   }
 
   async #failRecovery({ fault }: FaultKind, nth: number, step: number): Promise<boolean> {
-    const wreck = await this.#wreckAt(step)
-    const { fs } = wreck
+    const image = await this.#imageAt(step)
+    const { fs } = image
     const armed = fs.failNth(nth, fault)
-    const scene = this.#scene({ ...wreck, heal: () => fs.clearFaults() })
-    if (this.#trace) this.#publishEvent(fs, armed)
-    await scene.open()
+    const harness = this.#createHarness({ ...image, clearFaults: () => fs.clearFaults() })
+    if (this.#trace) this.#traceFaults(fs, armed)
+    await harness.open()
     const { fired } = armed
     fs.clearFaults()
-    scene.append()
-    await scene.settle()
-    await this.#checkWhatIsLeft(scene, nth)
+    harness.append()
+    await harness.settle()
+    await this.#checkDurability(harness, nth)
     return fired > 0
   }
 
-  /** Says which calls fail. */
-  #publishEvent(fs: SimulatedFileSystem, armed: ArmedFault): void {
+  #traceFaults(fs: SimulatedFileSystem, armed: ArmedFault): void {
     const { slow } = fs
-    let told = 0
+    let traced = 0
     fs.slow = operation => {
-      if (armed.fired > told) this.#trace?.(`fails: ${operation.kind} ${operation.path}`)
-      told = armed.fired
+      if (armed.fired > traced) this.#trace?.(`fails: ${operation.kind} ${operation.path}`)
+      traced = armed.fired
       return slow?.(operation)
     }
   }
 
-  async #interrupt(mishap: 'close' | 'abort', nth: number): Promise<boolean> {
+  async #interrupt(injection: 'close' | 'abort', nth: number): Promise<boolean> {
     const controller = new AbortController()
     let happened = false
-    const onStep = (scene: Scene) => {
-      // While an opening is still being compared, nothing is asked of the log: what it holds is not known yet.
-      if (happened || scene.steps < nth || (mishap === 'close' && scene.isOpening)) return
+    const onStep = (harness: Harness) => {
+      // Do not close before the recovered contents have been checked.
+      if (happened || harness.steps < nth || (injection === 'close' && harness.isOpening)) return
       happened = true
-      if (mishap === 'abort') controller.abort(new Error('aborted'))
-      else if (scene.wal?.status === 'open') scene.closeSoon()
+      if (injection === 'abort') controller.abort(new Error('aborted'))
+      else if (harness.wal?.status === 'open') harness.startClose()
     }
-    const fs = new SimulatedFileSystem({ seed: this.#course.seed })
-    const scene = this.#scene({ fs, oracle: this.#fresh(), onStep, signal: controller.signal, slow: true })
-    await this.#course.workload.run(scene)
-    await scene.settle()
-    await this.#checkWhatIsLeft(scene, nth)
+    const fs = new SimulatedFileSystem({ seed: this.#scenario.seed })
+    const harness = this.#createHarness({
+      fs,
+      oracle: this.#emptyOracle(),
+      onStep,
+      signal: controller.signal,
+      slow: true,
+    })
+    await this.#scenario.workload.run(harness)
+    await harness.settle()
+    await this.#checkDurability(harness, nth)
     return happened
   }
 
-  /** Whatever happened, what was promised is there after a power cut, after a kill, and after a close. */
-  async #checkWhatIsLeft(scene: Scene, nth: number): Promise<void> {
-    scene.observe()
-    const { fs, oracle } = scene
-    await this.#check({ fs: fs.crashImage({ seed: 0 }), oracle: oracle.afterCut() })
-    if (nth % 2 === 0) await this.#check({ fs: fs.crashImage({ seed: nth }), oracle: oracle.afterCut() })
+  /** Checks that acknowledged entries survive a power loss, a kill and a clean shutdown. */
+  async #checkDurability(harness: Harness, nth: number): Promise<void> {
+    harness.observe()
+    const { fs, oracle } = harness
+    await this.#check({ fs: fs.crashImage({ seed: 0 }), oracle: oracle.afterPowerLoss() })
+    if (nth % 2 === 0) await this.#check({ fs: fs.crashImage({ seed: nth }), oracle: oracle.afterPowerLoss() })
     else await this.#check({ fs: fs.killImage({ seed: nth }), oracle: oracle.afterKill() })
-    await scene.close()
-    await scene.open()
-    await scene.close()
+    await harness.close()
+    await harness.open()
+    await harness.close()
   }
 
-  async #check(parts: Parts): Promise<void> {
-    const scene = this.#scene(parts)
-    await scene.open()
-    scene.append()
-    await scene.settle()
+  async #check(config: HarnessOverrides): Promise<void> {
+    const harness = this.#createHarness(config)
+    await harness.open()
+    harness.append()
+    await harness.settle()
   }
 
-  async #wreckAt(step: number): Promise<Parts> {
-    const { seed, workload } = this.#course
+  async #imageAt(step: number): Promise<HarnessOverrides> {
+    const { seed, workload } = this.#scenario
     const random = new Random(seed + step)
-    let wreck: Parts | undefined
-    const onStep = ({ steps, fs, oracle }: Scene) => {
+    let image: HarnessOverrides | undefined
+    const onStep = ({ steps, fs, oracle }: Harness) => {
       if (steps !== step) return
-      if (random.chance(0.5)) wreck = { fs: fs.crashImage({ seed: random.below(1e6) }), oracle: oracle.afterCut() }
-      else wreck = { fs: fs.killImage({ seed: random.below(1e6) }), oracle: oracle.afterKill() }
+      if (random.chance(0.5))
+        image = { fs: fs.crashImage({ seed: random.below(1e6) }), oracle: oracle.afterPowerLoss() }
+      else image = { fs: fs.killImage({ seed: random.below(1e6) }), oracle: oracle.afterKill() }
     }
-    const scene = this.#scene({ fs: new SimulatedFileSystem({ seed }), oracle: this.#fresh(), onStep })
-    await workload.run(scene)
-    return wreck!
+    const harness = this.#createHarness({ fs: new SimulatedFileSystem({ seed }), oracle: this.#emptyOracle(), onStep })
+    await workload.run(harness)
+    return image!
   }
 
   async #countSteps(): Promise<number> {
-    const scene = this.#scene({ fs: new SimulatedFileSystem(), oracle: this.#fresh() })
-    await this.#course.workload.run(scene)
-    return scene.steps
+    const harness = this.#createHarness({ fs: new SimulatedFileSystem(), oracle: this.#emptyOracle() })
+    await this.#scenario.workload.run(harness)
+    return harness.steps
   }
 
-  #fresh(): Oracle {
-    const { startIndex = 1, floats } = this.#course.workload
-    return new Oracle({ firstIndex: startIndex, entries: [] }, floats)
+  #emptyOracle(): Oracle {
+    const { startIndex = 1, headMayAdvance } = this.#scenario.workload
+    return new Oracle({ firstIndex: startIndex, entries: [] }, headMayAdvance)
   }
 
-  #scene(parts: Parts): Scene {
-    const { workload, policy, seed } = this.#course
-    const options = (scene: Scene) => ({
-      ...workload.options?.(scene),
+  #createHarness(config: HarnessOverrides): Harness {
+    const { workload, policy, seed } = this.#scenario
+    const options = (harness: Harness) => ({
+      ...workload.options?.(harness),
       startIndex: workload.startIndex ?? 1,
       ...POLICIES[policy],
     })
-    return new Scene({ seed, options, slow: false, onStep: () => undefined, trace: this.#trace, ...parts })
+    return new Harness({ seed, options, slow: false, onStep: () => undefined, trace: this.#trace, ...config })
   }
 }

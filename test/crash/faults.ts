@@ -1,7 +1,6 @@
 import type { SimulatedFault } from '../../src/testing/simulation/faults.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
 
-/** A way in which a call fails. */
 export interface FaultKind {
   name: string
   fault: SimulatedFault
@@ -17,7 +16,7 @@ const directorySync = kinds('syncDirectory')
 
 const ONCE: readonly FaultKind[] = [
   { name: 'EIO', fault: { error: 'EIO', filter: operation => !directorySync(operation) } },
-  // A file system that could not write its journal takes no more names until it is mounted anew: none is lost in silence.
+  // After a journal write error a real file system rejects further changes, so no directory entry is lost silently.
   { name: 'EIO-of-directory', fault: { error: 'EIO', harmless: true, filter: directorySync } },
   {
     name: 'EIO-but-done',
@@ -32,7 +31,7 @@ const ONCE: readonly FaultKind[] = [
   { name: 'short-read', fault: { shortRead: 7, filter: kinds('read') } },
 ]
 
-/** Each once, and from then on for ever. */
+/** Each fault in a transient and a permanent variant. */
 export const FAULTS: readonly FaultKind[] = ONCE.flatMap(({ name, fault }) => [
   { name, fault },
   { name: `${name}-sticky`, fault: { ...fault, sticky: true } },

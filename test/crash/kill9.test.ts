@@ -5,8 +5,8 @@ import { beforeAll, describe, expect, it } from 'vitest'
 import { openWal } from '../../src/index.js'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
-import type { Deeds } from './kill9/ledger.js'
-import { payloadOf } from './kill9/payload.js'
+import type { Progress } from './kill9/ledger.js'
+import { buildPayload } from './kill9/payload.js'
 import { verifyLog } from './kill9/verify.js'
 
 const SEED = 7
@@ -22,60 +22,76 @@ describe('a writer killed with SIGKILL', () => {
     [50, 'binary'],
     [10, 'ndjson'],
   ])(
-    'loses nothing it was told is stored, and leaves nothing it did not write, in %i rounds, format %s',
+    'loses no acknowledged entry and gains no phantom entry in %i rounds, format %s',
     async (rounds, format) => {
       const program = fromRoot('build/kill9/main.js')
       const args = [program, '--rounds', `${rounds}`, '--format', format]
       const { ended, output } = await runNode(args, { cwd: projectRoot, timeoutMs: 170_000 })
       expect(ended, output).toBe(0)
-      expect(output).toMatch(/rounds .* [1-9][\d,]* entries acknowledged, 0 lost, 0 invented/)
+      expect(output).toMatch(/rounds .* [1-9][\d,]* entries acknowledged, 0 lost, 0 phantom/)
       console.log(output.trim())
     },
     180_000,
   )
 })
 
-/** What a writer notes that has written the entries 1 to 5 in round 1 and been told of all of them. */
-const honest: Deeds = { opened: 0, attempted: 5, acknowledged: 5, cutting: 0, cut: 0 }
-const single = (index: number, round = 1) => payloadOf({ seed: SEED, round, index, batchFirst: index, batchCount: 1 })
+/** The ledger of a round in which entries 1 to 5 were appended and acknowledged. */
+const complete: Progress = { opened: 0, attempted: 5, acknowledged: 5, truncating: 0, truncated: 0 }
+const single = (index: number, round = 1) =>
+  buildPayload({ seed: SEED, round, index, batchFirst: index, batchCount: 1 })
 const inBatch = (index: number, batchFirst: number, batchCount: number) =>
-  payloadOf({ seed: SEED, round: 1, index, batchFirst, batchCount })
+  buildPayload({ seed: SEED, round: 1, index, batchFirst, batchCount })
 
-async function verify(payloads: readonly (Buffer | string)[], rounds: Record<number, Deeds> = { 1: honest }) {
+async function verify(payloads: readonly (Buffer | string)[], rounds: Record<number, Progress> = { 1: complete }) {
   const directory = mkdtempSync(join(tmpdir(), 'walrus-kill9-'))
   try {
     const wal = await openWal(directory)
     await wal.appendBatch(payloads)
     await wal.close()
-    const deeds = new Map(Object.entries(rounds).map(([round, one]) => [Number(round), one]))
-    return await verifyLog(directory, SEED, deeds)
+    const progress = new Map(Object.entries(rounds).map(([round, one]) => [Number(round), one]))
+    return await verifyLog(directory, SEED, progress)
   } finally {
     rmSync(directory, { recursive: true })
   }
 }
 
-describe('the checker of these rounds', () => {
+describe('the SIGKILL verifier', () => {
   const five = [single(1), inBatch(2, 2, 3), inBatch(3, 2, 3), inBatch(4, 2, 3), single(5)]
 
-  it('accepts what was written', async () => {
+  it('accepts an intact log', async () => {
     expect(await verify(five)).toEqual({ firstIndex: 1, lastIndex: 5, entries: 5, recovered: false })
   })
 
   it.each([
-    ['a lost entry', five.slice(0, 4), { 1: honest }, 'the log ends at 4; 5 had been acknowledged'],
-    ['an invented entry', [...five, single(6)], { 1: honest }, 'entry 6 was never written in round 1'],
-    ['an entry of a round that never was', [single(1, 9)], { 1: { ...honest, acknowledged: 0 } }, 'in round 9'],
-    ['an entry in the wrong place', [five[0]!, single(3), ...five.slice(2)], { 1: honest }, 'entry 2 was written as 3'],
-    ['altered content', [...five.slice(0, 4), `${single(5)}!`], { 1: honest }, 'entry 5 is not what was written'],
-    ['half a batch at the end', five.slice(0, 3), { 1: { ...honest, acknowledged: 1 } }, 'the batch 2-4 ends at 3'],
-    ['a batch without its end', [...five.slice(0, 3), single(4), single(5)], { 1: honest }, 'the batch 2-4 stops at 3'],
-    ['a batch without its start', [...five.slice(0, 1), single(2), ...five.slice(2)], { 1: honest }, '2-4 begins at 3'],
-    ['a front that was not cut', five, { 1: { ...honest, cutting: 3, cut: 3 } }, 'the log begins at 1'],
+    ['a lost entry', five.slice(0, 4), { 1: complete }, 'the log ends at 4; 5 had been acknowledged'],
+    ['a phantom entry', [...five, single(6)], { 1: complete }, 'entry 6 was never written in round 1'],
+    ['an entry from an unknown round', [single(1, 9)], { 1: { ...complete, acknowledged: 0 } }, 'in round 9'],
     [
-      'an entry that came back',
+      'an entry at the wrong index',
+      [five[0]!, single(3), ...five.slice(2)],
+      { 1: complete },
+      'entry 2 was written as 3',
+    ],
+    ['altered content', [...five.slice(0, 4), `${single(5)}!`], { 1: complete }, 'entry 5 is not what was written'],
+    ['half a batch at the end', five.slice(0, 3), { 1: { ...complete, acknowledged: 1 } }, 'the batch 2-4 ends at 3'],
+    [
+      'a batch without its end',
+      [...five.slice(0, 3), single(4), single(5)],
+      { 1: complete },
+      'the batch 2-4 stops at 3',
+    ],
+    [
+      'a batch without its start',
+      [...five.slice(0, 1), single(2), ...five.slice(2)],
+      { 1: complete },
+      '2-4 begins at 3',
+    ],
+    ['a lost head truncation', five, { 1: { ...complete, truncating: 3, truncated: 3 } }, 'the log begins at 1'],
+    [
+      'a discarded entry that reappeared',
       five,
-      { 1: { ...honest, acknowledged: 3 }, 2: { ...honest, opened: 3, attempted: 5, acknowledged: 5 } },
-      'entry 4 is of round 1; round 2 had it acknowledged',
+      { 1: { ...complete, acknowledged: 3 }, 2: { ...complete, opened: 3, attempted: 5, acknowledged: 5 } },
+      'entry 4 is from round 1, but was acknowledged in round 2',
     ],
   ])('catches %s', async (_, payloads, rounds, message) => {
     await expect(verify(payloads, rounds)).rejects.toThrow(message)

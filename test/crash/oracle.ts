@@ -1,143 +1,143 @@
 import { Violation } from './violation.js'
 
-/** An entry as it was accepted. */
-export interface Stored {
+export interface ModelEntry {
   readonly index: number
   readonly term: number
   readonly timestamp: number
   readonly data: string
   readonly transactionId: string | undefined
-  /** As JSON. */
+  /** Serialized as JSON. */
   readonly headers?: string | undefined
 }
 
-/** What a log holds. `entries` has every index from `firstIndex` on. */
+/** The contents of a log. `entries` is contiguous from `firstIndex`. */
 export interface LogState {
   readonly firstIndex: number
-  readonly entries: readonly Stored[]
+  readonly entries: readonly ModelEntry[]
 }
 
-/** One call that changes the log: it happens whole or not at all. */
+/** An atomic change to the log. */
 export type Change =
-  | { kind: 'append'; entries: readonly Stored[] }
+  | { kind: 'append'; entries: readonly ModelEntry[] }
   | { kind: 'truncateAfter'; index: number }
   | { kind: 'truncateBefore'; index: number }
   | { kind: 'reset'; nextIndex: number }
 
-/** How far a consumer's stored position may be. */
+/** Bounds for the recovered position of a consumer. */
 interface Checkpoint {
-  /** Its promise has resolved. */
+  /** The highest checkpoint whose promise resolved. */
   stored: number
-  noted: number
+  requested: number
 }
 
 export interface Backup {
-  /** What it holds if it is there at all. */
+  /** The expected contents, if the backup exists. */
   state: LogState
-  /** Its promise has resolved: it is there. */
+  /** Whether backup() resolved, in which case the backup must exist. */
   isDone: boolean
 }
 
-export function nextIndexOf(state: LogState): number {
+export function nextIndexAfter(state: LogState): number {
   return state.firstIndex + state.entries.length
 }
 
 /**
- * Says what a log may hold after a crash. It knows the calls that were accepted, in order, and how many of them nothing may take
- * back: what is found must be the outcome of a prefix of the calls (promise 2) that is at least that long (promise 1).
+ * Decides which contents are valid after a crash. It records the accepted changes in order. A recovered log must be the
+ * result of a prefix of them that includes every acknowledged change.
  */
 export class Oracle {
-  /** `#states[k]` is what the log holds after the first k changes. */
+  /** `#states[k]` is the log after the first k changes. */
   #states: LogState[]
-  /** The change that brought each entry. */
-  #changeOf = new Map<Stored, number>()
-  /** So many changes survive a power cut. */
+  /** The number of the change that appended each entry. */
+  #changeByEntry = new Map<ModelEntry, number>()
+  /** Number of changes that must survive a power loss. */
   #durable = 0
-  /** So many survive the death of the process. */
+  /** Number of changes that must survive a process kill. */
   #committed = 0
 
-  /** Whether the first index may rise without being asked. */
-  floats: boolean
-  #checkpoint: Checkpoint = { stored: 0, noted: 0 }
-  /** Every entry there ever was in this history. Copies share it until one of them adds to it: most never do while they are waiting. */
+  /** Whether firstIndex may advance without a recorded change, as it does with retention. */
+  headMayAdvance: boolean
+  #checkpoint: Checkpoint = { stored: 0, requested: 0 }
+  /** Every entry ever accepted. Shared between copies of the oracle, and copied on write. */
   #known = new Set<string>()
   #isKnownShared = false
-  /** A log that was cut may end before a checkpoint; the consumer is told at its next read. */
-  #hasCuts = false
+  /** After a tail truncation, a checkpoint may validly point past the end of the log. */
+  #hasTailTruncation = false
   #backups = new Map<string, Backup>()
 
-  constructor(state: LogState, floats = false) {
+  constructor(state: LogState, headMayAdvance = false) {
     this.#states = [state]
-    this.floats = floats
+    this.headMayAdvance = headMayAdvance
   }
 
   get backups(): ReadonlyMap<string, Readonly<Backup>> {
     return this.#backups
   }
 
-  backUp(path: string, { firstIndex, durableIndex }: { firstIndex: number; durableIndex: number }): void {
+  backupStarted(path: string, { firstIndex, durableIndex }: { firstIndex: number; durableIndex: number }): void {
     const entries = this.current.entries.filter(({ index }) => index >= firstIndex && index <= durableIndex)
     this.#backups.set(path, { state: { firstIndex, entries }, isDone: false })
   }
 
-  backedUp(path: string): void {
+  backupCompleted(path: string): void {
     const { state } = this.#backups.get(path)!
     this.#backups.set(path, { state, isDone: true })
   }
 
-  /** From now on nothing else may be found there. */
+  /** Pins the contents of a backup: later checks must find the same. */
   foundBackup(path: string, state: LogState): void {
     this.#backups.set(path, { ...this.#backups.get(path)!, state })
   }
 
-  /** A consumer says that it has processed everything up to `index`. */
-  note(index: number): void {
-    this.#checkpoint = { ...this.#checkpoint, noted: index }
+  checkpointRequested(index: number): void {
+    this.#checkpoint = { ...this.#checkpoint, requested: index }
   }
 
-  store(index: number): void {
+  checkpointStored(index: number): void {
     this.#checkpoint = { ...this.#checkpoint, stored: Math.max(this.#checkpoint.stored, index) }
   }
 
-  /** A consumer goes on behind `index`: neither before what it was told is stored nor behind what it has said, or the log has. */
+  /** Checks that a recovered checkpoint is between the last stored and the last requested one, and within the log. */
   recoverCheckpoint(index: number): void {
-    const { stored, noted } = this.#checkpoint
-    const last = nextIndexOf(this.current) - 1
-    if (index < stored || index > noted || (index > last && !this.#hasCuts))
-      throw new Violation(`a checkpoint is at ${index}, stored ${stored}, noted ${noted}, and the log ends at ${last}`)
-    // What was found need not be on stable storage: it is enough that nothing goes back behind what was told to be.
-    this.#checkpoint = { stored, noted: index }
+    const { stored, requested } = this.#checkpoint
+    const last = nextIndexAfter(this.current) - 1
+    if (index < stored || index > requested || (index > last && !this.#hasTailTruncation))
+      throw new Violation(
+        `recovered checkpoint ${index} is invalid: stored ${stored}, requested ${requested}, last index ${last}`,
+      )
+    // The recovered checkpoint may not be durable yet, so the lower bound stays.
+    this.#checkpoint = { stored, requested: index }
   }
 
   get current(): LogState {
     return this.#states.at(-1)!
   }
 
-  /** Notes an accepted call; returns its number. */
+  /** Records an accepted change and returns its number. */
   accept(change: Change): number {
     const state = apply(this.current, change)
     this.#states.push(state)
-    if (change.kind === 'truncateAfter' || change.kind === 'reset') this.#hasCuts = true
+    if (change.kind === 'truncateAfter' || change.kind === 'reset') this.#hasTailTruncation = true
     const number = this.#states.length - 1
     if (change.kind !== 'append') return number
     if (this.#isKnownShared) this.#known = new Set(this.#known)
     this.#isKnownShared = false
     for (const entry of change.entries) {
-      this.#changeOf.set(entry, number)
-      this.#known.add(nameOf(entry))
+      this.#changeByEntry.set(entry, number)
+      this.#known.add(fingerprint(entry))
     }
     return number
   }
 
-  /** The call that was noted last was refused: nothing of it was accepted. */
+  /** Removes the last recorded change, because the log rejected it. */
   withdraw(count: number): void {
     if (count !== this.#states.length - 1) throw new Error(`call ${count} is not the last one`)
     this.#states.length = count
   }
 
   /** Whether such an entry was ever accepted. */
-  knows(entry: Pick<Stored, 'index' | 'data'>): boolean {
-    return this.#known.has(nameOf(entry))
+  wasAccepted(entry: Pick<ModelEntry, 'index' | 'data'>): boolean {
+    return this.#known.has(fingerprint(entry))
   }
 
   /** How many calls were accepted. */
@@ -146,51 +146,51 @@ export class Oracle {
   }
 
   /**
-   * A raise of the first index found no space: nothing was removed, and the index stands where it stood, unless a crash finds the one
-   * slot of the manifest that was written.
+   * Undoes a truncateBefore() that failed with ENOSPC. It may still take effect after a crash, if one manifest slot was
+   * written.
    */
-  refuse(count: number): void {
+  undoHeadTruncation(count: number): void {
     const before = this.#states[count - 1]!
     const { firstIndex } = this.#states[count]!
     const kept = before.entries.slice(0, firstIndex - before.firstIndex)
     for (let k = count; k < this.#states.length && this.#states[k]!.firstIndex === firstIndex; k++)
       this.#states[k] = { firstIndex: before.firstIndex, entries: [...kept, ...this.#states[k]!.entries] }
-    this.floats = true
+    this.headMayAdvance = true
   }
 
-  /** The first `count` changes have reached what keeps them over the death of the process, or with `durable` over a power cut. */
+  /** Marks the first `count` changes as committed, and optionally as durable. */
   settle(count: number, { durable }: { durable: boolean }): void {
     this.#committed = Math.max(this.#committed, count)
     if (durable) this.#durable = Math.max(this.#durable, count)
   }
 
-  /** What the log says of itself binds it as a resolved promise does. */
+  /** The watermarks that a log reports count as acknowledgments. */
   observe({ durableIndex, committedIndex }: { durableIndex: number; committedIndex: number }): void {
     this.settle(this.#changeThatWrote(durableIndex), { durable: true })
     this.settle(this.#changeThatWrote(committedIndex), { durable: false })
   }
 
-  /** The log was closed in order: what was not committed by then never will be. */
+  /** Records a clean shutdown: uncommitted changes are discarded and the rest is durable. */
   close(): void {
     this.#states.length = this.#committed + 1
     this.#durable = this.#committed
   }
 
-  /** The log failed: what was committed and not synced need not come back. */
+  /** Records a log failure: committed but unsynced changes may be lost. */
   fail(): void {
     this.#committed = this.#durable
   }
 
-  afterCut(): Oracle {
+  afterPowerLoss(): Oracle {
     const copy = this.afterKill()
     copy.#committed = copy.#durable
     return copy
   }
 
   afterKill(): Oracle {
-    const copy = new Oracle(this.current, this.floats)
+    const copy = new Oracle(this.current, this.headMayAdvance)
     copy.#checkpoint = this.#checkpoint
-    copy.#hasCuts = this.#hasCuts
+    copy.#hasTailTruncation = this.#hasTailTruncation
     copy.#known = this.#known
     copy.#isKnownShared = this.#isKnownShared = true
     copy.#backups = new Map(this.#backups)
@@ -200,29 +200,29 @@ export class Oracle {
     return copy
   }
 
-  /** The log was opened and holds `found`: checks it, and takes it for what binds from now on. */
+  /** Checks the contents of a recovered log and makes them the new baseline. */
   recover(found: LogState): void {
     const allowed = this.#states.slice(this.#committed)
-    const isAllowed = (state: LogState) => isSame(this.floats ? floatTo(state, found.firstIndex) : state, found)
+    const isAllowed = (state: LogState) =>
+      isSame(this.headMayAdvance ? advanceHead(state, found.firstIndex) : state, found)
     if (!allowed.some(isAllowed)) throw new Violation(explain(found, allowed))
     this.#states = [found]
-    this.#changeOf.clear()
+    this.#changeByEntry.clear()
     this.#durable = this.#committed = 0
   }
 
   #changeThatWrote(index: number): number {
     const entry = this.current.entries[index - this.current.firstIndex]
-    return (entry && this.#changeOf.get(entry)) ?? 0
+    return (entry && this.#changeByEntry.get(entry)) ?? 0
   }
 }
 
-function nameOf({ index, data }: Pick<Stored, 'index' | 'data'>): string {
+function fingerprint({ index, data }: Pick<ModelEntry, 'index' | 'data'>): string {
   return `${index} ${data.length} ${data.slice(0, 12)}`
 }
 
-/** What is left of a state once its first index has risen. */
-function floatTo(state: LogState, firstIndex: number): LogState {
-  if (firstIndex <= state.firstIndex || firstIndex > nextIndexOf(state)) return state
+function advanceHead(state: LogState, firstIndex: number): LogState {
+  if (firstIndex <= state.firstIndex || firstIndex > nextIndexAfter(state)) return state
   return { firstIndex, entries: state.entries.slice(firstIndex - state.firstIndex) }
 }
 
@@ -249,13 +249,13 @@ export function isSame(a: LogState, b: LogState): boolean {
 
 const FIELDS = ['index', 'data', 'term', 'timestamp', 'transactionId', 'headers'] as const
 
-function difference(a: Stored, b: Stored): keyof Stored | undefined {
+function difference(a: ModelEntry, b: ModelEntry): keyof ModelEntry | undefined {
   return a === b ? undefined : FIELDS.find(field => a[field] !== b[field])
 }
 
 function explain(found: LogState, allowed: readonly LogState[]): string {
   const lines = allowed.map(state => `  ${extent(state)}${firstDifference(found, state)}`)
-  return `the log holds ${extent(found)}, but after this crash it may hold only\n${lines.join('\n')}`
+  return `the log contains ${extent(found)}, but the valid states after this crash are:\n${lines.join('\n')}`
 }
 
 function extent(state: LogState): string {

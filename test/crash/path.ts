@@ -1,26 +1,27 @@
-/** What a crash takes. `cut`: the power goes; `kill`: the process does; `rot`: the process does, and what it wrote never reaches the disk. */
-export interface Loss {
-  kind: 'cut' | 'kill' | 'rot'
+/** `power`: a power loss. `kill`: SIGKILL. `writeback`: SIGKILL, after which the dirty pages fail to reach the disk. */
+export interface Crash {
+  kind: 'power' | 'kill' | 'writeback'
   seed: number
 }
 
-/** A crash at the given step of a life. Several of them, one life after the other, lead to a state. */
-export interface Shot {
+/** A crash at one step of a run. A sequence of them, called a path, identifies a crash image. */
+export interface CrashPoint {
   step: number
-  loss: Loss
+  crash: Crash
 }
 
-/** `31cut7/4kill0`: the power goes at step 31 of the workload (loss seed 7), the process dies at step 4 of the life after. */
-export function formatPath(path: readonly Shot[]): string {
-  return path.map(({ step, loss }) => `${step}${loss.kind}${loss.seed}`).join('/')
+/** `31power7/4kill0` is a power loss with seed 7 at step 31, then a kill with seed 0 at step 4 after the restart. */
+export function formatPath(path: readonly CrashPoint[]): string {
+  return path.map(({ step, crash }) => `${step}${crash.kind}${crash.seed}`).join('/')
 }
 
-export function parsePath(text: string): Shot[] {
+export function parsePath(text: string): CrashPoint[] {
   if (text === '') return []
   return text.split('/').map(part => {
-    const match = /^(\d+)(cut|kill|rot)(\d+)$/.exec(part)
-    if (match === null) throw new TypeError(`'${part}' is no crash: a step, cut, kill or rot, and a seed`)
+    const match = /^(\d+)(power|kill|writeback)(\d+)$/.exec(part)
+    if (match === null)
+      throw new TypeError(`Invalid crash point '${part}'. Expected <step>(power|kill|writeback)<seed>.`)
     const [, step, kind, seed] = match
-    return { step: Number(step), loss: { kind: kind as Loss['kind'], seed: Number(seed) } }
+    return { step: Number(step), crash: { kind: kind as Crash['kind'], seed: Number(seed) } }
   })
 }

@@ -1,2 +1,2 @@
-/** The log broke a promise. Everything else that is thrown while exploring is a fault of the explorer. */
+/** The log broke a guarantee. Any other error indicates a bug in the test harness. */
 export class Violation extends Error {}

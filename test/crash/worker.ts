@@ -1,41 +1,39 @@
 import { parentPort } from 'node:worker_threads'
-import { sweepDamage } from './damage.js'
+import { sweepCorruption } from './corruption.js'
 import { type Effort, Explorer } from './explorer.js'
 import { type FaultEffort, FaultLoop } from './fault-loop.js'
 import { describeFailure, describeFaultFailure } from './report.js'
-import { enterWorldOf, type PolicyName } from './workload.js'
+import { applyTuning, type PolicyName } from './workload.js'
 import { WORKLOADS } from './workloads.js'
 
-/** One piece of work for a thread. */
 export type Job = { workload: string; policy: PolicyName; seed: number } & (
   | { kind: 'crash'; effort: Effort }
   | { kind: 'fault'; effort: FaultEffort }
-  | { kind: 'damage'; stride: number }
+  | { kind: 'corruption'; stride: number }
 )
 
 export interface Result {
-  /** States, fault points or damages. */
+  /** Number of crash states, fault points or corruptions. */
   count: number
-  /** What went wrong, ready to be read. */
   failures: string[]
 }
 
 parentPort?.on('message', (job: Job) => void run(job).then(result => parentPort?.postMessage(result)))
 
 async function run(job: Job): Promise<Result> {
-  const leave = enterWorldOf(job.policy)
+  const restore = applyTuning(job.policy)
   try {
-    return await runInWorld(job)
+    return await runJob(job)
   } finally {
-    leave()
+    restore()
   }
 }
 
-async function runInWorld(job: Job): Promise<Result> {
+async function runJob(job: Job): Promise<Result> {
   const { policy, seed } = job
-  if (job.kind === 'damage') {
-    const { damages, failures } = await sweepDamage(policy, seed, job.stride)
-    return { count: damages, failures: failures.map(failure => `${policy}, seed ${seed}: ${failure}`) }
+  if (job.kind === 'corruption') {
+    const { corruptions, failures } = await sweepCorruption(policy, seed, job.stride)
+    return { count: corruptions, failures: failures.map(failure => `${policy}, seed ${seed}: ${failure}`) }
   }
   const workload = WORKLOADS.find(known => known.name === job.workload)!
   if (job.kind === 'fault') {

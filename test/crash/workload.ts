@@ -1,21 +1,21 @@
 import { resize } from '../../src/core/tuning.js'
 import type { WalOptions } from '../../src/core/types.js'
 import { SMALL, UNOPTIMIZED } from '../helpers/tuning.js'
-import type { Scene } from './scene.js'
+import type { Harness } from './harness.js'
 
-/** A scripted course of events that is then crashed everywhere. One file each in workloads/, and a line in workloads.ts. */
+/** A script of operations that is crashed at every step. Register new ones in workloads.ts. */
 export interface Workload {
   name: string
-  /** Of the log it creates. Default 1. */
+  /** Defaults to 1. */
   startIndex?: number
-  /** Retention raises the first index by itself, segment by segment. */
-  floats?: boolean
-  options?: (scene: Scene) => WalOptions
-  /** Begins with the log not opened yet, on an empty disk or (as what follows a crash) on what the first life left. */
-  run(scene: Scene): Promise<void>
+  /** Set if retention advances firstIndex. */
+  headMayAdvance?: boolean
+  options?: (harness: Harness) => WalOptions
+  /** Starts on an empty disk and must open the log itself. */
+  run(harness: Harness): Promise<void>
 }
 
-/** The policies every workload is run with: how it is synced, and in what shape. */
+/** The sync, format and I/O configurations that every workload runs with. */
 export const POLICIES = {
   always: { sync: 'always' },
   buffered: { sync: 'always', io: 'buffered' },
@@ -36,8 +36,8 @@ export const POLICIES = {
 
 export type PolicyName = keyof typeof POLICIES
 
-/** Policies of a small world run with small sizes inside the log, plain ones without what is there for speed; until the returned function is called. */
-export function enterWorldOf(policy: PolicyName): () => void {
+/** Applies the internal tuning of the `small` and `plain` policies. Returns a function that restores the defaults. */
+export function applyTuning(policy: PolicyName): () => void {
   if (policy.startsWith('small')) return resize(SMALL)
   return policy.startsWith('plain') ? resize(UNOPTIMIZED) : () => undefined
 }

@@ -1,13 +1,13 @@
 import type { Workload } from './workload.js'
 import { append } from './workloads/append.js'
-import { backUp } from './workloads/back-up.js'
+import { appendSync } from './workloads/append-sync.js'
+import { backup } from './workloads/backup.js'
 import { batch } from './workloads/batch.js'
-import { block } from './workloads/block.js'
 import { boundaries } from './workloads/boundaries.js'
 import { consume } from './workloads/consume.js'
-import { lives } from './workloads/lives.js'
 import { mixed } from './workloads/mixed.js'
 import { reopen } from './workloads/reopen.js'
+import { restarts } from './workloads/restarts.js'
 import { retain } from './workloads/retain.js'
 import { rotate } from './workloads/rotate.js'
 import { triggers } from './workloads/triggers.js'
@@ -19,12 +19,12 @@ export const WORKLOADS: readonly Workload[] = [
   rotate,
   triggers,
   reopen,
-  lives,
+  restarts,
   truncate,
   mixed,
   retain,
   consume,
-  backUp,
+  backup,
   boundaries,
-  block,
+  appendSync,
 ]

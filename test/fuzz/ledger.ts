@@ -8,7 +8,7 @@ export type Line = { id: number } & (
   | { change: Change }
   | { refused: true }
   | { settled: true }
-  | { floats: true }
+  | { headMayAdvance: true }
   | { base: LogState }
 )
 
@@ -18,7 +18,7 @@ export function say(fd: number, line: Line): void {
 }
 
 /** What may be found after the death of the process that wrote the ledger, in a log that held `state` when it was opened. */
-export function oracleOf(path: string, state: LogState, floats: boolean): Oracle {
+export function oracleOf(path: string, state: LogState, headMayAdvance: boolean): Oracle {
   const text = readFileSync(path, 'utf8')
   const lines = text
     .slice(0, text.lastIndexOf('\n') + 1)
@@ -26,14 +26,14 @@ export function oracleOf(path: string, state: LogState, floats: boolean): Oracle
     .filter(Boolean)
     .map(line => JSON.parse(line) as Line)
   const refused = new Set(lines.filter(line => 'refused' in line).map(({ id }) => id))
-  let oracle = new Oracle(state, floats)
+  let oracle = new Oracle(state, headMayAdvance)
   const numbers = new Map<number, number>()
   for (const line of lines) {
     if ('change' in line && !refused.has(line.id)) numbers.set(line.id, oracle.accept(revived(line.change)))
     // It was closed and opened again, and checked what it found.
-    if ('base' in line) oracle = new Oracle({ ...line.base, entries: revivedEntries(line.base) }, floats)
+    if ('base' in line) oracle = new Oracle({ ...line.base, entries: revivedEntries(line.base) }, headMayAdvance)
     const number = numbers.get(line.id)
-    if ('floats' in line) oracle.floats = true
+    if ('floats' in line) oracle.headMayAdvance = true
     if ('settled' in line && number !== undefined) oracle.settle(number, { durable: false })
   }
   return oracle

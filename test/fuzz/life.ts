@@ -8,7 +8,7 @@ import { text } from '../../src/codec/encodings/encoding.js'
 import { WalError } from '../../src/core/errors.js'
 import type { CaughtUpMarker, Entry, EntryOptions, Wal, WalOptions } from '../../src/core/types.js'
 import { observe } from '../../src/streams/rxjs/index.js'
-import { type Change, isSame, type LogState, Oracle, type Stored } from '../crash/oracle.js'
+import { type Change, isSame, type LogState, type ModelEntry, Oracle } from '../crash/oracle.js'
 import { Violation } from '../crash/violation.js'
 import { dataOf } from './data.js'
 import { type Line, say } from './ledger.js'
@@ -30,13 +30,13 @@ function isUnknown(error: unknown): boolean {
   return error instanceof WalError && ['WAL_FAILED', 'WAL_OUTCOME_UNKNOWN'].includes(error.code)
 }
 
-function storedOf({ index, term, timestamp, data, transactionId, headers }: Entry<string>): Stored {
+function storedOf({ index, term, timestamp, data, transactionId, headers }: Entry<string>): ModelEntry {
   return { index, term, timestamp, data, transactionId, headers: headers && JSON.stringify(headers) }
 }
 
 export async function stateOf(wal: Pick<Wal<string>, 'firstIndex' | 'replay'>): Promise<LogState> {
   const { firstIndex } = wal
-  const entries: Stored[] = []
+  const entries: ModelEntry[] = []
   try {
     for await (const entry of wal.replay()) entries.push(storedOf(entry))
   } catch (error) {
@@ -48,12 +48,12 @@ export async function stateOf(wal: Pick<Wal<string>, 'firstIndex' | 'replay'>): 
   return { firstIndex: entries[0]?.index ?? wal.firstIndex, entries }
 }
 
-const stamps = ({ term, timestamp, headers }: Stored): EntryOptions => ({
+const stamps = ({ term, timestamp, headers }: ModelEntry): EntryOptions => ({
   term,
   timestamp,
   ...(headers !== undefined && { headers: JSON.parse(headers) as Record<string, string> }),
 })
-const inputOf = (stored: Stored) => ({ data: stored.data, ...stamps(stored) })
+const inputOf = (stored: ModelEntry) => ({ data: stored.data, ...stamps(stored) })
 /** For every third entry none; what is in them is what two formats write in different ways. */
 const headersOf = (a: number) => (a % 3 === 0 ? undefined : JSON.stringify({ n: `${a}`, 'ä"}': '\\\n,"commit":' }))
 
@@ -169,7 +169,7 @@ export class Life {
     if (made !== undefined) this.#track(change.kind, made, done)
   }
 
-  #entries(count: number, a: number, transactionId?: string): Stored[] {
+  #entries(count: number, a: number, transactionId?: string): ModelEntry[] {
     const first = this.#wal.lastIndex + 1
     return Array.from({ length: count }, (_, i) => {
       const name = `${process.pid}.${++this.#written}:`
@@ -179,7 +179,7 @@ export class Life {
     })
   }
 
-  #append(entries: Stored[], call: () => Promise<unknown> | undefined): void {
+  #append(entries: ModelEntry[], call: () => Promise<unknown> | undefined): void {
     const last = entries.at(-1)!.index
     this.#change({ kind: 'append', entries }, call, () => this.#wal.lastIndex === last)
   }
@@ -207,7 +207,7 @@ export class Life {
     if (this.#wal.status !== 'open') return
     const found = await stateOf(this.#wal)
     const { firstIndex, entries } = this.#oracle.current
-    const from = this.#oracle.floats ? Math.max(firstIndex, found.firstIndex) : firstIndex
+    const from = this.#oracle.headMayAdvance ? Math.max(firstIndex, found.firstIndex) : firstIndex
     const expected = { firstIndex: from, entries: entries.slice(from - firstIndex) }
     if (!isSame(expected, found))
       throw new Violation(
@@ -283,7 +283,7 @@ export class Life {
         return this.#track(op, wal.rotate())
       case 'truncateAfter': {
         const index = Math.max(firstIndex - 1, wal.lastIndex - (a % 6))
-        if (this.#oracle.floats && index < firstIndex + 2) return
+        if (this.#oracle.headMayAdvance && index < firstIndex + 2) return
         return this.#change(
           { kind: op, index },
           () => wal.truncateAfter(index),
@@ -328,8 +328,8 @@ export class Life {
   /** Where space runs out it may overtake what is held, as far as it reaches into what is written: no order of the calls tells how far. */
   #makeRoom(index: number): void {
     this.#asked = Math.max(this.#asked, index)
-    say(this.#ledger, { id: ++this.#id, floats: true })
-    this.#oracle.floats = true
+    say(this.#ledger, { id: ++this.#id, headMayAdvance: true })
+    this.#oracle.headMayAdvance = true
     this.#track('truncateBefore', this.#wal.truncateBefore(index))
   }
 

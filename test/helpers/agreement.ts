@@ -11,17 +11,13 @@ import { openLog } from './open-log.js'
 interface LogContents {
   firstIndex: number
   lastIndex: number
-  /** What every entry that can be read holds. */
   entries: string[]
 }
 
-/** What a log is found to be that nobody has open: its content, or the error that opening it gives. */
+/** The contents of a log, or the error from opening it. */
 export type OpenResult = LogContents | WalError
 
-/**
- * The writers of a test have ended, its process has not: of a copy of the lock's file nobody could know that. So it says what a process
- * leaves there that was killed.
- */
+/** A copied lock file names the test process, which is still alive. Replace the owner with a dead process. */
 function markLockOwnerDead(directory: string): void {
   const device = String(statSync(directory, { bigint: true }).dev)
   const killed = { pid: 2 ** 30, host: hostName(), startedAt: 1, device, nonce: 'killed' }
@@ -29,8 +25,8 @@ function markLockOwnerDead(directory: string): void {
 }
 
 /**
- * Whoever looks at a log finds the same: opening, inspecting, following, verifying and repairing agree, or this throws. The log must
- * be one of text, or of bytes that are text, that nobody has open; it is opened last, because that may change its files.
+ * Asserts that verify, inspect, repair, follow and open agree on a closed log with text payloads. Opens it last,
+ * because recovery may change its files.
  */
 export async function expectToolsAgree(directory: string, fileSystem?: FileSystem): Promise<OpenResult> {
   if (fileSystem === undefined) markLockOwnerDead(directory)
@@ -52,7 +48,7 @@ export async function expectToolsAgree(directory: string, fileSystem?: FileSyste
   }
   const { firstIndex, lastIndex, entries } = opened
   const all = lastIndex - firstIndex + 1
-  // A follower says how much it does not show, because it cannot prove that it is on the disk.
+  // A follower withholds entries whose durability it cannot confirm.
   const unconfirmed = followed instanceof WalError ? 0 : followed.unconfirmed
   expect({ opened, verified, inspected, repair, followed }).toMatchObject({
     opened: { entries: { length: all } },
@@ -62,7 +58,7 @@ export async function expectToolsAgree(directory: string, fileSystem?: FileSyste
   })
   const report = verified as Exclude<typeof verified, WalError>
   expect(report.entries).toBe(all)
-  // An end that a crash left unfinished is a finding that opening does not mind.
+  // These findings do not prevent opening.
   const kinds = report.findings.map(({ kind }) => kind)
   expect(kinds.filter(kind => kind !== 'torn' && kind !== 'checkpoint')).toEqual([])
   return opened
@@ -77,10 +73,7 @@ async function outcome<T>(promise: Promise<T>): Promise<T | WalError> {
   }
 }
 
-/**
- * For suites on simulated disks: what is on each disk that is given to the function it returns is agreed upon after the test, as a kill
- * leaves it of whoever still has the log open.
- */
+/** Returns a function that registers a disk. After each test, the tools must agree on its kill image. */
 export function expectToolsAgreeAfterEach(directory = '/log'): (disk: SimulatedFileSystem) => SimulatedFileSystem {
   const disks = new Set<SimulatedFileSystem>()
   afterEach(async () => {

@@ -4,14 +4,14 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { assertBuildIsFresh, fromRoot, projectRoot } from './project.js'
 
-/** A project of somebody else that has installed the package from its tarball and knows nothing of this repository. */
+/** A temporary project that has installed the package from its tarball. */
 export class Consumer {
   readonly directory = mkdtempSync(join(tmpdir(), 'walrus-consumer-'))
 
   constructor() {
     assertBuildIsFresh()
     this.write('package.json', JSON.stringify({ name: 'consumer', private: true, type: 'module' }))
-    // npm installs without a network when what the tarball declares is there already; what it does not declare, npm removes.
+    // npm can install offline if the declared dependencies are already present. It removes undeclared ones.
     for (const name of closureOf(Object.keys(manifestOf('.').dependencies ?? {}))) this.addPackage(name)
     this.#npm(
       'install',
@@ -23,7 +23,7 @@ export class Consumer {
     )
   }
 
-  /** Copies an installed package of this repository, as if the consumer had installed it too. */
+  /** Copies a package from this repository's node_modules. */
   addPackage(name: string): void {
     cpSync(fromRoot('node_modules', name), join(this.directory, 'node_modules', name), { recursive: true })
   }
@@ -37,7 +37,7 @@ export class Consumer {
     writeFileSync(join(this.directory, name), text)
   }
 
-  /** Runs Node.js there; gives what it printed, on either stream, after its exit code. */
+  /** Runs Node.js in the project and returns its exit code and combined output. */
   node(...args: string[]): { status: number | null; output: string } {
     const { status, stdout, stderr } = spawnSync(process.execPath, args, { cwd: this.directory, encoding: 'utf8' })
     return { status, output: `${stdout}${stderr}`.trim() }
@@ -58,7 +58,7 @@ function pack(destination: string): string {
   return join(destination, name.trim())
 }
 
-/** The packages named and all they depend on. */
+/** Returns the packages and their transitive dependencies. */
 function closureOf(names: readonly string[], found = new Set<string>()): Set<string> {
   for (const name of names) {
     if (found.has(name)) continue

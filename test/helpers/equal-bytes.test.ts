@@ -2,7 +2,7 @@ import { expect, it } from 'vitest'
 
 const bytes = (last: number) => Buffer.from([...Array(1000).fill(7), last])
 
-it('finds runs of bytes the same where every byte is, and no others', () => {
+it('treats byte arrays as equal only if every byte matches', () => {
   expect(bytes(1)).toEqual(bytes(1))
   expect(new Map([['file', bytes(1)]])).toStrictEqual(new Map([['file', bytes(1)]]))
   expect(bytes(1)).not.toEqual(bytes(2))

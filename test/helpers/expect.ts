@@ -1,2 +1,2 @@
-// This file runs before each file of tests, what it imports only once in a process: that adds to what `expect` knows.
+// A setup file runs before every test file, but its imports run once per process, so the tester is registered once.
 import './equal-bytes.js'

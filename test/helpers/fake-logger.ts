@@ -5,7 +5,7 @@ export interface Line extends Record<string, unknown> {
   message: string | undefined
 }
 
-/** A logger that keeps what it is told. */
+/** A logger that records its calls. */
 export function fakeLogger(): { logger: Logger; lines: Line[] } {
   const lines: Line[] = []
   const at = (level: keyof Logger) => (details: object, message?: string) => {

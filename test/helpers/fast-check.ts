@@ -1,4 +1,4 @@
 import fc from 'fast-check'
 
-/** The same cases in every run, unless others are asked for: what fails once fails again. */
+/** A fixed default seed makes failures reproducible. */
 fc.configureGlobal({ seed: Number(process.env['FAST_CHECK_SEED'] ?? 20261122) })

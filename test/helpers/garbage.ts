@@ -2,10 +2,9 @@ import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 
 setFlagsFromString('--expose-gc')
-/** Collects what nobody holds, so that what is measured afterwards is held. */
 export const collectGarbage = runInNewContext('gc') as () => void
 
-/** Collects until all of these are gone, or long enough to say that something holds them. Gives how many are left. */
+/** Runs the garbage collector up to ten times and returns how many of the objects are still reachable. */
 export async function countRetained(references: WeakRef<object>[]): Promise<number> {
   let retained = references.length
   for (let round = 0; round < 10 && retained > 0; round++) {

@@ -9,7 +9,7 @@ interface Location {
   range: { start: { line: number } }
 }
 
-/** The compiler's language server, which editors ask, in somebody's project. */
+/** A minimal client for the TypeScript language server. */
 export class LanguageServer {
   readonly #server: ChildProcess
   #received = Buffer.alloc(0)
@@ -29,7 +29,7 @@ export class LanguageServer {
     this.#notify('initialized', {})
   }
 
-  /** Opens a file as an editor does; then gives the line to which "go to definition" leads from a text in it, and the file's path. */
+  /** Runs "go to definition" on the first occurrence of `text`, and returns the target's path and line. */
   async definitionOf(path: string, text: string): Promise<{ path: string; line: string }> {
     const uri = pathToFileURL(path).href
     const content = readFileSync(path, 'utf8')
@@ -70,7 +70,7 @@ export class LanguageServer {
     this.#server.stdin!.write(`Content-Length: ${Buffer.byteLength(text)}\r\n\r\n${text}`)
   }
 
-  /** Handles the first message received; says whether there was a whole one. */
+  /** Handles the first buffered message. Returns false if it is incomplete. */
   #readMessage(): boolean {
     const headEnd = this.#received.indexOf('\r\n\r\n')
     if (headEnd === -1) return false
@@ -80,7 +80,7 @@ export class LanguageServer {
     const message = JSON.parse(this.#received.toString('utf8', headEnd + 4, end))
     this.#received = this.#received.subarray(end)
     if (message.method === undefined) this.#waiting.get(message.id)?.(message)
-    // What the server asks of an editor has no answer here that it would need.
+    // The server's own requests need no real response here.
     else if (message.id !== undefined) this.#send({ id: message.id, result: null })
     return true
   }

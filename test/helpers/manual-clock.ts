@@ -1,12 +1,12 @@
 import type { Clock } from '../../src/util/clock.js'
 
-/** A clock that stands still until a test moves it. */
+/** A clock that advances only when the test tells it to. */
 export class ManualClock implements Clock {
   #now = 0
   #set = 0
   readonly timers = new Set<{ at: number; callback: () => void }>()
 
-  // Bound, as those of the system clock are: some take them for themselves.
+  // Arrow functions, because callers use them unbound.
   readonly now = (): number => this.#now + this.#set
   readonly monotonic = (): number => this.#now
 
@@ -16,12 +16,12 @@ export class ManualClock implements Clock {
     return () => this.timers.delete(timer)
   }
 
-  /** How long from now until each timer is due. */
+  /** Milliseconds until each pending timer is due. */
   delays(): number[] {
     return [...this.timers].map(({ at }) => at - this.#now)
   }
 
-  /** Moves on and calls back what has become due. */
+  /** Advances the time and fires due timers. */
   advance(ms: number): void {
     this.#now += ms
     for (const timer of [...this.timers].sort((a, b) => a.at - b.at)) {
@@ -29,12 +29,12 @@ export class ManualClock implements Clock {
     }
   }
 
-  /** Somebody sets the time of day forward or, with a negative number, back. */
+  /** Steps the wall clock by a positive or negative amount. The monotonic clock is unaffected. */
   set(byMs: number): void {
     this.#set += byMs
   }
 
-  /** Moves on as while the event loop is busy: no timer runs. */
+  /** Advances the time without firing timers, as if the event loop were blocked. */
   block(ms: number): void {
     this.#now += ms
   }

@@ -7,27 +7,24 @@ import type { FileSystem } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { type Clock, systemClock } from '../../src/util/clock.js'
 
-/** Where a log lies on a simulated disk, unless a test says otherwise. */
+/** The default log directory on a simulated disk. */
 export const directory = '/log'
 
-/** A log of bytes, as openWal gives it where nobody says more. */
+/** A log with the default encoding. */
 export type BytesWal = Wal<Buffer, Uint8Array | string>
 
-/** The options of openWal, and what only a test chooses. */
+/** The options of openWal(), plus test-only ones. */
 export interface LogOptions extends WalOptions {
-  /** On a simulated disk. */
+  /** Applies only to a simulated disk. */
   directory?: string
   clock?: Clock
   tuning?: Tuning
 }
 
-/** A simulated disk, or a directory of the machine. */
+/** A simulated file system, or the path of a real directory. */
 export type Disk = FileSystem | string
 
-/**
- * The way tests open a log, unless its opening is what they look at: one of text where nobody says more, in `/log` on a new simulated disk,
- * on the disk given, or in a directory of the machine.
- */
+/** Opens a log for a test. Defaults to the text encoding and `/log` on a new simulated disk. */
 export function openLog<In, Out>(
   disk: Disk | undefined,
   options: LogOptions & { encoding: Encoding<In, Out> },
@@ -42,12 +39,11 @@ export function openLog(
   return openWith(location, { ...where, ...options, encoding: encoding as Encoding<never, unknown> }, clock, tuning)
 }
 
-/** As `openLog`, of bytes. */
+/** Like `openLog`, with the bytes encoding. */
 export function openBytes(disk?: Disk, options: LogOptions = {}): Promise<BytesWal> {
   return openLog(disk, { ...options, encoding: bytes() })
 }
 
-/** `openLog` with options that all logs of a suite have. */
 export function openLogWithDefaults(common: LogOptions): (disk?: Disk, options?: LogOptions) => Promise<Wal<string>> {
   return (disk, options) => openLog(disk, { ...common, ...options })
 }
@@ -56,16 +52,15 @@ interface Closable {
   close(): Promise<void>
 }
 
-/** Takes a log and gives it back; see `closeAfterEach`. */
+/** Registers a log for closing and returns it; see `closeAfterEach`. */
 export interface CloseTracker {
   <L extends Closable>(log: L): L
-  /** Closes them now. */
   closeAll(): Promise<void>
 }
 
 /**
- * Whatever is given to the function it returns is closed after the test, the last one first. To be called below the hooks that remove a
- * log's directory, for of these the last one runs first. `onError`: for suites that leave logs behind which cannot be closed in order.
+ * Returns a function that registers logs to close after each test, in reverse order. Call it after registering hooks
+ * that remove directories, because afterEach hooks also run in reverse. `onError` receives errors from close().
  */
 export function closeAfterEach(onError?: (error: unknown) => void): CloseTracker {
   const open: Closable[] = []

@@ -1,6 +1,6 @@
 /**
- * What a program says that it prints and does not: behind a `console.log` stands what comes, a line of a loop behind the other with commas,
- * `...` for what differs from time to time, and after a colon what there is to be said of it.
+ * Returns the expected lines that a sample did not print. A comment after `console.log` states the expected output:
+ * commas separate the lines of a loop, `...` matches anything, and an explanation may follow a colon.
  */
 export function missingLines(code: string, output: string): string[] {
   const lines = `, ${output.trimEnd().split('\n').join(', ')}, `
@@ -8,7 +8,7 @@ export function missingLines(code: string, output: string): string[] {
   return promised.filter(comment => !readings(comment).some(text => patternOf(text).test(lines)))
 }
 
-/** The comment as a whole, and each part of it that ends at a colon: data have colons too. */
+/** Returns the comment and each prefix that ends at a colon, since the output may contain colons too. */
 function readings(comment: string): string[] {
   const colons = Array.from(comment.matchAll(/: /g), ({ index }) => comment.slice(0, index))
   return [comment, ...colons]

@@ -6,11 +6,11 @@ import { join } from 'node:path'
 export interface Outcome {
   /** Exit code, or the signal that ended the process. */
   ended: number | NodeJS.Signals | null
-  /** What it printed, standard output and standard error as they came. */
+  /** Interleaved stdout and stderr. */
   output: string
 }
 
-/** Runs a Node.js program to its end, or kills it once the time is over. */
+/** Runs a Node.js program, and kills it after the timeout. */
 export function runNode(args: readonly string[], options: { cwd: string; timeoutMs: number }): Promise<Outcome> {
   const { cwd, timeoutMs } = options
   const child = spawn(process.execPath, args, {
@@ -31,7 +31,7 @@ export function runNode(args: readonly string[], options: { cwd: string; timeout
   })
 }
 
-/** As `runNode`, in a directory of its own that is gone afterwards. */
+/** Like `runNode`, in a temporary working directory. */
 export async function runNodeInTempDir(args: readonly string[], timeoutMs: number): Promise<Outcome> {
   const cwd = mkdtempSync(join(tmpdir(), 'walrus-run-'))
   try {

@@ -8,12 +8,12 @@ export function fromRoot(...path: string[]): string {
   return join(projectRoot, ...path)
 }
 
-/** The command line of a tool that is a dependency of development, for this very Node.js. */
+/** Returns the Node.js arguments that run the TypeScript compiler. */
 export function tsc(...args: string[]): string[] {
   return [fromRoot('node_modules/typescript/bin/tsc'), ...args]
 }
 
-/** Tests of the built package would otherwise pass, or fail, for code that is no longer there. */
+/** Prevents tests of the built package from running against stale code. */
 export function assertBuildIsFresh(): void {
   if (!existsSync(fromRoot('dist')) || newestChange(fromRoot('src')) > newestChange(fromRoot('dist'))) {
     throw new Error('dist is missing or older than src: run `npm run build` first')

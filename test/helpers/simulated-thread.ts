@@ -14,8 +14,8 @@ type OpenFiles = Map<number, File | string>
 type Arguments = Request['args']
 
 /**
- * Stands in for the worker: makes the calls it is handed on a simulated disk, one after the other, and tells of each some turns of
- * the event loop later, when the next ones may be done already. All that is handed over, and how, is the product's own code.
+ * Replaces the writer thread. It executes requests in order on a simulated disk and delays each reply by a random
+ * number of event loop iterations. The main thread's side of the protocol is the real code.
  */
 class SimulatedThread implements Thread {
   readonly memory: Buffer
@@ -40,12 +40,13 @@ class SimulatedThread implements Thread {
   }
 
   send(request: Request): void {
-    if (!this.#isAlive) throw new Error(`a process that has a ${request.name} under way may end`)
-    // What the caller may change from now on must not matter; what it shares with the thread it must leave alone.
+    if (!this.#isAlive) throw new Error(`the process is not kept alive during ${request.name}`)
+    // Clone the request as postMessage() would, and check that its shared memory is not modified before it executes.
     const sent = structuredClone(request)
     const bytes = sent.name === 'write' ? Buffer.from(this.#shared(sent.args)) : undefined
     const executed = this.#work.then(async (): Promise<Reply> => {
-      if (bytes?.equals(this.#shared(sent.args)) === false) throw new Error('bytes under way were overwritten')
+      if (bytes?.equals(this.#shared(sent.args)) === false)
+        throw new Error('the buffer of an in-flight write was overwritten')
       return this.#execute(sent)
     })
     this.#work = executed
@@ -56,11 +57,11 @@ class SimulatedThread implements Thread {
     })
   }
 
-  /** Of this thread's own. */
+  /** Blocking calls that the main thread makes itself. */
   get ownCalls(): BlockingCalls {
     return {
       closeSync: () => {
-        throw new Error('the thread closes what it opened')
+        throw new Error('files opened by the thread must be closed by it')
       },
       fstatSync: ((fd: number, statOptions?: BigIntOption) =>
         statOptions === undefined
@@ -77,15 +78,16 @@ class SimulatedThread implements Thread {
         return toBigIntStatus(identity)
       },
       close: () => {
-        throw new Error('the thread has not ended')
+        throw new Error('unexpected close() on the main thread while the writer thread is running')
       },
     } as Partial<BlockingCalls> as BlockingCalls
   }
 
-  /** As that of a worker: what is being closed is closed first. */
+  /** Waits for pending closes first, as the real thread does. */
   async leave(): Promise<void> {
     await this.handOver.idle()
-    if (this.#isAlive || this.#files.size > 0) throw new Error('whoever leaves has calls under way, or files open')
+    if (this.#isAlive || this.#files.size > 0)
+      throw new Error('the thread was released with pending calls or open files')
   }
 
   #shared([, at, length]: Arguments): Buffer {
@@ -161,13 +163,13 @@ function toBigIntStatus({ kind, device, inode, links, size, modifiedNs }: Identi
 }
 
 interface ThreadOptions {
-  /** Of how late a thread's replies are. */
+  /** Seeds the reply delays. */
   seed: number
-  /** In little memory a call has to wait for another one's end, or is made in parts. */
+  /** Size of the shared buffer. A small one forces requests to wait or be split. */
   memoryBytes: number
 }
 
-/** The simulated file system, with threads that write to it. */
+/** Adds simulated writer thread support to `fs`. */
 export function withThread(fs: SimulatedFileSystem, options: Partial<ThreadOptions> = {}): FileSystem {
   const writerThread: FileSystem['writerThread'] = async ({ syncsAside }) => {
     const files: OpenFiles = new Map()

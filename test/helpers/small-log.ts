@@ -2,14 +2,13 @@ import type { ReadOptions } from '../../src/core/types.js'
 import { SimulatedFileSystem, type SimulatedFileSystemOptions } from '../../src/testing/index.js'
 import { type BytesWal, directory, openBytes } from './open-log.js'
 
-/** Every entry that was written, as it has to read back. */
 export interface Written {
   index: number
   data: string
   checksum: number
 }
 
-/** A log of three segments with four entries each, closed in order. */
+/** Creates a cleanly closed log with three segments of four entries each. */
 export async function threeSegments(
   options?: SimulatedFileSystemOptions,
 ): Promise<{ fs: SimulatedFileSystem; entries: Written[] }> {
@@ -25,7 +24,7 @@ export async function threeSegments(
   return { fs, entries }
 }
 
-/** Opens a log, lets `write` fill it, closes it; gives what it holds then. */
+/** Opens a log, calls `write`, closes the log and returns its entries. */
 async function closedLog(fs: SimulatedFileSystem, write: (wal: BytesWal) => Promise<unknown>): Promise<Written[]> {
   const wal = await openBytes(fs)
   await write(wal)
@@ -50,14 +49,14 @@ export async function segmentsIn(fs: SimulatedFileSystem): Promise<string[]> {
     .map(name => `${directory}/${name}`)
 }
 
-/** Flips one bit of a file, on the disk as in the cache. */
+/** Flips one bit of a file, both on disk and in the page cache. */
 export function flipBit(fs: SimulatedFileSystem, path: string, offset: number, bit = 0): void {
   const bytes = fs.contents(path)
   bytes[offset]! ^= 1 << bit
   fs.place(path, bytes)
 }
 
-/** A file's bytes without the zeros that were written ahead of its content. */
+/** Returns a file's bytes without trailing zeros. */
 export function readUsedBytes(fs: SimulatedFileSystem, path: string): Buffer {
   const bytes = fs.contents(path)
   let end = bytes.length

@@ -1,6 +1,6 @@
 import { SMALL, useTuning } from './tuning.js'
 
-// The suites of consumers, and those that try properties on random logs and damages, once more: all sizes inside the log are some kilobytes.
+// Runs the consumer tests and the property tests again with tiny internal buffers.
 import '../consumers/checkpoint.test.js'
 import '../consumers/consumer.test.js'
 import '../consumers/loss.test.js'

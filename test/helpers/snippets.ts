@@ -1,8 +1,8 @@
-/** A program made of code blocks of a document. */
+/** A program assembled from the code blocks of a document. */
 export interface Snippet {
-  /** The document and the line of the fence that ends the story so far: `README.md:41`. */
+  /** The document and the line of the first fence, such as `README.md:41`. */
   name: string
-  /** Every line of code stands at its line of the document, so that what the compiler says can be looked up there. */
+  /** Padded so that line numbers in compiler errors match the document. */
   code: string
   /** False for a block marked `no-run`: it is compiled only. */
   run: boolean
@@ -17,8 +17,8 @@ interface Block {
 const flagsKnown = ['continue', 'no-run']
 
 /**
- * The programs in a document: every fenced block of TypeScript is a module of its own. A fence of `ts continue` goes on
- * where the block before it stopped (one program then, compiled as a whole), `ts no-run` is compiled and not run.
+ * Extracts the programs of a document. Each `ts` block is a module; `ts continue` extends the previous one, and `ts
+ * no-run` is only compiled.
  */
 export function snippetsOf(path: string, markdown: string): Snippet[] {
   const programs: Block[][] = []

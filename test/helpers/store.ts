@@ -12,7 +12,7 @@ import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { systemClock } from '../../src/util/clock.js'
 import { fakeLogger } from './fake-logger.js'
 
-/** A simulated disk with an empty `/log`, as openWal would have made it. */
+/** A simulated disk with an empty, durable `/log` directory. */
 export async function emptyDisk(): Promise<SimulatedFileSystem> {
   const fs = new SimulatedFileSystem()
   await fs.createDirectory('/log')
@@ -20,7 +20,7 @@ export async function emptyDisk(): Promise<SimulatedFileSystem> {
   return fs
 }
 
-/** What the files of a log in `/log` are opened with where no openWal is around them. */
+/** Options for opening the segment store in `/log` without openWal(). */
 export function storeContext(fs: FileSystem, patch: Partial<OpenStoreOptions> = {}): OpenStoreOptions {
   const { logger } = fakeLogger()
   return {
@@ -43,7 +43,7 @@ export function storeContext(fs: FileSystem, patch: Partial<OpenStoreOptions> = 
   }
 }
 
-/** A commit of `count` entries that say their indexes, as the admission would lay it out. */
+/** Serializes a commit of `count` entries whose payloads contain their indexes. */
 export function buildCommitBody({ format }: SegmentStore, firstIndex: number, count = 1): CommitBody {
   const payloads = Array.from({ length: count }, (_, i) => Buffer.from(`entry ${firstIndex + i}`))
   const bytes = payloads.reduce((sum, payload) => sum + format.entryBytes(payload, false), 0)
@@ -58,7 +58,7 @@ export function buildCommitBody({ format }: SegmentStore, firstIndex: number, co
   return { memory, start: 0, end, firstIndex, count, minTimestamp: 1000, maxTimestamp: 1000, lastTerm: 1, offsets }
 }
 
-/** Commits of one entry each, written one by one and made to count. */
+/** Writes and publishes `entries` single-entry commits. */
 export async function commit(store: SegmentStore, entries: number): Promise<void> {
   for (let i = 0; i < entries; i++) {
     const [end] = await runAsync(store.writing([buildCommitBody(store, store.active.lastIndex + 1)]))

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll } from 'vitest'
 import { resize, type Sizes } from '../../src/core/tuning.js'
 
-/** Windows of some blocks, arenas of some KiB: what a busy log reaches with megabytes is reached with a few entries. */
+/** Tiny internal buffers, so that a few entries reach the boundaries that normally take megabytes. */
 export const SMALL: Readonly<Partial<Sizes>> = {
   arenaBytes: 12 << 10,
   stageBytes: 7 << 10,
@@ -37,8 +37,8 @@ export const SMALL: Readonly<Partial<Sizes>> = {
 }
 
 /**
- * Without what is there for speed alone: indexes, inventory, entries read together, zeros written ahead, scans by the kernel. Everything
- * has to work as well where one of them cannot be had, or is missing.
+ * Disables index files, the header cache, read coalescing, preallocation and WebAssembly scans. The log must behave the
+ * same without them.
  */
 export const UNOPTIMIZED: Readonly<Partial<Sizes>> = {
   stageBytes: 0,
@@ -48,7 +48,7 @@ export const UNOPTIMIZED: Readonly<Partial<Sizes>> = {
   inventoryMinSegments: Infinity,
 }
 
-/** All tests of the block around the call run with these sizes. */
+/** Overrides the internal tuning for all tests of the enclosing block. */
 export function useTuning(overrides: Readonly<Partial<Sizes>>): void {
   let restore: (() => void) | undefined
   beforeAll(() => {

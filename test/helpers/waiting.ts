@@ -1,21 +1,21 @@
 import type { WalErrorCode } from '../../src/core/errors.js'
 import { WalError } from '../../src/core/errors.js'
 
-/** Lets everything happen that needs no more than some turns of the event loop. */
+/** Waits for `count` event loop iterations. */
 export async function turns(count = 5): Promise<void> {
   for (let turn = 0; turn < count; turn++) await new Promise(resolve => setImmediate(resolve))
 }
 
-/** Waits for a condition that some turns of the event loop bring about, however many they are. */
+/** Polls a condition on every event loop iteration, for up to 10 seconds. */
 export async function until(condition: () => boolean, what = condition.toString()): Promise<void> {
   const deadline = Date.now() + 10_000
   while (!condition()) {
-    if (Date.now() > deadline) throw new Error(`still not so after 10 s: ${what}`)
+    if (Date.now() > deadline) throw new Error(`condition not met after 10 s: ${what}`)
     await turns(1)
   }
 }
 
-/** What a promise rejects with, which must be a WalError of this code. */
+/** Asserts that the promise rejects with a `WalError` of this code, and returns the error. */
 export async function walError(promise: Promise<unknown>, code: WalErrorCode): Promise<WalError> {
   const error = await rejection(promise)
   if (error instanceof WalError && error.code === code) return error

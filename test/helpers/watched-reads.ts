@@ -5,11 +5,11 @@ interface Read {
   length: number
 }
 
-/** A file system whose reads of segment files are noted, and can be held up. Those by blocking calls are not. */
+/** Records, and optionally blocks, asynchronous reads of segment files. */
 export class WatchedReads {
   readonly fileSystem: FileSystem
   reads: Read[] = []
-  /** Reads that were asked for and have not been answered. */
+  /** Number of reads in flight. */
   pending = 0
   #gate: Promise<void> | undefined
   #minBytes = 0
@@ -27,7 +27,7 @@ export class WatchedReads {
     return this.reads.reduce((sum, { length }) => sum + length, 0)
   }
 
-  /** From now on reads wait that ask for at least so much. */
+  /** Blocks reads of at least `minBytes` until `release()`. */
   hold(minBytes = 0): void {
     this.#minBytes = minBytes
     this.#gate = new Promise(resolve => {

@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { createFormat } from '../../src/codec/create-format.js'
 import { surveyLog } from '../../src/integrity/survey.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { changes } from '../../src/testing/simulation/operation.js'
+import { isModifying } from '../../src/testing/simulation/operation.js'
 import { walError } from '../helpers/waiting.js'
 import { closedImage, type Files, restore, withFile } from './image.js'
 
@@ -23,7 +23,7 @@ describe.each(['binary', 'ndjson'] as const)('a survey of a directory, format %s
     const { files, segments } = await image
     const fs = await restore(files)
     fs.onOperation = ({ kind, path }) => {
-      if (changes(kind)) throw new Error(`${kind} of ${path}`)
+      if (isModifying(kind)) throw new Error(`${kind} of ${path}`)
     }
     const survey = await look(fs)
     expect(survey).toMatchObject({ isManifestRebuilt: false, headerless: [], findings: [], format: { name: format } })

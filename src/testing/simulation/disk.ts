@@ -65,7 +65,6 @@ export class Disk {
     return this.#sequence++
   }
 
-
   find(path: string): Node | undefined {
     const names = splitPath(path)
     return names.length === 0 ? this.#directory(ROOT) : this.#resolveNames(names, path, 'stat').node
@@ -122,7 +121,6 @@ export class Disk {
     return open
   }
 
-
   createFile(path: string): FileNode {
     const resolved = this.#resolveUnused(path, 'open')
     const file = new FileNode(this.#nextId++)
@@ -171,7 +169,6 @@ export class Disk {
     this.#changeNames([entry(target, node.id)])
   }
 
-
   /** Persists the directory's changes with a sequence below `before`, and the earlier changes they depend on. */
   syncDirectory(id: number, before: number): void {
     const due = (change: NameChange) =>
@@ -211,7 +208,6 @@ export class Disk {
     for (const node of this.#nodes.values()) if (node.kind === 'file') node.powerLoss(survival)
   }
 
-
   /** Durably creates or replaces a file. */
   place(path: string, bytes: Uint8Array): void {
     const resolved = this.#resolve(path, 'open')
@@ -224,7 +220,6 @@ export class Disk {
   remove(path: string): void {
     this.#setDurably(this.#resolve(path, 'unlink'), undefined)
   }
-
 
   #unsynced(): number[] {
     const sequences = new Set(this.#nameChanges.map(change => change.sequence))

@@ -42,7 +42,10 @@ function nameOf(errno: number): string {
 
 /** The error for any operation after a simulated power loss or kill. */
 export function crashedError(path: string): Error {
-  return Object.assign(new Error(`SIM_CRASHED: cannot access '${path}' after a simulated crash`), { code: 'SIM_CRASHED', path })
+  return Object.assign(new Error(`SIM_CRASHED: cannot access '${path}' after a simulated crash`), {
+    code: 'SIM_CRASHED',
+    path,
+  })
 }
 
 /** The error for a call that a real file system would accept, with an undefined result. */

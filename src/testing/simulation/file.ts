@@ -1,8 +1,8 @@
 import type { File, Identity } from '../../file-system/types.js'
 import type { Disk } from './disk.js'
+import type { Call, Effect, FileHost } from './effect.js'
 import { errnoError, misuseError } from './errors.js'
 import type { FileNode } from './file-node.js'
-import type { FileHost, Call, Effect } from './effect.js'
 import { PAGE_BYTES } from './pages.js'
 
 /** The strictest alignment that disks require for the address, length and position of direct I/O. */
@@ -99,10 +99,7 @@ export class SimulatedFile implements File {
 
   identify(): Identity {
     if (this.#closing) throw this.#error('EBADF', 'fstat')
-    return this.#host.performSync(
-      { kind: 'stat', path: this.path },
-      { apply: disk => disk.identityOf(this.#file.id) },
-    )
+    return this.#host.performSync({ kind: 'stat', path: this.path }, { apply: disk => disk.identityOf(this.#file.id) })
   }
 
   size(): Promise<number> {
@@ -163,7 +160,8 @@ export class SimulatedFile implements File {
     if (!this.#writable) throw this.#error('EBADF', 'write')
     const { length } = data
     const write = (disk: Disk, limit: number) => {
-      if (Buffer.compare(source(), data) !== 0) throw misuseError('the buffer was modified while its write was in flight', this.path)
+      if (Buffer.compare(source(), data) !== 0)
+        throw misuseError('the buffer was modified while its write was in flight', this.path)
       return this.#store(disk, data.subarray(0, limit), position)
     }
     return {

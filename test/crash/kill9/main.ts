@@ -1,5 +1,5 @@
-// `npm run kill9 -- --rounds 500 --seed 1`: a process that writes is killed with SIGKILL over and over, in the same directory;
-// nothing acknowledged may be lost, nothing invented.
+// `npm run kill9 -- --rounds 500 --seed 1` repeatedly kills a writer with SIGKILL and restarts it in the same
+// directory. The log must contain every acknowledged entry and none that was not appended.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -23,7 +23,7 @@ const { values } = parseArgs({
 })
 const roundsWanted = Number(values.rounds)
 const seed = Number(values.seed)
-if (!Number.isSafeInteger(roundsWanted) || roundsWanted < 1) throw new TypeError('--rounds takes a number from 1 on')
+if (!Number.isSafeInteger(roundsWanted) || roundsWanted < 1) throw new TypeError('--rounds must be a positive integer')
 const { format } = values as { format: 'binary' | 'ndjson' }
 if (format !== 'binary' && format !== 'ndjson') throw new TypeError('--format takes binary or ndjson')
 if (!Number.isSafeInteger(seed)) throw new TypeError('--seed takes an integer')
@@ -34,10 +34,10 @@ const directory = join(root, 'log')
 const ledger = join(root, 'ledger')
 const counts = { writing: 0, opening: 0, idle: 0, recoveries: 0, compared: 0 }
 
-/** What the writer was last heard to do. */
+/** The last stage that the writer reported. */
 type Stage = 'starting' | 'opening' | 'open' | 'done'
 
-/** Lets a writer come to the given stage and a random moment further, kills it, and tells where it was by then. */
+/** Kills a writer `delayMs` after it reports `stage`, and returns the stage that it had reached. */
 async function writeAndKill(round: number, stage: Stage, delayMs: number): Promise<Stage> {
   const program = fileURLToPath(new URL('writer.js', import.meta.url))
   const writer = spawn(process.execPath, [program, directory, ledger, format, `${seed}`, `${round}`], {
@@ -56,7 +56,7 @@ async function writeAndKill(round: number, stage: Stage, delayMs: number): Promi
   await setTimeout(delayMs)
   writer.kill('SIGKILL')
   const [code, signal] = await ended
-  if (signal !== 'SIGKILL') throw new Error(`the writer ended by itself, with code ${code}`)
+  if (signal !== 'SIGKILL') throw new Error(`the writer exited unexpectedly with code ${code}`)
   return reached
 }
 
@@ -64,7 +64,7 @@ async function oneRound(round: number): Promise<void> {
   const early = random() < 0.25
   const reached = await writeAndKill(round, early ? 'opening' : 'open', random() * random() * (early ? 40 : 150))
   counts[reached === 'open' ? 'writing' : reached === 'done' ? 'idle' : 'opening']++
-  // Now and then the next writer finds the log as it was left, and recovers it; or is killed while it does.
+  // Sometimes skip verification, so that the next writer runs recovery and may be killed during it.
   if (random() < 0.25 && round < roundsWanted) return
   const verified = await verifyLog(directory, seed, readLedger(ledger), format)
   counts.compared += verified.entries
@@ -79,7 +79,7 @@ function summary(): string {
   const number = (value: number) => value.toLocaleString('en-US')
   return (
     `kill -9: ${roundsWanted} rounds (${format}, seed ${seed}): ${kills}; ${recoveries} recoveries checked; ` +
-    `${number(acknowledged)} entries acknowledged, 0 lost, 0 invented; ${number(compared)} comparisons`
+    `${number(acknowledged)} entries acknowledged, 0 lost, 0 phantom; ${number(compared)} comparisons`
   )
 }
 

@@ -1,4 +1,4 @@
-/** Numbers from 0 up to 1 that depend on the seeds alone (mulberry32). */
+/** Returns a seeded generator of numbers in [0, 1) (mulberry32). */
 export function randomFrom(...seeds: number[]): () => number {
   let state = seeds.reduce((mixed, seed) => Math.imul(mixed ^ seed, 0x9e3779b1) ^ (seed >>> 16), 0x85ebca6b)
   return () => {

@@ -1,11 +1,10 @@
-// The process that is killed: `node writer.js <directory> <ledger> <format> <seed> <round>` opens the log and writes until it
-// dies.
+// `node writer.js <directory> <ledger> <format> <seed> <round>` appends to the log until it is killed.
 import { writeSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { openWal, type Wal, type WalOptions } from 'walrus-wal'
 import { Ledger } from './ledger.js'
-import { payloadOf } from './payload.js'
+import { buildPayload } from './payload.js'
 import { randomFrom } from './random.js'
 
 const [directory = '', ledgerPath = '', format, ...numbers] = process.argv.slice(2)
@@ -14,29 +13,29 @@ const random = randomFrom(seed, round)
 const upTo = (limit: number) => 1 + Math.floor(random() * limit)
 const oneOf = <T>(choices: readonly T[]): T => choices[Math.floor(random() * choices.length)]!
 
-/** So that a disk fills slowly, however fast the log is. */
-const MOST_ENTRIES = 4_000
+/** Limits disk usage per round. */
+const MAX_ENTRIES = 4_000
 const ledger = new Ledger(ledgerPath, round)
 type Log = Wal<Buffer, Uint8Array | string>
 
-/** The next `count` payloads; noted as attempted, so that nothing else may ever be found in the log. */
-function payloads(nextIndex: number, count: number, together: boolean): Buffer[] {
-  ledger.note('attempted', nextIndex + count - 1)
+/** Builds the next `count` payloads and records them as attempted. */
+function payloads(nextIndex: number, count: number, atomic: boolean): Buffer[] {
+  ledger.record('attempted', nextIndex + count - 1)
   return Array.from({ length: count }, (_, i) => {
     const index = nextIndex + i
-    return payloadOf({
+    return buildPayload({
       seed,
       round,
       index,
-      ...(together ? { batchFirst: nextIndex, batchCount: count } : { batchFirst: index, batchCount: 1 }),
+      ...(atomic ? { batchFirst: nextIndex, batchCount: count } : { batchFirst: index, batchCount: 1 }),
     })
   })
 }
 
-const acknowledge = (index: number) => ledger.note('acknowledged', index)
+const acknowledge = (index: number) => ledger.record('acknowledged', index)
 
-/** The ways to write, one a round. Each does a piece of work and returns once it is acknowledged. */
-const ways: Record<string, (wal: Log) => Promise<unknown>> = {
+/** Each round uses one of these. Each appends some entries and returns when they are acknowledged. */
+const writeMethods: Record<string, (wal: Log) => Promise<unknown>> = {
   async oneByOne(wal) {
     for (const data of payloads(wal.lastIndex + 1, 8, false)) acknowledge(await wal.append(data))
   },
@@ -76,17 +75,17 @@ const ways: Record<string, (wal: Log) => Promise<unknown>> = {
   },
 }
 
-async function cutFront(wal: Log): Promise<void> {
+async function truncateHead(wal: Log): Promise<void> {
   const first = wal.lastIndex - 1_000
   if (first <= wal.firstIndex) return
-  ledger.note('cutting', first)
+  ledger.record('truncating', first)
   await wal.truncateBefore(first)
-  ledger.note('cut', first)
+  ledger.record('truncated', first)
 }
 
 const sync = oneOf<NonNullable<WalOptions['sync']>>(['always', 'always', { intervalMs: 5 }, 'never'])
-const write = oneOf(Object.values(ways))
-const cuts = random() < 0.2
+const write = oneOf(Object.values(writeMethods))
+const truncates = random() < 0.2
 
 writeSync(1, 'opening\n')
 const wal = await openWal(directory, {
@@ -96,12 +95,12 @@ const wal = await openWal(directory, {
   io: oneOf(['auto', 'buffered']),
   writerThread: oneOf([false, true]),
 })
-ledger.note('opened', wal.lastIndex)
+ledger.record('opened', wal.lastIndex)
 writeSync(1, 'open\n')
-const limit = wal.lastIndex + MOST_ENTRIES
+const limit = wal.lastIndex + MAX_ENTRIES
 while (wal.lastIndex < limit) {
   await write(wal)
-  if (cuts && random() < 0.1) await cutFront(wal)
+  if (truncates && random() < 0.1) await truncateHead(wal)
 }
 writeSync(1, 'done\n')
 setInterval(() => undefined, 1_000)

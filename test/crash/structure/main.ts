@@ -3,10 +3,12 @@ import { parseArgs } from 'node:util'
 import { sweepStructure } from './sweep.js'
 
 /*
- * Damages directories by structure and tries every way into each: open, follow, replay, inspect, verify, repair.
+ * Structure-aware corruption fuzzer. Mutates fields (with valid checksums) and entire files, then opens, follows,
+ * inspects, verifies and repairs each directory.
  *
- *   --count n   directories (default 2000)    --seed n   the first seed (default 1)
- *   --at n      with one seed: this directory alone
+ *   --count n   number of directories (default 2000)
+ *   --seed n    first seed (default 1)
+ *   --at n      check only this directory of the seed
  */
 const { values } = parseArgs({
   options: {
@@ -15,9 +17,9 @@ const { values } = parseArgs({
     at: { type: 'string' },
   },
 })
-/** Directories of one seed: its states are made once. */
+/** Directories per seed. They share one set of snapshots. */
 const PER_SEED = 100
-/** Of the whole process, with Node.js itself. */
+/** Includes Node.js itself. */
 const MAX_RSS_KIB = 256 << 10
 
 const wanted = Number(values.count)
@@ -32,13 +34,13 @@ for (let seed = Number(values.seed); directories < wanted && failures.length ===
   if (only !== undefined) break
 }
 const peakKib = ownPeakKib()
-if (peakKib > MAX_RSS_KIB) failures.push(`${peakKib} KiB of memory were in use`)
+if (peakKib > MAX_RSS_KIB) failures.push(`peak RSS of ${peakKib} KiB exceeds the limit`)
 for (const failure of failures) console.log(failure)
-console.log(`damaged directories tried: ${directories}`)
+console.log(`corrupt directories tried: ${directories}`)
 console.log(`violations: ${failures.length}, ${peakKib >> 10} MiB, ${((Date.now() - started) / 1000).toFixed(1)} s`)
 process.exitCode = failures.length === 0 ? 0 : 1
 
-/** What Linux tells by getrusage begins with what the test runner had taken when it started this process. */
+/** On Linux, getrusage() inherits the peak RSS of the parent process, so prefer /proc. */
 function ownPeakKib(): number {
   const status = existsSync('/proc/self/status') ? readFileSync('/proc/self/status', 'utf8') : ''
   return Number(/VmHWM:\s+(\d+)/.exec(status)?.[1] ?? process.resourceUsage().maxRSS)

@@ -3,20 +3,20 @@ import { commitsIn, headerOf, resealBlock, resealCommit, resealLine } from './re
 
 export type Files = Map<string, Buffer>
 
-/** What mutations are made of: the directory, and other states of it and of its relatives. */
-export interface Material {
+/** `files` is the directory to mutate. `others` are snapshots of the same log, a fork and an unrelated log. */
+export interface MutationInput {
   files: Files
   others: readonly Files[]
   random: Random
 }
 
-/** Changes the files and says what it did; undefined when there was nothing to do it to. */
-export type Mutation = (material: Material) => string | undefined
+/** Changes the files and returns a description, or undefined if it was not applicable. */
+export type Mutation = (input: MutationInput) => string | undefined
 
 const SECTOR = 512
 const BLOCK = 4096
 
-const HOSTILE = [
+const EDGE_VALUES = [
   0n,
   1n,
   2n,
@@ -37,10 +37,10 @@ const HOSTILE = [
   2n ** 64n - 1n,
 ]
 
-/** Offsets of the u64 and u32 fields in a binary segment's header (codec/segment-header.ts), a manifest's slot and a mark's. */
+/** Offsets of the integer fields in a binary segment header, a manifest slot, a watermark slot and a commit header. */
 const HEADER_FIELDS = [48, 56, 64, 72, 80, 168, 176, 200, 208, 216, 224, 232, 240, 248, 256, 264, 272, 280, 288, 296]
 const MANIFEST_FIELDS = [24, 96, 104, 112, 120, 128, 136, 144, 152, 160, 168, 176, 184, 192].map(at => 48 + at)
-const MARK_FIELDS = [16, 24, 32, 40, 48, 56].map(at => 48 + at)
+const WATERMARK_FIELDS = [16, 24, 32, 40, 48, 56].map(at => 48 + at)
 const COMMIT_FIELDS = [12, 16, 24, 32, 40]
 
 const isSegment = (path: string) => path.endsWith('.wal')
@@ -50,31 +50,32 @@ function pick<T>(random: Random, all: readonly T[]): T | undefined {
   return all.length === 0 ? undefined : all[random.below(all.length)]
 }
 
-function hostileNumber(random: Random, was: bigint): bigint {
+function edgeValue(random: Random, was: bigint): bigint {
   const near = [was + 1n, was - 1n, was + 8n, was - 8n, was * 2n, was + 4096n]
-  const value = random.below(2) === 0 ? pick(random, HOSTILE)! : pick(random, near)!
+  const value = random.below(2) === 0 ? pick(random, EDGE_VALUES)! : pick(random, near)!
   return BigInt.asUintN(64, value)
 }
 
-function edit({ files }: Material, path: string): Buffer {
+function edit({ files }: MutationInput, path: string): Buffer {
   const copy = Buffer.from(files.get(path)!)
   files.set(path, copy)
   return copy
 }
 
-function putHostile(bytes: Buffer, at: number, random: Random): string {
-  const value = hostileNumber(random, bytes.readBigUInt64LE(at))
+function writeEdgeValue(bytes: Buffer, at: number, random: Random): string {
+  const value = edgeValue(random, bytes.readBigUInt64LE(at))
   bytes.writeBigUInt64LE(value, at)
   return `u64 at ${at} is ${value}`
 }
 
-const header: Mutation = material => {
-  const { files, random } = material
+const header: Mutation = input => {
+  const { files, random } = input
   const path = pick(random, [...files.keys()].filter(isSegment))
   if (path === undefined || files.get(path)!.length < BLOCK) return undefined
-  if (isText(files.get(path)!)) return textHeader(material, path)
-  const bytes = edit(material, path)
-  const did = random.below(8) === 0 ? flipFlag(bytes, random) : putHostile(bytes, pick(random, HEADER_FIELDS)!, random)
+  if (isText(files.get(path)!)) return textHeader(input, path)
+  const bytes = edit(input, path)
+  const did =
+    random.below(8) === 0 ? flipFlag(bytes, random) : writeEdgeValue(bytes, pick(random, HEADER_FIELDS)!, random)
   resealBlock(bytes, 0)
   return `header of ${path}: ${did}`
 }
@@ -85,9 +86,9 @@ function flipFlag(bytes: Buffer, random: Random): string {
   return `flag ${flag} flipped`
 }
 
-const textHeader = (material: Material, path: string): string | undefined => {
-  const { random } = material
-  const bytes = edit(material, path)
+const textHeader = (input: MutationInput, path: string): string | undefined => {
+  const { random } = input
+  const bytes = edit(input, path)
   const end = bytes.indexOf(10)
   const line = bytes.toString('utf8', 0, end)
   const numbers = [...line.matchAll(/":(\d+)/g)]
@@ -97,36 +98,36 @@ const textHeader = (material: Material, path: string): string | undefined => {
   const value =
     random.below(6) === 0
       ? pick(random, ['null', '-1', '1e300', '"x"', '{}', '[]'])!
-      : `${hostileNumber(random, BigInt(number[1]!))}`
+      : `${edgeValue(random, BigInt(number[1]!))}`
   const changed = resealLine(`${line.slice(0, at)}${value}${line.slice(at + number[1]!.length)}`)
-  material.files.set(path, Buffer.concat([Buffer.from(changed), bytes.subarray(end)]))
+  input.files.set(path, Buffer.concat([Buffer.from(changed), bytes.subarray(end)]))
   return `header of ${path}: ${line.slice(at - 20, at)} is ${value}`
 }
 
-const commit: Mutation = material => {
-  const { files, random } = material
+const commit: Mutation = input => {
+  const { files, random } = input
   const path = pick(random, [...files.keys()].filter(isSegment))
   if (path === undefined) return undefined
-  const bytes = edit(material, path)
+  const bytes = edit(input, path)
   const segment = headerOf(bytes)
   const at = pick(random, commitsIn(bytes))
   if (segment === undefined || at === undefined) return undefined
   const field = pick(random, COMMIT_FIELDS)!
   if (field === 12) bytes.writeUInt32LE(pick(random, [0, 1, 2, 5000, 2 ** 31, 2 ** 32 - 1])!, at + 12)
-  else putHostile(bytes, at + field, random)
+  else writeEdgeValue(bytes, at + field, random)
   resealCommit(bytes, at, segment)
   return `commit at ${at} of ${path}: field ${field}`
 }
 
-/** A field of one slot or both. */
+/** Mutates a field in one or both slots of a two-slot file. */
 function slots(name: string, fields: readonly number[]): Mutation {
-  return material => {
-    const { files, random } = material
+  return input => {
+    const { files, random } = input
     const path = [...files.keys()].find(known => known.endsWith(`/${name}`))
     if (path === undefined || files.get(path)!.length < 2 * BLOCK) return undefined
-    const bytes = edit(material, path)
+    const bytes = edit(input, path)
     const field = pick(random, fields)!
-    const value = hostileNumber(random, bytes.readBigUInt64LE(field))
+    const value = edgeValue(random, bytes.readBigUInt64LE(field))
     const which = random.below(3)
     for (const slot of [0, 1]) {
       if (which !== 2 && which !== slot) continue
@@ -167,31 +168,31 @@ const drop: Mutation = ({ files, random }) => {
   return `${path} removed`
 }
 
-/** A file of another state of the log, or of a relative, under the name it has there. */
+/** Copies in a file from another snapshot. */
 const mix: Mutation = ({ files, others, random }) => {
   const other = pick(random, others)
   const path = other && pick(random, [...other.keys()])
   if (other === undefined || path === undefined) return undefined
   files.set(path, other.get(path)!)
-  return `${path} from another state`
+  return `${path} from another snapshot`
 }
 
-const cut: Mutation = material => {
-  const { files, random } = material
+const truncate: Mutation = input => {
+  const { files, random } = input
   const path = pick(random, [...files.keys()])
   if (path === undefined || files.get(path)!.length === 0) return undefined
   const bytes = files.get(path)!
   const length =
     random.below(4) === 0 ? Math.floor(random.below(bytes.length) / SECTOR) * SECTOR : random.below(bytes.length)
   files.set(path, bytes.subarray(0, length))
-  return `${path} cut to ${length}`
+  return `${path} truncated to ${length}`
 }
 
-const blank: Mutation = material => {
-  const { files, random } = material
+const blank: Mutation = input => {
+  const { files, random } = input
   const path = pick(random, [...files.keys()])
   if (path === undefined || files.get(path)!.length === 0) return undefined
-  const bytes = edit(material, path)
+  const bytes = edit(input, path)
   const size = random.below(2) === 0 ? SECTOR : BLOCK
   const at = Math.floor(random.below(bytes.length) / size) * size
   const count = 1 + random.below(3)
@@ -206,10 +207,10 @@ const extend: Mutation = ({ files, random }) => {
   const count = 1 + random.below(9000)
   const tail = random.below(2) === 0 ? Buffer.alloc(count) : bytes.subarray(-count)
   files.set(path, Buffer.concat([bytes, tail]))
-  return `${path}: ${tail.length} bytes more`
+  return `${path}: extended by ${tail.length} bytes`
 }
 
-/** The commonest are the likeliest to lead anywhere. */
+/** Repeats weight the mutations that are most likely to find bugs. */
 const MUTATIONS: readonly Mutation[] = [
   header,
   header,
@@ -218,24 +219,24 @@ const MUTATIONS: readonly Mutation[] = [
   commit,
   slots('manifest', MANIFEST_FIELDS),
   slots('manifest', MANIFEST_FIELDS),
-  slots('watermark', MARK_FIELDS),
+  slots('watermark', WATERMARK_FIELDS),
   swap,
   rename,
   drop,
   mix,
   mix,
   mix,
-  cut,
+  truncate,
   blank,
   blank,
   extend,
 ]
 
-/** One to three mutations; says which. */
-export function mutate(material: Material): string[] {
+/** Applies one to three mutations and returns their descriptions. */
+export function mutate(input: MutationInput): string[] {
   const done: string[] = []
-  for (let left = 1 + material.random.below(3); left > 0; left--) {
-    const what = pick(material.random, MUTATIONS)!(material)
+  for (let left = 1 + input.random.below(3); left > 0; left--) {
+    const what = pick(input.random, MUTATIONS)!(input)
     if (what !== undefined) done.push(what)
   }
   return done

@@ -9,7 +9,7 @@ const BLOCK = 4096
 const COMMIT_MAGIC = 0x4d434c57
 const COMMIT_HEADER_BYTES = 48
 
-/** Gives a block, as it stands after damage, the checksum that fits it. */
+/** Recomputes the checksum of a modified metadata block. */
 export function resealBlock(bytes: Buffer, at: number): void {
   const block = bytes.subarray(at, at + BLOCK)
   sealBlock(block, block.toString('latin1', 0, 8), {
@@ -19,14 +19,14 @@ export function resealBlock(bytes: Buffer, at: number): void {
   })
 }
 
-/** Gives the first line of a segment of text the checksum that fits it; the line keeps whatever length it has by now. */
+/** Recomputes the checksum of a modified NDJSON header line. */
 export function resealLine(line: string): string {
   const body = line.slice(0, line.lastIndexOf(',"crc":'))
   const bytes = Buffer.from(body)
   return `${body},"crc":${String(crc32(bytes, 0, bytes.length)).padEnd(10)}}`
 }
 
-/** Offsets of what looks like commits in a binary segment. */
+/** Returns the offsets of the commit magic in a binary segment. */
 export function commitsIn(bytes: Buffer): number[] {
   const found: number[] = []
   for (let at = BLOCK; at + COMMIT_HEADER_BYTES <= bytes.length; at += 8)
@@ -39,7 +39,7 @@ export function headerOf(bytes: Buffer): SegmentHeader | undefined {
   return outcome.kind === 'ok' ? outcome.header : undefined
 }
 
-/** Gives a commit's header, as it stands after damage, the checksum that fits it. */
+/** Recomputes the checksum of a modified commit header. */
 export function resealCommit(bytes: Buffer, at: number, header: SegmentHeader): void {
   bytes.writeUInt32LE(
     crc32(bytes, at + 8, at + COMMIT_HEADER_BYTES, indexSeed(at, segmentBinding(header))) >>> 0,

@@ -1,21 +1,21 @@
-import type { Scene } from '../scene.js'
+import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** Single entries, awaited and not, that meet in commits, in one segment. */
+/** Sequential and concurrent appends in one segment. */
 export const append: Workload = {
   name: 'append',
-  async run(scene: Scene): Promise<void> {
-    await scene.open()
-    scene.append()
-    await scene.settle()
+  async run(harness: Harness): Promise<void> {
+    await harness.open()
+    harness.append()
+    await harness.settle()
     for (let round = 0; round < 6; round++) {
-      scene.append(1 + scene.random.below(4))
-      await scene.stir(scene.random.below(4))
-      scene.append(scene.random.below(3))
-      if (round === 2) scene.sync()
-      if (round % 2 === 1) await scene.pass(60)
+      harness.append(1 + harness.random.below(4))
+      await harness.yieldTurns(harness.random.below(4))
+      harness.append(harness.random.below(3))
+      if (round === 2) harness.sync()
+      if (round % 2 === 1) await harness.advanceClock(60)
     }
-    await scene.settle()
-    await scene.readAll()
+    await harness.settle()
+    await harness.readAll()
   },
 }

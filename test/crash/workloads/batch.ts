@@ -1,21 +1,21 @@
-import type { Scene } from '../scene.js'
+import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** Batches and transactions between single entries, in commits of their own and shared. */
+/** Batches and transactions, alone and in group commits with single entries. */
 export const batch: Workload = {
   name: 'batch',
-  async run(scene: Scene): Promise<void> {
-    await scene.open()
+  async run(harness: Harness): Promise<void> {
+    await harness.open()
     for (let round = 0; round < 5; round++) {
-      scene.append()
-      scene.batch(1 + scene.random.below(5))
-      await scene.stir(scene.random.below(3))
-      scene.transaction(1 + scene.random.below(4))
-      if (round % 2 === 0) await scene.settle()
-      await scene.pass(20)
+      harness.append()
+      harness.batch(1 + harness.random.below(5))
+      await harness.yieldTurns(harness.random.below(3))
+      harness.transaction(1 + harness.random.below(4))
+      if (round % 2 === 0) await harness.settle()
+      await harness.advanceClock(20)
     }
-    scene.sync()
-    await scene.settle()
-    await scene.readAll()
+    harness.sync()
+    await harness.settle()
+    await harness.readAll()
   },
 }

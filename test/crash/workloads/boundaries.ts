@@ -1,8 +1,8 @@
 import { SMALL } from '../../helpers/tuning.js'
-import type { Scene } from '../scene.js'
+import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** What the sizes inside a small log make a difference at. */
+/** Internal buffer sizes under the `SMALL` tuning. */
 const BOUNDARIES = [
   ...[
     SMALL.scratchBytes,
@@ -13,33 +13,33 @@ const BOUNDARIES = [
   ],
   ...[SMALL.openingScanBytes, SMALL.stageBytes, SMALL.windowBytes, SMALL.commitMaxBytes],
 ].map(Number)
-/** Of the frames around an entry's data and a commit: the sum is what meets the boundary. */
+/** Entry and commit overheads, subtracted so that the serialized size hits the boundary. */
 const FRAMES = [0, 32, 48, 80]
 
-/** A size at a boundary, one below, one above, twice or, now and then, ten times that. */
-function sizeNear({ random }: Scene): number {
+/** Returns a size within one byte of a boundary, or a multiple of it. */
+function sizeNear({ random }: Harness): number {
   const boundary = BOUNDARIES[random.below(BOUNDARIES.length)]! - FRAMES[random.below(FRAMES.length)]!
   const kind = random.below(12)
   if (kind === 0) return 10 * Math.min(boundary, 4000)
   return kind < 3 ? 2 * boundary : boundary + random.below(3) - 1
 }
 
-/** Entries, batches and commits as large as what is read, gathered, kept and handed out at a time, with readers beside them. */
+/** Entries and batches at the sizes of internal buffers, with concurrent readers. */
 export const boundaries: Workload = {
   name: 'boundaries',
   options: () => ({ segmentMaxBytes: 50_000 }),
-  async run(scene: Scene): Promise<void> {
-    await scene.open()
-    scene.tail()
+  async run(harness: Harness): Promise<void> {
+    await harness.open()
+    harness.tail()
     for (let round = 0; round < 3; round++) {
-      scene.append(1, sizeNear(scene))
-      scene.append(2)
-      await scene.stir(scene.random.below(3))
-      scene.batch(2 + scene.random.below(3), Math.ceil(sizeNear(scene) / 3))
-      scene.append(1, sizeNear(scene))
-      if (round === 1) await scene.process()
-      await scene.settle()
+      harness.append(1, sizeNear(harness))
+      harness.append(2)
+      await harness.yieldTurns(harness.random.below(3))
+      harness.batch(2 + harness.random.below(3), Math.ceil(sizeNear(harness) / 3))
+      harness.append(1, sizeNear(harness))
+      if (round === 1) await harness.consume()
+      await harness.settle()
     }
-    await scene.readAll()
+    await harness.readAll()
   },
 }

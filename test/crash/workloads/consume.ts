@@ -1,23 +1,23 @@
-import type { Scene } from '../scene.js'
+import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** A named consumer that stores how far it is, and goes on from there in the life after. */
+/** A named consumer that checkpoints and resumes after a restart. */
 export const consume: Workload = {
   name: 'consume',
   options: () => ({ rotation: { maxEntries: 6 } }),
-  async run(scene: Scene): Promise<void> {
-    await scene.open()
+  async run(harness: Harness): Promise<void> {
+    await harness.open()
     for (let round = 0; round < 5; round++) {
-      scene.append(2)
-      scene.batch(2)
-      await scene.settle()
-      await scene.process()
-      await scene.pass(round % 2 === 0 ? 150 : 20)
+      harness.append(2)
+      harness.batch(2)
+      await harness.settle()
+      await harness.consume()
+      await harness.advanceClock(round % 2 === 0 ? 150 : 20)
       if (round === 2) {
-        await scene.close()
-        await scene.open()
+        await harness.close()
+        await harness.open()
       }
     }
-    await scene.settle()
+    await harness.settle()
   },
 }

@@ -1,33 +1,33 @@
-import type { Scene } from '../scene.js'
+import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** A little of everything in few calls, for what is repeated for each call: failing it, closing and aborting at it. */
+/** A short mix of all operations. Fault injection repeats it once per file operation. */
 export const mixed: Workload = {
   name: 'mixed',
   options: () => ({ rotation: { maxEntries: 6 } }),
-  async run(scene: Scene): Promise<void> {
-    await scene.open()
-    scene.tail()
-    scene.append(2, 100)
-    await scene.settle()
-    scene.batch(3, 600)
-    scene.append(1, 40)
-    await scene.stir(2)
-    scene.append(2, 2000)
-    await scene.settle()
-    await scene.pass(60)
-    scene.rotate()
-    scene.transaction(2, 300)
-    scene.truncateBefore(scene.first + 2)
-    await scene.settle()
-    await scene.readAll()
-    scene.truncateAfter(scene.last - 1)
-    scene.append(1, 10)
-    await scene.settle()
-    await scene.close()
-    await scene.open()
-    scene.append(1, 500)
-    scene.sync()
-    await scene.settle()
+  async run(harness: Harness): Promise<void> {
+    await harness.open()
+    harness.tail()
+    harness.append(2, 100)
+    await harness.settle()
+    harness.batch(3, 600)
+    harness.append(1, 40)
+    await harness.yieldTurns(2)
+    harness.append(2, 2000)
+    await harness.settle()
+    await harness.advanceClock(60)
+    harness.rotate()
+    harness.transaction(2, 300)
+    harness.truncateBefore(harness.first + 2)
+    await harness.settle()
+    await harness.readAll()
+    harness.truncateAfter(harness.last - 1)
+    harness.append(1, 10)
+    await harness.settle()
+    await harness.close()
+    await harness.open()
+    harness.append(1, 500)
+    harness.sync()
+    await harness.settle()
   },
 }

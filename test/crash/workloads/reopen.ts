@@ -1,21 +1,21 @@
-import type { Scene } from '../scene.js'
+import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** Closed in order and opened again, with and without anything written. */
+/** Clean shutdowns and restarts, with and without appends in between. */
 export const reopen: Workload = {
   name: 'reopen',
   startIndex: 7,
   options: () => ({ rotation: { maxEntries: 5 }, startIndex: 7 }),
-  async run(scene: Scene): Promise<void> {
-    for (let life = 0; life < 4; life++) {
-      await scene.open()
-      if (life !== 1) scene.append(1 + scene.random.below(4))
-      await scene.stir(scene.random.below(3))
-      if (life === 2) scene.batch(3)
-      if (life % 2 === 0) await scene.pass(15)
-      await scene.close()
+  async run(harness: Harness): Promise<void> {
+    for (let run = 0; run < 4; run++) {
+      await harness.open()
+      if (run !== 1) harness.append(1 + harness.random.below(4))
+      await harness.yieldTurns(harness.random.below(3))
+      if (run === 2) harness.batch(3)
+      if (run % 2 === 0) await harness.advanceClock(15)
+      await harness.close()
     }
-    await scene.open()
-    await scene.readAll()
+    await harness.open()
+    await harness.readAll()
   },
 }

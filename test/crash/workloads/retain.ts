@@ -1,23 +1,23 @@
-import type { Scene } from '../scene.js'
+import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** Old segments go by number and by age, while others are written and cut. */
+/** Retention by count and age, concurrent with appends and a truncation. */
 export const retain: Workload = {
   name: 'retain',
-  floats: true,
+  headMayAdvance: true,
   options: () => ({ reserveBytes: 8, rotation: { maxEntries: 3 }, retention: { maxSegments: 3, maxAgeMs: 500 } }),
-  async run(scene: Scene): Promise<void> {
-    await scene.open()
+  async run(harness: Harness): Promise<void> {
+    await harness.open()
     for (let round = 0; round < 6; round++) {
-      scene.append(2)
-      scene.batch(2)
-      await scene.stir(scene.random.below(4))
-      if (round === 3) scene.truncateAfter(scene.last - 1)
-      scene.append()
-      await scene.settle()
-      await scene.pass(200)
+      harness.append(2)
+      harness.batch(2)
+      await harness.yieldTurns(harness.random.below(4))
+      if (round === 3) harness.truncateAfter(harness.last - 1)
+      harness.append()
+      await harness.settle()
+      await harness.advanceClock(200)
     }
-    await scene.pass(2000)
-    await scene.readAll()
+    await harness.advanceClock(2000)
+    await harness.readAll()
   },
 }

@@ -1,22 +1,22 @@
-import type { Scene } from '../scene.js'
+import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** Segments that end by their size, by a call, and one entry that is larger than a segment. */
+/** Rotation by size and by rotate(), and an entry larger than a segment. */
 export const rotate: Workload = {
   name: 'rotate',
   options: () => ({ segmentMaxBytes: 6000 }),
-  async run(scene: Scene): Promise<void> {
-    await scene.open()
+  async run(harness: Harness): Promise<void> {
+    await harness.open()
     for (let round = 0; round < 4; round++) {
-      scene.append(2, 1500)
-      await scene.stir(scene.random.below(3))
-      scene.batch(2, 700)
-      scene.rotate()
-      scene.append()
-      if (round === 1) scene.append(1, 9000)
-      await scene.settle()
-      await scene.pass(30)
+      harness.append(2, 1500)
+      await harness.yieldTurns(harness.random.below(3))
+      harness.batch(2, 700)
+      harness.rotate()
+      harness.append()
+      if (round === 1) harness.append(1, 9000)
+      await harness.settle()
+      await harness.advanceClock(30)
     }
-    await scene.readAll()
+    await harness.readAll()
   },
 }

@@ -1,21 +1,21 @@
-import type { Scene } from '../scene.js'
+import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** Segments that end by age and by the user's trigger, in the midst of appends. */
+/** Rotation by age and by trigger, concurrent with appends. */
 export const triggers: Workload = {
   name: 'triggers',
-  options: scene => ({ rotation: { maxAgeMs: 100, trigger: scene.trigger } }),
-  async run(scene: Scene): Promise<void> {
-    await scene.open()
+  options: harness => ({ rotation: { maxAgeMs: 100, trigger: harness.trigger } }),
+  async run(harness: Harness): Promise<void> {
+    await harness.open()
     for (let round = 0; round < 5; round++) {
-      scene.append(2)
-      await scene.stir(scene.random.below(4))
-      scene.pull()
-      scene.batch(2)
-      await scene.pass(round === 2 ? 150 : 20)
-      if (round === 3) scene.pull()
+      harness.append(2)
+      await harness.yieldTurns(harness.random.below(4))
+      harness.fireTrigger()
+      harness.batch(2)
+      await harness.advanceClock(round === 2 ? 150 : 20)
+      if (round === 3) harness.fireTrigger()
     }
-    await scene.settle()
-    await scene.readAll()
+    await harness.settle()
+    await harness.readAll()
   },
 }

@@ -3,7 +3,7 @@ import { follow } from '../../../src/api/follow.js'
 import type { File, FileSystem } from '../../../src/file-system/types.js'
 import type { WalOptions } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
-import { changes } from '../../../src/testing/simulation/operation.js'
+import { isModifying } from '../../../src/testing/simulation/operation.js'
 import { systemClock } from '../../../src/util/clock.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 
@@ -177,7 +177,7 @@ class Watcher {
 function onEveryOperation(fs: SimulatedFileSystem, work: () => Promise<void>): void {
   let busy = false
   fs.slow = operation => {
-    if (busy || !changes(operation.kind)) return undefined
+    if (busy || !isModifying(operation.kind)) return undefined
     busy = true
     return work().finally(() => {
       busy = false

@@ -4,13 +4,13 @@ import type { Encoding, Wal, WalOptions } from '../../../src/core/types.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import type { Clock } from '../../../src/util/clock.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
-import { DIRECTORY } from '../scene.js'
+import { DIRECTORY } from '../harness.js'
 import type { Files } from './mutations.js'
 
-/** States of a log and of its relatives: what a directory may be mixed of. */
-export interface States {
+/** Directory snapshots of one log (`own`), and of a fork and an unrelated log (`others`). */
+export interface Snapshots {
   own: readonly Files[]
-  relatives: readonly Files[]
+  others: readonly Files[]
   /** Every entry that was ever in any of them. */
   known: ReadonlySet<string>
 }
@@ -29,11 +29,11 @@ export function openAt(
   options: WalOptions = {},
   clock: Clock = new ManualClock(),
 ): Promise<Wal<string>> {
-  const given = { ...options, encoding: encoding(), fileSystem }
-  return openWith(directory, given, clock) as unknown as Promise<Wal<string>>
+  const merged = { ...options, encoding: encoding(), fileSystem }
+  return openWith(directory, merged, clock) as unknown as Promise<Wal<string>>
 }
 
-async function filesOf(fs: SimulatedFileSystem, from: string): Promise<Files> {
+async function listFiles(fs: SimulatedFileSystem, from: string): Promise<Files> {
   const files: Files = new Map()
   for (const name of await fs.list(from)) {
     if ((await fs.stat(`${from}/${name}`))?.kind === 'file')
@@ -42,13 +42,13 @@ async function filesOf(fs: SimulatedFileSystem, from: string): Promise<Files> {
   return files
 }
 
-/** Lets a log live through what leaves traces in its files, and keeps what its directory held meanwhile. */
-export async function makeStates(format: 'binary' | 'ndjson', seed: number): Promise<States> {
+/** Takes snapshots of a log across truncations, crashes, restarts and a reset. */
+export async function takeSnapshots(format: 'binary' | 'ndjson', seed: number): Promise<Snapshots> {
   const fs = new SimulatedFileSystem({ seed })
   const known = new Set<string>()
   const own: Files[] = []
   const options: WalOptions = { format, segmentMaxBytes: 9000, sync: seed % 2 === 0 ? 'always' : { intervalMs: 50 } }
-  const keep = async (image: SimulatedFileSystem) => void own.push(await filesOf(image, DIRECTORY))
+  const keep = async (image: SimulatedFileSystem) => void own.push(await listFiles(image, DIRECTORY))
   let wal = await openAt(DIRECTORY, fs, options)
   await fill(wal, known, 'a', 9)
   await keep(fs.killImage({ seed: 1 }))
@@ -76,7 +76,7 @@ export async function makeStates(format: 'binary' | 'ndjson', seed: number): Pro
   await again.reset(again.lastIndex + 5)
   await fill(again, known, 'r', 3)
   await keep(reset.killImage({ seed: 5 }))
-  return { own, relatives: [await filesOf(fs, '/fork'), await filesOf(fs, '/other')], known }
+  return { own, others: [await listFiles(fs, '/fork'), await listFiles(fs, '/other')], known }
 }
 
 async function fill(wal: Wal<string>, known: Set<string>, name: string, count: number): Promise<void> {

@@ -7,12 +7,12 @@ import { verifyWith } from '../../../src/integrity/verify.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { ImmediateClock } from '../../helpers/immediate-clock.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
-import { DIRECTORY } from '../scene.js'
+import { DIRECTORY } from '../harness.js'
 import { Violation } from '../violation.js'
 import type { Files } from './mutations.js'
-import { encoding, keyOf, openAt } from './states.js'
+import { encoding, keyOf, openAt } from './snapshots.js'
 
-const TYPED: ReadonlySet<string> = new Set([
+const EXPECTED_CODES: ReadonlySet<string> = new Set([
   'WAL_CORRUPT',
   'WAL_UNSUPPORTED_VERSION',
   'WAL_MISMATCH',
@@ -20,20 +20,20 @@ const TYPED: ReadonlySet<string> = new Set([
   'WAL_INDEX_OUT_OF_RANGE',
 ])
 
-/** What a reader is told of it; see segments/unread-headers.ts. */
+/** Part of the error for a segment header that differs from the header cache. */
 const ANOTHER_HEADER = 'its header is another one'
 
-/** What came of one tool: how many entries it gave, or the code of its error. */
+/** The number of entries that a tool read, or its error. */
 type Outcome = { entries: number } | { code: string; message: string }
 
-/** Tries every way into a damaged directory. Throws a Violation for the first promise that is not kept. */
-export async function judge(files: Files, known: ReadonlySet<string>): Promise<void> {
+/** Opens, follows, inspects, verifies and repairs a corrupt directory. Throws a `Violation` on invalid behavior. */
+export async function checkDirectory(files: Files, known: ReadonlySet<string>): Promise<void> {
   const total = [...files.values()].reduce((sum, { length }) => sum + length, 0)
   const disk = () => restore(files, total)
   const own = await disk()
   const open = async () => readAll(await openAt(DIRECTORY, own), known)
   let opened = await attempt('openWal', open)
-  // A header that is not what the inventory says has its reader refused, and the next opening goes by the headers alone.
+  // A stale header cache fails the read and is discarded, so the next open uses the real headers.
   if ('code' in opened && opened.message.includes(ANOTHER_HEADER)) opened = await attempt('openWal', open)
   await attempt('followWal', async () => readFollower(await disk(), known))
   await attempt('inspectWal', async () => void (await inspectWal(DIRECTORY, { fileSystem: await disk() })))
@@ -49,9 +49,10 @@ async function restore(files: Files, total: number): Promise<SimulatedFileSystem
   await fs.syncDirectory('/')
   for (const [path, bytes] of files) fs.place(path, bytes)
   let budget = 200 * total + (64 << 20)
-  fs.onOperation = operation => {
+  fs.slow = operation => {
     if (operation.kind === 'read') budget -= (operation.length ?? 0) + 512
-    if (budget < 0) throw new Violation('reads without end')
+    if (budget < 0) throw new Violation('read budget exceeded, probably an endless loop')
+    return undefined
   }
   return fs
 }
@@ -61,9 +62,9 @@ async function attempt(tool: string, work: () => Promise<number | void>): Promis
     return { entries: (await work()) ?? 0 }
   } catch (error) {
     if (error instanceof Violation) throw new Violation(`${tool}: ${error.message}`)
-    if (error instanceof WalError && TYPED.has(error.code)) return { code: error.code, message: error.message }
+    if (error instanceof WalError && EXPECTED_CODES.has(error.code)) return { code: error.code, message: error.message }
     const { stack } = (error instanceof WalError && error.cause instanceof Error ? error.cause : error) as Error
-    throw new Violation(`${tool}: an error without a type: ${stack}`)
+    throw new Violation(`${tool}: unexpected error: ${stack}`)
   }
 }
 
@@ -72,8 +73,7 @@ async function readAll(wal: WalReader<string>, known: ReadonlySet<string>): Prom
   try {
     let next = wal.firstIndex
     for await (const entry of wal.replay({ skipGaps: true })) {
-      if (!known.has(keyOf(entry)))
-        throw new Violation(`an entry that nobody wrote: ${entry.index} ${entry.data.slice(0, 20)}`)
+      if (!known.has(keyOf(entry))) throw new Violation(`phantom entry ${entry.index}: ${entry.data.slice(0, 20)}`)
       if (entry.index < next) throw new Violation(`entry ${entry.index} after ${next - 1}`)
       next = entry.index + 1
       entries++
@@ -89,37 +89,37 @@ async function readFollower(fs: SimulatedFileSystem, known: ReadonlySet<string>)
   return readAll(wal as WalReader<string>, known)
 }
 
-/** The findings, or undefined for files of a later version. */
+/** Returns the findings, or undefined if the format version is unsupported. */
 async function verify(fs: SimulatedFileSystem): Promise<readonly Finding[] | undefined> {
   let findings: readonly Finding[] | undefined
-  const parts = { fs, clock: new ManualClock(), pause: () => Promise.resolve(), options: {} }
+  const config = { fs, clock: new ManualClock(), pause: () => Promise.resolve(), options: {} }
   const outcome = await attempt('verifyWal', async () => {
-    const report = await verifyWith(DIRECTORY, parts)
+    const report = await verifyWith(DIRECTORY, config)
     findings = report.findings
     return report.entries
   })
   const backwards = findings?.find(({ firstIndex = 0, lastIndex = firstIndex }) => lastIndex < firstIndex)
-  if (backwards !== undefined) throw new Violation(`verifyWal names entries backwards: ${JSON.stringify(backwards)}`)
+  if (backwards !== undefined) throw new Violation(`verifyWal reported an inverted range: ${JSON.stringify(backwards)}`)
   if ('code' in outcome && outcome.code === 'WAL_CORRUPT')
-    throw new Violation(`verifyWal throws for damage: ${outcome.message}`)
+    throw new Violation(`verifyWal threw instead of reporting a finding: ${outcome.message}`)
   return findings
 }
 
-/** What neither a crash nor one damaged slot of the manifest explains. */
-function isHard({ kind, message }: Finding): boolean {
+/** Whether a finding is worse than a torn write, a declared gap or one corrupt manifest slot. */
+function isCorruption({ kind, message }: Finding): boolean {
   return kind !== 'gap' && kind !== 'torn' && !(kind === 'manifest' && message.includes('the other one counts'))
 }
 
-/** Opening (with reading all of it) and verifying say the same. */
+/** Checks that opening and replaying fails exactly if verifyWal() finds corruption. */
 function agree(opened: Outcome, findings: readonly Finding[] | undefined): void {
   if (findings === undefined) return
-  const hard = findings.filter(isHard)
+  const hard = findings.filter(isCorruption)
   if ('entries' in opened && hard.length > 0)
     throw new Violation(
       `openWal reads ${opened.entries} entries, verifyWal finds: ${hard[0]!.kind}: ${hard[0]!.message}`,
     )
   if ('code' in opened && opened.code === 'WAL_CORRUPT' && hard.length === 0)
-    throw new Violation(`verifyWal finds nothing, openWal or its replay: ${opened.message}`)
+    throw new Violation(`verifyWal found no corruption, but openWal or replay failed: ${opened.message}`)
 }
 
 async function repairAndRead(
@@ -130,15 +130,16 @@ async function repairAndRead(
   const output = '/repaired'
   const { keptEntries } = await repairWal(DIRECTORY, { strategy, dryRun: false, output, fileSystem: fs })
   const entries = await readAll(await openAt(output, fs), known)
-  if (entries !== keptEntries) throw new Violation(`repairWal kept ${keptEntries} entries, and ${entries} are there`)
+  if (entries !== keptEntries)
+    throw new Violation(`repairWal reported ${keptEntries} entries, but its output has ${entries}`)
   const { findings } = await verifyWith(output, {
     fs,
     clock: new ManualClock(),
     pause: () => Promise.resolve(),
     options: {},
   })
-  // What a repair had to leave out it declares.
+  // Repair declares the entries that it dropped as gaps.
   const undeclared = findings.find(({ kind }) => kind !== 'gap')
-  if (undeclared !== undefined) throw new Violation(`the repaired log is not whole: ${undeclared.message}`)
+  if (undeclared !== undefined) throw new Violation(`the repaired log is corrupt: ${undeclared.message}`)
   return entries
 }

@@ -12,75 +12,82 @@ import type { SimulatedOperation } from '../../src/testing/simulation/operation.
 import { Random } from '../../src/testing/simulation/random.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { withThread } from '../helpers/simulated-thread.js'
-import { type Backup, type Change, isSame, type LogState, nextIndexOf, type Oracle, type Stored } from './oracle.js'
+import {
+  type Backup,
+  type Change,
+  isSame,
+  type LogState,
+  type ModelEntry,
+  nextIndexAfter,
+  type Oracle,
+} from './oracle.js'
 import { Violation } from './violation.js'
 
 export const DIRECTORY = '/log'
-/** Turns of the event loop after which what still waits waits for ever: nothing in a scene needs real time. */
-const PATIENCE_TURNS = 5000
-/** Sizes of data that begin, end and tear in different places of a sector. */
+/** Event loop iterations after which a pending promise counts as hung. Nothing here depends on real time. */
+const MAX_PENDING_TURNS = 5000
+/** Payload sizes that end, and therefore tear, at different offsets in a sector. */
 const SIZES = [0, 1, 8, 40, 100, 400, 700, 1500, 4200]
 
-/** So small that commits are written together, and zeros ahead, within a few entries. */
-/** Of one log; in a small world what all logs have there. */
-const OWN: Tuning = { commitMaxBytes: 2000, preallocation: { afterBytes: 1000, maxBytes: 8192 } }
+/** Small enough that vectored writes and preallocation occur within a few entries. */
+const DEFAULT_TUNING: Tuning = { commitMaxBytes: 2000, preallocation: { afterBytes: 1000, maxBytes: 8192 } }
 
-/** Nothing was done, and can be tried again. */
-const TOLD: ReadonlySet<string> = new Set(['WAL_IO', 'WAL_NO_SPACE'])
+/** Errors that leave the log unchanged. */
+const RETRYABLE_CODES: ReadonlySet<string> = new Set(['WAL_IO', 'WAL_NO_SPACE'])
 
-export interface SceneParts {
+export interface HarnessOptions {
   fs: SimulatedFileSystem
   oracle: Oracle
-  options: (scene: Scene) => WalOptions
+  options: (harness: Harness) => WalOptions
   seed: number
-  /** Called in the midst of every call that changes or syncs something. */
-  onStep: (scene: Scene) => void
-  /** Whether calls take some turns of the event loop, so that what runs beside them gets ahead or falls behind. */
+  /** Called while each modifying file operation is in flight. */
+  onStep: (harness: Harness) => void
+  /** Delays file operations by a random number of event loop iterations, to vary their interleaving. */
   slow: boolean
-  /** Calls may fail; `heal` ends that. Whatever the log does then is held against its promises about failures. */
-  heal?: (() => void) | undefined
-  /** Handed to every append. */
+  /** Clears the injected faults. If set, I/O errors are expected. */
+  clearFaults?: (() => void) | undefined
+  /** Passed to every append. */
   signal?: AbortSignal | undefined
-  /** Is told of every call, for whoever looks into one state. */
+  /** Receives a line for every call, when reproducing a failure. */
   trace?: ((line: string) => void) | undefined
 }
 
-/** One life of a log after the other, on one simulated disk, with an oracle that watches everything that is asked and answered. */
-export class Scene {
+/** Drives a log on a simulated disk across restarts, and records every call and acknowledgment in the oracle. */
+export class Harness {
   readonly clock = new ManualClock()
   readonly random: Random
   oracle: Oracle
   fs: SimulatedFileSystem
   wal!: Wal<string>
-  /** How many calls so far change or sync something. */
+  /** Number of modifying file operations so far. */
   steps = 0
   readonly trigger: Trigger = {
     subscribe: observer => {
-      this.#pull = () => observer.next(undefined)
-      return { unsubscribe: () => (this.#pull = undefined) }
+      this.#fireTrigger = () => observer.next(undefined)
+      return { unsubscribe: () => (this.#fireTrigger = undefined) }
     },
   }
   readonly #options: WalOptions
-  readonly #onStep: (scene: Scene) => void
+  readonly #onStep: (harness: Harness) => void
   readonly #timing: Random | undefined
   readonly #trace: (line: string) => void
-  /** Steps are many, and told only where somebody listens. */
+  /** Avoids formatting a trace line for every step. */
   readonly #isTraced: boolean
-  readonly #heal: (() => void) | undefined
+  readonly #clearFaults: (() => void) | undefined
   readonly #signal: AbortSignal | undefined
   #pending = new Set<Promise<unknown>>()
-  #pull: (() => void) | undefined
+  #fireTrigger: (() => void) | undefined
   #violation: unknown
   #expectsClean = false
   #isOpening = false
   /**
-   * The disk may have an error to report that is not the log's fault: then the log may fail, and must say so. Each file may, once, in
-   * whichever life syncs it first, so this goes on until the power goes.
+   * Whether the disk may report an error, so that the log may fail. Each file reports a writeback error once, to
+   * whichever process fsyncs it first, so only a power loss resets this.
    */
   #mayFail = false
   #written = 0
 
-  constructor({ fs, oracle, options, seed, onStep, slow, heal, signal, trace }: SceneParts) {
+  constructor({ fs, oracle, options, seed, onStep, slow, clearFaults, signal, trace }: HarnessOptions) {
     this.fs = fs
     this.oracle = oracle
     this.random = new Random(seed)
@@ -88,7 +95,7 @@ export class Scene {
     this.#onStep = onStep
     this.#isTraced = trace !== undefined
     this.#trace = trace ?? (() => undefined)
-    this.#heal = heal
+    this.#clearFaults = clearFaults
     this.#signal = signal
     this.#timing = slow ? new Random(seed + 1) : undefined
     this.#watch()
@@ -98,80 +105,77 @@ export class Scene {
     return this.#mayFail
   }
 
-  get isLax(): boolean {
+  get defersSync(): boolean {
     return this.#options.sync !== undefined && this.#options.sync !== 'always'
   }
 
   get first(): number {
     const { firstIndex } = this.oracle.current
-    return this.oracle.floats ? Math.max(firstIndex, this.wal.firstIndex) : firstIndex
+    return this.oracle.headMayAdvance ? Math.max(firstIndex, this.wal.firstIndex) : firstIndex
   }
 
   /** Last index accepted. */
   get last(): number {
-    return nextIndexOf(this.oracle.current) - 1
+    return nextIndexAfter(this.oracle.current) - 1
   }
 
-  /** Whether what the log holds since it was opened is yet to be compared. */
+  /** Whether the recovered contents have yet to be checked. */
   get isOpening(): boolean {
     return this.#isOpening
   }
 
-  // ---- what a workload is written with
+  // Operations for workloads
 
-  /**
-   * Opens the log, and checks all of it against the oracle. `mayFail`: each file may have an error to report once, so some tries
-   * may fail.
-   */
+  /** Opens the log and checks it against the oracle. With `mayFail`, retries after I/O errors. */
   async open({ mayFail = false } = {}): Promise<void> {
-    this.#mayFail ||= mayFail || this.#heal !== undefined
+    this.#mayFail ||= mayFail || this.#clearFaults !== undefined
     this.#isOpening = true
-    this.wal = await this.#openAtLast()
+    this.wal = await this.#openWithRetries()
     const { wal } = this
-    if (this.#expectsClean && !wal.recoveryReport.clean)
-      throw new Violation('a log that was closed was not found clean')
+    if (this.#expectsClean && !wal.recoveryReport.clean) throw new Violation('recovery ran after a clean shutdown')
     this.#expectsClean = false
     const found = await this.#retrying(() => this.#read())
     const { clean, copiedEntries, discardedBytes } = wal.recoveryReport
-    const how = clean ? 'clean' : `${copiedEntries} entries copied, ${discardedBytes} bytes cut`
-    this.#trace(`opened: ${found.firstIndex} to ${nextIndexOf(found) - 1} (${how}), ${wal.segments().length} segments`)
+    const how = clean ? 'clean' : `${copiedEntries} entries copied, ${discardedBytes} bytes discarded`
+    this.#trace(
+      `opened: ${found.firstIndex} to ${nextIndexAfter(found) - 1} (${how}), ${wal.segments().length} segments`,
+    )
     this.oracle.recover(found)
     this.#isOpening = false
-    this.#checkMarks(wal.lastIndex)
+    this.#checkWatermarks(wal.lastIndex)
     await this.#retrying(() => this.#checkDirectory())
     if (wal.consumers().length > 0) this.oracle.recoverCheckpoint(wal.consumer('view').checkpointIndex)
     for (const [path, backup] of this.oracle.backups) await this.#checkBackup(path, backup)
   }
 
-  /** Accepts entries, each for itself. */
+  /** Starts `count` separate appends without awaiting them. */
   append(count = 1, size?: number): void {
     for (let i = 0; i < count; i++) {
-      const entry = this.#entry(nextIndexOf(this.oracle.current), size)
+      const entry = this.#entry(nextIndexAfter(this.oracle.current), size)
       const { term, timestamp } = entry
       this.#accept(
         [entry],
-        () => this.wal.append(entry.data, { term, timestamp, ...this.#signalled }),
+        () => this.wal.append(entry.data, { term, timestamp, ...this.#signalOption }),
         index => index === entry.index,
       )
     }
   }
 
-  /** Appends one entry in a blocking way: it is stored when the call returns, or it was never accepted. */
   appendSync(size?: number): void {
-    const entry = this.#entry(nextIndexOf(this.oracle.current), size)
+    const entry = this.#entry(nextIndexAfter(this.oracle.current), size)
     const { index, data, term, timestamp } = entry
     const call = () => this.wal.appendSync(data, { term, timestamp })
     if (this.wal.status !== 'open') {
-      this.#expectRefusal((async () => call())())
+      this.#expectRejection((async () => call())())
       return
     }
     const number = this.oracle.accept({ kind: 'append', entries: [entry] })
     try {
-      const answer = call()
-      this.#trace(`${number}: blocking append of ${index}`)
-      if (answer !== index || this.wal.committedIndex !== index)
-        throw new Violation(`a blocking append of entry ${index} answered ${answer}`)
-      this.oracle.settle(number, { durable: !this.isLax })
+      const result = call()
+      this.#trace(`${number}: appendSync of ${index}`)
+      if (result !== index || this.wal.committedIndex !== index)
+        throw new Violation(`appendSync() of entry ${index} returned ${result}`)
+      this.oracle.settle(number, { durable: !this.defersSync })
     } catch (error) {
       const code = error instanceof WalError ? error.code : ''
       if (code === 'WAL_BACKPRESSURE' || code === 'WAL_NO_SPACE') this.oracle.withdraw(number)
@@ -181,12 +185,11 @@ export class Scene {
     }
   }
 
-  /** Accepts entries that must come back all or none. */
   batch(count: number, size?: number): void {
     const entries = this.#entries(count, size)
     const input = entries.map(({ data, term, timestamp }) => ({ data, term, timestamp }))
-    const isRight = (range: IndexRange) => range.firstIndex === entries[0]!.index && range.count === count
-    this.#accept(entries, () => this.wal.appendEntries(input, this.#signalled), isRight)
+    const isValid = (range: IndexRange) => range.firstIndex === entries[0]!.index && range.count === count
+    this.#accept(entries, () => this.wal.appendEntries(input, this.#signalOption), isValid)
   }
 
   transaction(count: number, size?: number): void {
@@ -196,33 +199,33 @@ export class Scene {
     for (const { data, term, timestamp } of entries) transaction.append(data, { term, timestamp })
     this.#accept(
       entries,
-      () => transaction.commit(this.#signalled),
+      () => transaction.commit(this.#signalOption),
       range => range.count === count,
     )
   }
 
   sync(): void {
     const { accepted } = this.oracle
-    this.#trace(`sync of the first ${accepted}`)
+    this.#trace(`sync after change ${accepted}`)
     this.#track(this.wal.sync(), () => this.oracle.settle(accepted, { durable: true }))
   }
 
   rotate(): void {
     const { accepted } = this.oracle
-    this.#trace(`rotate behind the first ${accepted}`)
+    this.#trace(`rotate after change ${accepted}`)
     const rotated = this.wal.rotate().then(
       () => true,
       error => {
-        // Where no new segment can be had the log goes on in the old one.
-        const isDeclined = error instanceof WalError && TOLD.has(error.code)
-        if (!isDeclined || this.#heal === undefined) throw error
+        // If the new segment cannot be created, the log continues in the old one.
+        const isDeclined = error instanceof WalError && RETRYABLE_CODES.has(error.code)
+        if (!isDeclined || this.#clearFaults === undefined) throw error
         return false
       },
     )
     this.#track(rotated, isDone => isDone && this.oracle.settle(accepted, { durable: true }))
   }
 
-  /** Cuts the log behind an index, or as near to that as there are entries. */
+  /** The index is clamped to the valid range. */
   truncateAfter(wanted: number): void {
     const index = Math.max(this.first - 1, Math.min(wanted, this.last))
     this.#change({ kind: 'truncateAfter', index }, () => this.wal.truncateAfter(index))
@@ -237,67 +240,64 @@ export class Scene {
     this.#change({ kind: 'reset', nextIndex }, () => this.wal.reset(nextIndex))
   }
 
-  /** A consumer reads a chunk, if there is one, and notes that it is done. */
-  async process(): Promise<void> {
+  /** Reads one chunk with a consumer and checkpoints it. */
+  async consume(): Promise<void> {
     const { wal, oracle } = this
     if (wal.status !== 'open') return
     const consumer = wal.consumer('view')
     if (consumer.lagEntries === 0) return
     const { value: chunk } = await consumer.chunks().next()
     if (chunk === undefined) return
-    oracle.note(chunk.lastIndex)
+    oracle.checkpointRequested(chunk.lastIndex)
     this.#trace(`checkpoint ${chunk.lastIndex}`)
-    this.#track(consumer.checkpoint(), () => oracle.store(chunk.lastIndex))
-    await this.stir(2)
+    this.#track(consumer.checkpoint(), () => oracle.checkpointStored(chunk.lastIndex))
+    await this.yieldTurns(2)
     const closed = consumer.close()
     this.#track(closed, () => undefined)
   }
 
-  /** Copies the log into another directory. */
   backup(path: string): void {
     const { wal, oracle } = this
     if (wal.status !== 'open') return
     const { firstIndex, durableIndex } = wal
-    oracle.backUp(path, { firstIndex, durableIndex })
+    oracle.backupStarted(path, { firstIndex, durableIndex })
     this.#trace(`backup of ${firstIndex} to ${durableIndex}`)
-    this.#track(wal.backup(path), () => oracle.backedUp(path))
+    this.#track(wal.backup(path), () => oracle.backupCompleted(path))
   }
 
-  /** Emits what `rotation.trigger` waits for. */
-  pull(): void {
-    this.#pull?.()
+  /** Fires `rotation.trigger`. */
+  fireTrigger(): void {
+    this.#fireTrigger?.()
   }
 
-  /** The power goes, or the process dies, and the life after begins with `open`. */
-  async crash(kind: 'cut' | 'kill'): Promise<void> {
+  /** Simulates a power loss or a kill. Call `open()` to restart. */
+  async crash(kind: 'power' | 'kill'): Promise<void> {
     this.observe()
     const seed = this.random.below(1e6)
-    this.oracle = kind === 'cut' ? this.oracle.afterCut() : this.oracle.afterKill()
-    if (kind === 'cut') this.#mayFail = false
+    this.oracle = kind === 'power' ? this.oracle.afterPowerLoss() : this.oracle.afterKill()
+    if (kind === 'power') this.#mayFail = false
     const { fs } = this
     fs.slow = fs.onOperation = undefined
-    this.fs = kind === 'cut' ? fs.crash({ seed }) : fs.kill({ seed })
-    // What the dead one still answers is heard by nobody.
+    this.fs = kind === 'power' ? fs.crash({ seed }) : fs.kill({ seed })
+    // Ignore the results of calls made before the crash.
     this.#pending = new Set()
     this.#watch()
-    await this.stir(4)
+    await this.yieldTurns(4)
   }
 
-  /** Closes the log; what was accepted is committed and synced. */
   async close(): Promise<void> {
-    this.closeSoon()
+    this.startClose()
     await this.settle()
-    await this.stir(4)
+    await this.yieldTurns(4)
     const { openFiles } = this.fs
     if (openFiles > 0) throw new Violation(`a closed log left ${openFiles} files open`)
   }
 
-  /** As `close`, without waiting for it. */
-  closeSoon(): void {
+  startClose(): void {
     const { oracle, wal } = this
     const { accepted } = oracle
     const { status } = wal
-    this.#trace(`close behind the first ${accepted}, ${status}`)
+    this.#trace(`close after change ${accepted}, ${status}`)
     this.#track(wal.close(), () => {
       this.#trace('closed')
       if (status === 'failed') return
@@ -307,31 +307,32 @@ export class Scene {
     })
   }
 
-  /** Waits for everything that was asked, and helps a log out of a pause. */
+  /** Waits for all pending calls, and resumes the log if it pauses. */
   async settle(): Promise<void> {
     for (let turn = 0; this.#pending.size > 0; turn++) {
-      if (turn > PATIENCE_TURNS) throw new Violation(`${this.#pending.size} promises stay pending for ever`)
+      if (turn > MAX_PENDING_TURNS) throw new Violation(`${this.#pending.size} promises never settled`)
       await nextTurn()
-      if (this.#heal !== undefined && this.wal.status === 'paused') await this.#relieve(this.#heal)
+      if (this.#clearFaults !== undefined && this.wal.status === 'paused')
+        await this.#checkPauseAndResume(this.#clearFaults)
     }
-    this.#noteFailure()
+    this.#observeFailure()
     this.#rethrow()
   }
 
-  /** Lets time go by, and what is due then be done. */
-  async pass(ms: number): Promise<void> {
+  /** Advances the clock and lets due timers run. */
+  async advanceClock(ms: number): Promise<void> {
     this.clock.advance(ms)
     for (let turn = 0; turn < 12; turn++) await nextTurn()
     this.#rethrow()
   }
 
-  /** Lets what is under way get a little further, but not necessarily to its end. */
-  async stir(turns = 1): Promise<void> {
+  /** Yields to the event loop, so that pending calls progress without necessarily finishing. */
+  async yieldTurns(turns = 1): Promise<void> {
     for (let turn = 0; turn < turns; turn++) await nextTurn()
     this.#rethrow()
   }
 
-  /** Follows the log beside everything else, to the end of this life. */
+  /** Tails the log in the background until it closes or crashes. */
   tail(): void {
     if (this.wal.status !== 'open') return
     void this.#follow(this.wal).catch(error => {
@@ -339,34 +340,30 @@ export class Scene {
     })
   }
 
-  /** Reads everything there is to be read. */
+  /** Replays the log and compares it with the oracle. */
   async readAll(): Promise<void> {
     if (this.wal.status !== 'open') return
     const { firstIndex, entries } = this.oracle.current
     const found = await this.#retrying(() => this.#read())
-    const from = this.oracle.floats ? found.firstIndex : firstIndex
+    const from = this.oracle.headMayAdvance ? found.firstIndex : firstIndex
     const expected = entries.slice(from - firstIndex, from - firstIndex + found.entries.length)
     if (found.firstIndex !== from || expected.some((entry, i) => entry.data !== found.entries[i]!.data))
-      throw new Violation('a reader was handed something else than what was written')
+      throw new Violation('replay returned entries that differ from those appended')
   }
 
-  // ---- what the explorer needs
-
-  /** Notes what the log says of itself; the explorer calls it before it looks at what a crash would leave. */
+  /** Records the current watermarks in the oracle. Call this before taking a crash image. */
   observe(): void {
     if (this.wal === undefined || this.wal.status === 'closed') return
-    this.#noteFailure()
-    this.#checkMarks()
+    this.#observeFailure()
+    this.#checkWatermarks()
     this.oracle.observe(this.wal)
   }
 
-  // ---------------------------------------------------------------------------------------------------------------------
-
   #open(): Promise<Wal<string>> {
     const encoding = text() as unknown as Encoding<never, unknown>
-    // Few bytes are reserved, where any are: each part of a write multiplies the states to look at.
+    // No reserve by default: its writes would multiply the number of crash states.
     const options = { reserveBytes: 0, ...this.#options, encoding, fileSystem: this.#fileSystem() }
-    return openWith(DIRECTORY, options, this.clock, tuningHere()) as unknown as Promise<Wal<string>>
+    return openWith(DIRECTORY, options, this.clock, currentTuning()) as unknown as Promise<Wal<string>>
   }
 
   #fileSystem(): FileSystem {
@@ -375,67 +372,67 @@ export class Scene {
     return withThread(this.fs, { seed: this.random.below(1e6), memoryBytes })
   }
 
-  get #signalled(): { signal?: AbortSignal } {
+  get #signalOption(): { signal?: AbortSignal } {
     return this.#signal === undefined ? {} : { signal: this.#signal }
   }
 
-  /** Opens; where calls may fail, a few tries may too, but each says so and leaves nothing behind. */
-  async #openAtLast(): Promise<Wal<string>> {
+  /** Retries after injected faults. Each failed attempt must reject with a `WalError` and close its files. */
+  async #openWithRetries(): Promise<Wal<string>> {
     for (let triesLeft = this.#mayFail ? 4 : 0; ; triesLeft--) {
       try {
         return await this.#open()
       } catch (error) {
-        const isTold = error instanceof WalError && TOLD.has(error.code)
-        if (triesLeft === 0 || !isTold) throw asViolation(error, 'open')
+        const isExpected = error instanceof WalError && RETRYABLE_CODES.has(error.code)
+        if (triesLeft === 0 || !isExpected) throw asViolation(error, 'open')
         this.#trace(`open failed: ${error.message}`)
-        await this.stir(4)
-        if (this.fs.openFiles > 0) throw new Violation(`an opening that failed left ${this.fs.openFiles} files open`)
-        if (triesLeft <= 2) this.#heal?.()
+        await this.yieldTurns(4)
+        if (this.fs.openFiles > 0) throw new Violation(`a failed openWal() left ${this.fs.openFiles} files open`)
+        if (triesLeft <= 2) this.#clearFaults?.()
       }
     }
   }
 
-  /** Looks, once more where a failing call was in the way. */
-  async #retrying<R>(look: () => Promise<R>): Promise<R> {
-    if (this.#heal === undefined) return look()
+  /** Runs a read, and repeats it once if an injected fault interfered. */
+  async #retrying<R>(read: () => Promise<R>): Promise<R> {
+    if (this.#clearFaults === undefined) return read()
     try {
-      return await look()
+      return await read()
     } catch (error) {
-      if (!isOfTheDisk(error)) throw error
-      this.#trace(`a look failed: ${error instanceof Error ? error.message : error}`)
-      this.#heal()
-      return look()
+      if (!isIoError(error)) throw error
+      this.#trace(`read failed: ${error instanceof Error ? error.message : error}`)
+      this.#clearFaults()
+      return read()
     }
   }
 
-  /** A paused log accepts nothing, keeps what it has, and goes on once there is space. */
-  async #relieve(heal: () => void): Promise<void> {
+  /** Checks that a paused log rejects appends, and that it resumes once space is available. */
+  async #checkPauseAndResume(clearFaults: () => void): Promise<void> {
     const { wal } = this
     this.#trace('paused')
-    const refused = await wal.append('refused').then(
+    const rejected = await wal.append('refused').then(
       () => undefined,
       (error: unknown) => error,
     )
-    if (!(refused instanceof WalError) || refused.code !== 'WAL_NO_SPACE')
-      throw new Violation(`a paused log answered an append with ${String(refused)}`)
+    if (!(rejected instanceof WalError) || rejected.code !== 'WAL_NO_SPACE')
+      throw new Violation(`append() on a paused log resulted in ${String(rejected)}`)
     await wal.resume().catch((error: unknown) => {
-      const isTold = error instanceof WalError && (error.code === 'WAL_NO_SPACE' || error.code === 'WAL_FAILED')
-      if (!isTold) throw asViolation(error, 'resume')
+      const isExpected = error instanceof WalError && (error.code === 'WAL_NO_SPACE' || error.code === 'WAL_FAILED')
+      if (!isExpected) throw asViolation(error, 'resume')
     })
-    heal()
+    clearFaults()
     if (wal.status !== 'paused') return
     await wal.resume().catch(error => {
-      throw asViolation(error, 'resume after there was space again')
+      throw asViolation(error, 'resume() with space available')
     })
-    if ((wal.status as string) !== 'open') throw new Violation(`a log that was resumed is ${wal.status}`)
+    if ((wal.status as string) !== 'open') throw new Violation(`the status after resume() is ${wal.status}`)
   }
 
-  /** Of a log that failed only what was on stable storage is promised. */
-  #noteFailure(): void {
+  /** A failed log guarantees only its durable entries. */
+  #observeFailure(): void {
     if (this.wal?.status !== 'failed') return
     const { lastIndex, durableIndex } = this.wal
     if (lastIndex !== durableIndex)
-      throw new Violation(`a failed log says lastIndex ${lastIndex}, durable ${durableIndex}`)
+      throw new Violation(`a failed log reports lastIndex ${lastIndex} but durableIndex ${durableIndex}`)
     this.oracle.fail()
   }
 
@@ -458,8 +455,8 @@ export class Scene {
   #step({ kind, path, to, position, length }: SimulatedOperation): void {
     this.steps++
     if (this.#isTraced) {
-      const parts = [kind, path, to, position, length].filter(part => part !== undefined)
-      this.#trace(`step ${this.steps}: ${parts.join(' ')}`)
+      const fields = [kind, path, to, position, length].filter(part => part !== undefined)
+      this.#trace(`step ${this.steps}: ${fields.join(' ')}`)
     }
     try {
       this.#onStep(this)
@@ -472,12 +469,12 @@ export class Scene {
     if (this.#violation !== undefined) throw this.#violation
   }
 
-  #entries(count: number, size?: number, transactionId?: string): Stored[] {
-    const first = nextIndexOf(this.oracle.current)
+  #entries(count: number, size?: number, transactionId?: string): ModelEntry[] {
+    const first = nextIndexAfter(this.oracle.current)
     return Array.from({ length: count }, (_, i) => this.#entry(first + i, size, transactionId))
   }
 
-  #entry(index: number, size = SIZES[this.random.below(SIZES.length)]!, transactionId?: string): Stored {
+  #entry(index: number, size = SIZES[this.random.below(SIZES.length)]!, transactionId?: string): ModelEntry {
     const number = ++this.#written
     const name = `${number}:`
     const data =
@@ -485,10 +482,10 @@ export class Scene {
     return { index, term: this.random.below(3), timestamp: 1000 + this.random.below(1000), data, transactionId }
   }
 
-  #accept<R>(entries: readonly Stored[], call: () => Promise<R>, isRight: (result: R) => boolean): void {
+  #accept<R>(entries: readonly ModelEntry[], call: () => Promise<R>, isValid: (result: R) => boolean): void {
     const { wal, oracle } = this
     if (wal.status !== 'open' || this.#signal?.aborted) {
-      this.#expectRefusal(call())
+      this.#expectRejection(call())
       return
     }
     const accepted = call()
@@ -497,38 +494,38 @@ export class Scene {
     this.#trace(`${number}: append of ${entries[0]!.index} to ${last}`)
     if (wal.lastIndex !== last) throw new Violation(`lastIndex is ${wal.lastIndex} after entry ${last} was accepted`)
     this.#track(accepted, result => {
-      if (!isRight(result)) throw new Violation(`an append answered ${JSON.stringify(result)} for entry ${last}`)
+      if (!isValid(result)) throw new Violation(`the append of entry ${last} resolved with ${JSON.stringify(result)}`)
       this.#trace(`${number} resolved`)
       const isStillThere = oracle.current.entries.at(-1) === entries.at(-1)
       if (isStillThere && wal.committedIndex < last)
         throw new Violation(`an append resolved before entry ${last} was committed`)
-      oracle.settle(number, { durable: !this.isLax })
+      oracle.settle(number, { durable: !this.defersSync })
     })
   }
 
   #change(change: Change, call: () => Promise<void>): void {
     if (this.wal.status !== 'open') {
-      this.#expectRefusal(call())
+      this.#expectRejection(call())
       return
     }
     const done = call()
     const before = this.oracle.current
     const number = this.oracle.accept(change)
-    // Where there is nothing to do nothing is made durable either.
-    const durable = !this.isLax || (this.oracle.current !== before && !this.oracle.floats)
+    // A truncation that removes nothing does not fsync.
+    const durable = !this.defersSync || (this.oracle.current !== before && !this.oracle.headMayAdvance)
     this.#trace(`${number}: ${Object.values(change).join(' ')}`)
     const { oracle } = this
-    const refused = (error: WalError) => {
-      if (error.code === 'WAL_NO_SPACE' && oracle === this.oracle) oracle.refuse(number)
+    const rejected = (error: WalError) => {
+      if (error.code === 'WAL_NO_SPACE' && oracle === this.oracle) oracle.undoHeadTruncation(number)
       throw error
     }
-    this.#track(change.kind === 'truncateBefore' ? done.catch(refused) : done, () => {
+    this.#track(change.kind === 'truncateBefore' ? done.catch(rejected) : done, () => {
       this.#trace(`${number} resolved`)
       this.oracle.settle(number, { durable })
     })
   }
 
-  #expectRefusal(call: Promise<unknown>): void {
+  #expectRejection(call: Promise<unknown>): void {
     const { status } = this.wal
     this.#track(call, () => {
       throw new Violation(`a log that is ${status} accepted a call`)
@@ -537,19 +534,16 @@ export class Scene {
 
   #track<R>(promise: Promise<R>, onResolved: (result: R) => void): void {
     const pending = this.#pending
-    const ofThisLife = () => pending === this.#pending
-    const resolved = (result: R) => (ofThisLife() ? onResolved(result) : undefined)
+    const isCurrentRun = () => pending === this.#pending
+    const resolved = (result: R) => (isCurrentRun() ? onResolved(result) : undefined)
     const tracked = promise.then(resolved).catch(error => {
-      if (ofThisLife() && !this.#isExpected(error)) this.#violation ??= asViolation(error, 'a call')
+      if (isCurrentRun() && !this.#isExpected(error)) this.#violation ??= asViolation(error, 'a call')
     })
     pending.add(tracked)
     void tracked.then(() => pending.delete(tracked))
   }
 
-  /**
-   * What a truncation took back before it was committed is told to whoever waited, and no fault; nor is what an abort or a close
-   * brings about, nor, where calls may fail, a failure that is said to be one.
-   */
+  /** Whether a truncation, an abort, close() or an injected fault explains the error. */
   #isExpected(error: unknown): boolean {
     if (error === this.#signal?.reason && this.#signal?.aborted) return true
     if (!(error instanceof WalError)) return false
@@ -565,17 +559,17 @@ export class Scene {
       if (wal !== this.wal) return
       next ??= index
       const accepted = this.oracle.current.entries[index - this.first]
-      // What was cut off meanwhile may still be on its way to the reader.
-      if (index !== next++ || !this.oracle.knows({ index, data }))
-        throw new Violation(`a tail was handed ${index} ${data.slice(0, 20)}, which was not the next entry`)
+      // An entry that was just truncated may already be on its way to the reader.
+      if (index !== next++ || !this.oracle.wasAccepted({ index, data }))
+        throw new Violation(`a tail read unexpected entry ${index}: ${data.slice(0, 20)}`)
       if (accepted?.data === data) this.oracle.observe({ durableIndex: 0, committedIndex: index })
     }
   }
 
-  /** A backup is there whole, or not at all unless its promise resolved. */
+  /** A backup must be complete or absent, and present if backup() resolved. */
   async #checkBackup(path: string, { state, isDone }: Backup): Promise<void> {
     if ((await this.fs.stat(path)) === undefined) {
-      if (isDone) throw new Violation(`the backup ${path} is gone`)
+      if (isDone) throw new Violation(`the backup ${path} is missing`)
       return
     }
     const options = {
@@ -583,24 +577,24 @@ export class Scene {
       reserveBytes: 0,
       fileSystem: this.fs.killImage({ seed: 0 }),
     }
-    const copy = (await openWith(path, options, this.clock, tuningHere()).catch(error => {
+    const copy = (await openWith(path, options, this.clock, currentTuning()).catch(error => {
       throw asViolation(error, `opening the backup ${path}`)
     })) as unknown as Wal<string>
     const found = await this.#read(copy)
-    // It may hold what became durable after the call, too.
+    // It may also contain entries that became durable after the call.
     const known = found.entries.slice(0, state.entries.length)
     const later = found.entries.slice(state.entries.length)
-    const isRight = isSame(state, { firstIndex: found.firstIndex, entries: known })
-    if (!isRight || later.some(entry => !this.oracle.knows(entry)))
+    const isValid = isSame(state, { firstIndex: found.firstIndex, entries: known })
+    if (!isValid || later.some(entry => !this.oracle.wasAccepted(entry)))
       throw new Violation(
-        `the backup ${path} does not hold ${state.entries.length} entries from ${state.firstIndex} on`,
+        `the backup ${path} does not contain ${state.entries.length} entries starting at ${state.firstIndex}`,
       )
     this.oracle.foundBackup(path, found)
   }
 
   async #read(wal = this.wal): Promise<LogState> {
     const { firstIndex } = wal
-    const entries: Stored[] = []
+    const entries: ModelEntry[] = []
     try {
       for await (const chunk of wal.replay().chunks()) {
         for (const { index, term, timestamp, data, transactionId } of chunk)
@@ -612,48 +606,46 @@ export class Scene {
     return { firstIndex, entries }
   }
 
-  #checkMarks(all?: number): void {
+  #checkWatermarks(all?: number): void {
     const { firstIndex, lastIndex, committedIndex, durableIndex } = this.wal
-    const marks = `first ${firstIndex}, durable ${durableIndex}, committed ${committedIndex}, last ${lastIndex}`
+    const watermarks = `first ${firstIndex}, durable ${durableIndex}, committed ${committedIndex}, last ${lastIndex}`
     const ordered = durableIndex <= committedIndex && committedIndex <= lastIndex && firstIndex <= lastIndex + 1
     if (!ordered || (all !== undefined && durableIndex !== all))
-      throw new Violation(`the watermarks are out of order: ${marks}`)
+      throw new Violation(`the watermarks are out of order: ${watermarks}`)
   }
 
-  /**
-   * What is in the directory once no file is on its way to its name: the opening writes the index of what it sealed, and the inventory,
-   * beside everything else.
-   */
+  /** Lists the directory after the background writes of index files and the header cache have finished. */
   async #settledNames(): Promise<string[]> {
     for (let turnsLeft = INDEX_TURNS; ; turnsLeft--) {
       const names = await this.fs.list(DIRECTORY)
       const temporary = names.filter(name => name.endsWith('.tmp'))
       if (temporary.length === 0) return names
-      const isOfCache = temporary.every(name => name === NEW_INDEX_NAME || name === NEW_HEADER_CACHE_NAME)
-      // Where calls may fail, its removal may too: then it is there until the next of its kind, or the next opening.
-      if (isOfCache && turnsLeft === 0 && this.#mayFail) return names
-      if (turnsLeft === 0 || !isOfCache) throw new Violation(`the opening left ${temporary.join(', ')} behind`)
+      const onlyCacheFiles = temporary.every(name => name === NEW_INDEX_NAME || name === NEW_HEADER_CACHE_NAME)
+      // An injected fault can prevent the cleanup. The next cache write or restart removes the file.
+      if (onlyCacheFiles && turnsLeft === 0 && this.#mayFail) return names
+      if (turnsLeft === 0 || !onlyCacheFiles)
+        throw new Violation(`recovery left temporary files: ${temporary.join(', ')}`)
       await nextTurn()
     }
   }
 
-  /** After an opening nothing is left of what was interrupted. */
+  /** Checks that recovery left no orphan files and that every segment exists. */
   async #checkDirectory(): Promise<void> {
     const names = await this.#settledNames()
     const segments = this.wal.segments()
     const lost = segments.filter(({ path }) => !names.includes(path.slice(DIRECTORY.length + 1)))
-    if (lost.length > 0) throw new Violation(`${lost.map(({ path }) => path).join(', ')} is not there`)
+    if (lost.length > 0) throw new Violation(`missing segments: ${lost.map(({ path }) => path).join(', ')}`)
   }
 }
 
-/** Turns in which a log has long written the index of the segment that its opening sealed. */
+/** Event loop iterations to wait for background cache writes. */
 const INDEX_TURNS = 500
 
-function tuningHere(): Tuning {
-  return sizes.preallocation === defaultSizes.preallocation ? OWN : sizes
+function currentTuning(): Tuning {
+  return sizes.preallocation === defaultSizes.preallocation ? DEFAULT_TUNING : sizes
 }
 
-function isOfTheDisk(error: unknown): boolean {
+function isIoError(error: unknown): boolean {
   const cause = error instanceof Violation ? error.cause : error
   return cause instanceof WalError
     ? cause.code === 'WAL_IO' || cause.code === 'WAL_FAILED'

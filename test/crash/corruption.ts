@@ -5,29 +5,28 @@ import type { Encoding, Wal } from '../../src/core/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { Random } from '../../src/testing/simulation/random.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import { useRandomBytesOf } from './determinism.js'
-import { DIRECTORY } from './scene.js'
+import { seedRandomBytes } from './determinism.js'
+import { DIRECTORY } from './harness.js'
 import { POLICIES, type PolicyName } from './workload.js'
 
-export interface DamageOutcome {
-  damages: number
-  /** What went wrong, in words. */
+export interface CorruptionOutcome {
+  corruptions: number
   failures: string[]
 }
 
-const TYPED: ReadonlySet<string> = new Set(['WAL_CORRUPT', 'WAL_UNSUPPORTED_VERSION', 'WAL_MISMATCH'])
+const EXPECTED_CODES: ReadonlySet<string> = new Set(['WAL_CORRUPT', 'WAL_UNSUPPORTED_VERSION', 'WAL_MISMATCH'])
 const MAX_FAILURES = 5
 
-/** Entries in the last commit of the log that is written. */
+/** Number of entries in the last commit of the test log. */
 const LAST_COMMIT = 2
 
 /**
- * Flips bits all over the files of a log, one at a time, and blanks whole headers: whoever opens and reads it gets the same data or
- * a typed error. Of a log that was not closed the last commit alone may count as torn.
+ * Flips one bit at a time throughout the files of a log, and zeroes entire headers. Opening and replaying must return
+ * the original data or a `WalError`. After an unclean shutdown, only the last commit may be discarded as torn.
  */
-export async function sweepDamage(policy: PolicyName, seed: number, stride: number): Promise<DamageOutcome> {
-  const restore = useRandomBytesOf(seed)
-  const outcome: DamageOutcome = { damages: 0, failures: [] }
+export async function sweepCorruption(policy: PolicyName, seed: number, stride: number): Promise<CorruptionOutcome> {
+  const restore = seedRandomBytes(seed)
+  const outcome: CorruptionOutcome = { corruptions: 0, failures: [] }
   try {
     await sweep(outcome, { policy, seed, stride, isClosed: true })
     if ('sync' in POLICIES[policy] && POLICIES[policy].sync === 'always')
@@ -45,25 +44,25 @@ interface Sweep {
   isClosed: boolean
 }
 
-async function sweep(outcome: DamageOutcome, { policy, seed, stride, isClosed }: Sweep): Promise<void> {
+async function sweep(outcome: CorruptionOutcome, { policy, seed, stride, isClosed }: Sweep): Promise<void> {
   const fs = new SimulatedFileSystem({ seed })
   const written = await writeLog(fs, policy, isClosed)
   const allowed = isClosed ? [written] : [written, written.slice(0, -LAST_COMMIT)]
   const random = new Random(seed)
   const log = isClosed ? 'a closed log' : 'an open log'
-  for (const path of await filesOf(fs)) {
+  for (const path of await listFiles(fs)) {
     const bytes = fs.contents(path)
-    // Of the space held in reserve nothing is ever read, and it is many times what the log itself has.
+    // Reserve files are never read and are much larger than the log, so sample them sparsely.
     const apart = /\/reserve-\d$/.test(path) ? bytes.length / 4 : stride
     for (let at = random.below(apart); at < bytes.length; at += 1 + random.below(2 * apart - 1)) {
-      // Zeros far behind the content are the most and the dullest.
+      // Most zero bytes are padding or preallocated space.
       if (bytes[at] === 0 && random.below(8) > 0) continue
       const bit = random.below(8)
       const what = `bit ${bit} of byte ${at} of ${path} flipped in ${log}`
-      await check(outcome, what, allowed, damaged(fs, path, at, 1 << bit))
+      await check(outcome, what, allowed, withFlippedBit(fs, path, at, 1 << bit))
       if (outcome.failures.length >= MAX_FAILURES) return
     }
-    await check(outcome, `${path} without its first page in ${log}`, allowed, blanked(fs, path))
+    await check(outcome, `first page of ${path} zeroed in ${log}`, allowed, withZeroedHeader(fs, path))
   }
 }
 
@@ -90,12 +89,12 @@ function open(fs: SimulatedFileSystem, policy?: PolicyName): Promise<Wal<string>
   return openWith(DIRECTORY, options, new ManualClock()) as unknown as Promise<Wal<string>>
 }
 
-async function filesOf(fs: SimulatedFileSystem): Promise<string[]> {
+async function listFiles(fs: SimulatedFileSystem): Promise<string[]> {
   const names = await fs.list(DIRECTORY)
   return names.map(name => `${DIRECTORY}/${name}`).sort()
 }
 
-function damaged(fs: SimulatedFileSystem, path: string, at: number, mask: number): SimulatedFileSystem {
+function withFlippedBit(fs: SimulatedFileSystem, path: string, at: number, mask: number): SimulatedFileSystem {
   const copy = fs.crashImage({ seed: 1 })
   const bytes = copy.contents(path)
   bytes[at]! ^= mask
@@ -103,7 +102,7 @@ function damaged(fs: SimulatedFileSystem, path: string, at: number, mask: number
   return copy
 }
 
-function blanked(fs: SimulatedFileSystem, path: string): SimulatedFileSystem {
+function withZeroedHeader(fs: SimulatedFileSystem, path: string): SimulatedFileSystem {
   const copy = fs.crashImage({ seed: 1 })
   const bytes = copy.contents(path)
   copy.place(path, bytes.fill(0, 0, Math.min(4096, bytes.length)))
@@ -111,12 +110,12 @@ function blanked(fs: SimulatedFileSystem, path: string): SimulatedFileSystem {
 }
 
 async function check(
-  outcome: DamageOutcome,
+  outcome: CorruptionOutcome,
   what: string,
   allowed: readonly string[][],
   fs: SimulatedFileSystem,
 ): Promise<void> {
-  outcome.damages++
+  outcome.corruptions++
   const found: string[] = []
   try {
     const wal = await open(fs)
@@ -124,7 +123,7 @@ async function check(
     if (allowed.some(written => written.join() === found.join())) return
     outcome.failures.push(`${what}: ${found.length} entries read, ${allowed[0]!.length} written`)
   } catch (error) {
-    if (error instanceof WalError && TYPED.has(error.code)) return
+    if (error instanceof WalError && EXPECTED_CODES.has(error.code)) return
     outcome.failures.push(`${what}: ${error instanceof Error ? error.stack : error}`)
   }
 }
