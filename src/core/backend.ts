@@ -17,87 +17,76 @@ import type {
 } from './types.js'
 
 /**
- * What the adapters (streams, consumers, transactions, rxjs) need of a log. It is all they may know: a log that keeps its
- * entries elsewhere and honours this contract gets the same streams, consumers and test suite.
- *
- * Unless said otherwise a method may be called at any time, in any status, any number of times concurrently, and every
- * rejection is a WalError; data of a type the encoding does not take are a TypeError.
+ * The interfaces in this file are all that streams, consumers and transactions know about a log, so they work on every
+ * backend. Unless stated otherwise, a method can be called concurrently and in any status, and fails only with a
+ * WalError, or with a TypeError for data that the encoding does not accept.
  */
 export type LogStatus = WalReader<unknown>['status']
 
 export interface LogReader<T> {
-  /** What messages call it, behind "the log in": a directory, or where else its entries are kept. */
+  /** Identifies the log in messages: its directory, or `jetstream/<name>`. */
   readonly name: string
   readonly firstIndex: number
-  /** Last index given out. */
+  /** The last assigned index. That entry may not be committed yet. */
   readonly lastIndex: number
-  /** Last index whose commit did what the `sync` policy asks; no reader sees beyond it. */
+  /** The last index stored as the `sync` policy requires. Readers never see later entries. */
   readonly committedIndex: number
-  /** Last index known to be on stable storage. */
+  /** The last index known to be on stable storage. */
   readonly durableIndex: number
   /**
-   * Where what a log acknowledges counts as kept though nobody knows it to be on stable storage: the last such index, by which checkpoints
-   * and the ends of streams go. Default: `durableIndex`.
+   * The limit for checkpoints and stream completion on a backend that relies on replication instead of fsync. Defaults
+   * to `durableIndex`.
    */
   readonly settledIndex?: number
   readonly status: LogStatus
   readonly events: EventEmitter<WalEvents>
-  /** Resolves once `committedIndex >= index`; one shared promise for all waiters of one commit. */
+  /** Resolves once `committedIndex >= index`. Waits for entries of the same commit share one promise. */
   committed(index: number): Promise<void>
-  /** Resolves once `durableIndex >= index`; starts a sync where the policy would not. */
+  /** Resolves once `durableIndex >= index`. Starts a sync if necessary. */
   durable(index: number): Promise<void>
-  /**
-   * Opens a cursor. `from` is resolved at the call: an index out of range throws here (WAL_INDEX_OUT_OF_RANGE,
-   * WAL_TRUNCATED), as does a closed log (WAL_CLOSED).
-   */
+  /** Opens a cursor. Validates `from` synchronously: throws WAL_INDEX_OUT_OF_RANGE, WAL_TRUNCATED or WAL_CLOSED. */
   cursor(options?: CursorOptions<T>): LogCursor<T>
-  /** Calls back once when the log leaves service: with its failure, or with undefined when it was closed. Returns a function that unsubscribes. */
+  /** Calls the listener once, when the log fails (with the error) or closes. Returns an unsubscribe function. */
   onEnd(listener: (error: WalError | undefined) => void): () => void
-  /** Lets a named reader keep retention from what it has yet to read. Absent where nothing is removed by itself. */
+  /** Protects a reader's unread entries from retention. Returns a function that releases the hold. */
   readonly holdRetention?: (hold: RetentionHold) => () => void
-  /**
-   * Bytes that are there only because this named reader, from `heldFrom` on, has yet to read them; undefined, as without the call, where
-   * nothing is removed by itself.
-   */
+  /** Bytes retained only because the named reader still needs `heldFrom`. Undefined without retention. */
   readonly heldBytes?: (name: string, heldFrom: number) => number | undefined
 }
 
 /** A reader that retention waits for. */
 export interface RetentionHold {
-  /** The consumer's, by which the options may leave it out. */
+  /** The consumer's name, matched against `retention.holdForConsumers`. */
   readonly name?: string
-  /** True: it is waited for whatever the options say of consumers. */
+  /** If true, the hold applies regardless of `retention.holdForConsumers`. */
   readonly always?: boolean
-  /** The first index it has yet to read; undefined: it needs nothing. Asked at every decision, so it must be cheap. */
+  /** The first unread index, or undefined if none is needed. Called on every retention pass. */
   heldFrom(): number | undefined
-  /** Told whenever more is kept for it than before, and before it is overtaken: once `heldBytes` is above `maxHeldBytes`. */
+  /** Called when `heldBytes` grows, and before retention overrides the hold for exceeding `maxHeldBytes`. */
   onHeld?(held: { heldBytes: number; maxHeldBytes: number }): void
 }
 
-/** Part of a log's history: a new one begins with every truncation at the end, reset, and opening after a crash. */
+/** A span of a log's history. Every tail truncation, reset and crash recovery starts a new epoch. */
 export interface LogEpoch {
   readonly counter: number
-  /** 16 hex digits, random: two histories with the same counter are told apart by it. */
+  /** 16 random hex digits. Distinguishes diverged histories that have the same counter. */
   readonly id: string
   /** First index written in this epoch. */
   readonly startIndex: number
 }
 
-/** What tells the places in a log's history apart. */
+/** Identifies a log and its history. */
 export interface LogHistory {
-  /** 32 hex digits, random: tells this log from every other one. */
+  /** 32 random hex digits. */
   readonly logId: string
   /**
-   * The epochs that are known, oldest first; a list that is replaced, never changed. An entry belongs to the last one that does not
-   * start above it. A new epoch is listed before an entry of it is committed.
+   * The known epochs, oldest first. The array is replaced, never mutated. An entry belongs to the last epoch that
+   * starts at or before it. An epoch is listed before any of its entries is committed.
    */
   readonly epochs: readonly LogEpoch[]
 }
 
-/**
- * A place in a log's history: behind the entry `index` as it was written in that epoch. An index alone would not do: after a
- * truncation other entries may carry it.
- */
+/** The position after entry `index`. Includes the epoch because an index can be reused after a truncation. */
 export interface Position {
   readonly index: number
   readonly epochCounter: number
@@ -105,47 +94,41 @@ export interface Position {
   readonly epochId: string
 }
 
-/** How far a consumer has come. */
 export interface ConsumerPosition {
   readonly name: string
-  /** Of the last entry processed. */
+  /** The last processed index. */
   readonly index: number
-  /** What it has read is not, or no longer, part of the log: the position is of no use. */
+  /** Set if the position is not part of the log's history and cannot be used. */
   readonly loss?: WalError
 }
 
-/** What a checkpoint store has under a name. */
 export type StoredCheckpoint =
   | { kind: 'missing' }
   | { kind: 'ok'; logId: string; position: Position }
-  /** It cannot be used; the error says why. */
   | { kind: 'unusable'; error: WalError }
 
-/** Where the consumers of a log keep how far they have come. */
+/** Stores the positions of a log's consumers. */
 export interface CheckpointStore {
-  /** The names that have a checkpoint, as far as they were known when the log was opened. */
+  /** The names that have a checkpoint. May omit those that other processes created after the log was opened. */
   list(): readonly string[]
-  /** What messages call the checkpoint of a name: a path, or the like. No two names of any store share one. */
+  /** The checkpoint's path or subject, for messages. Unique across names and stores. */
   placeOf(name: string): string
-  /**
-   * What is stored under a name. It does not wait: a store that is reached over a network reads what it has before the log is
-   * opened. Throws WAL_IO where it cannot be read for a reason that may pass.
-   */
+  /** Synchronous, so a remote store loads its checkpoints at startup. Throws WAL_IO on a transient read error. */
   load(name: string): StoredCheckpoint
   /**
-   * The position is on stable storage once this resolves. One call at a time for each name. `replace`: what is stored there is of no
-   * use and goes as a whole. Rejects with WAL_IO or WAL_NO_SPACE; then an older position is there.
+   * Durably stores a position. Calls for one name must not overlap. `replace` overwrites an unusable checkpoint. On
+   * WAL_IO or WAL_NO_SPACE, an earlier position remains stored.
    */
   store(name: string, checkpoint: { logId: string; position: Position }, options: { replace: boolean }): Promise<void>
-  /** Nothing is stored under the name any more once this resolves, after a power cut either. */
+  /** Durably deletes a checkpoint. */
   remove(name: string): Promise<void>
-  /** Whether somebody else has stored under a name since it was loaded here. Absent where nobody else can. */
+  /** Whether another process has stored this checkpoint since load(). Only shared stores implement it. */
   hasChanged?(name: string): boolean
-  /** Lets go of what is held open for a name; the next `store` opens it again. */
+  /** Closes the resources for a name. The next store() reopens them. */
   release(name: string): Promise<void>
 }
 
-/** What durable consumers need of a log beside reading. */
+/** A log that supports durable consumers. */
 export interface ConsumableLog<T> extends LogReader<T> {
   segmentInfos(): SegmentInfo[]
 }
@@ -153,93 +136,84 @@ export interface ConsumableLog<T> extends LogReader<T> {
 export interface CursorOptions<T> {
   /** Default `'start'`. */
   from?: From
-  /** Inclusive. Clamped; a cursor that passed it ends. Default: for a live cursor none, for a bounded one `committedIndex` at the call. */
+  /** Inclusive. A cursor that is not live stops no later than the `committedIndex` at its creation. */
   to?: number
-  /** True: waits at the end for more (tail). False: ends at `to` (replay). */
+  /** If true, waits for new entries (tail). If false, ends (replay). */
   live: boolean
   chunkMaxBytes?: number
   chunkMaxEntries?: number
-  /** True: each entry's data has memory of its own instead of a view of the chunk. */
+  /** If true, each entry's data is a copy instead of a view of the chunk's buffer. */
   copy?: boolean
   /**
-   * Asked for each chunk of a live cursor; true: it may be one that other readers are handed too, and is frozen where it is, with its
-   * entries. Default: every reader gets entries of its own.
+   * Called for each chunk of a live cursor. If it returns true, the chunk may be frozen and shared with other readers.
    */
   mayShare?: () => boolean
-  /** Entries it refuses are left out of the chunks, whose range still covers them. What it throws fails the cursor. */
+  /** Return false to skip an entry. The chunk's range still covers it. An exception fails the cursor. */
   filter?: (entry: Entry<T>) => boolean
-  /** As `filter`, and asked before it: of what there is beside the data, which are not decoded where it refuses. */
+  /** Like `filter`, but runs first, before the payload is decoded. */
   filterMetadata?: (head: EntryMetadata) => boolean
-  /** True: goes on behind entries that a repair declared lost, instead of failing with WAL_CORRUPT. */
+  /** If true, skips entries that a repair recorded as lost, instead of failing with WAL_CORRUPT. */
   skipGaps?: boolean
-  /**
-   * True: where `onCaughtUp` is called a chunk follows that holds nothing but a CaughtUpMarker, behind the entries before it. It covers no
-   * index. Default: none.
-   */
+  /** If true, each `onCaughtUp` call is followed by a chunk that contains only a CaughtUpMarker and covers no index. */
   markers?: boolean
-  /** True: from `to` down to `from`, each chunk from its last entry to its first. Never together with `live`. Default false. */
+  /** If true, reads from `to` down to `from`. Cannot be combined with `live`. */
   reverse?: boolean
   onCaughtUp?: (index: number) => void
   onFellBehind?: (index: number) => void
-  /** Told before a chunk is handed out, in order: of each of its entries that is the last of the batch it was written in. */
+  /** Called before a chunk is delivered, for each of its entries that ends an atomic batch. */
   onBatchEnd?: (index: number) => void
   /**
-   * For a reader that passes chunks on piece by piece: called when entries are removed at the end, so that nothing above `kept` is
-   * left. It drops what it holds of them and returns the last index that it has passed on or still will; the cursor goes on behind
-   * that. `next` is the cursor's next index: above the one it was when the reader last asked, a chunk is on its way that must be dropped.
+   * Called when the entries after `kept` are truncated. A reader that buffers entries drops those and returns the last
+   * index that it has delivered or still will. The cursor resumes after that index. If `next`, the cursor's next index,
+   * has advanced since the reader requested a chunk, that chunk is stale and must be dropped.
    */
   onTakenBack?: (kept: number, next: number) => number
-  /** Called behind that one, within the same call, where the cursor cannot go on: with what its next read rejects with. */
+  /** Called synchronously during a tail truncation that fails the cursor, with the error of its next read. */
   onLost?: (error: WalError) => void
 }
 
-/** The one cursor state machine, whatever reads through it. */
 export interface LogCursor<T> {
-  /** Index of the next entry it will hand out. */
+  /** The index of the next entry to deliver. */
   readonly nextIndex: number
-  /** Whether the last read reached the end of what is committed. */
+  /** Whether the last read reached `committedIndex`. */
   readonly caughtUp: boolean
   /**
-   * The next chunk; may be empty where `filter` dropped all of its range. Undefined at a clean end: past `to`, or, for a live
-   * cursor, the log was closed. Rejects with WAL_TRUNCATED, WAL_CORRUPT, WAL_FAILED, WAL_CLOSED (bounded ones), WAL_INVALID_ENTRY,
-   * and stays in that state. Not to be called again before it has settled.
+   * Reads the next chunk, which is empty if all its entries were filtered out. Resolves with undefined after `to`, or
+   * when the log of a live cursor closes. Calls must not overlap. Errors are permanent: WAL_TRUNCATED, WAL_CORRUPT,
+   * WAL_FAILED, WAL_INVALID_ENTRY, or WAL_CLOSED if the cursor is not live.
    */
   next(): Promise<Chunk<T> | undefined>
-  /** Releases everything. A pending `next()` resolves undefined, or rejects with `reason` when one is given. Idempotent. */
+  /** Idempotent. A pending next() rejects with `reason` if there is one, and otherwise resolves with undefined. */
   close(reason?: unknown): void
 }
 
 export interface Log<T, In = T> extends LogReader<T> {
   /**
-   * Accepts one entry now: encodes, copies, gives the index. Throws, with nothing accepted: WAL_CLOSED, WAL_FAILED, WAL_NO_SPACE
-   * (paused), WAL_ENTRY_TOO_LARGE, WAL_INVALID_ENTRY, WAL_WRONG_EXPECTED_INDEX. Does not look at the high-water mark.
+   * Encodes, copies and queues one entry, and returns its index. Ignores `highWaterMark`. Has no effect if it throws
+   * WAL_CLOSED, WAL_FAILED, WAL_NO_SPACE, WAL_ENTRY_TOO_LARGE, WAL_INVALID_ENTRY or WAL_WRONG_EXPECTED_INDEX.
    */
   accept(data: In, options?: AcceptOptions): number
-  /** As `accept`, for entries that become durable all or none; also WAL_BATCH_TOO_LARGE. */
+  /** Like accept(), for an atomic batch. Also throws WAL_BATCH_TOO_LARGE. */
   acceptBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): IndexRange
-  /**
-   * The bytes that `accept` would store for `data`, in memory of their own, so that the caller may reuse `data` at once. Accepts
-   * nothing and does not look at the status. Throws WAL_INVALID_ENTRY, WAL_ENTRY_TOO_LARGE, also for the headers that go with them.
-   */
+  /** Encodes `data` into a new buffer without appending it. Throws WAL_INVALID_ENTRY or WAL_ENTRY_TOO_LARGE. */
   encode(data: In, headers?: EntryOptions['headers']): Uint8Array
-  /** As `acceptBatch`, for data that `encode` has returned (a transaction collects such data until it commits). */
+  /** Like acceptBatch(), for data returned by encode(). */
   acceptEncoded(entries: readonly EntryInput<Uint8Array>[], options?: AcceptBatchOptions): IndexRange
-  /** Bytes accepted and not committed exceed the high-water mark. */
+  /** Whether the uncommitted bytes exceed `highWaterMark`. */
   readonly writableNeedDrain: boolean
   /**
-   * Resolves once those bytes are at half the mark or less (at once when they are) and the log is not paused: never while it is,
-   * because whoever got WAL_NO_SPACE from `accept` waits here before trying again. Where `appendSync` was refused for what was being
-   * written, once that is done. Rejects when the log fails or is closed.
+   * Resolves when the caller may append again: backpressure has ended, the log is not paused, and any write that caused
+   * appendSync() to be rejected has finished. Rejects if the log fails or closes.
    */
   drained(): Promise<void>
   /**
-   * Calls back within `truncateAfter` and `reset`, before an index is given out again: of what was accepted so far nothing above
-   * `lastIndex` is left (0 for `reset`). Returns a function that unsubscribes.
+   * Calls the listener synchronously from truncateAfter() and reset(), before any index is reused, with the last
+   * surviving index (0 for a reset). Returns an unsubscribe function.
    */
   onTakeBack(listener: (lastIndex: number) => void): () => void
-  /** Like `committed()` for an accepted entry, but not rejected when only later entries are truncated. */
+  /** Like committed(), but never rejected by the truncation of a later entry. */
   acknowledged?(index: number): Promise<void>
-  /** Resolves once everything accepted before the call is as durable as `'finish'` promises: synced, or with `'never'` committed. */
+  /** Resolves when all accepted entries are synced or, with `sync: 'never'`, committed. */
   settled(): Promise<void>
 }
 
@@ -248,24 +222,19 @@ export interface AcceptOptions extends EntryOptions {
 }
 export interface AcceptBatchOptions {
   expectedLastIndex?: number
-  /** 16 hex digits; marks every entry of the batch. */
+  /** 16 hex digits, stored with every entry of the batch. */
   transactionId?: string
 }
 
 export interface BackupOptions {
   signal?: AbortSignal
-  /** Bytes of segments; a linked one counts as done at once. What it throws ends the backup. */
+  /** Reports segment bytes, including hard-linked ones. An exception aborts the backup. */
   onProgress?: (progress: Progress) => void
 }
 
-/**
- * What a kind of log can do beside accepting, reading forward and closing. A call of what it cannot is WAL_UNSUPPORTED and names the
- * call; the conformance suites hold each kind of log to its manifest.
- */
+/** The optional methods that a backend supports. The others fail with WAL_UNSUPPORTED. */
 export interface LogSupport {
-  /** `getSync`: entries are at hand without waiting. */
   readonly getSync: boolean
-  /** `appendSync`: an entry can be stored without waiting. */
   readonly appendSync: boolean
   readonly rotate: boolean
   readonly truncateBefore: boolean
@@ -274,62 +243,55 @@ export interface LogSupport {
   readonly backup: boolean
   readonly verify: boolean
   readonly segments: boolean
-  /** `sync` and `waitForDurable`: it is known what is on stable storage. */
   readonly sync: boolean
   readonly waitForDurable: boolean
 }
 
-/** A log whose entries are at hand by index: what the public `WalReader` is made of, beside streams and consumers. */
+/** The backend of a WalReader. */
 export interface ReadableLog<T> extends LogReader<T> {
   readonly supports: LogSupport
   get(index: number): Promise<Entry<T>>
-  /** As `get` of each, in the order asked for, where that can be had for less. */
+  /** Reads several entries, in the requested order, with less I/O than separate get() calls. */
   getAll?(indexes: readonly number[]): Promise<Entry<T>[]>
-  /** Throws WAL_UNSUPPORTED where entries are not at hand without waiting. */
+  /** Throws WAL_UNSUPPORTED if the entry cannot be read synchronously. */
   getSync(index: number): Entry<T>
   segmentInfos(): SegmentInfo[]
   stats(): Omit<WalStats, 'openTransactions' | 'consumers'>
   close(): Promise<void>
 }
 
-/** Appends whose promise comes with the call, so that no second look-up is needed for it. */
 export interface AppendableLog<T, In = T> extends Log<T, In> {
-  /** Accepts as `accept` does and resolves with the index once committed. Never throws synchronously. */
+  /** Like accept(), but resolves when the entry is committed. Never throws synchronously. */
   append(data: In, options?: AcceptOptions): Promise<number>
   /**
-   * Accepts as `accept` does and returns the index once committed, with everything accepted before it. Throws what `accept` throws, and
-   * WAL_BACKPRESSURE while something is being written that only a later turn can end; with nothing accepted, but for WAL_FAILED.
+   * Like accept(), but blocks until this entry and all earlier ones are committed. Also throws WAL_BACKPRESSURE if
+   * asynchronous I/O is in progress.
    */
   appendSync(data: In, options?: AcceptOptions): number
-  /** Accepts as `acceptBatch` does and resolves with the range once committed. Never throws synchronously. */
+  /** Like acceptBatch(), but resolves when the batch is committed. Never throws synchronously. */
   appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange>
-  /** Everything accepted before the call is on stable storage once this resolves. */
+  /** Resolves when all accepted entries are on stable storage. */
   sync(): Promise<void>
   resume(): Promise<void>
 }
 
-/** Entries can be removed, at either end. */
 export interface TruncatableLog {
   truncateBefore(index: number): Promise<void>
   truncateAfter(index: number): Promise<void>
   reset(nextIndex: number): Promise<void>
 }
 
-/** A log that lies in segments. */
 export interface SegmentedLog {
-  /** Seals the active segment; undefined when it held nothing. */
+  /** Seals the active segment. Resolves with undefined if it was empty. */
   rotate(): Promise<SegmentInfo | undefined>
   /**
-   * Writes a copy of the log, up to what is durable, into a new directory. Rejects with WAL_IO (the directory is there, a call failed),
-   * WAL_NO_SPACE, WAL_CLOSED, WAL_FAILED, WAL_TRUNCATED (a truncation took away what was not yet copied), or the reason of `signal`.
+   * Copies the durable entries into a new directory. Rejects with WAL_IO (also if the directory exists), WAL_NO_SPACE,
+   * WAL_CLOSED, WAL_FAILED, WAL_TRUNCATED (entries were removed before they were copied), or the signal's reason.
    */
   backup(directory: string, options?: BackupOptions): Promise<BackupReport>
 }
 
-/**
- * A log that keeps its entries itself: what the public `Wal` is made of, beside streams, consumers and transactions. The calls of what
- * `supports` denies are never made.
- */
+/** The backend of a Wal. Methods that `supports` excludes are never called. */
 export interface LogBackend<T, In = T>
   extends AppendableLog<T, In>,
     ReadableLog<T>,

@@ -10,7 +10,7 @@ import type { StoreSnapshot } from '../segments/model/segment.js'
 import { ScanFailure } from '../segments/reading/scan.js'
 import type { Clock } from '../util/clock.js'
 import { unreadable } from './reading/errors.js'
-import type { WriteSide } from './writing/write-side.js'
+import type { FileWriter } from './writing/file-writer.js'
 
 /** Backup targets in use in this process. Two backups to one target would delete each other's files. */
 const targets = new WeakMap<FileSystem, Set<string>>()
@@ -18,7 +18,7 @@ const targets = new WeakMap<FileSystem, Set<string>>()
 export interface BackupHost {
   fs: FileSystem
   clock: Clock
-  writing: Pick<WriteSide<never>, 'store' | 'syncedIndex' | 'betweenWrites'>
+  writing: Pick<FileWriter<never>, 'store' | 'syncedIndex' | 'betweenWrites'>
   /** Suspends retention until the returned function is called. */
   pin: () => () => void
 }

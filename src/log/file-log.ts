@@ -1,13 +1,11 @@
 import type { EventEmitter } from 'node:events'
 import type { SparseIndex } from '../codec/metadata/segment-index.js'
 import type {
-  AcceptBatchOptions,
   AcceptOptions,
   BackupOptions,
   CursorOptions,
   LogBackend,
   LogCursor,
-  LogStatus,
   LogSupport,
   RetentionHold,
 } from '../core/backend.js'
@@ -21,9 +19,6 @@ import type {
   BackupReport,
   Encoding,
   Entry,
-  EntryInput,
-  EntryOptions,
-  IndexRange,
   Logger,
   SegmentInfo,
   WalEvents,
@@ -39,16 +34,15 @@ import { Backups } from './backups.js'
 import { EventPublisher } from './event-publisher.js'
 import { IndexWriter } from './index-writer.js'
 import { DecodedReads } from './reading/decoded-reads.js'
-import { unreachableIndex } from './reading/errors.js'
 import { type ReadableState, ReadSide } from './reading/read-side.js'
 import { ReverseCursor } from './reading/reverse-cursor.js'
 import { startOf } from './reading/seek.js'
 import { RetentionManager } from './retention-manager.js'
 import { startRotation } from './rotation.js'
 import { openAges } from './segment-age.js'
-import { AheadWaits } from './writing/ahead-waits.js'
+import { FileWriter } from './writing/file-writer.js'
 import type { PendingCommit } from './writing/pending-commit.js'
-import { type TakeBack, WriteSide } from './writing/write-side.js'
+import { WritableLog } from './writing/writable-log.js'
 
 export interface FileLogConfig<In, Out> {
   fs: FileSystem
@@ -56,31 +50,28 @@ export interface FileLogConfig<In, Out> {
   store: SegmentStore
   options: ResolvedOptions<In, Out>
   tuning: Pick<Sizes, 'commitMaxBytes'>
-  /** The opening has sealed the segment before the active one, because the log had not been closed. */
+  /** Whether crash recovery sealed the segment before the active one. */
   sealedByOpening?: boolean
-  /** Id of the newest segment in the inventory; 0 for none. */
+  /** The id of the newest segment in the header cache, or 0. */
   listedUpTo?: number
-  /** Frees what the opening took beside the files: the lock. */
+  /** Stores the consumer checkpoints and releases the lock. */
   release: () => Promise<void>
-  /** Where the log's events are emitted. */
   events: EventEmitter<WalEvents>
 }
 
-/** A log in a directory of this machine. */
-export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
+/** The file backend. Connects the writer to readers, retention, rotation, index files and backups. */
+export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out, In>, ReadableState {
   readonly name: string
   readonly directory: string
   readonly supports: LogSupport
   readonly events: EventEmitter<WalEvents>
   readonly publisher: EventPublisher
   readonly #store: SegmentStore
-  readonly #writing: WriteSide<In>
-  readonly #side: ReadSide
-  readonly #ahead: AheadWaits
+  protected readonly writer: FileWriter<In>
+  readonly #readSide: ReadSide
   readonly #reads: DecodedReads<Out>
   readonly #endListeners = new EndListeners(() => this.failure)
-  readonly #takeBackListeners = new Set<(lastIndex: number) => void>()
-  readonly #syncIsLax: boolean
+  readonly #neverSyncs: boolean
   readonly #logger: Logger
   readonly #release: () => Promise<void>
   readonly #stopRotation: () => void
@@ -91,6 +82,7 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
   #closing: Promise<void> | undefined
 
   constructor(config: FileLogConfig<In, Out>) {
+    super()
     const { fs, clock, store, options, tuning, release, events, sealedByOpening = false, listedUpTo = 0 } = config
     this.name = this.directory = store.directory
     this.events = events
@@ -98,40 +90,45 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
     this.supports = { ...SUPPORTS_ALL, appendSync: store.canBlock }
     this.#release = release
     this.#logger = options.logger
-    this.#syncIsLax = options.sync.kind === 'never'
+    this.#neverSyncs = options.sync.kind === 'never'
     this.publisher = new EventPublisher(events, store.directory, loggerOf(options))
-    this.#side = new ReadSide(fs, this, options.readCacheBytes)
-    this.#reads = new DecodedReads(this.#side, options.encoding as Encoding<never, Out>)
+    this.#readSide = new ReadSide(fs, this, options.readCacheBytes)
+    this.#reads = new DecodedReads(this.#readSide, options.encoding as Encoding<never, Out>)
     const ages = openAges({ fs, clock, store, options, publisher: this.publisher, sealedByOpening })
-    this.#writing = new WriteSide<In>({
+    this.writer = new FileWriter<In>({
+ name: this.name,
       store,
       clock,
       publisher: this.publisher,
-      encoding: options.encoding,
-      options: options as ResolvedOptions<never, unknown>,
-      tuning,
-      onCommitted: (commit, start) => this.#committed(commit, start),
+options,
+commitMaxBytes: tuning.commitMaxBytes,
+readTerm: (index, commit) => this.#readSide.termOf(index, commit),
+      onCommitted: (commit, start) => this.#onCommitted(commit, start),
       onSealed: sealed => {
         this.#indexes.sealed(sealed)
         this.#retention.sealed(sealed)
       },
-      onChange: () => this.#changed(),
-    })
-    this.#ahead = new AheadWaits({
-      log: this,
-      pendingCommitOf: index => this.#writing.pendingCommitOf(index),
-      onceChanged: callback => this.#side.onceChanged(callback),
-    })
+      onChange: () => this.#onChange(),
+onHeadTruncated: (removed, reason) => this.#onSegmentsRemoved(removed, reason),
+onTailTruncating: (lastIndex, keptIndex) => {
+for (const cursor of [...this.#reads.cursors]) cursor.truncated(lastIndex, keptIndex)
+},
+onTailTruncated: removed => {
+this.#readSide.tailCache.clear()
+this.#onSegmentsRemoved(removed, 'truncate')
+for (const cursor of this.#reads.cursors) cursor.invalidate()
+},
+})
     this.#retention = new RetentionManager(options.retention, {
-      ...{ clock, ages, logger: options.logger, directory: store.directory },
+      clock, ages, logger: options.logger, directory: store.directory,
       segments: () => store.segments,
-      remove: choose => this.#retire(choose),
+      remove: choose => this.writer.removeSegments(choose),
       freeBytes: async () => fs.freeBytes?.(store.directory),
       publishEvent: held => this.publisher.publishEvent('held', held),
     })
-    this.#indexes = new IndexWriter({ fs, store, tables: this.#side.tables, logger: options.logger, listedUpTo })
+    this.#indexes = new IndexWriter({ fs, store, tables: this.#readSide.tables, logger: options.logger, listedUpTo })
     const pin = () => this.#retention.pin(this.firstIndex)
-    this.#backups = new Backups({ fs, clock, writing: this.#writing, pin })
+    this.#backups = new Backups({ fs, clock, writing: this.writer, pin })
     this.#stopRotation = startRotation(options.rotation, {
       clock,
       events,
@@ -141,8 +138,6 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
     })
   }
 
-  // ---- where the log stands
-
   get format() {
     return this.#store.format
   }
@@ -151,112 +146,24 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
     return this.#store.segments
   }
 
-  get firstIndex(): number {
-    return this.#writing.firstIndex
-  }
-
-  get lastIndex(): number {
-    return this.#writing.lastIndex
-  }
-
-  get committedIndex(): number {
-    return this.#writing.committedIndex
-  }
-
-  get durableIndex(): number {
-    return this.#writing.durableIndex
-  }
-
-  get status(): LogStatus {
-    return this.#writing.status
-  }
-
-  get failure(): WalError | undefined {
-    return this.#writing.failure
-  }
-
-  /** Cursors go by this: while the log is closing they still hand out what its last commits bring. */
+  /** False while closing, so that cursors still deliver the final commits. */
   get isClosed(): boolean {
     return this.status === 'closed'
   }
 
-  get writableNeedDrain(): boolean {
-    return this.#writing.backlog.isAboveMark
-  }
-
-  // ---- writing
-
-  encode(data: In, headers?: EntryOptions['headers']): Uint8Array {
-    return this.#writing.encode(data, headers)
-  }
-
-  accept(data: In, options?: AcceptOptions): number {
-    return this.#writing.accept(data, options)
-  }
-
-  append(data: In, options?: AcceptOptions): Promise<number> {
-    return this.#writing.append(data, options)
-  }
-
   appendSync(data: In, options?: AcceptOptions): number {
-    return this.#writing.appendSync(data, options)
+    return this.writer.appendSync(data, options)
   }
 
-  acceptBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): IndexRange {
-    return this.#writing.acceptBatch(entries, options)
-  }
-
-  acceptEncoded(entries: readonly EntryInput<Uint8Array>[], options?: AcceptBatchOptions): IndexRange {
-    return this.#writing.acceptEncoded(entries, options)
-  }
-
-  appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange> {
-    return this.#writing.appendBatch(entries, options)
-  }
-
-  // ---- waiting
-
-  committed(index: number): Promise<void> {
-    if (index <= this.committedIndex) return Promise.resolve()
-    const commit = this.#writing.pendingCommitOf(index)
-    return commit === undefined ? this.#ahead.wait(index) : commit.done(index)
-  }
-
-  /** As `committed`, of an entry that was accepted, and by a promise of its own: one that many share tells all of them of a cut above some. */
-  async acknowledged(index: number): Promise<void> {
-    if (index <= this.committedIndex) return
-    await (this.#writing.pendingCommitOf(index)?.wait(index) ?? this.committed(index))
-  }
-
-  async durable(index: number): Promise<void> {
-    if (index <= this.durableIndex) return
-    if (index > this.lastIndex) throw unreachableIndex(index, this)
-    await this.acknowledged(index)
-    if (index > this.durableIndex) await this.#writing.syncWritten()
-  }
-
-  drained(): Promise<void> {
-    return this.#writing.drained()
-  }
-
-  async settled(): Promise<void> {
-    await (this.#syncIsLax ? this.#writing.between(() => Promise.resolve()) : this.sync())
-  }
-
-  sync(): Promise<void> {
-    return this.#writing.sync()
-  }
+settled(): Promise<void> {
+return this.#neverSyncs ? this.writer.flush() : this.writer.sync()
+}
 
   onEnd(listener: (error: WalError | undefined) => void): () => void {
     return this.#endListeners.add(listener)
   }
 
-  onTakeBack(listener: (lastIndex: number) => void): () => void {
-    this.#takeBackListeners.add(listener)
-    return () => this.#takeBackListeners.delete(listener)
-  }
-
-  // ---- reading
+  // ---- Reading
 
   async get(index: number): Promise<Entry<Out>> {
     this.#assertOpen()
@@ -283,75 +190,32 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
     return this.#reads.cursor(options, startOf(options.from ?? 'start', this))
   }
 
-  // ---- the log as a whole
+  // ---- Maintenance
 
   segmentInfos(): SegmentInfo[] {
     return this.#store.segments.map(segment => segment.info())
   }
 
   stats(): Omit<WalStats, 'openTransactions' | 'consumers'> {
-    return { ...this.#writing.stats(), cursors: this.#reads.cursors.size, ...this.#retention.stats() }
+    const { segments, kernelIo } = this.#store
+return { ...this.writer.commitStats(), segments: segments.length, usedBytes: segments.reduce((sum, { bytes }) => sum + bytes, 0), io: kernelIo, cursors: this.#reads.cursors.size, ...this.#retention.stats() }
   }
 
   async rotate(): Promise<SegmentInfo | undefined> {
-    return (await this.#writing.rotate())?.info()
-  }
-
-  truncateBefore(index: number): Promise<void> {
-    return this.#writing.truncateBefore(index, removed => {
-      this.#removed(removed)
-      this.publisher.publishEvent('truncate', {
-        firstIndex: this.firstIndex,
-        lastIndex: this.lastIndex,
-        side: 'before',
-      })
-    })
+    return (await this.writer.rotate())?.info()
   }
 
   readonly holdRetention = (hold: RetentionHold): (() => void) => this.#retention.hold(hold)
   readonly heldBytes = (name: string, heldFrom: number) => this.#retention.heldBytes(name, heldFrom)
 
-  /** Removes the oldest segments up to the one chosen. */
-  #retire(choose: () => Segment | undefined): Promise<boolean> {
-    return this.#writing.retire(choose, removed => this.#removed(removed, 'retention'))
-  }
-
-  truncateAfter(index: number): Promise<void> {
-    return this.#writing.truncateAfter(index, this.#takeBack('after'))
-  }
-
-  reset(nextIndex: number): Promise<void> {
-    return this.#writing.reset(nextIndex, this.#takeBack('reset'))
-  }
-
-  #takeBack(side: 'after' | 'reset'): TakeBack {
-    return {
-      termOf: kept => this.#side.termOf(kept, this.#writing.pendingCommitOf(kept)),
-      onPlanned: (lastIndex, kept) => {
-        for (const cursor of [...this.#reads.cursors]) cursor.truncated(lastIndex, kept)
-        for (const listener of [...this.#takeBackListeners]) listener(kept)
-      },
-      onDone: (removed, lastIndex) => {
-        this.#side.tailCache.clear()
-        this.#removed(removed)
-        for (const cursor of this.#reads.cursors) cursor.invalidate()
-        this.publisher.publishEvent('truncate', { firstIndex: this.#store.firstIndex, lastIndex, side })
-      },
-    }
-  }
-
-  #removed(segments: readonly Segment[], reason: 'retention' | 'truncate' = 'truncate'): void {
-    this.#side.evict(segments)
+  #onSegmentsRemoved(segments: readonly Segment[], reason: 'retention' | 'truncate'): void {
+    this.#readSide.evict(segments)
     for (const segment of segments) this.publisher.publishEvent('remove', { segment: segment.info(), reason })
-    this.#side.changed()
+    this.#readSide.changed()
   }
 
   backup(directory: string, options?: BackupOptions): Promise<BackupReport> {
     return this.#backups.write(directory, options)
-  }
-
-  resume(): Promise<void> {
-    return this.#writing.resume()
   }
 
   close(): Promise<void> {
@@ -360,29 +224,27 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
   }
 
   /**
-   * First whatever would begin something by itself ends: rotations, retention, then copies under way. The writing half commits what was
-   * accepted and closes the files it writes (see the committer's `close`). Readers of a log that failed get its error. Files that are
-   * read go next, and the lock last, behind the checkpoints of consumers: whoever gets the lock finds a log that nobody touches any
-   * more. Each step is done whatever became of the one before.
+   * Stops background work, commits the queue and releases all resources. The lock is released last, so the next writer
+   * never overlaps with this one.
    */
   async #close(): Promise<void> {
     this.#stopRotation()
     this.#retention.stop()
     this.#backups.stop()
     try {
-      await this.#writing.close()
+      await this.writer.close()
     } finally {
       for (const cursor of [...this.#reads.cursors]) if (this.failure !== undefined) cursor.close(this.failure)
       this.#end()
-      await this.#letGo()
+      await this.#releaseResources()
     }
   }
 
-  /** One after the other, also where one cannot be let go of. After a failure everybody knows what is wrong with the disk. */
-  async #letGo(): Promise<void> {
-    let first: unknown
+  /** Runs every step even if one fails. Errors are only logged if the disk is full or the log has already failed. */
+  async #releaseResources(): Promise<void> {
+    let firstError: unknown
     const steps = [
-      () => this.#side.close(),
+      () => this.#readSide.close(),
       () => this.#backups.close(),
       () => this.#indexes.close(),
       () => this.#retention.close(),
@@ -392,39 +254,39 @@ export class FileLog<In, Out> implements LogBackend<Out, In>, ReadableState {
       try {
         await step()
       } catch (error) {
-        if (this.failure === undefined && !isNoSpace(error)) first ??= ioError('closing', this.directory, error)
+        if (this.failure === undefined && !isNoSpace(error)) firstError ??= ioError('closing', this.directory, error)
         else
-          this.#logger.warn({ directory: this.directory, error }, 'closing the log did not leave everything in order')
+          this.#logger.warn({ directory: this.directory, error }, 'cleanup failed during close')
       }
     }
     this.publisher.publishEvent('close')
-    if (first !== undefined) throw first
+    if (firstError !== undefined) throw firstError
   }
 
-  onRead(segment: Segment, places: SparseIndex): void {
-    if (this.status === 'open') this.#indexes.add(segment, places)
+  onRead(segment: Segment, offsets: SparseIndex): void {
+    if (this.status === 'open') this.#indexes.add(segment, offsets)
   }
 
-  // ---- what follows from a commit
+  // ---- Updating the read side
 
-  #committed(commit: PendingCommit, start: number): void {
+  #onCommitted(commit: PendingCommit, start: number): void {
     const { active } = this.#store
-    const { tables } = this.#side
+    const { tables } = this.#readSide
     if (commit.firstIndex === active.firstIndex) this.#beginTable(active)
     tables.grow(active, commit, start - commit.start)
-    this.#side.cacheCommit(commit, start, active.end.offset - start)
+    this.#readSide.cacheCommit(commit, start, active.end.offset - start)
   }
 
-  /** A segment's offset table grows with it from its first commit; that of the one before may be dropped from now on. */
+  /** Starts the offset table of a new segment and allows the previous segment's table to be evicted. */
   #beginTable(active: Segment): void {
-    this.#side.tables.begin(active)
-    const before = this.#store.segments.at(-2)
-    if (before !== undefined) this.#side.tables.sealed(before)
+    this.#readSide.tables.begin(active)
+    const previous = this.#store.segments.at(-2)
+    if (previous !== undefined) this.#readSide.tables.sealed(previous)
   }
 
-  #changed(): void {
+  #onChange(): void {
     if (this.status === 'failed' || this.status === 'closing') this.#end()
-    this.#side.changed()
+    this.#readSide.changed()
   }
 
   #end(): void {

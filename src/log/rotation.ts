@@ -1,12 +1,8 @@
 import type { EventEmitter } from 'node:events'
 import type { Trigger, WalEvents, WalOptions } from '../core/types.js'
-import { ioError } from '../file-system/io-error.js'
 import type { Segment } from '../segments/model/segment.js'
-import { PublishDeclined } from '../segments/writing/publish.js'
 import type { Clock } from '../util/clock.js'
 import type { SegmentAgeTracker } from './segment-age.js'
-import type { CommitBuilder } from './writing/commit-builder.js'
-import type { Committer } from './writing/committer.js'
 
 export interface RotationHost {
   clock: Clock
@@ -86,19 +82,3 @@ function rotateByTrigger(trigger: Trigger | AsyncIterable<unknown>, rotate: () =
   }
 }
 
-/**
- * Performs a requested rotation. If the new segment cannot be created, this rejects, but the log stays writable and
- * retries the rotation with the next commit.
- */
-export async function rotateWherePossible(
-  committer: Pick<Committer, 'rotate' | 'store'>,
-  builder: Pick<CommitBuilder, 'rotate'>,
-): Promise<Segment | undefined> {
-  try {
-    return (await committer.rotate())?.sealed
-  } catch (error) {
-    if (!(error instanceof PublishDeclined)) throw error
-    builder.rotate()
-    throw ioError('creating a segment in', committer.store.directory, error.cause)
-  }
-}

@@ -47,9 +47,9 @@ export const CONTROLS: readonly Control[] = [
     name: 'appends resolve before the fsync',
     edits: [
       {
-        file: 'src/log/writing/committer.js',
-        from: 'ends = await this.#writer.write(commits);',
-        to: `ends = await this.#writer.write(commits);
+        file: 'src/log/writing/file-writer.js',
+        from: 'ends = await this.#write(commits);',
+        to: `ends = await this.#write(commits);
             commits[0].resolve();`,
       },
     ],
@@ -134,8 +134,8 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'a failed log keeps accepting writes',
     edits: [
-      { file: 'src/log/writing/committer.js', from: "this.#status = 'failed';", to: '' },
-      { file: 'src/log/writing/committer.js', from: 'this.#marks.failed();', to: '' },
+      { file: 'src/log/writing/log-writer.js', from: "this.#status = 'failed';", to: 'this.#failure = undefined;' },
+      { file: 'src/log/writing/log-writer.js', from: 'this.watermarks.failed();', to: '' },
     ],
     args: fault('--policy', 'buffered'),
   },
@@ -192,19 +192,14 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/log/writing/commit-builder.js',
-        from: 'const commit = this.#room(bytes, payloads.length);',
-        to: 'let commit = this.#room(bytes, payloads.length);',
-      },
-      {
-        file: 'src/log/writing/commit-builder.js',
-        from: 'this.#putAll(commit, stored, { terms, timestamps, flagsOf });',
-        to: `for (let i = 0; i < stored.length; i++) {
-            if (i > 0) {
-                this.cut();
-                commit = this.#room(this.#format.entryBytes(stored[i], common !== 0), 1);
-            }
-            this.#putAll(commit, [stored[i]], { terms: [terms[i]], timestamps: [timestamps[i]], flagsOf: () => flagsOf(i) });
-        }`,
+        from: 'const commit = this.writeBatch({ firstIndex, payloads, terms, timestamps, flags, transactionId });',
+        to: `let last;
+        for (let i = 0; i < count; i++) {
+            this.closeCommit();
+            last = count > 1 && this.addBatch([data[i]], [options[i]], transactionId);
+        }
+        if (last) return last;
+        const commit = this.writeBatch({ firstIndex, payloads, terms, timestamps, flags, transactionId });`,
       },
     ],
     args: crash('--policy', 'always', '--workload', 'batch'),

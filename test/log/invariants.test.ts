@@ -41,10 +41,10 @@ describe('the watermarks', () => {
   it('give back the last entry only, and none that is committed', () => {
     const marks = at(7)
     marks.accepted(8)
-    broken(() => marks.takenBack(7))
-    broken(() => marks.takenBack(9))
+    broken(() => marks.rollBack(7))
+    broken(() => marks.rollBack(9))
     marks.committed(8, 8)
-    broken(() => marks.takenBack(8))
+    broken(() => marks.rollBack(8))
     expect(marks.lastIndex).toBe(8)
   })
 

@@ -72,7 +72,7 @@ describe('the logger hears', () => {
     const wal = await openBytes(directory, { logger, slowSyncMs: 0.000_001, sync: 'never' })
     await wal.append('a')
     await wal.sync()
-    const slow = lines.filter(({ message }) => message === 'a sync was slow')
+    const slow = lines.filter(({ message }) => message === 'slow fsync')
     expect(slow.length).toBeGreaterThan(0)
     expect(slow[0]).toMatchObject({ level: 'warn', slowSyncMs: 0.000_001, directory: wal.directory })
     expect(slow[0]!['durationMs']).toBeGreaterThan(0)
@@ -97,7 +97,7 @@ describe('the logger hears', () => {
     await wal.resume()
     await wal.close()
     const told = lines.filter(({ level }) => level === 'warn').map(({ message }) => message)
-    expect(told).toEqual(['the log is paused: there is no space', 'disk space available, writes resumed'])
+    expect(told).toEqual(['no space left, writes paused', 'disk space available, writes resumed'])
   })
 
   it('of a follower that begins', async () => {

@@ -30,15 +30,15 @@ describe('a pending commit', () => {
   test('tells everybody once, each with what it waits for', async () => {
     const commit = ofTen()
     const range = { firstIndex: 6, lastIndex: 7, count: 2 }
-    const waits = [commit.wait(5), commit.wait(range), commit.done(9)]
+    const waits = [commit.wait(5), commit.wait(range), commit.waitShared(9)]
     commit.resolve()
-    commit.reject(new Error('too late'))
+    commit.rejectAbove(0, new Error('too late'))
     expect(await Promise.all(waits)).toEqual([5, range, undefined])
   })
 
   test('has one promise for all who only want to know, and it is the same', () => {
     const commit = ofTen()
-    expect(commit.done(5)).toBe(commit.done(14))
+    expect(commit.waitShared(5)).toBe(commit.waitShared(14))
   })
 
   test('rejects those who wait for what is taken back, serves the others', async () => {
@@ -54,14 +54,14 @@ describe('a pending commit', () => {
 
   test('of the shared promise all are told to look again when one of them waits for what is gone', async () => {
     const [cut, kept] = [ofTen(), ofTen()]
-    const [lost, served] = [cut.done(10), kept.done(9)]
-    void cut.done(5)
+    const [lost, served] = [cut.waitShared(10), kept.waitShared(9)]
+    void cut.waitShared(5)
     cut.rejectAbove(9, 'gone')
     kept.rejectAbove(9, 'gone')
     kept.resolve()
     await expect(lost).rejects.toBe('gone')
     await served
-    const again = cut.done(9)
+    const again = cut.waitShared(9)
     cut.resolve()
     await again
   })

@@ -2,7 +2,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { sizes } from '../../src/core/tuning.js'
 import type { WalOptions } from '../../src/core/types.js'
 import type { PendingCommit } from '../../src/log/writing/pending-commit.js'
-import { writtenTogether } from '../../src/log/writing/work.js'
+import { selectWriteGroup } from '../../src/log/writing/file-writer.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
 import { collectEntries } from '../contract/fixture.js'
@@ -32,12 +32,12 @@ test('half of what is complete is written, nothing that is still filling, and no
   const commit = (part: object = {}) => ({ start: 0, end: 100, rotateBefore: false, ...part }) as PendingCommit
   const [first, second, third, fourth] = [commit(), commit(), commit(), commit()]
   const next = commit({ rotateBefore: true })
-  expect(writtenTogether(first!, [first!, second!, third!, fourth!], undefined)).toEqual([first, second])
-  expect(writtenTogether(first!, [first!, next, third!, fourth!], undefined)).toEqual([first])
-  expect(writtenTogether(first!, [first!, second!, next, fourth!], undefined)).toHaveLength(1)
-  expect(writtenTogether(first!, [first!, second!, third!, fourth!], second)).toEqual([first])
+  expect(selectWriteGroup(first!, [first!, second!, third!, fourth!], undefined)).toEqual([first, second])
+  expect(selectWriteGroup(first!, [first!, next, third!, fourth!], undefined)).toEqual([first])
+  expect(selectWriteGroup(first!, [first!, second!, next, fourth!], undefined)).toHaveLength(1)
+  expect(selectWriteGroup(first!, [first!, second!, third!, fourth!], second)).toEqual([first])
   // That it begins a segment itself is done by now.
-  expect(writtenTogether(next, [next, second!, third!], undefined)).toEqual([next, second])
+  expect(selectWriteGroup(next, [next, second!, third!], undefined)).toEqual([next, second])
 })
 
 const data = (i: number) => Buffer.alloc(100 + (i % 7), i)

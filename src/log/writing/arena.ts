@@ -3,35 +3,29 @@ import { wasmCodec } from '../../codec/bytes/wasm.js'
 import { defaultSizes, sizes } from '../../core/tuning.js'
 
 /**
- * What commits are gathered in unless a batch needs more: a megabyte. Larger ones did not write faster, smaller ones cost more
- * syncs. Those of the kernel come first, because their checksums cost half; all logs of the thread share them, and an idle log
- * holds none.
+ * Free commit buffers, shared by all logs of the thread so that an idle log uses none. Arenas in WebAssembly memory are
+ * taken first, because they can be checksummed without a copy.
  */
-const spare: Memory[] = wasmCodec === undefined ? [] : [...wasmCodec.arenas]
-/** How many arenas of JavaScript's memory are kept beside. */
-const MAX_SPARE = spare.length + 2
+const pool: Memory[] = wasmCodec === undefined ? [] : [...wasmCodec.arenas]
+const MAX_POOL_SIZE = pool.length + 2
 
-/** Arenas of which a part is out, as long as arenas are to be smaller than they were laid out. */
-const wholes = new WeakMap<Memory, Memory>()
+/** Maps a shortened view to its arena. Used only when tests reduce `sizes.arenaBytes`. */
+const parents = new WeakMap<Memory, Memory>()
 
-/** Memory for a commit of up to `bytes`. */
+/** Returns a buffer of at least `bytes` bytes. */
 export function acquireArena(bytes: number): Memory {
   if (bytes > sizes.arenaBytes) return allocateMemory(bytes)
-  const whole = spare.pop() ?? allocateMemory(defaultSizes.arenaBytes)
-  return sizes.arenaBytes === whole.bytes.length ? whole : partOf(whole)
+  const arena = pool.pop() ?? allocateMemory(defaultSizes.arenaBytes)
+  if (sizes.arenaBytes === arena.bytes.length) return arena
+  const view = viewMemory(arena.bytes.subarray(0, sizes.arenaBytes), arena.address)
+  parents.set(view, arena)
+  return view
 }
 
-function partOf(whole: Memory): Memory {
-  const part = viewMemory(whole.bytes.subarray(0, sizes.arenaBytes), whole.address)
-  wholes.set(part, whole)
-  return part
-}
-
-/** Gives memory back that nobody reads or writes any more. */
-export function releaseArena(given: Memory): void {
-  const isWhole = given.bytes.length === defaultSizes.arenaBytes
-  const memory = isWhole ? given : wholes.get(given)
-  if (memory === undefined) return
-  if (memory.address >= 0) spare.push(memory)
-  else if (spare.length < MAX_SPARE) spare.unshift(memory)
+/** Returns a buffer to the pool. No I/O may still refer to it. */
+export function releaseArena(memory: Memory): void {
+  const arena = memory.bytes.length === defaultSizes.arenaBytes ? memory : parents.get(memory)
+  if (arena === undefined) return
+  if (arena.address >= 0) pool.push(arena)
+  else if (pool.length < MAX_POOL_SIZE) pool.unshift(arena)
 }

@@ -1,12 +1,11 @@
-import { type Deferred, deferred } from './deferred.js'
+import { type Deferred, deferred } from '../../util/waiters.js'
 
-/** What is accepted and not committed: the one number that back-pressure goes by, and those who wait for it to fall. */
+/** Counts accepted but uncommitted entries and applies backpressure when they exceed `highWaterMark` bytes. */
 export class Backlog {
   readonly #highWaterMark: number
   readonly #onDrain: () => void
-  #waiting: Deferred<void>[] = []
-  /** The mark was passed and nobody was told yet that it is over. */
-  #passed = false
+  #drained: Deferred<void> | undefined
+  #owesDrainEvent = false
   bytes = 0
   entries = 0
 
@@ -15,14 +14,14 @@ export class Backlog {
     this.#onDrain = onDrain
   }
 
-  get isAboveMark(): boolean {
+  get needsDrain(): boolean {
     return this.bytes > this.#highWaterMark
   }
 
   add(bytes: number, entries: number): void {
     this.bytes += bytes
     this.entries += entries
-    if (this.isAboveMark) this.#passed = true
+    if (this.needsDrain) this.#owesDrainEvent = true
   }
 
   remove(bytes: number, entries: number): void {
@@ -30,24 +29,24 @@ export class Backlog {
     this.entries -= entries
   }
 
-  /** Resolves when `settle` finds half the mark or less. */
   wait(): Promise<void> {
-    const waiter = deferred<void>()
-    this.#waiting.push(waiter)
-    return waiter.promise
+    this.#drained ??= deferred()
+    return this.#drained.promise
   }
 
-  /** Tells those who wait, once there is little enough. */
-  settle(): void {
+  /** Ends backpressure at half of `highWaterMark`, so that producers are not paused again by their next append. */
+  notifyIfDrained(): void {
     if (this.bytes > this.#highWaterMark / 2) return
-    for (const waiter of this.#waiting.splice(0)) waiter.resolve()
-    if (!this.#passed) return
-    this.#passed = false
+    this.#drained?.resolve()
+    this.#drained = undefined
+    if (!this.#owesDrainEvent) return
+    this.#owesDrainEvent = false
     this.#onDrain()
   }
 
   rejectWaiters(reason: unknown): void {
-    for (const waiter of this.#waiting.splice(0)) waiter.reject(reason)
+    this.#drained?.reject(reason)
+    this.#drained = undefined
   }
 
   clear(): void {

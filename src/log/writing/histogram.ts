@@ -1,12 +1,12 @@
 import type { Histogram } from '../../core/types.js'
 
-/** Eight buckets per doubling: quantiles are exact to 9 %. */
+/** Quantiles are accurate to within 9%. */
 const BUCKETS_PER_DOUBLING = 8
 /** From 2^-10 (a microsecond, in milliseconds) to 2^30. */
 const LOWEST_EXPONENT = -10
 const BUCKETS = (30 - LOWEST_EXPONENT) * BUCKETS_PER_DOUBLING
 
-/** Counts values in logarithmic buckets: constant memory, a few nanoseconds per value. */
+/** Counts values in logarithmic buckets, using constant memory. */
 export class HistogramRecorder {
   readonly #buckets = new Float64Array(BUCKETS)
   #count = 0
@@ -19,10 +19,10 @@ export class HistogramRecorder {
     this.#sum += value
     if (value < this.#min) this.#min = value
     if (value > this.#max) this.#max = value
-    this.#buckets[bucketOf(value)]!++
+    this.#buckets[bucketIndex(value)]!++
   }
 
-  /** What was recorded so far; all zero when nothing was. */
+  /** All fields are 0 if no value was recorded. */
   snapshot(): Histogram {
     if (this.#count === 0) return { count: 0, min: 0, mean: 0, p50: 0, p99: 0, max: 0 }
     const mean = this.#sum / this.#count
@@ -37,16 +37,16 @@ export class HistogramRecorder {
   }
 
   #quantile(q: number): number {
-    let left = Math.ceil(this.#count * q)
+    let remaining = Math.ceil(this.#count * q)
     for (let i = 0; i < BUCKETS; i++) {
-      left -= this.#buckets[i]!
-      if (left <= 0) return Math.min(this.#max, Math.max(this.#min, upperBound(i)))
+      remaining -= this.#buckets[i]!
+      if (remaining <= 0) return Math.min(this.#max, Math.max(this.#min, upperBound(i)))
     }
     return this.#max
   }
 }
 
-function bucketOf(value: number): number {
+function bucketIndex(value: number): number {
   if (value <= 0) return 0
   const bucket = Math.ceil((Math.log2(value) - LOWEST_EXPONENT) * BUCKETS_PER_DOUBLING)
   return Math.min(BUCKETS - 1, Math.max(0, bucket))

@@ -1,7 +1,7 @@
 import type { WalStats } from '../../core/types.js'
 import { HistogramRecorder } from './histogram.js'
 
-type CommitFigures =
+type CommitStatName =
   | 'entriesAppended'
   | 'bytesAppended'
   | 'commits'
@@ -11,7 +11,7 @@ type CommitFigures =
   | 'commitLatencyMs'
   | 'syncLatencyMs'
 
-/** What the committer counts, since the log was opened. */
+/** Write counters and histograms since the log was opened. */
 export class CommitStatistics {
   readonly #commitEntries = new HistogramRecorder()
   readonly #commitLatencyMs = new HistogramRecorder()
@@ -39,7 +39,7 @@ export class CommitStatistics {
     this.#rotations++
   }
 
-  snapshot(): Pick<WalStats, CommitFigures> {
+  snapshot(): Pick<WalStats, CommitStatName> {
     return {
       entriesAppended: this.#entries,
       bytesAppended: this.#bytes,

@@ -1,33 +1,44 @@
-import { breach } from './invariant.js'
+import { writerViolation } from './errors.js'
 
-/** A cut of the log that was asked for and is not done yet. */
-export type Truncation =
-  /** `index` becomes the first one. */
-  | { side: 'before'; index: number }
-  /** `index` becomes the last one. */
-  | { side: 'after'; index: number }
-  /** Nothing is left; `index` is the next one. */
-  | { side: 'reset'; index: number }
+/** truncateBefore(): `index` becomes the first index. */
+export interface HeadTruncation {
+  side: 'before'
+  index: number
+}
+
+/** truncateAfter() or reset(): `index` becomes the last index. A reset also removes all earlier entries. */
+export interface TailTruncation {
+  side: 'after' | 'reset'
+  index: number
+}
+
+type Truncation = HeadTruncation | TailTruncation
 
 /**
- * Where the log ends, for everybody: `durable <= committed <= last`. Nobody else holds any of the three, so that one place says what
- * moves them. A cut counts from the moment it is asked for, long before the disk knows: as long as it waits, nothing above it counts
- * as committed, and what is asked for behind it is judged by the log as it will be then.
+ * The indexes of a log. Invariant: `durableIndex <= committedIndex <= lastIndex`.
+ *
+ * A truncation takes effect here when it is requested, before it reaches storage. While it is pending, the entries that
+ * it removes from the tail are not reported as committed, and later calls are validated against its result.
  */
 export class Watermarks {
-  readonly #directory: string
-  /** The first index on disk. */
-  readonly #firstStored: () => number
+  readonly #name: string
+  readonly #storedFirstIndex: () => number
   #last: number
   #committed: number
   #durable: number
-  /** In the order in which they will be done. */
-  #cuts: readonly Truncation[] = []
+  /** In execution order. */
+  #pending: readonly Truncation[] = []
 
-  constructor(directory: string, end: number, firstStored: () => number) {
-    this.#directory = directory
-    this.#firstStored = firstStored
-    this.#last = this.#committed = this.#durable = end
+  constructor(name: string, lastIndex: number, storedFirstIndex: () => number) {
+    this.#name = name
+    this.#storedFirstIndex = storedFirstIndex
+    this.#last = this.#committed = this.#durable = lastIndex
+  }
+
+  get firstIndex(): number {
+    if (this.#pending.length === 0) return this.#storedFirstIndex()
+    const reset = this.#pending.findLast(({ side }) => side === 'reset')
+    return reset === undefined ? this.#storedFirstIndex() : reset.index + 1
   }
 
   get lastIndex(): number {
@@ -35,115 +46,106 @@ export class Watermarks {
   }
 
   get committedIndex(): number {
-    return this.#cuts.length === 0 ? this.#committed : Math.min(this.#committed, this.ceiling)
+    return this.#pending.length === 0 ? this.#committed : Math.min(this.#committed, this.ceiling)
   }
 
   get durableIndex(): number {
-    return this.#cuts.length === 0 ? this.#durable : Math.min(this.#durable, this.ceiling)
+    return this.#pending.length === 0 ? this.#durable : Math.min(this.#durable, this.ceiling)
   }
 
-  /** As `durableIndex`, also while a cut that waits has lowered that one already. */
-  get syncedIndex(): number {
-    return this.#durable
-  }
-
-  /** As `committedIndex`, likewise: what the files hold. */
+  /** The last index in storage: `committedIndex` ignoring pending truncations. */
   get writtenIndex(): number {
     return this.#committed
   }
 
-  get firstIndex(): number {
-    if (this.#cuts.length === 0) return this.#firstStored()
-    return this.#cuts.findLast(({ side }) => side === 'reset')?.index ?? this.#firstStored()
+  /** The last synced index in storage: `durableIndex` ignoring pending truncations. */
+  get syncedIndex(): number {
+    return this.#durable
   }
 
-  /** The first index once every cut that waits is done. */
-  get firstPlanned(): number {
-    let first = this.#firstStored()
-    for (const { side, index } of this.#cuts) {
-      if (side === 'reset') first = index
-      else if (side === 'before') first = Math.max(first, index)
+  /** The range of the log after all pending operations have completed. */
+  get plannedRange(): { firstIndex: number; lastIndex: number } {
+    let firstIndex = this.#storedFirstIndex()
+    for (const { side, index } of this.#pending) {
+      if (side === 'reset') firstIndex = index + 1
+      else if (side === 'before') firstIndex = Math.max(firstIndex, index)
     }
-    return first
+    return { firstIndex, lastIndex: this.#last }
   }
 
-  /** No cut that waits leaves anything above this index. */
+  /** The lowest index of any pending tail truncation, or Infinity. */
   get ceiling(): number {
-    let lowest = Number.POSITIVE_INFINITY
-    for (const { side, index } of this.#cuts) {
-      if (side !== 'before') lowest = Math.min(lowest, side === 'reset' ? index - 1 : index)
-    }
+    let lowest = Infinity
+    for (const { side, index } of this.#pending) if (side !== 'before') lowest = Math.min(lowest, index)
     return lowest
   }
 
-  /** An entry was accepted, or all up to `lastIndex`. */
   accepted(index: number, lastIndex = index): void {
-    if (index !== this.#last + 1) this.#breach(`entry ${index} was accepted behind entry ${this.#last}`, index)
+    if (index !== this.#last + 1) this.#violation(`entry ${index} was accepted after entry ${this.#last}`, index)
     this.#last = lastIndex
   }
 
-  /** Entry `index` was accepted last, and is not after all. */
-  takenBack(index: number): void {
+  /** Undoes accepted() for the last entry. */
+  rollBack(index: number): void {
     if (index !== this.#last || index <= this.#committed)
-      this.#breach(`entry ${index} was taken back, but the last one accepted is ${this.#last}`, index)
+      this.#violation(`entry ${index} was rolled back, but the last accepted entry is ${this.#last}`, index)
     this.#last = index - 1
   }
 
-  /** A commit reached what the policy asks of it. Returns the last index of it that no cut which waits takes back. */
+  /** Records a commit. Returns `lastIndex`, lowered to exclude entries that a pending truncation removes. */
   committed(firstIndex: number, lastIndex: number): number {
     if (firstIndex !== this.#committed + 1 || lastIndex < firstIndex)
-      this.#breach(`entries ${firstIndex} to ${lastIndex} were committed behind entry ${this.#committed}`, firstIndex)
-    if (lastIndex > this.#last && this.#cuts.length === 0)
-      this.#breach(`entry ${lastIndex} was committed, but the last one accepted is ${this.#last}`, lastIndex)
+      this.#violation(`entries ${firstIndex} to ${lastIndex} were committed after entry ${this.#committed}`, firstIndex)
+    if (lastIndex > this.#last && this.#pending.length === 0)
+      this.#violation(`entry ${lastIndex} was committed, but the last accepted entry is ${this.#last}`, lastIndex)
     this.#committed = lastIndex
-    if (this.#cuts.length === 0) return lastIndex
-    return this.#cuts.some(({ side }) => side === 'reset') ? 0 : Math.min(lastIndex, this.ceiling)
+    if (this.#pending.length === 0) return lastIndex
+    return this.#pending.some(({ side }) => side === 'reset') ? 0 : Math.min(lastIndex, this.ceiling)
   }
 
-  /** Everything up to `index` is on stable storage. */
   synced(index: number): void {
     if (index > this.#committed)
-      this.#breach(`entry ${index} was synced, but the last one committed is ${this.#committed}`, index)
+      this.#violation(`entry ${index} was synced, but the last committed entry is ${this.#committed}`, index)
     if (index > this.#durable) this.#durable = index
   }
 
-  /** Notes a cut that is done behind everything asked for so far; from now on the log ends with it. */
-  plan(cut: Truncation): void {
-    this.#cuts = [...this.#cuts, cut]
-    if (cut.side !== 'before') this.#last = cut.side === 'reset' ? cut.index - 1 : cut.index
+  /** Records a truncation that will run after all pending ones. */
+  plan(truncation: Truncation): void {
+    this.#pending = [...this.#pending, truncation]
+    if (truncation.side !== 'before') this.#last = truncation.index
   }
 
-  /** Notes a cut from the front that begins at once, ahead of everything asked for. */
-  begin(cut: Truncation & { side: 'before' }): void {
-    this.#cuts = [cut, ...this.#cuts]
+  /** Records a truncation that will run before all pending ones. */
+  planFirst(truncation: HeadTruncation): void {
+    this.#pending = [truncation, ...this.#pending]
   }
 
-  /** The cut is done on disk, or will never be. */
-  settle(cut: Truncation): void {
-    this.#cuts = this.#cuts.filter(other => other !== cut)
+  /** Forgets a truncation that has completed or was rejected. */
+  finish(truncation: Truncation): void {
+    this.#pending = this.#pending.filter(other => other !== truncation)
   }
 
-  /** The log's files end at the cut now. */
-  cutDone(cut: Truncation): void {
-    this.settle(cut)
-    this.#committed = this.#durable = cut.side === 'reset' ? cut.index - 1 : cut.index
+  /** Records that a tail truncation is durable. */
+  tailTruncated(truncation: TailTruncation): void {
+    this.finish(truncation)
+    this.#committed = this.#durable = truncation.index
   }
 
-  /** Nothing that waits will be done: the log ends with what is committed. */
-  giveUp(): void {
-    this.#cuts = []
+  /** Forgets all uncommitted entries and pending truncations. */
+  discardPending(): void {
+    this.#pending = []
     this.#last = this.#committed
   }
 
-  /** What is not durable is in doubt, for good. A cut of the end that waits leaves nothing above it all the same. */
+  /** Falls back to the durable entries after a failure. Those removed by a pending truncateAfter() stay hidden. */
   failed(): void {
-    const ends = this.#cuts.filter(({ side }) => side === 'after').map(({ index }) => index)
-    this.#durable = Math.max(this.#firstStored() - 1, Math.min(this.#durable, ...ends))
+    const limits = this.#pending.filter(({ side }) => side === 'after').map(({ index }) => index)
+    this.#durable = Math.max(this.#storedFirstIndex() - 1, Math.min(this.#durable, ...limits))
     this.#committed = this.#last = this.#durable
-    this.#cuts = []
+    this.#pending = []
   }
 
-  #breach(found: string, index: number): never {
-    throw breach(this.#directory, found, { index, lastIndex: this.#last })
+  #violation(problem: string, index: number): never {
+    throw writerViolation(this.#name, problem, { index, lastIndex: this.#last })
   }
 }

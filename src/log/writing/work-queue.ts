@@ -1,101 +1,92 @@
-import { deferred } from './deferred.js'
-import type { PendingCommit } from './pending-commit.js'
-import { isTask, type Task, type Work } from './work.js'
+import type { Deferred } from '../../util/waiters.js'
+import type { QueuedCommit } from './queued-commit.js'
 
-/** What is to be done, in order; and beside it, what is done first of all, also while the rest has to wait. */
-export class WorkQueue {
-  readonly #works: Work[] = []
+/** An operation that runs between commits, such as a sync, a rotation or a truncation. */
+export interface Task {
+  run: () => Promise<void>
+  done: Deferred<void>
+  /** Evaluated when the log pauses. If true, the task runs ahead of the commits that are waiting for space. */
+  mayOvertake: (() => boolean) | undefined
+}
+
+export function isTask(item: QueuedCommit | Task): item is Task {
+  return 'run' in item
+}
+
+/** A FIFO queue of commits and tasks. Urgent tasks run first, and also run while the log is paused. */
+export class WorkQueue<Commit extends QueuedCommit> {
+  readonly #items: (Commit | Task)[] = []
   readonly #urgent: Task[] = []
 
+  /** All items except urgent tasks. An item stays in the queue while it runs. */
+  get items(): readonly (Commit | Task)[] {
+    return this.#items
+  }
+
+  get head(): Commit | Task | undefined {
+    return this.#items[0]
+  }
+
   get isEmpty(): boolean {
-    return this.#works.length === 0
+    return this.#items.length === 0
   }
 
-  /** What the queue goes on with. */
-  get head(): Work | undefined {
-    return this.#works[0]
+  get hasUrgent(): boolean {
+    return this.#urgent.length > 0
   }
 
-  /** In order; whoever asks must not change it. */
-  get works(): readonly Work[] {
-    return this.#works
+  push(item: Commit | Task): void {
+    this.#items.push(item)
   }
 
-  /** Nothing waits but commits for the active segment. */
-  get holdsCommitsOnly(): boolean {
-    return this.#urgent.length === 0 && this.#works.every(work => !isTask(work) && !work.rotateBefore)
+  pushUrgent(task: Task): void {
+    this.#urgent.push(task)
   }
 
-  get isUrgentDone(): boolean {
-    return this.#urgent.length === 0
+  next(mayWrite: boolean): Commit | Task | undefined {
+    return this.#urgent[0] ?? (mayWrite ? this.#items[0] : undefined)
   }
 
-  push(commit: PendingCommit): void {
-    this.#works.push(commit)
+  /** Removes a completed item, unless the queue was cleared while it ran. */
+  done(item: Commit | Task): void {
+    if (this.#urgent[0] === item) this.#urgent.shift()
+    else if (this.#items[0] === item) this.#items.shift()
   }
 
-  /** Resolves once `run` is done. `urgent`: ahead of everything, but for what is urgent too. */
-  add(
-    run: () => Promise<void>,
-    how: { urgent?: boolean; mayOvertake?: (() => boolean) | undefined } = {},
-  ): Promise<void> {
-    const task: Task = { kind: 'task', run, done: deferred(), mayOvertake: how.mayOvertake }
-    if (how.urgent) this.#urgent.push(task)
-    else this.#works.push(task)
-    return task.done.promise
+  remove(item: Commit | Task): void {
+    this.#items.splice(this.#items.indexOf(item), 1)
   }
 
-  /** What comes next; of what is not urgent only where `mayGoOn`. */
-  next(mayGoOn: boolean): Work | undefined {
-    return this.#urgent[0] ?? (mayGoOn ? this.#works[0] : undefined)
-  }
-
-  /** It is settled. Harmless where it is gone already. */
-  done(work: Work): void {
-    if (this.#urgent[0] === work) this.#urgent.shift()
-    else if (this.#works[0] === work) this.#works.shift()
-  }
-
-  /** It will not be done; nobody waits for it. */
-  drop(commit: PendingCommit): void {
-    this.#works.splice(this.#works.indexOf(commit), 1)
-  }
-
-  /** The head has to wait: whatever may overtake it does. */
-  letOvertake(): void {
-    const overtaking = this.#works.filter((work): work is Task => isTask(work) && work.mayOvertake?.() === true)
-    for (const task of overtaking) {
-      this.#works.splice(this.#works.indexOf(task), 1)
+  /** Makes every task urgent that may overtake. */
+  promoteTasks(): void {
+    for (const task of this.#items.filter(isTask).filter(task => task.mayOvertake?.())) {
+      this.remove(task)
       this.#urgent.push(task)
     }
   }
 
-  /** The commit that holds an index accepted and not committed: the last one, for a truncation may have given the index out again. */
-  commitOf(index: number): PendingCommit | undefined {
-    return this.#works.findLast(
-      (work): work is PendingCommit => !isTask(work) && work.firstIndex <= index && index <= work.lastIndex,
+  /** Searches from the end, because an index can be assigned again after a truncation. */
+  findCommit(index: number): Commit | undefined {
+    return this.#items.findLast(
+      (item): item is Commit => !isTask(item) && item.firstIndex <= index && index <= item.lastIndex,
     )
   }
 
-  /** Those who wait for something above `index` are told that it does not come. */
-  rejectAbove(index: number, reason: unknown): void {
-    for (const work of this.#works) if (!isTask(work)) work.rejectAbove(index, reason)
+  rejectAppendsAbove(index: number, reason: unknown): void {
+    for (const item of this.#items) if (!isTask(item)) item.rejectAbove(index, reason)
   }
 
-  /** Drops everything but what is urgent. */
-  rejectWaiting(reason: unknown): void {
-    for (const work of this.#works.splice(0)) {
-      if (isTask(work)) {
-        work.done.reject(reason)
-        continue
+  rejectItems(reason: unknown): void {
+    for (const item of this.#items.splice(0)) {
+      if (isTask(item)) item.done.reject(reason)
+      else {
+        item.rejectAbove(0, reason)
+        item.release()
       }
-      work.reject(reason)
-      if (!work.isUnderWay) work.release()
     }
   }
 
-  rejectAll(reason: unknown): void {
+  rejectUrgent(reason: unknown): void {
     for (const task of this.#urgent.splice(0)) task.done.reject(reason)
-    this.rejectWaiting(reason)
   }
 }

@@ -7,8 +7,8 @@ export const INVARIANTS: readonly Mutant[] = [
   {
     name: 'accepted indexes need not follow',
     file: 'src/log/writing/watermarks.ts',
-    from: 'if (index !== this.#last + 1) this.#breach(',
-    to: 'if (false) this.#breach(',
+    from: 'if (index !== this.#last + 1) this.#violation(',
+    to: 'if (false) this.#violation(',
     suites,
   },
   {
@@ -28,7 +28,7 @@ export const INVARIANTS: readonly Mutant[] = [
   {
     name: 'more may be committed than was accepted',
     file: 'src/log/writing/watermarks.ts',
-    from: 'if (lastIndex > this.#last && this.#cuts.length === 0)',
+    from: 'if (lastIndex > this.#last && this.#pending.length === 0)',
     to: 'if (false)',
     suites,
   },
@@ -41,22 +41,22 @@ export const INVARIANTS: readonly Mutant[] = [
   },
   {
     name: 'an entry may have any place in its commit',
-    file: 'src/log/writing/commit-builder.ts',
+    file: 'src/log/writing/file-commit-builder.ts',
     from: 'if (index !== commit.firstIndex + commit.count) this.#misplaced(commit, index)',
     to: '',
     suites,
   },
   {
     name: 'an entry may be laid out outside of its commit',
-    file: 'src/log/writing/commit-builder.ts',
-    from: 'if (end <= position || end > memory.bytes.length) this.#misplaced(commit, index)',
+    file: 'src/log/writing/file-commit-builder.ts',
+    from: 'if (end <= offset || end > memory.bytes.length) this.#misplaced(commit, index)',
     to: '',
     suites,
   },
   {
     name: 'any commit may be the head of the queue',
-    file: 'src/log/writing/committer.ts',
-    from: 'if (firstIndex === writtenIndex + 1 && count > 0 && end > start) return',
+    file: 'src/log/writing/log-writer.ts',
+    from: 'if (firstIndex === writtenIndex + 1 && count > 0) return',
     to: 'return',
     suites,
   },

@@ -146,7 +146,7 @@ export const LOG: readonly Mutant[] = [
   },
   {
     name: 'an empty segment is rotated',
-    file: 'src/log/writing/committer.ts',
+    file: 'src/log/writing/file-writer.ts',
     from: 'if (this.store.active.isEmpty) return undefined',
     to: '',
     suites: ['test/contract/wal-held.test.ts'],

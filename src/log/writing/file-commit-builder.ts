@@ -1,0 +1,216 @@
+import { ENDS_BATCH, FIRST_OF_COMMIT } from '../../codec/bytes/memory.js'
+import { type EntryFields, FLAG_ENDS_BATCH, type Format } from '../../codec/record/format.js'
+import { WalError } from '../../core/errors.js'
+import { sizes } from '../../core/tuning.js'
+import { BLOCK_BYTES } from '../../file-system/block.js'
+import type { SegmentStore } from '../../segments/writing/segment-store.js'
+import type { Clock } from '../../util/clock.js'
+import { acquireArena } from './arena.js'
+import { CommitBuilder, type CommitBuilderConfig, type PreparedBatch } from './commit-builder.js'
+import { writerViolation } from './errors.js'
+import { PendingCommit } from './pending-commit.js'
+
+interface SegmentLimits {
+  segmentMaxBytes: number
+  segmentMaxEntries: number
+  commitMaxBytes: number
+}
+
+/**
+ * Serializes entries into commits for segment files. Each entry is assigned to a segment when it is accepted, so segment
+ * boundaries depend only on the limits and not on the timing of group commits.
+ */
+export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
+  readonly #format: Format
+  readonly #directory: string
+  readonly #isDirect: boolean
+  readonly #limits: SegmentLimits
+  readonly #clock: Clock
+  /** Reused for every entry. */
+  readonly #fields: EntryFields = { index: 0, term: 0, timestamp: 0, flags: 0, transactionId: undefined }
+  /** The size that the newest segment will have once all accepted entries are written. */
+  #segment: { bytes: number; entries: number }
+  #rotateNext = false
+  /** Set during appendSync(), which cannot rotate. */
+  #isBlocking = false
+  #isRotationOverdue = false
+  /** The last index before the previous commit. Its entry count is the initial capacity of the next commit. */
+  #openedAfter: number
+
+  constructor(config: CommitBuilderConfig<PendingCommit>, store: SegmentStore, limits: SegmentLimits) {
+    const { active } = store
+    super(config, active.end.lastTerm)
+    this.#format = store.format
+    this.#directory = store.directory
+    this.#isDirect = store.io === 'direct'
+    this.#limits = limits
+    this.#clock = config.clock
+    this.#openedAfter = active.lastIndex
+    this.#segment = {
+      bytes: active.end.offset - active.contentStart + store.openingBytes,
+      entries: active.lastIndex - active.firstIndex + 1,
+    }
+    // Readers treat an entry that exceeds the limits in its segment's header as corruption.
+    if (store.limitsGrew) this.requestRotation()
+    if (store.mustSucceed) this.startSegment()
+  }
+
+  /** Whether appendSync() has written to a segment that should have been sealed. */
+  get isRotationOverdue(): boolean {
+    return this.#isRotationOverdue
+  }
+
+  /** Makes the next commit rotate before it is written. */
+  requestRotation(): void {
+    this.closeCommit()
+    this.#rotateNext = true
+  }
+
+  /** Records that the next commit will be written to an empty segment. */
+  startSegment(): void {
+    this.closeCommit()
+    this.#rotateNext = this.#isRotationOverdue = false
+    this.#segment = { bytes: 0, entries: 0 }
+  }
+
+  override restart(readTerm: () => number): void {
+    super.restart(readTerm)
+    this.startSegment()
+    this.#openedAfter = this.watermarks.lastIndex
+  }
+
+  /** Runs `add` so that its entry gets a separate commit in the active segment, even if that segment is full. */
+  addBlocking(add: () => PendingCommit): { commit: PendingCommit; rollBack: () => void } {
+    const segment = { ...this.#segment }
+    const openedAfter = this.#openedAfter
+    const { lastTerm } = this
+    this.#isBlocking = true
+    // A loop of appendSync() calls can keep one event loop iteration running for minutes.
+    this.refreshTime()
+    try {
+      const commit = add()
+      const rollBack = () => {
+        this.watermarks.rollBack(commit.firstIndex)
+        this.#segment = segment
+        this.#openedAfter = openedAfter
+        this.lastTerm = lastTerm
+      }
+      return { commit, rollBack }
+    } finally {
+      this.#isBlocking = false
+      this.closeCommit()
+    }
+  }
+
+  protected writeEntry(index: number, payload: Uint8Array, term: number, timestamp: number, flags: number) {
+    const commit = this.#reserve(this.#format.entryBytes(payload, false), 1)
+    if (index !== commit.firstIndex + commit.count) this.#misplaced(commit, index)
+    const fields = this.#fields
+    fields.index = index
+    fields.term = term
+    fields.timestamp = timestamp
+    fields.flags = flags
+    const { memory, end: offset } = commit
+    const end = this.#format.writeEntry(memory, offset, fields, payload)
+    commit.end = end
+    if (end <= offset || end > memory.bytes.length) this.#misplaced(commit, index)
+    const segment = this.#segment
+    segment.bytes += end - offset
+    segment.entries++
+    commit.offsets.push(offset | (commit.count === 0 ? FIRST_OF_COMMIT : 0) | ENDS_BATCH)
+    commit.count++
+    // Assigned unconditionally: V8 deoptimizes the function when a rarely executed store runs for the first time.
+    commit.minTimestamp = timestamp < commit.minTimestamp ? timestamp : commit.minTimestamp
+    commit.maxTimestamp = timestamp > commit.maxTimestamp ? timestamp : commit.maxTimestamp
+    commit.lastTerm = term
+    return commit
+  }
+
+  /** Unlike repeated writeEntry() calls, computes all checksums in one pass. */
+  protected writeBatch({ firstIndex, payloads, terms, timestamps, flags, transactionId }: PreparedBatch) {
+    const commit = this.#reserve(this.#batchBytes(payloads, transactionId !== undefined), payloads.length)
+    if (firstIndex !== commit.firstIndex + commit.count) this.#misplaced(commit, firstIndex)
+    const format = this.#format
+    const fields = this.#fields
+    const { memory, offsets, end: start } = commit
+    let { minTimestamp, maxTimestamp } = commit
+    let first = commit.count === 0 ? FIRST_OF_COMMIT : 0
+    let offset = start
+    fields.transactionId = transactionId
+    for (let i = 0; i < payloads.length; i++) {
+      const timestamp = timestamps[i]!
+      fields.index = firstIndex + i
+      fields.term = terms[i]!
+      fields.timestamp = timestamp
+      fields.flags = flags[i]!
+      const end = format.placeEntry(memory, offset, fields, payloads[i]!)
+      if (end <= offset || end > memory.bytes.length) {
+        commit.end = end
+        this.#misplaced(commit, fields.index)
+      }
+      offsets.push(offset | first | ((fields.flags & FLAG_ENDS_BATCH) === 0 ? 0 : ENDS_BATCH))
+      first = 0
+      if (timestamp < minTimestamp) minTimestamp = timestamp
+      if (timestamp > maxTimestamp) maxTimestamp = timestamp
+      offset = end
+    }
+    fields.transactionId = undefined
+    format.sealEntries(memory, start, offset, firstIndex)
+    commit.end = offset
+    commit.count += payloads.length
+    commit.minTimestamp = minTimestamp
+    commit.maxTimestamp = maxTimestamp
+    commit.lastTerm = fields.term
+    this.#segment.bytes += offset - start
+    this.#segment.entries += payloads.length
+    return commit
+  }
+
+  #batchBytes(payloads: readonly Uint8Array[], inTransaction: boolean): number {
+    let bytes = 0
+    for (const payload of payloads) bytes += this.#format.entryBytes(payload, inTransaction)
+    // Two blocks leave room for the segment header and the commit header.
+    const maxBytes = sizes.places - 2 * BLOCK_BYTES
+    if (bytes <= maxBytes || payloads.length === 1) return bytes
+    const message = `Batch needs ${bytes} bytes on disk, but a commit is limited to ${maxBytes}. Split the batch.`
+    throw new WalError('WAL_BATCH_TOO_LARGE', message)
+  }
+
+  /** Returns a commit with room for the entries. Starts a new one if the open commit or its segment is full. */
+  #reserve(bytes: number, entries: number): PendingCommit {
+    const { commitPrefixBytes: prefix, commitSuffixBytes: suffix } = this.#format
+    const { segmentMaxBytes, segmentMaxEntries } = this.#limits
+    const segment = this.#segment
+    const isSegmentFull =
+      segment.entries > 0 &&
+      (segment.bytes + bytes + prefix > segmentMaxBytes || segment.entries + entries > segmentMaxEntries)
+    if (this.#isBlocking) {
+      this.#isRotationOverdue = isSegmentFull || this.#rotateNext
+      return this.#createCommit(prefix + bytes + suffix, false)
+    }
+    if (isSegmentFull) this.requestRotation()
+    const commit = this.openCommit
+    if (commit !== undefined && commit.end + bytes + suffix <= commit.limit) return commit
+    return this.#createCommit(prefix + bytes + suffix, this.#rotateNext)
+  }
+
+  #createCommit(bytes: number, rotateBefore: boolean): PendingCommit {
+    const { lastIndex } = this.watermarks
+    const prefix = this.#format.commitPrefixBytes
+    if (rotateBefore) this.startSegment()
+    // Direct I/O can write straight from the arena if the commit has the same block alignment there as in the file.
+    const start = this.#isDirect ? this.#segment.bytes % BLOCK_BYTES : 0
+    this.#segment.bytes += prefix
+    const memory = acquireArena(start + bytes)
+    const origin = { firstIndex: lastIndex + 1, rotateBefore, acceptedAt: this.#clock.monotonic() }
+    const limit = Math.min(memory.bytes.length, start + this.#limits.commitMaxBytes)
+    const capacity = Math.max(1, lastIndex - this.#openedAfter)
+    this.#openedAfter = lastIndex
+    return this.startCommit(new PendingCommit(memory, { start, prefix, limit, capacity }, origin))
+  }
+
+  #misplaced({ firstIndex, count, end, memory }: PendingCommit, index: number): never {
+    const problem = `entry ${index} was serialized up to byte ${end} of ${memory.bytes.length}, as number ${count + 1} of a commit that begins at ${firstIndex}`
+    throw writerViolation(this.#directory, problem, { index, offset: end })
+  }
+}

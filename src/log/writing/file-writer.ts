@@ -1,0 +1,492 @@
+import { acquireScratch, releaseScratch } from '../../codec/encodings/encoding.js'
+import type { AcceptOptions } from '../../core/backend.js'
+import { WalError } from '../../core/errors.js'
+import { sizes } from '../../core/tuning.js'
+import { isFileTooBig, isNoSpace } from '../../file-system/errno.js'
+import { ioError } from '../../file-system/io-error.js'
+import { runAsync, runSync } from '../../file-system/io-task.js'
+import type { Segment, SegmentEnd } from '../../segments/model/segment.js'
+import { BouncePoolExhausted } from '../../segments/writing/bounce.js'
+import { PublishDeclined } from '../../segments/writing/publish.js'
+import { wasRefusedSpace } from '../../segments/writing/reserve.js'
+import type { SegmentStore } from '../../segments/writing/segment-store.js'
+import { setImmediate } from '../../util/timers.js'
+import { commitInProgress } from '../reading/errors.js'
+import { SyncFailure } from './errors.js'
+import { FileCommitBuilder } from './file-commit-builder.js'
+import { LogWriter, type LogWriterConfig } from './log-writer.js'
+import type { PendingCommit } from './pending-commit.js'
+import { Syncer } from './syncer.js'
+import type { TailTruncation } from './watermarks.js'
+import { isTask, type Task } from './work-queue.js'
+
+export interface FileWriterConfig<In> extends LogWriterConfig<In> {
+  store: SegmentStore
+  commitMaxBytes: number
+  /** Reads the term of an entry, from `commit` if the entry is still queued. */
+  readTerm: (index: number, commit: PendingCommit | undefined) => number
+  /** Called before the commit's appends resolve. `offset` is its position in the active segment. */
+  onCommitted: (commit: PendingCommit, offset: number) => void
+  onSealed: (segment: Segment) => void
+  onHeadTruncated: (removed: readonly Segment[], reason: 'retention' | 'truncate') => void
+  onTailTruncated: (removed: readonly Segment[]) => void
+}
+
+/** The entry of an appendSync() call. It is alone in the last commit of the queue. */
+type BlockingAppend = ReturnType<FileCommitBuilder['addBlocking']>
+
+/** Writes a log to segment files. */
+export class FileWriter<In> extends LogWriter<In, PendingCommit> {
+  readonly store: SegmentStore
+  protected readonly builder: FileCommitBuilder
+  readonly #config: FileWriterConfig<In>
+  readonly #syncer: Syncer
+  /** A failed write may have left bytes after the last commit. They are removed before the next write. */
+  #hasPartialWrite = false
+  /** appendSync() was rejected, so the next drained() must wait for the queue to empty. */
+  #wasAppendSyncRejected = false
+  #isRotationScheduled = false
+
+  constructor(config: FileWriterConfig<In>) {
+    const { store, clock, publisher, options, commitMaxBytes } = config
+    super(config, store.active.lastIndex)
+    this.#config = config
+    this.store = store
+    this.builder = new FileCommitBuilder(this.builderConfig, store, {
+      segmentMaxBytes: options.segmentMaxBytes,
+      segmentMaxEntries: options.rotation.maxEntries ?? Infinity,
+      commitMaxBytes,
+    })
+    this.#syncer = new Syncer({
+      store,
+      clock,
+      publisher,
+      logger: options.logger,
+      slowSyncMs: options.slowSyncMs,
+      watermarks: this.watermarks,
+      statistics: this.statistics,
+      isOpen: () => this.status === 'open' || this.status === 'paused',
+      onFailure: error => this.failWhile('syncing', error),
+    })
+    store.own.onLost = error => this.failWhile('writing', error)
+  }
+
+  protected get storedFirstIndex(): number {
+    return this.store.firstIndex
+  }
+
+  get syncedIndex(): number {
+    return this.watermarks.syncedIndex
+  }
+
+  /** Runs a read-only task while no write is in progress. Does not wait for space. */
+  betweenWrites(run: () => Promise<void>): Promise<void> {
+    return this.status === 'paused' ? run() : this.runInOrder(run, () => true)
+  }
+
+  // ---- Commit
+
+  /**
+   * Commits the head of the queue and some of the commits after it.
+   *
+   * 1. Verify, if a check is due, that no other process has replaced or truncated the files.
+   * 2. Rotate if the commit starts a new segment. A crash leaves at most an empty segment.
+   * 3. Write after the end of the last commit. A crash may leave a torn commit, which fails its checksum and is
+   *    discarded by recovery, or an intact one that was never acknowledged.
+   * 4. With `sync: 'always'`, fsync, unless the write itself was synchronous. The commit now survives power loss.
+   * 5. Repeat the check of step 1, then advance the watermarks and acknowledge the appends.
+   *
+   * Invariant: no caller or reader sees the commit before step 5. ENOSPC in step 3 pauses the log and leaves the commit
+   * in the queue. Any other write error, and every fsync error, fails the log.
+   */
+  protected async writeCommits(head: PendingCommit): Promise<void> {
+    if (head === this.builder.openCommit) this.builder.closeCommit()
+    const commits = selectWriteGroup(head, this.queue.items, this.builder.openCommit)
+    for (const commit of commits) commit.isInFlight = true
+    const ends = await this.#writeAndSync(commits)
+    for (const commit of commits) commit.isInFlight = false
+    // A background sync may have failed the log in the meantime.
+    if (ends !== undefined && this.failure === undefined) this.#complete(commits, ends)
+    else for (const commit of commits) if (!this.queue.items.includes(commit)) commit.release()
+  }
+
+  /** Resolves with the segment's end after each commit, or undefined if the log paused or failed. */
+  async #writeAndSync(commits: readonly PendingCommit[]): Promise<SegmentEnd[] | undefined> {
+    const { store } = this
+    let ends: SegmentEnd[]
+    try {
+      this.assertNextCommit(commits[0]!)
+      if (store.own.isDue) await store.own.assert()
+      ends = await this.#write(commits)
+    } catch (error) {
+      const cause = error instanceof PublishDeclined ? error.cause : error
+      if (isNoSpace(cause)) this.pause(cause)
+      else this.failWhile('writing', cause)
+      return undefined
+    }
+    try {
+      const syncing = this.#syncsEveryCommit ? this.#syncer.syncWrite(ends.at(-1)!.offset) : undefined
+      if (syncing !== undefined) await syncing
+      if (store.own.isDue) await store.own.assert()
+      return ends
+    } catch (error) {
+      this.failWhile('syncing', error)
+      return undefined
+    }
+  }
+
+  get #syncsEveryCommit(): boolean {
+    return this.#config.options.sync.kind === 'always'
+  }
+
+  async #write(commits: readonly PendingCommit[]): Promise<SegmentEnd[]> {
+    const { store } = this
+    if (this.#hasPartialWrite) await this.#discardPartialWrite()
+    if (store.mustSucceed || this.#exceedsHardLimits(commits)) await this.#prepareSegment(commits)
+    else if (commits[0]!.rotateBefore) await this.#tryRotate()
+    try {
+      return await runAsync(store.writing(commits))
+    } catch (error) {
+      this.#hasPartialWrite = true
+      if (!isFileTooBig(error) || store.active.isEmpty) throw error
+      // EFBIG limits one file, not the disk, so a new segment may have room.
+      await this.#discardPartialWrite()
+      await this.#rotate().catch(rotationError => {
+        throw rotationError instanceof PublishDeclined ? error : new SyncFailure(rotationError)
+      })
+      return this.#write(commits)
+    }
+  }
+
+  async #discardPartialWrite(): Promise<void> {
+    if (!this.#hasPartialWrite) return
+    await this.store.cutUnfinished()
+    this.#hasPartialWrite = false
+  }
+
+  #complete(commits: readonly PendingCommit[], ends: readonly SegmentEnd[]): void {
+    for (let i = 0; i < commits.length; i++) {
+      this.store.advance(ends[i]!)
+      this.completeCommit(commits[i]!)
+    }
+    // Cleared before the callers continue, because they may call appendSync().
+    this.isBusy = false
+  }
+
+  protected publishCommit(commit: PendingCommit): void {
+    const { sync } = this.#config.options
+    this.store.own.lookLater()
+    if (sync.kind === 'always') this.#syncer.advance(commit.lastIndex, this.queue.items.length > 1)
+    else if (sync.kind === 'interval') this.#syncer.schedule(sync.intervalMs)
+    this.#config.onCommitted(commit, this.store.active.end.commitOffset)
+  }
+
+  protected async syncStorage(): Promise<void> {
+    await this.#syncer.idle()
+    if (this.watermarks.syncedIndex < this.watermarks.writtenIndex) await this.#syncer.sync({ checkOwnership: true })
+    else await this.store.own.assert()
+  }
+
+  protected async runTask(run: () => Promise<void>, isHead: boolean): Promise<'done' | 'paused'> {
+    try {
+      if (isHead) await this.#discardPartialWrite()
+      await run()
+      return 'done'
+    } catch (error) {
+      if (!(error instanceof PublishDeclined)) throw error
+      if (isHead && isNoSpace(error.cause)) return this.pause(error.cause)
+      throw this.failWhile('writing', error.cause)
+    }
+  }
+
+  protected noSpaceError(cause: unknown): WalError {
+    const message = `No space left for ${this.name}; ${this.backlog.entries} entries are waiting in memory. Free disk space, then call resume().`
+    return new WalError('WAL_NO_SPACE', message, { cause })
+  }
+
+  // ---- appendSync()
+
+  /**
+   * Commits one entry and all queued commits with blocking I/O, in the steps of writeCommits(). If the write is
+   * rejected, the entry is rolled back: any error but WAL_FAILED and WAL_OUTCOME_UNKNOWN means that it was not stored.
+   */
+  appendSync(data: In, options?: AcceptOptions): number {
+    const append = this.#admitBlocking(data, options)
+    this.isBusy = this.#wasAppendSyncRejected = true
+    try {
+      this.#commitBlocking(append)
+      this.#wasAppendSyncRejected = false
+    } finally {
+      this.isBusy = false
+    }
+    if (this.builder.isRotationOverdue) this.#scheduleRotation()
+    return append.commit.firstIndex
+  }
+
+  override drained(): Promise<void> {
+    if (!this.#wasAppendSyncRejected || this.status !== 'open' || this.backlog.needsDrain) return super.drained()
+    this.#wasAppendSyncRejected = false
+    return this.flush()
+  }
+
+  #admitBlocking(data: In, options: AcceptOptions | undefined): BlockingAppend {
+    acquireScratch()
+    try {
+      const payload = this.encodeAndCheck(data, options)
+      this.#assertCanBlock()
+      return this.builder.addBlocking(() => this.admit(payload, options))
+    } finally {
+      releaseScratch()
+    }
+  }
+
+  /** Throws WAL_BACKPRESSURE if asynchronous work must finish first. */
+  #assertCanBlock(): void {
+    const { queue } = this
+    const needsPreparation = this.#hasPartialWrite || this.store.mustSucceed
+    const hasAsyncWork = queue.hasUrgent || queue.items.some(item => isTask(item) || item.rotateBefore)
+    if (!needsPreparation && !this.isBusy && !hasAsyncWork) return
+    if (needsPreparation && queue.isEmpty) this.#runDetached(() => this.#prepareSegment([]))
+    this.#wasAppendSyncRejected = true
+    throw commitInProgress(this.name)
+  }
+
+  #commitBlocking(append: BlockingAppend): void {
+    const { store } = this
+    const commits = [...this.queue.items] as PendingCommit[]
+    const ends = this.#writeBlocking(commits, append)
+    try {
+      if (this.#syncsEveryCommit) runSync(this.#syncer.measure(store.syncing(ends.at(-1)!.offset)))
+      runSync(store.own.assertingIfDue())
+    } catch (error) {
+      throw this.failWhile('syncing', error)
+    }
+    this.assertAccepting()
+    try {
+      this.#complete(commits, ends)
+    } catch (error) {
+      throw this.failWhile('writing', error)
+    }
+  }
+
+  #writeBlocking(commits: readonly PendingCommit[], append: BlockingAppend): SegmentEnd[] {
+    if (this.#exceedsHardLimits(commits)) {
+      this.#rollBack(append)
+      this.#runDetached(() => this.#prepareSegment(commits))
+      throw commitInProgress(this.name)
+    }
+    try {
+      this.assertNextCommit(commits[0]!)
+      runSync(this.store.own.assertingIfDue())
+      return runSync(this.store.writing(commits))
+    } catch (error) {
+      const isRetryable = isNoSpace(error) || error instanceof BouncePoolExhausted
+      throw isRetryable ? this.#undoBlockingWrite(error, append) : this.failWhile('writing', error)
+    }
+  }
+
+  /** Returns the error for appendSync(). If the partial write cannot be removed, the entry stays queued. */
+  #undoBlockingWrite(error: unknown, append: BlockingAppend): WalError {
+    const { store } = this
+    const { firstIndex: index, bytes } = append.commit
+    this.#hasPartialWrite = true
+    try {
+      runSync(store.removingRefused())
+    } catch (cause) {
+      if (!wasRefusedSpace(cause)) return this.failWhile('removing a partial commit', cause)
+      this.pause(error)
+      const message = `No space left to write entry ${index} or to roll it back. It will be written when space is available. Call waitForCommit(${index}) for the outcome.`
+      return new WalError('WAL_OUTCOME_UNKNOWN', message, { cause: this.statusError(), index })
+    }
+    this.#rollBack(append)
+    const shouldRotate = isFileTooBig(error) && !store.active.isEmpty
+    if (isNoSpace(error) && !shouldRotate) {
+      // A pause ends when the head of the queue succeeds, so an empty queue needs a task that probes for space.
+      if (this.queue.isEmpty) this.#runDetached(() => store.assertSpace(bytes))
+      this.pause(error)
+      return this.statusError()
+    }
+    // Queued even without a rotation, because runTask() clears the partial write.
+    this.#runDetached(async () => {
+      if (shouldRotate) await this.#rotate()
+    })
+    return commitInProgress(this.name)
+  }
+
+  #rollBack({ commit, rollBack }: BlockingAppend): void {
+    this.queue.remove(commit)
+    rollBack()
+    this.backlog.remove(commit.bytes, 1)
+    commit.release()
+  }
+
+  /** Queues a task that no caller awaits. Its errors surface by pausing or failing the log. */
+  #runDetached(run: () => Promise<void>): void {
+    this.runInOrder(run).catch(() => undefined)
+  }
+
+  /** Rotation needs async I/O, so appendSync() defers it to the next event loop iteration. */
+  #scheduleRotation(): void {
+    if (this.#isRotationScheduled) return
+    this.#isRotationScheduled = true
+    setImmediate(() => {
+      this.#isRotationScheduled = false
+      // If this fails, the next commit retries it.
+      if (this.status === 'open' && this.builder.isRotationOverdue) this.rotate().catch(() => undefined)
+    })
+  }
+
+  // ---- Rotation
+
+  /** Seals the active segment after all accepted entries. Resolves with it, or with undefined if it was empty. */
+  async rotate(): Promise<Segment | undefined> {
+    this.assertAccepting()
+    let sealed: Segment | undefined
+    const done = this.runInOrder(async () => {
+      try {
+        sealed = await this.#rotate()
+      } catch (error) {
+        if (!(error instanceof PublishDeclined)) throw error
+        this.builder.requestRotation()
+        throw ioError('creating a segment in', this.name, error.cause)
+      }
+    })
+    this.builder.startSegment()
+    await done
+    return sealed
+  }
+
+  /**
+   * Waits for the background sync, which uses the file that is about to be sealed, and switches to a new segment.
+   * SegmentStore.rotate() describes the steps on disk. Sealing syncs, so all commits are durable afterward.
+   *
+   * @throws PublishDeclined if the new segment could not be created. The old one is then still active.
+   */
+  async #rotate(): Promise<Segment | undefined> {
+    if (this.store.active.isEmpty) return undefined
+    await this.#syncer.idle()
+    const rotated = await this.#syncer.measureAsync(() => this.store.rotate())
+    this.watermarks.synced(this.watermarks.writtenIndex)
+    if (rotated === undefined) return undefined
+    this.statistics.rotated()
+    this.#config.onSealed(rotated.sealed)
+    this.#config.publisher.publishEvent('rotate', { sealed: rotated.sealed.info(), opened: rotated.opened.info() })
+    return rotated.sealed
+  }
+
+  /** The configured segment limits are soft: if no segment can be created, the next commit tries again. */
+  async #tryRotate(): Promise<void> {
+    try {
+      await this.#rotate()
+    } catch (error) {
+      if (!(error instanceof PublishDeclined)) throw error instanceof WalError ? error : new SyncFailure(error)
+      this.builder.requestRotation()
+    }
+  }
+
+  /** Whether the commits would be unreadable in the active segment. A commit's size bounds that of its entries. */
+  #exceedsHardLimits(commits: readonly PendingCommit[]): boolean {
+    const { store } = this
+    if (this.#exceedsMaxOffset(commits)) return true
+    return store.limitsGrew && commits.some(({ bytes }) => bytes > store.active.header.maxEntryBytes)
+  }
+
+  /** Only happens if rotation is postponed for a long time, for example by a loop of appendSync() calls. */
+  #exceedsMaxOffset(commits: readonly PendingCommit[]): boolean {
+    const { active, format } = this.store
+    const end = commits.reduce((offset, { bytes }) => offset + bytes, active.end.offset)
+    return !active.isEmpty && end > sizes.places * format.alignment
+  }
+
+  /** Starts a new segment if the active one belongs to a backup, has lower entry limits, or cannot grow further. */
+  async #prepareSegment(commits: readonly PendingCommit[]): Promise<void> {
+    const { store } = this
+    const needsSuccessor = store.mustSucceed || (store.limitsGrew && store.active.isEmpty)
+    if (needsSuccessor) await this.#syncer.measureAsync(() => store.beginSuccessor())
+    else if (store.limitsGrew || this.#exceedsMaxOffset(commits)) await this.#rotate()
+  }
+
+  // ---- Truncation
+
+  /** Removes the oldest segments, up to the one that `choose` returns. Resolves with whether any were removed. */
+  removeSegments(choose: () => Segment | undefined): Promise<boolean> {
+    const chooseIndex = (maxIndex: number) => {
+      const chosen = choose()
+      const last = chosen && this.store.segments.findLast(({ id, lastIndex }) => id <= chosen.id && lastIndex < maxIndex)
+      return last && last.lastIndex + 1
+    }
+    return this.applyRetention(chooseIndex, index => this.truncateStorageHead(index, 'retention'))
+  }
+
+  protected async truncateStorageHead(index: number, reason: 'retention' | 'truncate' = 'truncate'): Promise<void> {
+    try {
+      this.#config.onHeadTruncated(await this.store.truncateBefore(index), reason)
+    } catch (error) {
+      // Nothing has changed if the manifest could not be written, so the caller can retry.
+      throw wasRefusedSpace(error) ? ioError('removing entries from', this.name, error) : error
+    }
+  }
+
+  protected async truncateStorageTail({ side, index }: TailTruncation): Promise<number> {
+    const { store } = this
+    await this.#syncer.idle()
+    this.#config.onTailTruncated(await (side === 'reset' ? store.reset(index + 1) : store.truncateAfter(index)))
+    return store.active.end.lastTerm
+  }
+
+  protected async finishTailTruncation({ index }: TailTruncation): Promise<void> {
+    await this.store.publishMark(index, 'now')
+  }
+
+  protected readTerm(keptIndex: number): number {
+    return this.#config.readTerm(keptIndex, this.queue.findCommit(keptIndex))
+  }
+
+  // ---- Shutdown
+
+  protected async closeStorage(): Promise<WalError | undefined> {
+    this.#syncer.stop()
+    try {
+      if (this.failure === undefined) await this.#discardPartialWrite()
+    } catch (error) {
+      if (!isNoSpace(error)) this.failWhile('removing a partial commit', error)
+    }
+    await this.#syncer.idle()
+    const isClean = this.failure === undefined && !this.#hasPartialWrite
+    if (isClean) await this.store.publishMark(this.watermarks.syncedIndex, 'now')
+    const hadFailed = this.failure !== undefined
+    try {
+      await this.store.close(isClean)
+      return isClean || hadFailed ? undefined : uncleanShutdown(this.name, undefined)
+    } catch (error) {
+      if (hadFailed) return undefined
+      return isNoSpace(error) ? uncleanShutdown(this.name, error) : this.failWhile('closing', error)
+    }
+  }
+}
+
+/**
+ * Selects the commits that share one write and one fsync: the first half of the closed commits that belong to the same
+ * segment as `head`. The callers of that half can then produce new entries while the second half is written.
+ */
+export function selectWriteGroup(
+  head: PendingCommit,
+  queue: readonly (PendingCommit | Task)[],
+  openCommit: PendingCommit | undefined,
+): PendingCommit[] {
+  const commits = [head]
+  let bytes = head.bytes
+  for (let i = 1; i < queue.length; i++) {
+    const item = queue[i]!
+    if (isTask(item) || item === openCommit || item.rotateBefore) break
+    bytes += item.bytes
+    if (bytes > 2 * sizes.writeMaxBytes) break
+    commits.push(item)
+  }
+  return commits.slice(0, Math.ceil(commits.length / 2))
+}
+
+function uncleanShutdown(directory: string, cause: unknown): WalError {
+  const message = `The log in ${directory} is closed, but there was no space to record a clean shutdown. No acknowledged entry is lost. The next openWal() will run recovery.`
+  return new WalError('WAL_NO_SPACE', message, { cause })
+}

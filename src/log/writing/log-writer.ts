@@ -1,0 +1,633 @@
+import {
+  acquireScratch,
+  encodeData,
+  encodeOwned,
+  encodeToScratch,
+  isPassThrough,
+  releaseScratch,
+} from '../../codec/encodings/encoding.js'
+import type { AcceptBatchOptions, AcceptOptions, LogStatus } from '../../core/backend.js'
+import { encodeHeaders } from '../../core/entry.js'
+import { logClosed, WalError } from '../../core/errors.js'
+import type { ResolvedOptions } from '../../core/options.js'
+import type { Encoding, EntryInput, EntryOptions, IndexRange } from '../../core/types.js'
+import type { Clock } from '../../util/clock.js'
+import { nextTurn, setImmediate } from '../../util/timers.js'
+import { deferred, IndexWaiters } from '../../util/waiters.js'
+import type { EventPublisher } from '../event-publisher.js'
+import { assertCanTruncate, assertExpected } from '../reading/errors.js'
+import { Backlog } from './backlog.js'
+import type { CommitBuilder, CommitBuilderConfig } from './commit-builder.js'
+import { DiskFullStall } from './disk-full-stall.js'
+import { isInvariantViolation, isRecoverable, toFailure, writerViolation } from './errors.js'
+import type { QueuedCommit } from './queued-commit.js'
+import { CommitStatistics } from './statistics.js'
+import { type HeadTruncation, type TailTruncation, Watermarks } from './watermarks.js'
+import { isTask, type Task, WorkQueue } from './work-queue.js'
+
+export interface LogWriterConfig<In> {
+  /** Identifies the log in errors and log lines. */
+  name: string
+  clock: Clock
+  publisher: EventPublisher
+  options: ResolvedOptions<In, unknown>
+  /** Called after the watermarks or the status have changed. */
+  onChange: () => void
+  /**
+   * Called synchronously by truncateAfter() and reset(). The log now ends at `lastIndex`, and no existing entry after
+   * `keptIndex` survives. The two differ only for a reset, where `keptIndex` is 0.
+   */
+  onTailTruncating: (lastIndex: number, keptIndex: number) => void
+}
+
+/**
+ * The write-side state machine of every backend. It admits entries, orders truncations against appends, and implements
+ * backpressure, waiting, pausing, failure and shutdown. Subclasses supply the I/O.
+ *
+ * Every call updates the in-memory state synchronously and then queues its I/O. The queue runs in call order, so the
+ * outcome is the same whether or not the caller awaits each call. Entries that arrive during a write accumulate in the
+ * next commit (group commit).
+ *
+ *     open <-> paused       A write found no space. It stays at the head of the queue until a retry succeeds.
+ *       |-> failed          The outcome of a write is unknown. Nothing more is written.
+ *       `-> closing -> closed
+ */
+export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> {
+  readonly name: string
+  readonly watermarks: Watermarks
+  readonly backlog: Backlog
+  protected readonly queue = new WorkQueue<Commit>()
+  protected readonly statistics = new CommitStatistics()
+  protected abstract readonly builder: CommitBuilder<Commit>
+  /** Whether a commit or task is performing I/O. */
+  protected isBusy = false
+  readonly #config: LogWriterConfig<In>
+  readonly #encoding: Encoding<In, unknown>
+  readonly #needsNoEncoding: (data: unknown) => data is Uint8Array
+  readonly #commitWaiters = new IndexWaiters()
+  readonly #truncationListeners = new Set<(keptIndex: number) => void>()
+  readonly #stall: DiskFullStall
+  #status: Exclude<LogStatus, 'paused'> = 'open'
+  #failure: WalError | undefined
+  #isRunning = false
+  #isScheduled = false
+  #closing: Promise<void> | undefined
+
+  constructor(config: LogWriterConfig<In>, lastIndex: number) {
+    const { name, clock, publisher } = config
+    const { encoding, highWaterMark, logger, resumeRetryMs } = config.options
+    this.#config = config
+    this.name = name
+    this.#encoding = encoding
+    this.#needsNoEncoding = isPassThrough(encoding)
+    this.watermarks = new Watermarks(name, lastIndex, () => this.storedFirstIndex)
+    this.backlog = new Backlog(highWaterMark, () => publisher.publishEvent('drain'))
+    this.#stall = new DiskFullStall({ name, clock, publisher, logger, resumeRetryMs, runQueue: () => void this.#run() })
+  }
+
+  // ---- Backend I/O
+
+  /** The first index in storage, ignoring pending truncations. */
+  protected abstract get storedFirstIndex(): number
+
+  /**
+   * Stores `head`, and optionally the commits that directly follow it in the queue. Reports the outcome by calling
+   * completeCommit() for each in order, pause() or fail(). No write may be in flight when the promise resolves.
+   */
+  protected abstract writeCommits(head: Commit): Promise<void>
+
+  /** Makes a stored commit readable. Called after the watermarks advance and before its appends resolve. */
+  protected abstract publishCommit(commit: Commit): void
+
+  /** Makes all completed commits durable. */
+  protected abstract syncStorage(): Promise<void>
+
+  /** Durably makes `index` the first index, then deletes the data before it. */
+  protected abstract truncateStorageHead(index: number): Promise<void>
+
+  /** Durably applies the truncation. Resolves with the term of the new last entry. */
+  protected abstract truncateStorageTail(truncation: TailTruncation): Promise<number>
+
+  /** Follow-up work that durability does not depend on, such as notifying followers. */
+  protected abstract finishTailTruncation(truncation: TailTruncation): Promise<void>
+
+  /** Returns the term that entries inherit while a tail truncation to `keptIndex` is pending. */
+  protected abstract readTerm(keptIndex: number): number
+
+  /** Runs a task. Calls pause() and resolves with 'paused' if it is the head of the queue and must wait for space. */
+  protected abstract runTask(run: () => Promise<void>, isHead: boolean): Promise<'done' | 'paused'>
+
+  /** Creates the WAL_NO_SPACE error of a paused log. */
+  protected abstract noSpaceError(cause: unknown): WalError
+
+  /** Records a clean shutdown if possible and releases storage. Resolves with an error that close() should report. */
+  protected abstract closeStorage(): Promise<WalError | undefined>
+
+  protected get builderConfig(): CommitBuilderConfig<Commit> {
+    const { clock, options } = this.#config
+    const { maxEntryBytes, maxBatchBytes } = options
+    return { watermarks: this.watermarks, clock, maxEntryBytes, maxBatchBytes, enqueue: commit => this.enqueue(commit) }
+  }
+
+  // ---- Status
+
+  get status(): LogStatus {
+    return this.#status === 'open' && this.#stall.isPaused ? 'paused' : this.#status
+  }
+
+  get failure(): WalError | undefined {
+    return this.#failure
+  }
+
+  commitStats() {
+    return { ...this.statistics.snapshot(), pendingBytes: this.backlog.bytes, pendingEntries: this.backlog.entries }
+  }
+
+  protected assertAccepting(): void {
+    if (this.#status !== 'open' || this.#stall.isPaused) throw this.statusError()
+  }
+
+  /** Explains why the log does not accept writes. */
+  protected statusError(): WalError {
+    if (this.#status === 'failed') return this.#failure!
+    if (this.#status === 'open' && this.#stall.error !== undefined) return this.#stall.error
+    return logClosed(this.name)
+  }
+
+  // ---- Admission. Every entry passes through admit() or #admitBatch().
+
+  encode(data: In, headers?: EntryOptions['headers']): Uint8Array {
+    const payload = encodeData(this.#encoding, data)
+    this.builder.assertEntryFits(payload, encodeHeaders(headers))
+    // Buffer.slice() would return a view of the caller's memory.
+    return new Uint8Array(payload)
+  }
+
+  accept(data: In, options?: AcceptOptions): number {
+    this.#encodeAndAdmit(data, options)
+    return this.watermarks.lastIndex
+  }
+
+  append(data: In, options?: AcceptOptions): Promise<number> {
+    try {
+      return this.#encodeAndAdmit(data, options).wait(this.watermarks.lastIndex)
+    } catch (error) {
+      return Promise.reject(error)
+    }
+  }
+
+  acceptBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): IndexRange {
+    return this.#admitBatch(this.#encodeBatch(entries), entries, options).range
+  }
+
+  acceptEncoded(entries: readonly EntryInput<Uint8Array>[], options?: AcceptBatchOptions): IndexRange {
+    const payloads = Array.from(entries, entry => entry.data)
+    return this.#admitBatch(payloads, entries, options).range
+  }
+
+  appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange> {
+    try {
+      const { commit, range } = this.#admitBatch(this.#encodeBatch(entries), entries, options)
+      return commit === undefined ? Promise.resolve(range) : commit.wait(range)
+    } catch (error) {
+      return Promise.reject(error)
+    }
+  }
+
+  #encodeAndAdmit(data: In, options: AcceptOptions | undefined): Commit {
+    if (options === undefined && this.#needsNoEncoding(data)) {
+      this.assertAccepting()
+      return this.admit(data, undefined)
+    }
+    acquireScratch()
+    try {
+      return this.admit(this.encodeAndCheck(data, options), options)
+    } finally {
+      releaseScratch()
+    }
+  }
+
+  /** Encodes into the scratch buffer, which the caller must have acquired, and checks the append's conditions. */
+  protected encodeAndCheck(data: In, options: AcceptOptions | undefined): Uint8Array {
+    this.assertAccepting()
+    const payload = encodeToScratch(this.#encoding, data)
+    // The encoder is user code, which may have appended to or closed the log.
+    this.assertAccepting()
+    if (options?.expectedLastIndex !== undefined) assertExpected(options.expectedLastIndex, this.watermarks.lastIndex)
+    return payload
+  }
+
+  #encodeBatch(entries: readonly EntryInput<In>[]): Uint8Array[] {
+    this.assertAccepting()
+    const payloads: Uint8Array[] = []
+    for (const { data } of entries) {
+      const payload = this.#needsNoEncoding(data) ? data : encodeOwned(this.#encoding, data)
+      this.builder.assertEntryFits(payload)
+      payloads.push(payload)
+    }
+    return payloads
+  }
+
+  protected admit(payload: Uint8Array, options: AcceptOptions | undefined): Commit {
+    const { openCommit } = this.builder
+    const bytesBefore = openCommit === undefined ? 0 : openCommit.bytes
+    try {
+      const commit = this.builder.add(payload, options)
+      this.backlog.add(commit.bytes - (commit === openCommit ? bytesBefore : 0), 1)
+      return commit
+    } catch (error) {
+      throw isInvariantViolation(error) ? this.fail(error) : error
+    }
+  }
+
+  #admitBatch(
+    payloads: readonly Uint8Array[],
+    metadata: readonly EntryOptions[],
+    { expectedLastIndex, transactionId }: AcceptBatchOptions = {},
+  ): { commit?: Commit; range: IndexRange } {
+    this.assertAccepting()
+    const { lastIndex } = this.watermarks
+    if (expectedLastIndex !== undefined) assertExpected(expectedLastIndex, lastIndex)
+    const count = payloads.length
+    const range = { firstIndex: lastIndex + 1, lastIndex: lastIndex + count, count }
+    if (count === 0) return { range }
+    const { openCommit } = this.builder
+    const bytesBefore = openCommit === undefined ? 0 : openCommit.bytes
+    try {
+      const commit = this.builder.addBatch(payloads, metadata, transactionId)
+      this.backlog.add(commit.bytes - (commit === openCommit ? bytesBefore : 0), count)
+      return { commit, range }
+    } catch (error) {
+      throw isInvariantViolation(error) ? this.fail(error) : error
+    }
+  }
+
+  // ---- Waiting
+
+  /** Like acknowledged(), but all waits for one commit share a promise. See QueuedCommit.waitShared(). */
+  committed(index: number): Promise<void> {
+    const { committedIndex, lastIndex } = this.watermarks
+    const commit = index > committedIndex && index <= lastIndex ? this.queue.findCommit(index) : undefined
+    return commit === undefined ? this.acknowledged(index) : commit.waitShared(index)
+  }
+
+  /** Also waits for an entry that has not been appended yet. Rejects if and when that entry's append would. */
+  acknowledged(index: number): Promise<void> {
+    const { committedIndex, lastIndex } = this.watermarks
+    if (index <= committedIndex) return Promise.resolve()
+    const isReachable = Number.isSafeInteger(index) && (this.#status === 'open' || index <= lastIndex)
+    return isReachable ? this.#commitWaiters.wait(index) : Promise.reject(this.#unreachable(index))
+  }
+
+  async durable(index: number): Promise<void> {
+    const { watermarks } = this
+    if (index <= watermarks.durableIndex) return
+    if (index > watermarks.lastIndex) throw this.#unreachable(index)
+    await this.acknowledged(index)
+    if (index > watermarks.durableIndex) await this.#runUnblocked(() => this.syncStorage())
+  }
+
+  #unreachable(index: number): WalError {
+    if (this.#status !== 'open') return this.#failure ?? logClosed(this.name)
+    const { lastIndex } = this.watermarks
+    const message = `Cannot wait for entry ${index}: the last appended index is ${lastIndex}.`
+    return new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index, lastIndex })
+  }
+
+  drained(): Promise<void> {
+    if (this.#status !== 'open') return Promise.reject(this.statusError())
+    return this.#stall.isPaused || this.backlog.needsDrain ? this.backlog.wait() : Promise.resolve()
+  }
+
+  /** Resolves when all earlier operations have completed. */
+  flush(): Promise<void> {
+    return this.runInOrder(() => Promise.resolve())
+  }
+
+  /** Resolves when all earlier operations are durable. */
+  sync(): Promise<void> {
+    return this.runInOrder(() => this.syncStorage())
+  }
+
+  #notify(): void {
+    this.#commitWaiters.resolveUpTo(this.watermarks.committedIndex)
+    this.#config.onChange()
+  }
+
+  // ---- The queue
+
+  /** Runs a task after all earlier operations and before all later ones. See Task for `mayOvertake`. */
+  runInOrder(run: () => Promise<void>, mayOvertake?: () => boolean): Promise<void> {
+    if (this.#status === 'closed' || this.#status === 'failed') return Promise.reject(this.statusError())
+    const task: Task = { run, done: deferred(), mayOvertake }
+    this.builder.closeCommit()
+    this.enqueue(task)
+    return task.done.promise
+  }
+
+  /** Like runInOrder(), but overtakes commits that are waiting for space. */
+  #runUnblocked(run: () => Promise<void>): Promise<void> {
+    if (!this.#stall.isPaused) return this.runInOrder(run, () => true)
+    const task: Task = { run, done: deferred(), mayOvertake: undefined }
+    this.queue.pushUrgent(task)
+    this.#schedule()
+    return task.done.promise
+  }
+
+  /** Runs a task that may free space. If the log is paused, also waits for the retry that follows. */
+  async #freeSpace(run: () => Promise<void>): Promise<void> {
+    const { isPaused } = this.#stall
+    await this.#runUnblocked(run)
+    if (isPaused) await this.resume().catch(() => undefined)
+  }
+
+  protected enqueue(item: Commit | Task): void {
+    this.queue.push(item)
+    this.#schedule()
+  }
+
+  #schedule(): void {
+    if (this.#isRunning || this.#isScheduled) return
+    this.#isScheduled = true
+    setImmediate(() => {
+      this.#isScheduled = false
+      void this.#run()
+    })
+  }
+
+  /** Processes the queue until it is empty or paused. Never rejects. */
+  async #run(): Promise<void> {
+    if (this.#isRunning) return
+    this.#isRunning = true
+    const { queue } = this
+    for (let item = queue.next(this.#stall.mayWrite); item !== undefined; item = queue.next(this.#stall.mayWrite)) {
+      this.isBusy = true
+      try {
+        await (isTask(item) ? this.#processTask(item) : this.writeCommits(item))
+      } catch (error) {
+        this.failWhile('writing', error)
+      }
+      this.isBusy = false
+      // Callers that were just acknowledged often append again at once. Yield so that they join the open commit.
+      if (queue.head !== undefined && queue.head === this.builder.openCommit) await nextTurn()
+    }
+    this.#isRunning = false
+  }
+
+  async #processTask(task: Task): Promise<void> {
+    const isHead = task === this.queue.head
+    try {
+      if ((await this.runTask(task.run, isHead)) === 'paused') return
+      this.queue.done(task)
+      task.done.resolve()
+      if (isHead) this.#endPause()
+      // Urgent tasks may have freed space. A failed retry is reported by its 'pause' event.
+      else if (!this.queue.hasUrgent) this.resume().catch(() => undefined)
+    } catch (error) {
+      this.queue.done(task)
+      task.done.reject(isRecoverable(error) ? error : this.failWhile('writing', error))
+    } finally {
+      // Cleared before the caller continues, because it may call appendSync().
+      this.isBusy = false
+    }
+  }
+
+  protected assertNextCommit({ firstIndex, count }: Commit): void {
+    const { writtenIndex } = this.watermarks
+    if (firstIndex === writtenIndex + 1 && count > 0) return
+    const problem = `the next commit has ${count} entries starting at ${firstIndex}, but the last written index is ${writtenIndex}`
+    throw writerViolation(this.name, problem, { firstIndex, lastIndex: writtenIndex })
+  }
+
+  /** Acknowledges the head of the queue. Synchronous, so no caller sees the watermarks and the readers disagree. */
+  protected completeCommit(commit: Commit): void {
+    const { clock, publisher } = this.#config
+    const { firstIndex, bytes, count } = commit
+    const lastIndex = this.watermarks.committed(firstIndex, commit.lastIndex)
+    const durationMs = clock.monotonic() - commit.acceptedAt
+    this.#endPause()
+    this.backlog.remove(bytes, count)
+    this.statistics.committed(count, bytes, durationMs)
+    this.publishCommit(commit)
+    this.queue.done(commit)
+    commit.release()
+    commit.resolve()
+    this.backlog.notifyIfDrained()
+    this.#notify()
+    if (lastIndex >= firstIndex) publisher.publishEvent('commit', { firstIndex, lastIndex, bytes, durationMs })
+  }
+
+  // ---- Truncation
+
+  /**
+   * Removes the entries before `index`.
+   *
+   * 1. Validate against the range that the log will have after all earlier calls, and record the truncation.
+   * 2. When the task reaches the head of the queue, sync. Otherwise, after power loss, the first index could point past
+   *    the last durable entry. A crash up to here leaves the log untruncated.
+   * 3. The backend stores the new first index, then deletes data. A crash in between leaves only unreferenced data.
+   *
+   * A paused log removes committed entries immediately, since that may free the space it is waiting for. Any remainder
+   * of the range is removed after the queued commits.
+   */
+  async truncateBefore(index: number): Promise<void> {
+    const isPaused = this.status === 'paused'
+    if (!isPaused) this.assertAccepting()
+    const { plannedRange, committedIndex } = this.watermarks
+    assertCanTruncate('truncateBefore', index, plannedRange, index <= plannedRange.lastIndex + 1)
+    if (!isPaused) return this.#truncateHeadInOrder(index)
+    if (index <= committedIndex + 1) return this.#truncateHeadNow(index)
+    if (index <= plannedRange.firstIndex) return
+    const remainder = this.#truncateHeadInOrder(index)
+    // The queued truncation covers this range too, and reports any lasting error.
+    this.#truncateHeadNow(committedIndex + 1).catch(() => undefined)
+    return remainder
+  }
+
+  #truncateHeadInOrder(index: number): Promise<void> {
+    const truncation: HeadTruncation = { side: 'before', index }
+    this.watermarks.plan(truncation)
+    const mayOvertake = () => index <= this.watermarks.committedIndex + 1
+    const done = this.runInOrder(() => this.#truncateHead(index), mayOvertake)
+    return done.finally(() => this.watermarks.finish(truncation))
+  }
+
+  async #truncateHeadNow(index: number): Promise<void> {
+    if (index <= this.storedFirstIndex) return
+    const truncation: HeadTruncation = { side: 'before', index }
+    this.watermarks.planFirst(truncation)
+    await this.#freeSpace(() => this.#truncateHead(index)).finally(() => this.watermarks.finish(truncation))
+  }
+
+  async #truncateHead(index: number): Promise<void> {
+    if (index <= this.storedFirstIndex) return
+    await this.syncStorage()
+    await this.truncateStorageHead(index)
+    const { firstIndex, lastIndex } = this.watermarks
+    this.#config.publisher.publishEvent('truncate', { firstIndex, lastIndex, side: 'before' })
+  }
+
+  /**
+   * Truncates the head for retention. `choose` runs while no other I/O does and returns the new first index, if any. It
+   * must not exceed `maxIndex`, because pending tail truncations were validated without this one.
+   *
+   * @returns Whether entries were removed.
+   */
+  protected async applyRetention(
+    choose: (maxIndex: number) => number | undefined,
+    remove: (index: number) => Promise<void>,
+  ): Promise<boolean> {
+    let hasRemoved = false
+    await this.#freeSpace(async () => {
+      const index = choose(this.watermarks.ceiling + 1)
+      if (index === undefined) return
+      const truncation: HeadTruncation = { side: 'before', index }
+      this.watermarks.planFirst(truncation)
+      await remove(index).finally(() => this.watermarks.finish(truncation))
+      hasRemoved = true
+    })
+    return hasRemoved
+  }
+
+  async truncateAfter(index: number): Promise<void> {
+    this.assertAccepting()
+    const { plannedRange } = this.watermarks
+    const { firstIndex, lastIndex } = plannedRange
+    assertCanTruncate('truncateAfter', index, plannedRange, index <= lastIndex && index >= firstIndex - 1)
+    if (index === lastIndex) return this.flush()
+    await this.#truncateTail({ side: 'after', index })
+  }
+
+  async reset(nextIndex: number): Promise<void> {
+    this.assertAccepting()
+    assertCanTruncate('reset', nextIndex, this.watermarks.plannedRange, nextIndex >= 1)
+    await this.#truncateTail({ side: 'reset', index: nextIndex - 1 })
+  }
+
+  /**
+   * Implements truncateAfter() and reset().
+   *
+   * 1. Synchronously: reject the appends and waits of removed entries, lower the watermarks and notify readers. New
+   *    appends reuse the freed indexes and queue after the truncation.
+   * 2. Earlier commits are still written in full, so that storage reaches the state that the call was validated
+   *    against. The watermarks hide their removed entries. A crash here leaves the log untruncated.
+   * 3. The backend applies the truncation atomically and starts a new epoch. A crash leaves the old or the new log.
+   * 4. The call resolves and later commits are written.
+   *
+   * Invariant: an entry with a reused index is never written before the truncation is durable.
+   */
+  #truncateTail(truncation: TailTruncation): Promise<void> {
+    const { watermarks, builder } = this
+    const { side, index } = truncation
+    const { lastIndex } = watermarks
+    const keptIndex = side === 'reset' ? 0 : index
+    const message = `Entries after index ${keptIndex} were removed by truncateAfter() or reset().`
+    const reason = new WalError('WAL_TRUNCATED', message, { lost: 'after', firstIndex: keptIndex + 1, lastIndex })
+    this.queue.rejectAppendsAbove(keptIndex, reason)
+    this.#commitWaiters.rejectAbove(keptIndex, reason, lastIndex)
+    watermarks.plan(truncation)
+    const readTerm = () => this.readTerm(keptIndex)
+    builder.restart(readTerm)
+    const done = this.runInOrder(async () => {
+      const term = await this.truncateStorageTail(truncation).catch(error => {
+        // Step 1 cannot be undone, so the log cannot continue even though storage is unchanged.
+        throw isRecoverable(error) ? this.failWhile('truncating', error) : error
+      })
+      builder.resolveTerm(readTerm, term)
+      this.#config.publisher.publishEvent('truncate', { firstIndex: this.storedFirstIndex, lastIndex: index, side })
+      await this.finishTailTruncation(truncation)
+      if (this.#failure !== undefined) return
+      watermarks.tailTruncated(truncation)
+      this.#notify() // A reset can advance committedIndex.
+    })
+    this.#notify()
+    this.#config.onTailTruncating(index, keptIndex)
+    for (const listener of [...this.#truncationListeners]) listener(keptIndex)
+    return done
+  }
+
+  onTailTruncation(listener: (keptIndex: number) => void): () => void {
+    this.#truncationListeners.add(listener)
+    return () => this.#truncationListeners.delete(listener)
+  }
+
+  // ---- Pause, failure and shutdown
+
+  /** Keeps the queue in memory until there is space. A closing log cannot wait, so it discards the queue. */
+  protected pause(cause: unknown): 'paused' {
+    if (this.#failure !== undefined) return 'paused'
+    const error = this.noSpaceError(cause)
+    this.#stall.pause(error)
+    if (this.#status === 'closing') this.#discardQueue(error)
+    this.queue.promoteTasks()
+    return 'paused'
+  }
+
+  /** Retries the head of the queue, with the same entries and indexes. Rejects with WAL_NO_SPACE if it fails again. */
+  resume(): Promise<void> {
+    return this.#status === 'open' ? this.#stall.retry() : Promise.resolve()
+  }
+
+  #endPause(): void {
+    if (!this.#stall.isPaused) return
+    this.#stall.clear()
+    if (this.#status === 'open') this.#config.publisher.publishEvent('resume')
+    this.backlog.notifyIfDrained()
+  }
+
+  /** Stops the log permanently and rejects everything pending. Returns the first failure. */
+  fail(failure: WalError): WalError {
+    if (this.#status === 'failed' || this.#status === 'closed') return this.#failure ?? this.statusError()
+    this.#failure = failure
+    this.#status = 'failed'
+    this.watermarks.failed()
+    this.queue.rejectUrgent(failure)
+    this.#discardQueue(failure)
+    this.#config.publisher.publishEvent('fail', { error: failure })
+    this.#notify()
+    return failure
+  }
+
+  protected failWhile(operation: string, error: unknown): WalError {
+    return this.fail(toFailure(error, operation, this.name))
+  }
+
+  #discardQueue(reason: WalError): void {
+    this.builder.closeCommit()
+    this.watermarks.discardPending()
+    this.#stall.abort(reason)
+    this.backlog.clear()
+    this.queue.rejectItems(reason)
+    this.#commitWaiters.rejectAll(reason)
+    this.backlog.rejectWaiters(reason)
+  }
+
+  /**
+   * Stops accepting entries, commits and syncs the queue, and closes storage. Never waits for space: entries that do
+   * not fit are rejected with WAL_NO_SPACE. A failed log only releases its resources.
+   */
+  close(): Promise<void> {
+    this.#closing ??= this.#close()
+    return this.#closing
+  }
+
+  async #close(): Promise<void> {
+    const { status } = this
+    if (this.#status === 'open') this.#status = 'closing'
+    this.#stall.stopRetrying()
+    this.#commitWaiters.rejectAbove(this.watermarks.lastIndex, this.statusError())
+    if (!this.#stall.mayWrite) this.#discardQueue(this.#stall.error!)
+    this.backlog.rejectWaiters(this.statusError())
+    let syncError: WalError | undefined
+    try {
+      if (status !== 'failed') await this.sync()
+    } catch (error) {
+      // If the log was already paused, the lack of space has been reported.
+      if (status !== 'paused' || (error as WalError).code !== 'WAL_NO_SPACE') syncError = error as WalError
+    }
+    const closeError = await this.closeStorage()
+    this.#status = 'closed'
+    this.#notify()
+    if (syncError !== undefined || closeError !== undefined) throw syncError ?? closeError
+  }
+}

@@ -1,0 +1,117 @@
+import type { Logger } from '../../core/types.js'
+import { asyncOnly, type IoTask, runAsync } from '../../file-system/io-task.js'
+import { PublishDeclined } from '../../segments/writing/publish.js'
+import type { SegmentStore } from '../../segments/writing/segment-store.js'
+import type { Clock } from '../../util/clock.js'
+import type { EventPublisher } from '../event-publisher.js'
+import { isInvariantViolation, SyncFailure } from './errors.js'
+import type { CommitStatistics } from './statistics.js'
+import type { Watermarks } from './watermarks.js'
+
+export interface SyncerConfig {
+  store: SegmentStore
+  clock: Clock
+  logger: Logger
+  /** A sync that takes at least this long is logged as a warning. */
+  slowSyncMs: number
+  publisher: EventPublisher
+  watermarks: Watermarks
+  statistics: CommitStatistics
+  isOpen: () => boolean
+  /** Called if a background sync fails. */
+  onFailure: (error: unknown) => void
+}
+
+/** Runs and measures the fsyncs of a file log, including the background syncs of the interval policy. */
+export class Syncer {
+  readonly #config: SyncerConfig
+  #cancelTimer: (() => void) | undefined
+  #background: Promise<void> | undefined
+  /** The interval has elapsed since the last background sync started. */
+  #isDue = false
+
+  constructor(config: SyncerConfig) {
+    this.#config = config
+  }
+
+  /** Resolves when no background sync is running. */
+  async idle(): Promise<void> {
+    await this.#background
+  }
+
+  /** Advances the durable watermark. If more commits are queued, updating the watermark file is deferred. */
+  advance(index: number, hasMoreCommits = false): void {
+    const { watermarks, store } = this.#config
+    if (index <= watermarks.syncedIndex) return
+    watermarks.synced(index)
+    void store.publishMark(index, hasMoreCommits ? 'later' : 'soon')
+  }
+
+  /** Syncs all completed commits. `checkOwnership` runs the ownership check even if it is not due. */
+  async sync({ checkOwnership } = { checkOwnership: false }): Promise<void> {
+    const index = this.#config.watermarks.writtenIndex
+    await this.measureAsync(() => this.#config.store.sync())
+    if (checkOwnership || this.#config.store.own.isDue) await this.#config.store.own.assert()
+    this.advance(index)
+  }
+
+  measureAsync<T>(call: () => Promise<T>): Promise<T> {
+    return runAsync(this.measure(asyncOnly(call)))
+  }
+
+  /** Runs a task that syncs and records its duration. I/O errors are wrapped in SyncFailure. */
+  *measure<T>(task: IoTask<T>): IoTask<T> {
+    const { clock, store, logger, slowSyncMs } = this.#config
+    const startedAt = clock.monotonic()
+    try {
+      const result = yield* task
+      const durationMs = clock.monotonic() - startedAt
+      this.#record(durationMs)
+      if (durationMs >= slowSyncMs)
+        logger.warn({ directory: store.directory, durationMs, slowSyncMs }, 'slow fsync')
+      return result
+    } catch (error) {
+      throw error instanceof PublishDeclined || isInvariantViolation(error) ? error : new SyncFailure(error)
+    }
+  }
+
+  /** Syncs a write that ended at `writtenEnd`. Returns undefined with direct I/O, whose writes are already durable. */
+  syncWrite(writtenEnd: number): Promise<void> | undefined {
+    const { store } = this.#config
+    if (store.io !== 'direct') return runAsync(this.measure(store.syncing(writtenEnd)))
+    this.#record(0)
+    return undefined
+  }
+
+  #record(durationMs: number): void {
+    this.#config.statistics.synced(durationMs)
+    this.#config.publisher.publish('sync', { durationMs })
+  }
+
+  /** Schedules a background sync unless one is already scheduled. */
+  schedule(intervalMs: number): void {
+    this.#cancelTimer ??= this.#config.clock.setTimer(() => {
+      this.#cancelTimer = undefined
+      this.#isDue = true
+      this.#background ??= this.#syncInBackground()
+    }, intervalMs)
+  }
+
+  stop(): void {
+    this.#cancelTimer?.()
+  }
+
+  async #syncInBackground(): Promise<void> {
+    try {
+      // A sync that outlasts the interval does not cover the commits written during it, so repeat.
+      while (this.#isDue && this.#config.isOpen()) {
+        this.#isDue = false
+        await this.sync()
+      }
+    } catch (error) {
+      this.#config.onFailure(error)
+    } finally {
+      this.#background = undefined
+    }
+  }
+}

@@ -1,0 +1,101 @@
+import type { AcceptBatchOptions, AcceptOptions, LogStatus } from '../../core/backend.js'
+import type { WalError } from '../../core/errors.js'
+import type { EntryInput, EntryOptions, IndexRange } from '../../core/types.js'
+import type { LogWriter } from './log-writer.js'
+
+/** The part of LogBackend that every backend delegates to its LogWriter. */
+export abstract class WritableLog<In> {
+  protected abstract readonly writer: LogWriter<In>
+
+  get firstIndex(): number {
+    return this.writer.watermarks.firstIndex
+  }
+
+  get lastIndex(): number {
+    return this.writer.watermarks.lastIndex
+  }
+
+  get committedIndex(): number {
+    return this.writer.watermarks.committedIndex
+  }
+
+  get durableIndex(): number {
+    return this.writer.watermarks.durableIndex
+  }
+
+  get status(): LogStatus {
+    return this.writer.status
+  }
+
+  get failure(): WalError | undefined {
+    return this.writer.failure
+  }
+
+  get writableNeedDrain(): boolean {
+    return this.writer.backlog.needsDrain
+  }
+
+  encode(data: In, headers?: EntryOptions['headers']): Uint8Array {
+    return this.writer.encode(data, headers)
+  }
+
+  accept(data: In, options?: AcceptOptions): number {
+    return this.writer.accept(data, options)
+  }
+
+  append(data: In, options?: AcceptOptions): Promise<number> {
+    return this.writer.append(data, options)
+  }
+
+  acceptBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): IndexRange {
+    return this.writer.acceptBatch(entries, options)
+  }
+
+  acceptEncoded(entries: readonly EntryInput<Uint8Array>[], options?: AcceptBatchOptions): IndexRange {
+    return this.writer.acceptEncoded(entries, options)
+  }
+
+  appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange> {
+    return this.writer.appendBatch(entries, options)
+  }
+
+  committed(index: number): Promise<void> {
+    return this.writer.committed(index)
+  }
+
+  acknowledged(index: number): Promise<void> {
+    return this.writer.acknowledged(index)
+  }
+
+  durable(index: number): Promise<void> {
+    return this.writer.durable(index)
+  }
+
+  drained(): Promise<void> {
+    return this.writer.drained()
+  }
+
+  sync(): Promise<void> {
+    return this.writer.sync()
+  }
+
+  resume(): Promise<void> {
+    return this.writer.resume()
+  }
+
+  truncateBefore(index: number): Promise<void> {
+    return this.writer.truncateBefore(index)
+  }
+
+  truncateAfter(index: number): Promise<void> {
+    return this.writer.truncateAfter(index)
+  }
+
+  reset(nextIndex: number): Promise<void> {
+    return this.writer.reset(nextIndex)
+  }
+
+  onTakeBack(listener: (keptIndex: number) => void): () => void {
+    return this.writer.onTailTruncation(listener)
+  }
+}
