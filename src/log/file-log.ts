@@ -15,15 +15,7 @@ import type { WalError } from '../core/errors.js'
 import { logClosed } from '../core/errors.js'
 import { loggerOf, type ResolvedOptions } from '../core/options.js'
 import type { Sizes } from '../core/tuning.js'
-import type {
-  BackupReport,
-  Encoding,
-  Entry,
-  Logger,
-  SegmentInfo,
-  WalEvents,
-  WalStats,
-} from '../core/types.js'
+import type { BackupReport, Encoding, Entry, Logger, SegmentInfo, WalEvents, WalStats } from '../core/types.js'
 import { isNoSpace } from '../file-system/errno.js'
 import { ioError } from '../file-system/io-error.js'
 import type { FileSystem } from '../file-system/types.js'
@@ -96,31 +88,34 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
     this.#reads = new DecodedReads(this.#readSide, options.encoding as Encoding<never, Out>)
     const ages = openAges({ fs, clock, store, options, publisher: this.publisher, sealedByOpening })
     this.writer = new FileWriter<In>({
- name: this.name,
+      name: this.name,
       store,
       clock,
       publisher: this.publisher,
-options,
-commitMaxBytes: tuning.commitMaxBytes,
-readTerm: (index, commit) => this.#readSide.termOf(index, commit),
+      options,
+      commitMaxBytes: tuning.commitMaxBytes,
+      readTerm: (index, commit) => this.#readSide.termOf(index, commit),
       onCommitted: (commit, start) => this.#onCommitted(commit, start),
       onSealed: sealed => {
         this.#indexes.sealed(sealed)
         this.#retention.sealed(sealed)
       },
       onChange: () => this.#onChange(),
-onHeadTruncated: (removed, reason) => this.#onSegmentsRemoved(removed, reason),
-onTailTruncating: (lastIndex, keptIndex) => {
-for (const cursor of [...this.#reads.cursors]) cursor.truncated(lastIndex, keptIndex)
-},
-onTailTruncated: removed => {
-this.#readSide.tailCache.clear()
-this.#onSegmentsRemoved(removed, 'truncate')
-for (const cursor of this.#reads.cursors) cursor.invalidate()
-},
-})
+      onHeadTruncated: (removed, reason) => this.#onSegmentsRemoved(removed, reason),
+      onTailTruncating: (lastIndex, keptIndex) => {
+        for (const cursor of [...this.#reads.cursors]) cursor.truncated(lastIndex, keptIndex)
+      },
+      onTailTruncated: removed => {
+        this.#readSide.tailCache.clear()
+        this.#onSegmentsRemoved(removed, 'truncate')
+        for (const cursor of this.#reads.cursors) cursor.invalidate()
+      },
+    })
     this.#retention = new RetentionManager(options.retention, {
-      clock, ages, logger: options.logger, directory: store.directory,
+      clock,
+      ages,
+      logger: options.logger,
+      directory: store.directory,
       segments: () => store.segments,
       remove: choose => this.writer.removeSegments(choose),
       freeBytes: async () => fs.freeBytes?.(store.directory),
@@ -155,9 +150,9 @@ for (const cursor of this.#reads.cursors) cursor.invalidate()
     return this.writer.appendSync(data, options)
   }
 
-settled(): Promise<void> {
-return this.#neverSyncs ? this.writer.flush() : this.writer.sync()
-}
+  settled(): Promise<void> {
+    return this.#neverSyncs ? this.writer.flush() : this.writer.sync()
+  }
 
   onEnd(listener: (error: WalError | undefined) => void): () => void {
     return this.#endListeners.add(listener)
@@ -198,7 +193,14 @@ return this.#neverSyncs ? this.writer.flush() : this.writer.sync()
 
   stats(): Omit<WalStats, 'openTransactions' | 'consumers'> {
     const { segments, kernelIo } = this.#store
-return { ...this.writer.commitStats(), segments: segments.length, usedBytes: segments.reduce((sum, { bytes }) => sum + bytes, 0), io: kernelIo, cursors: this.#reads.cursors.size, ...this.#retention.stats() }
+    return {
+      ...this.writer.commitStats(),
+      segments: segments.length,
+      usedBytes: segments.reduce((sum, { bytes }) => sum + bytes, 0),
+      io: kernelIo,
+      cursors: this.#reads.cursors.size,
+      ...this.#retention.stats(),
+    }
   }
 
   async rotate(): Promise<SegmentInfo | undefined> {
@@ -255,8 +257,7 @@ return { ...this.writer.commitStats(), segments: segments.length, usedBytes: seg
         await step()
       } catch (error) {
         if (this.failure === undefined && !isNoSpace(error)) firstError ??= ioError('closing', this.directory, error)
-        else
-          this.#logger.warn({ directory: this.directory, error }, 'cleanup failed during close')
+        else this.#logger.warn({ directory: this.directory, error }, 'cleanup failed during close')
       }
     }
     this.publisher.publishEvent('close')

@@ -81,4 +81,3 @@ function rotateByTrigger(trigger: Trigger | AsyncIterable<unknown>, rotate: () =
     void iterator.return?.()?.catch(() => undefined)
   }
 }
-

@@ -412,7 +412,8 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   removeSegments(choose: () => Segment | undefined): Promise<boolean> {
     const chooseIndex = (maxIndex: number) => {
       const chosen = choose()
-      const last = chosen && this.store.segments.findLast(({ id, lastIndex }) => id <= chosen.id && lastIndex < maxIndex)
+      const last =
+        chosen && this.store.segments.findLast(({ id, lastIndex }) => id <= chosen.id && lastIndex < maxIndex)
       return last && last.lastIndex + 1
     }
     return this.applyRetention(chooseIndex, index => this.truncateStorageHead(index, 'retention'))
@@ -429,7 +430,9 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
 
   protected async truncateStorageTail({ side, index }: TailTruncation): Promise<number> {
     const { store } = this
-    await this.#syncer.idle()
+    // A background sync that overlapped the truncation would report removed indexes as durable, so run it now.
+    this.#syncer.cancel()
+    if (this.#config.options.sync.kind === 'interval') await this.syncStorage()
     this.#config.onTailTruncated(await (side === 'reset' ? store.reset(index + 1) : store.truncateAfter(index)))
     return store.active.end.lastTerm
   }
@@ -445,7 +448,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   // ---- Shutdown
 
   protected async closeStorage(): Promise<WalError | undefined> {
-    this.#syncer.stop()
+    this.#syncer.cancel()
     try {
       if (this.failure === undefined) await this.#discardPartialWrite()
     } catch (error) {

@@ -67,8 +67,7 @@ export class Syncer {
       const result = yield* task
       const durationMs = clock.monotonic() - startedAt
       this.#record(durationMs)
-      if (durationMs >= slowSyncMs)
-        logger.warn({ directory: store.directory, durationMs, slowSyncMs }, 'slow fsync')
+      if (durationMs >= slowSyncMs) logger.warn({ directory: store.directory, durationMs, slowSyncMs }, 'slow fsync')
       return result
     } catch (error) {
       throw error instanceof PublishDeclined || isInvariantViolation(error) ? error : new SyncFailure(error)
@@ -97,8 +96,11 @@ export class Syncer {
     }, intervalMs)
   }
 
-  stop(): void {
+  /** Cancels the scheduled background sync. One that is already running continues. */
+  cancel(): void {
     this.#cancelTimer?.()
+    this.#cancelTimer = undefined
+    this.#isDue = false
   }
 
   async #syncInBackground(): Promise<void> {

@@ -130,7 +130,7 @@ export const WRITING: readonly Mutant[] = [
   {
     name: 'a reset leaves one entry more',
     file: 'src/log/writing/watermarks.ts',
-    from: "this.#committed = this.#durable = truncation.index",
+    from: 'this.#committed = this.#durable = truncation.index',
     to: 'this.#committed = this.#durable = truncation.index + Number(truncation.side === `reset`)',
     suites: ['test/contract/wal-held.test.ts'],
   },
@@ -158,7 +158,7 @@ export const WRITING: readonly Mutant[] = [
   {
     name: 'close gives up nothing that is held',
     file: 'src/log/writing/log-writer.ts',
-    from: "if (!this.#stall.mayWrite) this.#discardQueue(this.#stall.error!)",
+    from: 'if (!this.#stall.mayWrite) this.#discardQueue(this.#stall.error!)',
     to: '',
     suites: ['test/log/space.test.ts', 'test/contract/wal-held.test.ts'],
   },
