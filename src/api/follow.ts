@@ -19,7 +19,7 @@ import { type FollowView, Inconsistent, loadFollowView, toPermanentError } from 
 import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
 import { type Clock, pauseOrAbort, systemClock } from '../util/clock.js'
 import { sleep } from '../util/timers.js'
-import { type ReaderConfig, WalReaderImpl } from './reader.js'
+import { WalReaderImpl } from './reader.js'
 
 /**
  * Opens a log read-only, in the writer's process or another one. A follower takes no lock and never writes to the log.
@@ -58,7 +58,6 @@ export async function follow(
   directory: string,
   given: FollowOptions & { encoding?: FollowEncoding },
   clock: Clock,
-  makeReader: (config: ReaderConfig<unknown>) => WalReaderImpl<unknown> = config => new WalReaderImpl(config),
 ): Promise<{ wal: WalReaderImpl<unknown>; log: FollowLog<unknown> }> {
   checkArgument('followWal()', 'directory', directory, rules.directory)
   const options = resolveFollowOptions(given, bytes() as Encoding<never, unknown>)
@@ -69,7 +68,7 @@ export async function follow(
   const durationMs = clock.monotonic() - startedAt
   const report: RecoveryReport = { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles: [], durationMs }
   let log: FollowLog<unknown> | undefined
-  const wal = makeReader({
+  const wal = new WalReaderImpl<unknown>({
     recoveryReport: report,
     createLog: events => {
       const { manifest } = view

@@ -47,6 +47,7 @@ export interface ResolvedOptions<In, Out> {
   /** 'auto' becomes 'buffered' if the other options rule out direct I/O. */
   readonly io: NonNullable<WalOptions['io']>
   readonly readCacheBytes: number
+  readonly inlineIo: boolean
   readonly writerThread: boolean
   readonly maxEntryBytes: number
   readonly maxBatchBytes: number
@@ -130,6 +131,7 @@ const retentionRules = {
 const sharedRules = {
   encoding: encodingRule,
   readCacheBytes: integerOf(0),
+  inlineIo: rules.boolean,
   logger: objectWith('debug', 'info', 'warn', 'error'),
   fileSystem: rules.fileSystem,
 }
@@ -179,6 +181,7 @@ export function resolveOptions<In, Out>(
     reserveBytes: input.reserveBytes ?? 256 * 1024,
     ...resolveSizeLimits(input),
     readCacheBytes: input.readCacheBytes ?? DEFAULT_READ_CACHE_BYTES,
+    inlineIo: input.inlineIo ?? input.fileSystem === undefined,
     writerThread: input.writerThread ?? false,
     recovery,
     startIndex,
@@ -213,6 +216,7 @@ export interface ResolvedFollowOptions {
   readonly waitForLog: boolean
   readonly signal: AbortSignal | undefined
   readonly readCacheBytes: number
+  readonly inlineIo: boolean
   readonly logger: Logger
 }
 
@@ -239,6 +243,7 @@ export function resolveFollowOptions(
     waitForLog: input.waitForLog ?? false,
     signal: input.signal,
     readCacheBytes: input.readCacheBytes ?? DEFAULT_READ_CACHE_BYTES,
+    inlineIo: input.inlineIo ?? input.fileSystem === undefined,
     logger: resolveLogger(input.logger),
   }
 }

@@ -75,6 +75,8 @@ export interface Sizes {
   thinApartBytes: number
   /** Distance between the offsets of an index file. */
   indexApartBytes: number
+  /** Minimum distance between the commit boundaries at which a seek can start. */
+  seekIntervalBytes: number
   /** Sealed segments up to this size get no index file. */
   indexMinBytes: number
   /** The header cache is rewritten when more sealed segments than this are missing from it. */
@@ -142,6 +144,7 @@ export const defaultSizes: Readonly<Sizes> = {
   maxScratches: 64,
   thinApartBytes: 4 * KIB,
   indexApartBytes: 2 * KIB,
+  seekIntervalBytes: 64 * KIB,
   indexMinBytes: 4 * KIB,
   inventoryMinSegments: 64,
   maxIdleFiles: 128,

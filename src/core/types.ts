@@ -167,6 +167,14 @@ export interface WalOptions {
    */
   readCacheBytes?: number | undefined
   /**
+   * Runs page cache I/O of up to 16 KiB on the main thread, which costs less CPU than the thread pool. Applies to reads
+   * by index or key, and to writes unless `sync` is 'always' or `writerThread` is set. The log falls back to the thread
+   * pool after 2 ms of such calls or after one slow call, but that one call blocks the event loop until the device
+   * responds. Set to false on network file systems.
+   * @defaultValue true, or false with a custom `fileSystem`
+   */
+  inlineIo?: boolean | undefined
+  /**
    * Writes commits on a dedicated worker thread, shared by all logs in the process, so that a busy libuv thread pool
    * cannot delay them. Unless `sync` is `'always'`, a second worker runs fsync. Cannot be combined with `fileSystem`.
    * Opening fails with `WAL_IO` if the worker cannot start, and the log fails with `WAL_FAILED` if it exits. Default:
@@ -231,6 +239,8 @@ export interface FollowOptions {
   pollIntervalMs?: number | undefined
   /** Memory budget for read caches, in bytes. Default: 36 MiB. */
   readCacheBytes?: number | undefined
+  /** See {@link WalOptions.inlineIo}. */
+  inlineIo?: boolean | undefined
   /**
    * Polls until the log exists instead of failing with `WAL_NOT_FOUND`. The wait keeps the process alive. Default:
    * false.

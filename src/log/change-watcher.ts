@@ -40,11 +40,6 @@ export class ChangeWatcher {
     void this.#run({ isEvent: true, full: true })
   }
 
-  /** Slows polling because changes are reported in process. */
-  relax(): void {
-    this.#eventsWork = true
-  }
-
   /** Resolves after a check that started after this call. */
   async check(): Promise<void> {
     await this.#checking

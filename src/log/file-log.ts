@@ -1,5 +1,4 @@
 import type { EventEmitter } from 'node:events'
-import type { SparseIndex } from '../codec/metadata/segment-index.js'
 import type {
   AcceptOptions,
   BackupOptions,
@@ -33,7 +32,6 @@ import { RetentionManager } from './retention-manager.js'
 import { startRotation } from './rotation.js'
 import { openAges } from './segment-age.js'
 import { FileWriter } from './writing/file-writer.js'
-import type { PendingCommit } from './writing/pending-commit.js'
 import { WritableLog } from './writing/writable-log.js'
 
 export interface FileLogConfig<In, Out> {
@@ -84,7 +82,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
     this.#logger = options.logger
     this.#neverSyncs = options.sync.kind === 'never'
     this.publisher = new EventPublisher(events, store.directory, loggerOf(options))
-    this.#readSide = new ReadSide(fs, this, options.readCacheBytes)
+    this.#readSide = new ReadSide(fs, this, options)
     this.#reads = new DecodedReads(this.#readSide, options.encoding as Encoding<never, Out>)
     const ages = openAges({ fs, clock, store, options, publisher: this.publisher, sealedByOpening })
     this.writer = new FileWriter<In>({
@@ -95,9 +93,9 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
       options,
       commitMaxBytes: tuning.commitMaxBytes,
       readTerm: (index, commit) => this.#readSide.termOf(index, commit),
-      onCommitted: (commit, start) => this.#onCommitted(commit, start),
+      onCommitted: (commit, start) => this.#readSide.committed(commit, start),
       onSealed: sealed => {
-        this.#indexes.sealed(sealed)
+        this.#indexes.add(sealed)
         this.#retention.sealed(sealed)
       },
       onChange: () => this.#onChange(),
@@ -121,7 +119,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
       freeBytes: async () => fs.freeBytes?.(store.directory),
       publishEvent: held => this.publisher.publishEvent('held', held),
     })
-    this.#indexes = new IndexWriter({ fs, store, tables: this.#readSide.tables, logger: options.logger, listedUpTo })
+    this.#indexes = new IndexWriter({ fs, store, reads: this.#readSide, logger: options.logger, listedUpTo })
     const pin = () => this.#retention.pin(this.firstIndex)
     this.#backups = new Backups({ fs, clock, writing: this.writer, pin })
     this.#stopRotation = startRotation(options.rotation, {
@@ -264,25 +262,8 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
     if (firstError !== undefined) throw firstError
   }
 
-  onRead(segment: Segment, offsets: SparseIndex): void {
-    if (this.status === 'open') this.#indexes.add(segment, offsets)
-  }
-
-  // ---- Updating the read side
-
-  #onCommitted(commit: PendingCommit, start: number): void {
-    const { active } = this.#store
-    const { tables } = this.#readSide
-    if (commit.firstIndex === active.firstIndex) this.#beginTable(active)
-    tables.grow(active, commit, start - commit.start)
-    this.#readSide.cacheCommit(commit, start, active.end.offset - start)
-  }
-
-  /** Starts the offset table of a new segment and allows the previous segment's table to be evicted. */
-  #beginTable(active: Segment): void {
-    this.#readSide.tables.begin(active)
-    const previous = this.#store.segments.at(-2)
-    if (previous !== undefined) this.#readSide.tables.sealed(previous)
+  onScanned(segment: Segment): void {
+    if (this.status === 'open') this.#indexes.add(segment)
   }
 
   #onChange(): void {

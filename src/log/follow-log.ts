@@ -47,6 +47,7 @@ export interface FollowLogConfig<Out> {
   logger: Logger
   pollIntervalMs: number
   readCacheBytes: number
+  inlineIo: boolean
   view: FollowView
   events: EventEmitter<WalEvents>
   /** Called on close to stop consumers and save their checkpoints. */
@@ -89,8 +90,6 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   #failure: WalError | undefined
   #failingSince: number | undefined
   readonly #poller: WatermarkPoller
-  /** See `told`. */
-  #told: DurableWatermark | undefined
   #closing: Promise<void> | undefined
 
   constructor(config: FollowLogConfig<Out>) {
@@ -104,7 +103,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#publisher = new EventPublisher(events, directory, loggerOf(config))
     this.#deadWriterScan = new DeadWriterScan(config)
     this.#poller = new WatermarkPoller(fs, this.#path(WATERMARK_NAME))
-    this.#side = new ReadSide(fs, this, config.readCacheBytes)
+    this.#side = new ReadSide(fs, this, config)
     this.#reads = new DecodedReads(this.#side, config.encoding)
     this.#watcher = new ChangeWatcher({ clock, pollIntervalMs, check: full => this.#poll(full) })
     this.#watcher.notify()
@@ -258,25 +257,6 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     return this.#deadWriterScan.isUndecided
   }
 
-  /**
-   * The files are written in this process, and durable up to here. Then nothing has to be read to know it, hundreds of times a second, and
-   * the mark is not watched any more.
-   */
-  told(watermark: DurableWatermark): void {
-    this.#told = watermark
-    this.#unwatch(this.#path(WATERMARK_NAME))
-    this.#watcher.relax()
-    if (isAdvance(watermark, this.#view)) this.#takeTold()
-    else this.#watcher.notify()
-  }
-
-  #takeTold(): boolean {
-    const watermark = this.#told
-    if (watermark === undefined || !isAdvance(watermark, this.#view) || !this.#advance(watermark)) return false
-    this.#deadWriterScan.changed()
-    return true
-  }
-
   close(): Promise<void> {
     this.#closing ??= this.#close()
     return this.#closing
@@ -306,7 +286,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
       const changed = needsFullCheck && (await this.#catchUp())
       this.#failingSince = undefined
       if (changed) this.#deadWriterScan.changed()
-      return this.#takeTold() || changed || (await this.#scanDeadWriter(false))
+      return changed || (await this.#scanDeadWriter(false))
     } catch (error) {
       this.#handleError(error)
       return false
@@ -378,11 +358,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#view = { ...fresh, lastIndex, segments }
     this.#history = this.#createHistory(fresh)
     this.#side.evict(removed)
-    if (common < old.lastIndex) {
-      // What was told of the entries that are removed is not true of those that came in their place.
-      if ((this.#told?.segmentId ?? 0) <= old.segments.at(-1)!.id) this.#told = undefined
-      this.#truncated(common, old.lastIndex)
-    }
+    if (common < old.lastIndex) this.#truncated(common, old.lastIndex)
     if (fresh.firstIndex > old.firstIndex)
       this.#publisher.publishEvent('truncate', { firstIndex: fresh.firstIndex, lastIndex, side: 'before' })
     const firstNew = Math.max(lastUnchanged + 1, fresh.firstIndex)
@@ -433,7 +409,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   // ---- file watching
 
   #watchAll(): void {
-    if (this.#told === undefined) this.#watch(this.#path(WATERMARK_NAME))
+    this.#watch(this.#path(WATERMARK_NAME))
     this.#watch(this.#path(MANIFEST_NAME))
   }
 

@@ -1,4 +1,4 @@
-import type { SparseIndex } from '../codec/metadata/segment-index.js'
+import type { IndexContent, SparseIndex } from '../codec/metadata/segment-index.js'
 import { sizes } from '../core/tuning.js'
 import type { Logger } from '../core/types.js'
 import { removeFile } from '../file-system/remove-file.js'
@@ -9,12 +9,12 @@ import { LazySegment } from '../segments/catalog/lazy-segment.js'
 import { HEADER_CACHE_NAME, indexName } from '../segments/model/name.js'
 import type { Segment } from '../segments/model/segment.js'
 import type { SegmentStore } from '../segments/writing/segment-store.js'
-import type { OffsetTables } from './reading/offset-tables.js'
+import type { ReadSide } from './reading/read-side.js'
 
 export interface IndexWriterConfig {
   fs: FileSystem
   store: Pick<SegmentStore, 'directory' | 'logId' | 'own' | 'segments'>
-  tables: Pick<OffsetTables, 'placesOf' | 'readPlaces' | 'hasIndex'>
+  reads: Pick<ReadSide, 'tables' | 'seekIndex'>
   logger: Logger
   /** Id of the newest segment in the header cache, or 0. */
   listedUpTo: number
@@ -22,6 +22,7 @@ export interface IndexWriterConfig {
 
 interface Job {
   segment: Segment
+  /** Undefined if the segment must be scanned to build it. */
   sparseIndex: SparseIndex | undefined
 }
 
@@ -44,13 +45,11 @@ export class IndexWriter {
     this.#start()
   }
 
-  sealed(segment: Segment): void {
-    this.add(segment, this.#config.tables.placesOf(segment))
-  }
-
-  /** Queues an index file. Without `sparseIndex`, the segment is scanned to build it. */
-  add(segment: Segment, sparseIndex: SparseIndex | undefined): void {
-    if (isIndexed(segment)) this.#jobs.push({ segment, sparseIndex })
+  /** Queues the index file of a sealed segment. */
+  add(segment: Segment): void {
+    if (isIndexed(segment) && !this.#jobs.some(job => job.segment === segment)) {
+      this.#jobs.push({ segment, sparseIndex: this.#config.reads.tables.sparseIndex(segment) })
+    }
     this.#start()
   }
 
@@ -63,10 +62,11 @@ export class IndexWriter {
     })
   }
 
-  /** Finishes the queued writes, except those that would need a segment scan. */
+  /** Finishes the queued writes, except those that would need a segment scan, and indexes the active segment. */
   async close(): Promise<void> {
     this.#jobs = this.#jobs.filter(({ sparseIndex }) => sparseIndex !== undefined)
     while (this.#running !== undefined) await this.#running
+    this.#jobs.push({ segment: this.#config.store.segments.at(-1)!, sparseIndex: undefined })
     await this.#run(0)
   }
 
@@ -101,15 +101,27 @@ export class IndexWriter {
     }
   }
 
-  async #write({ segment, sparseIndex }: Job): Promise<void> {
-    const { fs, store, tables, logger } = this.#config
+  async #buildContent({ segment, sparseIndex }: Job): Promise<IndexContent | undefined> {
+    const { tables, seekIndex } = this.#config.reads
+    if (!segment.sealed) {
+      const seekPoints = await seekIndex.unsavedPoints(segment)
+      return seekPoints && { seekPoints }
+    }
+    const seekPoints = await seekIndex.allPoints(segment)
+    return { seekPoints, sparseIndex: sparseIndex ?? (await tables.scanSparseIndex(segment)) }
+  }
+
+  async #write(job: Job): Promise<void> {
+    const { segment } = job
+    const { fs, store, reads, logger } = this.#config
     const path = indexName(segment.path)
     try {
-      const known = sparseIndex ?? (await tables.readPlaces(segment))
+      const content = this.#exists(segment) ? await this.#buildContent(job) : undefined
+      if (content === undefined) return
       await store.own.assertIfDue()
       if (!this.#exists(segment)) return
-      await writeIndex(fs, store.directory, segment, known)
-      tables.hasIndex(segment)
+      await writeIndex(fs, store.directory, segment, content)
+      reads.tables.indexWritten(segment)
       // The segment may have been deleted during the write, which would orphan the index.
       if (!this.#exists(segment)) await fs.unlink(path)
     } catch (error) {

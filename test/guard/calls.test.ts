@@ -81,7 +81,7 @@ describe('a commit', () => {
       // A disk that takes its time makes a rest too.
       if (performance.now() - before > 1.5) rests++
     }
-    const marks = counting.calls(/^write mark/)
+    const marks = counting.calls(/^write watermark/)
     expect(marks).toBeLessThanOrEqual((performance.now() - started) / 10 + 1 + rests)
     expect(counting.calls(/^sync mark/)).toBe(0)
   })
@@ -119,7 +119,7 @@ describe('a commit', () => {
     for (let i = 1; i <= 10; i++) {
       await new Promise(resolve => setTimeout(resolve, 4))
       await wal.append(entry)
-      expect(counting.calls(/^write mark/)).toBe(i)
+      expect(counting.calls(/^write watermark/)).toBe(i)
     }
   })
 })

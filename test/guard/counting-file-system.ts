@@ -7,9 +7,9 @@ export class CountingFileSystem {
   #calls = new Map<string, number>()
   #bytes = new Map<string, number>()
 
-  constructor() {
+  constructor(inner: FileSystem = nodeFileSystem) {
     const count = (name: string, path: string) => this.#count(name, path)
-    this.fileSystem = new Proxy(nodeFileSystem, {
+    this.fileSystem = new Proxy(inner, {
       get: (fs, name: keyof FileSystem) => {
         const call = fs[name]
         if (typeof call !== 'function') return call

@@ -24,7 +24,7 @@ it('reading backwards asks for each byte of the log a few times at most, in few 
   let count = 0
   for await (const chunk of wal.replay({ reverse: true }).chunks()) count += chunk.length
   expect(count).toBe(60_000)
-  expect(counting.bytes(/^read/), counting.toString()).toBeLessThan(6 * usedBytes)
+  expect(counting.bytes(/^read/), counting.toString()).toBeLessThan(1.6 * usedBytes)
   expect(counting.calls(/^read/), counting.toString()).toBeLessThan(300)
   await wal.close()
 })

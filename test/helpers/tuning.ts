@@ -29,6 +29,7 @@ export const SMALL: Readonly<Partial<Sizes>> = {
   maxScratches: 2,
   thinApartBytes: 256,
   indexApartBytes: 256,
+  seekIntervalBytes: 256,
   indexMinBytes: 256,
   inventoryMinSegments: 3,
   maxIdleFiles: 2,
@@ -44,6 +45,7 @@ export const UNOPTIMIZED: Readonly<Partial<Sizes>> = {
   stageBytes: 0,
   preallocation: { afterBytes: Infinity, maxBytes: 0 },
   nearBytes: -Infinity,
+  seekIntervalBytes: Infinity,
   indexMinBytes: Infinity,
   inventoryMinSegments: Infinity,
 }

@@ -52,24 +52,22 @@ describe('readCacheBytes', () => {
   })
 })
 
-it('of a log in which nobody looks for an entry by index no table of a sealed segment is kept', async () => {
-  const { log, close } = await openFileLog({ encoding: bytes() })
+it('retains only the newest offset tables until an entry is read by index', async () => {
+  const { log, close } = await openFileLog({ encoding: bytes(), readCacheBytes: 100_000 })
   const fileLog = log as unknown as FileLog<string, Buffer>
-  const tables = () => fileLog.segments.filter(({ sealed, offsets }) => sealed && offsets !== undefined).length
-  const fillSegment = async () => {
-    for (let i = 1; i <= 100; i++) fileLog.accept(`entry ${i}`)
-    await fileLog.rotate()
+  const segmentsWithTables = () => fileLog.segments.filter(({ offsets }) => offsets !== undefined).map(({ id }) => id)
+  const addSegments = async (count: number) => {
+    for (let i = 0; i < count; i++) {
+      await fileLog.rotate()
+      await log.committed(fileLog.accept('entry'))
+    }
   }
-  await fillSegment()
-  await fillSegment()
-  await log.committed(fileLog.accept('the next segment begins'))
+  await addSegments(6)
   const cursor = log.cursor({ live: false })
   while ((await cursor.next()) !== undefined);
-  expect(tables()).toBe(0)
-  expect(fileLog.getSync(150).data.toString()).toBe('entry 50')
-  await fillSegment()
-  await fillSegment()
-  expect(tables()).toBe(3)
-  expect((await fileLog.get(1)).data.toString()).toBe('entry 1')
+  expect(segmentsWithTables()).toEqual([4, 5, 6])
+  fileLog.getSync(6)
+  await addSegments(2)
+  expect(segmentsWithTables()).toEqual([4, 5, 6, 7, 8])
   await close()
 })

@@ -401,6 +401,7 @@ export class BinaryFormat implements Format {
     state.lastCommitOffset = state.commitOffset
     state.wholeEnd = state.offset
     state.wholeIndex = state.index
+    state.notes?.onCommitEnd?.(state)
     return undefined
   }
 

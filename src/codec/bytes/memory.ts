@@ -193,6 +193,8 @@ export interface ScanNotes {
   /** Infinity and -Infinity before the first entry. */
   minTimestamp: number
   maxTimestamp: number
+  /** Called after each verified commit, with the scan positioned at its end. */
+  onCommitEnd?: (state: ScanState) => void
 }
 
 export function noNotes(): ScanNotes {

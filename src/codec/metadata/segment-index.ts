@@ -2,20 +2,21 @@ import { crc32OfAll } from '../bytes/crc32.js'
 import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
 
 /*
- * The index of a sealed segment, a file of its own beside it: where its entries lie, so that nobody has to read the segment to find one.
- * It is a cache. The first block (block.ts draws its envelope) says which segment it is of, and what stands behind the block:
+ * The index file of a segment: a header block (see block.ts) followed by sections. It is a rebuildable cache.
  *
- *   32  log id (16)        48  segment id u64      56  first index u64     64  salt of the segment (16)
- *   80  end u64            88  last index u64      96  CRC of the last commit u32                        100  number of sections u32
- *   104 sections, 32 bytes each:   0 kind u32    4 CRC u32 of its bytes    8 offset u64    16 length u64    24 parameter u64
+ *   32  log id (16)      48  segment id u64    56  first index u64        64  segment salt (16)
+ *   80  end offset u64   88  last index u64    96  last commit CRC u32   100  section count u32
+ *  104  sections, 32 bytes each:   0 kind u32   4 CRC u32   8 offset u64   16 length u64   24 parameter u64
  *
- *   kind 1, places     offset of the first entry and of every `parameter`-th behind it, u32 each, in units of the format's alignment
+ *   kind 1, sparse offsets   u32 offset of every `parameter`-th entry, in units of the format's alignment
+ *   kind 2, seek points      five f64 each: offset, index, previous commit's offset and CRC, maximum timestamp
  *
- * Sections of other kinds are of a later version and are passed over.
+ * Readers skip sections of unknown kinds.
  */
 const INDEX_MAGIC = 'WALRUSIX'
-export const INDEX_HEAD_BYTES = 4096
+export const INDEX_HEADER_BYTES = 4096
 export const SECTION_OFFSETS = 1
+export const SECTION_SEEK_POINTS = 2
 const AT = {
   logId: BLOCK_PAYLOAD_OFFSET,
   segmentId: 48,
@@ -24,13 +25,14 @@ const AT = {
   endOffset: 80,
   lastIndex: 88,
   commitCrc: 96,
-  sections: 100,
-  first: 104,
+  sectionCount: 100,
+  sections: 104,
 }
 const SECTION_BYTES = 32
-const MAX_SECTIONS = Math.floor((INDEX_HEAD_BYTES - AT.first) / SECTION_BYTES)
+const SEEK_POINT_BYTES = 40
+const MAX_SECTIONS = Math.floor((INDEX_HEADER_BYTES - AT.sections) / SECTION_BYTES)
 
-/** Which segment an index is of, as it was when the index was made. */
+/** The identity of a segment, and its end when the index was written. */
 export interface IndexedSegment {
   /** 32 hex digits. */
   logId: string
@@ -51,68 +53,112 @@ export interface IndexSection {
   parameter: number
 }
 
-export interface IndexHead extends IndexedSegment {
+export interface IndexHeader extends IndexedSegment {
   sections: IndexSection[]
 }
 
-/** Where every so many-th entry of a segment lies. */
+/** The offset of every `stride`-th entry of a segment, in units of the format's alignment. */
 export interface SparseIndex {
-  /** How many entries apart they are. */
   stride: number
-  /** Offsets, in units of the format's alignment. */
   slots: Int32Array
 }
 
-/** The bytes of an index. */
-export function encodeIndex(segment: IndexedSegment, { stride, slots }: SparseIndex): Buffer {
-  const section = Buffer.from(slots.buffer, slots.byteOffset, slots.byteLength)
-  const bytes = Buffer.alloc(INDEX_HEAD_BYTES + section.length)
-  const head = bytes.subarray(0, INDEX_HEAD_BYTES)
-  bytes.set(section, INDEX_HEAD_BYTES)
-  head.write(segment.logId, AT.logId, 16, 'hex')
-  putU64(head, AT.segmentId, segment.segmentId)
-  putU64(head, AT.firstIndex, segment.firstIndex)
-  head.write(segment.salt, AT.salt, 16, 'hex')
-  putU64(head, AT.endOffset, segment.endOffset)
-  putU64(head, AT.lastIndex, segment.lastIndex)
-  head.writeUInt32LE(segment.commitCrc, AT.commitCrc)
-  head.writeUInt32LE(1, AT.sections)
-  head.writeUInt32LE(SECTION_OFFSETS, AT.first)
-  head.writeUInt32LE(crc32OfAll(section), AT.first + 4)
-  putU64(head, AT.first + 8, INDEX_HEAD_BYTES)
-  putU64(head, AT.first + 16, section.length)
-  putU64(head, AT.first + 24, stride)
-  sealBlock(head, INDEX_MAGIC)
-  return bytes
+/** A commit boundary at which a scan can start. */
+export interface SeekPoint {
+  readonly offset: number
+  /** The first entry after the boundary. */
+  readonly index: number
+  /** Offset of the commit before the boundary. It distinguishes a large commit from missing points. */
+  readonly previousOffset: number
+  /** CRC of the commit before the boundary. The next commit repeats it. */
+  readonly previousCrc: number
+  /** Highest timestamp in the segment before the boundary. */
+  readonly maxTimestamp: number
 }
 
-/** What the first block of an index says; undefined when it is none, is damaged, or is of a version that is not known. */
-export function decodeIndexHead(bytes: Buffer): IndexHead | undefined {
-  if (bytes.length < INDEX_HEAD_BYTES) return undefined
-  const head = bytes.subarray(0, INDEX_HEAD_BYTES)
-  if (openBlock(head, INDEX_MAGIC).kind !== 'ok') return undefined
-  const count = head.readUInt32LE(AT.sections)
+export interface IndexContent {
+  /** Only sealed segments have one. */
+  sparseIndex?: SparseIndex | undefined
+  seekPoints: readonly SeekPoint[]
+}
+
+export function encodeIndex(segment: IndexedSegment, { sparseIndex, seekPoints }: IndexContent): Buffer {
+  const sections = [{ kind: SECTION_SEEK_POINTS, parameter: 0, bytes: encodeSeekPoints(seekPoints) }]
+  if (sparseIndex !== undefined) {
+    const { stride, slots } = sparseIndex
+    const bytes = Buffer.from(slots.buffer, slots.byteOffset, slots.byteLength)
+    sections.unshift({ kind: SECTION_OFFSETS, parameter: stride, bytes })
+  }
+  const header = Buffer.alloc(INDEX_HEADER_BYTES)
+  header.write(segment.logId, AT.logId, 16, 'hex')
+  putU64(header, AT.segmentId, segment.segmentId)
+  putU64(header, AT.firstIndex, segment.firstIndex)
+  header.write(segment.salt, AT.salt, 16, 'hex')
+  putU64(header, AT.endOffset, segment.endOffset)
+  putU64(header, AT.lastIndex, segment.lastIndex)
+  header.writeUInt32LE(segment.commitCrc, AT.commitCrc)
+  header.writeUInt32LE(sections.length, AT.sectionCount)
+  let offset = INDEX_HEADER_BYTES
+  for (const [i, { kind, parameter, bytes }] of sections.entries()) {
+    const at = AT.sections + i * SECTION_BYTES
+    header.writeUInt32LE(kind, at)
+    header.writeUInt32LE(crc32OfAll(bytes), at + 4)
+    putU64(header, at + 8, offset)
+    putU64(header, at + 16, bytes.length)
+    putU64(header, at + 24, parameter)
+    offset += bytes.length
+  }
+  sealBlock(header, INDEX_MAGIC)
+  return Buffer.concat([header, ...sections.map(({ bytes }) => bytes)])
+}
+
+/** Returns undefined if the header is corrupt or has an unknown version. */
+export function decodeIndexHeader(bytes: Buffer): IndexHeader | undefined {
+  if (bytes.length < INDEX_HEADER_BYTES) return undefined
+  const header = bytes.subarray(0, INDEX_HEADER_BYTES)
+  if (openBlock(header, INDEX_MAGIC).kind !== 'ok') return undefined
+  const count = header.readUInt32LE(AT.sectionCount)
   if (count > MAX_SECTIONS) return undefined
   return {
-    logId: head.toString('hex', AT.logId, AT.logId + 16),
-    segmentId: getU64(head, AT.segmentId),
-    firstIndex: getU64(head, AT.firstIndex),
-    salt: head.toString('hex', AT.salt, AT.salt + 16),
-    endOffset: getU64(head, AT.endOffset),
-    lastIndex: getU64(head, AT.lastIndex),
-    commitCrc: head.readUInt32LE(AT.commitCrc),
-    sections: Array.from({ length: count }, (_, i) => sectionAt(head, AT.first + i * SECTION_BYTES)),
+    logId: header.toString('hex', AT.logId, AT.logId + 16),
+    segmentId: getU64(header, AT.segmentId),
+    firstIndex: getU64(header, AT.firstIndex),
+    salt: header.toString('hex', AT.salt, AT.salt + 16),
+    endOffset: getU64(header, AT.endOffset),
+    lastIndex: getU64(header, AT.lastIndex),
+    commitCrc: header.readUInt32LE(AT.commitCrc),
+    sections: Array.from({ length: count }, (_, i) => decodeSection(header, AT.sections + i * SECTION_BYTES)),
   }
 }
 
-function sectionAt(head: Buffer, at: number): IndexSection {
+function decodeSection(header: Buffer, at: number): IndexSection {
   return {
-    kind: head.readUInt32LE(at),
-    crc: head.readUInt32LE(at + 4),
-    offset: getU64(head, at + 8),
-    length: getU64(head, at + 16),
-    parameter: getU64(head, at + 24),
+    kind: header.readUInt32LE(at),
+    crc: header.readUInt32LE(at + 4),
+    offset: getU64(header, at + 8),
+    length: getU64(header, at + 16),
+    parameter: getU64(header, at + 24),
   }
+}
+
+function encodeSeekPoints(points: readonly SeekPoint[]): Buffer {
+  const fields = points.flatMap(point => [point.offset, point.index, point.previousOffset, point.previousCrc, point.maxTimestamp])
+  return Buffer.from(Float64Array.from(fields).buffer)
+}
+
+export function decodeSeekPoints(bytes: Buffer): SeekPoint[] {
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length)
+  const points: SeekPoint[] = []
+  for (let at = 0; at + SEEK_POINT_BYTES <= bytes.length; at += SEEK_POINT_BYTES) {
+    points.push({
+      offset: view.getFloat64(at, true),
+      index: view.getFloat64(at + 8, true),
+      previousOffset: view.getFloat64(at + 16, true),
+      previousCrc: view.getFloat64(at + 24, true),
+      maxTimestamp: view.getFloat64(at + 32, true),
+    })
+  }
+  return points
 }
 
 function putU64(bytes: Buffer, at: number, value: number): void {

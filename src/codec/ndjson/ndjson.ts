@@ -382,6 +382,7 @@ export class NdjsonFormat implements Format {
     }
     state.notes?.commits.push({ offset: state.offset, firstIndex: state.index })
     leaveCommit(state, seal, { end: window.start + at, found: found.count })
+    state.notes?.onCommitEnd?.(state)
     return undefined
   }
 

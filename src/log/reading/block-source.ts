@@ -11,7 +11,7 @@ import { invariantViolation } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { assertEndsAsNamed, ScanFailure, startSegmentScan } from '../../segments/reading/scan.js'
-import { skipEntries } from './entry-location.js'
+import { skipEntries } from './offset-tables.js'
 import type { ReadSide } from './read-side.js'
 import type { EntryBlock } from './tail-cache.js'
 import { WindowReader } from './window-reader.js'
@@ -129,14 +129,24 @@ export class BlockSource {
     this.#segment = segment
     this.#scan = this.#run = undefined
     if (index === segment.firstIndex) this.#scan = startSegmentScan(state.format, segment)
-    else if (lastIndex >= segment.lastIndex) {
+    else if (lastIndex >= segment.lastIndex || this.#lacksOffsets(segment, index)) {
       // Start at a commit boundary, because only a scan detects a break in the commit chain.
-      const scan = await tables.scanFrom(segment, index)
+      const scan = await this.#scanFrom(segment, index)
       if (generation === this.#generation) this.#scan = scan
     } else {
       const { offset, length, skip } = await tables.find(segment, index)
       if (generation === this.#generation) this.#run = { offset, minBytes: length, skip, index }
     }
+  }
+
+  /** The active segment has no stored offsets, and building them would scan all of it. */
+  #lacksOffsets(segment: Segment, index: number): boolean {
+    return !segment.sealed && this.#side.tables.locate(segment, index) === undefined
+  }
+
+  async #scanFrom(segment: Segment, index: number): Promise<ScanState> {
+    const { tables, seekIndex } = this.#side
+    return tables.scanFrom(segment, index) ?? seekIndex.scanFrom(segment, index)
   }
 
   // ---- runs
@@ -148,7 +158,8 @@ export class BlockSource {
     const bound = this.#endOffsetBound(request)
     const isShort = bound - start.offset <= sizes.firstWindowBytes
     let bytes = Math.max(this.#nextReadSize(), start.minBytes)
-    while (!this.#isClosed) {
+    const isInRange = start.offset >= segment.contentStart && start.offset < bound
+    while (isInRange && !this.#isClosed) {
       const length = Math.min(bytes, bound - start.offset)
       const { window, requestedBytes } = await this.#reader.read(segment, { offset: start.offset, length })
       if (generation !== this.#generation) return undefined
@@ -236,7 +247,7 @@ export class BlockSource {
     const generation = this.#generation
     this.#run = undefined
     this.#reader.reset()
-    const scan = await this.#side.tables.scanFrom(segment, index)
+    const scan = await this.#scanFrom(segment, index)
     if (generation === this.#generation) this.#scan = scan
   }
 
@@ -311,7 +322,8 @@ export class BlockSource {
   /** An upper bound for the end offset of the requested range, computed without I/O. */
   #endOffsetBound({ segment, lastIndex }: ReadRequest): number {
     const { end } = segment
-    return lastIndex >= end.lastIndex ? end.offset : (this.#side.tables.boundOf(segment, lastIndex) ?? end.offset)
+    const last = lastIndex < end.lastIndex ? this.#side.tables.locate(segment, lastIndex) : undefined
+    return last === undefined || last.length === 0 ? end.offset : last.offset + last.length
   }
 
   #nextReadSize(): number {

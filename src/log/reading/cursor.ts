@@ -336,7 +336,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   async #seekTimestamp(seek: TimeSeek): Promise<void> {
     const { generation } = this.#source
     try {
-      const index = await findTime(this.#side.state, seek, (from, to) => this.#openRange(from, to))
+      const index = await findTime(this.#side, seek, (from, to) => this.#openRange(from, to))
       // A truncation during the search lowers `upTo`.
       this.#next = Math.min(index ?? Infinity, seek.upTo + 1)
       this.#seek = undefined

@@ -1,47 +1,52 @@
-import { EntryPositions, type ScanState } from '../../codec/bytes/memory.js'
+import { EntryPositions, type ScanState, type Window } from '../../codec/bytes/memory.js'
 import type { SparseIndex } from '../../codec/metadata/segment-index.js'
 import type { Format } from '../../codec/record/format.js'
 import { sizes } from '../../core/tuning.js'
 import type { File, FileSystem } from '../../file-system/types.js'
-import { isIndexed, readIndex, sparseIndexOf } from '../../segments/catalog/index-file.js'
-import { indexName } from '../../segments/model/name.js'
+import { isIndexed, readIndex, readIndexSync, readSparseIndex, toSparseIndex } from '../../segments/catalog/index-file.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { offsetOf, ScanFailure, startScanAt, startSegmentScan, walkOffsets } from '../../segments/reading/scan.js'
-import { drive, driveSharing, driveSync, type Walk } from '../../segments/reading/window.js'
-import type { PendingCommit } from '../writing/pending-commit.js'
-import type { EntryLocation } from './entry-location.js'
+import { driveSharing, driveSync, type Walk, type WindowRequest } from '../../segments/reading/window.js'
 import type { SegmentFiles } from './segment-files.js'
-import { SparseOffsets } from './sparse-offsets.js'
 
 export interface OffsetTablesConfig {
   fs: FileSystem
   files: SegmentFiles
   format: Format
-  /** What the tables of sealed segments may take together; they are built anew when they are needed again. */
+  /** Memory limit for the tables of sealed segments. */
   maxBytes: number
-  /** A sealed segment had to be read because it has no index that is of use. */
-  onRead?: ((segment: Segment, sparseIndex: SparseIndex) => void) | undefined
+  /** Called after a segment was scanned to build its table. */
+  onScanned: (segment: Segment) => void
 }
 
+/** A byte range of a segment that contains an entry. */
+export interface EntryLocation extends WindowRequest {
+  /** Number of entries in the range that precede it. */
+  skip: number
+}
+
+/** Share of `maxBytes` that applies until the first lookup. Many applications never read by index. */
+const UNUSED_SHARE = 1 / 8
+
 /**
- * Where the entries of each segment lie: the one home of offset tables. That of the active segment grows with each commit; those of
- * sealed ones are made when somebody looks for an entry by its index, and are thinned, then dropped, where they take too much memory
- * together. A table only says where to look: whether the right entry lies there is for the reader to check, as always.
+ * Maps indexes to file offsets. A dense table (`Segment.offsets`) has every entry, and comes from the writer or from a
+ * scan. A sparse table has every nth entry, and comes from the index file. Over the memory limit, the least recently
+ * used dense tables are made sparse, and then sparse tables are evicted. Offsets are hints: readers verify the entry's
+ * checksum, which covers its index.
  */
 export class OffsetTables {
   readonly #config: OffsetTablesConfig
-  /** Indexes being read. */
+  /** Index file reads and segment scans in flight, shared by concurrent lookups. */
   readonly #loading = new Map<Segment, Promise<boolean>>()
-  /** Segments whose index is missing or of no use. */
-  readonly #without = new WeakSet<Segment>()
-  /** Tables being built, so that many who need one build it once. */
   readonly #building = new Map<Segment, Promise<void>>()
-  /** Sealed segments with a whole table, and its size. */
-  readonly #whole = new Map<Segment, number>()
-  /** What is left of tables there is no room for, in the order of last use; counted in `#bytes` too. */
-  readonly #thinned = new Map<Segment, SparseOffsets>()
+  /** Segments whose index file is missing or invalid. */
+  readonly #unindexed = new WeakSet<Segment>()
+  /** Size of each sealed segment's dense table. */
+  readonly #dense = new Map<Segment, number>()
+  /** Least recently used first. */
+  readonly #sparse = new Map<Segment, SparseIndex>()
   #bytes = 0
-  /** Counts the uses of tables; a segment remembers that of its last one. */
+  /** LRU clock for `Segment.offsetsUse`. */
   #uses = 0
   #isUsed = false
 
@@ -49,196 +54,140 @@ export class OffsetTables {
     this.#config = config
   }
 
-  // ---- growing with the log
-
-  /** A segment's table grows with it from its first commit. */
-  begin(active: Segment): void {
+  /** Starts the table of a new segment, and makes the previous segment's table subject to eviction. */
+  begin(active: Segment, previous: Segment | undefined): void {
     active.offsets = new EntryPositions(1024)
+    if (previous !== undefined) this.#touch(previous)
   }
 
-  /** A commit was written, `shift` bytes behind where it was laid out. */
-  grow(active: Segment, { offsets }: PendingCommit, shift: number): void {
-    active.offsets?.pushScaled(offsets, shift, this.#config.format.alignment)
-  }
-
-  /**
-   * A segment was sealed: from now on its table counts among those that may be dropped. It goes at once where nobody has looked for an
-   * entry by index so far: most programs write, and read from a position on.
-   */
-  sealed(segment: Segment): void {
-    if (this.#isUsed) this.#touch(segment)
-    else segment.offsets = undefined
-  }
-
-  /** What an index of the segment says, where its table is in memory. */
-  placesOf(segment: Segment): SparseIndex | undefined {
+  /** Returns undefined unless the segment's complete dense table is in memory. */
+  sparseIndex(segment: Segment): SparseIndex | undefined {
     const { offsets } = segment
-    return offsets !== undefined && isWhole(segment, offsets)
-      ? sparseIndexOf(segment, offsets, sizes.indexApartBytes)
-      : undefined
+    return offsets && isComplete(segment, offsets) ? toSparseIndex(segment, offsets, sizes.indexApartBytes) : undefined
   }
 
-  /** As `placesOf`, by reading the segment; nothing of it is kept. */
-  async readPlaces(segment: Segment): Promise<SparseIndex> {
+  /** Builds a sparse index by scanning the segment, without caching anything. */
+  async scanSparseIndex(segment: Segment): Promise<SparseIndex> {
     const { files, format } = this.#config
     const table = new EntryPositions(1024)
     const walk = walkOffsets(format, segment, startSegmentScan(format, segment), table)
     await files.using(segment, file => driveSharing(file, walk))
-    return sparseIndexOf(segment, table, sizes.indexApartBytes)
+    return toSparseIndex(segment, table, sizes.indexApartBytes)
   }
 
-  /** The segment has an index by now. */
-  hasIndex(segment: Segment): void {
-    this.#without.delete(segment)
+  indexWritten(segment: Segment): void {
+    this.#unindexed.delete(segment)
   }
 
-  forget(segment: Segment): void {
+  evict(segment: Segment): void {
     segment.offsetsUse = 0
-    this.#bytes -= (this.#whole.get(segment) ?? 0) + (this.#thinned.get(segment)?.bytes ?? 0)
-    this.#whole.delete(segment)
-    this.#thinned.delete(segment)
+    this.#bytes -= (this.#dense.get(segment) ?? 0) + (this.#sparse.get(segment)?.slots.byteLength ?? 0)
+    this.#dense.delete(segment)
+    this.#sparse.delete(segment)
   }
 
-  // ---- where an entry lies
+  // ---- lookups
 
-  /** Where to read for an entry, as far as the tables in memory tell; noted as a use. */
-  place(segment: Segment, index: number): EntryLocation | undefined {
-    if (!this.#reaches(segment, index)) return this.#thinOf(segment)?.place(index)
+  /** Locates an entry without I/O. Returns undefined if no table in memory covers it. */
+  locate(segment: Segment, index: number): EntryLocation | undefined {
+    this.#isUsed = true
+    if (!denseCovers(segment, index)) return this.#locateSparse(segment, index)
     this.#touch(segment)
+    const { format } = this.#config
     const { slots, count } = segment.offsets!
     const at = index - segment.firstIndex
-    const offset = this.#offsetAt(slots[at]!)
-    const end = at + 1 < count ? this.#offsetAt(slots[at + 1]!) : segment.end.offset
+    const offset = offsetOf(format, slots[at]!)
+    const end = at + 1 < count ? offsetOf(format, slots[at + 1]!) : segment.end.offset
     return { offset, length: end - offset, skip: 0 }
   }
 
-  /** As `place`, where a table has to be made first. */
+  /** Implausible offsets give an empty range. Checking them here is cheaper than validating the table on load. */
+  #locateSparse(segment: Segment, index: number): EntryLocation | undefined {
+    const table = this.#sparse.get(segment)
+    if (table === undefined) return undefined
+    this.#sparse.delete(segment)
+    this.#sparse.set(segment, table)
+    const { alignment } = this.#config.format
+    const { firstIndex, contentStart, end } = segment
+    const { slots, stride } = table
+    const at = Math.floor((index - firstIndex) / stride)
+    const offset = slots[at]! * alignment
+    const limit = at + 1 < slots.length ? slots[at + 1]! * alignment : end.offset
+    const isPossible = contentStart <= offset && offset < limit && limit <= end.offset
+    return { offset, length: isPossible ? limit - offset : 0, skip: (index - firstIndex) % stride }
+  }
+
+  /** Locates an entry, loading the index file or scanning the segment if necessary. */
   async find(segment: Segment, index: number): Promise<EntryLocation> {
     for (;;) {
-      const place = this.place(segment, index)
-      if (place !== undefined) return place
-      if (!(await this.#load(segment))) await this.#ensure(segment, index)
+      const location = this.locate(segment, index)
+      if (location !== undefined) return location
+      if (!(await this.#load(segment))) await this.#build(segment, index)
     }
   }
 
-  /** As `find`, blocking. */
   findSync(file: File, segment: Segment, index: number): EntryLocation {
-    const place = this.place(segment, index)
-    if (place !== undefined) return place
-    this.#loadSync(segment)
-    return this.place(segment, index) ?? this.rebuildSync(file, segment, index)
+    const location = this.locate(segment, index)
+    if (location !== undefined) return location
+    if (this.#mayLoad(segment)) this.#loaded(segment, readIndexSync(this.#config.fs, segment, readSparseIndex))
+    return this.locate(segment, index) ?? this.rebuildSync(file, segment, index)
   }
 
-  /** Where to read for an entry that did not lie where a thinned table said: reading all of the segment tells, or throws why not. */
+  /** Locates an entry by scanning, after a sparse table failed to. Throws ScanFailure if the segment is corrupt. */
   async rebuild(segment: Segment, index: number): Promise<EntryLocation> {
-    while (!this.#reaches(segment, index)) await this.#ensure(segment, index)
-    return this.place(segment, index)!
+    while (!denseCovers(segment, index)) await this.#build(segment, index)
+    return this.locate(segment, index)!
   }
 
-  /** As `rebuild`, blocking. */
   rebuildSync(file: File, segment: Segment, index: number): EntryLocation {
-    if (!this.#reaches(segment, index)) {
-      driveSync(file, this.#walk(segment))
-      this.#wasRead(segment)
+    if (!denseCovers(segment, index)) {
+      driveSync(file, this.#scan(segment))
+      this.#config.onScanned(segment)
     }
-    return this.place(segment, index)!
+    return this.locate(segment, index)!
   }
 
-  /** An offset that the entry at `index` does not reach beyond, as far as the tables in memory tell; of none they do not know. */
-  boundOf(segment: Segment, index: number): number | undefined {
-    if (index >= segment.lastIndex) return segment.end.offset
-    if (!this.#reaches(segment, index)) {
-      const place = this.#thinned.get(segment)?.place(index)
-      return place && place.length > 0 ? place.offset + place.length : undefined
-    }
-    return this.#offsetAt(segment.offsets!.slots[index - segment.firstIndex + 1]!)
-  }
-
-  /** A walk that begins at the commit which holds `index`. */
-  async scanFrom(segment: Segment, index: number): Promise<ScanState> {
-    // Asked right before it is used: others may have taken its place since it was made.
-    while (!this.#reaches(segment, index)) await this.#ensure(segment, index)
-    this.#touch(segment)
+  /** Starts a scan at the commit that contains `index`, if a dense table covers it. */
+  scanFrom(segment: Segment, index: number): ScanState | undefined {
+    if (!denseCovers(segment, index)) return undefined
     return startScanAt(this.#config.format, segment, segment.offsets!.slots, index - segment.firstIndex)
   }
 
-  #offsetAt(slot: number): number {
-    return offsetOf(this.#config.format, slot)
-  }
+  // ---- loading and building
 
-  /** Whether the whole table says where an entry lies and where it ends. */
-  #reaches({ offsets, firstIndex, end }: Segment, index: number): boolean {
-    if (offsets === undefined) return false
-    const at = index - firstIndex
-    return at + 1 < offsets.count || (at < offsets.count && index === end.lastIndex)
-  }
-
-  // ---- making tables
-
-  /** Takes what the index of a sealed segment says; false where there is none that is of use. */
+  /** Resolves to false if the segment has no valid index file. */
   async #load(segment: Segment): Promise<boolean> {
     if (!this.#mayLoad(segment)) return false
     let loading = this.#loading.get(segment)
     if (loading === undefined) {
-      loading = this.#readIndex(segment).finally(() => this.#loading.delete(segment))
+      loading = readIndex(this.#config.fs, segment, readSparseIndex)
+        .then(table => this.#loaded(segment, table))
+        .finally(() => this.#loading.delete(segment))
       this.#loading.set(segment, loading)
     }
     return loading
   }
 
   #mayLoad(segment: Segment): boolean {
-    return isIndexed(segment) && !this.#without.has(segment)
+    return isIndexed(segment) && !this.#unindexed.has(segment)
   }
 
-  /** An index that cannot be read, for whatever reason, is as good as none: whoever reads the segment then meets the reason too. */
-  async #readIndex(segment: Segment): Promise<boolean> {
-    const { fs } = this.#config
-    try {
-      const file = await fs.open(indexName(segment.path), 'read')
-      const sparseIndex = await drive(file, readIndex(segment)).finally(() => file.close())
-      return this.#take(segment, sparseIndex)
-    } catch {
-      return this.#take(segment, undefined)
+  #loaded(segment: Segment, table: SparseIndex | undefined): boolean {
+    if (table === undefined) this.#unindexed.add(segment)
+    else if (!this.#sparse.has(segment)) {
+      this.#addSparse(segment, table)
+      this.#enforceLimit()
     }
+    return table !== undefined
   }
 
-  #loadSync(segment: Segment): void {
-    const { fs } = this.#config
-    if (!this.#mayLoad(segment)) return
-    try {
-      const file = fs.openSync(indexName(segment.path))
-      try {
-        this.#take(segment, driveSync(file, readIndex(segment)))
-      } finally {
-        file.closeSync()
-      }
-    } catch {
-      this.#take(segment, undefined)
-    }
-  }
-
-  #take(segment: Segment, sparseIndex: SparseIndex | undefined): boolean {
-    if (sparseIndex === undefined) this.#without.add(segment)
-    else if (!this.#thinned.has(segment) && !this.#whole.has(segment)) {
-      this.#keepThin(segment, sparseIndex)
-      this.#isUsed = true
-      this.#makeRoom()
-    }
-    return sparseIndex !== undefined
-  }
-
-  #wasRead(segment: Segment): void {
-    const sparseIndex = isIndexed(segment) ? this.placesOf(segment) : undefined
-    if (sparseIndex !== undefined) this.#config.onRead?.(segment, sparseIndex)
-  }
-
-  /** Brings a segment's table up to its end. The table may be dropped, and the segment grow, before the caller looks again. */
-  async #ensure(segment: Segment, index: number): Promise<void> {
+  /** Callers must check the table again: it may be evicted, or the segment may grow, before they resume. */
+  async #build(segment: Segment, index: number): Promise<void> {
     let building = this.#building.get(segment)
     if (building === undefined) {
       building = this.#config.files
-        .using(segment, file => driveSharing(file, this.#walk(segment)))
-        .then(() => this.#wasRead(segment))
+        .using(segment, file => driveSharing(file, this.#scan(segment)))
+        .then(() => this.#config.onScanned(segment))
         .finally(() => this.#building.delete(segment))
       this.#building.set(segment, building)
     }
@@ -249,78 +198,90 @@ export class OffsetTables {
   }
 
   /**
-   * Builds a segment's offset table, or brings it up to its end. An active segment grows meanwhile: goes on until it has caught up. The
-   * writer adds to the table itself, so what is there by then is not added again.
+   * Builds or extends the dense table, repeating until it has caught up with a growing segment. The writer may extend
+   * the same table in the meantime, so only the missing offsets are appended.
    */
-  *#walk(segment: Segment): Walk<void> {
+  *#scan(segment: Segment): Walk<void> {
     const { format } = this.#config
-    const known = segment.offsets
+    const existing = segment.offsets
     const state =
-      known === undefined || known.count === 0
+      existing === undefined || existing.count === 0
         ? startSegmentScan(format, segment)
-        : startScanAt(format, segment, known.slots, known.count - 1)
-    const before = state.index - segment.firstIndex
+        : startScanAt(format, segment, existing.slots, existing.count - 1)
+    const firstSlot = state.index - segment.firstIndex
     const found = new EntryPositions(1024)
     while (state.offset < segment.end.offset) {
       state.limit = segment.end.offset
       yield* walkOffsets(format, segment, state, found)
     }
-    const table = (segment.offsets ??= known ?? found)
-    for (let i = table.count - before; i < found.count; i++) table.push(found.slots[i]!)
+    const table = (segment.offsets ??= existing ?? found)
+    for (let i = table.count - firstSlot; i < found.count; i++) table.push(found.slots[i]!)
   }
 
-  // ---- what the tables take
+  // ---- eviction
 
-  /** Notes the use of a sealed segment's table; those unused for longest are thinned, then dropped, where they take too much memory together. */
+  /** Records a use of a sealed segment's dense table. The first use adds it to the memory total. */
   #touch(segment: Segment): void {
-    this.#isUsed = true
     if (!segment.sealed || segment.offsets === undefined) return
     const isNew = segment.offsetsUse === 0
-    if (isNew) this.forget(segment)
+    if (isNew) this.evict(segment)
     segment.offsetsUse = ++this.#uses
     if (!isNew) return
-    this.#whole.set(segment, segment.offsets.slots.byteLength)
+    this.#dense.set(segment, segment.offsets.slots.byteLength)
     this.#bytes += segment.offsets.slots.byteLength
-    this.#makeRoom()
+    this.#enforceLimit()
   }
 
-  #makeRoom(): void {
-    const { maxBytes } = this.#config
-    while (this.#bytes > maxBytes && this.#whole.size > 1) {
-      const oldest = [...this.#whole.keys()].reduce((a, b) => (b.offsetsUse < a.offsetsUse ? b : a))
-      this.#thin(oldest)
+  /** The most recently used table of each kind is retained, because a lookup may be about to read it. */
+  #enforceLimit(): void {
+    const maxBytes = this.#config.maxBytes * (this.#isUsed ? 1 : UNUSED_SHARE)
+    while (this.#bytes > maxBytes && this.#dense.size > (this.#isUsed ? 1 : 0)) {
+      const oldest = [...this.#dense.keys()].reduce((a, b) => (b.offsetsUse < a.offsetsUse ? b : a))
+      const table = oldest.offsets!
+      oldest.offsets = undefined
+      this.evict(oldest)
+      // A follower's table is incomplete if it was built before the segment was sealed.
+      if (this.#isUsed && isComplete(oldest, table)) this.#addSparse(oldest, toSparseIndex(oldest, table, sizes.thinApartBytes))
     }
-    for (const oldest of this.#thinned.keys()) {
-      // The one that was made last is about to be used.
-      if (this.#bytes <= maxBytes || this.#thinned.size === 1) return
-      this.forget(oldest) // Made again when somebody asks.
+    for (const oldest of this.#sparse.keys()) {
+      if (this.#bytes <= maxBytes || this.#sparse.size === 1) return
+      this.evict(oldest)
     }
   }
 
-  #thin(segment: Segment): void {
-    const table = segment.offsets!
-    segment.offsets = undefined
-    this.forget(segment)
-    // One that a follower built while the segment grew may not be whole.
-    if (isWhole(segment, table)) this.#keepThin(segment, sparseIndexOf(segment, table, sizes.thinApartBytes))
-  }
-
-  #keepThin(segment: Segment, sparseIndex: SparseIndex): void {
-    const thin = new SparseOffsets(segment, sparseIndex, this.#config.format.alignment)
-    this.#thinned.set(segment, thin)
-    this.#bytes += thin.bytes
-  }
-
-  /** What is left of the table of a segment that has none. Noted as used. */
-  #thinOf(segment: Segment): SparseOffsets | undefined {
-    const thin = this.#thinned.get(segment)
-    if (thin === undefined) return undefined
-    this.#thinned.delete(segment)
-    this.#thinned.set(segment, thin)
-    return thin
+  #addSparse(segment: Segment, table: SparseIndex): void {
+    this.#sparse.set(segment, table)
+    this.#bytes += table.slots.byteLength
   }
 }
 
-function isWhole({ lastIndex, firstIndex }: Segment, { count }: EntryPositions): boolean {
+function isComplete({ lastIndex, firstIndex }: Segment, { count }: EntryPositions): boolean {
   return count === lastIndex - firstIndex + 1
+}
+
+/** Whether the dense table gives both the start and the end of the entry. */
+function denseCovers({ offsets, firstIndex, end }: Segment, index: number): boolean {
+  if (offsets === undefined) return false
+  const at = index - firstIndex
+  return at + 1 < offsets.count || (at < offsets.count && index === end.lastIndex)
+}
+
+/** Computing a binding costs as much as reading an entry. */
+const bindings = new WeakMap<Segment, number>()
+
+/**
+ * Skips `skip` entries from window position `from` and returns the new position, or undefined if the bytes are
+ * malformed. Checksums are not verified, so the caller must verify the entry that it arrives at.
+ */
+export function skipEntries(format: Format, segment: Segment, window: Window, skip: number, from = 0): number | undefined {
+  if (skip === 0) return from
+  if (!bindings.has(segment)) bindings.set(segment, format.bind(segment.header))
+  const binding = bindings.get(segment)!
+  let position = from
+  for (let left = skip; left > 0; left--) {
+    const span = format.entrySpan(window, position)
+    if (span === undefined || position + span >= window.length) return undefined
+    position = format.skipFrames(window, position + span, binding)
+  }
+  return position
 }

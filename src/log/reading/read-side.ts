@@ -1,11 +1,12 @@
 import { allocateMemory, type Memory, POSITION_MASK, type Window } from '../../codec/bytes/memory.js'
 import { wasmCodec } from '../../codec/bytes/wasm.js'
-import type { SparseIndex } from '../../codec/metadata/segment-index.js'
+import { decoderOf } from '../../codec/encodings/encoding.js'
+import { InlineIo } from '../../file-system/inline-io.js'
+import { SeekIndex } from './seek-index.js'
 import type { Format } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
-import { DEFAULT_READ_CACHE_BYTES } from '../../core/options.js'
 import { sizes } from '../../core/tuning.js'
-import type { Entry } from '../../core/types.js'
+import type { Encoding, Entry } from '../../core/types.js'
 import { isMissing } from '../../file-system/errno.js'
 import { ioError } from '../../file-system/io-error.js'
 import { readFully, readFullySync } from '../../file-system/transfer.js'
@@ -14,7 +15,6 @@ import { findGap, findSegment, type Segment } from '../../segments/model/segment
 import { ScanFailure } from '../../segments/reading/scan.js'
 import { readWindow, type WindowRequest } from '../../segments/reading/window.js'
 import type { PendingCommit } from '../writing/pending-commit.js'
-import { type EntryLocation, skipEntries } from './entry-location.js'
 import {
   assertReadable,
   corruptionAt,
@@ -26,8 +26,8 @@ import {
   truncatedBefore,
   unreadable,
 } from './errors.js'
-import { OffsetTables } from './offset-tables.js'
-import { markUntransferable, withOwnData } from './own-data.js'
+import { type EntryLocation, OffsetTables, skipEntries } from './offset-tables.js'
+import { markUntransferable, ownCopy } from './own-data.js'
 import { ReaderScheduler } from './reader-scheduler.js'
 import { SegmentFiles } from './segment-files.js'
 import { Slices } from './slices.js'
@@ -45,9 +45,18 @@ export interface ReadableState extends LogBounds {
    * the read should be retried.
    */
   shouldRetryRead?(error: unknown, segment: Segment, attempt: number): Promise<boolean>
-  /** Called after a sealed segment was scanned because its index file is missing or invalid. */
-  onRead?(segment: Segment, sparseIndex: SparseIndex): void
+  /** Called after a read scanned a segment because it has no usable index file. */
+  onScanned?(segment: Segment): void
 }
+
+export interface ReadSideOptions {
+  readonly encoding: Encoding<never, unknown>
+  readonly readCacheBytes: number
+  readonly inlineIo: boolean
+}
+
+/** From this many consecutive entries, one coalesced read in the thread pool is cheaper than inline reads. */
+const MIN_COALESCED_RANGE = 32
 
 /** Maximum share of the read cache that the tail cache may use. Offset tables get the rest. */
 const TAIL_CACHE_SHARE = 1 / 4
@@ -66,25 +75,27 @@ export class ReadSide {
   readonly slices: Slices
   readonly scheduler = new ReaderScheduler()
   readonly tables: OffsetTables
+  readonly seekIndex: SeekIndex
+  readonly #inlineIo: InlineIo | undefined
+  readonly #decodesText: boolean
   readonly #files: SegmentFiles
   readonly #waiters = new Set<() => void>()
   readonly #scratches: Scratch[] = []
   readonly windows = new WindowBudget()
   readonly liveCursors = new Set<LiveCursor>()
 
-  constructor(fs: FileSystem, state: ReadableState, cacheBytes: number = DEFAULT_READ_CACHE_BYTES) {
+  constructor(fs: FileSystem, state: ReadableState, { encoding, readCacheBytes, inlineIo }: ReadSideOptions) {
     this.state = state
-    const tailBytes = Math.min(sizes.recentBytes, cacheBytes * TAIL_CACHE_SHARE)
+    const tailBytes = Math.min(sizes.recentBytes, readCacheBytes * TAIL_CACHE_SHARE)
     this.tailCache = new TailCache(tailBytes)
     this.slices = new Slices(state.format)
     this.#files = new SegmentFiles(fs)
-    this.tables = new OffsetTables({
-      fs,
-      files: this.#files,
-      format: state.format,
-      maxBytes: cacheBytes - tailBytes,
-      onRead: (segment, sparseIndex) => state.onRead?.(segment, sparseIndex),
-    })
+    const onScanned = (segment: Segment) => state.onScanned?.(segment)
+    const config = { fs, files: this.#files, format: state.format, onScanned }
+    this.tables = new OffsetTables({ ...config, maxBytes: readCacheBytes - tailBytes })
+    this.seekIndex = new SeekIndex(config)
+    this.#inlineIo = inlineIo ? new InlineIo() : undefined
+    this.#decodesText = decoderOf(encoding)?.fromText !== undefined
   }
 
   /** Calls `callback` once, on the next change of the log. Returns a function that unsubscribes. */
@@ -104,7 +115,8 @@ export class ReadSide {
   evict(segments: readonly Segment[]): void {
     for (const segment of segments) {
       this.#files.evict(segment)
-      this.tables.forget(segment)
+      this.tables.evict(segment)
+      this.seekIndex.evict(segment)
     }
   }
 
@@ -127,11 +139,22 @@ export class ReadSide {
     if (this.state.isClosed) this.tailCache.clear()
   }
 
+  /** Indexes and caches a commit that the writer has just appended to the active segment at offset `start`. */
+  committed(commit: PendingCommit, start: number): void {
+    const { segments, format } = this.state
+    const active = segments.at(-1)!
+    const isFirst = commit.firstIndex === active.firstIndex
+    if (isFirst) this.tables.begin(active, segments.at(-2))
+    active.offsets?.pushScaled(commit.offsets, start - commit.start, format.alignment)
+    this.seekIndex.committed(active, isFirst)
+    this.#cacheCommit(commit, start, active.end.offset - start)
+  }
+
   /**
    * Adds a commit to the tail cache. Commits that every live cursor has read are evicted at once, so that a minor GC
    * can free them. Commits that a waiting cursor is about to read stay even if the cache is over its limit.
    */
-  cacheCommit(commit: PendingCommit, start: number, length: number): void {
+  #cacheCommit(commit: PendingCommit, start: number, length: number): void {
     if (this.liveCursors.size === 0) return
     let unread = Infinity
     let awaited = Infinity
@@ -149,7 +172,7 @@ export class ReadSide {
 
   async get(index: number, attempt = 1): Promise<Entry<Buffer>> {
     this.assertReadable(index)
-    const cached = this.#getCached(index)
+    const cached = this.#getCached(index) ?? this.#getInline(index)
     if (cached !== undefined) return cached
     const segment = this.segmentOf(index)
     const scratch = this.#scratches.pop() ?? new Scratch()
@@ -171,8 +194,17 @@ export class ReadSide {
   async getAll(indexes: readonly number[]): Promise<Entry<Buffer>[]> {
     for (const index of indexes) this.assertReadable(index)
     const entries = new Array<Entry<Buffer>>(indexes.length)
-    const { alone, groups } = coalesceReads(indexes, index => this.#locate(index))
-    const getInto = async ({ index, at }: { index: number; at: number }) => {
+    const isRange = indexes.length >= MIN_COALESCED_RANGE && indexes.at(-1)! - indexes[0]! === indexes.length - 1
+    const remaining: RequestedEntry[] = []
+    for (let at = 0; at < indexes.length; at++) {
+      const index = indexes[at]!
+      const entry = this.#getCached(index) ?? (isRange ? undefined : this.#getInline(index))
+      if (entry === undefined) remaining.push({ index, at })
+      else entries[at] = entry
+    }
+    if (remaining.length === 0) return entries
+    const { alone, groups } = coalesceReads(remaining, index => this.#locate(index))
+    const getInto = async ({ index, at }: RequestedEntry) => {
       entries[at] = await this.get(index)
     }
     const readInto = async (group: CoalescedRead) => {
@@ -183,10 +215,28 @@ export class ReadSide {
     return entries
   }
 
-  /** Returns undefined if the entry is in the tail cache or cannot be located without I/O. */
+  /**
+   * Reads an entry on the main thread if that takes one small read from an open file. Returns undefined otherwise and
+   * on any error, which the asynchronous path then retries or reports.
+   */
+  #getInline(index: number): Entry<Buffer> | undefined {
+    if (this.#inlineIo === undefined) return undefined
+    const found = this.#locate(index)
+    if (found === undefined) return undefined
+    const { segment, location } = found
+    const file = this.#files.peek(segment)
+    if (file === undefined || !this.#inlineIo.allows(location.length)) return undefined
+    try {
+      return this.#tryCopyEntry(segment, index, location, this.#inlineIo.run(() => readSync(file, location)))
+    } catch {
+      return undefined
+    }
+  }
+
+  /** Returns undefined if the entry cannot be located without I/O. */
   #locate(index: number): { segment: Segment; location: EntryLocation } | undefined {
-    const segment = this.tailCache.find(index) === undefined ? findSegment(this.state.segments, index) : undefined
-    const location = segment && this.tables.place(segment, index)
+    const segment = findSegment(this.state.segments, index)
+    const location = segment && this.tables.locate(segment, index)
     return location && { segment: segment!, location }
   }
 
@@ -238,7 +288,7 @@ export class ReadSide {
     const slot = block.found.slots[index - block.firstIndex]!
     const entry = isAttached(block) ? this.state.format.readEntry(block.window, slot & POSITION_MASK, index) : undefined
     if (entry === undefined) this.tailCache.clear()
-    return entry && withOwnData(entry)
+    return entry && this.#withOwnData(entry)
   }
 
   /**
@@ -308,7 +358,7 @@ export class ReadSide {
     const { format } = this.state
     const position = skipEntries(format, segment, window, skip, offset - window.start)
     const entry = position === undefined ? undefined : format.readEntry(window, position, index)
-    return entry && withOwnData(entry)
+    return entry && this.#withOwnData(entry)
   }
 
   /** Returns a copy of the entry at the start of the window, or throws `WAL_CORRUPT`. */
@@ -317,7 +367,13 @@ export class ReadSide {
     if (entry === undefined) {
       throw corruptionAt(segment, { index, offset: window.start, reason: `checksum mismatch in entry ${index}` })
     }
-    return withOwnData(entry)
+    return this.#withOwnData(entry)
+  }
+
+  /** Copies the payload out of shared memory. Bytes that are decoded to text can use the cheaper Buffer pool. */
+  #withOwnData(entry: Entry<Buffer>): Entry<Buffer> {
+    entry.data = this.#decodesText ? Buffer.from(entry.data) : ownCopy(entry.data)
+    return entry
   }
 }
 
@@ -358,13 +414,13 @@ class Scratch {
 const syncScratch = new Scratch(wasmCodec?.stage)
 
 /** A requested index and its position (`at`) in the result. */
-export interface RequestedEntry {
+interface RequestedEntry {
   readonly index: number
   readonly at: number
 }
 
 /** One read that covers several nearby entries of a segment. */
-export interface CoalescedRead {
+interface CoalescedRead {
   readonly segment: Segment
   readonly requests: (RequestedEntry & { location: EntryLocation })[]
   readonly offset: number
@@ -372,14 +428,13 @@ export interface CoalescedRead {
 }
 
 /** Groups nearby entries into shared reads. Entries that `locate` cannot find are read alone. */
-export function coalesceReads(
-  indexes: readonly number[],
+function coalesceReads(
+  requests: readonly RequestedEntry[],
   locate: (index: number) => { segment: Segment; location: EntryLocation } | undefined,
 ): { alone: RequestedEntry[]; groups: CoalescedRead[] } {
-  const requests = Array.from(indexes, (index, at) => ({ index, at })).sort((a, b) => a.index - b.index)
   const alone: RequestedEntry[] = []
   const groups: CoalescedRead[] = []
-  for (const request of requests) {
+  for (const request of requests.toSorted((a, b) => a.index - b.index)) {
     const found = locate(request.index)
     if (found === undefined) alone.push(request)
     else addToGroup(groups, { ...request, location: found.location }, found.segment)

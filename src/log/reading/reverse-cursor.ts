@@ -8,7 +8,7 @@ import { deliveredEntriesTruncated } from './errors.js'
 const FIRST_BLOCK_ENTRIES = 64
 const MAX_BLOCK_ENTRIES = 8192
 /** Bounds memory: a block has at most this many chunks, or `MAX_BLOCK_BYTES` if the chunks are small. */
-const MAX_BLOCK_CHUNKS = 4
+const MAX_BLOCK_CHUNKS = 8
 const MAX_BLOCK_BYTES = 1 << 18
 
 /**
@@ -117,7 +117,8 @@ export class ReverseCursor<T> implements LogCursor<T> {
       const chunks = await this.#read(first, last)
       if (this.#closed || generation !== this.#generation) return
       if (chunks === undefined) return this.#halve(first, last)
-      this.#blockEntries = Math.min(MAX_BLOCK_ENTRIES, this.#blockEntries * 2)
+      // Grow only if twice the size still fits, because an oversized block is decoded and then discarded.
+      if (2 * chunks.length <= this.#maxChunks) this.#blockEntries = Math.min(MAX_BLOCK_ENTRIES, this.#blockEntries * 2)
       this.#ready = chunks.flatMap(chunk => this.#split(chunk))
       this.#next = first - 1
     } catch (error) {
@@ -125,6 +126,10 @@ export class ReverseCursor<T> implements LogCursor<T> {
       if (first === last || (error as WalError).code === 'WAL_CLOSED') this.#fail(error)
       this.#halve(first, last)
     }
+  }
+
+  get #maxChunks(): number {
+    return Math.max(MAX_BLOCK_CHUNKS, Math.floor(MAX_BLOCK_BYTES / (this.#options.chunkMaxBytes ?? Infinity)))
   }
 
   #halve(first: number, last: number): void {
@@ -136,11 +141,10 @@ export class ReverseCursor<T> implements LogCursor<T> {
     const { filter, chunkMaxEntries, onTakenBack, reverse, mayShare, ...options } = this.#options
     const cursor = this.#log.cursor({ ...options, from, to })
     this.#reading = cursor
-    const maxChunks = Math.max(MAX_BLOCK_CHUNKS, Math.floor(MAX_BLOCK_BYTES / (options.chunkMaxBytes ?? Infinity)))
     const chunks: Chunk<T>[] = []
     try {
       for (let chunk = await cursor.next(); chunk !== undefined; chunk = await cursor.next()) {
-        if (chunks.push(chunk) >= maxChunks && chunk.lastIndex < to && to > from) return undefined
+        if (chunks.push(chunk) >= this.#maxChunks && chunk.lastIndex < to && to > from) return undefined
       }
       return chunks
     } finally {
@@ -172,7 +176,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
     const { filter } = this.#options
     this.#highestDelivered = Math.max(this.#highestDelivered, lastIndex)
     const kept: Entry<T>[] = []
-    for (const entry of [...chunk].reverse()) {
+    for (const entry of chunk.toReversed()) {
       try {
         if (filter === undefined || filter(entry)) kept.push(entry)
       } catch (error) {

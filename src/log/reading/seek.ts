@@ -3,7 +3,7 @@ import type { From } from '../../core/types.js'
 import { millisecondsOf } from '../../core/validate.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { type LogBounds, startOutOfRange, truncatedBefore } from './errors.js'
-import type { ReadableState } from './read-side.js'
+import type { ReadSide } from './read-side.js'
 
 export interface StartLocation {
   index: number
@@ -36,17 +36,19 @@ export interface TimeSeek {
   upTo: number
 }
 
-type OpenWithin = (from: number, to: number) => LogCursor<Buffer>
+type OpenRange = (from: number, to: number) => LogCursor<Buffer>
 
 /** Finds the lowest index with a timestamp at or after the target, skipping segments by their maximum timestamp. */
 export async function findTime(
-  { segments, firstIndex }: ReadableState,
+  { state, seekIndex }: ReadSide,
   seek: TimeSeek,
-  open: OpenWithin,
+  open: OpenRange,
 ): Promise<number | undefined> {
-  for (const segment of segments) {
+  for (const segment of [...state.segments]) {
     if (segment.isEmpty || segment.firstIndex > seek.upTo || segment.end.maxTimestamp < seek.timestamp) continue
-    const index = await findIn(segment, Math.max(segment.firstIndex, firstIndex), seek, open)
+    // If the lookup fails, search from the start. That reports corruption only if it precedes the target.
+    const from = await seekIndex.lowerBound(segment, seek.timestamp).catch(() => segment.firstIndex)
+    const index = await findIn(segment, Math.max(from, state.firstIndex), seek, open)
     if (index !== undefined) return index
   }
   return undefined
@@ -56,13 +58,13 @@ async function findIn(
   segment: Segment,
   from: number,
   { timestamp, upTo }: TimeSeek,
-  open: OpenWithin,
+  open: OpenRange,
 ): Promise<number | undefined> {
-  const walk = open(from, Math.min(segment.lastIndex, upTo))
-  for (let chunk = await walk.next(); chunk !== undefined; chunk = await walk.next()) {
+  const cursor = open(from, Math.min(segment.lastIndex, upTo))
+  for (let chunk = await cursor.next(); chunk !== undefined; chunk = await cursor.next()) {
     const hit = chunk.find(entry => entry.timestamp >= timestamp)
     if (hit === undefined) continue
-    walk.close()
+    cursor.close()
     return hit.index
   }
   return undefined

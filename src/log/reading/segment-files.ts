@@ -46,6 +46,11 @@ export class SegmentFiles {
     }
   }
 
+  /** Returns the file if it is already open for buffered reads. Valid only until the caller yields. */
+  peek({ path }: Segment): File | undefined {
+    return this.#direct.has(path) ? undefined : this.#shared.get(path)?.file
+  }
+
   usingSync<R>(segment: Segment, read: (file: File) => R): R {
     let shared = this.#shared.get(segment.path)
     if (shared?.file === undefined) {

@@ -1,95 +1,123 @@
 import { crc32OfAll } from '../../codec/bytes/crc32.js'
 import { allocateMemory, type EntryPositions, POSITION_MASK, type Window } from '../../codec/bytes/memory.js'
 import {
-  decodeIndexHead,
+  decodeIndexHeader,
+  decodeSeekPoints,
   encodeIndex,
-  INDEX_HEAD_BYTES,
-  type IndexHead,
+  INDEX_HEADER_BYTES,
+  type IndexContent,
+  type IndexHeader,
   type IndexSection,
   SECTION_OFFSETS,
+  SECTION_SEEK_POINTS,
+  type SeekPoint,
   type SparseIndex,
 } from '../../codec/metadata/segment-index.js'
 import { sizes } from '../../core/tuning.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { indexName, NEW_INDEX_NAME } from '../model/name.js'
 import type { Segment } from '../model/segment.js'
-import type { Walk } from '../reading/window.js'
+import { drive, driveSync, type Walk } from '../reading/window.js'
 import { writeCache } from './cache-file.js'
 
-/** Samples a segment's full offset table into a sparse index, with about `apartBytes` between samples. */
-export function sparseIndexOf(segment: Segment, table: EntryPositions, apartBytes: number): SparseIndex {
-  const stride = strideFor(segment, apartBytes)
+/** Samples a complete offset table at intervals of about `intervalBytes`. */
+export function toSparseIndex(segment: Segment, table: EntryPositions, intervalBytes: number): SparseIndex {
+  const stride = entriesPerInterval(segment, intervalBytes)
   const slots = new Int32Array(Math.ceil(table.count / stride))
   for (let i = 0; i < slots.length; i++) slots[i] = table.slots[i * stride]! & POSITION_MASK
   return { stride, slots }
 }
 
-/** True if the segment is sealed and large enough to need an index file. */
+/** Whether the segment should have an index file with sparse offsets. */
 export function isIndexed({ sealed, end, contentStart }: Segment): boolean {
   return sealed && end.offset - contentStart > sizes.indexMinBytes
 }
 
-/** The average number of entries in `apartBytes` bytes, at least 1. */
-function strideFor(segment: Segment, apartBytes: number): number {
+function entriesPerInterval(segment: Segment, intervalBytes: number): number {
   const entryBytes = (segment.end.offset - segment.contentStart) / Math.max(1, entryCount(segment))
-  return Math.max(1, Math.floor(apartBytes / entryBytes))
+  return Math.max(1, Math.floor(intervalBytes / entryBytes))
 }
 
-function entryCount({ lastIndex, firstIndex }: Segment): number {
+function entryCount({ lastIndex, firstIndex }: Segment | IndexHeader): number {
   return lastIndex - firstIndex + 1
 }
 
-export async function writeIndex(
-  fs: FileSystem,
-  directory: string,
-  segment: Segment,
-  index: SparseIndex,
-): Promise<void> {
-  const { header, end } = segment
-  const { logId, id: segmentId, firstIndex, salt } = header
-  const { offset: endOffset, lastIndex, commitCrc } = end
-  const bytes = encodeIndex({ logId, segmentId, firstIndex, salt, endOffset, lastIndex, commitCrc }, index)
+export async function writeIndex(fs: FileSystem, directory: string, segment: Segment, content: IndexContent): Promise<void> {
+  const { logId, id: segmentId, firstIndex, salt } = segment.header
+  const { offset: endOffset, lastIndex, commitCrc } = segment.end
+  const bytes = encodeIndex({ logId, segmentId, firstIndex, salt, endOffset, lastIndex, commitCrc }, content)
   await writeCache(fs, { path: indexName(segment.path), temporary: `${directory}/${NEW_INDEX_NAME}` }, bytes)
 }
 
-/**
- * Reads a segment's index file. Returns undefined if it is corrupt, incomplete or belongs to another segment. The
- * offsets are only hints: readers check their bounds and verify each entry's checksum.
- */
-export function* readIndex(segment: Segment): Walk<SparseIndex | undefined> {
-  const guess = 4 * Math.ceil(entryCount(segment) / strideFor(segment, sizes.indexApartBytes))
-  const first = yield { offset: 0, length: INDEX_HEAD_BYTES + guess }
-  const head = decodeIndexHead(first.bytes.subarray(0, first.length))
-  if (head === undefined || !matchesSegment(head, segment)) return undefined
-  const section = head.sections.find(({ kind }) => kind === SECTION_OFFSETS)
-  if (section === undefined || !isValidSection(head, section)) return undefined
-  const isLoaded = section.offset + section.length <= first.length
-  const window = isLoaded ? first : yield { offset: section.offset, length: section.length }
-  const bytes = sectionBytes(window, section)
-  if (bytes === undefined || crc32OfAll(bytes) !== section.crc) return undefined
+type SectionReader<T> = (segment: Segment) => Walk<T | undefined>
+
+/** Returns undefined on any error. The caller then scans the segment, which reports a persistent I/O problem. */
+export async function readIndex<T>(fs: FileSystem, segment: Segment, read: SectionReader<T>): Promise<T | undefined> {
+  try {
+    const file = await fs.open(indexName(segment.path), 'read')
+    return await drive(file, read(segment)).finally(() => file.close())
+  } catch {
+    return undefined
+  }
+}
+
+export function readIndexSync<T>(fs: FileSystem, segment: Segment, read: SectionReader<T>): T | undefined {
+  try {
+    const file = fs.openSync(indexName(segment.path))
+    try {
+      return driveSync(file, read(segment))
+    } finally {
+      file.closeSync()
+    }
+  } catch {
+    return undefined
+  }
+}
+
+/** The offsets are only hints: readers check their bounds and verify each entry's checksum. */
+export function* readSparseIndex(segment: Segment): Walk<SparseIndex | undefined> {
+  const expectedBytes = 4 * Math.ceil(entryCount(segment) / entriesPerInterval(segment, sizes.indexApartBytes))
+  const first = yield { offset: 0, length: INDEX_HEADER_BYTES + expectedBytes }
+  const header = decodeMatchingHeader(first, segment)
+  if (header === undefined || !coversSegment(header, segment)) return undefined
+  const section = header.sections.find(({ kind }) => kind === SECTION_OFFSETS)
+  if (section === undefined || section.length !== 4 * Math.ceil(entryCount(header) / section.parameter)) return undefined
+  const bytes = yield* readSection(first, section)
+  if (bytes === undefined) return undefined
   const count = Math.ceil(entryCount(segment) / section.parameter)
-  const own = allocateMemory(4 * count)
-  own.bytes.set(bytes.subarray(0, 4 * count))
-  return { stride: section.parameter, slots: own.words.subarray(0, count) }
+  const copy = allocateMemory(4 * count)
+  copy.bytes.set(bytes.subarray(0, 4 * count))
+  return { stride: section.parameter, slots: copy.words.subarray(0, count) }
 }
 
-/** After a tail truncation the index covers more than the segment, and remains valid for the surviving entries. */
-function matchesSegment(head: IndexHead, { header, end }: Segment): boolean {
-  const isSame =
-    head.logId === header.logId &&
-    head.salt === header.salt &&
-    head.segmentId === header.id &&
-    head.firstIndex === header.firstIndex
-  if (!isSame || head.lastIndex < end.lastIndex || head.endOffset < end.offset) return false
-  return head.endOffset > end.offset || head.commitCrc === end.commitCrc
+/** The points may cover more or less than the segment now contains. Each must be verified before it is used. */
+export function* readSeekPoints(segment: Segment): Walk<SeekPoint[] | undefined> {
+  const first = yield { offset: 0, length: INDEX_HEADER_BYTES }
+  const section = decodeMatchingHeader(first, segment)?.sections.find(({ kind }) => kind === SECTION_SEEK_POINTS)
+  if (section === undefined || section.length > segment.end.offset) return undefined
+  const bytes = yield* readSection(first, section)
+  return bytes && decodeSeekPoints(bytes)
 }
 
-function isValidSection({ lastIndex, firstIndex }: IndexHead, { offset, length, parameter }: IndexSection): boolean {
-  if (![lastIndex, offset, length, parameter].every(Number.isSafeInteger) || parameter < 1) return false
-  return offset >= INDEX_HEAD_BYTES && length === 4 * Math.ceil((lastIndex - firstIndex + 1) / parameter)
+function decodeMatchingHeader({ bytes, length }: Window, segment: Segment): IndexHeader | undefined {
+  const header = decodeIndexHeader(bytes.subarray(0, length))
+  const { logId, salt, id, firstIndex } = segment.header
+  const matches = header?.logId === logId && header.salt === salt && header.segmentId === id && header.firstIndex === firstIndex
+  return matches ? header : undefined
 }
 
-function sectionBytes({ bytes, start, length }: Window, section: IndexSection): Uint8Array | undefined {
-  const from = section.offset - start
-  return from + section.length <= length ? bytes.subarray(from, from + section.length) : undefined
+/** The index of a segment that was truncated later remains valid for the surviving entries. */
+function coversSegment(header: IndexHeader, { end }: Segment): boolean {
+  if (header.lastIndex < end.lastIndex || header.endOffset < end.offset) return false
+  return header.endOffset > end.offset || header.commitCrc === end.commitCrc
+}
+
+/** Returns the verified bytes of a section. `first` is the start of the file and may already contain them. */
+function* readSection(first: Window, { offset, length, crc }: IndexSection): Walk<Buffer | undefined> {
+  if (offset < INDEX_HEADER_BYTES || !Number.isSafeInteger(offset + length)) return undefined
+  const window = offset + length <= first.length ? first : yield { offset, length }
+  const start = offset - window.start
+  if (start + length > window.length) return undefined
+  const bytes = window.bytes.subarray(start, start + length)
+  return crc32OfAll(bytes) === crc ? bytes : undefined
 }

@@ -3,10 +3,10 @@ import type { Mutant } from '../mutant.js'
 export const READING: readonly Mutant[] = [
   {
     name: 'places that cannot be are read',
-    file: 'src/log/reading/sparse-offsets.ts',
+    file: 'src/log/reading/offset-tables.ts',
     from: 'isPossible ? limit - offset : 0',
     to: 'limit - offset',
-    suites: ['test/log/segment-index.test.ts'],
+    suites: ['test/log/reading/segment-index.test.ts'],
   },
   {
     name: 'windows are as large as asked for, whatever is in use',
@@ -62,7 +62,7 @@ export const READING: readonly Mutant[] = [
     file: 'src/log/reading/read-side.ts',
     from: 'const exact = await this.tables.rebuild(segment, index)',
     to: 'const exact = await this.tables.find(segment, index)',
-    suites: ['test/log/segment-index.test.ts'],
+    suites: ['test/log/reading/segment-index.test.ts'],
   },
   {
     name: 'a cursor begins with a whole window',

@@ -331,14 +331,14 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/catalog/index-file.ts',
     from: 'if (bytes === undefined || crc32OfAll(bytes) !== section.crc) return undefined',
     to: 'if (bytes === undefined) return undefined',
-    suites: ['test/log/segment-index.test.ts'],
+    suites: ['test/log/reading/segment-index.test.ts'],
   },
   {
     name: 'indexes without a segment stay',
     file: 'src/segments/recovery/orphans.ts',
     from: 'return segments[at]?.name !== segment',
     to: 'return false',
-    suites: ['test/log/segment-index.test.ts'],
+    suites: ['test/log/reading/segment-index.test.ts'],
   },
   {
     name: 'an inventory is believed whatever the newest segment it lists is',

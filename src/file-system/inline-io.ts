@@ -1,0 +1,50 @@
+import { monotonic, setImmediate } from '../util/timers.js'
+
+/** Larger transfers always use the thread pool. */
+const MAX_BYTES = 16 * 1024
+/** Main thread time that inline calls may use before the event loop must run. */
+const BUDGET_MS = 2
+/** The page cache answers in microseconds. A call that takes this long has probably waited for the device. */
+const SLOW_CALL_MS = 0.5
+/** A slow call suspends inline I/O for this multiple of its duration, so slow calls block about 2% of the time. */
+const BACKOFF_FACTOR = 50
+
+/**
+ * Decides whether a small read or write runs synchronously on the main thread. A page cache hit costs far less than a
+ * round trip through the thread pool, but Node.js cannot tell in advance whether a call will hit. So every call is
+ * timed, and callers use the thread pool after a slow call or when the budget is used up.
+ */
+export class InlineIo {
+  readonly #now: () => number
+  #spentMs = 0
+  #suspendedUntil: number | undefined
+
+  constructor(now: () => number = monotonic) {
+    this.#now = now
+  }
+
+  allows(bytes: number): boolean {
+    if (bytes > MAX_BYTES || this.#spentMs >= BUDGET_MS) return false
+    if (this.#suspendedUntil !== undefined && this.#now() < this.#suspendedUntil) return false
+    this.#suspendedUntil = undefined
+    return true
+  }
+
+  /** Runs and times a call that `allows()` has permitted. */
+  run<Result>(call: () => Result): Result {
+    const start = this.#now()
+    try {
+      return call()
+    } finally {
+      const end = this.#now()
+      const elapsedMs = end - start
+      if (elapsedMs >= SLOW_CALL_MS) this.#suspendedUntil = end + elapsedMs * BACKOFF_FACTOR
+      this.#spentMs += elapsedMs
+      if (this.#spentMs >= BUDGET_MS) setImmediate(this.#renewBudget)
+    }
+  }
+
+  readonly #renewBudget = () => {
+    this.#spentMs = 0
+  }
+}
