@@ -142,7 +142,13 @@ function decodeSection(header: Buffer, at: number): IndexSection {
 }
 
 function encodeSeekPoints(points: readonly SeekPoint[]): Buffer {
-  const fields = points.flatMap(point => [point.offset, point.index, point.previousOffset, point.previousCrc, point.maxTimestamp])
+  const fields = points.flatMap(point => [
+    point.offset,
+    point.index,
+    point.previousOffset,
+    point.previousCrc,
+    point.maxTimestamp,
+  ])
   return Buffer.from(Float64Array.from(fields).buffer)
 }
 

@@ -3,7 +3,13 @@ import type { SparseIndex } from '../../codec/metadata/segment-index.js'
 import type { Format } from '../../codec/record/format.js'
 import { sizes } from '../../core/tuning.js'
 import type { File, FileSystem } from '../../file-system/types.js'
-import { isIndexed, readIndex, readIndexSync, readSparseIndex, toSparseIndex } from '../../segments/catalog/index-file.js'
+import {
+  isIndexed,
+  readIndex,
+  readIndexSync,
+  readSparseIndex,
+  toSparseIndex,
+} from '../../segments/catalog/index-file.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { offsetOf, ScanFailure, startScanAt, startSegmentScan, walkOffsets } from '../../segments/reading/scan.js'
 import { driveSharing, driveSync, type Walk, type WindowRequest } from '../../segments/reading/window.js'
@@ -241,7 +247,8 @@ export class OffsetTables {
       oldest.offsets = undefined
       this.evict(oldest)
       // A follower's table is incomplete if it was built before the segment was sealed.
-      if (this.#isUsed && isComplete(oldest, table)) this.#addSparse(oldest, toSparseIndex(oldest, table, sizes.thinApartBytes))
+      if (this.#isUsed && isComplete(oldest, table))
+        this.#addSparse(oldest, toSparseIndex(oldest, table, sizes.thinApartBytes))
     }
     for (const oldest of this.#sparse.keys()) {
       if (this.#bytes <= maxBytes || this.#sparse.size === 1) return
@@ -273,7 +280,13 @@ const bindings = new WeakMap<Segment, number>()
  * Skips `skip` entries from window position `from` and returns the new position, or undefined if the bytes are
  * malformed. Checksums are not verified, so the caller must verify the entry that it arrives at.
  */
-export function skipEntries(format: Format, segment: Segment, window: Window, skip: number, from = 0): number | undefined {
+export function skipEntries(
+  format: Format,
+  segment: Segment,
+  window: Window,
+  skip: number,
+  from = 0,
+): number | undefined {
   if (skip === 0) return from
   if (!bindings.has(segment)) bindings.set(segment, format.bind(segment.header))
   const binding = bindings.get(segment)!

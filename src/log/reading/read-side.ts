@@ -1,13 +1,12 @@
 import { allocateMemory, type Memory, POSITION_MASK, type Window } from '../../codec/bytes/memory.js'
 import { wasmCodec } from '../../codec/bytes/wasm.js'
 import { decoderOf } from '../../codec/encodings/encoding.js'
-import { InlineIo } from '../../file-system/inline-io.js'
-import { SeekIndex } from './seek-index.js'
 import type { Format } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import type { Encoding, Entry } from '../../core/types.js'
 import { isMissing } from '../../file-system/errno.js'
+import { InlineIo } from '../../file-system/inline-io.js'
 import { ioError } from '../../file-system/io-error.js'
 import { readFully, readFullySync } from '../../file-system/transfer.js'
 import type { File, FileSystem } from '../../file-system/types.js'
@@ -29,6 +28,7 @@ import {
 import { type EntryLocation, OffsetTables, skipEntries } from './offset-tables.js'
 import { markUntransferable, ownCopy } from './own-data.js'
 import { ReaderScheduler } from './reader-scheduler.js'
+import { SeekIndex } from './seek-index.js'
 import { SegmentFiles } from './segment-files.js'
 import { Slices } from './slices.js'
 import { copyCommit, type EntryBlock, lastIndexOf, TailCache } from './tail-cache.js'
@@ -227,7 +227,12 @@ export class ReadSide {
     const file = this.#files.peek(segment)
     if (file === undefined || !this.#inlineIo.allows(location.length)) return undefined
     try {
-      return this.#tryCopyEntry(segment, index, location, this.#inlineIo.run(() => readSync(file, location)))
+      return this.#tryCopyEntry(
+        segment,
+        index,
+        location,
+        this.#inlineIo.run(() => readSync(file, location)),
+      )
     } catch {
       return undefined
     }

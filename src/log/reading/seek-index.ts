@@ -61,7 +61,14 @@ export class SeekIndex {
     const state = this.#cache.get(active.path) ?? this.#touch(active)
     if (isFirstCommit) state.loading = Promise.resolve()
     const { offset, lastIndex, commitOffset: previousOffset, commitCrc: previousCrc, maxTimestamp } = active.end
-    addPoint(state.points, { offset, index: lastIndex + 1, previousOffset, previousCrc, maxTimestamp, isVerified: true })
+    addPoint(state.points, {
+      offset,
+      index: lastIndex + 1,
+      previousOffset,
+      previousCrc,
+      maxTimestamp,
+      isVerified: true,
+    })
   }
 
   evict(segment: Segment): void {
@@ -123,7 +130,16 @@ export class SeekIndex {
   #touch({ path, contentStart, header }: Segment): SegmentPoints {
     const previousCrc = header.predecessor?.commitCrc ?? 0
     const state = this.#cache.get(path) ?? {
-      points: [{ offset: contentStart, index: header.firstIndex, previousOffset: 0, previousCrc, maxTimestamp: -Infinity, isVerified: true }],
+      points: [
+        {
+          offset: contentStart,
+          index: header.firstIndex,
+          previousOffset: 0,
+          previousCrc,
+          maxTimestamp: -Infinity,
+          isVerified: true,
+        },
+      ],
       savedCount: 1,
     }
     this.#cache.delete(path)
@@ -140,7 +156,9 @@ export class SeekIndex {
     if (segment.end.offset - segment.contentStart < sizes.seekIntervalBytes) return state
     state.loading ??= readIndex(fs, segment, readSeekPoints).then((saved = []) => {
       const { contentStart, end } = segment
-      const inRange = saved.filter(({ offset }) => offset > contentStart && offset <= end.offset && offset % format.alignment === 0)
+      const inRange = saved.filter(
+        ({ offset }) => offset > contentStart && offset <= end.offset && offset % format.alignment === 0,
+      )
       state.savedCount += inRange.length
       state.points = mergePoints(state.points, inRange)
     })
@@ -168,7 +186,14 @@ export class SeekIndex {
     const points = [start]
     const notes = { ...noNotes(), maxTimestamp: start.maxTimestamp }
     notes.onCommitEnd = ({ offset, index, commitOffset: previousOffset, commitCrc: previousCrc }) => {
-      addPoint(points, { offset, index, previousOffset, previousCrc, maxTimestamp: notes.maxTimestamp, isVerified: true })
+      addPoint(points, {
+        offset,
+        index,
+        previousOffset,
+        previousCrc,
+        maxTimestamp: notes.maxTimestamp,
+        isVerified: true,
+      })
       notes.commits.length = 0
     }
     const scan = this.#startScan(segment, start)

@@ -3,6 +3,7 @@ import type { AcceptOptions } from '../../core/backend.js'
 import { WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import { isFileTooBig, isNoSpace } from '../../file-system/errno.js'
+import { InlineIo } from '../../file-system/inline-io.js'
 import { ioError } from '../../file-system/io-error.js'
 import { runAsync, runSync } from '../../file-system/io-task.js'
 import type { Segment, SegmentEnd } from '../../segments/model/segment.js'
@@ -41,6 +42,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   protected readonly builder: FileCommitBuilder
   readonly #config: FileWriterConfig<In>
   readonly #syncer: Syncer
+  readonly #inlineIo: InlineIo | undefined
   /** A failed write may have left bytes after the last commit. They are removed before the next write. */
   #hasPartialWrite = false
   /** appendSync() was rejected, so the next drained() must wait for the queue to empty. */
@@ -52,6 +54,8 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     super(config, store.active.lastIndex)
     this.#config = config
     this.store = store
+    const writesInline = options.inlineIo && !options.writerThread && !this.#syncsEveryCommit && store.canBlock
+    this.#inlineIo = writesInline ? new InlineIo() : undefined
     this.builder = new FileCommitBuilder(this.builderConfig, store, {
       segmentMaxBytes: options.segmentMaxBytes,
       segmentMaxEntries: options.rotation.maxEntries ?? Infinity,
@@ -145,7 +149,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     if (store.mustSucceed || this.#exceedsHardLimits(commits)) await this.#prepareSegment(commits)
     else if (commits[0]!.rotateBefore) await this.#tryRotate()
     try {
-      return await runAsync(store.writing(commits))
+      return await runAsync(store.writing(commits, this.#inlineIo))
     } catch (error) {
       this.#hasPartialWrite = true
       if (!isFileTooBig(error) || store.active.isEmpty) throw error

@@ -42,7 +42,12 @@ function entryCount({ lastIndex, firstIndex }: Segment | IndexHeader): number {
   return lastIndex - firstIndex + 1
 }
 
-export async function writeIndex(fs: FileSystem, directory: string, segment: Segment, content: IndexContent): Promise<void> {
+export async function writeIndex(
+  fs: FileSystem,
+  directory: string,
+  segment: Segment,
+  content: IndexContent,
+): Promise<void> {
   const { logId, id: segmentId, firstIndex, salt } = segment.header
   const { offset: endOffset, lastIndex, commitCrc } = segment.end
   const bytes = encodeIndex({ logId, segmentId, firstIndex, salt, endOffset, lastIndex, commitCrc }, content)
@@ -81,7 +86,8 @@ export function* readSparseIndex(segment: Segment): Walk<SparseIndex | undefined
   const header = decodeMatchingHeader(first, segment)
   if (header === undefined || !coversSegment(header, segment)) return undefined
   const section = header.sections.find(({ kind }) => kind === SECTION_OFFSETS)
-  if (section === undefined || section.length !== 4 * Math.ceil(entryCount(header) / section.parameter)) return undefined
+  if (section === undefined || section.length !== 4 * Math.ceil(entryCount(header) / section.parameter))
+    return undefined
   const bytes = yield* readSection(first, section)
   if (bytes === undefined) return undefined
   const count = Math.ceil(entryCount(segment) / section.parameter)
@@ -102,7 +108,8 @@ export function* readSeekPoints(segment: Segment): Walk<SeekPoint[] | undefined>
 function decodeMatchingHeader({ bytes, length }: Window, segment: Segment): IndexHeader | undefined {
   const header = decodeIndexHeader(bytes.subarray(0, length))
   const { logId, salt, id, firstIndex } = segment.header
-  const matches = header?.logId === logId && header.salt === salt && header.segmentId === id && header.firstIndex === firstIndex
+  const matches =
+    header?.logId === logId && header.salt === salt && header.segmentId === id && header.firstIndex === firstIndex
   return matches ? header : undefined
 }
 

@@ -9,7 +9,8 @@ import {
 import type { Epoch, Format, SealedCommit, SegmentHeader } from '../../codec/record/format.js'
 import { invariantViolation } from '../../core/errors.js'
 import { isNoSpace } from '../../file-system/errno.js'
-import { type IoTask, runAsync } from '../../file-system/io-task.js'
+import type { InlineIo } from '../../file-system/inline-io.js'
+import { type IoTask, runAsync, runSync } from '../../file-system/io-task.js'
 import { removeFile, removeIfExists } from '../../file-system/remove-file.js'
 import { closingOnError, TWO_SLOT_FILE_BYTES, type TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { FileSystem } from '../../file-system/types.js'
@@ -174,7 +175,7 @@ export class SegmentStore {
    * Frames the commits and appends them to the active segment in one write. Returns the end of each commit. They are
    * not visible to readers until `advance` is called.
    */
-  *writing(bodies: readonly CommitBody[]): IoTask<SegmentEnd[]> {
+  *writing(bodies: readonly CommitBody[], inlineIo?: InlineIo): IoTask<SegmentEnd[]> {
     const { end: before, path } = this.active
     this.own.assertNotTruncated({ path, file: this.#writer.file, minBytes: before.offset })
     const runs: ByteRun[] = []
@@ -188,7 +189,9 @@ export class SegmentStore {
       end = endAfter(end, body, sealed)
       ends.push(end)
     }
-    yield* this.#writer.writeTask(runs, before.offset)
+    const write = this.#writer.writeTask(runs, before.offset)
+    if (this.io === 'buffered' && inlineIo?.allows(end.offset - before.offset)) inlineIo.run(() => runSync(write))
+    else yield* write
     this.own.recordWrite()
     this.#hasStartedEpoch = true
     if (this.io === 'direct') this.#syncedEnd = end.offset

@@ -1,5 +1,10 @@
 import { describe, expect, it } from 'vitest'
-import { decodeIndexHeader, decodeSeekPoints, encodeIndex, type SeekPoint } from '../../../src/codec/metadata/segment-index.js'
+import {
+  decodeIndexHeader,
+  decodeSeekPoints,
+  encodeIndex,
+  type SeekPoint,
+} from '../../../src/codec/metadata/segment-index.js'
 import type { From, Wal, WalReader } from '../../../src/core/types.js'
 import { followWal, text, verifyWal } from '../../../src/index.js'
 import { indexName } from '../../../src/segments/model/name.js'
@@ -84,11 +89,17 @@ async function expectCorrectReads(log: WalReader<string>): Promise<void> {
 /** Changes the index of a sealed segment and gives it valid checksums. */
 function forge(
   bytes: Buffer,
-  { offsets = slots => slots, point = same => same }: { offsets?: (slots: Int32Array) => Int32Array; point?: (point: SeekPoint) => SeekPoint },
+  {
+    offsets = slots => slots,
+    point = same => same,
+  }: { offsets?: (slots: Int32Array) => Int32Array; point?: (point: SeekPoint) => SeekPoint },
 ): Buffer {
   const header = decodeIndexHeader(bytes)!
   const [slots, points] = header.sections.map(({ offset, length }) => bytes.subarray(offset, offset + length))
-  const sparseIndex = { stride: header.sections[0]!.parameter, slots: offsets(new Int32Array(Uint8Array.from(slots!).buffer)) }
+  const sparseIndex = {
+    stride: header.sections[0]!.parameter,
+    slots: offsets(new Int32Array(Uint8Array.from(slots!).buffer)),
+  }
   return encodeIndex(header, { sparseIndex, seekPoints: decodeSeekPoints(points!).map(point) })
 }
 
@@ -99,12 +110,15 @@ function flipBit(bytes: Buffer, offset: number): Buffer {
 }
 
 describe.each(['binary', 'ndjson'] as const)('segment index, %s', format => {
-  it.each(['get', 'getSync'] as const)('serves the first %s in a sealed segment with at most three reads', async method => {
-    const { open, bytesRead, counting } = await createLog({ format })
-    const wal = await open()
-    expect(await bytesRead(async () => expect((await wal[method](900)).data).toBe(payload(900)))).toBeLessThan(8192)
-    expect(counting.calls(/^read/), counting.toString()).toBeLessThanOrEqual(3)
-  })
+  it.each(['get', 'getSync'] as const)(
+    'serves the first %s in a sealed segment with at most three reads',
+    async method => {
+      const { open, bytesRead, counting } = await createLog({ format })
+      const wal = await open()
+      expect(await bytesRead(async () => expect((await wal[method](900)).data).toBe(payload(900)))).toBeLessThan(8192)
+      expect(counting.calls(/^read/), counting.toString()).toBeLessThanOrEqual(3)
+    },
+  )
 
   it.each(['open', 'follow'] as const)('seeks by index and timestamp without scanning after %s', async method => {
     const fixture = await createLog({ format })
@@ -112,7 +126,9 @@ describe.each(['binary', 'ndjson'] as const)('segment index, %s', format => {
     for (const index of [ENTRIES - 100, 2 * ENTRIES - 100]) {
       expect(await fixture.bytesRead(() => seek(log, index))).toBeLessThan(SEEK_BYTES)
       expect(await fixture.bytesRead(() => seek(log, { timestamp: timestampAt(index) }))).toBeLessThan(SEEK_BYTES)
-      expect(await fixture.bytesRead(() => collect(log.replay({ from: index, to: index + 9 })))).toBeLessThan(SEEK_BYTES)
+      expect(await fixture.bytesRead(() => collect(log.replay({ from: index, to: index + 9 })))).toBeLessThan(
+        SEEK_BYTES,
+      )
     }
     await expectCorrectReads(log)
   })
@@ -123,7 +139,9 @@ describe.each(['binary', 'ndjson'] as const)('segment index, %s', format => {
     await fill(wal, 3000, index => (index === 2500 ? 900_000 : 500_000))
     await wal.close()
     const reopened = await open()
-    const found = await Promise.all([500_000, 500_001, 900_000, 900_001].map(timestamp => seek(reopened, { timestamp })))
+    const found = await Promise.all(
+      [500_000, 500_001, 900_000, 900_001].map(timestamp => seek(reopened, { timestamp })),
+    )
     expect(found).toEqual([2001, 2500, 2500, undefined])
   })
 
@@ -154,7 +172,10 @@ describe.each(['binary', 'ndjson'] as const)('segment index, %s', format => {
   async function createDivergedLogs() {
     const fixture = await createLog({ format })
     const other = fixture.fs.killImage({ seed: 0 })
-    for (const [disk, shift] of [[fixture.fs, 50_000], [other, 0]] as const) {
+    for (const [disk, shift] of [
+      [fixture.fs, 50_000],
+      [other, 0],
+    ] as const) {
       const wal = await openLog(disk)
       await fill(wal, 3000, index => timestampAt(index) + shift)
       await wal.close()
@@ -236,16 +257,19 @@ describe('an invalid index file', () => {
     }
   })
 
-  it.each(['offset', 'index', 'previousOffset', 'previousCrc'] as const)('with valid checksums and a wrong %s does not affect seeks', async field => {
-    const { fs, sealed, open } = await createLog()
-    const original = Buffer.from(fs.contents(indexName(sealed)))
-    for (const shift of [8, -1, 2 ** 40, Number.NaN]) {
-      fs.place(indexName(sealed), forge(original, { point: point => ({ ...point, [field]: point[field] + shift }) }))
-      const wal = await open()
-      await expectCorrectReads(wal)
-      await wal.close()
-    }
-  })
+  it.each(['offset', 'index', 'previousOffset', 'previousCrc'] as const)(
+    'with valid checksums and a wrong %s does not affect seeks',
+    async field => {
+      const { fs, sealed, open } = await createLog()
+      const original = Buffer.from(fs.contents(indexName(sealed)))
+      for (const shift of [8, -1, 2 ** 40, Number.NaN]) {
+        fs.place(indexName(sealed), forge(original, { point: point => ({ ...point, [field]: point[field] + shift }) }))
+        const wal = await open()
+        await expectCorrectReads(wal)
+        await wal.close()
+      }
+    },
+  )
 
   it('from another log is ignored', async () => {
     const [{ fs, sealed, open }, other] = [await createLog(), await createLog({ format: 'ndjson' })]
@@ -282,7 +306,10 @@ describe('index files', () => {
       await fill(wal, 150)
       const crashPoint = fs.operations + crashes + 1
       fs.crashAt(crashPoint)
-      await wal.rotate().then(() => fill(wal, 250)).catch(() => undefined)
+      await wal
+        .rotate()
+        .then(() => fill(wal, 250))
+        .catch(() => undefined)
       await wal.close().catch(() => undefined)
       hasCrashed = fs.operations >= crashPoint
       const recovered = await openLog(fs.crash({ seed: crashes }))
@@ -305,7 +332,8 @@ describe('index files', () => {
   it('without a segment are deleted at startup', async () => {
     const { fs, open, indexFiles } = await createLog()
     const expected = await indexFiles()
-    for (const name of ['0000000000000077-0000000000000001.idx', 'index.tmp']) fs.place(`${directory}/${name}`, Buffer.from('orphan'))
+    for (const name of ['0000000000000077-0000000000000001.idx', 'index.tmp'])
+      fs.place(`${directory}/${name}`, Buffer.from('orphan'))
     await open()
     expect(await indexFiles()).toEqual(expected)
   })

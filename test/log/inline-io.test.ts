@@ -1,0 +1,111 @@
+import { describe, expect, it, vi } from 'vitest'
+import type { File } from '../../src/file-system/types.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { nextTurn } from '../../src/util/timers.js'
+import { CountingFileSystem } from '../guard/counting-file-system.js'
+import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
+
+// Inline calls are timed with this clock, which only the simulated disk advances.
+const clock = vi.hoisted(() => ({ now: 0 }))
+vi.mock('../../src/file-system/inline-io.js', async importOriginal => {
+  const { InlineIo } = await importOriginal<typeof import('../../src/file-system/inline-io.js')>()
+  return { InlineIo: InlineIo.bind(undefined, () => clock.now) }
+})
+
+const track = closeAfterEach(() => undefined)
+const SCATTERED = Array.from({ length: 20 }, (_, i) => 200 - 9 * i)
+
+/** A log of 200 entries. `disk` sets the latency and the error of synchronous segment reads and writes. */
+async function setUp(options: LogOptions = {}) {
+  const fs = new SimulatedFileSystem()
+  const disk: { latencyMs: number; error?: Error | undefined } = { latencyMs: 0 }
+  const slowDown = (file: File) => {
+    for (const method of ['readSync', 'writeSync'] as const) {
+      const original = file[method]!.bind(file)
+      file[method] = (...args) => {
+        clock.now += disk.latencyMs
+        if (disk.error) throw disk.error
+        return original(...args)
+      }
+    }
+    return file
+  }
+  const open = fs.open.bind(fs)
+  fs.open = (...args) => (args[0].endsWith('.wal') ? open(...args).then(slowDown) : open(...args))
+  const counting = new CountingFileSystem(fs)
+  const wal = track(await openLog(counting.fileSystem, { inlineIo: true, sync: { intervalMs: 60_000 }, ...options }))
+  await wal.appendBatch(Array.from({ length: 200 }, (_, i) => `entry ${i + 1}`))
+  await wal.get(1)
+  /** Each returns its number of synchronous calls. */
+  const read = async () => {
+    counting.clear()
+    expect((await wal.getMany(SCATTERED)).map(({ data }) => data)).toEqual(SCATTERED.map(index => `entry ${index}`))
+    return counting.calls(/^readSync segment/)
+  }
+  const write = async (data = 'entry') => {
+    counting.clear()
+    for (let i = 0; i < 20; i++) await wal.append(data)
+    return counting.calls(/^writeSync segment/)
+  }
+  return { fs, wal, disk, read, write }
+}
+
+describe.each(['read', 'write'] as const)('an inline %s', operation => {
+  it('falls back to the thread pool after one slow call, and is tried again later', async () => {
+    const { disk, [operation]: run } = await setUp()
+    expect(await run()).toBe(20)
+    disk.latencyMs = 30
+    expect(await run()).toBe(1)
+    await nextTurn()
+    expect(await run()).toBe(0)
+    disk.latencyMs = 0
+    clock.now += 10_000
+    expect(await run()).toBe(20)
+  })
+
+  it.each([false, undefined])('is not used on a custom file system with inlineIo: %s', async inlineIo => {
+    expect(await (await setUp({ inlineIo }))[operation]()).toBe(0)
+  })
+})
+
+describe('inline reads', () => {
+  it('stop at the time budget until the event loop has run', async () => {
+    const { disk, read } = await setUp()
+    disk.latencyMs = 0.25
+    expect(await read()).toBe(8)
+    await nextTurn()
+    expect(await read()).toBe(8)
+  })
+
+  it('are retried in the thread pool after an error', async () => {
+    const { disk, read } = await setUp()
+    disk.error = new Error('EIO')
+    expect(await read()).toBeGreaterThan(0)
+  })
+})
+
+describe('inline writes', () => {
+  it("are not used for large commits or with sync: 'always'", async () => {
+    expect(await (await setUp()).write('x'.repeat(20_000))).toBe(0)
+    expect(await (await setUp({ sync: 'always', io: 'buffered' })).write()).toBe(0)
+  })
+
+  it('pause on ENOSPC, resume, and survive power loss after sync()', async () => {
+    const { fs, wal, disk } = await setUp({ resumeRetryMs: 0 })
+    disk.error = Object.assign(new Error('ENOSPC'), { code: 'ENOSPC', errno: -28 })
+    const appended = wal.append('last')
+    await new Promise(resolve => wal.once('pause', resolve))
+    expect(wal.committedIndex).toBe(200)
+    disk.error = undefined
+    await wal.resume()
+    expect(await appended).toBe(201)
+    await wal.sync()
+    expect(track(await openLog(fs.crashImage({ seed: 0 }))).getSync(201).data).toBe('last')
+  })
+
+  it('fail the log on EIO', async () => {
+    const { wal, disk } = await setUp()
+    disk.error = Object.assign(new Error('EIO'), { code: 'EIO', errno: -5 })
+    await expect(wal.append('lost')).rejects.toMatchObject({ code: 'WAL_FAILED' })
+  })
+})
