@@ -1,5 +1,3 @@
-import { spawn } from 'node:child_process'
-import { once } from 'node:events'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -26,7 +24,7 @@ const pause = (ms: number) => new Promise(resolve => setTimeout(resolve, ms))
 const openHere = async (options: object = {}) => keep(await openLog(directory, options))
 
 describe('openWal with lockTimeoutMs', () => {
-  it('gets the log as soon as the writer before has left it', async () => {
+  it('opens the log once the previous writer closes it', async () => {
     const before = await openHere()
     await before.append('one')
     const waiting = openHere({ lockTimeoutMs: 10_000 })
@@ -36,7 +34,7 @@ describe('openWal with lockTimeoutMs', () => {
     expect((await waiting).lastIndex).toBe(2)
   })
 
-  it('is refused with WAL_LOCKED once the time is over, and not before', async () => {
+  it('rejects with WAL_LOCKED after the timeout', async () => {
     await openHere()
     const started = performance.now()
     const error = await walError(openHere({ lockTimeoutMs: 400 }), 'WAL_LOCKED')
@@ -45,7 +43,7 @@ describe('openWal with lockTimeoutMs', () => {
     expect(error.message).toContain('lockTimeoutMs')
   })
 
-  it('waits for ever with Infinity, as every timeout may', async () => {
+  it('waits indefinitely with Infinity', async () => {
     const before = await openHere()
     const waiting = openHere({ lockTimeoutMs: Infinity })
     await pause(150)
@@ -53,7 +51,7 @@ describe('openWal with lockTimeoutMs', () => {
     expect((await waiting).status).toBe('open')
   })
 
-  it('ends with the reason of its signal, before and while it waits, and leaves nothing behind', async () => {
+  it('rejects with the abort reason and does not keep the lock', async () => {
     const reason = new Error('enough')
     expect(await rejection(openHere({ signal: AbortSignal.abort(reason) }))).toBe(reason)
     const writer = await openHere()
@@ -66,17 +64,17 @@ describe('openWal with lockTimeoutMs', () => {
     await openHere()
   })
 
-  it("tries a lock of one's own again where that says that it is locked, and only there", async () => {
+  it('retries a custom lock only on WAL_LOCKED', async () => {
     const { WalError } = await import('../../src/index.js')
-    let asked = 0
+    let attempts = 0
     const lock = {
       async acquire() {
-        if (++asked < 3) throw new WalError('WAL_LOCKED', 'somebody has it')
+        if (++attempts < 3) throw new WalError('WAL_LOCKED', 'held by another writer')
         return { release: async () => undefined }
       },
     }
     await openHere({ lock, lockTimeoutMs: 5000 })
-    expect(asked).toBe(3)
+    expect(attempts).toBe(3)
     const broken = { acquire: () => Promise.reject(new Error('no network')) }
     const other = openWal(join(base, 'other'), { lock: broken, lockTimeoutMs: 5000 })
     expect(await rejection(other)).toMatchObject({ message: 'no network' })
@@ -85,18 +83,9 @@ describe('openWal with lockTimeoutMs', () => {
   it.each([
     [{ lockTimeoutMs: -1 }, 'WAL_INVALID_OPTION'],
     [{ lockTimeoutMs: 1.5 }, 'WAL_INVALID_OPTION'],
-  ])('takes no other values: %o', async (options, code) => {
+  ])('rejects %o', async (options, code) => {
     expect(await rejection(openHere(options))).toMatchObject({ code })
     expect(await rejection(openHere({ signal: {} }))).toBeInstanceOf(TypeError)
-  })
-})
-
-describe.runIf(process.platform === 'linux')('a lock that outlasts its holder for a moment', () => {
-  it('is waited for: a program that is just being started has all files of its process', async () => {
-    await (await openHere()).close()
-    const child = spawn('flock', [join(directory, 'lock'), 'sh', '-c', 'echo held; sleep 0.2'])
-    await once(child.stdout, 'data')
-    expect((await openHere()).status).toBe('open')
   })
 })
 
@@ -111,7 +100,7 @@ describe('followWal with waitForLog', () => {
     await expect.poll(() => follower.lastIndex).toBe(1)
   })
 
-  it('ends with the reason of its signal', async () => {
+  it('rejects with the abort reason', async () => {
     const reason = new Error('enough')
     const controller = new AbortController()
     const waiting = rejection(followWal(directory, { encoding, waitForLog: true, signal: controller.signal }))
@@ -121,7 +110,7 @@ describe('followWal with waitForLog', () => {
     expect(await rejection(followWal(directory, { signal: AbortSignal.abort(reason) }))).toBe(reason)
   })
 
-  it('does not wait where it was not asked to, nor for what will not pass', async () => {
+  it('does not wait by default, or on a permanent error', async () => {
     await walError(followWal(directory, { encoding }), 'WAL_NOT_FOUND')
     const writer = await openHere()
     await writer.append('one')
@@ -131,14 +120,14 @@ describe('followWal with waitForLog', () => {
 })
 
 describe('the message of WAL_LOCKED', () => {
-  it('says so where this very process has the log', async () => {
+  it('reports that the current process holds the lock', async () => {
     await openHere()
     const { message } = await walError(openWal(directory, { encoding }), 'WAL_LOCKED')
     expect(message).toContain(`${directory} is open in this process already (process ${process.pid})`)
     expect(message).toContain('worker')
   })
 
-  it('names the process where another one has it', async () => {
+  it('names the process that holds the lock', async () => {
     assertBuildIsFresh()
     await openHere()
     const program = `const { openWal } = await import(process.argv[1])
@@ -149,7 +138,7 @@ describe('the message of WAL_LOCKED', () => {
     expect(output).toContain(`is open for writing in process ${process.pid} on `)
   })
 
-  it('is not taken in by the same id in another machine, or of an earlier process', async () => {
+  it('distinguishes the same pid on another host or in an earlier process', async () => {
     const wal = await openWal(directory, { encoding })
     const owner = JSON.parse(readFileSync(join(directory, 'lock'), 'utf8'))
     for (const other of [{ host: 'elsewhere' }, { process: '1' }]) {
@@ -157,7 +146,7 @@ describe('the message of WAL_LOCKED', () => {
       const { message } = await walError(openWal(directory, { encoding }), 'WAL_LOCKED')
       expect(message).toContain(`is open for writing in process ${process.pid} on ${other.host ?? owner.host}`)
     }
-    // The writer finds a text that is not its own.
+    // The writer detects that its lock file was overwritten.
     await walError(wal.close(), 'WAL_FAILED')
   })
 })

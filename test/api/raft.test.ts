@@ -23,7 +23,7 @@ afterAll(() => rmSync(directory, { recursive: true }))
 
 let openFollower: (directory: string) => Promise<Follower>
 
-/** The guide's own code, up to where it shows itself at work, over the sources. */
+/** Extracts openFollower() from the guide and imports it against the sources. */
 beforeAll(async () => {
   const code = snippetsOf('GUIDE.md', readFileSync(fromRoot('docs/guides/writing-and-reading.md'), 'utf8'))
     .map(snippet => snippet.code)
@@ -34,7 +34,7 @@ beforeAll(async () => {
   ;({ openFollower } = await import(/* @vite-ignore */ fromRoot('build/raft/follower.ts')))
 })
 
-/** Numbers that are the same in every run with the same seed. */
+/** A seeded pseudorandom generator. */
 function numbers(seed: number): (below: number) => number {
   let state = seed
   return below => (state = (state * 48271) % 2147483647) % below
@@ -42,7 +42,7 @@ function numbers(seed: number): (below: number) => number {
 
 type Log = Message['entries']
 
-/** What a leader with that log may have sent: any run of its entries, behind the one before them. */
+/** Builds an AppendEntries message with a random slice of the leader's log. */
 function messageOf(term: number, log: Log, index: number, next: (below: number) => number): Message {
   const previous = { index, term: index === 0 ? 0 : log[index - 1]!.term }
   return { term, previous, entries: log.slice(index, index + next(5)) }
@@ -52,9 +52,9 @@ function stored({ wal }: Follower): Log {
   return Array.from({ length: wal.lastIndex }, (_, i) => wal.getSync(i + 1)).map(({ data, term }) => ({ data, term }))
 }
 
-describe("the guide's follower for Raft", () => {
+describe('the Raft follower in the guide', () => {
   it.each([1, 2, 3, 4, 5, 6])(
-    'keeps what it acknowledged, whatever comes twice, late or out of order (%i)',
+    'keeps acknowledged entries despite duplicate, late and reordered messages (seed %i)',
     async seed => {
       const next = numbers(seed * 7919)
       const follower = await openFollower(join(directory, String(seed)))
@@ -63,13 +63,13 @@ describe("the guide's follower for Raft", () => {
       let acknowledged = 0
       let taken = 0
       for (let term = 1; term <= 5; term++) {
-        // A leader is elected with everything that was acknowledged, and maybe some more of what its predecessor had.
+        // A new leader has all acknowledged entries, and possibly more from its predecessor.
         const kept = acknowledged + next(log.length - acknowledged + 1)
         const own = Array.from({ length: 8 }, (_, i) => ({ data: `${term}.${i}`, term }))
         log = [...log.slice(0, kept), ...own]
         for (let i = 0; i < 25; i++) {
           sent.push(messageOf(term, log, next(2) === 0 ? acknowledged : next(log.length + 1), next))
-          const message = sent[next(2) === 0 ? sent.length - 1 : next(sent.length)]! // often a copy, of any age
+          const message = sent[next(2) === 0 ? sent.length - 1 : next(sent.length)]! // Often a duplicate.
           const accepted = await follower.receive(message)
           if (message.term < follower.hard().term) expect(accepted).toBe(false)
           if (accepted) taken++
@@ -83,7 +83,7 @@ describe("the guide's follower for Raft", () => {
     },
   )
 
-  it('remembers its term, and takes messages that come at once in turn', async () => {
+  it('persists its term and serializes concurrent messages', async () => {
     const path = join(directory, 'turns')
     const follower = await openFollower(path)
     const log = ['a', 'b', 'c', 'd'].map(data => ({ data, term: 3 }))

@@ -12,7 +12,7 @@ transactionSuite(openFileLog)
 const clock = new ManualClock()
 const limits = { timeoutMs: 5, maxEntries: 10, maxBatchBytes: 1000 }
 
-describe('by the real clock', () => {
+describe('with the system clock', () => {
   test('a transaction expires', async () => {
     const transactions = new Transactions((await openTrackedLog()).log, limits)
     const transaction = transactions.begin()
@@ -20,7 +20,7 @@ describe('by the real clock', () => {
     expect([transactions.open, transaction.state]).toEqual([0, 'expired'])
   })
 
-  test('a time limit longer than setTimeout can take is no time limit of 1 ms', async () => {
+  test('a timeout above the setTimeout limit does not fire immediately', async () => {
     let called = false
     const cancel = systemClock.setTimer(() => (called = true), 2 ** 31)
     await new Promise(resolve => setTimeout(resolve, 20))
@@ -32,7 +32,7 @@ describe('by the real clock', () => {
 test.each([
   ['was rolled back', (transaction: WalTransaction<string>) => transaction.rollback(), 30_000],
   ['has expired', () => clock.advance(10), 10],
-])('what %s holds no memory', async (_how, end, timeoutMs) => {
+])('a transaction that %s releases its entries', async (_how, end, timeoutMs) => {
   const { log } = await openTrackedLog()
   const encoded: WeakRef<Uint8Array>[] = []
   const encode = log.encode.bind(log)

@@ -4,28 +4,27 @@ import type { Wal } from '../../src/core/types.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
 import { collectData, fill, range, type SimulatedFixture, type SimulatedFixtureFactory } from './fixture.js'
 
-/** Cancellation at every await. */
-export function abortSuite(makeWorld: SimulatedFixtureFactory): void {
+export function abortSuite(createFixture: SimulatedFixtureFactory): void {
   const reason = new Error('enough')
   const aborted = AbortSignal.abort(reason)
 
-  /** A log that has committed three entries, accepted a fourth, and is above its high-water mark. */
-  async function openHeld(): Promise<{ world: SimulatedFixture; wal: Wal<string>; held: Promise<unknown> }> {
-    const world = makeWorld()
-    const wal = await world.open({ highWaterMark: 1 })
+  /** Opens a log with three committed entries and a blocked fourth that exceeds the high-water mark. */
+  async function openBlocked(): Promise<{ fixture: SimulatedFixture; wal: Wal<string>; pending: Promise<unknown> }> {
+    const fixture = createFixture()
+    const wal = await fixture.open({ highWaterMark: 1 })
     await fill(wal, 3)
-    world.setDisk('held')
-    const held = wal.append('held')
+    fixture.setDisk('held')
+    const pending = wal.append('held')
     await turns()
-    return { world, wal, held }
+    return { fixture, wal, pending }
   }
 
-  describe('a signal that has aborted', () => {
+  describe('an already aborted signal', () => {
     const calls: [string, (wal: Wal<string>) => Promise<unknown>][] = [
       ['append', wal => wal.append('a', { signal: aborted })],
       ['appendBatch', wal => wal.appendBatch(['a'], { signal: aborted })],
       ['appendEntries', wal => wal.appendEntries([{ data: 'a' }], { signal: aborted })],
-      ['commit of a transaction', wal => begun(wal).commit({ signal: aborted })],
+      ['commit of a transaction', wal => pendingTransaction(wal).commit({ signal: aborted })],
       ['waitForCommit', wal => wal.waitForCommit(1, { signal: aborted })],
       ['waitForDurable', wal => wal.waitForDurable(1, { signal: aborted })],
       ['drained', wal => wal.drained({ signal: aborted })],
@@ -36,8 +35,8 @@ export function abortSuite(makeWorld: SimulatedFixtureFactory): void {
       ['tail', wal => wal.tail({ signal: aborted }).next()],
       ['chunks', wal => wal.tail({ signal: aborted }).chunks().next()],
     ]
-    test.each(calls)('%s rejects with its reason, nothing done', async (_call, act) => {
-      const wal = await makeWorld().open()
+    test.each(calls)('%s rejects with the abort reason and has no effect', async (_call, act) => {
+      const wal = await createFixture().open()
       await fill(wal, 3)
       const { syncs } = wal.stats()
       expect(await rejection(act(wal))).toBe(reason)
@@ -46,31 +45,31 @@ export function abortSuite(makeWorld: SimulatedFixtureFactory): void {
     })
 
     test('destroys a readable as addAbortSignal does', async () => {
-      const wal = await makeWorld().open()
+      const wal = await createFixture().open()
       const stream = wal.readable({ signal: aborted })
       expect(await rejection(stream.toArray())).toMatchObject({ name: 'AbortError', code: 'ABORT_ERR', cause: reason })
     })
   })
 
-  describe('a signal that aborts while waiting', () => {
+  describe('aborting a pending call', () => {
     const appends: [string, (wal: Wal<string>, signal: AbortSignal) => Promise<unknown>, number][] = [
       ['append', (wal, signal) => wal.append('a', { signal }), 5],
       ['appendBatch', (wal, signal) => wal.appendBatch(['a', 'b'], { signal }), 6],
       ['appendEntries', (wal, signal) => wal.appendEntries([{ data: 'a' }, { data: 'b' }], { signal }), 6],
-      ['commit of a transaction', (wal, signal) => begun(wal).commit({ signal }), 5],
+      ['commit of a transaction', (wal, signal) => pendingTransaction(wal).commit({ signal }), 5],
     ]
     test.each(appends)(
-      '%s: WAL_OUTCOME_UNKNOWN with index and cause; the entries stay accepted',
+      '%s rejects with WAL_OUTCOME_UNKNOWN and its entries are still written',
       async (_call, act, index) => {
-        const { world, wal, held } = await openHeld()
+        const { fixture, wal, pending } = await openBlocked()
         const controller = new AbortController()
         const appended = walError(act(wal, controller.signal), 'WAL_OUTCOME_UNKNOWN')
         expect(wal.lastIndex).toBe(index)
         controller.abort(reason)
         expect(await appended).toMatchObject({ index, cause: reason })
         expect(wal.lastIndex).toBe(index)
-        world.setDisk('ok')
-        await held
+        fixture.setDisk('ok')
+        await pending
         await wal.waitForCommit(index)
         expect(await collectData(wal.replay({ from: 5 }))).toEqual(['a', 'b'].slice(0, index - 4))
       },
@@ -84,23 +83,23 @@ export function abortSuite(makeWorld: SimulatedFixtureFactory): void {
       ['tail', (wal, signal) => wal.tail({ signal, from: 4 }).next()],
       ['chunks', (wal, signal) => wal.tail({ signal, from: 4 }).chunks().next()],
     ]
-    test.each(waits)('%s rejects with the reason, the log goes on', async (_call, act) => {
-      const { world, wal, held } = await openHeld()
+    test.each(waits)('%s rejects with the abort reason and the log stays usable', async (_call, act) => {
+      const { fixture, wal, pending } = await openBlocked()
       const controller = new AbortController()
       const waiting = rejection(act(wal, controller.signal))
       await turns()
       controller.abort(reason)
       expect(await waiting).toBe(reason)
       expect(getEventListeners(controller.signal, 'abort')).toHaveLength(0)
-      world.setDisk('ok')
-      await held
+      fixture.setDisk('ok')
+      await pending
       expect(await wal.append('on')).toBe(5)
     })
 
-    test('at whatever moment it aborts: accepted, or nothing done, and never half a batch', async () => {
+    test('never leaves a partial batch, regardless of timing', async () => {
       for (let delay = 0; delay < 40; delay++) {
-        const world = makeWorld()
-        const wal = await world.open()
+        const fixture = createFixture()
+        const wal = await fixture.open()
         const controller = new AbortController()
         const { signal } = controller
         const outcomes = [
@@ -125,8 +124,8 @@ export function abortSuite(makeWorld: SimulatedFixtureFactory): void {
     })
   })
 
-  test('one signal shared by many calls has one listener, and none once they are done', async () => {
-    const { world, wal, held } = await openHeld()
+  test('calls that share a signal add one abort listener and remove it when done', async () => {
+    const { fixture, wal, pending } = await openBlocked()
     const { signal } = new AbortController()
     const calls = range(1, 100).flatMap(() => [
       wal.append('a', { signal }),
@@ -136,14 +135,14 @@ export function abortSuite(makeWorld: SimulatedFixtureFactory): void {
     ])
     const cursor = wal.tail({ signal, from: 'end' })
     expect(getEventListeners(signal, 'abort')).toHaveLength(1)
-    world.setDisk('ok')
-    await Promise.all([held, ...calls])
+    fixture.setDisk('ok')
+    await Promise.all([pending, ...calls])
     await cursor.return?.()
     await until(() => getEventListeners(signal, 'abort').length === 0)
   })
 }
 
-function begun(wal: Wal<string>) {
+function pendingTransaction(wal: Wal<string>) {
   const transaction = wal.transaction()
   transaction.append('a')
   return transaction

@@ -5,12 +5,12 @@ import type { Wal } from '../../src/core/types.js'
 import { turns, walError } from '../helpers/waiting.js'
 import { collectData, type FixtureFactory, range, type SimulatedFixtureFactory, watermarks } from './fixture.js'
 
-function refusal(code: WalErrorCode) {
+function errorWithCode(code: WalErrorCode) {
   return expect.objectContaining({ code })
 }
 
-/** As an HTTP handler does that may not wait: again once the way is free. */
-async function appendWhenFree<In>(wal: Wal<unknown, In>, data: In): Promise<number> {
+/** Retries appendSync() after WAL_BACKPRESSURE. */
+async function appendSyncWithRetry<In>(wal: Wal<unknown, In>, data: In): Promise<number> {
   for (;;) {
     try {
       return wal.appendSync(data)
@@ -21,18 +21,17 @@ async function appendWhenFree<In>(wal: Wal<unknown, In>, data: In): Promise<numb
   }
 }
 
-/** Appending in a blocking way. */
-export function appendSyncSuite(makeWorld: FixtureFactory): void {
+export function appendSyncSuite(createFixture: FixtureFactory): void {
   describe('appendSync', () => {
-    test('returns the index of what is committed and durable, to be read at once', async () => {
-      const wal = await makeWorld().open()
+    test('returns once the entry is durable and readable', async () => {
+      const wal = await createFixture().open()
       expect([wal.appendSync('a'), wal.appendSync('b')]).toEqual([1, 2])
       expect(watermarks(wal)).toEqual([2, 2, 2])
       expect([wal.getSync(2).data, await collectData(wal.replay())]).toEqual(['b', ['a', 'b']])
     })
 
-    test('commits with it what was accepted before, in order', async () => {
-      const wal = await makeWorld().open()
+    test('also commits earlier pending appends, in order', async () => {
+      const wal = await createFixture().open()
       const before = wal.append('a')
       wal.submit('b')
       const batch = wal.appendBatch(['c', 'd'])
@@ -42,8 +41,8 @@ export function appendSyncSuite(makeWorld: FixtureFactory): void {
       expect(await collectData(wal.replay())).toEqual(['a', 'b', 'c', 'd', 'e'])
     })
 
-    test('goes between awaited appends, and wakes who waits', async () => {
-      const wal = await makeWorld().open()
+    test('interleaves with async appends and wakes tails and waiters', async () => {
+      const wal = await createFixture().open()
       const tail = wal.tail()[Symbol.asyncIterator]()
       const first = tail.next()
       const waited = wal.waitForCommit(1)
@@ -56,129 +55,128 @@ export function appendSyncSuite(makeWorld: FixtureFactory): void {
       expect(await collectData(wal.replay({ from: 39 }))).toEqual(['sync 19', 'async 19'])
     })
 
-    test('takes every size, and the options of submit', async () => {
-      const world = makeWorld()
-      const wal = await world.openAs(bytes())
+    test('accepts any payload size and the options of submit()', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.openAs(bytes())
       const sizes = [0, 1, 4095, 4096, 4097, 100_000, 3_000_000, 5]
-      for (const size of sizes) await appendWhenFree(wal, Buffer.alloc(size, size))
+      for (const size of sizes) await appendSyncWithRetry(wal, Buffer.alloc(size, size))
       expect((await collectData(wal.replay())).map(data => data.length)).toEqual(sizes)
       const index = wal.appendSync('x', { term: 7, timestamp: 5, headers: { a: 'b' }, expectedLastIndex: sizes.length })
       expect(await wal.get(index)).toMatchObject({ term: 7, timestamp: 5, headers: { a: 'b' } })
     })
 
-    test('goes on over segments, once the event loop turns, and after a reopening', async () => {
-      const world = makeWorld()
-      const wal = await world.open({ rotation: { maxEntries: 3 } })
+    test('works across rotations and after reopening', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open({ rotation: { maxEntries: 3 } })
       for (const i of range(1, 30)) {
-        expect(await appendWhenFree(wal, `entry ${i}`)).toBe(i)
+        expect(await appendSyncWithRetry(wal, `entry ${i}`)).toBe(i)
         if (i % 2 === 0) await turns(3)
       }
       await wal.rotate()
       expect(wal.segments().length).toBeGreaterThan(3)
       await wal.close()
-      const again = await world.open({ rotation: { maxEntries: 3 } })
-      expect(await collectData(again.replay())).toEqual(range(1, 30).map(i => `entry ${i}`))
-      expect(await appendWhenFree(again, 'more')).toBe(31)
+      const reopened = await fixture.open({ rotation: { maxEntries: 3 } })
+      expect(await collectData(reopened.replay())).toEqual(range(1, 30).map(i => `entry ${i}`))
+      expect(await appendSyncWithRetry(reopened, 'more')).toBe(31)
     })
 
-    test('throws what submit throws, with nothing accepted', async () => {
-      const wal = await makeWorld().open({ maxEntryBytes: 10 })
+    test('throws the same errors as submit() and appends nothing', async () => {
+      const wal = await createFixture().open({ maxEntryBytes: 10 })
       wal.appendSync('a')
-      expect(() => wal.appendSync('x'.repeat(11))).toThrow(refusal('WAL_ENTRY_TOO_LARGE'))
-      expect(() => wal.appendSync('b', { expectedLastIndex: 5 })).toThrow(refusal('WAL_WRONG_EXPECTED_INDEX'))
-      expect(() => wal.appendSync('b', { term: -1 })).toThrow(refusal('WAL_INVALID_ENTRY'))
+      expect(() => wal.appendSync('x'.repeat(11))).toThrow(errorWithCode('WAL_ENTRY_TOO_LARGE'))
+      expect(() => wal.appendSync('b', { expectedLastIndex: 5 })).toThrow(errorWithCode('WAL_WRONG_EXPECTED_INDEX'))
+      expect(() => wal.appendSync('b', { term: -1 })).toThrow(errorWithCode('WAL_INVALID_ENTRY'))
       expect(() => wal.appendSync(5 as never)).toThrow(TypeError)
       expect(() => wal.appendSync('b', { sgnal: 1 } as never)).toThrow(/'sgnal'/)
       expect([wal.appendSync('b'), await collectData(wal.replay())]).toEqual([2, ['a', 'b']])
       await wal.close()
-      expect(() => wal.appendSync('c')).toThrow(refusal('WAL_CLOSED'))
+      expect(() => wal.appendSync('c')).toThrow(errorWithCode('WAL_CLOSED'))
     })
   })
 }
 
-/** What only a world shows in which the disk does what the test says. */
-export function heldAppendSyncSuite(makeWorld: SimulatedFixtureFactory): void {
-  describe('appendSync', () => {
-    test('behind a commit that is being written throws WAL_BACKPRESSURE; drained() tells when it is over', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+export function appendSyncFaultSuite(createFixture: SimulatedFixtureFactory): void {
+  describe('appendSync with a slow or failing disk', () => {
+    test('throws WAL_BACKPRESSURE during a commit, and succeeds after drained()', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       await wal.append('a')
-      world.setDisk('held')
-      const held = wal.append('b')
+      fixture.setDisk('held')
+      const pending = wal.append('b')
       await turns(3)
-      expect(() => wal.appendSync('c')).toThrow(refusal('WAL_BACKPRESSURE'))
+      expect(() => wal.appendSync('c')).toThrow(errorWithCode('WAL_BACKPRESSURE'))
       expect(wal.lastIndex).toBe(2)
       const drained = wal.drained()
-      world.setDisk('ok')
+      fixture.setDisk('ok')
       await drained
-      expect([wal.appendSync('c'), await held]).toEqual([3, 2])
+      expect([wal.appendSync('c'), await pending]).toEqual([3, 2])
       expect(await collectData(wal.replay())).toEqual(['a', 'b', 'c'])
     })
 
-    test('gives each entry the time of its own call, however long the turn lasts', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('reads the clock for each entry, even within one event loop iteration', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       for (let i = 0; i < 3; i++) {
         wal.appendSync('a')
-        world.clock.block(300)
+        fixture.clock.block(300)
       }
       expect((await wal.getRange(1, 3)).map(({ timestamp }) => timestamp)).toEqual([0, 300, 600])
     })
 
-    test('finds no space: the log is paused, the entry is not accepted, resume() goes on', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('rolls back its entry on ENOSPC and pauses the log until resume()', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       wal.appendSync('a', { term: 3 })
-      world.setDisk('full')
-      expect(() => wal.appendSync('lost', { term: 9 })).toThrow(refusal('WAL_NO_SPACE'))
+      fixture.setDisk('full')
+      expect(() => wal.appendSync('lost', { term: 9 })).toThrow(errorWithCode('WAL_NO_SPACE'))
       expect([wal.status, ...watermarks(wal), wal.stats().pendingBytes]).toEqual(['paused', 1, 1, 1, 0])
-      expect(() => wal.appendSync('lost too')).toThrow(refusal('WAL_NO_SPACE'))
+      expect(() => wal.appendSync('lost too')).toThrow(errorWithCode('WAL_NO_SPACE'))
       await walError(wal.append('lost as well'), 'WAL_NO_SPACE')
       await walError(wal.resume(), 'WAL_NO_SPACE')
-      world.setDisk('ok')
+      fixture.setDisk('ok')
       await wal.resume()
       expect([wal.status, wal.appendSync('b')]).toEqual(['open', 2])
       expect((await wal.get(2)).term).toBe(3)
       await wal.close()
-      expect(await collectData((await world.open()).replay())).toEqual(['a', 'b'])
+      expect(await collectData((await fixture.open()).replay())).toEqual(['a', 'b'])
     })
 
-    test('finds no space: what others appended before is held, and nothing else', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('keeps earlier pending appends on ENOSPC', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       wal.appendSync('a')
-      world.setDisk('full')
-      const held = wal.append('b')
-      expect(() => wal.appendSync('lost')).toThrow(refusal('WAL_NO_SPACE'))
+      fixture.setDisk('full')
+      const pending = wal.append('b')
+      expect(() => wal.appendSync('lost')).toThrow(errorWithCode('WAL_NO_SPACE'))
       expect([wal.status, wal.lastIndex, wal.committedIndex]).toEqual(['paused', 2, 1])
-      world.setDisk('ok')
+      fixture.setDisk('ok')
       await wal.resume()
-      expect([await held, wal.appendSync('c')]).toEqual([2, 3])
+      expect([await pending, wal.appendSync('c')]).toEqual([2, 3])
       expect(await collectData(wal.replay())).toEqual(['a', 'b', 'c'])
     })
 
-    test('a disk that is broken fails the log, and whoever appended before hears of it', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('fails the log and earlier pending appends on EIO', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       wal.appendSync('a')
-      world.setDisk('broken')
+      fixture.setDisk('broken')
       const other = walError(wal.append('b'), 'WAL_FAILED')
-      expect(() => wal.appendSync('c')).toThrow(refusal('WAL_FAILED'))
+      expect(() => wal.appendSync('c')).toThrow(errorWithCode('WAL_FAILED'))
       await other
       expect([wal.status, ...watermarks(wal)]).toEqual(['failed', 1, 1, 1])
-      expect(() => wal.appendSync('d')).toThrow(refusal('WAL_FAILED'))
+      expect(() => wal.appendSync('d')).toThrow(errorWithCode('WAL_FAILED'))
       expect(wal.getSync(1).data).toBe('a')
     })
 
-    test('a paused log that is closed without space closes all the same', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('allows close() while the disk is still full', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       wal.appendSync('a')
-      world.setDisk('full')
-      expect(() => wal.appendSync('lost')).toThrow(refusal('WAL_NO_SPACE'))
+      fixture.setDisk('full')
+      expect(() => wal.appendSync('lost')).toThrow(errorWithCode('WAL_NO_SPACE'))
       await wal.close()
-      world.setDisk('ok')
-      expect(await collectData((await world.open()).replay())).toEqual(['a'])
+      fixture.setDisk('ok')
+      expect(await collectData((await fixture.open()).replay())).toEqual(['a'])
     })
   })
 }

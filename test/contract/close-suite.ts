@@ -7,26 +7,28 @@ import { rejection, turns, until, walError } from '../helpers/waiting.js'
 import {
   collectData,
   collectIndexes,
+  fileLogTest,
   fill,
   range,
   type SimulatedFixture,
   type SimulatedFixtureFactory,
 } from './fixture.js'
 
-/** Closing: what is kept, what the calls of a closed log get, and everything at once. */
-export function closeSuite(makeWorld: SimulatedFixtureFactory): void {
+export function closeSuite(createFixture: SimulatedFixtureFactory): void {
+  const fileTest = fileLogTest(createFixture)
+
   describe('close', () => {
-    test('commits and syncs what was accepted', async () => {
+    fileTest('commits and fsyncs pending entries', async () => {
       for (const sync of ['always', { intervalMs: 1000 }, 'never'] as const) {
-        const world = makeWorld()
-        const wal = await world.open({ sync })
+        const fixture = createFixture()
+        const wal = await fixture.open({ sync })
         const calls = range(1, 20).map(n => wal.append(`entry ${n}`))
         wal.submit('submitted')
         await wal.close()
         expect(await Promise.all(calls)).toEqual(range(1, 20))
         expect([wal.status, wal.durableIndex]).toEqual(['closed', 21])
-        const again = await world.open({ fileSystem: world.fs.crashImage({ seed: 0 }) })
-        expect([again.lastIndex, again.recoveryReport.clean, again.recoveryReport.discardedBytes]).toEqual([
+        const reopened = await fixture.open({ fileSystem: fixture.fs.crashImage({ seed: 0 }) })
+        expect([reopened.lastIndex, reopened.recoveryReport.clean, reopened.recoveryReport.discardedBytes]).toEqual([
           21,
           true,
           0,
@@ -34,16 +36,16 @@ export function closeSuite(makeWorld: SimulatedFixtureFactory): void {
       }
     })
 
-    test('is idempotent, also while it runs, and is what asyncDispose does', async () => {
-      const world = makeWorld()
+    test('is idempotent and is called by asyncDispose', async () => {
+      const fixture = createFixture()
       let kept: Wal<string>
       {
-        await using wal = await world.open()
+        await using wal = await fixture.open()
         kept = wal
         await wal.append('a')
       }
       expect(kept.status).toBe('closed')
-      const wal = await world.open()
+      const wal = await fixture.open()
       const closing = [wal.close(), wal.close()]
       expect(wal.status).toBe('closing')
       await Promise.all([...closing, wal[Symbol.asyncDispose]()])
@@ -55,21 +57,21 @@ export function closeSuite(makeWorld: SimulatedFixtureFactory): void {
       expect(closes).toBe(0)
     })
 
-    test('of a log nobody wrote to changes nothing; reopening it is clean', async () => {
-      const world = makeWorld()
+    fileTest('leaves an unused log empty and clean', async () => {
+      const fixture = createFixture()
       for (let round = 0; round < 3; round++) {
-        const wal = await world.open()
+        const wal = await fixture.open()
         expect([wal.lastIndex, wal.recoveryReport.clean, wal.segments().length]).toEqual([0, true, 1])
         await wal.close()
       }
-      const names = await world.names()
+      const names = await fixture.names()
       expect(names.filter(name => name.endsWith('.wal'))).toHaveLength(1)
     })
 
     const closed: [string, (wal: Wal<string>) => unknown][] = [
       ['append', wal => wal.append('a')],
       ['appendBatch', wal => wal.appendBatch(['a'])],
-      ['appendBatch of nothing', wal => wal.appendBatch([])],
+      ['an empty appendBatch', wal => wal.appendBatch([])],
       ['appendEntries', wal => wal.appendEntries([{ data: 'a' }])],
       ['submit', wal => wal.submit('a')],
       ['get', wal => wal.get(1)],
@@ -80,16 +82,16 @@ export function closeSuite(makeWorld: SimulatedFixtureFactory): void {
       ['readable', wal => wal.readable().toArray()],
       ['sync', wal => wal.sync()],
       ['drained', wal => wal.drained()],
-      ['waitForCommit of what never comes', wal => wal.waitForCommit(99)],
-      ['rotate', wal => wal.rotate()],
+      ['waitForCommit of a future index', wal => wal.waitForCommit(99)],
       ['truncateBefore', wal => wal.truncateBefore(2)],
       ['truncateAfter', wal => wal.truncateAfter(1)],
       ['reset', wal => wal.reset(5)],
       ['a transaction', wal => wal.transaction().commit()],
       ['a write', wal => once(wal.writable().end('a'), 'finish')],
     ]
-    test.each(closed)('afterwards %s is WAL_CLOSED', async (_call, act) => {
-      const wal = await makeWorld().open()
+    if (createFixture.hasFiles !== false) closed.push(['rotate', wal => wal.rotate()])
+    test.each(closed)('makes %s fail with WAL_CLOSED', async (_call, act) => {
+      const wal = await createFixture().open()
       await fill(wal, 3)
       await wal.close()
       const error = await walError(
@@ -99,8 +101,8 @@ export function closeSuite(makeWorld: SimulatedFixtureFactory): void {
       expect(error.message).toMatch('closed')
     })
 
-    test('what can be told without the files is told still', async () => {
-      const wal = await makeWorld().open()
+    fileTest('keeps indexes, stats and segment metadata readable', async () => {
+      const wal = await createFixture().open()
       await fill(wal, 3)
       await wal.close()
       expect([wal.firstIndex, wal.lastIndex, wal.committedIndex, wal.durableIndex]).toEqual([1, 3, 3, 3])
@@ -110,8 +112,8 @@ export function closeSuite(makeWorld: SimulatedFixtureFactory): void {
     })
 
     test('ends live readers and idle writers, fails bounded readers and transforms with WAL_CLOSED', async () => {
-      const world = makeWorld()
-      const wal = await world.openAs(bytes())
+      const fixture = createFixture()
+      const wal = await fixture.openAs(bytes())
       for (let n = 0; n < 20; n++) void wal.append(Buffer.alloc(1000))
       await wal.sync()
       const tail = collectIndexes(wal.tail())
@@ -131,10 +133,10 @@ export function closeSuite(makeWorld: SimulatedFixtureFactory): void {
       expect(wal.stats().cursors).toBe(0)
     })
 
-    test('with everything under way at once every promise settles, and the log reopens', async () => {
+    fileTest('settles every pending call and leaves a clean log', async () => {
       for (let delay = 0; delay < 25; delay++) {
-        const world = makeWorld()
-        const wal = await world.open({ rotation: { maxEntries: 5 } })
+        const fixture = createFixture()
+        const wal = await fixture.open({ rotation: { maxEntries: 5 } })
         await fill(wal, 12)
         const calls = [
           wal.append('a'),
@@ -158,27 +160,27 @@ export function closeSuite(makeWorld: SimulatedFixtureFactory): void {
         for (const outcome of outcomes) {
           if (outcome.status === 'rejected') expect(['WAL_CLOSED', 'WAL_TRUNCATED']).toContain(outcome.reason.code)
         }
-        const again = await world.open()
-        expect([again.recoveryReport.clean, again.firstIndex, again.lastIndex]).toEqual([true, 4, 17])
-        expect(await collectData(again.replay({ from: 13 }))).toEqual(['a', 'b', 'c', 'd', 'e'])
+        const reopened = await fixture.open()
+        expect([reopened.recoveryReport.clean, reopened.firstIndex, reopened.lastIndex]).toEqual([true, 4, 17])
+        expect(await collectData(reopened.replay({ from: 13 }))).toEqual(['a', 'b', 'c', 'd', 'e'])
       }
     })
 
-    test('whose sync fails rejects with WAL_FAILED, frees the lock, and can be tried no more', async () => {
-      const world = makeWorld()
-      const wal = await world.open({ sync: 'never' })
+    fileTest('rejects with WAL_FAILED and releases the lock if the fsync fails', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open({ sync: 'never' })
       await fill(wal, 3)
-      world.fs.failNth(1, { error: 'EIO', filter: ({ kind }) => kind === 'sync' })
+      fixture.fs.failNth(1, { error: 'EIO', filter: ({ kind }) => kind === 'sync' })
       await walError(wal.close(), 'WAL_FAILED')
       expect(wal.status).toBe('closed')
-      const again = await world.open()
-      expect(again.lastIndex).toBe(3)
+      const reopened = await fixture.open()
+      expect(reopened.lastIndex).toBe(3)
     })
 
-    test('leaves no file open', async () => {
-      const world = makeWorld()
-      const open = countOpenFiles(world)
-      const wal = await world.open({ rotation: { maxEntries: 2 } })
+    fileTest('leaves no file open', async () => {
+      const fixture = createFixture()
+      const open = countOpenFiles(fixture)
+      const wal = await fixture.open({ rotation: { maxEntries: 2 } })
       await fill(wal, 30)
       for (let n = 1; n <= 30; n++) await wal.get(n)
       await collectIndexes(wal.replay())
@@ -192,7 +194,6 @@ export function closeSuite(makeWorld: SimulatedFixtureFactory): void {
   })
 }
 
-/** Counts the files that are open on a world's disk. */
 function countOpenFiles({ fs }: SimulatedFixture): { files: number } {
   const count = { files: 0 }
   const track = (file: File): File => {

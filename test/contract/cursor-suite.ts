@@ -15,7 +15,6 @@ export const tail = <T>(log: Log<T, never>, options?: Read<T>): Cursor<T> => ite
 
 const done = { value: undefined, done: true }
 
-/** What a `Cursor` promises over any log. */
 export function cursorSuite(openLog: OpenLog): void {
   async function openFilled(count: number) {
     const opened = await openLog({ encoding: text() })
@@ -24,7 +23,7 @@ export function cursorSuite(openLog: OpenLog): void {
     return opened
   }
 
-  async function indexesOf(cursor: Cursor<unknown>): Promise<number[]> {
+  async function collectIndexes(cursor: Cursor<unknown>): Promise<number[]> {
     const indexes: number[] = []
     for await (const entry of cursor) indexes.push(entry.index)
     return indexes
@@ -32,38 +31,38 @@ export function cursorSuite(openLog: OpenLog): void {
   const upTo = (last: number, first = 1) => Array.from({ length: last - first + 1 }, (_, i) => first + i)
 
   describe('replay', () => {
-    test('hands out every entry once, in order, and ends', async () => {
+    test('yields every entry once, in order, and ends', async () => {
       const { log, close } = await openFilled(1000)
-      expect(await indexesOf(replay(log))).toEqual(upTo(1000))
-      expect(await indexesOf(replay(log, 900))).toEqual(upTo(1000, 900))
-      expect(await indexesOf(replay(log, { from: 3, to: 5 }))).toEqual([3, 4, 5])
-      expect(await indexesOf(replay(log, { from: 999, to: 5000 }))).toEqual([999, 1000])
-      expect(await indexesOf(replay(log, { from: 'end' }))).toEqual([])
+      expect(await collectIndexes(replay(log))).toEqual(upTo(1000))
+      expect(await collectIndexes(replay(log, 900))).toEqual(upTo(1000, 900))
+      expect(await collectIndexes(replay(log, { from: 3, to: 5 }))).toEqual([3, 4, 5])
+      expect(await collectIndexes(replay(log, { from: 999, to: 5000 }))).toEqual([999, 1000])
+      expect(await collectIndexes(replay(log, { from: 'end' }))).toEqual([])
       await close()
     })
 
-    test('of an empty log ends at once', async () => {
+    test('ends immediately on an empty log', async () => {
       const { log, close } = await openFilled(0)
-      expect(await indexesOf(replay(log))).toEqual([])
+      expect(await collectIndexes(replay(log))).toEqual([])
       await close()
     })
 
-    test('ends at what was committed at the call', async () => {
+    test('excludes entries committed after the call', async () => {
       const { log, close } = await openFilled(3)
       const cursor = replay(log)
       await log.committed(log.accept('later'))
-      expect(await indexesOf(cursor)).toEqual([1, 2, 3])
+      expect(await collectIndexes(cursor)).toEqual([1, 2, 3])
       await close()
     })
 
-    test('a filter leaves entries out', async () => {
+    test('skips entries that the filter rejects', async () => {
       const { log, close } = await openFilled(1000)
-      expect(await indexesOf(replay(log, { filter: ({ index }) => index % 300 === 0 }))).toEqual([300, 600, 900])
-      expect(await indexesOf(replay(log, { filter: () => false }))).toEqual([])
+      expect(await collectIndexes(replay(log, { filter: ({ index }) => index % 300 === 0 }))).toEqual([300, 600, 900])
+      expect(await collectIndexes(replay(log, { filter: () => false }))).toEqual([])
       await close()
     })
 
-    test('what is wrong with the position is told by the first next(), and then it is done', async () => {
+    test('reports an invalid start position on the first next(), then ends', async () => {
       const { log, close, truncateBefore } = await openFilled(10)
       await truncateBefore(5)
       for (const [from, code] of [
@@ -79,7 +78,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await walError(replay(log).next(), 'WAL_CLOSED')
     })
 
-    test('options are checked at the call', async () => {
+    test('validates options synchronously', async () => {
       const { log, close } = await openFilled(1)
       expect(() => replay(log, { form: 1 } as never)).toThrow(/replay\(\) has no option 'form'/)
       expect(() => tail(log, { from: 'middle' as never })).toThrow(/'from' of tail\(\) must be 'start'.*got 'middle'/)
@@ -89,18 +88,18 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('an entry that cannot be decoded fails it, with its index', async () => {
+    test('fails with the index of an entry that cannot be decoded', async () => {
       const decode = (stored: Buffer) => JSON.parse(stored.toString().replace('bad', '"'))
       const { log, close } = await openLog<unknown, unknown>({ encoding: { ...json(), decode } })
       for (const data of ['good', 'bad']) await log.committed(log.accept(data))
-      expect(await walError(indexesOf(replay(log)), 'WAL_INVALID_ENTRY')).toMatchObject({ index: 2 })
-      expect(await indexesOf(replay(log, { to: 1 }))).toEqual([1])
+      expect(await walError(collectIndexes(replay(log)), 'WAL_INVALID_ENTRY')).toMatchObject({ index: 2 })
+      expect(await collectIndexes(replay(log, { to: 1 }))).toEqual([1])
       await close()
     })
   })
 
   describe('tail', () => {
-    test('goes on with what is committed later, and ends when the log is closed', async () => {
+    test('yields new commits and ends when the log is closed', async () => {
       const { log, close } = await openFilled(3)
       const seen: number[] = []
       const reading = (async () => {
@@ -113,7 +112,7 @@ export function cursorSuite(openLog: OpenLog): void {
       expect(seen).toEqual([1, 2, 3, 4])
     })
 
-    test('return() ends a next() that waits', async () => {
+    test('return() ends a pending next()', async () => {
       const { log, close } = await openFilled(0)
       const cursor = tail(log)
       const waiting = cursor.next()
@@ -124,7 +123,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('leaving the loop, or its block, closes it', async () => {
+    test('closes on break and on disposal', async () => {
       const { log, close } = await openFilled(5)
       const cursor = tail(log)
       for await (const { index } of cursor) if (index === 2) break
@@ -140,7 +139,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('calls of next() that are not awaited are answered in order', async () => {
+    test('resolves concurrent next() calls in order', async () => {
       const { log, close } = await openFilled(0)
       const cursor = tail(log)
       const calls = Array.from({ length: 5 }, () => cursor.next())
@@ -153,7 +152,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('a failure is told once, to the first that waits', async () => {
+    test('reports a log failure only to the first pending next()', async () => {
       const { log, setDisk, close } = await openFilled(1)
       const cursor = tail(log, 2)
       const calls = [cursor.next(), cursor.next()]
@@ -166,27 +165,27 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('is iterated once: a second loop, over entries or over chunks, is a TypeError that says so', async () => {
+    test('throws a TypeError if iterated twice', async () => {
       const { log, close } = await openFilled(5)
-      const again = /read once, in one loop/
+      const message = /read once, in one loop/
       for (const cursor of [replay(log), tail(log, { to: 5 })]) {
         for await (const { index } of cursor) if (index === 2) break
         expect(() => cursor[Symbol.asyncIterator]()).toThrow(TypeError)
-        await expect(indexesOf(cursor)).rejects.toThrow(again)
+        await expect(collectIndexes(cursor)).rejects.toThrow(message)
       }
       const shared = replay(log)
-      const both = await Promise.allSettled([indexesOf(shared), indexesOf(shared)])
+      const both = await Promise.allSettled([collectIndexes(shared), collectIndexes(shared)])
       expect(both).toMatchObject([{ value: upTo(5) }, { reason: expect.any(TypeError) }])
       const chunks = replay(log).chunks()
       const loop = async () => {
         for await (const chunk of chunks) expect(chunk.length).toBeGreaterThan(0)
       }
       await loop()
-      await expect(loop()).rejects.toThrow(again)
+      await expect(loop()).rejects.toThrow(message)
       await close()
     })
 
-    test('one that has handed out what truncateAfter removes fails at once', async () => {
+    test('fails immediately if truncateAfter() removes an entry that it yielded', async () => {
       const { log, truncateAfter, close } = await openFilled(5)
       const cursor = tail(log)
       for (let n = 0; n < 5; n++) await cursor.next()
@@ -196,30 +195,30 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('one that cannot go on says so at the cut, before it is read again', async () => {
+    test('calls onLost during the truncation, before the next read', async () => {
       const { log, truncateAfter, close } = await openFilled(5)
       const lost: unknown[] = []
       const cursor = log.cursor({ live: true, onLost: error => lost.push(error) })
-      const behind = log.cursor({ live: true, onLost: error => lost.push(error) })
+      const lagging = log.cursor({ live: true, onLost: error => lost.push(error) })
       await cursor.next()
       await truncateAfter(3)
       expect(lost).toMatchObject([{ code: 'WAL_TRUNCATED', lost: 'after', firstIndex: 4, lastIndex: 5 }])
       expect(await rejection(cursor.next())).toBe(lost[0])
-      expect((await behind.next())?.lastIndex).toBe(3)
-      behind.close()
+      expect((await lagging.next())?.lastIndex).toBe(3)
+      lagging.close()
       await close()
     })
   })
 
   describe('nextIndex and caughtUp', () => {
-    test('nextIndex is the one after the last entry handed out, whatever was read ahead', async () => {
+    test('nextIndex follows the yielded entries, not the read-ahead', async () => {
       const { log, close } = await openFilled(600)
       const cursor = replay(log, 10)
       expect(cursor.nextIndex).toBe(10)
       for (let index = 10; index <= 600; index++) {
-        const asked = cursor.next()
+        const next = cursor.next()
         expect(cursor.nextIndex).toBeLessThanOrEqual(index + 1)
-        expect((await asked).value?.index).toBe(index)
+        expect((await next).value?.index).toBe(index)
         expect(cursor.nextIndex).toBe(index + 1)
       }
       expect(await cursor.next()).toEqual(done)
@@ -227,7 +226,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('it passes entries that a filter refused once it knows them', async () => {
+    test('nextIndex advances past filtered entries', async () => {
       const { log, close } = await openFilled(10)
       const cursor = tail(log, { filter: ({ index }) => index === 3 })
       await cursor.next()
@@ -238,7 +237,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('caughtUp tells when the last entry was read', async () => {
+    test('caughtUp becomes true after the last entry is read', async () => {
       const { log, close } = await openFilled(2)
       const caughtUp: number[] = []
       const cursor = tail(log, { onCaughtUp: index => caughtUp.push(index) })
@@ -253,7 +252,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('whoever is told that all is read may end the cursor at once', async () => {
+    test('onCaughtUp may close the cursor', async () => {
       const { log, close } = await openFilled(2)
       const cursor: Cursor<unknown> = tail(log, { from: 'end', onCaughtUp: () => void cursor.return?.() })
       expect(await cursor.next()).toEqual(done)
@@ -262,7 +261,7 @@ export function cursorSuite(openLog: OpenLog): void {
   })
 
   describe('chunks', () => {
-    test('hand out every entry, with the range they cover', async () => {
+    test('contain every entry and report their index range', async () => {
       const { log, close } = await openFilled(1000)
       const cursor = replay(log, { chunkMaxBytes: 1000 })
       const indexes: number[] = []
@@ -285,7 +284,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('chunks and entries exclude each other', async () => {
+    test('cannot be mixed with iteration by entry', async () => {
       const { log, close } = await openFilled(5)
       const byEntry = replay(log)
       await byEntry.next()
@@ -299,7 +298,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('a chunk that a filter emptied is not handed out', async () => {
+    test('are skipped if the filter removes all their entries', async () => {
       const { log, close } = await openFilled(1000)
       const lengths: number[] = []
       for await (const chunk of replay(log, { chunkMaxBytes: 300, filter: ({ index }) => index === 500 }).chunks()) {
@@ -310,8 +309,8 @@ export function cursorSuite(openLog: OpenLog): void {
     })
   })
 
-  describe('a signal', () => {
-    test('that has aborted: the first next() rejects with its reason, nothing is opened', async () => {
+  describe('aborting a cursor', () => {
+    test('rejects the first next() if the signal is already aborted', async () => {
       const { log, close } = await openFilled(5)
       const cursor = tail(log, { signal: AbortSignal.abort('reason'), from: -1 })
       expect(await rejection(cursor.next())).toBe('reason')
@@ -319,7 +318,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('that aborts while waiting rejects with its reason and is let go', async () => {
+    test('rejects a pending next() and removes the listener', async () => {
       const { log, close } = await openFilled(1)
       const controller = new AbortController()
       const cursor = tail(log, { signal: controller.signal })
@@ -334,7 +333,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('that aborts, or a return(), while a chunk is on its way ends it before that', async () => {
+    test('discards a chunk that is being read, as return() does', async () => {
       const { log, close } = await openFilled(5)
       const controller = new AbortController()
       const aborted = replay(log, { signal: controller.signal })
@@ -348,7 +347,7 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('that aborts in the middle of a chunk ends it there', async () => {
+    test('discards the rest of the current chunk', async () => {
       const { log, close } = await openFilled(100)
       const controller = new AbortController()
       const cursor = replay(log, { signal: controller.signal })
@@ -360,17 +359,17 @@ export function cursorSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('of a cursor that has ended, was left or has failed has no listener', async () => {
+    test('leaves no listener after the cursor ends, is closed or fails', async () => {
       const { log, close } = await openFilled(5)
       const { signal } = new AbortController()
-      await indexesOf(replay(log, { signal }))
+      await collectIndexes(replay(log, { signal }))
       for await (const _entry of tail(log, { signal })) break
       await walError(replay(log, { signal, from: 99 }).next(), 'WAL_INDEX_OUT_OF_RANGE')
       expect(getEventListeners(signal, 'abort')).toHaveLength(0)
       await close()
     })
 
-    test('shared by many cursors has one listener', async () => {
+    test('uses one listener for cursors that share a signal', async () => {
       const { log, close } = await openFilled(5)
       const controller = new AbortController()
       const cursors = Array.from({ length: 100 }, () => tail(log, { signal: controller.signal, from: 'end' }))
@@ -385,7 +384,7 @@ export function cursorSuite(openLog: OpenLog): void {
   test.each([
     ['within a chunk', {}],
     ['between two chunks', { chunkMaxBytes: 1 }],
-  ])('closing the log fails a replay under way %s, so that one that ends has seen everything', async (_where, how) => {
+  ])('close() fails an unfinished replay %s', async (_where, how) => {
     const { log, close } = await openFilled(1000)
     const cursor = replay(log, how)
     await cursor.next()
@@ -394,7 +393,7 @@ export function cursorSuite(openLog: OpenLog): void {
     expect(await cursor.next()).toEqual(done)
   })
 
-  test('a replay that has seen everything ends, whether the log is closed or not', async () => {
+  test('a replay that has yielded every entry ends normally after close()', async () => {
     const { log, close } = await openFilled(3)
     const cursor = replay(log)
     for (let n = 0; n < 3; n++) await cursor.next()
@@ -402,9 +401,9 @@ export function cursorSuite(openLog: OpenLog): void {
     expect(await cursor.next()).toEqual(done)
   })
 
-  test('a tail that keeps up sees what closing the log commits, and ends', async () => {
+  test('a live tail yields the entries that close() commits, then ends', async () => {
     const { log, close } = await openFilled(3)
-    const reading = indexesOf(tail(log))
+    const reading = collectIndexes(tail(log))
     await turns()
     for (let n = 4; n <= 100; n++) log.accept(`${n}`)
     await close()

@@ -2,11 +2,11 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Wal, WalEvents } from '../../src/core/types.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { fill, type SimulatedFixtureFactory } from './fixture.js'
+import { fileLogTest, fill, type SimulatedFixtureFactory } from './fixture.js'
 
-/** Everything a log emits from now on. */
-function listen(wal: Wal<string>): [string, unknown][] {
-  const heard: [string, unknown][] = []
+/** Records every event that the log emits. */
+function recordEvents(wal: Wal<string>): [string, unknown][] {
+  const events: [string, unknown][] = []
   const names: (keyof WalEvents)[] = [
     'commit',
     'rotate',
@@ -18,21 +18,21 @@ function listen(wal: Wal<string>): [string, unknown][] {
     'drain',
     'close',
   ]
-  for (const name of names) wal.on(name, (...args: unknown[]) => heard.push([name, args[0]]))
-  return heard
+  for (const name of names) wal.on(name, (...args: unknown[]) => events.push([name, args[0]]))
+  return events
 }
 
-function hear(channel: string): unknown[] {
-  const heard: unknown[] = []
-  const listener = (message: unknown) => heard.push(message)
+function recordChannel(channel: string): unknown[] {
+  const events: unknown[] = []
+  const listener = (message: unknown) => events.push(message)
   subscribe(channel, listener)
   onTestFinished(() => {
     unsubscribe(channel, listener)
   })
-  return heard
+  return events
 }
 
-/** Uncaught exceptions and rejections, kept from ending the test, while it runs. */
+/** Captures uncaught exceptions and unhandled rejections for the rest of the test. */
 function catchUncaught(): unknown[] {
   const caught: unknown[] = []
   for (const event of ['uncaughtException', 'unhandledRejection'] as const) {
@@ -48,15 +48,16 @@ function catchUncaught(): unknown[] {
   return caught
 }
 
-/** Events, diagnostics channels, and that what their listeners do harms nobody. */
-export function eventSuite(makeWorld: SimulatedFixtureFactory): void {
+export function eventSuite(createFixture: SimulatedFixtureFactory): void {
+  const fileTest = fileLogTest(createFixture)
+
   describe('events', () => {
-    test('commit tells of no entries that were taken back while they were written', async () => {
-      const wal = await makeWorld().open()
+    test('commit omits entries that were truncated while in flight', async () => {
+      const wal = await createFixture().open()
       await wal.appendBatch(['a', 'b'])
       await turns(3)
-      const heard: number[][] = []
-      wal.on('commit', ({ firstIndex, lastIndex }) => heard.push([firstIndex, lastIndex]))
+      const events: number[][] = []
+      wal.on('commit', ({ firstIndex, lastIndex }) => events.push([firstIndex, lastIndex]))
       const gone = [wal.append('c'), wal.append('d')].map(call => walError(call, 'WAL_TRUNCATED'))
       const half = wal.append('e')
       const others = [wal.truncateAfter(2), wal.append('c2'), wal.append('d2'), wal.truncateAfter(3)]
@@ -64,14 +65,14 @@ export function eventSuite(makeWorld: SimulatedFixtureFactory): void {
       const reset = [walError(wal.append('d3'), 'WAL_TRUNCATED'), wal.reset(9), wal.append('i')]
       await Promise.all(reset)
       await turns(3)
-      expect(heard).toEqual([
+      expect(events).toEqual([
         [3, 3],
         [9, 9],
       ])
     })
 
-    test('commit comes once per commit, after the promises of its entries', async () => {
-      const wal = await makeWorld().open()
+    test('commit is emitted once per commit, after its appends resolve', async () => {
+      const wal = await createFixture().open()
       const order: string[] = []
       wal.on('commit', ({ firstIndex, lastIndex }) => order.push(`commit ${firstIndex} to ${lastIndex}`))
       const calls = [wal.append('a'), wal.append('b'), wal.waitForCommit(2)].map((call, i) =>
@@ -82,13 +83,13 @@ export function eventSuite(makeWorld: SimulatedFixtureFactory): void {
       expect(order).toEqual(['promise 1', 'promise 2', 'promise 3', 'commit 1 to 2'])
     })
 
-    test('each says what happened', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
-      const heard = listen(wal)
+    fileTest('each event carries its documented payload', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
+      const events = recordEvents(wal)
       const next = async () => {
-        await until(() => heard.length > 0)
-        return heard.splice(0)
+        await until(() => events.length > 0)
+        return events.splice(0)
       }
       await fill(wal, 5)
       expect(await next()).toMatchObject([['commit', { firstIndex: 1, lastIndex: 5, bytes: expect.any(Number) }]])
@@ -107,60 +108,60 @@ export function eventSuite(makeWorld: SimulatedFixtureFactory): void {
       expect((await next()).at(-1)).toMatchObject(['truncate', { side: 'after' }])
       await wal.reset(100)
       expect((await next()).at(-1)).toMatchObject(['truncate', { side: 'reset' }])
-      world.setDisk('full')
-      const held = wal.append('held')
+      fixture.setDisk('full')
+      const pending = wal.append('held')
       expect(await next()).toMatchObject([['pause', { error: { code: 'WAL_NO_SPACE' } }]])
-      world.setDisk('ok')
+      fixture.setDisk('ok')
       await wal.resume()
-      await held
+      await pending
       expect((await next()).map(([name]) => name).sort()).toEqual(['commit', 'resume'])
-      world.setDisk('broken')
+      fixture.setDisk('broken')
       await walError(wal.append('lost'), 'WAL_FAILED')
       expect(await next()).toMatchObject([['fail', { error: { code: 'WAL_FAILED' } }]])
       await wal.close()
       expect(await next()).toEqual([['close', undefined]])
     })
 
-    test("there is no 'error' event: a failure that nobody listens to ends nothing", async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('a log failure without listeners does not throw', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       const caught = catchUncaught()
-      world.setDisk('broken')
+      fixture.setDisk('broken')
       await walError(wal.append('lost'), 'WAL_FAILED')
       await wal.close()
       await turns()
       expect(caught).toEqual([])
     })
 
-    test('a failure nobody waits for is no unhandled rejection', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('a failed submit() does not cause an unhandled rejection', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       const caught = catchUncaught()
-      world.setDisk('broken')
+      fixture.setDisk('broken')
       wal.submit('lost')
       await until(() => wal.status === 'failed')
       await turns()
       expect(caught).toEqual([])
     })
 
-    test('what a listener throws or rejects with is uncaught, later; log, other listeners and callers go on', async () => {
-      const wal = await makeWorld().open()
+    test('an error in a listener becomes uncaught without affecting the log or other listeners', async () => {
+      const wal = await createFixture().open()
       const caught = catchUncaught()
-      const heard: string[] = []
+      const events: string[] = []
       wal.on('commit', () => {
         throw new Error('thrown')
       })
       wal.on('commit', async () => Promise.reject(new Error('rejected')))
-      wal.on('commit', () => heard.push('other'))
+      wal.on('commit', () => events.push('other'))
       expect(await wal.append('a')).toBe(1)
       expect(await wal.append('b')).toBe(2)
       await until(() => caught.length >= 4)
       expect(caught.map(error => (error as Error).message).sort()).toEqual(['rejected', 'rejected', 'thrown', 'thrown'])
-      expect([heard.length, wal.status]).toEqual([2, 'open'])
+      expect([events.length, wal.status]).toEqual([2, 'open'])
     })
 
-    test('a listener may append, rotate and close', async () => {
-      const wal = await makeWorld().open()
+    fileTest('a listener may append, rotate and close', async () => {
+      const wal = await createFixture().open()
       const inner: Promise<unknown>[] = []
       wal.once('commit', () => inner.push(wal.append('inner'), wal.rotate()))
       await wal.append('outer')
@@ -173,29 +174,29 @@ export function eventSuite(makeWorld: SimulatedFixtureFactory): void {
       expect(wal.status).toBe('closed')
     })
 
-    test('once hears one, off hears none, a listener added meanwhile hears from then on', async () => {
-      const wal = await makeWorld().open()
-      const heard: string[] = []
-      const off = () => heard.push('off')
+    test('supports once(), off() and adding a listener during an event', async () => {
+      const wal = await createFixture().open()
+      const events: string[] = []
+      const off = () => events.push('off')
       wal.on('commit', off).off('commit', off)
       wal.once('commit', () => {
-        heard.push('once')
-        wal.on('commit', () => heard.push('later'))
+        events.push('once')
+        wal.on('commit', () => events.push('later'))
       })
       for (const data of ['a', 'b']) {
         await wal.append(data)
         await turns()
       }
-      expect(heard).toEqual(['once', 'later'])
+      expect(events).toEqual(['once', 'later'])
     })
   })
 
   describe('diagnostics channels', () => {
-    test('carry the payload of the events, with the directory', async () => {
-      const world = makeWorld()
+    fileTest('carry the payload of the events, with the directory', async () => {
+      const fixture = createFixture()
       const names = ['commit', 'sync', 'rotate', 'remove', 'recovery', 'truncate', 'close']
-      const channels = Object.fromEntries(names.map(name => [name, hear(`walrus:${name}`)]))
-      const wal = await world.open({ io: 'buffered' })
+      const channels = Object.fromEntries(names.map(name => [name, recordChannel(`walrus:${name}`)]))
+      const wal = await fixture.open({ io: 'buffered' })
       const { directory } = wal
       await fill(wal, 3)
       await wal.rotate()
@@ -211,7 +212,7 @@ export function eventSuite(makeWorld: SimulatedFixtureFactory): void {
       expect(channels['close']).toEqual([{ directory }])
     })
 
-    test('a subscriber that throws harms nobody', async () => {
+    fileTest('a subscriber that throws does not affect the log', async () => {
       const caught = catchUncaught()
       const throwing = () => {
         throw new Error('subscriber')
@@ -222,7 +223,7 @@ export function eventSuite(makeWorld: SimulatedFixtureFactory): void {
           unsubscribe(name, throwing)
         })
       }
-      const wal = await makeWorld().open({ io: 'buffered' })
+      const wal = await createFixture().open({ io: 'buffered' })
       expect(await wal.append('a')).toBe(1)
       await wal.close()
       await until(() => caught.length >= 2)
@@ -230,9 +231,9 @@ export function eventSuite(makeWorld: SimulatedFixtureFactory): void {
   })
 
   describe('a logger', () => {
-    test('hears what opening found', async () => {
-      const world = makeWorld()
-      await world.write('notes.txt', Buffer.from('mine'))
+    fileTest('receives a warning about an unknown file at startup', async () => {
+      const fixture = createFixture()
+      await fixture.write('notes.txt', Buffer.from('mine'))
       const warned: [object, string | undefined][] = []
       const quiet = () => undefined
       const logger = {
@@ -241,21 +242,21 @@ export function eventSuite(makeWorld: SimulatedFixtureFactory): void {
         error: quiet,
         warn: (obj: object, msg?: string) => warned.push([obj, msg]),
       }
-      const wal = await world.open({ logger })
+      const wal = await fixture.open({ logger })
       await wal.append('a')
       expect(warned).toMatchObject([[{ name: 'notes.txt' }, expect.any(String)]])
     })
 
-    test('that throws harms nobody', async () => {
-      const world = makeWorld()
-      await world.write('notes.txt', Buffer.from('mine'))
+    fileTest('that throws does not affect the log', async () => {
+      const fixture = createFixture()
+      await fixture.write('notes.txt', Buffer.from('mine'))
       const caught = catchUncaught()
       const fail = () => {
         throw new Error('logger')
       }
-      const wal = await world.open({ logger: { debug: fail, info: fail, warn: fail, error: fail } })
+      const wal = await fixture.open({ logger: { debug: fail, info: fail, warn: fail, error: fail } })
       expect(await wal.append('a')).toBe(1)
-      // Closing is told too, and what the logger throws then is to be caught here as well.
+      // close() also logs, so call it while errors are still captured.
       await wal.close()
       await turns()
       expect(caught.length).toBeGreaterThan(0)

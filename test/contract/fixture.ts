@@ -1,7 +1,7 @@
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { onTestFinished } from 'vitest'
+import { onTestFinished, test } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
 import type { Chunk, Cursor, Encoding, Entry, Wal, WalOptions } from '../../src/core/types.js'
 import { DiskSwitch } from '../../src/testing/disk-switch.js'
@@ -11,7 +11,7 @@ import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
 import { withThread } from '../helpers/simulated-thread.js'
 
-/** A directory for a log, with whatever lies under it, and the way to open the log and to meddle with its files. */
+/** The storage for one log under test, with access to its files. */
 export interface Fixture {
   readonly directory: string
   /** Opens the log with the encoding `text()`. It is closed when the test ends. */
@@ -23,22 +23,27 @@ export interface Fixture {
   remove(name: string): void
 }
 
-/** A world in which time and the disk do what the test says. */
+/** A fixture with a manual clock and fault injection. */
 export interface SimulatedFixture extends Fixture {
   readonly clock: ManualClock
   readonly fs: SimulatedFileSystem
-  /** What happens from now on to writes of segments: see DiskSwitch. */
+  /** Sets the outcome of subsequent segment writes. */
   setDisk(state: 'ok' | 'held' | 'full' | 'broken'): void
 }
 
-/** How a suite gets its worlds: each a new one, with options of which the caller's win. */
-export type FixtureFactory = () => Fixture
-export type SimulatedFixtureFactory = () => SimulatedFixture
+/** Creates empty storage for each test. `hasFiles` is false for a backend without segment files, such as JetStream. */
+export type FixtureFactory = (() => Fixture) & { hasFiles?: boolean }
+export type SimulatedFixtureFactory = (() => SimulatedFixture) & { hasFiles?: boolean }
 
-/** A directory of the real file system, by the real clock. */
+/** Returns a `test` function for behavior that only the file log has: segments, sync policies and its caches. */
+export function fileLogTest({ hasFiles = true }: FixtureFactory): (title: string, body: () => Promise<void>) => void {
+  return hasFiles ? test : () => undefined
+}
+
+/** Fixtures on the real file system, with the system clock. */
 export function realFixtures(base: WalOptions = {}): FixtureFactory {
   return () => {
-    const root = mkdtempSync(join(tmpdir(), 'walrus-world-'))
+    const root = mkdtempSync(join(tmpdir(), 'walrus-contract-'))
     const directory = join(root, 'log')
     onTestFinished(() => rmSync(root, { recursive: true }))
     const open = opener(directory, base, systemClock)
@@ -58,7 +63,7 @@ export function realFixtures(base: WalOptions = {}): FixtureFactory {
   }
 }
 
-/** A simulated disk, by a clock that stands still until it is moved. */
+/** Fixtures on a simulated disk, with a manual clock. */
 export function simulatedFixtures(base: WalOptions = {}): SimulatedFixtureFactory {
   return () => {
     const fs = new SimulatedFileSystem()
@@ -86,10 +91,10 @@ export function simulatedFixtures(base: WalOptions = {}): SimulatedFixtureFactor
 
 function opener(directory: string, base: WalOptions, clock: Clock, beforeClosing = () => {}) {
   return async <Out, In>(encoding: Encoding<In, Out>, options: WalOptions = {}): Promise<Wal<Out, In>> => {
-    const given = { ...base, ...options }
-    if (given.writerThread && given.fileSystem instanceof SimulatedFileSystem) withThread(given.fileSystem)
-    const wal = await openLog(directory, { ...given, clock, encoding })
-    // A log that failed says so when it is closed, which is no news to a test that is over.
+    const merged = { ...base, ...options }
+    if (merged.writerThread && merged.fileSystem instanceof SimulatedFileSystem) withThread(merged.fileSystem)
+    const wal = await openLog(directory, { ...merged, clock, encoding })
+    // Many tests fail the log on purpose, so close() may reject.
     onTestFinished(() => {
       beforeClosing()
       return wal.close().catch(() => undefined)
@@ -98,14 +103,12 @@ function opener(directory: string, base: WalOptions, clock: Clock, beforeClosing
   }
 }
 
-// ---- words for what tests do again and again ----------------------------------------------------------------------
-
-/** Appends one entry after the other, each awaited. */
+/** Appends the entries sequentially. */
 export async function appendEach(wal: Wal<string>, ...data: string[]): Promise<void> {
   for (const one of data) await wal.append(one)
 }
 
-/** Appends `count` entries that say which they are: 'entry 1' and so on. */
+/** Appends `count` entries of the form 'entry <index>'. */
 export async function fill(wal: Wal<string>, count: number): Promise<void> {
   const next = wal.lastIndex + 1
   const data = Array.from({ length: count }, (_, i) => `entry ${next + i}`)
@@ -132,12 +135,12 @@ export async function collectChunks<T>(cursor: Cursor<T>): Promise<Chunk<T>[]> {
   return chunks
 }
 
-/** first, ..., last. */
+/** The integers from `first` to `last`, inclusive. */
 export function range(first: number, last: number): number[] {
   return Array.from({ length: Math.max(0, last - first + 1) }, (_, i) => first + i)
 }
 
-/** The encoding `text()`, and what it has decoded. */
+/** The text encoding, recording every value that it decodes. */
 export function spyTextEncoding(): { encoding: Encoding<string, string>; decoded: string[] } {
   const decoded: string[] = []
   const decode = (stored: Buffer) => {
@@ -147,7 +150,7 @@ export function spyTextEncoding(): { encoding: Encoding<string, string>; decoded
   return { encoding: { ...text(), decode }, decoded }
 }
 
-/** Where the log stands, in one line for `toEqual`. */
+/** Returns [lastIndex, committedIndex, durableIndex]. */
 export function watermarks({ lastIndex, committedIndex, durableIndex }: Wal<unknown, never>): number[] {
   return [lastIndex, committedIndex, durableIndex]
 }

@@ -5,9 +5,9 @@ import { collectGarbage } from '../helpers/garbage.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { collectIndexes, type FixtureFactory, fill, range } from './fixture.js'
 
-/** Cursors beside a writer: every entry once, in order, whatever their speed, across rotation and from disk to live. */
-export function followSuite(makeWorld: FixtureFactory): void {
-  /** Reads to `to`, pausing for some turns of the event loop after every so many entries. */
+/** Cursors that run concurrently with a writer. */
+export function followSuite(createFixture: FixtureFactory): void {
+  /** Drains a cursor, yielding to the event loop after every `pauseEvery` entries. */
   async function readAt(cursor: Cursor<unknown>, pauseEvery: number): Promise<number[]> {
     const seen: number[] = []
     for await (const { index } of cursor) {
@@ -21,12 +21,12 @@ export function followSuite(makeWorld: FixtureFactory): void {
     while (wal.lastIndex < upTo) {
       const size = Math.min(1 + (wal.lastIndex % 23), upTo - wal.lastIndex)
       await wal.appendBatch(Array.from({ length: size }, (_, i) => `entry ${wal.lastIndex + 1 + i}`))
-      if (wal.lastIndex % 5 === 0) await wal.rotate()
+      if (wal.lastIndex % 5 === 0 && createFixture.hasFiles !== false) await wal.rotate()
     }
   }
 
   test.each([[1], [10], [100]])('%i cursors of different speeds see every entry once, in order', async count => {
-    const wal = await makeWorld().open({ sync: 'never', rotation: { maxEntries: 50 } })
+    const wal = await createFixture().open({ sync: 'never', rotation: { maxEntries: 50 } })
     const last = 1000
     await appendInWaves(wal, 200)
     const cursors = range(1, count).map(n => readAt(wal.tail({ to: last }), n % 7))
@@ -34,12 +34,12 @@ export function followSuite(makeWorld: FixtureFactory): void {
     cursors.push(readAt(wal.tail({ to: last, chunkMaxBytes: 64 }), 3))
     await appendInWaves(wal, last)
     for (const seen of await Promise.all(cursors)) expect(seen).toEqual(range(1, last))
-    expect(wal.segments().length).toBeGreaterThan(10)
+    if (createFixture.hasFiles !== false) expect(wal.segments().length).toBeGreaterThan(10)
     expect(wal.stats().cursors).toBe(0)
   })
 
-  test('cursors opened at every moment of a run see all that follows', async () => {
-    const wal = await makeWorld().open({ sync: 'never', rotation: { maxEntries: 9 } })
+  test('a tail opened at any point sees all later entries', async () => {
+    const wal = await createFixture().open({ sync: 'never', rotation: { maxEntries: 9 } })
     const readers: Promise<number[]>[] = []
     const firsts: number[] = []
     for (let n = 1; n <= 60; n++) {
@@ -52,8 +52,8 @@ export function followSuite(makeWorld: FixtureFactory): void {
     for (const [i, indexes] of seen.entries()) expect(indexes).toEqual(range(firsts[i] ?? 0, 200))
   })
 
-  test('one that falls behind what is kept in memory reads the disk, and comes back', async () => {
-    const wal = await makeWorld().openAs(bytes(), { sync: 'never' })
+  test('a tail that lags beyond the tail cache reads from storage and catches up', async () => {
+    const wal = await createFixture().openAs(bytes(), { sync: 'never' })
     const events: string[] = []
     const cursor = wal.tail({
       onCaughtUp: index => events.push(`caught up ${index}`),
@@ -78,8 +78,8 @@ export function followSuite(makeWorld: FixtureFactory): void {
     expect(events.at(-1)).toBe('caught up 62')
   })
 
-  test('caughtUp fires once per arrival, with the last index read', async () => {
-    const wal = await makeWorld().open()
+  test('onCaughtUp receives the last index read', async () => {
+    const wal = await createFixture().open()
     await fill(wal, 5)
     const arrivals: number[] = []
     const reading = collectIndexes(wal.tail({ to: 8, onCaughtUp: index => arrivals.push(index) }))
@@ -89,8 +89,8 @@ export function followSuite(makeWorld: FixtureFactory): void {
     expect(arrivals[0]).toBe(5)
   })
 
-  test('entries come as they are committed: a tail does not wait for more', async () => {
-    const wal = await makeWorld().open()
+  test('a tail yields each entry as soon as it is committed', async () => {
+    const wal = await createFixture().open()
     const cursor = wal.tail()
     for (let n = 1; n <= 20; n++) {
       const next = cursor.next()
@@ -100,8 +100,8 @@ export function followSuite(makeWorld: FixtureFactory): void {
     await cursor.return?.()
   })
 
-  test('no reader sees what is not committed', async () => {
-    const wal = await makeWorld().open()
+  test('readers never see uncommitted entries', async () => {
+    const wal = await createFixture().open()
     let beyond = 0
     const check = ({ index }: Entry<string>) => {
       if (index > wal.committedIndex) beyond++
@@ -115,9 +115,9 @@ export function followSuite(makeWorld: FixtureFactory): void {
     expect([(await reading).length, beyond]).toEqual([300, 0])
   })
 
-  describe('a cursor whose entries are removed', () => {
-    test("before it: WAL_TRUNCATED with lost 'before' and the range, told once", async () => {
-      const wal = await makeWorld().open({ rotation: { maxEntries: 10 } })
+  describe('a cursor during truncation', () => {
+    test("fails once with lost 'before' if its unread entries are removed", async () => {
+      const wal = await createFixture().open({ rotation: { maxEntries: 10 } })
       await fill(wal, 50)
       const cursor = wal.tail({ chunkMaxBytes: 1 })
       for (let n = 0; n < 5; n++) await cursor.next()
@@ -133,8 +133,8 @@ export function followSuite(makeWorld: FixtureFactory): void {
       expect(await cursor.next()).toEqual({ value: undefined, done: true })
     })
 
-    test("after it, having handed them out: WAL_TRUNCATED with lost 'after', at once, also while it waits", async () => {
-      const wal = await makeWorld().open()
+    test("fails with lost 'after' if entries that it yielded are removed, whether waiting or idle", async () => {
+      const wal = await createFixture().open()
       await fill(wal, 10)
       const [waiting, idle] = [wal.tail(), wal.tail()]
       for (let n = 0; n < 10; n++) await Promise.all([waiting.next(), idle.next()])
@@ -150,8 +150,8 @@ export function followSuite(makeWorld: FixtureFactory): void {
       await walError(idle.next(), 'WAL_TRUNCATED')
     })
 
-    test('after it, not handed out yet: it goes on with what takes their place', async () => {
-      const wal = await makeWorld().open()
+    test('continues with the new entries if only unread ones are replaced', async () => {
+      const wal = await createFixture().open()
       await fill(wal, 10)
       const cursor = wal.tail({ chunkMaxBytes: 1 })
       for (let n = 0; n < 5; n++) await cursor.next()
@@ -163,10 +163,10 @@ export function followSuite(makeWorld: FixtureFactory): void {
   })
 }
 
-/** What readers cost in memory: for a world that does not itself keep files in memory. */
-export function idleCursorSuite(makeWorld: FixtureFactory): void {
-  test('cursors that never read cost the writer nothing', async () => {
-    const wal = await makeWorld().openAs(bytes(), { sync: 'never', segmentMaxBytes: 4 << 20 })
+/** Measures process memory, so the fixture must not store the log in this process. */
+export function idleCursorSuite(createFixture: FixtureFactory): void {
+  test('idle cursors do not retain appended data', async () => {
+    const wal = await createFixture().openAs(bytes(), { sync: 'never', segmentMaxBytes: 4 << 20 })
     const idle = range(1, 100).map(() => wal.tail())
     const half = wal.tail()
     await wal.append('first')
@@ -175,11 +175,11 @@ export function idleCursorSuite(makeWorld: FixtureFactory): void {
     const before = process.memoryUsage().arrayBuffers
     for (let n = 0; n < 300; n++) await wal.append(chunk)
     expect(wal.stats()).toMatchObject({ cursors: 101, pendingBytes: 0 })
-    // Memory that nobody holds may take more than one collection to go.
+    // Buffers can take more than one GC cycle to be freed.
     await until(() => {
       collectGarbage()
       return process.memoryUsage().arrayBuffers - before < 25_000_000
-    }, 'little memory is held')
+    }, 'the buffers are freed')
     expect((await half.next()).value?.index).toBe(2)
     for (const cursor of [...idle, half]) await cursor.return?.()
     expect(wal.stats().cursors).toBe(0)

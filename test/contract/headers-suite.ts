@@ -7,16 +7,15 @@ import { collectEntries, type FixtureFactory, range } from './fixture.js'
 
 const headersOf = (entries: readonly Entry<unknown>[]) => entries.map(({ headers }) => headers)
 
-/** What can be in headers: names that mean something to JavaScript, and what JSON and UTF-8 write in more letters than one. */
-const ODD = JSON.parse(
+/** Names that are special in JavaScript, and characters that need escaping or several UTF-8 bytes. */
+const SPECIAL_HEADERS = JSON.parse(
   '{"__proto__":"p","toJSON":"t","":"","2":"two","1":"one","ä\\u2028":"€ 😀","\\"\\\\":"\\n\\u0000}{,\\"commit\\":"}',
 )
 
-/** Headers of entries: what is said of them beside their data. */
-export function headersSuite(makeWorld: FixtureFactory): void {
+export function headersSuite(createFixture: FixtureFactory): void {
   describe('headers', () => {
-    test('come back as they were given, whatever call wrote and whatever call reads them', async () => {
-      const wal = await makeWorld().open()
+    test('round-trip through every write and read method', async () => {
+      const wal = await createFixture().open()
       await wal.append('a', { headers: { call: 'append' }, term: 3 })
       wal.submit('b', { headers: { call: 'submit' } })
       await wal.appendBatch(['c', 'd'], { headers: { call: 'appendBatch' } })
@@ -25,7 +24,7 @@ export function headersSuite(makeWorld: FixtureFactory): void {
       transaction.append('g', { headers: { call: 'transaction' } })
       transaction.append('h')
       await transaction.commit()
-      const given = [
+      const methods = [
         'append',
         'submit',
         'appendBatch',
@@ -35,7 +34,7 @@ export function headersSuite(makeWorld: FixtureFactory): void {
         'transaction',
         undefined,
       ]
-      const expected = given.map(call => call && { call })
+      const expected = methods.map(call => call && { call })
       const entries = await collectEntries(wal.replay())
       expect(headersOf(entries)).toEqual(expected)
       expect(entries.map(({ data }) => data).join('')).toBe('abcdefgh')
@@ -49,36 +48,36 @@ export function headersSuite(makeWorld: FixtureFactory): void {
       expect(await collectEntries(wal.readable({ live: false }))).toEqual(entries)
     })
 
-    test('are there after a reopening, of any text', async () => {
-      const world = makeWorld()
-      const wal = await world.openAs(bytes())
+    test('survive reopening, including large values and special characters', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.openAs(bytes())
       const large = { large: 'x'.repeat(70_000) }
-      await wal.append('odd', { headers: ODD })
+      await wal.append('odd', { headers: SPECIAL_HEADERS })
       await wal.append('', { headers: large })
       await wal.append(Buffer.from([0, 255, 10]), { headers: { a: '', b: '0' } })
       await wal.close()
-      const again = await world.openAs(bytes())
-      const entries = await collectEntries(again.replay())
-      expect(headersOf(entries)).toEqual([ODD, large, { a: '', b: '0' }])
+      const reopened = await fixture.openAs(bytes())
+      const entries = await collectEntries(reopened.replay())
+      expect(headersOf(entries)).toEqual([SPECIAL_HEADERS, large, { a: '', b: '0' }])
       expect(Object.getPrototypeOf(entries[0]?.headers)).toBe(Object.prototype)
       expect(Object.hasOwn(entries[0]?.headers ?? {}, '__proto__')).toBe(true)
       expect(entries.map(({ data }) => data.toString('latin1'))).toEqual(['odd', '', '\0ÿ\n'])
     })
 
-    test('are no part of the data, whatever decodes them', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('are not included in the decoded data', async () => {
+      const wal = await createFixture().openAs(bytes())
       await wal.append('some data', { headers: { of: 'it' } })
       const [copied] = await collectEntries(wal.replay({ copy: true }))
       for (const { data } of [wal.getSync(1), await wal.get(1), copied!]) {
         expect(data.toString()).toBe('some data')
       }
-      const values = await makeWorld().openAs(json<{ n: number }>())
+      const values = await createFixture().openAs(json<{ n: number }>())
       await values.append({ n: 1 }, { headers: { of: 'it' } })
       expect(values.getSync(1)).toMatchObject({ data: { n: 1 }, headers: { of: 'it' } })
     })
 
-    test('are copied at the call, and each reader has its own', async () => {
-      const wal = await makeWorld().open()
+    test('are copied on append and for each reader', async () => {
+      const wal = await createFixture().open()
       const headers = { is: 'first' }
       const appended = [wal.append('a', { headers }), wal.appendBatch(['b', 'c'], { headers })]
       const transaction = wal.transaction()
@@ -93,8 +92,8 @@ export function headersSuite(makeWorld: FixtureFactory): void {
       expect(headersOf(await collectEntries(wal.replay()))).toEqual(range(1, 4).map(() => ({ is: 'first' })))
     })
 
-    test('reach tails side by side, each entry with its own', async () => {
-      const wal = await makeWorld().open()
+    test('reach concurrent tails and their filters', async () => {
+      const wal = await createFixture().open()
       const tails = [wal.tail(), wal.tail(), wal.tail({ filter: ({ headers }) => headers?.['n'] !== '2' })]
       const first = tails.map(tail => tail.next())
       await wal.appendEntries(range(1, 3).map(n => ({ data: `${n}`, headers: { n: `${n}` } })))
@@ -108,8 +107,8 @@ export function headersSuite(makeWorld: FixtureFactory): void {
       await Promise.all(tails.map(tail => tail.return?.()))
     })
 
-    test('go through streams, and to the consumer and its dead letters', async () => {
-      const wal = await makeWorld().open()
+    test('pass through streams, consumers and dead letters', async () => {
+      const wal = await createFixture().open()
       const written = wal.writable({ input: 'entry' })
       written.end({ data: 'a', headers: { n: '1' } })
       await new Promise(resolve => written.once('finish', resolve))
@@ -118,7 +117,7 @@ export function headersSuite(makeWorld: FixtureFactory): void {
       expect(headersOf((await through.toArray()) as Entry<string>[])).toEqual([{ n: '2' }])
       const lines = (await wal.readable({ live: false, as: 'ndjson' }).toArray()).join('').trim().split('\n')
       expect(lines.map(line => JSON.parse(line).headers)).toEqual([{ n: '1' }, { n: '2' }])
-      const dead = await makeWorld().open()
+      const dead = await createFixture().open()
       const consumer = wal.consumer('view')
       const handled: unknown[] = []
       const stop = new AbortController()
@@ -135,8 +134,8 @@ export function headersSuite(makeWorld: FixtureFactory): void {
       expect(handled).toEqual([{ n: '1' }, { n: '2' }])
     })
 
-    test('that are empty are none', async () => {
-      const wal = await makeWorld().open()
+    test('are omitted if empty', async () => {
+      const wal = await createFixture().open()
       await wal.append('a', { headers: {} })
       await wal.append('b', { headers: undefined } as never)
       await wal.appendBatch(['c', 'd'], { headers: {} })
@@ -146,18 +145,19 @@ export function headersSuite(makeWorld: FixtureFactory): void {
       expect((await collectEntries(wal.replay())).every(entry => !('headers' in entry))).toBe(true)
     })
 
-    test('are a plain object of strings, or nothing is accepted', async () => {
-      const wal = await makeWorld().open()
+    test('must be a plain object of well-formed strings', async () => {
+      const wal = await createFixture().open()
       class Own {
         a = 'b'
       }
       const wrong = [null, 'a=b', 7, ['a'], new Map(), new Own(), { a: 1 }, { a: undefined }, { [Symbol('a')]: 'b' }]
       for (const headers of wrong as never[]) {
-        for (const refused of waysIn(wal, headers))
-          expect(await refused()).toMatchObject({ code: 'ERR_INVALID_ARG_TYPE' })
+        for (const rejected of writeMethods(wal, headers))
+          expect(await rejected()).toMatchObject({ code: 'ERR_INVALID_ARG_TYPE' })
       }
       for (const headers of [{ a: '\ud800' }, { '\udc00': 'a' }] as Record<string, string>[]) {
-        for (const refused of waysIn(wal, headers)) expect(await refused()).toMatchObject({ code: 'WAL_INVALID_ENTRY' })
+        for (const rejected of writeMethods(wal, headers))
+          expect(await rejected()).toMatchObject({ code: 'WAL_INVALID_ENTRY' })
       }
       expect(wal.lastIndex).toBe(0)
       await wal.append('a', { headers: Object.assign(Object.create(null), { of: 'no prototype' }) })
@@ -165,14 +165,14 @@ export function headersSuite(makeWorld: FixtureFactory): void {
       expect(headersOf(await collectEntries(wal.replay()))).toEqual([{ of: 'no prototype' }, { of: 'another realm' }])
     })
 
-    test('count with the data for maxEntryBytes and maxBatchBytes', async () => {
-      const wal = await makeWorld().openAs(bytes(), { maxEntryBytes: 100, maxBatchBytes: 150 })
+    test('count toward maxEntryBytes and maxBatchBytes', async () => {
+      const wal = await createFixture().openAs(bytes(), { maxEntryBytes: 100, maxBatchBytes: 150 })
       const headers = { name: 'x'.repeat(50) } // 61 bytes as JSON.
       const fits = Buffer.alloc(100 - 4 - 61, 'd')
       const over = Buffer.alloc(fits.length + 1, 'd')
       await wal.append(fits, { headers })
-      for (const refused of waysIn<Buffer | string>(wal, headers, over)) {
-        expect(await refused()).toMatchObject({
+      for (const rejected of writeMethods<Buffer | string>(wal, headers, over)) {
+        expect(await rejected()).toMatchObject({
           code: 'WAL_ENTRY_TOO_LARGE',
           message: expect.stringContaining('101 bytes'),
         })
@@ -189,8 +189,8 @@ export function headersSuite(makeWorld: FixtureFactory): void {
   })
 }
 
-/** The calls that take headers: each gives what it throws, now or later. */
-function waysIn<In>(
+/** Returns one function per write method, each of which resolves with the error that the method reported. */
+function writeMethods<In>(
   wal: Wal<unknown, In>,
   headers: Record<string, string>,
   data = 'a' as In,

@@ -3,10 +3,9 @@ import type { MarkedCursor, TailOptions } from '../../src/core/types.js'
 import { turns, until } from '../helpers/waiting.js'
 import { type FixtureFactory, fill, range } from './fixture.js'
 
-/** `tail({ markers: true })`: where the tail has caught up is said in its own order. */
-export function markerSuite(makeWorld: FixtureFactory): void {
+export function markerSuite(createFixture: FixtureFactory): void {
   /** Reads in the background: indexes of entries, and `end N` for a marker. */
-  function seenBy(cursor: MarkedCursor<string>): { seen: (number | string)[]; done: Promise<void> } {
+  function readInBackground(cursor: MarkedCursor<string>): { seen: (number | string)[]; done: Promise<void> } {
     const seen: (number | string)[] = []
     const read = async () => {
       for await (const item of cursor) seen.push('marker' in item ? `end ${item.index}` : item.index)
@@ -15,10 +14,10 @@ export function markerSuite(makeWorld: FixtureFactory): void {
   }
 
   describe('markers', () => {
-    test('one comes behind the last committed entry, and none more while the tail keeps up', async () => {
-      const wal = await makeWorld().open()
+    test('one follows the last committed entry, and no more while the tail keeps up', async () => {
+      const wal = await createFixture().open()
       await fill(wal, 10)
-      const { seen, done } = seenBy(wal.tail({ markers: true }))
+      const { seen, done } = readInBackground(wal.tail({ markers: true }))
       await until(() => seen.length === 11)
       expect(seen).toEqual([...range(1, 10), 'end 10'])
       await fill(wal, 2)
@@ -29,21 +28,21 @@ export function markerSuite(makeWorld: FixtureFactory): void {
       await done
     })
 
-    test('is told at once where there is nothing to read, with the index before', async () => {
-      const wal = await makeWorld().open()
-      const empty = seenBy(wal.tail({ markers: true }))
+    test('one is yielded immediately if there is nothing to read', async () => {
+      const wal = await createFixture().open()
+      const empty = readInBackground(wal.tail({ markers: true }))
       await until(() => empty.seen.length === 1)
       await fill(wal, 3)
-      const late = seenBy(wal.tail({ markers: true, from: 'end' }))
-      const byTime = seenBy(wal.tail({ markers: true, from: { timestamp: Number.MAX_SAFE_INTEGER } }))
+      const late = readInBackground(wal.tail({ markers: true, from: 'end' }))
+      const byTime = readInBackground(wal.tail({ markers: true, from: { timestamp: Number.MAX_SAFE_INTEGER } }))
       await until(() => empty.seen.length === 4 && late.seen.length === 1 && byTime.seen.length === 1)
       expect([empty.seen, late.seen, byTime.seen]).toEqual([['end 0', 1, 2, 3], ['end 3'], ['end 3']])
       await wal.close()
       await Promise.all([empty.done, late.done, byTime.done])
     })
 
-    test('is no entry: filters do not see it, nextIndex and chunks go by the entries', async () => {
-      const wal = await makeWorld().open()
+    test('bypass filters and do not affect nextIndex or chunk ranges', async () => {
+      const wal = await createFixture().open()
       await fill(wal, 4)
       const cursor = wal.tail({ markers: true, filter: ({ index }) => index < 3, filterMetadata: () => true })
       const chunks = cursor.chunks()
@@ -58,8 +57,8 @@ export function markerSuite(makeWorld: FixtureFactory): void {
       await chunks.return?.()
     })
 
-    test('of an end that is cut off before anybody was told, the end that is left is told', async () => {
-      const wal = await makeWorld().open()
+    test('report the new last index after a truncation', async () => {
+      const wal = await createFixture().open()
       await fill(wal, 4)
       const cursor = wal.tail({ markers: true })
       for (let n = 1; n <= 2; n++) await cursor.next()
@@ -68,8 +67,8 @@ export function markerSuite(makeWorld: FixtureFactory): void {
       await cursor.return?.()
     })
 
-    test('without the option, and with false, there are none; a replay takes no such option', async () => {
-      const wal = await makeWorld().open()
+    test('are disabled by markers: false and rejected by replay()', async () => {
+      const wal = await createFixture().open()
       await fill(wal, 2)
       const seen: number[] = []
       for await (const { index } of wal.tail({ markers: false } as TailOptions<string>)) {

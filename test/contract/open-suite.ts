@@ -16,36 +16,35 @@ import {
   type SimulatedFixtureFactory,
 } from './fixture.js'
 
-/** Everything in a world's directory, to see that nothing was touched. */
-async function pictureOf(world: Fixture): Promise<Record<string, string>> {
-  const names = (await world.names()).filter(name => name !== 'lock')
-  return Object.fromEntries(names.map(name => [name, world.read(name).toString('hex')]))
+/** Captures the contents of all files, to check later that none changed. */
+async function snapshotFiles(fixture: Fixture): Promise<Record<string, string>> {
+  const names = (await fixture.names()).filter(name => name !== 'lock')
+  return Object.fromEntries(names.map(name => [name, fixture.read(name).toString('hex')]))
 }
 
-async function refuses(world: Fixture, code: WalErrorCode, options?: WalOptions) {
-  const before = await pictureOf(world)
-  const error = await walError(world.open(options), code)
-  expect(await pictureOf(world)).toEqual(before)
+async function expectOpenFails(fixture: Fixture, code: WalErrorCode, options?: WalOptions) {
+  const before = await snapshotFiles(fixture)
+  const error = await walError(fixture.open(options), code)
+  expect(await snapshotFiles(fixture)).toEqual(before)
   return error
 }
 
 const segmentName = (id: number, firstIndex: number) =>
   `${String(id).padStart(16, '0')}-${String(firstIndex).padStart(16, '0')}.wal`
 
-/** Opening: creation, options, mismatches, and files that do not belong: each its own error, nothing touched. */
-export function openSuite(makeWorld: SimulatedFixtureFactory): void {
-  /** A log of three segments: 1 to 10, 11 to 20, 21 to 25, closed in order. */
+export function openSuite(createFixture: SimulatedFixtureFactory): void {
+  /** A cleanly closed log with segments for entries 1-10, 11-20 and 21-25. */
   async function threeSegments(): Promise<SimulatedFixture & { ends: number[] }> {
-    const world = makeWorld()
-    const wal = await world.open({ rotation: { maxEntries: 10 } })
+    const fixture = createFixture()
+    const wal = await fixture.open({ rotation: { maxEntries: 10 } })
     await fill(wal, 25)
     const ends = wal.segments().map(segment => segment.bytes)
     await wal.close()
-    return { ...world, ends }
+    return { ...fixture, ends }
   }
-  type Three = Awaited<ReturnType<typeof threeSegments>>
-  /** A place within the last commit of a segment. */
-  const lastOf = (world: Three, id: number) => (world.ends[id - 1] ?? 0) - 30
+  type ThreeSegments = Awaited<ReturnType<typeof threeSegments>>
+  /** An offset inside the last commit of a segment. */
+  const offsetInLastCommit = (fixture: ThreeSegments, id: number) => (fixture.ends[id - 1] ?? 0) - 30
   const [first, second, third] = [segmentName(1, 1), segmentName(2, 11), segmentName(3, 21)]
 
   describe('options', () => {
@@ -73,14 +72,14 @@ export function openSuite(makeWorld: SimulatedFixtureFactory): void {
       ['encoding', { encoding: 'text' }],
       ['encoding', { encoding: { name: 'x', encode() {} } }],
     ]
-    const openWithAny = (world: Fixture, { encoding = text(), ...others }: { encoding?: unknown }) =>
-      world.openAs(encoding as never, others)
-    test.each(wrong)('%s of a wrong type is a TypeError that names it, nothing is created', async (name, options) => {
-      const world = makeWorld()
-      const error = await rejection(openWithAny(world, options))
+    const openWithAny = (fixture: Fixture, { encoding = text(), ...others }: { encoding?: unknown }) =>
+      fixture.openAs(encoding as never, others)
+    test.each(wrong)('rejects a wrong type for %s with a TypeError and creates nothing', async (name, options) => {
+      const fixture = createFixture()
+      const error = await rejection(openWithAny(fixture, options))
       expect(error).toBeInstanceOf(TypeError)
       expect((error as Error).message).toMatch(name.split('.')[0] as string)
-      expect(await world.fs.stat(world.directory)).toBe(undefined)
+      expect(await fixture.fs.stat(fixture.directory)).toBe(undefined)
     })
 
     const invalid: [string, object][] = [
@@ -103,32 +102,32 @@ export function openSuite(makeWorld: SimulatedFixtureFactory): void {
       ['encoding.name', { encoding: { ...text(), name: '' } }],
       ['encoding.name', { encoding: { ...text(), name: 'x'.repeat(65) } }],
     ]
-    test.each(invalid)('%s: WAL_INVALID_OPTION that names it, nothing is created', async (name, options) => {
-      const world = makeWorld()
-      expect((await walError(openWithAny(world, options), 'WAL_INVALID_OPTION')).message).toMatch(`${name}`)
-      expect(await world.fs.stat(world.directory)).toBe(undefined)
+    test.each(invalid)('rejects an invalid %s with WAL_INVALID_OPTION and creates nothing', async (name, options) => {
+      const fixture = createFixture()
+      expect((await walError(openWithAny(fixture, options), 'WAL_INVALID_OPTION')).message).toMatch(`${name}`)
+      expect(await fixture.fs.stat(fixture.directory)).toBe(undefined)
     })
 
-    test('undefined counts as not given', async () => {
-      const wal = await makeWorld().open({ sync: undefined, rotation: undefined, startIndex: undefined } as never)
+    test('treats undefined as the default', async () => {
+      const wal = await createFixture().open({ sync: undefined, rotation: undefined, startIndex: undefined } as never)
       expect(await wal.append('a')).toBe(1)
     })
   })
 
   describe('creating', () => {
-    test('createIfMissing: false is WAL_NOT_FOUND and creates nothing; an existing log opens', async () => {
-      const world = makeWorld()
-      await walError(world.open({ createIfMissing: false }), 'WAL_NOT_FOUND')
-      expect(await world.fs.stat(world.directory)).toBe(undefined)
-      await world.fs.createDirectory(world.directory)
-      await walError(world.open({ createIfMissing: false }), 'WAL_NOT_FOUND')
-      expect((await world.names()).filter(name => name !== 'lock')).toEqual([])
-      await (await world.open()).close()
-      expect((await world.open({ createIfMissing: false })).lastIndex).toBe(0)
+    test('createIfMissing: false opens only an existing log', async () => {
+      const fixture = createFixture()
+      await walError(fixture.open({ createIfMissing: false }), 'WAL_NOT_FOUND')
+      expect(await fixture.fs.stat(fixture.directory)).toBe(undefined)
+      await fixture.fs.createDirectory(fixture.directory)
+      await walError(fixture.open({ createIfMissing: false }), 'WAL_NOT_FOUND')
+      expect((await fixture.names()).filter(name => name !== 'lock')).toEqual([])
+      await (await fixture.open()).close()
+      expect((await fixture.open({ createIfMissing: false })).lastIndex).toBe(0)
     })
 
-    test('logs below a directory that is not there yet can be created at the same time', async () => {
-      const { fs } = makeWorld()
+    test('two logs can concurrently create a shared parent directory', async () => {
+      const { fs } = createFixture()
       const paths = ['/new/deep/a', '/new/deep/b']
       const openAll = (fileSystem: SimulatedFileSystem) =>
         Promise.all(paths.map(path => openBytes(fileSystem, { directory: path })))
@@ -137,157 +136,161 @@ export function openSuite(makeWorld: SimulatedFixtureFactory): void {
       expect((await openAll(fs.crash({ seed: 0 }))).map(wal => wal.lastIndex)).toEqual([1, 1])
     })
 
-    test('what creation has acknowledged survives a power cut at once', async () => {
-      const world = makeWorld()
-      await world.open()
-      const after = await world.open({ fileSystem: world.fs.crashImage({ seed: 0 }), createIfMissing: false })
+    test('a new log survives a power loss right after openWal()', async () => {
+      const fixture = createFixture()
+      await fixture.open()
+      const after = await fixture.open({ fileSystem: fixture.fs.crashImage({ seed: 0 }), createIfMissing: false })
       expect(after.lastIndex).toBe(0)
     })
   })
 
-  describe('what is stored', () => {
-    test('another encoding is WAL_MISMATCH, whichever opens', async () => {
-      const world = await threeSegments()
-      const before = await pictureOf(world)
+  describe('stored settings', () => {
+    test('rejects a different encoding with WAL_MISMATCH', async () => {
+      const fixture = await threeSegments()
+      const before = await snapshotFiles(fixture)
       for (const other of [bytes(), json(), { ...text(), name: 'mine' }]) {
-        const error = await walError(world.openAs<unknown, unknown>(other as never), 'WAL_MISMATCH')
+        const error = await walError(fixture.openAs<unknown, unknown>(other as never), 'WAL_MISMATCH')
         expect(error.message).toMatch(/'text'/)
         expect(error.message).toMatch(`'${other.name}'`)
       }
-      expect(await pictureOf(world)).toEqual(before)
-      expect((await world.open()).lastIndex).toBe(25)
+      expect(await snapshotFiles(fixture)).toEqual(before)
+      expect((await fixture.open()).lastIndex).toBe(25)
     })
 
-    test('limits may be raised and lowered: old entries stay readable, new ones go by the new limits', async () => {
-      const world = makeWorld()
-      const small = await world.open({ maxEntryBytes: 100 })
+    test('a changed maxEntryBytes applies only to new entries', async () => {
+      const fixture = createFixture()
+      const small = await fixture.open({ maxEntryBytes: 100 })
       await walError(small.append('x'.repeat(101)), 'WAL_ENTRY_TOO_LARGE')
       await small.append('x'.repeat(100))
       await small.close()
-      const large = await world.open({ maxEntryBytes: 1000 })
+      const large = await fixture.open({ maxEntryBytes: 1000 })
       await large.append('y'.repeat(1000))
       expect(large.segments()).toHaveLength(2)
       await large.close()
-      const tiny = await world.open({ maxEntryBytes: 10 })
+      const tiny = await fixture.open({ maxEntryBytes: 10 })
       await walError(tiny.append('z'.repeat(11)), 'WAL_ENTRY_TOO_LARGE')
       await tiny.append('z'.repeat(10))
       const lengths = async () => (await collectData(tiny.replay())).map(data => data.length)
       expect(await lengths()).toEqual([100, 1000, 10])
       expect((await tiny.get(2)).data).toHaveLength(1000)
       await tiny.close()
-      expect((await world.open()).lastIndex).toBe(3)
+      expect((await fixture.open()).lastIndex).toBe(3)
     })
   })
 
-  describe('files of others', () => {
-    test('are left alone and reported, also those that look almost like ours', async () => {
-      const world = await threeSegments()
+  describe('extra files in the directory', () => {
+    test('logs and preserves unknown files, including similarly named ones', async () => {
+      const fixture = await threeSegments()
       const names = ['notes.txt', '1-1.wal', `${first}.bak`, 'data[1]', 'new\nline', '.hidden', 'mine.tmp']
-      for (const name of names) await world.write(name, Buffer.from('mine'))
-      await world.fs.createDirectory(`${world.directory}/folder`)
+      for (const name of names) await fixture.write(name, Buffer.from('mine'))
+      await fixture.fs.createDirectory(`${fixture.directory}/folder`)
       const reported: unknown[] = []
       const quiet = () => undefined
       const logger = { debug: quiet, info: quiet, error: quiet, warn: (obj: object) => reported.push(obj) }
-      const wal = await world.open({ logger })
+      const wal = await fixture.open({ logger })
       expect(await collectIndexes(wal.replay())).toEqual(range(1, 25))
       await wal.close()
-      for (const name of names) expect(world.read(name).toString()).toBe('mine')
+      for (const name of names) expect(fixture.read(name).toString()).toBe('mine')
       const found = reported.flatMap(obj => (obj as { name?: string }).name ?? [])
       expect(found.sort()).toEqual([...names, 'folder'].sort())
     })
 
-    test('our own unfinished files are removed and reported', async () => {
-      const world = await threeSegments()
-      for (const name of ['next.tmp', 'manifest.tmp', 'watermark.tmp']) await world.write(name, Buffer.alloc(100))
-      const wal = await world.open()
+    test('removes and reports orphan temporary files', async () => {
+      const fixture = await threeSegments()
+      for (const name of ['next.tmp', 'manifest.tmp', 'watermark.tmp']) await fixture.write(name, Buffer.alloc(100))
+      const wal = await fixture.open()
       expect(wal.recoveryReport).toMatchObject({
         clean: true,
-        removedFiles: ['next.tmp', 'manifest.tmp', 'watermark.tmp'].map(name => `${world.directory}/${name}`),
+        removedFiles: ['next.tmp', 'manifest.tmp', 'watermark.tmp'].map(name => `${fixture.directory}/${name}`),
       })
-      expect((await world.names()).filter(name => name.endsWith('.tmp'))).toEqual([])
+      expect((await fixture.names()).filter(name => name.endsWith('.tmp'))).toEqual([])
     })
   })
 
-  describe('segments that do not fit: WAL_CORRUPT, nothing touched', () => {
-    const cases: [string, (world: Three) => Promise<void> | void, object][] = [
-      ['a missing one in the middle', world => world.remove(second), { kind: 'missing', lastIndex: 20 }],
-      ['the first one missing', world => world.remove(first), { kind: 'missing', lastIndex: 10 }],
-      ['the newest one missing', world => world.remove(third), { kind: 'missing' }],
-      ['all of them missing', world => [first, second, third].forEach(world.remove), { kind: 'missing' }],
+  describe('inconsistent segments cause WAL_CORRUPT', () => {
+    const cases: [string, (fixture: ThreeSegments) => Promise<void> | void, object][] = [
+      ['a missing middle segment', fixture => fixture.remove(second), { kind: 'missing', lastIndex: 20 }],
+      ['a missing first segment', fixture => fixture.remove(first), { kind: 'missing', lastIndex: 10 }],
+      ['a missing last segment', fixture => fixture.remove(third), { kind: 'missing' }],
+      ['all segments missing', fixture => [first, second, third].forEach(fixture.remove), { kind: 'missing' }],
       [
-        'a copy under the next name',
-        world => world.write(segmentName(4, 26), world.read(third)),
+        'a segment copied to the next name',
+        fixture => fixture.write(segmentName(4, 26), fixture.read(third)),
         { kind: 'duplicate', segment: `/log/${segmentName(4, 26)}` },
       ],
       [
-        'two under one id',
-        world => world.write(segmentName(2, 15), world.read(second)),
+        'two segments with the same id',
+        fixture => fixture.write(segmentName(2, 15), fixture.read(second)),
         { kind: 'duplicate', segment: `/log/${segmentName(2, 15)}` },
       ],
       [
-        'a renamed one',
-        async world => {
-          await world.write(segmentName(2, 12), world.read(second))
-          world.remove(second)
+        'a renamed segment',
+        async fixture => {
+          await fixture.write(segmentName(2, 12), fixture.read(second))
+          fixture.remove(second)
         },
         { kind: 'duplicate' },
       ],
       [
-        'one of another log',
-        async world => world.write(second, (await threeSegments()).read(second)),
+        'a segment from another log',
+        async fixture => fixture.write(second, (await threeSegments()).read(second)),
         { kind: 'foreign', segment: `/log/${second}` },
       ],
       [
-        'one without a readable header',
-        world => world.write(second, flipped(world.read(second), 100)),
+        'a corrupt segment header',
+        fixture => fixture.write(second, flipped(fixture.read(second), 100)),
         { kind: 'corrupt', segment: `/log/${second}`, offset: 0 },
       ],
       [
-        'the newest without a readable header',
-        world => world.write(third, Buffer.alloc(0)),
+        'an empty file as the last segment',
+        fixture => fixture.write(third, Buffer.alloc(0)),
         { kind: 'corrupt', segment: `/log/${third}`, offset: 0 },
       ],
       [
-        'one that is shorter than its successor says',
-        world => world.write(first, world.read(first).subarray(0, lastOf(world, 1))),
+        'a segment shorter than its successor records',
+        fixture => fixture.write(first, fixture.read(first).subarray(0, offsetInLastCommit(fixture, 1))),
         { kind: 'corrupt', segment: `/log/${first}`, firstIndex: 1, lastIndex: 10 },
       ],
       [
-        'the newest shorter than the manifest says',
-        world => world.write(third, world.read(third).subarray(0, lastOf(world, 3))),
+        'a last segment shorter than the manifest records',
+        fixture => fixture.write(third, fixture.read(third).subarray(0, offsetInLastCommit(fixture, 3))),
         { kind: 'corrupt', segment: `/log/${third}`, firstIndex: 21, lastIndex: 25 },
       ],
       [
-        'rot in the newest of a log that was closed in order',
-        world => world.write(third, flipped(world.read(third), lastOf(world, 3))),
+        'a bit flip in the last segment after a clean shutdown',
+        fixture => fixture.write(third, flipped(fixture.read(third), offsetInLastCommit(fixture, 3))),
         { kind: 'corrupt', segment: `/log/${third}`, offset: expect.any(Number), firstIndex: 21, lastIndex: 25 },
       ],
     ]
-    test.each(cases)('%s', async (_what, damage, expected) => {
-      const world = await threeSegments()
-      await damage(world)
-      const error = await refuses(world, 'WAL_CORRUPT')
+    test.each(cases)('%s', async (_what, corrupt, expected) => {
+      const fixture = await threeSegments()
+      await corrupt(fixture)
+      const error = await expectOpenFails(fixture, 'WAL_CORRUPT')
       expect(error).toMatchObject(expected)
       expect(error.message.length).toBeGreaterThan(40)
     })
 
     test('an older copy of the newest segment', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+      const fixture = createFixture()
+      const wal = await fixture.open()
       await fill(wal, 10)
       await wal.close()
-      const older = world.read(segmentName(1, 1))
-      const again = await world.open()
-      await fill(again, 10)
-      await again.close()
-      await world.write(segmentName(1, 1), older)
-      expect(await refuses(world, 'WAL_CORRUPT')).toMatchObject({ kind: 'corrupt', firstIndex: 11, lastIndex: 20 })
+      const older = fixture.read(segmentName(1, 1))
+      const reopened = await fixture.open()
+      await fill(reopened, 10)
+      await reopened.close()
+      await fixture.write(segmentName(1, 1), older)
+      expect(await expectOpenFails(fixture, 'WAL_CORRUPT')).toMatchObject({
+        kind: 'corrupt',
+        firstIndex: 11,
+        lastIndex: 20,
+      })
     })
 
-    test('rot in a sealed segment is found by those who read it, with segment, offset and range', async () => {
-      const world = await threeSegments()
-      await world.write(second, flipped(world.read(second), lastOf(world, 2)))
-      const wal = await world.open()
+    test('a bit flip in a sealed segment, reported on read with its location', async () => {
+      const fixture = await threeSegments()
+      await fixture.write(second, flipped(fixture.read(second), offsetInLastCommit(fixture, 2)))
+      const wal = await fixture.open()
       const expected = { kind: 'corrupt', segment: `/log/${second}`, offset: expect.any(Number), lastIndex: 20 }
       for (const read of [collectIndexes(wal.replay()), collectIndexes(wal.replay(12))])
         expect(await walError(read, 'WAL_CORRUPT')).toMatchObject(expected)
@@ -296,10 +299,10 @@ export function openSuite(makeWorld: SimulatedFixtureFactory): void {
       expect(await wal.append('on')).toBe(26)
     })
 
-    test('a sealed segment that disappears from an open log is found by those who read it', async () => {
-      const world = await threeSegments()
-      const wal = await world.open()
-      world.remove(first)
+    test('a sealed segment deleted while the log is open, reported on read', async () => {
+      const fixture = await threeSegments()
+      const wal = await fixture.open()
+      fixture.remove(first)
       expect(await walError(collectIndexes(wal.replay()), 'WAL_CORRUPT')).toMatchObject({
         kind: 'missing',
         segment: `/log/${first}`,
@@ -311,65 +314,65 @@ export function openSuite(makeWorld: SimulatedFixtureFactory): void {
   })
 
   describe('the manifest', () => {
-    test('damaged in both slots, or gone: WAL_CORRUPT of kind manifest, nothing touched', async () => {
-      for (const damage of [
-        (world: SimulatedFixture) => world.write('manifest', Buffer.alloc(TWO_SLOT_FILE_BYTES, 7)),
-        (world: SimulatedFixture) => world.write('manifest', Buffer.alloc(0)),
-        (world: SimulatedFixture) => world.remove('manifest'),
+    test('causes WAL_CORRUPT if it is missing or both slots are corrupt', async () => {
+      for (const corrupt of [
+        (fixture: SimulatedFixture) => fixture.write('manifest', Buffer.alloc(TWO_SLOT_FILE_BYTES, 7)),
+        (fixture: SimulatedFixture) => fixture.write('manifest', Buffer.alloc(0)),
+        (fixture: SimulatedFixture) => fixture.remove('manifest'),
       ]) {
-        const world = await threeSegments()
-        await damage(world)
-        expect(await refuses(world, 'WAL_CORRUPT')).toMatchObject({ kind: 'manifest' })
+        const fixture = await threeSegments()
+        await corrupt(fixture)
+        expect(await expectOpenFails(fixture, 'WAL_CORRUPT')).toMatchObject({ kind: 'manifest' })
       }
     })
 
-    test('damaged in one slot: nothing is lost', async () => {
+    test('tolerates one corrupt slot', async () => {
       for (const at of [200, 4096 + 200]) {
-        const world = await threeSegments()
-        await world.write('manifest', flipped(world.read('manifest'), at))
-        const wal = await world.open()
+        const fixture = await threeSegments()
+        await fixture.write('manifest', flipped(fixture.read('manifest'), at))
+        const wal = await fixture.open()
         expect(await collectIndexes(wal.replay())).toEqual(range(1, 25))
         expect(await wal.append('on')).toBe(26)
       }
     })
 
-    test('of another log: WAL_CORRUPT, foreign', async () => {
-      const world = await threeSegments()
-      await world.write('manifest', (await threeSegments()).read('manifest'))
-      expect(await refuses(world, 'WAL_CORRUPT')).toMatchObject({ kind: 'foreign' })
+    test('causes WAL_CORRUPT if it belongs to another log', async () => {
+      const fixture = await threeSegments()
+      await fixture.write('manifest', (await threeSegments()).read('manifest'))
+      expect(await expectOpenFails(fixture, 'WAL_CORRUPT')).toMatchObject({ kind: 'foreign' })
     })
 
-    test('the mark may be gone, damaged or foreign', async () => {
+    test('suffices if the watermark file is missing, corrupt or from another log', async () => {
       const foreign = (await threeSegments()).read('watermark')
-      for (const mark of [undefined, Buffer.alloc(10), Buffer.alloc(TWO_SLOT_FILE_BYTES, 3), foreign]) {
-        const world = await threeSegments()
-        if (mark === undefined) world.remove('watermark')
-        else await world.write('watermark', mark)
-        expect((await world.open()).lastIndex).toBe(25)
+      for (const watermark of [undefined, Buffer.alloc(10), Buffer.alloc(TWO_SLOT_FILE_BYTES, 3), foreign]) {
+        const fixture = await threeSegments()
+        if (watermark === undefined) fixture.remove('watermark')
+        else await fixture.write('watermark', watermark)
+        expect((await fixture.open()).lastIndex).toBe(25)
       }
     })
   })
 
   describe('recovery', () => {
-    /** A log killed with this behind its last commit. */
+    /** A log whose writer was killed, with `tail` appended after its last commit. */
     async function killedWith(tail: Uint8Array): Promise<SimulatedFixture> {
-      const world = makeWorld()
-      const wal = await world.open({ io: 'buffered' })
+      const fixture = createFixture()
+      const wal = await fixture.open({ io: 'buffered' })
       await fill(wal, 5)
-      const killed = world.fs.kill({ seed: 1 })
+      const killed = fixture.fs.kill({ seed: 1 })
       const bytes = killed.contents(`/log/${first}`)
       killed.place(`/log/${first}`, Buffer.concat([bytes, tail]))
-      const next = makeWorld()
+      const next = createFixture()
       for (const name of await killed.list('/log')) {
         if (name !== 'lock') await next.write(name, killed.contents(`/log/${name}`))
       }
       return next
     }
 
-    test('a torn tail is left out, kept and reported; the log goes on', async () => {
-      const world = await killedWith(Buffer.from('torn bytes of a commit'))
-      const torn = world.read(first)
-      const wal = await world.open()
+    test('excludes and reports a torn tail without modifying the file', async () => {
+      const fixture = await killedWith(Buffer.from('torn bytes of a commit'))
+      const torn = fixture.read(first)
+      const wal = await fixture.open()
       expect(wal.recoveryReport).toMatchObject({
         clean: false,
         discardedBytes: 22,
@@ -378,45 +381,45 @@ export function openSuite(makeWorld: SimulatedFixtureFactory): void {
         removedFiles: [],
         durationMs: expect.any(Number),
       })
-      expect(world.read(first)).toEqual(torn)
+      expect(fixture.read(first)).toEqual(torn)
       expect(await collectIndexes(wal.replay())).toEqual(range(1, 5))
       expect(await wal.append('on')).toBe(6)
       await wal.close()
-      const again = await world.open()
-      expect([again.recoveryReport.clean, again.lastIndex]).toEqual([true, 6])
+      const reopened = await fixture.open()
+      expect([reopened.recoveryReport.clean, reopened.lastIndex]).toEqual([true, 6])
     })
 
-    test('zeros behind the end, and an end without close, are no damage', async () => {
+    test('does not treat trailing zeros or an unclean shutdown as corruption', async () => {
       for (const tail of [Buffer.alloc(0), Buffer.alloc(10_000)]) {
-        const world = await killedWith(tail)
-        const wal = await world.open({ recovery: 'strict' })
+        const fixture = await killedWith(tail)
+        const wal = await fixture.open({ recovery: 'strict' })
         expect(wal.recoveryReport).toMatchObject({ clean: false, discardedBytes: 0 })
         expect(wal.recoveryReport).not.toHaveProperty('discardedFromIndex')
         expect(await collectIndexes(wal.replay())).toEqual(range(1, 5))
       }
     })
 
-    test("'strict' refuses a torn tail with its place, and touches nothing", async () => {
-      const world = await killedWith(Buffer.from('torn'))
-      const error = await refuses(world, 'WAL_CORRUPT', { recovery: 'strict' })
+    test("'strict' rejects a torn tail and modifies nothing", async () => {
+      const fixture = await killedWith(Buffer.from('torn'))
+      const error = await expectOpenFails(fixture, 'WAL_CORRUPT', { recovery: 'strict' })
       expect(error).toMatchObject({ kind: 'torn', segment: `/log/${first}`, firstIndex: 6 })
       expect(error.message).toMatch('tolerate-torn-tail')
-      expect((await world.open()).lastIndex).toBe(5)
+      expect((await fixture.open()).lastIndex).toBe(5)
     })
 
-    test('a failing disk while opening is WAL_IO or WAL_NO_SPACE with the cause; the next try succeeds', async () => {
+    test('reports I/O errors as WAL_IO or WAL_NO_SPACE, and succeeds on retry', async () => {
       const errors = ['EIO', 'ENOSPC', 'EACCES', 'EROFS', 'EMFILE'] as const
       for (let nth = 1; nth <= 50; nth++) {
         const error = errors[nth % errors.length] as (typeof errors)[number]
-        const world = await killedWith(Buffer.from('torn'))
-        world.fs.failNth(nth, { error, filter: ({ kind }) => kind !== 'lock' && kind !== 'list' })
-        const outcome = await world.open().catch(failure => failure)
-        world.fs.clearFaults()
+        const fixture = await killedWith(Buffer.from('torn'))
+        fixture.fs.failNth(nth, { error, filter: ({ kind }) => kind !== 'lock' && kind !== 'list' })
+        const outcome = await fixture.open().catch(failure => failure)
+        fixture.fs.clearFaults()
         if (outcome instanceof Error) {
           const code = error === 'ENOSPC' ? 'WAL_NO_SPACE' : 'WAL_IO'
           expect(outcome).toMatchObject({ code, cause: { code: error } })
         } else await outcome.close()
-        const wal = await world.open()
+        const wal = await fixture.open()
         expect(await collectIndexes(wal.replay())).toEqual(range(1, 5))
         await wal.close()
       }
@@ -424,23 +427,23 @@ export function openSuite(makeWorld: SimulatedFixtureFactory): void {
   })
 
   describe('the lock', () => {
-    test('a second opener gets WAL_LOCKED at once, and the log when the first has closed', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
-      expect((await walError(world.open(), 'WAL_LOCKED')).message).toMatch(`process ${process.pid}`)
+    test('rejects a second writer with WAL_LOCKED until the first closes', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
+      expect((await walError(fixture.open(), 'WAL_LOCKED')).message).toMatch(`process ${process.pid}`)
       await wal.append('a')
       await wal.close()
-      expect((await world.open()).lastIndex).toBe(1)
+      expect((await fixture.open()).lastIndex).toBe(1)
     })
 
-    test('is free again after an opening that failed', async () => {
-      const world = await threeSegments()
-      await walError(world.openAs(bytes()), 'WAL_MISMATCH')
-      expect((await world.open()).lastIndex).toBe(25)
+    test('is released after a failed openWal()', async () => {
+      const fixture = await threeSegments()
+      await walError(fixture.openAs(bytes()), 'WAL_MISMATCH')
+      expect((await fixture.open()).lastIndex).toBe(25)
     })
 
-    test('of your own: asked for the path, released at close and after a failed opening; its refusal is the outcome', async () => {
-      const world = makeWorld()
+    test('can be a custom one, which is always released and whose errors propagate', async () => {
+      const fixture = createFixture()
       const calls: string[] = []
       const lock = {
         acquire: async (path: string) => {
@@ -448,12 +451,12 @@ export function openSuite(makeWorld: SimulatedFixtureFactory): void {
           return { release: async () => void calls.push('release') }
         },
       }
-      const wal = await world.open({ lock })
+      const wal = await fixture.open({ lock })
       await wal.close()
-      await walError(world.openAs(bytes(), { lock }), 'WAL_MISMATCH')
+      await walError(fixture.openAs(bytes(), { lock }), 'WAL_MISMATCH')
       expect(calls).toEqual(['acquire /log/lock', 'release', 'acquire /log/lock', 'release'])
-      const refusal = new Error('mine')
-      expect(await rejection(world.open({ lock: { acquire: () => Promise.reject(refusal) } }))).toBe(refusal)
+      const lockError = new Error('mine')
+      expect(await rejection(fixture.open({ lock: { acquire: () => Promise.reject(lockError) } }))).toBe(lockError)
     })
   })
 }

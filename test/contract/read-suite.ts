@@ -8,29 +8,31 @@ import {
   collectEntries,
   collectIndexes,
   type FixtureFactory,
+  fileLogTest,
   fill,
   range,
   spyTextEncoding,
 } from './fixture.js'
 
-/** Reading what is there: get, getSync, getRange, replay, and where a reader begins and ends. */
-export function readSuite(makeWorld: FixtureFactory): void {
+export function readSuite(createFixture: FixtureFactory): void {
+  const fileTest = fileLogTest(createFixture)
+
   async function openFilled(count: number): Promise<Wal<string>> {
-    const wal = await makeWorld().open()
+    const wal = await createFixture().open()
     await fill(wal, count)
     return wal
   }
 
   describe('filterMetadata', () => {
-    test('chooses by all but the data, which are not decoded where it refuses', async () => {
+    test('filters on metadata and does not decode skipped entries', async () => {
       const { encoding, decoded } = spyTextEncoding()
-      const wal = await makeWorld().openAs(encoding)
+      const wal = await createFixture().openAs(encoding)
       for (let n = 1; n <= 6; n++) await wal.append(`entry ${n}`, { term: n, timestamp: n, headers: { n: `${n}` } })
       decoded.length = 0
       const keys = new Set<string>()
-      const filterMetadata = (head: EntryMetadata) => {
-        for (const key of Object.keys(head)) keys.add(key)
-        return head.index > 1 && head.term < 6 && head.timestamp !== 3 && head.headers?.n !== '4'
+      const filterMetadata = (metadata: EntryMetadata) => {
+        for (const key of Object.keys(metadata)) keys.add(key)
+        return metadata.index > 1 && metadata.term < 6 && metadata.timestamp !== 3 && metadata.headers?.n !== '4'
       }
       expect(await collectData(wal.replay({ filterMetadata, filter: ({ data }) => data !== 'entry 2' }))).toEqual([
         'entry 5',
@@ -42,7 +44,7 @@ export function readSuite(makeWorld: FixtureFactory): void {
       await tail.return?.()
     })
 
-    test('what it throws fails the cursor, behind what comes before', async () => {
+    test('fails the cursor after the preceding entries if it throws', async () => {
       const wal = await openFilled(3)
       const cursor = wal.replay({
         filterMetadata: ({ index }) => {
@@ -56,7 +58,7 @@ export function readSuite(makeWorld: FixtureFactory): void {
   })
 
   describe('get and getSync', () => {
-    test('give any committed entry, with its own enumerable properties', async () => {
+    test('return any committed entry as a plain object', async () => {
       const wal = await openFilled(0)
       for (let n = 1; n <= 200; n++) await wal.append(`entry ${n}`, { term: n, timestamp: n / 2 })
       for (const index of [1, 200, 77, 78, 76, 199]) {
@@ -68,20 +70,20 @@ export function readSuite(makeWorld: FixtureFactory): void {
       }
     })
 
-    test('find what a reopened log holds', async () => {
-      const world = makeWorld()
-      const before = await world.open()
+    fileTest('read entries written before reopening', async () => {
+      const fixture = createFixture()
+      const before = await fixture.open()
       await fill(before, 100)
       await before.close()
-      const wal = await world.open()
+      const wal = await fixture.open()
       expect(wal.getSync(50).data).toBe('entry 50')
       expect((await wal.get(99)).data).toBe('entry 99')
       await fill(wal, 10)
       expect([wal.getSync(105).data, (await wal.get(51)).data]).toEqual(['entry 105', 'entry 51'])
     })
 
-    test('give data of its own: no later call changes it, nor does changing it harm the log', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('return a private copy of the data', async () => {
+      const wal = await createFixture().openAs(bytes())
       for (let n = 0; n < 50; n++) await wal.append(Buffer.alloc(100, n))
       const kept = [...range(1, 50).map(n => wal.getSync(n)), ...(await Promise.all(range(1, 50).map(n => wal.get(n))))]
       for (const [i, entry] of kept.entries()) expect(entry.data.equals(Buffer.alloc(100, i % 50))).toBe(true)
@@ -94,12 +96,12 @@ export function readSuite(makeWorld: FixtureFactory): void {
     test.each([
       ['0', 0, 'WAL_INDEX_OUT_OF_RANGE'],
       ['below 0', -1, 'WAL_INDEX_OUT_OF_RANGE'],
-      ['between two entries', 1.5, 'WAL_INDEX_OUT_OF_RANGE'],
-      ['no number', Number.NaN, 'WAL_INDEX_OUT_OF_RANGE'],
+      ['fractional', 1.5, 'WAL_INDEX_OUT_OF_RANGE'],
+      ['NaN', Number.NaN, 'WAL_INDEX_OUT_OF_RANGE'],
       ['beyond the end', 21, 'WAL_INDEX_OUT_OF_RANGE'],
-      ['infinitely far', Number.POSITIVE_INFINITY, 'WAL_INDEX_OUT_OF_RANGE'],
+      ['infinite', Number.POSITIVE_INFINITY, 'WAL_INDEX_OUT_OF_RANGE'],
       ['removed', 4, 'WAL_TRUNCATED'],
-    ] as const)('an index that is %s', async (_what, index, code) => {
+    ] as const)('reject an index that is %s', async (_what, index, code) => {
       const wal = await openFilled(20)
       await wal.truncateBefore(5)
       const error = await walError(wal.get(index), code)
@@ -107,7 +109,7 @@ export function readSuite(makeWorld: FixtureFactory): void {
       expect(() => wal.getSync(index)).toThrow(expect.objectContaining({ code }))
     })
 
-    test('above committedIndex: accepted, not yet committed', async () => {
+    test('reject an uncommitted index', async () => {
       const wal = await openFilled(3)
       wal.submit('later')
       expect((await walError(wal.get(4), 'WAL_INDEX_OUT_OF_RANGE')).message).toMatch('not yet committed')
@@ -116,7 +118,7 @@ export function readSuite(makeWorld: FixtureFactory): void {
       expect(wal.getSync(4).data).toBe('later')
     })
 
-    test('misuse is a TypeError', async () => {
+    test('reject arguments of the wrong type', async () => {
       const wal = await openFilled(1)
       expect(await rejection(wal.get('1' as never))).toBeInstanceOf(TypeError)
       expect(() => wal.getSync(1n as never)).toThrow(TypeError)
@@ -127,14 +129,14 @@ export function readSuite(makeWorld: FixtureFactory): void {
   })
 
   describe('getRange', () => {
-    test('gives the entries from and to inclusive, with data of their own', async () => {
+    test('returns an inclusive range', async () => {
       const wal = await openFilled(300)
       expect((await wal.getRange(1, 300)).map(entry => entry.index)).toEqual(range(1, 300))
       expect((await wal.getRange(150, 152)).map(entry => entry.data)).toEqual(['entry 150', 'entry 151', 'entry 152'])
       expect(await wal.getRange(300, 300)).toHaveLength(1)
     })
 
-    test('is clamped at the end, empty where to is below from, out of range where from is', async () => {
+    test('clamps to, validates from, and returns nothing for an inverted range', async () => {
       const wal = await openFilled(10)
       expect((await wal.getRange(9, 99)).map(entry => entry.index)).toEqual([9, 10])
       expect(await wal.getRange(5, 4)).toEqual([])
@@ -161,7 +163,7 @@ export function readSuite(makeWorld: FixtureFactory): void {
       if (typeof from === 'number') expect(await collectIndexes(wal.replay(from))).toEqual(expected)
     })
 
-    test('the default is the start; to is inclusive and clamped', async () => {
+    test('from defaults to the start; to is inclusive and clamped', async () => {
       const wal = await openFilled(20)
       expect(await collectIndexes(wal.replay())).toEqual(range(1, 20))
       expect(await collectIndexes(wal.replay({ to: 3 }))).toEqual([1, 2, 3])
@@ -174,7 +176,7 @@ export function readSuite(makeWorld: FixtureFactory): void {
       ['below 1', 0, 'WAL_INDEX_OUT_OF_RANGE'],
       ['above lastIndex + 1', 22, 'WAL_INDEX_OUT_OF_RANGE'],
       ['below firstIndex', 4, 'WAL_TRUNCATED'],
-    ] as const)('from %s is told by the first read', async (_what, from, code) => {
+    ] as const)('the first read fails if from is %s', async (_what, from, code) => {
       const wal = await openFilled(20)
       await wal.truncateBefore(5)
       await walError(wal.replay(from).next(), code)
@@ -183,7 +185,7 @@ export function readSuite(makeWorld: FixtureFactory): void {
       expect(await rejection(stream.toArray())).toMatchObject({ code })
     })
 
-    test("'start' stays valid until the first entry is read, also when the log is truncated meanwhile", async () => {
+    test("'start' is resolved at the first read", async () => {
       const wal = await openFilled(20)
       const [replay, tail] = [wal.replay(), wal.tail({ to: 20 })]
       await wal.truncateBefore(15)
@@ -191,14 +193,14 @@ export function readSuite(makeWorld: FixtureFactory): void {
       expect(await collectIndexes(tail)).toEqual(range(15, 20))
     })
 
-    test("'end' is where the log is at the call", async () => {
+    test("'end' is resolved at the call", async () => {
       const wal = await openFilled(3)
       const cursor = wal.tail({ from: 'end', to: 5 })
       await fill(wal, 2)
       expect(await collectIndexes(cursor)).toEqual([4, 5])
     })
 
-    test('replay ends at what was committed at the call', async () => {
+    test('replay() excludes entries committed after the call', async () => {
       const wal = await openFilled(3)
       wal.submit('accepted only')
       const cursor = wal.replay()
@@ -208,17 +210,17 @@ export function readSuite(makeWorld: FixtureFactory): void {
   })
 
   describe('from { timestamp }', () => {
-    async function openStamped(stamps: number[]): Promise<Wal<string>> {
-      const wal = await makeWorld().open()
-      for (const timestamp of stamps) void wal.append(`at ${timestamp}`, { timestamp })
+    async function openWithTimestamps(timestamps: number[]): Promise<Wal<string>> {
+      const wal = await createFixture().open()
+      for (const timestamp of timestamps) void wal.append(`at ${timestamp}`, { timestamp })
       await wal.sync()
       return wal
     }
     const firstFrom = async (wal: Wal<string>, timestamp: Timestamp) =>
       (await wal.replay({ from: { timestamp } }).next()).value?.index
 
-    test('is the lowest index whose timestamp is not below it', async () => {
-      const wal = await openStamped(range(1, 200).map(n => n * 10))
+    test('starts at the first entry at or after that time', async () => {
+      const wal = await openWithTimestamps(range(1, 200).map(n => n * 10))
       for (const [timestamp, index] of [
         [-5, 1],
         [10, 1],
@@ -233,35 +235,35 @@ export function readSuite(makeWorld: FixtureFactory): void {
       expect(await collectIndexes(wal.replay({ from: { timestamp: 1990 } }))).toEqual([199, 200])
     })
 
-    test('is exact also when timestamps are not monotonic', async () => {
-      // A small generator of numbers, so that every run is the same.
+    test('is exact with non-monotonic timestamps', async () => {
+      // A fixed pseudorandom sequence.
       let seed = 1
-      const stamps = range(1, 150).map(() => (seed = (seed * 48271) % 2147483647) % 1000)
-      const wal = await openStamped(stamps)
+      const timestamps = range(1, 150).map(() => (seed = (seed * 48271) % 2147483647) % 1000)
+      const wal = await openWithTimestamps(timestamps)
       for (let timestamp = 0; timestamp <= 1000; timestamp += 7) {
-        const expected = stamps.findIndex(stamp => stamp >= timestamp)
+        const expected = timestamps.findIndex(stamp => stamp >= timestamp)
         expect(await firstFrom(wal, timestamp)).toBe(expected < 0 ? undefined : expected + 1)
       }
     })
 
-    test('above all entries it is the next index; in an empty log the first', async () => {
-      const wal = await openStamped([10, 20])
+    test('starts at the next index if no entry matches', async () => {
+      const wal = await openWithTimestamps([10, 20])
       const cursor = wal.tail({ from: { timestamp: 21 }, to: 3 })
       await wal.append('older than asked for, but new', { timestamp: 5 })
       expect(await collectIndexes(cursor)).toEqual([3])
-      const empty = await makeWorld().open()
+      const empty = await createFixture().open()
       expect(await collectIndexes(empty.replay({ from: { timestamp: 0 } }))).toEqual([])
     })
 
-    test('is fixed at the call', async () => {
-      const wal = await openStamped([10, 20])
+    test('is resolved at the call', async () => {
+      const wal = await openWithTimestamps([10, 20])
       const cursor = wal.tail({ from: { timestamp: 15 }, to: 3 })
       await wal.append('later', { timestamp: 17 })
       expect(await collectIndexes(cursor)).toEqual([2, 3])
     })
 
-    test('finds nothing that was truncated', async () => {
-      const wal = await openStamped(range(1, 100))
+    test('ignores truncated entries', async () => {
+      const wal = await openWithTimestamps(range(1, 100))
       await wal.truncateBefore(50)
       await wal.truncateAfter(80)
       expect(await firstFrom(wal, 10)).toBe(50)
@@ -269,19 +271,19 @@ export function readSuite(makeWorld: FixtureFactory): void {
       expect(await firstFrom(wal, 81)).toBe(undefined)
     })
 
-    test('is exact after a reopening', async () => {
-      const world = makeWorld()
-      const before = await world.open()
+    test('is exact after reopening', async () => {
+      const fixture = createFixture()
+      const before = await fixture.open()
       for (const timestamp of [5, 90, 10, 95, 20]) await before.append('x', { timestamp })
       await before.close()
-      const wal = await world.open()
+      const wal = await fixture.open()
       expect([await firstFrom(wal, 6), await firstFrom(wal, 91), await firstFrom(wal, 96)]).toEqual([2, 4, undefined])
     })
   })
 
   describe('chunks', () => {
-    test('cover everything once, in order, and are no larger than asked for', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('cover every entry in order and respect chunkMaxBytes', async () => {
+      const wal = await createFixture().openAs(bytes())
       for (let n = 0; n < 300; n++) void wal.append(Buffer.alloc(100))
       await wal.sync()
       const chunks = await collectChunks(wal.replay({ chunkMaxBytes: 1000 }))
@@ -294,7 +296,7 @@ export function readSuite(makeWorld: FixtureFactory): void {
     })
 
     test('never end inside a batch, unless it is larger than the limit', async () => {
-      const wal = await makeWorld().openAs(bytes())
+      const wal = await createFixture().openAs(bytes())
       const sizes = [3, 1, 7, 2, 5, 1, 1, 200, 4, 6, 1, 9]
       for (const size of sizes) void wal.appendBatch(Array.from({ length: size }, () => Buffer.alloc(50)))
       await wal.sync()
@@ -311,8 +313,8 @@ export function readSuite(makeWorld: FixtureFactory): void {
       }
     })
 
-    test('hold one entry that is larger than the limit', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('contain an oversized entry alone', async () => {
+      const wal = await createFixture().openAs(bytes())
       for (const size of [10, 5_000_000, 10]) await wal.append(Buffer.alloc(size))
       const chunks = await collectChunks(wal.replay({ chunkMaxBytes: 1000 }))
       expect(chunks.map(chunk => [chunk.firstIndex, chunk.lastIndex])).toEqual([
@@ -322,8 +324,8 @@ export function readSuite(makeWorld: FixtureFactory): void {
       ])
     })
 
-    test('a batch beyond a read is handed out whole too', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('do not split a batch that is larger than the read window', async () => {
+      const wal = await createFixture().openAs(bytes())
       await wal.append('before')
       await wal.appendBatch(Array.from({ length: 30 }, () => Buffer.alloc(100_000)))
       await wal.append('after')
@@ -334,14 +336,14 @@ export function readSuite(makeWorld: FixtureFactory): void {
   })
 
   describe('filter, copy and views', () => {
-    test('filter leaves entries out and moves on over them', async () => {
+    test('nextIndex advances past filtered entries', async () => {
       const wal = await openFilled(100)
       const cursor = wal.replay({ filter: ({ index }) => index % 10 === 0 })
       expect(await collectIndexes(cursor)).toEqual(range(1, 10).map(n => n * 10))
       expect(cursor.nextIndex).toBe(101)
     })
 
-    test('what a filter throws fails the cursor', async () => {
+    test('an error in the filter fails the cursor', async () => {
       const wal = await openFilled(10)
       const filter = ({ index }: Entry<string>) => {
         if (index === 5) throw new Error('filter')
@@ -353,8 +355,8 @@ export function readSuite(makeWorld: FixtureFactory): void {
       expect(await collectIndexes(wal.replay())).toHaveLength(10)
     })
 
-    test('views are never overwritten, however much is read and written afterwards', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('zero-copy views are not overwritten by later reads or writes', async () => {
+      const wal = await createFixture().openAs(bytes())
       const block = (n: number) => Buffer.alloc(1000, n)
       const kept: Entry<Buffer>[] = []
       const following = (async () => {
@@ -370,8 +372,8 @@ export function readSuite(makeWorld: FixtureFactory): void {
       expect(kept).toHaveLength(400)
     })
 
-    test('with copy each entry has memory of its own', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('copy: true gives each entry its own ArrayBuffer', async () => {
+      const wal = await createFixture().openAs(bytes())
       for (let n = 0; n < 10; n++) void wal.append(Buffer.alloc(10_000, n))
       await wal.sync()
       const copied = await collectData(wal.replay({ copy: true }))
@@ -381,15 +383,15 @@ export function readSuite(makeWorld: FixtureFactory): void {
   })
 
   describe('data that cannot be decoded', () => {
-    test('fail the read with WAL_INVALID_ENTRY and the index; others can be read', async () => {
-      const picky: Encoding<string> = {
+    test('fails only reads of that entry, with WAL_INVALID_ENTRY', async () => {
+      const failingEncoding: Encoding<string> = {
         ...text(),
         decode(stored) {
           if (stored.toString() === 'bad') throw new Error('cannot')
           return stored.toString()
         },
       }
-      const wal = await makeWorld().openAs(picky)
+      const wal = await createFixture().openAs(failingEncoding)
       for (const data of ['a', 'bad', 'c']) await wal.append(data)
       const reads = [
         () => wal.get(2),
@@ -409,7 +411,7 @@ export function readSuite(makeWorld: FixtureFactory): void {
 
   describe('an empty log', () => {
     test('has firstIndex === lastIndex + 1 and nothing to read', async () => {
-      const wal = await makeWorld().open()
+      const wal = await createFixture().open()
       expect([wal.firstIndex, wal.lastIndex]).toEqual([1, 0])
       for (const from of ['start', 'end', 1, { timestamp: 0 }] as From[])
         expect(await collectIndexes(wal.replay({ from }))).toEqual([])
@@ -417,19 +419,19 @@ export function readSuite(makeWorld: FixtureFactory): void {
       await walError(wal.get(1), 'WAL_INDEX_OUT_OF_RANGE')
     })
 
-    test('may begin at any index: startIndex', async () => {
-      const world = makeWorld()
-      const wal = await world.open({ startIndex: 1000 })
+    test('starts at startIndex, which is ignored on reopening', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open({ startIndex: 1000 })
       expect([wal.firstIndex, wal.lastIndex, wal.committedIndex, wal.durableIndex]).toEqual([1000, 999, 999, 999])
       expect(await wal.append('first')).toBe(1000)
       await wal.close()
-      const again = await world.open({ startIndex: 5 })
-      expect([again.firstIndex, again.lastIndex, await again.append('second')]).toEqual([1000, 1000, 1001])
+      const reopened = await fixture.open({ startIndex: 5 })
+      expect([reopened.firstIndex, reopened.lastIndex, await reopened.append('second')]).toEqual([1000, 1000, 1001])
     })
 
-    test('the largest index is where it ends', async () => {
+    test('rejects appends beyond the maximum index', async () => {
       const largest = Number.MAX_SAFE_INTEGER - 1
-      const wal = await makeWorld().open({ startIndex: largest - 2 })
+      const wal = await createFixture().open({ startIndex: largest - 2 })
       await wal.append('a')
       await walError(wal.appendBatch(['b', 'c', 'd']), 'WAL_INDEX_OUT_OF_RANGE')
       expect((await wal.appendBatch(['b', 'c'])).lastIndex).toBe(largest)

@@ -14,7 +14,6 @@ export function open<T>(log: Log<T, never>, options?: TailOptions<T> & { live?: 
   return readable(log, readableRequest(options))
 }
 
-/** What `readable()` promises over any log. */
 export function readableSuite(openLog: OpenLog): void {
   const count = 2000
   async function openFilled(entries = count) {
@@ -34,14 +33,14 @@ export function readableSuite(openLog: OpenLog): void {
       ['read()', collectByReading],
       ["read() in 'data'", collectByBoth],
       ['a slow Writable', collectSlowly],
-    ])('gives every entry once, in order, and ends: %s', async (_how, collect) => {
+    ])('delivers every entry once, in order, to %s', async (_how, collect) => {
       const { log, close } = await openFilled()
       expect(indexes(await collect(open(log, { live: false })))).toEqual(upTo(count))
       expect(indexes(await collect(open(log, { live: false, from: 1990, to: 1995 })))).toEqual(upTo(1995, 1990))
       await close()
     })
 
-    test('is live unless told otherwise, and ends when the log is closed', async () => {
+    test('is live by default and ends when the log is closed', async () => {
       const { log, close } = await openFilled(3)
       const stream = open(log)
       const seen: Entry<string>[] = []
@@ -55,14 +54,14 @@ export function readableSuite(openLog: OpenLog): void {
       expect(indexes(seen)).toEqual([1, 2, 3, 4])
     })
 
-    test('a filter that drops all of the first chunks does not stop it', async () => {
+    test('continues past chunks that the filter empties', async () => {
       const { log, close } = await openFilled()
       const stream = open(log, { live: false, filter: ({ index }) => index === 1999 })
       expect(indexes(await stream.toArray())).toEqual([1999])
       await close()
     })
 
-    test('reads no further than one chunk ahead of who reads it', async () => {
+    test('reads at most one chunk ahead of its consumer', async () => {
       const { log, close } = await openFilled()
       const stream = open(log, { chunkMaxBytes: 100 })
       const first = stream.iterator({ destroyOnReturn: false })
@@ -73,7 +72,7 @@ export function readableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('what is wrong with the position is told when it is read', async () => {
+    test('reports an invalid start position on the first read', async () => {
       const { log, close } = await openFilled(3)
       const stream = open(log, { from: 9 })
       await turns()
@@ -82,14 +81,14 @@ export function readableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('an unknown option is refused by name', async () => {
+    test('rejects an unknown option and names it', async () => {
       const { log, close } = await openFilled(3)
       expect(() => open(log, { life: true } as never)).toThrow(/readable\(\) has no option 'life'/)
       expect(() => open(log, { live: 'yes' } as never)).toThrow(/'live'.*'yes'/)
       await close()
     })
 
-    test('fails with the log, after the entries it still has', async () => {
+    test('fails with WAL_FAILED after delivering the committed entries', async () => {
       const { log, setDisk, close } = await openFilled(3)
       const seen: Entry<string>[] = []
       const running = pipeline(open(log), async entries => {
@@ -102,7 +101,7 @@ export function readableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('a bounded one that has not ended fails with WAL_CLOSED when the log is closed', async () => {
+    test('fails with WAL_CLOSED if the log closes before a bounded stream ends', async () => {
       const { log, close } = await openLog({ encoding: text() })
       for (let n = 0; n < 50; n++) await log.committed(log.accept('x'.repeat(20_000)))
       const stream = open(log, { live: false, chunkMaxBytes: 1000 })
@@ -112,7 +111,7 @@ export function readableSuite(openLog: OpenLog): void {
     })
   })
 
-  describe('a signal of readable', () => {
+  describe('aborting a readable', () => {
     test('destroys it as addAbortSignal does', async () => {
       const { log, close } = await openFilled(3)
       const controller = new AbortController()
@@ -126,14 +125,14 @@ export function readableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('that has aborted destroys it at once', async () => {
+    test('destroys it immediately if the signal is already aborted', async () => {
       const { log, close } = await openFilled(3)
       const stream = open(log, { signal: AbortSignal.abort('reason') })
       expect(await rejection(stream.toArray())).toMatchObject({ name: 'AbortError', cause: 'reason' })
       await close()
     })
 
-    test('has no listener once the stream has ended', async () => {
+    test('leaves no listener after the stream ends', async () => {
       const { log, close } = await openFilled(3)
       const { signal } = new AbortController()
       const stream = open(log, { signal, live: false })
@@ -144,7 +143,7 @@ export function readableSuite(openLog: OpenLog): void {
     })
   })
 
-  test('await using destroys it', async () => {
+  test('await using destroys a readable', async () => {
     const { log, close } = await openFilled(3)
     const kept = await (async () => {
       await using stream = open(log)

@@ -13,12 +13,11 @@ import {
   spyTextEncoding,
 } from './fixture.js'
 
-/** `replay({ reverse: true })`: what a replay hands out, from its last entry to its first. */
-export function reverseSuite(makeWorld: FixtureFactory): void {
+export function reverseSuite(createFixture: FixtureFactory): void {
   const down = (last: number, first: number) => range(first, last).reverse()
 
   async function openFilled(count: number): Promise<Wal<string>> {
-    const wal = await makeWorld().open()
+    const wal = await createFixture().open()
     await fill(wal, count)
     return wal
   }
@@ -26,7 +25,7 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
   describe('reverse', () => {
     const reverse = true
 
-    test('hands out the same entries as a replay, the last one first', async () => {
+    test('yields the entries of a forward replay in reverse order', async () => {
       const wal = await openFilled(0)
       for (let n = 1; n <= 700; n += 7) await wal.appendBatch(range(n, n + 6).map(i => `entry ${i}`))
       const forwards = await collectEntries(wal.replay())
@@ -35,7 +34,7 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
     })
 
     const cases: [string, { from?: From; to?: number }, number[]][] = [
-      ['nothing said', {}, down(20, 5)],
+      ['the defaults', {}, down(20, 5)],
       ["from 'start'", { from: 'start' }, down(20, 5)],
       ["from 'end'", { from: 'end' }, []],
       ['from an index', { from: 17 }, down(20, 17)],
@@ -45,7 +44,7 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
       ['to before from', { from: 7, to: 6 }, []],
       ['to before the first', { to: 4 }, []],
     ]
-    test.each(cases)('%s: from `to` down to `from`', async (_what, options, expected) => {
+    test.each(cases)('yields the expected range for %s', async (_what, options, expected) => {
       const wal = await openFilled(20)
       await wal.truncateBefore(5)
       expect(await collectIndexes(wal.replay({ ...options, reverse }))).toEqual(expected)
@@ -55,20 +54,20 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
       ['below 1', 0, 'WAL_INDEX_OUT_OF_RANGE'],
       ['above lastIndex + 1', 22, 'WAL_INDEX_OUT_OF_RANGE'],
       ['below firstIndex', 4, 'WAL_TRUNCATED'],
-    ] as const)('from %s is told by the first read', async (_what, from, code) => {
+    ] as const)('fails the first read if from is %s', async (_what, from, code) => {
       const wal = await openFilled(20)
       await wal.truncateBefore(5)
       await walError(wal.replay({ from, reverse }).next(), code)
     })
 
-    test('down to a time, the lowest index whose timestamp is not before it', async () => {
+    test('stops at the first entry at or after from.timestamp', async () => {
       const wal = await openFilled(0)
       for (const timestamp of [10, 30, 20, 40]) await wal.append('x', { timestamp })
       expect(await collectIndexes(wal.replay({ from: { timestamp: 25 }, reverse }))).toEqual([4, 3, 2])
       expect(await collectIndexes(wal.replay({ from: { timestamp: 41 }, reverse }))).toEqual([])
     })
 
-    test('of an empty log, and of one that was emptied, there is nothing', async () => {
+    test('yields nothing for an empty or fully truncated log', async () => {
       const wal = await openFilled(0)
       expect(await collectIndexes(wal.replay({ reverse }))).toEqual([])
       await fill(wal, 3)
@@ -76,7 +75,7 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
       expect(await collectIndexes(wal.replay({ reverse }))).toEqual([])
     })
 
-    test('begins at what was committed at the call', async () => {
+    test('starts at the committed index at the time of the call', async () => {
       const wal = await openFilled(3)
       const cursor = wal.replay({ reverse })
       await fill(wal, 3)
@@ -85,8 +84,8 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
       expect([cursor.nextIndex, cursor.caughtUp]).toEqual([0, true])
     })
 
-    test('chunks run backwards, are no larger than asked for, and say the range they cover', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('yields descending chunks that respect the limits and report their range', async () => {
+      const wal = await createFixture().openAs(bytes())
       for (let n = 0; n < 300; n++) void wal.append(Buffer.alloc(100))
       await wal.sync()
       for (const [options, largest] of [
@@ -102,17 +101,17 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
       }
     })
 
-    test('holds few large entries at a time, and entries larger than any chunk', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('yields entries larger than a chunk', async () => {
+      const wal = await createFixture().openAs(bytes())
       for (const size of [10, 3_000_000, 10, 2_000_000, ...Array.from({ length: 30 }, () => 200_000)])
         await wal.append(Buffer.alloc(size, size % 251))
       const sizes = (await collectEntries(wal.replay({ reverse }))).map(({ data }) => data.length)
       expect(sizes).toEqual([...Array.from({ length: 30 }, () => 200_000), 2_000_000, 10, 3_000_000, 10])
     })
 
-    test('filters: filter is asked in the order of reading, filterMetadata before data are decoded', async () => {
+    test('calls filter in descending order and filterMetadata before decoding', async () => {
       const { encoding, decoded } = spyTextEncoding()
-      const wal = await makeWorld().openAs(encoding)
+      const wal = await createFixture().openAs(encoding)
       await fill(wal as Wal<string>, 100)
       decoded.length = 0
       const asked: number[] = []
@@ -129,15 +128,15 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
       expect(new Set(decoded).size).toBe(10)
     })
 
-    test('what a filter throws, or data that cannot be decoded, comes behind the entries before it', async () => {
+    test('reports a filter or decode error after yielding the higher entries', async () => {
       const encoding = text()
       const decode = (stored: Buffer) => {
         if (String(stored) === 'entry 30') throw new RangeError('not this one')
         return String(stored)
       }
-      const wal = await makeWorld().openAs({ ...encoding, decode })
+      const wal = await createFixture().openAs({ ...encoding, decode })
       await fill(wal as Wal<string>, 100)
-      for (const [options, refused] of [
+      for (const [options, rejected] of [
         [{}, 30],
         [{ filter: ({ index }: EntryMetadata) => index > 60 || Boolean(JSON.parse('no JSON')) }, 60],
         [{ filterMetadata: ({ index }: EntryMetadata) => index > 77 || Boolean(JSON.parse('no JSON')) }, 77],
@@ -147,18 +146,18 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
           for await (const { index } of wal.replay({ ...options, reverse })) seen.push(index)
         })()
         await expect(reading).rejects.toThrow()
-        expect(seen).toEqual(down(100, refused + 1))
+        expect(seen).toEqual(down(100, rejected + 1))
       }
     })
 
-    test('copy gives data of their own', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('copies the data with copy: true', async () => {
+      const wal = await createFixture().openAs(bytes())
       for (const one of ['a', 'bc']) await wal.append(one)
       const [last] = await collectEntries(wal.replay({ reverse, copy: true }))
       expect([last?.data.buffer.byteLength, String(last?.data)]).toEqual([2, 'bc'])
     })
 
-    test('entries that were handed out and are cut off fail it with their range', async () => {
+    test('fails with WAL_TRUNCATED if entries that it yielded are truncated', async () => {
       const wal = await openFilled(500)
       const cursor = wal.replay({ reverse })
       await cursor.next()
@@ -170,7 +169,7 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
       expect(await collectIndexes(fresh)).toEqual(down(300, 1))
     })
 
-    test('entries removed at the front: it ends at the first there is, or fails where an index was named', async () => {
+    test('ends at the new first index after a head truncation, or fails if from was explicit', async () => {
       const wal = await openFilled(500)
       const [open, named] = [wal.replay({ reverse }), wal.replay({ from: 1, reverse })]
       await open.next()
@@ -185,7 +184,7 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
       expect(seen).toEqual(down(499, 100))
     })
 
-    test('is aborted, returned from, disposed and ended by closing as a replay is', async () => {
+    test('handles abort, break and close() like a forward replay', async () => {
       const wal = await openFilled(2000)
       const controller = new AbortController()
       const cursor = wal.replay({ reverse, signal: controller.signal, chunkMaxEntries: 5 })
@@ -201,18 +200,18 @@ export function reverseSuite(makeWorld: FixtureFactory): void {
       expect(wal.stats().cursors).toBe(0)
     })
 
-    test('is for replays only, and true or false', async () => {
+    test('must be a boolean and is rejected by tail()', async () => {
       const wal = await openFilled(1)
       expect(() => wal.tail({ reverse } as never)).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
       expect(() => wal.replay({ reverse: 1 } as never)).toThrow(TypeError)
     })
 
-    test('finds what a reopened log holds', async () => {
-      const world = makeWorld()
-      const before = await world.open()
+    test('includes entries written before reopening', async () => {
+      const fixture = createFixture()
+      const before = await fixture.open()
       await fill(before, 150)
       await before.close()
-      const wal = await world.open()
+      const wal = await fixture.open()
       await fill(wal, 3)
       expect(await collectData(wal.replay({ reverse }))).toEqual(down(153, 1).map(n => `entry ${n}`))
     })

@@ -5,26 +5,24 @@ import type { Trigger, Wal } from '../../src/core/types.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { appendEach, collectData, collectIndexes, fill, range, type SimulatedFixtureFactory } from './fixture.js'
 
-/** How many entries each segment holds, oldest first. */
-const shape = (wal: Wal<unknown, never>) => wal.segments().map(segment => segment.entries)
+const entriesPerSegment = (wal: Wal<unknown, never>) => wal.segments().map(segment => segment.entries)
 
-/** When a segment is sealed and the next begun, and that nobody notices. */
-export function rotationSuite(makeWorld: SimulatedFixtureFactory): void {
+export function rotationSuite(createFixture: SimulatedFixtureFactory): void {
   describe('rotation', () => {
-    test('by entries: exactly as many, whatever the commits; a batch is never cut', async () => {
-      const wal = await makeWorld().open({ rotation: { maxEntries: 10 } })
+    test('by maxEntries is exact, but never splits a batch', async () => {
+      const wal = await createFixture().open({ rotation: { maxEntries: 10 } })
       await Promise.all(range(1, 25).map(n => wal.append(`${n}`)))
-      expect(shape(wal)).toEqual([10, 10, 5])
+      expect(entriesPerSegment(wal)).toEqual([10, 10, 5])
       await wal.appendBatch(range(1, 8).map(String))
-      expect(shape(wal)).toEqual([10, 10, 5, 8])
+      expect(entriesPerSegment(wal)).toEqual([10, 10, 5, 8])
       await wal.appendBatch(range(1, 30).map(String))
       await wal.append('alone')
-      expect(shape(wal)).toEqual([10, 10, 5, 8, 30, 1])
+      expect(entriesPerSegment(wal)).toEqual([10, 10, 5, 8, 30, 1])
       expect(await collectIndexes(wal.replay())).toEqual(range(1, 64))
     })
 
-    test('by bytes used, softly: at least one entry, and no more than the limit', async () => {
-      const wal = await makeWorld().openAs(bytes(), { segmentMaxBytes: 10_000 })
+    test('by segmentMaxBytes gives an oversized entry its own segment', async () => {
+      const wal = await createFixture().openAs(bytes(), { segmentMaxBytes: 10_000 })
       await Promise.all(range(1, 50).map(() => wal.append(Buffer.alloc(900))))
       await wal.append(Buffer.alloc(50_000))
       await wal.append(Buffer.alloc(10))
@@ -37,57 +35,57 @@ export function rotationSuite(makeWorld: SimulatedFixtureFactory): void {
       }
     })
 
-    test('by age, counted from the creation of the segment, not of an empty one', async () => {
-      const world = makeWorld()
-      const wal = await world.open({ rotation: { maxAgeMs: 1000 } })
-      world.clock.advance(5000)
+    test('by maxAgeMs counts from segment creation and skips empty segments', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open({ rotation: { maxAgeMs: 1000 } })
+      fixture.clock.advance(5000)
       await turns()
-      expect(shape(wal)).toEqual([0])
+      expect(entriesPerSegment(wal)).toEqual([0])
       await wal.append('a')
-      world.clock.advance(1000)
+      fixture.clock.advance(1000)
       await until(() => wal.segments().length === 2)
       await wal.append('b')
-      world.clock.advance(999)
+      fixture.clock.advance(999)
       await turns()
-      expect(shape(wal)).toEqual([1, 1])
-      world.clock.advance(1)
+      expect(entriesPerSegment(wal)).toEqual([1, 1])
+      fixture.clock.advance(1)
       await until(() => wal.segments().length === 3)
-      expect(shape(wal)).toEqual([1, 1, 0])
-      world.clock.advance(100_000)
+      expect(entriesPerSegment(wal)).toEqual([1, 1, 0])
+      fixture.clock.advance(100_000)
       await turns()
-      expect(shape(wal)).toEqual([1, 1, 0])
+      expect(entriesPerSegment(wal)).toEqual([1, 1, 0])
     })
 
-    test('by age goes on after a reopening with the age the segment has', async () => {
-      const world = makeWorld()
-      const before = await world.open({ rotation: { maxAgeMs: 1000 } })
+    test('by maxAgeMs keeps the segment age across reopening', async () => {
+      const fixture = createFixture()
+      const before = await fixture.open({ rotation: { maxAgeMs: 1000 } })
       await before.append('a')
-      world.clock.advance(600)
+      fixture.clock.advance(600)
       await before.close()
-      const wal = await world.open({ rotation: { maxAgeMs: 1000 } })
-      world.clock.advance(399)
+      const wal = await fixture.open({ rotation: { maxAgeMs: 1000 } })
+      fixture.clock.advance(399)
       await turns()
-      expect(shape(wal)).toEqual([1])
-      world.clock.advance(1)
+      expect(entriesPerSegment(wal)).toEqual([1])
+      fixture.clock.advance(1)
       await until(() => wal.segments().length === 2)
     })
 
-    test('by a trigger with subscribe, which is left when the log is closed', async () => {
-      const world = makeWorld()
+    test('by an Observable trigger unsubscribes on close()', async () => {
+      const fixture = createFixture()
       const trigger = new Subject<void>()
-      const wal = await world.open({ rotation: { trigger } })
+      const wal = await fixture.open({ rotation: { trigger } })
       await fill(wal, 3)
       trigger.next()
       await until(() => wal.segments().length === 2)
       trigger.next()
       await turns()
-      expect(shape(wal)).toEqual([3, 0])
+      expect(entriesPerSegment(wal)).toEqual([3, 0])
       await wal.close()
       expect(trigger.observed).toBe(false)
       trigger.next()
     })
 
-    test('by a trigger that is an AsyncIterable, which is left when the log is closed', async () => {
+    test('by an AsyncIterable trigger ends the iterator on close()', async () => {
       let emit: () => void = () => undefined
       let left = false
       async function* trigger() {
@@ -100,7 +98,7 @@ export function rotationSuite(makeWorld: SimulatedFixtureFactory): void {
           left = true
         }
       }
-      const wal = await makeWorld().open({ rotation: { trigger: trigger() } })
+      const wal = await createFixture().open({ rotation: { trigger: trigger() } })
       await fill(wal, 3)
       emit()
       await until(() => wal.segments().length === 2)
@@ -110,7 +108,7 @@ export function rotationSuite(makeWorld: SimulatedFixtureFactory): void {
       await until(() => left)
     })
 
-    test('a trigger that fails or ends, or throws when it is left, harms nobody', async () => {
+    test('tolerates a trigger that fails', async () => {
       const failing: Trigger = {
         subscribe(observer) {
           observer.next(1)
@@ -123,7 +121,7 @@ export function rotationSuite(makeWorld: SimulatedFixtureFactory): void {
         throw new Error('trigger')
       }
       for (const trigger of [failing, broken()]) {
-        const wal = await makeWorld().open({ rotation: { trigger } })
+        const wal = await createFixture().open({ rotation: { trigger } })
         await fill(wal, 3)
         await turns()
         expect(await wal.append('on')).toBe(4)
@@ -131,78 +129,78 @@ export function rotationSuite(makeWorld: SimulatedFixtureFactory): void {
       }
     })
 
-    test('explicit: resolves with what was sealed, undefined for an empty segment', async () => {
-      const wal = await makeWorld().open()
+    test('rotate() resolves with the sealed segment, or undefined if it was empty', async () => {
+      const wal = await createFixture().open()
       expect(await wal.rotate()).toBe(undefined)
       await fill(wal, 4)
       expect(await wal.rotate()).toMatchObject({ id: 1, firstIndex: 1, lastIndex: 4, entries: 4, sealed: true })
       expect(await wal.rotate()).toBe(undefined)
-      expect(shape(wal)).toEqual([4, 0])
+      expect(entriesPerSegment(wal)).toEqual([4, 0])
     })
 
-    test('explicit: what was accepted before goes into the old segment, what comes later into the new one', async () => {
-      const wal = await makeWorld().open()
+    test('rotate() is ordered with concurrent appends', async () => {
+      const wal = await createFixture().open()
       const calls = [wal.append('a'), wal.append('b')]
       const rotated = wal.rotate()
       calls.push(wal.append('c'))
       await Promise.all(calls)
       expect(await rotated).toMatchObject({ firstIndex: 1, lastIndex: 2 })
-      expect(shape(wal)).toEqual([2, 1])
+      expect(entriesPerSegment(wal)).toEqual([2, 1])
     })
 
-    test('many at once seal what there is to seal', async () => {
-      const wal = await makeWorld().open()
+    test('concurrent rotate() calls lose no entries', async () => {
+      const wal = await createFixture().open()
       const all: Promise<unknown>[] = []
       for (let n = 0; n < 10; n++) all.push(wal.append(`${n}`), wal.rotate(), wal.rotate())
       await Promise.all(all)
-      expect(shape(wal).reduce((sum, entries) => sum + entries, 0)).toBe(10)
+      expect(entriesPerSegment(wal).reduce((sum, entries) => sum + entries, 0)).toBe(10)
       expect(await collectData(wal.replay())).toEqual(range(0, 9).map(String))
     })
 
-    test('that finds no space leaves the log going on in the old segment, and is tried again', async () => {
-      const world = makeWorld()
-      const wal = await world.open({ rotation: { maxEntries: 5 } })
+    test('continues in the old segment on ENOSPC and retries later', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open({ rotation: { maxEntries: 5 } })
       await fill(wal, 5)
-      // To look at a file takes no space.
+      // stat cannot fail with ENOSPC.
       const takesSpace = ({ kind, path }: { kind: string; path: string }) => kind !== 'stat' && path.endsWith('.tmp')
-      const fault = world.fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: takesSpace })
+      const fault = fixture.fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: takesSpace })
       await fill(wal, 3)
-      expect([wal.status, ...shape(wal)]).toEqual(['open', 8])
+      expect([wal.status, ...entriesPerSegment(wal)]).toEqual(['open', 8])
       expect(fault.fired).toBeGreaterThan(0)
-      world.fs.clearFaults()
+      fixture.fs.clearFaults()
       await appendEach(wal, 'a', 'b')
       expect(wal.segments().length).toBe(2)
       expect(await collectIndexes(wal.replay())).toEqual(range(1, 10))
     })
 
-    test('whose name or directory sync fails: the log is failed, and comes back with everything', async () => {
+    test('fails the log without data loss if a link or fsync fails', async () => {
       for (const kind of ['link', 'syncDirectory', 'sync'] as const) {
-        const world = makeWorld()
-        const wal = await world.open({ io: 'buffered' })
+        const fixture = createFixture()
+        const wal = await fixture.open({ io: 'buffered' })
         await fill(wal, 5)
-        world.fs.failNth(1, { error: 'EIO', filter: operation => operation.kind === kind })
+        fixture.fs.failNth(1, { error: 'EIO', filter: operation => operation.kind === kind })
         await walError(wal.rotate(), 'WAL_FAILED')
         expect(wal.status).toBe('failed')
         await wal.close()
-        const again = await world.open()
-        expect(await collectIndexes(again.replay())).toEqual(range(1, 5))
-        expect(await again.append('on')).toBe(6)
+        const reopened = await fixture.open()
+        expect(await collectIndexes(reopened.replay())).toEqual(range(1, 5))
+        expect(await reopened.append('on')).toBe(6)
       }
     })
 
-    test('survives a reopening: sealed segments stay as they are', async () => {
-      const world = makeWorld()
-      const before = await world.open({ rotation: { maxEntries: 7 } })
+    test('keeps sealed segments unchanged across reopening', async () => {
+      const fixture = createFixture()
+      const before = await fixture.open({ rotation: { maxEntries: 7 } })
       for (const n of range(1, 20)) await before.append(`${n}`, { timestamp: n })
       await before.close()
-      const wal = await world.open({ rotation: { maxEntries: 7 } })
+      const wal = await fixture.open({ rotation: { maxEntries: 7 } })
       expect(wal.segments()).toMatchObject([
         { id: 1, firstIndex: 1, lastIndex: 7, entries: 7, sealed: true, firstTimestamp: 1, lastTimestamp: 7 },
         { id: 2, firstIndex: 8, lastIndex: 14, entries: 7, sealed: true, firstTimestamp: 8, lastTimestamp: 14 },
         { id: 3, firstIndex: 15, lastIndex: 20, entries: 6, sealed: false, firstTimestamp: 15, lastTimestamp: 20 },
       ])
       await appendEach(wal, '21', '22')
-      expect(shape(wal)).toEqual([7, 7, 7, 1])
+      expect(entriesPerSegment(wal)).toEqual([7, 7, 7, 1])
       expect(wal.stats()).toMatchObject({ segments: 4, rotations: 1 })
     })
   })

@@ -25,7 +25,6 @@ export type OpenWal = <T, In>(
   options: ControlledLogOptions<T, In>,
 ) => Promise<ControlledLog<T, In> & { readonly wal: Wal<T, In> }>
 
-/** What walrus-wal/rxjs promises over any log. */
 export function rxjsSuite(openWal: OpenWal): void {
   async function openFilled(count: number) {
     const opened = await openWal({ encoding: text() })
@@ -37,7 +36,7 @@ export function rxjsSuite(openWal: OpenWal): void {
   const words = Array.from({ length: 1000 }, (_, i) => `word ${i}`)
   const all = <T>(values: Observable<T>) => lastValueFrom(values.pipe(toArray()))
 
-  /** Everything an Observable does, as it does it. */
+  /** Subscribes and records all notifications. */
   function record<T>(values: Observable<T>) {
     const seen: T[] = []
     const end: { complete?: true; error?: unknown } = {}
@@ -50,7 +49,7 @@ export function rxjsSuite(openWal: OpenWal): void {
   }
 
   describe('observe', () => {
-    test('bounded, it emits every entry once, in order, and completes', async () => {
+    test('emits every entry in order and completes with live: false', async () => {
       const { wal, close } = await openFilled(1000)
       expect((await all(observe(wal, { live: false }))).map(entry => entry.index)).toEqual(upTo(1000))
       expect((await all(observe(wal, { live: false, from: 998, to: 999 }))).map(entry => entry.data)).toEqual([
@@ -60,7 +59,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('live, it goes on until the log is closed, and completes then', async () => {
+    test('emits new entries until the log is closed', async () => {
       const { wal, log, close } = await openFilled(2)
       const { seen, end } = record(observe(wal))
       await until(() => seen.length === 2)
@@ -71,7 +70,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       expect(seen.map(entry => entry.data)).toEqual(['1', '2', '3'])
     })
 
-    test('never emits inside subscribe(), also not an error', async () => {
+    test('never emits values or errors synchronously in subscribe()', async () => {
       const { wal, close } = await openFilled(3)
       const bounded = record(observe(wal, { live: false }))
       expect([bounded.seen.length, bounded.end]).toEqual([0, {}])
@@ -84,9 +83,9 @@ export function rxjsSuite(openWal: OpenWal): void {
     })
 
     test.each([
-      ['as they are', {}],
+      ['without project', {}],
       ['projected', { project: (entry: Entry<string>) => [entry] }],
-    ])('the event loop has its turn between batches of entries %s', async (_how, options) => {
+    ])('yields to the event loop between batches (%s)', async (_how, options) => {
       const { wal, close } = await openFilled(2000)
       let turnsTaken = 0
       let running = true
@@ -110,7 +109,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test("'end' is fixed at subscription, each time anew", async () => {
+    test("resolves 'end' for each subscription", async () => {
       const { wal, log, close } = await openFilled(2)
       const later = observe(wal, { from: 'end' }).pipe(take(1))
       await log.committed(log.accept('3'))
@@ -139,7 +138,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('a signal that aborts is its error', async () => {
+    test('errors with the abort reason', async () => {
       const { wal, close } = await openFilled(1)
       const controller = new AbortController()
       const { seen, end } = record(observe(wal, { signal: controller.signal }))
@@ -150,7 +149,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('what is wrong with the position or the log is its error', async () => {
+    test('errors on an invalid position or a log failure', async () => {
       const { wal, log, setDisk, close } = await openFilled(1)
       await walError(all(observe(wal, { from: 9 })), 'WAL_INDEX_OUT_OF_RANGE')
       const { seen, end } = record(observe(wal))
@@ -162,7 +161,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('options are checked at the call', async () => {
+    test('validates options synchronously', async () => {
       const { wal, close } = await openFilled(1)
       for (const bad of [{ life: 1 }, { concurrency: 0, project: () => EMPTY }]) {
         expect(() => observe(wal, bad as never)).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
@@ -173,22 +172,22 @@ export function rxjsSuite(openWal: OpenWal): void {
   })
 
   describe('observe with project', () => {
-    test('projects one entry at a time, in order, whatever each takes', async () => {
+    test('runs one projection at a time, in order', async () => {
       const { wal, close } = await openFilled(50)
       let active = 0
-      let most = 0
+      let max = 0
       const project = (entry: Entry<string>) =>
         of(entry.index).pipe(
-          tap(() => (most = Math.max(most, ++active))),
+          tap(() => (max = Math.max(max, ++active))),
           delay(entry.index % 3),
           tap(() => active--),
         )
       expect(await all(observe(wal, { live: false, project }))).toEqual(upTo(50))
-      expect(most).toBe(1)
+      expect(max).toBe(1)
       await close()
     })
 
-    test('concurrency is the number projected at a time, and no entry is read ahead of its slot', async () => {
+    test('runs at most `concurrency` projections at a time', async () => {
       const { wal, close } = await openFilled(10)
       const open: Subject<number>[] = []
       const project = () => {
@@ -217,7 +216,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('takes what an ObservableInput may be: a promise, an iterable, nothing', async () => {
+    test('accepts a promise, an iterable or an empty Observable', async () => {
       const { wal, close } = await openFilled(3)
       expect(await all(observe(wal, { live: false, project: async entry => entry.index }))).toEqual([1, 2, 3])
       expect(await all(observe(wal, { live: false, project: entry => [entry.index, 0] }))).toEqual([1, 0, 2, 0, 3, 0])
@@ -225,7 +224,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('what the work throws or rejects with is the error', async () => {
+    test('errors if a projection throws or rejects', async () => {
       const { wal, close } = await openFilled(3)
       const failing = [
         () => {
@@ -240,7 +239,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('unsubscribing stops the work in hand and begins no other', async () => {
+    test('cancels the running projection on unsubscribe and starts no more', async () => {
       const { wal, close } = await openFilled(10)
       const slot = new Subject<number>()
       let begun = 0
@@ -260,7 +259,7 @@ export function rxjsSuite(openWal: OpenWal): void {
   })
 
   describe('appendTo', () => {
-    test('appends what comes and emits the committed entries in order', async () => {
+    test('appends the values and emits the committed entries in order', async () => {
       const { wal, log, close } = await openFilled(0)
       const entries = await all(from(words).pipe(appendTo(wal)))
       expect(entries.map(entry => entry.data)).toEqual(words)
@@ -287,7 +286,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('entries of others are not emitted, however many', async () => {
+    test('does not emit entries of other writers', async () => {
       const { wal, log, close } = await openFilled(0)
       const source = new Subject<string>()
       const { seen, end } = record(source.pipe(appendTo(wal)))
@@ -303,7 +302,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('an error of the source comes after the entries before it', async () => {
+    test('forwards a source error after the preceding entries', async () => {
       const { wal, close } = await openFilled(0)
       const source = new Subject<string>()
       const { seen, end } = record(source.pipe(appendTo(wal)))
@@ -315,7 +314,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('an entry that is refused ends it after those before it, and nothing after it is appended', async () => {
+    test('stops appending at the first rejected entry and errors after the preceding ones', async () => {
       const { wal, log, close } = await openFilled(0)
       const { seen, end } = record(from(['a', 42 as never, 'b', 'c']).pipe(appendTo(wal)))
       await until(() => 'error' in end)
@@ -326,7 +325,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('goes on where entries were removed that had come out, and others stand in their place', async () => {
+    test('continues if entries that it already emitted are truncated and replaced', async () => {
       const { wal, log, truncateAfter, close } = await openFilled(0)
       const source = new Subject<string>()
       const { seen, end } = record(source.pipe(appendTo(wal)))
@@ -342,7 +341,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('ends with entries that were removed before they had come out, and never emits what others have put there', async () => {
+    test('errors if its entries are truncated before it emits them', async () => {
       const { wal, log, truncateAfter, close } = await openFilled(0)
       const { seen, end } = record(from(words).pipe(appendTo(wal)))
       await until(() => seen.length > 0)
@@ -355,14 +354,14 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('a failing log is its error', async () => {
+    test('errors if the log fails', async () => {
       const { wal, setDisk, close } = await openFilled(0)
       setDisk('broken')
       await walError(all(from(words).pipe(appendTo(wal))), 'WAL_FAILED')
       await close()
     })
 
-    test('unsubscribing leaves the source and emits nothing more; what was appended stays', async () => {
+    test('stops emitting on unsubscribe, and keeps the appended entries', async () => {
       const { wal, log, close } = await openFilled(0)
       const source = new Subject<string>()
       const { seen, subscription } = record(source.pipe(appendTo(wal)))
@@ -374,7 +373,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       await close()
     })
 
-    test('fits between operators', async () => {
+    test('composes with other operators', async () => {
       const { wal, close } = await openFilled(0)
       const indexes = from(['x', 'y']).pipe(
         map(word => word.toUpperCase()),

@@ -8,14 +8,13 @@ import { rejection, turns, until, walError } from '../helpers/waiting.js'
 import type { OpenLog } from './controlled-log.js'
 import { entriesOf } from './writable-suite.js'
 
-/** What a transaction promises over any log. */
 export function transactionSuite(openLog: OpenLog): void {
   const clock = new ManualClock()
   const on = <In>(log: Log<unknown, In>, limits: Partial<TransactionLimits> = {}) =>
     new Transactions(log, { timeoutMs: 30_000, maxEntries: 1000, maxBatchBytes: 64 << 20, ...limits }, clock)
 
   describe('transaction', () => {
-    test('is one batch at commit and nothing before; its entries carry its id', async () => {
+    test('appends one batch on commit, tagged with its id', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const transaction = on(log).begin()
       transaction.append('a')
@@ -50,7 +49,7 @@ export function transactionSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('data are taken at append: the buffer and the date may be reused', async () => {
+    test('copies the buffer and the Date on append', async () => {
       const { log, close } = await openLog({ encoding: bytes() })
       const transaction = on(log).begin()
       const buffer = Buffer.from('first')
@@ -64,7 +63,7 @@ export function transactionSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('an empty one commits nothing', async () => {
+    test('commits nothing if empty', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const transaction = on(log).begin()
       expect(await transaction.commit()).toEqual({ firstIndex: 1, lastIndex: 0, count: 0 })
@@ -72,14 +71,14 @@ export function transactionSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('ids differ', async () => {
+    test('has a unique id', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const transactions = on(log)
       expect(new Set(Array.from({ length: 100 }, () => transactions.begin().id)).size).toBe(100)
       await close()
     })
 
-    test('rolled back, by hand or by its block, it leaves nothing', async () => {
+    test('appends nothing after rollback() or disposal', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const transactions = on(log)
       const transaction = transactions.begin()
@@ -95,7 +94,7 @@ export function transactionSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('what has ended takes nothing more', async () => {
+    test('rejects calls after commit or rollback', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const [committed, rolledBack] = [on(log).begin(), on(log).begin()]
       await committed.commit()
@@ -110,7 +109,7 @@ export function transactionSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('the number open goes with them', async () => {
+    test('counts as open until it commits, rolls back or expires', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const transactions = on(log)
       const [one, two, three] = [transactions.begin(), transactions.begin(), transactions.begin({ timeoutMs: 10 })]
@@ -124,8 +123,8 @@ export function transactionSuite(openLog: OpenLog): void {
     })
   })
 
-  describe('a transaction that is refused', () => {
-    test('an entry over a limit is refused, what it has stays', async () => {
+  describe('transaction errors', () => {
+    test('a rejected entry does not affect the buffered ones', async () => {
       const { log, close } = await openLog({ encoding: text(), maxEntryBytes: 50 })
       const transaction = on(log, { maxBatchBytes: 100 }).begin({ maxEntries: 4 })
       for (const [data, code] of [
@@ -149,7 +148,7 @@ export function transactionSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('refused at commit with nothing accepted, it stays pending and may be committed again', async () => {
+    test('a commit that is rejected before appending can be retried', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const transaction = on(log).begin()
       transaction.append('a')
@@ -161,7 +160,7 @@ export function transactionSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('on a paused log it can be committed after resume', async () => {
+    test('a commit rejected with WAL_NO_SPACE can be retried after resume()', async () => {
       const { log, setDisk, resume, close } = await openLog({ encoding: text() })
       const transaction = on(log).begin()
       transaction.append('a')
@@ -175,7 +174,7 @@ export function transactionSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('options are checked', async () => {
+    test('rejects invalid options', async () => {
       const { log, close } = await openLog({ encoding: text() })
       for (const bad of [{ timeout: 1 }, { timeoutMs: 0 }, { maxEntries: 0.5 }]) {
         expect(() => on(log).begin(bad as never)).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
@@ -185,8 +184,8 @@ export function transactionSuite(openLog: OpenLog): void {
     })
   })
 
-  describe('a transaction that takes too long', () => {
-    test('expires, by its timer or, where that is late, when it is looked at', async () => {
+  describe('transaction timeout', () => {
+    test('expires the transaction even if the timer is late', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const transactions = on(log)
       for (const pass of [() => clock.advance(100), () => clock.block(100)]) {
@@ -202,7 +201,7 @@ export function transactionSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('one that ended leaves no timer, one without a time limit never expires', async () => {
+    test('clears its timer when the transaction ends, and can be infinite', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const timers = clock.timers.size
       const endless = on(log).begin({ timeoutMs: Number.POSITIVE_INFINITY })
@@ -216,8 +215,8 @@ export function transactionSuite(openLog: OpenLog): void {
     })
   })
 
-  describe('a transaction when its commit is interrupted', () => {
-    test('aborted while waiting: the outcome is unknown, the entries stay accepted, no listener stays', async () => {
+  describe('an interrupted transaction', () => {
+    test('rejects with WAL_OUTCOME_UNKNOWN on abort, and its entries are still written', async () => {
       const { log, setDisk, close } = await openLog({ encoding: text() })
       setDisk('held')
       const controller = new AbortController()
@@ -234,7 +233,7 @@ export function transactionSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('closing the log rolls back what is pending and commits what was accepted', async () => {
+    test('is rolled back by close() unless commit() was already called', async () => {
       const { log, setDisk, close } = await openLog({ encoding: text() })
       const transactions = on(log)
       const [pending, committing] = [transactions.begin(), transactions.begin()]
@@ -250,7 +249,7 @@ export function transactionSuite(openLog: OpenLog): void {
       expect(() => transactions.begin()).toThrow(expect.objectContaining({ code: 'WAL_CLOSED' }))
     })
 
-    test('a failing log rejects the commit under way and those to come', async () => {
+    test('rejects pending and later commits if the log fails', async () => {
       const { log, setDisk, close } = await openLog({ encoding: text() })
       const transactions = on(log)
       const [pending, committing] = [transactions.begin(), transactions.begin()]

@@ -8,7 +8,6 @@ import { transform } from '../../src/streams/transform.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
 import type { OpenLog } from './controlled-log.js'
 
-/** What `transform()` promises over any log. */
 export function transformSuite(openLog: OpenLog): void {
   const words = Array.from({ length: 1000 }, (_, i) => `word ${i}`)
 
@@ -23,7 +22,7 @@ export function transformSuite(openLog: OpenLog): void {
   }
 
   describe('transform', () => {
-    test('data go in, committed entries come out as they read back, in order', async () => {
+    test('appends its input and emits the committed entries in order', async () => {
       const { log, close } = await openLog({ encoding: bytes() })
       const out: Entry<Buffer>[] = []
       await pipeline(Readable.from(words), transform(log), collector(out))
@@ -33,7 +32,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('an entry comes out once it is committed, not before', async () => {
+    test('emits an entry only after it is committed', async () => {
       const { log, setDisk, close } = await openLog({ encoding: text() })
       setDisk('held')
       const stream = transform(log)
@@ -49,7 +48,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('entries that others append meanwhile do not come out', async () => {
+    test('does not emit entries of other writers', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const [one, two]: [Entry<string>[], Entry<string>[]] = [[], []]
       const others = (async () => {
@@ -69,7 +68,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('after a lull in which others appended much it goes on at its own next entry', async () => {
+    test('skips a long run of entries from other writers', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const stream = transform(log)
       const out: Entry<string>[] = []
@@ -84,7 +83,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test("input 'entry' takes term and timestamp along", async () => {
+    test("preserves term and timestamp with input: 'entry'", async () => {
       const { log, close } = await openLog({ encoding: text() })
       const out: Entry<string>[] = []
       await pipeline([{ data: 'a', term: 3, timestamp: 5 }], transform(log, { input: 'entry' }), collector(out))
@@ -92,7 +91,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('nothing in, nothing out', async () => {
+    test('ends without output for an empty source', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const out: Entry<string>[] = []
       await pipeline([], transform(log), collector(out))
@@ -100,7 +99,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('as an async iterable, in a pipeline of its own', async () => {
+    test('can be read as an async iterable', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const data: string[] = []
       for await (const entry of Readable.from(words).pipe(transform(log))) data.push((entry as Entry<string>).data)
@@ -108,15 +107,15 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('an unknown option is refused by name', async () => {
+    test('rejects an unknown option and names it', async () => {
       const { log, close } = await openLog({ encoding: text() })
       expect(() => transform(log, { inputs: 1 } as never)).toThrow(/transform\(\) has no option 'inputs'/)
       await close()
     })
   })
 
-  describe('transform holds bounded memory', () => {
-    test('when nobody reads what comes out, it stops taking in', async () => {
+  describe('transform backpressure', () => {
+    test('stops accepting input while its output is not read', async () => {
       const { log, close } = await openLog({ encoding: bytes(), highWaterMark: 1000 })
       const stream = transform(log)
       let taken = 0
@@ -138,7 +137,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('destroyed while nobody reads, it calls back what it has accepted', async () => {
+    test('calls the callback of an accepted write when destroyed', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const stream = transform(log)
       stream.write('a')
@@ -155,12 +154,12 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('when the log does not commit, it stops at the high-water mark', async () => {
+    test('stops at the high-water mark while commits are blocked', async () => {
       const { log, setDisk, close } = await openLog({ encoding: bytes(), highWaterMark: 10_000 })
       setDisk('held')
       const stream = transform(log)
-      const answers = Array.from({ length: 4 }, () => stream.write(Buffer.alloc(3600)))
-      expect(answers).toEqual([true, true, false, false])
+      const results = Array.from({ length: 4 }, () => stream.write(Buffer.alloc(3600)))
+      expect(results).toEqual([true, true, false, false])
       await turns()
       expect(log.lastIndex).toBe(3)
       setDisk('ok')
@@ -170,8 +169,8 @@ export function transformSuite(openLog: OpenLog): void {
     })
   })
 
-  describe('transform fails', () => {
-    test('with the error of an entry; those before it stay in the log', async () => {
+  describe('transform errors', () => {
+    test('fails on a rejected entry and keeps the earlier ones', async () => {
       const { log, close } = await openLog({ encoding: text(), maxEntryBytes: 10 })
       const out: Entry<string>[] = []
       await walError(pipeline(['a', 'x'.repeat(11)], transform(log), collector(out)), 'WAL_ENTRY_TOO_LARGE')
@@ -179,7 +178,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('when what comes after it does; the log stays usable', async () => {
+    test('is destroyed by a downstream error, and the log stays usable', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const broken = new Writable({
         objectMode: true,
@@ -192,7 +191,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('with WAL_CLOSED when the log is closed, with WAL_FAILED when it fails', async () => {
+    test('fails with WAL_CLOSED or WAL_FAILED when the log closes or fails', async () => {
       const first = await openLog({ encoding: text() })
       const open = transform(first.log)
       const failed = once(open, 'error')
@@ -205,7 +204,7 @@ export function transformSuite(openLog: OpenLog): void {
       await second.close()
     })
 
-    test('not when it has ended: closing the log commits what it still has to give', async () => {
+    test('emits its remaining entries if the log is closed after end()', async () => {
       const { log, setDisk, close } = await openLog({ encoding: text() })
       setDisk('held')
       const out: Entry<string>[] = []
@@ -216,7 +215,7 @@ export function transformSuite(openLog: OpenLog): void {
       expect(out.map(entry => entry.data)).toEqual(['a', 'b'])
     })
 
-    test('when entries of its own are cut off before they came out', async () => {
+    test('fails if its entries are truncated before it emits them', async () => {
       const { log, setDisk, truncateAfter, close } = await openLog({ encoding: text() })
       await log.committed(log.accept('kept'))
       setDisk('held')
@@ -224,16 +223,16 @@ export function transformSuite(openLog: OpenLog): void {
       const running = pipeline(['a', 'b'], transform(log), collector(out))
       const failed = walError(running, 'WAL_TRUNCATED')
       await until(() => log.lastIndex === 3)
-      const cut = truncateAfter(1)
+      const truncated = truncateAfter(1)
       setDisk('ok')
-      await cut
+      await truncated
       expect(await failed).toMatchObject({ lost: 'after', firstIndex: 2 })
       await log.committed(log.accept('not of the stream'))
       expect(out).toEqual([])
       await close()
     })
 
-    test('not when what is cut off came out long ago', async () => {
+    test('continues if entries that it already emitted are truncated', async () => {
       const { log, truncateAfter, close } = await openLog({ encoding: text() })
       const stream = transform(log)
       const out: Entry<string>[] = []
@@ -250,7 +249,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test.each([true, false])('nor when others have appended in its place by then; read at once: %s', async atOnce => {
+    test.each([true, false])('continues if emitted entries are truncated and replaced (flowing: %s)', async atOnce => {
       const { log, truncateAfter, close } = await openLog({ encoding: text() })
       const stream = transform(log)
       const out: Entry<string>[] = []
@@ -271,7 +270,7 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('paused for want of space it waits, and goes on after resume', async () => {
+    test('waits while the disk is full and continues after resume()', async () => {
       const { log, setDisk, resume, close } = await openLog({ encoding: text() })
       setDisk('full')
       const out: Entry<string>[] = []

@@ -5,69 +5,71 @@ import {
   appendEach,
   collectData,
   collectIndexes,
+  fileLogTest,
   fill,
   range,
   type SimulatedFixtureFactory,
   watermarks,
 } from './fixture.js'
 
-/** truncateBefore, truncateAfter and reset, exact to the entry, with everybody else at work. */
-export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
+export function truncateSuite(createFixture: SimulatedFixtureFactory): void {
+  const fileTest = fileLogTest(createFixture)
+
   describe('truncateBefore', () => {
-    test('makes n the first index, removes what lies wholly below, and survives a reopening', async () => {
-      const world = makeWorld()
-      const wal = await world.open({ rotation: { maxEntries: 10 } })
+    fileTest('sets firstIndex, deletes the segments below it and survives reopening', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open({ rotation: { maxEntries: 10 } })
       await fill(wal, 35)
       await wal.truncateBefore(25)
       expect([wal.firstIndex, wal.lastIndex, wal.segments()[0]?.id]).toEqual([25, 35, 3])
       expect(await collectIndexes(wal.replay())).toEqual(range(25, 35))
       await wal.close()
-      const again = await world.open()
-      expect([again.firstIndex, again.lastIndex]).toEqual([25, 35])
-      expect(await collectIndexes(again.replay())).toEqual(range(25, 35))
+      const reopened = await fixture.open()
+      expect([reopened.firstIndex, reopened.lastIndex]).toEqual([25, 35])
+      expect(await collectIndexes(reopened.replay())).toEqual(range(25, 35))
     })
 
-    test('n <= firstIndex: nothing to do; n = lastIndex + 1 empties the log, which keeps its next index', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('does nothing at or below firstIndex, and empties the log at lastIndex + 1', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       await fill(wal, 5)
       for (const n of [-1, 0, 1]) await wal.truncateBefore(n)
       expect(wal.firstIndex).toBe(1)
       await wal.truncateBefore(6)
       expect([wal.firstIndex, wal.lastIndex]).toEqual([6, 5])
       await wal.close()
-      const again = await world.open()
-      expect([again.firstIndex, again.lastIndex, await again.append('on')]).toEqual([6, 5, 6])
+      const reopened = await fixture.open()
+      expect([reopened.firstIndex, reopened.lastIndex, await reopened.append('on')]).toEqual([6, 5, 6])
     })
 
-    test('goes with what was accepted before, committed or not', async () => {
-      const wal = await makeWorld().open()
+    test('can remove entries that are not committed yet', async () => {
+      const wal = await createFixture().open()
       const appended = wal.append('a')
       await wal.truncateBefore(2)
       expect([await appended, wal.firstIndex, wal.lastIndex]).toEqual([1, 2, 1])
     })
 
-    test('works while the log is paused, and tries to go on by itself', async () => {
-      const world = makeWorld()
-      const wal = await world.open({ rotation: { maxEntries: 5 } })
+    test('works while the log is paused and triggers a retry', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open({ rotation: { maxEntries: 5 } })
       await fill(wal, 12)
-      world.setDisk('full')
-      const held = wal.append('held')
+      fixture.setDisk('full')
+      const pending = wal.append('held')
       await until(() => wal.status === 'paused')
       await wal.truncateBefore(6)
       expect([wal.status, wal.firstIndex]).toEqual(['paused', 6])
-      world.setDisk('ok')
+      fixture.setDisk('ok')
       await wal.truncateBefore(11)
-      expect(await held).toBe(13)
+      expect(await pending).toBe(13)
       expect([wal.status, wal.firstIndex]).toEqual(['open', 11])
     })
   })
 
   describe('truncateAfter', () => {
-    test('makes n the last index and goes on there, across segments and inside batches', async () => {
+    test('sets lastIndex across segments and inside batches, and survives reopening', async () => {
       for (const n of [34, 25, 20, 12, 1]) {
-        const world = makeWorld()
-        const wal = await world.open({ rotation: { maxEntries: 10 } })
+        const fixture = createFixture()
+        const wal = await fixture.open({ rotation: { maxEntries: 10 } })
         await fill(wal, 15)
         await wal.appendBatch(range(16, 25).map(index => `entry ${index}`))
         await fill(wal, 10)
@@ -76,16 +78,16 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
         expect(await collectIndexes(wal.replay())).toEqual(range(1, n))
         expect(await wal.append('new')).toBe(n + 1)
         await wal.close()
-        const again = await world.open()
+        const reopened = await fixture.open()
         const old = range(1, n).map(index => `entry ${index}`)
-        expect(await collectData(again.replay())).toEqual([...old, 'new'])
-        expect(again.recoveryReport.clean).toBe(true)
+        expect(await collectData(reopened.replay())).toEqual([...old, 'new'])
+        expect(reopened.recoveryReport.clean).toBe(true)
       }
     })
 
-    test('n = firstIndex - 1 empties the log, which keeps its next index; n = lastIndex does nothing', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('empties the log at firstIndex - 1, and does nothing at lastIndex', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       await fill(wal, 9)
       await wal.truncateBefore(4)
       await wal.truncateAfter(9)
@@ -93,57 +95,60 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
       await wal.truncateAfter(3)
       expect([wal.firstIndex, ...watermarks(wal)]).toEqual([4, 3, 3, 3])
       await wal.close()
-      const again = await world.open()
-      expect([again.firstIndex, again.lastIndex, await again.append('on')]).toEqual([4, 3, 4])
+      const reopened = await fixture.open()
+      expect([reopened.firstIndex, reopened.lastIndex, await reopened.append('on')]).toEqual([4, 3, 4])
     })
 
-    test('is ordered with appends: what was accepted before is cut too, what comes later takes the indexes', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('rejects earlier pending appends and gives their indexes to later ones', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       await fill(wal, 5)
-      world.setDisk('held')
-      const cut = [walError(wal.append('cut'), 'WAL_TRUNCATED'), walError(wal.appendBatch(['c', 'd']), 'WAL_TRUNCATED')]
+      fixture.setDisk('held')
+      const truncated = [
+        walError(wal.append('removed'), 'WAL_TRUNCATED'),
+        walError(wal.appendBatch(['c', 'd']), 'WAL_TRUNCATED'),
+      ]
       const waits = [walError(wal.waitForCommit(8), 'WAL_TRUNCATED'), walError(wal.waitForDurable(7), 'WAL_TRUNCATED')]
       await turns()
       const done = wal.truncateAfter(4)
       expect(watermarks(wal)).toEqual([4, 4, 4])
       const later = wal.append('new 5')
       expect(wal.lastIndex).toBe(5)
-      world.setDisk('ok')
-      await Promise.all([done, ...cut, ...waits])
+      fixture.setDisk('ok')
+      await Promise.all([done, ...truncated, ...waits])
       expect(await later).toBe(5)
       expect(await collectData(wal.replay({ from: 4 }))).toEqual(['entry 4', 'new 5'])
-      expect(await Promise.all(cut)).toMatchObject([{ lost: 'after' }, { lost: 'after' }])
+      expect(await Promise.all(truncated)).toMatchObject([{ lost: 'after' }, { lost: 'after' }])
     })
 
-    test('those below n who wait are served', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
-      world.setDisk('held')
+    test('resolves pending appends at or below the index', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
+      fixture.setDisk('held')
       const kept = [wal.append('a'), wal.append('b'), wal.appendBatch(['c', 'd'])]
-      const cut = walError(wal.append('e'), 'WAL_TRUNCATED')
+      const truncated = walError(wal.append('e'), 'WAL_TRUNCATED')
       await turns()
       const done = wal.truncateAfter(4)
-      world.setDisk('ok')
-      await Promise.all([done, cut])
+      fixture.setDisk('ok')
+      await Promise.all([done, truncated])
       expect(await Promise.all(kept)).toEqual([1, 2, { firstIndex: 3, lastIndex: 4, count: 2 }])
     })
 
-    test('a batch that is cut in two rejects', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
-      world.setDisk('held')
+    test('rejects a pending batch that it splits', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
+      fixture.setDisk('held')
       const batch = walError(wal.appendBatch(['a', 'b', 'c']), 'WAL_TRUNCATED')
       await turns()
       const done = wal.truncateAfter(2)
-      world.setDisk('ok')
+      fixture.setDisk('ok')
       await Promise.all([done, batch])
       expect(await collectData(wal.replay())).toEqual(['a', 'b'])
     })
 
-    test('several in a row, with appends between them', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('can be repeated between appends without awaiting', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       const calls: Promise<unknown>[] = []
       for (let round = 0; round < 5; round++) {
         for (let n = 0; n < 4; n++) calls.push(wal.append(`round ${round}`).catch(error => error.code))
@@ -152,20 +157,20 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
       await Promise.all(calls)
       expect(await collectData(wal.replay())).toEqual(range(0, 4).map(round => `round ${round}`))
       await wal.close()
-      expect(await collectData((await world.open()).replay())).toHaveLength(5)
+      expect(await collectData((await fixture.open()).replay())).toHaveLength(5)
     })
 
-    test('the default term is that of the entry at n', async () => {
-      const wal = await makeWorld().open()
+    test('restores the default term to that of the new last entry', async () => {
+      const wal = await createFixture().open()
       for (const term of [1, 2, 3, 4]) await wal.append('x', { term })
       await wal.truncateAfter(2)
       await wal.append('y')
       expect((await wal.get(3)).term).toBe(2)
     })
 
-    test('term is that of the entry at n also for what is accepted before the cut is done', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('restores the default term before it resolves', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       for (const term of [1, 2, 3, 4]) await wal.append('x', { term })
       const done = wal.truncateAfter(2)
       const later = wal.append('y')
@@ -173,13 +178,13 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
       expect((await wal.get(3)).term).toBe(2)
     })
 
-    test('cursors go on behind n with what takes its place, whatever they had read ahead', async () => {
-      const wal = await makeWorld().open()
+    test('makes cursors discard their read-ahead and continue with the new entries', async () => {
+      const wal = await createFixture().open()
       await fill(wal, 10)
-      for (const handedOut of [0, 1, 4, 5]) {
+      for (const yielded of [0, 1, 4, 5]) {
         const cursor = wal.tail({ to: 8 })
         const seen: string[] = []
-        for (let n = 0; n < handedOut; n++) seen.push((await cursor.next()).value?.data ?? '')
+        for (let n = 0; n < yielded; n++) seen.push((await cursor.next()).value?.data ?? '')
         await wal.truncateAfter(5)
         for (const n of [6, 7, 8]) await wal.append(`entry ${n}`)
         for await (const { data } of cursor) seen.push(data)
@@ -187,8 +192,8 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
       }
     })
 
-    test('a cursor that has handed out more fails at once, though it holds more that it has read', async () => {
-      const wal = await makeWorld().open()
+    test('fails a cursor that yielded removed entries, even if it has more buffered', async () => {
+      const wal = await createFixture().open()
       await fill(wal, 10)
       const cursor = wal.tail()
       for (let n = 0; n < 7; n++) await cursor.next()
@@ -201,10 +206,10 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
       expect(await cursor.next()).toEqual({ value: undefined, done: true })
     })
 
-    test('at whatever moment of a read it comes, nothing is handed out twice or left out', async () => {
+    test('never makes a concurrent reader repeat or skip an entry', async () => {
       for (let delay = 0; delay < 30; delay++) {
-        const world = makeWorld()
-        const wal = await world.open()
+        const fixture = createFixture()
+        const wal = await fixture.open()
         await fill(wal, 10)
         const seen: number[] = []
         const cursor = wal.tail({ from: 4, to: 12, filter: ({ index }) => index !== 5 })
@@ -221,8 +226,8 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
       }
     })
 
-    test('a cursor that looks for a time finds what is left, or what comes then', async () => {
-      const wal = await makeWorld().open()
+    test('applies to cursors that start from a timestamp', async () => {
+      const wal = await createFixture().open()
       for (const n of range(1, 10)) await wal.append(`${n}`, { timestamp: n * 10 })
       const [left, gone, seeking] = [45, 75, 75].map(timestamp => wal.tail({ from: { timestamp }, to: 7 }))
       const first = seeking?.next()
@@ -233,8 +238,8 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
       expect((await first)?.value?.index).toBe(6)
     })
 
-    test('a replay under way ends at n when it has not come so far', async () => {
-      const wal = await makeWorld().open()
+    test('ends a running replay at the new last index', async () => {
+      const wal = await createFixture().open()
       await fill(wal, 10)
       const cursor = wal.replay({ chunkMaxBytes: 1 })
       await cursor.next()
@@ -243,27 +248,27 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
     })
   })
 
-  describe('entries larger than what is read at a time', () => {
-    test('are cut off, and kept, like any other', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+  describe('entries larger than the read window', () => {
+    test('are truncated and kept correctly', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       const large = ['a', 'b', 'c'].map(letter => letter.repeat(3_000_000))
-      await wal.appendBatch(['small', ...large, 'behind'])
+      await wal.appendBatch(['small', ...large, 'after'])
       await wal.append('last')
       await wal.truncateAfter(3)
       await wal.append('new')
       const kept = ['small', ...large.slice(0, 2), 'new']
       expect(await collectData(wal.replay())).toEqual(kept)
       await wal.close()
-      const again = await world.open()
-      expect((await again.getRange(1, 4)).map(entry => entry.data)).toEqual(kept)
-      await again.truncateAfter(1)
-      expect(await collectData(again.replay())).toEqual(['small'])
+      const reopened = await fixture.open()
+      expect((await reopened.getRange(1, 4)).map(entry => entry.data)).toEqual(kept)
+      await reopened.truncateAfter(1)
+      expect(await collectData(reopened.replay())).toEqual(['small'])
     })
   })
 
-  test('a transaction whose entries stay hears nothing of a cut behind them, whoever else waits', async () => {
-    const wal = await makeWorld().open()
+  test('a transaction commits if only later entries are truncated', async () => {
+    const wal = await createFixture().open()
     const transaction = wal.transaction()
     transaction.append('a')
     transaction.append('b')
@@ -271,14 +276,14 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
     const durable = wal.waitForDurable(1)
     wal.submit('c')
     const gone = walError(wal.waitForCommit(3), 'WAL_TRUNCATED')
-    const cut = wal.truncateAfter(2)
+    const truncated = wal.truncateAfter(2)
     expect(await commit).toEqual({ firstIndex: 1, lastIndex: 2, count: 2 })
-    await Promise.all([durable, gone, cut])
+    await Promise.all([durable, gone, truncated])
     expect(await collectData(wal.replay())).toEqual(['a', 'b'])
   })
 
-  test('who waited for an entry before it was appended hears nothing of a cut behind it', async () => {
-    const wal = await makeWorld().open()
+  test('an early waitForCommit() resolves if only later entries are truncated', async () => {
+    const wal = await createFixture().open()
     await wal.append('a')
     const waits = [wal.waitForCommit(3), wal.waitForDurable(3)]
     await wal.append('b')
@@ -291,8 +296,8 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
   })
 
   describe('reset', () => {
-    test('that goes on further up: who reads from the end on beside it begins there', async () => {
-      const wal = await makeWorld().open()
+    test("makes a concurrent reader from 'end' start at the new index", async () => {
+      const wal = await createFixture().open()
       await fill(wal, 3)
       const done = wal.reset(50)
       const tail = wal.tail({ from: 'end' })
@@ -304,32 +309,32 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
     })
 
     test.each([[1000], [3], [1]])('to %i empties the log', async nextIndex => {
-      const world = makeWorld()
-      const wal = await world.open({ rotation: { maxEntries: 4 } })
+      const fixture = createFixture()
+      const wal = await fixture.open({ rotation: { maxEntries: 4 } })
       await fill(wal, 10)
       await wal.reset(nextIndex)
       expect([wal.firstIndex, ...watermarks(wal)]).toEqual([nextIndex, nextIndex - 1, nextIndex - 1, nextIndex - 1])
       expect(await collectIndexes(wal.replay())).toEqual([])
       await appendEach(wal, 'a', 'b')
       await wal.close()
-      const again = await world.open()
-      expect([again.firstIndex, again.lastIndex]).toEqual([nextIndex, nextIndex + 1])
-      expect(await collectData(again.replay())).toEqual(['a', 'b'])
-      expect(again.segments()).toHaveLength(1)
+      const reopened = await fixture.open()
+      expect([reopened.firstIndex, reopened.lastIndex]).toEqual([nextIndex, nextIndex + 1])
+      expect(await collectData(reopened.replay())).toEqual(['a', 'b'])
+      if (createFixture.hasFiles !== false) expect(reopened.segments()).toHaveLength(1)
     })
 
-    test('cuts off what was accepted before; cursors that have read fail', async () => {
-      const world = makeWorld()
-      const wal = await world.open()
+    test('rejects pending appends and fails cursors that have yielded entries', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
       await fill(wal, 3)
       const [read, fresh] = [wal.tail(), wal.tail({ to: 50 })]
       await read.next()
-      world.setDisk('held')
-      const cut = walError(wal.append('cut'), 'WAL_TRUNCATED')
+      fixture.setDisk('held')
+      const truncated = walError(wal.append('removed'), 'WAL_TRUNCATED')
       await turns()
       const done = wal.reset(50)
-      world.setDisk('ok')
-      await Promise.all([done, cut])
+      fixture.setDisk('ok')
+      await Promise.all([done, truncated])
       await walError(read.next(), 'WAL_TRUNCATED')
       const first = fresh.next()
       await wal.append('fifty')
@@ -348,8 +353,8 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
       ['reset', -1],
       ['reset', 2.5],
       ['reset', Number.MAX_SAFE_INTEGER + 1],
-    ] as const)('%s(%d) is WAL_INDEX_OUT_OF_RANGE with nothing changed', async (call, n) => {
-      const wal = await makeWorld().open()
+    ] as const)('%s(%d) rejects with WAL_INDEX_OUT_OF_RANGE and changes nothing', async (call, n) => {
+      const wal = await createFixture().open()
       await fill(wal, 10)
       await wal.truncateBefore(5)
       await walError(wal[call](n), 'WAL_INDEX_OUT_OF_RANGE')
@@ -357,18 +362,18 @@ export function truncateSuite(makeWorld: SimulatedFixtureFactory): void {
     })
 
     test.each([['truncateBefore'], ['truncateAfter'], ['reset']] as const)(
-      '%s of what is no number is a TypeError',
+      '%s rejects a non-number with a TypeError',
       async call => {
-        const wal = await makeWorld().open()
+        const wal = await createFixture().open()
         expect(await rejection(wal[call]('1' as never))).toBeInstanceOf(TypeError)
         expect(await rejection(wal[call](undefined as never))).toBeInstanceOf(TypeError)
       },
     )
   })
 
-  test('truncated at both ends while cursors read: each sees a run of what was there', async () => {
-    const world = makeWorld()
-    const wal = await world.open({ rotation: { maxEntries: 6 } })
+  test('cursors yield contiguous entries during head and tail truncations', async () => {
+    const fixture = createFixture()
+    const wal = await fixture.open({ rotation: { maxEntries: 6 } })
     await fill(wal, 60)
     const readers = range(1, 10).map(async n => {
       const seen: number[] = []

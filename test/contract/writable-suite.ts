@@ -17,23 +17,22 @@ export async function entriesOf<T>(log: LogReader<T>): Promise<Entry<T>[]> {
   return entries
 }
 
-async function dataOf<T>(log: LogReader<T>): Promise<T[]> {
+async function committedData<T>(log: LogReader<T>): Promise<T[]> {
   return (await entriesOf(log)).map(entry => entry.data)
 }
 
-/** What `writable()` promises over any log. */
 export function writableSuite(openLog: OpenLog): void {
   const words = Array.from({ length: 1000 }, (_, i) => `word ${i}`)
-  /** Chunks of which the third goes over the mark, whatever a log counts for framing. */
+  /** The third chunk exceeds the high-water mark, regardless of per-entry overhead. */
   const openSmall = () => openLog({ encoding: bytes(), highWaterMark: 10_000 })
   const chunk = Buffer.alloc(3600, 'x')
 
   describe('writable', () => {
-    test('a pipeline puts every chunk into the log, in order, durable when it ends', async () => {
+    test('appends every chunk of a pipeline in order, durably', async () => {
       const { log, close } = await openLog({ encoding: text() })
       await pipeline(Readable.from(words), writable(log))
       expect(log.durableIndex).toBe(1000)
-      expect(await dataOf(log)).toEqual(words)
+      expect(await committedData(log)).toEqual(words)
       await close()
     })
 
@@ -59,7 +58,7 @@ export function writableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test("input 'entry' takes term and timestamp along", async () => {
+    test("preserves term and timestamp with input: 'entry'", async () => {
       const { log, close } = await openLog({ encoding: text() })
       const stream = writable(log, { input: 'entry' })
       stream.write({ data: 'a', term: 7, timestamp: 1000.5 })
@@ -72,7 +71,7 @@ export function writableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test("entries of another log go in as they are with input 'entry'", async () => {
+    test("accepts the entries of another log with input: 'entry'", async () => {
       const from = await openLog({ encoding: text() })
       const to = await openLog({ encoding: text() })
       await pipeline(Readable.from(words.slice(0, 3)), writable(from.log))
@@ -83,7 +82,7 @@ export function writableSuite(openLog: OpenLog): void {
       await Promise.all([from.close(), to.close()])
     })
 
-    test('with what is no entry, data of a wrong type and refused data it fails; what came before stays', async () => {
+    test('fails on an invalid chunk and keeps the earlier ones', async () => {
       const { log, close } = await openLog({ encoding: text(), maxEntryBytes: 100 })
       expect(await rejection(pipeline(Readable.from(['a', 42, 'b']), writable(log)))).toBeInstanceOf(TypeError)
       expect(await rejection(pipeline(Readable.from(['a']), writable(log, { input: 'entry' })))).toBeInstanceOf(
@@ -91,18 +90,18 @@ export function writableSuite(openLog: OpenLog): void {
       )
       await walError(pipeline(Readable.from(['c', 'x'.repeat(101), 'd']), writable(log)), 'WAL_ENTRY_TOO_LARGE')
       await pipeline(Readable.from(['e']), writable(log))
-      expect(await dataOf(log)).toEqual(['a', 'c', 'e'])
+      expect(await committedData(log)).toEqual(['a', 'c', 'e'])
       await close()
     })
 
-    test('an unknown option or value is refused by name', async () => {
+    test('rejects an unknown option or value and names it', async () => {
       const { log, close } = await openLog({ encoding: text() })
       expect(() => writable(log, { inputs: 'data' } as never)).toThrow(/no option 'inputs'/)
       expect(() => writable(log, { input: 'row' } as never)).toThrow(/'input'.*'row'/)
       await close()
     })
 
-    test('an error at the source leaves the log usable and what came before in it', async () => {
+    test('leaves the log usable after a source error', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const failing = Readable.from(
         (function* () {
@@ -114,11 +113,11 @@ export function writableSuite(openLog: OpenLog): void {
       expect(await rejection(pipeline(failing, stream))).toMatchObject({ message: 'source' })
       expect(stream.destroyed).toBe(true)
       await log.committed(log.accept('b'))
-      expect((await dataOf(log)).at(-1)).toBe('b')
+      expect((await committedData(log)).at(-1)).toBe('b')
       await close()
     })
 
-    test('many written while corked are one admission of many entries', async () => {
+    test('appends corked writes on uncork()', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const stream = writable(log)
       stream.cork()
@@ -129,19 +128,19 @@ export function writableSuite(openLog: OpenLog): void {
       expect(log.lastIndex).toBe(1000)
       stream.end()
       await once(stream, 'finish')
-      expect(await dataOf(log)).toEqual(words)
+      expect(await committedData(log)).toEqual(words)
       await close()
     })
   })
 
   describe('writable above the high-water mark', () => {
-    test('write() says false at once, its callback waits, and drain comes at half the mark', async () => {
+    test('returns false from write() and delays the callback until the log drains', async () => {
       const { log, setDisk, close } = await openSmall()
       setDisk('held')
       const stream = writable(log)
       const called: number[] = []
-      const answers = [1, 2, 3].map(n => stream.write(chunk, () => called.push(n)))
-      expect(answers).toEqual([true, true, false])
+      const results = [1, 2, 3].map(n => stream.write(chunk, () => called.push(n)))
+      expect(results).toEqual([true, true, false])
       expect([stream.writableNeedDrain, log.lastIndex, log.writableNeedDrain]).toEqual([true, 3, true])
       await turns()
       expect(called).toEqual([1, 2])
@@ -154,7 +153,7 @@ export function writableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('no more is accepted, not even what was written against the answer', async () => {
+    test('stops appending even if the caller ignores the result of write()', async () => {
       const { log, setDisk, close } = await openSmall()
       setDisk('held')
       const stream = writable(log)
@@ -168,7 +167,7 @@ export function writableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('one _writev admits no more either', async () => {
+    test('stops appending in the middle of corked writes', async () => {
       const { log, setDisk, close } = await openSmall()
       setDisk('held')
       const stream = writable(log)
@@ -187,7 +186,7 @@ export function writableSuite(openLog: OpenLog): void {
     test.each([
       ['a generator', (source: Iterable<Buffer>) => source],
       ['a Readable', (source: Iterable<Buffer>) => Readable.from(source, { highWaterMark: 1 })],
-    ])('a pipeline from %s takes no more than the mark and one chunk from its source', async (_what, sourceOf) => {
+    ])('stops reading from %s', async (_what, sourceOf) => {
       const { log, setDisk, close } = await openSmall()
       setDisk('held')
       let taken = 0
@@ -196,7 +195,7 @@ export function writableSuite(openLog: OpenLog): void {
       }
       const running = pipeline(sourceOf(source()), writable(log))
       await turns(10)
-      // 3 in the log, 1 that a Readable holds itself, 1 that the source is about to give.
+      // 3 in the log, 1 buffered by the Readable, and 1 that the source is about to yield.
       expect(taken).toBeLessThanOrEqual(5)
       expect(log.lastIndex).toBe(3)
       setDisk('ok')
@@ -205,7 +204,7 @@ export function writableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('the first chunk waits too when others have filled the log', async () => {
+    test('delays its first chunk if other writers caused the backlog', async () => {
       const { log, setDisk, close } = await openSmall()
       setDisk('held')
       log.accept(Buffer.alloc(10_001))
@@ -219,7 +218,7 @@ export function writableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('destroyed while waiting: what was accepted stays, nothing more comes, every callback is called', async () => {
+    test('keeps accepted chunks and fails the callbacks of the others when destroyed', async () => {
       const { log, setDisk, close } = await openSmall()
       setDisk('held')
       const stream = writable(log)
@@ -236,8 +235,8 @@ export function writableSuite(openLog: OpenLog): void {
     })
   })
 
-  describe('writable that is destroyed', () => {
-    test('takes back what was not accepted yet, and its callback says so', async () => {
+  describe('destroying a writable', () => {
+    test('discards a waiting chunk and fails its callback', async () => {
       const { log, setDisk, close } = await openSmall()
       setDisk('held')
       log.accept(Buffer.alloc(10_001))
@@ -252,7 +251,7 @@ export function writableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('with an error: that is what the callback gets', async () => {
+    test('passes the destroy error to the callback', async () => {
       const { log, setDisk, close } = await openSmall()
       setDisk('held')
       log.accept(Buffer.alloc(10_001))
@@ -266,8 +265,8 @@ export function writableSuite(openLog: OpenLog): void {
     })
   })
 
-  describe('writable when the log leaves service', () => {
-    test('paused for want of space it waits, and goes on after resume', async () => {
+  describe('writable when the log pauses, closes or fails', () => {
+    test('waits while the disk is full and continues after resume()', async () => {
       const { log, setDisk, resume, close } = await openLog({ encoding: text() })
       setDisk('full')
       log.accept('first')
@@ -278,11 +277,11 @@ export function writableSuite(openLog: OpenLog): void {
       setDisk('ok')
       await resume()
       await running
-      expect(await dataOf(log)).toEqual(['first', ...words])
+      expect(await committedData(log)).toEqual(['first', ...words])
       await close()
     })
 
-    test('an idle one that nothing is piped into ends when the log is closed, without an error', async () => {
+    test('finishes on close() if it is idle and has no source', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const stream = writable(log)
       const ended = finished(stream)
@@ -295,7 +294,8 @@ export function writableSuite(openLog: OpenLog): void {
 
     const feeds = {
       'a stream': () => new PassThrough({ objectMode: true }),
-      // One that never yields again would keep a pipeline of Node.js from 22 on waiting, whatever becomes of the stream that it feeds.
+      // Keeps yielding: on Node.js 22 and later, pipeline() waits for a suspended generator even if the destination
+      // fails.
       'an async generator': async function* () {
         for (;;) {
           yield 'a'
@@ -304,21 +304,18 @@ export function writableSuite(openLog: OpenLog): void {
       },
       'a web stream': () => new ReadableStream({ start: controller => controller.enqueue('a') }),
     }
-    test.each(Object.entries(feeds))(
-      'one that %s feeds fails with WAL_CLOSED then: the copy is a part',
-      async (_, feed) => {
-        const { log, close } = await openLog({ encoding: text() })
-        const source = feed()
-        const copying =
-          source instanceof ReadableStream
-            ? source.pipeTo(Writable.toWeb(writable(log)))
-            : pipeline(source, writable(log))
-        if (source instanceof PassThrough) source.write('a')
-        await Promise.all([walError(copying, 'WAL_CLOSED'), turns().then(close)])
-      },
-    )
+    test.each(Object.entries(feeds))('fails with WAL_CLOSED if %s is still piped into it', async (_, feed) => {
+      const { log, close } = await openLog({ encoding: text() })
+      const source = feed()
+      const copying =
+        source instanceof ReadableStream
+          ? source.pipeTo(Writable.toWeb(writable(log)))
+          : pipeline(source, writable(log))
+      if (source instanceof PassThrough) source.write('a')
+      await Promise.all([walError(copying, 'WAL_CLOSED'), turns().then(close)])
+    })
 
-    test('one that has ended finishes, because closing makes its entries durable', async () => {
+    test('finishes on close() if end() was already called', async () => {
       const { log, setDisk, close } = await openLog({ encoding: text() })
       setDisk('held')
       const stream = writable(log)
@@ -329,7 +326,7 @@ export function writableSuite(openLog: OpenLog): void {
       expect(log.durableIndex).toBe(1)
     })
 
-    test('one that waits for room is destroyed with WAL_CLOSED', async () => {
+    test('fails with WAL_CLOSED if it is waiting for the log to drain', async () => {
       const { log, setDisk, close } = await openSmall()
       setDisk('held')
       const running = pipeline(Readable.from(Array(50).fill(chunk)), writable(log))
@@ -348,7 +345,7 @@ export function writableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('on a log that is closed already it fails at the first write', async () => {
+    test('fails on the first write to a closed log', async () => {
       const { log, close } = await openLog({ encoding: text() })
       await close()
       await walError(pipeline(Readable.from(words), writable(log)), 'WAL_CLOSED')

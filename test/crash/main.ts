@@ -111,11 +111,10 @@ function* plan(needsMore: () => boolean): Generator<Job, void> {
   }
 }
 
-/** Interleaves the jobs, so that a short run still covers every workload and every policy. */
+/** Interleaves the jobs, so that a short run still samples many workloads and policies. */
 function interleave(jobs: readonly Job[]): Job[] {
-  // The shift pairs each policy with different workloads.
-  const third = (at: number) => (at + Math.floor(at / WORKLOADS.length)) % 3
-  return [0, 1, 2].flatMap(wanted => jobs.filter((_, at) => third(at) === wanted))
+  // Stepping by a prime larger than any factor of the length visits each job once.
+  return jobs.map((_, i) => jobs[(i * 7919) % jobs.length]!)
 }
 
 function* round(seed: number): Generator<Job, void> {

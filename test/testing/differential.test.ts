@@ -7,7 +7,7 @@ import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { File, FileSystem, OpenMode } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 
-/** Names that clash often: files, directories, files below files, directories below themselves. */
+/** Few names, so that operations often conflict. */
 const name = fc.constantFrom('a', 'b', 'd', 'd/a', 'd/e', 'a/x', 'no/x')
 const handle = fc.nat(2)
 const position = fc.nat(6000)
@@ -23,7 +23,7 @@ const step = fc.oneof(
 )
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never
 
-/** One of the two file systems, and up to three files open in it. */
+/** A file system under comparison, with up to three open files. */
 class Player {
   readonly #fs: FileSystem
   readonly #directory: string
@@ -35,7 +35,7 @@ class Player {
     this.#directory = directory
   }
 
-  /** What the step answers, or the code of its error. */
+  /** Returns the result of the step, or its error code. */
   async play(step: Step): Promise<unknown> {
     try {
       return await this.#do(step)
@@ -98,7 +98,7 @@ const real: [string, () => Promise<{ fs: FileSystem; leave(): Promise<void> }>][
 ]
 
 test.skipIf(process.platform === 'win32').each(real)(
-  'the simulation answers every call as %s does',
+  'the simulation returns the same results as %s',
   async (_whom, begin) => {
     const { fs, leave } = await begin()
     await fc.assert(

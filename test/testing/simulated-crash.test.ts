@@ -26,7 +26,7 @@ function lettersOf(bytes: Uint8Array): string {
   return letters
 }
 
-/** A file whose name is durable and which holds, durably, these sectors. */
+/** Creates a durable file with these sectors. */
 async function durableFile(fs: SimulatedFileSystem, path: string, letters: string): Promise<File> {
   const file = await fs.open(path, 'create')
   await store(file, sectors(letters))
@@ -35,7 +35,7 @@ async function durableFile(fs: SimulatedFileSystem, path: string, letters: strin
   return file
 }
 
-/** Everything a power cut can make of a file, as letters, or 'missing'. */
+/** The contents of a file after a power loss, for many seeds: one letter per sector, or 'missing'. */
 async function outcomes(fs: SimulatedFileSystem, path = '/a'): Promise<Set<string>> {
   const images = Array.from({ length: SEEDS }, (_, seed) => fs.crashImage({ seed }))
   const seen = new Set<string>()
@@ -52,7 +52,7 @@ async function namesAfterCuts(fs: SimulatedFileSystem, directory = '/'): Promise
   return seen
 }
 
-/** All subsets of some letters' positions replaced by others. */
+/** Every combination of old and new letters. */
 function mixes(before: string, after: string): string[] {
   return [...before].reduce<string[]>(
     (all, old, i) => all.flatMap(mix => (old === after[i] ? [mix + old] : [mix + old, mix + after[i]])),
@@ -60,14 +60,14 @@ function mixes(before: string, after: string): string[] {
   )
 }
 
-describe('contents after a power cut', () => {
-  test('what was synced is there, whatever the seed', async () => {
+describe('file contents after a power loss', () => {
+  test('fsynced data survives with any seed', async () => {
     const fs = new SimulatedFileSystem()
     await durableFile(fs, '/a', 'abcd')
     expect(await outcomes(fs)).toEqual(new Set(['abcd']))
   })
 
-  test('of an unsynced overwrite each sector is old or new, in every combination', async () => {
+  test('each sector of an unsynced overwrite is independently old or new', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'abcd')
     await store(file, sectors('ABCD'))
@@ -96,7 +96,7 @@ describe('contents after a power cut', () => {
     expect([...(await outcomes(fs))].sort()).toEqual(['a', 'b', 'c'])
   })
 
-  test('a later write may be there and an earlier one not', async () => {
+  test('unsynced writes can be reordered', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'ab')
     await store(file, sectors('A'), 0)
@@ -104,7 +104,7 @@ describe('contents after a power cut', () => {
     expect(await outcomes(fs)).toContain('aB')
   })
 
-  test('a write that is not aligned tears at sectors, too', async () => {
+  test('an unaligned write tears at sector boundaries', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'aa')
     await store(file, Buffer.alloc(200, 'b'), 412)
@@ -116,7 +116,7 @@ describe('contents after a power cut', () => {
     expect([...seen].sort()).toEqual(['a1024', 'a412 b100 a512', 'a412 b200 a412', 'a512 b100 a412'])
   })
 
-  test('a size may be there without its data, and data without their size', async () => {
+  test('the file size and the data survive independently', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'a')
     await store(file, sectors('bc'), SECTOR)
@@ -136,7 +136,7 @@ describe('contents after a power cut', () => {
     expect(await outcomes(fs)).toEqual(new Set(['ab']))
   })
 
-  test('what was cut off never comes back behind a synced extension', async () => {
+  test('truncated data does not reappear after an fsynced extension', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'abcd')
     await file.truncate(100)
@@ -146,7 +146,7 @@ describe('contents after a power cut', () => {
     expect(lettersOf(fs.contents('/a'))).toBe('!-x')
   })
 
-  test('a sync covers the writes that had settled when it was called, and no others', async () => {
+  test('an fsync covers only writes that completed before it started', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'ab')
     await store(file, sectors('A'), 0)
@@ -155,7 +155,7 @@ describe('contents after a power cut', () => {
     expect([...(await outcomes(fs))].sort()).toEqual(['AB', 'Ab'])
   })
 
-  test('what synced files hold is exactly what the processes saw, for any workload and any seed', async () => {
+  test('fsynced files are unchanged for any workload and seed', async () => {
     const step = fc.oneof(
       fc.record({ kind: fc.constant('write' as const), position: fc.nat(9000), length: fc.nat(5000) }),
       fc.record({ kind: fc.constant('truncate' as const), length: fc.nat(9000) }),
@@ -181,8 +181,8 @@ describe('contents after a power cut', () => {
   })
 })
 
-describe('names after a power cut', () => {
-  test('a new name is there only once its directory was synced, however synced the file', async () => {
+describe('directory entries after a power loss', () => {
+  test('a new file is durable only after a directory fsync', async () => {
     const fs = new SimulatedFileSystem()
     const file = await fs.open('/a', 'create')
     await store(file, sectors('a'))
@@ -192,7 +192,7 @@ describe('names after a power cut', () => {
     expect(await outcomes(fs)).toEqual(new Set(['a']))
   })
 
-  test('unlinked files come back in any subset', async () => {
+  test('any subset of unsynced unlinks can be undone', async () => {
     const fs = new SimulatedFileSystem()
     for (const name of 'abc') await (await durableFile(fs, `/${name}`, name)).close()
     for (const name of 'abc') await fs.unlink(`/${name}`)
@@ -203,7 +203,7 @@ describe('names after a power cut', () => {
     expect(await namesAfterCuts(fs)).toEqual(new Set(['']))
   })
 
-  test('a rename is there whole or not at all', async () => {
+  test('a rename is atomic', async () => {
     const fs = new SimulatedFileSystem()
     await durableFile(fs, '/a', 'a')
     await durableFile(fs, '/b', 'b')
@@ -221,7 +221,7 @@ describe('names after a power cut', () => {
     expect(await namesAfterCuts(fs)).toEqual(new Set(['', 'a.tmp', 'a', 'b']))
   })
 
-  test('a link to a file is a name of its own', async () => {
+  test('a hard link survives independently of the original name', async () => {
     const fs = new SimulatedFileSystem()
     await durableFile(fs, '/a', 'a')
     await fs.createDirectory('/d')
@@ -236,7 +236,7 @@ describe('names after a power cut', () => {
     expect(lettersOf(after.contents('/d/b'))).toBe('a')
   })
 
-  test('without its parent synced a directory is lost with all that was synced in it', async () => {
+  test('a directory and its contents can be lost unless its parent is fsynced', async () => {
     const fs = new SimulatedFileSystem()
     await fs.createDirectory('/d')
     await (await fs.open('/d/a', 'create')).sync()
@@ -246,7 +246,7 @@ describe('names after a power cut', () => {
     expect(await namesAfterCuts(fs, '/d')).toEqual(new Set(['a']))
   })
 
-  test('a file moved to another directory is durable there, and gone here, once either is synced', async () => {
+  test('a rename across directories is durable once either is fsynced', async () => {
     const fs = new SimulatedFileSystem()
     for (const directory of ['/from', '/to']) await fs.createDirectory(directory)
     await fs.syncDirectory('/')
@@ -258,14 +258,14 @@ describe('names after a power cut', () => {
     expect(await namesAfterCuts(fs, '/to')).toEqual(new Set(['a']))
   })
 
-  test('a sync covers the changes that had settled when it was called, and no others', async () => {
+  test('an fsync covers only changes that completed before it started', async () => {
     const fs = new SimulatedFileSystem()
     const create = fs.open('/a', 'create')
     await Promise.all([create, fs.syncDirectory('/')])
     expect(await namesAfterCuts(fs)).toEqual(new Set(['', 'a']))
   })
 
-  test('a failed directory sync is not made good by the next', async () => {
+  test('retrying a failed directory fsync does not persist its changes', async () => {
     const fs = new SimulatedFileSystem()
     await fs.open('/a', 'create')
     fs.failNth(1, { filter: ({ kind }) => kind === 'syncDirectory' })
@@ -275,8 +275,8 @@ describe('names after a power cut', () => {
   })
 })
 
-describe('the moment of a crash', () => {
-  test('every call under way and every later one rejects', async () => {
+describe('crash and kill', () => {
+  test('in-flight and later operations reject', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'ab')
     const lock = await fs.lock('/lock', 'me')
@@ -294,7 +294,7 @@ describe('the moment of a crash', () => {
     await file.close()
   })
 
-  test('crashAt stops in the midst of the operation of that number, which may be done in part', async () => {
+  test('crashAt() interrupts the given operation, which may be partly applied', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'ab')
     const before = fs.operations
@@ -305,7 +305,7 @@ describe('the moment of a crash', () => {
     expect([...(await outcomes(fs))].sort()).toEqual(mixes('ab', 'AB').sort())
   })
 
-  test('looking is not counted, changing and syncing is', async () => {
+  test('only modifying operations are counted', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'ab')
     const seen: string[] = []
@@ -349,7 +349,7 @@ describe('the moment of a crash', () => {
     }
   })
 
-  test('a picture of a crash leaves the running file system alone, and the other way round', async () => {
+  test('a crash image is independent of the running file system', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'ab')
     await store(file, sectors('AB'))
@@ -365,7 +365,7 @@ describe('the moment of a crash', () => {
     expect(await outcomes(image)).toEqual(new Set(['xyz']))
   })
 
-  test('a file system that came up after a crash can crash again', async () => {
+  test('a rebooted file system can crash again', async () => {
     const fs = new SimulatedFileSystem()
     await store(await durableFile(fs, '/a', 'ab'), sectors('A'))
     const second = fs.crash({ seed: 1 })
@@ -390,7 +390,7 @@ describe('the moment of a crash', () => {
     expect(lettersOf(cut.contents('/a'))).toBe('ab')
   })
 
-  test('a write under way at kill -9 ends between two pages', async () => {
+  test('kill -9 interrupts a write at a page boundary', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', '')
     file.write(sectors('abcdefghijklmnopqrst'), 0, 20 * SECTOR, 0).catch(() => {})
@@ -399,7 +399,7 @@ describe('the moment of a crash', () => {
     expect([...seen].sort()).toEqual(['', 'abcdefgh', 'abcdefghijklmnop', 'abcdefghijklmnopqrst'])
   })
 
-  test('of the names under way at kill -9 each is there or not', async () => {
+  test('kill -9 applies any subset of in-flight directory changes', async () => {
     const fs = new SimulatedFileSystem()
     for (const name of 'ab') fs.open(`/${name}`, 'create').catch(() => {})
     const seen = new Set<string>()
@@ -419,14 +419,14 @@ describe('direct writes', () => {
     return { fs, file }
   }
 
-  test('are durable once they settle, size and all', async () => {
+  test('make data and size durable on completion', async () => {
     const { fs, file } = await directFile()
     expect(await outcomes(fs)).toEqual(new Set(['aaaaaaaa']))
     await store(file, block('b'), 4096)
     expect(await outcomes(fs)).toEqual(new Set(['aaaaaaaabbbbbbbb']))
   })
 
-  test('may be torn while they are under way', async () => {
+  test('can be torn while in flight', async () => {
     const { fs, file } = await directFile()
     const write = file.write(block('b'), 0, 4096, 0)
     const seen = await outcomes(fs)
@@ -437,7 +437,7 @@ describe('direct writes', () => {
     expect(await outcomes(fs)).toEqual(new Set(['bbbbbbbb']))
   })
 
-  test('write back what the page cache holds of their range, and no other data', async () => {
+  test('flush only the dirty pages in their range', async () => {
     const { fs, file } = await directFile()
     const buffered = await fs.open('/a', 'write')
     await store(buffered, sectors('x'), 0)
@@ -449,7 +449,7 @@ describe('direct writes', () => {
     expect(seen).toContain('cccccccc--------y')
   })
 
-  test('are never taken back by a truncation that was made before', async () => {
+  test('are not undone by an earlier unsynced truncation', async () => {
     const { fs, file } = await directFile()
     await store(file, block('b'), 4096)
     await file.truncate(4096)
@@ -457,7 +457,7 @@ describe('direct writes', () => {
     expect(await outcomes(fs)).toEqual(new Set(['aaaaaaaacccccccc']))
   })
 
-  test('do not bring back what was cut off before', async () => {
+  test('do not resurrect truncated data', async () => {
     const { fs, file } = await directFile()
     await store(await fs.open('/a', 'write'), sectors('vwxyz'), 4096 - 2 * SECTOR)
     await file.truncate(4096 - SECTOR)
@@ -479,7 +479,7 @@ describe('direct writes', () => {
     expect(seen).toContain('bbbbbbbb')
   })
 
-  test('are EINVAL where the file system has none', async () => {
+  test('fail with EINVAL if unsupported', async () => {
     const fs = new SimulatedFileSystem({ supportsDirect: false })
     await expect(fs.open('/a', 'create', { direct: true })).rejects.toMatchObject({ code: 'EINVAL', errno: -22 })
     expect(await fs.list('/')).toEqual([])

@@ -21,7 +21,7 @@ async function durableFile(fs: SimulatedFileSystem, text: string, path = '/a'): 
   return file
 }
 
-/** One whose last four bytes the disk has lost after a sync that failed, all seeds alike. */
+/** Creates a file whose last four bytes were lost by a failed fsync. */
 async function afterFailedSync(seed: number): Promise<{ fs: SimulatedFileSystem; file: File }> {
   const fs = new SimulatedFileSystem({ seed })
   const file = await durableFile(fs, 'x'.repeat(BLOCK))
@@ -35,7 +35,7 @@ function tail(fs: SimulatedFileSystem, path = '/a'): string {
   return fs.contents(path).toString('latin1', BLOCK)
 }
 
-/** Whether the disk has the last four bytes after repairing, for many ways the failure may have gone. */
+/** Reports, for many seeds, whether the last four bytes are durable after the repair. */
 async function survivesRepair(repair: (fs: SimulatedFileSystem, file: File) => Promise<string>): Promise<boolean> {
   for (let seed = 0; seed < 40; seed++) {
     const { fs, file } = await afterFailedSync(seed)
@@ -45,8 +45,8 @@ async function survivesRepair(repair: (fs: SimulatedFileSystem, file: File) => P
   return true
 }
 
-describe('after a sync that failed', () => {
-  test('reads show the data, the next sync says ok, and they are lost', async () => {
+describe('after a failed fsync', () => {
+  test('the data is lost although reads return it and the next fsync succeeds', async () => {
     const lost = await survivesRepair(async (fs, file) => {
       expect(tail(fs)).toBe('lost')
       await file.sync()
@@ -65,7 +65,7 @@ describe('after a sync that failed', () => {
     expect(tail(next.crash({ seed: 1 }))).not.toBe('lost')
   })
 
-  test('writing the same range again in place is lost where it was an extension', async () => {
+  test('rewriting an appended range in place does not persist it', async () => {
     const safe = await survivesRepair(async (_, file) => {
       await put(file, 'lost', BLOCK)
       await file.sync()
@@ -77,7 +77,7 @@ describe('after a sync that failed', () => {
     expect(tail(fs.crash({ seed: 1 }))).not.toBe('lost')
   })
 
-  test('what reached the disk behind its end is not seen after a crash', async () => {
+  test('data beyond the durable file size is invisible after a crash', async () => {
     for (let seed = 0; seed < 40; seed++) {
       const after = (await afterFailedSync(seed)).fs.crash({ seed: 0 })
       expect(tail(after)).toBe('')
@@ -86,7 +86,7 @@ describe('after a sync that failed', () => {
     }
   })
 
-  test('cutting back to the durable end and writing again is safe', async () => {
+  test('truncating to the durable size and rewriting is safe', async () => {
     const safe = await survivesRepair(async (_, file) => {
       await file.truncate(BLOCK)
       await put(file, 'lost', BLOCK)
@@ -104,7 +104,7 @@ describe('after a sync that failed', () => {
     expect(safe).toBe(true)
   })
 
-  test('rewriting space that was allocated before is safe, syncing it again is not', async () => {
+  test('rewriting preallocated space is safe, but only retrying the fsync is not', async () => {
     const outcomes = new Set<string>()
     for (let seed = 0; seed < 40; seed++) {
       const fs = new SimulatedFileSystem({ seed })
@@ -121,7 +121,7 @@ describe('after a sync that failed', () => {
     expect(outcomes).toContain(ZEROS)
   })
 
-  test('a direct read shows what the disk has', async () => {
+  test('a direct read returns the on-disk contents', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '\0'.repeat(2 * BLOCK))
     await put(file, 'lost', BLOCK)
@@ -138,8 +138,8 @@ describe('after a sync that failed', () => {
   })
 })
 
-describe('a write-back that failed', () => {
-  test('is reported by the next sync once, whichever process makes it', async () => {
+describe('a failed writeback', () => {
+  test('is reported once, to the next fsync of any process', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'x'.repeat(BLOCK))
     await put(file, 'lost', BLOCK)
@@ -153,7 +153,7 @@ describe('a write-back that failed', () => {
     expect(tail(next.crash({ seed: 1 }))).not.toBe('lost')
   })
 
-  test('may have been reported to a process that is gone', async () => {
+  test('may already have been reported to a dead process', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'x'.repeat(BLOCK))
     await put(file, 'lost', BLOCK)
@@ -166,7 +166,7 @@ describe('a write-back that failed', () => {
 })
 
 describe('failNth', () => {
-  test('fails the nth call that matches, once, and tells that it did', async () => {
+  test('fails the nth matching operation once and counts it', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'abc')
     const fault = fs.failNth(2, { filter: ({ kind }) => kind === 'write', error: 'EFBIG' })
@@ -202,7 +202,7 @@ describe('failNth', () => {
     expect(await fs.list('/')).toEqual(['a'])
   })
 
-  test('goes on failing when it is sticky, until the faults are cleared', async () => {
+  test('keeps failing until clearFaults() if sticky', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'abc')
     const fault = fs.failNth(2, { filter: ({ kind }) => kind === 'write', error: 'ENOSPC', sticky: true })
@@ -213,14 +213,14 @@ describe('failNth', () => {
     expect(await put(file, 'z')).toBe(1)
   })
 
-  test('gives an errno without a name as Node 20 does', async () => {
+  test('formats an unnamed errno as Node.js 20 does', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'abc')
     fs.failNth(1, { error: -122 })
     await expect(put(file, 'x')).rejects.toMatchObject({ errno: -122, code: 'Unknown system error -122' })
   })
 
-  test('can have done what it reports as failed', async () => {
+  test('can apply an operation and still report failure', async () => {
     const fs = new SimulatedFileSystem()
     await durableFile(fs, 'abc')
     fs.failNth(1, { error: 'EIO', applied: true })
@@ -254,7 +254,7 @@ describe('failNth', () => {
 })
 
 describe('a full disk', () => {
-  test('gives a short write first and then the error, until something goes', async () => {
+  test('causes a short write, then ENOSPC until space is freed', async () => {
     const fs = new SimulatedFileSystem({ capacityBytes: 3 * BLOCK })
     const other = await durableFile(fs, 'o', '/o')
     const file = await durableFile(fs, 'x'.repeat(BLOCK))
@@ -274,8 +274,8 @@ describe('a full disk', () => {
   })
 })
 
-describe('a disk that lies', () => {
-  test('about file syncs and direct writes loses what was synced', async () => {
+describe('a disk that ignores fsync', () => {
+  test('loses fsynced data and direct writes with ignoreSync', async () => {
     const fs = new SimulatedFileSystem({ ignoreSync: true })
     await durableFile(fs, 'abc')
     const file = await fs.open('/b', 'create', { direct: true })
@@ -289,15 +289,15 @@ describe('a disk that lies', () => {
     expect(after.crash({ seed: 0 }).contents('/c')).toHaveLength(0)
   })
 
-  test('about directory syncs loses names', async () => {
+  test('loses directory entries with ignoreDirectorySync', async () => {
     const fs = new SimulatedFileSystem({ ignoreDirectorySync: true })
     await durableFile(fs, 'abc')
     expect(await fs.crash({ seed: 0 }).list('/')).toEqual([])
   })
 })
 
-describe('misuse', () => {
-  test('a buffer that changes before its write has settled', async () => {
+describe('misuse detection', () => {
+  test('rejects a buffer that changes during its write', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'abc')
     const buffer = Buffer.from('xyz')
@@ -306,7 +306,7 @@ describe('misuse', () => {
     await expect(write).rejects.toMatchObject({ code: 'SIM_MISUSE' })
   })
 
-  test('two writes to the same bytes at a time', async () => {
+  test('rejects overlapping concurrent writes', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'abcdef')
     const calls = [put(file, 'xy', 0), put(file, '!', 1), file.truncate(1), put(file, 'z', 2)]
@@ -316,7 +316,7 @@ describe('misuse', () => {
     expect(fs.contents('/a').toString()).toBe('xyzdef')
   })
 
-  test('bytes that lie outside of the buffer', async () => {
+  test('rejects a range outside the buffer', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'abc')
     await expect(file.write(Buffer.alloc(3), 1, 3, 0)).rejects.toThrow(RangeError)
@@ -325,7 +325,7 @@ describe('misuse', () => {
 })
 
 describe('a slow disk', () => {
-  test('takes effect and settles when the promise does', async () => {
+  test('delays an operation until the hook resolves', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'abc')
     let release = () => {}
@@ -338,7 +338,7 @@ describe('a slow disk', () => {
     expect(fs.contents('/a').toString()).toBe('XYZ')
   })
 
-  test('that breaks down rejects the call and leaves nothing under way', async () => {
+  test('rejects and discards the operation if the hook rejects', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'abc')
     fs.slow = () => Promise.reject(new Error('gone'))
@@ -348,8 +348,8 @@ describe('a slow disk', () => {
   })
 })
 
-describe('damage by hand', () => {
-  test('is there for good', async () => {
+describe('direct modification by a test', () => {
+  test('is durable', async () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, 'abc')
     fs.place('/a', Buffer.from('rotten'))

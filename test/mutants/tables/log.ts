@@ -149,14 +149,14 @@ export const LOG: readonly Mutant[] = [
     file: 'src/log/writing/file-writer.ts',
     from: 'if (this.store.active.isEmpty) return undefined',
     to: '',
-    suites: ['test/contract/wal-held.test.ts'],
+    suites: ['test/contract/wal.test.ts', 'test/contract/wal.integration.test.ts'],
   },
   {
     name: 'a header may hold half a character',
     file: 'src/core/entry.ts',
     from: 'if (name.isWellFormed() && value.isWellFormed()) return',
     to: 'return',
-    suites: ['test/contract/wal.test.ts'],
+    suites: ['test/contract/wal.test.ts', 'test/contract/wal.integration.test.ts'],
   },
   {
     name: 'a header may be a number',

@@ -55,7 +55,7 @@ export const READING: readonly Mutant[] = [
     file: 'src/log/reading/errors.ts',
     from: 'if (expected === lastIndex) return',
     to: 'return',
-    suites: ['test/contract/wal.test.ts'],
+    suites: ['test/contract/wal.test.ts', 'test/contract/wal.integration.test.ts'],
   },
   {
     name: 'what an index leads to is not looked for elsewhere',

@@ -274,6 +274,8 @@ export const SEGMENTS: readonly Mutant[] = [
     to: 'if (this.#pendingDeletes.length === 0) return',
     suites: [
       'test/log/truncation.test.ts',
+      'test/contract/wal.test.ts',
+      'test/contract/wal.integration.test.ts',
       'test/segments/retention.test.ts',
       'test/segments/after-a-crash.test.ts',
       'test/log/space.test.ts',

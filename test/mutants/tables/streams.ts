@@ -6,21 +6,33 @@ export const STREAMS: readonly Mutant[] = [
     file: 'src/streams/intake.ts',
     from: 'this.#chunksThisTurn < sizes.chunksPerTurn',
     to: 'this.#chunksThisTurn >= 0',
-    suites: ['test/streams/back-pressure.test.ts', 'test/contract/wal-held.test.ts'],
+    suites: [
+      'test/streams/back-pressure.test.ts',
+      'test/contract/wal.test.ts',
+      'test/contract/wal.integration.test.ts',
+    ],
   },
   {
     name: 'a stream does not wait above the mark',
     file: 'src/streams/intake.ts',
     from: 'if (this.#log.writableNeedDrain) return false',
     to: '',
-    suites: ['test/streams/back-pressure.test.ts', 'test/contract/wal-held.test.ts'],
+    suites: [
+      'test/streams/back-pressure.test.ts',
+      'test/contract/wal.test.ts',
+      'test/contract/wal.integration.test.ts',
+    ],
   },
   {
     name: "a write's answer ignores the log",
     file: 'src/streams/intake.ts',
     from: 'if (!isHolding) return more',
     to: 'return more',
-    suites: ['test/streams/back-pressure.test.ts', 'test/contract/wal-held.test.ts'],
+    suites: [
+      'test/streams/back-pressure.test.ts',
+      'test/contract/wal.test.ts',
+      'test/contract/wal.integration.test.ts',
+    ],
   },
   {
     name: 'observe never yields',
@@ -48,14 +60,14 @@ export const STREAMS: readonly Mutant[] = [
     file: 'src/streams/readable.ts',
     from: 'if (this.#lastPushed > kept) this.#rewindBuffer()',
     to: '',
-    suites: ['test/streams/readable.test.ts', 'test/log/taken-back.test.ts'],
+    suites: ['test/streams/readable.test.ts', 'test/contract/wal.test.ts', 'test/contract/wal.integration.test.ts'],
   },
   {
     name: 'an iterator hands out what was taken back',
     file: 'src/streams/iterator.ts',
     from: 'while (limit < this.#limit && (this.#chunk[limit]?.index ?? 0) <= kept) limit++',
     to: 'limit = this.#limit',
-    suites: ['test/log/truncation.test.ts'],
+    suites: ['test/log/truncation.test.ts', 'test/contract/wal.test.ts', 'test/contract/wal.integration.test.ts'],
   },
   {
     name: 'one tail in two loops',

@@ -4,20 +4,21 @@ import type { Cursor, Entry, Wal } from '../../src/core/types.js'
 import { observe } from '../../src/streams/rxjs/index.js'
 import type { BytesWal } from '../helpers/open-log.js'
 import { until } from '../helpers/waiting.js'
-import { type FixtureFactory, range } from './fixture.js'
+import { type FixtureFactory, fileLogTest, range } from './fixture.js'
 
 interface Note {
   text: string
 }
 
-/** Several readers that follow one log: what one does to what it was handed no other notices. */
-export function sideBySideSuite(makeWorld: FixtureFactory): void {
+export function concurrentReadersSuite(createFixture: FixtureFactory): void {
+  const fileTest = fileLogTest(createFixture)
+
   const COUNT = 300
 
   async function openFollowed<T, In>(wal: Wal<T, In>, follow: (seen: Entry<T>[]) => Promise<void>, append: () => void) {
     const seen = Array.from({ length: 4 }, (): Entry<T>[] => [])
     const done = seen.map(follow)
-    // They are all parked at the end, and get the same commits from memory.
+    // Wait until all readers are at the end, so that they share commits from the tail cache.
     await new Promise(resolve => setImmediate(resolve))
     append()
     await wal.sync()
@@ -25,8 +26,8 @@ export function sideBySideSuite(makeWorld: FixtureFactory): void {
     return seen
   }
 
-  /** Does to an entry what must not concern anybody else. */
-  function spoil<T>(entry: Entry<T>): Entry<T> {
+  /** Mutates an entry and returns a copy of the original. */
+  function mutate<T>(entry: Entry<T>): Entry<T> {
     const kept = { ...entry }
     entry.index = -1
     entry.data = undefined as T
@@ -43,17 +44,17 @@ export function sideBySideSuite(makeWorld: FixtureFactory): void {
     for (let n = 1; n <= COUNT; n++) void wal.append(`entry ${n}`)
   }
 
-  describe('readers side by side', () => {
+  describe('concurrent readers', () => {
     test.each([
       ['iterates', (wal: Wal<Buffer>) => wal.tail({ to: COUNT })],
       ['filters', (wal: Wal<Buffer>) => wal.tail({ to: COUNT, filter: () => true })],
       ['reads a stream', (wal: Wal<Buffer>) => wal.readable({ to: COUNT })],
-    ])('what one that %s does to its entries no other sees', async (_how, read) => {
-      const wal = await makeWorld().openAs(bytes())
+    ])('do not see mutations by a reader that %s', async (_how, read) => {
+      const wal = await createFixture().openAs(bytes())
       const seen = await openFollowed(
         wal,
         async entries => {
-          for await (const entry of read(wal) as AsyncIterable<Entry<Buffer>>) entries.push(spoil(entry))
+          for await (const entry of read(wal) as AsyncIterable<Entry<Buffer>>) entries.push(mutate(entry))
         },
         appendBytes(wal),
       )
@@ -63,18 +64,18 @@ export function sideBySideSuite(makeWorld: FixtureFactory): void {
       }
     })
 
-    test('nor of one that observes', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('do not see mutations by an RxJS subscriber', async () => {
+      const wal = await createFixture().openAs(bytes())
       const seen = await openFollowed(
         wal,
-        entries => observe(wal, { to: COUNT }).forEach(entry => void entries.push(spoil(entry))),
+        entries => observe(wal, { to: COUNT }).forEach(entry => void entries.push(mutate(entry))),
         appendBytes(wal),
       )
       for (const entries of seen) expected(entries)
     })
 
-    test('decoded data are each reader’s own, in chunks too', async () => {
-      const wal = await makeWorld().openAs(json<Note>())
+    test('each decode their own copy of the data', async () => {
+      const wal = await createFixture().openAs(json<Note>())
       const seen = await openFollowed<Note, Note>(
         wal,
         async entries => {
@@ -82,7 +83,7 @@ export function sideBySideSuite(makeWorld: FixtureFactory): void {
             for (const entry of chunk) {
               entries.push({ ...entry, data: { ...entry.data } })
               entry.data.text = 'spoilt'
-              spoil(entry)
+              mutate(entry)
             }
           }
         },
@@ -96,8 +97,8 @@ export function sideBySideSuite(makeWorld: FixtureFactory): void {
       }
     })
 
-    test('a chunk is the reader’s own array; entries of bytes in it may be shared, and cannot be changed', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    fileTest('each get their own chunk array, whose shared entries are frozen', async () => {
+      const wal = await createFixture().openAs(bytes())
       const seen = await openFollowed(
         wal,
         async entries => {
@@ -105,7 +106,7 @@ export function sideBySideSuite(makeWorld: FixtureFactory): void {
             const mine = chunk as unknown as Entry<Buffer>[]
             while (mine.length > 0) {
               const entry = mine.shift()!
-              expect(() => spoil(entry)).toThrow(TypeError)
+              expect(() => mutate(entry)).toThrow(TypeError)
               entries.push(entry)
             }
           }
@@ -116,8 +117,8 @@ export function sideBySideSuite(makeWorld: FixtureFactory): void {
       expect(seen[0]?.[0]).toEqual(await wal.get(1))
     })
 
-    test('entries of transactions are handed to all of them with their ids', async () => {
-      const wal = await makeWorld().openAs(bytes())
+    test('all receive transaction ids', async () => {
+      const wal = await createFixture().openAs(bytes())
       const ids: string[] = []
       const seen = await openFollowed(
         wal,
@@ -142,8 +143,8 @@ export function sideBySideSuite(makeWorld: FixtureFactory): void {
       }
     })
 
-    test('those that joined late, want other chunks or are slow get every entry once all the same', async () => {
-      const wal = await makeWorld().open()
+    test('get every entry once regardless of start time, chunk size and speed', async () => {
+      const wal = await createFixture().open()
       const cursors: Cursor<string>[] = [
         wal.tail(),
         wal.tail({ chunkMaxBytes: 200 }),
@@ -152,11 +153,11 @@ export function sideBySideSuite(makeWorld: FixtureFactory): void {
         wal.tail({ copy: true }),
       ]
       const counts = cursors.map(() => 0)
-      const follow = async (cursor: Cursor<string>, place: number) => {
+      const follow = async (cursor: Cursor<string>, slot: number) => {
         for await (const chunk of cursor.chunks()) {
-          counts[place]! += chunk.length
+          counts[slot]! += chunk.length
           for (const { index, data } of chunk) expect(data).toBe(`entry ${index}`)
-          if (place % 2 === 0) await new Promise(resolve => setImmediate(resolve))
+          if (slot % 2 === 0) await new Promise(resolve => setImmediate(resolve))
         }
       }
       const following = cursors.map(follow)
@@ -175,8 +176,8 @@ export function sideBySideSuite(makeWorld: FixtureFactory): void {
       expect(counts).toEqual([2 * COUNT, 2 * COUNT, 2 * COUNT, COUNT, 2 * COUNT, COUNT + 1])
     })
 
-    test('one whose filter throws fails alone', async () => {
-      const wal = await makeWorld().openAs(text())
+    test('are not affected by an error in the filter of another reader', async () => {
+      const wal = await createFixture().openAs(text())
       const failing = wal.tail({
         filter: () => {
           throw new Error('filter')

@@ -1,0 +1,73 @@
+import type { Log } from '../../src/core/backend.js'
+import { internalsOf } from '../../src/core/internals.js'
+import { abortSuite } from './abort-suite.js'
+import { appendSuite } from './append-suite.js'
+import { appendSyncFaultSuite, appendSyncSuite } from './append-sync-suite.js'
+import { backpressureSuite } from './backpressure-suite.js'
+import { closeSuite } from './close-suite.js'
+import { concurrentReadersSuite } from './concurrent-readers-suite.js'
+import { concurrentTruncationSuite } from './concurrent-truncation-suite.js'
+import type { ControlledLogOptions } from './controlled-log.js'
+import { cursorSuite } from './cursor-suite.js'
+import { eventSuite } from './event-suite.js'
+import type { FixtureFactory, SimulatedFixtureFactory } from './fixture.js'
+import { followSuite } from './follow-suite.js'
+import { headersSuite } from './headers-suite.js'
+import { markerSuite } from './marker-suite.js'
+import { openSuite } from './open-suite.js'
+import { readSuite } from './read-suite.js'
+import { readableSuite } from './readable-suite.js'
+import { reverseSuite } from './reverse-suite.js'
+import { rotationSuite } from './rotation-suite.js'
+import { rxjsSuite } from './rxjs-suite.js'
+import { transactionSuite } from './transaction-suite.js'
+import { transformSuite } from './transform-suite.js'
+import { truncateSuite } from './truncate-suite.js'
+import { watermarkSuite } from './watermark-suite.js'
+import { writableSuite } from './writable-suite.js'
+
+/** The suites that need only a working log. */
+export function basicSuites(createFixture: FixtureFactory): void {
+  appendSuite(createFixture)
+  headersSuite(createFixture)
+  readSuite(createFixture)
+  reverseSuite(createFixture)
+  markerSuite(createFixture)
+  concurrentReadersSuite(createFixture)
+  concurrentTruncationSuite(createFixture)
+  followSuite(createFixture)
+  if (createFixture.hasFiles !== false) appendSyncSuite(createFixture)
+}
+
+/** The suites that control the clock, or delay and fail writes. */
+export function faultSuites(createFixture: SimulatedFixtureFactory): void {
+  watermarkSuite(createFixture)
+  backpressureSuite(createFixture)
+  eventSuite(createFixture)
+  truncateSuite(createFixture)
+  abortSuite(createFixture)
+  closeSuite(createFixture)
+  if (createFixture.hasFiles === false) return
+  appendSyncFaultSuite(createFixture)
+  rotationSuite(createFixture)
+  openSuite(createFixture)
+}
+
+/** The suites for streams, iterators and transactions. test/streams and test/api run them in the default configuration. */
+export function streamSuites(createFixture: SimulatedFixtureFactory): void {
+  async function open<T, In>({ encoding, ...options }: ControlledLogOptions<T, In>) {
+    const fixture = createFixture()
+    const wal = await fixture.openAs(encoding, options)
+    return {
+      wal,
+      log: internalsOf(wal)!.log as unknown as Log<T, In>,
+      setDisk: fixture.setDisk,
+      resume: () => wal.resume(),
+      truncateAfter: (index: number) => wal.truncateAfter(index),
+      truncateBefore: (index: number) => wal.truncateBefore(index),
+      close: () => wal.close(),
+    }
+  }
+  for (const suite of [cursorSuite, readableSuite, transformSuite, writableSuite, transactionSuite, rxjsSuite])
+    suite(open)
+}

@@ -1,0 +1,29 @@
+import { beforeAll, describe, expect, it } from 'vitest'
+import { CONTROLS } from './controls.js'
+import { compileSimulation, runSimulation, TIMEOUT_MS } from './run.js'
+
+describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
+  beforeAll(compileSimulation)
+
+  it('keeps acknowledged entries after a power loss or kill at any operation', async () => {
+    // The unit tier uses seed 1.
+    const args = ['--only', 'crash', '--states', '20000', '--seed', '2']
+    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(20_000)
+  })
+
+  it('keeps acknowledged entries after an I/O error, close() or abort at any operation', async () => {
+    expect(await runSimulation('fault points tried', 'main.js', '--only', 'fault')).toBeGreaterThan(500)
+  })
+
+  it('returns the original data or a WalError after a bit flip', async () => {
+    expect(await runSimulation('corruptions tried', 'main.js', '--only', 'corruption')).toBeGreaterThan(1000)
+  })
+
+  it('returns no phantom entries from structurally corrupt files, and open agrees with verify', async () => {
+    expect(await runSimulation('corrupt directories tried', 'structure/main.js', '--count', '1000')).toBe(1000)
+  })
+
+  it('detects every injected bug', async () => {
+    expect(await runSimulation('negative controls caught', 'control.js')).toBe(CONTROLS.length)
+  })
+})

@@ -1,0 +1,13 @@
+import { SMALL, useTuning } from './helpers/tuning.js'
+
+// Runs the consumer tests and the property tests again with tiny internal buffers.
+import './consumers/checkpoint.test.js'
+import './consumers/consumer.test.js'
+import './consumers/loss.test.js'
+import './consumers/retention.test.js'
+import './consumers/run.test.js'
+import './integrity/random.test.js'
+import './segments/recovery/large-commits.test.js'
+import './segments/scan.test.js'
+
+useTuning(SMALL)
