@@ -28,8 +28,8 @@ const idsOf = ({ links }: ReturnType<typeof traceLineage>) => links.map(({ file 
 
 describe('the lineage of a damaged log', () => {
   it('is the chain where nothing is wrong, each link with the header that names it', () => {
-    const { links, firstIndex, problems: noted } = traceLineage(survey(five))
-    expect([links.map(({ file }) => file.id), firstIndex, noted]).toEqual([[1, 2, 3, 4, 5], 1, []])
+    const { links, firstIndex, problems } = traceLineage(survey(five))
+    expect([links.map(({ file }) => file.id), firstIndex, problems]).toEqual([[1, 2, 3, 4, 5], 1, []])
     expect(links.map(({ successor }) => successor?.id)).toEqual([2, 3, 4, 5, undefined])
   })
 
@@ -52,7 +52,7 @@ describe('the lineage of a damaged log', () => {
 
   it('begins anywhere where no manifest says where the log begins', () => {
     const rest = survey(without(1, 2), { firstIndex: 21 }, true)
-    expect(traceLineage(rest)).toMatchObject({ firstIndex: 21, noted: [] })
+    expect(traceLineage(rest)).toMatchObject({ firstIndex: 21, problems: [] })
   })
 
   const other: Epoch = { ...epoch, id: 'f'.repeat(16) }
@@ -65,11 +65,11 @@ describe('the lineage of a damaged log', () => {
     ['two are of one id', [...five, { ...segment(3), path: '/log/3 again' }], {}],
     ['one is of another history', [...without(2), segment(2, { epoch: other })], {}],
     ['the manifest knows another history', five, { epochs: [other] }],
-  ])('an opening refuses with the first that is noted here: %s', async (_what, files, patch) => {
+  ])('an opening refuses with the first that is problems here: %s', async (_what, files, patch) => {
     const damaged = survey(files, patch)
-    const { problems: noted } = traceLineage(damaged)
+    const { problems } = traceLineage(damaged)
     const refusal = await rejection((async () => buildChain(files, damaged.manifest))())
-    const { kind, message, segment: path } = noted[0]!.finding
+    const { kind, message, segment: path } = problems[0]!.finding
     expect(refusal).toMatchObject({ code: 'WAL_CORRUPT', kind, ...(path !== undefined && { segment: path }) })
     expect((refusal as Error).message.startsWith(message)).toBe(true)
   })

@@ -150,8 +150,8 @@ describe('verifyWal', () => {
 
   it('finds one bad slot of the manifest, and works without any', async () => {
     for (const [slots, expected] of [
-      [[0], 'slot 0 of two'],
-      [[1], 'slot 1 of two'],
+      [[0], 'slot 0'],
+      [[1], 'slot 1'],
       [[0, 1], 'both slots'],
     ] as const) {
       const { fs, entries } = await threeSegments()
