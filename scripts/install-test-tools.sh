@@ -24,5 +24,12 @@ from_conda() {
   ln -sf "$tools/conda/$1/bin/$1" "$tools/$1"
 }
 
+# Extracted instead of installed, because the package would start a Prometheus service.
+if [ ! -x "$tools/promtool" ]; then
+  apt-get update -qq
+  (cd "$tools" && apt-get download prometheus && dpkg -x prometheus_*.deb prometheus && rm prometheus_*.deb)
+  ln -sf "$tools/prometheus/usr/bin/promtool" "$tools/promtool"
+fi
+
 from_go nats-server github.com/nats-io/nats-server/v2@v2.15.3
 from_go versitygw github.com/versity/versitygw/cmd/versitygw@v1.8.0

@@ -2,8 +2,8 @@ import { isError } from '../core/errors.js'
 import type { HealthReport, WalReader } from '../core/types.js'
 
 /**
- * Whether a log is fit for service, in the form that an endpoint for health checks wants: `ok` is false once it is paused, failed or
- * closed, or a run of a consumer has stopped; the reasons say why, one sentence each. Costs no more than `consumers()`. Never throws.
+ * Summarizes a log for a health check endpoint. `ok` is false if the log is paused, failed, closing or closed, or if a
+ * consumer has stopped or stalled. `reasons` has one sentence per problem. Never throws.
  */
 export function health(wal: WalReader<unknown>): HealthReport {
   const { status } = wal
@@ -12,9 +12,9 @@ export function health(wal: WalReader<unknown>): HealthReport {
 }
 
 const REASONS = {
-  paused: 'The log has no space: what was accepted waits in memory, appends are refused (WAL_NO_SPACE).',
-  failed: 'A write or a sync failed: close the log and open it again (WAL_FAILED).',
-  closing: 'The log is being closed.',
+  paused: 'The disk is full. Pending writes are retried, and new appends fail with WAL_NO_SPACE.',
+  failed: 'The log has failed. Fix the cause, then close and reopen it.',
+  closing: 'The log is closing.',
   closed: 'The log is closed.',
 }
 

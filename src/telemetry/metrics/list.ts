@@ -1,11 +1,11 @@
-/** A figure that a log tells to a metrics system; docs/operations/metrics.md lists them. */
+/** A metric shared by all exporters and listed in docs/operations/metrics.md. */
 export interface MetricDefinition {
   readonly name: string
   readonly kind: 'histogram' | 'counter' | 'gauge'
   readonly help: string
-  /** Upper bounds of a histogram. They are fixed, so that figures of many processes can be added up. */
+  /** Histogram upper bounds. Fixed, so that histograms can be aggregated across processes. */
   readonly buckets?: readonly number[]
-  /** Beside `log`. */
+  /** Labels in addition to `log`. */
   readonly labels?: readonly string[]
 }
 
@@ -28,41 +28,46 @@ function gauge(help: string, labels: readonly string[] = []) {
 }
 
 const definitions = {
-  walrus_commit_duration_seconds: histogram('From the first entry of a commit being accepted to its commit.', SECONDS),
-  walrus_sync_duration_seconds: histogram('Duration of a sync of a segment file.', SECONDS),
-  walrus_commit_entries: histogram('Entries in a commit.', ENTRIES),
-  walrus_commit_bytes: histogram('Bytes of a commit.', BYTES),
+  walrus_commit_duration_seconds: histogram(
+    'Time from the first append of a group commit until the commit completes.',
+    SECONDS,
+  ),
+  walrus_sync_duration_seconds: histogram(
+    'Duration of a segment fsync, or of a synchronous write with direct I/O.',
+    SECONDS,
+  ),
+  walrus_commit_entries: histogram('Entries per group commit.', ENTRIES),
+  walrus_commit_bytes: histogram('Bytes per group commit.', BYTES),
   walrus_committed_entries_total: counter('Entries committed.'),
   walrus_committed_bytes_total: counter('Bytes committed.'),
   walrus_rotations_total: counter('Segments sealed.'),
-  walrus_segments_removed_total: counter('Segments removed, by retention or truncation.'),
-  walrus_disk_full_errors_total: counter('Writes that found no space, retries included.'),
-  walrus_failures_total: counter('Times that the log went out of service after a failed write or sync.'),
-  walrus_status: gauge('1 for the status that the log has, 0 for the others.', ['status']),
+  walrus_segments_removed_total: counter('Segments deleted by retention or truncation.'),
+  walrus_disk_full_errors_total: counter('Writes that failed because the disk was full, including retries.'),
+  walrus_failures_total: counter('Times the log entered the failed state.'),
+  walrus_status: gauge('1 for the current log status, 0 for the others.', ['status']),
   walrus_first_index: gauge('Index of the oldest entry.'),
-  walrus_last_index: gauge('Last index given out.'),
-  walrus_committed_index: gauge('Last index that is committed.'),
+  walrus_last_index: gauge('Last index assigned to an entry.'),
+  walrus_committed_index: gauge('Last committed index.'),
   walrus_durable_index: gauge('Last index known to be on stable storage.'),
-  walrus_segments: gauge('Segments there are.'),
-  walrus_used_bytes: gauge('Bytes in use in them.'),
-  walrus_pending_bytes: gauge('Bytes accepted and not committed.'),
-  walrus_pending_entries: gauge('Entries accepted and not committed.'),
-  walrus_cursors: gauge('Cursors that are open.'),
-  walrus_consumer_lag_entries: gauge('Entries committed that a consumer has not processed.', CONSUMER),
-  walrus_consumer_held_bytes: gauge('Bytes that retention holds for a consumer.', CONSUMER),
-  walrus_consumer_state: gauge('1 for the state that a consumer has, 0 for the others.', ['consumer', 'state']),
-  walrus_is_follower: gauge('1 for a log that is followed, 0 for one that is written here.'),
-  walrus_follower_unconfirmed_entries: gauge('Of a follower whose writer is gone: entries it cannot show.'),
-  walrus_shipper_state: gauge('1 for the state that a shipper has, 0 for the others.', ['archive', 'state']),
-  walrus_shipper_shipped_index: gauge('Last index that is in an archive.', ARCHIVE),
-  walrus_shipper_lag_entries: gauge('Durable entries that are not in an archive yet.', ARCHIVE),
-  walrus_shipper_lag_seconds: gauge('For how long there have been entries that are not in an archive.', ARCHIVE),
-  walrus_shipper_held_bytes: gauge('Bytes that retention holds for an archive.', ARCHIVE),
+  walrus_segments: gauge('Number of segments.'),
+  walrus_used_bytes: gauge('Bytes used in all segments, excluding preallocated space.'),
+  walrus_pending_bytes: gauge('Bytes appended but not yet committed.'),
+  walrus_pending_entries: gauge('Entries appended but not yet committed.'),
+  walrus_cursors: gauge('Number of open cursors.'),
+  walrus_consumer_lag_entries: gauge('Committed entries that the consumer has not processed.', CONSUMER),
+  walrus_consumer_held_bytes: gauge('Bytes retained for the consumer.', CONSUMER),
+  walrus_consumer_state: gauge('1 for the current consumer state, 0 for the others.', ['consumer', 'state']),
+  walrus_is_follower: gauge('1 for a follower, 0 for a writer.'),
+  walrus_follower_unconfirmed_entries: gauge('Entries from a dead writer that the follower cannot prove are durable.'),
+  walrus_shipper_state: gauge('1 for the current shipper state, 0 for the others.', ['archive', 'state']),
+  walrus_shipper_shipped_index: gauge('Last archived index.', ARCHIVE),
+  walrus_shipper_lag_entries: gauge('Durable entries not yet archived.', ARCHIVE),
+  walrus_shipper_lag_seconds: gauge('Seconds since the archive was last up to date.', ARCHIVE),
+  walrus_shipper_held_bytes: gauge('Bytes retained until they are archived.', ARCHIVE),
 } satisfies Record<string, Omit<MetricDefinition, 'name'>>
 
 export type MetricName = keyof typeof definitions
 
-/** All of them, by name. */
 export const METRICS: readonly (MetricDefinition & { readonly name: MetricName })[] = Object.entries(definitions).map(
   ([name, definition]) => ({ name: name as MetricName, ...definition }),
 )

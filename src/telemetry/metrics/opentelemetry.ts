@@ -1,13 +1,15 @@
 import type { BatchObservableCallback, Counter, Histogram, Meter, ObservableGauge } from '@opentelemetry/api'
 import type { WalReader } from '../../core/types.js'
-import { feed } from './feed.js'
-import { figuresOf } from './figures.js'
+import { recordEvents } from './events.js'
+import { readGauges } from './gauges.js'
 import { METRICS, type MetricName } from './list.js'
 
 /**
- * Tells a meter of OpenTelemetry what a log does, from now on until the function it returns is called: the metrics of
- * `walrus-wal/prometheus`, under the same names and with the same bounds, each with the attribute `log`, the log's directory. Gauges are
- * read when the meter's reader collects. Several logs may share a meter.
+ * Records the log's metrics on an OpenTelemetry meter, with the same names and buckets as `walrus-wal/prometheus`. Logs
+ * can share a meter: the `log` attribute is the directory. Gauges are read at collection time.
+ *
+ * @returns A function that stops recording. The OpenTelemetry API cannot delete series, so a reader with cumulative
+ * temporality keeps the last counter and histogram values.
  */
 export function exportTo(wal: WalReader<unknown>, meter: Meter): () => void {
   const log = wal.directory
@@ -21,11 +23,11 @@ export function exportTo(wal: WalReader<unknown>, meter: Meter): () => void {
     else gauges.set(name, meter.createObservableGauge(name, { description }))
   }
   const collect: BatchObservableCallback = result => {
-    for (const { name, value, labels } of figuresOf(wal)) result.observe(gauges.get(name)!, value, { log, ...labels })
+    for (const { name, value, labels } of readGauges(wal)) result.observe(gauges.get(name)!, value, { log, ...labels })
   }
   const all = [...gauges.values()]
   meter.addBatchObservableCallback(collect, all)
-  const stop = feed(wal, {
+  const stop = recordEvents(wal, {
     observe: (name, value) => histograms.get(name)!.record(value, { log }),
     count: (name, by) => counters.get(name)!.add(by, { log }),
   })

@@ -1,6 +1,6 @@
 import type { WalReader } from '../../core/types.js'
-import { feed } from './feed.js'
-import { figuresOf } from './figures.js'
+import { recordEvents } from './events.js'
+import { readGauges } from './gauges.js'
 import { METRICS, type MetricDefinition, type MetricName } from './list.js'
 
 type Labels = Record<string, string>
@@ -13,9 +13,11 @@ interface MetricOptions {
 }
 
 interface Histogram {
+  remove(labels: Labels): void
   observe(labels: Labels, value: number): void
 }
 interface Counter {
+  remove(labels: Labels): void
   inc(labels: Labels, value?: number): void
 }
 interface Gauge {
@@ -23,52 +25,59 @@ interface Gauge {
   reset(): void
 }
 
-/** The part of the module prom-client that is used. */
+/** The subset of the prom-client module that the exporter uses. */
 export interface PrometheusClient {
   Histogram: new (options: MetricOptions & { buckets: number[] }) => Histogram
   Counter: new (options: MetricOptions) => Counter
   Gauge: new (options: MetricOptions & { collect?: () => void }) => Gauge
 }
 
-/** A `Registry` of prom-client. */
+/** A prom-client `Registry`. */
 export interface PrometheusRegistry {
   registerMetric(metric: never): void
   getSingleMetric?(name: string): unknown
 }
 
-/** The metrics of one registry, and the logs that they tell of. */
+/** The metrics of one registry and the logs exported to it. */
 interface Exporter {
   readonly metrics: ReadonlyMap<MetricName, Histogram | Counter | Gauge>
   readonly logs: Set<WalReader<unknown>>
 }
 
-/** The same in every copy of this module: a registry takes each name once. */
+/** Shared between copies of this package, because a registry accepts each metric name only once. */
 const EXPORTER: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.exporter')
 
 /**
- * Tells a registry of prom-client what a log does, from now on until the function it returns is called; a log that is closed stays
- * there with its status until then. Several logs may share a registry: each series has the label `log`, the log's directory. Gauges
- * are read when the registry is scraped. Asks for nothing but the registry and the module: `exportTo(wal, registry, promClient)`.
+ * Exports the log's metrics to a prom-client registry. Logs can share a registry: the `log` label is the directory.
+ * Gauges are read at scrape time. A closed log keeps reporting its status until the export is stopped.
+ *
+ * @returns A function that stops the export and removes the log's series.
+ *
+ * @example const stop = exportTo(wal, promClient.register, promClient)
  */
 export function exportTo(wal: WalReader<unknown>, registry: PrometheusRegistry, client: PrometheusClient): () => void {
-  const exporter = exporterOf(registry, client)
+  const exporter = getExporter(registry, client)
   exporter.logs.add(wal)
   const log = wal.directory
   const { metrics } = exporter
-  const stop = feed(wal, {
-    // An older copy of the package may not have them all.
+  const stop = recordEvents(wal, {
+    // The metrics may have been registered by an older version of this package.
     observe: (name, value) => (metrics.get(name) as Histogram | undefined)?.observe({ log }, value),
     count: (name, by) => (metrics.get(name) as Counter | undefined)?.inc({ log }, by),
   })
   return () => {
     stop()
     exporter.logs.delete(wal)
+    // After a reopen, the new instance continues the same series.
+    if ([...exporter.logs].some(other => other.directory === log)) return
+    for (const { name, kind } of METRICS)
+      if (kind !== 'gauge') (metrics.get(name) as Histogram | Counter | undefined)?.remove({ log })
   }
 }
 
-function exporterOf(register: PrometheusRegistry & { [EXPORTER]?: Exporter }, client: PrometheusClient): Exporter {
+function getExporter(register: PrometheusRegistry & { [EXPORTER]?: Exporter }, client: PrometheusClient): Exporter {
   const known = register[EXPORTER]
-  // `clear()` of a registry takes the metrics away.
+  // registry.clear() removes the metrics but not the cached exporter.
   const isCleared = register.getSingleMetric !== undefined && register.getSingleMetric(METRICS[0]!.name) === undefined
   if (known !== undefined && !isCleared) return known
   const exporter = newExporter(register, client)
@@ -97,11 +106,11 @@ function newMetric(
   return kind === 'counter' ? new Counter(options) : new Gauge({ ...options, collect: collectNow })
 }
 
-/** What is gone, a consumer for instance, is shown no longer. */
+/** Resets the gauge first, so that the series of deleted consumers disappear. */
 function collect(name: MetricName, { metrics, logs }: Exporter): void {
   const gauge = metrics.get(name) as Gauge
   gauge.reset()
   for (const wal of logs)
-    for (const figure of figuresOf(wal))
-      if (figure.name === name) gauge.set({ log: wal.directory, ...figure.labels }, figure.value)
+    for (const sample of readGauges(wal))
+      if (sample.name === name) gauge.set({ log: wal.directory, ...sample.labels }, sample.value)
 }

@@ -2,7 +2,7 @@ import { shippersOf } from '../../core/internals.js'
 import type { Wal, WalReader } from '../../core/types.js'
 import type { MetricName } from './list.js'
 
-export interface Figure {
+export interface GaugeSample {
   readonly name: MetricName
   readonly value: number
   readonly labels?: Readonly<Record<string, string>>
@@ -12,21 +12,20 @@ const STATUSES = ['open', 'paused', 'failed', 'closing', 'closed'] as const
 const SHIPPER_STATES = ['shipping', 'waiting', 'failed'] as const
 const STATES = ['idle', 'running', 'retrying', 'stopped'] as const
 
-/** What the gauges of a log show now. */
-export function figuresOf(wal: WalReader<unknown>): Figure[] {
+/** Reads the current value of every gauge. */
+export function readGauges(wal: WalReader<unknown>): GaugeSample[] {
   const status = STATUSES.map(each => ({
     name: 'walrus_status' as const,
     value: each === wal.status ? 1 : 0,
     labels: { status: each },
   }))
-  // A closed log knows no more of itself.
   if (wal.status === 'closed') return status
-  return [...status, ...logFigures(wal), ...consumerFigures(wal), ...shipperFigures(wal)]
+  return [...status, ...logGauges(wal), ...consumerGauges(wal), ...shipperGauges(wal)]
 }
 
-function logFigures(wal: WalReader<unknown>): Figure[] {
-  const { segments, usedBytes, pendingBytes, pendingEntries, cursors, unconfirmedEntries: behind } = wal.stats()
-  const figures: Figure[] = [
+function logGauges(wal: WalReader<unknown>): GaugeSample[] {
+  const { segments, usedBytes, pendingBytes, pendingEntries, cursors, unconfirmedEntries } = wal.stats()
+  const samples: GaugeSample[] = [
     { name: 'walrus_first_index', value: wal.firstIndex },
     { name: 'walrus_last_index', value: wal.lastIndex },
     { name: 'walrus_committed_index', value: wal.committedIndex },
@@ -38,11 +37,13 @@ function logFigures(wal: WalReader<unknown>): Figure[] {
     { name: 'walrus_cursors', value: cursors },
   ]
   const isFollower = typeof (wal as Partial<Wal<unknown>>).append !== 'function'
-  figures.push({ name: 'walrus_is_follower', value: isFollower ? 1 : 0 })
-  return behind === undefined ? figures : [...figures, { name: 'walrus_follower_unconfirmed_entries', value: behind }]
+  samples.push({ name: 'walrus_is_follower', value: isFollower ? 1 : 0 })
+  return unconfirmedEntries === undefined
+    ? samples
+    : [...samples, { name: 'walrus_follower_unconfirmed_entries', value: unconfirmedEntries }]
 }
 
-function consumerFigures(wal: WalReader<unknown>): Figure[] {
+function consumerGauges(wal: WalReader<unknown>): GaugeSample[] {
   return wal.consumers().flatMap(({ name: consumer, lagEntries, heldBytes, state }) => [
     { name: 'walrus_consumer_lag_entries', value: lagEntries, labels: { consumer } },
     { name: 'walrus_consumer_held_bytes', value: heldBytes, labels: { consumer } },
@@ -54,7 +55,7 @@ function consumerFigures(wal: WalReader<unknown>): Figure[] {
   ])
 }
 
-function shipperFigures(wal: WalReader<unknown>): Figure[] {
+function shipperGauges(wal: WalReader<unknown>): GaugeSample[] {
   return [...shippersOf(wal)].flatMap(({ archive, stats }) => {
     const { status, shippedIndex, lagEntries, lagMs, heldBytes } = stats()
     return [

@@ -2,14 +2,13 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { WalEvents, WalReader } from '../../core/types.js'
 import { METRICS, type MetricName } from './list.js'
 
-/** Where what a log does is counted. */
 export interface MetricSink {
   observe(name: MetricName, value: number): void
   count(name: MetricName, by: number): void
 }
 
-/** Feeds histograms and counters by the events of a log, from now on until the function it returns is called. */
-export function feed(wal: WalReader<unknown>, { observe, count }: MetricSink): () => void {
+/** Updates histograms and counters from the log's events. Returns a function that unsubscribes. */
+export function recordEvents(wal: WalReader<unknown>, { observe, count }: MetricSink): () => void {
   for (const { name, kind } of METRICS) if (kind === 'counter') count(name, 0)
   const onCommit = ({ firstIndex, lastIndex, bytes, durationMs }: WalEvents['commit'][0]) => {
     const entries = lastIndex - firstIndex + 1
@@ -31,7 +30,8 @@ export function feed(wal: WalReader<unknown>, { observe, count }: MetricSink): (
   } as const
   wal.on('commit', onCommit)
   for (const [event, listener] of Object.entries(counters)) wal.on(event as keyof typeof counters, listener)
-  subscribe('walrus:sync', onSync)
+  // A follower must not report the syncs of a writer in the same process.
+  if ('append' in wal) subscribe('walrus:sync', onSync)
   return () => {
     wal.off('commit', onCommit)
     for (const [event, listener] of Object.entries(counters)) wal.off(event as keyof typeof counters, listener)
