@@ -5,6 +5,7 @@ import type { Manifest } from '../codec/metadata/manifest.js'
 import { type Format, LATEST_VERSION } from '../codec/record/format.js'
 import { inspectConsumers } from '../consumers/inspect.js'
 import { WalError } from '../core/errors.js'
+import type { WriterInfo } from '../core/report-types.js'
 import type { ConsumerInfo, SegmentInfo } from '../core/types.js'
 import { checkArgument, checkOptions, rules } from '../core/validate.js'
 import { isMissing } from '../file-system/errno.js'
@@ -15,6 +16,7 @@ import type { FileSystem } from '../file-system/types.js'
 import { boundBy, buildChain, type Claim } from '../segments/catalog/chain.js'
 import { readCatalog, readManifest, readSegmentFiles, readWatermark } from '../segments/catalog/load.js'
 import { provenCommits } from '../segments/follower/unpublished.js'
+import { inspectWriter } from '../segments/follower/writer-info.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
@@ -37,7 +39,9 @@ export interface WalInspection {
   /** Highest index that the files prove was synced. At most `lastIndex`. */
   durableIndex: number
   segments: SegmentInfo[]
+  /** From the checkpoint files. `'idle'` means only that no failure is recorded. */
   consumers: ConsumerInfo[]
+  writer: WriterInfo
   /** The process that holds the writer lock, if any. */
   lockedBy?: { pid: number; host: string }
 }
@@ -81,7 +85,7 @@ async function inspectWithRetry(fs: FileSystem, directory: string): Promise<WalI
   }
 }
 
-async function assertIsLog(fs: FileSystem, directory: string): Promise<void> {
+export async function assertIsLog(fs: FileSystem, directory: string): Promise<void> {
   const found = await withIoErrors('inspecting', directory, () => fs.stat(directory))
   if (found !== undefined) {
     const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
@@ -115,6 +119,7 @@ async function inspect(fs: FileSystem, directory: string): Promise<WalInspection
     durableIndex,
     segments,
     consumers,
+    writer: await inspectWriter(fs, directory),
   }
   if (holder !== undefined) inspection.lockedBy = { pid: holder.pid, host: holder.host }
   return inspection
@@ -150,10 +155,18 @@ async function findEnd({ fs, format, manifest, watermark, linked, hasWriter }: N
   const bounds = claims.map(claim => boundBy(claim, linked))
   const offset = Math.max(contentStart, header.publishedEnd, ...bounds.map(bound => bound.offset))
   const lastIndex = Math.max(empty.lastIndex, header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex))
-  if (hasWriter) return { end: { ...empty, offset, lastIndex }, durableIndex: lastIndex }
   const file = await fs.open(path, 'read')
   try {
-    const report = await drive(file, scanSegment(format, header, newest))
+    const report = await drive(
+      file,
+      scanSegment(format, header, hasWriter ? { contentStart, fileBytes: offset } : newest),
+    )
+    // The watermark bounds a live log. The scan only adds the time range, which is unknown if it stopped early.
+    if (hasWriter)
+      return {
+        end: { ...(report.end.offset === offset ? report.end : empty), offset, lastIndex },
+        durableIndex: lastIndex,
+      }
     return { end: report.end, durableIndex: Math.max(lastIndex, provenCommits(report)?.lastIndex ?? 0) }
   } finally {
     await file.close()

@@ -3,6 +3,7 @@ import type { WalError } from './errors.js'
 import type {
   BackupReport,
   Chunk,
+  Encoding,
   Entry,
   EntryInput,
   EntryMetadata,
@@ -24,6 +25,7 @@ import type {
 export type LogStatus = WalReader<unknown>['status']
 
 export interface LogReader<T> {
+  readonly encoding: Encoding<never, T>
   /** Identifies the log in messages: its directory, or `jetstream/<name>`. */
   readonly name: string
   readonly firstIndex: number
@@ -134,6 +136,8 @@ export interface ConsumableLog<T> extends LogReader<T> {
 }
 
 export interface CursorOptions<T> {
+  /** Skips decoding, so that each entry's `data` is the stored Buffer. */
+  raw?: boolean
   /** Default `'start'`. */
   from?: From
   /** Inclusive. A cursor that is not live stops no later than the `committedIndex` at its creation. */

@@ -190,3 +190,18 @@ export interface WalStats {
   /** JetStream only: messages that had to be read from another replica. */
   fallbackReads?: number
 }
+/** The state of a log's writer, as seen from another process. */
+export interface WriterInfo {
+  /**
+   * - `'open'`, `'paused'`, `'failed'`: the writer is alive, and this is the last status it was able to write to disk
+   * - `'closed'`: there is no writer
+   * - `'crashed'`: the last writer exited without closing the log
+   * - `'unknown'`: the writer is starting, is on another host, or uses a custom lock
+   */
+  state: 'open' | 'paused' | 'failed' | 'closed' | 'crashed' | 'unknown'
+  /** The process recorded in the lock file, if any. */
+  pid?: number
+  host?: string
+  /** The I/O mode of a live writer. */
+  io?: 'direct' | 'buffered'
+}

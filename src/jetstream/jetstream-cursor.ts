@@ -32,7 +32,11 @@ export function frameCursor<T>(log: CursorHost<T>, options: CursorOptions<T>): I
   return new IndexedCursor(log, source, startIn(log, options.from ?? 'start'), options)
 }
 
-function entriesOf<T>(frame: Frame, log: CursorHost<T>, { filterMetadata, copy }: CursorOptions<T>): LoadedEntries<T> {
+function entriesOf<T>(
+  frame: Frame,
+  log: CursorHost<T>,
+  { filterMetadata, copy, raw }: CursorOptions<T>,
+): LoadedEntries<T> {
   return {
     firstIndex: frame.firstIndex,
     lastIndex: frame.lastIndex,
@@ -42,7 +46,7 @@ function entriesOf<T>(frame: Frame, log: CursorHost<T>, { filterMetadata, copy }
       const stored = frame.entry(index)
       if (filterMetadata !== undefined && !filterMetadata(metadataOf(stored))) return undefined
       if (copy) stored.data = ownCopy(stored.data)
-      return log.decode(stored)
+      return raw ? (stored as Entry<T>) : log.decode(stored)
     },
   }
 }

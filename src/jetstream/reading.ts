@@ -50,7 +50,7 @@ export abstract class JetStreamReading<T> implements CursorHost<T> {
   /** Messages that one replica did not give and another did. */
   protected healed = 0
   protected readonly publisher: EventPublisher
-  readonly #encoding: Encoding<never, T>
+  readonly encoding: Encoding<never, T>
   readonly #isDurable: boolean
   readonly #endListeners = new Set<(error: WalError | undefined) => void>()
 
@@ -63,7 +63,7 @@ export abstract class JetStreamReading<T> implements CursorHost<T> {
     this.name = names.name
     this.supports = supports
     this.events = events
-    this.#encoding = encoding
+    this.encoding = encoding
     this.#isDurable = isDurable
     this.control = control
     this.logId = control.logId
@@ -134,7 +134,7 @@ export abstract class JetStreamReading<T> implements CursorHost<T> {
 
   decode(entry: Entry<Buffer>): Entry<T> {
     const decoded = entry as unknown as Entry<T>
-    decoded.data = decodeData(this.#encoding, entry.data, entry.index, entry)
+    decoded.data = decodeData(this.encoding, entry.data, entry.index, entry)
     return decoded
   }
 

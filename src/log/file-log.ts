@@ -131,6 +131,10 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
     })
   }
 
+  get encoding(): Encoding<never, Out> {
+    return this.#reads.encoding
+  }
+
   get format() {
     return this.#store.format
   }
@@ -267,6 +271,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
   }
 
   #onChange(): void {
+    if (this.status !== 'closing' && this.status !== 'closed') this.#store.publishStatus(this.status)
     if (this.status === 'failed' || this.status === 'closing') this.#end()
     this.#readSide.changed()
   }

@@ -115,6 +115,10 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     return this.#view.segments
   }
 
+  get encoding(): Encoding<never, Out> {
+    return this.#reads.encoding
+  }
+
   get firstIndex(): number {
     return this.#view.firstIndex
   }

@@ -151,7 +151,16 @@ export interface DurableWatermark {
   index: number
   /** Offset of the last epoch record below `offset` in that segment; 0 for none. */
   epochOffset: number
+  /** For diagnostics only. Absent once the writer has closed the log. */
+  writer?: WriterStatus | undefined
 }
+
+export interface WriterStatus {
+  status: (typeof WRITER_STATUSES)[number]
+  io: 'direct' | 'buffered'
+}
+
+const WRITER_STATUSES = ['open', 'paused', 'failed'] as const
 
 export const WATERMARK_MAGIC = 'WALRUSMK'
 
@@ -159,13 +168,15 @@ export const WATERMARK_MAGIC = 'WALRUSMK'
 const WATERMARK_BYTES = 16 + EPOCH_BYTES + 4 * 8
 
 export function encodeWatermark(watermark: DurableWatermark): Buffer {
-  const bytes = Buffer.alloc(WATERMARK_BYTES)
+  const { writer } = watermark
+  const bytes = Buffer.alloc(WATERMARK_BYTES + (writer ? 2 : 0))
   bytes.write(watermark.logId, 0, 16, 'hex')
   putEpoch(bytes, 16, watermark.epoch)
   putU64(bytes, 40, watermark.segmentId)
   putU64(bytes, 48, watermark.offset)
   putU64(bytes, 56, watermark.index)
   putU64(bytes, 64, watermark.epochOffset)
+  if (writer) bytes.set([WRITER_STATUSES.indexOf(writer.status), Number(writer.io === 'direct')], WATERMARK_BYTES)
   return bytes
 }
 
@@ -180,6 +191,8 @@ export function decodeWatermark(bytes: Buffer): DurableWatermark | undefined {
     index: getU64(bytes, 56),
     epochOffset: getU64(bytes, 64),
   }
+  const status = WRITER_STATUSES[bytes[WATERMARK_BYTES] ?? -1]
+  if (status) watermark.writer = { status, io: bytes[WATERMARK_BYTES + 1] === 1 ? 'direct' : 'buffered' }
   const { counter, startIndex } = watermark.epoch
   const numbers = [watermark.segmentId, watermark.offset, watermark.index, watermark.epochOffset, counter, startIndex]
   return numbers.every(Number.isSafeInteger) ? watermark : undefined

@@ -9,11 +9,11 @@ import type { StartLocation } from './seek.js'
 export class DecodedReads<Out> {
   readonly cursors = new Set<FileCursor<Out>>()
   readonly #side: ReadSide
-  readonly #encoding: Encoding<never, Out>
+  readonly encoding: Encoding<never, Out>
 
   constructor(side: ReadSide, encoding: Encoding<never, Out>) {
     this.#side = side
-    this.#encoding = encoding
+    this.encoding = encoding
   }
 
   async get(index: number): Promise<Entry<Out>> {
@@ -33,7 +33,7 @@ export class DecodedReads<Out> {
     const cursor = new FileCursor<Out>(this.#side, options, {
       ...start,
       committedIndex: this.#side.state.committedIndex,
-      decode: decoderOf(this.#encoding),
+      decode: options.raw ? undefined : decoderOf(this.encoding),
       onClose: closed => this.cursors.delete(closed),
     })
     this.cursors.add(cursor)
@@ -42,7 +42,7 @@ export class DecodedReads<Out> {
 
   #decoded(entry: Entry<Buffer>): Entry<Out> {
     const decoded = entry as unknown as Entry<Out>
-    decoded.data = decodeData(this.#encoding, entry.data, entry.index, entry)
+    decoded.data = decodeData(this.encoding, entry.data, entry.index, entry)
     return decoded
   }
 }

@@ -560,6 +560,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     this.#stall.pause(error)
     if (this.#status === 'closing') this.#discardQueue(error)
     this.queue.promoteTasks()
+    this.#config.onChange()
     return 'paused'
   }
 
@@ -572,6 +573,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     if (!this.#stall.isPaused) return
     this.#stall.clear()
     if (this.#status === 'open') this.#config.publisher.publishEvent('resume')
+    this.#config.onChange()
     this.backlog.notifyIfDrained()
   }
 

@@ -429,6 +429,7 @@ async function createStore(
     reserve.use(() => WatermarkWriter.open(fs, path, initial)),
   )
   const mark = new WatermarkWriter(clock, watermarkFile, report)
+  mark.report({ status: 'open', io: writer.kernelIo })
   await mark.update(initial, 'now')
   await reserve.fill()
   const files = { manifestFile, mark, segments, writer, reserve }

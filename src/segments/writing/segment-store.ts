@@ -5,6 +5,7 @@ import {
   MAX_EPOCHS,
   type Manifest,
   type RecoveryPoint,
+  type WriterStatus,
 } from '../../codec/metadata/manifest.js'
 import type { Epoch, Format, SealedCommit, SegmentHeader } from '../../codec/record/format.js'
 import { invariantViolation } from '../../core/errors.js'
@@ -265,6 +266,11 @@ export class SegmentStore {
     if (this.own.lost !== undefined) return Promise.resolve()
     const mark = this.markAt(index)
     return this.#config.mark.update(mark, when)
+  }
+
+  /** Publishes the log's status for tools in other processes. */
+  publishStatus(status: WriterStatus['status']): void {
+    if (this.own.lost === undefined) this.#config.mark.report({ status, io: this.kernelIo })
   }
 
   /** The watermark for a log that is durable up to `index`. */

@@ -1,4 +1,9 @@
-import { type DurableWatermark, encodeWatermark, WATERMARK_MAGIC } from '../../codec/metadata/manifest.js'
+import {
+  type DurableWatermark,
+  encodeWatermark,
+  WATERMARK_MAGIC,
+  type WriterStatus,
+} from '../../codec/metadata/manifest.js'
 import { TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import type { Clock } from '../../util/clock.js'
@@ -20,6 +25,8 @@ export class WatermarkWriter {
   readonly #file: TwoSlotFile
   readonly #onError: (error: unknown) => void
   #latest: DurableWatermark | undefined
+  #written: DurableWatermark | undefined
+  #writer: WriterStatus | undefined
   #timer: (() => void) | undefined
   #writtenAt = Number.NEGATIVE_INFINITY
   #writing: Promise<void> = Promise.resolve()
@@ -49,6 +56,14 @@ export class WatermarkWriter {
     return Promise.resolve()
   }
 
+  /** Reports the writer's status to tools. Overwriting the file in place normally works on a full disk. */
+  report(writer: WriterStatus | undefined): void {
+    if (writer?.status === this.#writer?.status && writer?.io === this.#writer?.io) return
+    this.#writer = writer
+    this.#latest ??= this.#written
+    void this.#write()
+  }
+
   get file(): File {
     return this.#file.file
   }
@@ -56,11 +71,12 @@ export class WatermarkWriter {
   /** Discards any pending update. */
   drop(): void {
     this.#timer?.()
-    this.#timer = this.#latest = undefined
+    this.#timer = this.#latest = this.#written = undefined
   }
 
   async close(): Promise<void> {
     this.#timer?.()
+    this.report(undefined)
     await this.#writing
     await this.#file.close()
   }
@@ -71,8 +87,11 @@ export class WatermarkWriter {
     const mark = this.#latest
     if (mark === undefined) return this.#writing
     this.#latest = undefined
+    this.#written = mark
     this.#writtenAt = this.#clock.monotonic()
-    this.#writing = this.#file.write(encodeWatermark(mark), { sync: false }).catch(this.#onError)
+    this.#writing = this.#file
+      .write(encodeWatermark({ ...mark, writer: this.#writer }), { sync: false })
+      .catch(this.#onError)
     return this.#writing
   }
 }

@@ -1,0 +1,25 @@
+import { decodeWatermark, WATERMARK_MAGIC } from '../../codec/metadata/manifest.js'
+import type { WriterInfo } from '../../core/report-types.js'
+import { readLockOwner } from '../../file-system/lock-text.js'
+import { TwoSlotFile } from '../../file-system/two-slot-file.js'
+import type { FileSystem } from '../../file-system/types.js'
+import { LOCK_NAME, WATERMARK_NAME } from '../model/name.js'
+
+/**
+ * Determines the state of a log's writer from another process. The lock shows whether the writer is alive, and the
+ * watermark file has the status that it last reported. Closing the log clears both.
+ */
+export async function inspectWriter(fs: FileSystem, directory: string): Promise<WriterInfo> {
+  const lock = `${directory}/${LOCK_NAME}`
+  const isLocked = await fs.isLocked?.(lock)
+  const lockFile = await fs.stat(lock)
+  const owner = lockFile?.kind === 'file' && lockFile.size > 0 ? await readLockOwner(fs, lock) : undefined
+  const slot = await TwoSlotFile.read(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC)
+  const reported = slot.kind === 'ok' ? decodeWatermark(Buffer.from(slot.payload))?.writer : undefined
+  const identity = owner && { pid: owner.pid, host: owner.host }
+  if (isLocked)
+    return reported ? { state: reported.status, ...identity, io: reported.io } : { state: 'unknown', ...identity }
+  if (owner !== undefined) return { state: isLocked === false ? 'crashed' : 'unknown', ...identity }
+  // A writer with a custom lock leaves no trace in the lock file.
+  return { state: reported === undefined ? 'closed' : 'unknown' }
+}
