@@ -1,9 +1,8 @@
 import type { ConsumerInfo, RecoveryReport, WalStats } from '../src/core/types.js'
-import type { Window } from '../src/inspector-server/entries.js'
+import type { EntryView as ShownEntry, EntryPage as Window } from '../src/inspector-server/entries.js'
 import type { Forecast } from '../src/inspector-server/forecast.js'
 import type { Sample } from '../src/inspector-server/sampler.js'
-import type { ShownEntry } from '../src/inspector-server/shown-entry.js'
-import type { ShownSegment } from '../src/inspector-server/state.js'
+import type { SegmentView as ShownSegment } from '../src/inspector-server/state.js'
 import type { VerificationState } from '../src/inspector-server/verification.js'
 
 export type { ConsumerInfo, Forecast, Sample, ShownEntry, ShownSegment, VerificationState, Window }

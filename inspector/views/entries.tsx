@@ -94,7 +94,7 @@ function Controls({ live, onLive, onJump, onFilter }: ControlsProps) {
           id="filter"
           type="search"
           aria-label="Filter"
-          placeholder='filter: word "two words" data.total>100'
+          placeholder='filter: data.total > 100 && text.contains("word")'
           value={filter}
           onInput={event => setFilter(event.currentTarget.value)}
         />

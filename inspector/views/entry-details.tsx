@@ -32,7 +32,7 @@ export function EntryDetails({ index, exists }: { index: number; exists: boolean
               {raw ? 'Show as a tree' : 'Show as text'}
             </button>
           )}
-          {entry.kind === 'json' && entry.cut === 0 && !raw ? (
+          {entry.kind === 'json' && entry.omitted === 0 && !raw ? (
             <Tree value={JSON.parse(entry.text)} />
           ) : (
             <Text entry={entry} />
@@ -56,13 +56,13 @@ function Head({ entry }: { entry: ShownEntry }) {
   return <Facts rows={rows} testId="entry" />
 }
 
-function Text({ entry: { kind, text, cut } }: { entry: ShownEntry }) {
+function Text({ entry: { kind, text, omitted } }: { entry: ShownEntry }) {
   const shown =
     kind === 'hex' ? (text.match(/.{1,32}/g) ?? []).map(line => line.replace(/../g, '$& ')).join('\n') : text
   return (
     <pre data-testid="text">
       {shown}
-      {cut > 0 && `\n… ${countText(cut)} more`}
+      {omitted > 0 && `\n… ${countText(omitted)} more`}
     </pre>
   )
 }

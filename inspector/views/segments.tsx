@@ -18,7 +18,7 @@ function cellsOf(segments: ShownSegment[]): Cell[] {
   for (let i = 0; i < segments.length; i += size) {
     const group = segments.slice(i, i + size)
     const bytes = group.reduce((sum, segment) => sum + segment.bytes, 0)
-    cells.push({ segments: group, bytes, damaged: group.some(({ damage }) => damage.length > 0) })
+    cells.push({ segments: group, bytes, damaged: group.some(({ findings }) => findings.length > 0) })
   }
   return cells
 }
@@ -99,7 +99,7 @@ function Details({ segment }: { segment: ShownSegment }) {
     ['epoch', segment.epoch === undefined ? 'not known' : `begins in ${segment.epoch}`],
     ['first entry at', timeText(segment.firstTimestamp)],
     ['last entry at', timeText(segment.lastTimestamp)],
-    ['damage', segment.damage.length === 0 ? 'none found' : segment.damage.join(', ')],
+    ['damage', segment.findings.length === 0 ? 'none found' : segment.findings.join(', ')],
   ]
   return (
     <section aria-label="Segment">

@@ -12,7 +12,7 @@ import { removeFile, removeIfExists } from '../file-system/remove-file.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { buildChain } from '../segments/catalog/chain.js'
-import { interpretManifest, readCatalog, readSegmentFiles } from '../segments/catalog/load.js'
+import { interpretManifest, readCatalog, readManifest, readSegmentFiles } from '../segments/catalog/load.js'
 import { CONSUMERS_NAME, indexName, MANIFEST_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { takeLock } from '../segments/writing/lock.js'
@@ -27,6 +27,8 @@ export interface TrimOptions {
   keepBytes?: number | undefined
   /** Also delete entries that consumers have not processed. Default: false. */
   force?: boolean | undefined
+  /** Report the outcome without changing anything. Takes no lock. Default: false. */
+  dryRun?: boolean | undefined
   /** As in `WalOptions`. */
   lock?: WalOptions['lock']
   /** A file system from walrus-wal/testing. Default: the real file system. */
@@ -48,6 +50,7 @@ const optionRules = {
   before: rules.index,
   keepBytes: integerOf(0),
   force: rules.boolean,
+  dryRun: rules.boolean,
   lock: objectWith('acquire'),
   fileSystem: rules.fileSystem,
 }
@@ -70,6 +73,10 @@ export async function trimWal(directory: string, options: TrimOptions): Promise<
   const fs = (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem
   const path = resolve(directory)
   await assertIsLog(fs, path)
+  if (options.dryRun)
+    return withIoErrors('inspecting', path, async () =>
+      trimBy(fs, { directory: path, manifest: await readManifest(fs, path) }, options),
+    )
   const advice = 'Call truncateBefore() in that process, or stop it first.'
   const lockOptions = { lock: options.lock, timeoutMs: 0, signal: undefined, advice }
   const lock = await takeLock({ fs, clock: systemClock, directory: path, ...lockOptions })
@@ -103,7 +110,8 @@ async function trim(fs: FileSystem, directory: string, options: TrimOptions): Pr
 interface LogFiles {
   directory: string
   manifest: Manifest
-  file: TwoSlotFile
+  /** The open manifest. Absent in a dry run. */
+  file?: TwoSlotFile
 }
 
 async function trimBy(
@@ -126,7 +134,7 @@ async function trimBy(
   // Do not report holds if the log already starts at the requested index.
   const heldFor = holds.filter(({ from }) => from < wanted && firstIndex < wanted).map(({ name }) => name)
   const report = { firstIndex, removedSegments: obsolete.length, freedBytes: sum(obsolete), heldFor }
-  if (firstIndex === chain.firstIndex && obsolete.length === 0) return report
+  if (file === undefined || (firstIndex === chain.firstIndex && obsolete.length === 0)) return report
   const reserve = new Reserve({ fs, directory, bytes: 0, logger: silent })
   await reserve.use(() => file.write(encodeManifest({ ...manifest, firstIndex }), { sync: true, both: true }))
   for (const segment of obsolete) await reserve.use(() => remove(fs, segment.path))

@@ -1,16 +1,16 @@
-import { Transform, type TransformCallback } from 'node:stream'
+import { addAbortSignal } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
-import { inspectWal } from '../admin/inspect.js'
 import { openWal } from '../api/open.js'
-import type { WalOptions } from '../core/types.js'
-import { lines } from '../streams/lines.js'
-import { ENCODING_NAMES, encodingNamed, logger } from './open.js'
+import { BUILT_IN_NAMES } from '../codec/encodings/built-in.js'
+import { bytes, text } from '../codec/encodings/encoding.js'
+import { reasonOf } from '../core/errors.js'
+import { encodingNamed, logger, storedSettings } from './open.js'
 import { byteCount, oneOf, wholeNumber } from './parse.js'
 import { note } from './print.js'
 import { type Context, UsageError } from './run.js'
 import { countText, plural } from './text.js'
 
-interface AppendOptions {
+interface Options {
   lengthPrefixed?: boolean
   encoding?: string
   logFormat?: string
@@ -18,80 +18,100 @@ interface AppendOptions {
   segmentMaxBytes?: string
 }
 
-/** `walrus append`: what comes in on standard input goes into the log, and counts once it is on stable storage. */
-export async function run([directory]: [string], options: AppendOptions, { signal }: Context): Promise<void> {
-  const stored = await storedEncoding(directory)
-  const chosen = oneOf('--encoding', options.encoding, ENCODING_NAMES)
-  const name = chosen ?? stored ?? 'text'
-  const format = oneOf('--log-format', options.logFormat, ['binary', 'ndjson'])
-  const lockTimeoutMs = wholeNumber('--lock-timeout', options.lockTimeout)
-  const segmentMaxBytes = byteCount('--segment-max-bytes', options.segmentMaxBytes)
-  const opening: WalOptions = {
+/** The default `maxEntryBytes`. Checked while reading, so that input without delimiters cannot exhaust memory. */
+const MAX_RECORD_BYTES = 16 << 20
+
+export async function run([directory]: [string], options: Options, { signal }: Context): Promise<void> {
+  const stored = await storedSettings(directory).catch(error => {
+    if (error.code !== 'WAL_NOT_FOUND') throw error
+  })
+  const name = oneOf('--encoding', options.encoding, BUILT_IN_NAMES) ?? stored?.encoding ?? 'text'
+  const wal = await openWal(directory, {
+    encoding: { ...bytes(), name },
+    format: oneOf('--log-format', options.logFormat, ['binary', 'ndjson'] as const) ?? stored?.format,
+    lockTimeoutMs: wholeNumber('--lock-timeout', options.lockTimeout),
+    segmentMaxBytes: byteCount('--segment-max-bytes', options.segmentMaxBytes),
     logger,
-    ...(segmentMaxBytes === undefined ? {} : { segmentMaxBytes }),
-    ...(format === undefined ? {} : { format }),
-    ...(lockTimeoutMs === undefined ? {} : { lockTimeoutMs }),
-  }
-  const wal = await openWal(directory, { ...opening, encoding: { ...encodingNamed(name), name } })
+    signal,
+  })
   const before = wal.lastIndex
+  const toPayload = payloadConverter(name, options)
+  let failure: unknown
+  const fail = (error: unknown) => {
+    failure ??= error
+  }
+  let inputError: unknown
+  // Bad input ends the stream normally. Destroying it would discard the valid records that are still buffered.
+  async function* payloads() {
+    try {
+      const input = addAbortSignal(signal, process.stdin)
+      for await (const record of options.lengthPrefixed ? splitFrames(input) : splitLines(input))
+        yield toPayload(record)
+    } catch (error) {
+      inputError = error
+    }
+  }
   try {
-    const parts = options.lengthPrefixed ? lengthPrefixed() : lines()
-    const into = name === 'json' ? [jsonEntries(), wal.writable({ input: 'entry' })] : [wal.writable()]
-    await pipeline([process.stdin, parts, ...into] as never, { signal })
-    const count = wal.lastIndex - before
-    note(
-      count === 0
-        ? 'nothing came in, nothing was appended'
-        : `${plural(count, 'entry', 'entries')} stored, ${countText(before + 1)} to ${countText(wal.lastIndex)}`,
-    )
+    const output = wal.writable()
+    // Unblock the generator if it is waiting for input.
+    output.once('error', () => process.stdin.destroy())
+    await pipeline(payloads, output, { signal }).catch(fail)
   } finally {
-    await wal.close()
+    await wal.close().catch(fail)
+  }
+  const count = wal.durableIndex - before
+  const range = count === 0 ? '' : `, ${countText(before + 1)} to ${countText(before + count)}`
+  note(`${plural(count, 'entry', 'entries')} stored${range}`)
+  const cause = failure ?? inputError
+  if (cause === undefined) return
+  throw new UsageError(`stopped at ${options.lengthPrefixed ? 'record' : 'line'} ${count + 1}: ${reasonOf(cause)}`)
+}
+
+/** Records are validated and stored unchanged. Only `structured` has to wrap them, as a string or a Buffer. */
+function payloadConverter(name: string, { lengthPrefixed }: Options): (record: Buffer) => Uint8Array {
+  const encoding = encodingNamed(name)
+  if (name === 'structured') return record => encoding.encode(lengthPrefixed ? record : text().decode(record))
+  return record => {
+    encoding.decode(record)
+    return record
   }
 }
 
-async function storedEncoding(directory: string): Promise<string | undefined> {
-  try {
-    return (await inspectWal(directory)).encoding
-  } catch (error) {
-    if ((error as { code?: string }).code === 'WAL_NOT_FOUND') return undefined
-    throw error
+/** Splits at LF only. A preceding CR is part of the payload. */
+async function* splitLines(input: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
+  let parts: Buffer[] = []
+  let length = 0
+  for await (const chunk of input) {
+    let start = 0
+    for (let end = chunk.indexOf(0x0a); end !== -1; end = chunk.indexOf(0x0a, start)) {
+      checkLength(length + end - start)
+      yield Buffer.concat([...parts, chunk.subarray(start, end)])
+      parts = []
+      length = 0
+      start = end + 1
+    }
+    parts.push(chunk.subarray(start))
+    length = checkLength(length + chunk.length - start)
   }
+  if (length > 0) yield Buffer.concat(parts)
 }
 
-/** Takes apart what is a 32-bit big-endian length and so many bytes, over and over. */
-function lengthPrefixed(): Transform {
-  let rest: Buffer = Buffer.alloc(0)
-  return new Transform({
-    readableObjectMode: true,
-    transform(chunk: Buffer, _encoding: string, callback: TransformCallback) {
-      rest = rest.length === 0 ? chunk : Buffer.concat([rest, chunk])
-      let at = 0
-      while (rest.length - at >= 4 && rest.length - at - 4 >= rest.readUInt32BE(at)) {
-        const end = at + 4 + rest.readUInt32BE(at)
-        this.push(rest.subarray(at + 4, end))
-        at = end
-      }
-      rest = rest.subarray(at)
-      callback()
-    },
-    flush(callback: TransformCallback) {
-      callback(rest.length === 0 ? null : new UsageError('standard input ended within an entry'))
-    },
-  })
+/** Splits records that each start with a 32-bit big-endian length. */
+async function* splitFrames(input: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
+  let rest = Buffer.alloc(0)
+  for await (const chunk of input) {
+    rest = Buffer.concat([rest, chunk])
+    while (rest.length >= 4) {
+      const end = 4 + checkLength(rest.readUInt32BE(0))
+      if (rest.length < end) break
+      yield rest.subarray(4, end)
+      rest = rest.subarray(end)
+    }
+  }
+  if (rest.length > 0) throw new Error('The input ended in the middle of a record')
 }
 
-/** As entries and not as their data: for a stream `null` would be none. */
-function jsonEntries(): Transform {
-  let line = 0
-  return new Transform({
-    objectMode: true,
-    transform(text: string | Buffer, _encoding: string, callback: TransformCallback) {
-      line++
-      try {
-        callback(null, { data: JSON.parse(String(text)) })
-      } catch (error) {
-        callback(new UsageError(`line ${line} is no JSON: ${(error as Error).message}`))
-      }
-    },
-  })
+function checkLength(length: number): number {
+  if (length > MAX_RECORD_BYTES) throw new Error(`The entry exceeds the limit of ${MAX_RECORD_BYTES} bytes`)
+  return length
 }

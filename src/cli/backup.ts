@@ -17,7 +17,7 @@ export async function run(
   const { findings } = await withProgress('verifying', shown, onProgress =>
     verifyWal(from, { signal, ...(onProgress === undefined ? {} : { onProgress }) }),
   )
-  const damage = findings.find(({ kind }) => kind !== 'torn')
+  const damage = findings.find(({ kind }) => kind !== 'torn' && kind !== 'gap')
   if (damage !== undefined) throw new UsageError(`${from} is damaged: ${damage.message} See walrus verify ${from}.`)
   const report = await withProgress('copying', shown, onProgress => copy(from, to, { signal, onProgress }))
   note(`${to}: ${plural(report.lastIndex - report.firstIndex + 1, 'entry', 'entries')}, ${bytesText(report.bytes)}`)

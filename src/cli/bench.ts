@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import { openWal } from '../api/open.js'
 import type { WalOptions } from '../core/types.js'
 import { systemClock } from '../util/clock.js'
-import { wholeNumber } from './parse.js'
+import { byteCount, wholeNumber } from './parse.js'
 import { note, print, tableText } from './print.js'
 import { type Context, UsageError } from './run.js'
 import { countText } from './text.js'
@@ -11,10 +11,10 @@ import { countText } from './text.js'
 interface Row {
   sync: string
   io: string
-  /** One at a time: the middle and the slowest of a hundred, in milliseconds. */
+  /** Append latency with one writer. */
   p50Ms: number
   p99Ms: number
-  /** A hundred at a time. */
+  /** Appends per second with concurrent writers. */
   perSecond: number
 }
 
@@ -27,20 +27,22 @@ const CASES: readonly { sync: string; options: WalOptions }[] = [
 const WRITERS = 100
 const BAR_WIDTH = 30
 
-/** `walrus bench`: what a log gives on the disk of that directory. It makes logs of its own there and removes them. */
+/** Measures temporary logs inside `directory` and deletes them afterward. */
 export async function run(
   [directory]: [string],
-  { seconds, size, json }: { seconds: string; size: string; json?: boolean },
+  { seconds, size, json, progress }: { progress?: boolean; seconds: string; size: string; json?: boolean },
   context: Context,
 ): Promise<void> {
   const duration = (wholeNumber('--seconds', seconds) ?? 2) * 1000
-  const data = Buffer.alloc(wholeNumber('--size', size) ?? 256, 'walrus')
-  if (duration === 0) throw new UsageError('--seconds takes 1 or more')
+  const entryBytes = byteCount('--size', size)!
+  if (entryBytes > 16 << 20) throw new UsageError(`--size must be at most 16M, got '${size}'`)
+  const data = Buffer.alloc(entryBytes, 'walrus')
+  if (duration === 0) throw new UsageError('--seconds must be at least 1')
   const scratch = await mkdtemp(join(directory, '.walrus-bench-'))
   const rows: Row[] = []
   try {
     for (const [at, { sync, options }] of CASES.entries()) {
-      if (context.isTerminal) note(`sync ${sync} ...`)
+      if (context.isTerminal && progress) note(`sync ${sync} ...`)
       rows.push({
         sync,
         ...(await measure(join(scratch, String(at)), options, { data, duration, signal: context.signal })),
@@ -49,7 +51,7 @@ export async function run(
   } finally {
     await rm(scratch, { recursive: true, force: true })
   }
-  await print(json ? `${JSON.stringify(rows, undefined, 2)}\n` : await plot(rows), context)
+  await print(json ? `${JSON.stringify(rows, undefined, 2)}\n` : plot(rows), context)
 }
 
 interface Load {
@@ -62,16 +64,16 @@ async function measure(path: string, options: WalOptions, load: Load): Promise<O
   const wal = await openWal(path, options)
   const append = () => wal.append(load.data)
   try {
-    const alone = await timesOf(append, load)
-    const perSecond = await rateOf(append, load)
-    return { io: wal.stats().io, p50Ms: at(alone, 0.5), p99Ms: at(alone, 0.99), perSecond }
+    const latencies = await measureLatency(append, load)
+    const perSecond = await measureThroughput(append, load)
+    return { io: wal.stats().io, p50Ms: percentile(latencies, 0.5), p99Ms: percentile(latencies, 0.99), perSecond }
   } finally {
     await wal.close()
   }
 }
 
-/** Milliseconds of each of many, one after the other, in rising order. */
-async function timesOf(append: () => Promise<number>, { duration, signal }: Load): Promise<number[]> {
+/** Returns the sorted latencies of sequential appends, in milliseconds. */
+async function measureLatency(append: () => Promise<number>, { duration, signal }: Load): Promise<number[]> {
   const times: number[] = []
   const end = systemClock.monotonic() + duration
   for (let now = systemClock.monotonic(); now < end; now = systemClock.monotonic()) {
@@ -82,7 +84,7 @@ async function timesOf(append: () => Promise<number>, { duration, signal }: Load
   return times.sort((a, b) => a - b)
 }
 
-async function rateOf(append: () => Promise<number>, { duration, signal }: Load): Promise<number> {
+async function measureThroughput(append: () => Promise<number>, { duration, signal }: Load): Promise<number> {
   let count = 0
   const start = systemClock.monotonic()
   const writer = async () => {
@@ -96,19 +98,19 @@ async function rateOf(append: () => Promise<number>, { duration, signal }: Load)
   return Math.round(count / ((systemClock.monotonic() - start) / 1000))
 }
 
-function at(sorted: readonly number[], share: number): number {
+function percentile(sorted: readonly number[], share: number): number {
   return Number((sorted[Math.min(sorted.length - 1, Math.floor(sorted.length * share))] ?? 0).toFixed(3))
 }
 
-async function plot(rows: readonly Row[]): Promise<string> {
-  const most = Math.max(...rows.map(({ perSecond }) => perSecond))
+function plot(rows: readonly Row[]): string {
+  const fastest = Math.max(...rows.map(({ perSecond }) => perSecond))
   const cells = rows.map(({ sync, io, p50Ms, p99Ms, perSecond }) => [
     sync,
     io,
     `${p50Ms} ms`,
     `${p99Ms} ms`,
     countText(perSecond),
-    '█'.repeat(Math.max(1, Math.round((perSecond / most) * BAR_WIDTH))),
+    '█'.repeat(Math.max(1, Math.round((perSecond / fastest) * BAR_WIDTH))),
   ])
-  return tableText(['sync', 'io', 'one: p50', 'p99', `${WRITERS} at a time, a second`, ''], cells, [2, 3, 4])
+  return tableText(['sync', 'io', 'p50', 'p99', `appends/s (${WRITERS} writers)`, ''], cells, [2, 3, 4])
 }

@@ -1,12 +1,11 @@
-import type { Entry, ReadOptions, WalReader } from '../core/types.js'
-import { ENTRY_FORMATS, type EntryFormat, entryText, frameOf } from './entry-text.js'
-import { filterOf } from './filter.js'
-import { openReader } from './open.js'
-import { oneOf, time, wholeNumber } from './parse.js'
-import { print } from './print.js'
-import type { Context } from './run.js'
+import type { Entry } from '../core/types.js'
+import { ENTRY_FORMATS, noteGaps, printEntries } from './entry-format.js'
+import { encodingNamed, openReader, storedSettings } from './open.js'
+import { entryFilter, oneOf, time, wholeNumber } from './parse.js'
+import { note } from './print.js'
+import { type Context, UsageError } from './run.js'
 
-interface CatOptions {
+interface Options {
   from?: string
   to?: string
   since?: string
@@ -16,45 +15,35 @@ interface CatOptions {
   format?: string
 }
 
-/** `walrus cat`: prints entries. */
-export async function run([directory]: [string], options: CatOptions, context: Context): Promise<void> {
+export async function run([directory]: [string], options: Options, context: Context): Promise<void> {
   const format = oneOf('--format', options.format, ENTRY_FORMATS) ?? 'table'
-  const limit = wholeNumber('--limit', options.limit) ?? Number.POSITIVE_INFINITY
-  const until = time('--until', options.until) ?? Number.POSITIVE_INFINITY
-  const chosen = filterOf(options.filter)
+  const limit = wholeNumber('--limit', options.limit)
+  const { from, to, since, until } = parseRange(options)
+  const encoding = encodingNamed((await storedSettings(directory)).encoding)
+  const matches = await entryFilter(options.filter, encoding)
+  // Timestamps need not increase, so seeking to --since does not exclude every older entry.
+  const filter = (entry: Entry<Buffer>) =>
+    entry.timestamp >= since && entry.timestamp <= until && (matches?.(entry) ?? true)
   const reader = await openReader(directory)
   try {
-    const range = rangeOf(reader, options, context)
-    const filter = (entry: Entry<unknown>) => entry.timestamp <= until && (chosen?.(entry) ?? true)
-    await printEntries(reader.replay({ ...range, filter }), { format, limit }, context)
+    const { firstIndex, lastIndex } = reader
+    if (from !== undefined && Math.max(from, 1) < firstIndex) note(`walrus: the log starts at index ${firstIndex}`)
+    noteGaps(reader, from, to)
+    const byTime = since > 0 ? { timestamp: since } : undefined
+    const start = from === undefined ? byTime : Math.min(Math.max(from, firstIndex), lastIndex + 1)
+    const entries = reader.replay({ from: start, to, filter, skipGaps: true, signal: context.signal })
+    await printEntries(entries.chunks(), { format, encoding, limit }, context)
   } finally {
     await reader.close()
   }
 }
 
-function rangeOf(reader: WalReader<unknown>, options: CatOptions, { signal }: Context): ReadOptions<unknown> {
+function parseRange(options: Options) {
   const from = wholeNumber('--from', options.from)
-  const since = time('--since', options.since)
-  const range: ReadOptions<unknown> = { signal }
-  if (from !== undefined) range.from = Math.min(Math.max(from, reader.firstIndex), reader.lastIndex + 1)
-  else if (since !== undefined) range.from = { timestamp: since }
   const to = wholeNumber('--to', options.to)
-  return to === undefined ? range : { ...range, to }
-}
-
-/** Prints entries until there are no more, or as many as asked for. */
-export async function printEntries(
-  entries: AsyncIterable<Entry<unknown>>,
-  { format, limit }: { format: EntryFormat; limit: number },
-  context: Context,
-): Promise<void> {
-  const frame = frameOf(format)
-  await print(frame.head, context)
-  let count = 0
-  if (limit > 0)
-    for await (const entry of entries) {
-      await print(entryText(entry, format, count === 0), context)
-      if (++count >= limit) break
-    }
-  await print(frame.foot(count), context)
+  const since = time('--since', options.since) ?? -Infinity
+  const until = time('--until', options.until) ?? Infinity
+  if ((from ?? 0) > (to ?? Infinity)) throw new UsageError(`--from ${from} is after --to ${to}`)
+  if (since > until) throw new UsageError(`--since ${options.since} is after --until ${options.until}`)
+  return { from, to, since, until }
 }

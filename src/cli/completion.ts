@@ -1,27 +1,25 @@
 import type { Command } from 'commander'
 import { oneOf } from './parse.js'
 import { print } from './print.js'
-import { type Context, UsageError } from './run.js'
+import type { Context } from './run.js'
 
-/** `walrus completion`: a script for the shell that completes commands, their options and directories. */
 export async function run([shell]: [string], _options: object, context: Context & { program: Command }): Promise<void> {
-  const chosen = oneOf('the shell', shell, ['bash', 'zsh', 'fish'])
-  if (chosen === undefined) throw new UsageError('which shell: bash, zsh or fish?')
+  const chosen = oneOf('<shell>', shell, ['bash', 'zsh', 'fish'])!
   const { commands } = context.program
   await print(chosen === 'fish' ? fishScript(commands) : bashScript(commands, chosen), context)
 }
 
-function optionsOf(command: Command): string[] {
+function optionNames(command: Command): string[] {
   return command.options.flatMap(({ short, long }) => [short, long]).filter(name => name !== undefined)
 }
 
-function wordsOf(command: Command): string {
-  return [...optionsOf(command), ...command.commands.map(each => each.name())].join(' ')
+function completionWords(command: Command): string {
+  return [...optionNames(command), ...command.commands.map(each => each.name())].join(' ')
 }
 
-/** zsh completes by bash's functions once it is told to. */
+/** zsh reuses the bash function through bashcompinit. */
 function bashScript(commands: readonly Command[], shell: 'bash' | 'zsh'): string {
-  const cases = commands.map(command => `    ${command.name()}) words="${wordsOf(command)}" ;;`)
+  const cases = commands.map(command => `    ${command.name()}) words="${completionWords(command)}" ;;`)
   const first = shell === 'zsh' ? 'autoload -U +X bashcompinit && bashcompinit\n' : ''
   return `${first}_walrus() {
   local words current="\${COMP_WORDS[COMP_CWORD]}"

@@ -1,56 +1,75 @@
 import { inspectWal, type WalInspection } from '../admin/inspect.js'
-import { consumersText } from './info.js'
+import { consumerView, externalConsumer, seekConsumer } from '../inspector-server/source.js'
 import { openWriter } from './open.js'
 import { wholeNumber } from './parse.js'
-import { note, print } from './print.js'
+import { note, print, printJson, tableText } from './print.js'
 import { type Context, UsageError } from './run.js'
+import { bytesText, countText, linesText, plural, timeText } from './text.js'
 
 type Verb = 'list' | 'show' | 'seek' | 'reset' | 'delete'
+type ConsumerView = ReturnType<typeof consumerView>
 
-/** `walrus consumers`: looking works beside a writer, changing needs the log to itself. */
 export async function run(
-  [verb, directory, name, to]: [Verb, string, string?, string?],
-  { json }: { json?: boolean },
+  [verb, directory, name, target = 'start']: [Verb, string, string, string?],
+  { json, dryRun }: { json?: boolean; dryRun?: boolean },
   context: Context,
 ): Promise<void> {
-  const found = await inspectWal(directory)
-  const { consumers } = found
-  const chosen = name === undefined ? consumers : consumers.filter(consumer => consumer.name === name)
-  if (verb === 'list' || verb === 'show') {
-    if (verb === 'show' && chosen.length === 0) throw noSuch(directory, name)
-    const shown = verb === 'list' ? chosen : chosen[0]
-    return print(
-      json ? `${JSON.stringify(shown, undefined, 2)}\n` : await textOf({ ...found, consumers: chosen }),
-      context,
-    )
-  }
-  if (chosen.length === 0) throw noSuch(directory, name)
-  await change(directory, name!, verb === 'reset' ? 'start' : verb === 'seek' ? to : undefined)
-}
-
-/** `to`: where its next entry is; undefined: it is forgotten. */
-async function change(directory: string, name: string, to: string | undefined): Promise<void> {
+  const log = await inspectWal(directory)
+  const consumers = consumerViews(log)
+  if (verb === 'list') return json ? printJson(consumers, context) : print(consumersText(consumers), context)
+  const consumer = consumers.find(candidate => candidate.name === name)
+  if (consumer === undefined)
+    throw new UsageError(`consumer '${name}' not found. Run "walrus consumers list ${directory}" to see the names.`)
+  if (verb === 'show') return json ? printJson(consumer, context) : print(consumersText([consumer]), context)
+  const next = verb === 'delete' ? undefined : resolveTarget(target, log)
+  if (dryRun) return note(`dry run: ${describeChange(consumer, next, 'would be')}`)
   const wal = await openWriter(directory)
   try {
-    if (to === undefined) {
-      await wal.deleteConsumer(name)
-      return note(`consumer ${name} is forgotten`)
-    }
-    const consumer = wal.consumer(name)
-    consumer.seek(to === 'start' || to === 'end' ? to : wholeNumber('the index', to)!)
-    await consumer.close()
-    note(`the next entry of consumer ${name} is ${consumer.checkpointIndex + 1}`)
+    await (next === undefined ? wal.deleteConsumer(name) : seekConsumer(wal, name, next))
   } finally {
     await wal.close()
   }
+  note(describeChange(consumer, next, 'was'))
 }
 
-async function textOf(found: WalInspection): Promise<string> {
-  return found.consumers.length === 0 ? 'no consumer has a stored place\n' : consumersText(found)
+function resolveTarget(target: string, { firstIndex, lastIndex }: WalInspection): number {
+  if (target === 'start') return firstIndex
+  if (target === 'end') return lastIndex + 1
+  const index = wholeNumber('<index>', target)!
+  if (index >= firstIndex && index <= lastIndex + 1) return index
+  throw new UsageError(`<index> must be between ${firstIndex} and ${lastIndex + 1}, got ${index}`)
 }
 
-function noSuch(directory: string, name: string | undefined): UsageError {
-  return new UsageError(
-    `no consumer '${name}' has a stored place in ${directory}; walrus consumers list ${directory} lists them`,
-  )
+function describeChange(
+  { name, checkpointIndex, lagEntries }: ConsumerView,
+  next: number | undefined,
+  verb: string,
+): string {
+  if (next === undefined)
+    return `consumer ${name} ${verb} deleted with ${plural(lagEntries, 'entry', 'entries')} unprocessed`
+  const distance = next - 1 - checkpointIndex
+  const effect = `${distance < 0 ? 'rewinding' : 'skipping'} ${plural(Math.abs(distance), 'entry', 'entries')}`
+  return `consumer ${name} ${verb} set to resume at index ${next}, ${effect}`
+}
+
+export function consumerViews(log: WalInspection): ConsumerView[] {
+  return log.consumers.map(consumer => consumerView(externalConsumer(consumer, log.writer, log)))
+}
+
+export function consumersText(consumers: readonly ConsumerView[]): string {
+  if (consumers.length === 0) return 'no consumers\n'
+  const rows = consumers.map(({ name, checkpointIndex, lagEntries, heldBytes, state }) => [
+    name,
+    countText(checkpointIndex),
+    countText(lagEntries),
+    bytesText(heldBytes),
+    state,
+  ])
+  const failures = consumers
+    .filter(({ error }) => error !== undefined)
+    .map(({ name, failedIndex, since, error }) => {
+      const where = failedIndex === undefined ? '' : ` at index ${failedIndex}`
+      return `${name} stopped${where}${since === undefined ? '' : ` (${timeText(since)})`}: ${error}`
+    })
+  return tableText(['consumer', 'checkpoint', 'lag', 'held', 'state'], rows, [1, 2, 3]) + linesText(failures)
 }

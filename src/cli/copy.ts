@@ -1,18 +1,19 @@
-import { lstat, rename, rm } from 'node:fs/promises'
+import { rename, rm } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
-import { type CopyReport, copyWal } from '../admin/copy.js'
-import { inspectWal } from '../admin/inspect.js'
-import { followWal } from '../api/follow.js'
+import { copyWal } from '../admin/copy.js'
 import { openWal } from '../api/open.js'
-import { bytes } from '../codec/encodings/encoding.js'
-import type { Encoding, WalOptions, WalReader } from '../core/types.js'
+import { BUILT_IN_NAMES } from '../codec/encodings/built-in.js'
+import { bytes, decodeData } from '../codec/encodings/encoding.js'
+import type { VerifyOptions, WalReader } from '../core/types.js'
 import { nodeFileSystem } from '../file-system/node.js'
-import { ENCODING_NAMES, encodingNamed, logger } from './open.js'
+import { type Conversion, convertLog } from '../integrity/repair.js'
+import { findGaps, noteGaps } from './entry-format.js'
+import { encodingNamed, logger, openReader, storedSettings } from './open.js'
 import { oneOf, wholeNumber } from './parse.js'
 import { note } from './print.js'
 import { withProgress } from './progress.js'
 import { type Context, UsageError } from './run.js'
-import { countText, plural } from './text.js'
+import { plural } from './text.js'
 
 interface Options {
   encoding?: string
@@ -21,86 +22,81 @@ interface Options {
   progress?: boolean
 }
 
-/** `walrus copy`: the entries of a log in a new one, with another encoding or format if it is told so; beside a writer too. */
-export async function run([from, to]: [string, string], options: Options, context: Context): Promise<void> {
-  await refuseWhatIsThere(to)
-  const stored = await inspectWal(from)
-  const encoding = oneOf('--encoding', options.encoding, ENCODING_NAMES) ?? stored.encoding
+interface Result {
+  keptEntries: number
+  consumers: { name: string; error?: Error }[]
+}
+
+export async function run(
+  [source, target]: [string, string],
+  options: Options,
+  { signal, isTerminal }: Context,
+): Promise<void> {
+  if ((await nodeFileSystem.stat(resolve(target))) !== undefined)
+    throw new UsageError(`${target} already exists. Remove it or choose another destination.`)
+  const stored = await storedSettings(source)
+  const encoding = oneOf('--encoding', options.encoding, BUILT_IN_NAMES) ?? stored.encoding
   const format = oneOf('--log-format', options.logFormat, ['binary', 'ndjson']) ?? stored.format
-  const first = wholeNumber('--from', options.from) ?? stored.firstIndex
-  const draft = `${resolve(to)}.copying`
-  const reader = await followWal(from, { logger })
+  const reader = await openReader(source)
   try {
-    const opening: WalOptions = { format, startIndex: first, sync: 'never' }
-    const copied = await intoDraft(draft, opening, { reader, encoding: relabeling(encoding) }, options, context)
-    await rename(draft, resolve(to))
-    await nodeFileSystem.syncDirectory(dirname(resolve(to)))
-    tell(to, copied, { first, encoding, format })
+    const { lastIndex } = reader
+    const firstIndex = wholeNumber('--from', options.from) ?? reader.firstIndex
+    if (firstIndex < reader.firstIndex || firstIndex > lastIndex + 1)
+      throw new UsageError(`--from must be between ${reader.firstIndex} and ${lastIndex + 1}, got ${firstIndex}`)
+    const { keptEntries, consumers } = await withProgress<Result>(
+      'copying',
+      { isTerminal, progress: options.progress },
+      async onProgress => {
+        const conversion = { format, encoding, firstIndex, lastIndex }
+        if (encoding !== stored.encoding) await validatePayloads(reader, conversion, signal)
+        const hasGaps = findGaps(reader).some(([, last]) => last >= firstIndex)
+        if (hasGaps) return convertLog(source, target, conversion, { signal, onProgress })
+        return copyByAppending(reader, resolve(target), conversion, { signal, onProgress })
+      },
+    )
+    noteGaps(reader, firstIndex)
+    note(`copied ${plural(keptEntries, 'entry', 'entries')} to ${target} (encoding ${encoding}, format ${format})`)
+    for (const { name, error } of consumers)
+      note(error === undefined ? `copied the checkpoint of ${name}` : `consumer ${name} needs a seek: ${error.message}`)
   } finally {
     await reader.close()
   }
 }
 
-interface Source {
-  reader: WalReader<Buffer>
-  encoding: Encoding<Buffer, unknown>
+/** Payloads are never converted, so each one must already be valid in the new encoding. */
+async function validatePayloads(reader: WalReader<Buffer>, conversion: Conversion, signal: AbortSignal): Promise<void> {
+  const encoding = encodingNamed(conversion.encoding)
+  const entries = reader.replay({ from: conversion.firstIndex, to: conversion.lastIndex, skipGaps: true, signal })
+  for await (const { data, index } of entries) decodeData(encoding, data, index)
 }
 
-/** What does not come to its end leaves nothing; where a copy was killed, the next one goes on with what it has left. */
-async function intoDraft(
-  draft: string,
-  opening: WalOptions,
-  { reader, encoding }: Source,
-  ...[{ progress }, context]: [Options, Context]
-): Promise<CopyReport> {
-  const wal = await openWal(draft, { ...opening, encoding, logger })
-  try {
-    const { signal, isTerminal } = context
-    return await withProgress('copying', { isTerminal, progress }, onProgress =>
-      copyWal(reader, wal, { from: opening.startIndex!, signal, ...(onProgress && { onProgress }) }),
-    ).finally(() => wal.close())
-  } catch (error) {
-    await rm(draft, { recursive: true, force: true })
-    throw error
-  }
-}
-
-/**
- * All built-in encodings but their own name store what they are as it is read by the others: text and JSON are UTF-8. So bytes are
- * copied as they are, once the encoding that they get has shown that it can read them.
- */
-function relabeling(name: string): Encoding<Buffer, unknown> {
-  const target = encodingNamed(name)
-  return {
-    name,
-    encode(data) {
-      target.decode(data)
-      return data
-    },
-    decode: bytes().decode,
-  }
-}
-
-async function refuseWhatIsThere(path: string): Promise<void> {
-  const found = await lstat(path).catch(error => {
-    if (error.code === 'ENOENT') return undefined
-    throw error
+/** Builds the copy in a staging directory. An error removes it. After a kill, the next run resumes there. */
+async function copyByAppending(
+  reader: WalReader<Buffer>,
+  target: string,
+  { format, encoding: name, firstIndex: from, lastIndex: to }: Conversion,
+  options: VerifyOptions,
+): Promise<Result> {
+  const staging = `${target}.copying`
+  const wal = await openWal(staging, {
+    format,
+    encoding: { ...bytes(), name },
+    startIndex: from,
+    sync: 'never',
+    logger,
   })
-  if (found !== undefined) throw new UsageError(`${path} exists already; remove it, or give another name`)
-}
-
-function tell(
-  to: string,
-  { lastIndex, consumers, lostConsumers }: CopyReport,
-  { first, encoding, format }: { first: number; encoding: string; format: string },
-): void {
-  const entries = lastIndex - first + 1
-  const range = entries === 0 ? '' : `, ${countText(first)} to ${countText(lastIndex)}`
-  note(`${to}: ${plural(entries, 'entry', 'entries')}${range}, encoding ${encoding}, format ${format}`)
-  note(
-    'With them came index, term, timestamp, headers, transactions and the bounds of batches. The copy is a log of its own:',
-  )
-  note('epochs and checksums stayed behind. walrus backup keeps these too.')
-  if (consumers.length > 0) note(`Places of consumers: ${consumers.join(', ')}`)
-  for (const { name, error } of lostConsumers) note(`The place of ${name} was left behind: ${error.message}`)
+  if (wal.firstIndex !== from) {
+    await wal.close()
+    throw new UsageError(`${staging} contains an unfinished copy from index ${wal.firstIndex}. Remove it first.`)
+  }
+  const { consumers, lostConsumers } = await copyWal(reader, wal, { from, to, ...options })
+    .finally(() => wal.close())
+    .catch(async error => {
+      // A mismatch means that the directory holds some other log.
+      if (error.code !== 'WAL_MISMATCH') await rm(staging, { recursive: true, force: true })
+      throw error
+    })
+  await rename(staging, target)
+  await nodeFileSystem.syncDirectory(dirname(target))
+  return { keptEntries: to - from + 1, consumers: [...consumers.map(name => ({ name })), ...lostConsumers] }
 }

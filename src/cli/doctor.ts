@@ -1,120 +1,172 @@
-import { mkdtemp, readdir, readFile, realpath, rm, stat, statfs } from 'node:fs/promises'
+import { constants, type Stats } from 'node:fs'
+import { access, mkdtemp, readdir, readFile, realpath, rm, stat, statfs } from 'node:fs/promises'
 import { join, resolve } from 'node:path'
 import { openWal } from '../api/open.js'
 import { MAGIC } from '../file-system/node/magic.js'
 import { mountAt } from '../file-system/node/mounts.js'
 import { nodeFileSystem } from '../file-system/node.js'
+import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
 import { systemClock } from '../util/clock.js'
 import { colors } from './colors.js'
 import { print } from './print.js'
-import { type Context, Exit } from './run.js'
-import { bytesText, timeText } from './text.js'
+import { type Context, Exit, UsageError } from './run.js'
+import { bytesText, escapeControls, timeText } from './text.js'
 
 interface Finding {
   check: string
-  /** 'bad': a promise does not hold here. 'note': something to know. */
+  /** `'bad'` makes the command fail. `'note'` is a warning. */
   verdict: 'good' | 'note' | 'bad'
   text: string
 }
 
-const SHORT_OF_SPACE_BYTES = 256 << 20
+const MIN_FREE_BYTES = 64 << 10
+const LOW_FREE_BYTES = 256 << 20
 const FEW_DESCRIPTORS = 256
 const CLOCK_TOLERANCE_MS = 60_000
 
-/** What the file systems that are known mean to a log. */
-const FILE_SYSTEMS: Readonly<Record<number, { name: string; text: string; verdict: Finding['verdict'] }>> = {
-  [MAGIC.ext]: { name: 'ext2/3/4', text: 'a local disk: all promises hold', verdict: 'good' },
-  [MAGIC.xfs]: { name: 'xfs', text: 'a local disk: all promises hold', verdict: 'good' },
-  [MAGIC.btrfs]: {
-    name: 'btrfs',
-    text: 'a local disk: all promises hold; the kernel buffers direct writes',
-    verdict: 'good',
-  },
-  [MAGIC.zfs]: { name: 'zfs', text: 'a local disk; not among those tried', verdict: 'note' },
-  [MAGIC.tmpfs]: { name: 'tmpfs', text: 'memory: nothing survives a power cut or a restart', verdict: 'note' },
-  [MAGIC.overlayfs]: {
-    name: 'overlayfs',
-    text: 'a lock here is not seen by a process that writes the same files through a layer below: let one view of them write',
-    verdict: 'note',
-  },
-  [MAGIC.fuse]: {
-    name: 'fuse',
-    text: 'the server behind it decides what a sync means; a lock belongs to this mount, and other views of the same files are not kept out',
-    verdict: 'note',
-  },
-  [MAGIC.nfs]: { name: 'nfs', text: 'locks and syncs are the server’s; followers see new files late', verdict: 'note' },
-  [MAGIC.smb]: { name: 'smb', text: 'locks and syncs are the server’s; not among those tried', verdict: 'note' },
+const FILE_SYSTEMS: Readonly<Record<number, [Finding['verdict'], string]>> = {
+  [MAGIC.ext]: ['good', 'ext2/3/4'],
+  [MAGIC.xfs]: ['good', 'xfs'],
+  [MAGIC.btrfs]: ['good', 'btrfs'],
+  [MAGIC.zfs]: ['note', 'zfs: not tested'],
+  [MAGIC.tmpfs]: ['note', 'tmpfs: data is lost on reboot'],
+  [MAGIC.overlayfs]: ['note', 'overlayfs: locks do not apply across layers; use a volume'],
+  [MAGIC.fuse]: ['note', 'fuse: durability depends on the driver, and locks apply only to this mount'],
+  [MAGIC.nfs]: ['note', 'nfs: locks and fsync depend on the server, and followers can see new segments late'],
+  [MAGIC.smb]: ['note', 'smb: not tested; locks and fsync depend on the server'],
 }
 
-/** `walrus doctor`: tries what a log relies on, in a directory of its own beside the log's files, and says what holds. */
+/** Runs every check. Those that write use a temporary subdirectory. */
+export async function diagnose(path: string, platform: NodeJS.Platform = process.platform): Promise<Finding[]> {
+  const checks = [
+    checkFileSystem,
+    checkMount,
+    checkSpace,
+    checkPermissions,
+    checkClock,
+    checkDescriptors,
+    scratchChecks,
+  ]
+  const findings: Finding[] = []
+  for (const check of checks) findings.push(...(await check(path, platform)))
+  return findings
+}
+
 export async function run([directory]: [string], { json }: { json?: boolean }, context: Context): Promise<void> {
   const path = await realpath(resolve(directory))
-  const findings: Finding[] = []
-  const checks = [fileSystemAt, mountOf, spaceAt, permissionsOf, clockAt, descriptors, scratchChecks]
-  for (const check of checks) findings.push(...(await check(path)))
-  await print(json ? `${JSON.stringify(findings, undefined, 2)}\n` : textOf(findings), context)
+  if (!(await stat(path)).isDirectory()) throw new UsageError(`${directory} is not a directory`)
+  const findings = await diagnose(path)
+  await print(json ? `${JSON.stringify(findings, undefined, 2)}\n` : findingsText(findings), context)
   if (findings.some(({ verdict }) => verdict === 'bad')) throw new Exit(3)
 }
 
-function textOf(findings: readonly Finding[]): string {
+function findingsText(findings: readonly Finding[]): string {
   const { green, yellow, red } = colors()
   const paint = { good: green, note: yellow, bad: red }
   return findings
-    .map(({ check, verdict, text }) => `${paint[verdict](verdict.padEnd(4))} ${check.padEnd(11)} ${text}\n`)
+    .map(
+      ({ check, verdict, text }) =>
+        `${paint[verdict](verdict.padEnd(4))} ${check.padEnd(11)} ${escapeControls(text)}\n`,
+    )
     .join('')
 }
 
-async function fileSystemAt(path: string): Promise<Finding[]> {
+async function checkFileSystem(path: string, platform: NodeJS.Platform): Promise<Finding[]> {
+  // The statfs type codes are specific to Linux.
+  if (platform !== 'linux') return [{ check: 'file system', verdict: 'note', text: `unknown on ${platform}` }]
   const { type } = await statfs(path)
-  const known = FILE_SYSTEMS[type]
-  const text =
-    known === undefined ? `type 0x${type.toString(16)}: not among those tried` : `${known.name}: ${known.text}`
-  return [{ check: 'file system', verdict: known?.verdict ?? 'note', text }]
+  const [verdict, text] = FILE_SYSTEMS[type] ?? ['note', `unknown type 0x${type.toString(16)}: not tested`]
+  return [{ check: 'file system', verdict, text }]
 }
 
-/** How the directory is mounted. */
-async function mountOf(path: string): Promise<Finding[]> {
+async function checkMount(path: string): Promise<Finding[]> {
   const found = mountAt(await readFile('/proc/self/mountinfo', 'utf8').catch(() => ''), path)
   if (found === undefined) return []
   const options = [...found.options, ...found.superOptions]
   const journal = options.find(option => option.startsWith('data='))
   const text = `${found.point}, ${found.kind}${journal === undefined ? '' : `, ${journal}`}`
-  if (options.includes('ro'))
-    return [{ check: 'mount', verdict: 'bad', text: `${text}: read only, nothing can be written` }]
+  if (options.includes('ro')) return [{ check: 'mount', verdict: 'bad', text: `${text}: read-only` }]
   const noBarrier = options.some(option => option === 'nobarrier' || option === 'barrier=0')
-  if (noBarrier) return [{ check: 'mount', verdict: 'bad', text: `${text}: without barriers a sync promises nothing` }]
+  if (noBarrier)
+    return [{ check: 'mount', verdict: 'bad', text: `${text}: write barriers are off, so fsync is not durable` }]
   return [{ check: 'mount', verdict: 'good', text }]
 }
 
-async function spaceAt(path: string): Promise<Finding[]> {
-  const { bavail, bsize } = await statfs(path)
+async function checkSpace(path: string): Promise<Finding[]> {
+  const { bavail, bsize, files, ffree } = await statfs(path)
   const free = bavail * bsize
   const text = `${bytesText(free)} free`
-  return [{ check: 'space', verdict: free < SHORT_OF_SPACE_BYTES ? 'note' : 'good', text }]
+  if (free < MIN_FREE_BYTES) return [{ check: 'space', verdict: 'bad', text: `${text}: the disk is full` }]
+  if (files > 0 && ffree === 0) return [{ check: 'space', verdict: 'bad', text: `${text}, but no inodes are left` }]
+  return [{ check: 'space', verdict: free < LOW_FREE_BYTES ? 'note' : 'good', text }]
 }
 
-async function permissionsOf(path: string): Promise<Finding[]> {
-  const { mode, uid } = await stat(path)
-  const text = `mode ${(mode & 0o777).toString(8)}, owner ${uid}`
-  if ((mode & 0o002) !== 0)
-    return [
-      { check: 'permissions', verdict: 'bad', text: `${text}: everybody may remove or replace the files of the log` },
-    ]
-  return [{ check: 'permissions', verdict: 'good', text }]
+async function checkPermissions(path: string, platform: NodeJS.Platform): Promise<Finding[]> {
+  const check = 'permissions'
+  // Windows uses ACLs. The mode and owner that Node.js reports there are synthetic.
+  if (platform === 'win32') return [{ check, verdict: 'note', text: 'unknown: Windows ACLs are not checked' }]
+  const directory = await stat(path)
+  const files = await statLogFiles(path)
+  // A mounted volume often belongs to root. The service is then the user who owns files in it.
+  const owner = [directory, ...files.values()].find(({ uid }) => uid !== 0) ?? directory
+  const problems: string[] = []
+  if ((directory.mode & 0o1002) === 0o002) problems.push('any user can delete or replace files here. Run chmod o-w.')
+  for (const [name, file] of files) {
+    if (await canOpen(join(path, name), file, owner)) continue
+    problems.push(`user ${owner.uid} cannot read and write ${name} (${modeText(file)}). Fix it with chown or chmod.`)
+  }
+  if (problems.length === 0) return [{ check, verdict: 'good', text: modeText(directory) }]
+  return problems.map(text => ({ check, verdict: 'bad', text }))
 }
 
-/** No file of the log can be younger than now. */
-async function clockAt(path: string): Promise<Finding[]> {
+/** Maps relative paths to stats. Empty if the directory is not a log. */
+async function statLogFiles(path: string): Promise<Map<string, Stats>> {
+  const files = new Map<string, Stats>()
+  const names = await listNames(path)
+  if (!names.includes(MANIFEST_NAME)) return files
+  const checkpoints = (await listNames(join(path, CONSUMERS_NAME))).map(name => join(CONSUMERS_NAME, name))
+  for (const name of ['.', MANIFEST_NAME, ...names, ...checkpoints]) {
+    // A running writer can delete a file after the listing.
+    const file = await stat(join(path, name)).catch(() => undefined)
+    if (file !== undefined && name !== 'lost+found') files.set(name, file)
+  }
+  return files
+}
+
+/** An unreadable directory is reported by the permission or write check. */
+function listNames(path: string): Promise<string[]> {
+  return readdir(path).catch(() => [])
+}
+
+/** Asks the kernel when running as the owner. Otherwise uses mode bits, ignoring ACLs and supplementary groups. */
+async function canOpen(path: string, file: Stats, owner: Stats): Promise<boolean> {
+  const required = constants.R_OK | constants.W_OK | (file.isDirectory() ? constants.X_OK : 0)
+  if (owner.uid === process.getuid?.())
+    return access(path, required).then(
+      () => true,
+      error => error.code !== 'EACCES' && error.code !== 'EPERM',
+    )
+  if (owner.uid === 0) return true
+  const shift = file.uid === owner.uid ? 6 : file.gid === owner.gid ? 3 : 0
+  return ((file.mode >> shift) & required) === required
+}
+
+function modeText({ mode, uid }: Stats): string {
+  return `mode ${(mode & 0o777).toString(8)}, owner ${uid}`
+}
+
+/** A modification time in the future means that the clock is or was wrong. */
+async function checkClock(path: string): Promise<Finding[]> {
   const times = await Promise.all(
-    (await readdir(path)).map(async name => (await stat(join(path, name)).catch(() => undefined))?.mtimeMs ?? 0),
+    (await listNames(path)).map(async name => (await stat(join(path, name)).catch(() => undefined))?.mtimeMs ?? 0),
   )
   const ahead = Math.max(0, ...times) - systemClock.now()
   if (ahead <= CLOCK_TOLERANCE_MS) return [{ check: 'clock', verdict: 'good', text: timeText(systemClock.now()) }]
-  const text = `${timeText(systemClock.now())} is ${Math.round(ahead / 1000)} s before the time of a file here: the clock was or is wrong`
+  const text = `a file is dated ${Math.round(ahead / 1000)} s in the future. Check the system clock.`
   return [{ check: 'clock', verdict: 'bad', text }]
 }
 
-async function descriptors(): Promise<Finding[]> {
+async function checkDescriptors(): Promise<Finding[]> {
   const limits = await readFile('/proc/self/limits', 'utf8').catch(() => '')
   const soft = /^Max open files\s+(\S+)/m.exec(limits)?.[1]
   if (soft === undefined) return []
@@ -123,7 +175,7 @@ async function descriptors(): Promise<Finding[]> {
     {
       check: 'descriptors',
       verdict: few ? 'note' : 'good',
-      text: `${soft} for a process; an open log holds a handful`,
+      text: `limit ${soft} per process`,
     },
   ]
 }
@@ -132,38 +184,41 @@ async function scratchChecks(path: string): Promise<Finding[]> {
   const scratch = await mkdtemp(join(path, '.walrus-doctor-')).catch(error => error as Error)
   if (scratch instanceof Error) return [{ check: 'writing', verdict: 'bad', text: scratch.message }]
   try {
-    return [await lockIn(scratch), await writingIn(scratch)]
+    return [await checkLock(scratch), await checkWrites(scratch)]
   } finally {
     await rm(scratch, { recursive: true, force: true })
   }
 }
 
-async function lockIn(scratch: string): Promise<Finding> {
+async function checkLock(scratch: string): Promise<Finding> {
   const path = join(scratch, 'lock')
   const held = await nodeFileSystem.lock(path, 'doctor\n').catch(error => error as Error)
   if (held instanceof Error) return { check: 'lock', verdict: 'bad', text: held.message }
-  if (held === undefined) return { check: 'lock', verdict: 'bad', text: 'a lock on a new file was refused' }
+  if (held === undefined) return { check: 'lock', verdict: 'bad', text: 'cannot lock a new file' }
   try {
     const second = await nodeFileSystem.lock(path, 'doctor\n')
     await second?.release()
     if (second !== undefined)
-      return { check: 'lock', verdict: 'bad', text: 'not exclusive: a second holder was let in' }
-    return { check: 'lock', verdict: 'good', text: 'exclusive between openings through this mount' }
+      return { check: 'lock', verdict: 'bad', text: 'not exclusive: the lock was acquired twice' }
+    return { check: 'lock', verdict: 'good', text: 'exclusive on this mount' }
   } finally {
     await held.release()
   }
 }
 
-/** Opens a log as a program would and looks at how the kernel takes its writes. */
-async function writingIn(scratch: string): Promise<Finding> {
+async function checkWrites(scratch: string): Promise<Finding> {
   try {
     const wal = await openWal(join(scratch, 'log'))
-    const start = systemClock.monotonic()
-    for (let n = 0; n < 10; n++) await wal.append('walrus')
-    const ms = ((systemClock.monotonic() - start) / 10).toFixed(2)
-    const { io } = wal.stats()
-    await wal.close()
-    return { check: 'writing', verdict: 'good', text: `${io}; a durable append takes ${ms} ms` }
+    // On a full disk, an append would otherwise wait for space indefinitely.
+    const diskFull = new Promise((_, reject) => wal.once('pause', ({ error }) => reject(error)))
+    try {
+      const start = systemClock.monotonic()
+      for (let n = 0; n < 10; n++) await Promise.race([wal.append('walrus'), diskFull])
+      const ms = ((systemClock.monotonic() - start) / 10).toFixed(2)
+      return { check: 'writing', verdict: 'good', text: `${wal.stats().io} I/O, ${ms} ms per durable append` }
+    } finally {
+      await wal.close()
+    }
   } catch (error) {
     return { check: 'writing', verdict: 'bad', text: (error as Error).message }
   }

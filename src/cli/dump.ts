@@ -1,61 +1,67 @@
 import { resolve } from 'node:path'
 import { createFormat } from '../codec/create-format.js'
 import { nodeFileSystem } from '../file-system/node.js'
-import { readCatalog, readManifest, readSegmentFiles } from '../segments/catalog/load.js'
+import { surveyLog } from '../integrity/survey.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { type ScanReport, scanSegment } from '../segments/reading/scan.js'
 import { drive } from '../segments/reading/window.js'
 import { wholeNumber } from './parse.js'
-import { print } from './print.js'
+import { note, print } from './print.js'
 import { type Context, UsageError } from './run.js'
-import { timeText } from './text.js'
+import { escapeControls, timeText } from './text.js'
 
 interface DumpOptions {
   limit?: string
   json?: boolean
 }
 
-/** `walrus dump`: headers and commits as they lie in the files, without the data: what a bug report needs. */
+/** Prints the manifest, segment headers and commit headers, without payloads. Works on corrupt logs. */
 export async function run(
   [directory, segment]: [string, string?],
   { limit, json = false }: DumpOptions,
   context: Context,
 ): Promise<void> {
   const path = resolve(directory)
-  const id = wholeNumber('the segment', segment)
+  const id = wholeNumber('[segment]', segment)
   let left = wholeNumber('--limit', limit) ?? Number.POSITIVE_INFINITY
-  const manifest = await readManifest(nodeFileSystem, path)
-  const format = createFormat(manifest.format, manifest.logId)
-  const files = await readSegmentFiles(nodeFileSystem, path, format, await readCatalog(nodeFileSystem, path))
+  const { manifest, isManifestRebuilt, format, files, findings } = await surveyLog(nodeFileSystem, path, createFormat)
+  for (const { message } of findings) note(`walrus: ${message}`)
   const chosen = files.filter(file => id === undefined || file.id === id)
-  if (chosen.length === 0) throw new UsageError(`there is no segment ${segment} in ${directory}`)
-  await print(json ? `${JSON.stringify({ manifest })}\n` : `${fieldsText('manifest', manifest)}\n`, context)
+  if (chosen.length === 0)
+    throw new UsageError(`no readable segment${id === undefined ? '' : ` with ID ${id}`} in ${directory}`)
+  if (!isManifestRebuilt)
+    await print(json ? `${toJson({ manifest })}\n` : `${fieldsText('manifest', manifest)}\n`, context)
   for (const file of chosen) {
+    if (left <= 0) break
     const opened = await nodeFileSystem.open(file.path, 'read')
     try {
       const report = await drive(opened, scanSegment(format, file.header, file))
-      for (const line of framesOf(file, report, json)) if (left-- > 0) await print(`${line}\n`, context)
+      for (const line of segmentLines(file, report, json)) if (left-- > 0) await print(`${line}\n`, context)
     } finally {
       await opened.close()
     }
   }
 }
 
-function* framesOf({ header, path }: SegmentFile, { commits, end, damage, provenEnd }: ScanReport, json: boolean) {
-  yield json ? JSON.stringify({ path, header }) : fieldsText(path, header)
-  for (const commit of commits) yield json ? JSON.stringify({ path, commit }) : fieldsText('  commit', commit)
+function* segmentLines({ header, path }: SegmentFile, { commits, end, damage, provenEnd }: ScanReport, json: boolean) {
+  yield json ? toJson({ path, header }) : fieldsText(path, header)
+  for (const commit of commits) yield json ? toJson({ path, commit }) : fieldsText('  commit', commit)
   const last = { offset: end.offset, lastIndex: end.lastIndex, commitCrc: end.commitCrc, provenEnd, damage }
-  yield json ? JSON.stringify({ path, end: last }) : fieldsText('  end', last)
+  yield json ? toJson({ path, end: last }) : fieldsText('  end', last)
 }
 
-/** `name key=value key=value`; checksums as they are written elsewhere, in hexadecimal. */
+/** Formats a record as `name key=value ...`. */
 function fieldsText(name: string, fields: object): string {
   const parts = Object.entries(fields).map(([key, value]) => `${key}=${valueText(key, value)}`)
-  return `${name} ${parts.join(' ')}`
+  return escapeControls(`${name} ${parts.join(' ')}`)
+}
+
+function toJson(record: unknown): string {
+  return JSON.stringify(record, (_, value) => (typeof value === 'bigint' ? String(value) : value))
 }
 
 function valueText(key: string, value: unknown): string {
   if (typeof value === 'number' && /crc$/i.test(key)) return value.toString(16).padStart(8, '0')
-  if (typeof value === 'number' && /(timestamp|At)$/.test(key) && value > 0) return timeText(value)
-  return typeof value === 'object' ? JSON.stringify(value) : String(value)
+  if (typeof value === 'number' && /([tT]imestamp|At)$/.test(key) && value > 0) return timeText(value)
+  return typeof value === 'object' ? toJson(value) : String(value)
 }

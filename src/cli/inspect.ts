@@ -1,14 +1,11 @@
 import { once } from 'node:events'
 import { createServer, type Server } from 'node:http'
 import { type AddressInfo, isIPv6 } from 'node:net'
-import { inspectConsumers } from '../consumers/inspect.js'
-import type { WalReader } from '../core/types.js'
-import { nodeFileSystem } from '../file-system/node.js'
-import { inspectorOf } from '../inspector-server/inspector.js'
-import type { InspectorOptions } from '../inspector-server/options.js'
-import type { InspectedLog } from '../inspector-server/source.js'
-import { CONSUMERS_NAME } from '../segments/model/name.js'
-import { openReader, openWriter } from './open.js'
+import { followWal } from '../api/follow.js'
+import { createInspector } from '../inspector-server/inspector.js'
+import { checkInspectorOptions, type InspectorOptions } from '../inspector-server/options.js'
+import { inspectedLog, type SeekTarget, seekConsumer } from '../inspector-server/source.js'
+import { encodingNamed, logger, openWriter, storedSettings } from './open.js'
 import { wholeNumber } from './parse.js'
 import { note, print } from './print.js'
 import { type Context, UsageError } from './run.js'
@@ -23,19 +20,22 @@ interface Options {
 
 const LOOPBACK = '127.0.0.1'
 
-/** `walrus inspect`: serves the page until it is interrupted. */
 export async function run([directory]: [string], options: Options, context: Context): Promise<void> {
   const port = wholeNumber('--port', options.port) ?? 0
-  if (port > 65_535) throw new UsageError(`--port takes 0 to 65535, got ${port}`)
+  if (port > 65_535) throw new UsageError(`--port must be at most 65535, got ${port}`)
   const host = options.host ?? LOOPBACK
-  const reader = await openReader(directory)
-  const inspector = inspectorOf(followedLog(reader), inspectorOptions(options, host))
+  const settings = inspectorOptions(options, host)
+  checkInspectorOptions(settings)
+  const encoding = encodingNamed((await storedSettings(directory)).encoding)
+  const reader = await followWal(directory, { encoding, logger })
+  const log = { ...inspectedLog(reader), seek: (name: string, to: SeekTarget) => seek(directory, name, to) }
+  const inspector = createInspector(log, settings)
   const server = createServer(inspector)
   try {
     await listen(server, host, port)
-    const { port: given } = server.address() as AddressInfo
-    await print(`http://${inUrl(host)}:${given}/?token=${inspector.token}\n`, context)
-    note('Open this address in a browser. Ctrl+C ends it.')
+    const { port: boundPort } = server.address() as AddressInfo
+    await print(`http://${urlHost(host)}:${boundPort}/?token=${inspector.token}\n`, context)
+    note('Open this URL in a browser. Press Ctrl+C to stop.')
     await once(context.signal, 'abort')
     context.signal.throwIfAborted()
   } finally {
@@ -47,13 +47,11 @@ export async function run([directory]: [string], options: Options, context: Cont
 }
 
 function inspectorOptions({ allowHost = [], token, allowChanges }: Options, host: string): InspectorOptions {
-  const options: InspectorOptions = { hosts: [...allowHost, inUrl(host)], remote: host !== LOOPBACK }
-  if (token !== undefined) options.token = token
-  return allowChanges ? { ...options, allowChanges } : options
+  return { hosts: [...allowHost, urlHost(host)], remote: host !== LOOPBACK, token, allowChanges }
 }
 
-/** What listens everywhere is not to be reached under that name. */
-function inUrl(host: string): string {
+/** A wildcard address cannot be used in a URL. */
+function urlHost(host: string): string {
   if (host === '0.0.0.0' || host === '::') return 'localhost'
   return isIPv6(host) ? `[${host}]` : host
 }
@@ -63,27 +61,11 @@ async function listen(server: Server, host: string, port: number): Promise<void>
   await once(server, 'listening')
 }
 
-/** A follower knows no consumers but its own; where those of the log are stands in its directory. */
-function followedLog(reader: WalReader<unknown>): InspectedLog {
-  const { directory } = reader
-  return {
-    reader,
-    isWriter: false,
-    consumers: async () => {
-      const { firstIndex, committedIndex: lastIndex } = reader
-      const log = { firstIndex, lastIndex, segments: reader.segments() }
-      return inspectConsumers(nodeFileSystem, `${directory}/${CONSUMERS_NAME}`, log)
-    },
-    seek: (name, to) => seek(directory, name, to),
-  }
-}
-
-async function seek(directory: string, name: string, to: number | 'start' | 'end'): Promise<void> {
+/** Fails with WAL_LOCKED while the application is running. */
+async function seek(directory: string, name: string, to: SeekTarget): Promise<void> {
   const wal = await openWriter(directory)
   try {
-    const consumer = wal.consumer(name)
-    consumer.seek(to)
-    await consumer.close()
+    await seekConsumer(wal, name, to)
   } finally {
     await wal.close()
   }

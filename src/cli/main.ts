@@ -1,7 +1,7 @@
 import { type Command, createCommand } from 'commander'
 import { runCommand } from './run.js'
 
-/** Loads the module of a command once it is asked for, so that none pays for the libraries of another. */
+/** Commands load lazily to keep startup fast. */
 const commands = {
   info: () => import('./info.js'),
   inspect: () => import('./inspect.js'),
@@ -25,124 +25,142 @@ const commands = {
 
 type CommandName = keyof typeof commands
 
-/** Runs a command of that module with what the shell gave. */
+/** Commander passes the positional arguments, then the options, then the command. */
 function action(name: CommandName, ...first: string[]) {
-  return (...given: unknown[]): Promise<void> =>
+  return (...args: unknown[]): Promise<void> =>
     runCommand(async context => {
       const module = await commands[name]()
-      const command = given.at(-1) as Command
+      const command = args.at(-1) as Command
       const options = { ...command.optsWithGlobals() }
       const program = command.parent ?? command
-      return module.run([...first, ...given.slice(0, -2)] as never, options as never, { ...context, program })
+      return module.run([...first, ...args.slice(0, -2)] as never, options as never, { ...context, program })
     })
 }
 
-const FORMAT = ['--format <format>', 'table, json, ndjson, raw or hex'] as const
+const FORMAT = ['--format <format>', 'table (default), json, ndjson, raw or hex'] as const
+const FILTER = ['--filter <expression>', 'CEL condition, such as data.cents > 100'] as const
+const JSON_OUTPUT = ['--json', 'print JSON'] as const
+const DRY_RUN = ['--dry-run', 'show the effect without changing anything'] as const
 const EXAMPLES = `
 Examples:
-  walrus info orders                     what the log in ./orders is and how it does
-  walrus cat orders --from 10 --limit 5  five entries, as a table
-  walrus tail -f orders                  what is committed from now on, beside its writer
-  walrus verify orders && echo whole     exit codes: 0 whole, 2 torn at the end, 3 damaged
+  walrus info orders
+  walrus cat orders --since 10m --filter 'data.cents > 100'
+  walrus tail -f orders
+  walrus verify orders
 
-docs/operations/runbook.md says what to do when something is wrong.`
+For troubleshooting, see docs/operations/runbook.md.`
 
-/** The whole command line; `version` is that of the package. */
 export function createProgram(version: string): Command {
   const program = createCommand('walrus')
-    .description('Looks after write-ahead logs made by walrus-wal.')
+    .description('Inspect and maintain walrus-wal logs.')
     .version(version)
-    .option('--no-progress', 'never show a progress bar')
+    .option('--no-progress', 'disable progress bars')
     .addHelpText('after', EXAMPLES)
-    .showHelpAfterError('(walrus --help lists the commands)')
+    .showHelpAfterError('(add --help for usage)')
   readingCommands(program)
   writingCommands(program)
   archiveCommands(program)
   consumerCommands(program)
   machineCommands(program)
+  rejectRepeatedOptions(program)
   return program
+}
+
+/** By default, commander keeps the last value of a repeated option and silently drops the others. */
+function rejectRepeatedOptions(command: Command): void {
+  for (const option of command.options) {
+    if (!option.required || option.variadic || option.parseArg) continue
+    let count = 0
+    command.on(`option:${option.name()}`, () => {
+      if (++count > 1) command.error(`error: option '${option.long}' can be used only once`)
+    })
+  }
+  command.commands.forEach(rejectRepeatedOptions)
 }
 
 function readingCommands(program: Command): void {
   program
     .command('info <directory>')
-    .description('segments, ranges, sizes, times, consumers and their lag, health, and who has it open')
-    .option('--json', 'as one JSON object')
+    .description('show the index range, writer state, segments and consumers')
+    .option(...JSON_OUTPUT)
     .action(action('info'))
   program
     .command('inspect <directory>')
-    .description('a page in the browser that shows the log, live, beside its writer; prints the address to open')
-    .option('--port <port>', 'where it listens, default a free one')
-    .option('--host <address>', 'on which address, default 127.0.0.1: this machine alone')
-    .option('--allow-host <name...>', 'further names that the page is asked for by')
-    .option('--token <token>', 'what the address has to bring, 16 characters or more; default a random one')
-    .option('--allow-changes', 'offer to seek consumers, while nobody else has the log open for writing')
+    .description('serve the web inspector and print its URL')
+    .option('--port <port>', 'listen port (default: any free port)')
+    .option('--host <address>', 'listen address (default: 127.0.0.1)')
+    .option('--allow-host <name...>', 'additional names to accept in the Host header')
+    .option('--token <token>', 'access token of at least 16 characters (default: random)')
+    .option('--allow-changes', 'allow seeking consumers while the writer is stopped')
     .action(action('inspect'))
   program
     .command('cat <directory>')
-    .description('prints entries; works beside a writer')
-    .option('--from <index>', 'first index, default the first there is')
+    .description('print the entries that match all of the options')
+    .option('--from <index>', 'first index')
     .option('--to <index>', 'last index, inclusive')
-    .option('--since <time>', 'from the first entry at or after this time on (ISO 8601, or ms since 1970)')
-    .option('--until <time>', 'no entry after this time')
-    .option('--filter <expression>', 'JavaScript over entry, index, term, timestamp, data; those it is true for')
-    .option('--limit <count>', 'at most so many')
+    .option('--since <time>', 'earliest timestamp: an age such as 10m, ISO 8601, or Unix milliseconds')
+    .option('--until <time>', 'latest timestamp, inclusive')
+    .option(...FILTER)
+    .option('--limit <count>', 'maximum number of entries')
     .option(...FORMAT)
     .action(action('cat'))
   program
     .command('tail <directory>')
-    .description('prints the last entries; -f goes on with what is committed, beside the writer')
-    .option('-f, --follow', 'go on until interrupted')
-    .option('-n, --lines <count>', 'how many of the last entries first', '10')
-    .option('--filter <expression>', 'JavaScript over entry, index, term, timestamp, data; those it is true for')
+    .description('print the last entries')
+    .option('-f, --follow', 'keep printing new entries as they become durable')
+    .option('-n, --lines <count>', 'number of matching entries', '10')
+    .option(...FILTER)
     .option(...FORMAT)
     .action(action('tail'))
   program
     .command('dump <directory> [segment]')
-    .description(
-      'the frames of a segment, by id (default: all) with offset, checksum and epoch: what a bug report needs',
-    )
-    .option('--limit <count>', 'at most so many frames')
-    .option('--json', 'one JSON object a line')
+    .description('print segment and commit headers, without payloads')
+    .option('--limit <count>', 'maximum number of records after the manifest')
+    .option('--json', 'print one JSON object per line')
     .action(action('dump'))
   program
     .command('verify <directory>')
-    .description('reads all of it; exit 0: whole, 2: torn at the end only, 3: damaged, 1: no answer')
-    .option('--json', 'the whole report as JSON')
+    .description('check all checksums (exit 0: intact, 2: torn write, 3: corruption or gaps)')
+    .option('--allow-gaps', 'do not fail for gaps declared by an earlier repair')
+    .option(...JSON_OUTPUT)
     .action(action('verify'))
 }
 
 function writingCommands(program: Command): void {
   program
     .command('append <directory>')
-    .description('appends each line of standard input as an entry; creates the log when there is none')
-    .option('--length-prefixed', 'entries are 4 bytes of length (big endian) and so many bytes')
-    .option('--encoding <name>', 'text, json, bytes or structured, for a log that is created')
-    .option('--log-format <format>', 'binary or ndjson, for a log that is created')
-    .option('--segment-max-bytes <bytes>', 'begin a new segment above so much, default 64M')
-    .option('--lock-timeout <ms>', 'wait so long for another writer to close it')
+    .description('append each line of standard input, creating the log if needed')
+    .option('--length-prefixed', 'read records with a 32-bit big-endian length instead of lines')
+    .option('--encoding <name>', 'text (default), json, bytes or structured; must match an existing log')
+    .option('--log-format <format>', 'binary (default) or ndjson; must match an existing log')
+    .option('--segment-max-bytes <bytes>', 'segment size that triggers rotation (default: 64M)')
+    .option('--lock-timeout <ms>', 'how long to wait for the writer lock (default: 0)')
     .action(action('append'))
   program
     .command('repair <directory>')
-    .description('copies what can be kept of a damaged log into a new directory; tells first, then asks')
-    .option('--strategy <strategy>', 'truncate-at-damage or salvage', 'truncate-at-damage')
-    .option('--output <directory>', 'where to, default <directory>.repaired')
-    .option('--dry-run', 'only tell')
-    .option('--yes', 'do not ask')
+    .description('compare repair strategies and copy the recoverable entries to a new log')
+    .option(
+      '--strategy <strategy>',
+      'salvage or truncate-at-damage; required if both lose entries and their results differ',
+    )
+    .option('--output <directory>', 'destination (default: <directory>.repaired)')
+    .option(...DRY_RUN)
+    .option('--yes', 'do not ask for confirmation')
     .action(action('repair'))
   program
     .command('trim <directory>')
-    .description('removes the oldest segments of a closed log, also where the disk is full; keeps what consumers need')
-    .option('--before <index>', 'this becomes the first entry')
-    .option('--keep-bytes <bytes>', 'the segments may take so much together, such as 500M')
-    .option('--force', 'also what consumers have yet to process')
+    .description('delete the oldest segments, even on a full disk; stop the writer first')
+    .option('--before <index>', 'delete the entries before this index')
+    .option('--keep-bytes <bytes>', 'delete segments until the log fits in this size, such as 500M')
+    .option('--force', 'also delete entries that consumers have not processed')
+    .option(...DRY_RUN)
     .action(action('trim'))
   program
     .command('copy <directory> <to>')
-    .description('the entries in a new log, with another encoding or format; says what stays behind')
-    .option('--encoding <name>', 'text, json, bytes or structured, default the same')
-    .option('--log-format <format>', 'binary or ndjson, default the same')
-    .option('--from <index>', 'first entry to copy')
+    .description('copy entries and checkpoints to a new log')
+    .option('--encoding <name>', 'text, json, bytes or structured; payloads are validated, not converted')
+    .option('--log-format <format>', 'binary or ndjson (default: same as the source)')
+    .option('--from <index>', 'first index to copy')
     .action(action('copy'))
   program
     .command('backup <directory> <to>')
@@ -195,46 +213,49 @@ function inStore(command: Command): Command {
 }
 
 function consumerCommands(program: Command): void {
-  const consumers = program.command('consumers').description('the stored places of consumers')
+  const consumers = program.command('consumers').description('show or change consumer checkpoints')
   consumers
     .command('list <directory>')
-    .option('--json', 'as JSON')
-    .description('all of them')
+    .option(...JSON_OUTPUT)
+    .description('list checkpoints, lag and failures')
     .action(action('consumers', 'list'))
   consumers
     .command('show <directory> <name>')
-    .option('--json', 'as JSON')
-    .description('one')
+    .option(...JSON_OUTPUT)
+    .description('show one consumer')
     .action(action('consumers', 'show'))
   consumers
     .command('seek <directory> <name> <index>')
-    .description('the next entry it gets is <index> (or start, end); the log must be closed')
+    .description('resume at an index, "start" or "end"; stop the writer first')
+    .option(...DRY_RUN)
     .action(action('consumers', 'seek'))
   consumers
     .command('reset <directory> <name>')
-    .description('it begins at the first entry again; the log must be closed')
+    .description('resume at the first entry; stop the writer first')
+    .option(...DRY_RUN)
     .action(action('consumers', 'reset'))
   consumers
     .command('delete <directory> <name>')
-    .description('forgets it, so that retention no longer waits for it; the log must be closed')
+    .description('delete a checkpoint and its retention hold; stop the writer first')
+    .option(...DRY_RUN)
     .action(action('consumers', 'delete'))
 }
 
 function machineCommands(program: Command): void {
   program
     .command('bench <directory>')
-    .description('what each sync policy and way of writing gives on the disk of this directory')
-    .option('--seconds <count>', 'for each', '2')
-    .option('--size <bytes>', 'of an entry', '256')
-    .option('--json', 'as JSON')
+    .description('measure append latency and throughput on this disk')
+    .option('--seconds <count>', 'duration of each measurement', '2')
+    .option('--size <bytes>', 'entry size', '256')
+    .option(...JSON_OUTPUT)
     .action(action('bench'))
   program
     .command('doctor <directory>')
-    .description('what the place of a log promises: file system, mount, direct I/O, lock, permissions, clock, space')
-    .option('--json', 'as JSON')
+    .description('check the file system, free space, permissions, clock and locking')
+    .option(...JSON_OUTPUT)
     .action(action('doctor'))
   program
     .command('completion <shell>')
-    .description('a completion script for bash, zsh or fish: eval "$(walrus completion bash)"')
+    .description('print a completion script for bash, zsh or fish')
     .action(action('completion'))
 }

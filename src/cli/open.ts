@@ -1,41 +1,46 @@
-import { inspectWal } from '../admin/inspect.js'
+import { resolve } from 'node:path'
+import { assertIsLog } from '../admin/inspect.js'
 import { followWal } from '../api/follow.js'
 import { openWal } from '../api/open.js'
-import { BUILT_IN_NAMES, builtIn } from '../codec/encodings/built-in.js'
+import { builtIn } from '../codec/encodings/built-in.js'
 import { bytes } from '../codec/encodings/encoding.js'
-import type { Encoding, Wal, WalOptions, WalReader } from '../core/types.js'
+import type { Manifest } from '../codec/metadata/manifest.js'
+import type { Encoding, Wal, WalReader } from '../core/types.js'
+import { nodeFileSystem } from '../file-system/node.js'
+import { readManifest } from '../segments/catalog/load.js'
 import { note } from './print.js'
 
-/** Warnings and errors as lines on standard error; and that a log had to be recovered, which a program takes for granted and an operator does not. */
+/** Prints warnings, errors and crash recovery to standard error. */
 export const logger = {
   debug() {},
-  info: (fields: object, message?: string) => 'copiedEntries' in fields && say(fields, message),
-  warn: say,
-  error: say,
+  info: (fields: object, message?: string) => 'copiedEntries' in fields && logLine(fields, message),
+  warn: logLine,
+  error: logLine,
 }
 
-function say(fields: object, message?: string): void {
-  const why = 'error' in fields && fields.error instanceof Error ? `: ${fields.error.message}` : ''
-  if (message !== undefined) note(`walrus: ${message}${why}`)
+function logLine(fields: object, message?: string): void {
+  const { err, error = err } = fields as { error?: unknown; err?: unknown }
+  if (message !== undefined) note(`walrus: ${message}${error instanceof Error ? `: ${error.message}` : ''}`)
 }
 
-/** What a log may be created with here. */
-export const ENCODING_NAMES = BUILT_IN_NAMES
-
-/** The built-in encoding of that name; bytes for one of somebody's own, which nobody can decode here. */
+/** Returns a built-in encoding, or `bytes()` for a custom one, which the CLI cannot decode. */
 export function encodingNamed(name: string): Encoding<unknown, unknown> {
   return builtIn(name) ?? (bytes() as Encoding<unknown, unknown>)
 }
 
-/** Opens a log for reading, beside its writer if there is one, decoding what the built-in encodings can. */
-export async function openReader(directory: string): Promise<WalReader<unknown>> {
-  const { encoding } = await inspectWal(directory)
-  return followWal(directory, { encoding: encodingNamed(encoding), logger })
+/** @throws WAL_NOT_FOUND, WAL_CORRUPT */
+export async function storedSettings(directory: string): Promise<Pick<Manifest, 'encoding' | 'format'>> {
+  await assertIsLog(nodeFileSystem, resolve(directory))
+  return readManifest(nodeFileSystem, resolve(directory))
 }
 
-/** Opens a log for write under its stored encoding; it must be closed elsewhere. */
-export async function openWriter(directory: string, options: WalOptions = {}): Promise<Wal<unknown, unknown>> {
-  const { encoding } = await inspectWal(directory)
-  const named = encodingNamed(encoding)
-  return openWal(directory, { ...options, encoding: { ...named, name: encoding }, logger })
+/** Opens a follower that returns the stored bytes. */
+export function openReader(directory: string): Promise<WalReader<Buffer>> {
+  return followWal(directory, { logger })
+}
+
+/** Opens an existing log for writing, without decoding. */
+export async function openWriter(directory: string): Promise<Wal<unknown, never>> {
+  const { encoding, format } = await storedSettings(directory)
+  return openWal(directory, { encoding: { ...bytes(), name: encoding }, format, logger })
 }

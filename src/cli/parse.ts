@@ -1,37 +1,52 @@
+import type { EntryFilter } from '../inspector-server/filter.js'
+import type { PayloadEncoding } from '../inspector-server/payload.js'
+import { systemClock } from '../util/clock.js'
 import { UsageError } from './run.js'
 
-/** A whole number as the shell gives it. */
-export function wholeNumber(option: string, given: string | undefined): number | undefined {
-  if (given === undefined) return undefined
-  const value = Number(given)
-  if (given.trim() !== '' && Number.isSafeInteger(value) && value >= 0) return value
-  throw new UsageError(`${option} takes a whole number, got '${given}'`)
+const BYTE_UNITS: Readonly<Record<string, number>> = { '': 1, k: 2 ** 10, m: 2 ** 20, g: 2 ** 30, t: 2 ** 40 }
+const TIME_UNITS: Readonly<Record<string, number>> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 }
+
+export function wholeNumber(option: string, text: string | undefined): number | undefined {
+  if (text === undefined) return undefined
+  if (/^\d+$/.test(text) && Number.isSafeInteger(Number(text))) return Number(text)
+  throw new UsageError(`${option} must be a non-negative integer, got '${text}'`)
 }
 
-const UNITS: Readonly<Record<string, number>> = { '': 1, k: 2 ** 10, m: 2 ** 20, g: 2 ** 30, t: 2 ** 40 }
-
-/** A number of bytes, with or without a unit of powers of 1024: 4096, 64k, 1.5G, 512 MiB. */
-export function byteCount(option: string, given: string | undefined): number | undefined {
-  if (given === undefined) return undefined
-  const [, number, unit = ''] = /^(\d+(?:\.\d+)?)\s*(?:([kmgt])(?:i?b)?|b)?$/i.exec(given.trim()) ?? []
-  const value = Math.floor(Number(number) * UNITS[unit.toLowerCase()]!)
+/** Parses a size such as 4096, 64k, 1.5G or 512 MiB. Units are powers of 1024. */
+export function byteCount(option: string, text: string | undefined): number | undefined {
+  if (text === undefined) return undefined
+  const [, number, unit = ''] = /^(\d+(?:\.\d+)?)\s*(?:([kmgt])(?:i?b)?|b)?$/i.exec(text.trim()) ?? []
+  const value = Math.floor(Number(number) * BYTE_UNITS[unit.toLowerCase()]!)
   if (Number.isSafeInteger(value)) return value
-  throw new UsageError(`${option} takes a number of bytes, such as 4096, 64k or 1.5G; got '${given}'`)
+  throw new UsageError(`${option} must be a size such as 4096, 64k or 1.5G, got '${text}'`)
 }
 
-/** Milliseconds since the Unix epoch, from those or from anything that Date takes. */
-export function time(option: string, given: string | undefined): number | undefined {
-  if (given === undefined) return undefined
-  const value = /^\d+(\.\d+)?$/.test(given) ? Number(given) : Date.parse(given)
-  if (Number.isFinite(value)) return value
-  throw new UsageError(`${option} takes a time, such as 2026-03-01T12:00Z or milliseconds since 1970; got '${given}'`)
+/** Converts an ISO 8601 time, Unix milliseconds, or an age such as 10m or 1h30m to Unix milliseconds. */
+export function time(option: string, text: string | undefined): number | undefined {
+  if (text === undefined) return undefined
+  if (/^\d+(\.\d+)?$/.test(text)) return Number(text)
+  if (/^(\d+(\.\d+)?(ms|[smhd]))+$/.test(text)) {
+    const parts = [...text.matchAll(/([\d.]+)([a-z]+)/g)]
+    return parts.reduce((at, [, count, unit]) => at - Number(count) * TIME_UNITS[unit!]!, systemClock.now())
+  }
+  // Date.parse() alone would accept "last 5" and turn February 30 into March 2.
+  const day = text.slice(0, 10)
+  if (new Date(day).toJSON()?.startsWith(`${day}T`) && Number.isFinite(Date.parse(text))) return Date.parse(text)
+  throw new UsageError(
+    `${option} must be an age such as 10m, a time such as 2026-03-01T12:00Z, or Unix milliseconds, got '${text}'`,
+  )
 }
 
-export function oneOf<T extends string>(
-  option: string,
-  given: string | undefined,
-  values: readonly T[],
-): T | undefined {
-  if (given === undefined || (values as readonly string[]).includes(given)) return given as T | undefined
-  throw new UsageError(`${option} takes ${values.join(', ')}; got '${given}'`)
+export function oneOf<T extends string>(option: string, text: string | undefined, values: readonly T[]): T | undefined {
+  if (text === undefined || (values as readonly string[]).includes(text)) return text as T | undefined
+  throw new UsageError(`${option} must be one of ${values.join(', ')}, got '${text}'`)
+}
+
+export async function entryFilter(
+  text: string | undefined,
+  encoding: PayloadEncoding,
+): Promise<EntryFilter | undefined> {
+  if (text === undefined) return undefined
+  const { compileFilter } = await import('../inspector-server/filter.js')
+  return compileFilter(text, encoding)
 }

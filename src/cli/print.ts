@@ -1,19 +1,25 @@
 import { once } from 'node:events'
 import type { Context } from './run.js'
+import { escapeControls } from './text.js'
 
-/** Writes to standard output and waits where the reader is slow. */
+/** Writes to standard output with backpressure. */
 export async function print(text: string | Uint8Array, { signal }: Pick<Context, 'signal'>): Promise<void> {
   signal.throwIfAborted()
   if (!process.stdout.write(text)) await once(process.stdout, 'drain', { signal })
 }
 
-export function note(text: string): void {
-  process.stderr.write(`${text}\n`)
+export function printJson(value: unknown, context: Pick<Context, 'signal'>): Promise<void> {
+  return print(`${JSON.stringify(value, undefined, 2)}\n`, context)
 }
 
-/** A table without lines, as other tools of the shell print them. `right`: columns of numbers. What is in it has one column a character. */
+/** Writes one status line to standard error. */
+export function note(text: string): void {
+  process.stderr.write(`${escapeControls(text)}\n`)
+}
+
+/** Formats a borderless table. `right` lists the right-aligned columns. */
 export function tableText(head: string[], rows: string[][], right: readonly number[] = []): string {
-  const lines = [head, ...rows]
+  const lines = [head, ...rows].map(cells => cells.map(escapeControls))
   const widths = head.map((_, column) => Math.max(...lines.map(cells => cells[column]!.length)))
   const padded = (cell: string, column: number) =>
     right.includes(column) ? cell.padStart(widths[column]!) : cell.padEnd(widths[column]!)

@@ -2,7 +2,7 @@ import type { Progress } from '../core/types.js'
 import type { Context } from './run.js'
 import { bytesText } from './text.js'
 
-/** Shows how far something is, on a terminal and unless it was told not to. */
+/** Runs `work` with a progress bar if standard error is a terminal and --no-progress is not set. */
 export async function withProgress<R>(
   label: string,
   { isTerminal, progress = true }: Pick<Context, 'isTerminal'> & { progress?: boolean | undefined },

@@ -5,9 +5,9 @@ import { oneOf } from './parse.js'
 import { note, print } from './print.js'
 import { withProgress } from './progress.js'
 import { type Context, Exit, UsageError } from './run.js'
-import { countText, plural } from './text.js'
+import { countText, linesText, plural } from './text.js'
 
-interface RepairOptions {
+interface Options {
   strategy?: string
   output?: string
   dryRun?: boolean
@@ -15,50 +15,51 @@ interface RepairOptions {
   progress?: boolean
 }
 
-/** `walrus repair`: tells what a repair would keep, asks, and writes it into a new directory. */
-export async function run([directory]: [string], options: RepairOptions, context: Context): Promise<void> {
-  const strategy = oneOf('--strategy', options.strategy, ['truncate-at-damage', 'salvage']) ?? 'truncate-at-damage'
+export async function run([directory]: [string], options: Options, context: Context): Promise<void> {
+  const requested = oneOf('--strategy', options.strategy, ['truncate-at-damage', 'salvage'])
   const { output, progress } = options
   const { signal, isTerminal } = context
-  const repair = (dryRun: boolean) =>
-    withProgress(dryRun ? 'reading' : 'writing', { isTerminal, progress }, onProgress =>
-      repairWal(directory, {
-        strategy,
-        dryRun,
-        signal,
-        ...(output === undefined ? {} : { output }),
-        ...(onProgress === undefined ? {} : { onProgress }),
-      }),
+  const repair = (strategy: RepairReport['strategy'], dryRun: boolean) =>
+    withProgress(dryRun ? 'planning' : 'writing', { isTerminal, progress }, onProgress =>
+      repairWal(directory, { strategy, dryRun, signal, output, onProgress }),
     )
-  const planned = await repair(true)
-  await print(planText(planned), context)
-  if (options.dryRun) return
-  if (!options.yes) await ask(`Write them into ${planned.output}?`, context)
-  const done = await repair(false)
-  note(`${done.output} is written. Look at it, then put it in the place of ${directory}.`)
+  const salvage = await repair('salvage', true)
+  const truncate = await repair('truncate-at-damage', true)
+  const findings = salvage.findings.map(({ kind, message }) => `${kind}: ${message}`)
+  await print(linesText([...findings, ...planLines(salvage), ...planLines(truncate)]), context)
+  // Choosing between gaps and a shorter history depends on the application, so it has no default.
+  const hasTradeoff = salvage.lostRanges.length > 0 && salvage.keptEntries !== truncate.keptEntries
+  const strategy = requested ?? (hasTradeoff ? undefined : 'salvage')
+  if (options.dryRun) return note(`dry run: ${strategy ?? 'the chosen --strategy'} would write ${salvage.output}`)
+  if (strategy === undefined)
+    throw new UsageError('both strategies lose entries. Choose --strategy salvage or --strategy truncate-at-damage.')
+  if (!options.yes) await confirm(`Write ${salvage.output} using ${strategy}?`, context)
+  const report = await repair(strategy, false)
+  note(
+    `wrote ${plural(report.keptEntries, 'entry', 'entries')} to ${report.output}. Check it, then swap it with ${directory}.`,
+  )
 }
 
-function planText({ findings, keptEntries, lostRanges, consumers, output, strategy }: RepairReport): string {
-  const lines = findings.map(({ kind, message }) => `${kind}: ${message}`)
-  lines.push(`${strategy} keeps ${plural(keptEntries, 'entry', 'entries')} in ${output}`)
-  for (const { firstIndex, lastIndex, count } of lostRanges)
-    lines.push(`lost: ${countText(count)}, ${countText(firstIndex)} to ${countText(lastIndex)}`)
-  if (lostRanges.length === 0) lines.push('nothing is lost')
-  lines.push(...consumers.map(consumerText))
-  return `${lines.join('\n')}\n`
+function planLines({ strategy, keptEntries, lostRanges, consumers }: RepairReport): string[] {
+  const lost = lostRanges.reduce((sum, { count }) => sum + count, 0)
+  return [
+    `${strategy} keeps ${plural(keptEntries, 'entry', 'entries')} and loses ${countText(lost)}`,
+    ...lostRanges.map(({ firstIndex, lastIndex }) => `  lost: ${firstIndex} to ${lastIndex}`),
+    ...consumers.map(({ name, checkpointIndex, repairedIndex, error }) => {
+      if (error !== undefined) return `  consumer ${name} needs a seek: ${error.message}`
+      const change = repairedIndex === checkpointIndex ? 'stays at' : `moves from ${checkpointIndex} to`
+      return `  consumer ${name}: checkpoint ${change} ${repairedIndex}`
+    }),
+  ]
 }
 
-function consumerText({ name, checkpointIndex, repairedIndex, error }: RepairReport['consumers'][number]): string {
-  if (error !== undefined) return `consumer ${name} has to seek: ${error.message}`
-  const goesOn = `consumer ${name} goes on behind entry ${countText(repairedIndex ?? 0)}`
-  return repairedIndex === checkpointIndex ? goesOn : `${goesOn}; it had come to ${countText(checkpointIndex ?? 0)}`
-}
-
-async function ask(question: string, { signal }: Context): Promise<void> {
-  if (!process.stdin.isTTY) throw new UsageError(`${question} Nobody is there to answer: say --yes or --dry-run.`)
+async function confirm(question: string, { signal }: Context): Promise<void> {
+  if (!process.stdin.isTTY)
+    throw new UsageError('cannot ask for confirmation without a terminal. Pass --yes or --dry-run.')
   const terminal = createInterface({ input: process.stdin, output: process.stderr })
   try {
-    const answer = await terminal.question(`${question} [y/N] `, { signal })
+    // Ctrl+C and Ctrl+D reject the question.
+    const answer = await terminal.question(`${question} [y/N] `, { signal }).catch(() => 'no')
     if (!/^y(es)?$/i.test(answer.trim())) throw new Exit(1)
   } finally {
     terminal.close()

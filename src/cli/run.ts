@@ -1,14 +1,13 @@
-import type { WalError } from '../core/errors.js'
+import { escapeControls } from './text.js'
 
-/** What a command is given beside its arguments. */
 export interface Context {
   /** Aborted by SIGINT and SIGTERM. */
   readonly signal: AbortSignal
-  /** Whether standard error is a terminal that a progress bar may be drawn on. */
+  /** Whether standard error is a terminal. */
   readonly isTerminal: boolean
 }
 
-/** Ends a command with this exit code, having said all it has to say. */
+/** Ends a command with an exit code and no further output. */
 export class Exit extends Error {
   readonly exitCode: number
 
@@ -18,45 +17,41 @@ export class Exit extends Error {
   }
 }
 
-/** Ends a command with 1 and one line on standard error. */
+/** An expected failure: exit code 1 and one line on standard error. */
 export class UsageError extends Error {}
 
-/**
- * Runs a command to its end. Exit codes: 0 done, 1 wrong use or no answer, what the command says otherwise, 130 after SIGINT. A pipe
- * that the reader has closed ends the command quietly, as it ends other tools.
- */
+/** Runs a command and sets the exit code. A signal gives 130. EPIPE, as in `walrus cat | head`, gives 0. */
 export async function runCommand(command: (context: Context) => Promise<void>): Promise<void> {
   const stop = new AbortController()
   const interrupt = () => stop.abort(new Exit(130))
   for (const name of ['SIGINT', 'SIGTERM'] as const) process.once(name, interrupt)
   process.stdout.on('error', error => {
-    if ((error as NodeJS.ErrnoException).code !== 'EPIPE') throw error
-    stop.abort(new Exit(0))
+    // The last write can fail after the command has returned, so report the error here.
+    const isClosedPipe = (error as NodeJS.ErrnoException).code === 'EPIPE'
+    if (!isClosedPipe && !stop.signal.aborted) process.exitCode = reportError(error)
+    stop.abort(new Exit(isClosedPipe ? 0 : 1))
   })
   try {
     await command({ signal: stop.signal, isTerminal: process.stderr.isTTY === true })
   } catch (error) {
-    // What was interrupted says that it was; why is for us to know.
-    process.exitCode = exitCodeOf(stop.signal.aborted ? stop.signal.reason : error)
+    // Node.js wraps the abort reason in an AbortError.
+    process.exitCode = reportError(stop.signal.aborted ? stop.signal.reason : error)
   } finally {
     for (const name of ['SIGINT', 'SIGTERM'] as const) process.removeListener(name, interrupt)
   }
 }
 
-function exitCodeOf(error: unknown): number {
+function reportError(error: unknown): number {
   if (error instanceof Exit) return error.exitCode
-  process.stderr.write(`walrus: ${lineOf(error)}\n`)
+  process.stderr.write(`walrus: ${formatError(error)}\n`)
   return 1
 }
 
-/** A port in use, a directory that is not there: the message names the call and what it was about. */
-function isFromSystem(error: unknown): error is Error {
-  return error instanceof Error && typeof (error as NodeJS.ErrnoException).syscall === 'string'
-}
-
-/** One line; what neither we nor the system refused keeps its stack, for it is a bug. */
-function lineOf(error: unknown): string {
-  if (error instanceof Error && error.name === 'WalError') return `${(error as WalError).code}: ${error.message}`
-  if (error instanceof UsageError || isFromSystem(error)) return error.message
-  return error instanceof Error ? (error.stack ?? error.message) : String(error)
+/** Expected errors take one line. Anything else is a bug and keeps its stack trace. */
+function formatError(error: unknown): string {
+  if (!(error instanceof Error)) return String(error)
+  const { name, message, code } = error as NodeJS.ErrnoException
+  if (name === 'WalError') return escapeControls(`${code}: ${message}`)
+  if (error instanceof UsageError || name === 'FilterError' || code !== undefined) return escapeControls(message)
+  return error.stack ?? message
 }

@@ -1,31 +1,34 @@
-import { printEntries } from './cat.js'
-import { ENTRY_FORMATS } from './entry-text.js'
-import { filterOf } from './filter.js'
-import { openReader } from './open.js'
-import { oneOf, wholeNumber } from './parse.js'
-import type { Context } from './run.js'
+import { ENTRY_FORMATS, noteGaps, printEntries } from './entry-format.js'
+import { encodingNamed, openReader, storedSettings } from './open.js'
+import { entryFilter, oneOf, wholeNumber } from './parse.js'
+import { type Context, UsageError } from './run.js'
 
-interface TailOptions {
+interface Options {
   follow?: boolean
-  lines?: string
+  lines: string
   filter?: string
   format?: string
 }
 
-/** `walrus tail`: the last entries, and with -f those that follow. */
-export async function run([directory]: [string], options: TailOptions, context: Context): Promise<void> {
-  // An array has an end, which a tail has not.
+export async function run([directory]: [string], options: Options, context: Context): Promise<void> {
   const format = oneOf('--format', options.format, ENTRY_FORMATS) ?? 'table'
-  const lines = wholeNumber('--lines', options.lines) ?? 10
-  const filter = filterOf(options.filter)
+  if (options.follow && format === 'json')
+    throw new UsageError('--follow cannot print a JSON array because the output never ends. Use --format ndjson.')
+  let remaining = wholeNumber('--lines', options.lines)!
+  const encoding = encodingNamed((await storedSettings(directory)).encoding)
+  const selection = { filter: await entryFilter(options.filter, encoding), skipGaps: true, signal: context.signal }
   const reader = await openReader(directory)
-  const { signal } = context
-  const from = Math.max(reader.firstIndex, reader.lastIndex + 1 - lines)
-  const chosen = { from, signal, ...(filter === undefined ? {} : { filter }) }
-  const limit = Number.POSITIVE_INFINITY
   try {
-    const entries = options.follow ? reader.tail(chosen) : reader.replay(chosen)
-    await printEntries(entries, { format: options.follow && format === 'json' ? 'ndjson' : format, limit }, context)
+    const to = reader.lastIndex
+    let from = to + 1
+    if (remaining > 0)
+      for await (const { index } of reader.replay({ ...selection, to, reverse: true })) {
+        from = index
+        if (--remaining === 0) break
+      }
+    noteGaps(reader, from)
+    const entries = options.follow ? reader.tail({ ...selection, from }) : reader.replay({ ...selection, from, to })
+    await printEntries(entries.chunks(), { format, encoding }, context)
   } finally {
     await reader.close()
   }

@@ -1,6 +1,20 @@
 const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB']
 
-/** 1536 is `1.5 KiB`. */
+const ESCAPES: Readonly<Record<string, string>> = { '\n': '\\n', '\r': '\\r', '\t': '\\t' }
+
+/** Escapes characters that could move the cursor, send terminal commands or reorder text. */
+export function escapeControls(text: string): string {
+  return text.replace(
+    /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu,
+    character => ESCAPES[character] ?? `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
+  )
+}
+
+export function linesText(lines: readonly string[]): string {
+  return lines.map(line => `${escapeControls(line)}\n`).join('')
+}
+
+/** Formats 1536 as `1.5 KiB`. */
 export function bytesText(bytes: number): string {
   let value = bytes
   let unit = 0
@@ -12,7 +26,7 @@ export function bytesText(bytes: number): string {
 }
 
 export function timeText(timestamp: number | undefined): string {
-  if (timestamp === undefined || !Number.isFinite(timestamp)) return ''
+  if (timestamp === undefined || !Number.isFinite(timestamp)) return 'unknown'
   return Math.abs(timestamp) <= 8.64e15 ? new Date(timestamp).toISOString() : String(timestamp)
 }
 

@@ -1,4 +1,3 @@
-import type { TrimOptions } from '../admin/trim.js'
 import { trimWal } from '../admin/trim.js'
 import { byteCount, wholeNumber } from './parse.js'
 import { note } from './print.js'
@@ -9,22 +8,24 @@ interface Options {
   before?: string
   keepBytes?: string
   force?: boolean
+  dryRun?: boolean
 }
 
-/** `walrus trim`: removes the oldest segments of a log that nobody writes, also where the disk has no byte left. */
-export async function run([directory]: [string], { before, keepBytes, force = false }: Options): Promise<void> {
+export async function run([directory]: [string], options: Options): Promise<void> {
+  const { force, dryRun } = options
+  const before = wholeNumber('--before', options.before)
+  const keepBytes = byteCount('--keep-bytes', options.keepBytes)
   if ((before === undefined) === (keepBytes === undefined))
-    throw new UsageError('say either --before <index> or --keep-bytes <bytes>')
-  const limit: TrimOptions =
-    before === undefined
-      ? { keepBytes: byteCount('--keep-bytes', keepBytes)! }
-      : { before: wholeNumber('--before', before)! }
-  const { firstIndex, removedSegments, freedBytes, heldFor } = await trimWal(directory, { ...limit, force })
-  const removed = `${plural(removedSegments, 'segment')} removed, ${bytesText(freedBytes)} freed`
-  note(`${removed}; the first entry is ${countText(firstIndex)}`)
-  if (heldFor.length === 0 && firstIndex < (limit.before ?? 0)) note('Whole segments go, and the newest one stays.')
+    throw new UsageError('pass exactly one of --before <index> and --keep-bytes <bytes>')
+  const { firstIndex, removedSegments, freedBytes, heldFor } = await trimWal(directory, {
+    before,
+    keepBytes,
+    force,
+    dryRun,
+  })
+  const segments = `${plural(removedSegments, 'segment')} (${bytesText(freedBytes)})`
+  note(`${dryRun ? 'dry run: would delete' : 'deleted'} ${segments}; first index ${countText(firstIndex)}`)
   if (heldFor.length > 0)
-    note(
-      `Less than asked for: ${heldFor.join(', ')} ${heldFor.length === 1 ? 'has' : 'have'} yet to process what stays. --force removes it all the same.`,
-    )
+    note(`Unprocessed entries are retained for: ${heldFor.join(', ')}. Use --force to delete them.`)
+  else if (firstIndex < (before ?? 0)) note('The newest segment is never trimmed.')
 }

@@ -1,26 +1,26 @@
 import type { IncomingMessage, ServerResponse } from 'node:http'
-import type { Answer, Question } from './answer.js'
+import type { HttpRequest, HttpResponse } from './http.js'
 
-/** What of a web `Request` is used. */
+/** The subset of a Fetch API `Request` that the inspector uses. */
 export interface WebRequest {
   readonly method: string
   readonly url: string
   readonly headers: { get(name: string): string | null }
 }
 
-/** A `FastifyRequest` and its `FastifyReply`, as far as they are used. */
+/** The subset of Fastify's request and reply that the inspector uses. */
 export interface FastifyLike {
   request: { readonly raw: IncomingMessage; readonly routeOptions?: { readonly url?: string | undefined } }
   reply: { readonly raw: ServerResponse; hijack(): unknown }
 }
 
-/** A `Context` of hono, as far as it is used. */
+/** The subset of Hono's `Context` that the inspector uses. */
 export interface HonoLike {
   readonly req: { readonly raw: WebRequest; readonly routePath?: string }
   readonly env?: unknown
 }
 
-/** A page that shows a log; made by `inspectorFor`. As it is it is the handler of each of these servers. */
+/** The request handler returned by `inspectorFor`. */
 export interface Inspector {
   /** node:http: `createServer(inspector)`; express: `app.use('/wal', inspector)`. */
   (request: IncomingMessage, response: ServerResponse, next?: (error?: unknown) => void): void
@@ -28,35 +28,39 @@ export interface Inspector {
   (request: FastifyLike['request'], reply: FastifyLike['reply']): void
   /** hono: `app.all('/wal/*', inspector)`. */
   (context: HonoLike): Promise<Response>
-  /** Answers a web `Request`, for whatever server has these. Of who asks it knows nothing: its `hosts` and the token have to do. */
+  /** Handles a Fetch API request. The client address is unavailable here, so only `hosts` and the token are checked. */
   readonly fetch: (request: WebRequest) => Promise<Response>
-  /** What requests have to bring; undefined where none is asked for. */
+  /** The access token, or undefined if authentication is disabled. */
   readonly token: string | undefined
-  /** Stops looking at the log, which stays open. Requests are answered with 410 from then on. */
+  /** Stops sampling and responds to later requests with 410. The log stays open. */
   close(): void
 }
 
-export type Answerer = (question: Question, base: string) => Promise<Answer>
+export type Handler = (request: HttpRequest, base: string) => Promise<HttpResponse>
 
-type Given = [IncomingMessage | FastifyLike['request'] | HonoLike, (ServerResponse | FastifyLike['reply'])?, unknown?]
+type HandlerArguments = [
+  IncomingMessage | FastifyLike['request'] | HonoLike,
+  (ServerResponse | FastifyLike['reply'])?,
+  unknown?,
+]
 
-/** One function for all of these servers: they differ in what they give. */
-export function adapted(answer: Answerer, path: string | undefined): (...given: Given) => unknown {
+/** Creates one handler for all supported frameworks, which it distinguishes by their arguments. */
+export function createHandler(handle: Handler, path: string | undefined): (...args: HandlerArguments) => unknown {
   return (...[first, second]) => {
     if ('req' in first)
-      return answerWeb(first.req.raw, answer, { base: path ?? baseOf(first.req.routePath), env: first.env })
+      return handleWeb(first.req.raw, handle, { base: path ?? mountPath(first.req.routePath), env: first.env })
     if (second !== undefined && 'hijack' in second) {
       second.hijack()
       const { raw, routeOptions } = first as FastifyLike['request']
-      return void answerNode(raw, second.raw, answer, path ?? baseOf(routeOptions?.url))
+      return void handleNode(raw, second.raw, handle, path ?? mountPath(routeOptions?.url))
     }
     const request = first as IncomingMessage & { baseUrl?: string }
-    return void answerNode(request, second as ServerResponse, answer, path ?? baseOf(request.baseUrl))
+    return void handleNode(request, second as ServerResponse, handle, path ?? mountPath(request.baseUrl))
   }
 }
 
-/** `/wal/*` and `/wal` are `/wal/`. */
-function baseOf(route: string | undefined): string {
+/** Converts a route such as `/wal/*` or `/wal` to `/wal/`. */
+function mountPath(route: string | undefined): string {
   return withSlash((route ?? '').replace(/\*.*$/, ''))
 }
 
@@ -64,34 +68,34 @@ function withSlash(path: string): string {
   return path.endsWith('/') ? path : `${path}/`
 }
 
-async function answerNode(
+async function handleNode(
   request: IncomingMessage & { originalUrl?: string },
   response: ServerResponse,
-  answer: Answerer,
+  handle: Handler,
   base: string,
 ): Promise<void> {
   const header = (name: string) => request.headers[name]?.toString()
-  const asked = { method: request.method ?? 'GET', header, remoteAddress: request.socket.remoteAddress }
-  const { status, headers, body } = await answer(
-    { ...asked, ...placeOf(request.originalUrl ?? request.url ?? '/', base) },
+  const common = { method: request.method ?? 'GET', header, remoteAddress: request.socket.remoteAddress }
+  const { status, headers, body } = await handle(
+    { ...common, ...parseUrl(request.originalUrl ?? request.url ?? '/', base) },
     withSlash(base),
   )
   response.writeHead(status, { ...headers, 'content-length': Buffer.byteLength(body) })
   response.end(request.method === 'HEAD' ? undefined : body)
 }
 
-/** `env`: what hono's server for Node.js gives along has the connection. */
-export async function answerWeb(
+/** On Node.js, Hono exposes the client socket through `env`. */
+export async function handleWeb(
   request: WebRequest,
-  answer: Answerer,
+  handle: Handler,
   { base, env }: { base: string; env?: unknown },
 ): Promise<Response> {
   const url = new URL(request.url)
   const { incoming } = (env ?? {}) as { incoming?: IncomingMessage }
   const header = (name: string) => request.headers.get(name) ?? (name === 'host' ? url.host : undefined)
-  const asked = { method: request.method, header, remoteAddress: incoming?.socket?.remoteAddress }
-  const { status, headers, body } = await answer(
-    { ...asked, ...placeOf(url.pathname + url.search, base) },
+  const common = { method: request.method, header, remoteAddress: incoming?.socket?.remoteAddress }
+  const { status, headers, body } = await handle(
+    { ...common, ...parseUrl(url.pathname + url.search, base) },
     withSlash(base),
   )
   return new Response(request.method === 'HEAD' ? null : (body as ConstructorParameters<typeof Response>[0]), {
@@ -100,12 +104,12 @@ export async function answerWeb(
   })
 }
 
-/** What of an address lies below the mount. Whatever does not lie below it is asked for as it is, and not found. */
-function placeOf(url: string, base: string): Pick<Question, 'path' | 'query' | 'slashed'> {
+/** Makes a URL relative to the mount path. Other paths keep their leading slash and so match no route. */
+function parseUrl(url: string, base: string): Pick<HttpRequest, 'path' | 'query' | 'redirect'> {
   const { pathname, search, searchParams: query } = new URL(url, 'http://localhost')
   const mount = withSlash(base)
-  if (pathname.startsWith(mount)) return { path: pathname.slice(mount.length), query, slashed: undefined }
+  if (pathname.startsWith(mount)) return { path: pathname.slice(mount.length), query, redirect: undefined }
   const isMount = `${pathname}/` === mount
-  const slashed = isMount ? `./${pathname.slice(pathname.lastIndexOf('/') + 1)}/${search}` : undefined
-  return { path: isMount ? '' : pathname, query, slashed }
+  const redirect = isMount ? `./${pathname.slice(pathname.lastIndexOf('/') + 1)}/${search}` : undefined
+  return { path: isMount ? '' : pathname, query, redirect }
 }

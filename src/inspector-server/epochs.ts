@@ -3,7 +3,7 @@ import type { SegmentInfo } from '../core/types.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { readManifest, readSegmentFile } from '../segments/catalog/load.js'
 
-/** The epochs that segments begin in, read from their headers once: a header never changes. */
+/** Caches the starting epoch of each segment. Segment headers are immutable. */
 export class Epochs {
   readonly #directory: string
   readonly #known = new Map<number, number>()
@@ -12,7 +12,7 @@ export class Epochs {
     this.#directory = directory
   }
 
-  /** By id of the segment; those that cannot be read (a log in memory has no files) are left out. */
+  /** Maps segment IDs to epochs. Omits segments whose header cannot be read from the real file system. */
   async of(segments: readonly SegmentInfo[]): Promise<ReadonlyMap<number, number>> {
     const unknown = segments.filter(({ id }) => !this.#known.has(id))
     if (unknown.length > 0) await this.#read(unknown).catch(() => undefined)

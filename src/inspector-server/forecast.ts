@@ -2,52 +2,52 @@ import type { SegmentInfo } from '../core/types.js'
 import type { InspectorOptions } from './options.js'
 import type { Sample } from './sampler.js'
 
-/** What becomes of the disk if things go on as they do. */
+/** Projected disk usage at the current write rate. */
 export interface Forecast {
-  /** Bytes a second, by what was seen since somebody looks; undefined before ten seconds of it. */
+  /** Bytes per second over the recent samples. Undefined for the first ten seconds. */
   recentRate: number | undefined
-  /** Bytes a second, by the timestamps of the entries that there are; undefined where they tell no span. */
+  /** Bytes per second over the timestamp range of the log. Undefined if that range is empty. */
   longRate: number | undefined
-  /** Bytes that retention lets the log grow to, at the rate that is known best; undefined without limits. */
+  /** Estimated size at which retention caps the log. Undefined without retention limits. */
   limitBytes: number | undefined
-  /** Seconds until the disk is full; undefined where it never is, or cannot be told. */
+  /** Undefined if the disk will not fill up, or if the rate or the free space is unknown. */
   fullInSeconds: number | undefined
 }
 
-const FEWEST_SECONDS = 10
+const MIN_SAMPLE_SECONDS = 10
 
-interface Known {
+interface ForecastInput {
   segments: readonly SegmentInfo[]
   samples: readonly Sample[]
   freeBytes: number | undefined
   retention: InspectorOptions['retention']
 }
 
-export function forecastOf({ segments, samples, freeBytes, retention }: Known): Forecast {
+export function forecastDiskUsage({ segments, samples, freeBytes, retention }: ForecastInput): Forecast {
   const usedBytes = segments.reduce((sum, { bytes }) => sum + bytes, 0)
-  const recentRate = recentRateOf(samples)
-  const longRate = longRateOf(segments, usedBytes)
+  const recentRate = sampledRate(samples)
+  const longRate = historicalRate(segments, usedBytes)
   const rate = recentRate || longRate
-  const limitBytes = limitOf(retention, { segments, usedBytes, rate })
+  const limitBytes = retentionLimit(retention, { segments, usedBytes, rate })
   const mayGrow = limitBytes === undefined ? Number.POSITIVE_INFINITY : Math.max(0, limitBytes - usedBytes)
   const isBounded = freeBytes === undefined || mayGrow <= freeBytes
   return { recentRate, longRate, limitBytes, fullInSeconds: isBounded || !rate ? undefined : freeBytes / rate }
 }
 
-function recentRateOf(samples: readonly Sample[]): number | undefined {
+function sampledRate(samples: readonly Sample[]): number | undefined {
   const seconds = samples.reduce((sum, sample) => sum + sample.seconds, 0)
-  return seconds < FEWEST_SECONDS ? undefined : samples.reduce((sum, { bytes }) => sum + bytes, 0) / seconds
+  return seconds < MIN_SAMPLE_SECONDS ? undefined : samples.reduce((sum, { bytes }) => sum + bytes, 0) / seconds
 }
 
-function longRateOf(segments: readonly SegmentInfo[], usedBytes: number): number | undefined {
+function historicalRate(segments: readonly SegmentInfo[], usedBytes: number): number | undefined {
   const first = Math.min(...segments.map(({ firstTimestamp = Number.POSITIVE_INFINITY }) => firstTimestamp))
   const last = Math.max(...segments.map(({ lastTimestamp = Number.NEGATIVE_INFINITY }) => lastTimestamp))
   const seconds = (last - first) / 1000
   return Number.isFinite(seconds) && seconds > 0 ? usedBytes / seconds : undefined
 }
 
-/** The tightest of the limits, in bytes. The active segment counts, and is there beside those whose age counts. */
-function limitOf(
+/** The tightest retention limit in bytes. An age limit allows one extra segment, the active one. */
+function retentionLimit(
   retention: InspectorOptions['retention'],
   { segments, usedBytes, rate }: { segments: readonly SegmentInfo[]; usedBytes: number; rate: number | undefined },
 ): number | undefined {

@@ -1,12 +1,12 @@
 import { createHash, timingSafeEqual } from 'node:crypto'
-import { type Question, Refusal } from './answer.js'
+import { HttpError, type HttpRequest } from './http.js'
 import type { InspectorOptions } from './options.js'
 
 const LOOPBACK_HOSTS = ['localhost', '127.0.0.1', '[::1]']
-/** What the page sends with whatever changes something: no form and no picture of another page can. */
-const OWN_HEADER = 'x-walrus-inspector'
+/** CSRF protection: other sites cannot set a custom header without a CORS preflight. */
+const CSRF_HEADER = 'x-walrus-inspector'
 
-/** Decides who is let in. */
+/** Checks the client address, Host header, token and origin of each request. */
 export class Guard {
   readonly #token: string | undefined
   readonly #hosts: ReadonlySet<string>
@@ -18,60 +18,57 @@ export class Guard {
     this.#remote = remote
   }
 
-  /** Throws a Refusal. */
-  admit(question: Question): void {
-    const { remoteAddress } = question
+  /** @throws HttpError with status 401 or 403. */
+  authorize(request: HttpRequest): void {
+    const { remoteAddress } = request
     if (!this.#remote && remoteAddress !== undefined && !isLoopback(remoteAddress))
-      throw new Refusal(403, 'The inspector answers this machine only; the option remote lets others in.')
-    this.#checkHost(question)
-    if (!this.#hasToken(question))
-      throw new Refusal(
-        401,
-        'The inspector needs its token: open the address that ends in ?token=…, as walrus inspect prints it.',
+      throw new HttpError(
+        403,
+        'The inspector accepts only loopback connections. Set the remote option to allow others.',
       )
-    if (question.method !== 'GET' && question.method !== 'HEAD') this.#checkIsOwnPage(question)
+    this.#checkHost(request)
+    if (!this.#hasToken(request))
+      throw new HttpError(401, 'Missing or invalid token. Open the URL with ?token=… that walrus inspect printed.')
+    if (request.method !== 'GET' && request.method !== 'HEAD') this.#checkOrigin(request)
   }
 
-  /** The cookie that stands for the token from now on, where the address has just brought it. */
-  cookieFor({ query }: Question, path: string): string | undefined {
+  /** Returns a session cookie if the URL contains the token. */
+  cookieFor({ query }: HttpRequest, path: string): string | undefined {
     if (this.#token === undefined || query.get('token') !== this.#token) return undefined
     return `${this.#cookieName}=${this.#token}; Path=${path}; HttpOnly; SameSite=Strict`
   }
 
-  /** Cookies are shared by all ports of a host, so each token has one of its own. */
+  /** Cookies are shared across ports, so the name depends on the token. */
   get #cookieName(): string {
     return `walrus-${digest(this.#token!).toString('hex').slice(0, 8)}`
   }
 
-  #checkHost(question: Question): void {
-    const host = question.header('host') ?? ''
-    if (this.#hosts.has(nameOf(host))) return
-    throw new Refusal(403, `The inspector is not known as '${host}'; the option hosts takes further names.`)
+  #checkHost(request: HttpRequest): void {
+    const host = request.header('host') ?? ''
+    if (this.#hosts.has(withoutPort(host))) return
+    throw new HttpError(403, `Host '${host}' is not allowed. Add it to the hosts option (--allow-host).`)
   }
 
-  #hasToken(question: Question): boolean {
+  #hasToken(request: HttpRequest): boolean {
     const token = this.#token
     if (token === undefined) return true
-    const { query } = question
-    const bearer = /^Bearer (.*)$/i.exec(question.header('authorization') ?? '')?.[1]
-    const cookie = cookieIn(question.header('cookie') ?? '', this.#cookieName)
-    return [query.get('token'), bearer, cookie].some(given => given != null && isSame(given, token))
+    const { query } = request
+    const bearer = /^Bearer (.*)$/i.exec(request.header('authorization') ?? '')?.[1]
+    const cookie = readCookie(request.header('cookie') ?? '', this.#cookieName)
+    return [query.get('token'), bearer, cookie].some(
+      candidate => candidate != null && constantTimeEqual(candidate, token),
+    )
   }
 
-  /** A browser says where a request comes from, and lets other pages add no header of their own without asking. */
-  #checkIsOwnPage(question: Question): void {
-    const origin = question.header('origin')
-    const isOwn = origin === undefined || origin.replace(/^https?:\/\//, '') === question.header('host')
-    if (question.header(OWN_HEADER) === undefined || !isOwn)
-      throw new Refusal(
-        403,
-        `What is not only looked at needs the header ${OWN_HEADER}, from the inspector's own page.`,
-      )
+  #checkOrigin(request: HttpRequest): void {
+    const origin = request.header('origin')
+    const isSameOrigin = origin === undefined || origin.replace(/^https?:\/\//, '') === request.header('host')
+    if (request.header(CSRF_HEADER) === undefined || !isSameOrigin)
+      throw new HttpError(403, `This request must come from the same origin and include the ${CSRF_HEADER} header.`)
   }
 }
 
-/** Without the port. */
-function nameOf(host: string): string {
+function withoutPort(host: string): string {
   return host.toLowerCase().replace(/:\d+$/, '')
 }
 
@@ -79,14 +76,14 @@ function isLoopback(address: string): boolean {
   return address === '::1' || /^(::ffff:)?127\.\d+\.\d+\.\d+$/.test(address)
 }
 
-function cookieIn(header: string, name: string): string | undefined {
+function readCookie(header: string, name: string): string | undefined {
   const pairs = header.split(';').map(pair => pair.trim())
   return pairs.find(pair => pair.startsWith(`${name}=`))?.slice(name.length + 1)
 }
 
-/** Takes the same time whatever is given. */
-function isSame(given: string, token: string): boolean {
-  return timingSafeEqual(digest(given), digest(token))
+/** Compares digests because timingSafeEqual() requires inputs of equal length. */
+function constantTimeEqual(candidate: string, token: string): boolean {
+  return timingSafeEqual(digest(candidate), digest(token))
 }
 
 function digest(text: string): Buffer {

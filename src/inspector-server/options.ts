@@ -3,29 +3,27 @@ import { checkOptions, invalidOption, type OptionRule, optionsOf, rules } from '
 
 export interface InspectorOptions {
   /**
-   * What a request has to bring: as `?token=` with the first one (a cookie has it from then on), or as `Authorization: Bearer`. 16
-   * characters or more. Default: a random one, which the inspector has as `token`. False: none is asked for, because something in front of
-   * the inspector lets in only whom it knows.
+   * Access token of at least 16 characters. Clients send it as `?token=`, which sets a cookie, or as `Authorization:
+   * Bearer`. Default: a random token, available as `inspector.token`. Set to false only if a proxy or middleware
+   * authenticates requests.
    */
-  token?: string | false
-  /** True: places of consumers may be changed. Default false: nothing can be. */
-  allowChanges?: boolean
+  token?: string | false | undefined
+  /** Allow seeking consumers. Requires a token. Default: false. */
+  allowChanges?: boolean | undefined
   /**
-   * Host names that the page may be asked for by, beside `localhost`, `127.0.0.1` and `[::1]`, without port. A request that names another
-   * one is refused with 403, so that no web page elsewhere can have its name lead here (DNS rebinding).
+   * Allowed host names, without ports, in addition to `localhost`, `127.0.0.1` and `[::1]`. Requests for other hosts
+   * get 403, which prevents DNS rebinding.
    */
-  hosts?: readonly string[]
+  hosts?: readonly string[] | undefined
   /**
-   * True: requests may come from other machines. Default false: those are refused with 403, where the server tells who asks (node:http,
-   * fastify, express, and hono on Node.js do). A proxy on this machine counts as this machine.
+   * Accept non-loopback clients. Default: false. Enforced only if the framework exposes the client address, as all
+   * supported ones do on Node.js. A local proxy counts as a loopback client.
    */
-  remote?: boolean
-  /**
-   * Where the page is mounted, such as `/wal/`. Default: what express, fastify and hono say of the route; `/` with node:http.
-   */
-  path?: string
-  /** The limits that the log was opened with, so that the forecast knows what will go. Default: nothing goes. */
-  retention?: Pick<NonNullable<WalOptions['retention']>, 'maxSegments' | 'maxBytes' | 'maxAgeMs'>
+  remote?: boolean | undefined
+  /** Mount path, such as `/wal/`. Default: the framework's route, or `/` with node:http. */
+  path?: string | undefined
+  /** The log's retention limits, used for the disk forecast. Default: none. */
+  retention?: Pick<NonNullable<WalOptions['retention']>, 'maxSegments' | 'maxBytes' | 'maxAgeMs'> | undefined
 }
 
 const MIN_TOKEN_LENGTH = 16
@@ -58,15 +56,14 @@ const optionRules = {
     maxSegments: rules.count,
     maxBytes: rules.count,
     maxAgeMs: rules.count,
-    holdForConsumers: { must: 'be as openWal takes it', isType: () => true },
-    maxHeldBytes: { must: 'be as openWal takes it', isType: () => true },
-    archive: { must: 'be as openWal takes it', isType: () => true },
+    holdForConsumers: { must: 'be valid for openWal()', isType: () => true },
+    maxHeldBytes: { must: 'be valid for openWal()', isType: () => true },
+    archive: { must: 'be valid for openWal()', isType: () => true },
   }),
 }
 
-/** Throws WAL_INVALID_OPTION, and a TypeError for a value of a wrong type. */
 export function checkInspectorOptions(options: InspectorOptions): void {
   checkOptions('inspectorFor()', options, optionRules)
   if (options.token === false && options.allowChanges)
-    throw invalidOption('inspectorFor() takes allowChanges only with a token: anybody could change the log otherwise')
+    throw invalidOption('inspectorFor() accepts allowChanges only with a token. Remove token: false.')
 }

@@ -1,87 +1,90 @@
 import { brotliDecompressSync } from 'node:zlib'
 import { WalError } from '../core/errors.js'
-import { systemClock } from '../util/clock.js'
-import { type Answer, jsonAnswer, type Question, Refusal, textAnswer } from './answer.js'
-import { assetNamed } from './assets.js'
-import { entryAt, found, indexAt, windowOf } from './entries.js'
-import { type StateConfig, stateOf } from './state.js'
+import { findAsset } from './assets.js'
+import { indexAt, listEntries, readEntry, searchEntries } from './entries.js'
+import { FilterError } from './filter.js'
+import { HttpError, type HttpRequest, type HttpResponse, jsonResponse, textResponse } from './http.js'
+import { readState, type StateConfig } from './state.js'
 
-type Route = (config: StateConfig, query: URLSearchParams) => Promise<Answer> | Answer
+type Route = (config: StateConfig, query: URLSearchParams) => Promise<HttpResponse> | HttpResponse
 
-/** All that can be asked for, beside the page's own files. */
 const routes: Readonly<Record<string, Route>> = {
-  'GET api/state': async (parts, query) => jsonAnswer(await stateOf(parts, numberIn(query, 'since', 0))),
+  'GET api/state': async (config, query) => jsonResponse(await readState(config, numberParam(query, 'since', 0))),
   'GET api/entries': async ({ log }, query) =>
-    jsonAnswer(await windowOf(log.reader, numberIn(query, 'from', 1), numberIn(query, 'count', 100))),
-  'GET api/entry': async ({ log }, query) => jsonAnswer(await entryAt(log.reader, numberIn(query, 'index'))),
-  'GET api/at': async ({ log }, query) => jsonAnswer({ index: await indexAt(log.reader, timeIn(query)) }),
+    jsonResponse(await listEntries(log.reader, numberParam(query, 'from', 1), numberParam(query, 'count', 100))),
+  'GET api/entry': async ({ log }, query) => jsonResponse(await readEntry(log.reader, numberParam(query, 'index'))),
+  'GET api/at': async ({ log }, query) => jsonResponse({ index: await indexAt(log.reader, timeParam(query)) }),
   'GET api/find': async ({ log }, query) => {
-    const asked = { from: numberIn(query, 'from', 1), limit: numberIn(query, 'limit', 100) }
-    return jsonAnswer(await found(log.reader, { ...asked, filter: query.get('filter') ?? '' }, systemClock))
+    const range = { from: numberParam(query, 'from', 1), limit: numberParam(query, 'limit', 100) }
+    return jsonResponse(
+      await searchEntries(log.reader, {
+        ...range,
+        filter: query.get('filter') ?? '',
+        search: query.get('search') ?? '',
+      }),
+    )
   },
   'POST api/verify': ({ verification }) => {
     verification.start()
-    return jsonAnswer({}, 202)
+    return jsonResponse({}, 202)
   },
   'DELETE api/verify': ({ verification }) => {
     verification.stop()
-    return jsonAnswer({}, 202)
+    return jsonResponse({}, 202)
   },
   'POST api/seek': seek,
 }
 
-/** Answers who was let in. Throws a Refusal; what the log itself refuses is told as an answer. */
-export async function answerTo(question: Question, config: StateConfig): Promise<Answer> {
-  const { method, path, query } = question
-  const known = method === 'HEAD' ? 'GET' : method
-  const route = Object.hasOwn(routes, `${known} ${path}`) ? routes[`${known} ${path}`] : undefined
-  if (route === undefined) return fileAnswer(question)
+/** Routes an authorized request. Errors from the log become 409 responses. */
+export async function dispatch(request: HttpRequest, config: StateConfig): Promise<HttpResponse> {
+  const { method, path, query } = request
+  const verb = method === 'HEAD' ? 'GET' : method
+  const route = Object.hasOwn(routes, `${verb} ${path}`) ? routes[`${verb} ${path}`] : undefined
+  if (route === undefined) return serveAsset(request)
   try {
     return await route(config, query)
   } catch (error) {
+    if (error instanceof FilterError) throw new HttpError(400, error.message)
     if (!(error instanceof WalError) && !(error instanceof TypeError)) throw error
-    return jsonAnswer({ code: (error as { code?: string }).code, error: error.message }, 409)
+    return jsonResponse({ code: (error as { code?: string }).code, error: error.message }, 409)
   }
 }
 
-function fileAnswer({ method, path, slashed, header }: Question): Answer {
-  if (slashed !== undefined) return { ...textAnswer(308, slashed), headers: { location: slashed } }
-  const asset = assetNamed(path)
-  if (asset === undefined) return textAnswer(404, 'Not found.')
-  if (method !== 'GET' && method !== 'HEAD') return textAnswer(405, 'This can only be got.')
+function serveAsset({ method, path, redirect, header }: HttpRequest): HttpResponse {
+  if (redirect !== undefined) return { ...textResponse(308, redirect), headers: { location: redirect } }
+  const asset = findAsset(path)
+  if (asset === undefined) return textResponse(404, 'Not found.')
+  if (method !== 'GET' && method !== 'HEAD') return textResponse(405, 'Method not allowed.')
   const headers = { 'content-type': asset.type }
-  // Browsers ask for it where the connection is encrypted.
+  // Browsers may not offer Brotli over plain HTTP.
   if (/\bbr\b/.test(header('accept-encoding') ?? ''))
     return { status: 200, headers: { ...headers, 'content-encoding': 'br' }, body: asset.brotli }
   return { status: 200, headers, body: brotliDecompressSync(asset.brotli) }
 }
 
-async function seek({ log, options }: StateConfig, query: URLSearchParams): Promise<Answer> {
+async function seek({ log, options }: StateConfig, query: URLSearchParams): Promise<HttpResponse> {
   if (!options.allowChanges || log.seek === undefined)
-    throw new Refusal(
-      403,
-      'Nothing can be changed here: the inspector was started without allowChanges (--allow-changes).',
-    )
+    throw new HttpError(403, 'The inspector is read-only. Restart it with allowChanges (--allow-changes).')
   const name = query.get('consumer') ?? ''
   const to = query.get('to')
   const consumers = await log.consumers()
-  if (!consumers.some(consumer => consumer.name === name)) throw new Refusal(404, `There is no consumer '${name}'.`)
-  await log.seek(name, to === 'start' || to === 'end' ? to : numberIn(query, 'to'))
-  return jsonAnswer({})
+  if (!consumers.some(consumer => consumer.name === name)) throw new HttpError(404, `There is no consumer '${name}'.`)
+  await log.seek(name, to === 'start' || to === 'end' ? to : numberParam(query, 'to'))
+  return jsonResponse({})
 }
 
-function numberIn(query: URLSearchParams, name: string, otherwise?: number): number {
-  const given = query.get(name)
-  if (given === null && otherwise !== undefined) return otherwise
-  const value = Number(given)
-  if (given === null || given.trim() === '' || !Number.isSafeInteger(Math.floor(value)) || value < 0)
-    throw new Refusal(400, `'${name}' has to be a number of 0 or more.`)
+function numberParam(query: URLSearchParams, name: string, fallback?: number): number {
+  const text = query.get(name)
+  if (text === null && fallback !== undefined) return fallback
+  const value = Number(text)
+  if (text === null || text.trim() === '' || !Number.isSafeInteger(Math.floor(value)) || value < 0)
+    throw new HttpError(400, `'${name}' must be a non-negative number.`)
   return name === 'since' ? value : Math.floor(value)
 }
 
-function timeIn(query: URLSearchParams): number {
-  const given = query.get('time') ?? ''
-  const value = /^\d+(\.\d+)?$/.test(given) ? Number(given) : Date.parse(given)
+function timeParam(query: URLSearchParams): number {
+  const text = query.get('time') ?? ''
+  const value = /^\d+(\.\d+)?$/.test(text) ? Number(text) : Date.parse(text)
   if (Number.isFinite(value)) return value
-  throw new Refusal(400, `'time' has to be a time such as 2026-03-01T12:00Z, or milliseconds since 1970.`)
+  throw new HttpError(400, "'time' must be an ISO 8601 time such as 2026-03-01T12:00Z, or Unix milliseconds.")
 }

@@ -3,32 +3,32 @@ import type { WalEvents } from '../core/types.js'
 import type { Clock } from '../util/clock.js'
 import type { InspectedLog } from './source.js'
 
-/** What happened within a second. */
+/** Activity during one sampling interval. */
 export interface Sample {
-  /** Milliseconds since the Unix epoch, at its end. */
+  /** End of the interval in Unix milliseconds. */
   t: number
   seconds: number
   entries: number
   bytes: number
   commits: number
   syncs: number
-  /** Durations in milliseconds, of the middle and of the slowest one; null where there was none, or where nobody here knows. */
-  commitMs: { p50: number; max: number } | null
-  syncMs: { p50: number; max: number } | null
+  /** Latencies are null for an idle interval and on a follower. */
+  commitMs: { p50: number; p99: number; max: number } | null
+  syncMs: { p50: number; p99: number; max: number } | null
   usedBytes: number
   pendingBytes: number
-  /** Entries yet to be processed, by consumer. */
+  /** Lag in entries, by consumer name. */
   lags: Record<string, number>
 }
 
-const EVERY_MS = 1000
-const KEPT = 900
-/** Without a question for so long nobody looks any more, and looking stops. */
-const REST_AFTER_MS = 15 * 60_000
-/** Durations that are kept of a second. */
-const MOST_DURATIONS = 10_000
+const INTERVAL_MS = 1000
+const MAX_SAMPLES = 900
+/** Sampling stops after this long without a request. */
+const IDLE_TIMEOUT_MS = 15 * 60_000
+/** Bounds the memory used by one interval. */
+const MAX_DURATIONS = 10_000
 
-/** Looks at the log once a second while somebody looks at the page, so that a page has a past to show when it is opened again. */
+/** Samples the log once per second while the inspector is in use, so that charts survive a page reload. */
 export class Sampler {
   readonly #log: InspectedLog
   readonly #clock: Clock
@@ -39,7 +39,7 @@ export class Sampler {
   #commitMs: number[] = []
   #syncMs: number[] = []
   #cancelTimer: (() => void) | undefined
-  #askedAt = 0
+  #requestedAt = 0
   #lastAt = 0
 
   constructor(log: InspectedLog, clock: Clock) {
@@ -47,9 +47,9 @@ export class Sampler {
     this.#clock = clock
   }
 
-  /** The samples after that time. Begins to look, if nobody has asked for long. */
+  /** Returns the samples after `time` and starts sampling if it is stopped. */
   since(time: number): Sample[] {
-    this.#askedAt = this.#clock.monotonic()
+    this.#requestedAt = this.#clock.monotonic()
     if (this.#cancelTimer === undefined) this.#begin()
     return this.#samples.filter(({ t }) => t > time)
   }
@@ -64,65 +64,65 @@ export class Sampler {
   #begin(): void {
     this.#lastAt = this.#clock.monotonic()
     this.#log.reader.on('commit', this.#onCommit)
-    subscribe('walrus:sync', this.#onSync)
+    if (this.#log.isWriter) subscribe('walrus:sync', this.#onSync)
     this.#wait()
   }
 
   #wait(): void {
-    this.#cancelTimer = this.#clock.setTimer(() => void this.#look(), EVERY_MS)
+    this.#cancelTimer = this.#clock.setTimer(() => void this.#sample(), INTERVAL_MS)
   }
 
   readonly #onCommit = ({ firstIndex, lastIndex, bytes, durationMs }: WalEvents['commit'][0]) => {
     this.#commits++
     this.#entries += lastIndex - firstIndex + 1
     this.#bytes += bytes
-    if (durationMs !== undefined && this.#commitMs.length < MOST_DURATIONS) this.#commitMs.push(durationMs)
+    if (durationMs !== undefined && this.#commitMs.length < MAX_DURATIONS) this.#commitMs.push(durationMs)
   }
 
   readonly #onSync = (message: unknown) => {
     const { directory, durationMs } = message as { directory: string; durationMs: number }
-    if (directory === this.#log.reader.directory && this.#syncMs.length < MOST_DURATIONS) this.#syncMs.push(durationMs)
+    if (directory === this.#log.reader.directory && this.#syncMs.length < MAX_DURATIONS) this.#syncMs.push(durationMs)
   }
 
-  async #look(): Promise<void> {
+  async #sample(): Promise<void> {
     const { reader } = this.#log
     const now = this.#clock.monotonic()
-    if (reader.status === 'closed' || now - this.#askedAt > REST_AFTER_MS) return this.close()
-    // What cannot be looked at just now is not shown for this second; the page tells of the reason.
+    if (reader.status === 'closed' || now - this.#requestedAt > IDLE_TIMEOUT_MS) return this.close()
+    // The state endpoint makes the same call and reports its error.
     const consumers = await this.#log.consumers().catch(() => [])
     if (this.#cancelTimer === undefined) return
     const { usedBytes, pendingBytes } = reader.stats()
     this.#samples.push({
-      ...this.#counted((now - this.#lastAt) / 1000),
+      ...this.#takeCounters((now - this.#lastAt) / 1000),
       usedBytes,
       pendingBytes,
       lags: Object.fromEntries(consumers.map(({ name, lagEntries }) => [name, lagEntries])),
     })
-    if (this.#samples.length > KEPT) this.#samples.shift()
+    if (this.#samples.length > MAX_SAMPLES) this.#samples.shift()
     this.#lastAt = now
     this.#wait()
   }
 
-  #counted(seconds: number): Omit<Sample, 'usedBytes' | 'pendingBytes' | 'lags'> {
-    const counted = {
+  #takeCounters(seconds: number): Omit<Sample, 'usedBytes' | 'pendingBytes' | 'lags'> {
+    const counters = {
       t: this.#clock.now(),
       seconds,
       entries: this.#entries,
       bytes: this.#bytes,
       commits: this.#commits,
       syncs: this.#syncMs.length,
-      commitMs: spreadOf(this.#commitMs),
-      syncMs: spreadOf(this.#syncMs),
+      commitMs: percentiles(this.#commitMs),
+      syncMs: percentiles(this.#syncMs),
     }
     this.#entries = this.#bytes = this.#commits = 0
     this.#commitMs = []
     this.#syncMs = []
-    return counted
+    return counters
   }
 }
 
-function spreadOf(values: number[]): { p50: number; max: number } | null {
+function percentiles(values: number[]): { p50: number; p99: number; max: number } | null {
   if (values.length === 0) return null
   const sorted = values.sort((a, b) => a - b)
-  return { p50: sorted[sorted.length >> 1]!, max: sorted.at(-1)! }
+  return { p50: sorted[sorted.length >> 1]!, p99: sorted[Math.ceil(sorted.length * 0.99) - 1]!, max: sorted.at(-1)! }
 }

@@ -1,28 +1,82 @@
-import type { ConsumerInfo, Wal, WalReader } from '../core/types.js'
+import { inspectConsumers } from '../consumers/inspect.js'
+import { internalsOf } from '../core/internals.js'
+import type { WriterInfo } from '../core/report-types.js'
+import type { ConsumerInfo, WalReader } from '../core/types.js'
+import type { FileSystem } from '../file-system/types.js'
+import { inspectWriter } from '../segments/follower/writer-info.js'
+import { CONSUMERS_NAME } from '../segments/model/name.js'
 
-/** What the inspector looks at: a log that is open here, for writing or as a follower. */
+export type SeekTarget = number | 'start' | 'end'
+
+/** A consumer of another process has the state `'unknown'` unless it has recorded a failure. */
+export type InspectedConsumer = Omit<ConsumerInfo, 'state' | 'active'> & {
+  state: ConsumerInfo['state'] | 'unknown'
+  active: boolean | undefined
+  failedIndex?: number
+}
+
+/** The inspector's data source: a writer or a follower in this process. */
 export interface InspectedLog {
   readonly reader: WalReader<unknown>
-  /** Whether this process writes it, and so knows what its writes and syncs take. */
   readonly isWriter: boolean
-  consumers(): Promise<ConsumerInfo[]>
-  /** Makes `to` the next entry of that consumer; undefined where nobody here can. */
-  readonly seek: ((name: string, to: number | 'start' | 'end') => Promise<void>) | undefined
+  /** Undefined if the log is not stored in files. */
+  readonly fs: FileSystem | undefined
+  writer(): Promise<WriterInfo>
+  consumers(): Promise<InspectedConsumer[]>
+  /** Sets a consumer's next entry. Undefined if this process cannot change checkpoints. */
+  readonly seek: ((name: string, to: SeekTarget) => Promise<void>) | undefined
 }
 
-/** A log as the program has it. */
-export function openLog(reader: WalReader<unknown>): InspectedLog {
-  const isWriter = typeof (reader as Partial<Wal<unknown>>).append === 'function'
-  return {
-    reader,
-    isWriter,
-    consumers: () => Promise.resolve(reader.consumers()),
-    seek: isWriter ? (name, to) => seek(reader, name, to) : undefined,
+export function inspectedLog(reader: WalReader<unknown>): InspectedLog {
+  const isWriter = 'append' in reader
+  const fs = internalsOf(reader)!.fileSystem as FileSystem | undefined
+  const writer = async (): Promise<WriterInfo> => {
+    if (!isWriter) return fs === undefined ? { state: 'unknown' } : inspectWriter(fs, reader.directory)
+    const { status } = reader
+    return { state: status === 'closing' ? 'closed' : status, pid: process.pid, ...(fs && { io: reader.stats().io }) }
   }
+  const consumers = async (): Promise<InspectedConsumer[]> => {
+    const local = reader.consumers()
+    if (isWriter || fs === undefined) return local
+    const bounds = { firstIndex: reader.firstIndex, lastIndex: reader.committedIndex, segments: reader.segments() }
+    const stored = await inspectConsumers(fs, `${reader.directory}/${CONSUMERS_NAME}`, bounds)
+    const info = await writer()
+    return [...local, ...stored.map(consumer => externalConsumer(consumer, info, bounds))]
+  }
+  const seek = isWriter ? (name: string, to: SeekTarget) => seekConsumer(reader, name, to) : undefined
+  return { reader, isWriter, fs, writer, consumers, seek }
 }
 
-/** Whoever reads under that name goes on from there too. */
-async function seek(reader: WalReader<unknown>, name: string, to: number | 'start' | 'end'): Promise<void> {
+/** Derives what can be known about another process's consumer from its checkpoint file. */
+export function externalConsumer(
+  consumer: ConsumerInfo,
+  writer: WriterInfo,
+  { firstIndex, lastIndex }: { firstIndex: number; lastIndex: number },
+): InspectedConsumer {
+  if (consumer.state === 'stopped') return consumer
+  const { checkpointIndex } = consumer
+  // A running writer's checkpoint and index range are read at different times, so they cannot be compared.
+  if (writer.state !== 'closed' && writer.state !== 'crashed')
+    return { ...consumer, state: 'unknown', active: undefined }
+  const stopped = (problem: string) => ({
+    ...consumer,
+    state: 'stopped' as const,
+    error: `${problem} Seek the consumer.`,
+  })
+  if (checkpointIndex > lastIndex) return stopped('The checkpoint is ahead of the log.')
+  if (checkpointIndex > 0 && checkpointIndex < firstIndex - 1) return stopped('Unprocessed entries were deleted.')
+  return consumer
+}
+
+/** Replaces the error with its message, because JSON.stringify() turns an Error into `{}`. */
+export function consumerView({
+  error,
+  ...consumer
+}: InspectedConsumer): Omit<InspectedConsumer, 'error'> & { error?: string } {
+  return error === undefined ? consumer : { ...consumer, error: error instanceof Error ? error.message : String(error) }
+}
+
+export async function seekConsumer(reader: WalReader<unknown>, name: string, to: SeekTarget): Promise<void> {
   const consumer = reader.consumer(name)
   try {
     consumer.seek(to)

@@ -1,11 +1,13 @@
-import type { ConsumerInfo, SegmentInfo } from '../core/types.js'
-import { nodeFileSystem } from '../file-system/node.js'
+import { internalsOf } from '../core/internals.js'
+import type { WriterInfo } from '../core/report-types.js'
+import type { SegmentInfo, WalReader } from '../core/types.js'
 import { health } from '../telemetry/health.js'
+import { storedEntry } from './entries.js'
 import type { Epochs } from './epochs.js'
-import { forecastOf } from './forecast.js'
+import { forecastDiskUsage } from './forecast.js'
 import type { InspectorOptions } from './options.js'
 import type { Sampler } from './sampler.js'
-import type { InspectedLog } from './source.js'
+import { consumerView, type InspectedLog } from './source.js'
 import type { Verification } from './verification.js'
 
 export interface StateConfig {
@@ -17,55 +19,89 @@ export interface StateConfig {
   now: () => number
 }
 
-/** A segment as the page draws it. */
-export interface ShownSegment extends SegmentInfo {
-  /** Of the epoch that it begins in; absent where that cannot be read. */
-  epoch?: number
-  /** Kinds of what the last verification found in it. */
-  damage: string[]
+export interface SegmentView extends SegmentInfo {
+  /** The epoch in which the segment starts, if known. */
+  epoch: number | undefined
+  /** Kinds of findings from the last verification. Also empty if none has run. */
+  findings: string[]
 }
 
-/** Everything the page shows but entries. `since`: time of the last sample that it has. */
-export async function stateOf(config: StateConfig, since: number): Promise<object> {
+const WRITER_PROBLEMS: Partial<Record<WriterInfo['state'], string>> = {
+  paused: 'The writer is paused because the disk is full.',
+  failed: 'The writer has failed. Fix the cause and restart it.',
+  crashed: 'The writer exited without closing the log.',
+}
+
+/** The response of `api/state`, with the samples after `since`. Facts that are not known are omitted. */
+export async function readState(config: StateConfig, since: number): Promise<object> {
   const { log, options, sampler, verification, now } = config
-  const { reader } = log
-  const { ok, status, reasons } = health(reader)
-  const samples = sampler.since(since)
-  const common = { now: now(), directory: reader.directory, isWriter: log.isWriter, ok, status, reasons, samples }
-  const allowChanges = options.allowChanges === true && log.seek !== undefined
-  const settings = { allowChanges, retention: shownLimits(options.retention), verification: verification.state }
-  if (status === 'closed' || status === 'closing') return { ...common, ...settings }
-  const { firstIndex, lastIndex, committedIndex, durableIndex, recoveryReport: recovery } = reader
-  const segments = reader.segments()
-  const freeBytes = await nodeFileSystem.freeBytes?.(reader.directory).catch(() => undefined)
-  const known = { segments, samples: sampler.since(0), freeBytes, retention: options.retention }
+  const { reader, isWriter } = log
+  const { maxSegments, maxBytes, maxAgeMs } = options.retention ?? {}
+  const common = {
+    ...health(reader),
+    now: now(),
+    directory: reader.directory,
+    isWriter,
+    samples: sampler.since(since),
+    allowChanges: options.allowChanges === true && log.seek !== undefined,
+    retention: { maxSegments, maxBytes, maxAgeMs },
+    verification: verification.state,
+  }
+  if (common.status === 'closed' || common.status === 'closing') return common
+  const { firstIndex, lastIndex, committedIndex, durableIndex } = reader
+  const segments = await segmentViews(config)
+  const writer = await log.writer()
+  const consumers = (await log.consumers()).map(consumerView)
+  const freeBytes = await log.fs?.freeBytes?.(reader.directory).catch(() => undefined)
+  const reasons = [...common.reasons, ...(isWriter ? [] : externalProblems(reader, writer, consumers))]
+  if (verification.findings.some(({ kind }) => kind !== 'gap' && kind !== 'torn'))
+    reasons.push('The last verification found corruption.')
+  // A follower's write counters are always zero and say nothing about the writer.
+  const stats = reader.stats()
+  const { usedBytes, unconfirmedEntries } = stats
   return {
     ...common,
-    ...settings,
-    ...{ firstIndex, lastIndex, committedIndex, durableIndex, recovery, freeBytes },
-    stats: reader.stats(),
-    forecast: forecastOf(known),
-    consumers: (await log.consumers()).map(shownConsumer),
-    segments: await shownSegments(config, segments),
+    ...{ ok: reasons.length === 0, reasons, writer, consumers, segments, freeBytes },
+    ...{ firstIndex, lastIndex, committedIndex, durableIndex },
+    lastEntryTime: await timestampAt(reader, committedIndex),
+    recovery: isWriter ? reader.recoveryReport : undefined,
+    stats: { ...(isWriter ? stats : { segments: stats.segments, usedBytes, unconfirmedEntries }), io: writer.io },
+    forecast: forecastDiskUsage({ segments, samples: sampler.since(0), freeBytes, retention: options.retention }),
   }
 }
 
-async function shownSegments({ epochs, verification }: StateConfig, segments: SegmentInfo[]): Promise<ShownSegment[]> {
-  const known = await epochs.of(segments)
+/** Problems in the writer's process, which health() of a follower does not cover. */
+function externalProblems(
+  reader: WalReader<unknown>,
+  writer: WriterInfo,
+  consumers: ReturnType<typeof consumerView>[],
+): string[] {
+  const reported = reader
+    .consumers()
+    .filter(({ state }) => state === 'stopped')
+    .map(({ name }) => name)
+  const stopped = consumers.filter(({ name, state }) => state === 'stopped' && !reported.includes(name))
+  const problems = stopped.map(({ name, error }) => `Consumer ${name} has stopped: ${error}`)
+  return [WRITER_PROBLEMS[writer.state], ...problems].filter(problem => problem !== undefined)
+}
+
+async function segmentViews({ log: { reader }, epochs, verification }: StateConfig): Promise<SegmentView[]> {
+  const segments = internalsOf(reader)!.log.supports.segments ? reader.segments() : []
+  const active = segments.at(-1)
+  // A follower learns a segment's time range only when the segment is sealed.
+  if (active !== undefined && active.entries > 0 && active.lastTimestamp === undefined)
+    Object.assign(active, {
+      firstTimestamp: await timestampAt(reader, Math.max(active.firstIndex, reader.firstIndex)),
+      lastTimestamp: await timestampAt(reader, active.lastIndex),
+    })
+  const epochById = await epochs.of(segments)
   return segments.map(segment => {
-    const epoch = known.get(segment.id)
-    const found = verification.findings.filter(finding => finding.segment === segment.path)
-    const damage = [...new Set(found.map(({ kind }) => kind))]
-    return { ...segment, ...(epoch === undefined ? {} : { epoch }), damage }
+    const kinds = verification.findings.filter(finding => finding.segment === segment.path).map(({ kind }) => kind)
+    return { ...segment, epoch: epochById.get(segment.id), findings: [...new Set(kinds)] }
   })
 }
 
-/** An error is an object that JSON would show as `{}`. */
-function shownConsumer({ error, ...consumer }: ConsumerInfo): object {
-  if (error === undefined) return consumer
-  return { ...consumer, error: error instanceof Error ? error.message : String(error) }
-}
-
-function shownLimits({ maxSegments, maxBytes, maxAgeMs }: InspectorOptions['retention'] = {}): object {
-  return { maxSegments, maxBytes, maxAgeMs }
+/** Undefined if the entry is missing or unreadable. */
+async function timestampAt(reader: WalReader<unknown>, index: number): Promise<number | undefined> {
+  return (await storedEntry(reader, index).catch(() => undefined))?.timestamp
 }

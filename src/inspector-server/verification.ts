@@ -1,13 +1,13 @@
 import type { Finding, Progress, VerifyReport, WalReader } from '../core/types.js'
 
-/** How a verification fares, for the page. */
+/** `'none'` means that the log has not been verified. */
 export type VerificationState =
   | { kind: 'none' }
   | { kind: 'running'; progress: Progress | undefined }
   | { kind: 'done'; report: Omit<VerifyReport, 'segments'>; at: number }
   | { kind: 'stopped'; message: string }
 
-/** One verification at a time, that goes on whether or not the page is open. */
+/** Runs one background verification at a time. */
 export class Verification {
   readonly #reader: WalReader<unknown>
   readonly #now: () => number
@@ -36,7 +36,7 @@ export class Verification {
   }
 
   stop(): void {
-    this.#stop?.abort(new Error('It was stopped.'))
+    this.#stop?.abort(new Error('Verification was canceled.'))
   }
 
   async #run({ signal }: AbortController): Promise<void> {

@@ -90,10 +90,11 @@ function beforeFirstCorruption(commits: readonly Source[], firstIndex: number): 
   const kept: Source[] = []
   for (const source of [...commits].sort((a, b) => a.firstIndex - b.firstIndex)) {
     const gap = source.header?.gap
-    if (gap !== undefined && gap.firstIndex <= next && source.firstIndex === gap.lastIndex + 1) next = source.firstIndex
+    if (gap !== undefined && gap.firstIndex <= next && source.firstIndex === gap.lastIndex + 1)
+      next = Math.max(next, source.firstIndex)
     if (source.firstIndex > next) break
     kept.push(source)
-    next = source.lastIndex + 1
+    next = Math.max(next, source.lastIndex + 1)
   }
   return kept
 }

@@ -1,11 +1,19 @@
 import { randomBytes } from 'node:crypto'
 import { resolve } from 'node:path'
 import { createFormat } from '../codec/create-format.js'
-import type { Epoch } from '../codec/record/format.js'
+import type { Epoch, FormatName } from '../codec/record/format.js'
 import { examineCheckpoints } from '../consumers/inspect.js'
 import { planCheckpointCopy, storeCheckpoints } from '../consumers/repair.js'
 import { WalError } from '../core/errors.js'
-import type { Entry, Finding, IndexRange, Progress, RepairedConsumer, RepairReport } from '../core/types.js'
+import type {
+  Entry,
+  Finding,
+  IndexRange,
+  Progress,
+  RepairedConsumer,
+  RepairReport,
+  VerifyOptions,
+} from '../core/types.js'
 import { checkArgument, checkOptions, invalidOption, oneOf, rules } from '../core/validate.js'
 import { withModeOf } from '../file-system/file-mode.js'
 import { withIoErrors } from '../file-system/io-error.js'
@@ -92,7 +100,43 @@ export async function repairUntil(
   )
 }
 
+/** Changes that `convertLog` applies. */
+export interface Conversion {
+  format: FormatName
+  encoding: string
+  firstIndex: number
+  /** Must be durable, because a writer may be appending after it. */
+  lastIndex: number
+}
+
+/**
+ * Copies a range of an intact log and preserves its declared gaps, which appends cannot create. Takes no lock.
+ *
+ * @throws WAL_CORRUPT if the source has any other defect.
+ */
+export async function convertLog(
+  directory: string,
+  output: string,
+  conversion: Conversion,
+  options: VerifyOptions,
+): Promise<RepairReport> {
+  const repair: Repair = {
+    fs: nodeFileSystem,
+    clock: systemClock,
+    directory: resolve(directory),
+    output: resolve(output),
+    options: { ...options, strategy: 'truncate-at-damage' },
+    isPastEnd: ({ index }) => index > conversion.lastIndex,
+    conversion,
+  }
+  const examined = await examine(repair, 2)
+  const defect = examined.report.findings.find(({ kind }) => kind !== 'gap' && kind !== 'torn')
+  if (defect !== undefined) throw new WalError('WAL_CORRUPT', defect.message, { kind: defect.kind })
+  return writeRepairedLog(repair, { ...examined, lineage: { ...examined.lineage, firstIndex: conversion.firstIndex } })
+}
+
 interface Repair {
+  conversion?: Conversion
   fs: FileSystem
   clock: Clock
   directory: string
@@ -227,7 +271,8 @@ function createLog(
   { examined: { survey }, plan, epochs }: { examined: LogExamination; plan: RepairPlan; epochs: readonly Epoch[] },
 ): RepairedLog {
   const { fs, clock } = repair
-  const { manifest, files } = survey
+  const { files } = survey
+  const { format, encoding } = repair.conversion ?? survey.manifest
   const headers = files.map(({ header }) => header)
   const logId = randomBytes(16).toString('hex')
   const counter = Math.max(...epochs.map(epoch => epoch.counter), ...headers.map(({ epoch }) => epoch.counter)) + 1
@@ -239,13 +284,13 @@ function createLog(
     epochs,
     ownEpoch: { counter, id: randomBytes(8).toString('hex') },
     knownGaps: headers.flatMap(({ gap }) => (gap === undefined ? [] : [gap])),
-    formatName: manifest.format,
-    encoding: manifest.encoding,
+    formatName: format,
+    encoding,
     limits: {
       maxEntryBytes: Math.max(16 << 20, ...headers.map(({ maxEntryBytes }) => maxEntryBytes)),
       maxBatchBytes: Math.max(64 << 20, ...headers.map(({ maxBatchBytes }) => maxBatchBytes)),
     },
-    format: createFormat(manifest.format, logId, manifest.encoding === 'text'),
+    format: createFormat(format, logId, encoding === 'text'),
     now: clock.now(),
   })
 }

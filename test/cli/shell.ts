@@ -1,7 +1,7 @@
 import { spawnSync } from 'node:child_process'
 import { fromRoot } from '../helpers/project.js'
 
-/** The built command line. */
+/** Path of the built CLI. */
 export const program = fromRoot('dist/cli/walrus.cjs')
 
 export interface Outcome {
@@ -10,7 +10,7 @@ export interface Outcome {
   err: string
 }
 
-/** Runs the command line as a shell would that is in that directory. */
+/** Returns a function that runs the CLI as a child process in `directory`. */
 export function walrusIn(directory: string): (args: string[], input?: string, env?: Record<string, string>) => Outcome {
   return (args, input = '', env = {}) => {
     const { status, stdout, stderr } = spawnSync(process.execPath, [program, ...args], {

@@ -11,7 +11,7 @@ import { program } from '../cli/shell.js'
 import { openLog } from '../helpers/open-log.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
 import { controlsOf, hasBrowser, launch, watchedPage } from './browser.js'
-import { scratch, serve } from './scene.js'
+import { scratch, serve } from './fixture.js'
 
 const WIDE = { width: 1200, height: 800 }
 const { directory, remove } = scratch()
@@ -121,7 +121,7 @@ describe.skipIf(!hasBrowser)('the inspector in a browser', () => {
     await page.locator('.list').focus()
     await page.keyboard.press('/')
     await page.waitForFunction(() => document.activeElement?.id === 'filter')
-    await page.keyboard.type('data.customer.name=Cleo')
+    await page.keyboard.type('data.customer.name == "Cleo"')
     await page.keyboard.press('Enter')
     await expect.poll(() => told('range'), { timeout: 20_000 }).toMatch(/^1 found; looked at 1 to 502$/)
     await wal.append({ customer: { name: 'Cleo' }, order: 503 })

@@ -9,7 +9,7 @@ import { followWal, json, structured, type Wal } from '../../src/index.js'
 import { type Inspector, inspectorFor } from '../../src/inspector-server/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
 import { openLog } from '../helpers/open-log.js'
-import { scratch, serve } from './scene.js'
+import { scratch, serve } from './fixture.js'
 
 const { directory, remove } = scratch()
 let wal: Wal<unknown>
@@ -37,23 +37,23 @@ afterAll(async () => {
 })
 
 const bearer = () => ({ authorization: `Bearer ${inspector.token}` })
-const own = () => ({ ...bearer(), 'x-walrus-inspector': '1' })
-// biome-ignore lint/suspicious/noExplicitAny: answers are looked at member by member.
-const ask = async (path: string): Promise<any> => (await fetch(url + path, { headers: bearer() })).json()
+const writeHeaders = () => ({ ...bearer(), 'x-walrus-inspector': '1' })
+// biome-ignore lint/suspicious/noExplicitAny: the assertions check the shape.
+const getJson = async (path: string): Promise<any> => (await fetch(url + path, { headers: bearer() })).json()
 
 /** With a Host header that `fetch` would not send. */
 function statusFor(headers: Record<string, string>): Promise<number> {
   return new Promise((resolve, reject) => {
-    const asked = request(`${url}api/state`, { headers: { ...bearer(), ...headers } }, response => {
+    const outgoing = request(`${url}api/state`, { headers: { ...bearer(), ...headers } }, response => {
       response.resume()
       resolve(response.statusCode!)
     })
-    asked.on('error', reject).end()
+    outgoing.on('error', reject).end()
   })
 }
 
-describe('who is let in', () => {
-  it('needs the token: in the address, then in a cookie, or as a bearer', async () => {
+describe('access control', () => {
+  it('requires the token in the URL, a cookie or a bearer header', async () => {
     expect(inspector.token).toMatch(/^[\w-]{32,}$/)
     for (const path of ['', 'app.js', 'api/state', 'api/entries?from=1'])
       expect((await fetch(url + path)).status).toBe(401)
@@ -67,7 +67,7 @@ describe('who is let in', () => {
     expect((await fetch(`${url}api/state`, { headers: { cookie: 'walrus=x' } })).status).toBe(401)
   })
 
-  it('has to call the inspector by a name that it has', async () => {
+  it('rejects unknown Host headers', async () => {
     expect(await statusFor({ host: 'localhost:80' })).toBe(200)
     expect(await statusFor({ host: '[::1]:8080' })).toBe(200)
     for (const host of ['evil.example', 'evil.example:80', '127.0.0.1.evil.example', 'localhost.evil.example'])
@@ -79,7 +79,7 @@ describe('who is let in', () => {
     named.close()
   })
 
-  it('has to be on this machine, unless others may come too', async () => {
+  it('rejects non-loopback clients unless remote is set', async () => {
     const status = (remote: boolean) => {
       const own = inspectorFor(wal, { token: false, remote })
       const env = { incoming: { socket: { remoteAddress: '10.1.2.3' } } }
@@ -90,14 +90,14 @@ describe('who is let in', () => {
     expect(await status(true)).toBe(200)
   })
 
-  it('can start nothing from another page', async () => {
+  it('rejects cross-origin POST requests', async () => {
     const post = (headers: Record<string, string>) => fetch(`${url}api/verify`, { method: 'POST', headers })
     expect((await post(bearer())).status).toBe(403)
-    expect((await post({ ...own(), origin: 'http://evil.example' })).status).toBe(403)
-    expect((await post({ ...own(), origin: url.slice(0, -1) })).status).toBe(202)
+    expect((await post({ ...writeHeaders(), origin: 'http://evil.example' })).status).toBe(403)
+    expect((await post({ ...writeHeaders(), origin: url.slice(0, -1) })).status).toBe(202)
   })
 
-  it('gets no page that loads anything from elsewhere, or that could be framed', async () => {
+  it('forbids external resources and framing', async () => {
     for (const path of ['', 'app.js', 'app.css', 'icon.svg', 'api/state', 'nowhere']) {
       const { headers } = await fetch(url + path, { headers: bearer() })
       const policy = headers.get('content-security-policy')!
@@ -125,23 +125,23 @@ describe('the page', () => {
     expect(bytes).toBeLessThan(120_000)
   })
 
-  it('is the same for who takes nothing compressed', async () => {
+  it('is served uncompressed to clients without Brotli', async () => {
     const plain = await fetch(`${url}app.css`, { headers: { ...bearer(), 'accept-encoding': 'identity' } })
     expect(plain.headers.get('content-encoding')).toBeNull()
     expect(await plain.text()).toBe(await (await fetch(`${url}app.css`, { headers: bearer() })).text())
   })
 
-  it('is got only, and nothing else is there', async () => {
-    expect((await fetch(url, { method: 'DELETE', headers: own() })).status).toBe(405)
+  it('returns 405 for other methods and 404 for unknown paths', async () => {
+    expect((await fetch(url, { method: 'DELETE', headers: writeHeaders() })).status).toBe(405)
     expect((await fetch(`${url}made`, { headers: bearer() })).status).toBe(404)
     expect((await fetch(`${url}api/nothing`, { headers: bearer() })).status).toBe(404)
     expect((await fetch(url, { method: 'HEAD', headers: bearer() })).status).toBe(200)
   })
 })
 
-describe('what it can ask', () => {
-  it('the state of everything', async () => {
-    const state = await ask('api/state')
+describe('API', () => {
+  it('returns the state of the log and recent samples', async () => {
+    const state = await getJson('api/state')
     expect(state).toMatchObject({
       directory: wal.directory,
       isWriter: true,
@@ -151,74 +151,70 @@ describe('what it can ask', () => {
       firstIndex: 1,
       committedIndex: 300,
       consumers: [{ name: 'mailer', checkpointIndex: 250, lagEntries: 50 }],
-      segments: [{ firstIndex: 1, lastIndex: 300, epoch: 1, damage: [], sealed: false }],
+      segments: [{ firstIndex: 1, lastIndex: 300, epoch: 1, findings: [], sealed: false }],
       retention: { maxBytes: 1 << 30 },
       forecast: { limitBytes: 1 << 30 },
     })
     expect(state.freeBytes).toBeGreaterThan(0)
     await wal.append({ more: true })
     await wal.truncateAfter(300)
-    // The second in which it was committed need not be the first that is told: the looks began with the first question.
+    // Sampling began with the first request, so earlier samples can be empty.
     const { samples } = await vi.waitFor(
       async () => {
-        const told = await ask('api/state')
-        expect(told.samples.some(({ commits }: { commits: number }) => commits > 0)).toBe(true)
-        return told
+        const current = await getJson('api/state')
+        expect(current.samples.some(({ commits }: { commits: number }) => commits > 0)).toBe(true)
+        return current
       },
       { timeout: 10_000 },
     )
     const busy = samples.filter(({ commits }: { commits: number }) => commits > 0)
     expect(busy).toMatchObject([{ entries: 1, commits: 1, lags: { mailer: 50 } }])
     expect(busy[0].commitMs.max).toBeGreaterThan(0)
-    expect((await ask(`api/state?since=${samples.at(-1).t + 1e6}`)).samples).toEqual([])
+    expect((await getJson(`api/state?since=${samples.at(-1).t + 1e6}`)).samples).toEqual([])
   })
 
-  it('windows of entries, one entry, and where a time is', async () => {
-    const { entries, next } = await ask('api/entries?from=7&count=3')
+  it('reads entries by range, index and time', async () => {
+    const { entries, next } = await getJson('api/entries?from=7&count=3')
     expect(entries.map(({ index }: { index: number }) => index)).toEqual([7, 8, 9])
     expect(next).toBe(10)
-    expect(entries[1]).toMatchObject({ kind: 'json', headers: { type: 'refund' }, cut: 0 })
-    expect(JSON.parse((await ask('api/entry?index=300')).text)).toEqual({ order: 300, customer: { name: 'Ann' } })
-    expect(await ask('api/entry?index=301')).toMatchObject({ code: 'WAL_INDEX_OUT_OF_RANGE' })
-    expect(await ask('api/at?time=2026-01-01T00:00:09.500Z')).toEqual({ index: 11 })
-    expect(await ask('api/at?time=2030-01-01')).toEqual({ index: 301 })
-    expect(await ask('api/at?time=soon')).toMatchObject({ error: expect.stringContaining('2026-03-01T12:00Z') })
-    expect(await ask('api/entries?from=-1')).toMatchObject({ error: expect.stringContaining("'from'") })
+    expect(entries[1]).toMatchObject({ kind: 'json', headers: { type: 'refund' }, omitted: 0 })
+    expect(JSON.parse((await getJson('api/entry?index=300')).text)).toEqual({ order: 300, customer: { name: 'Ann' } })
+    expect(await getJson('api/entry?index=301')).toMatchObject({ code: 'WAL_INDEX_OUT_OF_RANGE' })
+    expect(await getJson('api/at?time=2026-01-01T00:00:09.500Z')).toEqual({ index: 11 })
+    expect(await getJson('api/at?time=2030-01-01')).toEqual({ index: 301 })
+    expect(await getJson('api/at?time=soon')).toMatchObject({ error: expect.stringContaining('2026-03-01T12:00Z') })
+    expect(await getJson('api/entries?from=-1')).toMatchObject({ error: expect.stringContaining("'from'") })
   })
 
   it.each([
-    ['refund', 0],
-    ['headers.type=refund', 1],
-    ['ann', 150],
-    ['"ben lee"', 150],
-    ['data.customer.name=Ann data.order>290', 5],
-    ['data.customer.name!=Ann', 150],
-    ['data.customer.name~EN index<=3', 2],
-    ['term=0', 300],
-    ['data.nothing=1', 0],
-    ['data.constructor.name=Object', 0],
-  ])('entries that the filter %s fits', async (filter, count) => {
-    const found = await ask(`api/find?from=1&limit=500&filter=${encodeURIComponent(filter)}`)
+    ['headers.type == "refund"', 1],
+    ['text.contains("Ben Lee")', 150],
+    ['data.customer.name == "Ann" && data.order > 290', 5],
+    ['term == 0', 300],
+    ['data.missing == 1', 0],
+    ['data.constructor.name == "Object"', 0],
+  ])('finds entries matching %s', async (filter, count) => {
+    const found = await getJson(`api/find?from=1&limit=500&filter=${encodeURIComponent(filter)}`)
     expect([found.entries.length, found.next]).toEqual([count, 301])
   })
 
-  it('a filter in words that it knows', async () => {
-    expect(await ask('api/find?filter=process.env=1')).toMatchObject({
-      error: expect.stringContaining('A filter knows'),
-    })
-    const limited = await ask('api/find?from=1&limit=2&filter=term=0')
+  it('rejects invalid filters and applies search and limit', async () => {
+    for (const filter of ['process.env==1', 'data.order=1'])
+      expect((await fetch(`${url}api/find?filter=${filter}`, { headers: bearer() })).status).toBe(400)
+    expect((await getJson('api/find?search=BEN%20lee&filter=index<=4')).entries).toHaveLength(2)
+    const limited = await getJson('api/find?from=1&limit=2&filter=term==0')
     expect([limited.entries.length, limited.next]).toEqual([2, 3])
   })
 
-  it('a verification, which tells how far it is and what it found', async () => {
-    await fetch(`${url}api/verify`, { method: 'POST', headers: own() })
-    await expect.poll(async () => (await ask('api/state')).verification.kind, { timeout: 20_000 }).toBe('done')
-    expect((await ask('api/state')).verification).toMatchObject({ report: { ok: true, entries: 300 } })
+  it('runs a verification in the background', async () => {
+    await fetch(`${url}api/verify`, { method: 'POST', headers: writeHeaders() })
+    await expect.poll(async () => (await getJson('api/state')).verification.kind, { timeout: 20_000 }).toBe('done')
+    expect((await getJson('api/state')).verification).toMatchObject({ report: { ok: true, entries: 300 } })
   })
 
-  it('for another place of a consumer, where that is allowed', async () => {
+  it('seeks a consumer only with allowChanges', async () => {
     const seek = (to: Inspector, query: string) =>
-      to.fetch(new Request(`${url}api/seek?${query}`, { method: 'POST', headers: own() }))
+      to.fetch(new Request(`${url}api/seek?${query}`, { method: 'POST', headers: writeHeaders() }))
     const readOnly = inspectorFor(wal, { token: inspector.token! })
     expect((await seek(readOnly, 'consumer=mailer&to=1')).status).toBe(403)
     expect((await seek(inspector, 'consumer=nobody&to=1')).status).toBe(404)
@@ -231,7 +227,7 @@ describe('what it can ask', () => {
   })
 })
 
-describe('it is a handler of', () => {
+describe('framework adapters', () => {
   const check = async (base: string) => {
     expect((await fetch(`${base}?token=${inspector.token}`)).status).toBe(200)
     expect((await fetch(`${base}api/state`)).status).toBe(401)
@@ -240,10 +236,10 @@ describe('it is a handler of', () => {
     expect(await (await fetch(`${base}api/entries?from=1&count=1`, { headers: bearer() })).json()).toMatchObject({
       next: 2,
     })
-    expect((await fetch(`${base}api/verify`, { method: 'POST', headers: own() })).status).toBe(202)
+    expect((await fetch(`${base}api/verify`, { method: 'POST', headers: writeHeaders() })).status).toBe(202)
   }
 
-  it('express, below any path, also without the slash', async () => {
+  it('mounts in Express and redirects to the trailing slash', async () => {
     const app = express()
     app.use(express.json())
     app.use('/tools/wal', inspector)
@@ -254,7 +250,7 @@ describe('it is a handler of', () => {
     own.close()
   })
 
-  it('fastify', async () => {
+  it('mounts in Fastify', async () => {
     const app = fastify()
     app.all('/wal/*', inspector)
     const address = await app.listen({ port: 0, host: '127.0.0.1' })
@@ -262,17 +258,17 @@ describe('it is a handler of', () => {
     await app.close()
   })
 
-  it('hono', async () => {
+  it('mounts in Hono', async () => {
     const app = new Hono()
     app.all('/wal/*', inspector)
     const get = (path: string, init?: RequestInit) => app.request(`http://localhost/wal/${path}`, init)
     expect((await get(`?token=${inspector.token}`)).status).toBe(200)
     expect((await get('api/state')).status).toBe(401)
     expect(await (await get('api/entries?from=1&count=1', { headers: bearer() })).json()).toMatchObject({ next: 2 })
-    expect((await get('api/verify', { method: 'POST', headers: own() })).status).toBe(202)
+    expect((await get('api/verify', { method: 'POST', headers: writeHeaders() })).status).toBe(202)
   })
 
-  it('node:http, below a path that it is told', async () => {
+  it('mounts in node:http at a configured path', async () => {
     const below = inspectorFor(wal, { token: inspector.token!, path: '/wal' })
     const { url: root, server: own } = await serve(below)
     await check(`${root}wal/`)
@@ -283,27 +279,28 @@ describe('it is a handler of', () => {
 })
 
 describe('inspectorFor()', () => {
-  it('shows followers, logs in memory, and what JSON cannot tell', async () => {
+  it('supports followers, memory logs and structured payloads', async () => {
     const follower = await followWal(directory, { encoding: json() })
-    const beside = inspectorFor(follower, { token: false })
-    const state = await (await beside.fetch(new Request('http://localhost/api/state'))).json()
+    const external = inspectorFor(follower, { token: false })
+    const state = await (await external.fetch(new Request('http://localhost/api/state'))).json()
     expect(state).toMatchObject({ isWriter: false, committedIndex: 300, allowChanges: false })
-    beside.close()
+    external.close()
     await follower.close()
     const memory = await openMemoryWal({ encoding: structured() })
     await memory.append(new Map([['a', 1n]]))
-    const shown = inspectorFor(memory, { token: false })
-    const get = (path: string) => shown.fetch(new Request(`http://localhost/${path}`)).then(response => response.json())
+    const embedded = inspectorFor(memory, { token: false })
+    const get = (path: string) =>
+      embedded.fetch(new Request(`http://localhost/${path}`)).then(response => response.json())
     expect(await get('api/entry?index=1')).toMatchObject({ kind: 'text', text: "Map(1) { 'a' => 1n }" })
     expect(await get('api/state')).toMatchObject({ committedIndex: 1 })
     await memory.close()
     expect(await get('api/state')).toMatchObject({ status: 'closed', ok: false })
     expect(await get('api/entry?index=1')).toMatchObject({ code: 'WAL_CLOSED' })
-    shown.close()
-    expect((await shown.fetch(new Request('http://localhost/'))).status).toBe(410)
+    embedded.close()
+    expect((await embedded.fetch(new Request('http://localhost/'))).status).toBe(410)
   })
 
-  it('refuses what it does not know', () => {
+  it('rejects invalid arguments', () => {
     expect(() => inspectorFor({} as never)).toThrow(TypeError)
     expect(() => inspectorFor(wal, { tokn: 'x' } as never)).toThrow(/has no option 'tokn'/)
     expect(() => inspectorFor(wal, { token: 'short' })).toThrow(/16 or more/)

@@ -39,7 +39,12 @@ describe.each(formats.map(name => [name] as const))("an audit of a segment's con
     for (const zeros of [0, 10_000]) {
       const found = audit(Buffer.concat([bytes, Buffer.alloc(zeros)]))
       const stretch = { offset: contentStart, end: bytes.length, firstIndex, lastIndex: firstIndex + 2 * COMMITS - 1 }
-      expect(found).toMatchObject({ entries: 2 * COMMITS, endOffset: bytes.length, corruptions: [], intactRuns: [stretch] })
+      expect(found).toMatchObject({
+        entries: 2 * COMMITS,
+        endOffset: bytes.length,
+        corruptions: [],
+        intactRuns: [stretch],
+      })
       expect([found.minTimestamp, found.maxTimestamp, found.lastIndex]).toEqual([0, COMMITS - 1, stretch.lastIndex])
     }
   })

@@ -18,8 +18,8 @@ export const DAMAGE: readonly Mutant[] = [
   {
     name: "the last commit's checksum is not compared by verify",
     file: 'src/integrity/verify-segment.ts',
-    from: '&& crc === knownEnd.commitCrc) return',
-    to: '&& crc !== undefined) return',
+    from: '&& crc === knownEnd.commitCrc)',
+    to: '&& crc !== undefined)',
     suites: ['test/integrity/fork.test.ts', 'test/integrity/verify.test.ts'],
   },
   {

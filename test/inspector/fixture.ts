@@ -5,13 +5,13 @@ import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 
-/** A directory of a test's own, and what removes it. */
+/** Creates a temporary directory. */
 export function scratch(): { directory: string; remove: () => void } {
   const directory = mkdtempSync(join(tmpdir(), 'walrus-inspector-'))
   return { directory, remove: () => rmSync(directory, { recursive: true }) }
 }
 
-/** Serves on a free port of the loopback interface; the address of its root. */
+/** Listens on a free loopback port. */
 export async function serve(handler: RequestListener): Promise<{ url: string; server: Server }> {
   const server = createServer(handler)
   server.listen(0, '127.0.0.1')

@@ -1,0 +1,86 @@
+import type { Entry, WalReader } from '../core/types.js'
+import { entryJson, needsDecoding, type PayloadEncoding, payloadText } from '../inspector-server/payload.js'
+import { note, print } from './print.js'
+import type { Context } from './run.js'
+import { escapeControls, timeText } from './text.js'
+
+export const ENTRY_FORMATS = ['table', 'json', 'ndjson', 'raw', 'hex'] as const
+
+interface OutputOptions {
+  format: (typeof ENTRY_FORMATS)[number]
+  encoding: PayloadEncoding
+  limit?: number | undefined
+}
+
+const NEWLINE = Buffer.from('\n')
+
+/** Prints undecoded entries with one write per chunk. */
+export async function printEntries(
+  chunks: AsyncIterable<readonly Entry<Buffer>[]>,
+  options: OutputOptions,
+  context: Context,
+): Promise<void> {
+  const { format, limit = Infinity } = options
+  if (format === 'table') await print(tableRow('index', 'time', 'data'), context)
+  let count = 0
+  for await (const chunk of chunks) {
+    const entries = chunk.slice(0, limit - count)
+    await print(formatChunk(entries, options, count), context)
+    count += entries.length
+    if (count >= limit) break
+  }
+  if (format === 'json') await print(count === 0 ? '[]\n' : '\n]\n', context)
+}
+
+/** Reports the gaps that a salvage left between `from` and `to`, so that they are not skipped silently. */
+export function noteGaps(reader: WalReader<unknown>, from = 0, to = Infinity): void {
+  for (const [first, last] of findGaps(reader))
+    if (first <= to && last >= from) note(`walrus: skipping entries ${first} to ${last}, which a repair declared lost`)
+}
+
+export function findGaps(reader: WalReader<unknown>): [first: number, last: number][] {
+  const gaps: [number, number][] = []
+  let next = reader.firstIndex
+  for (const { firstIndex, lastIndex } of reader.segments()) {
+    if (firstIndex > next) gaps.push([next, firstIndex - 1])
+    next = Math.max(next, lastIndex + 1)
+  }
+  return gaps
+}
+
+function formatChunk(entries: Entry<Buffer>[], { format, encoding }: OutputOptions, printed: number): string | Buffer {
+  if (format === 'raw') return Buffer.concat(entries.flatMap(entry => [rawPayload(entry, encoding), NEWLINE]))
+  let output = ''
+  for (const entry of entries) {
+    if (format === 'ndjson') output += `${entryJson(entry, encoding)}\n`
+    else if (format === 'json')
+      output += `${printed === 0 && output === '' ? '[' : ','}\n  ${entryJson(entry, encoding)}`
+    else if (format === 'hex') output += hexDump(entry)
+    else output += tableRow(String(entry.index), timeText(entry.timestamp), preview(entry, encoding))
+  }
+  return output
+}
+
+function rawPayload(entry: Entry<Buffer>, encoding: PayloadEncoding): Buffer {
+  return needsDecoding(encoding) ? Buffer.from(payloadText(entry, encoding)!.text) : entry.data
+}
+
+function tableRow(index: string, time: string, data: string): string {
+  return `${index.padStart(8)}  ${time.padEnd(24)}  ${escapeControls(data)}\n`
+}
+
+function preview(entry: Entry<Buffer>, encoding: PayloadEncoding): string {
+  const { data } = entry
+  const text = payloadText(entry, encoding)?.text ?? `<${data.length} bytes> ${data.toString('hex', 0, 16)}`
+  return text
+}
+
+function hexDump({ index, data }: Entry<Buffer>): string {
+  let output = `entry ${index}, ${data.length} bytes\n`
+  for (let offset = 0; offset < data.length; offset += 16) {
+    const row = data.subarray(offset, offset + 16)
+    const hex = row.toString('hex').replace(/../g, '$& ').padEnd(48)
+    output += `${offset.toString(16).padStart(8, '0')}  ${hex} ${row.toString('latin1').replace(/[^\x20-\x7e]/g, '.')}\n`
+  }
+  return output
+}

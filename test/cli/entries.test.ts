@@ -1,0 +1,144 @@
+import { readdirSync } from 'node:fs'
+import { deserialize } from 'node:v8'
+import { describe, expect, it } from 'vitest'
+import { structured } from '../../src/index.js'
+import { openLog } from '../helpers/open-log.js'
+import { indexes, useWorkingDirectory, walrus } from './in-process.js'
+
+useWorkingDirectory()
+
+const EXACT_JSON = '{"id":9223372036854775807, "2":1.10,"1":1e400,"a":-0,"a":"\\u00e9"}'
+const LATIN_1 = Buffer.from('caf\xe9\n', 'latin1')
+
+function frame(payload: string | Buffer): Buffer {
+  const bytes = Buffer.concat([Buffer.alloc(4), Buffer.from(payload)])
+  bytes.writeUInt32BE(bytes.length - 4)
+  return bytes
+}
+
+describe('payloads', () => {
+  it('preserves every byte through append, copy and cat', async () => {
+    const inputs = { json: `${EXACT_JSON}\nnull\n 1 \r\n`, text: '\ufeffa\r\n\n\ufffd\0\n', bytes: LATIN_1 }
+    for (const [encoding, input] of Object.entries(inputs)) {
+      const singleBytes = [...Buffer.from(input)].map(byte => Buffer.of(byte))
+      await walrus(`append ${encoding} --encoding ${encoding}`, ...singleBytes)
+      await walrus(`copy ${encoding} ${encoding}2 --log-format ndjson`)
+      for (const log of [encoding, `${encoding}2`])
+        expect((await walrus(`cat ${log} --format raw`)).bytes, log).toEqual(Buffer.from(input))
+    }
+    for (const format of ['table', 'json', 'ndjson'])
+      expect((await walrus(`cat json --format ${format} --filter data.id>0`)).out).toContain(EXACT_JSON)
+    expect(JSON.parse((await walrus('cat bytes --format ndjson')).out).base64).toBe('Y2Fm6Q==')
+    expect((await walrus('cat bytes --format hex')).out).toContain('63 61 66 e9')
+  })
+
+  it.each([
+    ['invalid JSON', 'json', '{\n'],
+    ['invalid UTF-8', 'text', LATIN_1],
+    ['invalid UTF-8 for structured', 'structured', LATIN_1],
+    ['an oversized line', 'bytes', `${'x'.repeat((16 << 20) + 1)}\n`],
+  ])('stops at %s and reports the line number and the stored count', async (_, encoding, bad) => {
+    const { status, err } = await walrus(`append log --encoding ${encoding}`, '1\n2\n', bad, '4\n')
+    expect([status, err]).toEqual([1, expect.stringMatching(/^2 entries.*\n.*line 3.*\n$/)])
+    expect(await indexes('cat log')).toEqual([1, 2])
+  })
+
+  it('reads length-prefixed records and rejects an incomplete one', async () => {
+    const input = [frame(Buffer.of(0xff, 10)), frame(''), frame('partial').subarray(0, 6)]
+    expect((await walrus('append log --encoding bytes --length-prefixed', ...input)).status).toBe(1)
+    expect(JSON.parse((await walrus('cat log --format json')).out)).toMatchObject([{ base64: '/wo=' }, { data: '' }])
+  })
+
+  it('prints multiline JSON on one NDJSON line, with the stored bytes', async () => {
+    await walrus('append log --encoding json --length-prefixed', frame('[\n1]'))
+    const [line] = (await walrus('cat log --format ndjson')).out.split('\n')
+    expect(JSON.parse(line!)).toMatchObject({ data: [1], base64: btoa('[\n1]') })
+  })
+
+  it('prints structured values together with their stored bytes', async () => {
+    const value = new Map([['a', 1n]])
+    const wal = await openLog('log', { encoding: structured() })
+    await wal.append(value)
+    await wal.close()
+    const { data, base64 } = JSON.parse((await walrus('cat log --format ndjson --filter data.a==1')).out)
+    expect(data).toContain("'a' => 1n")
+    expect(deserialize(Buffer.from(base64, 'base64'))).toEqual(value)
+  })
+
+  it('escapes control characters in tables', async () => {
+    await walrus('append log', 'a\x1b[2J\r\x9b\u202eb\n')
+    expect((await walrus('cat log')).out).toContain('a\\u001b[2J\\r\\u009b\\u202eb\n')
+  })
+
+  it('creates no copy if a payload is invalid in the new encoding', async () => {
+    await walrus('append log', '1\ntwo\n')
+    expect((await walrus('copy log typed --encoding json')).err).toMatch(/WAL_INVALID_ENTRY.*ntry 2/)
+    expect(readdirSync('.')).toEqual(['log'])
+  })
+})
+
+describe('selection', () => {
+  it('filters without side effects and compares 64-bit integers exactly', async () => {
+    const lines = ['{"n":74}', '{"n":9007199254740993}', '{"n":null}', '{"n":1,"constructor":"x"}', '{"s":"a"}', 'null']
+    await walrus('append log --encoding json', lines.join('\n'))
+    const matching = (filter: string) => indexes('cat log --filter', filter)
+    expect(await matching('data.n == 74')).toEqual([1])
+    expect(await matching('data.n == 9007199254740993')).toEqual([2])
+    expect(await matching('data.n == 9007199254740992')).toEqual([])
+    expect(await matching('data.n > 0')).toEqual([1, 2, 4])
+    expect(await matching('data.n == 1 || data.s == "a"')).toEqual([4, 5])
+    for (const invalid of ['data.n=74', 'process.exit(3)', 'index', '', 'data.n', 'data.s > 1'])
+      await expect(matching(invalid), invalid).rejects.toThrow(/^walrus: .*filter.*\n$/)
+  })
+
+  it('applies index, time, filter and limit options together', async () => {
+    const wal = await openLog('log')
+    for (const minutesAgo of [60, 30, 5, 50, 2, 1])
+      await wal.append('x', { timestamp: Date.now() - minutesAgo * 60_000 })
+    await wal.close()
+    expect(await indexes('cat log --since 10m')).toEqual([3, 5, 6])
+    expect(await indexes('cat log --since 10m --from 2 --to 5')).toEqual([3, 5])
+    expect(await indexes('cat log --since 2020-01-01 --until 0h40m')).toEqual([1, 4])
+    expect(await indexes('cat log --from 2 --filter index%2==1 --limit 1')).toEqual([3])
+    for (const none of ['cat log --limit 0', 'cat log --from 99', 'cat log --to 0', 'tail log -n 0'])
+      expect(await indexes(none), none).toEqual([])
+    expect(await indexes('tail log -n 2 --filter index<4')).toEqual([2, 3])
+  })
+
+  it('rejects invalid and contradictory options with a one-line error', async () => {
+    await walrus('append log', 'a\n')
+    for (const command of [
+      'cat missing',
+      'cat log/manifest',
+      'cat log --from x',
+      'cat log --from 3 --to 2',
+      'cat log --since 1m --until 2m',
+      'cat log --since 2026-02-30',
+      'cat log --since last-5',
+      'cat log --format xml',
+      'tail log -f --format json',
+      'append log --encoding json',
+      'append log --log-format ndjson',
+      'append log --segment-max-bytes 0',
+      'copy log log',
+      'copy log other --from 9',
+      'dump missing',
+      'dump log 9',
+      'trim log',
+      'trim log --before 1 --keep-bytes 1',
+      'consumers show log missing',
+      'inspect log --port 70000',
+      'inspect log --token short',
+      'bench missing',
+      'bench . --size 1T',
+      'doctor log/manifest',
+      'completion csh',
+      'repair log --output log',
+    ])
+      expect(await walrus(command), command).toMatchObject({
+        status: 1,
+        out: '',
+        err: expect.stringMatching(/^walrus: .*\n$/),
+      })
+  })
+})

@@ -1,0 +1,66 @@
+import { once } from 'node:events'
+import { expect, it, onTestFinished } from 'vitest'
+import { followWal, inspectWal, json, text, type WalReader } from '../../src/index.js'
+import { inspectorFor } from '../../src/inspector-server/index.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { closeAfterEach, directory, openLog } from '../helpers/open-log.js'
+
+const track = closeAfterEach(() => {})
+const POLL = { timeout: 20_000 }
+
+function client(log: WalReader<unknown>) {
+  const inspector = inspectorFor(log, { allowChanges: true })
+  onTestFinished(inspector.close)
+  const headers = { authorization: `Bearer ${inspector.token}`, 'x-walrus-inspector': '1' }
+  return async (path = 'state', method = 'GET') =>
+    (await inspector.fetch(new Request(`http://localhost/api/${path}`, { method, headers }))).json()
+}
+
+async function writerAndFollower() {
+  const fileSystem = new SimulatedFileSystem()
+  const wal = track(await openLog(fileSystem))
+  await wal.append('old', { timestamp: 1000 })
+  await wal.rotate()
+  await wal.append('new', { timestamp: 2000 })
+  const follower = track(await followWal(directory, { fileSystem }))
+  await follower.waitForCommit(2)
+  return { fileSystem, wal, external: client(follower) }
+}
+
+it('shows stored JSON without rounding or upcasting it', async () => {
+  const fileSystem = new SimulatedFileSystem()
+  const stored = '{"id":9223372036854775807}'
+  const raw = await openLog(fileSystem, { encoding: { ...text(), name: 'json' } })
+  await raw.append(stored)
+  await raw.close()
+  const api = client(track(await openLog(fileSystem, { encoding: json({ upcast: () => 'changed' }) })))
+  expect(await api('entry?index=1')).toMatchObject({ kind: 'json', text: stored })
+  for (const path of ['entries', 'find?filter=data.id==9223372036854775807'])
+    expect(await api(path)).toMatchObject({ entries: [{ text: stored }] })
+})
+
+it('reports the last entry time and I/O mode of another writer', async () => {
+  const { fileSystem, wal, external } = await writerAndFollower()
+  const { io } = wal.stats()
+  const facts = { writer: { state: 'open', io }, segments: [{ lastTimestamp: 1000 }, { lastTimestamp: 2000 }] }
+  expect(await external()).toMatchObject({ ...facts, lastEntryTime: 2000, stats: { io } })
+  expect(await inspectWal(directory, { fileSystem })).toMatchObject(facts)
+  await wal.close()
+  expect(await external()).toMatchObject({ writer: { state: 'closed' } })
+  expect(await external()).not.toHaveProperty('stats.io')
+})
+
+it('reports a paused, resumed and failed writer to other processes', async () => {
+  const { fileSystem, wal, external } = await writerAndFollower()
+  const filter = ({ kind, path }: { kind: string; path: string }) => kind === 'write' && path.endsWith('.wal')
+  fileSystem.failNth(1, { error: 'ENOSPC', sticky: true, filter })
+  const pending = wal.append('pending')
+  await once(wal, 'pause')
+  await expect.poll(external, POLL).toMatchObject({ ok: false, writer: { state: 'paused' } })
+  fileSystem.clearFaults()
+  await Promise.all([wal.resume(), pending])
+  await expect.poll(external, POLL).toMatchObject({ ok: true, writer: { state: 'open' } })
+  fileSystem.failNth(1, { filter })
+  await expect(wal.append('rejected')).rejects.toThrow()
+  await expect.poll(external, POLL).toMatchObject({ ok: false, writer: { state: 'failed' } })
+})
