@@ -1,10 +1,9 @@
 #!/bin/sh
 # fuse-overlayfs 1.10 (Debian 12, package fuse-overlayfs 1.10-1, libfuse3 3.14.0-4), upper directory on an ext4 of Linux 6.x, root.
 #
-# One would guess: where the disk below fills up, what an fdatasync has answered with success is in the file, as on the ext4 itself,
-# and only the write or the sync that finds no space fails.
-# What happens: the last block whose fdatasync succeeded is not whole in the file. The server's own short write is taken for a whole one
-# (the kernel's write-back cache is on), and the error comes with the next block.
+# Expected: when the underlying disk fills, data covered by a successful fdatasync is in the file, as on plain ext4.
+# Observed: the last block whose fdatasync succeeded is incomplete. The daemon's short write is treated as complete
+# (the kernel's writeback cache is enabled), and the error is reported for the next block.
 set -eu
 work=$(mktemp -d)
 cleanup() {

@@ -1,13 +1,11 @@
 #!/bin/sh
-# Linux 6.13 or newer (seen on 6.18.44, ext4 on a virtio disk; Node.js 20.20.2 makes the calls, and has no part in it).
+# Linux 6.13 or newer (seen on 6.18.44, ext4 on a virtio disk; Node.js 20.20.2 only issues the calls).
 #
-# One would guess: fstat only reads, so a program that overwrites blocks of a file durably (O_DIRECT and O_DSYNC, nothing is allocated, the
-# length stays) may ask for the file's size between two writes for the price of the call, which is some microseconds.
-# What happens: the write behind the fstat takes about half as long again. Since 6.13 ("multigrain timestamps") a file whose times somebody
-# has looked at gets new ones with its next write, where they were left alone before until the clock had ticked; that makes the inode
-# dirty, and the write waits for it. An fstat of another file, as a control, costs nothing.
+# Expected: an fstat between two O_DIRECT|O_DSYNC overwrites costs only the system call.
+# Observed: the write after the fstat takes about 1.5 times as long. With multigrain timestamps (Linux 6.13), querying a
+# file's times makes the next write update them, which dirties the inode. An fstat of another file has no effect.
 set -eu
-# Not in memory, where /tmp may lie.
+# /tmp may be a tmpfs.
 work=$(mktemp -d -p "${1:-/var/tmp}")
 trap 'rm -rf "$work"' EXIT
 uname -sr
@@ -20,7 +18,7 @@ const { O_CREAT, O_DIRECT, O_DSYNC, O_RDWR } = constants
 const open = name => openSync(new URL(name, import.meta.url), O_CREAT | O_RDWR | O_DIRECT | O_DSYNC)
 const file = open('file')
 const other = open('other')
-// The memory of WebAssembly begins at a page, as O_DIRECT wants it.
+// WebAssembly memory is page-aligned, as O_DIRECT requires.
 const memory = new Uint8Array(new WebAssembly.Memory({ initial: 16 }).buffer)
 writeSync(file, memory, 0, 1 << 20, 0)
 

@@ -1,10 +1,8 @@
 #!/bin/sh
 # @nats-io/nats-core 3.4.0 (npm), Node.js 20 and later.
 #
-# One would guess: the `name` of an error is that of its class, as with all other errors of this package, so that code which cannot use
-# `instanceof` (two copies of the package in one program) may compare names.
-# What happens: the name of a NoRespondersError is 'NoResponders'. Whoever compares with the class's name never finds one, and takes
-# "nobody listens there" for a failure of another kind.
+# Expected: each error's `name` equals its class name, so code that cannot rely on instanceof can compare names.
+# Observed: NoRespondersError is the only exception. Its name is 'NoResponders'.
 set -eu
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -1,10 +1,9 @@
 #!/bin/sh
-# Node.js 20.20.2 (its libuv 1.46.0) on Linux 6.18; the kernel has done so for long.
+# Node.js 20.20.2 (its libuv 1.46.0) on Linux 6.18.
 #
-# One would guess: process.resourceUsage().maxRSS, "the maximum resident set size", is what the process has taken itself.
-# What happens: a child begins with what its parent took when it started it. Linux keeps the mark of getrusage(2) over exec, and between
-# fork and exec the child is a copy of its parent. A test that starts a program with a bound on its memory fails once the test runner has
-# grown. VmHWM in /proc/self/status begins anew with exec.
+# Expected: process.resourceUsage().maxRSS is the peak memory of the process itself.
+# Observed: a child starts with its parent's resident size, because getrusage(2) keeps the peak across exec. A memory
+# limit in a child test therefore fails as the test runner grows. VmHWM in /proc/self/status is reset by exec.
 set -eu
 node -e '
 const { execFileSync } = require("node:child_process")

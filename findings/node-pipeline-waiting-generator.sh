@@ -1,9 +1,8 @@
 #!/bin/sh
 # Node.js 22.24.0, 24.24.0 and 26.15.1, also Bun 1.5.0 and Deno 2.9.6; not Node.js 20.20.2.
 #
-# One would guess: `pipeline(generator, stream)` rejects as soon as the stream fails, as it does where a stream is the source.
-# What happens: it waits for the generator first. One that awaits something that never comes keeps the pipeline pending for ever, also
-# where `signal` is aborted. Give such a generator the signal too, so that it ends.
+# Expected: pipeline(generator, stream) rejects as soon as the stream fails, as it does with a stream source.
+# Observed: it stays pending until the generator yields or returns. Pass the abort signal to the generator too.
 set -eu
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

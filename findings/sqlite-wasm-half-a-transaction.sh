@@ -1,10 +1,9 @@
 #!/bin/sh
 # node-sqlite3-wasm 0.8.60 (SQLite 3 as WebAssembly with the real file system), Node.js 20.20.2, Linux.
 #
-# One would guess: a transaction during which the process is killed has not happened, as with every other build of SQLite, once the
-# directory `.lock` is removed that the process leaves behind ("database is locked").
-# What happens: the next process finds half of the transaction. The rollback journal lies there and is not played back, in silence, and
-# integrity_check says ok. With locking_mode = EXCLUSIVE and journal_mode = WAL nothing of it is seen.
+# Expected: a transaction interrupted by SIGKILL is rolled back once the stale `.lock` directory is removed.
+# Observed: the next process sees part of the transaction. The rollback journal is not applied, and integrity_check
+# reports ok. With locking_mode = EXCLUSIVE and journal_mode = WAL, the transaction is rolled back.
 set -eu
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -1,3 +1,8 @@
+/**
+ * Open, read, verify and repair logs.
+ * @module walrus-wal
+ */
+
 export { type CopyOptions, type CopyReport, copyWal } from './admin/copy.js'
 export { type InspectOptions, inspectWal, type WalInspection } from './admin/inspect.js'
 export { type TrimOptions, type TrimReport, trimWal } from './admin/trim.js'

@@ -1,3 +1,8 @@
+/**
+ * Archiving, restore and read replicas.
+ * @module walrus-wal/ship
+ */
+
 export { directoryStore } from './directory-store.js'
 export type { KeySource } from './object-encoding.js'
 export { restoreWal } from './restore.js'

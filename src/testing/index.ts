@@ -1,3 +1,8 @@
+/**
+ * An in-memory log and a simulated file system for tests.
+ * @module walrus-wal/testing
+ */
+
 export type { File, FileSystem, OpenMode } from '../file-system/types.js'
 export type { MemoryDisk } from './disk-switch.js'
 export { MemoryStorage, type MemoryWal, type MemoryWalOptions, openMemoryWal } from './open-memory.js'

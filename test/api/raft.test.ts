@@ -25,7 +25,7 @@ let openFollower: (directory: string) => Promise<Follower>
 
 /** Extracts openFollower() from the guide and imports it against the sources. */
 beforeAll(async () => {
-  const code = snippetsOf('GUIDE.md', readFileSync(fromRoot('docs/guides/writing-and-reading.md'), 'utf8'))
+  const code = snippetsOf('raft.md', readFileSync(fromRoot('docs/guides/raft.md'), 'utf8'))
     .map(snippet => snippet.code)
     .find(text => text.includes('function openFollower'))!
   const program = code.slice(0, code.indexOf('const follower = ')).replace("'walrus-wal'", "'../../src/index.js'")
