@@ -157,7 +157,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   // ---- Admission. Every entry passes through admit() or #admitBatch().
 
   encode(data: In, headers?: EntryOptions['headers']): Uint8Array {
-    const payload = encodeData(this.#encoding, data)
+    const payload = this.#encodeWith(encodeData, data)
     this.builder.assertEntryFits(payload, encodeHeaders(headers))
     // Buffer.slice() would return a view of the caller's memory.
     return new Uint8Array(payload)
@@ -210,18 +210,28 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   /** Encodes into the scratch buffer, which the caller must have acquired, and checks the append's conditions. */
   protected encodeAndCheck(data: In, options: AcceptOptions | undefined): Uint8Array {
     this.assertAccepting()
-    const payload = encodeToScratch(this.#encoding, data)
+    const payload = this.#encodeWith(encodeToScratch, data)
     // The encoder is user code, which may have appended to or closed the log.
     this.assertAccepting()
     if (options?.expectedLastIndex !== undefined) assertExpected(options.expectedLastIndex, this.watermarks.lastIndex)
     return payload
   }
 
+  #encodeWith(encode: typeof encodeData, data: In): Uint8Array {
+    try {
+      return encode(this.#encoding, data)
+    } catch (error) {
+      // V8 records ten frames, and encoders throw from so deep that the caller of append() would be missing.
+      Error.captureStackTrace(error as Error, this.#encodeWith)
+      throw error
+    }
+  }
+
   #encodeBatch(entries: readonly EntryInput<In>[]): Uint8Array[] {
     this.assertAccepting()
     const payloads: Uint8Array[] = []
     for (const { data } of entries) {
-      const payload = this.#needsNoEncoding(data) ? data : encodeOwned(this.#encoding, data)
+      const payload = this.#needsNoEncoding(data) ? data : this.#encodeWith(encodeOwned, data)
       this.builder.assertEntryFits(payload)
       payloads.push(payload)
     }
