@@ -21,5 +21,5 @@ export {
   type SnapshotStoreOptions,
   snapshotStore,
 } from './snapshots/store.js'
-export { lines } from './streams/lines.js'
+export { type LinesOptions, lines } from './streams/lines.js'
 export { health } from './telemetry/health.js'

@@ -1,5 +1,4 @@
 import type { EventEmitter } from 'node:events'
-import type { Transform, Writable } from 'node:stream'
 import type { BackupOptions, LogBackend } from '../core/backend.js'
 import { assertSupports } from '../core/capabilities.js'
 import { copyEntryOptions, entryRules } from '../core/entry.js'
@@ -18,6 +17,8 @@ import type {
   WalEvents,
   WalStats,
   WalTransaction,
+  WalTransform,
+  WalWritable,
 } from '../core/types.js'
 import { checkArgument, checkOptions, type OptionRules, rules, show, wrongType } from '../core/validate.js'
 import { transform } from '../streams/transform.js'
@@ -117,11 +118,11 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
     })
   }
 
-  writable(options?: StreamInputOptions): Writable {
+  writable(options?: StreamInputOptions): WalWritable {
     return writable(this.#log, options)
   }
 
-  transform(options?: StreamInputOptions): Transform {
+  transform(options?: StreamInputOptions): WalTransform {
     return transform(this.#log, options)
   }
 

@@ -47,6 +47,7 @@ export interface WalErrorDetails {
   lastIndex?: number
   lost?: 'before' | 'after'
   segment?: string
+  line?: number | undefined
   offset?: number
   kind?: CorruptionKind
   fenced?: boolean
@@ -107,6 +108,10 @@ export class WalError extends Error {
   declare readonly segment?: string
   /** Byte offset in that file. */
   declare readonly offset?: number
+  /** From `lines()`: number of the invalid line, counting from 1. */
+  declare readonly line?: number
+  /** From `writable()` and `transform()`: number of the rejected chunk, counting from 1. */
+  declare readonly chunk?: number
   /** With `WAL_CORRUPT`: the kind of corruption. */
   declare readonly kind?: CorruptionKind
   /** With `WAL_FAILED` on JetStream: true if another writer took over the log. */

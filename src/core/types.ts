@@ -344,13 +344,37 @@ export interface ReadableOptions<T = unknown> extends TailOptions<T> {
 }
 /** Options for `writable()` and `transform()`. */
 export interface StreamInputOptions {
-  /** `'data'` (default): each chunk is a payload. `'entry'`: each chunk is an `EntryInput`. */
-  input?: 'data' | 'entry' | undefined
+  /**
+   * What a chunk is. Default: `'data'`.
+   * - `'data'`: the payload of one entry.
+   * - `'entry'`: an `EntryInput`, or an entry that was read from a log.
+   * - `'batch'`: an array of payloads, which is appended atomically.
+   */
+  input?: 'data' | 'entry' | 'batch' | undefined
   /** Destroys the stream with `AbortError`. Entries already accepted remain in the log. */
   signal?: AbortSignal | undefined
   /** Chunks buffered during backpressure before `write()` returns false. Default: 16. */
   highWaterMark?: number | undefined
 }
+/** What a `writable()` or `transform()` stream has stored so far. Remains readable after a failure. */
+export interface StreamReport {
+  /** Number of entries from this stream that were committed. */
+  readonly committedEntries: number
+  /** Index of the first of them. Entries from other writers may lie between it and `lastIndex`. */
+  readonly firstIndex: number | undefined
+  /** Index of the last of them. */
+  readonly lastIndex: number | undefined
+}
+/** The stream returned by `writable()`. An error caused by a chunk has its number, from 1, in `error.chunk`. */
+export interface WalWritable extends Writable, StreamReport {
+  /**
+   * Resolves with the report once no accepted entry is still being written. Never rejects. Use it after a failed
+   * pipeline, which can reject before the last commit.
+   */
+  settled(): Promise<StreamReport>
+}
+/** The stream returned by `transform()`. It reports like a `WalWritable`. */
+export interface WalTransform extends Transform, StreamReport, Pick<WalWritable, 'settled'> {}
 /** A single-use async iterator. Equivalent to `AsyncIterableIterator`, but compatible with TypeScript before 5.6. */
 export interface WalIterator<T> extends AsyncIterator<T, void, undefined> {
   [Symbol.asyncIterator](): WalIterator<T>
@@ -574,9 +598,9 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    * await pipeline(source, wal.writable())
    * ```
    */
-  writable(options?: StreamInputOptions): Writable
+  writable(options?: StreamInputOptions): WalWritable
   /** Like `writable()`, but emits each entry, decoded from its stored bytes, once it is committed. */
-  transform(options?: StreamInputOptions): Transform
+  transform(options?: StreamInputOptions): WalTransform
   /** Seals the active segment and starts a new one. Resolves with the sealed segment, or undefined if it was empty. */
   rotate(): Promise<SegmentInfo | undefined>
   /**

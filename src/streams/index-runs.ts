@@ -3,7 +3,7 @@
  * however many are in flight.
  */
 export class IndexRuns {
-  readonly #runs: { first: number; last: number }[] = []
+  #runs: { first: number; last: number }[] = []
 
   get isEmpty(): boolean {
     return this.#runs.length === 0
@@ -19,11 +19,27 @@ export class IndexRuns {
     return this.#runs.at(-1)?.last ?? 0
   }
 
-  /** `index` must be greater than `last`. */
-  add(index: number): void {
+  /** Adds an inclusive range, which must follow all indexes in the queue. */
+  add(first: number, last = first): void {
     const newest = this.#runs.at(-1)
-    if (newest?.last === index - 1) newest.last = index
-    else this.#runs.push({ first: index, last: index })
+    if (newest?.last === first - 1) newest.last = last
+    else this.#runs.push({ first, last })
+  }
+
+  /** Removes and returns the ranges up to and including `index`. */
+  takeUpTo(index: number): { first: number; last: number }[] {
+    const partial = this.#runs.findIndex(({ last }) => last > index)
+    const taken = this.#runs.splice(0, partial < 0 ? this.#runs.length : partial)
+    const oldest = this.#runs[0]
+    if (oldest !== undefined && oldest.first <= index) {
+      taken.push({ first: oldest.first, last: index })
+      oldest.first = index + 1
+    }
+    return taken
+  }
+
+  dropAfter(index: number): void {
+    this.#runs = this.takeUpTo(index)
   }
 
   /** Removes `index` if it is at the head of the queue. */

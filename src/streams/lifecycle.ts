@@ -2,6 +2,7 @@ import type { Duplex, Readable, Writable } from 'node:stream'
 import type { Log } from '../core/backend.js'
 import { logClosed, type WalError } from '../core/errors.js'
 import { wrongType } from '../core/validate.js'
+import { onAbort } from '../util/abort.js'
 import { nextTick } from '../util/timers.js'
 import { finished } from './node-stream.js'
 
@@ -13,6 +14,13 @@ export function closedError(name: string): WalError {
 /** Node's error for a stream that an AbortSignal destroyed. */
 export function abortError(reason: unknown): Error {
   return namedError('AbortError', 'ABORT_ERR', 'The operation was aborted', { cause: reason })
+}
+
+/** Like `stream.addAbortSignal()`. Returns a function that unsubscribes. */
+export function destroyOnAbort(stream: Writable, signal: AbortSignal | undefined): () => void {
+  if (signal?.aborted) stream.destroy(abortError(signal.reason))
+  else if (signal) return onAbort(signal, reason => stream.destroy(abortError(reason)))
+  return () => undefined
 }
 
 /** Node's error for a write to a destroyed stream. */

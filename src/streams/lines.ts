@@ -1,51 +1,171 @@
+import { isUtf8 } from 'node:buffer'
 import type { Transform as NodeTransform, TransformCallback } from 'node:stream'
+import { reasonOf, WalError } from '../core/errors.js'
+import { checkOptions, integerOf, oneOf } from '../core/validate.js'
 import { Transform } from './node-stream.js'
 
-/**
- * A Transform from bytes to lines, for `pipeline(createReadStream(file), lines(), wal.writable())`.
- *
- * The bytes are UTF-8 (what is not valid becomes U+FFFD, as everywhere in Node). A line ends at `\n` or `\r\n`, which are not
- * part of it; the last one need not end. Empty lines are kept; a newline at the very end starts no further line. Memory held is
- * one chunk of the source and the longest line.
- */
-export function lines(): NodeTransform {
-  return new LineSplitter()
+/** Options for `lines()`. */
+export interface LinesOptions {
+  /**
+   * What each line becomes. Default: `'text'`.
+   * - `'text'`: a string, without the `\n` or `\r\n`. Invalid UTF-8 is an error.
+   * - `'bytes'`: a Buffer of everything before the `\n`, including any `\r`.
+   * - `'json'`: the parsed value, for piping NDJSON into a `json()` log. Blank lines are skipped. Invalid JSON, a number
+   *   that JavaScript would round, and a bare `null` (which would end the stream) are errors.
+   */
+  as?: 'text' | 'bytes' | 'json' | undefined
+  /** Maximum line length in bytes, without the line ending. Default: 16 MiB, like `maxEntryBytes`. */
+  maxLineBytes?: number | undefined
 }
 
-const NEWLINE = 0x0a
+/**
+ * Returns a Transform that splits bytes into lines. The last line needs no newline.
+ *
+ * On an invalid line, the stream emits the preceding lines and then fails with `WAL_INVALID_ENTRY` or
+ * `WAL_ENTRY_TOO_LARGE`. The error's `line` property counts from 1.
+ *
+ * @example
+ * await pipeline(createReadStream('events.ndjson'), lines({ as: 'json' }), wal.writable())
+ */
+export function lines(options: LinesOptions = {}): NodeTransform {
+  checkOptions('lines()', options, { as: oneOf('text', 'bytes', 'json'), maxLineBytes: integerOf(1) })
+  return new LineSplitter(options)
+}
+
+const LF = 0x0a
+const CR = 0x0d
 
 class LineSplitter extends Transform {
-  /** The pieces of a line whose end has not arrived: bytes, so that no character is decoded in halves. */
-  #unfinished: Buffer[] = []
+  readonly #as: NonNullable<LinesOptions['as']>
+  readonly #maxLineBytes: number
+  /** The start of the current line, as bytes, because a chunk can end inside a character. */
+  #partial: Buffer[] = []
+  #partialBytes = 0
+  #lineNumber = 1
+  /** Fails the stream. Deferred until the buffered lines have been read, because an error discards them. */
+  #fail: (() => void) | undefined
 
-  constructor() {
+  constructor({ as = 'text', maxLineBytes = 16 << 20 }: LinesOptions) {
     super({ readableObjectMode: true })
+    this.#as = as
+    this.#maxLineBytes = maxLineBytes
   }
 
   override _transform(chunk: Buffer, _encoding: BufferEncoding, callback: TransformCallback): void {
-    const end = chunk.lastIndexOf(NEWLINE)
-    if (end >= 0) this.#pushLines(this.#join(chunk.subarray(0, end)))
-    const rest = chunk.subarray(end + 1)
-    if (rest.length > 0) this.#unfinished.push(rest)
-    callback()
+    this.#emitLines(callback, values => {
+      const end = chunk.lastIndexOf(LF) + 1
+      if (end > 0) this.#split(this.#takePartial(chunk.subarray(0, end)), values)
+      if (end === chunk.length) return
+      this.#partialBytes += chunk.length - end
+      // A trailing CR may turn out to be part of the line ending.
+      this.#checkLength(this.#partialBytes - (chunk.at(-1) === CR ? 1 : 0))
+      this.#partial.push(Buffer.from(chunk.subarray(end)))
+    })
   }
 
   override _flush(callback: TransformCallback): void {
-    if (this.#unfinished.length > 0) this.push(this.#join(Buffer.alloc(0)).toString('utf8'))
-    callback()
+    this.#emitLines(callback, values => this.#split(this.#takePartial(Buffer.alloc(0)), values))
   }
 
-  /** Whole lines, without the newline of the last one. */
-  #pushLines(whole: Buffer): void {
-    for (const line of whole.toString('utf8').split('\n')) {
-      this.push(line.endsWith('\r') ? line.slice(0, -1) : line)
+  override read(size?: number): unknown {
+    const value = super.read(size)
+    this.#failIfDrained()
+    return value
+  }
+
+  #emitLines(callback: TransformCallback, collect: (values: unknown[]) => void): void {
+    const values: unknown[] = []
+    let failure: Error | undefined
+    try {
+      collect(values)
+    } catch (error) {
+      failure = error as Error
+    }
+    for (const value of values) this.push(value)
+    if (failure === undefined) callback()
+    else this.#fail = () => callback(failure)
+    this.#failIfDrained()
+  }
+
+  #failIfDrained(): void {
+    const fail = this.#fail
+    if (fail === undefined || this.readableLength > 0) return
+    this.#fail = undefined
+    fail()
+  }
+
+  #takePartial(rest: Buffer): Buffer {
+    // Emitted Buffers must not alias the input, which the source may reuse.
+    const bytes = this.#partial.length === 0 && this.#as !== 'bytes' ? rest : Buffer.concat([...this.#partial, rest])
+    this.#partial = []
+    this.#partialBytes = 0
+    return bytes
+  }
+
+  /** `bytes` contains complete lines. Only at the end of the input can the last one lack a newline. */
+  #split(bytes: Buffer, values: unknown[]): void {
+    // Decoding a block at once is several times faster than decoding each line.
+    if (this.#as !== 'bytes' && bytes.at(-1) === LF && bytes.length <= this.#maxLineBytes && isUtf8(bytes)) {
+      for (const line of bytes.toString('utf8', 0, bytes.length - 1).split('\n')) {
+        this.#addText(line.endsWith('\r') ? line.slice(0, -1) : line, values)
+        this.#lineNumber++
+      }
+      return
+    }
+    for (let start = 0; start < bytes.length; this.#lineNumber++) {
+      const newline = bytes.indexOf(LF, start)
+      const end = newline < 0 ? bytes.length : newline
+      const hasCrLf = this.#as !== 'bytes' && newline > start && bytes[end - 1] === CR
+      const line = bytes.subarray(start, hasCrLf ? end - 1 : end)
+      this.#checkLength(line.length)
+      if (this.#as === 'bytes') values.push(line)
+      else if (isUtf8(line)) this.#addText(line.toString(), values)
+      else throw this.#invalid("is not valid UTF-8. Convert the input, or use lines({ as: 'bytes' })")
+      start = end + 1
     }
   }
 
-  #join(last: Buffer): Buffer {
-    if (this.#unfinished.length === 0) return last
-    const pieces = [...this.#unfinished, last]
-    this.#unfinished = []
-    return Buffer.concat(pieces)
+  #addText(line: string, values: unknown[]): void {
+    if (this.#as === 'text') values.push(line)
+    else if (line.trim() !== '') values.push(this.#parse(this.#lineNumber === 1 ? line.replace(/^\ufeff/, '') : line))
   }
+
+  #parse(line: string): unknown {
+    let value: unknown
+    try {
+      value = JSON.parse(line)
+    } catch (cause) {
+      throw this.#invalid(`is not valid JSON: ${reasonOf(cause)}`, cause)
+    }
+    if (value === null) throw this.#invalid('is null, which a Node.js stream cannot carry. Wrap it in an object')
+    const number = findRoundedNumber(line)
+    if (number === undefined) return value
+    throw this.#invalid(
+      `contains ${number}, which would become ${Number(number)}. Quote it, or store the lines as text`,
+    )
+  }
+
+  #checkLength(length: number): void {
+    if (length <= this.#maxLineBytes) return
+    const message = `Line ${this.#lineNumber} is longer than ${this.#maxLineBytes} bytes. Check the input, or raise maxLineBytes of lines().`
+    throw new WalError('WAL_ENTRY_TOO_LARGE', message, { line: this.#lineNumber })
+  }
+
+  #invalid(problem: string, cause?: unknown): WalError {
+    return new WalError('WAL_INVALID_ENTRY', `Line ${this.#lineNumber} ${problem}`, { line: this.#lineNumber, cause })
+  }
+}
+
+/** Returns the first number in valid JSON whose value would change if it were parsed and serialized again. */
+function findRoundedNumber(json: string): string | undefined {
+  // A double preserves any 15 significant digits with a two-digit exponent.
+  if (!/[\d.]{16}|\d[eE][+-]?\d{3}/.test(json)) return undefined
+  const withoutStrings = json.replace(/\\./g, '').replace(/"[^"]*"/g, '')
+  const digits = (number: string) => /[1-9](\d*[1-9])?/.exec(number.split(/e/i)[0]!.replace('.', ''))?.[0]
+  return withoutStrings.match(/-?\d[\d.eE+-]*/g)?.find(literal => {
+    const value = Number(literal)
+    if (digits(literal) === digits(String(value))) return false
+    // C's "%.17g" prints the double 0.1 as 0.10000000000000001.
+    return !literal.includes('.') || digits(literal) !== digits(value.toPrecision(17))
+  })
 }

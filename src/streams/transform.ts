@@ -1,31 +1,27 @@
-import type { Transform } from 'node:stream'
 import type { Log, LogCursor } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
-import type { Chunk, StreamInputOptions } from '../core/types.js'
+import type { Chunk, StreamInputOptions, StreamReport, WalTransform } from '../core/types.js'
 import { nextTick } from '../util/timers.js'
+import { applyBackpressure, type Callback, StreamAppender } from './appender.js'
 import { IndexRuns } from './index-runs.js'
-import { acceptorOf, answerWrite, destroyOnAbort, Intake } from './intake.js'
-import { closedError, disposeStream, rejectByteStream, settle, waitForSettled } from './lifecycle.js'
+import { closedError, destroyOnAbort, disposeStream, rejectByteStream, settle } from './lifecycle.js'
 import { Duplex } from './node-stream.js'
-
-type Callback = (error?: Error | null) => void
 
 /**
  * Creates the stream returned by transform(). It appends each chunk and emits the entry once it is committed, in order,
  * as read back from the log. Entries from other writers are not emitted.
  */
-export function transform<T, In>(log: Log<T, In>, options: StreamInputOptions = {}): Transform {
+export function transform<T, In>(log: Log<T, In>, options: StreamInputOptions = {}): WalTransform {
   // Implemented as a Duplex, because `_transform` handles one chunk at a time and would prevent group commit.
-  return new LogTransform(log, acceptorOf('transform()', log, options), options) as unknown as Transform
+  return new LogTransform(log, new StreamAppender('transform()', log, options), options) as unknown as WalTransform
 }
 
 class LogTransform<T, In> extends Duplex {
   readonly #log: Log<T, In>
-  readonly #intake: Intake<In>
+  readonly #appender: StreamAppender<In>
   readonly #subscriptions: (() => void)[] = []
   /** Indexes that this stream has appended but not yet emitted. */
   readonly #unemitted = new IndexRuns()
-  #lastIndex = 0
   #cursor: LogCursor<T> | undefined
   #pumping = false
   /** Set while the readable buffer is full. */
@@ -35,7 +31,7 @@ class LogTransform<T, In> extends Duplex {
   /** Set by `_final`. Called once every entry has been emitted. */
   #finish: (() => void) | undefined
 
-  constructor(log: Log<T, In>, accept: (chunk: unknown) => number, options: StreamInputOptions) {
+  constructor(log: Log<T, In>, appender: StreamAppender<In>, options: StreamInputOptions) {
     const { signal, highWaterMark: writableHighWaterMark } = options
     // A chunk of entries is pushed at once. A high-water mark of 1 delays the next read until it is consumed.
     super({
@@ -44,15 +40,32 @@ class LogTransform<T, In> extends Duplex {
       ...(writableHighWaterMark !== undefined && { writableHighWaterMark }),
     })
     this.#log = log
-    this.#intake = new Intake(log, chunk => this.#accepted(accept(chunk)))
+    this.#appender = appender
+    appender.onAppend = (firstIndex, lastIndex) => this.#onAppend(firstIndex, lastIndex)
     this.#subscriptions.push(log.onEnd(error => this.#onLogEnd(error)))
     this.#subscriptions.push(log.onTakeBack(lastIndex => this.#onTruncate(lastIndex)))
     this.#subscriptions.push(destroyOnAbort(this, signal))
   }
 
+  get committedEntries(): number {
+    return this.#appender.report.committedEntries
+  }
+
+  get firstIndex(): number | undefined {
+    return this.#appender.report.firstIndex
+  }
+
+  get lastIndex(): number | undefined {
+    return this.#appender.report.lastIndex
+  }
+
+  settled(): Promise<StreamReport> {
+    return this.#appender.settled()
+  }
+
   override write(chunk: unknown, encoding?: BufferEncoding | Callback, callback?: Callback): boolean {
-    const more = super.write(chunk, encoding as BufferEncoding, callback)
-    return answerWrite(this, more, this.#intake.isWaiting || this.#deferredWrite !== undefined)
+    const hasRoom = super.write(chunk, encoding as BufferEncoding, callback)
+    return applyBackpressure(this, hasRoom, this.#appender.isWaiting || this.#deferredWrite !== undefined)
   }
 
   override pipe<D extends NodeJS.WritableStream>(target: D, options?: { end?: boolean }): D {
@@ -61,11 +74,11 @@ class LogTransform<T, In> extends Duplex {
   }
 
   override _write(chunk: unknown, _encoding: BufferEncoding, callback: Callback): void {
-    this.#intake.admit(chunk, error => this.#written(callback, error))
+    this.#appender.write([{ chunk }], error => this.#written(callback, error))
   }
 
   override _writev(chunks: { chunk: unknown }[], callback: Callback): void {
-    this.#intake.admitAll(chunks, error => this.#written(callback, error))
+    this.#appender.write(chunks, error => this.#written(callback, error))
   }
 
   override _read(): void {
@@ -75,30 +88,28 @@ class LogTransform<T, In> extends Duplex {
   }
 
   override _final(callback: Callback): void {
-    this.#finish = () => settle(waitForSettled(this.#log, this.#lastIndex), error => this.#finished(callback, error))
+    this.#finish = () => settle(this.#appender.finish(), error => this.#finished(callback, error))
     if (!this.#pumping) this.#finish()
   }
 
   override _destroy(error: Error | null, callback: Callback): void {
     for (const unsubscribe of this.#subscriptions) unsubscribe()
     this.#dropCursor()
-    this.#intake.stop(error)
     const { resume, deferredWrite } = this.#takeDeferred()
     resume?.()
     deferredWrite?.()
-    callback(error)
+    this.#appender.destroy(error, callback)
   }
 
   override [Symbol.asyncDispose](): Promise<void> {
     return disposeStream(this, this.writableFinished && this.readableEnded)
   }
 
-  #accepted(index: number): void {
-    this.#lastIndex = index
-    this.#unemitted.add(index)
+  #onAppend(firstIndex: number, lastIndex: number): void {
+    this.#unemitted.add(firstIndex, lastIndex)
     if (this.#pumping) return
     // Reopen the cursor instead of reading through entries from other writers.
-    if (this.#cursor?.nextIndex !== index) this.#dropCursor()
+    if (this.#cursor?.nextIndex !== firstIndex) this.#dropCursor()
     this.#pumping = true
     this.#pump().catch(error => this.destroy(error))
   }

@@ -20,6 +20,7 @@ import { readableSuite } from './readable-suite.js'
 import { reverseSuite } from './reverse-suite.js'
 import { rotationSuite } from './rotation-suite.js'
 import { rxjsSuite } from './rxjs-suite.js'
+import { streamInputSuite } from './stream-input-suite.js'
 import { transactionSuite } from './transaction-suite.js'
 import { transformSuite } from './transform-suite.js'
 import { truncateSuite } from './truncate-suite.js'
@@ -68,6 +69,14 @@ export function streamSuites(createFixture: SimulatedFixtureFactory): void {
       close: () => wal.close(),
     }
   }
-  for (const suite of [cursorSuite, readableSuite, transformSuite, writableSuite, transactionSuite, rxjsSuite])
+  for (const suite of [
+    cursorSuite,
+    readableSuite,
+    transformSuite,
+    writableSuite,
+    streamInputSuite,
+    transactionSuite,
+    rxjsSuite,
+  ])
     suite(open)
 }

@@ -10,8 +10,7 @@ import { turns, until } from '../helpers/waiting.js'
 const ENTRIES = 20_000
 const HANDLED = 50
 
-/** Work that takes its time. */
-async function slowly(): Promise<void> {
+async function slowWork(): Promise<void> {
   await turns(2)
 }
 
@@ -21,16 +20,16 @@ async function manyEntries() {
   return wal
 }
 
-describe('work that is slower than the log', () => {
-  it('as `project` gets the next entry when it has a slot for it', async () => {
+describe('observe() with a slow subscriber', () => {
+  it('reads the next entry only when `project` has a free slot', async () => {
     const wal = await manyEntries()
-    let begun = 0
+    let started = 0
     let done = 0
     let ended = false
     const project = async () => {
-      begun++
-      expect(begun - done).toBeLessThanOrEqual(3)
-      await slowly()
+      started++
+      expect(started - done).toBeLessThanOrEqual(3)
+      await slowWork()
       done++
     }
     observe(wal, { project, concurrency: 3 })
@@ -42,12 +41,12 @@ describe('work that is slower than the log', () => {
       )
       .subscribe()
     await until(() => ended)
-    expect(begun).toBeLessThanOrEqual(HANDLED + 3)
+    expect(started).toBeLessThanOrEqual(HANDLED + 3)
     await until(() => wal.stats().cursors === 0)
     await wal.close()
   })
 
-  it('behind a plain concatMap queues without bound, as the documentation warns', async () => {
+  it('queues without limit before a plain concatMap, as documented', async () => {
     const wal = await manyEntries()
     let emitted = 0
     let done = 0
@@ -55,7 +54,7 @@ describe('work that is slower than the log', () => {
       .pipe(
         tap(() => emitted++),
         concatMap(async () => {
-          await slowly()
+          await slowWork()
           done++
         }),
       )
@@ -68,30 +67,30 @@ describe('work that is slower than the log', () => {
   })
 })
 
-describe('a stream into the log', () => {
-  it('lets others have a turn, however fast its source is', async () => {
+describe('writable()', () => {
+  it('yields to the event loop with a synchronous source', async () => {
     const { wal } = await open({ highWaterMark: 1 << 30 })
     const stream = wal.writable()
     let written = 0
     let thisTurn = 0
-    let most = 0
+    let maxPerTurn = 0
     const write = () => {
-      most = Math.max(most, ++thisTurn)
+      maxPerTurn = Math.max(maxPerTurn, ++thisTurn)
       if (++written < 3 * sizes.chunksPerTurn) stream.write('entry', write)
       else stream.end()
     }
-    const look = () => {
+    const resetEachTurn = () => {
       thisTurn = 0
-      if (!stream.writableFinished) setImmediate(look)
+      if (!stream.writableFinished) setImmediate(resetEachTurn)
     }
-    look()
+    resetEachTurn()
     write()
     await until(() => stream.writableFinished)
-    expect(most).toBeLessThanOrEqual(sizes.chunksPerTurn + 1)
+    expect(maxPerTurn).toBeLessThanOrEqual(sizes.chunksPerTurn + 1)
     await wal.close()
   })
 
-  it('asks for no more while the log holds what it has accepted', async () => {
+  it('returns false from write() while the log is above its high-water mark', async () => {
     const { wal, fs } = await open({ highWaterMark: 100 })
     const { promise, resolve } = deferred<void>()
     fs.slow = () => promise

@@ -2,7 +2,7 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { IndexRuns } from '../../src/streams/index-runs.js'
 
-test('it is a queue of ascending indexes, whatever the gaps', () => {
+test('IndexRuns queues ascending indexes with arbitrary gaps', () => {
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 1, max: 4 })), steps => {
       const runs = new IndexRuns()
@@ -17,7 +17,7 @@ test('it is a queue of ascending indexes, whatever the gaps', () => {
   )
 })
 
-test('only the lowest can be taken', () => {
+test('take() removes only the lowest index', () => {
   const runs = new IndexRuns()
   runs.add(5)
   runs.add(6)

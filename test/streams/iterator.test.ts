@@ -8,18 +8,18 @@ import { until } from '../helpers/waiting.js'
 
 cursorSuite(openFileLog)
 
-test('a cursor that was left, aborted or has failed lies open nowhere', async () => {
+test('closes the cursor on return() and on abort', async () => {
   const { log, cursors } = await openTrackedLog()
   const controller = new AbortController()
-  const [left, aborted] = [tail(log), tail(log, { signal: controller.signal })]
+  const [returned, aborted] = [tail(log), tail(log, { signal: controller.signal })]
   expect(cursors.size).toBe(2)
-  await left.return?.()
+  await returned.return?.()
   controller.abort()
   await expect(aborted.next()).rejects.toThrow()
   expect(cursors.size).toBe(0)
 })
 
-test('nor does one that was dropped without return()', async () => {
+test('closes the cursor when an abandoned iterator is garbage collected', async () => {
   const { wal, log, cursors, listeners } = await openTrackedLog()
   await wal.append('a')
   const { signal } = new AbortController()
@@ -28,19 +28,19 @@ test('nor does one that was dropped without return()', async () => {
     expect((await iterator.next()).value?.data).toBe('a')
     return new WeakRef(iterator)
   }
-  const held = [await takeOne(true), await takeOne(false)]
+  const references = [await takeOne(true), await takeOne(false)]
   expect([cursors.size, listeners.size]).toEqual([2, 1])
-  expect(await countRetained(held)).toBe(0)
+  expect(await countRetained(references)).toBe(0)
   await until(() => cursors.size + listeners.size === 0)
 })
 
-test('with a signal that has aborted nothing is opened', async () => {
+test('opens no cursor if the signal is already aborted', async () => {
   const { log, cursors } = await openTrackedLog()
   tail(log, { signal: AbortSignal.abort() })
   expect(cursors.size).toBe(0)
 })
 
-test('entries of one chunk are handed out without reading again', async () => {
+test('yields all entries of a chunk from one read', async () => {
   const { wal, log, cursors } = await openTrackedLog()
   await wal.appendBatch(['a', 'b', 'c'])
   const cursor = tail(log)
@@ -48,7 +48,7 @@ test('entries of one chunk are handed out without reading again', async () => {
   expect([...cursors][0]?.reads).toBe(1)
 })
 
-test('a chunk that arrives all the same after an abort or a return() is not handed out', async () => {
+test('discards a chunk that arrives after an abort or return()', async () => {
   const entry = { index: 1, term: 0, timestamp: 0, data: 'late', checksum: 0 }
   const chunk = Object.assign([entry], { firstIndex: 1, lastIndex: 1 })
   const cursor = { nextIndex: 1, caughtUp: false, next: async () => chunk, close: () => undefined }
@@ -58,13 +58,13 @@ test('a chunk that arrives all the same after an abort or a return() is not hand
   const reading = aborted.next()
   controller.abort('reason')
   await expect(reading).rejects.toBe('reason')
-  const left = tail(log)
-  const waiting = left.next()
-  await left.return?.()
+  const returned = tail(log)
+  const waiting = returned.next()
+  await returned.return?.()
   expect(await waiting).toEqual({ value: undefined, done: true })
 })
 
-test('a filter that leaves nothing of ten thousand chunks leaves nothing behind that the next entry has to pass', async () => {
+test('builds no promise chain while a filter empties 10,000 chunks', async () => {
   const entry = { index: 10_000, term: 0, timestamp: 0, data: 'rare', checksum: 0 }
   let reads = 0
   const next = async () => {
@@ -72,12 +72,12 @@ test('a filter that leaves nothing of ten thousand chunks leaves nothing behind 
     return Object.assign(index < entry.index ? [] : [entry], { firstIndex: index, lastIndex: index })
   }
   const log = { cursor: () => ({ nextIndex: 1, caughtUp: false, next, close: () => undefined }) }
-  let isThere = false
+  let isResolved = false
   const reading = tail(log as unknown as Log<string, string>).next()
-  void reading.then(() => (isThere = true))
+  void reading.then(() => (isResolved = true))
   while (reads < entry.index) await undefined
   let steps = 0
-  for (; !isThere; steps++) await undefined
+  for (; !isResolved; steps++) await undefined
   expect((await reading).value?.data).toBe('rare')
   expect(steps).toBeLessThan(20)
 })

@@ -2,9 +2,10 @@ import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { lines } from '../../src/streams/lines.js'
+import type { WalError } from '../../src/core/errors.js'
+import { type LinesOptions, lines } from '../../src/streams/lines.js'
 
-async function linesOf(chunks: (string | Uint8Array)[]): Promise<string[]> {
+async function readLines(chunks: (string | Uint8Array)[]): Promise<string[]> {
   const found: string[] = []
   await pipeline(Readable.from(chunks, { objectMode: false }), lines(), async source => {
     for await (const line of source) found.push(line as string)
@@ -22,39 +23,104 @@ describe('lines', () => {
     ['CRLF', 'a\r\nb\r\n', ['a', 'b']],
     ['a lone CR is data', 'a\rb\n\r', ['a\rb', '\r']],
     ['only one CR belongs to the newline', 'a\r\r\n', ['a\r']],
-    ['characters of several bytes', 'grün\n日本\n👍', ['grün', '日本', '👍']],
+    ['multibyte characters', 'grün\n日本\n👍', ['grün', '日本', '👍']],
   ])('%s', async (_what, input, expected) => {
-    expect(await linesOf([input])).toEqual(expected)
+    expect(await readLines([input])).toEqual(expected)
   })
 
-  test('cut anywhere, even inside a character or CRLF, the lines are the same', async () => {
+  test('accepts a chunk boundary anywhere, including inside a character or CRLF', async () => {
     const input = Buffer.from('grün\r\n\r\n日本👍\nlast')
-    for (let cut = 1; cut < input.length; cut++) {
-      expect(await linesOf([input.subarray(0, cut), input.subarray(cut)])).toEqual(['grün', '', '日本👍', 'last'])
+    for (let boundary = 1; boundary < input.length; boundary++) {
+      expect(await readLines([input.subarray(0, boundary), input.subarray(boundary)])).toEqual([
+        'grün',
+        '',
+        '日本👍',
+        'last',
+      ])
     }
-    expect(await linesOf([...input].map(byte => Uint8Array.of(byte)))).toEqual(['grün', '', '日本👍', 'last'])
+    expect(await readLines([...input].map(byte => Uint8Array.of(byte)))).toEqual(['grün', '', '日本👍', 'last'])
   })
 
-  test('any text in any pieces', async () => {
+  test('matches String.split() for random text and chunking', async () => {
     const piece = fc.array(fc.constantFrom('a', 'ü', '👍', '\n', '\r\n')).map(parts => parts.join(''))
     await fc.assert(
       fc.asyncProperty(fc.array(piece), async pieces => {
         const expected = pieces.join('').split(/\r?\n/)
         if (expected.at(-1) === '') expected.pop()
-        expect(await linesOf(pieces.filter(text => text !== '').map(text => Buffer.from(text)))).toEqual(expected)
+        expect(await readLines(pieces.filter(text => text !== '').map(text => Buffer.from(text)))).toEqual(expected)
       }),
     )
   })
 
-  test('strings written to it are read as UTF-8', async () => {
+  test('reads string input as UTF-8', async () => {
     const splitter = lines()
     splitter.end('ü\nb')
     expect(await splitter.toArray()).toEqual(['ü', 'b'])
   })
 
-  test('a line across thousands of chunks takes linear time', async () => {
+  test('joins a line that spans thousands of chunks', async () => {
     const chunk = Buffer.alloc(64, 'x')
-    const found = await linesOf([...Array.from({ length: 20_000 }, () => chunk), Buffer.from('\nend')])
+    const found = await readLines([...Array.from({ length: 20_000 }, () => chunk), Buffer.from('\nend')])
     expect(found.map(line => line.length)).toEqual([64 * 20_000, 3])
   })
+})
+
+describe('lines() validation', () => {
+  /** Splits Latin-1 `input` once as a single chunk and once byte by byte, and requires the same result. */
+  async function split(input: string, options?: LinesOptions) {
+    const read = async (chunks: Uint8Array[]) => {
+      const values: unknown[] = []
+      try {
+        for await (const value of Readable.from(chunks).pipe(lines(options))) values.push(value)
+        return { values }
+      } catch (error) {
+        const { code, line } = error as WalError
+        return { values, code, line }
+      }
+    }
+    const bytes = Buffer.from(input, 'latin1')
+    const result = await read([bytes])
+    expect(await read([...bytes].map(byte => Buffer.of(byte)))).toEqual(result)
+    return result
+  }
+
+  test('stops reading a line that exceeds the default limit', async () => {
+    let sentMiB = 0
+    function* upload() {
+      for (; sentMiB < 128; sentMiB++) yield Buffer.alloc(1 << 20, 'a')
+    }
+    await expect(pipeline(upload(), lines().resume())).rejects.toMatchObject({ code: 'WAL_ENTRY_TOO_LARGE', line: 1 })
+    expect(sentMiB).toBeLessThan(20)
+  })
+
+  test.each(['abcd', 'abcd\n', 'abc\r'])(
+    'applies maxLineBytes without the line ending, then rejects %j',
+    async last => {
+      const expected = { values: ['abc', 'abc'], code: 'WAL_ENTRY_TOO_LARGE', line: 3 }
+      expect(await split(`abc\nabc\r\n${last}`, { maxLineBytes: 3 })).toEqual(expected)
+    },
+  )
+
+  test('emits the preceding lines, then rejects invalid UTF-8 with its line number', async () => {
+    const expected = { values: Array(50).fill('a'), code: 'WAL_INVALID_ENTRY', line: 51 }
+    for (const last of ['caf\xe9\nb\n', '\xc3']) expect(await split('a\n'.repeat(50) + last)).toEqual(expected)
+  })
+
+  test("passes every byte except LF through with as: 'bytes'", async () => {
+    const values = [Buffer.of(0xe9, 0x0d), Buffer.of(), Buffer.of(0xff)]
+    expect(await split('\xe9\r\n\n\xff', { as: 'bytes' })).toEqual({ values })
+  })
+
+  test("parses NDJSON with as: 'json'", async () => {
+    const input = '\xef\xbb\xbf{"id":"\\"12345678901234567890"}\r\n\n[0.10000000000000001,9007199254740991,1.50e300]\n0'
+    const values = [{ id: '"12345678901234567890' }, [0.1, 2 ** 53 - 1, 1.5e300], 0]
+    expect(await split(input, { as: 'json' })).toEqual({ values })
+  })
+
+  test.each(['{', 'null', '{"id":9007199254740993}', '1e999', '1e-999', '1234567890.1234567890123'])(
+    "rejects %s with as: 'json'",
+    async line => {
+      expect(await split(`1\n\n${line}\n`, { as: 'json' })).toEqual({ values: [1], code: 'WAL_INVALID_ENTRY', line: 3 })
+    },
+  )
 })

@@ -5,17 +5,17 @@ import { fill, indexes, open, range } from '../consumers/helpers.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 
 describe('projection', () => {
-  it('processes every entry and tells how far it has come', async () => {
+  it('processes every entry and emits its progress', async () => {
     const { wal } = await open()
     await fill(wal, 5)
     const seen: number[] = []
     const progress = projection(wal, 'view', entries => void seen.push(...indexes(entries)))
-    const told = lastValueFrom(progress.pipe(toArray()))
+    const emitted = lastValueFrom(progress.pipe(toArray()))
     await until(() => seen.length === 5)
     await wal.append('e6')
     await until(() => seen.length === 6)
     await wal.close()
-    const all = await told
+    const all = await emitted
     expect(seen).toEqual(range(1, 6))
     expect(all.at(-1)).toEqual({ checkpointIndex: 6, lagEntries: 0 })
     expect(all.map(({ checkpointIndex }) => checkpointIndex)).toEqual(
@@ -23,7 +23,7 @@ describe('projection', () => {
     )
   })
 
-  it('does nothing before it is subscribed to, and starts again where it was left', async () => {
+  it('starts on subscription and resumes from the checkpoint', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     const seen: number[] = []
@@ -38,7 +38,7 @@ describe('projection', () => {
     await wal.close()
   })
 
-  it('lets the handler in hand finish when it is unsubscribed from, and leaves nothing open', async () => {
+  it('finishes the current chunk on unsubscribe and closes the consumer', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     let finish = () => {}
@@ -59,7 +59,7 @@ describe('projection', () => {
     await wal.close()
   })
 
-  it('whoever subscribes while that handler finishes goes on behind it', async () => {
+  it('makes a new subscription wait for the previous handler call', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     const seen: number[][] = []
@@ -92,7 +92,7 @@ describe('projection', () => {
     await wal.close()
   })
 
-  it('errors with what the handler threw', async () => {
+  it("forwards the handler's error", async () => {
     const { wal } = await open()
     await fill(wal, 3)
     const failing = () => {
@@ -104,7 +104,7 @@ describe('projection', () => {
     await wal.close()
   })
 
-  it('errors when somebody else reads under the name, or an option is wrong', async () => {
+  it('errors if the name is in use or an option is invalid', async () => {
     const { wal } = await open()
     await fill(wal, 1)
     const chunks = wal.consumer('view').chunks()
@@ -114,7 +114,7 @@ describe('projection', () => {
     await wal.close()
   })
 
-  it('takes the options of consumer and run', async () => {
+  it('accepts consumer and run options', async () => {
     const { wal } = await open()
     await fill(wal, 6)
     const chunks: number[][] = []
@@ -124,15 +124,15 @@ describe('projection', () => {
       ...options,
       signal: stop.signal,
     })
-    const told = lastValueFrom(progress)
+    const emitted = lastValueFrom(progress)
     await until(() => chunks.flat().length === 4)
     stop.abort()
-    expect((await told).checkpointIndex).toBe(6)
+    expect((await emitted).checkpointIndex).toBe(6)
     expect(chunks).toEqual([[2, 3], [5], [6]])
     await wal.close()
   })
 
-  it('a tail is an ObservableInput as it is', async () => {
+  it('tail() can be passed to from()', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     expect(indexes(await lastValueFrom(from(wal.tail()).pipe(take(3), toArray())))).toEqual([1, 2, 3])

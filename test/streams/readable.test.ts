@@ -5,7 +5,7 @@ import { openFileLog, openTrackedLog } from '../helpers/open-file-log.js'
 
 readableSuite(openFileLog)
 
-test('a destroyed one leaves no cursor behind', async () => {
+test('closes its cursor when destroyed', async () => {
   const { log, cursors } = await openTrackedLog()
   const stream = open(log)
   stream.resume()

@@ -7,7 +7,7 @@ import { turns } from '../helpers/waiting.js'
 
 rxjsSuite(openFileLog)
 
-test('appendTo reads with one cursor, and with another one where others have appended much meanwhile', async () => {
+test('appendTo() reuses its cursor unless other writers have appended many entries', async () => {
   const { wal, log } = await openTrackedLog()
   const tails: unknown[] = []
   const tail = wal.tail.bind(wal) as (from?: number) => ReturnType<typeof wal.tail>
@@ -25,7 +25,7 @@ test('appendTo reads with one cursor, and with another one where others have app
   expect(tails).toEqual([1, 1011])
 })
 
-test('no cursor lies open once a subscriber has left, was served or failed', async () => {
+test('closes every cursor on unsubscribe, completion and error', async () => {
   const { wal, cursors } = await openTrackedLog()
   expect(cursors.size).toBe(0)
   await lastValueFrom(from(['a', 'b']).pipe(appendTo(wal)))

@@ -7,7 +7,7 @@ import { turns } from '../helpers/waiting.js'
 
 transformSuite(openFileLog)
 
-test("it finishes when its entries are as durable as 'finish' promises, also while the log is being closed", async () => {
+test("emits 'finish' only once its entries are durable, even while the log closes", async () => {
   const { wal, log } = await openTrackedLog()
   let settle: () => void = () => undefined
   log.settled = () => new Promise(resolve => (settle = resolve))
@@ -24,7 +24,7 @@ test("it finishes when its entries are as durable as 'finish' promises, also whi
   await closed
 })
 
-test('a transform that is done leaves no cursor and no listener at the log', async () => {
+test('releases its cursor and listeners when ended or destroyed', async () => {
   const { log, cursors, listeners } = await openTrackedLog()
   const [ended, destroyed] = [transform(log), transform(log)]
   destroyed.write('a')
@@ -35,7 +35,7 @@ test('a transform that is done leaves no cursor and no listener at the log', asy
   expect([cursors.size, listeners.size]).toEqual([0, 0])
 })
 
-test('nor does one that is destroyed while nobody reads what comes out', async () => {
+test('releases its cursor when destroyed with unread output', async () => {
   const { log, cursors } = await openTrackedLog()
   const stream = transform(log)
   for (const data of ['a', 'b', 'c']) {

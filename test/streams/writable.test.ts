@@ -1,13 +1,15 @@
 import { once } from 'node:events'
 import { expect, test } from 'vitest'
 import { writable } from '../../src/streams/writable.js'
+import { streamInputSuite } from '../contract/stream-input-suite.js'
 import { writableSuite } from '../contract/writable-suite.js'
 import { openFileLog, openTrackedLog } from '../helpers/open-file-log.js'
 import { turns } from '../helpers/waiting.js'
 
 writableSuite(openFileLog)
+streamInputSuite(openFileLog)
 
-test('never more than the mark and one chunk lie accepted and not committed', async () => {
+test('exceeds highWaterMark by at most one chunk of uncommitted data', async () => {
   const { wal, log } = await openTrackedLog({ highWaterMark: 1000 })
   wal.setDisk('held')
   const stream = writable(log)
@@ -22,7 +24,7 @@ test('never more than the mark and one chunk lie accepted and not committed', as
   expect(wal.committedIndex).toBe(500)
 })
 
-test('a stream that is done leaves no listener at the log', async () => {
+test('removes its listeners when ended or destroyed', async () => {
   const { log, listeners } = await openTrackedLog()
   const [ended, destroyed] = [writable(log), writable(log)]
   expect(listeners.size).toBe(2)

@@ -2,8 +2,8 @@ import type { Mutant } from '../mutant.js'
 
 export const STREAMS: readonly Mutant[] = [
   {
-    name: 'a stream takes chunks for ever',
-    file: 'src/streams/intake.ts',
+    name: 'a stream never yields to the event loop',
+    file: 'src/streams/appender.ts',
     from: 'this.#chunksThisTurn < sizes.chunksPerTurn',
     to: 'this.#chunksThisTurn >= 0',
     suites: [
@@ -13,9 +13,9 @@ export const STREAMS: readonly Mutant[] = [
     ],
   },
   {
-    name: 'a stream does not wait above the mark',
-    file: 'src/streams/intake.ts',
-    from: 'if (this.#log.writableNeedDrain) return false',
+    name: 'a stream ignores the high-water mark',
+    file: 'src/streams/appender.ts',
+    from: 'this.#log.writableNeedDrain || ',
     to: '',
     suites: [
       'test/streams/back-pressure.test.ts',
@@ -24,10 +24,10 @@ export const STREAMS: readonly Mutant[] = [
     ],
   },
   {
-    name: "a write's answer ignores the log",
-    file: 'src/streams/intake.ts',
-    from: 'if (!isHolding) return more',
-    to: 'return more',
+    name: "write() ignores the log's backpressure",
+    file: 'src/streams/appender.ts',
+    from: 'if (!isWaiting) return hasRoom',
+    to: 'return hasRoom',
     suites: [
       'test/streams/back-pressure.test.ts',
       'test/contract/wal.test.ts',
@@ -42,45 +42,45 @@ export const STREAMS: readonly Mutant[] = [
     suites: ['test/streams/rxjs.test.ts'],
   },
   {
-    name: 'a stream of lines forgets the rest',
+    name: 'lines() drops an unterminated last line',
     file: 'src/streams/lines.ts',
-    from: 'if (this.#unfinished.length > 0) this.push',
-    to: 'if (false) this.push',
+    from: 'this.#takePartial(Buffer.alloc(0))',
+    to: 'Buffer.alloc(0)',
     suites: ['test/streams/lines.test.ts'],
   },
   {
-    name: 'a transform pushes what is not its own',
+    name: 'a transform emits entries from other writers',
     file: 'src/streams/transform.ts',
     from: 'if (this.#unemitted.take(entry.index)) more',
     to: 'if (true) more',
     suites: ['test/streams/transform.test.ts'],
   },
   {
-    name: 'a readable hands out what was taken back',
+    name: 'a readable emits truncated entries',
     file: 'src/streams/readable.ts',
     from: 'if (this.#lastPushed > kept) this.#rewindBuffer()',
     to: '',
     suites: ['test/streams/readable.test.ts', 'test/contract/wal.test.ts', 'test/contract/wal.integration.test.ts'],
   },
   {
-    name: 'an iterator hands out what was taken back',
+    name: 'an iterator yields truncated entries',
     file: 'src/streams/iterator.ts',
     from: 'while (limit < this.#limit && (this.#chunk[limit]?.index ?? 0) <= kept) limit++',
     to: 'limit = this.#limit',
     suites: ['test/log/truncation.test.ts', 'test/contract/wal.test.ts', 'test/contract/wal.integration.test.ts'],
   },
   {
-    name: 'one tail in two loops',
+    name: 'a tail can be iterated twice',
     file: 'src/streams/iterator.ts',
     from: "if (this.#isIterated) throw iteratedTwice('cursor')",
     to: '',
     suites: ['test/streams/iterator.test.ts'],
   },
   {
-    name: 'bytes may be piped from entries',
+    name: 'entries can be piped into a byte stream',
     file: 'src/streams/lifecycle.ts',
     from: 'if (writableObjectMode !== false) return',
     to: 'return',
-    suites: ['test/streams/edges.test.ts'],
+    suites: ['test/streams/piping.test.ts'],
   },
 ]

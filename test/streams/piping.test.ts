@@ -19,8 +19,8 @@ const openJson = async () => {
   return wal
 }
 
-/** What the compiler would refuse already. */
-const anyhow = (stream: object) => stream as Readable
+/** Bypasses the type error that TypeScript users would get. */
+const untyped = (stream: object) => stream as Readable
 
 beforeEach(() => {
   directory = mkdtempSync(join(tmpdir(), 'walrus-edges-'))
@@ -30,47 +30,47 @@ afterEach(async () => {
   rmSync(directory, { recursive: true })
 })
 
-describe('entries piped into a stream of bytes', () => {
-  const helpful = { code: 'ERR_INVALID_ARG_TYPE', message: expect.stringContaining('Serialize them') }
+describe('piping entries into a byte stream', () => {
+  const typeError = { code: 'ERR_INVALID_ARG_TYPE', message: expect.stringContaining('Serialize them') }
 
   test.each([
     ['a file', () => createWriteStream(file())],
     ['zlib', createGzip],
     ['a plain stream', () => new PassThrough()],
-  ])('reject with a message that helps, and end no process: %s', async (_, target) => {
+  ])('rejects the pipeline instead of crashing the process: %s', async (_, target) => {
     await openJson()
-    await expect(pipeline(anyhow(wal.readable({ live: false })), target())).rejects.toMatchObject(helpful)
-    await expect(pipeline(anyhow(wal.readable()), target())).rejects.toThrow("as: 'ndjson'")
+    await expect(pipeline(untyped(wal.readable({ live: false })), target())).rejects.toMatchObject(typeError)
+    await expect(pipeline(untyped(wal.readable()), target())).rejects.toThrow("as: 'ndjson'")
   })
 
-  test('also where an entry is buffered already', async () => {
+  test('rejects if an entry is already buffered', async () => {
     await openJson()
     const readable = wal.readable({ live: false })
     await new Promise(resolve => readable.once('readable', resolve))
-    await expect(pipeline(anyhow(readable), createWriteStream(file()))).rejects.toMatchObject(helpful)
+    await expect(pipeline(untyped(readable), createWriteStream(file()))).rejects.toMatchObject(typeError)
   })
 
-  test('reject behind transform() too', async () => {
+  test('rejects for transform()', async () => {
     await openJson()
     const source = new PassThrough({ objectMode: true })
     source.end({ a: 3 })
-    await expect(pipeline(source, wal.transform(), createWriteStream(file()))).rejects.toMatchObject(helpful)
+    await expect(pipeline(source, wal.transform(), createWriteStream(file()))).rejects.toMatchObject(typeError)
   })
 
-  test('an answer of HTTP takes bytes too', async () => {
+  test('rejects for an HTTP response', async () => {
     await openJson()
     const failures: unknown[] = []
     const server = createServer((_, response) => {
-      pipeline(anyhow(wal.readable({ live: false })), response).catch(error => failures.push(error))
+      pipeline(untyped(wal.readable({ live: false })), response).catch(error => failures.push(error))
     })
     await new Promise<void>(resolve => server.listen(0, '127.0.0.1', resolve))
     const { port } = server.address() as AddressInfo
     await expect(fetch(`http://127.0.0.1:${port}/`).then(response => response.text())).rejects.toThrow()
-    expect(failures).toMatchObject([helpful])
+    expect(failures).toMatchObject([typeError])
     server.close()
   })
 
-  test('streams of objects take them', async () => {
+  test('does not affect object-mode destinations', async () => {
     await openJson()
     const target = new PassThrough({ objectMode: true, highWaterMark: 100 })
     await pipeline(wal.readable({ live: false }), target)
@@ -79,38 +79,38 @@ describe('entries piped into a stream of bytes', () => {
 })
 
 describe("readable({ as: 'ndjson' })", () => {
-  const linesOf = () =>
+  const readLines = () =>
     readFileSync(file(), 'utf8')
       .trimEnd()
       .split('\n')
       .map(line => JSON.parse(line))
 
-  test('is a line of JSON for each entry', async () => {
+  test('emits one JSON line per entry', async () => {
     await openJson()
     const transaction = wal.transaction()
     transaction.append({ b: 'ü\n' })
     await transaction.commit()
     await pipeline(wal.readable({ as: 'ndjson', live: false }), createWriteStream(file()))
     const entries = await wal.getRange(1, 3)
-    expect(linesOf()).toEqual(entries)
-    expect(linesOf()[2]).toHaveProperty('transactionId')
+    expect(readLines()).toEqual(entries)
+    expect(readLines()[2]).toHaveProperty('transactionId')
   })
 
-  test('text is a string, bytes are base64', async () => {
+  test('writes text as a string and bytes as base64', async () => {
     const log = await openLog(join(directory, 'text'))
     await log.append('a "b"')
     await pipeline(log.readable({ as: 'ndjson', live: false }), createWriteStream(file()))
-    expect(linesOf()).toMatchObject([{ index: 1, data: 'a "b"' }])
+    expect(readLines()).toMatchObject([{ index: 1, data: 'a "b"' }])
     await log.close()
     const raw = await openLog(join(directory, 'raw'), { encoding: bytes() })
     await raw.append(Buffer.from([0xff, 0]))
     await pipeline(raw.readable({ as: 'ndjson', live: false }), createWriteStream(file()))
-    expect(linesOf()).toMatchObject([{ index: 1, base64: '/wA=' }])
+    expect(readLines()).toMatchObject([{ index: 1, base64: '/wA=' }])
     await raw.close()
     await openJson()
   })
 
-  test('an empty log gives an empty file, a filter leaves lines out', async () => {
+  test('emits nothing for an empty log or for filtered entries', async () => {
     wal = await openLog(join(directory, 'log'), { encoding: json() })
     await pipeline(wal.readable({ as: 'ndjson', live: false }), createWriteStream(file()))
     expect(readFileSync(file(), 'utf8')).toBe('')
@@ -119,10 +119,10 @@ describe("readable({ as: 'ndjson' })", () => {
       wal.readable({ as: 'ndjson', live: false, filter: ({ data }) => data !== 2 }),
       createWriteStream(file()),
     )
-    expect(linesOf().map(line => line.data)).toEqual([1, 3])
+    expect(readLines().map(line => line.data)).toEqual([1, 3])
   })
 
-  test('data that JSON cannot say fail it, with the index', async () => {
+  test('fails with the index of an entry that JSON cannot represent', async () => {
     const odd = { name: 'odd', encode: () => Buffer.from('x'), decode: () => 1n }
     const log = await openLog(join(directory, 'odd'), { encoding: odd })
     await log.append(1n)
@@ -132,20 +132,20 @@ describe("readable({ as: 'ndjson' })", () => {
     await openJson()
   })
 
-  test('another word is refused', async () => {
+  test('rejects an unknown format', async () => {
     await openJson()
     expect(() => wal.readable({ as: 'lines' as 'ndjson' })).toThrow("'entries' or 'ndjson'")
   })
 })
 
 describe('signal and highWaterMark', () => {
-  const makers: [string, (options: { signal?: AbortSignal; highWaterMark?: number }) => Transform][] = [
+  const factories: [string, (options: { signal?: AbortSignal; highWaterMark?: number }) => Transform][] = [
     ['readable', options => wal.readable(options) as unknown as Transform],
-    ['writable', options => wal.writable(options) as Transform],
+    ['writable', options => wal.writable(options) as unknown as Transform],
     ['transform', options => wal.transform(options)],
   ]
 
-  test.each(makers)('a signal destroys %s', async (_, make) => {
+  test.each(factories)('a signal destroys %s', async (_, make) => {
     await openJson()
     const [controller, aborted] = [new AbortController(), AbortSignal.abort('early')]
     const streams = [make({ signal: controller.signal }), make({ signal: aborted })]
@@ -157,7 +157,7 @@ describe('signal and highWaterMark', () => {
     ])
   })
 
-  test.each(makers)('highWaterMark of %s', async (name, make) => {
+  test.each(factories)('highWaterMark is applied to %s', async (name, make) => {
     await openJson()
     const stream = make({ highWaterMark: 7 })
     const mark = name === 'readable' ? stream.readableHighWaterMark : stream.writableHighWaterMark

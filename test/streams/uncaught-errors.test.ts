@@ -13,12 +13,12 @@ afterEach(() => {
   for (const undo of restore.splice(0)) undo()
 })
 
-/** What the process is told of, instead of the test runner. */
-function overhear(): string[] {
-  const heard: string[] = []
+/** Captures uncaught errors, which would otherwise fail the test run. */
+function captureUncaught(): string[] {
+  const uncaught: string[] = []
   for (const event of events) {
     const others = process.listeners(event as 'uncaughtException')
-    const listener = (error: unknown) => void heard.push(`${event}: ${(error as Error).message}`)
+    const listener = (error: unknown) => void uncaught.push(`${event}: ${(error as Error).message}`)
     process.removeAllListeners(event)
     process.on(event, listener)
     restore.push(() => {
@@ -26,35 +26,35 @@ function overhear(): string[] {
       for (const other of others) process.on(event, other)
     })
   }
-  return heard
+  return uncaught
 }
 
-test('what a write callback throws after a wait is an uncaught exception, as with any stream', async () => {
-  const heard = overhear()
+test('a deferred write callback that throws causes an uncaught exception, as with any stream', async () => {
+  const uncaught = captureUncaught()
   const { log } = await openTrackedLog({ highWaterMark: 1 })
   const stream = writable(log)
-  stream.write('above the mark', () => {
-    throw new Error('of the user')
+  stream.write('exceeds highWaterMark', () => {
+    throw new Error('callback failed')
   })
   await turns()
-  expect(heard).toEqual(['uncaughtException: of the user'])
+  expect(uncaught).toEqual(['uncaughtException: callback failed'])
 })
 
 test.each([
   ['readable()', (log: Log<string, string>) => readable(log, readableRequest({ live: false }))],
   ['transform()', (log: Log<string, string>) => startedTransform(log)],
-])("what a listener for 'data' of %s throws is one too, and no error of the stream", async (_what, open) => {
-  const heard = overhear()
+])("a 'data' listener of %s that throws causes an uncaught exception, not a stream error", async (_what, open) => {
+  const uncaught = captureUncaught()
   const { wal, log } = await openTrackedLog()
   await wal.append('a')
   const stream = open(log)
   const errors: unknown[] = []
   stream.on('error', error => errors.push(error))
   stream.on('data', () => {
-    throw new Error('of the listener')
+    throw new Error('listener failed')
   })
   await turns()
-  expect([heard, errors]).toEqual([['uncaughtException: of the listener'], []])
+  expect([uncaught, errors]).toEqual([['uncaughtException: listener failed'], []])
 })
 
 function startedTransform(log: Log<string, string>) {

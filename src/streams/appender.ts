@@ -1,0 +1,242 @@
+import type { Writable } from 'node:stream'
+import type { Log } from '../core/backend.js'
+import { copyEntryOptions } from '../core/entry.js'
+import { isError, WalError } from '../core/errors.js'
+import { sizes } from '../core/tuning.js'
+import type { EntryInput, StreamInputOptions, StreamReport } from '../core/types.js'
+import { checkOptions, oneOf, rules, show, wrongType } from '../core/validate.js'
+import { whileAwaited } from '../util/keep-alive.js'
+import { nextTurn } from '../util/timers.js'
+import { IndexRuns } from './index-runs.js'
+import { destroyedError, settle, waitForSettled } from './lifecycle.js'
+
+export type Callback = (error?: Error | null) => void
+
+const inputRules = { input: oneOf('data', 'entry', 'batch'), signal: rules.signal, highWaterMark: rules.count }
+
+/**
+ * The write side of writable() and transform(). Appends chunks in order, and defers the write callback while the log is
+ * above its high-water mark or paused on a full disk. Uncommitted data therefore exceeds the mark by one chunk at most.
+ */
+export class StreamAppender<In> {
+  /** Called with the index range of each appended chunk. */
+  onAppend: ((firstIndex: number, lastIndex: number) => void) | undefined
+  readonly #call: string
+  readonly #log: Log<unknown, In>
+  readonly #input: StreamInputOptions['input']
+  readonly #commits: CommitTracker
+  /** Number of chunks handled so far. */
+  #chunks = 0
+  #chunksThisTurn = 0
+  #lastIndex = 0
+  /** Set while a write callback is deferred. */
+  #cancelWait: ((error: Error | undefined) => void) | undefined
+
+  /** `call` names the stream in messages. */
+  constructor(call: string, log: Log<unknown, In>, options: StreamInputOptions) {
+    checkOptions(call, options, inputRules)
+    this.#call = call
+    this.#log = log
+    this.#input = options.input
+    this.#commits = new CommitTracker(log)
+  }
+
+  get isWaiting(): boolean {
+    return this.#cancelWait !== undefined
+  }
+
+  get report(): StreamReport {
+    return this.#commits.totals
+  }
+
+  async settled(): Promise<StreamReport> {
+    await whileAwaited(this.#commits.settled)
+    return this.report
+  }
+
+  /** Implements `_write` and `_writev`. */
+  write(chunks: readonly { chunk: unknown }[], callback: Callback, first = 0): void {
+    let next = first
+    try {
+      while (next < chunks.length && this.#tryAppend(chunks[next]!.chunk)) next++
+    } catch (error) {
+      callback(withChunkNumber(error, this.#chunks + 1))
+      return
+    }
+    if (next === chunks.length) this.#acknowledge(callback)
+    else this.#after(this.#log.drained(), callback, () => this.write(chunks, callback, next))
+  }
+
+  /** Implements `_final`. */
+  async finish(): Promise<void> {
+    await waitForSettled(this.#log, this.#lastIndex)
+  }
+
+  /**
+   * Implements `_destroy`. A failure is reported after the accepted entries have committed, so that the report is final
+   * by then. An abort does not wait, and neither does a log that is paused, which may last indefinitely.
+   */
+  destroy(error: Error | null, callback: Callback): void {
+    this.#cancelWait?.(error ?? undefined)
+    const { events, status } = this.#log
+    if (!error || error.name === 'AbortError' || status === 'paused' || !this.#commits.hasPending) {
+      callback(error)
+      return
+    }
+    const committedOrPaused = new Promise<void>(resolve => {
+      const done = () => {
+        events.off('pause', done)
+        resolve()
+      }
+      events.on('pause', done)
+      void this.#commits.settled.then(done)
+    })
+    settle(committedOrPaused, () => callback(error))
+  }
+
+  /** Returns false if the log cannot accept the chunk yet. */
+  #tryAppend(chunk: unknown): boolean {
+    if (this.#log.writableNeedDrain || this.#log.status === 'paused') return false
+    this.#append(chunk)
+    this.#chunks++
+    this.#chunksThisTurn++
+    return true
+  }
+
+  #append(chunk: unknown): void {
+    if (this.#input === 'batch') {
+      const entries = this.#toBatch(chunk)
+      if (entries.length === 0) return
+      const { firstIndex, lastIndex } = this.#log.acceptBatch(entries)
+      this.#appended(firstIndex, lastIndex)
+    } else {
+      const entry = this.#input === 'entry' ? this.#toEntry(chunk) : undefined
+      const index = this.#log.accept(entry === undefined ? (chunk as In) : entry.data, entry)
+      this.#appended(index, index)
+    }
+  }
+
+  #toEntry(chunk: unknown): EntryInput<In> {
+    if (typeof chunk !== 'object' || chunk === null)
+      throw wrongType(`${this.#call} with input: 'entry' expects an object with a data property, got ${show(chunk)}`)
+    const entry = chunk as EntryInput<In>
+    return { data: entry.data, ...copyEntryOptions(entry) }
+  }
+
+  #toBatch(chunk: unknown): EntryInput<In>[] {
+    if (Array.isArray(chunk)) return Array.from(chunk, data => ({ data }))
+    throw wrongType(`${this.#call} with input: 'batch' expects an array, got ${show(chunk)}`)
+  }
+
+  #appended(firstIndex: number, lastIndex: number): void {
+    this.#lastIndex = lastIndex
+    this.#commits.add(firstIndex, lastIndex)
+    this.onAppend?.(firstIndex, lastIndex)
+  }
+
+  /** The chunks are accepted, so the callback succeeds. If the log fails during the wait, that destroys the stream. */
+  #acknowledge(callback: Callback): void {
+    if (this.#log.writableNeedDrain) this.#wait(this.#log.drained(), () => callback())
+    else if (this.#chunksThisTurn < sizes.chunksPerTurn) callback()
+    else this.#wait(nextTurn(), () => callback())
+  }
+
+  /** Continues a write after `event`, or fails it if `event` rejects or the stream is destroyed. */
+  #after(event: Promise<void>, callback: Callback, resume: () => void): void {
+    this.#wait(event, (error, isDestroyed) => (error || isDestroyed ? callback(error ?? destroyedError()) : resume()))
+  }
+
+  #wait(event: Promise<void>, then: (error: Error | undefined, isDestroyed: boolean) => void): void {
+    this.#chunksThisTurn = 0
+    let hasEnded = false
+    const end = (error: Error | undefined, isDestroyed: boolean) => {
+      if (hasEnded) return
+      hasEnded = true
+      this.#cancelWait = undefined
+      then(error, isDestroyed)
+    }
+    this.#cancelWait = error => end(error, true)
+    // A paused source no longer keeps the process alive, but the caller is still awaiting the pipeline.
+    settle(whileAwaited(event), error => end(error, false))
+  }
+}
+
+/** Counts a stream's entries as they commit, including after the stream is destroyed. */
+class CommitTracker {
+  /** Resolves when no entry is pending. Never rejects. */
+  settled: Promise<void> = Promise.resolve()
+  readonly #log: Log<unknown, never>
+  readonly #pending = new IndexRuns()
+  #isWatching = false
+  #count = 0
+  #firstIndex: number | undefined
+  #lastIndex: number | undefined
+
+  constructor(log: Log<unknown, never>) {
+    this.#log = log
+  }
+
+  get hasPending(): boolean {
+    this.#update()
+    return !this.#pending.isEmpty
+  }
+
+  get totals(): Omit<StreamReport, 'skippedChunks'> {
+    this.#update()
+    return { committedEntries: this.#count, firstIndex: this.#firstIndex, lastIndex: this.#lastIndex }
+  }
+
+  add(firstIndex: number, lastIndex: number): void {
+    this.#pending.add(firstIndex, lastIndex)
+    if (!this.#isWatching) this.settled = this.#watch()
+  }
+
+  async #watch(): Promise<void> {
+    this.#isWatching = true
+    // Truncated indexes will be reused, possibly by another writer.
+    const unsubscribe = this.#log.onTakeBack(lastIndex => this.#pending.dropAfter(lastIndex))
+    while (this.hasPending) {
+      try {
+        await this.#log.committed(this.#pending.first)
+      } catch (error) {
+        if ((error as WalError).code !== 'WAL_TRUNCATED') break // The log failed or closed.
+      }
+    }
+    unsubscribe()
+    this.#isWatching = false
+  }
+
+  #update(): void {
+    for (const { first, last } of this.#pending.takeUpTo(this.#log.committedIndex)) {
+      this.#count += last - first + 1
+      this.#firstIndex ??= first
+      this.#lastIndex = last
+    }
+  }
+}
+
+/** Adds the chunk's number to its error. Errors about the log itself are shared with other callers and stay unchanged. */
+function withChunkNumber(thrown: unknown, chunk: number): Error {
+  if (thrown instanceof WalError && (thrown.code === 'WAL_FAILED' || thrown.code === 'WAL_CLOSED')) return thrown
+  const error = isError(thrown) ? thrown : new Error(show(thrown), { cause: thrown })
+  const message = `Chunk ${chunk}: ${error.message}`
+  // Reflect.set() does not throw if an error from user code is read-only.
+  Reflect.set(
+    error,
+    'stack',
+    error.stack?.replace(error.message, () => message),
+  )
+  Reflect.set(error, 'message', message)
+  Reflect.set(error, 'chunk', chunk)
+  return error
+}
+
+/**
+ * Returns the result for `write()`. A stream considers only its own buffer, so it would request more data while the log
+ * applies backpressure.
+ */
+export function applyBackpressure(stream: Writable, hasRoom: boolean, isWaiting: boolean): boolean {
+  if (!isWaiting) return hasRoom
+  ;(stream as unknown as { _writableState: { needDrain: boolean } })._writableState.needDrain = true
+  return false
+}
