@@ -72,24 +72,19 @@ async function deliver(url: string, message: Message, signal: AbortSignal): Prom
 async function deliverAll(wal: Wal<Message>, dead: Wal<Message>, url: string, upTo: number): Promise<number> {
   const consumer = wal.consumer('shop')
   const begin = consumer.checkpointIndex
-  const stop = new AbortController()
   const running = consumer.run(
     async ([entry], { signal }) => {
       if (entry) await deliver(url, entry.data, signal)
     },
     {
       chunkMaxEntries: 1,
-      signal: stop.signal,
       retry: { attempts: 20, minDelayMs: 5, maxDelayMs: 50 },
-      onError: async (error, entry) => {
-        if (!(error instanceof Rejected)) return 'retry'
-        await dead.append(entry.data)
-        return 'skip'
-      },
+      onError: error => (error instanceof Rejected ? 'dead-letter' : 'retry'),
+      deadLetter: dead,
     },
   )
   await Promise.race([consumer.waitForProcessed(upTo, { timeoutMs: 20_000 }), running])
-  stop.abort()
+  await consumer.drain()
   await running
   return begin
 }

@@ -122,6 +122,11 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
     return this.#log.getSync(index)
   }
 
+  entryId(index: number): string {
+    checkArgument('entryId()', 'index', index, rules.index)
+    return this.#consumers.entryId(index)
+  }
+
   getRange(from: number, to: number, options?: { signal?: AbortSignal }): Promise<Entry<Out>[]> {
     return this.waiting('getRange()', options, async () => {
       checkArgument('getRange()', 'from', from, rules.number)

@@ -1,4 +1,4 @@
-import type { CheckpointStore, Position, StoredCheckpoint } from '../core/backend.js'
+import type { CheckpointRecord, CheckpointStore, StoredCheckpoint } from '../core/backend.js'
 import { isMissing } from '../file-system/errno.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import type { FileSystem } from '../file-system/types.js'
@@ -51,14 +51,14 @@ export class CheckpointDirectory implements CheckpointStore {
 
   store(
     name: string,
-    { logId, position }: { logId: string; position: Position },
+    { logId, position, failure }: CheckpointRecord,
     { replace }: { replace: boolean },
   ): Promise<void> {
     const known = this.#files.get(name)
     const file = known ?? new CheckpointFile(this.#fs, this.placeOf(name), { logId, replace })
     if (known === undefined) this.#files.set(name, file)
     const key = name.toLowerCase()
-    const stored = (this.#queues.get(key) ?? Promise.resolve()).then(() => file.store(position))
+    const stored = (this.#queues.get(key) ?? Promise.resolve()).then(() => file.store(position, failure))
     this.#queues.set(
       key,
       stored.catch(() => undefined), // The caller receives the error.

@@ -1,5 +1,5 @@
 import { basename, dirname } from 'node:path'
-import type { Position, StoredCheckpoint } from '../core/backend.js'
+import type { CheckpointRecord, Position, StoredCheckpoint, StoredFailure } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import { ioError, withIoErrors } from '../file-system/io-error.js'
 import { syncParentDirectory } from '../file-system/sync-parent.js'
@@ -14,7 +14,7 @@ const MAGIC = 'WALRUSCP'
  * Payload of a checkpoint slot (two-slot-file.ts has the slot). Little endian.
  *
  *   0         16          24                  32         40
- *   | log id  | index u64 | epoch counter u64 | epoch id |
+ *   | log id  | index u64 | epoch counter u64 | epoch id | failure of the last run, JSON, optional |
  */
 const INDEX_OFFSET = 16
 const EPOCH_COUNTER_OFFSET = INDEX_OFFSET + 8
@@ -46,22 +46,34 @@ function unsupportedVersionError(path: string, version: number): WalError {
   return new WalError('WAL_UNSUPPORTED_VERSION', message)
 }
 
-function encode(logId: string, { index, epochCounter, epochId }: Position): Buffer {
+function encode(logId: string, { index, epochCounter, epochId }: Position, failure: StoredFailure | undefined): Buffer {
   const bytes = Buffer.alloc(PAYLOAD_BYTES)
   bytes.write(logId, 0, 16, 'hex')
   bytes.writeBigUInt64LE(BigInt(index), INDEX_OFFSET)
   bytes.writeBigUInt64LE(BigInt(epochCounter), EPOCH_COUNTER_OFFSET)
   bytes.write(epochId, EPOCH_ID_OFFSET, 8, 'hex')
-  return bytes
+  return failure === undefined ? bytes : Buffer.concat([bytes, Buffer.from(JSON.stringify(failure))])
 }
 
-function decode(bytes: Buffer): { logId: string; position: Position } | undefined {
+function decode(bytes: Buffer): CheckpointRecord | undefined {
   if (bytes.length < PAYLOAD_BYTES) return undefined
   const index = Number(bytes.readBigUInt64LE(INDEX_OFFSET))
   const epochCounter = Number(bytes.readBigUInt64LE(EPOCH_COUNTER_OFFSET))
   if (!Number.isSafeInteger(index) || !Number.isSafeInteger(epochCounter)) return undefined
   const epochId = bytes.toString('hex', EPOCH_ID_OFFSET, PAYLOAD_BYTES)
-  return { logId: bytes.toString('hex', 0, INDEX_OFFSET), position: { index, epochCounter, epochId } }
+  const failure = decodeFailure(bytes.toString('utf8', PAYLOAD_BYTES))
+  const position = { index, epochCounter, epochId }
+  return { logId: bytes.toString('hex', 0, INDEX_OFFSET), position, ...(failure && { failure }) }
+}
+
+/** The failure is only diagnostic, so an unreadable one does not invalidate the position. */
+function decodeFailure(text: string): StoredFailure | undefined {
+  try {
+    const failure = text === '' ? undefined : JSON.parse(text)
+    return typeof failure?.error?.message === 'string' ? failure : undefined
+  } catch {
+    return undefined
+  }
 }
 
 /** These errors mean that the file belongs to a newer version, another log or another consumer. Never replace it. */
@@ -92,8 +104,8 @@ export class CheckpointFile {
   }
 
   /** Resolves once the position is durable. On WAL_IO or WAL_NO_SPACE, the previous position may remain. */
-  async store(position: Position): Promise<void> {
-    const payload = encode(this.#logId, position)
+  async store(position: Position, failure?: StoredFailure): Promise<void> {
+    const payload = encode(this.#logId, position, failure)
     try {
       await withIoErrors('storing the checkpoint', this.path, () => this.#write(payload))
     } catch (error) {

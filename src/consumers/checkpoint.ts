@@ -1,5 +1,7 @@
-import type { CheckpointStore, LogHistory, LogReader, Position } from '../core/backend.js'
-import { invariantViolation, logClosed, WalError } from '../core/errors.js'
+import type { CheckpointStore, LogHistory, LogReader, Position, StoredFailure } from '../core/backend.js'
+import { invariantViolation, isError, logClosed, WalError } from '../core/errors.js'
+import type { ConsumerInfo } from '../core/types.js'
+import { show } from '../core/validate.js'
 import type { Clock } from '../util/clock.js'
 import { lossAt, positionAt } from './position.js'
 
@@ -7,168 +9,196 @@ export interface CheckpointConfig {
   log: LogReader<unknown>
   history: LogHistory
   store: CheckpointStore
-  /** That of the consumer. */
+  /** The consumer's name. */
   name: string
   clock: Clock
-  /** Called when a position has been noted: what waits for it may go on. */
-  onNoted: () => void
-  /** Called when a position is on stable storage. */
+  /** Called when the in-memory position changes. */
+  onChange: () => void
+  /** Called when a new position is durable. */
   onStored: (index: number) => void
 }
 
-/** When a noted position has to be stored. */
-export interface StoreTerms {
-  /** At the latest this long after it was noted, in milliseconds. */
-  withinMs: number
-  /** Somebody waits for it: the process stays alive until then. */
-  keepAlive: boolean
+/** Timing of automatic checkpoint writes. */
+export interface WriteSchedule {
+  /** Minimum time between two writes. */
+  intervalMs(): number
+  /** Whether a scheduled write keeps the process alive. */
+  keepAlive(): boolean
 }
 
-interface Waiter {
-  note: number
-  resolve: () => void
-  reject: (error: unknown) => void
-}
+/** Minimum time between checks of `durableIndex` while a checkpoint waits for the log's next sync. */
+const DURABILITY_POLL_MS = 100
 
 /**
- * How far a consumer has come: noted in memory with every step, stored now and then. What is stored is never above what is durable
- * in the log, so that no crash leaves a checkpoint ahead of it.
+ * A consumer's progress: `current` in memory, and `stored` on disk.
+ *
+ * Invariant: `stored` is never ahead of the log's durable entries. Otherwise power loss could remove entries that the
+ * checkpoint covers. flush() keeps the invariant by syncing the log first. Automatic writes keep it by stopping at the
+ * durable index, so that consumers do not defeat a relaxed sync policy.
  */
 export class Checkpoint {
-  /** What messages call it. */
-  readonly place: string
+  /** Path or key of the checkpoint, for messages. */
+  readonly location: string
   readonly #config: CheckpointConfig
-  /** What was found stored is of no use: the first store replaces it as a whole. */
+  /** The stored record is unusable, so the first write replaces it. */
   readonly #replace: boolean
-  #noted: Position | undefined
+  #current: Position | undefined
   #stored: Position | undefined
-  /** Why what was found in the file cannot be used; until a position is set by `move`. */
-  #problem: WalError | undefined
-  /** Why the last attempt to store failed. */
-  #failure: unknown
-  /** How many positions were noted: tells apart those who wait for them. */
-  #notes = 0
-  #waiters: Waiter[] = []
+  /** A start or seek position that is not stored yet. Resuming from anything earlier would undo the user's choice. */
+  #unstoredSeek: Position | undefined
+  #failure: StoredFailure | undefined
+  #storedFailure: StoredFailure | undefined
+  #loadError: WalError | undefined
+  #writeError: unknown
+  /** Serializes writes and removal. Never rejects. */
+  #queue: Promise<void> = Promise.resolve()
+  /** A flush that is queued but has not started. Concurrent callers share it. */
+  #nextFlush: Promise<void> | undefined
   #cancelTimer: (() => void) | undefined
-  #timerKeepsAlive = false
-  #storing: Promise<void> | undefined
-  #lastStoreAt = -Infinity
-  /** The log is closed: another process may have it by now, so nothing is stored any more. */
+  #isAutomaticQueued = false
+  #lastWriteAt = -Infinity
+  /** The log is closed and another process may own it, so nothing may be written. */
   #ended = false
 
   constructor(config: CheckpointConfig) {
     this.#config = config
     const { store, name, history } = config
-    this.place = store.placeOf(name)
+    this.location = store.placeOf(name)
     const found = store.load(name)
-    if (found.kind === 'unusable') this.#problem = found.error
-    else if (found.kind === 'ok' && found.logId !== history.logId) this.#problem = foreignCheckpointError(this.place)
-    else if (found.kind === 'ok') this.#noted = this.#stored = found.position
-    this.#replace = this.#problem !== undefined
+    if (found.kind === 'unusable') this.#loadError = found.error
+    else if (found.kind === 'ok' && found.logId !== history.logId)
+      this.#loadError = foreignCheckpointError(this.location)
+    else if (found.kind === 'ok') {
+      this.#current = this.#stored = found.position
+      this.#failure = this.#storedFailure = found.failure
+    }
+    this.#replace = this.#loadError !== undefined
   }
 
-  /** The last position noted, stored or not. */
-  get noted(): Position | undefined {
-    return this.#noted
+  get current(): Position | undefined {
+    return this.#current
   }
 
   get stored(): Position | undefined {
     return this.#stored
   }
 
-  get problem(): WalError | undefined {
-    return this.#problem
-  }
-
-  get failure(): unknown {
+  /** Why the last run stopped, in this process or an earlier one. */
+  get failure(): StoredFailure | undefined {
     return this.#failure
   }
 
-  /** Notes that everything up to this position is processed. A position below the last one changes nothing. */
-  advance(position: Position, terms: StoreTerms): void {
-    if (this.#noted === undefined || position.index > this.#noted.index) this.move(position, terms)
+  /** Why the stored checkpoint is unusable. Cleared when a new position is set. */
+  get loadError(): WalError | undefined {
+    return this.#loadError
   }
 
-  /** As `advance`, also backwards: for what the user has asked for. */
-  move(position: Position, terms: StoreTerms): void {
-    // What a later version has written is not ours to overwrite.
-    if (this.#problem?.code === 'WAL_UNSUPPORTED_VERSION') throw this.#problem
-    this.#noted = position
-    this.#problem = undefined
-    this.#notes++
-    this.#schedule(terms)
-    this.#config.onNoted()
+  /** The error of the last write, if it failed. */
+  get writeError(): unknown {
+    return this.#writeError
   }
 
-  /** Resolves once what is noted now is stored, or something noted later. Rejects when the attempt to store it fails. */
-  whenStored(terms: StoreTerms): Promise<void> {
-    if (this.#isStored) return Promise.resolve()
-    if (this.#ended) return Promise.reject(logClosed(this.#config.log.name, `${this.place} stays as it is.`))
-    this.#schedule(terms)
-    return new Promise((resolve, reject) => this.#waiters.push({ note: this.#notes, resolve, reject }))
+  /** Marks everything up to `position` as processed. Never moves backward. */
+  advance(position: Position, schedule: WriteSchedule): void {
+    if (this.#current === undefined || position.index > this.#current.index) this.#set(position, schedule)
   }
 
-  /** Stores what is noted, now. */
-  async flush(): Promise<void> {
-    if (this.#ended) return
+  /** Moves to a position chosen by the user, in either direction. */
+  seek(position: Position, schedule: WriteSchedule): void {
+    this.#set(position, schedule)
+    this.#unstoredSeek = position
+  }
+
+  setFailure(failure: StoredFailure | undefined, schedule: WriteSchedule): void {
+    if (failure === this.#failure) return
+    this.#failure = failure
+    this.#schedule(schedule)
+  }
+
+  /** Stores the current position now, syncing the log first if necessary. Does nothing once the log is closed. */
+  flush(): Promise<void> {
     this.#stopTimer()
-    await this.#storing?.catch(() => undefined) // What is noted by now is tried again.
-    while (!this.#isStored) await this.#store()
+    this.#nextFlush ??= this.#enqueue(() => {
+      this.#nextFlush = undefined
+      return this.#write(this.#current)
+    })
+    return this.#nextFlush
   }
 
-  /** Forgets the position and removes it from the disk. */
-  async remove(): Promise<void> {
+  /** Like flush(), but rejects if the log was closed or the consumer deleted before the position was stored. */
+  async commit(): Promise<void> {
+    if (this.#current === undefined) return
+    await this.flush()
+    if (this.#ended && this.#current !== this.#stored)
+      throw logClosed(this.#config.log.name, `The checkpoint in ${this.location} was not updated.`)
+    if (this.#stored === undefined)
+      throw new WalError('WAL_CLOSED', `The checkpoint in ${this.location} was not stored: the consumer was deleted.`)
+  }
+
+  remove(): Promise<void> {
     this.#stopTimer()
-    await this.#storing?.catch(() => undefined) // Those who wait for it have been told.
-    await this.#config.store.remove(this.#config.name)
-    this.#noted = this.#stored = this.#problem = this.#failure = undefined
-    const error = new WalError('WAL_CLOSED', `The consumer was deleted, and ${this.place} with it.`)
-    this.#settle(this.#notes, waiter => waiter.reject(error))
+    return this.#enqueue(async () => {
+      await this.#config.store.remove(this.#config.name)
+      this.#current = this.#stored = this.#unstoredSeek = undefined
+      this.#failure = this.#storedFailure = this.#loadError = this.#writeError = undefined
+    })
   }
 
-  /** Stores what is noted and lets go of the file; a later note opens it again. */
+  /** Flushes and closes the file. A later write reopens it. */
   async close(): Promise<void> {
     try {
       await this.flush()
     } finally {
-      await this.#config.store.release(this.#config.name)
+      await this.#enqueue(() => this.#config.store.release(this.#config.name))
     }
   }
 
-  /** As `close`, for good, while the log is being closed. Of what a failed log has lost nothing is stored. */
-  async end(): Promise<void> {
-    const { epochs } = this.#config.history
-    const settledIndex = this.#settledIndex
-    if (this.#noted !== undefined && this.#noted.index > settledIndex && lossAt(this.#noted, epochs) === undefined)
-      this.#noted = this.#latestOf(positionAt(settledIndex, epochs), this.#stored)
-    try {
-      await this.close()
-    } finally {
-      this.#ended = true
-      this.#stopTimer()
-    }
+  /** The final write, while the log closes. A failed log cannot sync, so this stops at the durable index. */
+  end(): Promise<void> {
+    return this.#enqueue(async () => {
+      try {
+        if (this.#unstoredSeek !== undefined && this.#isAhead(this.#unstoredSeek.index)) this.#unstoredSeek = undefined
+        await this.#write(this.#durablePosition())
+      } finally {
+        this.#ended = true
+        this.#stopTimer()
+        await this.#config.store.release(this.#config.name)
+      }
+    })
   }
 
-  #latestOf(a: Position, b: Position | undefined): Position {
-    return b === undefined || a.index > b.index ? a : b
+  #set(position: Position, schedule: WriteSchedule): void {
+    // Never overwrite a checkpoint written by a newer version.
+    if (this.#loadError?.code === 'WAL_UNSUPPORTED_VERSION') throw this.#loadError
+    this.#current = position
+    this.#loadError = undefined
+    this.#schedule(schedule)
+    this.#config.onChange()
   }
 
-  get #isStored(): boolean {
-    return this.#noted === this.#stored
-  }
-
-  /** The first store after a while is made at once, those that follow soon are gathered. */
-  #schedule({ withinMs, keepAlive }: StoreTerms): void {
-    if (this.#ended || (this.#cancelTimer !== undefined && (this.#timerKeepsAlive || !keepAlive))) return
-    this.#stopTimer()
+  /** The first change after an idle period is written immediately. Later changes wait for the interval. */
+  #schedule(schedule: WriteSchedule, { isPoll } = { isPoll: false }): void {
+    if (this.#ended || this.#cancelTimer !== undefined || this.#isAutomaticQueued) return
     const { clock } = this.#config
-    const delayMs = Math.min(withinMs, Math.max(0, this.#lastStoreAt + withinMs - clock.monotonic()))
-    this.#timerKeepsAlive = keepAlive
-    const store = () => {
-      this.#cancelTimer = undefined
-      this.#store().catch(() => undefined) // Those who wait for it are told; `failure` keeps it for the rest.
-    }
-    this.#cancelTimer = clock.setTimer(store, delayMs, { keepAlive })
+    const intervalMs = schedule.intervalMs()
+    const delayMs = isPoll
+      ? Math.max(intervalMs, DURABILITY_POLL_MS)
+      : Math.max(0, this.#lastWriteAt + intervalMs - clock.monotonic())
+    const keepAlive = !isPoll && schedule.keepAlive()
+    this.#cancelTimer = clock.setTimer(() => this.#writeAutomatically(schedule), delayMs, { keepAlive })
+  }
+
+  #writeAutomatically(schedule: WriteSchedule): void {
+    this.#cancelTimer = undefined
+    this.#isAutomaticQueued = true
+    this.#enqueue(async () => {
+      this.#isAutomaticQueued = false
+      this.#lastWriteAt = this.#config.clock.monotonic()
+      await this.#write(this.#durablePosition())
+      if (this.#current !== this.#stored) this.#schedule(schedule, { isPoll: true })
+    }).catch(error => {
+      this.#writeError = error
+    })
   }
 
   #stopTimer(): void {
@@ -176,84 +206,96 @@ export class Checkpoint {
     this.#cancelTimer = undefined
   }
 
-  /** One attempt at a time; whoever comes while one is under way gets one of their own. */
-  async #store(): Promise<void> {
-    while (this.#storing !== undefined) await this.#storing.catch(() => undefined) // Its own waiters are told.
-    if (this.#isStored) return
-    this.#storing = this.#storeNoted().finally(() => {
-      this.#storing = undefined
-    })
-    await this.#storing
+  #enqueue(operation: () => Promise<void>): Promise<void> {
+    const result = this.#queue.then(operation)
+    this.#queue = result.catch(() => undefined) // The caller receives the error.
+    return result
   }
 
-  async #storeNoted(): Promise<void> {
-    const position = this.#noted!
-    const note = this.#notes
-    this.#lastStoreAt = this.#config.clock.monotonic()
+  /** The current position, limited to the durable index but never before the last seek or the stored position. */
+  #durablePosition(): Position | undefined {
+    const current = this.#current
+    const durableIndex = this.#durableIndex
+    if (current === undefined || current.index <= durableIndex) return current
+    const { epochs } = this.#config.history
+    if (lossAt(current, epochs) !== undefined) return current
+    const minimum = this.#unstoredSeek ?? this.#stored
+    return minimum !== undefined && minimum.index >= durableIndex ? minimum : positionAt(durableIndex, epochs)
+  }
+
+  async #write(position: Position | undefined): Promise<void> {
+    const { store, name, history, onStored } = this.#config
+    const [failure, seek] = [this.#failure, this.#unstoredSeek]
+    const hasMoved = position !== this.#stored
+    if (this.#ended || position === undefined || (!hasMoved && failure === this.#storedFailure)) return
     try {
-      await this.#untilDurable(position)
-      await this.#write(position)
+      if (hasMoved) await this.#ensureDurable(position)
+      const record = { logId: history.logId, position, ...(failure && { failure }) }
+      await store.store(name, record, { replace: this.#replace })
     } catch (error) {
-      this.#failure = error
-      this.#settle(note, waiter => waiter.reject(error))
+      this.#writeError = error
       throw error
     }
-    this.#failure = undefined
+    this.#writeError = undefined
     this.#stored = position
-    this.#settle(note, waiter => waiter.resolve())
-    this.#config.onStored(position.index)
-  }
-
-  #write(position: Position): Promise<void> {
-    const { store, name, history } = this.#config
-    return store.store(name, { logId: history.logId, position }, { replace: this.#replace })
+    this.#storedFailure = failure
+    if (this.#unstoredSeek === seek) this.#unstoredSeek = undefined
+    if (hasMoved) onStored(position.index)
   }
 
   /**
-   * What was taken back meanwhile will never be durable. Its position is stored all the same: then the consumer is told of the loss
-   * also after a restart.
+   * A truncated entry never becomes durable. Its position is stored anyway, so that the consumer still gets
+   * WAL_TRUNCATED after a restart.
    */
-  async #untilDurable(position: Position): Promise<void> {
+  async #ensureDurable({ index }: Position): Promise<void> {
     const { log } = this.#config
     try {
-      await log.durable(position.index)
-      // A truncation between the answer and now has given the index to another entry, which is waited for.
-      if (this.#isAhead(position.index)) await log.durable(position.index)
+      if (this.#isAhead(index)) await log.durable(index)
+      // A truncation just after the sync may have assigned the index to a new entry.
+      if (this.#isAhead(index)) await log.durable(index)
     } catch (error) {
       const { code } = error as WalError
-      if (code !== 'WAL_TRUNCATED' && code !== 'WAL_INDEX_OUT_OF_RANGE') throw error
-      return
+      if (code === 'WAL_TRUNCATED' || code === 'WAL_INDEX_OUT_OF_RANGE') return
+      throw error
     }
-    this.#assertKept(position.index)
+    if (!this.#isAhead(index)) return
+    const lastIndex = this.#durableIndex
+    const message = `Checkpoint ${index} for ${this.location} is ahead of the durable index ${lastIndex}.`
+    throw invariantViolation(message, { index, lastIndex })
   }
 
-  /** Whether the log has the entry and does not keep it yet. Above the last one: taken back in this very moment. */
+  /** Whether the entry is in the log but not durable yet. */
   #isAhead(index: number): boolean {
-    return index > this.#settledIndex && index <= this.#config.log.lastIndex
+    return index > this.#durableIndex && index <= this.#config.log.lastIndex
   }
 
-  get #settledIndex(): number {
+  get #durableIndex(): number {
     const { durableIndex, settledIndex = durableIndex } = this.#config.log
     return settledIndex
   }
+}
 
-  /** After a crash a consumer whose checkpoint is ahead of the log would pass over entries that nobody has seen. */
-  #assertKept(index: number): void {
-    if (!this.#isAhead(index)) return
-    const settledIndex = this.#settledIndex
-    const found = `${this.place} was about to name entry ${index}, but the log is kept up to ${settledIndex} only.`
-    throw invariantViolation(found, { index, lastIndex: settledIndex })
-  }
+export function foreignCheckpointError(location: string): WalError {
+  const message = `The checkpoint in ${location} belongs to another log. Use another consumer name or directory, or call seek() to choose where the consumer resumes.`
+  return new WalError('WAL_MISMATCH', message)
+}
 
-  #settle(note: number, settle: (waiter: Waiter) => void): void {
-    const due = this.#waiters.filter(waiter => waiter.note <= note)
-    this.#waiters = this.#waiters.filter(waiter => waiter.note > note)
-    for (const waiter of due) settle(waiter)
+/** Reduces a thrown value to strings that fit a checkpoint slot even if JSON escapes every character. */
+export function summarizeError(error: unknown): StoredFailure['error'] {
+  const shorten = (text: unknown, length: number) => String(text).slice(0, length).toWellFormed()
+  const { code, message } = Object(error)
+  const text = [error, message].find(value => typeof value === 'string') ?? show(error)
+  return {
+    name: isError(error) ? shorten(error.name, 60) : 'Error',
+    message: shorten(text, 500),
+    ...(typeof code === 'string' && { code: shorten(code, 60) }),
   }
 }
 
-/** The error of a consumer whose checkpoint was stored for another log. */
-export function foreignCheckpointError(place: string): WalError {
-  const message = `The checkpoint in ${place} is that of another log. Give the consumer another name or directory, or seek() to where it shall go on.`
-  return new WalError('WAL_MISMATCH', message)
+export type ConsumerStatus = Pick<ConsumerInfo, 'state' | 'error' | 'since' | 'failedIndex'>
+
+export function stoppedStatus({ error, since, index }: StoredFailure): ConsumerStatus {
+  // The original stack is not stored, and one that points here would mislead.
+  const revived = Object.assign(new Error(error.message), error, { stack: `${error.name}: ${error.message}` })
+  return { state: 'stopped', error: revived, since, ...(index !== undefined && { failedIndex: index }) }
 }

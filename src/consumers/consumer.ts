@@ -1,8 +1,7 @@
 import { EventEmitter } from 'node:events'
-import type { CursorOptions, LogEpoch, Position } from '../core/backend.js'
+import type { Position } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import type {
-  Chunk,
   ConsumerChunk,
   ConsumerEvents,
   ConsumerOptions,
@@ -15,72 +14,75 @@ import type {
 } from '../core/types.js'
 import { checkArgument, checkOptions, rules } from '../core/validate.js'
 import { onAbort } from '../util/abort.js'
-import type { Clock } from '../util/clock.js'
 import { emitIsolated } from '../util/emit.js'
 import { whileAwaited } from '../util/keep-alive.js'
 import { nextTick } from '../util/timers.js'
-import type { AttemptEvents, Handler, HandlerContext } from './attempts.js'
-import type { StoreTerms } from './checkpoint.js'
-import { ChunkInHand } from './chunk-in-hand.js'
-import { ChunkIterator } from './chunk-iterator.js'
+import type { WriteSchedule } from './checkpoint.js'
+import { errorPolicyRules } from './error-policy.js'
 import { formatPosition, parsePosition, positionAt } from './position.js'
-import { ConsumerReader, type ConsumerReaderConfig } from './reader.js'
-import { Run } from './run.js'
-import { checkRunOptions, chunkRules } from './run-options.js'
-import { type ConsumerState, fixStart, type Start } from './state.js'
-import { untilProcessed } from './until-processed.js'
+import { ConsumerIterator, ConsumerReader, type ConsumerReaderConfig, EntryBuffer, type ReadContext } from './reader.js'
+import { type Handler, Run } from './run.js'
+import { type ConsumerState, resolveStart, type Start } from './state.js'
 
-/** How long closing waits for a handler that is at work; one that hangs must not hang the program. */
+/** How long close() waits for an aborted handler. A hung handler must not block shutdown. */
 const HANDLER_GRACE_MS = 1000
-const DEFAULT_INTERVAL_MS = 100
 
+const readRules = { chunkMaxEntries: rules.count, chunkMaxBytes: rules.count, signal: rules.signal, ref: rules.boolean }
+const runRules = {
+  ...readRules,
+  ...errorPolicyRules,
+  concurrency: rules.count,
+  key: rules.function,
+  handlerTimeoutMs: rules.timeout,
+}
 const waitRules = { timeoutMs: rules.timeout, signal: rules.signal, ref: rules.boolean }
-
 const positionRules = {
   position: {
-    must: 'be a position that a consumer has given',
+    must: 'be a position obtained from a consumer',
     isType: (value: unknown) => typeof value === 'string',
     holds: (value: unknown) => parsePosition(value as string) !== undefined,
     required: true as const,
   },
 }
 
-/** What was handed out last. */
-interface HandedOut {
-  /** Last index of the chunk. */
-  index: number
-  /** Where the consumer stands once that chunk is processed: behind it and behind what the filter dropped after it. */
+interface Delivery {
+  /** The last index delivered. */
+  readonly index: number
+  /** The checkpoint once that index is processed. Includes the filtered entries that follow it. */
   position: Position
-  /** The history it was read from: entries of it belong to these epochs whatever happens to the log later. */
-  epochs: readonly LogEpoch[]
-  generation: number
+  readonly context: ReadContext
 }
 
-/** A named reader of a log. Several of one name share what they have in common, which is `ConsumerState`. */
+/** The handle returned by `wal.consumer()`. Handles with the same name share one `ConsumerState`. */
 export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalConsumer<T> {
   readonly name: string
   readonly #state: ConsumerState<T>
-  readonly #clock: Clock
   readonly #options: ConsumerOptions<T>
   readonly #start: Start
+  readonly #schedule: WriteSchedule
+  /** The readers of chunks() and entries(). */
   readonly #readers = new Set<ConsumerReader<T>>()
-  readonly #runs = new Set<Run<T>>()
   readonly #closeListeners = new Set<() => void>()
-  #handedOut: HandedOut | undefined
+  /** `ended` never rejects. */
+  #active: { run: Run<T>; ended: Promise<void> } | undefined
+  #lastDelivery: Delivery | undefined
   #closing: Promise<void> | undefined
 
-  constructor(state: ConsumerState<T>, clock: Clock, options: ConsumerOptions<T>) {
+  constructor(state: ConsumerState<T>, options: ConsumerOptions<T>, defaultIntervalMs: () => number) {
     super()
     this.name = state.name
     this.#state = state
-    this.#clock = clock
     this.#options = options
-    this.#start = fixStart(state.log, options.from ?? 'start')
-    state.join(this, this.#start)
+    this.#start = resolveStart(state.log, options.from ?? 'start')
+    this.#schedule = {
+      intervalMs: () => options.checkpointIntervalMs ?? defaultIntervalMs(),
+      keepAlive: () => this.listenerCount('checkpoint') > 0,
+    }
+    state.addHandle(this, { start: this.#start, stallTimeoutMs: options.stallTimeoutMs })
   }
 
   get checkpointIndex(): number {
-    return this.#state.checkpoint.noted?.index ?? 0
+    return this.#state.checkpoint.current?.index ?? 0
   }
 
   get lagEntries(): number {
@@ -92,47 +94,46 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
   }
 
   get position(): string | undefined {
-    const handedOut = this.#handedOutNow
-    return handedOut && formatPosition(handedOut.position)
+    const delivery = this.#delivery
+    return delivery && formatPosition(delivery.position)
   }
 
-  // ---- reading
+  // ---- iteration
 
   chunks(options?: ConsumerReadOptions): AsyncIterableIterator<ConsumerChunk<T>, void, undefined> {
-    const { next, end } = this.#reading('chunks()', options)
-    return new ChunkIterator(async () => {
-      const chunk = await next()
-      return chunk && this.#positioned(chunk)
-    }, end)
+    const { next, end } = this.#iterate('chunks()', options)
+    return new ConsumerIterator(next, end)
   }
 
   entries(options?: ConsumerReadOptions): AsyncIterableIterator<Entry<T>, void, undefined> {
-    const hand = new ChunkInHand<T>()
-    const { reader, next, end } = this.#reading('entries()', options, hand.takenBack)
+    const buffer = new EntryBuffer<T>()
+    const { reader, next, end } = this.#iterate('entries()', options, buffer)
     const nextEntry = async () => {
-      // What was read before a `seek`, or before the reading was ended, is given up.
-      let entry = reader.isStale || reader.isClosed ? hand.drop() : hand.take()
+      if (reader.isStale || reader.isClosed) buffer.clear()
+      let entry = buffer.take()
       if (entry === undefined) {
         const chunk = await next()
         if (chunk === undefined) return undefined
-        hand.fill(chunk)
-        entry = hand.take()
+        buffer.fill(chunk)
+        entry = buffer.take()
       }
-      this.#handOut(hand.passed)
+      const { context } = this.#lastDelivery!
+      this.#recordDelivery(positionAt(buffer.deliveredIndex, context.epochs), context)
       return entry
     }
-    return new ChunkIterator(nextEntry, end)
+    return new ConsumerIterator(nextEntry, end)
   }
 
   [Symbol.asyncIterator](): AsyncIterableIterator<Entry<T>, void, undefined> {
     return this.entries()
   }
 
-  #reading(call: string, options: ConsumerReadOptions | undefined, onTakenBack?: CursorOptions<T>['onTakenBack']) {
-    checkOptions(call, options, chunkRules)
+  #iterate(call: string, options: ConsumerReadOptions | undefined, buffer?: EntryBuffer<T>) {
+    checkOptions(call, options, readRules)
     const { signal, ref = true, ...limits } = options ?? {}
-    const cursor = { ...limits, ...(onTakenBack && { onTakenBack }) }
-    const reader = this.#createReader(cursor, { ref, onRead: chunk => this.#read(chunk) })
+    const cursor = { ...limits, filter: this.#options.filter, onTakenBack: buffer?.onTruncate }
+    const reader = this.#createReader({ cursor, ref })
+    this.#readers.add(reader)
     const abort = (reason: unknown) => {
       reader.close(reason)
       reader.release()
@@ -140,211 +141,164 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
     const unsubscribe = signal && !signal.aborted ? onAbort(signal, abort) : undefined
     const next = () => {
       if (signal?.aborted) reader.close(signal.reason)
-      return this.#closing === undefined ? reader.next() : Promise.reject(this.#closedError())
+      return this.#nextChunk(reader)
     }
     const end = () => {
       unsubscribe?.()
-      this.#end(reader)
+      reader.release()
+      this.#readers.delete(reader)
     }
     return { reader, next, end }
   }
 
-  async run(
-    handler: (entries: ConsumerChunk<T>, context: HandlerContext) => unknown,
-    options: RunOptions<T> = {},
-  ): Promise<void> {
-    checkArgument('run()', 'handler', handler, rules.function)
-    checkRunOptions(options, this.#state.log)
-    if (this.#closing !== undefined) throw this.#closedError()
-    options.signal?.throwIfAborted()
-    const run = this.#createRun(handler as Handler<T>, options)
-    this.#runs.add(run)
-    try {
-      await run.ended
-    } catch (error) {
-      this.#emitLater('stop', { error })
-      if (!run.reader.isRefused) this.#state.runFailed(error, this.#clock.now())
-      // What went wrong first is what the caller has to hear of; a position that is not stored comes again.
-      await this.#state.checkpoint.flush().catch(() => undefined)
-      throw error
-    } finally {
-      if (!run.reader.isRefused) this.#state.runEnded()
-      this.#runs.delete(run)
-      this.#end(run.reader)
+  async #nextChunk(reader: ConsumerReader<T>): Promise<ConsumerChunk<T> | undefined> {
+    this.#assertOpen()
+    for (let read = await reader.next(); read !== undefined; read = await reader.next()) {
+      if (reader.isStale) continue
+      const { chunk, context } = read
+      const position = positionAt(chunk.lastIndex, context.epochs)
+      if (chunk.length > 0) {
+        this.#recordDelivery(position, context)
+        return Object.assign(chunk, { position: formatPosition(position) })
+      }
+      // The checkpoint passes a filtered range only once the entries before it are processed.
+      const previous = this.#delivery
+      if (previous !== undefined && previous.index > this.checkpointIndex) previous.position = position
+      else this.#state.checkpoint.advance(position, this.#schedule)
     }
-    await this.#state.checkpoint.flush()
+    return undefined
   }
 
-  #createRun(handler: Handler<T>, options: RunOptions<T>): Run<T> {
-    const { chunkMaxEntries, chunkMaxBytes, ref = true } = options
-    const limits = {
-      ...(chunkMaxEntries === undefined ? {} : { chunkMaxEntries }),
-      ...(chunkMaxBytes === undefined ? {} : { chunkMaxBytes }),
-    }
-    const onRead = (chunk: Chunk<T>) => {
-      if (!run.isConcurrent) this.#read(chunk)
-      else if (chunk.length === 0) run.passedOver(chunk)
-    }
-    const reader = this.#createReader(limits, { ref, onRead, onInterrupt: () => run.interrupt() })
-    const run: Run<T> = new Run<T>({
-      reader,
-      handler,
-      options,
-      log: this.#state.log,
-      clock: this.#clock,
-      random: Math.random,
-      offer: chunk => this.#handOut(chunk.lastIndex),
-      done: () => this.#processedAll(),
-      passed: lastIndex => this.#passed(lastIndex, reader.generation),
-      notedIndex: () => this.#state.checkpoint.noted?.index ?? 0,
-      positioned: chunk => this.#positioned(chunk),
-      events: this.#attemptEvents(),
-    })
-    return run
-  }
-
-  #attemptEvents(): AttemptEvents<T> {
-    const state = this.#state
-    return {
-      retrying: ({ entry: { index }, error, attempt, delayMs, firstFailedAt }) => {
-        state.retrying({ index, error, since: firstFailedAt })
-        state.report('warn', { err: error, index, attempt, delayMs }, `entry ${index} has failed and is tried again`)
-        this.#emitLater('retry', { index, error, attempt, delayMs })
-      },
-      settled: ({ index }) => state.settled(index),
-      skipped: ({ index }, error) => {
-        state.report('warn', { err: error, index }, `entry ${index} was dropped`)
-        this.#emitLater('skip', { index, error })
-      },
-      deadLettered: ({ index }, error) => {
-        state.report('warn', { err: error, index }, `entry ${index} was put away as a dead letter`)
-        this.#emitLater('deadLetter', { index, error })
-      },
-    }
-  }
-
-  seek(from: From | { position: string }): void {
-    if (this.#closing !== undefined) throw this.#closedError()
-    this.#state.seek(this.#target(from), this.#terms(false))
-  }
-
-  #target(from: From | { position: string }): Start {
-    if (typeof from === 'object' && from !== null && 'position' in from) {
-      checkOptions('seek()', from, positionRules)
-      return { kind: 'position', position: parsePosition(from.position)! }
-    }
-    checkArgument('seek()', 'from', from, rules.from)
-    return fixStart(this.#state.log, from)
-  }
-
-  #createReader(
-    limits: Pick<CursorOptions<T>, 'chunkMaxEntries' | 'chunkMaxBytes' | 'onTakenBack'>,
-    told: Pick<ConsumerReaderConfig<T>, 'ref' | 'onRead' | 'onInterrupt'>,
-  ): ConsumerReader<T> {
-    const { filter, filterMetadata, skipGaps } = this.#options
-    const reader = new ConsumerReader<T>({
+  #createReader(config: Pick<ConsumerReaderConfig<T>, 'cursor' | 'ref' | 'onSeek'>): ConsumerReader<T> {
+    const { filterMetadata, skipGaps } = this.#options
+    return new ConsumerReader<T>({
+      ...config,
       state: this.#state,
       start: this.#start,
+      schedule: this.#schedule,
       cursor: {
-        ...limits,
-        ...(filter === undefined ? {} : { filter }),
-        ...(filterMetadata === undefined ? {} : { filterMetadata }),
-        ...(skipGaps === undefined ? {} : { skipGaps }),
+        ...config.cursor,
+        filterMetadata,
+        skipGaps,
         onCaughtUp: index => this.#emitLater('caughtUp', index),
         onFellBehind: index => this.#emitLater('fellBehind', index),
       },
-      terms: this.#terms(false),
-      ...told,
     })
-    this.#readers.add(reader)
-    return reader
   }
 
-  #end(reader: ConsumerReader<T>): void {
-    reader.release()
-    this.#readers.delete(reader)
-  }
+  // ---- run()
 
-  // ---- the position
-
-  checkpoint(index?: number): Promise<void> {
+  async run(handler: Handler<T>, options: RunOptions<T> = {}): Promise<void> {
+    checkArgument('run()', 'handler', handler, rules.function)
+    checkOptions('run()', options, runRules)
+    this.#assertOpen()
+    const { chunkMaxEntries, chunkMaxBytes, signal, ref = true } = options
+    signal?.throwIfAborted()
+    const cursor = { chunkMaxEntries, chunkMaxBytes, raw: true }
+    const run: Run<T> = new Run<T>({
+      state: this.#state,
+      reader: this.#createReader({ cursor, ref, onSeek: () => run.onSeek() }),
+      handler,
+      options,
+      filter: this.#options.filter,
+      schedule: this.#schedule,
+      onDeliver: (position, context) => this.#recordDelivery(position, context),
+      emit: (name, ...payload) => this.#emitLater(name, ...payload),
+    })
+    run.reader.activate()
+    const result = this.#execute(run)
+    this.#active = { run, ended: result.catch(() => undefined) } // The caller receives the error.
     try {
-      if (this.#closing !== undefined) throw this.#closedError()
-      const { checkpoint } = this.#state
-      const position = index === undefined ? this.#handedOutNow?.position : this.#positionOf(this.#checkedIndex(index))
-      if (position !== undefined) checkpoint.advance(position, this.#terms(true))
-      return checkpoint.whenStored(this.#terms(true))
+      await result
     } catch (error) {
-      return Promise.reject(error)
+      // Report the original error. If the checkpoint cannot be stored, its entries are redelivered.
+      await this.#storeAfterRun().catch(() => undefined)
+      throw error
+    }
+    await this.#storeAfterRun()
+  }
+
+  async #execute(run: Run<T>): Promise<void> {
+    try {
+      await run.execute()
+    } catch (error) {
+      this.#state.recordFailure(error, run.failedIndex, this.#schedule)
+      this.#emitLater('stop', { error })
+      throw error
+    } finally {
+      this.#active = undefined
+      run.reader.release()
+      // Otherwise a later checkpoint() would cover a chunk that failed or was abandoned.
+      const delivery = this.#delivery
+      const { current } = this.#state.checkpoint
+      if (delivery !== undefined && current !== undefined) this.#recordDelivery(current, delivery.context)
     }
   }
 
-  #checkedIndex(index: number): number {
+  /** A handler can outlive close(), which has closed the checkpoint file by then. */
+  #storeAfterRun(): Promise<void> {
+    const { checkpoint, isOpen } = this.#state
+    return isOpen ? checkpoint.flush() : checkpoint.close()
+  }
+
+  async drain(): Promise<void> {
+    const active = this.#active
+    active?.run.drain()
+    if (!active?.run.isInHandler) await active?.ended
+    await this.#state.checkpoint.flush()
+  }
+
+  // ---- position
+
+  seek(from: From | { position: string }): void {
+    this.#assertOpen()
+    if (typeof from === 'object' && from !== null && 'position' in from) {
+      checkOptions('seek()', from, positionRules)
+      this.#state.seek({ kind: 'position', position: parsePosition(from.position)! }, this.#schedule)
+    } else {
+      checkArgument('seek()', 'from', from, rules.from)
+      this.#state.seek(resolveStart(this.#state.log, from), this.#schedule)
+    }
+  }
+
+  async checkpoint(index?: number): Promise<void> {
+    const run = this.#active?.run
+    // A handler that close() has aborted may still record how far it got.
+    if (run === undefined) this.#assertOpen()
+    if (index !== undefined) this.#checkIndex(index)
+    const { checkpoint } = this.#state
+    if (run?.isConcurrent) {
+      if (index !== undefined) run.acknowledge(index)
+    } else if (!run?.reader.isStale) {
+      // A handler call that started before a seek() must not undo it.
+      const position = index === undefined ? this.#delivery?.position : this.#toPosition(index)
+      if (position !== undefined) checkpoint.advance(position, this.#schedule)
+    }
+    await checkpoint.commit()
+  }
+
+  #checkIndex(index: number): void {
     checkArgument('checkpoint()', 'index', index, rules.number)
     const { firstIndex, committedIndex } = this.#state.log
-    if (Number.isSafeInteger(index) && index >= 0 && index <= committedIndex) return index
-    const message = `checkpoint(${index}) is outside of the log, which has the entries ${firstIndex} to ${committedIndex}.`
+    if (Number.isSafeInteger(index) && index >= 0 && index <= committedIndex) return
+    const message = `Cannot checkpoint index ${index}: it must be an integer from 0 to ${committedIndex}, the last committed index.`
     throw new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index, firstIndex, lastIndex: committedIndex })
   }
 
-  get #handedOutNow(): HandedOut | undefined {
-    return this.#handedOut?.generation === this.#state.generation ? this.#handedOut : undefined
+  /** A delivered index refers to the entry that was delivered. Any other refers to the entry now in the log. */
+  #toPosition(index: number): Position {
+    const delivery = this.#delivery
+    if (delivery === undefined || index > delivery.index) return positionAt(index, this.#state.history.epochs)
+    return index === delivery.index ? delivery.position : positionAt(index, delivery.context.epochs)
   }
 
-  /** A range was read. Where the filter left nothing of it, the position moves over it with what was processed before. */
-  #read(chunk: Chunk<T>): void {
-    const { generation, history, checkpoint } = this.#state
-    const { epochs } = history
-    const position = positionAt(chunk.lastIndex, epochs)
-    const before = this.#handedOutNow
-    if (chunk.length > 0) this.#handedOut = { index: chunk.lastIndex, position, epochs, generation }
-    else if (before === undefined || (checkpoint.noted?.index ?? 0) >= before.index)
-      checkpoint.advance(position, this.#terms(false))
-    else before.position = position
+  /** The last delivery, unless a seek() followed it. */
+  get #delivery(): Delivery | undefined {
+    return this.#lastDelivery?.context.generation === this.#state.generation ? this.#lastDelivery : undefined
   }
 
-  /** The handler is given a chunk just read, or a part of it once more. */
-  #handOut(index: number): void {
-    const handedOut = this.#handedOutNow
-    if (handedOut === undefined) return
-    const { epochs, generation } = handedOut
-    this.#handedOut = { index, position: positionAt(index, epochs), epochs, generation }
-  }
-
-  /** What was handed out last is processed. */
-  #processedAll(): void {
-    const { checkpoint } = this.#state
-    const handedOut = this.#handedOutNow
-    if (handedOut !== undefined) checkpoint.advance(handedOut.position, this.#terms(false))
-    if (checkpoint.failure !== undefined) throw checkpoint.failure
-  }
-
-  /** With several entries at a time: all up to here are processed, unless somebody sought elsewhere meanwhile. */
-  #passed(index: number, generation: number): void {
-    const { history, checkpoint } = this.#state
-    if (generation !== this.#state.generation) return
-    const position = positionAt(index, history.epochs)
-    this.#handedOut = { index, position, epochs: history.epochs, generation }
-    checkpoint.advance(position, this.#terms(false))
-    if (checkpoint.failure !== undefined) throw checkpoint.failure
-  }
-
-  #positioned(chunk: Chunk<T>): ConsumerChunk<T> {
-    const epochs = this.#handedOutNow?.epochs ?? this.#state.history.epochs
-    return Object.assign(chunk, { position: formatPosition(positionAt(chunk.lastIndex, epochs)) })
-  }
-
-  /** An index that was not handed out counts as the user says. */
-  #positionOf(index: number): Position {
-    const handedOut = this.#handedOutNow
-    if (handedOut === undefined || index > handedOut.index) return positionAt(index, this.#state.history.epochs)
-    return index === handedOut.index ? handedOut.position : positionAt(index, handedOut.epochs)
-  }
-
-  /** Who listens for stored positions waits for them too. */
-  #terms(isAwaited: boolean): StoreTerms {
-    const keepAlive = isAwaited || this.listenerCount('checkpoint') > 0
-    return { withinMs: this.#options.checkpointIntervalMs ?? DEFAULT_INTERVAL_MS, keepAlive }
+  #recordDelivery(position: Position, context: ReadContext): void {
+    this.#lastDelivery = { index: position.index, position, context }
   }
 
   // ---- waiting
@@ -357,30 +311,42 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
     return this.#waitForProcessed('waitForProcessed()', index, options)
   }
 
-  #waitForProcessed(call: string, index: number, options: ConsumerWaitOptions = {}): Promise<void> {
-    try {
-      checkOptions(call, options, waitRules)
-      checkArgument(call, 'index', index, rules.index)
-      if (this.#closing !== undefined) throw this.#closedError()
-    } catch (error) {
-      return Promise.reject(error)
-    }
-    const { ref = true, ...wait } = options
-    const waiting = untilProcessed({
-      state: this.#state,
-      start: this.#start,
-      clock: this.#clock,
-      index,
-      ...wait,
-      onClose: listener => {
-        this.#closeListeners.add(listener)
-        return () => this.#closeListeners.delete(listener)
-      },
+  async #waitForProcessed(call: string, index: number, options: ConsumerWaitOptions = {}): Promise<void> {
+    checkOptions(call, options, waitRules)
+    checkArgument(call, 'index', index, rules.index)
+    this.#assertOpen()
+    const { timeoutMs, signal, ref = true } = options
+    const state = this.#state
+    signal?.throwIfAborted()
+    if (state.positionError !== undefined) throw state.positionError
+    const cleanups: (() => void)[] = []
+    const processed = new Promise<void>((resolve, reject) => {
+      const check = () => {
+        if (state.processedIndex(this.#start) >= index && state.positionError === undefined) resolve()
+        else if (state.runFailure !== undefined) reject(state.runFailure.error)
+      }
+      const onEnd = (error?: WalError) =>
+        reject(
+          error ?? new WalError('WAL_CLOSED', `Consumer '${this.name}' was closed before it reached index ${index}.`),
+        )
+      const onTimeout = () => {
+        const message = `Consumer '${this.name}' did not reach index ${index} within ${timeoutMs} ms. Its checkpoint is ${this.checkpointIndex}.`
+        reject(new WalError('WAL_TIMEOUT', message, { index }))
+      }
+      check()
+      this.#closeListeners.add(onEnd)
+      cleanups.push(state.onChange(check), state.log.onEnd(onEnd), () => this.#closeListeners.delete(onEnd))
+      if (signal) cleanups.push(onAbort(signal, reject))
+      if (timeoutMs !== undefined) cleanups.push(state.clock.setTimer(onTimeout, timeoutMs))
     })
-    return whileAwaited(waiting, ref)
+    try {
+      await whileAwaited(processed, ref)
+    } finally {
+      for (const cleanup of cleanups) cleanup()
+    }
   }
 
-  // ---- the end
+  // ---- closing
 
   close(): Promise<void> {
     this.#closing ??= this.#close()
@@ -392,28 +358,28 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
   }
 
   async #close(): Promise<void> {
-    for (const listener of [...this.#closeListeners]) listener()
+    for (const listener of this.#closeListeners) listener()
     await this.stopReading()
-    await this.#state.leave(this)
+    await this.#state.removeHandle(this)
   }
 
-  /** Ends what is being read and waits, for a time, for the handlers at work. */
+  /** Ends the iterators, aborts the run and waits up to `HANDLER_GRACE_MS` for its handler. */
   async stopReading(): Promise<void> {
-    const runs = [...this.#runs]
-    for (const run of runs) run.stop()
-    for (const reader of [...this.#readers]) if (!runs.some(run => run.reads(reader))) this.#end(reader)
-    const working = runs.filter(run => run.isWaitedFor).map(run => run.ended.catch(() => undefined)) // `run()` rejects with it.
-    if (working.length === 0) return
-    let cancel: (() => void) | undefined
-    const graceIsOver = new Promise<void>(resolve => {
-      cancel = this.#clock.setTimer(resolve, HANDLER_GRACE_MS, { keepAlive: true })
+    for (const reader of this.#readers) reader.release()
+    const active = this.#active
+    active?.run.abort()
+    if (active === undefined || active.run.isInHandler) return
+    let cancelTimer: (() => void) | undefined
+    const deadline = new Promise<void>(resolve => {
+      cancelTimer = this.#state.clock.setTimer(resolve, HANDLER_GRACE_MS, { keepAlive: true })
     })
-    await Promise.race([Promise.all(working), graceIsOver])
-    cancel?.()
+    await Promise.race([active.ended, deadline])
+    cancelTimer?.()
   }
 
-  #closedError(): WalError {
-    return new WalError('WAL_CLOSED', `Consumer '${this.name}' is closed. wal.consumer('${this.name}') opens it again.`)
+  #assertOpen(): void {
+    if (this.#closing === undefined) return
+    throw new WalError('WAL_CLOSED', `Consumer '${this.name}' is closed. Reopen it with wal.consumer('${this.name}').`)
   }
 
   #emitLater<K extends keyof ConsumerEvents>(name: K, ...payload: ConsumerEvents[K]): void {

@@ -4,16 +4,23 @@ import { logClosed, WalError } from '../core/errors.js'
 import type { ConsumerInfo, ConsumerOptions, Logger, WalConsumer } from '../core/types.js'
 import { checkOptions, invalidOption, rules } from '../core/validate.js'
 import type { Clock } from '../util/clock.js'
-import { Checkpoint, foreignCheckpointError } from './checkpoint.js'
+import { foreignCheckpointError } from './checkpoint.js'
 import { Consumer } from './consumer.js'
 import { checkName } from './name.js'
-import { divergedError, formatPosition, lossAt, parsePosition, positionAt } from './position.js'
+import { divergedError, entryIdAt, formatPosition, lossAt, parsePosition, positionAt } from './position.js'
 import { ConsumerState } from './state.js'
+
+/**
+ * Each checkpoint write costs a 4 KiB block and an fsync. Consumers without `checkpointIntervalMs` share a budget of 50
+ * automatic writes per second, up to an interval of 5 s (the default of Kafka's `auto.commit.interval.ms`).
+ */
+const DEFAULT_INTERVAL = { minMs: 100, perConsumerMs: 20, maxMs: 5000 }
 
 const consumerRules = {
   from: rules.from,
   directory: rules.path,
   checkpointIntervalMs: rules.duration,
+  stallTimeoutMs: rules.timeout,
   filter: rules.function,
   filterMetadata: rules.function,
   skipGaps: rules.boolean,
@@ -23,13 +30,12 @@ export interface ConsumersConfig<T> {
   log: ConsumableLog<T>
   history: LogHistory
   clock: Clock
-  /** Where checkpoints are kept; undefined where each consumer has to name its own place, because this log is only read. */
+  /** The log's checkpoint store. Undefined for a follower, whose consumers each specify a directory. */
   store: CheckpointStore | undefined
-  /** Of a log that is only read: the checkpoints that its writer keeps, as they are now. They are looked at and never written. */
+  /** For a follower: opens the writer's checkpoints, read-only. */
   writersStore?: (() => Promise<CheckpointStore>) | undefined
-  /** Opens the place that a consumer names itself. Undefined where there is no file system. */
+  /** Opens the store for the `directory` option. Undefined if the backend has no file system. */
   storeIn: ((directory: string) => CheckpointStore) | undefined
-  /** Told of retries, of entries that are dropped or put away, and of runs that stop. */
   logger?: Logger
 }
 
@@ -37,12 +43,12 @@ export interface ConsumersConfig<T> {
 export class Consumers<T> {
   readonly #config: ConsumersConfig<T>
   readonly #names: Set<string>
-  /** By the place of the checkpoint. */
+  /** By checkpoint location. */
   readonly #states = new Map<string, ConsumerState<T>>()
   readonly #consumers = new Set<Consumer<T>>()
-  /** Of consumers that retention waits for and whose position nobody has looked at yet. */
+  /** Retention holds of stored consumers whose checkpoint has not been loaded yet. */
   readonly #storedHolds = new Map<string, () => void>()
-  /** The places that consumers have named themselves. */
+  /** Stores for the `directory` option, by path. */
   readonly #ownStores = new Map<string, CheckpointStore>()
 
   constructor(config: ConsumersConfig<T>) {
@@ -51,7 +57,7 @@ export class Consumers<T> {
     for (const name of this.#names) this.#holdStored(name)
   }
 
-  /** Like a replication slot: what is stored is waited for from the opening on. It is read when retention first asks. */
+  /** Like a PostgreSQL replication slot, a stored checkpoint holds retention from startup. It is loaded on demand. */
   #holdStored(name: string): void {
     const heldFrom = () => {
       const state = this.#state(name, undefined)
@@ -63,26 +69,30 @@ export class Consumers<T> {
     if (release !== undefined) this.#storedHolds.set(name, release)
   }
 
-  /** How many are open. */
+  /** The number of consumers with an open handle. */
   get count(): number {
     let count = 0
     for (const state of this.#states.values()) if (state.isOpen) count++
     return count
   }
 
-  /** Throws WAL_INVALID_OPTION, WAL_CLOSED. */
   consumer(name: string, options: ConsumerOptions<T> = {}): WalConsumer<T> {
     checkName('consumer()', name)
     checkOptions('consumer()', options, consumerRules)
-    const { log, clock } = this.#config
+    const { log } = this.#config
     if (log.status === 'closed' || log.status === 'closing') throw logClosed(log.name)
-    const consumer = new Consumer<T>(this.#state(name, options.directory), clock, options)
+    const consumer = new Consumer<T>(this.#state(name, options.directory), options, () => this.#defaultIntervalMs())
     for (const known of this.#consumers) if (known.isClosed) this.#consumers.delete(known)
     this.#consumers.add(consumer)
     return consumer
   }
 
-  /** Every consumer of this log that has a checkpoint or was opened, by name. */
+  #defaultIntervalMs(): number {
+    const { minMs, perConsumerMs, maxMs } = DEFAULT_INTERVAL
+    return Math.min(maxMs, Math.max(minMs, this.count * perConsumerMs))
+  }
+
+  /** Describes every consumer that has a checkpoint or was opened, sorted by name. */
   infos(): ConsumerInfo[] {
     if (this.#config.store !== undefined) for (const name of this.#names) this.#state(name, undefined)
     return [...this.#states.values()]
@@ -90,17 +100,26 @@ export class Consumers<T> {
       .sort((a, b) => (a.name < b.name ? -1 : a.name > b.name ? 1 : 0))
   }
 
-  /** How far the consumers have come that have a position, by name; of a follower those of its writer. */
+  /** The stored checkpoints, sorted by name. A follower returns those of its writer. */
   async places(): Promise<ConsumerPosition[]> {
     const { store, writersStore } = this.#config
     const from = store ?? (await writersStore?.())
     const known = [...this.#states.values()].filter(({ checkpoint }) => checkpoint.stored !== undefined)
     const names = new Set([...(from?.list() ?? []), ...(store === undefined ? [] : known.map(state => state.name))])
-    return [...names].sort().flatMap(name => this.#placeOf(name, from!) ?? [])
+    return [...names].sort().flatMap(name => this.#loadPosition(name, from!) ?? [])
   }
 
   get history(): LogHistory {
     return this.#config.history
+  }
+
+  entryId(index: number): string {
+    const { log, history } = this.#config
+    const { firstIndex, committedIndex: lastIndex } = log
+    if (index >= firstIndex && index <= lastIndex) return entryIdAt(index, history.epochs)
+    const message = `Index ${index} is not a committed entry of ${log.name} (firstIndex ${firstIndex}, committedIndex ${lastIndex}).`
+    if (index >= 1 && index < firstIndex) throw new WalError('WAL_TRUNCATED', message, { index, lost: 'before' })
+    throw new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index, firstIndex, lastIndex })
   }
 
   positionAt(index: number): string {
@@ -114,7 +133,7 @@ export class Consumers<T> {
     return lossAt(position, history.epochs) === undefined
   }
 
-  #placeOf(name: string, store: CheckpointStore): ConsumerPosition | undefined {
+  #loadPosition(name: string, store: CheckpointStore): ConsumerPosition | undefined {
     const found = store.load(name)
     const { logId, epochs } = this.#config.history
     if (found.kind === 'missing') return undefined
@@ -125,14 +144,13 @@ export class Consumers<T> {
     return loss === undefined ? { name, index } : { name, index, loss: divergedError(name, loss) }
   }
 
-  /** Removes a consumer's checkpoint. Rejects with WAL_CONSUMER_ACTIVE while somebody reads under the name. */
   async delete(name: string): Promise<void> {
     checkName('deleteConsumer()', name)
     const { store, log } = this.#config
     if (store !== undefined) this.#state(name, undefined)
     const states = [...this.#states].filter(([, state]) => state.name === name)
     if (states.some(([, state]) => state.isActive)) {
-      const message = `Consumer '${name}' of ${log.name} is being read. End that reader first.`
+      const message = `Cannot delete consumer '${name}' of ${log.name} while it has an active reader. Stop the reader first.`
       throw new WalError('WAL_CONSUMER_ACTIVE', message)
     }
     for (const [path, state] of states) {
@@ -146,30 +164,15 @@ export class Consumers<T> {
   #state(name: string, ownDirectory: string | undefined): ConsumerState<T> {
     const { log, history, clock, logger } = this.#config
     const store = this.#storeFor(name, ownDirectory)
-    const place = store.placeOf(name)
-    const known = this.#states.get(place)
-    // Elsewhere somebody may have gone on under the name meanwhile.
+    const location = store.placeOf(name)
+    const known = this.#states.get(location)
+    // Another process may have advanced the checkpoint.
     const isStale = known !== undefined && !known.isOpen && store.hasChanged?.(name) === true
     if (known !== undefined && !isStale) return known
-    known?.abandon()
-    const created = new ConsumerState<T>({
-      name,
-      log,
-      history,
-      holdsWhenClosed: ownDirectory === undefined,
-      ...(logger && { logger }),
-      createCheckpoint: state =>
-        new Checkpoint({
-          log,
-          history,
-          store,
-          name,
-          clock,
-          onNoted: () => state.noted(),
-          onStored: index => state.stored(index),
-        }),
-    })
-    this.#states.set(place, created)
+    known?.releaseHold()
+    const holdsWhenClosed = ownDirectory === undefined
+    const created = new ConsumerState<T>({ name, log, history, store, clock, logger, holdsWhenClosed })
+    this.#states.set(location, created)
     return created
   }
 
@@ -178,12 +181,12 @@ export class Consumers<T> {
     if (ownDirectory === undefined && store !== undefined) return store
     if (storeIn === undefined) {
       throw invalidOption(
-        `consumer('${name}') takes no option 'directory': the log in ${log.name} keeps the checkpoints of its consumers itself`,
+        `consumer('${name}') does not support the option 'directory': the log in ${log.name} stores its own checkpoints`,
       )
     }
     if (ownDirectory === undefined) {
       throw invalidOption(
-        `consumer('${name}') needs the option 'directory': a log that is only read here has no place for its checkpoint`,
+        `consumer('${name}') requires the option 'directory' on a follower, which cannot write checkpoints to the log directory`,
       )
     }
     const directory = resolve(ownDirectory)
@@ -193,8 +196,8 @@ export class Consumers<T> {
   }
 
   /**
-   * To be called while the log is being closed: once everything accepted is durable, before its lock is free for another process.
-   * Ends all reads and stores every position.
+   * Stops all readers and stores their checkpoints. close() calls this after the final sync and before releasing the
+   * lock.
    */
   async end(): Promise<void> {
     await Promise.all([...this.#consumers].map(consumer => consumer.stopReading()))

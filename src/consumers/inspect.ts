@@ -1,10 +1,13 @@
 import type { ConsumerInfo, Finding, SegmentInfo } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
-import { foreignCheckpointError } from './checkpoint.js'
+import { foreignCheckpointError, stoppedStatus } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'
 
-/** How far the consumers of a log have come that is not open here. Whether somebody reads under a name cannot be seen from outside. */
+/**
+ * Describes consumers from their checkpoint files. The files do not show whether a consumer is running, so 'idle' only
+ * means that no failure is recorded.
+ */
 export async function inspectConsumers(
   fs: FileSystem,
   directory: string,
@@ -18,6 +21,7 @@ export async function inspectConsumers(
     const heldBytes = log.segments.reduce((sum, { lastIndex, bytes }) => sum + (lastIndex > processed ? bytes : 0), 0)
     const lagEntries = Math.max(0, log.lastIndex - processed)
     const info = { name, checkpointIndex, lagEntries, heldBytes, active: false }
+    if (found.kind === 'ok' && found.failure !== undefined) return { ...info, ...stoppedStatus(found.failure) }
     return found.kind === 'unusable' ? { ...info, state: 'stopped', error: found.error } : { ...info, state: 'idle' }
   })
 }

@@ -1,174 +1,169 @@
-import type { Chunk, Entry, RunOptions } from '../core/types.js'
-import { show, wrongType } from '../core/validate.js'
-
-/** An entry on its way, or a range of which nothing is to be done. */
-interface Slot<T> {
-  /** Until it is processed. */
-  entry: Entry<T> | undefined
-  firstIndex: number
-  lastIndex: number
-}
-
-type Key = string | number
-
-export interface KeyedExecutorConfig<T> {
-  /** How many entries may be with the handler at a time. */
-  concurrency: number
-  /** Entries of one key go one after the other; without it each entry goes by itself. */
-  key: RunOptions<T>['key']
-  /** Processes one entry; false when the run was stopped before that was done. */
-  process: (entry: Entry<T>, piece: Chunk<T>) => Promise<boolean>
-  /** Everything up to here is processed. */
-  passed: (lastIndex: number) => void
-  /** An entry has failed for good: further ones need not be waited for. */
-  failed: () => void
-}
-
-/** More than this many entries that are not processed are never held, but for the rest of a chunk. */
-const MAX_HELD = 1024
+import type { Position } from '../core/backend.js'
 
 /**
- * Several entries with the handler at once, in order per key. What counts as processed ends below the lowest entry that is not, so
- * whatever is above it comes again after a crash.
+ * The result of one attempt to process an entry. An abandoned entry stays unprocessed and is redelivered later.
+ * `backoff` resolves to true when the next attempt is due, or to false if the entry is abandoned in the meantime.
  */
-export class KeyedExecutor<T> {
-  readonly #config: KeyedExecutorConfig<T>
-  /** By index: from the lowest entry that is not processed on. */
-  readonly #slots: Slot<T>[] = []
-  /** Entries that wait behind one of their key, by key; a key is there as long as one of it is with the handler. */
-  readonly #queues = new Map<Key, Slot<T>[]>()
-  /** What could start if there were room. */
-  readonly #ready: { slot: Slot<T>; key: Key | undefined }[] = []
-  #held = 0
-  #working = 0
-  #failure: { readonly error: unknown } | undefined
-  #isStopped = false
+export type Outcome = 'done' | 'abandoned' | { readonly backoff: Promise<boolean> }
+
+export interface Task {
+  /** The entry's position. */
+  readonly position: Position
+  /** Tasks with the same key run one at a time, in order. */
+  readonly key: string | number | undefined
+  readonly bytes: number
+  readonly attempt: () => Promise<Outcome>
+}
+
+/** A task's record in the window. It does not reference the entry, so that finished entries can be collected. */
+interface Slot {
+  readonly index: number
+  /** Includes the filtered entries that follow. */
+  position: Position
+  isDone: boolean
+}
+
+type QueuedTask = Task & { readonly slot: Slot }
+
+export interface KeyedExecutorConfig {
+  concurrency: number
+  /** Called when every entry up to `position` is done. */
+  onProgress: (position: Position) => void
+  /** Called if an attempt or `onProgress` throws. */
+  onError: (error: unknown) => void
+}
+
+const WINDOW_ENTRIES = 1024
+const MAX_UNFINISHED_BYTES = 64 << 20
+
+/**
+ * Runs tasks concurrently, in order per key, and reports the contiguous prefix that is done.
+ *
+ * The window spans from the oldest unfinished task to the newest task. Bounding it bounds both memory and the number
+ * of entries redelivered after a crash. A task in backoff blocks its key but does not count toward `concurrency`.
+ */
+export class KeyedExecutor {
+  readonly #config: KeyedExecutorConfig
+  readonly #window: Slot[] = []
+  /** For each key with an unfinished task, the tasks that wait for it. */
+  readonly #blocked = new Map<Task['key'], QueuedTask[]>()
+  readonly #ready: QueuedTask[] = []
+  #running = 0
+  #unfinishedBytes = 0
+  #highestStarted = 0
+  /** Tasks after this index are not started. Finite after stop() or drain(). */
+  #startLimit = Infinity
   #wake: () => void = () => undefined
 
-  constructor(config: KeyedExecutorConfig<T>) {
+  constructor(config: KeyedExecutorConfig) {
     this.#config = config
   }
 
-  /** Takes a chunk; resolves once there is room for the next. Rejects with what an entry failed with for good. */
-  async add(chunk: Chunk<T>): Promise<void> {
-    try {
-      this.#take(chunk)
-    } catch (error) {
-      // Of `key`, or of a position that cannot be stored: what waits here for its turn will get none.
-      this.#fail(error)
+  /** Waits until another task may be added. Returns false after stop() or drain(). */
+  async waitForCapacity(): Promise<boolean> {
+    while (this.#startLimit === Infinity && this.#isFull) await this.#nextChange()
+    return this.#startLimit === Infinity
+  }
+
+  get #isFull(): boolean {
+    return (
+      this.#ready.length > 0 ||
+      this.#window.length >= Math.max(WINDOW_ENTRIES, 4 * this.#config.concurrency) ||
+      this.#unfinishedBytes >= MAX_UNFINISHED_BYTES
+    )
+  }
+
+  add(task: Task): void {
+    const { position, key } = task
+    const queued = { ...task, slot: { index: position.index, position, isDone: false } }
+    this.#window.push(queued.slot)
+    this.#unfinishedBytes += task.bytes
+    const blocked = this.#blocked.get(key)
+    if (blocked !== undefined) {
+      blocked.push(queued)
+      return
     }
-    const most = Math.max(MAX_HELD, 4 * this.#config.concurrency)
-    while (!this.#isOver && (this.#held > most || this.#ready.length > 0)) await this.#change()
-    if (this.#failure) throw this.#failure.error
+    if (key !== undefined) this.#blocked.set(key, [])
+    this.#ready.push(queued)
+    this.#dispatch()
   }
 
-  #take(chunk: Chunk<T>): void {
-    let next = chunk.firstIndex
-    for (const entry of chunk) {
-      const slot = { entry, firstIndex: next, lastIndex: entry.index }
-      next = entry.index + 1
-      this.#slots.push(slot)
-      this.#held++
-      this.#enqueue(slot, entry)
-    }
-    // What the filter dropped behind the last entry.
-    if (next <= chunk.lastIndex) this.#slots.push({ entry: undefined, firstIndex: next, lastIndex: chunk.lastIndex })
-    this.#pass()
-    this.#start()
+  /** Declares that the entries after the last task, up to `position`, need no processing. */
+  skipTo(position: Position): void {
+    const last = this.#window.at(-1)
+    if (last === undefined) this.#config.onProgress(position)
+    else last.position = position
   }
 
-  /** Resolves once nothing is with the handler any more. */
-  async drained(): Promise<void> {
-    while (this.#working > 0 || (!this.#isOver && this.#ready.length > 0)) await this.#change()
-    if (this.#failure) throw this.#failure.error
+  /** Marks an entry as done before its attempt settles. Its key stays blocked until then. */
+  acknowledge(index: number): void {
+    const slot = this.#window.find(slot => slot.index === index)
+    if (slot !== undefined) this.#complete(slot)
   }
 
-  /** Starts no more. */
+  /** Starts no more tasks. */
   stop(): void {
-    this.#isStopped = true
+    this.#startLimit = 0
     this.#wake()
   }
 
-  #fail(error: unknown): void {
-    this.#failure ??= { error }
-    this.#config.failed()
+  /** Starts only tasks that others have overtaken, so that the checkpoint can cover all finished work. */
+  drain(): void {
+    this.#startLimit = Math.min(this.#startLimit, this.#highestStarted)
+    this.#wake()
   }
 
-  get #isOver(): boolean {
-    return this.#isStopped || this.#failure !== undefined
+  /** Resolves when no attempt is running. Does not wait for tasks in backoff. */
+  async idle(): Promise<void> {
+    while (this.#running > 0) await this.#nextChange()
   }
 
-  #enqueue(slot: Slot<T>, entry: Entry<T>): void {
-    const key = this.#keyOf(entry)
-    const queue = key === undefined ? undefined : this.#queues.get(key)
-    if (queue !== undefined) {
-      queue.push(slot)
-      return
+  #dispatch(): void {
+    while (this.#running < this.#config.concurrency && this.#ready.length > 0) {
+      const task = this.#ready.shift()!
+      if (task.slot.index <= this.#startLimit) void this.#run(task)
     }
-    if (key !== undefined) this.#queues.set(key, [])
-    this.#ready.push({ slot, key })
+    this.#wake()
   }
 
-  /**
-   * Programs without types may give a number, or nothing for an entry that belongs to no other. An object, or a promise, would be another
-   * key each time, and the order would be gone without a word.
-   */
-  #keyOf(entry: Entry<T>): Key | undefined {
-    const key: unknown = this.#config.key?.(entry)
-    if (key === undefined || typeof key === 'string' || typeof key === 'number') return key
-    throw wrongType(`Option 'key' of run() must give a string, got ${show(key)} for entry ${entry.index}`)
-  }
-
-  #start(): void {
-    while (!this.#isOver && this.#working < this.#config.concurrency) {
-      const next = this.#ready.shift()
-      if (next === undefined) return
-      this.#working++
-      this.#work(next.slot, next.key)
+  async #run(task: QueuedTask): Promise<void> {
+    this.#running++
+    this.#highestStarted = Math.max(this.#highestStarted, task.slot.index)
+    try {
+      const outcome = await task.attempt()
+      if (outcome === 'done') this.#finish(task)
+      else if (outcome !== 'abandoned') void this.#retry(task, outcome.backoff)
+    } catch (error) {
+      this.stop()
+      this.#config.onError(error)
     }
+    this.#running--
+    this.#dispatch()
   }
 
-  #work(slot: Slot<T>, key: Key | undefined): void {
-    const { firstIndex, lastIndex } = slot
-    const entry = slot.entry!
-    const piece = Object.assign([entry], { firstIndex, lastIndex }) as unknown as Chunk<T>
-    this.#config
-      .process(entry, piece)
-      .then(isDone => {
-        if (isDone) this.#finish(slot, key)
-      })
-      .catch(error => this.#fail(error))
-      .finally(() => {
-        this.#working--
-        this.#start()
-        this.#wake()
-      })
+  async #retry(task: QueuedTask, backoff: Promise<boolean>): Promise<void> {
+    if (!(await backoff)) return
+    this.#ready.push(task)
+    this.#dispatch()
   }
 
-  #finish(slot: Slot<T>, key: Key | undefined): void {
-    slot.entry = undefined
-    this.#held--
-    if (key !== undefined) this.#next(key)
-    this.#pass()
+  #finish({ key, bytes, slot }: QueuedTask): void {
+    this.#unfinishedBytes -= bytes
+    const next = this.#blocked.get(key)?.shift()
+    if (next === undefined) this.#blocked.delete(key)
+    else this.#ready.push(next)
+    this.#complete(slot)
   }
 
-  #next(key: Key): void {
-    const next = this.#queues.get(key)?.shift()
-    if (next === undefined) this.#queues.delete(key)
-    else this.#ready.push({ slot: next, key })
+  #complete(slot: Slot): void {
+    slot.isDone = true
+    let position: Position | undefined
+    while (this.#window[0]?.isDone) position = this.#window.shift()!.position
+    if (position !== undefined) this.#config.onProgress(position)
   }
 
-  #pass(): void {
-    let passed: number | undefined
-    let count = 0
-    while (count < this.#slots.length && this.#slots[count]?.entry === undefined)
-      passed = this.#slots[count++]?.lastIndex
-    if (passed === undefined) return
-    this.#slots.splice(0, count)
-    this.#config.passed(passed)
-  }
-
-  #change(): Promise<void> {
+  /** Supports one waiter: the run's read loop. */
+  #nextChange(): Promise<void> {
     return new Promise(resolve => {
       this.#wake = resolve
     })

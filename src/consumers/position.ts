@@ -49,3 +49,11 @@ export function parsePosition(text: string): Position | undefined {
   if (!Number.isSafeInteger(index) || !Number.isSafeInteger(epochCounter)) return undefined
   return { index, epochCounter, epochId: match[3]! }
 }
+
+/**
+ * An epoch never assigns an index twice and has a random 64-bit id, so the pair identifies one entry across all logs
+ * and their copies.
+ */
+export function entryIdAt(index: number, epochs: readonly LogEpoch[]): string {
+  return `${positionAt(index, epochs).epochId}-${index}`
+}

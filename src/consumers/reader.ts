@@ -1,64 +1,75 @@
-import type { CursorOptions, LogCursor } from '../core/backend.js'
-import type { Chunk } from '../core/types.js'
+import type { CursorOptions, LogCursor, LogEpoch } from '../core/backend.js'
+import type { Chunk, Entry } from '../core/types.js'
 import { whileAwaited } from '../util/keep-alive.js'
-import type { StoreTerms } from './checkpoint.js'
+import type { WriteSchedule } from './checkpoint.js'
 import type { ActiveReader, ConsumerState, Start } from './state.js'
 
 export interface ConsumerReaderConfig<T> {
   state: ConsumerState<T>
-  /** Where it begins without a checkpoint. */
+  /** Applies if there is no checkpoint. */
   start: Start
   cursor: Omit<CursorOptions<T>, 'from' | 'live'>
-  terms: StoreTerms
-  /** Whether waiting for entries to come keeps the process alive. */
+  schedule: WriteSchedule
+  /** Whether waiting for new entries keeps the process alive. */
   ref: boolean
-  /** Told of every range read, also where the filter left nothing of it, before the chunk is handed out. */
-  onRead: (chunk: Chunk<T>) => void
-  /** Told when the position is set anew: what was handed out before is given up. */
-  onInterrupt?: () => void
+  onSeek?: () => void
 }
 
-/** Reads a consumer's entries from its position on. Active under its name from the first read to its end. */
+/** The log's history and the consumer's seek generation at the time a chunk was read. */
+export interface ReadContext {
+  /** Positions and ids come from these epochs, because a later truncation may reuse the chunk's indexes. */
+  readonly epochs: readonly LogEpoch[]
+  readonly generation: number
+}
+
+/** Tails the log from a consumer's position and follows its seeks. Owns the name from activate() until release(). */
 export class ConsumerReader<T> implements ActiveReader {
   readonly #config: ConsumerReaderConfig<T>
   #cursor: LogCursor<T> | undefined
-  /** The `seek` its cursor was opened after. */
+  /** The generation in which the cursor was opened. */
   #generation = -1
   #closed = false
   #reason: unknown
-  #began = false
-  #isRefused = false
 
   constructor(config: ConsumerReaderConfig<T>) {
     this.#config = config
   }
 
-  /** The `seek` that what is being read was read after. */
-  get generation(): number {
-    return this.#generation
+  get isClosed(): boolean {
+    return this.#closed
   }
 
-  /** Somebody else reads under the name: what comes of this reader says nothing about the consumer. */
-  get isRefused(): boolean {
-    return this.#isRefused
+  /** Whether seek() was called since the last read. */
+  get isStale(): boolean {
+    return this.#config.state.generation !== this.#generation
   }
 
-  /** The next chunk with entries in it; undefined at a clean end. Not to be called again before it has settled. */
-  async next(): Promise<Chunk<T> | undefined> {
-    try {
-      const chunk = await this.#read()
-      if (chunk === undefined) this.release()
-      return chunk
-    } catch (error) {
-      this.release()
-      throw error
+  /** Throws WAL_CONSUMER_ACTIVE. Implied by next(). */
+  activate(): void {
+    this.#config.state.activate(this, this.#config.schedule)
+  }
+
+  /** Returns the next chunk, which a filter may have emptied, or undefined at the end. Calls must not overlap. */
+  async next(): Promise<{ chunk: Chunk<T>; context: ReadContext } | undefined> {
+    const { state, schedule, ref } = this.#config
+    while (!this.#closed) {
+      this.activate()
+      if (this.isStale) {
+        await this.#openCursor()
+        continue
+      }
+      const chunk = await whileAwaited(this.#cursor!.next(), ref)
+      if (this.#closed || this.isStale) continue
+      if (chunk === undefined) return undefined
+      state.pinStart(chunk.firstIndex, schedule)
+      state.observeLag()
+      return { chunk, context: { epochs: state.history.epochs, generation: this.#generation } }
     }
+    if (this.#reason !== undefined) throw this.#reason
+    return undefined
   }
 
-  /**
-   * Reads no more: a pending `next()` resolves undefined, or rejects with `reason` when one is given. The name is not free yet, what
-   * was handed out may still be worked on.
-   */
+  /** Ends a pending next(), which rejects if there is a `reason`. Keeps the name, because handlers may be running. */
   close(reason?: unknown): void {
     if (this.#closed) return
     this.#closed = true
@@ -66,7 +77,7 @@ export class ConsumerReader<T> implements ActiveReader {
     this.#cursor?.close()
   }
 
-  /** Reads no more and frees the name. */
+  /** Closes the reader and frees the name. */
   release(): void {
     this.close()
     this.#config.state.deactivate(this)
@@ -74,50 +85,105 @@ export class ConsumerReader<T> implements ActiveReader {
 
   interrupt(): void {
     this.#cursor?.close()
-    this.#config.onInterrupt?.()
+    this.#config.onSeek?.()
   }
 
-  get isClosed(): boolean {
-    return this.#closed
+  async #openCursor(): Promise<void> {
+    const { state, start, cursor, schedule } = this.#config
+    this.#cursor?.close()
+    this.#generation = state.generation
+    this.#cursor = await state.openCursor(start, { ...cursor, live: true }, schedule)
+    if (this.#closed) this.#cursor.close()
+  }
+}
+
+/** The undelivered entries of a chunk, for `entries()`. Entries that are truncated before delivery are dropped. */
+export class EntryBuffer<T> {
+  #entries: readonly Entry<T>[] = []
+  #offset = 0
+  #lastIndex = 0
+  #deliveredIndex = 0
+  #isEmpty = true
+
+  /** After the last entry, this also covers the filtered entries at the end of the chunk. */
+  get deliveredIndex(): number {
+    return this.#deliveredIndex
   }
 
-  /** The position was set anew since the last chunk was read. */
-  get isStale(): boolean {
-    return this.#config.state.generation !== this.#generation
+  fill(chunk: Chunk<T>): void {
+    this.#entries = chunk
+    this.#offset = 0
+    this.#lastIndex = chunk.lastIndex
+    this.#deliveredIndex = chunk.firstIndex - 1
+    this.#isEmpty = false
   }
 
-  async #read(): Promise<Chunk<T> | undefined> {
-    const { state, onRead, terms, ref } = this.#config
-    for (;;) {
-      if (this.#closed) return this.#end()
-      this.#isRefused = true
-      state.activate(this)
-      this.#isRefused = false
-      const cursor = await this.#cursorNow()
-      const chunk = this.#closed ? undefined : await whileAwaited(cursor.next(), ref)
-      if (this.#closed) return this.#end()
-      // Sought meanwhile: what was read is given up.
-      if (this.isStale) continue
-      if (chunk === undefined) return undefined
-      if (!this.#began) state.began(chunk.firstIndex, terms)
-      this.#began = true
-      onRead(chunk)
-      if (chunk.length > 0) return chunk
+  take(): Entry<T> | undefined {
+    const entry = this.#entries[this.#offset++]
+    if (entry === undefined) this.#isEmpty = true
+    else this.#deliveredIndex = this.#offset === this.#entries.length ? this.#lastIndex : entry.index
+    return entry
+  }
+
+  clear(): void {
+    this.#entries = []
+  }
+
+  /** The cursor's truncation callback. A chunk that is still being read counts as delivered. */
+  readonly onTruncate = (kept: number, next: number): number => {
+    if (this.#isEmpty) return next - 1
+    if (this.#lastIndex > kept) {
+      this.#entries = this.#entries.filter(({ index }, offset) => offset < this.#offset || index <= kept)
+      this.#lastIndex = Math.max(this.#deliveredIndex, kept)
     }
+    return this.#lastIndex
+  }
+}
+
+const done = { value: undefined, done: true } as const
+
+/** Serves concurrent next() calls in order. Unlike in an async generator, return() interrupts a pending next(). */
+export class ConsumerIterator<R> implements AsyncIterableIterator<R, void, undefined> {
+  readonly #next: () => Promise<R | undefined>
+  readonly #end: () => void
+  #last: Promise<unknown> = Promise.resolve()
+  #ended = false
+
+  constructor(next: () => Promise<R | undefined>, end: () => void) {
+    this.#next = next
+    this.#end = end
   }
 
-  async #cursorNow(): Promise<LogCursor<T>> {
-    const { state, start, cursor, terms } = this.#config
-    while (this.#cursor === undefined || this.isStale) {
-      this.#cursor?.close()
-      this.#generation = state.generation
-      this.#began = false
-      this.#cursor = await state.openCursor(start, { ...cursor, live: true }, terms)
+  next(): Promise<IteratorResult<R, void>> {
+    const result = this.#last.then(() => this.#step())
+    this.#last = result.catch(() => undefined) // The caller receives the error.
+    return result
+  }
+
+  return(): Promise<IteratorResult<R, void>> {
+    this.#finish()
+    return Promise.resolve(done)
+  }
+
+  [Symbol.asyncIterator](): this {
+    return this
+  }
+
+  async #step(): Promise<IteratorResult<R, void>> {
+    if (this.#ended) return done
+    try {
+      const value = await this.#next()
+      if (value !== undefined) return { value, done: false }
+    } catch (error) {
+      this.#finish()
+      throw error
     }
-    return this.#cursor
+    this.#finish()
+    return done
   }
 
-  #end(): undefined {
-    if (this.#reason !== undefined) throw this.#reason
+  #finish(): void {
+    this.#ended = true
+    this.#end()
   }
 }

@@ -1,153 +1,370 @@
-import type { LogStatus } from '../core/backend.js'
-import type { Chunk, ConsumerChunk, Entry, RunOptions } from '../core/types.js'
+import { type Decoder, decoderOf } from '../codec/encodings/encoding.js'
+import { TextRun } from '../codec/encodings/text-run.js'
+import type { Position } from '../core/backend.js'
+import { copyEntry } from '../core/entry.js'
+import { WalError } from '../core/errors.js'
+import type { Chunk, ConsumerChunk, Entry, HandlerContext } from '../core/types.js'
+import { show, wrongType } from '../core/validate.js'
 import { onAbort } from '../util/abort.js'
-import type { Clock } from '../util/clock.js'
-import { type AttemptEvents, Attempts, type Failure, type Handler } from './attempts.js'
-import { KeyedExecutor } from './keyed-executor.js'
-import type { ConsumerReader } from './reader.js'
+import type { WriteSchedule } from './checkpoint.js'
+import { ErrorPolicy, type ErrorPolicyConfig } from './error-policy.js'
+import { KeyedExecutor, type Outcome, type Task } from './keyed-executor.js'
+import { entryIdAt, formatPosition, positionAt } from './position.js'
+import type { ConsumerReader, ReadContext } from './reader.js'
 
-export interface RunConfig<T> {
+export type Handler<T> = (entries: ConsumerChunk<T>, context: HandlerContext) => unknown
+
+export interface RunConfig<T> extends Omit<ErrorPolicyConfig<T>, 'decode'> {
+  /** Reads undecoded entries. */
   reader: ConsumerReader<T>
   handler: Handler<T>
-  options: RunOptions<T>
-  log: { readonly status: LogStatus }
-  clock: Clock
-  random: () => number
-  /** Told before the handler is given something: what it is given counts as handed out last. */
-  offer: (chunk: Chunk<T>) => void
-  /** Told when the handler is done with it. Throws when positions can no longer be stored. */
-  done: (chunk: Chunk<T>) => void
-  /** With several entries at a time: everything up to here is processed. Throws as `done` does. */
-  passed: (lastIndex: number) => void
-  /** The last index that is noted as processed. */
-  notedIndex: () => number
-  positioned: (chunk: Chunk<T>) => ConsumerChunk<T>
-  events: AttemptEvents<T>
+  filter: ((entry: Entry<T>) => boolean) | undefined
+  schedule: WriteSchedule
+  /** Called with the position that `consumer.position` and `consumer.checkpoint()` refer to from now on. */
+  onDeliver: (position: Position, context: ReadContext) => void
 }
 
-/** Gives a handler one chunk after the other, or several entries at once, and deals with its failures. */
+/** The entries of an index range that passed the filters, in stored and decoded form. */
+interface Batch<T> {
+  stored: Entry<Buffer>[]
+  entries: Entry<T>[]
+  firstIndex: number
+  lastIndex: number
+}
+
+type CallResult = 'done' | 'abandoned' | { readonly error: unknown }
+
+/**
+ * One call of `consumer.run()`: reads chunks, calls the handler, applies the error policy and advances the checkpoint.
+ *
+ * The run keeps the stored bytes of each entry and decodes them for every attempt. Changes that a handler makes to an
+ * entry therefore never reach a retry or a dead letter, and a decoding error is a failure of that one entry.
+ */
 export class Run<T> {
-  /** Settles as `run()` does. */
-  readonly ended: Promise<void>
+  readonly reader: ConsumerReader<T>
+  /** The index of the entry that stopped the run, if an entry did. */
+  failedIndex: number | undefined
+  /** True during the synchronous part of a handler call. Waiting for the run from there would deadlock. */
+  isInHandler = false
   readonly #config: RunConfig<T>
-  readonly #attempts: Attempts<T>
-  #lanes: KeyedExecutor<T> | undefined
-  /** Settles once the handler is done with what it was given before the position was last set anew. */
-  #former: Promise<unknown> | undefined
-  readonly #stop = new AbortController()
+  readonly #policy: ErrorPolicy<T>
+  readonly #decoder: Decoder<T> | undefined
+  /** Aborts `context.signal`. */
+  readonly #abort = new AbortController()
+  /** Functions that cancel the pending backoffs. */
+  readonly #backoffs = new Set<() => void>()
+  /** Replaced after each seek(). */
+  #executor: KeyedExecutor | undefined
+  #executorGeneration = -1
+  #failure: { readonly error: unknown } | undefined
 
   constructor(config: RunConfig<T>) {
     this.#config = config
-    this.#attempts = new Attempts({ ...config, signal: this.#stop.signal, stop: () => this.stop() })
-    this.#lanes = this.#createLanes()
-    this.ended = this.#run()
-  }
-
-  get isWaitedFor(): boolean {
-    return !this.#attempts.isInCall
-  }
-
-  get reader(): ConsumerReader<T> {
-    return this.#config.reader
-  }
-
-  reads(reader: ConsumerReader<T>): boolean {
-    return this.reader === reader
-  }
-
-  /** Lets the handler finish what it has, then ends. */
-  stop(reason?: unknown): void {
-    if (this.#stop.signal.aborted) return
-    this.#stop.abort(reason)
-    this.#config.reader.close()
-    this.#lanes?.stop()
-  }
-
-  /** The position was set anew: of what was read before only what the handler is at work on is finished. */
-  interrupt(): void {
-    this.#attempts.giveUp()
-    if (this.#lanes === undefined) return
-    this.#lanes.stop()
-    this.#former = Promise.all([this.#former, this.#lanes.drained()])
-    this.#former.catch(() => undefined) // The run itself ends with it.
-    this.#lanes = this.#createLanes(this.#former)
-  }
-
-  /** Ranges that the filter left nothing of, in order with those that it did. */
-  passedOver(chunk: Chunk<T>): void {
-    void this.#lanes?.add(chunk).catch(() => undefined) // The run itself ends with it.
+    this.reader = config.reader
+    this.#decoder = decoderOf(config.state.log.encoding)
+    this.#policy = new ErrorPolicy({ ...config, decode: stored => this.#decode(stored) })
   }
 
   get isConcurrent(): boolean {
-    return this.#lanes !== undefined
-  }
-
-  /** `former`: what is waited for before the first entry, so that no key is with the handler twice. */
-  #createLanes(former?: Promise<unknown>): KeyedExecutor<T> | undefined {
     const { concurrency, key } = this.#config.options
-    if (concurrency === undefined && key === undefined) return undefined
-    const process = (entry: Entry<T>, piece: Chunk<T>) => this.#attempts.process(entry, piece)
-    const isWanted = () => lanes === this.#lanes && !this.#stop.signal.aborted
-    const lanes: KeyedExecutor<T> = new KeyedExecutor<T>({
-      concurrency: concurrency ?? 1,
-      key,
-      process: former ? (entry, piece) => former.then(() => isWanted() && process(entry, piece)) : process,
-      passed: lastIndex => {
-        if (lanes === this.#lanes) this.#config.passed(lastIndex)
-      },
-      failed: () => this.#config.reader.close(),
-    })
-    return lanes
+    return concurrency !== undefined || key !== undefined
   }
 
-  async #run(): Promise<void> {
-    const { reader, options } = this.#config
-    const unsubscribe = options.signal && onAbort(options.signal, reason => this.stop(reason))
+  /** Settles after the last handler call has settled. */
+  async execute(): Promise<void> {
+    const { signal } = this.#config.options
+    const unsubscribe = signal && onAbort(signal, reason => this.abort(reason))
     try {
-      for (;;) {
-        const chunk = await reader.next()
-        if (chunk === undefined || !(await this.#process(chunk))) break
+      for (let read = await this.reader.next(); read !== undefined; read = await this.reader.next())
+        await this.#processChunk(read.chunk as Chunk<unknown> as Chunk<Buffer>, read.context)
+    } catch (error) {
+      this.#fail(error)
+    }
+    this.#stopReading()
+    await this.#executor?.idle()
+    unsubscribe?.()
+    if (this.#failure !== undefined) throw this.#failure.error
+  }
+
+  /** Aborts the handler's signal. Calls in flight no longer advance the checkpoint. */
+  abort(reason?: unknown): void {
+    this.#abort.abort(reason)
+    this.#executor?.stop()
+    this.#stopReading()
+  }
+
+  /** Lets the calls in flight finish and advance the checkpoint. */
+  drain(): void {
+    this.#executor?.drain()
+    this.#stopReading()
+  }
+
+  onSeek(): void {
+    this.#executor?.stop()
+    for (const cancel of this.#backoffs) cancel()
+  }
+
+  /** Implements `checkpoint(index)` for a concurrent run, in which earlier entries may be unfinished. */
+  acknowledge(index: number): void {
+    this.#executor?.acknowledge(index)
+  }
+
+  #stopReading(): void {
+    this.reader.close()
+    for (const cancel of this.#backoffs) cancel()
+  }
+
+  /** Records the first error and returns `error`. */
+  #fail(error: unknown, index = error instanceof WalError ? error.index : undefined): unknown {
+    if (this.#failure === undefined) this.failedIndex = index
+    this.#failure ??= { error }
+    this.#stopReading()
+    return error
+  }
+
+  #isAbandoned({ generation }: ReadContext): boolean {
+    return this.#abort.signal.aborted || generation !== this.#config.state.generation
+  }
+
+  #advance(position: Position, context: ReadContext): void {
+    const { state, schedule, onDeliver } = this.#config
+    if (context.generation !== state.generation) return
+    onDeliver(position, context)
+    state.checkpoint.advance(position, schedule)
+    if (state.checkpoint.writeError !== undefined) throw state.checkpoint.writeError
+  }
+
+  // ---- decoding and filtering
+
+  /** Returns an entry that shares no mutable state with `stored`. `text` is the payload as a string, if known. */
+  #decode(stored: Entry<Buffer>, text?: string): Entry<T> {
+    const decoder = this.#decoder
+    const entry: Entry<unknown> = copyEntry(stored)
+    // A binary decoder may return a view of its input, which other readers share.
+    const bytes = decoder?.fromText === undefined ? Buffer.from(stored.data) : stored.data
+    if (text !== undefined) entry.data = decoder!.fromText!(text, stored.index, entry)
+    else entry.data = decoder === undefined ? bytes : decoder(bytes, stored.index, entry)
+    return entry as Entry<T>
+  }
+
+  /** An entry that cannot be decoded or filtered splits the chunk, so that the entries before it are delivered first. */
+  async #processChunk(chunk: Chunk<Buffer>, context: ReadContext): Promise<void> {
+    const { filter } = this.#config
+    const texts = this.#decoder?.fromText && new TextRun(chunk)
+    let pending: Omit<Batch<T>, 'lastIndex'> = { stored: [], entries: [], firstIndex: chunk.firstIndex }
+    const deliverUpTo = (lastIndex: number) => {
+      const batch = { ...pending, lastIndex }
+      pending = { stored: [], entries: [], firstIndex: lastIndex + 1 }
+      if (this.reader.isClosed || this.#isAbandoned(context)) return false
+      return this.isConcurrent ? this.#submit(batch, context) : this.#deliver(batch, context)
+    }
+    for (let i = 0; i < chunk.length; i++) {
+      const stored = chunk[i]!
+      let entry: Entry<T> | undefined
+      try {
+        entry = this.#decode(stored, texts?.at(i))
+      } catch (error) {
+        if (!(await deliverUpTo(stored.index - 1))) return
+        const decodeAgain = () => {
+          entry = this.#decode(stored)
+          return 'done' as const
+        }
+        if (!(await retryUntilDone(this.#withPolicy(stored, context, decodeAgain, { error })))) return
       }
-    } finally {
-      unsubscribe?.()
-      await this.#former
-      await this.#lanes?.drained()
+      try {
+        if (entry === undefined || (filter !== undefined && !filter(entry))) continue
+      } catch (error) {
+        if (await deliverUpTo(stored.index - 1)) throw this.#fail(error, stored.index)
+        return
+      }
+      pending.stored.push(stored)
+      pending.entries.push(entry)
     }
+    await deliverUpTo(chunk.lastIndex)
   }
 
-  /** False when the run was stopped before the chunk was processed; one that is given up for another position is done with. */
-  async #process(chunk: Chunk<T>): Promise<boolean> {
-    if (this.reader.isStale) return true
-    if (this.#lanes !== undefined) {
-      await this.#lanes.add(chunk)
-      return !this.#stop.signal.aborted
-    }
-    this.#config.offer(chunk)
-    const failure = await this.#attempts.attempt(chunk)
-    if (failure === undefined) {
-      this.#config.done(chunk)
-      return true
-    }
-    if (this.#stop.signal.aborted) return false
-    return this.#processEach(chunk, failure)
+  // ---- delivery
+
+  /** Sequential delivery. Returns false if the batch was abandoned. */
+  async #deliver(batch: Batch<T>, context: ReadContext): Promise<boolean> {
+    const result = batch.entries.length === 0 ? 'done' : await this.#callHandler(batch, context)
+    if (result === 'abandoned') return false
+    if (result !== 'done' && !(await this.#deliverIndividually(batch, context, result))) return false
+    this.#advance(positionAt(batch.lastIndex, context.epochs), context)
+    return true
   }
 
-  /** Again one by one, so that only the entries that fail by themselves are judged; what the handler has noted is done with. */
-  async #processEach(chunk: Chunk<T>, failure: Failure): Promise<boolean> {
-    const noted = this.#config.notedIndex()
-    const { hand } = this.#attempts
-    for (const [place, entry] of chunk.entries()) {
-      if (hand.aborted) return true
-      if (entry.index <= noted) continue
-      // What the filter dropped goes with the entry before it, and at the front of the chunk with the first.
-      const lastIndex = (chunk[place + 1]?.index ?? chunk.lastIndex + 1) - 1
-      const piece = Object.assign([entry], { firstIndex: entry.index, lastIndex }) as unknown as Chunk<T>
-      this.#config.offer(piece)
-      if (!(await this.#attempts.process(entry, piece, chunk.length === 1 ? failure : undefined)))
-        return !this.#stop.signal.aborted
-      this.#config.offer(piece)
-      this.#config.done(piece)
+  /** Redelivers a failed batch one entry at a time, so that the policy applies only to the entries that fail. */
+  async #deliverIndividually(batch: Batch<T>, context: ReadContext, failure: CallResult): Promise<boolean> {
+    const checkpointIndex = this.#config.state.checkpoint.current?.index ?? 0
+    for (const [i, stored] of batch.stored.entries()) {
+      if (stored.index <= checkpointIndex) continue
+      const lastIndex = (batch.stored[i + 1]?.index ?? batch.lastIndex + 1) - 1
+      const call = () =>
+        this.#callHandler({ entries: [this.#decode(stored)], firstIndex: stored.index, lastIndex }, context)
+      const firstResult = batch.stored.length === 1 ? failure : undefined
+      if (!(await retryUntilDone(this.#withPolicy(stored, context, call, firstResult)))) return false
+      this.#advance(positionAt(lastIndex, context.epochs), context)
     }
     return true
+  }
+
+  /** Concurrent delivery. Resolves once every entry is queued, or to false if the batch was abandoned. */
+  async #submit(batch: Batch<T>, context: ReadContext): Promise<boolean> {
+    const executor = await this.#getExecutor(context)
+    for (const [i, stored] of batch.stored.entries()) {
+      if (!(await executor.waitForCapacity()) || this.reader.isClosed || this.#isAbandoned(context)) return false
+      executor.skipTo(positionAt(stored.index - 1, context.epochs))
+      executor.add(this.#createTask(stored, batch.entries[i]!, context))
+    }
+    executor.skipTo(positionAt(batch.lastIndex, context.epochs))
+    return true
+  }
+
+  async #getExecutor(context: ReadContext): Promise<KeyedExecutor> {
+    if (this.#executorGeneration === context.generation) return this.#executor!
+    // Calls from before a seek() must settle first, or two entries of one key could run at once.
+    await this.#executor?.idle()
+    this.#executorGeneration = context.generation
+    this.#executor = new KeyedExecutor({
+      concurrency: this.#config.options.concurrency ?? 1,
+      onProgress: position => this.#advance(position, context),
+      onError: error => this.#fail(error),
+    })
+    return this.#executor
+  }
+
+  #createTask(stored: Entry<Buffer>, entry: Entry<T>, context: ReadContext): Task {
+    const { index } = stored
+    let calls = 0
+    const call = () => {
+      const entries = [calls++ === 0 ? entry : this.#decode(stored)]
+      return this.#callHandler({ entries, firstIndex: index, lastIndex: index }, context)
+    }
+    return {
+      position: positionAt(index, context.epochs),
+      key: this.#orderingKey(entry),
+      bytes: stored.data.length,
+      attempt: this.#withPolicy(stored, context, call),
+    }
+  }
+
+  #orderingKey(entry: Entry<T>): Task['key'] {
+    try {
+      const key: unknown = this.#config.options.key?.(entry)
+      if (key === undefined || typeof key === 'string' || typeof key === 'number') return key
+      // An object or a promise would be a different key each time, which silently disables ordering.
+      throw wrongType(`Option 'key' of run() must return a string, got ${show(key)} for entry ${entry.index}`)
+    } catch (error) {
+      throw this.#fail(error, entry.index)
+    }
+  }
+
+  async #callHandler(batch: Omit<Batch<T>, 'stored'>, context: ReadContext): Promise<CallResult> {
+    const { handler, state, onDeliver } = this.#config
+    const { firstIndex, lastIndex } = batch
+    // In a concurrent run, earlier entries may be unfinished, so only the checkpoint is safe to resume from.
+    const resumeAt = this.isConcurrent ? state.checkpoint.current! : positionAt(lastIndex, context.epochs)
+    onDeliver(resumeAt, context)
+    const position = formatPosition(resumeAt)
+    const chunk = Object.assign(batch.entries, { firstIndex, lastIndex, position })
+    const { signal, dispose } = this.#createCallSignal(firstIndex)
+    let result: CallResult = 'done'
+    try {
+      let returned: unknown
+      this.isInHandler = true
+      try {
+        returned = handler(chunk, { signal, position, entryId: entry => entryIdAt(entry.index, context.epochs) })
+      } finally {
+        this.isInHandler = false
+      }
+      // A synchronous handler has finished. Awaiting it would let a later abort discard its work.
+      if (typeof (returned as PromiseLike<unknown> | undefined)?.then === 'function') await returned
+    } catch (error) {
+      // A closing log rejects the handler's calls, which says nothing about the entries.
+      if (state.log.status === 'closing' || state.log.status === 'closed') this.abort()
+      result = { error }
+    }
+    dispose?.()
+    // After an abort, a normal return does not prove that the handler processed anything.
+    if (this.#isAbandoned(context)) return 'abandoned'
+    return signal.aborted ? { error: signal.reason } : result
+  }
+
+  /** Combines the run's signal with `handlerTimeoutMs`. */
+  #createCallSignal(index: number): { signal: AbortSignal; dispose?: () => void } {
+    const { state, options } = this.#config
+    const { handlerTimeoutMs = Infinity } = options
+    if (handlerTimeoutMs === Infinity) return { signal: this.#abort.signal }
+    const controller = new AbortController()
+    const unsubscribe = onAbort(this.#abort.signal, reason => controller.abort(reason))
+    const expire = () => {
+      const message = `The handler of consumer '${state.name}' exceeded handlerTimeoutMs (${handlerTimeoutMs} ms) at index ${index}.`
+      controller.abort(new WalError('WAL_TIMEOUT', message, { index }))
+    }
+    const cancelTimer = state.clock.setTimer(expire, handlerTimeoutMs, { keepAlive: true })
+    const dispose = () => {
+      cancelTimer()
+      unsubscribe()
+    }
+    return { signal: controller.signal, dispose }
+  }
+
+  // ---- failures
+
+  /**
+   * Returns a function that makes one attempt at `call` and applies the error policy if it fails. `firstResult` stands
+   * in for the first attempt if that has been made already.
+   */
+  #withPolicy(
+    stored: Entry<Buffer>,
+    context: ReadContext,
+    call: () => CallResult | Promise<CallResult>,
+    firstResult?: CallResult,
+  ): () => Promise<Outcome> {
+    const { clock, retrying } = this.#config.state
+    const { index } = stored
+    let attempt = 0
+    let firstFailedAt: number | undefined
+    return async () => {
+      if (this.#isAbandoned(context)) return 'abandoned'
+      let result = attempt++ === 0 ? firstResult : undefined
+      try {
+        result ??= await call()
+      } catch (error) {
+        result = { error }
+      }
+      retrying.delete(index)
+      if (typeof result === 'string') return result
+      const { error } = result
+      firstFailedAt ??= clock.now()
+      const failed = { stored, entryId: entryIdAt(index, context.epochs), error, attempt, firstFailedAt }
+      const delayMs = await this.#policy.apply(failed).catch(fatal => Promise.reject(this.#fail(fatal, index)))
+      if (delayMs === undefined) return 'done'
+      if (this.reader.isClosed || this.#isAbandoned(context)) return 'abandoned'
+      retrying.set(index, { error, since: firstFailedAt })
+      return { backoff: this.#backoff(delayMs) }
+    }
+  }
+
+  #backoff(delayMs: number): Promise<boolean> {
+    return new Promise(resolve => {
+      const finish = (isDue = false) => {
+        cancelTimer()
+        this.#backoffs.delete(finish)
+        resolve(isDue)
+      }
+      const cancelTimer = this.#config.state.clock.setTimer(() => finish(true), delayMs, { keepAlive: true })
+      this.#backoffs.add(finish)
+    })
+  }
+}
+
+/** Returns false if the entry was abandoned. */
+async function retryUntilDone(attempt: () => Promise<Outcome>): Promise<boolean> {
+  for (;;) {
+    const outcome = await attempt()
+    if (typeof outcome === 'string') return outcome === 'done'
+    if (!(await outcome.backoff)) return false
   }
 }

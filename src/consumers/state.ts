@@ -2,20 +2,28 @@ import type { ConsumableLog, CursorOptions, LogCursor, LogHistory, Position } fr
 import { WalError } from '../core/errors.js'
 import type { ConsumerInfo, From, Logger, WalConsumer } from '../core/types.js'
 import { millisecondsOf } from '../core/validate.js'
+import type { Clock } from '../util/clock.js'
 import { emitIsolated } from '../util/emit.js'
 import { nextTick } from '../util/timers.js'
-import type { Checkpoint, StoreTerms } from './checkpoint.js'
+import {
+  Checkpoint,
+  type CheckpointConfig,
+  type ConsumerStatus,
+  stoppedStatus,
+  summarizeError,
+  type WriteSchedule,
+} from './checkpoint.js'
 import { divergedError, lossAt, positionAt } from './position.js'
 
-/** Where reading begins. A time is looked for among the entries up to `upTo`. */
+/** Where reading starts. A timestamp is searched for among the entries up to index `upTo`. */
 export type Start =
   | { kind: 'start' }
   | { kind: 'index'; index: number }
   | { kind: 'timestamp'; timestamp: number; upTo: number }
   | { kind: 'position'; position: Position }
 
-/** Fixes `'end'` and times at the call. */
-export function fixStart(log: ConsumableLog<unknown>, from: From): Start {
+/** Pins `'end'` and timestamps to the current end of the log. */
+export function resolveStart(log: ConsumableLog<unknown>, from: From): Start {
   if (from === 'start') return { kind: 'start' }
   if (from === 'end') return { kind: 'index', index: Math.max(log.firstIndex, log.committedIndex + 1) }
   if (typeof from === 'number') return { kind: 'index', index: from }
@@ -23,266 +31,311 @@ export function fixStart(log: ConsumableLog<unknown>, from: From): Start {
   return { kind: 'timestamp', timestamp, upTo: log.committedIndex }
 }
 
-/** Whoever reads under the name. */
 export interface ActiveReader {
-  /** The position was set anew: what is being read is given up. */
+  /** Called by seek(). The reader discards what it has read. */
   interrupt(): void
 }
 
-export interface ConsumerStateConfig<T> {
-  name: string
+export interface ConsumerStateConfig<T> extends Pick<CheckpointConfig, 'name' | 'history' | 'store' | 'clock'> {
   log: ConsumableLog<T>
-  history: LogHistory
-  createCheckpoint: (state: ConsumerState<T>) => Checkpoint
-  /** Retention waits also while nobody has opened it, as long as its position is stored. */
+  /** Whether a stored checkpoint holds retention while no handle is open. */
   holdsWhenClosed: boolean
-  logger?: Logger
+  logger: Logger | undefined
 }
 
-/** What the last run has failed with, or an entry that is tried again. */
-interface Trouble {
-  readonly error: unknown
-  /** Milliseconds since the Unix epoch. */
-  readonly since: number
+interface HandleOptions {
+  /** Applies if there is no checkpoint. */
+  start: Start
+  stallTimeoutMs: number | undefined
 }
 
-/** What all consumers of one name share in this process: the checkpoint, who reads, and who waits for it. */
+const DEFAULT_STALL_TIMEOUT_MS = 60_000
+
+/** The state shared by all handles of one consumer name: checkpoint, active reader, status and retention hold. */
 export class ConsumerState<T> {
   readonly name: string
   readonly log: ConsumableLog<T>
   readonly history: LogHistory
+  readonly clock: Clock
   readonly checkpoint: Checkpoint
-  /** Those that were not closed, and where each begins without a checkpoint. */
-  readonly #open = new Map<WalConsumer<T>, Start>()
-  readonly #holdsWhenClosed: boolean
-  #releaseHold: (() => void) | undefined
-  /** Rises with every `seek`: what was handed out before it no longer moves the position. */
+  /** Incremented by seek(). Entries read in an earlier generation no longer move the checkpoint. */
   generation = 0
-  #reader: ActiveReader | undefined
-  /** What `seek` asked for, as long as the checkpoint does not say the same. */
-  #sought: Start | undefined
-  readonly #waiters = new Set<() => void>()
+  /** Entries that are being retried, by index. */
+  readonly retrying = new Map<number, { error: unknown; since: number }>()
+  readonly #handles = new Map<WalConsumer<T>, HandleOptions>()
+  readonly #holdsWhenClosed: boolean
   readonly #logger: Logger | undefined
-  /** By index. */
-  readonly #retrying = new Map<number, Trouble>()
-  #stopped: Trouble | undefined
+  readonly #changeListeners = new Set<() => void>()
+  #releaseHold: (() => void) | undefined
+  #reader: ActiveReader | undefined
+  /** A seek target that only the next read can resolve or reject. */
+  #pendingSeek: Start | undefined
+  #runFailure: { error: unknown; generation: number } | undefined
+  /** Monotonic time since which entries have been pending without progress. */
+  #pendingSince: number | undefined
 
-  constructor({ name, log, history, createCheckpoint, holdsWhenClosed, logger }: ConsumerStateConfig<T>) {
-    this.#holdsWhenClosed = holdsWhenClosed
-    this.#logger = logger
-    this.name = name
-    this.log = log
-    this.history = history
-    this.checkpoint = createCheckpoint(this)
+  constructor(config: ConsumerStateConfig<T>) {
+    this.name = config.name
+    this.log = config.log
+    this.history = config.history
+    this.clock = config.clock
+    this.#holdsWhenClosed = config.holdsWhenClosed
+    this.#logger = config.logger
+    this.checkpoint = new Checkpoint({
+      ...config,
+      onChange: () => {
+        if (this.isOpen) this.hold()
+        this.recordProgress()
+        this.#notify()
+      },
+      onStored: index => {
+        if (index > 0) this.#emit('checkpoint', index)
+      },
+    })
   }
 
-  // ---- who is there
+  // ---- handles and retention
 
   get isOpen(): boolean {
-    return this.#open.size > 0
+    return this.#handles.size > 0
   }
 
-  /** As long as there is one, retention waits for it. */
-  join(consumer: WalConsumer<T>, start: Start): void {
-    this.#open.set(consumer, start)
+  addHandle(consumer: WalConsumer<T>, options: HandleOptions): void {
+    this.#handles.set(consumer, options)
+    if (this.#handles.size === 1) this.recordProgress()
     this.hold()
   }
 
-  /** Retention waits from now on. */
-  hold(): void {
-    const { name } = this
-    const heldFrom = () => this.heldFrom()
-    this.#releaseHold ??= this.log.holdRetention?.({ name, heldFrom, onHeld: held => this.#tell('held', held) })
-  }
-
-  /** Another state takes its place. */
-  abandon(): void {
-    this.#unhold()
-  }
-
-  #unhold(): void {
-    this.#releaseHold?.()
-    this.#releaseHold = undefined
-  }
-
-  /** The last one to go lets go of the checkpoint's file. Resolves once the position is stored. */
-  async leave(consumer: WalConsumer<T>): Promise<void> {
-    this.#open.delete(consumer)
+  /** Stores the checkpoint. The last handle also closes its file. */
+  async removeHandle(consumer: WalConsumer<T>): Promise<void> {
+    this.#handles.delete(consumer)
     if (this.isOpen) return this.checkpoint.flush()
     try {
       await this.checkpoint.close()
     } finally {
-      const { stored, problem } = this.checkpoint
-      const isStored = stored !== undefined || problem !== undefined
-      if (!this.isOpen && !(this.#holdsWhenClosed && isStored)) this.#unhold()
+      const { stored, loadError } = this.checkpoint
+      const isStored = stored !== undefined || loadError !== undefined
+      if (!this.isOpen && !(this.#holdsWhenClosed && isStored)) this.releaseHold()
     }
   }
 
-  // ---- who reads
+  /** Keeps retention from deleting unprocessed entries. Idempotent. */
+  hold(): void {
+    this.#releaseHold ??= this.log.holdRetention?.({
+      name: this.name,
+      heldFrom: () => this.heldFrom(),
+      onHeld: held => this.#emit('held', held),
+    })
+  }
+
+  releaseHold(): void {
+    this.#releaseHold?.()
+    this.#releaseHold = undefined
+  }
+
+  /** The first index that may be delivered, now or after a crash. */
+  heldFrom(): number {
+    const { stored } = this.checkpoint
+    const processed = this.processedIndex()
+    return Math.min(processed, stored?.index ?? processed) + 1
+  }
+
+  // ---- the active reader
 
   get isActive(): boolean {
     return this.#reader !== undefined
   }
 
-  /** Throws WAL_CONSUMER_ACTIVE when somebody else reads under this name. */
-  activate(reader: ActiveReader): void {
-    if (this.#reader !== undefined && this.#reader !== reader) {
-      const message = `Consumer '${this.name}' of ${this.log.name} is being read already. End that reader first, or take another name.`
+  /** Claims the name for `reader` and clears an earlier failure. Throws WAL_CONSUMER_ACTIVE if the name is in use. */
+  activate(reader: ActiveReader, schedule: WriteSchedule): void {
+    if (this.#reader === reader) return
+    if (this.#reader !== undefined) {
+      const message = `Consumer '${this.name}' of ${this.log.name} already has an active reader. Stop it first, or use another name.`
       throw new WalError('WAL_CONSUMER_ACTIVE', message)
     }
     this.#reader = reader
-    this.#stopped = undefined
+    this.#runFailure = undefined
+    this.checkpoint.setFailure(undefined, schedule)
     this.hold()
   }
 
   deactivate(reader: ActiveReader): void {
-    if (this.#reader === reader) this.#reader = undefined
+    if (this.#reader !== reader) return
+    this.#reader = undefined
+    this.retrying.clear()
   }
 
-  // ---- how it fares
+  // ---- status
 
-  /** What the last run has failed with, until somebody reads again. */
-  get failure(): { readonly error: unknown } | undefined {
-    return this.#stopped
+  /** The error that rejects waitForProcessed(). A seek() lifts it, because a new run usually follows. */
+  get runFailure(): { readonly error: unknown } | undefined {
+    return this.#runFailure?.generation === this.generation ? this.#runFailure : undefined
   }
 
-  /** A run has failed: those who wait for its progress are told. */
-  runFailed(error: unknown, since: number): void {
-    this.#retrying.clear()
-    this.#stopped = { error, since }
-    this.report('warn', { err: error }, 'its run has stopped')
-    this.noted()
+  /** The state stays 'stopped' until a reader starts, even across seek() and restarts. */
+  recordFailure(error: unknown, index: number | undefined, schedule: WriteSchedule): void {
+    this.#runFailure = { error, generation: this.generation }
+    this.checkpoint.setFailure({ error: summarizeError(error), index, since: this.clock.now() }, schedule)
+    this.warn({ err: error, index }, 'consumer stopped')
+    this.#notify()
   }
 
-  runEnded(): void {
-    this.#retrying.clear()
+  /** Restarts the stall timer. */
+  recordProgress(): void {
+    this.#pendingSince = undefined
+    this.observeLag()
   }
 
-  retrying(failed: { index: number; error: unknown; since: number }): void {
-    this.#retrying.set(failed.index, failed)
+  /** Starts the stall timer if entries are pending. Time spent caught up does not count as a stall. */
+  observeLag(): void {
+    if (this.lagEntries() === 0) this.#pendingSince = undefined
+    else this.#pendingSince ??= this.clock.monotonic()
   }
 
-  settled(index: number): void {
-    this.#retrying.delete(index)
+  warn(fields: object, message: string): void {
+    this.#logger?.warn({ log: this.log.name, consumer: this.name, ...fields }, message)
   }
 
-  report(level: 'warn', fields: object, what: string): void {
-    this.#logger?.[level]({ log: this.log.name, consumer: this.name, ...fields }, `consumer ${this.name}: ${what}`)
+  info(): ConsumerInfo {
+    const stalledMs = this.#stalledMs()
+    return {
+      name: this.name,
+      checkpointIndex: this.checkpoint.current?.index ?? 0,
+      lagEntries: this.lagEntries(),
+      heldBytes: this.log.heldBytes?.(this.name, this.heldFrom()) ?? this.#unreadBytes(),
+      active: this.isActive,
+      ...this.#status(),
+      ...(stalledMs !== undefined && { stalledMs }),
+    }
   }
 
-  #condition(): Pick<ConsumerInfo, 'state' | 'error' | 'since'> {
-    const [retrying] = this.#retrying.values()
-    if (retrying !== undefined) return { state: 'retrying', error: retrying.error, since: retrying.since }
-    if (this.#stopped !== undefined) return { state: 'stopped', ...this.#stopped }
-    const { problem } = this.checkpoint
-    if (problem !== undefined) return { state: 'stopped', error: problem }
+  #status(): ConsumerStatus {
+    for (const [failedIndex, retry] of this.retrying) return { state: 'retrying', failedIndex, ...retry }
+    const { failure, loadError } = this.checkpoint
+    if (failure !== undefined)
+      return { ...stoppedStatus(failure), ...(this.#runFailure && { error: this.#runFailure.error }) }
+    if (loadError !== undefined) return { state: 'stopped', error: loadError }
     return { state: this.isActive ? 'running' : 'idle' }
   }
 
-  // ---- where it stands
+  /** A consumer without an open handle is not expected to make progress in this process. */
+  #stalledMs(): number | undefined {
+    this.observeLag()
+    if (!this.isOpen || this.#pendingSince === undefined) return undefined
+    const configured = [...this.#handles.values()].findLast(handle => handle.stallTimeoutMs !== undefined)
+    const elapsedMs = Math.floor(this.clock.monotonic() - this.#pendingSince)
+    return elapsedMs >= (configured?.stallTimeoutMs ?? DEFAULT_STALL_TIMEOUT_MS) ? elapsedMs : undefined
+  }
 
-  /** Index of the last entry that needs no processing; `start` is where a consumer without a checkpoint begins. */
-  processedIndex(start: Start = this.#firstStart): number {
-    const { noted } = this.checkpoint
-    // Where a seek to a time leads is known at the next read.
-    if (this.#sought !== undefined && this.#sought.kind !== 'start') return this.log.firstIndex - 1
-    if (noted !== undefined) return noted.index
-    return start.kind === 'index' ? start.index - 1 : this.log.firstIndex - 1
+  /** Total size of the segments that contain unprocessed entries. */
+  #unreadBytes(): number {
+    const from = this.heldFrom()
+    return this.log.segmentInfos().reduce((sum, { lastIndex, bytes }) => sum + (lastIndex >= from ? bytes : 0), 0)
+  }
+
+  // ---- position
+
+  /** The last index that needs no processing. `start` applies if there is no checkpoint. */
+  processedIndex(start?: Start): number {
+    const { current } = this.checkpoint
+    // An unresolved seek could lead anywhere, so assume the beginning.
+    if (this.#pendingSeek !== undefined && this.#pendingSeek.kind !== 'start') return this.log.firstIndex - 1
+    if (current !== undefined) return current.index
+    const from = start ?? this.#handles.values().next().value?.start
+    return from?.kind === 'index' ? from.index - 1 : this.log.firstIndex - 1
   }
 
   lagEntries(start?: Start): number {
     return Math.max(0, this.log.committedIndex - this.processedIndex(start))
   }
 
-  get #firstStart(): Start {
-    for (const start of this.#open.values()) return start
-    return { kind: 'start' }
+  /** The error that reads fail with until seek() is called. */
+  get positionError(): WalError | undefined {
+    const { current, loadError } = this.checkpoint
+    if (this.#pendingSeek !== undefined) return undefined
+    return loadError ?? (current && this.#checkHistory(current))
   }
 
-  /** Why nothing can be read before a `seek`. */
-  get problem(): WalError | undefined {
-    const { noted, problem } = this.checkpoint
-    if (this.#sought !== undefined) return undefined
-    return problem ?? (noted && this.#lossOf(noted))
-  }
-
-  /** Opens a cursor where reading goes on; `start`: where it begins without a checkpoint. */
-  async openCursor(start: Start, options: CursorOptions<T>, terms: StoreTerms): Promise<LogCursor<T>> {
-    const { noted, problem } = this.checkpoint
-    if (this.#sought === undefined && problem !== undefined) throw problem
-    const chosen = this.#sought ?? (noted ? ({ kind: 'position', position: noted } as const) : start)
+  /** Opens a cursor at the pending seek, else after the checkpoint, else at `start`. */
+  async openCursor(start: Start, options: CursorOptions<T>, schedule: WriteSchedule): Promise<LogCursor<T>> {
+    const { generation } = this
+    const { current, loadError } = this.checkpoint
+    if (this.#pendingSeek === undefined && loadError !== undefined) throw loadError
+    const chosen = this.#pendingSeek ?? (current ? ({ kind: 'position', position: current } as const) : start)
     if (chosen.kind === 'start') return this.log.cursor({ ...options, from: 'start' })
-    if (chosen.kind === 'position') return this.#openBehind(chosen.position, options, terms)
-    const index = chosen.kind === 'index' ? chosen.index : await this.#indexAt(chosen)
+    if (chosen.kind === 'position') return this.#openAfter(chosen.position, options, schedule)
+    const index = chosen.kind === 'index' ? chosen.index : await this.#findTimestamp(chosen)
     const cursor = this.log.cursor({ ...options, from: index })
-    this.#settleAt(positionAt(index - 1, this.history.epochs), terms)
+    // A seek() during the timestamp search takes precedence.
+    if (generation === this.generation) this.#completeSeek(positionAt(index - 1, this.history.epochs), schedule)
     return cursor
   }
 
-  /** The first entry after `'start'` was read: from now on that is a fixed place. */
-  began(firstIndex: number, terms: StoreTerms): void {
-    if (this.#sought?.kind === 'start' || this.checkpoint.noted === undefined)
-      this.#settleAt(positionAt(firstIndex - 1, this.history.epochs), terms)
+  /** `'start'` follows retention until the first read, which fixes it to an index. */
+  pinStart(firstIndex: number, schedule: WriteSchedule): void {
+    if (this.#pendingSeek?.kind === 'start' || this.checkpoint.current === undefined)
+      this.#completeSeek(positionAt(firstIndex - 1, this.history.epochs), schedule)
   }
 
-  /** Sets where reading goes on; whether that can be, the next read tells. */
-  seek(target: Start, terms: StoreTerms): void {
-    if (this.checkpoint.problem?.code === 'WAL_UNSUPPORTED_VERSION') throw this.checkpoint.problem
+  /** An invalid target is reported by the next read. */
+  seek(target: Start, schedule: WriteSchedule): void {
+    if (this.checkpoint.loadError?.code === 'WAL_UNSUPPORTED_VERSION') throw this.checkpoint.loadError
     this.generation++
-    this.#stopped = undefined
-    this.#sought = target
-    const position = this.#storablePosition(target)
-    if (position !== undefined) this.checkpoint.move(position, terms)
-    if (position !== undefined && target.kind !== 'start') this.#sought = undefined
+    this.retrying.clear()
+    const position = this.#toValidPosition(target)
+    this.#pendingSeek = position === undefined || target.kind === 'start' ? target : undefined
+    if (position !== undefined) this.checkpoint.seek(position, schedule)
     this.#reader?.interrupt()
   }
 
-  /** Forgets where it stood, here and on disk. */
+  /** Deletes the checkpoint from memory and from the store. */
   async remove(): Promise<void> {
     this.generation++
-    this.#sought = undefined
+    this.#pendingSeek = undefined
     await this.checkpoint.remove()
-    // Also where somebody still has it open: it is waited for again once it is read from, which may have begun meanwhile, or notes a position.
-    if (!this.isActive) this.#unhold()
+    // An open handle takes the hold again when it reads or checkpoints. A read may have started during the removal.
+    if (!this.isActive) this.releaseHold()
   }
 
-  #openBehind(position: Position, options: CursorOptions<T>, terms: StoreTerms): LogCursor<T> {
-    const loss = this.#lossOf(position)
-    if (loss !== undefined) throw loss
+  #openAfter(position: Position, options: CursorOptions<T>, schedule: WriteSchedule): LogCursor<T> {
+    const diverged = this.#checkHistory(position)
+    if (diverged !== undefined) throw diverged
     try {
       const cursor = this.log.cursor({ ...options, from: position.index + 1 })
-      if (this.#sought !== undefined) this.#settleAt(position, terms)
+      if (this.#pendingSeek !== undefined) this.#completeSeek(position, schedule)
       return cursor
     } catch (error) {
-      // The history is the same but shorter: a backup taken before the consumer came that far.
+      // Same history, but shorter: the log was restored from a backup that predates the position.
       if ((error as WalError).code !== 'WAL_INDEX_OUT_OF_RANGE') throw error
       throw divergedError(this.name, { firstIndex: this.log.lastIndex + 1, lastIndex: position.index })
     }
   }
 
-  #settleAt(position: Position, terms: StoreTerms): void {
-    this.#sought = undefined
-    this.checkpoint.move(position, terms)
+  #completeSeek(position: Position, schedule: WriteSchedule): void {
+    this.#pendingSeek = undefined
+    this.checkpoint.seek(position, schedule)
   }
 
-  /** The position that `target` stands for, if it is one that reading can go on from. */
-  #storablePosition(target: Start): Position | undefined {
+  /** Returns undefined if the target requires a search or is not in the log. */
+  #toValidPosition(target: Start): Position | undefined {
+    if (target.kind === 'timestamp') return undefined
     const { firstIndex, lastIndex } = this.log
     const { epochs } = this.history
-    if (target.kind === 'timestamp') return undefined
-    const index = target.kind === 'start' ? firstIndex - 1 : target.kind === 'index' ? target.index - 1 : undefined
-    const position = index === undefined ? (target as { position: Position }).position : positionAt(index, epochs)
+    const position =
+      target.kind === 'position'
+        ? target.position
+        : positionAt((target.kind === 'start' ? firstIndex : target.index) - 1, epochs)
     const isInLog = position.index >= firstIndex - 1 && position.index <= lastIndex
     return isInLog && lossAt(position, epochs) === undefined ? position : undefined
   }
 
-  #lossOf(position: Position): WalError | undefined {
+  #checkHistory(position: Position): WalError | undefined {
     const loss = lossAt(position, this.history.epochs)
     return loss && divergedError(this.name, loss)
   }
 
-  async #indexAt({ timestamp, upTo }: { timestamp: number; upTo: number }): Promise<number> {
-    const cursor = this.log.cursor({ from: { timestamp }, to: upTo, live: false, chunkMaxEntries: 1 })
+  async #findTimestamp({ timestamp, upTo }: { timestamp: number; upTo: number }): Promise<number> {
+    const cursor = this.log.cursor({ from: { timestamp }, to: upTo, live: false, chunkMaxEntries: 1, raw: true })
     try {
       return (await cursor.next())?.firstIndex ?? upTo + 1
     } finally {
@@ -290,50 +343,20 @@ export class ConsumerState<T> {
     }
   }
 
-  // ---- who is told
+  // ---- notifications
 
-  /** Calls back whenever a position is noted; returns a function that unsubscribes. */
-  onNoted(callback: () => void): () => void {
-    this.#waiters.add(callback)
-    return () => this.#waiters.delete(callback)
+  /** Calls `listener` when the position changes or a run fails. Returns a function that unsubscribes. */
+  onChange(listener: () => void): () => void {
+    this.#changeListeners.add(listener)
+    return () => this.#changeListeners.delete(listener)
   }
 
-  noted(): void {
-    if (this.isOpen && this.checkpoint.noted !== undefined) this.hold()
-    for (const callback of [...this.#waiters]) callback()
+  #notify(): void {
+    for (const listener of [...this.#changeListeners]) listener()
   }
 
-  /** A position before the first entry is no news. */
-  stored(index: number): void {
-    if (index > 0) this.#tell('checkpoint', index)
-  }
-
-  /** The first entry that may have to be read again. */
-  heldFrom(): number {
-    const { stored } = this.checkpoint
-    const processed = this.processedIndex()
-    return Math.min(processed, stored?.index ?? processed) + 1
-  }
-
-  info(): ConsumerInfo {
-    return {
-      name: this.name,
-      checkpointIndex: this.checkpoint.noted?.index ?? 0,
-      lagEntries: this.lagEntries(),
-      heldBytes: this.log.heldBytes?.(this.name, this.heldFrom()) ?? this.#unreadBytes(),
-      active: this.isActive,
-      ...this.#condition(),
-    }
-  }
-
-  /** Of the segments that hold entries it has yet to process: where nothing is removed by itself, all of that is kept. */
-  #unreadBytes(): number {
-    const from = this.heldFrom()
-    return this.log.segmentInfos().reduce((sum, { lastIndex, bytes }) => sum + (lastIndex >= from ? bytes : 0), 0)
-  }
-
-  #tell(name: string, payload: unknown): void {
-    const listening = [...this.#open.keys()].filter(consumer => consumer.listenerCount(name as 'held') > 0)
+  #emit(name: 'held' | 'checkpoint', payload: unknown): void {
+    const listening = [...this.#handles.keys()].filter(consumer => consumer.listenerCount(name) > 0)
     if (listening.length === 0) return
     nextTick(() => {
       for (const consumer of listening) emitIsolated(consumer, name, [payload])

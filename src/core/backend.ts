@@ -104,9 +104,24 @@ export interface ConsumerPosition {
   readonly loss?: WalError
 }
 
+/** Why a consumer's last run stopped. Stored as JSON, so that other processes can show it. */
+export interface StoredFailure {
+  readonly error: { name: string; message: string; code?: string }
+  /** The entry that failed, if known. */
+  readonly index?: number | undefined
+  /** Milliseconds since the Unix epoch. */
+  readonly since: number
+}
+
+export interface CheckpointRecord {
+  logId: string
+  position: Position
+  failure?: StoredFailure | undefined
+}
+
 export type StoredCheckpoint =
   | { kind: 'missing' }
-  | { kind: 'ok'; logId: string; position: Position }
+  | ({ kind: 'ok' } & CheckpointRecord)
   | { kind: 'unusable'; error: WalError }
 
 /** Stores the positions of a log's consumers. */
@@ -121,7 +136,7 @@ export interface CheckpointStore {
    * Durably stores a position. Calls for one name must not overlap. `replace` overwrites an unusable checkpoint. On
    * WAL_IO or WAL_NO_SPACE, an earlier position remains stored.
    */
-  store(name: string, checkpoint: { logId: string; position: Position }, options: { replace: boolean }): Promise<void>
+  store(name: string, checkpoint: CheckpointRecord, options: { replace: boolean }): Promise<void>
   /** Durably deletes a checkpoint. */
   remove(name: string): Promise<void>
   /** Whether another process has stored this checkpoint since load(). Only shared stores implement it. */

@@ -451,6 +451,12 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
   get(index: number, options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>>
   /** Synchronous `get()`. Blocks the event loop if the entry is not cached. */
   getSync(index: number): Entry<T>
+  /**
+   * Returns an opaque, globally unique id of a committed entry, for use as an idempotency key. The entry keeps it
+   * through restarts, recovery, backup and restore. A new entry that reuses the index gets a different id.
+   * @throws `WAL_TRUNCATED` below `firstIndex`, `WAL_INDEX_OUT_OF_RANGE` above `committedIndex`.
+   */
+  entryId(index: number): string
   /** Reads the entries from `from` to `to`, inclusive, into an array. Fails like `get()`. */
   getRange(from: number, to: number, options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>[]>
   /** Reads the entries at the given indexes, preserving order and duplicates. Fails like `get()`. */
@@ -648,8 +654,17 @@ export interface ConsumerOptions<T = unknown> {
   from?: From | undefined
   /** Directory for the checkpoint. Required on a follower. Default: inside the log directory. */
   directory?: string | undefined
-  /** Interval between automatic checkpoint writes, in milliseconds. Default: 100. */
+  /**
+   * Minimum time between automatic checkpoint writes, in milliseconds. They do not sync the log, so they advance only
+   * as far as `durableIndex`.
+   * @defaultValue 20 per open consumer of the log, but at least 100 and at most 5,000.
+   */
   checkpointIntervalMs?: number | undefined
+  /**
+   * `health()` fails if this consumer is open, has pending entries, and `checkpointIndex` has not moved for this many
+   * milliseconds. `Infinity` disables the check. Default: 60,000.
+   */
+  stallTimeoutMs?: number | undefined
   /** Return false to skip the entry. */
   filter?: ((entry: Entry<T>) => boolean) | undefined
   /** Filters on metadata before the payload is decoded. Return false to skip the entry. */
@@ -677,6 +692,26 @@ export interface ConsumerWaitOptions {
 }
 /** A chunk with the position to resume from once it is processed. */
 export type ConsumerChunk<T> = Chunk<T> & { readonly position: string }
+/** The second argument of a `run()` handler. */
+export interface HandlerContext {
+  /**
+   * Aborted by the run's `signal`, by `close()` and by `handlerTimeoutMs`. If it is aborted when the handler returns,
+   * only entries that the handler checkpointed explicitly count as processed.
+   */
+  readonly signal: AbortSignal
+  /**
+   * The position to resume from once this chunk is processed. With `concurrency`, it is the position before the oldest
+   * unfinished entry, so resuming from it can repeat entries but never skips one.
+   */
+  readonly position: string
+  /** Like `wal.entryId()` for an entry of this chunk. Stays correct if the entry is truncated during the call. */
+  readonly entryId: (entry: { readonly index: number }) => string
+}
+/**
+ * A fresh copy of an entry that failed. If decoding, validation or upcasting failed, it has the stored `bytes` instead
+ * of `data`.
+ */
+export type FailedEntry<T> = (Entry<T> & { bytes?: undefined }) | (Entry<undefined> & { bytes: Buffer })
 /** The action to take when a handler fails. */
 export type RunDecision = 'stop' | 'retry' | 'skip' | 'dead-letter'
 /** A destination for entries that could not be processed. Any `Wal` qualifies. */
@@ -690,20 +725,28 @@ export interface RunOptions<T> {
   chunkMaxEntries?: number | undefined
   /** Maximum chunk size in bytes. */
   chunkMaxBytes?: number | undefined
-  /** Stops the run after the current handler call returns. */
+  /** Stops the run and aborts `context.signal`, so the current chunk is redelivered later. See also `drain()`. */
   signal?: AbortSignal | undefined
+  /**
+   * Aborts `context.signal` after a handler call has run for this many milliseconds. Once the call settles, it counts
+   * as failed with `WAL_TIMEOUT`. Until then, its key stays blocked. Default: no timeout.
+   */
+  handlerTimeoutMs?: number | undefined
   /**
    * The error policy. When a chunk fails, its entries after the checkpoint are first redelivered individually. For an
    * entry that fails, `'stop'` rejects the run, `'retry'` retries with backoff, `'skip'` emits `'skip'` and continues,
    * and `'dead-letter'` passes it to `deadLetter`. A function is called on each failure; `attempt` counts from 1 and
    * `firstFailedAt` is in milliseconds since the Unix epoch.
+   *
+   * The policy also covers entries that cannot be decoded, validated or upcast. It never skips or dead-letters an entry
+   * because of `WAL_CORRUPT`, `WAL_IO`, `WAL_TRUNCATED`, `WAL_NO_SPACE` or `WAL_FAILED`; the run rejects instead.
    * @defaultValue `'retry'` if `retry` is set, otherwise `'dead-letter'` if `deadLetter` is set, otherwise `'stop'`.
    */
   onError?:
     | RunDecision
     | ((
         error: unknown,
-        entry: Entry<T>,
+        entry: FailedEntry<T>,
         failed: { attempt: number; firstFailedAt: number },
       ) => RunDecision | Promise<RunDecision>)
     | undefined
@@ -725,18 +768,27 @@ export interface RunOptions<T> {
    * Another log, or a function, that receives failed entries. The checkpoint advances only after the entry is stored.
    * If storing fails, the run rejects with an `AggregateError` of the storage error and the handler's error, with the
    * `code` of the former.
+   *
+   * A log receives the payload, key, term, timestamp and headers, plus the headers `walrus-source-index`,
+   * `walrus-source-id`, `walrus-consumer` and `walrus-error`. The payload is copied byte for byte if that log uses the
+   * same encoding or `bytes()`, or if it cannot be decoded.
    */
-  deadLetter?: DeadLetterLog<T> | ((entry: Entry<T>, error: unknown) => Promise<void>) | undefined
+  deadLetter?:
+    | DeadLetterLog<T>
+    | DeadLetterLog<Uint8Array>
+    | ((entry: FailedEntry<T>, error: unknown, source: { consumer: string; entryId: string }) => Promise<void>)
+    | undefined
   /**
-   * Maximum concurrent handler calls, each with a single entry. The checkpoint stays below the lowest unfinished entry.
-   * Default: whole chunks, sequentially.
+   * Maximum concurrent handler calls, each with a single entry. Entries in backoff do not count. The checkpoint stays
+   * before the oldest unfinished entry. Delivery pauses 1,024 entries past it (or `4 * concurrency`, if greater), or
+   * when unfinished entries total 64 MiB. Default: entire chunks, sequentially.
    */
   concurrency?: number | undefined
   /**
-   * With `concurrency`, entries with the same key are processed in order. The run fails if this throws or returns an
-   * object or a promise.
+   * With `concurrency`, entries with the same key are processed in order, and entries without one in any order. The run
+   * fails if this throws or returns an object or a promise. Default: the entry's `key`.
    */
-  key?: ((entry: Entry<T>) => string) | undefined
+  key?: ((entry: Entry<T>) => string | undefined) | undefined
   /** Whether waiting for new entries keeps the process alive. Default: true. */
   ref?: boolean | undefined
 }
@@ -759,7 +811,12 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
   entries(options?: ConsumerReadOptions): WalIterator<Entry<T>>
   /** Equivalent to `entries()`. */
   [Symbol.asyncIterator](): WalIterator<Entry<T>>
-  /** Marks entries up to `index` (default: the last delivered) as processed. Resolves once that is durable. */
+  /**
+   * Marks entries up to `index` (default: the last delivered) as processed and stores the checkpoint now, syncing the
+   * log first if necessary. During a run with `concurrency`, it marks only the entry at `index`, and the checkpoint
+   * stays before the oldest unfinished entry.
+   * @throws `WAL_INDEX_OUT_OF_RANGE`, `WAL_IO`, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`
+   */
   checkpoint(index?: number): Promise<void>
   /**
    * An opaque position of the last delivered entry, or undefined before the first. For exactly-once effects, store it
@@ -769,18 +826,20 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
   /** Sets the next entry to deliver. With `{ position }`, delivery resumes after that position. */
   seek(from: From | { position: string }): void
   /**
-   * Calls the handler for each chunk and checkpoints after it succeeds. Resolves when the run is aborted or the log
-   * closes. Rejects if the handler fails and the error policy is `'stop'`.
+   * Calls the handler for each chunk and checkpoints after it succeeds. Resolves when the run is drained, aborted or
+   * closed. Rejects if the handler fails and the error policy is `'stop'`.
    */
-  run(
-    handler: (entries: ConsumerChunk<T>, context: { signal: AbortSignal; position: string }) => unknown,
-    options?: RunOptions<T>,
-  ): Promise<void>
+  run(handler: (entries: ConsumerChunk<T>, context: HandlerContext) => unknown, options?: RunOptions<T>): Promise<void>
+  /**
+   * Stops this handle's run without aborting `context.signal`. Resolves once the calls in flight have finished and the
+   * checkpoint is stored. Entries in backoff are left for the next run. Do not await it inside the handler.
+   */
+  drain(): Promise<void>
   /** Resolves when all entries committed before the call are processed. Rejects with `WAL_TIMEOUT` on timeout. */
   waitForCaughtUp(options?: ConsumerWaitOptions): Promise<void>
   /** Resolves when the entry at `index` is processed. Rejects with `WAL_TIMEOUT` on timeout. */
   waitForProcessed(index: number, options?: ConsumerWaitOptions): Promise<void>
-  /** Stores the checkpoint and ends reading. Idempotent. */
+  /** Ends reading, aborts the run, waits up to 1 s for its handler and stores the checkpoint. Idempotent. */
   close(): Promise<void>
 }
 /** Consumer events and their arguments. */
@@ -816,10 +875,17 @@ export interface ConsumerInfo {
   heldBytes: number
   /** Whether the consumer is currently reading. */
   active: boolean
-  /** `'retrying'`: an entry failed and is being retried. `'stopped'`: the run failed or the checkpoint is unusable. */
+  /**
+   * `'retrying'`: an entry failed and is being retried. `'stopped'`: the checkpoint is unusable, or the last run failed
+   * and no reader has started since. Outside the consumer's process, any state but `'stopped'` appears as `'idle'`.
+   */
   state: 'idle' | 'running' | 'retrying' | 'stopped'
   /** The cause of the `'retrying'` or `'stopped'` state. */
   error?: unknown
+  /** Index of the entry that caused `error`, if known. */
+  failedIndex?: number
+  /** Milliseconds without progress while entries were pending. Present only beyond `stallTimeoutMs`. */
+  stalledMs?: number
   /** When the failure began, in milliseconds since the Unix epoch. */
   since?: number
 }

@@ -19,8 +19,12 @@ const REASONS = {
 }
 
 function consumerReasons(wal: WalReader<unknown>): string[] {
-  const stopped = wal.consumers().filter(({ state }) => state === 'stopped')
-  return stopped.map(({ name, error }) => `Consumer ${name} has stopped: ${messageOf(error)}`)
+  return wal.consumers().flatMap(({ name, state, error, failedIndex, stalledMs, lagEntries }) => {
+    const location = failedIndex === undefined ? '' : ` (entry ${failedIndex})`
+    if (state === 'stopped') return `Consumer ${name} has stopped: ${messageOf(error)}${location}`
+    if (stalledMs === undefined) return []
+    return `Consumer ${name} is stalled: no progress for ${stalledMs} ms with a lag of ${lagEntries}.`
+  })
 }
 
 function messageOf(error: unknown): string {

@@ -13,7 +13,7 @@ import { walError } from '../helpers/waiting.js'
 let base: string
 let directory: string
 beforeEach(() => {
-  base = mkdtempSync(join(tmpdir(), 'walrus-places-'))
+  base = mkdtempSync(join(tmpdir(), 'walrus-checkpoints-'))
   directory = join(base, 'log')
 })
 afterEach(async () => {
@@ -23,10 +23,10 @@ afterEach(async () => {
 
 const keep = closeAfterEach(() => undefined)
 
-const openHere = async (options: WalOptions = {}, path = directory) => keep(await openLog(path, options))
+const openOnDisk = async (options: WalOptions = {}, path = directory) => keep(await openLog(path, options))
 
 async function openFilled(options: WalOptions = {}): Promise<Wal<string>> {
-  const wal = await openHere(options)
+  const wal = await openOnDisk(options)
   await wal.appendBatch(['1', '2', '3', '4', '5', '6'])
   return wal
 }
@@ -38,41 +38,41 @@ function replace(path: string): void {
   rmSync(`${path}.old`, { recursive: true })
 }
 
-/** What tools do to a place where consumers keep how far they have come, while one of them has its file open. */
-const incidents: [string, (place: string) => void][] = [
-  ['its file is replaced by a copy', place => replace(join(place, 'view'))],
-  ['its file is replaced by an older one', place => renameSync(join(place, '.older'), join(place, 'view'))],
-  ['its file is removed', place => unlinkSync(join(place, 'view'))],
-  ['its directory is replaced by a copy', place => replace(place)],
+/** Changes that another program can make while the checkpoint file is open. */
+const incidents: [string, (folder: string) => void][] = [
+  ['its file is replaced by a copy', folder => replace(join(folder, 'view'))],
+  ['its file is replaced by an older one', folder => renameSync(join(folder, '.older'), join(folder, 'view'))],
+  ['its file is removed', folder => unlinkSync(join(folder, 'view'))],
+  ['its directory is replaced by a copy', folder => replace(folder)],
 ]
 
-describe('a checkpoint that is stored after', () => {
-  it.each(incidents)('%s is found again, in the log and elsewhere', async (_what, happens) => {
+describe('checkpoint()', () => {
+  it.each(incidents)('survives a restart after %s', async (_what, tamper) => {
     const wal = await openFilled()
     const elsewhere = join(base, 'elsewhere')
     const follower = keep(await followWal(directory, { encoding: text() }))
-    for (const [log, place, options] of [
+    for (const [log, folder, options] of [
       [wal, join(directory, 'consumers'), {}],
       [wal, join(base, 'own'), { directory: join(base, 'own') }],
       [follower, elsewhere, { directory: elsewhere }],
     ] as const) {
       const consumer = log.consumer('view', options)
       await consumer.checkpoint(2)
-      copyFileSync(join(place, 'view'), join(place, '.older'))
+      copyFileSync(join(folder, 'view'), join(folder, '.older'))
       await consumer.checkpoint(3)
-      happens(place)
+      tamper(folder)
       await consumer.checkpoint(5)
       await consumer.close()
     }
     await follower.close()
     await wal.close()
-    const again = await openHere()
-    expect(again.consumer('view').checkpointIndex).toBe(5)
-    expect(again.consumer('view', { directory: join(base, 'own') }).checkpointIndex).toBe(5)
-    expect(again.consumer('view', { directory: elsewhere }).checkpointIndex).toBe(5)
+    const reopened = await openOnDisk()
+    expect(reopened.consumer('view').checkpointIndex).toBe(5)
+    expect(reopened.consumer('view', { directory: join(base, 'own') }).checkpointIndex).toBe(5)
+    expect(reopened.consumer('view', { directory: elsewhere }).checkpointIndex).toBe(5)
   })
 
-  it('its place elsewhere is removed is found again', async () => {
+  it('recreates its directory if it was deleted', async () => {
     const wal = await openFilled()
     const own = join(base, 'own')
     const consumer = wal.consumer('view', { directory: own })
@@ -80,12 +80,12 @@ describe('a checkpoint that is stored after', () => {
     rmSync(own, { recursive: true })
     await consumer.checkpoint(5)
     await wal.close()
-    expect((await openHere()).consumer('view', { directory: own }).checkpointIndex).toBe(5)
+    expect((await openOnDisk()).consumer('view', { directory: own }).checkpointIndex).toBe(5)
   })
 
-  it('that of another log took its place is refused, and leaves that one alone', async () => {
+  it('does not overwrite a checkpoint of another log that replaced its file', async () => {
     const wal = await openFilled()
-    const other = await openHere({}, join(base, 'other'))
+    const other = await openOnDisk({}, join(base, 'other'))
     await other.append('1')
     const [own, others] = [join(base, 'own'), join(base, 'others')]
     const consumer = wal.consumer('view', { directory: own })
@@ -99,8 +99,8 @@ describe('a checkpoint that is stored after', () => {
   })
 })
 
-/** A file system that keeps names as they were given, and finds them whatever their case, as exFAT, NTFS and APFS mostly do. */
-const folding: FileSystem = (() => {
+/** A case-preserving, case-insensitive file system, like exFAT, NTFS and APFS. */
+const caseInsensitive: FileSystem = (() => {
   const found = (path: string): string => {
     const names = readdirSyncOrNone(dirname(path))
     const name = names.find(each => each.toLowerCase() === basename(path).toLowerCase())
@@ -127,49 +127,49 @@ function readdirSyncOrNone(path: string): string[] {
   }
 }
 
-describe('consumers whose names differ in upper and lower case only', () => {
-  it('are two where the file system tells them apart', async () => {
+describe('consumer names that differ only in case', () => {
+  it('are independent on a case-sensitive file system', async () => {
     const wal = await openFilled()
     await wal.consumer('orders').checkpoint(2)
     await wal.consumer('Orders').checkpoint(5)
     await wal.close()
-    const again = await openHere()
-    expect(['orders', 'Orders'].map(name => again.consumer(name).checkpointIndex)).toEqual([2, 5])
+    const reopened = await openOnDisk()
+    expect(['orders', 'Orders'].map(name => reopened.consumer(name).checkpointIndex)).toEqual([2, 5])
   })
 
   it.each([{}, { directory: 'own' }])(
-    '%o: the second is refused where it does not, and the first keeps its place',
-    async given => {
-      const options = given.directory === undefined ? {} : { directory: join(base, given.directory) }
-      let wal = await openFilled({ fileSystem: folding })
+    'are rejected on a case-insensitive file system, with options %o',
+    async variant => {
+      const options = variant.directory === undefined ? {} : { directory: join(base, variant.directory) }
+      let wal = await openFilled({ fileSystem: caseInsensitive })
       const first = wal.consumer('orders', options)
       await first.checkpoint(4)
       expect(() => wal.consumer('Orders', options)).toThrow(/consumer 'orders'/)
       await wal.close()
-      wal = await openHere({ fileSystem: folding })
+      wal = await openOnDisk({ fileSystem: caseInsensitive })
       expect(() => wal.consumer('ORDERS', options)).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
       expect(wal.consumer('orders', options).checkpointIndex).toBe(4)
     },
   )
 
-  it('are not deleted for each other', async () => {
-    const wal = await openFilled({ fileSystem: folding })
+  it("cannot delete each other's checkpoint", async () => {
+    const wal = await openFilled({ fileSystem: caseInsensitive })
     await wal.consumer('orders').checkpoint(4)
     await walError(wal.deleteConsumer('Orders'), 'WAL_INVALID_OPTION')
     expect((await inspectWal(directory)).consumers).toHaveLength(1)
   })
 
-  it('are told of it at their first checkpoint where neither had one before', async () => {
-    const wal = await openFilled({ fileSystem: folding })
-    const [small, large] = [wal.consumer('orders'), wal.consumer('Orders')]
-    const outcomes = await Promise.allSettled([small.checkpoint(4), large.checkpoint(2)])
+  it('conflict at the first checkpoint if neither has a file yet', async () => {
+    const wal = await openFilled({ fileSystem: caseInsensitive })
+    const [lower, upper] = [wal.consumer('orders'), wal.consumer('Orders')]
+    const outcomes = await Promise.allSettled([lower.checkpoint(4), upper.checkpoint(2)])
     expect(outcomes).toEqual([
       { status: 'fulfilled', value: undefined },
       { status: 'rejected', reason: expect.objectContaining({ code: 'WAL_INVALID_OPTION' }) },
     ])
-    await walError(large.checkpoint(3), 'WAL_INVALID_OPTION')
-    large.seek(2)
-    await walError(large.checkpoint(3), 'WAL_INVALID_OPTION')
+    await walError(upper.checkpoint(3), 'WAL_INVALID_OPTION')
+    upper.seek(2)
+    await walError(upper.checkpoint(3), 'WAL_INVALID_OPTION')
     await wal.close().catch(() => undefined)
     const consumers = (await inspectWal(directory)).consumers.map(({ name, checkpointIndex }) => [
       name,

@@ -5,13 +5,13 @@ import { ManualClock } from '../helpers/manual-clock.js'
 
 const epochs = [{ counter: 1, id: 'ab'.repeat(8), startIndex: 1 }]
 const at = (index: number) => positionAt(index, epochs)
-const soon = { withinMs: 100, keepAlive: false }
+const schedule = { intervalMs: () => 100, keepAlive: () => false }
 const turns = async () => {
   for (let i = 0; i < 5; i++) await new Promise(setImmediate)
 }
 
-/** A checkpoint whose store holds each position until `letGo`. */
-function held() {
+/** A checkpoint whose writes stay pending until `completeWrite()`. */
+function setup() {
   const clock = new ManualClock()
   const stored: number[] = []
   const waiting: (() => void)[] = []
@@ -35,31 +35,31 @@ function held() {
     store,
     name: 'view',
     clock,
-    onNoted: () => undefined,
+    onChange: () => undefined,
     onStored: () => undefined,
   })
-  const letGo = async () => {
+  const completeWrite = async () => {
     await turns()
     waiting.shift()?.()
     await turns()
   }
-  return { checkpoint, clock, stored, waiting, letGo }
+  return { checkpoint, clock, stored, waiting, completeWrite }
 }
 
-describe('a checkpoint', () => {
-  test('that is noted while one is being stored is not stored with it', async () => {
-    const { checkpoint, clock, stored, letGo } = held()
+describe('Checkpoint', () => {
+  test('does not resolve a flush with a write that started before it', async () => {
+    const { checkpoint, clock, stored, completeWrite } = setup()
     const settled: number[] = []
-    checkpoint.advance(at(1), soon)
-    const first = checkpoint.whenStored(soon).then(() => settled.push(1))
+    checkpoint.advance(at(1), schedule)
+    const first = checkpoint.flush().then(() => settled.push(1))
     clock.advance(0)
     await turns()
-    checkpoint.advance(at(2), soon)
-    const second = checkpoint.whenStored(soon).then(() => settled.push(2))
-    await letGo()
+    checkpoint.advance(at(2), schedule)
+    const second = checkpoint.flush().then(() => settled.push(2))
+    await completeWrite()
     expect([stored, settled]).toEqual([[1], [1]])
     clock.advance(100)
-    await letGo()
+    await completeWrite()
     await Promise.all([first, second])
     expect([stored, settled]).toEqual([
       [1, 2],
@@ -67,22 +67,22 @@ describe('a checkpoint', () => {
     ])
   })
 
-  test('is stored at once after a while, and within its interval when the last one is recent', async () => {
-    const { checkpoint, clock, stored, waiting, letGo } = held()
-    checkpoint.advance(at(1), soon)
+  test('writes immediately after an idle period, then once per interval', async () => {
+    const { checkpoint, clock, stored, waiting, completeWrite } = setup()
+    checkpoint.advance(at(1), schedule)
     clock.advance(0)
-    await letGo()
-    checkpoint.advance(at(2), soon)
+    await completeWrite()
+    checkpoint.advance(at(2), schedule)
     clock.advance(99)
     await turns()
     expect([stored, waiting.length]).toEqual([[1], 0])
     clock.advance(1)
-    await letGo()
+    await completeWrite()
     expect(stored).toEqual([1, 2])
     clock.advance(1000)
-    checkpoint.advance(at(3), soon)
+    checkpoint.advance(at(3), schedule)
     clock.advance(0)
-    await letGo()
+    await completeWrite()
     expect(stored).toEqual([1, 2, 3])
   })
 })

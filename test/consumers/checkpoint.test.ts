@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import { readCheckpoint } from '../../src/consumers/checkpoint-file.js'
 import type { WalOptions } from '../../src/core/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
@@ -9,48 +10,40 @@ import { fill, open, runUntil } from './helpers.js'
 const isCheckpoint = ({ path }: SimulatedOperation) => path.includes('/consumers/')
 
 describe('a checkpoint', () => {
-  it('is stored within the interval, many noted ones at once', async () => {
+  it('is written without waiting for the interval, and concurrent calls share a write', async () => {
     const clock = new ManualClock()
     const { wal, fs } = await open({}, { clock })
     await fill(wal, 9)
     const consumer = wal.consumer('view', { checkpointIntervalMs: 70 })
     const stored: number[] = []
     consumer.on('checkpoint', index => stored.push(index))
-    const first = consumer.checkpoint(1)
-    clock.advance(0)
-    await first
+    await consumer.checkpoint(1)
     const writes: SimulatedOperation[] = []
     fs.onOperation = operation => isCheckpoint(operation) && operation.kind === 'write' && writes.push(operation)
-    const noted = [2, 3, 4, 5].map(index => consumer.checkpoint(index))
+    const requested = [2, 3, 4, 5].map(index => consumer.checkpoint(index))
     expect(consumer.checkpointIndex).toBe(5)
-    clock.advance(69)
-    await turns(20)
-    expect(writes).toEqual([])
-    clock.advance(1)
-    await Promise.all(noted)
+    await Promise.all(requested)
     await turns(1)
     expect(stored).toEqual([1, 5])
-    const another = consumer.checkpoint(6)
-    clock.advance(70)
-    await another
-    // The first write of a file that was found is preceded by one that proves it.
+    await consumer.checkpoint(6)
+    // The first update of a reopened file also rewrites the slot that was read.
     expect(writes.length).toBeLessThanOrEqual(3)
     await wal.close()
   })
 
-  it('never goes back by itself', async () => {
+  it('never moves backward without seek()', async () => {
     const { wal, fs } = await open()
     await fill(wal, 5)
     const consumer = wal.consumer('view')
     await consumer.checkpoint(4)
     await consumer.checkpoint(2)
     expect(consumer.checkpointIndex).toBe(4)
-    const { wal: again } = await open({}, { fs: fs.crash({ seed: 0 }) })
-    expect(again.consumer('view').checkpointIndex).toBe(4)
-    await again.close()
+    const { wal: reopened } = await open({}, { fs: fs.crash({ seed: 0 }) })
+    expect(reopened.consumer('view').checkpointIndex).toBe(4)
+    await reopened.close()
   })
 
-  it('outside of the log is refused', async () => {
+  it('rejects an index outside the log', async () => {
     const { wal } = await open()
     await fill(wal, 5)
     const consumer = wal.consumer('view')
@@ -59,19 +52,19 @@ describe('a checkpoint', () => {
     await wal.close()
   })
 
-  it.each(['never', { intervalMs: 60_000 }] as const)('waits for what it counts to be durable: sync %j', async sync => {
+  it.each(['never', { intervalMs: 60_000 }] as const)('syncs the log first with sync %j', async sync => {
     const { wal, fs } = await open({ sync })
     await fill(wal, 5)
     expect(wal.durableIndex).toBe(0)
     await wal.consumer('view').checkpoint(3)
     expect(wal.durableIndex).toBe(5)
-    const { wal: again } = await open({ sync }, { fs: fs.crash({ seed: 0 }) })
-    expect(again.consumer('view').checkpointIndex).toBe(3)
-    expect(again.lastIndex).toBe(5)
-    await again.close()
+    const { wal: reopened } = await open({ sync }, { fs: fs.crash({ seed: 0 }) })
+    expect(reopened.consumer('view').checkpointIndex).toBe(3)
+    expect(reopened.lastIndex).toBe(5)
+    await reopened.close()
   })
 
-  it('of a log that failed stays at what is durable', async () => {
+  it('stops at the durable index if the log has failed', async () => {
     const { wal, fs } = await open({ sync: 'never' })
     await fill(wal, 3)
     await wal.sync()
@@ -80,12 +73,12 @@ describe('a checkpoint', () => {
     fs.failNth(1, { filter: ({ kind }) => kind === 'sync' })
     await walError(consumer.checkpoint(6), 'WAL_FAILED')
     await wal.close()
-    const { wal: again } = await open({}, { fs: fs.crash({ seed: 0 }) })
-    expect(again.consumer('view').checkpointIndex).toBe(3)
-    await again.close()
+    const { wal: reopened } = await open({}, { fs: fs.crash({ seed: 0 }) })
+    expect(reopened.consumer('view').checkpointIndex).toBe(3)
+    await reopened.close()
   })
 
-  it('that cannot be stored is told, and a later one makes a new file', async () => {
+  it('rejects on a failed fsync and recovers with a new file', async () => {
     const { wal, fs } = await open()
     await fill(wal, 5)
     const consumer = wal.consumer('view', { checkpointIntervalMs: 1 })
@@ -93,12 +86,12 @@ describe('a checkpoint', () => {
     fs.failNth(1, { filter: operation => isCheckpoint(operation) && operation.kind === 'sync' })
     await walError(consumer.checkpoint(2), 'WAL_IO')
     await consumer.checkpoint(3)
-    const { wal: again } = await open({}, { fs: fs.crash({ seed: 0 }) })
-    expect(again.consumer('view').checkpointIndex).toBe(3)
-    await again.close()
+    const { wal: reopened } = await open({}, { fs: fs.crash({ seed: 0 }) })
+    expect(reopened.consumer('view').checkpointIndex).toBe(3)
+    await reopened.close()
   })
 
-  it('that cannot be stored ends a run', async () => {
+  it('stops the run if it cannot be written', async () => {
     const { wal, fs } = await open()
     await fill(wal, 1)
     const consumer = wal.consumer('view', { checkpointIntervalMs: 1 })
@@ -113,113 +106,169 @@ describe('a checkpoint', () => {
     await wal.close()
   })
 
-  it('needs no space once its file is there', async () => {
+  it('can be updated on a full disk', async () => {
     const { wal, fs } = await open()
     await fill(wal, 5)
     await wal.consumer('view').checkpoint(1)
     await wal.close()
-    const { wal: again } = await open({}, { fs })
+    const { wal: reopened } = await open({}, { fs })
     fs.capacityBytes = fs.usedBytes
-    await again.consumer('view').checkpoint(2)
-    await walError(again.consumer('new').checkpoint(2), 'WAL_NO_SPACE')
+    await reopened.consumer('view').checkpoint(2)
+    await walError(reopened.consumer('new').checkpoint(2), 'WAL_NO_SPACE')
     fs.capacityBytes = Number.POSITIVE_INFINITY
-    await again.close()
+    await reopened.close()
   })
 
-  it('in a directory of its own choice: made where it is missing, read at the call', async () => {
+  it('is stored in the directory option, which is created if missing', async () => {
     const { wal, fs } = await open()
     await fill(wal, 5)
     const options = { directory: '/var/checkpoints' }
     await runUntil(wal.consumer('view', options), 5)
-    const { wal: again } = await open({}, { fs: fs.crash({ seed: 0 }) })
-    expect(again.consumer('view', options).checkpointIndex).toBe(5)
-    expect(again.consumer('view').checkpointIndex).toBe(0)
-    await again.close()
+    const { wal: reopened } = await open({}, { fs: fs.crash({ seed: 0 }) })
+    expect(reopened.consumer('view', options).checkpointIndex).toBe(5)
+    expect(reopened.consumer('view').checkpointIndex).toBe(0)
+    await reopened.close()
   })
 
-  it('files of unfinished stores are no consumers, and stand in nobody’s way', async () => {
+  it('ignores temporary files from interrupted writes', async () => {
     const { wal, fs } = await open()
     await fill(wal, 5)
     await wal.consumer('a.tmp').checkpoint(4)
     fs.place('/log/consumers/.a.tmp', Buffer.from('half'))
     await wal.consumer('a').checkpoint(2)
     await wal.close()
-    const { wal: again } = await open({}, { fs })
-    expect(again.consumers().map(({ name, checkpointIndex }) => [name, checkpointIndex])).toEqual([
+    const { wal: reopened } = await open({}, { fs })
+    expect(reopened.consumers().map(({ name, checkpointIndex }) => [name, checkpointIndex])).toEqual([
       ['a', 2],
       ['a.tmp', 4],
     ])
-    await again.close()
+    await reopened.close()
   })
 })
 
-/** What a crash left of a log with one consumer, and what that consumer had been promised by then. */
-interface Wreck {
-  left: SimulatedFileSystem
-  promised: number
-  noted: number
+describe('automatic checkpoints', () => {
+  async function setup(options: WalOptions) {
+    const clock = new ManualClock()
+    const { wal, fs } = await open(options, { clock })
+    const elapse = async (ms: number) => {
+      clock.advance(ms)
+      await turns(100)
+    }
+    const stored = () => readCheckpoint(fs, '/log/consumers/view')
+    return { wal, fs, elapse, stored }
+  }
+
+  it('never sync the log, and advance with durableIndex', async () => {
+    const { wal, elapse, stored } = await setup({ sync: 'never' })
+    const consumer = wal.consumer('view')
+    const running = consumer.run(() => {})
+    await fill(wal, 2)
+    await wal.sync()
+    await fill(wal, 3)
+    await consumer.waitForCaughtUp()
+    await elapse(100)
+    expect([wal.durableIndex, stored()]).toMatchObject([2, { position: { index: 2 } }])
+    await wal.sync()
+    await elapse(100)
+    expect(stored()).toMatchObject({ position: { index: 5 } })
+    await fill(wal, 1)
+    await consumer.waitForCaughtUp()
+    await Promise.all([consumer.close(), running])
+    expect([wal.durableIndex, stored()]).toMatchObject([6, { position: { index: 6 } }])
+    await wal.close()
+  })
+
+  it('store a seek past unsynced entries, so that a crash does not undo it', async () => {
+    const { wal, elapse, stored } = await setup({ sync: 'never' })
+    await fill(wal, 3)
+    wal.consumer('view').seek('end')
+    await elapse(100)
+    expect([wal.durableIndex, stored()]).toMatchObject([3, { position: { index: 3 } }])
+    await wal.close()
+  })
+
+  it('share one write budget among many consumers', async () => {
+    const { wal, elapse } = await setup({})
+    const consumers = Array.from({ length: 50 }, (_, i) => wal.consumer(`c${i}`))
+    let writes = 0
+    const runs = consumers.map(consumer => consumer.on('checkpoint', () => writes++).run(() => {}))
+    for (let i = 0; i < 20; i++) {
+      await fill(wal, 1)
+      await Promise.all(consumers.map(consumer => consumer.waitForCaughtUp()))
+      await elapse(100)
+    }
+    expect(writes).toBe(100)
+    await Promise.all([wal.close(), ...runs])
+  })
+})
+
+/** A disk after a crash, with the checkpoint that had been acknowledged and the one that had been requested. */
+interface CrashImage {
+  disk: SimulatedFileSystem
+  acknowledged: number
+  requested: number
 }
 
-/** Appends, acknowledges and rotates; `progress` says how far it has come. */
-async function work(options: WalOptions, fs: SimulatedFileSystem, progress: Omit<Wreck, 'left'>, steps: number) {
+/** Appends, checkpoints and rotates, and records each step in `progress`. */
+async function work(options: WalOptions, fs: SimulatedFileSystem, progress: Omit<CrashImage, 'disk'>, steps: number) {
   const { wal } = await open(options, { fs })
   const consumer = wal.consumer('view', { checkpointIntervalMs: 1 })
   for (let step = 0; step < steps; step++) {
     await fill(wal, 2)
     const index = wal.lastIndex - (step % 2)
-    progress.noted = index
+    progress.requested = index
     await consumer.checkpoint(index)
-    progress.promised = index
+    progress.acknowledged = index
     if (step === 1) await wal.rotate()
   }
   await wal.close()
 }
 
-/** Everything a power cut at any operation may leave. */
-async function powerCuts(options: WalOptions): Promise<Wreck[]> {
+/** Simulates power loss at every operation. */
+async function powerLosses(options: WalOptions): Promise<CrashImage[]> {
   const fs = new SimulatedFileSystem()
-  const wrecks: Wreck[] = []
-  const progress = { promised: 0, noted: 0 }
+  const images: CrashImage[] = []
+  const progress = { acknowledged: 0, requested: 0 }
   fs.onOperation = () => {
-    for (const seed of [0, 1, 2, 3, 4]) wrecks.push({ left: fs.crashImage({ seed }), ...progress })
+    for (const seed of [0, 1, 2, 3, 4]) images.push({ disk: fs.crashImage({ seed }), ...progress })
   }
   await work(options, fs, progress, 10)
-  return wrecks
+  return images
 }
 
-/** What a kill during each operation leaves, and a power cut some time after it. */
-async function kills(options: WalOptions): Promise<Wreck[]> {
-  const wrecks: Wreck[] = []
+/** Simulates a kill at every operation, with and without power loss afterward. */
+async function kills(options: WalOptions): Promise<CrashImage[]> {
+  const images: CrashImage[] = []
   for (let operation = 1; ; operation++) {
     const fs = new SimulatedFileSystem()
-    const progress = { promised: 0, noted: 0 }
+    const progress = { acknowledged: 0, requested: 0 }
     fs.crashAt(operation)
     const hasEnded = work(options, fs, progress, 4).then(
       () => true,
       () => false,
     )
-    if (await Promise.race([hasEnded, until(() => fs.crashed).then(() => false)])) return wrecks
-    wrecks.push({ left: fs.kill({ seed: operation }), ...progress })
-    wrecks.push({ left: fs.kill({ seed: operation }).crash({ seed: operation }), ...progress })
+    if (await Promise.race([hasEnded, until(() => fs.crashed).then(() => false)])) return images
+    images.push({ disk: fs.kill({ seed: operation }), ...progress })
+    images.push({ disk: fs.kill({ seed: operation }).crash({ seed: operation }), ...progress })
   }
 }
 
 describe.each([
-  ['always', 'a power cut', powerCuts],
-  ['never', 'a power cut', powerCuts],
+  ['always', 'power loss', powerLosses],
+  ['never', 'power loss', powerLosses],
   ['always', 'a kill', kills],
   ['never', 'a kill', kills],
 ] as const)('with sync %j, %s at any operation', (sync, _what, crash) => {
-  it('leaves a checkpoint that is not ahead of the log, and not behind what was promised', async () => {
+  it('keeps every acknowledged checkpoint and leaves none ahead of the log', async () => {
     const options: WalOptions = { sync }
-    const wrecks = await crash(options)
-    expect(wrecks.length).toBeGreaterThan(80)
-    for (const { left, promised, noted } of wrecks) {
-      const { wal } = await open(options, { fs: left })
+    const images = await crash(options)
+    expect(images.length).toBeGreaterThan(80)
+    for (const { disk, acknowledged, requested } of images) {
+      const { wal } = await open(options, { fs: disk })
       const consumer = wal.consumer('view')
       const { checkpointIndex } = consumer
-      expect(checkpointIndex).toBeGreaterThanOrEqual(promised)
-      expect(checkpointIndex).toBeLessThanOrEqual(noted)
+      expect(checkpointIndex).toBeGreaterThanOrEqual(acknowledged)
+      expect(checkpointIndex).toBeLessThanOrEqual(requested)
       expect(checkpointIndex).toBeLessThanOrEqual(wal.lastIndex)
       await wal.append('next')
       const next = await consumer.chunks().next()
@@ -230,7 +279,7 @@ describe.each([
 })
 
 describe('many consumers', () => {
-  it('a hundred follow one log, each to its own place', async () => {
+  it('each receive every entry and store their own checkpoint', async () => {
     const { wal, fs } = await open()
     const consumers = Array.from({ length: 100 }, (_, i) => wal.consumer(`c${i}`))
     const counts = consumers.map(() => 0)
@@ -245,9 +294,9 @@ describe('many consumers', () => {
     expect(wal.stats().consumers).toBe(100)
     await wal.close()
     await Promise.all(runs)
-    const { wal: again } = await open({}, { fs })
-    expect(again.consumers().map(({ checkpointIndex }) => checkpointIndex)).toEqual(consumers.map(() => 100))
-    await until(() => again.stats().consumers === 0)
-    await again.close()
+    const { wal: reopened } = await open({}, { fs })
+    expect(reopened.consumers().map(({ checkpointIndex }) => checkpointIndex)).toEqual(consumers.map(() => 100))
+    await until(() => reopened.stats().consumers === 0)
+    await reopened.close()
   })
 })

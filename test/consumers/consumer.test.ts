@@ -7,22 +7,22 @@ import { turns, until, walError } from '../helpers/waiting.js'
 import { fill, indexes, open, range, readUntil, runUntil } from './helpers.js'
 
 describe('a consumer', () => {
-  it('begins at the start, and goes on behind its checkpoint after a restart', async () => {
+  it('starts at the first entry and resumes after its checkpoint on restart', async () => {
     const { wal, fs } = await open()
     await fill(wal, 5)
     expect(await runUntil(wal.consumer('view'), 5)).toEqual(range(1, 5))
     await wal.close()
-    const { wal: again } = await open({}, { fs })
-    const consumer = again.consumer('view')
+    const { wal: reopened } = await open({}, { fs })
+    const consumer = reopened.consumer('view')
     expect(consumer.checkpointIndex).toBe(5)
     expect(consumer.lagEntries).toBe(0)
-    await fill(again, 3)
+    await fill(reopened, 3)
     expect(consumer.lagEntries).toBe(3)
     expect(await runUntil(consumer, 8)).toEqual([6, 7, 8])
-    await again.close()
+    await reopened.close()
   })
 
-  it('hands out again what was not acknowledged', async () => {
+  it('redelivers entries that were not checkpointed', async () => {
     const { wal } = await open()
     await fill(wal, 4)
     const consumer = wal.consumer('view')
@@ -35,7 +35,7 @@ describe('a consumer', () => {
     await wal.close()
   })
 
-  it('goes on with what is appended later, and tells when it has caught up', async () => {
+  it("follows new entries and emits 'caughtUp'", async () => {
     const { wal } = await open()
     await fill(wal, 2)
     const consumer = wal.consumer('view')
@@ -60,7 +60,7 @@ describe('a consumer', () => {
     [{ timestamp: new Date(250) }, 3],
     [{ timestamp: { epochMilliseconds: 250 } }, 3],
     [{ timestamp: 999 }, 4],
-  ] as const)('begins where `from` says: %j', async (from, first) => {
+  ] as const)('starts at from: %j', async (from, first) => {
     const { wal } = await open()
     for (const timestamp of [100, 200, 300]) await wal.append('x', { timestamp })
     const consumer = wal.consumer('view', { from })
@@ -69,7 +69,7 @@ describe('a consumer', () => {
     await wal.close()
   })
 
-  it('keeps the place that `from` meant, also when nothing was handed out before a restart', async () => {
+  it('keeps its start position across a restart even if nothing was delivered', async () => {
     const { wal, fs } = await open()
     await fill(wal, 3)
     const chunks = wal.consumer('view', { from: 'end' }).chunks()
@@ -77,13 +77,13 @@ describe('a consumer', () => {
     await turns(20)
     await wal.close()
     expect((await next).done).toBe(true)
-    const { wal: again } = await open({}, { fs })
-    await fill(again, 2)
-    expect(await runUntil(again.consumer('view', { from: 'end' }), 5)).toEqual([4, 5])
-    await again.close()
+    const { wal: reopened } = await open({}, { fs })
+    await fill(reopened, 2)
+    expect(await runUntil(reopened.consumer('view', { from: 'end' }), 5)).toEqual([4, 5])
+    await reopened.close()
   })
 
-  it('lets one reader at a time read under its name', async () => {
+  it('allows one active reader per name', async () => {
     const { wal } = await open()
     await fill(wal, 2)
     const first = wal.consumer('view').chunks()
@@ -100,7 +100,7 @@ describe('a consumer', () => {
     await wal.close()
   })
 
-  it('shares its position among those of one name', async () => {
+  it('shares its checkpoint with other handles of the same name', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     const other = wal.consumer('view')
@@ -122,20 +122,20 @@ describe('a consumer', () => {
     expect(wal.consumers()[0]?.heldBytes).toBe(wal.stats().usedBytes)
     expect(wal.stats().consumers).toBe(2)
     await wal.close()
-    const { wal: again } = await open({}, { fs })
-    expect(again.consumers().map(({ name }) => name)).toEqual(['a', 'b'])
-    await again.deleteConsumer('b')
-    await again
+    const { wal: reopened } = await open({}, { fs })
+    expect(reopened.consumers().map(({ name }) => name)).toEqual(['a', 'b'])
+    await reopened.deleteConsumer('b')
+    await reopened
       .deleteConsumer('never there')
       .catch(error => expect(error).toMatchObject({ code: 'WAL_INVALID_OPTION' }))
-    await again.deleteConsumer('nobody')
-    expect(again.consumers().map(({ name }) => name)).toEqual(['a'])
-    expect(again.consumer('b').checkpointIndex).toBe(0)
-    expect(await runUntil(again.consumer('b'), 3)).toEqual([1, 2, 3])
-    await again.close()
+    await reopened.deleteConsumer('nobody')
+    expect(reopened.consumers().map(({ name }) => name)).toEqual(['a'])
+    expect(reopened.consumer('b').checkpointIndex).toBe(0)
+    expect(await runUntil(reopened.consumer('b'), 3)).toEqual([1, 2, 3])
+    await reopened.close()
   })
 
-  it('is seen by inspectWal', async () => {
+  it('is listed by inspectWal()', async () => {
     const { wal, fs } = await open()
     await fill(wal, 5)
     await wal.consumer('b').checkpoint(2)
@@ -149,7 +149,7 @@ describe('a consumer', () => {
     ])
   })
 
-  it('ends its reads with the log, and with itself', async () => {
+  it('ends reads and waits when it or the log closes', async () => {
     const { wal } = await open()
     await fill(wal, 1)
     const consumer = wal.consumer('view')
@@ -167,7 +167,7 @@ describe('a consumer', () => {
     expect(() => wal.consumer('view')).toThrow(expect.objectContaining({ code: 'WAL_CLOSED' }))
   })
 
-  it('refuses names and options that will not do', async () => {
+  it('rejects invalid names and options', async () => {
     const { wal } = await open()
     for (const name of ['', '.a', 'a/b', 'a b', 'ä', 'x'.repeat(129)])
       expect(() => wal.consumer(name), name).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
@@ -188,7 +188,7 @@ describe('a consumer', () => {
 })
 
 describe('a filter', () => {
-  it('leaves entries out, and checkpoints move over them', async () => {
+  it('skips entries and advances the checkpoint past them', async () => {
     const { wal } = await open()
     await fill(wal, 10)
     const consumer = wal.consumer('tens', { filter: ({ data }) => data.endsWith('4') })
@@ -201,7 +201,7 @@ describe('a filter', () => {
     await running
   })
 
-  it('does not move a checkpoint over what is being processed', async () => {
+  it('does not advance the checkpoint past an unprocessed entry', async () => {
     const { wal } = await open({ segmentMaxBytes: 1 })
     await fill(wal, 1)
     const consumer = wal.consumer('ones', { filter: ({ index }) => index === 1 })
@@ -217,7 +217,7 @@ describe('a filter', () => {
     await next
   })
 
-  it('that throws ends the run', async () => {
+  it('stops the run if it throws', async () => {
     const { wal } = await open()
     await fill(wal, 1)
     const filter = () => {
@@ -229,7 +229,7 @@ describe('a filter', () => {
 })
 
 describe('seek', () => {
-  async function scene(): Promise<{ wal: Wal<string>; consumer: WalConsumer<string>; fs: SimulatedFileSystem }> {
+  async function setup(): Promise<{ wal: Wal<string>; consumer: WalConsumer<string>; fs: SimulatedFileSystem }> {
     const { wal, fs } = await open()
     await fill(wal, 6)
     const consumer = wal.consumer('view')
@@ -241,25 +241,25 @@ describe('seek', () => {
     ['start', 1],
     [3, 3],
     [{ timestamp: 0 }, 1],
-  ] as const)('goes back to %j', async (from, first) => {
-    const { wal, consumer } = await scene()
+  ] as const)('rewinds to %j', async (from, first) => {
+    const { wal, consumer } = await setup()
     consumer.seek(from)
     expect(await runUntil(consumer, 6)).toEqual(range(first, 6))
     await wal.close()
   })
 
-  it('is stored, also when nothing is read afterwards', async () => {
-    const { wal, consumer, fs } = await scene()
+  it('is stored even if nothing is read afterward', async () => {
+    const { wal, consumer, fs } = await setup()
     consumer.seek(3)
     expect(consumer.checkpointIndex).toBe(2)
     await wal.close()
-    const { wal: again } = await open({}, { fs })
-    expect(again.consumer('view').checkpointIndex).toBe(2)
-    await again.close()
+    const { wal: reopened } = await open({}, { fs })
+    expect(reopened.consumer('view').checkpointIndex).toBe(2)
+    await reopened.close()
   })
 
-  it('takes effect under a reader, and what was handed out before no longer counts', async () => {
-    const { wal, consumer } = await scene()
+  it('takes effect during a run and does not checkpoint the current chunk', async () => {
+    const { wal, consumer } = await setup()
     const seen: number[] = []
     const running = consumer.run(entries => {
       seen.push(...indexes(entries))
@@ -275,8 +275,8 @@ describe('seek', () => {
     await running
   })
 
-  it.each([0, 9, -1])('outside of the log is told by the next read: %j', async index => {
-    const { wal, consumer } = await scene()
+  it.each([0, 9, -1])('to the invalid index %j fails the next read', async index => {
+    const { wal, consumer } = await setup()
     consumer.seek(index)
     await walError(consumer.chunks().next(), 'WAL_INDEX_OUT_OF_RANGE')
     await walError(
@@ -289,8 +289,8 @@ describe('seek', () => {
   })
 })
 
-describe('the position', () => {
-  it('lets a view go on exactly behind what it has', async () => {
+describe('position', () => {
+  it('resumes directly after the stored entry', async () => {
     const { wal, fs } = await open()
     await fill(wal, 6)
     const consumer = wal.consumer('view')
@@ -301,21 +301,21 @@ describe('the position', () => {
       if (positions.length === 3) break
     }
     await wal.close()
-    const { wal: again } = await open({}, { fs })
-    const resumed = again.consumer('view')
+    const { wal: reopened } = await open({}, { fs })
+    const resumed = reopened.consumer('view')
     resumed.seek({ position: positions[1]! })
     expect(resumed.checkpointIndex).toBe(4)
     expect(await runUntil(resumed, 6)).toEqual([5, 6])
-    await again.close()
+    await reopened.close()
   })
 
-  it('is that of the entry in hand when a chunk is offered one by one', async () => {
+  it('follows the current entry when a chunk is redelivered individually', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     const consumer = wal.consumer('view')
     const positions: string[] = []
     const handler = (entries: Chunk<string>) => {
-      if (entries.length > 1) throw new Error('one by one, please')
+      if (entries.length > 1) throw new Error('chunk rejected')
       positions.push(consumer.position!.split('-')[0]!)
       if (entries.lastIndex === 3) throw new Error('enough')
     }
@@ -326,8 +326,8 @@ describe('the position', () => {
   })
 })
 
-describe('waiting', () => {
-  it('ends with a timeout, an abort, or the entry', async () => {
+describe('waitForProcessed()', () => {
+  it('settles on progress, timeout or abort', async () => {
     const clock = new ManualClock()
     const { wal } = await open({}, { clock })
     await fill(wal, 2)
@@ -349,7 +349,7 @@ describe('waiting', () => {
     await running
   })
 
-  it('rejects with the failure of the log', async () => {
+  it('rejects if the log fails', async () => {
     const { wal, fs } = await open({ io: 'buffered' })
     const waiting = wal.consumer('view').waitForProcessed(1)
     fs.failNth(1, { filter: ({ kind }) => kind === 'sync' })

@@ -3,7 +3,7 @@ import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { type Clock, systemClock } from '../../src/util/clock.js'
 import { openLog } from '../helpers/open-log.js'
 
-/** Opens a log of text on a simulated disk. */
+/** Opens a text log on a simulated disk. */
 export async function open(
   options: WalOptions = {},
   { fs = new SimulatedFileSystem(), clock = systemClock }: { fs?: SimulatedFileSystem; clock?: Clock } = {},
@@ -11,12 +11,12 @@ export async function open(
   return { wal: await openLog(fs, { clock, ...options }), fs }
 }
 
-/** Appends `count` entries, one by one, named after their indexes. */
+/** Appends `count` entries in separate commits. The payload of entry n is `e<n>`. */
 export async function fill(wal: Wal<string>, count: number): Promise<void> {
   for (let i = 0; i < count; i++) await wal.append(`e${wal.lastIndex + 1}`)
 }
 
-/** Reads and acknowledges entries until that of `index` is among them; gives their indexes. */
+/** Reads and checkpoints chunks through `index`. Returns the delivered indexes. */
 export async function readUntil(consumer: WalConsumer<string>, index: number): Promise<number[]> {
   const seen: number[] = []
   for await (const chunk of consumer.chunks()) {
@@ -27,7 +27,7 @@ export async function readUntil(consumer: WalConsumer<string>, index: number): P
   return seen
 }
 
-/** Runs until the entry of `index` is processed; gives the indexes the handler was given. */
+/** Runs the consumer until `index` is processed. Returns the delivered indexes. */
 export async function runUntil(consumer: WalConsumer<string>, index: number): Promise<number[]> {
   const stop = new AbortController()
   const seen: number[] = []

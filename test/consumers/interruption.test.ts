@@ -3,8 +3,8 @@ import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { fill, open, range } from './helpers.js'
 
-describe('seek under a run', () => {
-  it('steps over an entry that is being tried again, and cuts the pause short', async () => {
+describe('seek() during a run', () => {
+  it('skips an entry in backoff without waiting for the delay', async () => {
     const { wal } = await open({}, { clock: new ManualClock() })
     await fill(wal, 5)
     const consumer = wal.consumer('view')
@@ -26,7 +26,7 @@ describe('seek under a run', () => {
     await wal.close()
   })
 
-  it('gives up what waits for the handler, with several entries at a time', async () => {
+  it('discards queued entries of a concurrent run', async () => {
     const { wal } = await open()
     await fill(wal, 30)
     const consumer = wal.consumer('view')
@@ -46,52 +46,52 @@ describe('seek under a run', () => {
     await wal.close()
   })
 
-  it('is not undone by entries that were with the handler, and are done later', async () => {
+  it('is not undone by handler calls that finish later', async () => {
     const { wal, fs } = await open()
     await fill(wal, 10)
     const consumer = wal.consumer('view')
-    const atWork: (() => void)[] = []
-    const running = consumer.run(() => new Promise<void>(resolve => atWork.push(resolve)), { concurrency: 10 })
-    await until(() => atWork.length === 10)
+    const inFlight: (() => void)[] = []
+    const running = consumer.run(() => new Promise<void>(resolve => inFlight.push(resolve)), { concurrency: 10 })
+    await until(() => inFlight.length === 10)
     consumer.seek('start')
-    for (const finish of atWork.splice(0)) finish()
-    await until(() => atWork.length === 10)
+    for (const finish of inFlight.splice(0)) finish()
+    await until(() => inFlight.length === 10)
     expect(consumer.checkpointIndex).toBe(0)
-    // Nothing is done a second time yet: a crash now must bring all of it again.
+    // No entry has been reprocessed yet, so a crash must redeliver all of them.
     await consumer.checkpoint()
-    const { wal: again } = await open({}, { fs: fs.crash({ seed: 0 }) })
-    const { value } = await again.consumer('view').entries().next()
+    const { wal: reopened } = await open({}, { fs: fs.crash({ seed: 0 }) })
+    const { value } = await reopened.consumer('view').entries().next()
     expect(value?.index).toBe(1)
-    await again.close()
-    for (const finish of atWork) finish()
+    await reopened.close()
+    for (const finish of inFlight) finish()
     await running.catch(() => undefined)
   })
 
-  it('lets no two entries of one key be with the handler', async () => {
+  it('never runs two entries of one key at once', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     const consumer = wal.consumer('view')
-    const atWork: (() => void)[] = []
-    const running = consumer.run(() => new Promise<void>(resolve => atWork.push(resolve)), {
+    const inFlight: (() => void)[] = []
+    const running = consumer.run(() => new Promise<void>(resolve => inFlight.push(resolve)), {
       concurrency: 3,
       key: () => 'same',
     })
-    await until(() => atWork.length === 1)
+    await until(() => inFlight.length === 1)
     consumer.seek('start')
     await turns(20)
-    expect(atWork).toHaveLength(1)
-    atWork[0]!()
-    await until(() => atWork.length === 2)
-    const closing = consumer.close()
-    atWork[1]!()
-    await Promise.all([closing, running])
+    expect(inFlight).toHaveLength(1)
+    inFlight[0]!()
+    await until(() => inFlight.length === 2)
+    const draining = consumer.drain()
+    inFlight[1]!()
+    await Promise.all([draining, running])
     expect(consumer.checkpointIndex).toBe(1)
     await wal.close()
   })
 })
 
-describe('a run with several entries at a time', () => {
-  it('ends with an entry that fails for good, though no further one comes', async () => {
+describe('a concurrent run', () => {
+  it('rejects on a failed entry while waiting for new entries', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     const handler = async ([entry]: readonly { index: number }[]) => {
@@ -104,8 +104,8 @@ describe('a run with several entries at a time', () => {
   })
 })
 
-describe('entries of a chunk in hand', () => {
-  it('are handed out no more once the reading was aborted', async () => {
+describe('entries()', () => {
+  it('drops buffered entries on abort', async () => {
     const { wal } = await open()
     await fill(wal, 5)
     const stop = new AbortController()
@@ -116,7 +116,7 @@ describe('entries of a chunk in hand', () => {
     await wal.close()
   })
 
-  it('are handed out no more once the consumer, or the log, was closed', async () => {
+  it('drops buffered entries when the consumer or the log closes', async () => {
     const { wal } = await open()
     await fill(wal, 5)
     const closed = wal.consumer('closed')
@@ -128,7 +128,7 @@ describe('entries of a chunk in hand', () => {
     expect(await others.next()).toEqual({ value: undefined, done: true })
   })
 
-  it('are dropped when they are removed at the end, and those in their place follow', async () => {
+  it('drops buffered entries that are truncated and delivers their replacements', async () => {
     const { wal } = await open()
     await fill(wal, 6)
     const consumer = wal.consumer('view')
@@ -149,7 +149,7 @@ describe('entries of a chunk in hand', () => {
     await wal.close()
   })
 
-  it('fail where one of those removed was handed out', async () => {
+  it('fails if a delivered entry is truncated', async () => {
     const { wal } = await open()
     await fill(wal, 6)
     const entries = wal.consumer('view').entries()

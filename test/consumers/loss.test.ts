@@ -4,8 +4,8 @@ import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { turns, walError } from '../helpers/waiting.js'
 import { fill, indexes, open, range, readUntil, runUntil } from './helpers.js'
 
-describe('what a consumer has read and the log has no longer', () => {
-  it('is told by truncateAfter, until it seeks', async () => {
+describe('a consumer whose entries were removed', () => {
+  it('fails after truncateAfter() until seek() is called', async () => {
     const { wal } = await open()
     await fill(wal, 10)
     const consumer = wal.consumer('view')
@@ -23,7 +23,7 @@ describe('what a consumer has read and the log has no longer', () => {
     await wal.close()
   })
 
-  it('is told to a run that goes on, and again after a restart', async () => {
+  it('fails its active run, and fails again after a restart', async () => {
     const { wal, fs } = await open()
     await fill(wal, 10)
     const consumer = wal.consumer('view')
@@ -34,12 +34,12 @@ describe('what a consumer has read and the log has no longer', () => {
     expect((await failing).lost).toBe('after')
     await fill(wal, 10)
     await wal.close()
-    const { wal: again } = await open({}, { fs })
-    expect((await walError(again.consumer('view').chunks().next(), 'WAL_TRUNCATED')).lost).toBe('after')
-    await again.close()
+    const { wal: reopened } = await open({}, { fs })
+    expect((await walError(reopened.consumer('view').chunks().next(), 'WAL_TRUNCATED')).lost).toBe('after')
+    await reopened.close()
   })
 
-  it('is told when it was in hand while it was taken back', async () => {
+  it('fails if it checkpoints a chunk that was truncated after delivery', async () => {
     const { wal, fs } = await open()
     await fill(wal, 10)
     const consumer = wal.consumer('view')
@@ -50,12 +50,12 @@ describe('what a consumer has read and the log has no longer', () => {
     await consumer.checkpoint()
     await walError(chunks.next(), 'WAL_TRUNCATED')
     await wal.close()
-    const { wal: again } = await open({}, { fs })
-    expect((await walError(again.consumer('view').chunks().next(), 'WAL_TRUNCATED')).lost).toBe('after')
-    await again.close()
+    const { wal: reopened } = await open({}, { fs })
+    expect((await walError(reopened.consumer('view').chunks().next(), 'WAL_TRUNCATED')).lost).toBe('after')
+    await reopened.close()
   })
 
-  it('is told when a part of what was in hand was acknowledged after it was taken back', async () => {
+  it('fails if it checkpoints part of a chunk that was truncated after delivery', async () => {
     const { wal } = await open()
     await fill(wal, 10)
     const consumer = wal.consumer('view')
@@ -69,8 +69,8 @@ describe('what a consumer has read and the log has no longer', () => {
     await wal.close()
   })
 
-  it('is no fault of ours where the log was cut and went on while the position was stored', async () => {
-    // Between the log's answer and what is done with it lie some microtasks: each of them is tried.
+  it('tolerates a truncation and an append during a checkpoint write', async () => {
+    // Try the truncation at each microtask between the durability check and the write.
     for (let microtasks = 0; microtasks < 20; microtasks++) {
       const { wal } = await open()
       await fill(wal, 3)
@@ -82,7 +82,7 @@ describe('what a consumer has read and the log has no longer', () => {
     }
   })
 
-  it('does not concern one that has not come that far', async () => {
+  it('is unaffected by a truncation after its checkpoint', async () => {
     const { wal } = await open()
     await fill(wal, 10)
     const consumer = wal.consumer('view')
@@ -95,7 +95,7 @@ describe('what a consumer has read and the log has no longer', () => {
     await wal.close()
   })
 
-  it('is told by a position too', async () => {
+  it('fails after seek() to a truncated position', async () => {
     const { wal } = await open()
     await fill(wal, 4)
     const consumer = wal.consumer('view')
@@ -116,7 +116,7 @@ describe('what a consumer has read and the log has no longer', () => {
     await wal.close()
   })
 
-  it('is told after a power cut took what was not synced', async () => {
+  it('fails after power loss removed unsynced entries that it had read', async () => {
     const { wal, fs } = await open({ sync: 'never' })
     await fill(wal, 4)
     await wal.sync()
@@ -124,20 +124,20 @@ describe('what a consumer has read and the log has no longer', () => {
     const consumer = wal.consumer('view')
     await consumer.chunks().next()
     const position = consumer.position!
-    const { wal: again } = await open({ sync: 'never' }, { fs: fs.crash({ seed: 0 }) })
-    expect(again.lastIndex).toBe(4)
-    await fill(again, 10)
-    const resumed = again.consumer('view')
+    const { wal: reopened } = await open({ sync: 'never' }, { fs: fs.crash({ seed: 0 }) })
+    expect(reopened.lastIndex).toBe(4)
+    await fill(reopened, 10)
+    const resumed = reopened.consumer('view')
     resumed.seek({ position })
     expect(await walError(resumed.chunks().next(), 'WAL_TRUNCATED')).toMatchObject({
       lost: 'after',
       firstIndex: 5,
       lastIndex: 8,
     })
-    await again.close()
+    await reopened.close()
   })
 
-  it('is told when the directory went back to an older copy', async () => {
+  it('fails after the log is restored from an older copy', async () => {
     const { wal, fs } = await open()
     await fill(wal, 4)
     const copy = fs.crashImage({ seed: 1 })
@@ -155,7 +155,7 @@ describe('what a consumer has read and the log has no longer', () => {
     await restored.close()
   })
 
-  it('was removed at the front: the missing range', async () => {
+  it('reports the range that truncateBefore() removed', async () => {
     const { wal } = await open({ segmentMaxBytes: 1 })
     await fill(wal, 10)
     const consumer = wal.consumer('view')
@@ -171,7 +171,7 @@ describe('what a consumer has read and the log has no longer', () => {
     await wal.close()
   })
 
-  it('was never there: the start moves as long as nothing was read', async () => {
+  it('follows firstIndex until its first read', async () => {
     const { wal } = await open({ segmentMaxBytes: 1 })
     await fill(wal, 10)
     const consumer = wal.consumer('view')
@@ -190,7 +190,7 @@ describe('what a consumer has read and the log has no longer', () => {
     [25, 'after'],
     [18, 'before'],
     [19, undefined],
-  ] as const)('after reset(20) a checkpoint at %i is lost: %s', async (index, lost) => {
+  ] as const)('with a checkpoint at %i reports lost: %s after reset(20)', async (index, lost) => {
     const { wal } = await open()
     await fill(wal, 30)
     const consumer = wal.consumer('view')
@@ -204,7 +204,7 @@ describe('what a consumer has read and the log has no longer', () => {
 })
 
 describe('a checkpoint file', () => {
-  it('that is damaged is never a silent reset', async () => {
+  it('fails reads instead of resetting if both slots are corrupt', async () => {
     const fs = new SimulatedFileSystem()
     const { wal } = await open({}, { fs })
     await fill(wal, 3)
@@ -215,19 +215,19 @@ describe('a checkpoint file', () => {
       '/log/consumers/view',
       bytes.map(byte => byte ^ 1),
     )
-    const { wal: again } = await open({}, { fs })
-    const consumer = again.consumer('view')
+    const { wal: reopened } = await open({}, { fs })
+    const consumer = reopened.consumer('view')
     expect((await walError(consumer.chunks().next(), 'WAL_CORRUPT')).message).toContain('/log/consumers/view')
-    expect(again.consumers()).toMatchObject([{ name: 'view', checkpointIndex: 0 }])
+    expect(reopened.consumers()).toMatchObject([{ name: 'view', checkpointIndex: 0 }])
     consumer.seek(3)
     expect(await runUntil(consumer, 3)).toEqual([3])
-    await again.close()
+    await reopened.close()
     const { wal: third } = await open({}, { fs })
     expect(third.consumer('view').checkpointIndex).toBe(3)
     await third.close()
   })
 
-  it('that is damaged in one slot loses one step at most', async () => {
+  it('loses at most one update if one slot is corrupt', async () => {
     const { wal, fs } = await open()
     await fill(wal, 3)
     const consumer = wal.consumer('view', { checkpointIntervalMs: 1 })
@@ -235,16 +235,16 @@ describe('a checkpoint file', () => {
     await wal.close()
     const bytes = fs.contents('/log/consumers/view')
     for (const slot of [0, 4096]) {
-      const damaged = Buffer.from(bytes)
-      damaged[slot + 60]! ^= 1
-      fs.place('/log/consumers/view', damaged)
-      const { wal: again } = await open({}, { fs })
-      expect(again.consumer('view').checkpointIndex).toBeGreaterThanOrEqual(2)
-      await again.close()
+      const corrupted = Buffer.from(bytes)
+      corrupted[slot + 60]! ^= 1
+      fs.place('/log/consumers/view', corrupted)
+      const { wal: reopened } = await open({}, { fs })
+      expect(reopened.consumer('view').checkpointIndex).toBeGreaterThanOrEqual(2)
+      await reopened.close()
     }
   })
 
-  it('of another log is refused', async () => {
+  it('is rejected if it belongs to another log', async () => {
     const fs = new SimulatedFileSystem()
     const { wal } = await open({}, { fs })
     await fill(wal, 3)
@@ -253,25 +253,25 @@ describe('a checkpoint file', () => {
     const other = new SimulatedFileSystem()
     await other.createDirectory('/shared')
     other.place('/shared/view', fs.contents('/shared/view'))
-    const { wal: stranger } = await open({}, { fs: other })
-    await fill(stranger, 3)
-    await walError(stranger.consumer('view', { directory: '/shared' }).chunks().next(), 'WAL_MISMATCH')
-    await stranger.close()
+    const { wal: otherLog } = await open({}, { fs: other })
+    await fill(otherLog, 3)
+    await walError(otherLog.consumer('view', { directory: '/shared' }).chunks().next(), 'WAL_MISMATCH')
+    await otherLog.close()
   })
 
-  it('of a later version is neither used nor overwritten', async () => {
+  it('is neither used nor overwritten if it has a newer version', async () => {
     const { wal, fs } = await open()
     await fill(wal, 3)
     await wal.consumer('view').checkpoint(2)
     await wal.close()
     const bytes = forgeVersion(fs.contents('/log/consumers/view'))
     fs.place('/log/consumers/view', bytes)
-    const { wal: again } = await open({}, { fs })
-    const consumer = again.consumer('view')
+    const { wal: reopened } = await open({}, { fs })
+    const consumer = reopened.consumer('view')
     await walError(consumer.chunks().next(), 'WAL_UNSUPPORTED_VERSION')
     expect(() => consumer.seek('start')).toThrow(expect.objectContaining({ code: 'WAL_UNSUPPORTED_VERSION' }))
     await walError(consumer.checkpoint(3), 'WAL_UNSUPPORTED_VERSION')
-    await again.close()
+    await reopened.close()
     expect(fs.contents('/log/consumers/view')).toEqual(bytes)
   })
 })

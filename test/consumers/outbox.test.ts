@@ -5,9 +5,8 @@ import { traced } from '../../src/telemetry/opentelemetry.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { fill, indexes, open, range } from './helpers.js'
+import { fill, indexes, open, range, runUntil } from './helpers.js'
 
-/** Collects what is logged at a level. */
 function recordingLogger() {
   const lines: string[] = []
   const note = (level: string) => (_: object, message?: string) => void lines.push(`${level}: ${message}`)
@@ -16,7 +15,7 @@ function recordingLogger() {
 }
 
 describe('a failure within a chunk', () => {
-  it('repeats nothing that the handler had noted before it', async () => {
+  it('does not redeliver entries that the handler checkpointed', async () => {
     const { wal } = await open()
     await fill(wal, 10)
     const consumer = wal.consumer('a')
@@ -35,12 +34,12 @@ describe('a failure within a chunk', () => {
   })
 })
 
-describe('what becomes of an entry that keeps failing', () => {
-  it('the judge is told how often and since when', async () => {
+describe('the error policy', () => {
+  it('passes the attempt number and the first failure time to onError', async () => {
     const clock = new ManualClock()
     const { wal } = await open({}, { clock })
     await fill(wal, 1)
-    const told: { attempt: number; firstFailedAt: number }[] = []
+    const attempts: { attempt: number; firstFailedAt: number }[] = []
     const began = clock.now()
     const running = wal.consumer('a').run(
       () => {
@@ -49,7 +48,7 @@ describe('what becomes of an entry that keeps failing', () => {
       {
         retry: { minDelayMs: 13 },
         onError: (_, __, failed) => {
-          told.push(failed)
+          attempts.push(failed)
           return failed.attempt < 3 ? 'retry' : 'stop'
         },
       },
@@ -60,14 +59,14 @@ describe('what becomes of an entry that keeps failing', () => {
       clock.advance(delay)
     }
     await expect(running).rejects.toThrow('no')
-    expect(told).toEqual([1, 2, 3].map(attempt => ({ attempt, firstFailedAt: began })))
+    expect(attempts).toEqual([1, 2, 3].map(attempt => ({ attempt, firstFailedAt: began })))
     await wal.close()
   })
 
   it.each([
-    ['skip', { then: 'skip' as const }, 'entry 2 was dropped'],
-    ['deadLetter', {}, 'entry 2 was put away as a dead letter'],
-  ])('after the last attempt: %s, with an event, a line and the state', async (event, last, line) => {
+    ['skip', { then: 'skip' as const }, 'entry skipped'],
+    ['deadLetter', {}, 'entry dead-lettered'],
+  ])('emits and logs %s after the last attempt', async (event, last, line) => {
     const clock = new ManualClock()
     const { lines, logger } = recordingLogger()
     const { wal } = await open({ logger }, { clock })
@@ -95,9 +94,9 @@ describe('what becomes of an entry that keeps failing', () => {
       ['retry', 2],
       [event, 2],
     ])
-    expect(lines.filter(each => each.includes('consumer a'))).toEqual([
-      'warn: consumer a: entry 2 has failed and is tried again',
-      `warn: consumer a: ${line}`,
+    expect(lines.filter(each => each.startsWith('warn: entry'))).toEqual([
+      'warn: entry failed, retrying',
+      `warn: ${line}`,
     ])
     expect(dead.durableIndex).toBe(event === 'deadLetter' ? 1 : 0)
     stop.abort()
@@ -106,12 +105,12 @@ describe('what becomes of an entry that keeps failing', () => {
     await Promise.all([wal.close(), dead.close()])
   })
 
-  it('a dead letter is stored before the position passes; one that cannot be stops the run', async () => {
+  it('stores a dead letter before advancing, and stops the run if that fails', async () => {
     const { wal } = await open()
     await fill(wal, 2)
     const consumer = wal.consumer('a')
     const seen: number[] = []
-    const deadLetter = async ({ index }: Entry<string>) => {
+    const deadLetter = async ({ index }: Entry<unknown>) => {
       await turns(3)
       seen.push(consumer.checkpointIndex)
       if (index === 2) throw new Error('no room')
@@ -120,12 +119,12 @@ describe('what becomes of an entry that keeps failing', () => {
     const error = await consumer.run(fail, { deadLetter }).catch(error => error)
     expect(error).toBeInstanceOf(AggregateError)
     expect(error.errors.map(({ message }: Error) => message)).toEqual(['no room', 'no'])
-    expect(error.message).toContain('Entry 2 could not be put away as a dead letter: no room')
+    expect(error.message).toContain('no room')
     expect([seen, consumer.checkpointIndex]).toEqual([[0, 1], 1])
     await wal.close()
   })
 
-  it('the code of a log that does not take the dead letter is that of the run', async () => {
+  it('rejects with the error code of the dead-letter log', async () => {
     const { wal } = await open()
     const { wal: dead } = await open({}, { fs: new SimulatedFileSystem() })
     await fill(wal, 1)
@@ -137,7 +136,7 @@ describe('what becomes of an entry that keeps failing', () => {
     await wal.close()
   })
 
-  it("'dead-letter' needs somewhere to put it", async () => {
+  it("rejects 'dead-letter' without a destination", async () => {
     const { wal } = await open()
     await walError(
       wal.consumer('a').run(() => {}, { onError: 'dead-letter' }),
@@ -150,7 +149,7 @@ describe('what becomes of an entry that keeps failing', () => {
     await wal.close()
   })
 
-  it('dead letters do not go into the log that is being read: they would come back for ever', async () => {
+  it('rejects the source log as its own dead-letter log', async () => {
     const { wal } = await open()
     for (const deadLetter of [wal, traced(wal, { tracer: trace.getTracer('test') })]) {
       const error = await walError(
@@ -162,7 +161,7 @@ describe('what becomes of an entry that keeps failing', () => {
     await wal.close()
   })
 
-  it('jitter takes a part of each pause away', async () => {
+  it('shortens each delay by a random fraction with jitter', async () => {
     const clock = new ManualClock()
     const { wal } = await open({}, { clock })
     await fill(wal, 1)
@@ -184,8 +183,8 @@ describe('what becomes of an entry that keeps failing', () => {
   })
 })
 
-describe('a run that has failed', () => {
-  it('rejects those who wait for its progress, says so, and tells those who ask later', async () => {
+describe('a failed run', () => {
+  it("rejects waiters and reports 'stopped' until the next run", async () => {
     const { lines, logger } = recordingLogger()
     const { wal } = await open({ logger })
     await fill(wal, 2)
@@ -200,7 +199,7 @@ describe('a run that has failed', () => {
     await turns(1)
     expect(stops).toEqual([error])
     expect(wal.consumers()[0]).toMatchObject({ state: 'stopped', error, active: false })
-    expect(lines).toContain('warn: consumer a: its run has stopped')
+    expect(lines).toContain('warn: consumer stopped')
     const running = consumer.run(() => {})
     await consumer.waitForCaughtUp()
     expect(wal.consumers()[0]).toMatchObject({ state: 'running' })
@@ -209,8 +208,8 @@ describe('a run that has failed', () => {
   })
 })
 
-describe('a second run under a name that is being read', () => {
-  it('is refused, and the first one, and who waits for it, do not notice', async () => {
+describe('a second run of an active consumer', () => {
+  it('is rejected without affecting the first run or its waiters', async () => {
     const { wal } = await open()
     await fill(wal, 2)
     const [first, second] = [wal.consumer('a'), wal.consumer('a')]
@@ -233,32 +232,32 @@ describe('a second run under a name that is being read', () => {
   })
 })
 
-describe('several entries at a time', () => {
-  /** A handler whose entries are finished by hand. */
-  async function scene(count: number, options: { concurrency?: number; key?: (entry: Entry<string>) => string }) {
+describe('concurrency', () => {
+  /** Starts a run whose handler calls stay pending until `finish()`. */
+  async function setup(count: number, options: { concurrency?: number; key?: (entry: Entry<string>) => string }) {
     const { wal } = await open()
     await fill(wal, count)
     const consumer = wal.consumer('a')
-    const open_ = new Map<number, () => void>()
+    const resolvers = new Map<number, () => void>()
     const started: number[] = []
     const stop = new AbortController()
     const running = consumer.run(
       ([entry]) =>
         new Promise<void>(resolve => {
           started.push(entry!.index)
-          open_.set(entry!.index, resolve)
+          resolvers.set(entry!.index, resolve)
         }),
       { ...options, signal: stop.signal },
     )
     const finish = async (...done: number[]) => {
-      for (const index of done) open_.get(index)!()
+      for (const index of done) resolvers.get(index)!()
       await turns(3)
     }
     return { wal, consumer, started, finish, stop, running }
   }
 
-  it('at most so many, and the position stays below the lowest that is not processed', async () => {
-    const { wal, consumer, started, finish, stop, running } = await scene(6, { concurrency: 3 })
+  it('limits the calls in flight and keeps the checkpoint before the oldest unfinished entry', async () => {
+    const { wal, consumer, started, finish, running } = await setup(6, { concurrency: 3 })
     await until(() => started.length === 3)
     await finish(2, 3)
     expect([started, consumer.checkpointIndex]).toEqual([[1, 2, 3, 4, 5], 0])
@@ -266,16 +265,14 @@ describe('several entries at a time', () => {
     expect([started, consumer.checkpointIndex]).toEqual([[1, 2, 3, 4, 5, 6], 3])
     await finish(6, 4)
     expect(consumer.checkpointIndex).toBe(4)
-    stop.abort()
-    await finish(5)
-    await running
+    await Promise.all([consumer.drain(), finish(5), running])
     expect(consumer.checkpointIndex).toBe(6)
     await wal.close()
   })
 
-  it('of one key one after the other, in order', async () => {
+  it('processes the entries of one key in order', async () => {
     const key = ({ index }: Entry<string>) => (index <= 3 ? 'slow' : `${index}`)
-    const { wal, started, finish, stop, running } = await scene(5, { concurrency: 4, key })
+    const { wal, started, finish, stop, running } = await setup(5, { concurrency: 4, key })
     await until(() => started.length === 3)
     expect(started).toEqual([1, 4, 5])
     await finish(4, 5)
@@ -290,17 +287,17 @@ describe('several entries at a time', () => {
 
   it.each([
     ['throws', () => JSON.parse('no key'), 'SyntaxError'],
-    ['gives a promise, whose order would be none', async () => 'a', 'TypeError'],
-  ])('a key that %s ends the run, also where others wait behind it', async (_, wrong, name) => {
+    ['returns a promise', async () => 'a', 'TypeError'],
+  ])('stops the run if the key function %s', async (_, wrong, name) => {
     const { wal } = await open()
     await wal.appendBatch(['1', '2', '3'])
     const key = ({ index }: Entry<string>) => (index === 2 ? (wrong() as string) : 'a')
     await expect(wal.consumer('a').run(() => undefined, { concurrency: 2, key })).rejects.toMatchObject({ name })
-    expect(wal.consumers()).toMatchObject([{ checkpointIndex: 0, state: 'stopped' }])
+    expect(wal.consumers()).toMatchObject([{ checkpointIndex: 1, state: 'stopped', failedIndex: 2 }])
     await wal.close()
   })
 
-  it('one that fails for good stops the run once the others are done, and repeats no other than those above it', async () => {
+  it('starts no new calls after a failure and checkpoints the entries before it', async () => {
     const { wal } = await open()
     await fill(wal, 20)
     const consumer = wal.consumer('a')
@@ -316,7 +313,102 @@ describe('several entries at a time', () => {
     await wal.close()
   })
 
-  it('a filter leaves no gap that the position could not pass', async () => {
+  it('finishes overtaken entries on drain(), so that none is delivered twice', async () => {
+    const key = ({ index }: Entry<string>) => (index === 3 ? 'b' : 'a')
+    const { wal, consumer, started, finish, running } = await setup(4, { concurrency: 2, key })
+    await until(() => started.length === 2)
+    const draining = consumer.drain()
+    await finish(3, 1)
+    await finish(2)
+    await Promise.all([draining, running])
+    expect([started, consumer.checkpointIndex]).toEqual([[1, 3, 2], 3])
+    await wal.close()
+  })
+
+  it('offers no position or checkpoint that skips an unfinished entry', async () => {
+    const { wal } = await open()
+    await fill(wal, 5)
+    const consumer = wal.consumer('a')
+    const positions: string[] = []
+    const running = consumer.run(
+      async (chunk, context) => {
+        if (chunk.firstIndex === 1) await until(() => positions.length === 12).then(() => Promise.reject('lost'))
+        await consumer.checkpoint(chunk.lastIndex)
+        positions.push(chunk.position, context.position, consumer.position!)
+      },
+      { concurrency: 4 },
+    )
+    await expect(running).rejects.toBe('lost')
+    expect(consumer.checkpointIndex).toBe(0)
+    for (const position of new Set(positions)) {
+      consumer.seek({ position })
+      expect(await runUntil(consumer, 5)).toEqual(range(1, 5))
+    }
+    await wal.close()
+  })
+
+  it('does not checkpoint the replacement of an entry that was truncated during its call', async () => {
+    const { wal, consumer, started, finish, running } = await setup(2, { concurrency: 2 })
+    await until(() => started.length === 2)
+    await wal.truncateAfter(1)
+    await fill(wal, 1)
+    await Promise.all([walError(running, 'WAL_TRUNCATED'), finish(1, 2)])
+    await walError(consumer.chunks().next(), 'WAL_TRUNCATED')
+    await wal.close()
+  })
+
+  it('processes other keys during backoff until the window is full', async () => {
+    const clock = new ManualClock()
+    const { wal } = await open({}, { clock })
+    await wal.appendBatch(range(1, 3000).map(String))
+    const consumer = wal.consumer('a')
+    const done: number[] = []
+    let isDown = true
+    const running = consumer.run(
+      ({ firstIndex }) => (isDown && firstIndex <= 4 ? Promise.reject(new Error('503')) : done.push(firstIndex)),
+      { concurrency: 4, key: ({ index }) => String(index === 5 ? 1 : index), onError: 'retry' },
+    )
+    await until(() => done.includes(1024))
+    await turns(20)
+    expect(done).toEqual(range(6, 1024))
+    isDown = false
+    clock.advance(100)
+    await consumer.waitForCaughtUp()
+    expect(done).toHaveLength(3000)
+    await Promise.all([wal.close(), running])
+  })
+
+  it('aborts only the call that timed out, and blocks its key until it settles', async () => {
+    const clock = new ManualClock()
+    const { wal } = await open({}, { clock })
+    await wal.appendBatch(['a', 'a', 'b'])
+    const consumer = wal.consumer('a')
+    const signals = new Map<number, AbortSignal>()
+    const errors: unknown[] = []
+    let isHung = true
+    const running = consumer.run(
+      async ({ firstIndex }, { signal }) => {
+        signals.set(firstIndex, signal)
+        if (firstIndex === 1) await until(() => !isHung)
+      },
+      {
+        concurrency: 2,
+        key: ({ data }) => data,
+        handlerTimeoutMs: 50,
+        deadLetter: async (_, e) => void errors.push(e),
+      },
+    )
+    await until(() => signals.size === 2)
+    clock.advance(50)
+    await turns(20)
+    expect([1, 2, 3].map(index => signals.get(index)?.aborted)).toEqual([true, undefined, false])
+    isHung = false
+    await consumer.waitForCaughtUp()
+    expect(errors).toMatchObject([{ code: 'WAL_TIMEOUT', index: 1 }])
+    await Promise.all([wal.close(), running])
+  })
+
+  it('advances the checkpoint past filtered entries', async () => {
     const { wal } = await open()
     await fill(wal, 40)
     const consumer = wal.consumer('a', { filter: ({ index }) => index % 7 === 0 })
@@ -328,7 +420,7 @@ describe('several entries at a time', () => {
     await running
   })
 
-  it('holds a bounded number of entries while one is stuck', async () => {
+  it('bounds the entries queued for a blocked key', async () => {
     const { wal } = await open({ sync: 'never' })
     await wal.appendBatch(Array.from({ length: 5000 }, (_, i) => `${i}`))
     const consumer = wal.consumer('a')
@@ -347,7 +439,7 @@ describe('several entries at a time', () => {
 })
 
 describe('positions and entries', () => {
-  it('each chunk has the position behind it, in and out of a run', async () => {
+  it('sets position on chunks from chunks() and run()', async () => {
     const { wal } = await open()
     await fill(wal, 4)
     const consumer = wal.consumer('a')
@@ -375,7 +467,7 @@ describe('positions and entries', () => {
     await wal.close()
   })
 
-  it('for await over a consumer gives entry by entry, and the position goes along', async () => {
+  it('advances the position entry by entry in for await', async () => {
     const { wal } = await open()
     await fill(wal, 5)
     const consumer = wal.consumer('a')

@@ -8,30 +8,30 @@ import { fill, open, range, runUntil } from './helpers.js'
 const retention = { maxSegments: 2 }
 const small = { segmentMaxBytes: 1 }
 
-/** Appends one entry after the other until retention has removed the first `index`. */
-async function fillUntilGone(wal: Wal<string>, index: number): Promise<void> {
+/** Appends until retention has deleted entry `index`. */
+async function fillUntilDeleted(wal: Wal<string>, index: number): Promise<void> {
   while (wal.firstIndex <= index) {
     await fill(wal, 1)
     if (wal.lastIndex > index + 1000) throw new Error(`entry ${index} stays`)
   }
 }
 
-/** Lets retention look a few times. */
-async function passes(wal: Wal<string>): Promise<void> {
+/** Triggers several retention passes. */
+async function runRetention(wal: Wal<string>): Promise<void> {
   for (let i = 0; i < 3; i++) {
     await wal.rotate()
     await new Promise(resolve => setTimeout(resolve, 20))
   }
 }
 
-/** Used bytes of the segments that hold entries of the range. */
-function bytesOf(wal: Wal<string>, from: number, to: number): number {
+/** Total size of the segments that overlap the range. */
+function segmentBytes(wal: Wal<string>, from: number, to: number): number {
   const held = wal.segments().filter(({ firstIndex, lastIndex }) => lastIndex >= from && firstIndex <= to)
   return held.reduce((sum, { bytes }) => sum + bytes, 0)
 }
 
 describe('retention', () => {
-  it('waits for what a consumer has not checkpointed, and tells it', async () => {
+  it("keeps entries that a consumer has not checkpointed and emits 'held'", async () => {
     const { wal } = await open({ ...small, retention })
     const consumer = wal.consumer('slow')
     const held: number[] = []
@@ -43,11 +43,11 @@ describe('retention', () => {
     expect(held.every(share => share > 0 && share < 1)).toBe(true)
     expect(wal.firstIndex).toBeLessThanOrEqual(3)
     expect(await runUntil(consumer, 13)).toEqual(range(3, 13))
-    await fillUntilGone(wal, 12)
+    await fillUntilDeleted(wal, 12)
     await wal.close()
   })
 
-  it('overtakes one that holds too much: told before, and the missing range by the next read', async () => {
+  it('warns and deletes beyond maxHeldBytes, and the next read reports the lost range', async () => {
     const { wal } = await open({ ...small, retention: { ...retention, maxHeldBytes: 50_000 } })
     const consumer = wal.consumer('slow')
     let warned = 0
@@ -56,53 +56,53 @@ describe('retention', () => {
     })
     await fill(wal, 2)
     await consumer.checkpoint(1)
-    await fillUntilGone(wal, 5)
+    await fillUntilDeleted(wal, 5)
     await until(() => warned > 0)
     const { firstIndex } = wal
     const error = await walError(consumer.chunks().next(), 'WAL_TRUNCATED')
     expect(error).toMatchObject({ lost: 'before', firstIndex: 2 })
-    // Retention may have gone on between the two looks.
+    // Retention may have advanced since `firstIndex` was read.
     expect(error.lastIndex).toBeGreaterThanOrEqual(firstIndex - 1)
     expect(error.lastIndex).toBeLessThan(wal.firstIndex)
     await wal.close()
   })
 
-  it('waits for what is stored, open or not, until it is deleted', async () => {
+  it('keeps entries for a closed consumer until it is deleted', async () => {
     const { wal } = await open({ ...small, retention })
     await fill(wal, 3)
     const closed = wal.consumer('closed')
     await closed.checkpoint(1)
     await closed.close()
     await fill(wal, 5)
-    await passes(wal)
+    await runRetention(wal)
     expect(wal.firstIndex).toBe(2)
     const [info] = wal.consumers()
     expect(info).toMatchObject({ name: 'closed', checkpointIndex: 1, active: false })
-    expect(info!.heldBytes).toBe(bytesOf(wal, 2, 7))
+    expect(info!.heldBytes).toBe(segmentBytes(wal, 2, 7))
     await wal.deleteConsumer('closed')
-    await fillUntilGone(wal, 6)
+    await fillUntilDeleted(wal, 6)
     await wal.close()
   })
 
-  it('does not wait for one that was deleted while somebody had it open, until it is used again', async () => {
+  it('ignores a deleted consumer with an open handle until it is used again', async () => {
     const { wal } = await open({ ...small, retention })
     await fill(wal, 3)
     const consumer = wal.consumer('open')
     await consumer.checkpoint(1)
     await fill(wal, 5)
-    await passes(wal)
+    await runRetention(wal)
     expect(wal.firstIndex).toBe(2)
     await wal.deleteConsumer('open')
-    await fillUntilGone(wal, 6)
+    await fillUntilDeleted(wal, 6)
     const { firstIndex } = wal
     await consumer.checkpoint(firstIndex)
     await fill(wal, 5)
-    await passes(wal)
+    await runRetention(wal)
     expect(wal.firstIndex).toBeLessThanOrEqual(firstIndex + 1)
     await wal.close()
   })
 
-  it('waits for one that is read again while it is being deleted', async () => {
+  it('keeps entries for a consumer that reads while it is being deleted', async () => {
     const { wal } = await open({ ...small, retention })
     await fill(wal, 3)
     const consumer = wal.consumer('view')
@@ -112,37 +112,37 @@ describe('retention', () => {
     expect((await entries.next()).value?.index).toBe(2)
     await deleted
     await fill(wal, 10)
-    await passes(wal)
+    await runRetention(wal)
     expect((await entries.next()).value?.index).toBe(3)
     await entries.return?.()
     await wal.close()
   })
 
-  it('waits for what is stored from the opening on, before anybody opens it', async () => {
+  it('keeps entries for a stored consumer that has not been opened since startup', async () => {
     const { wal, fs } = await open(small)
     await fill(wal, 3)
     const consumer = wal.consumer('view')
     await consumer.checkpoint(1)
     await fill(wal, 5)
     await wal.close()
-    const { wal: again } = await open({ ...small, retention }, { fs })
-    await fill(again, 2)
-    await passes(again)
-    expect(again.firstIndex).toBe(2)
-    expect(await runUntil(again.consumer('view'), 10)).toEqual(range(2, 10))
-    await fillUntilGone(again, 8)
-    await again.close()
+    const { wal: reopened } = await open({ ...small, retention }, { fs })
+    await fill(reopened, 2)
+    await runRetention(reopened)
+    expect(reopened.firstIndex).toBe(2)
+    expect(await runUntil(reopened.consumer('view'), 10)).toEqual(range(2, 10))
+    await fillUntilDeleted(reopened, 8)
+    await reopened.close()
   })
 
-  it('deletes one that nobody has looked at', async () => {
+  it('releases the hold of a consumer that is deleted without being opened', async () => {
     const { wal, fs } = await open(small)
     await fill(wal, 3)
     await wal.consumer('view').checkpoint(1)
     await wal.close()
-    const { wal: again } = await open({ ...small, retention }, { fs })
-    await again.deleteConsumer('view')
-    await fillUntilGone(again, 5)
-    await again.close()
+    const { wal: reopened } = await open({ ...small, retention }, { fs })
+    await reopened.deleteConsumer('view')
+    await fillUntilDeleted(reopened, 5)
+    await reopened.close()
   })
 
   it.each([
@@ -155,38 +155,38 @@ describe('retention', () => {
     await wal.consumer('view').checkpoint(1)
     await fill(wal, 6)
     await until(() => wal.firstIndex >= first)
-    await passes(wal)
+    await runRetention(wal)
     expect(wal.firstIndex === 2).toBe(first === 2)
     expect(wal.consumers()[0]!.heldBytes > 0).toBe(first === 2)
     await wal.close()
   })
 
-  it('never holds more than the disk has left, and says so before it overtakes one that is closed', async () => {
+  it('limits holds to the free disk space and warns before deleting held entries', async () => {
     const { wal, fs } = await open({ ...small, retention })
-    const told: { consumer: string; heldBytes: number; maxHeldBytes: number }[] = []
+    const warnings: { consumer: string; heldBytes: number; maxHeldBytes: number }[] = []
     const events = wal as unknown as EventEmitter
-    events.on('held', held => told.push(held))
+    events.on('held', held => warnings.push(held))
     await fill(wal, 3)
     const closed = wal.consumer('closed')
     await closed.checkpoint(1)
     await closed.close()
     await fill(wal, 4)
-    await passes(wal)
+    await runRetention(wal)
     expect(wal.firstIndex).toBe(2)
     fs.capacityBytes = fs.usedBytes + 5 * 4096
     await fill(wal, 30)
     expect(wal.lastIndex).toBe(37)
     expect(wal.status).toBe('open')
     await until(() => wal.firstIndex > 20)
-    expect(told.some(held => held.consumer === 'closed' && held.heldBytes > held.maxHeldBytes)).toBe(true)
+    expect(warnings.some(held => held.consumer === 'closed' && held.heldBytes > held.maxHeldBytes)).toBe(true)
     await wal.close()
   })
 
-  it('does not wait for one that begins later', async () => {
+  it("does not keep entries before a consumer's start position", async () => {
     const { wal } = await open({ ...small, retention })
     await fill(wal, 3)
     wal.consumer('late', { from: 'end' })
-    await fillUntilGone(wal, 3)
+    await fillUntilDeleted(wal, 3)
     await wal.close()
   })
 })

@@ -5,8 +5,8 @@ import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { fill, indexes, open, range, runUntil } from './helpers.js'
 
-/** Runs a handler that fails where it is told to, over five entries. */
-async function scene(fails: (index: number, call: number) => boolean, options: RunOptions<string> = {}) {
+/** Starts a run over five entries. The handler throws for entries that match `fails`. */
+async function setup(fails: (index: number, call: number) => boolean, options: RunOptions<string> = {}) {
   const clock = new ManualClock()
   const { wal } = await open({}, { clock })
   await fill(wal, 5)
@@ -25,7 +25,7 @@ async function scene(fails: (index: number, call: number) => boolean, options: R
 
 describe('a handler that fails', () => {
   it('stops the run at the entry that fails, with its error', async () => {
-    const { wal, consumer, calls, running } = await scene(index => index === 3)
+    const { wal, consumer, calls, running } = await setup(index => index === 3)
     await expect(running).rejects.toThrow('no 3')
     expect(calls).toEqual([range(1, 5), [1], [2], [3]])
     expect(consumer.checkpointIndex).toBe(2)
@@ -33,49 +33,49 @@ describe('a handler that fails', () => {
     await wal.close()
   })
 
-  it('goes on when the chunk passes entry by entry', async () => {
-    const { wal, consumer, calls } = await scene((_, call) => call === 1)
+  it('continues if the entries succeed individually', async () => {
+    const { wal, consumer, calls } = await setup((_, call) => call === 1)
     await consumer.waitForProcessed(5)
     expect(calls).toEqual([range(1, 5), [1], [2], [3], [4], [5]])
     await wal.close()
   })
 
   it('skips only the entries that fail, and reports them', async () => {
-    const { wal, consumer, skipped } = await scene(index => index % 2 === 0, { onError: 'skip' })
+    const { wal, consumer, skipped } = await setup(index => index % 2 === 0, { onError: 'skip' })
     await consumer.waitForProcessed(5)
     await turns(1)
     expect(skipped).toEqual([2, 4])
     await wal.close()
   })
 
-  it('tries again after longer and longer pauses, then stops', async () => {
+  it('is retried with exponential backoff up to the attempt limit', async () => {
     const retry = { attempts: 4, minDelayMs: 13, maxDelayMs: 33 }
-    const { clock, wal, calls, running } = await scene(index => index === 1, { onError: 'retry', retry })
-    const pauses: number[] = []
+    const { clock, wal, calls, running } = await setup(index => index === 1, { onError: 'retry', retry })
+    const delays: number[] = []
     for (const tries of [1, 2, 3]) {
       await until(() => calls.length === tries + 1 && clock.delays().some(ms => [13, 26, 33].includes(ms)))
-      pauses.push(clock.delays().find(ms => [13, 26, 33].includes(ms))!)
-      clock.advance(pauses.at(-1)!)
+      delays.push(clock.delays().find(ms => [13, 26, 33].includes(ms))!)
+      clock.advance(delays.at(-1)!)
     }
     await expect(running).rejects.toThrow('no 1')
-    expect(pauses).toEqual([13, 26, 33])
+    expect(delays).toEqual([13, 26, 33])
     expect(calls).toEqual([range(1, 5), [1], [1], [1], [1]])
     await wal.close()
   })
 
-  it('is judged by a function that is given the error and the entry', async () => {
-    const asked: [string, number][] = []
+  it('is passed to an onError function with the entry', async () => {
+    const failures: [string, number][] = []
     let tries = 0
     const onError: RunOptions<string>['onError'] = async (error, entry) => {
-      asked.push([(error as Error).message, entry.index])
+      failures.push([(error as Error).message, entry.index])
       if (entry.index === 2) return 'skip'
       return tries++ === 0 ? 'retry' : 'stop'
     }
-    const { clock, wal, calls, skipped, running } = await scene(index => index === 2 || index === 4, { onError })
+    const { clock, wal, calls, skipped, running } = await setup(index => index === 2 || index === 4, { onError })
     await until(() => clock.delays().includes(100))
     clock.advance(100)
     await expect(running).rejects.toThrow('no 4')
-    expect(asked).toEqual([
+    expect(failures).toEqual([
       ['no 2', 2],
       ['no 4', 4],
       ['no 4', 4],
@@ -85,16 +85,16 @@ describe('a handler that fails', () => {
     await wal.close()
   })
 
-  it('ends the run when the judge fails or says nonsense', async () => {
-    const broken = await scene(() => true, { onError: () => Promise.reject(new Error('no judge')) })
-    await expect(broken.running).rejects.toThrow('no judge')
+  it('stops the run if onError throws or returns an invalid decision', async () => {
+    const broken = await setup(() => true, { onError: () => Promise.reject(new Error('onError failed')) })
+    await expect(broken.running).rejects.toThrow('onError failed')
     await broken.wal.close()
-    const silent = await scene(() => true, { onError: () => undefined as never })
-    await expect(silent.running).rejects.toThrow("onError must say 'stop', 'retry' or 'skip', got undefined")
+    const silent = await setup(() => true, { onError: () => undefined as never })
+    await expect(silent.running).rejects.toThrow('got undefined')
     await silent.wal.close()
   })
 
-  it('can put what it cannot handle into another log', async () => {
+  it('lets onError append to another log before skipping', async () => {
     const { wal } = await open()
     const { wal: dead } = await open({}, { fs: new SimulatedFileSystem() })
     await fill(wal, 3)
@@ -117,7 +117,7 @@ describe('a handler that fails', () => {
     await running
   })
 
-  it('harms neither the log nor other consumers', async () => {
+  it('does not affect the log or other consumers', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     const bad = wal.consumer('bad').run(() => {
@@ -131,8 +131,52 @@ describe('a handler that fails', () => {
   })
 })
 
-describe('stopping', () => {
-  it('by signal lets the handler in hand finish, and stores its position', async () => {
+describe('stopping a run', () => {
+  it.each(['signal', 'close'])('keeps only explicit checkpoints if the handler returns early after %s', async how => {
+    const { wal } = await open()
+    await wal.appendBatch(range(1, 100).map(String))
+    const consumer = wal.consumer('view')
+    const stop = new AbortController()
+    const onError = vi.fn()
+    await consumer.run(
+      async () => {
+        await turns(1)
+        if (how === 'signal') stop.abort()
+        else void consumer.close()
+        await consumer.checkpoint(10)
+      },
+      { signal: stop.signal, onError },
+    )
+    // Outside the handler, checkpoint() must not cover the abandoned chunk either.
+    if (how === 'signal') await consumer.checkpoint()
+    expect(onError).not.toHaveBeenCalled()
+    expect(await runUntil(wal.consumer('view'), 100)).toEqual(range(11, 100))
+    await wal.close()
+  })
+
+  it('finishes and checkpoints the current chunk on drain(), without aborting the signal', async () => {
+    const { wal, fs } = await open({ sync: 'never' })
+    await wal.appendBatch(range(1, 6).map(String))
+    const consumer = wal.consumer('view')
+    const signals: AbortSignal[] = []
+    const running = consumer.run(
+      async (_, { signal }) => {
+        signals.push(signal)
+        await until(() => isDraining)
+      },
+      { chunkMaxEntries: 3 },
+    )
+    let isDraining = false
+    await until(() => signals.length === 1)
+    isDraining = true
+    await consumer.drain()
+    const { wal: reopened } = await open({}, { fs: fs.crashImage({ seed: 0 }) })
+    expect(reopened.consumer('view').checkpointIndex).toBe(3)
+    expect(signals.map(({ aborted }) => aborted)).toEqual([false])
+    await Promise.all([running, wal.close(), reopened.close()])
+  })
+
+  it('waits for the aborted handler and does not checkpoint its chunk', async () => {
     const { wal, fs } = await open()
     await fill(wal, 3)
     const stop = new AbortController()
@@ -147,12 +191,12 @@ describe('stopping', () => {
     )
     await running
     expect(sawAbort).toBe(true)
-    const { wal: again } = await open({}, { fs: fs.crash({ seed: 0 }) })
-    expect(again.consumer('view').checkpointIndex).toBe(3)
-    await again.close()
+    const { wal: reopened } = await open({}, { fs: fs.crash({ seed: 0 }) })
+    expect(reopened.consumer('view').checkpointIndex).toBe(0)
+    await reopened.close()
   })
 
-  it('by a signal that has aborted does nothing', async () => {
+  it('delivers nothing if the signal is already aborted', async () => {
     const { wal } = await open()
     await fill(wal, 1)
     const handler = vi.fn()
@@ -167,7 +211,7 @@ describe('stopping', () => {
     await wal.close()
   })
 
-  it('ends a read with the reason, and the name is free', async () => {
+  it('rejects a pending read with the abort reason and frees the name', async () => {
     const { wal } = await open()
     const stop = new AbortController()
     const next = wal.consumer('view').chunks({ signal: stop.signal }).next()
@@ -181,7 +225,7 @@ describe('stopping', () => {
     await wal.close()
   })
 
-  it('cuts a pause short; what failed comes again', async () => {
+  it('cancels a backoff and redelivers the entry in the next run', async () => {
     const clock = new ManualClock()
     const { wal } = await open({}, { clock })
     await fill(wal, 1)
@@ -199,7 +243,7 @@ describe('stopping', () => {
     await wal.close()
   })
 
-  it('a handler that gives up because it was told to stop is no failure', async () => {
+  it('does not count a rejection after the abort as a failure', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     const consumer = wal.consumer('view')
@@ -219,23 +263,25 @@ describe('stopping', () => {
     await wal.close()
   })
 
-  it('closing waits for a handler at work, and stores what it did', async () => {
+  it('lets the handler store a checkpoint while the log closes', async () => {
     const { wal, fs } = await open()
     await fill(wal, 2)
     const consumer = wal.consumer('view')
     let finish = () => {}
-    const running = consumer.run(() => new Promise<void>(resolve => void (finish = resolve)))
+    const running = consumer.run(() =>
+      new Promise<void>(resolve => void (finish = resolve)).then(() => consumer.checkpoint()),
+    )
     await until(() => consumer.position !== undefined)
     const closing = wal.close()
     await turns(20)
     finish()
     await Promise.all([closing, running])
-    const { wal: again } = await open({}, { fs })
-    expect(again.consumer('view').checkpointIndex).toBe(2)
-    await again.close()
+    const { wal: reopened } = await open({}, { fs })
+    expect(reopened.consumer('view').checkpointIndex).toBe(2)
+    await reopened.close()
   })
 
-  it('closing does not wait for ever for one that hangs, and nothing is stored once the log is free', async () => {
+  it('does not wait indefinitely for a hung handler and writes nothing after close()', async () => {
     const clock = new ManualClock()
     const { wal, fs } = await open({}, { clock })
     await fill(wal, 2)
@@ -256,43 +302,43 @@ describe('stopping', () => {
     expect(fs.operations).toBe(operations)
   })
 
-  it('from inside of the handler does not hang', async () => {
+  it('does not deadlock if the handler calls close()', async () => {
     const { wal } = await open()
     await fill(wal, 2)
     const consumer = wal.consumer('view')
     await consumer.run(() => consumer.close())
-    expect(wal.consumer('view').checkpointIndex).toBe(2)
+    expect(wal.consumer('view').checkpointIndex).toBe(0)
     await wal.close()
   })
 })
 
-describe('a handler that fails with what the log itself refuses', () => {
+describe('a handler whose append is rejected by the source log', () => {
   const options: [string, RunOptions<string>][] = [
-    ['drops', { onError: 'skip' }],
-    ['drops one by one', { onError: 'skip', chunkMaxEntries: 1 }],
-    ['drops, several at a time', { onError: 'skip', concurrency: 2 }],
-    ['puts away', { deadLetter: async () => {} }],
-    ['has the judge drop', { onError: () => 'skip' }],
+    ['skip', { onError: 'skip' }],
+    ['skip with single-entry chunks', { onError: 'skip', chunkMaxEntries: 1 }],
+    ['skip with concurrency', { onError: 'skip', concurrency: 2 }],
+    ['dead-letter', { deadLetter: async () => {} }],
+    ['an onError function', { onError: () => 'skip' }],
   ]
 
-  it.each(options)('%s nothing while the log is being closed: it comes again', async (_, running) => {
+  it.each(options)('loses no entry to %s while the log closes', async (_, running) => {
     const { wal, fs } = await open()
     await fill(wal, 3)
     const consumer = wal.consumer('view')
     let finish = () => {}
-    const atWork = new Promise<void>(resolve => void (finish = resolve))
-    const run = consumer.run(() => atWork.then(() => wal.append('result')), running)
+    const inFlight = new Promise<void>(resolve => void (finish = resolve))
+    const run = consumer.run(() => inFlight.then(() => wal.append('result')), running)
     await until(() => wal.consumers()[0]?.active === true)
     await turns(5)
     const closing = wal.close()
     finish()
     await Promise.all([closing, run])
-    const { wal: again } = await open({}, { fs })
-    expect(await runUntil(again.consumer('view'), 3)).toEqual([1, 2, 3])
-    await again.close()
+    const { wal: reopened } = await open({}, { fs })
+    expect(await runUntil(reopened.consumer('view'), 3)).toEqual([1, 2, 3])
+    await reopened.close()
   })
 
-  it.each(options)('%s nothing once the log has failed: the run does', async (_, running) => {
+  it.each(options)('loses no entry to %s after the log fails', async (_, running) => {
     const { wal, fs } = await open({ io: 'buffered' })
     await fill(wal, 3)
     fs.failNth(1, { filter: ({ kind, path }) => kind === 'sync' && !path.includes('consumers') })

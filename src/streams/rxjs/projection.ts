@@ -1,6 +1,5 @@
 import { Observable } from 'rxjs'
-import type { Chunk, ConsumerOptions, RunOptions, WalReader } from '../../core/types.js'
-import { onAbort } from '../../util/abort.js'
+import type { ConsumerChunk, ConsumerOptions, HandlerContext, RunOptions, WalReader } from '../../core/types.js'
 
 /** The value emitted by `projection()`. */
 export interface ProjectionProgress {
@@ -26,37 +25,32 @@ function getStoppingRuns(wal: object): Map<string, Promise<unknown>> {
  * Runs a named consumer while subscribed and emits its progress each time a checkpoint is stored. Completes when the
  * log closes, and errors if `WalConsumer.run()` rejects.
  *
- * Unsubscribing aborts the handler's signal. A new subscription, for example from `repeat` or `switchMap`, waits for
- * the previous handler call to settle and resumes from the checkpoint.
+ * Unsubscribing drains the run: the current handler call finishes and is checkpointed. A new subscription, for example
+ * from `repeat` or `switchMap`, waits for that and resumes after it. To abort the handler instead, use `signal`.
  */
 export function projection<T>(
   wal: WalReader<T>,
   name: string,
-  handler: (entries: Chunk<T>, context: { signal: AbortSignal }) => unknown,
+  handler: (entries: ConsumerChunk<T>, context: HandlerContext) => unknown,
   options: ProjectionOptions<T> = {},
 ): Observable<ProjectionProgress> {
   const {
     signal,
-    chunkMaxEntries,
-    chunkMaxBytes,
-    onError,
-    retry,
-    deadLetter,
-    concurrency,
-    key,
-    ref,
-    ...consumerOptions
+    from,
+    directory,
+    checkpointIntervalMs,
+    stallTimeoutMs,
+    filter,
+    filterMetadata,
+    skipGaps,
+    ...runOptions
   } = options
-  const limits = { chunkMaxEntries, chunkMaxBytes, concurrency, key, ref }
-  const runOptions = withoutUndefined({ ...limits, onError, retry, deadLetter })
+  const consumerOptions = { from, directory, checkpointIntervalMs, stallTimeoutMs, filter, filterMetadata, skipGaps }
   return new Observable(subscriber => {
     const consumer = wal.consumer(name, consumerOptions)
-    const stop = new AbortController()
     const consumerId = `${consumerOptions.directory ?? ''}/${name}`
     const stopping = getStoppingRuns(wal)
     const previous = stopping.get(consumerId)
-    if (signal?.aborted) stop.abort(signal.reason)
-    else if (signal) subscriber.add(onAbort(signal, reason => stop.abort(reason)))
     let lastEmitted = -1
     const emitProgress = () => {
       const { checkpointIndex, lagEntries } = consumer
@@ -67,7 +61,7 @@ export function projection<T>(
     const run = async () => {
       try {
         await previous
-        await consumer.run(handler, { ...runOptions, signal: stop.signal })
+        if (!subscriber.closed) await consumer.run(handler, { ...runOptions, signal })
       } finally {
         await consumer.close()
       }
@@ -78,12 +72,8 @@ export function projection<T>(
       error => subscriber.error(error),
     )
     subscriber.add(() => {
-      stop.abort()
+      void consumer.drain().catch(() => undefined) // The run reports a failed checkpoint write.
       stopping.set(consumerId, ended)
     })
   })
-}
-
-function withoutUndefined<T extends object>(options: T): { [Key in keyof T]?: NonNullable<T[Key]> } {
-  return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined)) as never
 }

@@ -1,5 +1,5 @@
-// `npm run soak:consumers -- --seconds 300 --seed 1`: a process that writes to a log and has consumers follow it is killed with
-// SIGKILL over and over. Each handler must be given every entry, in order, at least once; the view in SQLite exactly once.
+// Repeatedly kills a process that writes and consumes a log. Every handler must receive every entry in order at least
+// once, and the SQLite view exactly once. Options: --seconds 300 --seed 1.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -20,8 +20,8 @@ const { values } = parseArgs({
 })
 const seconds = Number(values.seconds)
 const seed = Number(values.seed)
-if (!(seconds > 0)) throw new TypeError('--seconds takes a number above 0')
-if (!Number.isSafeInteger(seed)) throw new TypeError('--seed takes an integer')
+if (!(seconds > 0)) throw new TypeError('--seconds must be a positive number')
+if (!Number.isSafeInteger(seed)) throw new TypeError('--seed must be an integer')
 
 const directory = mkdtempSync(join(tmpdir(), 'walrus-soak-'))
 const program = fileURLToPath(new URL('service.js', import.meta.url))
@@ -33,7 +33,7 @@ function start(round: number, mode: string) {
   })
 }
 
-/** Kills the service some moments after it has begun, sometimes before it is open. */
+/** Kills the service after a random delay, sometimes during startup. */
 async function runAndKill(round: number): Promise<void> {
   const service = start(round, 'write')
   const ended = once(service, 'exit')
@@ -41,10 +41,10 @@ async function runAndKill(round: number): Promise<void> {
   await setTimeout(Math.random() * 800)
   service.kill('SIGKILL')
   const [code, signal] = await ended
-  if (signal !== 'SIGKILL') throw new Error(`the service ended by itself, with code ${code}`)
+  if (signal !== 'SIGKILL') throw new Error(`the service exited unexpectedly with code ${code}`)
 }
 
-/** Lets the service come to the end; returns the last index of the log. */
+/** Lets the consumers catch up and returns the log's last index. */
 async function finish(round: number): Promise<number> {
   const service = start(round, 'finish')
   const ended = once(service, 'exit')
@@ -53,13 +53,13 @@ async function finish(round: number): Promise<number> {
     if (line.startsWith('last ')) last = Number(line.slice(5))
   })
   const [code] = await ended
-  if (code !== 0) throw new Error(`the service did not come to its end: code ${code}`)
+  if (code !== 0) throw new Error(`the final run exited with code ${code}`)
   return last
 }
 
 function journals() {
-  const of = (name: string, belongs: (index: number) => boolean = () => true) =>
-    checkJournal(join(directory, `${name}.journal`), belongs)
+  const of = (name: string, matches: (index: number) => boolean = () => true) =>
+    checkJournal(join(directory, `${name}.journal`), matches)
   return {
     plain: of('plain'),
     flaky: of('flaky'),
@@ -76,7 +76,7 @@ function checkView(): { count: number; last: number } {
   return summary
 }
 
-/** Plays until the time is over, and sums up what was seen. */
+/** Returns a summary line. */
 async function soak(): Promise<string> {
   const end = performance.now() + seconds * 1000
   let kills = 0
@@ -92,13 +92,13 @@ async function soak(): Promise<string> {
   const expected = { plain: last, flaky: last, thirds: last - (last % 3), pulled: last }
   for (const name of ['plain', 'flaky', 'thirds', 'pulled'] as const) {
     if (seen[name].last !== expected[name])
-      throw new Error(`consumer ${name} has come to entry ${seen[name].last} of ${last}`)
+      throw new Error(`consumer ${name} reached only entry ${seen[name].last} of ${last}`)
   }
-  if (checkView().last !== last) throw new Error(`the view has not come to entry ${last}`)
-  const again = Object.values(seen).reduce((sum, { given }) => sum + given, 0)
+  if (checkView().last !== last) throw new Error(`the view did not reach entry ${last}`)
+  const deliveries = Object.values(seen).reduce((sum, { delivered }) => sum + delivered, 0)
   return (
-    `consumers (seed ${seed}): ${kills} kills; ${number(last)} entries, given ${number(again)} times to four handlers, ` +
-    `0 left out, 0 out of order; in the view exactly once`
+    `consumers (seed ${seed}): ${kills} kills; ${number(last)} entries, delivered ${number(deliveries)} times to four handlers, ` +
+    `0 skipped, 0 out of order; in the view exactly once`
   )
 }
 
@@ -106,6 +106,6 @@ try {
   console.log(await soak())
   rmSync(directory, { recursive: true })
 } catch (error) {
-  console.error(`Seed ${seed} failed; what is left is in ${directory}.`)
+  console.error(`Seed ${seed} failed. Its files are in ${directory}.`)
   throw error
 }

@@ -1,7 +1,7 @@
 import { rmSync } from 'node:fs'
 import sqlite from 'node-sqlite3-wasm'
 
-/** A view in SQLite that refuses to see an entry twice, with the consumer's position in the same transaction. */
+/** A SQLite view that rejects duplicate entries and stores the consumer's position in the same transaction. */
 export class View {
   readonly #database: InstanceType<typeof sqlite.Database>
 
@@ -9,8 +9,8 @@ export class View {
     // This build of SQLite locks with a directory, which a killed process leaves behind.
     rmSync(`${path}.lock`, { recursive: true, force: true })
     this.#database = new sqlite.Database(path)
-    // Nor does it take back what a killed process had written of a transaction, unless there is a log of its own (findings/).
-    // What the system has survives SIGKILL; syncs would only leave the others less to do.
+    // This build also does not roll back a killed process's transaction except in WAL mode (see findings/). The page
+    // cache survives SIGKILL, so fsync is unnecessary.
     this.#database.exec(`
       PRAGMA locking_mode = EXCLUSIVE;
       PRAGMA journal_mode = WAL;
@@ -31,7 +31,6 @@ export class View {
     this.#database.exec('COMMIT')
   }
 
-  /** How many entries took effect, and the last of them. */
   summary(): { count: number; last: number } {
     return this.#database.get('SELECT count(*) AS count, coalesce(max(entry), 0) AS last FROM seen') as never
   }

@@ -1,0 +1,168 @@
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import {
+  bytes,
+  type Encoding,
+  json,
+  openWal,
+  type RunOptions,
+  type Wal,
+  type WalConsumer,
+  WalError,
+  type WalOptions,
+} from '../../src/index.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { walError } from '../helpers/waiting.js'
+import { indexes } from './helpers.js'
+
+async function open<In, Out>(encoding: Encoding<In, Out>, options: WalOptions = {}) {
+  const wal = await openWal('/log', { encoding, fileSystem: new SimulatedFileSystem(), ...options })
+  onTestFinished(() => wal.close())
+  return wal
+}
+
+/** Stores strings unchanged and reads them with `encoding`. */
+const unchecked = <T>({ name, decode }: Encoding<T>): Encoding<string, T> => ({
+  name,
+  decode,
+  encode: data => Buffer.from(data),
+})
+
+async function consume<T>(
+  wal: Wal<T, never>,
+  handler: Parameters<WalConsumer<T>['run']>[0],
+  options: NoInfer<RunOptions<T>>,
+) {
+  const consumer = wal.consumer('worker')
+  await Promise.all([consumer.run(handler, options), consumer.waitForCaughtUp().then(() => consumer.drain())])
+}
+
+describe.each([{}, { concurrency: 2 }])('run(handler, %j)', mode => {
+  const retry = { attempts: 3, minDelayMs: 1 }
+
+  it('gives each attempt and the dead letter the stored value, whatever the handler mutates', async () => {
+    const [wal, dead] = [await open(json<{ amount: number }>()), await open(json<{ amount: number }>())]
+    await wal.appendBatch([{ amount: 5 }, { amount: 5 }], { headers: { unit: 'EUR' } })
+    const seen = new Set<string>()
+    await consume(
+      wal,
+      entries => {
+        for (const entry of entries) {
+          seen.add(`${entry.data.amount} ${entry.headers?.unit}`)
+          entry.data.amount *= 100
+          entry.headers!.unit = 'cents'
+          entry.index = 99
+        }
+        throw new Error('503')
+      },
+      { ...mode, retry, deadLetter: dead },
+    )
+    expect([...seen]).toEqual(['5 EUR'])
+    expect(await dead.getRange(1, 2)).toContainEqual(
+      expect.objectContaining({
+        data: { amount: 5 },
+        headers: {
+          unit: 'EUR',
+          'walrus-source-index': '2',
+          'walrus-source-id': wal.entryId(2),
+          'walrus-consumer': 'worker',
+          'walrus-error': '503',
+        },
+      }),
+    )
+  })
+
+  it('isolates attempts from a handler that overwrites a Buffer', async () => {
+    const [wal, dead] = [await open(bytes()), await open(bytes())]
+    await wal.append('abc')
+    const seen: string[] = []
+    await consume(
+      wal,
+      ([entry]) => {
+        seen.push(String(entry!.data))
+        throw entry!.data.fill(0)
+      },
+      { ...mode, retry, deadLetter: dead },
+    )
+    expect([...seen, String(dead.getSync(1).data)]).toEqual(['abc', 'abc', 'abc', 'abc'])
+  })
+
+  const validate = (value: unknown) =>
+    typeof value === 'number' ? { value } : { issues: [{ message: 'not a number' }] }
+  const schema = { '~standard': { version: 1 as const, vendor: 'test', validate } }
+
+  it.each([
+    ['decoding', json(), '{\n"a'],
+    ['validation', json({ schema, validateOnRead: true }), '"two"'],
+    ['upcasting', json<unknown>({ upcast: value => (value as number).toFixed() }), '{"id":12345678901234567890}'],
+  ])('applies the error policy to an entry that fails %s', async (_, encoding, payload) => {
+    const wal = await open(unchecked(encoding))
+    const dead = await open({ ...bytes(), name: 'json' }, { format: 'ndjson' })
+    await wal.appendBatch(['1', payload, '3'])
+    await walError(
+      consume(wal, () => {}, mode),
+      'WAL_INVALID_ENTRY',
+    )
+    expect(wal.consumers()).toMatchObject([{ state: 'stopped', checkpointIndex: 1, failedIndex: 2 }])
+    const callback = vi.fn()
+    for (const policy of [{ onError: 'skip' as const }, { retry, deadLetter: dead }, { deadLetter: callback }]) {
+      const seen: number[] = []
+      wal.consumer('worker').seek('start')
+      await consume(wal, entries => seen.push(...indexes(entries)), { ...mode, ...policy })
+      expect(seen).toEqual([1, 3])
+    }
+    expect(String(dead.getSync(1).data)).toBe(payload)
+    expect(callback.mock.calls).toMatchObject([
+      [
+        { index: 2, data: undefined, bytes: Buffer.from(payload) },
+        { code: 'WAL_INVALID_ENTRY' },
+        { consumer: 'worker' },
+      ],
+    ])
+  })
+
+  it('does not upcast a dead letter twice', async () => {
+    const encoding = json<number>({ upcast: value => Number(value) * 100 })
+    const [wal, dead] = [await open(encoding), await open(encoding)]
+    await wal.append(5)
+    await consume(wal, () => Promise.reject(new Error('503')), { ...mode, deadLetter: dead })
+    expect(dead.getSync(1).data).toBe(500)
+  })
+
+  it('never skips corruption, I/O errors or truncated entries', async () => {
+    const fs = new SimulatedFileSystem()
+    const writer = await open(bytes(), { fileSystem: fs })
+    await writer.appendBatch(['first', 'second'])
+    const { path } = (await writer.rotate())!
+    await writer.close()
+    const wal = await open(bytes(), { fileSystem: fs })
+    const options = { ...mode, onError: 'skip' as const }
+    const contents = fs.contents(path)
+    contents[contents.indexOf('first')]! ^= 1
+    fs.place(path, contents)
+    wal.consumer('worker').seek(1)
+    fs.failNth(1, { filter: operation => operation.kind === 'read' && operation.path === path, sticky: true })
+    await walError(
+      consume(wal, () => {}, options),
+      'WAL_IO',
+    )
+    fs.clearFaults()
+    await walError(
+      consume(wal, () => {}, options),
+      'WAL_CORRUPT',
+    )
+    await wal.truncateBefore(3)
+    await walError(
+      consume(wal, () => {}, options),
+      'WAL_TRUNCATED',
+    )
+    expect(wal.consumer('worker').checkpointIndex).toBe(0)
+  })
+
+  it('does not skip an entry because its handler hit a storage error', async () => {
+    const wal = await open(bytes())
+    await wal.append('a')
+    const handler = () => Promise.reject(new WalError('WAL_NO_SPACE', 'The output log is full'))
+    await walError(consume(wal, handler, { ...mode, retry: { ...retry, then: 'skip' } }), 'WAL_NO_SPACE')
+    expect(wal.consumer('worker').checkpointIndex).toBe(0)
+  })
+})
