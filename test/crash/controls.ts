@@ -60,8 +60,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-store.js',
-        from: 'yield* this.#writer.writeTask(runs, before.offset);',
-        to: 'yield* this.#writer.writeTask(runs.slice(0, Math.max(1, runs.length - 1)), before.offset);',
+        from: 'const write = this.#writer.writeTask(runs, before.offset);',
+        to: 'const write = this.#writer.writeTask(runs.slice(0, Math.max(1, runs.length - 1)), before.offset);',
       },
     ],
     args: crash(),

@@ -331,8 +331,8 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'an index is believed whatever its checksum',
     file: 'src/segments/catalog/index-file.ts',
-    from: 'if (bytes === undefined || crc32OfAll(bytes) !== section.crc) return undefined',
-    to: 'if (bytes === undefined) return undefined',
+    from: 'return crc32OfAll(bytes) === crc ? bytes : undefined',
+    to: 'return bytes',
     suites: ['test/log/reading/segment-index.test.ts'],
   },
   {
