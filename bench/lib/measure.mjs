@@ -1,51 +1,54 @@
-// @ts-check
-// Sums over samples. A benchmark here reports medians and the spread around them, never a mean or a best case.
+import { fork, spawnSync } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
 
 /**
- * @param {ArrayLike<number>} samples
- * @param {number} fraction between 0 and 1
+ * Runs each entrant in its own process. Their rounds alternate, so that a change in machine load affects all of them.
+ * The result has one value per entrant and round, or `skipped` with a reason.
  */
-export function percentile(samples, fraction) {
-  if (samples.length === 0) return Number.NaN
-  const sorted = Float64Array.from(samples).sort()
-  return sorted[Math.min(sorted.length - 1, Math.floor(sorted.length * fraction))] ?? Number.NaN
-}
-
-/** @param {ArrayLike<number>} samples */
-export function median(samples) {
-  if (samples.length === 0) return Number.NaN
-  const sorted = Float64Array.from(samples).sort()
-  const middle = sorted.length >> 1
-  const upper = sorted[middle] ?? Number.NaN
-  return sorted.length % 2 === 1 ? upper : ((sorted[middle - 1] ?? Number.NaN) + upper) / 2
-}
-
-/** Latencies in microseconds, from samples in milliseconds. @param {ArrayLike<number>} milliseconds */
-export function latencies(milliseconds) {
-  return {
-    p50: percentile(milliseconds, 0.5) * 1000,
-    p99: percentile(milliseconds, 0.99) * 1000,
-    samples: milliseconds.length,
+export async function measure(workload, entrants, { directory, rounds, scale, cpu }) {
+  const { name, group, title, target } = workload
+  const unit = cpu && workload.unit === 'entries/s' ? 'µs CPU' : workload.unit
+  const temporary = mkdtempSync(join(directory, `${name}-`))
+  const workers = entrants.map((entrant, i) =>
+    startWorker({ ...entrant, name, unit, scale, directory: join(temporary, `${i}`), fixtures: join(directory, entrant.label) }),
+  )
+  try {
+    const skipped = (await Promise.all(workers.map(worker => worker.call('check')))).find(Boolean)
+    if (skipped) return { name, group, skipped }
+    await Promise.all(workers.map(worker => worker.call('setUp')))
+    // Write back the fixtures now, not during the first fsync that is measured.
+    spawnSync('sync')
+    if (!workload.singleRound) for (const worker of workers) await worker.call('round')
+    const samples = Object.fromEntries(entrants.map(({ label }) => [label, []]))
+    for (let round = 0; round < (workload.singleRound ? 1 : rounds); round++) {
+      for (const worker of round % 2 === 0 ? workers : workers.toReversed()) {
+        samples[worker.label].push(await worker.call('round'))
+      }
+    }
+    await Promise.all(workers.map(worker => worker.call('tearDown')))
+    return { name, group, title, unit, target, samples }
+  } finally {
+    await Promise.all(workers.map(worker => worker.stop()))
+    rmSync(temporary, { recursive: true, force: true, maxRetries: 5 })
   }
 }
 
-/** One turn of the event loop, so that commits in flight can be acknowledged. */
-export function turn() {
-  return new Promise(resolve => setImmediate(resolve))
-}
-
-/** @param {number} milliseconds */
-export function pause(milliseconds) {
-  return new Promise(resolve => setTimeout(resolve, milliseconds))
-}
-
-/** A cheap, repeatable source of positions below `count`. @param {number} count */
-export function randomPositions(count) {
-  let state = 0x9e3779b9
-  return () => {
-    state ^= state << 13
-    state ^= state >>> 17
-    state ^= state << 5
-    return (state >>> 0) % count
+function startWorker(config) {
+  const child = fork(new URL('worker.mjs', import.meta.url), [JSON.stringify(config)], { execArgv: ['--expose-gc'] })
+  const exited = once(child, 'exit').then(() => [])
+  return {
+    label: config.label,
+    async call(command) {
+      child.send(command)
+      const [reply] = await Promise.race([once(child, 'message'), exited])
+      if (reply === undefined) throw new Error(`${config.label} exited during ${command}`)
+      return reply.value
+    },
+    stop() {
+      if (child.connected) child.disconnect()
+      return exited
+    },
   }
 }

@@ -1,0 +1,61 @@
+// Runs one contender of one workload on commands from measure.mjs.
+import { existsSync, mkdirSync, renameSync } from 'node:fs'
+import { join } from 'node:path'
+import { workloads } from '../workloads/index.mjs'
+import { importBuild } from './stores.mjs'
+
+const ROUND_MS = 250
+
+const { name, contender, root, unit, scale, directory, fixtures } = JSON.parse(process.argv[2])
+const workload = workloads.find(candidate => candidate.name === name)
+const cleanups = []
+let step
+
+mkdirSync(directory)
+mkdirSync(fixtures, { recursive: true })
+const context = {
+  /** The checkout under test and its main module. */
+  root,
+  walrus: await importBuild(root),
+  /** An empty directory. */
+  directory,
+  scaled: size => Math.ceil(size * scale),
+  /** Registers a check or cleanup. They run in reverse order after the last round. */
+  after: cleanup => cleanups.unshift(cleanup),
+  /** Returns a directory that `create` fills once per run and contender. Later workloads reuse it. */
+  async fixture(id, create) {
+    const path = join(fixtures, id)
+    if (!existsSync(path)) {
+      const staging = join(directory, id)
+      mkdirSync(staging)
+      await create(staging)
+      renameSync(staging, path)
+    }
+    return path
+  },
+}
+
+const commands = {
+  check: () => workload.skip?.(context),
+  async setUp() {
+    step = await workload.contenders[contender](context)
+  },
+  async round() {
+    if (unit !== 'entries/s' && !unit.startsWith('µs')) return step()
+    const startCpu = process.cpuUsage()
+    const start = performance.now()
+    let operations = 0
+    do operations += await step()
+    while (performance.now() - start < ROUND_MS * scale)
+    const micros = (performance.now() - start) * 1000
+    const { user, system } = process.cpuUsage(startCpu)
+    if (unit === 'entries/s') return (operations / micros) * 1e6
+    return (unit === 'µs CPU' ? user + system : micros) / operations
+  },
+  async tearDown() {
+    for (const cleanup of cleanups) await cleanup()
+  },
+}
+
+process.on('message', async command => process.send({ value: await commands[command]() }))
+process.on('disconnect', () => process.exit())

@@ -1,0 +1,22 @@
+import { jetstream } from './jetstream.mjs'
+import { keys } from './keys.mjs'
+import { operations } from './operations.mjs'
+import { peers } from './peers.mjs'
+
+/**
+ * @typedef {object} Workload
+ * @property {string} name
+ * @property {string} title
+ * @property {string} unit For 'entries/s', 'µs' and 'µs CPU', the step is repeated and timed, and returns the number of
+ *   operations that it performed. For any other unit, it runs once per round and returns the measured value.
+ * @property {Record<string, (context: object) => Promise<() => number | Promise<number>>>} contenders Each sets up and
+ *   returns its step. The first must be 'walrus-wal'. See lib/worker.mjs for the context.
+ * @property {number} [target] Maximum cost relative to the other contender, or maximum value if there is none.
+ * @property {boolean} [singleRound] For counts that need no warm-up or repetition.
+ * @property {(context: object) => unknown} [skip] Returns a reason if the workload cannot run.
+ */
+
+/** @type {(Workload & { group: string })[]} */
+export const workloads = Object.entries({ peers, operations, keys, jetstream }).flatMap(([group, members]) =>
+  members.map(workload => ({ ...workload, group })),
+)

@@ -1,0 +1,165 @@
+// Keyed streams against an SQLite event table with a unique index, on 5 million JSON events over 1 million keys.
+import assert from 'node:assert/strict'
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { payloads, random, rawJsonEncoding, serializedJson, times } from '../lib/data.mjs'
+import { openSqlite } from '../lib/stores.mjs'
+
+const EVENTS = 5_000_000
+/** These keys have 20 events each, spread evenly over the log. The others share the remaining events. */
+const LONG_KEYS = 10_000
+const SHORT_KEYS = 990_000
+
+const randomLongKey = ({ scaled }) => `account-${random(scaled(LONG_KEYS)) - 1}`
+const randomShortKey = ({ scaled }) => `order-${random(scaled(SHORT_KEYS)) - 1}`
+
+/** Yields the key and version of every event, in batches. */
+function* history({ scaled }) {
+  const roundRobin = (prefix, keyCount) => {
+    let n = 0
+    return () => ({ key: `${prefix}-${n % keyCount}`, version: Math.ceil(++n / keyCount) })
+  }
+  const nextLong = roundRobin('account', scaled(LONG_KEYS))
+  const nextShort = roundRobin('order', scaled(SHORT_KEYS))
+  for (let remaining = scaled(EVENTS); remaining > 0; remaining -= 2500) {
+    yield times(Math.min(2500, remaining), i => (i % 25 === 0 ? nextLong() : nextShort()))
+  }
+}
+
+function keyedLog(context) {
+  return context.fixture('keyed', async directory => {
+    const wal = await context.walrus.openWal(directory, { encoding: rawJsonEncoding, sync: 'never' })
+    for (const batch of history(context)) await wal.appendEntries(batch.map(({ key }, i) => ({ key, data: serializedJson(i) })))
+    await wal.close()
+  })
+}
+
+async function openLog(context) {
+  const wal = await context.walrus.openWal(await keyedLog(context), { encoding: context.walrus.json() })
+  context.after(() => wal.close())
+  // Loads the index before the first round.
+  for (let i = 0; i < 2000; i++) assert.ok(await wal.version(randomShortKey(context)))
+  return wal
+}
+
+async function openDatabase(context) {
+  const insertSql = 'INSERT INTO events (key, version, data) VALUES (?, ?, ?)'
+  const directory = await context.fixture('keyed', async path => {
+    const db = await openSqlite(path, 'OFF')
+    db.pragma('journal_mode = MEMORY')
+    db.exec('CREATE TABLE events (id INTEGER PRIMARY KEY, key TEXT, version INTEGER, data TEXT); BEGIN')
+    const insert = db.prepare(insertSql)
+    const texts = times(2500, i => String(serializedJson(i)))
+    for (const batch of history(context)) for (const [i, { key, version }] of batch.entries()) insert.run(key, version, texts[i])
+    db.exec('CREATE UNIQUE INDEX by_key ON events (key, version); COMMIT').close()
+  })
+  const db = await openSqlite(directory)
+  context.after(() => db.close())
+  return {
+    db,
+    insert: db.prepare(insertSql),
+    version: db.prepare('SELECT max(version) FROM events WHERE key = ?').pluck(),
+    read: db.prepare('SELECT data FROM events WHERE key = ? ORDER BY version').pluck(),
+  }
+}
+
+const distinctKeys = context => [...new Set(times(100, () => randomShortKey(context)))]
+
+async function usedMemory() {
+  // Array buffers are freed in the background after a collection.
+  for (let i = 0; i < 3; i++) {
+    globalThis.gc()
+    await sleep(50)
+  }
+  const { heapUsed, arrayBuffers } = process.memoryUsage()
+  return heapUsed + arrayBuffers
+}
+
+async function skip({ walrus, directory }) {
+  const wal = await walrus.openWal(join(directory, 'probe'))
+  await wal.close()
+  return wal.version === undefined && 'a build has no keyed streams'
+}
+
+export const keys = [
+  {
+    name: 'key-version',
+    title: 'Version lookup',
+    unit: 'µs CPU',
+    target: 0.5,
+    contenders: {
+      async 'walrus-wal'(context) {
+        const wal = await openLog(context)
+        return async () => {
+          for (let i = 0; i < 100; i++) assert.ok(await wal.version(randomShortKey(context)))
+          return 100
+        }
+      },
+      async SQLite(context) {
+        const { version } = await openDatabase(context)
+        return () => {
+          for (let i = 0; i < 100; i++) assert.ok(version.get(randomShortKey(context)))
+          return 100
+        }
+      },
+    },
+  },
+  {
+    name: 'key-read',
+    title: 'Read a key with 20 events',
+    unit: 'µs CPU',
+    target: 2.5,
+    contenders: {
+      async 'walrus-wal'(context) {
+        const wal = await openLog(context)
+        return async () => {
+          assert.equal((await wal.replay({ key: randomLongKey(context) }).toArray()).length, 20)
+          return 1
+        }
+      },
+      async SQLite(context) {
+        const { read } = await openDatabase(context)
+        return () => {
+          assert.equal(read.all(randomLongKey(context)).map(text => JSON.parse(text)).length, 20)
+          return 1
+        }
+      },
+    },
+  },
+  {
+    name: 'key-memory',
+    title: 'Memory per key after opening and version lookups',
+    unit: 'B',
+    target: 32,
+    singleRound: true,
+    contenders: {
+      async 'walrus-wal'(context) {
+        await keyedLog(context)
+        return async () => {
+          const before = await usedMemory()
+          await openLog(context)
+          return ((await usedMemory()) - before) / context.scaled(LONG_KEYS + SHORT_KEYS)
+        }
+      },
+    },
+  },
+  // Last, because it modifies the shared fixture.
+  {
+    name: 'key-append',
+    title: 'Version lookup and checked durable append, 100 per commit',
+    unit: 'µs CPU',
+    target: 0.5,
+    contenders: {
+      async 'walrus-wal'(context) {
+        const wal = await openLog(context)
+        const append = async (key, i) => wal.append(payloads.json(i), { key, expectedVersion: await wal.version(key) })
+        return async () => (await Promise.all(distinctKeys(context).map(append))).length
+      },
+      async SQLite(context) {
+        const { db, insert, version } = await openDatabase(context)
+        const append = (key, i) => insert.run(key, version.get(key) + 1, JSON.stringify(payloads.json(i)))
+        return db.transaction(() => distinctKeys(context).map(append).length)
+      },
+    },
+  },
+].map(workload => ({ ...workload, skip }))
