@@ -52,29 +52,29 @@ export interface Sizes {
   /** A cursor's first window. Each later one is four times larger, so short reads stay cheap. */
   firstWindowBytes: number
   /** Budget for all read windows of a log. Within it, cursors use full windows and read ahead. */
-  fullWindowsBytes: number
+  windowBudgetBytes: number
   /** Window size once that budget is exceeded, unless an entry or batch needs more. */
   smallWindowBytes: number
   /** Default `chunkMaxBytes`. */
   chunkBytes: number
   /** Preferred chunk size where batch boundaries allow it. */
-  wantedChunkBytes: number
+  targetChunkBytes: number
   /** Maximum size of the tail cache. */
-  recentBytes: number
+  tailCacheBytes: number
   /** Maximum blocks in the tail cache. Each has about 1 kB of overhead. */
-  maxRecentPieces: number
+  maxTailCacheBlocks: number
   /** Reusable buffer for point reads. Larger reads allocate. */
   scratchBytes: number
   /** Largest gap between two entries that are read with one call. */
-  nearBytes: number
+  coalesceGapBytes: number
   /** Maximum size of a coalesced read. */
-  togetherMaxBytes: number
+  coalesceMaxBytes: number
   /** Scratch buffers kept for reuse. */
   maxScratches: number
   /** Distance between the offsets of an in-memory sparse index. */
-  thinApartBytes: number
+  sparseIntervalBytes: number
   /** Distance between the offsets of an index file. */
-  indexApartBytes: number
+  indexIntervalBytes: number
   /** Minimum distance between the commit boundaries at which a seek can start. */
   seekIntervalBytes: number
   /** Sealed segments up to this size get no index file. */
@@ -132,18 +132,18 @@ export const defaultSizes: Readonly<Sizes> = {
   turnBytes: 16 * MIB,
   liveWindowBytes: 256 * KIB,
   firstWindowBytes: 32 * KIB,
-  fullWindowsBytes: 32 * MIB,
+  windowBudgetBytes: 32 * MIB,
   smallWindowBytes: 64 * KIB,
   chunkBytes: MIB,
-  wantedChunkBytes: 128 * KIB,
-  recentBytes: 4 * MIB,
-  maxRecentPieces: 4096,
+  targetChunkBytes: 128 * KIB,
+  tailCacheBytes: 4 * MIB,
+  maxTailCacheBlocks: 4096,
   scratchBytes: 8 * KIB,
-  nearBytes: 16 * KIB,
-  togetherMaxBytes: 256 * KIB,
+  coalesceGapBytes: 16 * KIB,
+  coalesceMaxBytes: 256 * KIB,
   maxScratches: 64,
-  thinApartBytes: 4 * KIB,
-  indexApartBytes: 2 * KIB,
+  sparseIntervalBytes: 4 * KIB,
+  indexIntervalBytes: 2 * KIB,
   seekIntervalBytes: 64 * KIB,
   indexMinBytes: 4 * KIB,
   inventoryMinSegments: 64,

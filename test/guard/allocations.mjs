@@ -1,5 +1,5 @@
-// Prints, as JSON, how much memory the calls that programs make most often allocate, in bytes a call. Run with --expose-gc and a young
-// generation so large that nothing is collected meanwhile: then what is used afterwards is what was allocated.
+// Prints the bytes allocated per call as JSON. Run with --expose-gc and a young generation large enough to avoid any
+// collection, so that heap growth equals allocation.
 import { createHook } from 'node:async_hooks'
 import { PerformanceObserver } from 'node:perf_hooks'
 
@@ -8,7 +8,7 @@ const { openWal } = await import(library)
 
 const CALLS = 20_000
 const entry = Buffer.alloc(256, 'x')
-const figures = {}
+const results = {}
 let collections = 0
 new PerformanceObserver(list => (collections += list.getEntries().length)).observe({ entryTypes: ['gc'] })
 
@@ -16,19 +16,16 @@ const wal = await openWal(directory, { sync: 'never', highWaterMark: 64 << 20 })
 
 const RUNS = 5
 
-/**
- * The least of some runs, of each figure by itself: until code is compiled for good, and while it is being compiled, calls allocate more on
- * the heap, and a run beside which the disk is slow takes more buffers for what waits.
- */
+/** Takes the minimum of several runs, because unoptimized code and a slow disk both increase allocation. */
 async function measure(name, calls, run) {
-  const least = { heap: Infinity, buffers: Infinity, collections: 0 }
+  const minimum = { heap: Infinity, buffers: Infinity, collections: 0 }
   for (let i = 0; i < RUNS; i++) {
     const { heap, buffers, collections } = await measureOnce(calls, run)
-    least.heap = Math.min(least.heap, heap)
-    least.buffers = Math.min(least.buffers, buffers)
-    least.collections = Math.max(least.collections, collections)
+    minimum.heap = Math.min(minimum.heap, heap)
+    minimum.buffers = Math.min(minimum.buffers, buffers)
+    minimum.collections = Math.max(minimum.collections, collections)
   }
-  figures[name] = least
+  results[name] = minimum
 }
 
 async function measureOnce(calls, run) {
@@ -81,7 +78,7 @@ hook.enable()
 for (let i = 0; i < CALLS; i++) pending[i] = wal.append(entry)
 hook.disable()
 await Promise.all(pending)
-figures.promises = promises / CALLS
+results.promises = promises / CALLS
 
 await wal.close()
-console.log(JSON.stringify(figures))
+console.log(JSON.stringify(results))

@@ -10,10 +10,7 @@ import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { until } from '../helpers/waiting.js'
 import { CountingFileSystem } from './counting-file-system.js'
 
-/*
- * What the log asks of the file system, counted: these numbers are the same on any machine. A bound that is exceeded means that
- * something became dearer; one that is undercut may be lowered.
- */
+/* Counts file system calls, which detects performance regressions regardless of machine speed. */
 
 let directory: string
 let counting: CountingFileSystem
@@ -46,22 +43,22 @@ const SYNCS = /^sync segment/
 
 describe('a commit', () => {
   it.each(['buffered', 'auto'] as const)(
-    'of one append is one write, and a sync where writes are buffered: io %s',
+    'of one append takes one write, plus one fsync if buffered: io %s',
     async io => {
       const wal = await openCounted({ io })
       const syncs = wal.stats().io === 'direct' ? 0 : 1
-      await wal.append('the first clears a flag in the manifest')
+      await wal.append('clears the clean-shutdown flag')
       counting.clear()
       for (let i = 0; i < 20; i++) await wal.append(entry)
       expect([counting.calls(WRITES), counting.calls(SYNCS)]).toEqual([20, 20 * syncs])
-      // A look at the files, one in half a second, opens the segment at two places.
-      const looks = counting.calls(/^identify/)
+      // Each periodic ownership check opens the segment twice.
+      const ownershipChecks = counting.calls(/^identify/)
       const others = counting.calls(/manifest|syncDirectory|open|rename|truncate/)
-      expect(others, counting.toString()).toBeLessThanOrEqual(2 * looks)
+      expect(others, counting.toString()).toBeLessThanOrEqual(2 * ownershipChecks)
     },
   )
 
-  it('carries what many ask for at once', async () => {
+  it('groups concurrent appends', async () => {
     const wal = await openCounted({ io: 'buffered' })
     await wal.append('first')
     counting.clear()
@@ -70,23 +67,23 @@ describe('a commit', () => {
     expect(counting.calls(SYNCS), counting.toString()).toBeLessThanOrEqual(2)
   })
 
-  it('comes with a mark for other processes every ten milliseconds at most, but for the first after a rest', async () => {
+  it('updates the watermark at most every 10 ms, except after an idle period', async () => {
     const wal = await openCounted()
     counting.clear()
     const started = performance.now()
-    let rests = 0
+    let idlePeriods = 0
     for (let i = 0; i < 300; i++) {
       const before = performance.now()
       await wal.append(entry)
-      // A disk that takes its time makes a rest too.
-      if (performance.now() - before > 1.5) rests++
+      // A slow write also counts as an idle period.
+      if (performance.now() - before > 1.5) idlePeriods++
     }
-    const marks = counting.calls(/^write watermark/)
-    expect(marks).toBeLessThanOrEqual((performance.now() - started) / 10 + 1 + rests)
-    expect(counting.calls(/^sync mark/)).toBe(0)
+    const watermarkWrites = counting.calls(/^write watermark/)
+    expect(watermarkWrites).toBeLessThanOrEqual((performance.now() - started) / 10 + 1 + idlePeriods)
+    expect(counting.calls(/^sync watermark/)).toBe(0)
   })
 
-  it('among many, each of which takes the disk long, has no mark of its own, and the size of the file is asked for after a rest only', async () => {
+  it('on a slow, busy disk neither updates the watermark nor checks the file size every time', async () => {
     const clock = new ManualClock()
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { clock })
@@ -95,9 +92,9 @@ describe('a commit', () => {
     const sizes = vi.spyOn(SimulatedFile.prototype, 'sizeSync')
     const began = clock.monotonic()
     let commits = 0
-    let marks = 0
+    let watermarkWrites = 0
     fs.slow = ({ kind, path }) => {
-      if (kind === 'write' && path.endsWith('watermark')) marks++
+      if (kind === 'write' && path.endsWith('watermark')) watermarkWrites++
       if (kind !== 'write' || !path.endsWith('.wal')) return undefined
       clock.advance(5)
       if (++commits < 40) wal.submit(entry)
@@ -106,13 +103,13 @@ describe('a commit', () => {
     await wal.append(entry)
     await until(() => commits === 40)
     await wal.waitForCommit(wal.lastIndex)
-    expect(marks).toBeLessThanOrEqual((clock.monotonic() - began) / 10 + 1)
+    expect(watermarkWrites).toBeLessThanOrEqual((clock.monotonic() - began) / 10 + 1)
     expect(sizes).toHaveBeenCalledOnce()
     sizes.mockRestore()
     await wal.close()
   })
 
-  it('has its mark at once where it comes after a rest', async () => {
+  it('updates the watermark immediately after an idle period', async () => {
     const wal = await openCounted()
     await wal.append(entry)
     counting.clear()
@@ -125,7 +122,7 @@ describe('a commit', () => {
 })
 
 describe('a rotation', () => {
-  it('costs the same whether the log has few segments or many', async () => {
+  it('makes the same number of calls regardless of the segment count', async () => {
     const wal = await openCounted()
     const costs: number[] = []
     for (let i = 0; i < 60; i++) {
@@ -133,17 +130,16 @@ describe('a rotation', () => {
       counting.clear()
       await wal.rotate()
       costs.push(counting.calls(/^(?!identify|.*mark)/))
-      // Which file was made and which opened; before the link, before the manifest and now and then a look at what is open, by its names
-      // and by each of its descriptors.
+      // Ownership checks run before the link, before the manifest update and periodically.
       expect(counting.calls(/^identify/), counting.toString()).toBeLessThanOrEqual(14)
     }
     expect(new Set(costs.slice(1)).size).toBe(1)
-    // Look for a leftover; create, header, sync, close; link, unlink, sync of the directory; open, close what was; manifest, sync.
+    // Orphan check; create, write, fsync, close; link, unlink, directory fsync; open, close; manifest write, fsync.
     expect(costs[1], counting.toString()).toBeLessThanOrEqual(12)
   })
 })
 
-describe('an opening', () => {
+describe('openWal()', () => {
   async function costOfOpening(segments: number): Promise<number> {
     const wal = await openCounted()
     for (let i = 0; i < segments; i++) {
@@ -158,13 +154,13 @@ describe('an opening', () => {
     return cost
   }
 
-  it('asks three things of a sealed segment: to be opened, read once, and closed', async () => {
+  it('makes three calls per sealed segment: open, read and close', async () => {
     const [few, many] = [await costOfOpening(10), await costOfOpening(50)]
     expect(many - few).toBe(40 * 3)
     expect(few - 10 * 3).toBeLessThanOrEqual(30)
   })
 
-  it('after a crash reads the unfinished segment once, and no other, beside their headers', async () => {
+  it('scans only the active segment after a crash', async () => {
     const wal = await openCounted({ segmentMaxBytes: 8 << 20 })
     for (let i = 0; i < 60; i++) await wal.appendBatch(batchOf(1000))
     const { bytes } = wal.segments().at(-1)!
@@ -175,14 +171,14 @@ describe('an opening', () => {
     directory = copy
     await openCounted({ segmentMaxBytes: 8 << 20 })
     expect(open?.recoveryReport.clean).toBe(false)
-    // Windows begin with a commit, so those that a window cut are read twice in part; then come the last commits, to be copied.
+    // A commit that crosses a window boundary is partly read twice, and the last commits are read again to be copied.
     const headers = (sealed + 1) * 4096
     expect(counting.bytes(/^read\w* segment/) - headers, counting.toString()).toBeLessThan(bytes * 2.2)
     expect(counting.calls(/^read segment/)).toBe(0)
     expect(counting.calls(/^(sync|syncDirectory) /), counting.toString()).toBeLessThanOrEqual(6)
   })
 
-  it('of much that is unfinished lets the event loop turn meanwhile', async () => {
+  it('yields to the event loop during a long recovery', async () => {
     const wal = await openCounted()
     for (let i = 0; i < 130; i++) await wal.appendBatch(batchOf(1000))
     const copy = await crashCopy(directory)
@@ -208,7 +204,7 @@ describe('an opening', () => {
 })
 
 describe('reading', () => {
-  it('an entry by its index is one read, of what lies between two places that the index knows', async () => {
+  it('an entry by index takes one small read', async () => {
     const wal = await openCounted()
     await wal.appendBatch(batchOf(5000))
     await wal.rotate()
@@ -224,8 +220,8 @@ describe('reading', () => {
   it.each([
     ['in the middle of a large commit', 12_345, 12_354],
     ['across commits', 997, 1036],
-    ['of more than are read one by one', 30_100, 30_149],
-  ])('a few entries %s is one read, of little more than they take', async (_, from, to) => {
+    ['in a range of 50', 30_100, 30_149],
+  ])('a few entries %s takes one small read', async (_, from, to) => {
     const wal = await openCounted()
     for (let i = 0; i < 40; i++) await wal.appendBatch(batchOf(1000))
     await wal.rotate()
@@ -238,7 +234,7 @@ describe('reading', () => {
     expect(counting.bytes(/^read segment/)).toBeLessThanOrEqual((to - from + 1) * 288 + 4096)
   })
 
-  it('entries that are asked for together are one read where they are neighbours', async () => {
+  it('nearby entries together coalesces the reads', async () => {
     const wal = await openCounted()
     for (let i = 0; i < 20; i++) await wal.appendBatch(batchOf(1000))
     await wal.rotate()
@@ -249,7 +245,7 @@ describe('reading', () => {
     expect(counting.calls(/^read segment/), counting.toString()).toBe(3)
   })
 
-  it('from anywhere begins with a few kilobytes, whoever then leaves', async () => {
+  it('from any index starts with small reads', async () => {
     const wal = await openCounted()
     for (let i = 0; i < 10; i++) {
       for (let j = 0; j < 4000; j++) wal.submit(entry)
@@ -264,7 +260,7 @@ describe('reading', () => {
     }
   })
 
-  it.each(['get', 'getSync'] as const)('the first %s in a sealed segment is three reads at most', async call => {
+  it.each(['get', 'getSync'] as const)('with %s for the first time in a sealed segment takes at most three reads', async call => {
     const wal = await openCounted()
     for (let i = 0; i < 40; i++) await wal.appendBatch(batchOf(1000))
     await wal.rotate()
@@ -276,7 +272,7 @@ describe('reading', () => {
     expect(counting.bytes(/^read/)).toBeLessThanOrEqual(80 << 10)
   })
 
-  it('the log in order is little more than one read a megabyte', async () => {
+  it('sequentially takes fewer than two reads per MiB', async () => {
     const wal = await openCounted()
     for (let i = 0; i < 40; i++) await wal.appendBatch(batchOf(1000))
     await wal.rotate()
@@ -289,7 +285,7 @@ describe('reading', () => {
     expect(counting.bytes(/ segment$/)).toBeLessThan(mebibytes * 1.7 * (1 << 20))
   })
 
-  it('what a busy writer has made of full commits is read once', async () => {
+  it('full-size commits does not read them twice', async () => {
     const wal = await openCounted()
     for (let i = 0; i < 40_000; i++) {
       wal.submit(entry)
@@ -304,7 +300,7 @@ describe('reading', () => {
   })
 })
 
-/** The directory as it would be if the process were killed now. */
+/** Copies the directory as a killed process would leave it. */
 async function crashCopy(of: string): Promise<string> {
   const { cp } = await import('node:fs/promises')
   const copy = mkdtempSync(join(tmpdir(), 'walrus-calls-'))

@@ -1,7 +1,7 @@
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { File, FileSystem } from '../../src/file-system/types.js'
 
-/** The real file system, which counts what it is asked: each call by its name and the kind of file it concerns, `read segment`. */
+/** Wraps a file system and counts calls by method and file, with keys such as `read segment`. */
 export class CountingFileSystem {
   readonly fileSystem: FileSystem
   #calls = new Map<string, number>()
@@ -16,36 +16,34 @@ export class CountingFileSystem {
         return (...args: unknown[]) => {
           count(name, String(args[0]))
           const result = Reflect.apply(call, fs, args) as unknown
-          if (name === 'openSync') return this.#watched(result as File)
-          if (name === 'open') return (result as Promise<File>).then(file => this.#watched(file))
+          if (name === 'openSync') return this.#wrap(result as File)
+          if (name === 'open') return (result as Promise<File>).then(file => this.#wrap(file))
           return result
         }
       },
     })
   }
 
-  /** Forgets what was counted so far. */
   clear(): void {
     this.#calls = new Map()
     this.#bytes = new Map()
   }
 
-  /** How often something was asked: of all names and kinds that `wanted` matches, blocking or not. */
-  calls(wanted: RegExp = /./): number {
-    return sum(this.#calls, wanted)
+  /** Number of calls whose key matches. */
+  calls(pattern: RegExp = /./): number {
+    return sum(this.#calls, pattern)
   }
 
-  /** Bytes that were asked for, of reads and writes that `wanted` matches. */
-  bytes(wanted: RegExp): number {
-    return sum(this.#bytes, wanted)
+  /** Bytes requested by the reads and writes whose key matches. */
+  bytes(pattern: RegExp): number {
+    return sum(this.#bytes, pattern)
   }
 
-  /** What was counted, for a message. */
   toString(): string {
     return [...this.#calls].map(([name, times]) => `${name}: ${times}`).join(', ')
   }
 
-  #watched(file: File): File {
+  #wrap(file: File): File {
     return new Proxy(file, {
       get: (target, name: keyof File) => {
         const call = target[name]
@@ -71,8 +69,8 @@ function keyOf(name: string, path: string): string {
   return `${name} ${file.endsWith('.wal') || file === 'next.tmp' ? 'segment' : file}`
 }
 
-function sum(counted: ReadonlyMap<string, number>, wanted: RegExp): number {
+function sum(counted: ReadonlyMap<string, number>, pattern: RegExp): number {
   let total = 0
-  for (const [key, n] of counted) if (wanted.test(key)) total += n
+  for (const [key, n] of counted) if (pattern.test(key)) total += n
   return total
 }

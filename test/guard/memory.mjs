@@ -1,4 +1,4 @@
-// Prints, as JSON, what following a log costs in memory. Run with --expose-gc.
+// Prints the memory cost of tailing a log as JSON. Run with --expose-gc.
 import { existsSync, readFileSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
@@ -11,13 +11,12 @@ const ENTRY_BYTES = 256
 const TAILS = 100
 const PARKED = 1000
 const STATUS = '/proc/self/status'
-/** What Linux tells by getrusage begins with what the test runner had taken: growth below that would go unseen. */
+/** On Linux, maxRSS is inherited from the test runner and would hide smaller peaks. */
 const peakKib = () =>
   existsSync(STATUS) ? Number(/VmHWM:\s+(\d+)/.exec(readFileSync(STATUS, 'utf8'))[1]) : process.resourceUsage().maxRSS
 const peakMb = () => peakKib() / 1024
 const turn = () => new Promise(resolve => setTimeout(resolve, 20))
 
-/** Bytes that are alive, on the heap and beside it. */
 async function aliveBytes() {
   await turn()
   globalThis.gc()
@@ -41,33 +40,33 @@ function payloads(bytes) {
 }
 
 const wal = await openWal(directory)
-const figures = { startMb: peakMb() }
+const results = { startMb: peakMb() }
 
-// Readers that keep up, while a lot is written, and a replay of it.
+// Tails that keep up with a bulk write, followed by a replay.
 let delivered = 0
 const stopping = new AbortController()
 const following = Array.from({ length: TAILS }, async () => {
   for await (const chunk of wal.tail({ from: 'end', signal: stopping.signal }).chunks()) delivered += chunk.length
 }).map(tail => tail.catch(() => undefined))
 await pipeline(payloads(64 * MIB), wal.writable())
-figures.afterFirstMb = peakMb()
+results.afterFirstMb = peakMb()
 await pipeline(payloads(192 * MIB), wal.writable())
 let replayed = 0
 for await (const chunk of wal.replay().chunks()) replayed += chunk.length
-figures.peakMb = peakMb()
-figures.delivered = delivered / TAILS
-figures.replayed = replayed
+results.peakMb = peakMb()
+results.delivered = delivered / TAILS
+results.replayed = replayed
 stopping.abort()
 await Promise.all(following)
 
-// Readers that wait, and readers that have taken one chunk and never come back.
+// Idle tails, which then read one chunk and stall.
 const before = await aliveBytes()
 const open = Array.from({ length: PARKED }, () => wal.tail({ from: 'end' }).chunks())
 const first = open.map(chunks => chunks.next())
-figures.bytesPerParked = ((await aliveBytes()) - before) / PARKED
+results.bytesPerParked = ((await aliveBytes()) - before) / PARKED
 await pipeline(payloads(64 * MIB), wal.writable())
 await Promise.all(first)
-figures.bytesPerSlow = ((await aliveBytes()) - before) / PARKED
+results.bytesPerSlow = ((await aliveBytes()) - before) / PARKED
 for (const chunks of open) await chunks.return()
 await wal.close()
-console.log(JSON.stringify(figures))
+console.log(JSON.stringify(results))

@@ -6,7 +6,7 @@ import { bytes } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { CountingFileSystem } from './counting-file-system.js'
 
-it('reading backwards asks for each byte of the log a few times at most, in few reads', async () => {
+it('reverse replay reads less than 1.6 times the size of the log', async () => {
   const root = mkdtempSync(join(tmpdir(), 'walrus-reverse-'))
   onTestFinished(() => rmSync(root, { recursive: true }))
   const counting = new CountingFileSystem()

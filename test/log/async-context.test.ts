@@ -6,57 +6,57 @@ import { until } from '../helpers/waiting.js'
 
 const context = new AsyncLocalStorage<string>()
 
-/** What docs/guides/writing-and-reading.md says of AsyncLocalStorage. */
-it('who awaits keeps the context; who is called back gets that of whoever brought it about, unless bound', async () => {
+/** Verifies the AsyncLocalStorage behavior described in docs/guides/writing-and-reading.md. */
+it('await preserves the async context, and unbound listeners inherit that of the append', async () => {
   const seen = new Map<string, Set<string | undefined>>()
-  const note = (what: string) => seen.set(what, (seen.get(what) ?? new Set()).add(context.getStore()))
+  const record = (label: string) => seen.set(label, (seen.get(label) ?? new Set()).add(context.getStore()))
   const encoding = {
-    name: 'noting',
+    name: 'recording',
     encode: (data: string) => {
-      note('encode')
+      record('encode')
       return Buffer.from(data)
     },
     decode: (stored: Buffer) => String(stored),
   }
   const wal = await openLog(new SimulatedFileSystem(), { encoding })
   context.run('listening', () => {
-    wal.on('commit', () => note('listener'))
+    wal.on('commit', () => record('listener'))
     wal.on(
       'commit',
-      AsyncLocalStorage.bind(() => note('bound listener')),
+      AsyncLocalStorage.bind(() => record('bound listener')),
     )
   })
   const consumer = wal.consumer('consumer')
-  const running = context.run('running', () => consumer.run(() => note('handler')))
+  const running = context.run('running', () => consumer.run(() => record('handler')))
   const tailing = context.run('tailing', async () => {
     for await (const { index } of wal.tail({
-      filter: AsyncLocalStorage.bind(() => note('bound filter') !== undefined),
+      filter: AsyncLocalStorage.bind(() => record('bound filter') !== undefined),
     })) {
-      note('loop')
+      record('loop')
       if (index === 4) break
     }
   })
   for (let n = 1; n <= 4; n++)
     await context.run(`append ${n}`, async () => {
       await wal.append(`${n}`)
-      note('behind append')
+      record('after append')
     })
   await tailing
   await context.run('waiting', async () => {
     await consumer.waitForCaughtUp()
-    note('behind wait')
+    record('after wait')
   })
   await until(() => seen.get('listener')?.size === 4)
   const appends = ['append 1', 'append 2', 'append 3', 'append 4']
-  const of = (what: string) => [...(seen.get(what) ?? [])]
-  expect(of('encode')).toEqual(appends)
-  expect(of('behind append')).toEqual(appends)
-  expect(of('behind wait')).toEqual(['waiting'])
-  expect(of('handler')).toEqual(['running'])
-  expect(of('loop')).toEqual(['tailing'])
-  expect(of('listener')).toEqual(appends)
-  expect(of('bound listener')).toEqual(['listening'])
-  expect(of('bound filter')).toEqual(['tailing'])
+  const contexts = (label: string) => [...(seen.get(label) ?? [])]
+  expect(contexts('encode')).toEqual(appends)
+  expect(contexts('after append')).toEqual(appends)
+  expect(contexts('after wait')).toEqual(['waiting'])
+  expect(contexts('handler')).toEqual(['running'])
+  expect(contexts('loop')).toEqual(['tailing'])
+  expect(contexts('listener')).toEqual(appends)
+  expect(contexts('bound listener')).toEqual(['listening'])
+  expect(contexts('bound filter')).toEqual(['tailing'])
   await wal.close()
   await running
 })

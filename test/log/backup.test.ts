@@ -9,13 +9,12 @@ import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { type BytesWal, closeAfterEach, openBytes } from '../helpers/open-log.js'
 import { rejection, until, walError } from '../helpers/waiting.js'
 
-const keep = closeAfterEach()
+const track = closeAfterEach()
 
-/** The layout that logs are written in; a copy keeps that of its log. */
 let format: WalOptions['format'] = 'binary'
 
 const openIn = async (directory: string, options: WalOptions = {}) =>
-  keep(await openBytes(directory, { format, ...options }))
+  track(await openBytes(directory, { format, ...options }))
 
 /** Appends `count` entries and seals a segment after every third. */
 async function fill(wal: BytesWal, count: number): Promise<void> {
@@ -34,15 +33,15 @@ async function contents(wal: WalReader<Buffer>): Promise<string[]> {
 const expected = (from: number, to: number) =>
   Array.from({ length: to - from + 1 }, (_, i) => `${from + i} entry ${from + i}`)
 
-/** What a directory of a simulated file system holds. */
+/** Sorted directory listing, or undefined if the directory does not exist. */
 const names = async (fs: FileSystem, path: string) => ((await fs.stat(path)) ? (await fs.list(path)).sort() : undefined)
 
-describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', layout => {
+describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', testedFormat => {
   beforeEach(() => {
-    format = layout
+    format = testedFormat
   })
 
-  it('opens as a log of its own and holds what was durable', async () => {
+  it('opens as an independent log with all durable entries', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 8)
@@ -70,7 +69,7 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', layout =
     expect(await copy.append('x')).toBe(50)
   })
 
-  it('keeps a first index that was moved, and what truncateAfter left of a batch', async () => {
+  it('preserves head truncation and tail truncation within a batch', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await wal.appendBatch(Array.from({ length: 9 }, (_, i) => `entry ${i + 1}`))
@@ -108,7 +107,7 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', layout =
     expect(seen.map(({ done }) => done)).toEqual(seen.map(({ done }) => done).toSorted((a, b) => a - b))
   })
 
-  it('copies where it cannot link', async () => {
+  it('copies segments if hard links fail', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 8)
@@ -118,7 +117,7 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', layout =
     expect(await contents(await openIn('/copy', { fileSystem: fs }))).toEqual(expected(1, 8))
   })
 
-  it('takes the checkpoints along', async () => {
+  it('includes consumer checkpoints', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 2)
@@ -128,7 +127,7 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', layout =
     expect(fs.contents('/copy/consumers/billing')).toEqual(Buffer.alloc(8192, 7))
   })
 
-  it('is made while others append, rotate and read', async () => {
+  it('is consistent during concurrent appends and rotations', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 30)
@@ -146,17 +145,17 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', layout =
     }
   })
 
-  it('of a paused log holds what is committed', async () => {
+  it('of a paused log contains the committed entries', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 4)
     fs.capacityBytes = fs.usedBytes
-    const held = wal.append(Buffer.alloc(100_000))
+    const pending = wal.append(Buffer.alloc(100_000))
     await until(() => wal.status === 'paused')
     await walError(wal.backup('/copy'), 'WAL_NO_SPACE')
     expect(await names(fs, '/copy')).toBe(undefined)
     fs.capacityBytes += 100_000
-    const settled = held.catch(() => undefined)
+    const settled = pending.catch(() => undefined)
     await wal.backup('/copy')
     expect(await contents(await openIn('/copy', { fileSystem: fs }))).toEqual(expected(1, 4))
     fs.capacityBytes += 1_000_000
@@ -164,22 +163,22 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', layout =
     await settled
   })
 
-  it('of a log that runs out of space before its turn does not wait for some', async () => {
+  it('completes if the log pauses while the backup is queued', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs, resumeRetryMs: 0 })
     await fill(wal, 4)
-    const isOfLog = ({ kind, path }: { kind: string; path: string }) => kind === 'write' && /^\/log\/.*wal$/.test(path)
-    fs.failNth(1, { error: 'ENOSPC', filter: isOfLog, sticky: true })
-    const held = wal.append('held').catch(() => undefined)
+    const isSegmentWrite = ({ kind, path }: { kind: string; path: string }) => kind === 'write' && /^\/log\/.*wal$/.test(path)
+    fs.failNth(1, { error: 'ENOSPC', filter: isSegmentWrite, sticky: true })
+    const pending = wal.append('held').catch(() => undefined)
     await wal.backup('/copy')
     expect(wal.status).toBe('paused')
     fs.clearFaults()
     expect(await contents(await openIn('/copy', { fileSystem: fs }))).toEqual(expected(1, 4))
     await wal.resume()
-    await held
+    await pending
   })
 
-  it('holds retention until it is done', async () => {
+  it('suspends retention until it completes', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs, retention: { maxSegments: 1, maxHeldBytes: 0 } })
     let release = () => {}
@@ -196,8 +195,8 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', layout =
   })
 })
 
-describe('a backup that goes on by itself', () => {
-  it('begins an epoch with its first write, and not before', async () => {
+describe('a backup opened for writing', () => {
+  it('starts a new epoch on its first append', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 4)
@@ -217,7 +216,7 @@ describe('a backup that goes on by itself', () => {
   })
 
   it.each(['append', 'rotate', 'truncateAfter', 'reset', 'batch'] as const)(
-    'can be told from the original: %s first',
+    'is distinguishable from the original if its first write is %s',
     async first => {
       const fs = new SimulatedFileSystem()
       const wal = await openIn('/log', { fileSystem: fs })
@@ -238,7 +237,7 @@ describe('a backup that goes on by itself', () => {
       await wal.append('ours')
       await wal.close()
       await copy.close()
-      // The newest file of the one in the place of the other's: both have left the common epoch, each in its own way.
+      // The logs are now in different epochs, so a segment of one must be rejected by the other.
       const newest = async (directory: string) =>
         (await names(fs, directory))?.filter(name => name.endsWith('.wal')).at(-1)
       const theirs = await newest('/copy')
@@ -247,7 +246,7 @@ describe('a backup that goes on by itself', () => {
     },
   )
 
-  it('goes on after a rotation that finds all of its entries removed', async () => {
+  it('accepts appends after all entries are truncated and it is rotated', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 4)
@@ -259,39 +258,39 @@ describe('a backup that goes on by itself', () => {
     expect(await contents(copy)).toEqual(expected(5, 6))
   })
 
-  it('pauses when there is no space for that epoch, and goes on with it', async () => {
+  it('pauses if there is no space for the new epoch, then resumes', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 4)
     await wal.backup('/copy')
     const copy = await openIn('/copy', { fileSystem: fs })
     fs.capacityBytes = fs.usedBytes
-    const held = copy.append('entry 5')
+    const pending = copy.append('entry 5')
     await until(() => copy.status === 'paused')
     await walError(copy.append('refused'), 'WAL_NO_SPACE')
     fs.capacityBytes += 1_000_000
     await copy.resume()
-    expect(await held).toBe(5)
+    expect(await pending).toBe(5)
     await copy.close()
     const again = await openIn('/copy', { fileSystem: fs })
     expect(again.recoveryReport.clean).toBe(true)
     expect(await contents(again)).toEqual(expected(1, 5))
   })
 
-  it('survives a power cut at every operation of its first writes', async () => {
+  it('survives power loss at every operation of its first writes', async () => {
     const origin = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: origin })
     await fill(wal, 4)
     await wal.backup('/copy')
-    const images: { image: SimulatedFileSystem; least: number }[] = []
-    let least = 4
+    const images: { image: SimulatedFileSystem; lastAcknowledged: number }[] = []
+    let lastAcknowledged = 4
     const copy = await openIn('/copy', { fileSystem: origin })
     origin.onOperation = () => {
-      for (const seed of [0, 1, 5, 9]) images.push({ image: origin.crashImage({ seed }), least })
+      for (const seed of [0, 1, 5, 9]) images.push({ image: origin.crashImage({ seed }), lastAcknowledged })
     }
-    for (let i = 5; i <= 7; i++) least = await copy.append(`entry ${i}`)
+    for (let i = 5; i <= 7; i++) lastAcknowledged = await copy.append(`entry ${i}`)
     origin.onOperation = undefined
-    for (const { image, least: acknowledged } of images) {
+    for (const { image, lastAcknowledged: acknowledged } of images) {
       const after = await openBytes(image, { directory: '/copy' })
       const found = await contents(after)
       expect(found.length).toBeGreaterThanOrEqual(acknowledged)
@@ -303,8 +302,8 @@ describe('a backup that goes on by itself', () => {
   })
 })
 
-describe('a power cut while a backup is written', () => {
-  it('leaves a whole backup or none, the log as it was, and room for the next try', async () => {
+describe('power loss during a backup', () => {
+  it('leaves a complete backup or none, does not affect the log, and allows a retry', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 7)
@@ -317,10 +316,10 @@ describe('a power cut while a backup is written', () => {
     await wal.backup('/copy')
     fs.onOperation = undefined
     images.push(fs.crashImage({ seed: 0 }))
-    let whole = 0
+    let complete = 0
     for (const image of images) {
       if (await names(image, '/copy')) {
-        whole++
+        complete++
         const copy = await openBytes(image, { directory: '/copy' })
         expect(await contents(copy)).toEqual(expected(1, 7))
         await copy.close()
@@ -335,13 +334,13 @@ describe('a power cut while a backup is written', () => {
       await after.close()
       expect(await names(image, '/copy.tmp')).toBe(undefined)
     }
-    expect(whole).toBeGreaterThan(0)
-    expect(whole).toBeLessThan(images.length)
+    expect(complete).toBeGreaterThan(0)
+    expect(complete).toBeLessThan(images.length)
   })
 })
 
-describe('a backup is refused', () => {
-  it('where something is already', async () => {
+describe('a backup is rejected', () => {
+  it('if the target exists or its parent does not', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fs.createDirectory('/copy')
@@ -349,7 +348,7 @@ describe('a backup is refused', () => {
     expect((await walError(wal.backup('/missing/copy'), 'WAL_IO')).message).toContain('/missing')
   })
 
-  it('where something that is no unfinished backup is in the way', async () => {
+  it('if the staging directory contains unrelated files', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fs.createDirectory('/copy.tmp')
@@ -358,7 +357,7 @@ describe('a backup is refused', () => {
     expect(await names(fs, '/copy.tmp')).toEqual(['thesis.doc'])
   })
 
-  it('while another one is written to the same place', async () => {
+  it('while another backup to the same target is running', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     const first = wal.backup('/copy')
@@ -366,7 +365,7 @@ describe('a backup is refused', () => {
     await first
   })
 
-  it('when a file of it was taken away', async () => {
+  it('on open if one of its segments is missing', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 8)
@@ -376,15 +375,15 @@ describe('a backup is refused', () => {
     expect((await walError(openBytes(fs, { directory: '/copy' }), 'WAL_CORRUPT')).kind).toBe('missing')
   })
 
-  it('with arguments that make no sense', async () => {
+  it('if the arguments are invalid', async () => {
     const wal = await openIn('/log', { fileSystem: new SimulatedFileSystem() })
     await walError(wal.backup('/copy', { everything: true } as object), 'WAL_INVALID_OPTION')
     expect(await rejection(wal.backup('' as string))).toBeInstanceOf(TypeError)
   })
 })
 
-describe('a backup ends early', () => {
-  async function slowed() {
+describe('a running backup rejects', () => {
+  async function blockSecondLink() {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 8)
@@ -397,8 +396,8 @@ describe('a backup ends early', () => {
     return { fs, wal, release, reached: () => linked > 1 }
   }
 
-  it('with the reason of the signal, and cleans up', async () => {
-    const { fs, wal, release, reached } = await slowed()
+  it('with the abort reason and removes its files', async () => {
+    const { fs, wal, release, reached } = await blockSecondLink()
     const controller = new AbortController()
     const backup = wal.backup('/copy', { signal: controller.signal })
     backup.catch(() => undefined)
@@ -414,7 +413,7 @@ describe('a backup ends early', () => {
   })
 
   it('with WAL_CLOSED, before close resolves', async () => {
-    const { fs, wal, release, reached } = await slowed()
+    const { fs, wal, release, reached } = await blockSecondLink()
     const backup = wal.backup('/copy')
     backup.catch(() => undefined)
     await until(reached)
@@ -428,8 +427,8 @@ describe('a backup ends early', () => {
     await walError(wal.backup('/copy'), 'WAL_CLOSED')
   })
 
-  it('with WAL_TRUNCATED when a truncation takes away what is not copied yet', async () => {
-    const { wal, release, reached } = await slowed()
+  it('with WAL_TRUNCATED if a segment is deleted before it is copied', async () => {
+    const { wal, release, reached } = await blockSecondLink()
     const backup = wal.backup('/copy')
     backup.catch(() => undefined)
     await until(reached)
@@ -438,7 +437,7 @@ describe('a backup ends early', () => {
     await walError(backup, 'WAL_TRUNCATED')
   })
 
-  it('with the error of a call, at every call, and the log goes on', async () => {
+  it('with WAL_IO if any file operation fails, and the log stays writable', async () => {
     for (let nth = 1; ; nth++) {
       const fs = new SimulatedFileSystem()
       const wal = await openBytes(fs)
@@ -467,11 +466,11 @@ describe('a backup on a real file system', () => {
     directory = await mkdtemp(join(tmpdir(), 'walrus-backup-'))
   })
   afterEach(async () => {
-    await keep.closeAll()
+    await track.closeAll()
     await rm(directory, { recursive: true })
   })
 
-  it('shares sealed segments with the log, and outlives them there', async () => {
+  it('hard-links sealed segments and survives their deletion from the log', async () => {
     const wal = await openIn(join(directory, 'log'))
     await fill(wal, 8)
     const report = await wal.backup(join(directory, 'copy'))
@@ -485,7 +484,7 @@ describe('a backup on a real file system', () => {
     expect((await readdir(directory)).sort()).toEqual(['copy', 'log'])
   })
 
-  it('clears what an interrupted one left', async () => {
+  it('removes the staging directory of an interrupted backup', async () => {
     let isDying = false
     const dies = () => Promise.reject(new Error('killed'))
     const fileSystem: FileSystem = {
@@ -509,16 +508,16 @@ describe('a backup on a real file system', () => {
     expect(await contents(await openIn(join(directory, 'copy')))).toEqual(expected(1, 4))
   })
 
-  it('never deletes a whole backup for its name, nor what stands behind a link', async () => {
+  it('never deletes a complete backup or a symlink target at the staging path', async () => {
     const wal = await openIn(join(directory, 'log'))
     await fill(wal, 4)
-    const [whole, linked] = [join(directory, 'a.tmp'), join(directory, 'elsewhere')]
-    await wal.backup(whole)
-    const before = await readdir(whole)
-    const refused = await walError(wal.backup(join(directory, 'a')), 'WAL_IO')
-    expect(refused.message).toContain('a.tmp')
-    expect(await readdir(whole)).toEqual(before)
-    expect(await contents(await openIn(whole))).toEqual(expected(1, 4))
+    const [complete, linked] = [join(directory, 'a.tmp'), join(directory, 'elsewhere')]
+    await wal.backup(complete)
+    const before = await readdir(complete)
+    const rejected = await walError(wal.backup(join(directory, 'a')), 'WAL_IO')
+    expect(rejected.message).toContain('a.tmp')
+    expect(await readdir(complete)).toEqual(before)
+    expect(await contents(await openIn(complete))).toEqual(expected(1, 4))
     await wal.backup(linked)
     await symlink(linked, join(directory, 'b.tmp'))
     await walError(wal.backup(join(directory, 'b')), 'WAL_IO')
@@ -536,7 +535,7 @@ describe('a backup on a real file system', () => {
     expect(await readdir(linked)).toEqual(before)
   })
 
-  it('is not made whole by one process while another has begun anew in its place', async () => {
+  it('is not published if another process has taken over the staging directory', async () => {
     const wal = await openIn(join(directory, 'log'))
     await fill(wal, 4)
     const takesOver: FileSystem = {

@@ -1,10 +1,10 @@
-// Subscribes to a channel that the library has asked for before, unused, when the collector had its chance at it.
+// Subscribes to a channel that the library created earlier, right after a garbage collection.
 import { subscribe } from 'node:diagnostics_channel'
 
 const [library, directory] = process.argv.slice(2)
 const { openWal } = await import(library)
 const turn = () => new Promise(resolve => setTimeout(resolve, 5))
-let heard = 0
+let received = 0
 
 const once = async name => {
   const wal = await openWal(`${directory}/${name}`)
@@ -14,13 +14,13 @@ const once = async name => {
 
 await once('before')
 await turn()
-// What was collected is only noticed in a later turn, and then a channel of that name is forgotten: this one.
+// If the channel is collected here, its finalizer runs later and removes the new channel of the same name.
 globalThis.gc()
-subscribe('walrus:close', () => heard++)
+subscribe('walrus:close', () => received++)
 await turn()
 for (let i = 0; i < 5; i++) {
   await once(`after-${i}`)
   globalThis.gc()
   await turn()
 }
-console.log(heard)
+console.log(received)

@@ -7,7 +7,7 @@ import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 
 beforeAll(assertBuildIsFresh)
 
-it('a subscriber of a diagnostics channel hears everything, whatever the garbage collector does', async () => {
+it('diagnostics channel subscriptions survive garbage collection', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'walrus-diagnostics-'))
   try {
     const program = [fromRoot('test/log/diagnostics.mjs'), fromRoot('dist/index.js'), directory]

@@ -12,16 +12,16 @@ import { filesIn, restore } from '../integrity/image.js'
 type Log = Wal<string>
 const formats = ['binary', 'ndjson'] as const
 
-const agree = expectToolsAgreeAfterEach()
-const opening = openLogWithDefaults({ io: 'buffered' })
-const open = (fs: SimulatedFileSystem, options: WalOptions = {}) => opening(agree(fs), options)
+const verifyAfterTest = expectToolsAgreeAfterEach()
+const openBuffered = openLogWithDefaults({ io: 'buffered' })
+const open = (fs: SimulatedFileSystem, options: WalOptions = {}) => openBuffered(verifyAfterTest(fs), options)
 
 async function write(wal: Log, word: string, count: number): Promise<void> {
   for (let i = 1; i <= count; i++) wal.submit(`${word} ${i}`)
   await wal.sync()
 }
 
-/** One opening after the other, each with one entry. */
+/** Repeatedly opens the log, appends one entry and closes it. */
 async function openTimes(fs: SimulatedFileSystem, times: number, options: WalOptions = {}): Promise<void> {
   for (let i = 0; i < times; i++) {
     const wal = await open(fs, options)
@@ -30,8 +30,8 @@ async function openTimes(fs: SimulatedFileSystem, times: number, options: WalOpt
   }
 }
 
-/** Position of the entry at `index`, as a view would store it. */
-async function positionOf(wal: Log, index: number): Promise<string> {
+/** The consumer position at `index`. */
+async function positionAt(wal: Log, index: number): Promise<string> {
   const consumer = wal.consumer(`at ${index}`.replace(' ', '-'), { from: index })
   await consumer.chunks({ chunkMaxEntries: 1 }).next()
   const { position } = consumer
@@ -40,7 +40,7 @@ async function positionOf(wal: Log, index: number): Promise<string> {
   return position!
 }
 
-/** What a consumer gets that goes on from a stored position: the next index, or its error. */
+/** Resumes a consumer from a position. Returns the next index or the error. */
 async function resume(wal: Log, position: string): Promise<unknown> {
   const consumer = wal.consumer('resumed')
   consumer.seek({ position })
@@ -59,8 +59,8 @@ const segments = async (fs: SimulatedFileSystem) => (await fs.list(directory)).f
 const lostAfter = (firstIndex: number, lastIndex: number) =>
   expect.objectContaining({ code: 'WAL_TRUNCATED', lost: 'after', firstIndex, lastIndex })
 
-describe.each(formats)('a copy of a log that was closed in order, format %s', format => {
-  it('is another history from its first entry on: checkpoint, position and follower are told', async () => {
+describe.each(formats)('a file copy of a cleanly closed log, format %s', format => {
+  it('invalidates later checkpoints, positions and followers when it replaces the log', async () => {
     const fs = new SimulatedFileSystem()
     let wal = await open(fs, { format })
     await write(wal, 'old', 100)
@@ -68,8 +68,8 @@ describe.each(formats)('a copy of a log that was closed in order, format %s', fo
     const copy = await filesIn(fs)
     wal = await open(fs)
     await write(wal, 'old', 100)
-    const position = await positionOf(wal, 200)
-    const shared = await positionOf(wal, 100)
+    const position = await positionAt(wal, 200)
+    const shared = await positionAt(wal, 100)
     const follower = await followWal(directory, { fileSystem: fs, encoding: text() })
     await follower.waitForCommit(200)
     const view = follower.consumer('view', { directory: '/checkpoints' })
@@ -98,7 +98,7 @@ describe.each(formats)('a copy of a log that was closed in order, format %s', fo
     await wal.close()
   })
 
-  it('is so where it is some openings older, whether anybody writes to it or not', async () => {
+  it('fails a follower if it is several epochs old, with or without new writes', async () => {
     for (const isWritten of [true, false]) {
       const fs = new SimulatedFileSystem()
       await openTimes(fs, 2, { format })
@@ -112,7 +112,7 @@ describe.each(formats)('a copy of a log that was closed in order, format %s', fo
       for (const [path, bytes] of copy) fs.place(path, bytes)
       if (isWritten) await openTimes(fs, 1)
       await log.refresh()
-      // What stays as it is for so long is no cache that is late.
+      // Outlast the retry period for stale caches.
       clock.advance(6000)
       await until(() => follower.status === 'failed')
       await expect(next).rejects.toEqual(lostAfter(3, 6))
@@ -120,14 +120,14 @@ describe.each(formats)('a copy of a log that was closed in order, format %s', fo
     }
   })
 
-  it('is so whether its first write is an entry, a rotation, or a truncation', async () => {
+  it('diverges whether its first write is an append, a rotation or a truncation', async () => {
     for (const first of ['append', 'rotate', 'truncateAfter', 'reset'] as const) {
       const fs = new SimulatedFileSystem()
       await openTimes(fs, 3, { format })
       const copy = await filesIn(fs)
       const original = await open(fs)
       await original.append('of the original')
-      const position = await positionOf(original, 4)
+      const position = await positionAt(original, 4)
       await original.close()
       const wal = await open(await restore(copy))
       if (first === 'rotate') await wal.rotate()
@@ -140,44 +140,44 @@ describe.each(formats)('a copy of a log that was closed in order, format %s', fo
   })
 })
 
-describe.each(formats)('openings without number, format %s', format => {
-  it('leave one segment, and every position stays exact', async () => {
+describe.each(formats)('hundreds of epochs, format %s', format => {
+  it('share one segment, and positions in all of them are validated', async () => {
     const fs = new SimulatedFileSystem()
     await openTimes(fs, 20, { format })
     const copy = await restore(await filesIn(fs))
     await openTimes(copy, 1)
     const copied = await open(copy)
-    const foreign = await positionOf(copied, 21)
-    const common = await positionOf(copied, 15)
+    const foreign = await positionAt(copied, 21)
+    const common = await positionAt(copied, 15)
     await copied.close()
     const early = await open(fs)
-    const seventh = await positionOf(early, 7)
+    const seventh = await positionAt(early, 7)
     await early.close()
     await openTimes(fs, 280)
     expect(await segments(fs)).toHaveLength(1)
     const wal = await open(fs)
     expect(await resume(wal, foreign)).toEqual(expect.objectContaining({ code: 'WAL_TRUNCATED', lost: 'after' }))
     expect(await resume(wal, common)).toBe(16)
-    for (const index of [1, 21, 150, 299]) expect(await resume(wal, await positionOf(wal, index))).toBe(index + 1)
-    const forged = (await positionOf(wal, 7)).replace(/[0-9a-f]{16}$/, '0123456789abcdef')
+    for (const index of [1, 21, 150, 299]) expect(await resume(wal, await positionAt(wal, index))).toBe(index + 1)
+    const forged = (await positionAt(wal, 7)).replace(/[0-9a-f]{16}$/, '0123456789abcdef')
     expect(await resume(wal, forged)).toEqual(expect.objectContaining({ lost: 'after', lastIndex: 7 }))
     await wal.close()
-    // What is cut off behind an entry that old names its epoch, also once the entry itself is gone.
-    const cut = await open(fs)
-    await cut.truncateAfter(7)
-    await cut.append('eight')
-    await cut.truncateBefore(8)
-    expect(await resume(cut, seventh)).toBe(8)
-    await cut.close()
+    // A truncation records the epoch of the last surviving entry, so its position stays valid after it is deleted.
+    const truncated = await open(fs)
+    await truncated.truncateAfter(7)
+    await truncated.append('eight')
+    await truncated.truncateBefore(8)
+    expect(await resume(truncated, seventh)).toBe(8)
+    await truncated.close()
   })
 
-  it('are told apart by a follower too, also in sealed segments, and where what came before was removed', async () => {
+  it('are validated by followers, in sealed segments and after head truncation', async () => {
     const fs = new SimulatedFileSystem()
     await openTimes(fs, 240, { format, rotation: { maxEntries: 120 } })
     const wal = await open(fs)
-    const [old, last] = [await positionOf(wal, 60), await positionOf(wal, 120)]
+    const [old, last] = [await positionAt(wal, 60), await positionAt(wal, 120)]
     const follower = await followWal(directory, { fileSystem: fs, encoding: text() })
-    const resumeThere = async (position: string) => {
+    const resumeOnFollower = async (position: string) => {
       const consumer = follower.consumer('c', { directory: '/checkpoints' })
       consumer.seek({ position })
       return (
@@ -187,8 +187,8 @@ describe.each(formats)('openings without number, format %s', format => {
           .finally(() => consumer.close())
       ).value?.firstIndex
     }
-    expect(await resumeThere(old)).toBe(61)
-    await expect(resumeThere(old.replace(/.$/, digit => (digit === '0' ? '1' : '0')))).rejects.toMatchObject({
+    expect(await resumeOnFollower(old)).toBe(61)
+    await expect(resumeOnFollower(old.replace(/.$/, digit => (digit === '0' ? '1' : '0')))).rejects.toMatchObject({
       lost: 'after',
     })
     await follower.close()
@@ -204,22 +204,22 @@ describe.each(formats)('openings without number, format %s', format => {
   })
 })
 
-describe('an opening', () => {
-  it('that writes nothing changes no segment and begins no epoch', async () => {
+describe('opening a log', () => {
+  it('without writing changes no segment and starts no epoch', async () => {
     const fs = new SimulatedFileSystem()
     await openTimes(fs, 2)
     const before = await filesIn(fs)
     const wal = await open(fs)
-    const position = await positionOf(wal, 2)
+    const position = await positionAt(wal, 2)
     await wal.close()
     const after = await filesIn(fs)
     for (const [path, bytes] of before) if (path.endsWith('.wal')) expect(after.get(path)).toEqual(bytes)
     const again = await open(fs)
-    expect(await positionOf(again, 2)).toBe(position)
+    expect(await positionAt(again, 2)).toBe(position)
     await again.close()
   })
 
-  it('that finds no space for its first entry begins its epoch once there is some', async () => {
+  it('on a full disk starts the epoch when the first append succeeds', async () => {
     const fs = new SimulatedFileSystem()
     await openTimes(fs, 2)
     const wal = await open(fs)
@@ -228,7 +228,7 @@ describe('an opening', () => {
     await until(() => wal.status === 'paused')
     await wal.resume()
     expect(await pending).toBe(3)
-    const positions = [await positionOf(wal, 2), await positionOf(wal, 3)]
+    const positions = [await positionAt(wal, 2), await positionAt(wal, 3)]
     expect(new Set(positions.map(position => position.split('-')[1]))).toEqual(new Set(['2', '3']))
     const killed = fs.kill()
     const recovered = await open(killed)
@@ -237,19 +237,19 @@ describe('an opening', () => {
     await recovered.close()
   })
 
-  it('after a crash keeps the epochs of what it copies', async () => {
+  it('after a crash preserves the epochs of the entries that recovery copies', async () => {
     const fs = new SimulatedFileSystem()
     await openTimes(fs, 2)
     const wal = await open(fs, { sync: 'never' })
     await write(wal, 'unproven', 0)
     wal.submit('unproven')
     await wal.waitForCommit(3)
-    const position = await positionOf(wal, 3)
+    const position = await positionAt(wal, 3)
     const killed = fs.kill()
     killed.remove(`${directory}/watermark`)
     const recovered = await open(killed)
     expect(recovered.recoveryReport.copiedEntries).toBe(1)
-    await recovered.append('behind')
+    await recovered.append('after recovery')
     expect(await resume(recovered, position)).toBe(4)
     await recovered.close()
   })

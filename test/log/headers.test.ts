@@ -11,7 +11,7 @@ const formats = [['binary'], ['ndjson']] as const
 
 const open = openLogWithDefaults({ io: 'buffered' })
 
-async function written(fs: SimulatedFileSystem, options: WalOptions): Promise<Entry<string>[]> {
+async function writeEntries(fs: SimulatedFileSystem, options: WalOptions): Promise<Entry<string>[]> {
   const wal = await open(fs, options)
   await wal.append('with', { headers: { source: 'a', offset: '7' }, timestamp: 1000 })
   await wal.append('without', { timestamp: 2000 })
@@ -25,10 +25,10 @@ async function written(fs: SimulatedFileSystem, options: WalOptions): Promise<En
   return entries
 }
 
-describe.each(formats)("headers in the files of format '%s'", format => {
-  it('are in a backup with the same checksums, and what another process follows', async () => {
+describe.each(formats)("entry headers in format '%s'", format => {
+  it('are preserved by backups and followers', async () => {
     const fs = new SimulatedFileSystem()
-    const entries = await written(fs, { format })
+    const entries = await writeEntries(fs, { format })
     const wal = await open(fs)
     await wal.backup('/backup')
     await using follower = await followWal(directory, { encoding: text(), fileSystem: fs })
@@ -41,9 +41,9 @@ describe.each(formats)("headers in the files of format '%s'", format => {
     expect(await copy.getRange(1, 4)).toEqual(entries)
   })
 
-  it('are what a repair keeps, of commits and of single entries', async () => {
+  it('are preserved by salvage', async () => {
     const fs = new SimulatedFileSystem()
-    const entries = await written(fs, { format })
+    const entries = await writeEntries(fs, { format })
     const path = (await fs.list(directory)).filter(name => name.endsWith('.wal')).sort()[0]!
     const content = Buffer.from(fs.contents(`${directory}/${path}`))
     const at = content.indexOf('without')
@@ -51,12 +51,12 @@ describe.each(formats)("headers in the files of format '%s'", format => {
     fs.place(`${directory}/${path}`, content)
     await repairWal(directory, { strategy: 'salvage', dryRun: false, output: '/repaired', fileSystem: fs })
     await using repaired = await openLog(fs, { directory: '/repaired' })
-    const kept = await collectEntries(repaired.replay({ skipGaps: true }))
+    const salvaged = await collectEntries(repaired.replay({ skipGaps: true }))
     const without = ({ checksum, ...rest }: Entry<string>) => rest
-    expect(kept.map(without)).toEqual([entries[0]!, entries[2]!, entries[3]!].map(without))
+    expect(salvaged.map(without)).toEqual([entries[0]!, entries[2]!, entries[3]!].map(without))
   })
 
-  it('are no part of memory that data have of their own', async () => {
+  it('are not included in a copied payload buffer', async () => {
     const fs = new SimulatedFileSystem()
     await using wal = await openBytes(fs, { directory, format, io: 'buffered' })
     await wal.append('some data', { headers: { of: 'it' } })
@@ -66,20 +66,20 @@ describe.each(formats)("headers in the files of format '%s'", format => {
     }
   })
 
-  it('that are damaged in any byte are noticed', async () => {
+  it('are covered by the checksum in every byte', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await open(fs, { format })
     await wal.append('data', { headers: { source: 'somewhere' } })
     await wal.append('proof')
     await wal.close()
     const name = (await fs.list(directory)).find(one => one.endsWith('.wal'))!
-    const whole = Buffer.from(fs.contents(`${directory}/${name}`))
-    const start = whole.indexOf('{"source"') - (format === 'binary' ? 4 : 10)
-    const end = whole.indexOf('somewhere') + 11
+    const original = Buffer.from(fs.contents(`${directory}/${name}`))
+    const start = original.indexOf('{"source"') - (format === 'binary' ? 4 : 10)
+    const end = original.indexOf('somewhere') + 11
     for (let at = start; at < end; at++) {
-      const damaged = Buffer.from(whole)
-      damaged[at]! ^= 1 << (at % 8)
-      fs.place(`${directory}/${name}`, damaged)
+      const corrupt = Buffer.from(original)
+      corrupt[at]! ^= 1 << (at % 8)
+      fs.place(`${directory}/${name}`, corrupt)
       expect((await verifyWal(directory, { fileSystem: fs })).ok, `byte ${at - start}`).toBe(false)
       await using read = await open(fs)
       await walError(read.get(1), 'WAL_CORRUPT')
@@ -87,8 +87,8 @@ describe.each(formats)("headers in the files of format '%s'", format => {
   })
 })
 
-describe('headers in lines of ndjson', () => {
-  it('stand under a key of their own, in front of the data', async () => {
+describe('entry headers in NDJSON', () => {
+  it('are a separate property before the data', async () => {
     const lines = async (encoding: 'json' | 'bytes') => {
       const fs = new SimulatedFileSystem()
       const options = { fileSystem: fs, format: 'ndjson', io: 'buffered' } as const

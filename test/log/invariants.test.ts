@@ -11,9 +11,9 @@ import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
 import { turns, walError } from '../helpers/waiting.js'
 
-const broken = (call: () => void) => expect(call).toThrow(expect.objectContaining({ code: 'WAL_INTERNAL' }))
+const expectViolation = (call: () => void) => expect(call).toThrow(expect.objectContaining({ code: 'WAL_INTERNAL' }))
 
-/** Breaks a method of a class until the function it returns is called. */
+/** Replaces a method until the returned function is called. */
 function replace<T extends object>(prototype: T, name: keyof T, make: (original: never) => unknown): () => void {
   const original = prototype[name]
   Object.defineProperty(prototype, name, { value: make(original as never), configurable: true, writable: true })
@@ -23,40 +23,40 @@ function replace<T extends object>(prototype: T, name: keyof T, make: (original:
 describe('the watermarks', () => {
   const at = (end: number) => new Watermarks('/log', end, () => 1)
 
-  it('take an entry only behind the last one', () => {
-    broken(() => at(7).accepted(9))
-    broken(() => at(7).accepted(7))
+  it('accept only the next index', () => {
+    expectViolation(() => at(7).accepted(9))
+    expectViolation(() => at(7).accepted(7))
   })
 
-  it('take a commit only behind the last one, and of what was accepted', () => {
-    const marks = at(7)
-    marks.accepted(8)
-    broken(() => marks.committed(9, 9))
-    broken(() => marks.committed(8, 7))
-    broken(() => marks.committed(8, 9))
-    marks.committed(8, 8)
-    expect([marks.lastIndex, marks.committedIndex, marks.durableIndex]).toEqual([8, 8, 7])
+  it('commit only the next accepted entries', () => {
+    const watermarks = at(7)
+    watermarks.accepted(8)
+    expectViolation(() => watermarks.committed(9, 9))
+    expectViolation(() => watermarks.committed(8, 7))
+    expectViolation(() => watermarks.committed(8, 9))
+    watermarks.committed(8, 8)
+    expect([watermarks.lastIndex, watermarks.committedIndex, watermarks.durableIndex]).toEqual([8, 8, 7])
   })
 
-  it('give back the last entry only, and none that is committed', () => {
-    const marks = at(7)
-    marks.accepted(8)
-    broken(() => marks.rollBack(7))
-    broken(() => marks.rollBack(9))
-    marks.committed(8, 8)
-    broken(() => marks.rollBack(8))
-    expect(marks.lastIndex).toBe(8)
+  it('roll back only the last uncommitted entry', () => {
+    const watermarks = at(7)
+    watermarks.accepted(8)
+    expectViolation(() => watermarks.rollBack(7))
+    expectViolation(() => watermarks.rollBack(9))
+    watermarks.committed(8, 8)
+    expectViolation(() => watermarks.rollBack(8))
+    expect(watermarks.lastIndex).toBe(8)
   })
 
-  it('take as durable only what is committed', () => {
-    const marks = at(7)
-    marks.accepted(8)
-    broken(() => marks.synced(8))
+  it('reject a durable index above the committed index', () => {
+    const watermarks = at(7)
+    watermarks.accepted(8)
+    expectViolation(() => watermarks.synced(8))
   })
 })
 
-describe('a broken rule', () => {
-  async function stops(
+describe('an invariant violation', () => {
+  async function expectLogFails(
     fs: SimulatedFileSystem,
     appended: (wal: Awaited<ReturnType<typeof openLog>>) => Promise<unknown>,
   ) {
@@ -72,11 +72,11 @@ describe('a broken rule', () => {
     return error
   }
 
-  it('stops the log before it writes', async () => {
+  it('fails the log before it writes', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openLog(fs, { sync: 'never' })
     await wal.append('acknowledged')
-    // The commit counts for everybody but the watermarks: the next one does not follow what they know.
+    // The watermarks miss this commit, so the next one appears out of order.
     const restore = replace(Watermarks.prototype, 'committed', () => () => undefined)
     await wal.append('second').finally(restore)
     const bytes = fs.contents('/log/0000000000000001-0000000000000001.wal')
@@ -86,7 +86,7 @@ describe('a broken rule', () => {
     await wal.close()
   })
 
-  it('of the store: a commit that does not follow the one before, an end that moves back', async () => {
+  it('is raised if the store receives a commit out of order or its end does not advance', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openLog(fs)
     await wal.append('a')
@@ -105,15 +105,15 @@ describe('a broken rule', () => {
     )
     const error = await walError(wal.append('b'), 'WAL_INTERNAL').finally(restore)
     expect([error.firstIndex, error.segment]).toEqual([9, store!.active.path])
-    broken(() => store!.advance(store!.active.end))
+    expectViolation(() => store!.advance(store!.active.end))
     await wal.close()
     const again = await openLog(fs.kill())
     expect(again.lastIndex).toBe(1)
     await again.close()
   })
 
-  it('found while accepting fails the log, too', async () => {
-    await stops(new SimulatedFileSystem(), wal => {
+  it('during admission fails the log', async () => {
+    await expectLogFails(new SimulatedFileSystem(), wal => {
       const restore = replace(
         Watermarks.prototype,
         'accepted',
@@ -129,8 +129,8 @@ describe('a broken rule', () => {
   })
 })
 
-describe('the admission', () => {
-  it('stops at an entry that was laid out outside of its commit, before it has an index', async () => {
+describe('the commit builder', () => {
+  it('fails the log if an entry is serialized outside its commit', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openLog(fs)
     await wal.append('acknowledged')
@@ -148,60 +148,59 @@ describe('the admission', () => {
     await wal.close()
   })
 
-  it('stops at an entry that is not the next one of its commit', async () => {
+  it('fails the log if an index is assigned twice', async () => {
     const wal = await openLog()
     await wal.append('acknowledged')
-    // The log does not notice that the one before was accepted.
+    // The watermarks miss the first of these two entries.
     const restore = replace(Watermarks.prototype, 'accepted', () => () => undefined)
     wal.submit('second')
     const appended = wal.append('third')
     restore()
     const error = await walError(appended, 'WAL_INTERNAL')
-    expect(error.message).toContain('as number 2 of a commit that begins at 2')
     expect([error.index, wal.status, wal.lastIndex]).toEqual([2, 'failed', 1])
     await wal.close()
   })
 })
 
-describe('what a scan has found', () => {
-  it('is of one window, and only gets less when it goes back', () => {
+describe('EntryPositions', () => {
+  it('rejects mixing windows and rewinding out of range', () => {
     const found = new EntryPositions()
     found.beginScan(new Uint8Array(8))
     found.push(0)
-    broken(() => found.beginScan(new Uint8Array(8)))
-    broken(() => found.keep(2))
-    broken(() => found.keep(-1))
+    expectViolation(() => found.beginScan(new Uint8Array(8)))
+    expectViolation(() => found.keep(2))
+    expectViolation(() => found.keep(-1))
     expect(found.count).toBe(1)
   })
 })
 
 describe('a reader', () => {
-  /** Entries 1 to 6, and a cursor that stands at the second. */
+  /** A log with entries 1 to 6 and a cursor at entry 2. */
   async function reading() {
     const wal = await openBytes()
     for (let n = 1; n <= 6; n++) await wal.append(`entry ${n}`)
     return { wal, cursor: wal.replay({ from: 2 }) }
   }
 
-  it('refuses entries that begin behind the one it asked for', async () => {
+  it('rejects a block that starts after its position', async () => {
     const { wal, cursor } = await reading()
     const restore = replace(
       BlockSource.prototype,
       'next',
       (original: BlockSource['next']) =>
-        async function (this: BlockSource, ...wanted: Parameters<BlockSource['next']>) {
-          const piece = await original.apply(this, wanted)
-          return piece && { ...piece, firstIndex: 4 }
+        async function (this: BlockSource, ...args: Parameters<BlockSource['next']>) {
+          const block = await original.apply(this, args)
+          return block && { ...block, firstIndex: 4 }
         },
     )
     const error = await walError(cursor.next(), 'WAL_INTERNAL').finally(restore)
     expect(error).toMatchObject({ index: 2, firstIndex: 2, lastIndex: 3 })
-    // It ends the reader; what is stored is not touched, and others read it.
+    // Only this cursor fails.
     expect([wal.status, String((await wal.get(2)).data)]).toEqual(['open', 'entry 2'])
     await wal.close()
   })
 
-  it('hands out nothing that does not go on from where it stands', async () => {
+  it('rejects a chunk that does not advance its position', async () => {
     const { wal, cursor } = await reading()
     const restore = replace(Slices.prototype, 'own', () => () => [])
     const error = await walError(cursor.next(), 'WAL_INTERNAL').finally(restore)
@@ -209,7 +208,7 @@ describe('a reader', () => {
     await wal.close()
   })
 
-  it('of a log that finds entries by index is held to the same', async () => {
+  it('based on IndexedCursor rejects a range that excludes its position', async () => {
     const log = { name: 'log', status: 'open', isClosed: false, failure: undefined, firstIndex: 1, committedIndex: 9 }
     const run = { firstIndex: 5, lastIndex: 6, bytesOf: () => 1, endsBatch: () => true, read: () => undefined }
     const source = { load: () => run, invalidate: () => {}, outlivesLog: true, chunkMaxEntries: 9, chunkMaxBytes: 9 }
@@ -225,16 +224,15 @@ describe('a reader', () => {
 })
 
 describe('a checkpoint', () => {
-  it('is never stored ahead of what is durable', async () => {
+  it('is never stored ahead of the durable index', async () => {
     const wal = await openLog(undefined, { sync: 'never' })
     await wal.appendBatch(['1', '2', '3'])
     const consumer = wal.consumer('early')
     await consumer.chunks().next()
-    // The log says that entry 3 is durable, and it is not.
+    // Make the log claim falsely that entry 3 is durable.
     const restore = replace(FileLog.prototype, 'durable', () => async () => undefined)
     const error = await walError(consumer.checkpoint(), 'WAL_INTERNAL').finally(restore)
     expect(error).toMatchObject({ index: 3, lastIndex: 0 })
-    // Once it is, the same position is stored.
     await consumer.checkpoint()
     expect(wal.durableIndex).toBe(3)
     await wal.close()

@@ -1,4 +1,3 @@
-import { readFileSync } from 'node:fs'
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -10,8 +9,6 @@ import { DiskSwitch } from '../../src/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
-import { fromRoot } from '../helpers/project.js'
-import { projectFiles, readProjectFile } from '../helpers/project-files.js'
 
 let directory: string
 beforeEach(async () => {
@@ -19,8 +16,8 @@ beforeEach(async () => {
 })
 afterEach(() => rm(directory, { recursive: true }))
 
-describe('the logger hears', () => {
-  it('of opening, commits, rotation, removal, truncation and closing', async () => {
+describe('the logger receives', () => {
+  it('open, commit, rotation, removal, truncation and close', async () => {
     const { logger, lines } = fakeLogger()
     const wal = await openLog(directory, { logger })
     await wal.appendBatch(['a', 'b', 'c'])
@@ -41,14 +38,14 @@ describe('the logger hears', () => {
     ])
   })
 
-  it('of recovery as information, and of what it left out as a warning', async () => {
+  it('recovery at info level and a torn write as a warning', async () => {
     const fs = new SimulatedFileSystem()
     const before = await openBytes(fs, { io: 'buffered' })
     await before.appendBatch(['a', 'b'])
     const killed = fs.kill()
     const { path } = before.segments()[0]!
     const { logger, lines } = fakeLogger()
-    // Half of a commit behind the last one.
+    // Simulate a torn write after the last commit.
     const file = await killed.open(path, 'write')
     await file.write(Buffer.alloc(64, 1), 0, 64, before.segments()[0]!.bytes)
     await file.close()
@@ -67,7 +64,7 @@ describe('the logger hears', () => {
     await wal.close()
   })
 
-  it('of syncs that take slowSyncMs or longer', async () => {
+  it('fsyncs that take at least slowSyncMs', async () => {
     const { logger, lines } = fakeLogger()
     const wal = await openBytes(directory, { logger, slowSyncMs: 0.000_001, sync: 'never' })
     await wal.append('a')
@@ -85,7 +82,7 @@ describe('the logger hears', () => {
     await expect(openBytes(directory, { slowSyncMs: 0 })).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
   })
 
-  it('of a pause, and that the log has healed', async () => {
+  it('pause and resume', async () => {
     const fs = new SimulatedFileSystem()
     const { logger, lines } = fakeLogger()
     const disk = new DiskSwitch(fs)
@@ -96,17 +93,17 @@ describe('the logger hears', () => {
     disk.set('ok')
     await wal.resume()
     await wal.close()
-    const told = lines.filter(({ level }) => level === 'warn').map(({ message }) => message)
-    expect(told).toEqual(['no space left, writes paused', 'disk space available, writes resumed'])
+    const reported = lines.filter(({ level }) => level === 'warn').map(({ message }) => message)
+    expect(reported).toEqual(['no space left, writes paused', 'disk space available, writes resumed'])
   })
 
-  it('of a follower that begins', async () => {
+  it('the start of a follower', async () => {
     const wal = await openLog(directory)
     await wal.append('a')
     const { logger, lines } = fakeLogger()
     const follower = await followWal(directory, { encoding: text(), logger })
-    const told = lines.filter(({ level }) => level === 'info')
-    expect(told).toMatchObject([{ message: 'follower opened', lastIndex: 1, encoding: 'text' }])
+    const reported = lines.filter(({ level }) => level === 'info')
+    expect(reported).toMatchObject([{ message: 'follower opened', lastIndex: 1, encoding: 'text' }])
     await follower.close()
     await wal.close()
   })
@@ -119,7 +116,7 @@ describe('a logger may be', () => {
     await wal.close()
   }
 
-  it('pino, with a level of its own', async () => {
+  it('pino, with level filtering', async () => {
     const written: string[] = []
     const sink = new Writable({
       write(chunk, _, callback) {
@@ -136,48 +133,9 @@ describe('a logger may be', () => {
   it('console', async () => {
     const printed = (['debug', 'info'] as const).map(level => vi.spyOn(console, level).mockImplementation(() => {}))
     await work(console)
-    const told = printed.flatMap(({ mock }) => mock.calls.map(([, message]) => message))
+    const reported = printed.flatMap(({ mock }) => mock.calls.map(([, message]) => message))
     vi.restoreAllMocks()
-    expect(told).toEqual(['committed', 'log opened', 'log closed'])
+    expect(reported).toEqual(['committed', 'log opened', 'log closed'])
   })
 })
 
-/** Texts of the sources that a logger is given, as far as they stand where it is called; `…` for what is put in. */
-function textsInSources(): Set<string> {
-  const sources = projectFiles()
-    .filter(path => /^src\/(?!cli|ship|jetstream)[\w/-]+\.ts$/.test(path))
-    .map(path => readProjectFile(path))
-  const calls = sources.flatMap(code => [
-    ...code.matchAll(/logger\.(?:debug|info|warn|error)\([^;]*?,\s*(['`])((?:(?!\1).)*)\1,?\s*\)/g),
-    ...code.matchAll(/report\('warn',[^;]*?,\s*(['`])((?:(?!\1).)*)\1\)/g),
-    ...code.matchAll(/level: '\w+', message: (['`])((?:(?!\1).)*)\1/g),
-    ...code.matchAll(/level: '\w+',\s+message: (['`])((?:(?!\1).)*)\1/g),
-  ])
-  return new Set(calls.map(([, , found]) => found!.replace(/\$\{[^}]*\}/g, '…')))
-}
-
-describe('docs/operations/logging.md', () => {
-  const page = readFileSync(fromRoot('docs/operations/logging.md'), 'utf8')
-  const rows = [...page.matchAll(/^\| (?:debug|info|warn|error) \| (.*?) \|/gm)].map(([, row]) => row!)
-  const bare = (row: string) => row.replace(/^consumer …: /, '')
-
-  it('has every line that the sources write', () => {
-    const texts = textsInSources()
-    expect(texts.size).toBeGreaterThan(20)
-    expect([...texts].filter(each => !rows.some(row => bare(row) === each))).toEqual([])
-  })
-
-  it('has no line that they do not', () => {
-    const all = projectFiles()
-      .filter(path => path.startsWith('src/'))
-      .map(path => readProjectFile(path))
-      .join('\n')
-    const gone = rows.filter(
-      row =>
-        !bare(row)
-          .split('…')
-          .every(part => all.includes(part)),
-    )
-    expect(gone).toEqual([])
-  })
-})

@@ -15,15 +15,15 @@ import { turns, until, walError } from '../helpers/waiting.js'
 type Line = { level: string; message: string; [field: string]: unknown }
 
 const HOUR = 3_600_000
-const keep = closeAfterEach()
-const agree = expectToolsAgreeAfterEach()
+const track = closeAfterEach()
+const verifyAfterTest = expectToolsAgreeAfterEach()
 
-async function scene(options: WalOptions, clock: Clock = new ManualClock(), fs = new SimulatedFileSystem()) {
+async function setUp(options: WalOptions, clock: Clock = new ManualClock(), fs = new SimulatedFileSystem()) {
   const lines: Line[] = []
   const log = (level: string) => (fields: object, message?: string) =>
     void lines.push({ ...fields, level, message: message ?? '' })
   const logger = { debug: log('debug'), info: log('info'), warn: log('warn'), error: log('error') }
-  const wal = keep(await openBytes(agree(fs), { logger, clock, ...options }))
+  const wal = track(await openBytes(verifyAfterTest(fs), { logger, clock, ...options }))
   const removed: number[] = []
   wal.on('remove', ({ segment, reason }) => removed.push(reason === 'retention' ? segment.id : -segment.id))
   return { wal, fs, removed, lines }
@@ -38,7 +38,7 @@ async function fill(wal: BytesWal, count: number): Promise<void> {
   }
 }
 
-/** Lets time go by as it does for a log that looks every few seconds. */
+/** Advances the clock in steps of the retention check interval. */
 async function passMinutes(clock: ManualClock, minutes: number): Promise<void> {
   for (let i = 0; i < minutes * 12; i++) {
     clock.advance(5000)
@@ -49,8 +49,8 @@ async function passMinutes(clock: ManualClock, minutes: number): Promise<void> {
 const ids = (wal: BytesWal) => wal.segments().map(segment => segment.id)
 
 describe('retention', () => {
-  it('removes at rotation what is beyond the number of segments, and says so', async () => {
-    const { wal, fs, removed } = await scene({ retention: { maxSegments: 3 } })
+  it('enforces maxSegments on rotation and emits remove events', async () => {
+    const { wal, fs, removed } = await setUp({ retention: { maxSegments: 3 } })
     const before: SegmentInfo[] = []
     await fill(wal, 1)
     before.push(...wal.segments())
@@ -67,16 +67,16 @@ describe('retention', () => {
   it.each([
     ['binary', 12_000],
     ['ndjson', 3000],
-  ] as const)('removes by bytes, in %s', async (format, maxBytes) => {
-    const { wal } = await scene({ format, retention: { maxBytes } })
+  ] as const)('enforces maxBytes, format %s', async (format, maxBytes) => {
+    const { wal } = await setUp({ format, retention: { maxBytes } })
     await fill(wal, 5)
     await until(() => wal.stats().usedBytes <= maxBytes)
     expect(wal.firstIndex).toBeGreaterThan(1)
   })
 
-  it('removes by age from sealing, by its own timer', async () => {
+  it('enforces maxAgeMs on a timer, counting from sealing', async () => {
     const clock = new ManualClock()
-    const { wal, removed } = await scene({ retention: { maxAgeMs: HOUR } }, clock)
+    const { wal, removed } = await setUp({ retention: { maxAgeMs: HOUR } }, clock)
     await fill(wal, 1)
     clock.advance(HOUR / 2)
     await fill(wal, 1)
@@ -91,9 +91,9 @@ describe('retention', () => {
     expect(ids(wal)).toEqual([2, 3])
   })
 
-  it('removes nothing of a clock set forward, warns once, and goes on once it is set back', async () => {
+  it('ignores a forward clock step and warns once', async () => {
     const clock = new ManualClock()
-    const { wal, removed, lines } = await scene({ retention: { maxAgeMs: HOUR } }, clock)
+    const { wal, removed, lines } = await setUp({ retention: { maxAgeMs: HOUR } }, clock)
     await fill(wal, 2)
     clock.set(24 * HOUR)
     for (let i = 0; i < 5; i++) {
@@ -101,15 +101,15 @@ describe('retention', () => {
       await turns(50)
     }
     expect(removed).toEqual([])
-    expect(lines.filter(line => /time of day/.test(line.message))).toHaveLength(1)
+    expect(lines.filter(line => line.level === 'warn' && 'stepMs' in line)).toHaveLength(1)
     clock.set(-24 * HOUR)
     clock.advance(2 * HOUR)
     await until(() => removed.length === 2)
   })
 
-  it('takes a segment that was sealed while the clock was wrong for no older than it is', async () => {
+  it('does not expire a segment early if the clock was wrong when it was sealed', async () => {
     const clock = new ManualClock()
-    const { wal, removed } = await scene({ retention: { maxAgeMs: HOUR } }, clock)
+    const { wal, removed } = await setUp({ retention: { maxAgeMs: HOUR } }, clock)
     clock.set(-48 * HOUR)
     await fill(wal, 1)
     clock.set(48 * HOUR)
@@ -120,13 +120,13 @@ describe('retention', () => {
     await until(() => removed.length === 1)
   })
 
-  it('counts the age across a reopening, once the clocks have agreed for some minutes', async () => {
+  it('counts downtime after the clock has been stable for five minutes', async () => {
     const clock = new ManualClock()
-    const { wal, fs } = await scene({ retention: { maxAgeMs: HOUR } }, clock)
+    const { wal, fs } = await setUp({ retention: { maxAgeMs: HOUR } }, clock)
     await fill(wal, 2)
     await wal.close()
     clock.advance(2 * HOUR)
-    const again = await scene({ retention: { maxAgeMs: HOUR } }, clock, fs)
+    const again = await setUp({ retention: { maxAgeMs: HOUR } }, clock, fs)
     await passMinutes(clock, 4)
     expect(again.removed).toEqual([])
     expect(again.wal.stats().clock?.uncountedMs).toBe(2 * HOUR)
@@ -141,23 +141,23 @@ describe('retention', () => {
   })
 
   it.each([undefined, { maxAgeMs: 24 * HOUR }])(
-    'warns of what seems too old by the time of day alone, with rotation %o',
+    'warns if segments are expired only by the wall clock, with rotation %o',
     async rotation => {
       const clock = new ManualClock()
       const options = { retention: { maxAgeMs: HOUR }, ...(rotation && { rotation }) }
-      const { wal, fs } = await scene(options, clock)
+      const { wal, fs } = await setUp(options, clock)
       await fill(wal, 2)
       await wal.close()
       clock.set(24 * HOUR)
-      const { lines } = await scene(options, clock, fs)
+      const { lines } = await setUp(options, clock, fs)
       clock.advance(1000)
-      await until(() => lines.some(({ level, message }) => level === 'warn' && /by the time of day/.test(message)))
+      await until(() => lines.some(line => line.level === 'warn' && 'closedMs' in line))
     },
   )
 
-  it('survives a power cut at every operation of a removal', async () => {
+  it('survives power loss at every operation of a deletion', async () => {
     const fs = new SimulatedFileSystem()
-    const { wal, removed } = await scene({ retention: { maxSegments: 2 } }, new ManualClock(), fs)
+    const { wal, removed } = await setUp({ retention: { maxSegments: 2 } }, new ManualClock(), fs)
     const images: { image: SimulatedFileSystem; acknowledged: number }[] = []
     let acknowledged = 0
     fs.onOperation = () => {
@@ -179,10 +179,10 @@ describe('retention', () => {
     expect(images.length).toBeGreaterThan(30)
   })
 
-  it('removes on a real file system', async () => {
+  it('deletes files on a real file system', async () => {
     const directory = await mkdtemp(join(tmpdir(), 'walrus-retention-'))
     try {
-      const wal = keep(await openBytes(directory, { retention: { maxSegments: 2 } }))
+      const wal = track(await openBytes(directory, { retention: { maxSegments: 2 } }))
       const first = wal.segments()[0]?.path ?? ''
       await fill(wal, 3)
       await until(() => wal.segments().length === 2)
@@ -195,40 +195,40 @@ describe('retention', () => {
   })
 })
 
-describe('the archive', () => {
-  it('that comes back while the log is being closed, at whatever moment, lets nothing begin that the log does not wait for', async () => {
+describe('the archive hook', () => {
+  it('causes no I/O after close(), whenever it resolves', async () => {
     for (let moment = 1, isOver = false; !isOver; moment++) {
       const archived = deferred<void>()
-      let isAsked = false
+      let wasCalled = false
       const archive = () => {
-        isAsked = true
+        wasCalled = true
         return archived.promise
       }
-      const { wal, fs } = await scene({ retention: { maxSegments: 1, archive } })
+      const { wal, fs } = await setUp({ retention: { maxSegments: 1, archive } })
       await fill(wal, 2)
-      await until(() => isAsked)
+      await until(() => wasCalled)
       fs.slow = () => turns(3)
-      const begun = fs.operations
+      const start = fs.operations
       fs.onOperation = () => {
-        if (fs.operations === begun + moment) archived.resolve()
+        if (fs.operations === start + moment) archived.resolve()
       }
       await wal.close()
       const { operations } = fs
-      isOver = operations < begun + moment
+      isOver = operations < start + moment
       archived.resolve()
       await turns(20)
       expect({ moment, operations: fs.operations, files: fs.openFiles }).toEqual({ moment, operations, files: 0 })
     }
   })
 
-  it('is awaited before a file goes, oldest first', async () => {
+  it('is awaited before each deletion, oldest segment first', async () => {
     const { promise, resolve } = deferred<void>()
     const archived: number[] = []
     const archive = async (segment: SegmentInfo) => {
       archived.push(segment.id)
       if (segment.id === 1) await promise
     }
-    const { wal, fs, removed } = await scene({ retention: { maxSegments: 1, archive } })
+    const { wal, fs, removed } = await setUp({ retention: { maxSegments: 1, archive } })
     await fill(wal, 2)
     await until(() => archived.length === 1)
     await turns(50)
@@ -239,18 +239,18 @@ describe('the archive', () => {
     expect(archived).toEqual([1, 2])
   })
 
-  it('that fails keeps its segment and all behind it, is reported and tried again', async () => {
+  it('blocks deletion if it rejects, and is logged and retried', async () => {
     const clock = new ManualClock()
     let works = false
     const calls: number[] = []
     const archive = (segment: SegmentInfo) => {
       calls.push(segment.id)
-      return works ? Promise.resolve() : Promise.reject(new Error('the bucket is away'))
+      return works ? Promise.resolve() : Promise.reject(new Error('bucket unavailable'))
     }
-    const { wal, removed, lines } = await scene({ retention: { maxSegments: 1, archive } }, clock)
+    const { wal, removed, lines } = await setUp({ retention: { maxSegments: 1, archive } }, clock)
     await fill(wal, 2)
     await until(() => lines.some(line => line.level === 'error'))
-    expect(lines.find(line => line.level === 'error')?.['error']).toMatchObject({ message: 'the bucket is away' })
+    expect(lines.find(line => line.level === 'error')?.['error']).toMatchObject({ message: 'bucket unavailable' })
     expect(ids(wal)).toEqual([1, 2, 3])
     works = true
     clock.advance(10_000)
@@ -258,14 +258,14 @@ describe('the archive', () => {
     expect(calls.at(-1)).toBe(2)
   })
 
-  it('under way when the log closes leaves the file where it is', async () => {
+  it('does not lead to deletion if the log closes while it runs', async () => {
     const { promise, resolve } = deferred<void>()
     let started = false
     const archive = () => {
       started = true
       return promise
     }
-    const { wal, fs, lines } = await scene({ retention: { maxSegments: 1, archive } })
+    const { wal, fs, lines } = await setUp({ retention: { maxSegments: 1, archive } })
     await fill(wal, 1)
     await until(() => started)
     const path = wal.segments()[0]?.path ?? ''
@@ -278,23 +278,23 @@ describe('the archive', () => {
 })
 
 describe('retention on a full disk', () => {
-  it('frees space and goes on by itself', async () => {
+  it('frees space and resumes writes', async () => {
     const clock = new ManualClock()
-    const { wal, fs, removed } = await scene({ retention: { maxAgeMs: HOUR } }, clock)
+    const { wal, fs, removed } = await setUp({ retention: { maxAgeMs: HOUR } }, clock)
     await fill(wal, 3)
     fs.capacityBytes = fs.usedBytes
-    const held = wal.append('x'.repeat(10_000))
+    const pending = wal.append('x'.repeat(10_000))
     await until(() => wal.status === 'paused')
     clock.advance(2 * HOUR)
-    expect(await held).toBe(7)
+    expect(await pending).toBe(7)
     await until(() => removed.length === 3)
     expect(wal.status).toBe('open')
     expect((await wal.get(7)).data).toHaveLength(10_000)
   })
 })
 
-describe('options of retention', () => {
-  const refused = (retention: unknown) => openBytes(undefined, { retention } as WalOptions)
+describe('retention options', () => {
+  const rejected = (retention: unknown) => openBytes(undefined, { retention } as WalOptions)
 
   it.each([
     [{ maxSegments: 0 }, 'retention.maxSegments'],
@@ -302,14 +302,14 @@ describe('options of retention', () => {
     [{ maxAgeMs: 1.5 }, 'retention.maxAgeMs'],
     [{ maxHeldBytes: -1 }, 'retention.maxHeldBytes'],
     [{ maxDays: 3 }, 'retention.maxDays'],
-  ])('%j is refused by name', async (retention, name) => {
-    expect((await walError(refused(retention), 'WAL_INVALID_OPTION')).message).toContain(name)
+  ])('%j is rejected with the option name', async (retention, name) => {
+    expect((await walError(rejected(retention), 'WAL_INVALID_OPTION')).message).toContain(name)
   })
 
   it.each([[7], [{ archive: true }], [{ holdForConsumers: 'yes' }], [{ maxSegments: '3' }]])(
     '%j is a type error',
     async retention => {
-      await expect(refused(retention)).rejects.toBeInstanceOf(TypeError)
+      await expect(rejected(retention)).rejects.toBeInstanceOf(TypeError)
     },
   )
 })

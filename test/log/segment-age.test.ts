@@ -14,13 +14,13 @@ const HOUR = 60 * MINUTE
 const DAY = 24 * HOUR
 const YEAR = 365 * DAY
 
-/** A log that seals segments and goes by their ages, over many openings; `trueTime` is what really passes. */
+/** Simulates rotations, restarts and clock changes around a SegmentAgeTracker. */
 class Machine {
   readonly fs = new SimulatedFileSystem()
   readonly clock = new ManualClock()
   readonly events: ClockStepInfo[] = []
   readonly log = fakeLogger()
-  /** True milliseconds: open, closed, asleep. */
+  /** Real elapsed milliseconds, including downtime and system sleep. */
   trueTime = 0
   chain: Segment[] = [segment(1, 0)]
   readonly sealedAt = new Map<number, number>()
@@ -58,7 +58,7 @@ class Machine {
     this.ages.sealed(sealed, next)
   }
 
-  /** Time in which the log is open and looks every few seconds. */
+  /** Advances time with the log open, updating the tracker every five seconds. */
   async run(ms: number): Promise<void> {
     for (let left = ms; left > 0; left -= 5000) {
       this.pass(Math.min(5000, left))
@@ -71,7 +71,7 @@ class Machine {
     this.trueTime += ms
   }
 
-  /** The machine sleeps: the time of day goes on, the monotonic clock does not. */
+  /** System sleep advances the wall clock but not the monotonic clock. */
   sleep(ms: number): void {
     this.clock.set(ms)
     this.trueTime += ms
@@ -98,20 +98,20 @@ function segment(id: number, createdAt: number): Segment {
   return { id, sealed: false, sealedAt: 0, header: { createdAt } } as Segment
 }
 
-/** As an opening reads it. */
+/** A restart creates new Segment objects. */
 function copy({ id, sealed, sealedAt, header }: Segment): Segment {
   return { id, sealed, sealedAt, header } as Segment
 }
 
 async function machine(): Promise<Machine> {
-  const made = new Machine()
-  await made.fs.createDirectory('/log')
-  await made.open()
-  return made
+  const created = new Machine()
+  await created.fs.createDirectory('/log')
+  await created.open()
+  return created
 }
 
 describe('the age of a segment', () => {
-  it('is the time that the log was open since', async () => {
+  it('is the uptime since it was sealed', async () => {
     const m = await machine()
     await m.run(10_000)
     m.seal()
@@ -120,7 +120,7 @@ describe('the age of a segment', () => {
     expect(m.events).toEqual([])
   })
 
-  it('is unknown in the first seconds of an opening', async () => {
+  it('is unknown during the grace period after startup', async () => {
     const m = await machine()
     m.seal()
     await m.run(HOUR)
@@ -132,7 +132,7 @@ describe('the age of a segment', () => {
     expect(m.age(1)).toBe(HOUR + 2000)
   })
 
-  it('is unknown until the note of earlier openings is read, however long that takes', async () => {
+  it('is unknown until the clock state is loaded', async () => {
     const m = await machine()
     m.seal()
     await m.run(HOUR)
@@ -150,7 +150,7 @@ describe('the age of a segment', () => {
   it.each([
     ['forward', 5 * YEAR],
     ['back', -5 * YEAR],
-  ])('goes on while the clock is set %s, which is told once', async (_, ms) => {
+  ])('is unaffected when the clock is set %s, and the step is reported once', async (_, ms) => {
     const m = await machine()
     m.seal()
     await m.run(HOUR)
@@ -167,7 +167,7 @@ describe('the age of a segment', () => {
     expect([m.age(1), m.age(2)]).toEqual([2 * HOUR + MINUTE + 2000, MINUTE + 2000])
   })
 
-  it('counts a time in which the log was closed once the clocks have agreed for minutes, after a warning and a moment', async () => {
+  it('includes downtime after five stable minutes, a warning and a grace period', async () => {
     const m = await machine()
     m.seal()
     await m.reopenAfter(2 * DAY)
@@ -186,7 +186,7 @@ describe('the age of a segment', () => {
     expect(m.age(1)).toBe(2 * DAY + 5 * MINUTE + 10_000)
   })
 
-  it('counts it for processes that live for a moment too, once several have seen the clock go on', async () => {
+  it('includes downtime after several short runs without a clock step', async () => {
     const m = await machine()
     m.seal()
     for (let i = 0; i < 48; i++) {
@@ -197,7 +197,7 @@ describe('the age of a segment', () => {
     expect(m.age(1)).toBeLessThanOrEqual(m.trueAge(1))
   })
 
-  it('does not count it for the word of one other process', async () => {
+  it('excludes downtime after only one more restart', async () => {
     const m = await machine()
     m.seal()
     await m.reopenAfter(DAY)
@@ -210,7 +210,7 @@ describe('the age of a segment', () => {
   it.each([
     ['1970', -50 * YEAR, 50 * YEAR],
     ['2036', 0, 10 * YEAR],
-  ])('takes no clock of %s at its word for what was sealed seconds ago', async (_, whileWriting, afterwards) => {
+  ])('does not jump if the clock wrongly reads %s', async (_, whileWriting, afterwards) => {
     const m = await machine()
     m.clock.set(50 * YEAR)
     await m.reopenAfter(0, whileWriting)
@@ -227,7 +227,7 @@ describe('the age of a segment', () => {
     expect(m.age(1)).toBeLessThan(2 * HOUR)
   })
 
-  it('survives an opening in a wrong year that is set right a moment later', async () => {
+  it('is unaffected by a wrong year at startup that is corrected soon after', async () => {
     const m = await machine()
     m.seal()
     await m.reopenAfter(HOUR, 10 * YEAR)
@@ -243,7 +243,7 @@ describe('the age of a segment', () => {
     expect(m.age(2)).toBe(DAY + HOUR)
   })
 
-  it('is that of its sealing for a segment that the opening sealed', async () => {
+  it('starts at recovery if recovery sealed it', async () => {
     const m = await machine()
     await m.run(HOUR)
     m.seal()
@@ -283,8 +283,8 @@ async function play(m: Machine, events: readonly Event[]): Promise<void> {
   }
 }
 
-describe('over random histories of the clocks', () => {
-  it('nothing is ever older than it is, whatever happens to the clock while the log is open', async () => {
+describe('with random clock changes', () => {
+  it('the computed age never exceeds the real age', async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(event, { maxLength: 30 }), async events => {
         const m = await machine()
@@ -296,7 +296,7 @@ describe('over random histories of the clocks', () => {
     )
   })
 
-  it('everything comes of age by the time that the log is open, whatever happened before', async () => {
+  it('uptime always counts toward the age', async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(event, { maxLength: 30 }), async events => {
         const m = await machine()
@@ -310,20 +310,20 @@ describe('over random histories of the clocks', () => {
     )
   })
 
-  it('a clock that was wrong between two openings makes nothing older within the first minutes', async () => {
+  it('a clock change during downtime adds no age in the first minutes', async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(event, { maxLength: 15 }), jump, duration, async (events, setBy, closed) => {
         const m = await machine()
         await play(m, events)
         await m.run(5000)
         const before = new Map([...m.sealedAt.keys()].map(id => [id, m.age(id) as number]))
-        const told = m.events.length
+        const reported = m.events.length
         await m.reopenAfter(closed, setBy)
         await m.run(4 * MINUTE)
-        const counted = m.events.slice(told).filter(step => step.counted)
-        // Of a time that was certain by the openings before.
-        const certain = counted.reduce((sum, { stepMs }) => sum + stepMs, 0)
-        for (const [id, age] of before) expect(m.age(id) ?? 0).toBeLessThanOrEqual(age + 4 * MINUTE + 5000 + certain)
+        const counted = m.events.slice(reported).filter(step => step.counted)
+        // The restart may confirm earlier downtime.
+        const confirmedMs = counted.reduce((sum, { stepMs }) => sum + stepMs, 0)
+        for (const [id, age] of before) expect(m.age(id) ?? 0).toBeLessThanOrEqual(age + 4 * MINUTE + 5000 + confirmedMs)
         if (Math.abs(setBy) > HOUR)
           expect(counted.filter(({ stepMs }) => Math.abs(stepMs - closed - setBy) < 5000)).toEqual([])
       }),
@@ -332,15 +332,15 @@ describe('over random histories of the clocks', () => {
   })
 })
 
-it('a note that finds no space leaves no file open, however often it is tried', async () => {
+it('ClockStateFile does not leak descriptors on repeated ENOSPC', async () => {
   const fs = new SimulatedFileSystem()
   await fs.createDirectory('/log')
-  const note = { wall: 0, openCount: 1, steps: [] }
+  const state = { wall: 0, openCount: 1, steps: [] }
   const first = new ClockStateFile(fs, '/log')
-  await first.write(note)
+  await first.write(state)
   await first.close()
   fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: ({ kind }) => kind === 'write' })
   const second = new ClockStateFile(fs, '/log')
-  for (let i = 0; i < 3; i++) await expect(second.write(note)).rejects.toMatchObject({ code: 'ENOSPC' })
+  for (let i = 0; i < 3; i++) await expect(second.write(state)).rejects.toMatchObject({ code: 'ENOSPC' })
   expect(fs.openFiles).toBe(0)
 })

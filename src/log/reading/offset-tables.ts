@@ -69,7 +69,7 @@ export class OffsetTables {
   /** Returns undefined unless the segment's complete dense table is in memory. */
   sparseIndex(segment: Segment): SparseIndex | undefined {
     const { offsets } = segment
-    return offsets && isComplete(segment, offsets) ? toSparseIndex(segment, offsets, sizes.indexApartBytes) : undefined
+    return offsets && isComplete(segment, offsets) ? toSparseIndex(segment, offsets, sizes.indexIntervalBytes) : undefined
   }
 
   /** Builds a sparse index by scanning the segment, without caching anything. */
@@ -78,7 +78,7 @@ export class OffsetTables {
     const table = new EntryPositions(1024)
     const walk = walkOffsets(format, segment, startSegmentScan(format, segment), table)
     await files.using(segment, file => driveSharing(file, walk))
-    return toSparseIndex(segment, table, sizes.indexApartBytes)
+    return toSparseIndex(segment, table, sizes.indexIntervalBytes)
   }
 
   indexWritten(segment: Segment): void {
@@ -248,7 +248,7 @@ export class OffsetTables {
       this.evict(oldest)
       // A follower's table is incomplete if it was built before the segment was sealed.
       if (this.#isUsed && isComplete(oldest, table))
-        this.#addSparse(oldest, toSparseIndex(oldest, table, sizes.thinApartBytes))
+        this.#addSparse(oldest, toSparseIndex(oldest, table, sizes.sparseIntervalBytes))
     }
     for (const oldest of this.#sparse.keys()) {
       if (this.#bytes <= maxBytes || this.#sparse.size === 1) return

@@ -86,7 +86,7 @@ export class ReadSide {
 
   constructor(fs: FileSystem, state: ReadableState, { encoding, readCacheBytes, inlineIo }: ReadSideOptions) {
     this.state = state
-    const tailBytes = Math.min(sizes.recentBytes, readCacheBytes * TAIL_CACHE_SHARE)
+    const tailBytes = Math.min(sizes.tailCacheBytes, readCacheBytes * TAIL_CACHE_SHARE)
     this.tailCache = new TailCache(tailBytes)
     this.slices = new Slices(state.format)
     this.#files = new SegmentFiles(fs)
@@ -453,8 +453,8 @@ function addToGroup(groups: CoalescedRead[], request: CoalescedRead['requests'][
   const last = groups.at(-1)
   const isNear =
     last?.segment === segment &&
-    offset - (last.offset + last.length) <= sizes.nearBytes &&
-    offset + length - last.offset <= sizes.togetherMaxBytes
+    offset - (last.offset + last.length) <= sizes.coalesceGapBytes &&
+    offset + length - last.offset <= sizes.coalesceMaxBytes
   if (!isNear) {
     groups.push({ segment, requests: [request], offset, length })
     return

@@ -93,17 +93,17 @@ function markPayloadsUntransferable(entries: readonly Entry<Buffer>[], { window 
  */
 function sliceEnd(block: EntryBlock, { from, available, ...limits }: SliceRange): number {
   const maxBytes = limits.maxBytes ?? sizes.chunkBytes
-  const wantedBytes = Math.min(maxBytes, sizes.wantedChunkBytes)
+  const targetBytes = Math.min(maxBytes, sizes.targetChunkBytes)
   const maxEntries = limits.maxEntries ?? Infinity
   const { slots, count } = block.found
   const start = slots[from]! & POSITION_MASK
-  const near = lastBelow(block, start + wantedBytes, { from, to: Math.min(available, from + maxEntries) })
+  const near = lastBelow(block, start + targetBytes, { from, to: Math.min(available, from + maxEntries) })
   let batchEnd = near
   while (batchEnd > from && (slots[batchEnd - 1]! & ENDS_BATCH) === 0) batchEnd--
   for (let to = near + 1; to <= available; to++) {
     const bytes = (to < count ? slots[to]! & POSITION_MASK : block.window.length) - start
     const isOver = to - from > maxEntries || bytes > maxBytes
-    if (batchEnd > from && (isOver || bytes > wantedBytes)) return batchEnd
+    if (batchEnd > from && (isOver || bytes > targetBytes)) return batchEnd
     if (isOver) return Math.max(from + 1, to - 1)
     if ((slots[to - 1]! & ENDS_BATCH) !== 0) batchEnd = to
   }

@@ -70,7 +70,7 @@ export class TailCache {
   /** The newest block is retained regardless of its size. */
   #isFull(): boolean {
     const count = this.#blocks.length - this.#head
-    return count > 1 && (this.#bytes > this.#maxBytes || count > sizes.maxRecentPieces)
+    return count > 1 && (this.#bytes > this.#maxBytes || count > sizes.maxTailCacheBlocks)
   }
 
   find(index: number): EntryBlock | undefined {

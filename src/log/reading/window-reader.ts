@@ -93,6 +93,6 @@ export class WindowBudget {
 
   /** Returns the permitted read size, which is reduced once the budget is used up. */
   grant(wanted: number): number {
-    return this.#bytes + wanted <= sizes.fullWindowsBytes ? wanted : Math.min(wanted, sizes.smallWindowBytes)
+    return this.#bytes + wanted <= sizes.windowBudgetBytes ? wanted : Math.min(wanted, sizes.smallWindowBytes)
   }
 }

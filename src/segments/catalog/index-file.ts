@@ -81,7 +81,7 @@ export function readIndexSync<T>(fs: FileSystem, segment: Segment, read: Section
 
 /** The offsets are only hints: readers check their bounds and verify each entry's checksum. */
 export function* readSparseIndex(segment: Segment): Walk<SparseIndex | undefined> {
-  const expectedBytes = 4 * Math.ceil(entryCount(segment) / entriesPerInterval(segment, sizes.indexApartBytes))
+  const expectedBytes = 4 * Math.ceil(entryCount(segment) / entriesPerInterval(segment, sizes.indexIntervalBytes))
   const first = yield { offset: 0, length: INDEX_HEADER_BYTES + expectedBytes }
   const header = decodeMatchingHeader(first, segment)
   if (header === undefined || !coversSegment(header, segment)) return undefined

@@ -6,7 +6,7 @@ import type { Workload } from '../workload.js'
 const BOUNDARIES = [
   ...[
     SMALL.scratchBytes,
-    SMALL.wantedChunkBytes,
+    SMALL.targetChunkBytes,
     SMALL.smallWindowBytes,
     SMALL.liveWindowBytes,
     SMALL.smallCommitBytes,

@@ -5,19 +5,18 @@ import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
 import { until, walError } from '../../helpers/waiting.js'
 
-const keep = closeAfterEach()
+const track = closeAfterEach()
 
 type Writer = Wal<string, string>
 
-/** The layout that logs are written in. */
 let format: WalOptions['format'] = 'binary'
 
 const write = async (fs: SimulatedFileSystem, options: WalOptions = {}): Promise<Writer> =>
-  keep(await openLog(fs, { format, ...options }))
+  track(await openLog(fs, { format, ...options }))
 
 async function follow(fs: SimulatedFileSystem, options: FollowOptions = {}): Promise<WalReader<string>> {
   const wal = await followWal('/log', { encoding: text(), fileSystem: fs, pollIntervalMs: 5, ...options })
-  keep(wal)
+  track(wal)
   return wal
 }
 
@@ -29,13 +28,13 @@ async function fill(wal: Writer, count: number, rotateEvery = 3): Promise<void> 
 }
 
 const expected = (from: number, to: number) => Array.from({ length: to - from + 1 }, (_, i) => `entry ${from + i}`)
-const replayed = async (wal: WalReader<string>) => {
+const replayAll = async (wal: WalReader<string>) => {
   const data: string[] = []
   for await (const entry of wal.replay()) data.push(entry.data)
   return data
 }
 
-/** Takes entries from a tail as they come. */
+/** Collects the entries of a tail in the background. */
 function collect(wal: WalReader<string>, options: Parameters<WalReader<string>['tail']>[0] = {}) {
   const seen: string[] = []
   const indexes: number[] = []
@@ -50,19 +49,19 @@ function collect(wal: WalReader<string>, options: Parameters<WalReader<string>['
   return { seen, indexes, ended, cursor }
 }
 
-describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout => {
+describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', testedFormat => {
   beforeEach(() => {
-    format = layout
+    format = testedFormat
   })
 
-  it('shows what is durable, and what becomes so', async () => {
+  it('reads existing and new durable entries', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     await fill(wal, 7)
     const follower = await follow(fs)
     await follower.waitForCommit(7)
     expect(follower).toMatchObject({ firstIndex: 1, lastIndex: 7, committedIndex: 7, durableIndex: 7, status: 'open' })
-    expect(await replayed(follower)).toEqual(expected(1, 7))
+    expect(await replayAll(follower)).toEqual(expected(1, 7))
     const tail = collect(follower)
     await fill(wal, 20)
     await until(() => tail.seen.length === 27)
@@ -74,7 +73,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
   })
 
   it.each([{ intervalMs: 3_600_000 }, 'never'] as const)(
-    'with sync %j shows nothing before it is synced',
+    'with sync %j sees entries only after fsync',
     async sync => {
       const fs = new SimulatedFileSystem()
       const wal = await write(fs, { sync })
@@ -88,7 +87,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     },
   )
 
-  it('changes and syncs nothing', async () => {
+  it('neither writes nor fsyncs', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     await fill(wal, 8)
@@ -104,7 +103,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     expect(fs.operations).toBe(operations)
   })
 
-  it('has no member that writes', async () => {
+  it('has no write methods', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     const follower = (await follow(fs)) as unknown as Record<string, unknown>
@@ -129,7 +128,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     }
   })
 
-  it('waits for a from beyond the end', async () => {
+  it('waits if a tail starts beyond the end', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     await fill(wal, 2)
@@ -141,7 +140,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     await walError(follower.get(12), 'WAL_INDEX_OUT_OF_RANGE')
   })
 
-  it('finds entries by time, in the newest segment too', async () => {
+  it('seeks by timestamp in the active segment', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     for (let i = 1; i <= 8; i++) {
@@ -156,7 +155,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     expect(follower.segments().at(-1)).not.toHaveProperty('firstTimestamp')
   })
 
-  it('sees truncateBefore and retention; a cursor behind them is told', async () => {
+  it('fails a cursor whose next entry is removed by truncateBefore()', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     await fill(wal, 8)
@@ -166,16 +165,16 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     expect((await slow.next()).value?.index).toBe(2)
     await wal.truncateBefore(5)
     await until(() => follower.firstIndex === 5)
-    // What it has in hand it may still give.
+    // Entries that are already buffered may still be delivered.
     const rest = (async () => {
       for await (const { index } of slow) expect(index).toBe(3)
     })()
     expect(await walError(rest, 'WAL_TRUNCATED')).toMatchObject({ lost: 'before', firstIndex: 4 })
-    expect(await replayed(follower)).toEqual(expected(5, 8))
+    expect(await replayAll(follower)).toEqual(expected(5, 8))
     await walError(follower.get(4), 'WAL_TRUNCATED')
   })
 
-  it('reads a segment that the writer has just removed as removed', async () => {
+  it('reports WAL_TRUNCATED for a segment deleted since its last poll', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     await fill(wal, 8)
@@ -194,7 +193,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     expect(follower.firstIndex).toBe(7)
   })
 
-  it('sees truncateAfter; a cursor that has handed out more is told, others go on', async () => {
+  it('fails only the cursors that delivered entries removed by truncateAfter()', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     await fill(wal, 8)
@@ -218,7 +217,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     expect(truncated).toContainEqual({ firstIndex: 1, lastIndex: 5, side: 'after' })
   })
 
-  it('sees reset', async () => {
+  it('follows reset()', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     await fill(wal, 5)
@@ -236,7 +235,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     expect(follower.firstIndex).toBe(50)
   })
 
-  it('goes on over a close and a reopening of the writer', async () => {
+  it('continues across a writer restart', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     await fill(wal, 4)
@@ -249,11 +248,11 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     expect(tail.seen).toEqual(expected(1, 8))
   })
 
-  it('reads any encoding as bytes, and refuses another one', async () => {
+  it('reads any encoding as bytes and rejects a different encoding', async () => {
     const fs = new SimulatedFileSystem()
     await (await write(fs)).append('hello')
     const raw = await followWal('/log', { fileSystem: fs })
-    keep(raw)
+    track(raw)
     await raw.waitForCommit(1)
     expect((await raw.get(1)).data).toEqual(Buffer.from('hello'))
     await walError(followWal('/log', { fileSystem: fs, encoding: json() }), 'WAL_MISMATCH')
@@ -265,20 +264,20 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
     [structured(), new Map([['a', 1n]]), new Map([['a', 1n]])],
     [bytes(), 'bytes', Buffer.from('bytes')],
   ] as [Encoding<unknown>, unknown, unknown][])(
-    'decodes as it is stored, if asked for: %o',
+    'selects the stored encoding on request: %o',
     async (encoding, data, read) => {
       const fs = new SimulatedFileSystem()
-      const wal = keep(await openLog(fs, { encoding, format }))
+      const wal = track(await openLog(fs, { encoding, format }))
       await wal.append(data)
       const follower: WalReader<unknown> = await followWal('/log', { encoding: 'stored', fileSystem: fs })
-      keep(follower)
+      track(follower)
       expect((await follower.get(1)).data).toEqual(read)
     },
   )
 
-  it('knows only the encodings of this package by name', async () => {
+  it('rejects a stored encoding that is not built in', async () => {
     const fs = new SimulatedFileSystem()
-    keep(await openLog(fs, { encoding: { ...json(), name: 'toString' }, format }))
+    track(await openLog(fs, { encoding: { ...json(), name: 'toString' }, format }))
     const error = await walError(followWal('/log', { encoding: 'stored', fileSystem: fs }), 'WAL_MISMATCH')
     expect(error.message).toContain("'toString', which is not built in (text, json, bytes, structured)")
     await walError(followWal('/log', { encoding: 'json' as never, fileSystem: fs }), 'WAL_INVALID_OPTION')
@@ -304,7 +303,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', layout
 })
 
 describe('a consumer of a follower', () => {
-  it('keeps its checkpoint in a directory of its own, and goes on from there', async () => {
+  it('resumes from a checkpoint in a separate directory', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
     await fill(wal, 5)
@@ -340,7 +339,7 @@ describe('a consumer of a follower', () => {
     expect(await fs.list('/mine')).toContain('billing')
   })
 
-  it('needs that directory', async () => {
+  it('requires a checkpoint directory', async () => {
     const fs = new SimulatedFileSystem()
     await write(fs)
     const follower = await follow(fs)
@@ -348,8 +347,8 @@ describe('a consumer of a follower', () => {
   })
 })
 
-describe('followWal refuses', () => {
-  it('what is no log, or not yet', async () => {
+describe('followWal() rejects', () => {
+  it('a missing or empty directory', async () => {
     const fs = new SimulatedFileSystem()
     await walError(followWal('/log', { fileSystem: fs }), 'WAL_NOT_FOUND')
     await fs.createDirectory('/log')

@@ -1,4 +1,4 @@
-// Follows a log for the tests of followers. argv: directory, how many entries to read before it is satisfied.
+// Follower process. Arguments: directory, number of entries to read.
 import { followWal, text } from '../../../dist/index.js'
 
 const [directory, count] = process.argv.slice(2)
@@ -13,4 +13,4 @@ await follower.get(1)
 follower.getSync(seen)
 await follower.verify()
 console.log(`read ${seen}`)
-// Nothing is closed: an idle follower does not keep the process alive, only one that somebody waits for.
+// The follower is left open on purpose: when idle, it must not keep the process alive.

@@ -149,7 +149,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     from: 'if (done < buffer.length) yield* writeTask(',
     to: 'if (false) yield* writeTask(',
     suites: [
-      'test/log/written-together.test.ts',
+      'test/log/writing/write-groups.test.ts',
       'test/file-system/node.test.ts',
       'test/testing/differential.test.ts',
       'test/kernel/faults.test.ts',

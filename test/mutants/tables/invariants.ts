@@ -100,14 +100,14 @@ export const INVARIANTS: readonly Mutant[] = [
     file: 'src/log/reading/block-source.ts',
     from: 'if (firstIndex + found.count !== scan.index) {',
     to: 'if (false) {',
-    suites: ['test/log/windows.test.ts'],
+    suites: ['test/log/reading/windows.test.ts'],
   },
   {
     name: 'entries are read that nobody has checked',
     file: 'src/codec/bytes/memory.ts',
     from: 'if (found.checkedIn === window.bytes && 0 <= from && from <= to && to <= found.count) return',
     to: 'return',
-    suites: ['test/log/windows.test.ts'],
+    suites: ['test/log/reading/windows.test.ts'],
   },
   {
     name: 'a scan goes on with what was found elsewhere',

@@ -212,6 +212,6 @@ export const LOG: readonly Mutant[] = [
     file: 'src/log/dead-writer-scan.ts',
     from: 'if (await this.#mayBeAlive(at)) return undefined',
     to: '',
-    suites: ['test/log/follower/abandoned.test.ts'],
+    suites: ['test/log/follower/dead-writer.test.ts'],
   },
 ]

@@ -111,7 +111,7 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/follower/view.ts',
     from: 'if (mark !== undefined && isAhead(mark, newest))',
     to: 'if (mark === null)',
-    suites: ['test/log/follower/follow.test.ts', 'test/log/follower/trouble.test.ts'],
+    suites: ['test/log/follower/follow.test.ts', 'test/log/follower/errors.test.ts'],
   },
   {
     name: "the link between commits is not compared at a segment's end",
@@ -153,14 +153,14 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/writing/publish.ts',
     from: '    await file.sync()\n',
     to: '',
-    suites: ['test/log/backup.test.ts', 'test/log/follower/crash.test.ts'],
+    suites: ['test/log/backup.test.ts', 'test/log/follower/crash.integration.test.ts'],
   },
   {
     name: 'the directory is not synced behind a rename',
     file: 'src/segments/writing/publish.ts',
     from: '    await fs.syncDirectory(directory)\n',
     to: '',
-    suites: ['test/log/backup.test.ts', 'test/log/follower/crash.test.ts'],
+    suites: ['test/log/backup.test.ts', 'test/log/follower/crash.integration.test.ts'],
   },
   {
     name: 'a draft is cleared whatever its note says',
@@ -273,12 +273,12 @@ export const SEGMENTS: readonly Mutant[] = [
     from: 'if (this.#isManifestDirty || this.#pendingDeletes.length === 0) return',
     to: 'if (this.#pendingDeletes.length === 0) return',
     suites: [
-      'test/log/truncation.test.ts',
+      'test/log/writing/truncation.test.ts',
       'test/contract/wal.test.ts',
       'test/contract/wal.integration.test.ts',
       'test/segments/retention.test.ts',
       'test/segments/after-a-crash.test.ts',
-      'test/log/space.test.ts',
+      'test/log/writing/disk-full.test.ts',
     ],
   },
   {
@@ -298,7 +298,7 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/writing/reserve.ts',
     from: 'if (!wasRefusedSpace(error) || !(await this.#releaseOne())) throw error',
     to: 'if (!(await this.#releaseOne())) throw error',
-    suites: ['test/log/space.test.ts'],
+    suites: ['test/log/writing/disk-full.test.ts'],
   },
   {
     name: 'a mark is written with every commit',
@@ -312,7 +312,7 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/follower/unpublished.ts',
     from: 'await syncFileAndDirectory(fs, path)',
     to: '',
-    suites: ['test/log/follower/abandoned.test.ts'],
+    suites: ['test/log/follower/dead-writer.test.ts'],
   },
   {
     name: 'a follower takes an older state',
@@ -326,7 +326,7 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/follower/view.ts',
     from: 'if (before.manifest.logId !== after.manifest.logId) throw foreignLogError(path)',
     to: '',
-    suites: ['test/log/follower/trouble.test.ts', 'test/log/follower/follow.test.ts'],
+    suites: ['test/log/follower/errors.test.ts', 'test/log/follower/follow.test.ts'],
   },
   {
     name: 'an index is believed whatever its checksum',

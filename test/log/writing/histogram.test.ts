@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { HistogramRecorder } from '../../src/log/writing/histogram.js'
+import { HistogramRecorder } from '../../../src/log/writing/histogram.js'
 
 function record(values: readonly number[]) {
   const recorder = new HistogramRecorder()
@@ -8,17 +8,17 @@ function record(values: readonly number[]) {
   return recorder.snapshot()
 }
 
-test('of nothing all is zero', () => {
+test('an empty histogram reports zeros', () => {
   expect(record([])).toEqual({ count: 0, min: 0, mean: 0, p50: 0, p99: 0, max: 0 })
 })
 
-test('of one value all is that value', () => {
+test('a single value is reported for every statistic', () => {
   for (const value of [0, 0.001, 1, 7, 1e9]) {
     expect(record([value])).toEqual({ count: 1, min: value, mean: value, p50: value, p99: value, max: value })
   }
 })
 
-test('count, least, greatest and mean are exact; quantiles to 10 %, within the range', () => {
+test('count, min, max and mean are exact, and quantiles are within 10 percent', () => {
   const value = fc.double({ min: 0.002, max: 1e8, noNaN: true })
   fc.assert(
     fc.property(fc.array(value, { minLength: 1, maxLength: 300 }), values => {

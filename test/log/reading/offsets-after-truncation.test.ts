@@ -1,9 +1,9 @@
 import { expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { openLog } from '../helpers/open-log.js'
-import { WatchedReads } from '../helpers/watched-reads.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { openLog } from '../../helpers/open-log.js'
+import { WatchedReads } from '../../helpers/watched-reads.js'
 
-it('an entry is found behind truncateAfter without reading its segment anew', async () => {
+it('get() does not rescan a segment after truncateAfter()', async () => {
   const watched = new WatchedReads(new SimulatedFileSystem())
   const wal = await openLog(watched.fileSystem)
   await wal.appendBatch(Array.from({ length: 500 }, (_, i) => `${i + 1}:`.padEnd(400, 'x')))

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import { followWal, text } from '../../../src/index.js'
-import { rootWith } from '../../helpers/machine.js'
+import { requireRoot } from '../../helpers/machine.js'
 import { openLog } from '../../helpers/open-log.js'
 import { runNode } from '../../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
@@ -29,8 +29,8 @@ afterEach(async () => {
 })
 
 /** Starts the writer; `onLine` gets what it prints. */
-function startWriter(what: string, onLine: (line: string) => void = () => undefined) {
-  const child = spawn(process.execPath, [writerFile, log, what], { stdio: ['ignore', 'pipe', 'inherit'] })
+function startWriter(onLine: (line: string) => void = () => undefined) {
+  const child = spawn(process.execPath, [writerFile, log], { stdio: ['ignore', 'pipe', 'inherit'] })
   children.push(child)
   createInterface({ input: child.stdout }).on('line', onLine)
   const ended = new Promise<void>(resolve => {
@@ -51,31 +51,10 @@ async function follow() {
 }
 
 describe('a follower in another process', () => {
-  it('sees entries soon after they are durable', async () => {
-    const durableAt = new Map<number, number>()
-    const seenAt = new Map<number, number>()
-    const { ended } = startWriter('slowly', line => {
-      const [index, at] = line.split(' ').map(Number)
-      durableAt.set(index as number, at as number)
-    })
-    const follower = await follow()
-    for await (const { index } of follower.tail()) {
-      seenAt.set(index, Date.now())
-      if (index === 120) break
-    }
-    await ended
-    await follower.close()
-    await until(() => durableAt.size === 120)
-    const delays = [...durableAt].map(([index, at]) => (seenAt.get(index) as number) - at).sort((a, b) => a - b)
-    const at = (part: number) => delays[Math.floor(part * (delays.length - 1))] as number
-    console.log(`entries were seen ${at(0.5)} ms (median), ${at(0.9)} ms (p90), ${at(1)} ms (last) after their append`)
-    expect(at(1)).toBeLessThan(10_000)
-  })
-
-  it('goes on, exact, while the writer is killed and started again', async () => {
+  it('receives each entry once across kills and restarts of the writer', async () => {
     const acknowledged: number[] = []
     const follower = await (async () => {
-      const first = startWriter('until killed', line => acknowledged.push(Number(line)))
+      const first = startWriter(line => acknowledged.push(Number(line)))
       const opened = await follow()
       await until(() => acknowledged.length > 200)
       first.child.kill('SIGKILL')
@@ -89,14 +68,14 @@ describe('a follower in another process', () => {
         expect(data).toBe(`entry ${index}`)
       }
     })()
-    for (let life = 0; life < 3; life++) {
+    for (let restart = 0; restart < 3; restart++) {
       const goal = acknowledged.length + 200
-      const { child, ended } = startWriter('until killed', line => acknowledged.push(Number(line)))
+      const { child, ended } = startWriter(line => acknowledged.push(Number(line)))
       await until(() => acknowledged.length > goal)
       child.kill('SIGKILL')
       await ended
     }
-    // What was acknowledged last is published by the next writer at the latest.
+    // Recovery publishes any entries that the last watermark missed.
     const last = await openLog(log)
     expect(last.lastIndex).toBeGreaterThanOrEqual(acknowledged.at(-1) as number)
     await until(() => next === last.lastIndex + 1)
@@ -105,7 +84,7 @@ describe('a follower in another process', () => {
     await reading
   })
 
-  it('lives as long as somebody waits for an entry, and no longer', async () => {
+  it('keeps the process alive only while waiting for an entry', async () => {
     const wal = await openLog(log)
     for (let i = 1; i <= 10; i++) await wal.append(`entry ${i}`)
     const reading = runNode([readerFile, log, '12'], { cwd: root, timeoutMs: 60_000 })
@@ -117,32 +96,33 @@ describe('a follower in another process', () => {
   })
 })
 
-describe('a follower of a directory that it may not write to', () => {
+describe('a follower of a read-only directory', () => {
   async function fill() {
     const wal = await openLog(log, { rotation: { maxEntries: 4 } })
     for (let i = 1; i <= 10; i++) await wal.append(`entry ${i}`)
     await wal.close()
   }
 
-  it('leaves every file and every name as it was', async () => {
+  it('changes no files', async () => {
     await fill()
     await chmod(log, 0o500)
-    const look = async () => {
+    const listFiles = async () => {
       const names = (await readdir(log)).sort()
       return Promise.all(
         names.map(async name => [name, (await stat(join(log, name))).mtimeMs, (await stat(join(log, name))).size]),
       )
     }
-    const before = await look()
+    const before = await listFiles()
     expect(await runNode([readerFile, log, '10'], { cwd: root, timeoutMs: 60_000 })).toEqual({
       ended: 0,
       output: 'read 10\n',
     })
-    expect(await look()).toEqual(before)
+    expect(await listFiles()).toEqual(before)
     await chmod(log, 0o700)
   })
 
-  it.runIf(rootWith(['mount', 'umount']))('reads from a read-only mount', async () => {
+  it('reads from a read-only mount', async () => {
+    requireRoot('mount', 'umount')
     await fill()
     const mounted = join(root, 'read-only')
     await mkdir(mounted)

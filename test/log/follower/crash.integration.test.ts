@@ -10,23 +10,23 @@ import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 type Entries = Map<number, string>
 
 /** Something the writer was asked to remove: entries from `from` on, or below `below`. */
-interface Cut {
+interface Truncation {
   from: number
   below: number
 }
 
 /** What a follower showed, and how many of the cuts had been done by then. */
-interface Sight {
+interface Observation {
   entries: Entries
-  cutsDone: number
+  truncationsDone: number
 }
 
-class Scene {
+class Harness {
   readonly fs = new SimulatedFileSystem({ seed: 7 })
-  readonly cuts: Cut[] = []
-  readonly sights: Sight[] = []
+  readonly truncations: Truncation[] = []
+  readonly observations: Observation[] = []
   readonly options: WalOptions
-  cutsDone = 0
+  truncationsDone = 0
   wal!: BytesWal
 
   constructor(options: WalOptions) {
@@ -42,18 +42,18 @@ class Scene {
     await this.open()
   }
 
-  async removing(cut: Partial<Cut>, remove: () => Promise<void>): Promise<void> {
-    this.cuts.push({ from: Number.POSITIVE_INFINITY, below: 0, ...cut })
+  async truncate(truncation: Partial<Truncation>, remove: () => Promise<void>): Promise<void> {
+    this.truncations.push({ from: Number.POSITIVE_INFINITY, below: 0, ...truncation })
     await remove()
-    this.cutsDone++
+    this.truncationsDone++
   }
 
   /** Holds what is there now against everything that was shown and not meant to go. */
-  assertKept(entries: Entries, sights: readonly Sight[], cutsBegun: number): void {
-    for (const sight of sights) {
-      const cuts = this.cuts.slice(sight.cutsDone, cutsBegun)
-      for (const [index, data] of sight.entries) {
-        if (cuts.some(cut => index >= cut.from || index < cut.below)) continue
+  assertRetained(entries: Entries, observations: readonly Observation[], truncationsStarted: number): void {
+    for (const observation of observations) {
+      const truncations = this.truncations.slice(observation.truncationsDone, truncationsStarted)
+      for (const [index, data] of observation.entries) {
+        if (truncations.some(truncation => index >= truncation.from || index < truncation.below)) continue
         expect(entries.get(index), `entry ${index}`).toBe(data)
       }
     }
@@ -62,7 +62,7 @@ class Scene {
 
 const LONG = 'x'.repeat(700)
 
-const workloads: Record<string, { options: WalOptions; run: (scene: Scene) => Promise<void> }> = {
+const workloads: Record<string, { options: WalOptions; run: (harness: Harness) => Promise<void> }> = {
   'appends, batches and rotation': {
     options: { segmentMaxBytes: 8000 },
     async run({ wal }) {
@@ -86,29 +86,29 @@ const workloads: Record<string, { options: WalOptions; run: (scene: Scene) => Pr
   },
   'truncation at both ends': {
     options: {},
-    async run(scene) {
-      const { wal } = scene
+    async run(harness) {
+      const { wal } = harness
       for (let i = 1; i <= 6; i++) {
         await wal.append(`entry ${i}`)
         if (i % 2 === 0) await wal.rotate()
       }
-      await scene.removing({ below: 4 }, () => wal.truncateBefore(4))
-      await scene.removing({ from: 6 }, () => wal.truncateAfter(5))
+      await harness.truncate({ below: 4 }, () => wal.truncateBefore(4))
+      await harness.truncate({ from: 6 }, () => wal.truncateAfter(5))
       await wal.append('other 6')
-      await scene.removing({ from: 5 }, () => wal.truncateAfter(4))
+      await harness.truncate({ from: 5 }, () => wal.truncateAfter(4))
       await wal.appendBatch(['yet another 5', 'yet another 6'])
     },
   },
   'closing, reopening, resetting': {
     options: {},
-    async run(scene) {
-      await scene.wal.append('one')
-      await scene.wal.append('two')
-      await scene.reopen()
-      await scene.wal.append('three')
-      await scene.reopen()
-      await scene.removing({ from: 1 }, () => scene.wal.reset(10))
-      await scene.wal.append('ten')
+    async run(harness) {
+      await harness.wal.append('one')
+      await harness.wal.append('two')
+      await harness.reopen()
+      await harness.wal.append('three')
+      await harness.reopen()
+      await harness.truncate({ from: 1 }, () => harness.wal.reset(10))
+      await harness.wal.append('ten')
     },
   },
 }
@@ -125,7 +125,7 @@ async function contents(wal: { replay(): AsyncIterable<{ index: number; data: un
 }
 
 /** The file system of a process that lives on while another one is killed: its descriptors stay good. */
-function outlasting(current: () => SimulatedFileSystem): FileSystem {
+function survivingFileSystem(current: () => SimulatedFileSystem): FileSystem {
   const open: FileSystem['open'] = async (path, _mode, options) => {
     const using = async <R>(work: (file: File) => Promise<R>) => {
       const file = await current().open(path, 'read', options)
@@ -149,18 +149,18 @@ function outlasting(current: () => SimulatedFileSystem): FileSystem {
 /** A follower that looks when it is told to, at whatever file system is there by then. */
 class Watcher {
   readonly #fs: () => SimulatedFileSystem
-  #followed: Awaited<ReturnType<typeof follow>> | undefined
+  #follower: Awaited<ReturnType<typeof follow>> | undefined
 
   constructor(fs: () => SimulatedFileSystem) {
     this.#fs = fs
   }
 
-  async look(): Promise<Entries> {
-    const fileSystem = outlasting(this.#fs)
+  async observe(): Promise<Entries> {
+    const fileSystem = survivingFileSystem(this.#fs)
     const options = { fileSystem, pollIntervalMs: 3_600_000 }
-    this.#followed ??= await follow('/log', options, systemClock).catch(() => undefined)
-    if (this.#followed === undefined) return new Map()
-    const { log, wal } = this.#followed
+    this.#follower ??= await follow('/log', options, systemClock).catch(() => undefined)
+    if (this.#follower === undefined) return new Map()
+    const { log, wal } = this.#follower
     await log.settle()
     expect(wal.status).toBe('open')
     const entries = await contents(wal)
@@ -169,7 +169,7 @@ class Watcher {
   }
 
   async close(): Promise<void> {
-    await this.#followed?.wal.close()
+    await this.#follower?.wal.close()
   }
 }
 
@@ -188,30 +188,30 @@ function onEveryOperation(fs: SimulatedFileSystem, work: () => Promise<void>): v
 describe('what a follower shows', () => {
   it.each(names)('no recovery takes back after a power cut: %s', async name => {
     const { options, run } = workloads[name] as (typeof workloads)[string]
-    const scene = new Scene(options)
-    const { fs, sights } = scene
+    const harness = new Harness(options)
+    const { fs, observations } = harness
     const watcher = new Watcher(() => fs)
-    const images: { image: SimulatedFileSystem; sights: Sight[]; cutsBegun: number }[] = []
+    const images: { image: SimulatedFileSystem; observations: Observation[]; truncationsStarted: number }[] = []
     onEveryOperation(fs, async () => {
-      const { cutsDone } = scene
-      sights.push({ entries: await watcher.look(), cutsDone })
-      const state = { sights: sights.slice(-3), cutsBegun: scene.cuts.length }
+      const { truncationsDone } = harness
+      observations.push({ entries: await watcher.observe(), truncationsDone })
+      const state = { observations: observations.slice(-3), truncationsStarted: harness.truncations.length }
       for (const seed of SEEDS) images.push({ image: fs.crashImage({ seed }), ...state })
     })
-    await scene.open()
-    await run(scene)
+    await harness.open()
+    await run(harness)
     fs.slow = undefined
-    await scene.wal.close()
+    await harness.wal.close()
     await watcher.close()
-    for (const { image, sights: shown, cutsBegun } of images) {
-      const wal = shown.some(({ entries }) => entries.size > 0)
+    for (const { image, observations: observed, truncationsStarted } of images) {
+      const wal = observed.some(({ entries }) => entries.size > 0)
         ? await openBytes(image, { createIfMissing: false })
         : undefined
-      if (wal !== undefined) scene.assertKept(await contents(wal), shown, cutsBegun)
+      if (wal !== undefined) harness.assertRetained(await contents(wal), observed, truncationsStarted)
       await wal?.close()
     }
-    const most = Math.max(...sights.map(({ entries }) => entries.size))
-    console.log(`${name}: ${sights.length} looks, ${images.length} power cuts, up to ${most} entries seen`)
+    const most = Math.max(...observations.map(({ entries }) => entries.size))
+    console.log(`${name}: ${observations.length} looks, ${images.length} power cuts, up to ${most} entries seen`)
     expect(most).toBeGreaterThan(2)
     expect(images.length).toBeGreaterThan(50)
   })
@@ -220,25 +220,25 @@ describe('what a follower shows', () => {
     const { options, run } = workloads[name] as (typeof workloads)[string]
     let kills = 0
     for (let nth = 1, ended = false; !ended; nth += STEP) {
-      const scene = new Scene(options)
-      let fs = scene.fs
+      const harness = new Harness(options)
+      let fs = harness.fs
       const watcher = new Watcher(() => fs)
       let operations = 0
-      onEveryOperation(scene.fs, async () => {
-        if (fs !== scene.fs) return
-        scene.sights.push({ entries: await watcher.look(), cutsDone: scene.cutsDone })
-        if (++operations === nth) fs = scene.fs.kill({ seed: nth })
+      onEveryOperation(harness.fs, async () => {
+        if (fs !== harness.fs) return
+        harness.observations.push({ entries: await watcher.observe(), truncationsDone: harness.truncationsDone })
+        if (++operations === nth) fs = harness.fs.kill({ seed: nth })
       })
-      const living = async () => {
-        await scene.open()
-        await run(scene)
-        await scene.wal.close()
+      const runWriter = async () => {
+        await harness.open()
+        await run(harness)
+        await harness.wal.close()
       }
-      ended = await living().then(
+      ended = await runWriter().then(
         () => true,
         () => false,
       )
-      if (!ended) await goOn(scene, fs, watcher)
+      if (!ended) await checkRestart(harness, fs, watcher)
       await watcher.close()
       kills++
     }
@@ -248,31 +248,31 @@ describe('what a follower shows', () => {
 })
 
 /** What was shown after the kill is kept by whoever opens the log next, also when the power goes first. */
-async function assertKeptThroughPowerCuts(scene: Scene, fs: SimulatedFileSystem): Promise<void> {
-  const sight = scene.sights.at(-1)!
-  if (sight.entries.size === 0) return
+async function assertSurvivesPowerLoss(harness: Harness, fs: SimulatedFileSystem): Promise<void> {
+  const observation = harness.observations.at(-1)!
+  if (observation.entries.size === 0) return
   for (const seed of SEEDS) {
     const wal = await openBytes(fs.crashImage({ seed }), { createIfMissing: false })
-    scene.assertKept(await contents(wal), [sight], scene.cuts.length)
+    harness.assertRetained(await contents(wal), [observation], harness.truncations.length)
     await wal.close()
   }
 }
 
 /** The follower looks after the kill, and beside the next writer. */
-async function goOn(scene: Scene, fs: SimulatedFileSystem, watcher: Watcher): Promise<void> {
+async function checkRestart(harness: Harness, fs: SimulatedFileSystem, watcher: Watcher): Promise<void> {
   const check = async () => {
-    const entries = await watcher.look()
-    if (entries.size > 0) scene.assertKept(entries, scene.sights, scene.cuts.length)
-    scene.sights.push({ entries, cutsDone: scene.cutsDone })
+    const entries = await watcher.observe()
+    if (entries.size > 0) harness.assertRetained(entries, harness.observations, harness.truncations.length)
+    harness.observations.push({ entries, truncationsDone: harness.truncationsDone })
   }
   await check()
-  await assertKeptThroughPowerCuts(scene, fs)
+  await assertSurvivesPowerLoss(harness, fs)
   const wal = await openBytes(fs)
   await check()
   const index = await wal.append('after the kill')
   await wal.sync()
   await wal.close()
   await check()
-  const shown = (scene.sights.at(-1) as Sight).entries
-  expect(shown.get(index)).toBe('after the kill')
+  const observed = (harness.observations.at(-1) as Observation).entries
+  expect(observed.get(index)).toBe('after the kill')
 }

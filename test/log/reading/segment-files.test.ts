@@ -2,16 +2,16 @@ import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
-import { sizes } from '../../src/core/tuning.js'
-import { SegmentFiles } from '../../src/log/reading/segment-files.js'
-import type { Segment } from '../../src/segments/model/segment.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { openBytes } from '../helpers/open-log.js'
+import { sizes } from '../../../src/core/tuning.js'
+import { SegmentFiles } from '../../../src/log/reading/segment-files.js'
+import type { Segment } from '../../../src/segments/model/segment.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { openBytes } from '../../helpers/open-log.js'
 
 const canCount = process.platform === 'linux'
 if (!canCount) console.log('Open descriptors are counted on Linux only.')
 
-it.runIf(canCount)('a loop of blocking gets over many segments keeps a bounded number of files open', async () => {
+it.runIf(canCount)('getSync() over many segments keeps a bounded number of files open', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'walrus-files-'))
   const wal = await openBytes(directory, { sync: 'never', rotation: { maxEntries: 1 } })
   for (let i = 0; i < 200; i++) wal.submit(`entry ${i}`)
@@ -24,7 +24,7 @@ it.runIf(canCount)('a loop of blocking gets over many segments keeps a bounded n
   expect(opened).toBeLessThan(135)
 })
 
-it('a file that is read stays open while as many others as are kept are used and more', async () => {
+it('a file is not evicted while it is being read', async () => {
   const fs = new SimulatedFileSystem()
   const segment = (id: number) => ({ path: `/${id}` }) as Segment
   for (let id = 0; id <= sizes.maxIdleFiles + 1; id++) fs.place(`/${id}`, Buffer.from([id]))

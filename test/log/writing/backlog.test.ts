@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest'
-import { Backlog } from '../../src/log/writing/backlog.js'
+import { Backlog } from '../../../src/log/writing/backlog.js'
 
-it('the mark itself is no excess; what goes beyond it is told once it is over', () => {
+it('needs a drain only above the high-water mark, and drains at half of it', () => {
   let drains = 0
   const backlog = new Backlog(100, () => drains++)
   backlog.add(100, 1)

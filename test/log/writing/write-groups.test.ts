@@ -1,13 +1,13 @@
 import { expect, onTestFinished, test } from 'vitest'
-import { sizes } from '../../src/core/tuning.js'
-import type { WalOptions } from '../../src/core/types.js'
-import { selectWriteGroup } from '../../src/log/writing/file-writer.js'
-import type { PendingCommit } from '../../src/log/writing/pending-commit.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
-import { collectEntries } from '../contract/fixture.js'
-import { ManualClock } from '../helpers/manual-clock.js'
-import { type BytesWal, openBytes } from '../helpers/open-log.js'
+import { sizes } from '../../../src/core/tuning.js'
+import type { WalOptions } from '../../../src/core/types.js'
+import { selectWriteGroup } from '../../../src/log/writing/file-writer.js'
+import type { PendingCommit } from '../../../src/log/writing/pending-commit.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import type { SimulatedOperation } from '../../../src/testing/simulation/operation.js'
+import { collectEntries } from '../../contract/fixture.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 
 const COMMIT_BYTES = 2000
 const ENTRIES = 110
@@ -28,7 +28,7 @@ function watch(fs: SimulatedFileSystem): SimulatedOperation[] {
   return operations
 }
 
-test('half of what is complete is written, nothing that is still filling, and nothing of what goes to the next segment', () => {
+test('a write group takes half of the closed commits and stops at a rotation', () => {
   const commit = (part: object = {}) => ({ start: 0, end: 100, rotateBefore: false, ...part }) as PendingCommit
   const [first, second, third, fourth] = [commit(), commit(), commit(), commit()]
   const next = commit({ rotateBefore: true })
@@ -36,20 +36,20 @@ test('half of what is complete is written, nothing that is still filling, and no
   expect(selectWriteGroup(first!, [first!, next, third!, fourth!], undefined)).toEqual([first])
   expect(selectWriteGroup(first!, [first!, second!, next, fourth!], undefined)).toHaveLength(1)
   expect(selectWriteGroup(first!, [first!, second!, third!, fourth!], second)).toEqual([first])
-  // That it begins a segment itself is done by now.
+  // A rotation before the first commit does not split the group.
   expect(selectWriteGroup(next, [next, second!, third!], undefined)).toEqual([next, second])
 })
 
 const data = (i: number) => Buffer.alloc(100 + (i % 7), i)
 
 test.each(['direct', 'buffered'] as const)(
-  'commits that are complete at the same time share a write and a sync: %s',
+  'queued commits share writes and fsyncs: %s',
   async io => {
     const { wal, fs } = await opened({ io })
     const operations = watch(fs)
     await Promise.all(Array.from({ length: ENTRIES }, (_, i) => wal.append(data(i))))
     expect(wal.stats().commits).toBeGreaterThan(7)
-    // Half of what is complete at a time.
+    // Each write takes half of the queue.
     expect(operations.filter(({ kind }) => kind === 'write').length).toBeLessThanOrEqual(4)
     expect(operations.filter(({ kind }) => kind === 'sync').length).toBeLessThanOrEqual(io === 'direct' ? 0 : 4)
     const entries = await collectEntries(wal.replay())
@@ -58,7 +58,7 @@ test.each(['direct', 'buffered'] as const)(
 )
 
 test.each(['direct', 'buffered'] as const)(
-  'a power cut leaves the first of them whole, and no other order: %s',
+  'power loss during a write group leaves a prefix of its commits: %s',
   async io => {
     for (let seed = 1; seed <= 60; seed++) {
       const { wal, fs } = await opened({ io })
@@ -76,7 +76,7 @@ test.each(['direct', 'buffered'] as const)(
   },
 )
 
-test('a short write is gone on with where it stopped', async () => {
+test('a short write continues at the correct offset', async () => {
   const { wal, fs } = await opened({ io: 'buffered' })
   await wal.append('first')
   const isWrite = ({ kind, path }: SimulatedOperation) => kind === 'write' && path.endsWith('.wal')

@@ -9,13 +9,13 @@ import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, openBytes } from '../../helpers/open-log.js'
 import { turns, until, walError } from '../../helpers/waiting.js'
 
-const keep = closeAfterEach()
+const track = closeAfterEach()
 
-const write = async (fs: SimulatedFileSystem, directory = '/log') => keep(await openBytes(fs, { directory }))
+const write = async (fs: SimulatedFileSystem, directory = '/log') => track(await openBytes(fs, { directory }))
 
-async function followed(fileSystem: FileSystem, clock: Clock = systemClock) {
+async function openFollower(fileSystem: FileSystem, clock: Clock = systemClock) {
   const found = await follow('/log', { fileSystem, pollIntervalMs: 5 }, clock)
-  keep(found.wal)
+  track(found.wal)
   return found
 }
 
@@ -23,13 +23,13 @@ async function fill(wal: Wal<Buffer, string>, count: number): Promise<void> {
   for (let i = 0; i < count; i++) await wal.append(`entry ${wal.lastIndex + 1}`)
 }
 
-async function replayed(wal: { replay(): AsyncIterable<{ data: unknown }> }): Promise<string[]> {
+async function replayAll(wal: { replay(): AsyncIterable<{ data: unknown }> }): Promise<string[]> {
   const found: string[] = []
   for await (const { data } of wal.replay()) found.push(String(data))
   return found
 }
 
-/** A page cache that shows something else than the disk: reads of segments that go through it come back with a flipped bit. */
+/** Simulates a stale page cache: buffered segment reads return a flipped bit. */
 function withStaleCache(fs: SimulatedFileSystem, isStale: () => boolean): FileSystem {
   const open = async (path: string, mode: 'read', options?: { direct?: boolean }): Promise<File> => {
     const file = await fs.open(path, mode, options)
@@ -52,50 +52,50 @@ function withStaleCache(fs: SimulatedFileSystem, isStale: () => boolean): FileSy
   })
 }
 
-describe('a follower that reads something bad below the bound', () => {
-  it('reads it again before it believes it', async () => {
+describe('a follower that reads a checksum mismatch', () => {
+  it('retries the read', async () => {
     const fs = new SimulatedFileSystem()
     await fill(await write(fs), 3)
     let reads = 0
-    const { wal } = await followed(withStaleCache(fs, () => ++reads <= 2))
+    const { wal } = await openFollower(withStaleCache(fs, () => ++reads <= 2))
     await wal.waitForCommit(3)
-    expect(await replayed(wal)).toEqual(['entry 1', 'entry 2', 'entry 3'])
+    expect(await replayAll(wal)).toEqual(['entry 1', 'entry 2', 'entry 3'])
     expect(reads).toBeGreaterThan(2)
   })
 
-  it('reads around the page cache in the end', async () => {
+  it('uses direct I/O for the last attempt', async () => {
     const fs = new SimulatedFileSystem()
     await fill(await write(fs), 3)
     const fileSystem = withStaleCache(fs, () => true)
-    const { wal } = await followed(fileSystem)
+    const { wal } = await openFollower(fileSystem)
     await wal.waitForCommit(3)
-    expect(await replayed(wal)).toEqual(['entry 1', 'entry 2', 'entry 3'])
-    const { wal: other } = await followed(fileSystem)
+    expect(await replayAll(wal)).toEqual(['entry 1', 'entry 2', 'entry 3'])
+    const { wal: other } = await openFollower(fileSystem)
     expect((await other.get(1)).data).toEqual(Buffer.from('entry 1'))
   })
 
-  it('reports what is damaged, with its place', async () => {
+  it('reports persistent corruption with its location', async () => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
     await fill(writer, 3)
-    const { wal } = await followed(fs)
+    const { wal } = await openFollower(fs)
     await wal.waitForCommit(3)
     const path = writer.segments()[0]?.path ?? ''
     const bytes = fs.contents(path)
     bytes[4096 + 90] = (bytes[4096 + 90] as number) ^ 1
     fs.place(path, bytes)
-    expect(await walError(replayed(wal), 'WAL_CORRUPT')).toMatchObject({ segment: path, firstIndex: 1, lastIndex: 3 })
+    expect(await walError(replayAll(wal), 'WAL_CORRUPT')).toMatchObject({ segment: path, firstIndex: 1, lastIndex: 3 })
     expect(await walError(wal.get(1), 'WAL_CORRUPT')).toMatchObject({ segment: path, index: 1 })
     expect(wal.status).toBe('open')
   })
 })
 
-describe('a follower that cannot read the log any more', () => {
-  it('waits for a while, and goes on', async () => {
+describe('a follower that cannot read the log', () => {
+  it('recovers from a transient error', async () => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
     await fill(writer, 1)
-    const { wal } = await followed(fs)
+    const { wal } = await openFollower(fs)
     await wal.waitForCommit(1)
     const fault = fs.failNth(1, {
       error: 'EIO',
@@ -109,12 +109,12 @@ describe('a follower that cannot read the log any more', () => {
     await wal.waitForCommit(2)
   })
 
-  it('fails after that, and tells everybody', async () => {
+  it('fails after the retry period and rejects waiting calls', async () => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
     await fill(writer, 2)
     const clock = new ManualClock()
-    const { wal, log } = await followed(fs, clock)
+    const { wal, log } = await openFollower(fs, clock)
     while (wal.lastIndex < 2) await Promise.all([log.refresh(), turns(1)])
     const failures: unknown[] = []
     wal.on('fail', ({ error }) => failures.push(error))
@@ -136,13 +136,13 @@ describe('a follower that cannot read the log any more', () => {
     expect((await wal.get(1)).data).toEqual(Buffer.from('entry 1'))
   })
 
-  it('says at once that another log lies there now', async () => {
+  it('fails immediately if the directory is replaced by another log', async () => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
     await fill(writer, 2)
     const other = await write(fs, '/other')
     await fill(other, 3)
-    const { wal, log } = await followed(fs)
+    const { wal, log } = await openFollower(fs)
     await log.refresh()
     await writer.close()
     await fs.rename('/log', '/gone')
@@ -154,16 +154,16 @@ describe('a follower that cannot read the log any more', () => {
 
   it.each([
     ['moved', async (fs: SimulatedFileSystem) => fs.rename('/log', '/gone')],
-    ['without its manifest', async (fs: SimulatedFileSystem) => fs.unlink('/log/manifest')],
-  ])('a log that was %s fails with WAL_NOT_FOUND after some seconds, and advises no repair', async (_how, happens) => {
+    ['stripped of its manifest', async (fs: SimulatedFileSystem) => fs.unlink('/log/manifest')],
+  ])('fails with WAL_NOT_FOUND after the retry period if the log was %s', async (_how, action) => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
     await fill(writer, 2)
     const clock = new ManualClock()
-    const { wal, log } = await followed(fs, clock)
+    const { wal, log } = await openFollower(fs, clock)
     await log.refresh()
     await writer.close()
-    await happens(fs)
+    await action(fs)
     await log.refresh()
     expect(wal.status).toBe('open')
     clock.advance(6000)
@@ -173,7 +173,7 @@ describe('a follower that cannot read the log any more', () => {
     expect(log.failure?.message).not.toMatch(/repair/)
   })
 
-  it('fails with WAL_CORRUPT, as at the opening, where files stop fitting together for good', async () => {
+  it('fails with WAL_CORRUPT if the files remain inconsistent', async () => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
     await fill(writer, 2)
@@ -183,7 +183,7 @@ describe('a follower that cannot read the log any more', () => {
     await second.rotate()
     await fill(second, 2)
     const clock = new ManualClock()
-    const { wal, log } = await followed(fs, clock)
+    const { wal, log } = await openFollower(fs, clock)
     await second.close()
     await log.refresh()
     fs.remove(second.segments().at(-1)!.path)
@@ -197,9 +197,9 @@ describe('a follower that cannot read the log any more', () => {
   })
 })
 
-describe('a follower over a network that lists names late', () => {
-  /** Lists what was there at first, until `fresh`. Opening and asking by name always tell the truth. */
-  function listingLate(fs: SimulatedFileSystem, isByName: boolean) {
+describe('a follower with stale directory listings', () => {
+  /** Serves a cached listing between `freeze()` and `catchUp()`. With `isByName`, stat() remains accurate. */
+  function withStaleListing(fs: SimulatedFileSystem, isByName: boolean) {
     let stale: string[] | undefined
     const state = { late: false }
     const fileSystem = new Proxy(fs as unknown as FileSystem, {
@@ -209,37 +209,37 @@ describe('a follower over a network that lists names late', () => {
         return Reflect.get(fs, name)?.bind?.(fs)
       },
     })
-    const beLate = async () => {
+    const freeze = async () => {
       stale = await fs.list('/log')
       state.late = true
     }
-    return { fileSystem, beLate, catchUp: () => (state.late = false) }
+    return { fileSystem, freeze, catchUp: () => (state.late = false) }
   }
 
   it('finds the next segment by its exact name', async () => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
     await fill(writer, 2)
-    const { fileSystem, beLate } = listingLate(fs, true)
-    const { wal } = await followed(fileSystem)
-    await beLate()
+    const { fileSystem, freeze } = withStaleListing(fs, true)
+    const { wal } = await openFollower(fileSystem)
+    await freeze()
     await writer.rotate()
     await fill(writer, 2)
     await wal.waitForCommit(4)
-    expect(await replayed(wal)).toEqual(['entry 1', 'entry 2', 'entry 3', 'entry 4'])
+    expect(await replayAll(wal)).toEqual(['entry 1', 'entry 2', 'entry 3', 'entry 4'])
   })
 
-  it('is patient for minutes, says so, and goes on', async () => {
+  it('warns once and retries for minutes', async () => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
     await fill(writer, 2)
-    const { fileSystem, beLate, catchUp } = listingLate(fs, false)
+    const { fileSystem, freeze, catchUp } = withStaleListing(fs, false)
     let ahead = 0
     const clock = { ...systemClock, monotonic: () => systemClock.monotonic() + ahead }
     const { logger, lines } = fakeLogger()
     const { wal, log } = await follow('/log', { fileSystem, pollIntervalMs: 5, logger }, clock)
-    keep(wal)
-    await beLate()
+    track(wal)
+    await freeze()
     await writer.rotate()
     await writer.rotate()
     await fill(writer, 2)

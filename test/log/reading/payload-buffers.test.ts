@@ -1,8 +1,8 @@
 import { MessageChannel, markAsUntransferable } from 'node:worker_threads'
 import { afterEach, describe, expect, it } from 'vitest'
-import type { Entry } from '../../src/core/types.js'
-import { openMemoryWal } from '../../src/testing/index.js'
-import { type BytesWal, openBytes } from '../helpers/open-log.js'
+import type { Entry } from '../../../src/core/types.js'
+import { openMemoryWal } from '../../../src/testing/index.js'
+import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 
 let wal: BytesWal
 afterEach(() => wal.close())
@@ -19,17 +19,17 @@ async function all(source: AsyncIterable<Entry<Buffer>>, last: number): Promise<
   return entries
 }
 
-describe.each(['binary', 'ndjson'] as const)('data of its own, %s', format => {
+describe.each(['binary', 'ndjson'] as const)('a copied payload, %s', format => {
   it.each([
     ['get', async () => [await wal.get(3)]],
     ['getSync', async () => [wal.getSync(3)]],
-    ['getRange of few', () => wal.getRange(2, 5)],
-    ['getRange of many', () => wal.getRange(1, 200)],
+    ['a short getRange', () => wal.getRange(2, 5)],
+    ['a long getRange', () => wal.getRange(1, 200)],
     ['getMany', () => wal.getMany([9, 2, 9])],
     ['copy: true', () => all(wal.replay({ copy: true }), 200)],
-    ['copy: true of a tail', () => all(wal.tail({ copy: true }), 200)],
+    ['a tail with copy: true', () => all(wal.tail({ copy: true }), 200)],
   ] as [string, () => Promise<Entry<Buffer>[]>][])(
-    'is exactly as long as the data, and can be transferred: %s',
+    'has a transferable buffer of exactly its size: %s',
     async (_, read) => {
       await open(format, 200)
       const { port1, port2 } = new MessageChannel()
@@ -44,9 +44,9 @@ describe.each(['binary', 'ndjson'] as const)('data of its own, %s', format => {
   )
 })
 
-describe('what one reader does to the memory it was handed', () => {
-  /** A tail that has everything in hand, as it lies in the log's memory of the last commits. */
-  async function followed() {
+describe('a shared payload', () => {
+  /** Returns a tail and its first entry, which is a view of the tail cache. */
+  async function tailFromCache() {
     await open('binary', 5)
     const tail = wal.tail({ from: 'end' })
     const waiting = tail.next()
@@ -56,8 +56,8 @@ describe('what one reader does to the memory it was handed', () => {
     return { tail, entry }
   }
 
-  it('is changed for no get and no new reader', async () => {
-    const { tail, entry } = await followed()
+  it('that one reader modifies is still correct for get() and new readers', async () => {
+    const { tail, entry } = await tailFromCache()
     Buffer.from(entry.data.buffer).fill(0x78)
     expect(String((await wal.get(7)).data)).toBe('seven')
     expect(String(wal.getSync(8).data)).toBe('eight')
@@ -65,8 +65,8 @@ describe('what one reader does to the memory it was handed', () => {
     await tail.return?.()
   })
 
-  /** What two tails are handed that wait side by side when `entry` comes, in a layout where it does not stand as it is. */
-  async function sideBySide(entry: Buffer) {
+  /** Delivers a binary payload, which NDJSON stores as base64, to two waiting tails. */
+  async function deliverToTwoTails(entry: Buffer) {
     await open('ndjson', 0)
     const waiting = [wal.tail(), wal.tail()].map(tail => tail.next())
     await new Promise(setImmediate)
@@ -74,15 +74,15 @@ describe('what one reader does to the memory it was handed', () => {
     return (await Promise.all(waiting)).map(({ value }) => value!.data) as [Buffer, Buffer]
   }
 
-  it('is changed for no new reader, however the data are stored', async () => {
-    const [mine] = await sideBySide(Buffer.from([0xfe, 0xff]))
+  it('decoded from base64 and modified is still correct for new readers', async () => {
+    const [mine] = await deliverToTwoTails(Buffer.from([0xfe, 0xff]))
     mine.fill(0x78)
     expect((await all(wal.tail(), 1))[0]?.data).toEqual(Buffer.from([0xfe, 0xff]))
   })
 
-  it('cannot be transferred away from those who wait beside it, however the data are stored', async () => {
-    const entry = Buffer.alloc(9000, 0xfe) // More than what Buffer takes out of its pool.
-    const [mine, theirs] = await sideBySide(entry)
+  it('decoded from base64 cannot be detached by a transfer', async () => {
+    const entry = Buffer.alloc(9000, 0xfe) // Too large for the Buffer pool.
+    const [mine, theirs] = await deliverToTwoTails(entry)
     try {
       structuredClone(mine, { transfer: [mine.buffer as ArrayBuffer] })
     } catch (error) {
@@ -91,10 +91,10 @@ describe('what one reader does to the memory it was handed', () => {
     expect(theirs.equals(entry)).toBe(true)
   })
 
-  it('cannot be transferred away from the others', async () => {
-    const { tail, entry } = await followed()
+  it('cannot be detached by a transfer', async () => {
+    const { tail, entry } = await tailFromCache()
     const { port1, port2 } = new MessageChannel()
-    // Node.js 20 leaves what is marked where it is, later ones throw.
+    // Node.js 20 copies an untransferable buffer. Later versions throw.
     try {
       port1.postMessage(entry.data, [entry.data.buffer as ArrayBuffer])
     } catch (error) {
@@ -116,8 +116,8 @@ describe('what one reader does to the memory it was handed', () => {
   })
 })
 
-describe('few entries at a time', () => {
-  it('getMany gives them in the order asked for; one that is not there refuses all', async () => {
+describe('small reads', () => {
+  it('getMany() preserves the requested order and rejects if any index is missing', async () => {
     await open('binary', 20)
     expect((await wal.getMany([20, 1, 1])).map(({ index }) => index)).toEqual([20, 1, 1])
     expect(await wal.getMany([])).toEqual([])
@@ -125,7 +125,7 @@ describe('few entries at a time', () => {
     await expect(wal.getMany(3 as never)).rejects.toThrow(TypeError)
   })
 
-  it('getMany leaves no hole where one was asked for', async () => {
+  it('getMany() rejects a sparse array', async () => {
     await open('binary', 3)
     const memory = await openMemoryWal()
     await memory.append('one')
@@ -133,7 +133,7 @@ describe('few entries at a time', () => {
     await memory.close()
   })
 
-  it('getRange reads what lies between, and is clamped as a long one is', async () => {
+  it('getRange() clamps a short range to the end of the log', async () => {
     await open('binary', 100)
     expect((await wal.getRange(95, 200)).map(({ index }) => index)).toEqual([95, 96, 97, 98, 99, 100])
     expect(await wal.getRange(5, 4)).toEqual([])

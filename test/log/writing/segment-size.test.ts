@@ -1,9 +1,9 @@
 import { expect, it } from 'vitest'
-import { openLog } from '../helpers/open-log.js'
+import { openLog } from '../../helpers/open-log.js'
 
 const HEADER_BYTES = 4096
 
-it('behind its header no segment holds more than segmentMaxBytes, frames of commits included', async () => {
+it('segmentMaxBytes includes commit framing but not the segment header', async () => {
   for (let segmentMaxBytes = 2000; segmentMaxBytes < 2200; segmentMaxBytes++) {
     const wal = await openLog(undefined, { segmentMaxBytes })
     while (wal.segments().length === 1) await wal.append('x'.repeat(100))

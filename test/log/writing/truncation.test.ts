@@ -1,8 +1,8 @@
 import { expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { Random } from '../../src/testing/simulation/random.js'
-import { openLog } from '../helpers/open-log.js'
-import { turns } from '../helpers/waiting.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { Random } from '../../../src/testing/simulation/random.js'
+import { openLog } from '../../helpers/open-log.js'
+import { turns } from '../../helpers/waiting.js'
 
 // Truncation behavior that all backends share is tested in test/contract.
 

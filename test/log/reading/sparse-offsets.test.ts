@@ -2,17 +2,17 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { beforeEach, describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { type BytesWal, openBytes } from '../helpers/open-log.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 
 const SEGMENTS = 8
 const ENTRIES_PER_SEGMENT = 400
-/** Room for the whole tables of two segments, and for what is left of those of all. */
+/** Enough for two dense tables and all sparse tables. */
 const READ_CACHE_BYTES = 12_000
 
-const dataOf = (index: number) => `entry ${index} ${'x'.repeat((index * 7919) % 300)}`
+const payload = (index: number) => `entry ${index} ${'x'.repeat((index * 7919) % 300)}`
 
-describe.each(['binary', 'ndjson'] as const)('get where the offset tables do not fit, format %s', format => {
+describe.each(['binary', 'ndjson'] as const)('get() with sparse offset tables, format %s', format => {
   let fs: SimulatedFileSystem
   let wal: BytesWal
   beforeEach(async () => {
@@ -24,13 +24,13 @@ describe.each(['binary', 'ndjson'] as const)('get where the offset tables do not
     }
   })
 
-  /** Entries alone in their commit, in batches, in transactions: what lies between two entries differs. */
+  /** Mixes single appends, batches and transactions, which are framed differently. */
   async function fill(log: BytesWal, segment: number): Promise<void> {
     const end = (segment + 1) * ENTRIES_PER_SEGMENT
     for (let turn = 0; log.lastIndex < end; turn++) {
       const next = log.lastIndex + 1
       const batch = Array.from({ length: Math.min(1 + ((turn * 13) % 40), end - log.lastIndex) }, (_, i) =>
-        dataOf(next + i),
+        payload(next + i),
       )
       if (turn % 3 === 0) await log.append(batch[0]!)
       else if (turn % 3 === 1) await log.appendBatch(batch)
@@ -44,17 +44,17 @@ describe.each(['binary', 'ndjson'] as const)('get where the offset tables do not
 
   const size = SEGMENTS * ENTRIES_PER_SEGMENT
 
-  it('gives every entry, in whatever order they are asked for', async () => {
+  it('returns every entry in random order', async () => {
     for (let round = 0; round < 2; round++) {
       for (let i = 1, index = 1; i <= size; i++, index = ((index + 1237) % size) + 1) {
-        expect(wal.getSync(index).data.toString()).toBe(dataOf(index))
-        if (i % 7 === 0) expect(await wal.get(index)).toMatchObject({ index, data: Buffer.from(dataOf(index)) })
+        expect(wal.getSync(index).data.toString()).toBe(payload(index))
+        if (i % 7 === 0) expect(await wal.get(index)).toMatchObject({ index, data: Buffer.from(payload(index)) })
       }
     }
     await wal.close()
   })
 
-  it('reads a few kilobytes for one, and no segment again', async () => {
+  it('makes one small read per entry', async () => {
     let reads = 0
     let bytes = 0
     const { openSync } = fs
@@ -80,7 +80,7 @@ describe.each(['binary', 'ndjson'] as const)('get where the offset tables do not
     await wal.close()
   })
 
-  it('tells of damage on the way to an entry, as reading through would', async () => {
+  it('returns the correct entry or WAL_CORRUPT near a corrupt entry', async () => {
     await wal.close()
     const directory = mkdtempSync(join(tmpdir(), 'walrus-thin-'))
     wal = await openBytes(directory, { format, readCacheBytes: READ_CACHE_BYTES })
@@ -93,13 +93,13 @@ describe.each(['binary', 'ndjson'] as const)('get where the offset tables do not
     const bytes = readFileSync(path)
     const stored = Buffer.from('entry 201').toString(format === 'binary' ? 'latin1' : 'base64')
     const at = bytes.indexOf(stored)
-    // In the binary format this hits the entry's header, with its length; in the other one its line.
+    // In the binary format, this includes the length field.
     for (let i = at - 30; i < at + 4; i++) bytes[i]! ^= 0x55
     writeFileSync(path, bytes)
     const seen = new Map<number, string>()
     for (let index = 190; index <= 215; index++) {
       try {
-        expect(wal.getSync(index).data.toString()).toBe(dataOf(index))
+        expect(wal.getSync(index).data.toString()).toBe(payload(index))
         seen.set(index, 'right')
       } catch (error) {
         expect(error).toMatchObject({ code: 'WAL_CORRUPT' })

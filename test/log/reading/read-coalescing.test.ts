@@ -1,31 +1,31 @@
 import { beforeEach, describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { type BytesWal, openBytes } from '../helpers/open-log.js'
-import { SMALL, useTuning } from '../helpers/tuning.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { type BytesWal, openBytes } from '../../helpers/open-log.js'
+import { SMALL, useTuning } from '../../helpers/tuning.js'
 
 const ENTRIES = 600
-const dataOf = (index: number) => `entry ${index} ${'x'.repeat((index * 7919) % 300)}`
+const payload = (index: number) => `entry ${index} ${'x'.repeat((index * 7919) % 300)}`
 
-/** Entries alone in their commit and in batches, in segments of a hundred; opened again, so that sealed ones are known by their index. */
-async function written(format: 'binary' | 'ndjson'): Promise<{ fs: SimulatedFileSystem; wal: BytesWal }> {
+/** Writes single entries and batches, then reopens the log so that reads use the index files. */
+async function createLog(format: 'binary' | 'ndjson'): Promise<{ fs: SimulatedFileSystem; wal: BytesWal }> {
   const fs = new SimulatedFileSystem()
   const first = await openBytes(fs, { format, rotation: { maxEntries: 100 } })
   for (let index = 1; index <= ENTRIES; index += 8) {
-    await first.append(dataOf(index))
-    await first.appendBatch(Array.from({ length: 7 }, (_, i) => dataOf(index + 1 + i)))
+    await first.append(payload(index))
+    await first.appendBatch(Array.from({ length: 7 }, (_, i) => payload(index + 1 + i)))
   }
   await first.close()
   return { fs, wal: await openBytes(fs, { format, rotation: { maxEntries: 100 } }) }
 }
 
-function entriesAreRight(format: 'binary' | 'ndjson'): void {
+function coalescingTests(format: 'binary' | 'ndjson'): void {
   let fs: SimulatedFileSystem
   let wal: BytesWal
   beforeEach(async () => {
-    ;({ fs, wal } = await written(format))
+    ;({ fs, wal } = await createLog(format))
   })
 
-  it('gives what get gives, whatever is asked for together', async () => {
+  it('return the requested entries in any order and with duplicates', async () => {
     for (let round = 0; round < 60; round++) {
       const from = 1 + ((round * 97) % (ENTRIES - 30))
       const near = Array.from({ length: 12 }, (_, i) => from + ((i * (1 + (round % 5))) % 30))
@@ -33,25 +33,25 @@ function entriesAreRight(format: 'binary' | 'ndjson'): void {
       const indexes = round % 2 === 0 ? near : [...far, ...near.reverse(), ...far]
       const found = await wal.getMany(indexes)
       expect(found.map(({ index, data }) => `${index}: ${data}`)).toEqual(
-        indexes.map(index => `${index}: ${dataOf(index)}`),
+        indexes.map(index => `${index}: ${payload(index)}`),
       )
-      expect(new Set(found.map(({ data }) => data.buffer)).size, 'each has memory of its own').toBe(indexes.length)
+      expect(new Set(found.map(({ data }) => data.buffer)).size, 'each entry has its own buffer').toBe(indexes.length)
     }
     await wal.close()
   })
 
-  it('tells of the first that is not there, in the order in which they are asked for', async () => {
+  it('report the first invalid index in request order', async () => {
     await expect(wal.getMany([9, ENTRIES + 2, 0])).rejects.toMatchObject({ index: ENTRIES + 2 })
     await wal.close()
   })
 
-  it('tells of damage what get tells, and gives the neighbours without it', async () => {
+  it('fail only if a requested entry is corrupt', async () => {
     const { path } = wal.segments()[1]!
     await wal.getRange(101, 110)
     const bytes = fs.contents(path)
-    const rotten = bytes.indexOf('entry 105 ')
-    // In ndjson such bytes may stand as base64: then any other one of the line will do.
-    const at = rotten > 0 ? rotten : bytes.indexOf('"index":105')
+    const payloadOffset = bytes.indexOf('entry 105 ')
+    // NDJSON may store the payload as base64. Then corrupt another byte of the line.
+    const at = payloadOffset > 0 ? payloadOffset : bytes.indexOf('"index":105')
     bytes[at + 8]! ^= 1
     fs.place(path, bytes)
     const again = await openBytes(fs.killImage({ seed: 0 }), { format })
@@ -62,12 +62,12 @@ function entriesAreRight(format: 'binary' | 'ndjson'): void {
   })
 }
 
-describe.each(['binary', 'ndjson'] as const)('entries that lie near each other, format %s', entriesAreRight)
+describe.each(['binary', 'ndjson'] as const)('coalesced reads, format %s', coalescingTests)
 
 describe.each(['binary', 'ndjson'] as const)(
-  'entries that lie near each other, in a small world, format %s',
+  'coalesced reads with small buffers, format %s',
   format => {
     useTuning(SMALL)
-    entriesAreRight(format)
+    coalescingTests(format)
   },
 )

@@ -1,21 +1,21 @@
 import { expect, test } from 'vitest'
-import { allocateMemory, ENDS_BATCH, EntryPositions } from '../../src/codec/bytes/memory.js'
-import { bytes } from '../../src/codec/encodings/encoding.js'
-import type { Format } from '../../src/codec/record/format.js'
-import type { Chunk } from '../../src/core/types.js'
-import { ReaderScheduler } from '../../src/log/reading/reader-scheduler.js'
-import { Slices } from '../../src/log/reading/slices.js'
-import type { EntryBlock } from '../../src/log/reading/tail-cache.js'
-import { openFileLog } from '../helpers/open-file-log.js'
+import { allocateMemory, ENDS_BATCH, EntryPositions } from '../../../src/codec/bytes/memory.js'
+import { bytes } from '../../../src/codec/encodings/encoding.js'
+import type { Format } from '../../../src/codec/record/format.js'
+import type { Chunk } from '../../../src/core/types.js'
+import { ReaderScheduler } from '../../../src/log/reading/reader-scheduler.js'
+import { Slices } from '../../../src/log/reading/slices.js'
+import type { EntryBlock } from '../../../src/log/reading/tail-cache.js'
+import { openFileLog } from '../../helpers/open-file-log.js'
 
 const ENTRY_BYTES = 1024
 
-/** A format that counts the entries it is asked for. */
-function countingFormat(): { format: Format; made: () => number } {
-  let made = 0
+/** A format that counts the entries it creates. */
+function countingFormat(): { format: Format; created: () => number } {
+  let created = 0
   const format: Pick<Format, 'materialize'> = {
     materialize(_window, _found, { from, to, firstIndex }) {
-      made += to - from
+      created += to - from
       return Array.from({ length: to - from }, (_, i) => ({
         index: firstIndex + i,
         term: 0,
@@ -25,7 +25,7 @@ function countingFormat(): { format: Format; made: () => number } {
       }))
     },
   }
-  return { format: format as Format, made: () => made }
+  return { format: format as Format, created: () => created }
 }
 
 function commit(count: number, isShared: boolean): EntryBlock {
@@ -37,68 +37,68 @@ function commit(count: number, isShared: boolean): EntryBlock {
 
 const unlimited = { maxBytes: undefined, maxEntries: undefined }
 
-test('the entries of a commit are made once for all who read it together', () => {
-  const { format, made } = countingFormat()
+test('a cached commit is parsed once for all readers', () => {
+  const { format, created } = countingFormat()
   const slices = new Slices(format)
-  const piece = commit(1000, true)
+  const block = commit(1000, true)
   let from = 0
   while (from < 1000) {
     const range = { from, available: 1000, ...unlimited }
     const chunks = Array.from({ length: 16 }, (_, reader) =>
-      reader % 2 === 0 ? slices.shared(piece, range) : slices.own(piece, range, true),
+      reader % 2 === 0 ? slices.shared(block, range) : slices.own(block, range, true),
     )
     expect(new Set(chunks).size).toBe(16)
     expect(new Set(chunks.map(chunk => chunk[0])).size).toBe(9)
     from += chunks[0]!.length
   }
   expect(from).toBe(1000)
-  expect(made()).toBe(1000)
+  expect(created()).toBe(1000)
 })
 
-test('what a lone reader gets, and what was read from a file, is its own from the start', () => {
-  const { format, made } = countingFormat()
+test('entries are not shared for a single reader or a block read from disk', () => {
+  const { format, created } = countingFormat()
   const slices = new Slices(format)
   const range = { from: 0, available: 10, ...unlimited }
   const alone = slices.own(commit(10, true), range, false)
-  const piece = commit(10, false)
-  const [one, other] = [slices.own(piece, range, true), slices.own(piece, range, true)]
-  expect(made()).toBe(30)
+  const block = commit(10, false)
+  const [one, other] = [slices.own(block, range, true), slices.own(block, range, true)]
+  expect(created()).toBe(30)
   for (const entry of [...alone, ...one, ...other]) expect(Object.isFrozen(entry)).toBe(false)
 })
 
-test('another range, another limit and another commit get what they ask for', () => {
+test('the cached slice is not reused for a different range, limit or commit', () => {
   const slices = new Slices(countingFormat().format)
-  const piece = commit(20, true)
+  const block = commit(20, true)
   const range = { from: 0, available: 20, ...unlimited }
   const lengths = [
-    slices.shared(piece, range),
-    slices.shared(piece, { ...range, maxEntries: 7 }),
-    slices.shared(piece, { ...range, maxBytes: 3 * ENTRY_BYTES }),
-    slices.shared(piece, { ...range, available: 5 }),
-    slices.shared(piece, { ...range, from: 19 }),
+    slices.shared(block, range),
+    slices.shared(block, { ...range, maxEntries: 7 }),
+    slices.shared(block, { ...range, maxBytes: 3 * ENTRY_BYTES }),
+    slices.shared(block, { ...range, available: 5 }),
+    slices.shared(block, { ...range, from: 19 }),
     slices.shared(commit(4, true), { ...range, available: 4 }),
   ].map(entries => entries.length)
   expect(lengths).toEqual([20, 7, 3, 5, 1, 4])
 })
 
-test('turns are taken one after the other, never within the call, and what asks again comes last', async () => {
-  const turns = new ReaderScheduler()
-  const taken: string[] = []
-  const taker = (name: string, again: number) => ({
+test('the scheduler runs readers asynchronously in FIFO order', async () => {
+  const scheduler = new ReaderScheduler()
+  const order: string[] = []
+  const reader = (name: string, again: number) => ({
     run() {
-      taken.push(name)
-      if (again-- > 0) turns.schedule(this)
+      order.push(name)
+      if (again-- > 0) scheduler.schedule(this)
     },
   })
-  turns.schedule(taker('a', 2))
-  turns.schedule(taker('b', 0))
-  turns.schedule(taker('c', 1))
-  expect(taken).toEqual([])
+  scheduler.schedule(reader('a', 2))
+  scheduler.schedule(reader('b', 0))
+  scheduler.schedule(reader('c', 1))
+  expect(order).toEqual([])
   await new Promise(resolve => setImmediate(resolve))
-  expect(taken.join('')).toBe('abcaca')
+  expect(order.join('')).toBe('abcaca')
 })
 
-test('readers deal with their chunks one after the other, so that few are alive at a time', async () => {
+test('only a few chunks are alive at once with many readers', async () => {
   const { log, close } = await openFileLog({ encoding: bytes() })
   const READERS = 50
   const ENTRIES = 5000
@@ -128,7 +128,7 @@ test('readers deal with their chunks one after the other, so that few are alive 
   await close()
 })
 
-test('readers that wait at the end are handed what is written together from memory, however much that is', async () => {
+test('waiting cursors read a large write group from the tail cache', async () => {
   const options = { encoding: bytes(), segmentMaxBytes: 64 << 20 }
   const { log, close } = await openFileLog(options)
   const ENTRIES = 12

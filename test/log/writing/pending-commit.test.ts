@@ -1,13 +1,13 @@
 import { describe, expect, test } from 'vitest'
-import { BinaryFormat } from '../../src/codec/binary/binary.js'
-import { allocateMemory } from '../../src/codec/bytes/memory.js'
-import { FLAG_ENDS_BATCH } from '../../src/codec/record/format.js'
-import { PendingCommit } from '../../src/log/writing/pending-commit.js'
+import { BinaryFormat } from '../../../src/codec/binary/binary.js'
+import { allocateMemory } from '../../../src/codec/bytes/memory.js'
+import { FLAG_ENDS_BATCH } from '../../../src/codec/record/format.js'
+import { PendingCommit } from '../../../src/log/writing/pending-commit.js'
 
 const format = new BinaryFormat('00'.repeat(16))
 
-/** A commit of ten entries from index 5 on, entry n with term n. */
-function ofTen(): PendingCommit {
+/** A commit of entries 5 to 14, each with its index as its term. */
+function createCommit(): PendingCommit {
   const commit = new PendingCommit(
     allocateMemory(4096),
     { start: 0, prefix: format.commitPrefixBytes, limit: 4096, capacity: 1 },
@@ -27,8 +27,8 @@ function ofTen(): PendingCommit {
 }
 
 describe('a pending commit', () => {
-  test('tells everybody once, each with what it waits for', async () => {
-    const commit = ofTen()
+  test('resolves each waiter once with its own value', async () => {
+    const commit = createCommit()
     const range = { firstIndex: 6, lastIndex: 7, count: 2 }
     const waits = [commit.wait(5), commit.wait(range), commit.waitShared(9)]
     commit.resolve()
@@ -36,13 +36,13 @@ describe('a pending commit', () => {
     expect(await Promise.all(waits)).toEqual([5, range, undefined])
   })
 
-  test('has one promise for all who only want to know, and it is the same', () => {
-    const commit = ofTen()
+  test('returns the same promise from every waitShared() call', () => {
+    const commit = createCommit()
     expect(commit.waitShared(5)).toBe(commit.waitShared(14))
   })
 
-  test('rejects those who wait for what is taken back, serves the others', async () => {
-    const commit = ofTen()
+  test('rejects only the waiters for truncated entries', async () => {
+    const commit = createCommit()
     const waits = [8, 9, { firstIndex: 8, lastIndex: 9, count: 2 }, { firstIndex: 9, lastIndex: 10, count: 2 }].map(
       value => commit.wait(value),
     )
@@ -52,22 +52,22 @@ describe('a pending commit', () => {
     expect((await settled).map(({ status }) => status)).toEqual(['fulfilled', 'fulfilled', 'fulfilled', 'rejected'])
   })
 
-  test('of the shared promise all are told to look again when one of them waits for what is gone', async () => {
-    const [cut, kept] = [ofTen(), ofTen()]
-    const [lost, served] = [cut.waitShared(10), kept.waitShared(9)]
-    void cut.waitShared(5)
-    cut.rejectAbove(9, 'gone')
-    kept.rejectAbove(9, 'gone')
-    kept.resolve()
+  test('rejects the shared promise if any of its entries is truncated', async () => {
+    const [truncated, unaffected] = [createCommit(), createCommit()]
+    const [lost, served] = [truncated.waitShared(10), unaffected.waitShared(9)]
+    void truncated.waitShared(5)
+    truncated.rejectAbove(9, 'gone')
+    unaffected.rejectAbove(9, 'gone')
+    unaffected.resolve()
     await expect(lost).rejects.toBe('gone')
     await served
-    const again = cut.waitShared(9)
-    cut.resolve()
+    const again = truncated.waitShared(9)
+    truncated.resolve()
     await again
   })
 
-  test('knows the term of each of its entries', () => {
-    const commit = ofTen()
+  test('returns the term of each entry', () => {
+    const commit = createCommit()
     for (let index = 5; index < 15; index++) expect(commit.termOf(index, format)).toBe(index)
   })
 })

@@ -3,13 +3,13 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
-import { rootWith } from '../helpers/machine.js'
+import { requireRoot } from '../helpers/machine.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 
 const APPENDS = 20
 const STRACE = 'strace'
 
-/** The system calls that change or sync something, of so many appends one after the other; each with the path it concerns. */
+/** Traces the system calls that sequential appends make on the log directory. */
 function traced(
   wanted: 'auto' | 'buffered',
   how: 'awaited' | 'blocking',
@@ -27,7 +27,7 @@ function traced(
     const lines = readFileSync(trace, 'utf8').split('\n')
     const from = lines.findIndex(line => line.includes('/trace-begins'))
     const to = lines.findIndex(line => line.includes('/trace-ends'))
-    expect(from > 0 && to > from, 'the trace shows where the appends are').toBe(true)
+    expect(from > 0 && to > from, 'the trace contains both delimiters').toBe(true)
     const opened = lines
       .slice(0, from)
       .filter(line => line.includes('.wal"') && line.includes('O_RDWR'))
@@ -38,7 +38,8 @@ function traced(
   }
 }
 
-describe.runIf(rootWith([STRACE]))('what one append at a time asks of the kernel', () => {
+describe('system calls per append', () => {
+  beforeAll(() => requireRoot(STRACE))
   beforeAll(assertBuildIsFresh)
 
   it.each([
@@ -46,16 +47,16 @@ describe.runIf(rootWith([STRACE]))('what one append at a time asks of the kernel
     ['buffered', 'awaited'],
     ['auto', 'blocking'],
     ['buffered', 'blocking'],
-  ] as const)('is one write, and one sync where the write does not sync by itself: io %s, %s', (wanted, how) => {
+  ] as const)('are one write, plus one fdatasync if buffered: io %s, %s', (wanted, how) => {
     const { io, opened, calls } = traced(wanted, how)
     const of = (call: RegExp, file: string) => calls.filter(line => call.test(line) && line.includes(file)).length
     expect(of(/ pwrite64\(/, '.wal>'), calls.join('\n')).toBe(APPENDS)
     expect(of(/ fdatasync\(/, '.wal>'), calls.join('\n')).toBe(io === 'direct' ? 0 : APPENDS)
     if (io === 'direct') expect(opened).toMatch(/O_DIRECT.*O_DSYNC|O_DSYNC.*O_DIRECT/)
-    const marks = of(/ pwrite64\(/, 'mark>')
+    const watermarkWrites = of(/ pwrite64\(/, 'mark>')
     expect(
       calls.filter(line => !line.includes('resumed')),
       calls.join('\n'),
-    ).toHaveLength(APPENDS + marks + (io === 'direct' ? 0 : APPENDS))
+    ).toHaveLength(APPENDS + watermarkWrites + (io === 'direct' ? 0 : APPENDS))
   })
 })

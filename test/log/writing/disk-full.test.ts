@@ -1,13 +1,13 @@
 import { describe, expect, it } from 'vitest'
-import type { WalOptions } from '../../src/core/types.js'
-import { DiskSwitch } from '../../src/testing/disk-switch.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { range } from '../contract/fixture.js'
-import { ManualClock } from '../helpers/manual-clock.js'
-import { openLog } from '../helpers/open-log.js'
-import { turns, until, walError } from '../helpers/waiting.js'
+import type { WalOptions } from '../../../src/core/types.js'
+import { DiskSwitch } from '../../../src/testing/disk-switch.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { range } from '../../contract/fixture.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { openLog } from '../../helpers/open-log.js'
+import { turns, until, walError } from '../../helpers/waiting.js'
 
-async function scene(options: WalOptions = {}) {
+async function setUp(options: WalOptions = {}) {
   const fs = new SimulatedFileSystem()
   const disk = new DiskSwitch(fs)
   const clock = new ManualClock()
@@ -18,19 +18,19 @@ async function scene(options: WalOptions = {}) {
 }
 
 async function paused(options?: WalOptions) {
-  const made = await scene(options)
-  made.disk.set('full')
-  const held = made.wal.append('held')
-  held.catch(() => undefined)
-  await until(() => made.wal.status === 'paused')
-  return { ...made, held }
+  const fixture = await setUp(options)
+  fixture.disk.set('full')
+  const pending = fixture.wal.append('pending')
+  pending.catch(() => undefined)
+  await until(() => fixture.wal.status === 'paused')
+  return { ...fixture, pending }
 }
 
-describe('a log that waits for space', () => {
+describe('a log on a full disk', () => {
   it.each([['never'], [{ intervalMs: 50 }]] as const)(
-    'makes durable what it has written, and lets go of a consumer: sync %j',
+    'can fsync committed entries and close a consumer: sync %j',
     async sync => {
-      const { clock, disk, wal } = await scene({ sync })
+      const { clock, disk, wal } = await setUp({ sync })
       const consumer = wal.consumer('view')
       const chunks = consumer.chunks()
       await chunks.next()
@@ -40,24 +40,24 @@ describe('a log that waits for space', () => {
       await wal.append('written')
       await chunks.next()
       disk.set('full')
-      const held = walError(wal.append('held'), 'WAL_NO_SPACE')
-      const noted = consumer.checkpoint()
+      const pending = walError(wal.append('pending'), 'WAL_NO_SPACE')
+      const checkpoint = consumer.checkpoint()
       await until(() => wal.status === 'paused')
       await consumer.close()
-      await noted
+      await checkpoint
       expect(wal.durableIndex).toBe(2)
       await wal.append('more').catch(() => undefined)
       await wal.waitForDurable(2)
       await wal.close()
-      await held
+      await pending
     },
   )
 })
 
-it('segments that were cut off stay until the manifest has found space to say so', async () => {
-  const { fs, wal } = await scene()
+it('truncated segments are not deleted until the manifest update succeeds', async () => {
+  const { fs, wal } = await setUp()
   await wal.rotate()
-  await wal.append('cut off')
+  await wal.append('truncated')
   const names = async () => (await fs.list('/log')).filter(name => name.endsWith('.wal'))
   const before = await names()
   fs.failNth(1, {
@@ -75,8 +75,8 @@ it('segments that were cut off stay until the manifest has found space to say so
   await wal.close()
 })
 
-it('what is reserved is given up for want of space only', async () => {
-  const { fs, wal } = await scene()
+it('reserved space is not released for errors other than ENOSPC', async () => {
+  const { fs, wal } = await setUp()
   const reserved = async () => (await fs.list('/log')).filter(name => name.startsWith('reserve'))
   expect(await reserved()).toHaveLength(4)
   fs.failNth(1, { error: 'EIO', filter: ({ kind, path }) => kind === 'write' && path.includes('manifest') })
@@ -85,7 +85,7 @@ it('what is reserved is given up for want of space only', async () => {
   await wal.close().catch(() => undefined)
 })
 
-it('what is reserved is given back once nothing is to be', async () => {
+it('reserveBytes: 0 deletes existing reserve files', async () => {
   const fs = new SimulatedFileSystem()
   const reserved = async () => (await fs.list('/log')).filter(name => name.startsWith('reserve')).length
   for (const [reserveBytes, files] of [
@@ -98,13 +98,13 @@ it('what is reserved is given back once nothing is to be', async () => {
   }
 })
 
-describe('closing a log whose disk fills under it', () => {
-  it('rejects what finds no space, settles, frees the lock; what was acknowledged is there', async () => {
-    const { disk, wal, open } = await scene()
+describe('close() on a full disk', () => {
+  it('rejects pending appends, releases the lock and preserves acknowledged entries', async () => {
+    const { disk, wal, open } = await setUp()
     disk.set('full')
-    const held = [walError(wal.append('a'), 'WAL_NO_SPACE'), walError(wal.append('b'), 'WAL_NO_SPACE')]
+    const pending = [walError(wal.append('a'), 'WAL_NO_SPACE'), walError(wal.append('b'), 'WAL_NO_SPACE')]
     await walError(wal.close(), 'WAL_NO_SPACE')
-    await Promise.all(held)
+    await Promise.all(pending)
     expect([wal.status, wal.lastIndex, wal.committedIndex, wal.durableIndex]).toEqual(['closed', 1, 1, 1])
     disk.set('ok')
     const again = await open()
@@ -112,50 +112,49 @@ describe('closing a log whose disk fills under it', () => {
     await again.close()
   })
 
-  it('says so by rejecting also where nobody waits for an entry', async () => {
-    const { disk, wal } = await scene()
+  it('rejects if entries from submit() could not be written', async () => {
+    const { disk, wal } = await setUp()
     disk.set('full')
     wal.submit('submitted')
     await walError(wal[Symbol.asyncDispose]() as Promise<void>, 'WAL_NO_SPACE')
   })
 
-  it('waits for a try that is under way, and for nothing else', async () => {
-    const { wal, held } = await paused()
+  it('waits for a retry in flight but not for free space', async () => {
+    const { wal, pending } = await paused()
     const resuming = walError(wal.resume(), 'WAL_NO_SPACE')
     await wal.close()
-    await Promise.all([resuming, walError(held, 'WAL_NO_SPACE')])
+    await Promise.all([resuming, walError(pending, 'WAL_NO_SPACE')])
     expect(wal.status).toBe('closed')
   })
 
-  it('stores what is held when that try finds space', async () => {
-    const { disk, wal, held, open } = await paused()
+  it('commits pending entries if the retry in flight succeeds', async () => {
+    const { disk, wal, pending, open } = await paused()
     disk.set('ok')
     const resuming = wal.resume()
     await Promise.all([wal.close(), resuming])
-    expect(await held).toBe(2)
+    expect(await pending).toBe(2)
     const again = await open()
     expect(again.lastIndex).toBe(2)
     await again.close()
   })
 
-  it('lets a truncateBefore that is under way come to its end', async () => {
-    const { fs, wal, held } = await paused()
+  it('completes a truncateBefore() in flight', async () => {
+    const { fs, wal, pending } = await paused()
     fs.slow = ({ path }) => (path.endsWith('manifest') ? turns(5) : undefined)
-    const cut = wal.truncateBefore(2)
+    const truncation = wal.truncateBefore(2)
     await turns(2)
     await wal.close()
-    await cut
-    await walError(held, 'WAL_NO_SPACE')
+    await truncation
+    await walError(pending, 'WAL_NO_SPACE')
     expect([wal.status, wal.firstIndex, wal.lastIndex]).toEqual(['closed', 2, 1])
   })
 
-  it('gives up a truncateBefore that reaches into what is held: no index is skipped', async () => {
-    const { disk, wal, held, open } = await paused()
-    // What was accepted when the disk was full already is held too.
+  it('rejects a truncateBefore() that includes unwritten entries, and skips no index', async () => {
+    const { disk, wal, pending, open } = await paused()
     expect(wal.lastIndex).toBe(2)
-    const cut = walError(wal.truncateBefore(3), 'WAL_NO_SPACE')
+    const truncation = walError(wal.truncateBefore(3), 'WAL_NO_SPACE')
     await wal.close()
-    await Promise.all([cut, walError(held, 'WAL_NO_SPACE')])
+    await Promise.all([truncation, walError(pending, 'WAL_NO_SPACE')])
     expect([wal.firstIndex, wal.lastIndex]).toEqual([2, 1])
     disk.set('ok')
     const again = await open()
@@ -165,10 +164,10 @@ describe('closing a log whose disk fills under it', () => {
     await again.close()
   })
 
-  it.each(['truncateAfter', 'rotate', 'sync'] as const)('settles %s, which waits behind what is held', async call => {
-    const { disk, wal } = await scene()
+  it.each(['truncateAfter', 'rotate', 'sync'] as const)('settles a %s call queued after unwritten entries', async call => {
+    const { disk, wal } = await setUp()
     disk.set('full')
-    const held = wal.append('held').catch(error => error.code)
+    const pending = wal.append('pending').catch(error => error.code)
     const calls = { truncateAfter: () => wal.truncateAfter(1), rotate: () => wal.rotate(), sync: () => wal.sync() }
     const waiting = calls[call]().then(
       () => 'done',
@@ -176,31 +175,31 @@ describe('closing a log whose disk fills under it', () => {
     )
     await wal.close().catch(() => undefined)
     expect(['WAL_NO_SPACE', 'done']).toContain(await waiting)
-    expect(['WAL_NO_SPACE', 'WAL_TRUNCATED']).toContain(await held)
+    expect(['WAL_NO_SPACE', 'WAL_TRUNCATED']).toContain(await pending)
     expect([wal.status, wal.lastIndex, wal.committedIndex]).toEqual(['closed', 1, 1])
   })
 })
 
 describe('resume()', () => {
-  it('lets a truncateBefore that was asked for meanwhile count for every cut behind it', async () => {
-    const { disk, wal, held } = await paused()
+  it('applies a queued truncateBefore() before validating later truncations', async () => {
+    const { disk, wal, pending } = await paused()
     disk.set('ok')
-    const cut = wal.truncateBefore(3)
-    await held
+    const truncation = wal.truncateBefore(3)
+    await pending
     const after = wal.truncateAfter(1).catch(error => error.code)
-    await cut
+    await truncation
     expect(await after).toBe('WAL_INDEX_OUT_OF_RANGE')
     expect([wal.firstIndex, wal.lastIndex]).toEqual([3, 2])
     expect((await wal.get(await wal.append('next'))).data).toBe('next')
     await wal.close()
   })
 
-  it('settles when the head that was held is written, however busy the log is behind it', async () => {
-    const { fs, disk, wal, held } = await paused({ highWaterMark: 1 << 30 })
+  it('resolves after the first pending commit, even under load', async () => {
+    const { disk, wal, pending } = await paused({ highWaterMark: 1 << 30 })
     disk.set('ok')
     let resumed = false
     const resuming = wal.resume().then(() => (resumed = true))
-    await held
+    await pending
     let running = true
     const load = (async () => {
       while (running) await wal.append('load')
@@ -209,12 +208,11 @@ describe('resume()', () => {
     expect(resumed).toBe(true)
     running = false
     await Promise.all([resuming, load])
-    expect(fs).toBeDefined()
     await wal.close()
   })
 
-  it('says nothing of a later pause', async () => {
-    const { fs, disk, wal, held } = await paused()
+  it('resolves even if the log pauses again', async () => {
+    const { fs, disk, wal, pending } = await paused()
     disk.set('ok')
     const later: Promise<unknown>[] = []
     wal.once('resume', () => {
@@ -226,14 +224,14 @@ describe('resume()', () => {
       later.push(wal.append('later').catch(error => error.code))
     })
     await wal.resume()
-    await held
+    await pending
     await until(() => wal.status === 'paused')
     await wal.close()
     expect(await later[0]).toBe('WAL_NO_SPACE')
   })
 
-  it('is one try, shared by those who ask meanwhile; each that fails is an event that counts', async () => {
-    const { wal, held, disk } = await paused()
+  it('shares one attempt between concurrent calls and emits pause for each failure', async () => {
+    const { wal, pending, disk } = await paused()
     const attempts: number[] = []
     wal.on('pause', ({ attempt }) => attempts.push(attempt))
     await Promise.all([walError(wal.resume(), 'WAL_NO_SPACE'), walError(wal.resume(), 'WAL_NO_SPACE')])
@@ -242,44 +240,44 @@ describe('resume()', () => {
     expect(attempts).toEqual([1, 2])
     disk.set('ok')
     await wal.resume()
-    expect(await held).toBe(2)
+    expect(await pending).toBe(2)
     await wal.close()
   })
 })
 
 describe('a paused log', () => {
-  it('tries again by itself, less and less often, and tells the logger of the first and every tenth', async () => {
+  it('retries with exponential backoff and logs every tenth failure', async () => {
     const logged: number[] = []
     const quiet = () => undefined
     const warn = (about: object) => 'attempt' in about && logged.push(Number(about.attempt))
     const logger = { debug: quiet, info: quiet, error: quiet, warn }
-    const { clock, disk, wal, held } = await paused({ resumeRetryMs: 1000, logger })
+    const { clock, disk, wal, pending } = await paused({ resumeRetryMs: 1000, logger })
     const waits: number[] = []
     for (let attempt = 1; attempt <= 20; attempt++) {
       const wait = Math.max(...clock.delays())
       waits.push(wait)
-      const refused = new Promise<number>(resolve => wal.once('pause', event => resolve(event.attempt)))
+      const rejected = new Promise<number>(resolve => wal.once('pause', event => resolve(event.attempt)))
       clock.advance(wait)
-      expect(await refused).toBe(attempt)
+      expect(await rejected).toBe(attempt)
     }
     expect(waits.slice(0, 8)).toEqual([1000, 2000, 4000, 8000, 16_000, 32_000, 60_000, 60_000])
     expect(logged).toEqual([0, 10, 20])
     disk.set('ok')
     clock.advance(60_000)
-    expect(await held).toBe(2)
+    expect(await pending).toBe(2)
     expect(wal.status).toBe('open')
     await wal.close()
   })
 
-  it('begins with short waits again after it went on', async () => {
-    const { clock, disk, wal, held } = await paused({ resumeRetryMs: 1000 })
+  it('resets the backoff after resuming', async () => {
+    const { clock, disk, wal, pending } = await paused({ resumeRetryMs: 1000 })
     for (let tries = 0; tries < 3; tries++) {
       clock.advance(Math.max(...clock.delays()))
       await turns()
     }
     disk.set('ok')
     await wal.resume()
-    await held
+    await pending
     disk.set('full')
     const again = wal.append('again')
     await until(() => wal.status === 'paused')
@@ -290,7 +288,7 @@ describe('a paused log', () => {
     await wal.close()
   })
 
-  it('never tries by itself with resumeRetryMs: 0', async () => {
+  it('does not retry with resumeRetryMs: 0', async () => {
     const { clock, disk, wal } = await paused({ resumeRetryMs: 0 })
     disk.set('ok')
     clock.advance(1e9)
@@ -299,36 +297,36 @@ describe('a paused log', () => {
     await wal.close()
   })
 
-  it('lets retention and truncateBefore overtake what is held, also where they were asked for before', async () => {
-    const { disk, wal } = await scene({ rotation: { maxEntries: 2 }, retention: { maxSegments: 2 }, resumeRetryMs: 0 })
+  it('runs retention and truncateBefore() ahead of unwritten entries', async () => {
+    const { disk, wal } = await setUp({ rotation: { maxEntries: 2 }, retention: { maxSegments: 2 }, resumeRetryMs: 0 })
     for (let i = 2; i <= 5; i++) await wal.append(`${i}`)
     disk.set('full')
-    const held = wal.append('held')
-    const cut = wal.truncateBefore(5)
-    await cut
+    const pending = wal.append('pending')
+    const truncation = wal.truncateBefore(5)
+    await truncation
     expect([wal.status, wal.firstIndex]).toEqual(['paused', 5])
     disk.set('ok')
     await wal.resume()
-    expect(await held).toBe(6)
+    expect(await pending).toBe(6)
     await wal.close()
   })
 
-  it('truncates what is written at once, and the rest behind what is held', async () => {
-    const { disk, wal, held } = await paused()
-    const cut = wal.truncateBefore(3)
+  it('truncates committed entries immediately and pending entries after resuming', async () => {
+    const { disk, wal, pending } = await paused()
+    const truncation = wal.truncateBefore(3)
     await until(() => wal.firstIndex === 2)
     disk.set('ok')
     await wal.resume()
-    await Promise.all([cut, held])
+    await Promise.all([truncation, pending])
     expect([wal.firstIndex, wal.lastIndex]).toEqual([3, 2])
     expect(await wal.append('on')).toBe(3)
     await wal.close()
   })
 })
 
-describe('closing a log that has failed', () => {
-  it('resolves though the files and the lock refuse to be let go of', async () => {
-    const { fs, disk, wal } = await scene()
+describe('close() on a failed log', () => {
+  it('resolves and releases the lock even if every file operation fails', async () => {
+    const { fs, disk, wal } = await setUp()
     disk.set('broken')
     await walError(wal.append('lost'), 'WAL_FAILED')
     const lock = fs.lock.bind(fs)
@@ -339,10 +337,10 @@ describe('closing a log that has failed', () => {
     expect(await lock('/log/lock', 'the next one')).toBeDefined()
   })
 
-  it('and whose lock is of a service that is gone', async () => {
-    const refuse = () =>
+  it('resolves if a custom lock cannot be released', async () => {
+    const reject = () =>
       Promise.reject(Object.assign(new Error('ENOTCONN: not connected'), { code: 'ENOTCONN', errno: -107 }))
-    const { disk, wal } = await scene({ lock: { acquire: () => Promise.resolve({ release: refuse }) } })
+    const { disk, wal } = await setUp({ lock: { acquire: () => Promise.resolve({ release: reject }) } })
     disk.set('broken')
     await walError(wal.append('lost'), 'WAL_FAILED')
     await wal.close()
@@ -350,17 +348,17 @@ describe('closing a log that has failed', () => {
   })
 })
 
-describe('a write that is refused half way', () => {
-  it('and goes by way of aligned memory leaves what stands before it alone when it is tried again', async () => {
-    const { fs, wal, open } = await scene()
+describe('ENOSPC partway through a write', () => {
+  it('through the bounce buffer does not corrupt earlier entries on retry', async () => {
+    const { fs, wal, open } = await setUp()
     const isSegmentWrite = ({ kind, path }: { kind: string; path: string }) => kind === 'write' && path.endsWith('.wal')
-    // Each is two writes, and two of them are written together.
+    // Each entry takes two writes, and a write group has two entries.
     const large = range(2, 5).map(index => `${index}`.repeat(1_500_001))
     fs.failNth(3, { error: 'ENOSPC', filter: isSegmentWrite })
-    const held = Promise.all(large.map(data => wal.append(data)))
+    const pending = Promise.all(large.map(data => wal.append(data)))
     await until(() => wal.status === 'paused')
     await wal.resume()
-    expect(await held).toEqual([2, 3, 4, 5])
+    expect(await pending).toEqual([2, 3, 4, 5])
     await wal.close()
     const again = await open()
     expect((await again.getRange(1, 5)).map(({ data }) => data)).toEqual(['acknowledged', ...large])

@@ -1,15 +1,15 @@
 import fc from 'fast-check'
 import { afterEach, describe, expect, it, vi } from 'vitest'
-import { BinaryFormat } from '../../src/codec/binary/binary.js'
-import type { ScanState } from '../../src/codec/bytes/memory.js'
-import { resize, sizes } from '../../src/core/tuning.js'
-import type { Entry, WalReader } from '../../src/core/types.js'
-import { followWal } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { type BytesWal, openBytes } from '../helpers/open-log.js'
-import { SMALL } from '../helpers/tuning.js'
+import { BinaryFormat } from '../../../src/codec/binary/binary.js'
+import type { ScanState } from '../../../src/codec/bytes/memory.js'
+import { resize, sizes } from '../../../src/core/tuning.js'
+import type { Entry, WalReader } from '../../../src/core/types.js'
+import { followWal } from '../../../src/index.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { type BytesWal, openBytes } from '../../helpers/open-log.js'
+import { SMALL } from '../../helpers/tuning.js'
 
-/** Around what is read at a time in the small world: a header below, at, above; twice and ten times as much. */
+/** Sizes near multiples of the SMALL window sizes. */
 const around = fc
   .tuple(
     fc.constantFrom(512, 2048, 5120, 8192),
@@ -25,15 +25,15 @@ const size = fc.oneof(
 const batch = fc.oneof(
   fc.array(size, { minLength: 1, maxLength: 1 }),
   fc.array(size, { minLength: 2, maxLength: 6 }),
-  // Many small ones, which reach beyond a window together.
+  // Many small entries that together exceed a window.
   fc
     .tuple(fc.integer({ min: 50, max: 250 }), fc.integer({ min: 5, max: 60 }))
     .map(([n, bytes]) => new Array<number>(n).fill(bytes)),
 )
-/** What is accepted at the same time becomes one commit, as far as that goes. */
+/** Batches appended concurrently share a commit, up to its size limit. */
 const commits = fc.array(fc.array(batch, { minLength: 1, maxLength: 5 }), { minLength: 1, maxLength: 3 })
 
-const dataOf = (index: number, bytes: number) => Buffer.alloc(bytes, index % 251)
+const payload = (index: number, bytes: number) => Buffer.alloc(bytes, index % 251)
 
 let wal: BytesWal | undefined
 let restore: (() => void) | undefined
@@ -43,15 +43,15 @@ afterEach(async () => {
   await wal?.close()
 })
 
-async function write(format: 'binary' | 'ndjson', given: number[][][]) {
+async function write(format: 'binary' | 'ndjson', sizesByCommit: number[][][]) {
   const fs = new SimulatedFileSystem()
   const log = await openBytes(fs, { format, segmentMaxBytes: sizes.windowBytes * 16 })
   wal = log
   const model: number[] = []
-  for (const batches of given) {
+  for (const batches of sizesByCommit) {
     await Promise.all(
       batches.map(sizes => {
-        const entries = sizes.map((bytes, i) => dataOf(model.length + 1 + i, bytes))
+        const entries = sizes.map((bytes, i) => payload(model.length + 1 + i, bytes))
         model.push(...sizes)
         return entries.length === 1 ? log.append(entries[0]!) : log.appendBatch(entries)
       }),
@@ -60,18 +60,18 @@ async function write(format: 'binary' | 'ndjson', given: number[][][]) {
   return { fs, log, model }
 }
 
-/** Reads until it has as many as there are, or more; each the one it says it is. */
+/** Compares the entries with `model`, the list of payload sizes. */
 async function expectModel(source: AsyncIterable<Entry<Buffer>>, model: readonly number[], from = 1): Promise<void> {
   let next = from
   for await (const { index, data } of source) {
     expect(index).toBe(next++)
-    if (!data.equals(dataOf(index, model[index - 1]!))) expect.fail(`entry ${index} has other data than was appended`)
+    if (!data.equals(payload(index, model[index - 1]!))) expect.fail(`entry ${index} has the wrong payload`)
     if (next > model.length) break
   }
   expect(next).toBe(model.length + 1)
 }
 
-async function* entriesOf(chunks: AsyncIterable<readonly Entry<Buffer>[]>) {
+async function* flatten(chunks: AsyncIterable<readonly Entry<Buffer>[]>) {
   for await (const chunk of chunks) yield* chunk
 }
 
@@ -81,11 +81,11 @@ async function expectEveryReader(log: BytesWal, fs: SimulatedFileSystem, model: 
   await expectModel(log.replay({ chunkMaxBytes: 1000 }), model)
   await expectModel(log.replay({ from: middle }), model, middle)
   await expectModel(log.tail(), model)
-  await expectModel(entriesOf(log.tail({ chunkMaxBytes: 300 }).chunks()), model)
+  await expectModel(flatten(log.tail({ chunkMaxBytes: 300 }).chunks()), model)
   await expectModel(log.tail({ from: middle, copy: true }), model, middle)
   await expectModel(log.readable({ live: false }), model)
   const consumer = log.consumer('all')
-  await expectModel(entriesOf(consumer.chunks()), model)
+  await expectModel(flatten(consumer.chunks()), model)
   await consumer.close()
   const follower = await followWal('/log', { fileSystem: fs })
   await follower.waitForCommit(model.length)
@@ -95,11 +95,11 @@ async function expectEveryReader(log: BytesWal, fs: SimulatedFileSystem, model: 
 }
 
 describe.each(['binary', 'ndjson'] as const)('entries, batches and commits larger than a window, %s', format => {
-  it('are handed out by every reader as they were appended', async () => {
+  it('are delivered intact by every kind of reader', async () => {
     restore = resize(SMALL)
     await fc.assert(
-      fc.asyncProperty(commits, async given => {
-        const { fs, log, model } = await write(format, given)
+      fc.asyncProperty(commits, async sizesByCommit => {
+        const { fs, log, model } = await write(format, sizesByCommit)
         await expectEveryReader(log, fs, model)
         await log.close()
       }),
@@ -108,16 +108,16 @@ describe.each(['binary', 'ndjson'] as const)('entries, batches and commits large
   })
 
   it.each([
-    ['small ones, then one larger than the window', [[1, 2, 3, 4, 5, 6].map(() => [50]).concat([[300_000]])]],
-    ['small ones, then a batch with a large one', [[[50], [50], [50], [1000, 300_000, 10, 10, 10, 10]]]],
-    ['small ones, then a batch of many', [[[50], [50], new Array<number>(200).fill(2000)]]],
-    ['a batch of many large ones', [[[50], new Array<number>(12).fill(400_000), [50]]]],
-  ])('are handed out where a commit holds %s', async (_, given) => {
-    const { fs, log, model } = await write(format, given)
+    ['small entries, then one larger than the window', [[1, 2, 3, 4, 5, 6].map(() => [50]).concat([[300_000]])]],
+    ['small entries, then a batch with a large entry', [[[50], [50], [50], [1000, 300_000, 10, 10, 10, 10]]]],
+    ['small entries, then a long batch', [[[50], [50], new Array<number>(200).fill(2000)]]],
+    ['a batch of large entries', [[[50], new Array<number>(12).fill(400_000), [50]]]],
+  ])('are delivered if a commit contains %s', async (_, sizesByCommit) => {
+    const { fs, log, model } = await write(format, sizesByCommit)
     await expectEveryReader(log, fs, model)
   })
 
-  it('are handed out to many replays at once, which have less room each', async () => {
+  it('are delivered to concurrent replays that exceed the memory budget', async () => {
     restore = resize(SMALL)
     const { log, model } = await write(format, [
       [[50], [50], new Array<number>(60).fill(20), [10], [1000, 10, 10]],
@@ -125,14 +125,14 @@ describe.each(['binary', 'ndjson'] as const)('entries, batches and commits large
       [[9000, 9000], [1], new Array<number>(100).fill(90)],
     ])
     const cursors = Array.from({ length: 64 }, () => log.replay())
-    // All have a window in hand before the first goes on.
+    // Every cursor takes a window before any continues.
     for (const cursor of cursors) expect((await cursor.next()).value?.index).toBe(1)
     await Promise.all(cursors.map(cursor => expectModel(cursor, model, 2)))
   })
 })
 
-describe('what was not checked is not handed out', () => {
-  /** Lets every scan but the first end in a state that no scan can be in. */
+describe('a cursor fails with WAL_INTERNAL if a scan returns', () => {
+  /** Tampers with the result of every scan. */
   function breakScan(change: (state: ScanState, found: { count: number; checkedIn: unknown }) => void): void {
     const scan = BinaryFormat.prototype.scan
     vi.spyOn(BinaryFormat.prototype, 'scan').mockImplementation(function (this: BinaryFormat, window, state, found) {
@@ -158,7 +158,7 @@ describe('what was not checked is not handed out', () => {
       (_: ScanState, found: { checkedIn: unknown }) => void (found.checkedIn = new Uint8Array()),
     ],
     [
-      'none where there are some, for ever',
+      'no progress',
       (state: ScanState, found: { count: number }) => {
         found.count = 0
         state.offset = 4096

@@ -1,18 +1,18 @@
 import { afterEach, describe, expect, it } from 'vitest'
-import { sizes } from '../../src/core/tuning.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { type BytesWal, openBytes } from '../helpers/open-log.js'
-import { WatchedReads } from '../helpers/watched-reads.js'
+import { sizes } from '../../../src/core/tuning.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { type BytesWal, openBytes } from '../../helpers/open-log.js'
+import { WatchedReads } from '../../helpers/watched-reads.js'
 
 const MIB = 1 << 20
-/** What a replay reads before its windows have their full length. */
+/** The reads of a replay before its window reaches full size. */
 const FIRST = [{ length: 32_768 }, { length: 131_072 }]
 const ENTRY_BYTES = 1000
 
 let wal: BytesWal | undefined
 afterEach(() => wal?.close())
 
-/** A log of some MiB of entries that say their index. */
+/** Each payload contains its index. */
 async function openFilled(mebibytes: number): Promise<{ wal: BytesWal; watched: WatchedReads }> {
   const watched = new WatchedReads(new SimulatedFileSystem())
   wal = await openBytes(watched.fileSystem, { sync: 'never', segmentMaxBytes: 4 * MIB })
@@ -24,16 +24,16 @@ async function openFilled(mebibytes: number): Promise<{ wal: BytesWal; watched: 
 /** In commits of 50 entries. */
 async function appendUpTo(log: BytesWal, last: number, text: string): Promise<void> {
   while (log.lastIndex < last) {
-    for (let i = 0; i < 50 && log.lastIndex < last; i++) log.submit(contentOf(log.lastIndex + 1, text))
+    for (let i = 0; i < 50 && log.lastIndex < last; i++) log.submit(payload(log.lastIndex + 1, text))
     await log.waitForCommit(log.lastIndex)
   }
 }
 
-function contentOf(index: number, text: string): Buffer {
+function payload(index: number, text: string): Buffer {
   return Buffer.alloc(ENTRY_BYTES, `${text} ${index} `)
 }
 
-/** The chunks `count` times, so that what comes next is being read ahead. */
+/** Reads `count` chunks and returns the last index. */
 async function take(chunks: AsyncIterator<readonly { index: number }[]>, count: number): Promise<number> {
   let last = 0
   for (let i = 0; i < count; i++) last = (await chunks.next()).value?.at(-1)?.index ?? last
@@ -47,7 +47,7 @@ async function rest(chunks: AsyncIterable<readonly { index: number; data: Buffer
 }
 
 describe('a replay reads ahead', () => {
-  it('from its second chunk on, and no byte twice but where a window cut a commit', async () => {
+  it('from its second chunk, rereading only commits that cross a window boundary', async () => {
     const { wal, watched } = await openFilled(8)
     const chunks = wal.replay().chunks()
     await take(chunks, 1)
@@ -61,7 +61,7 @@ describe('a replay reads ahead', () => {
     expect(watched.bytes).toBeLessThan(stored + 8 * 70_000)
   })
 
-  it('not beyond what it was asked for', async () => {
+  it('only within the requested range', async () => {
     const { wal, watched } = await openFilled(4)
     expect(await rest(wal.replay({ to: 900 }).chunks())).toHaveLength(900)
     expect(watched.bytes).toBeLessThanOrEqual(MIB)
@@ -78,8 +78,8 @@ describe('a replay reads ahead', () => {
   })
 })
 
-describe('while a window is read ahead', () => {
-  /** A replay that has handed out two chunks, and the read of its next window held up. */
+describe('during read-ahead', () => {
+  /** A replay that has delivered two chunks and whose read-ahead is blocked. */
   async function reading() {
     const { wal, watched } = await openFilled(8)
     const chunks = wal.replay().chunks()
@@ -90,35 +90,35 @@ describe('while a window is read ahead', () => {
     return { wal, watched, chunks, last }
   }
 
-  it('the reader may leave', async () => {
+  it('the reader can stop', async () => {
     const { wal, watched, chunks } = await reading()
     await chunks.return?.()
     watched.release()
     expect(await rest(wal.replay().chunks())).toHaveLength(wal.lastIndex)
   })
 
-  it('the log may be closed: the replay fails, and nothing else', async () => {
+  it('closing the log fails the replay with WAL_CLOSED', async () => {
     const { wal, watched, chunks } = await reading()
     await wal.close()
     await expect(rest(chunks)).rejects.toMatchObject({ code: 'WAL_CLOSED' })
     watched.release()
   })
 
-  it('the end may be cut off and written anew: what was read is not handed out', async () => {
+  it('truncateAfter() discards the stale window', async () => {
     const { wal, watched, chunks, last } = await reading()
     const end = wal.lastIndex
-    const cut = wal.truncateAfter(last + 10)
+    const truncation = wal.truncateAfter(last + 10)
     watched.release()
-    await cut
+    await truncation
     await appendUpTo(wal, end, 'second')
     const seen = await rest(chunks)
     expect(seen.map(({ index }) => index)).toEqual(Array.from(seen, (_, i) => last + 1 + i))
     expect(seen.at(-1)?.index).toBe(end)
     for (const { index, data } of seen)
-      expect(data.equals(contentOf(index, index <= last + 10 ? 'first' : 'second'))).toBe(true)
+      expect(data.equals(payload(index, index <= last + 10 ? 'first' : 'second'))).toBe(true)
   })
 
-  it('its entries may be removed: the replay says so', async () => {
+  it('truncateBefore() fails the replay with WAL_TRUNCATED', async () => {
     const { wal, watched, chunks } = await reading()
     await wal.truncateBefore(wal.lastIndex - 10)
     watched.release()
@@ -129,16 +129,16 @@ describe('while a window is read ahead', () => {
 describe('many slow cursors', () => {
   const COUNT = 200
 
-  it('read little at a time, so that their windows take bounded memory together', async () => {
+  it('use smaller windows to stay within the memory budget', async () => {
     const { wal, watched } = await openFilled(3)
     const cursors = Array.from({ length: COUNT }, () => wal.replay().chunks())
     for (const cursor of cursors) expect((await cursor.next()).value?.[0]?.index).toBe(1)
-    // What they read first they have let go by then.
+    // Reading the second chunk releases the first window.
     watched.reads = []
     for (const cursor of cursors) await take(cursor, 1)
     expect(watched.bytes).toBeGreaterThan(30 * MIB)
     expect(watched.bytes).toBeLessThanOrEqual(32 * MIB + COUNT * 65_536)
-    // Each is served for all that, and what they let go is there for the next one.
+    // Closing cursors returns their budget.
     for (const cursor of cursors.slice(1)) await cursor.return?.()
     expect((await rest(cursors[0]!)).at(-1)?.index).toBe(wal.lastIndex)
     watched.reads = []
@@ -146,7 +146,7 @@ describe('many slow cursors', () => {
     expect(watched.reads).toMatchObject([...FIRST, { length: sizes.windowBytes }])
   })
 
-  it('give back what they had, however they ended', async () => {
+  it('release their budget whether they finish or stop early', async () => {
     const { wal, watched } = await openFilled(3)
     for (let round = 0; round < 40; round++) {
       const chunks = wal.replay({ to: round % 2 === 0 ? 1500 : wal.lastIndex }).chunks()
@@ -160,21 +160,21 @@ describe('many slow cursors', () => {
   })
 })
 
-describe('a get of what was just committed', () => {
-  it('reads no file while somebody follows the log', async () => {
+describe('get() of a recent entry', () => {
+  it('uses the tail cache while a tail is open', async () => {
     const { wal, watched } = await openFilled(1)
     const tail = wal.tail({ from: 'end' })
     const last = wal.lastIndex
     await appendUpTo(wal, last + 20, 'followed')
     const entry = await wal.get(last + 7)
-    expect(entry.data.equals(contentOf(last + 7, 'followed'))).toBe(true)
+    expect(entry.data.equals(payload(last + 7, 'followed'))).toBe(true)
     expect(watched.reads).toEqual([])
-    expect((await wal.get(last)).data.equals(contentOf(last, 'first'))).toBe(true)
+    expect((await wal.get(last)).data.equals(payload(last, 'first'))).toBe(true)
     expect(watched.reads).not.toEqual([])
-    // The data are the caller's own: the tail's are not changed through them.
+    // The payload is a copy, so modifying it does not affect the tail.
     entry.data.fill(0)
     for (let i = 0; i < 6; i++) await tail.next()
-    expect((await tail.next()).value?.data.equals(contentOf(last + 7, 'followed'))).toBe(true)
+    expect((await tail.next()).value?.data.equals(payload(last + 7, 'followed'))).toBe(true)
     await tail.return?.()
   })
 })

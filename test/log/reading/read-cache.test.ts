@@ -1,15 +1,15 @@
 import { describe, expect, it } from 'vitest'
-import { bytes } from '../../src/codec/encodings/encoding.js'
-import type { FileLog } from '../../src/log/file-log.js'
-import { openFileLog } from '../helpers/open-file-log.js'
-import { openLog } from '../helpers/open-log.js'
+import { bytes } from '../../../src/codec/encodings/encoding.js'
+import type { FileLog } from '../../../src/log/file-log.js'
+import { openFileLog } from '../../helpers/open-file-log.js'
+import { openLog } from '../../helpers/open-log.js'
 
-/** Reads an entry of each of ten segments and returns how many bytes of their offset tables are kept. */
-async function tableBytesKept(readCacheBytes: number): Promise<number> {
+/** Reads from ten segments and returns the total size of their dense offset tables. */
+async function cachedTableBytes(readCacheBytes: number): Promise<number> {
   const options = { encoding: bytes(), readCacheBytes, rotation: { maxEntries: 1000 } }
   const { log, close } = await openFileLog(options)
   const fileLog = log as unknown as FileLog<string, Buffer>
-  // Somebody looks for an entry by its index from the beginning on: those of segments sealed before that are in their index files.
+  // The full cache limit applies only after the first read by index.
   await log.committed(fileLog.accept('entry 1'))
   fileLog.getSync(1)
   for (let i = 2; i <= 10_000; i++) fileLog.accept(`entry ${i}`)
@@ -21,21 +21,21 @@ async function tableBytesKept(readCacheBytes: number): Promise<number> {
     }
   }
   const sealed = fileLog.segments.filter(segment => segment.sealed)
-  const kept = sealed.reduce((sum, { offsets }) => sum + (offsets?.slots.byteLength ?? 0), 0)
+  const total = sealed.reduce((sum, { offsets }) => sum + (offsets?.slots.byteLength ?? 0), 0)
   await close()
-  return kept
+  return total
 }
 
 describe('readCacheBytes', () => {
-  it('keeps the tables of all segments where they fit', async () => {
-    expect(await tableBytesKept(1 << 20)).toBeGreaterThan(9 * 4000)
+  it('retains all offset tables if they fit', async () => {
+    expect(await cachedTableBytes(1 << 20)).toBeGreaterThan(9 * 4000)
   })
 
-  it('bounds what they take together, and every entry can still be read', async () => {
-    expect(await tableBytesKept(20_000)).toBeLessThan(15_000)
+  it('limits the total size of offset tables', async () => {
+    expect(await cachedTableBytes(20_000)).toBeLessThan(15_000)
   })
 
-  it('of nothing is enough for readers that begin in the midst of many segments at once', async () => {
+  it('of 0 allows concurrent seeks in many segments', async () => {
     const wal = await openLog(undefined, { readCacheBytes: 0, rotation: { maxEntries: 20 } })
     for (let i = 1; i <= 200; i++) await wal.append(`entry ${i}`)
     const read = async (from: number) => {
@@ -47,8 +47,8 @@ describe('readCacheBytes', () => {
     await wal.close()
   })
 
-  it('of nothing leaves the table of the segment in use, at most', async () => {
-    expect(await tableBytesKept(0)).toBeLessThan(10_000)
+  it('of 0 retains only the table in use', async () => {
+    expect(await cachedTableBytes(0)).toBeLessThan(10_000)
   })
 })
 

@@ -15,10 +15,10 @@ import { fakeLogger } from '../../helpers/fake-logger.js'
 import { closeAfterEach, openBytes } from '../../helpers/open-log.js'
 import { until } from '../../helpers/waiting.js'
 
-const keep = closeAfterEach()
-const agree = expectToolsAgreeAfterEach()
+const track = closeAfterEach()
+const verifyAfterTest = expectToolsAgreeAfterEach()
 
-/** A log whose writer was killed right after it had acknowledged `count` entries: the mark says what it said before them. */
+/** A log whose writer was killed after acknowledging `count` entries. The watermark covers only the first. */
 async function killedAfter(
   count: number,
   options: WalOptions = {},
@@ -27,30 +27,30 @@ async function killedAfter(
   const fs = new SimulatedFileSystem(disk)
   const wal: Wal<Buffer, string> = await openBytes(fs, options)
   await wal.append('entry 1')
-  await new Promise(resolve => setTimeout(resolve, 40)) // Until the mark says so.
-  const mark = fs.contents('/log/watermark')
+  await new Promise(resolve => setTimeout(resolve, 40)) // Wait for the watermark update.
+  const watermark = fs.contents('/log/watermark')
   for (let i = 2; i <= count; i++) await wal.append(`entry ${i}`)
-  const left = fs.kill({ seed: 1 })
-  left.place('/log/watermark', mark)
-  return agree(left)
+  const killed = fs.kill({ seed: 1 })
+  killed.place('/log/watermark', watermark)
+  return verifyAfterTest(killed)
 }
 
-async function followed(fileSystem: FileSystem, logger?: Logger) {
-  const given = { fileSystem, pollIntervalMs: 5, ...(logger && { logger }) }
-  const wal = await followWal('/log', given)
-  keep(wal)
+async function openFollower(fileSystem: FileSystem, logger?: Logger) {
+  const options = { fileSystem, pollIntervalMs: 5, ...(logger && { logger }) }
+  const wal = await followWal('/log', options)
+  track(wal)
   return wal
 }
 
 describe('a follower of a log whose writer was killed', () => {
   it.each(['binary', 'ndjson'] as const)(
-    'shows what was acknowledged, at once, without a byte written: %s',
+    'sees all acknowledged entries on open, without writing: %s',
     async format => {
       const fs = await killedAfter(40, { format })
       const before = fs.contents('/log/watermark')
       const changed: string[] = []
       fs.onOperation = ({ kind }) => changed.push(kind)
-      const wal = await followed(fs)
+      const wal = await openFollower(fs)
       expect(wal.lastIndex).toBe(40)
       expect(String((await wal.get(40)).data)).toBe('entry 40')
       expect(wal.stats().unconfirmedEntries).toBe(0)
@@ -59,29 +59,29 @@ describe('a follower of a log whose writer was killed', () => {
     },
   )
 
-  it('which it was following when that happened', async () => {
+  it('catches up if it was already running', async () => {
     const fs = new SimulatedFileSystem()
     let current = fs
-    const outlasting = new Proxy({} as FileSystem, {
+    const survivingFileSystem = new Proxy({} as FileSystem, {
       get: (_, name) => Reflect.get(current, name)?.bind?.(current),
     })
     const writer = await openBytes(fs)
     await writer.append('entry 1')
-    const { wal, log } = await follow('/log', { fileSystem: outlasting, pollIntervalMs: 5 }, systemClock)
-    keep(wal)
-    const mark = fs.contents('/log/watermark')
+    const { wal, log } = await follow('/log', { fileSystem: survivingFileSystem, pollIntervalMs: 5 }, systemClock)
+    track(wal)
+    const watermark = fs.contents('/log/watermark')
     await Promise.all(Array.from({ length: 50 }, () => writer.append('more')))
-    current = agree(fs.kill())
-    current.place('/log/watermark', mark)
+    current = verifyAfterTest(fs.kill())
+    current.place('/log/watermark', watermark)
     expect(wal.lastIndex).toBeLessThan(51)
-    const told: number[] = []
-    wal.on('commit', ({ lastIndex }) => told.push(lastIndex))
+    const reported: number[] = []
+    wal.on('commit', ({ lastIndex }) => reported.push(lastIndex))
     await until(() => wal.lastIndex === 51)
-    expect(told.at(-1)).toBe(51)
+    expect(reported.at(-1)).toBe(51)
     expect(log.status).toBe('open')
   })
 
-  it('shows nothing that only the page cache has', async () => {
+  it('does not expose entries that exist only in the page cache', async () => {
     const fs = await killedAfter(40, { io: 'buffered' })
     const path = (await inspectWal('/log', { fileSystem: fs })).segments.at(-1)!.path
     const file = await fs.open(path, 'write')
@@ -89,104 +89,104 @@ describe('a follower of a log whose writer was killed', () => {
     await file.write(bytes, 4096, bytes.length - 4096, 4096)
     fs.failWriteBack(path, { reported: 'nobody' })
     await file.close()
-    const wal = await followed(fs)
+    const wal = await openFollower(fs)
     expect(wal.lastIndex).toBeLessThanOrEqual(40)
-    const kept = await openBytes(fs.crashImage({ seed: 0 }))
-    expect(kept.lastIndex).toBeGreaterThanOrEqual(wal.lastIndex)
-    await kept.close()
+    const recovered = await openBytes(fs.crashImage({ seed: 0 }))
+    expect(recovered.lastIndex).toBeGreaterThanOrEqual(wal.lastIndex)
+    await recovered.close()
   })
 
-  it('stops at what is proven where nothing passes by the page cache, and says so', async () => {
+  it('reports unconfirmed entries if direct I/O is unavailable', async () => {
     const fs = await killedAfter(40, {}, { supportsDirect: false })
     const { logger, lines } = fakeLogger()
-    const wal = await followed(fs, logger)
-    // Each commit proves the one before it.
+    const wal = await openFollower(fs, logger)
+    // Each commit proves that the previous one was synced.
     expect(wal.lastIndex).toBe(39)
     expect(wal.stats().unconfirmedEntries).toBe(1)
-    expect(lines.filter(({ level }) => level === 'warn')).toMatchObject([{ behind: 1 }])
+    expect(lines.filter(({ level }) => level === 'warn')).toMatchObject([{ unconfirmedEntries: 1 }])
     const { durableIndex, lastIndex } = await inspectWal('/log', { fileSystem: fs })
     expect({ durableIndex, lastIndex }).toEqual({ durableIndex: 39, lastIndex: 40 })
-    keep(await openBytes(fs))
+    track(await openBytes(fs))
     await wal.waitForCommit(40)
     expect(wal.stats().unconfirmedEntries).toBe(0)
   })
 
-  it('stops at what is proven where it may not sync, and says so', async () => {
+  it('reports unconfirmed entries if fsync is not permitted', async () => {
     const fs = await killedAfter(40)
     fs.failNth(1, { error: 'EACCES', sticky: true, filter: ({ kind }) => kind === 'sync' })
     const { logger, lines } = fakeLogger()
-    const wal = await followed(fs, logger)
+    const wal = await openFollower(fs, logger)
     expect(wal.lastIndex).toBe(39)
     expect(wal.stats().unconfirmedEntries).toBe(1)
-    expect(lines.filter(({ level }) => level === 'warn')).toMatchObject([{ behind: 1 }])
+    expect(lines.filter(({ level }) => level === 'warn')).toMatchObject([{ unconfirmedEntries: 1 }])
   })
 
-  it('shows no torn commit', async () => {
+  it('does not expose a torn commit', async () => {
     const fs = await killedAfter(40)
     const path = (await inspectWal('/log', { fileSystem: fs })).segments.at(-1)!.path
     const bytes = fs.contents(path)
     const at = bytes.indexOf('entry 40')
     bytes[at] = 0
     fs.place(path, bytes)
-    const wal = await followed(fs)
+    const wal = await openFollower(fs)
     expect(wal.lastIndex).toBe(39)
   })
 
-  it('waits where nobody can tell whether it is gone', async () => {
+  it('waits for a quiet period if the lock cannot be queried', async () => {
     const fs = await killedAfter(40)
-    const blind = new Proxy(fs as FileSystem, {
+    const withoutIsLocked = new Proxy(fs as FileSystem, {
       get: (_, name) => (name === 'isLocked' ? undefined : Reflect.get(fs, name)?.bind?.(fs)),
     })
     let now = 0
     const clock = { ...systemClock, monotonic: () => now }
-    let shown: number | undefined
-    const following = follow('/log', { fileSystem: blind, pollIntervalMs: 5 }, clock).then(({ wal }) => {
-      shown = keep(wal).lastIndex
+    let visibleIndex: number | undefined
+    const following = follow('/log', { fileSystem: withoutIsLocked, pollIntervalMs: 5 }, clock).then(({ wal }) => {
+      visibleIndex = track(wal).lastIndex
     })
     await pause(50)
     now = 1900
     await pause(700)
-    expect(shown).toBeUndefined()
+    expect(visibleIndex).toBeUndefined()
     now = 10_000
     await following
-    expect(shown).toBe(40)
+    expect(visibleIndex).toBe(40)
   })
 })
 
-describe('a follower of a copy that was made while the log was written', () => {
-  it('shows all that is in it, while the writer goes on elsewhere', async () => {
+describe('a follower of a file copy of an open log', () => {
+  it('finds all entries although the original writer is alive', async () => {
     const base = await mkdtemp(join(tmpdir(), 'walrus-copied-'))
     onTestFinished(() => rm(base, { recursive: true }))
-    const writer = keep(await openBytes(join(base, 'log'), { sync: 'never' })) // Says nothing of what it has written.
+    const writer = track(await openBytes(join(base, 'log'), { sync: 'never' })) // No watermark updates.
     for (let count = 1; count <= 20; count++) await writer.append('written')
     const copy = join(base, 'copy')
     await cp(writer.directory, copy, { recursive: true })
-    const wal = keep(await followWal(copy))
-    // Where nothing passes by the page cache it can only say that there is more.
+    const wal = track(await followWal(copy))
+    // Without direct I/O, the entries are only counted.
     expect(wal.lastIndex + (wal.stats().unconfirmedEntries ?? 0)).toBe(20)
     const { lastIndex, lockedBy } = await inspectWal(copy)
     expect({ lastIndex, lockedBy }).toEqual({ lastIndex: 20 })
   })
 })
 
-describe('a follower beside a living writer', () => {
-  it('shows what was acknowledged before it was opened', async () => {
-    const fs = agree(new SimulatedFileSystem())
-    const writer = keep(await openBytes(fs))
+describe('a follower of a running writer', () => {
+  it('sees every entry acknowledged before it was opened', async () => {
+    const fs = verifyAfterTest(new SimulatedFileSystem())
+    const writer = track(await openBytes(fs))
     for (let count = 1; count <= 20; count++) {
       const index = await writer.append(`entry ${count}`)
-      const wal = await followed(fs)
+      const wal = await openFollower(fs)
       expect(wal.lastIndex).toBeGreaterThanOrEqual(index)
       expect(wal.stats().unconfirmedEntries).toBe(0)
     }
   })
 
-  it('goes by what the writer has published, whatever lies behind it', async () => {
-    const fs = agree(new SimulatedFileSystem())
-    const writer = keep(await openBytes(fs, { sync: 'never' }))
+  it('does not read past the watermark', async () => {
+    const fs = verifyAfterTest(new SimulatedFileSystem())
+    const writer = track(await openBytes(fs, { sync: 'never' }))
     await writer.append('acknowledged, and not synced')
     const { wal, log } = await follow('/log', { fileSystem: fs, pollIntervalMs: 5 }, systemClock)
-    keep(wal)
+    track(wal)
     await log.settle()
     expect(wal.lastIndex).toBe(0)
     await writer.sync()
@@ -194,7 +194,7 @@ describe('a follower beside a living writer', () => {
   })
 })
 
-describe('asking whether somebody holds the lock', () => {
+describe('isLocked()', () => {
   const directories: string[] = []
   afterEach(async () => {
     for (const directory of directories.splice(0)) await rm(directory, { recursive: true })
@@ -207,13 +207,13 @@ describe('asking whether somebody holds the lock', () => {
   const isLocked = (path: string) => nodeFileSystem.isLocked!(path)
   const owner = (fields: object) => JSON.stringify({ pid: process.pid, host: 'elsewhere', startedAt: 1, ...fields })
 
-  it('never refuses an opener', async () => {
+  it('never causes a concurrent lock attempt to fail', async () => {
     const path = await lockPath()
     await writeFile(path, owner({}))
-    let asking = true
-    let asked = 0
-    const asks = (async () => {
-      for (; asking; asked++) await isLocked(path)
+    let isPolling = true
+    let polls = 0
+    const polling = (async () => {
+      for (; isPolling; polls++) await isLocked(path)
     })()
     for (let i = 0; i < 20; i++) {
       const held = await nodeFileSystem.lock(path, owner({ host: 'here' }))
@@ -221,13 +221,13 @@ describe('asking whether somebody holds the lock', () => {
       expect(await isLocked(path)).toBe(true)
       await held?.release()
     }
-    asking = false
-    await asks
-    expect(asked).toBeGreaterThan(5)
+    isPolling = false
+    await polling
+    expect(polls).toBeGreaterThan(5)
     expect(await readFile(path, 'utf8')).toBe('')
   })
 
-  it('is not answered where nobody can know: a lock of another kind, another machine', async () => {
+  it('returns undefined for a custom lock or another host', async () => {
     const path = await lockPath()
     expect(await isLocked(path)).toBeUndefined()
     await writeFile(path, '')
@@ -236,12 +236,12 @@ describe('asking whether somebody holds the lock', () => {
     expect(await isLocked(path)).toBeUndefined()
   })
 
-  it.runIf(process.platform === 'linux')('goes by where the text was written, which a copy has too', async () => {
+  it.runIf(process.platform === 'linux')('distinguishes the original lock file from a copy', async () => {
     const [path, copy, linked] = [await lockPath(), await lockPath(), await lockPath()]
     const held = await stat(dirname(path))
-    const place = { host: hostName(), device: String(held.dev), directory: String(held.ino) }
+    const location = { host: hostName(), device: String(held.dev), directory: String(held.ino) }
     await writeFile(path, '')
-    const text = owner({ ...place, inode: String((await stat(path)).ino) })
+    const text = owner({ ...location, inode: String((await stat(path)).ino) })
     for (const each of [path, copy]) await writeFile(each, text)
     await link(path, linked)
     await symlink(dirname(path), `${linked}-way`)
@@ -251,7 +251,7 @@ describe('asking whether somebody holds the lock', () => {
       true,
       true,
     ])
-    await writeFile(path, owner({ ...place, device: '1' })) // A snapshot, or another mount of the same files.
+    await writeFile(path, owner({ ...location, device: '1' })) // A snapshot, or another mount of the same files.
     expect(await isLocked(path)).toBeUndefined()
   })
 })

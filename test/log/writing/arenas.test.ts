@@ -1,32 +1,32 @@
 import { describe, expect, it } from 'vitest'
-import { sizes } from '../../src/core/tuning.js'
-import type { Wal } from '../../src/core/types.js'
-import { acquireArena, releaseArena } from '../../src/log/writing/arena.js'
-import { DiskSwitch } from '../../src/testing/disk-switch.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { ManualClock } from '../helpers/manual-clock.js'
-import { openLog } from '../helpers/open-log.js'
-import { until } from '../helpers/waiting.js'
+import { sizes } from '../../../src/core/tuning.js'
+import type { Wal } from '../../../src/core/types.js'
+import { acquireArena, releaseArena } from '../../../src/log/writing/arena.js'
+import { DiskSwitch } from '../../../src/testing/disk-switch.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { openLog } from '../../helpers/open-log.js'
+import { until } from '../../helpers/waiting.js'
 
-/** How many arenas of the kernel are free: all logs of the thread share them, and are slower without. */
+/** Counts the free WebAssembly arenas. All logs in a thread share them. */
 function freeArenas(): number {
-  const taken = [acquireArena(sizes.arenaBytes)]
-  while (taken.at(-1)!.address >= 0) taken.push(acquireArena(sizes.arenaBytes))
-  for (const memory of taken) releaseArena(memory)
-  return taken.length - 1
+  const acquired = [acquireArena(sizes.arenaBytes)]
+  while (acquired.at(-1)!.address >= 0) acquired.push(acquireArena(sizes.arenaBytes))
+  for (const memory of acquired) releaseArena(memory)
+  return acquired.length - 1
 }
 
-/** Entries in several commits, one of which is being written when the others are told how it ends. */
+/** Creates one commit in flight and two queued commits. */
 function appendMany(wal: Wal<string>): Promise<unknown> {
   const entries = Array.from({ length: 3 }, () => wal.append('x'.repeat(700_000)))
   return Promise.allSettled(entries)
 }
 
-describe('the memory of commits', () => {
+describe('a commit arena', () => {
   it.each([
     ['whose writes fail', { kind: 'write' }],
     ['whose syncs fail', { kind: 'sync' }],
-  ] as const)('comes back from a log %s', async (_what, { kind }) => {
+  ] as const)('is released by a log %s', async (_what, { kind }) => {
     const before = freeArenas()
     const fs = new SimulatedFileSystem()
     const wal = await openLog(fs, { io: 'buffered' })
@@ -37,22 +37,22 @@ describe('the memory of commits', () => {
     expect(freeArenas()).toBe(before)
   })
 
-  it('comes back from a log that is closed while the disk is full', async () => {
+  it('is released when the log is closed on a full disk', async () => {
     const before = freeArenas()
     const fs = new SimulatedFileSystem()
     const disk = new DiskSwitch(fs)
     const wal = await openLog(fs, { resumeRetryMs: 0 })
     await wal.append('there is space')
     disk.set('full')
-    const held = appendMany(wal)
+    const pending = appendMany(wal)
     await until(() => wal.status === 'paused')
     expect(freeArenas()).toBeLessThan(before)
     await wal.close()
-    await held
+    await pending
     expect(freeArenas()).toBe(before)
   })
 
-  it('is nobody else’s while it is written, though the log has failed meanwhile', async () => {
+  it('is not released during a write, even if the log fails', async () => {
     const before = freeArenas()
     const fs = new SimulatedFileSystem()
     const disk = new DiskSwitch(fs)

@@ -1,0 +1,48 @@
+import { describe, expect, it } from 'vitest'
+import { resize } from '../../../src/core/tuning.js'
+import { verifyWal } from '../../../src/index.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { directory, openLog } from '../../helpers/open-log.js'
+import { useTuning } from '../../helpers/tuning.js'
+
+const payload = (i: number) => `${i}:`.padEnd(900, 'x')
+
+describe.each(['binary', 'ndjson'] as const)('the maximum offset of an offset table, %s', format => {
+  useTuning({ places: format === 'binary' ? 4096 : 32_768 })
+
+  it('forces a rotation during an appendSync() loop', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = await openLog(fs, { format })
+    let rejected = 0
+    for (let i = 1; i <= 100; i++) {
+      try {
+        wal.appendSync(payload(i))
+      } catch (error) {
+        expect(error).toMatchObject({ code: 'WAL_BACKPRESSURE' })
+        rejected++
+        await wal.drained()
+        expect(wal.appendSync(payload(i))).toBe(i)
+      }
+    }
+    expect(rejected).toBeGreaterThan(1)
+    expect(wal.segments().length).toBe(rejected + 1)
+    for (let i = 1; i <= 100; i++) expect(wal.getSync(i).data).toBe(payload(i))
+    await wal.close()
+    expect(await verifyWal(directory, { fileSystem: fs })).toMatchObject({ ok: true, entries: 100 })
+  })
+})
+
+describe('a batch that exceeds the maximum offset only with its entry headers', () => {
+  it('is rejected without appending anything', async () => {
+    const wal = await openLog()
+    const restore = resize({ places: 20_000 })
+    try {
+      const rejected = wal.appendBatch(Array.from({ length: 400 }, () => 'x'))
+      await expect(rejected).rejects.toMatchObject({ code: 'WAL_BATCH_TOO_LARGE' })
+      expect((await wal.appendBatch(['a', 'b'])).lastIndex).toBe(2)
+    } finally {
+      restore()
+    }
+    await wal.close()
+  })
+})
