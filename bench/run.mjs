@@ -35,7 +35,8 @@ const { values: options, positionals: names } = parseArgs({
 })
 
 if (options.help) console.log(USAGE)
-else if (options.list) for (const { name, group, title } of workloads) console.log(group.padEnd(10), name.padEnd(22), title)
+else if (options.list)
+  for (const { name, group, title } of workloads) console.log(group.padEnd(10), name.padEnd(22), title)
 else await main()
 
 async function main() {
@@ -54,7 +55,9 @@ async function main() {
   const results = []
   for (const workload of selected) {
     try {
-      const result = base ? await compareWithBase(workload, base, threshold, settings) : await compareContenders(workload, settings)
+      const result = base
+        ? await compareWithBase(workload, base, threshold, settings)
+        : await compareContenders(workload, settings)
       console.log(formatResult(result))
       results.push(result)
       if (result.isRegression) process.exitCode = 1
@@ -71,7 +74,8 @@ async function main() {
 function selectWorkloads() {
   const matches = (workload, name) => workload.name === name || workload.group === name
   for (const name of names) {
-    if (!workloads.some(workload => matches(workload, name))) fail(`Unknown workload "${name}". Use --list to see them.`)
+    if (!workloads.some(workload => matches(workload, name)))
+      fail(`Unknown workload "${name}". Use --list to see them.`)
   }
   return workloads.filter(workload => names.length === 0 || names.some(name => matches(workload, name)))
 }
@@ -96,7 +100,10 @@ async function compareWithBase(workload, base, threshold, settings) {
 /** Returns a built checkout. A commit is built once, with its own dependencies. */
 function buildBase(base) {
   if (existsSync(join(base, 'dist/index.js'))) return resolve(base)
-  const commit = execFileSync('git', ['rev-parse', '--short', `${base}^{commit}`], { cwd: ROOT, encoding: 'utf8' }).trim()
+  const commit = execFileSync('git', ['rev-parse', '--short', `${base}^{commit}`], {
+    cwd: ROOT,
+    encoding: 'utf8',
+  }).trim()
   const directory = join(SCRATCH, `base-${commit}`)
   if (existsSync(join(directory, 'dist/index.js'))) return directory
   mkdirSync(directory, { recursive: true })

@@ -12,7 +12,14 @@ export async function measure(workload, entrants, { directory, rounds, scale, cp
   const unit = cpu && workload.unit === 'entries/s' ? 'µs CPU' : workload.unit
   const temporary = mkdtempSync(join(directory, `${name}-`))
   const workers = entrants.map((entrant, i) =>
-    startWorker({ ...entrant, name, unit, scale, directory: join(temporary, `${i}`), fixtures: join(directory, entrant.label) }),
+    startWorker({
+      ...entrant,
+      name,
+      unit,
+      scale,
+      directory: join(temporary, `${i}`),
+      fixtures: join(directory, entrant.label),
+    }),
   )
   try {
     const skipped = (await Promise.all(workers.map(worker => worker.call('check')))).find(Boolean)
@@ -20,7 +27,7 @@ export async function measure(workload, entrants, { directory, rounds, scale, cp
     await Promise.all(workers.map(worker => worker.call('setUp')))
     // Write back the fixtures now, not during the first fsync that is measured.
     spawnSync('sync')
-    if (!workload.singleRound) for (const worker of workers) await worker.call('round')
+    if (!workload.singleRound) for (const worker of workers) await worker.call('warmUp')
     const samples = Object.fromEntries(entrants.map(({ label }) => [label, []]))
     for (let round = 0; round < (workload.singleRound ? 1 : rounds); round++) {
       for (const worker of round % 2 === 0 ? workers : workers.toReversed()) {

@@ -58,7 +58,9 @@ export function publish(root, results, { rounds, scale }) {
 
   const peers = inGroup('peers')
   if (peers.length === 0) return
-  const [worst] = peers.filter(({ name }) => !README_WORKLOADS.includes(name)).sort((a, b) => costRatio(b) - costRatio(a))
+  const [worst] = peers
+    .filter(({ name }) => !README_WORKLOADS.includes(name))
+    .sort((a, b) => costRatio(b) - costRatio(a))
   const featured = peers.filter(result => result === worst || README_WORKLOADS.includes(result.name))
   writeFileSync(join(root, 'bench/results/chart.svg'), chart(featured))
   replaceSection(join(root, 'README.md'), [

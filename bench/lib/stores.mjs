@@ -91,7 +91,8 @@ export const stores = {
       get: index => db.getSync(toKey(index)),
       async scan(visit) {
         const iterator = db.values({ highWaterMarkBytes: 1 << 20 })
-        for (let page = await iterator.nextv(1000); page.length > 0; page = await iterator.nextv(1000)) page.forEach(visit)
+        for (let page = await iterator.nextv(1000); page.length > 0; page = await iterator.nextv(1000))
+          page.forEach(visit)
         await iterator.close()
       },
       close: () => db.close(),

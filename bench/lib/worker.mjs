@@ -5,6 +5,7 @@ import { workloads } from '../workloads/index.mjs'
 import { importBuild } from './stores.mjs'
 
 const ROUND_MS = 250
+const WARM_UP_MS = 750
 
 const { name, contender, root, unit, scale, directory, fixtures } = JSON.parse(process.argv[2])
 const workload = workloads.find(candidate => candidate.name === name)
@@ -40,13 +41,14 @@ const commands = {
   async setUp() {
     step = await workload.contenders[contender](context)
   },
-  async round() {
+  warmUp: () => commands.round(WARM_UP_MS),
+  async round(durationMs = ROUND_MS) {
     if (unit !== 'entries/s' && !unit.startsWith('µs')) return step()
     const startCpu = process.cpuUsage()
     const start = performance.now()
     let operations = 0
     do operations += await step()
-    while (performance.now() - start < ROUND_MS * scale)
+    while (performance.now() - start < durationMs * scale)
     const micros = (performance.now() - start) * 1000
     const { user, system } = process.cpuUsage(startCpu)
     if (unit === 'entries/s') return (operations / micros) * 1e6

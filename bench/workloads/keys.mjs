@@ -29,7 +29,8 @@ function* history({ scaled }) {
 function keyedLog(context) {
   return context.fixture('keyed', async directory => {
     const wal = await context.walrus.openWal(directory, { encoding: rawJsonEncoding, sync: 'never' })
-    for (const batch of history(context)) await wal.appendEntries(batch.map(({ key }, i) => ({ key, data: serializedJson(i) })))
+    for (const batch of history(context))
+      await wal.appendEntries(batch.map(({ key }, i) => ({ key, data: serializedJson(i) })))
     await wal.close()
   })
 }
@@ -50,7 +51,8 @@ async function openDatabase(context) {
     db.exec('CREATE TABLE events (id INTEGER PRIMARY KEY, key TEXT, version INTEGER, data TEXT); BEGIN')
     const insert = db.prepare(insertSql)
     const texts = times(2500, i => String(serializedJson(i)))
-    for (const batch of history(context)) for (const [i, { key, version }] of batch.entries()) insert.run(key, version, texts[i])
+    for (const batch of history(context))
+      for (const [i, { key, version }] of batch.entries()) insert.run(key, version, texts[i])
     db.exec('CREATE UNIQUE INDEX by_key ON events (key, version); COMMIT').close()
   })
   const db = await openSqlite(directory)

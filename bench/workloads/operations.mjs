@@ -67,13 +67,15 @@ async function resumeActions(context, fromStart) {
   )
 }
 
-const resume = ({ fromStart }) => async context => {
-  const actions = await resumeActions(context, fromStart)
-  return async () => {
-    for (const action of actions) await action()
-    return actions.length
+const resume =
+  ({ fromStart }) =>
+  async context => {
+    const actions = await resumeActions(context, fromStart)
+    return async () => {
+      for (const action of actions) await action()
+      return actions.length
+    }
   }
-}
 
 const replay = options => async context => {
   const wal = await openLog(context, await eventLog(context, SMALL))
@@ -156,7 +158,10 @@ export const operations = [
     title: 'Seek by timestamp',
     unit: 'µs CPU',
     target: 4,
-    contenders: { 'walrus-wal': seek(index => ({ timestamp: START_TIME + index })), 'seek by index': seek(index => index) },
+    contenders: {
+      'walrus-wal': seek(index => ({ timestamp: START_TIME + index })),
+      'seek by index': seek(index => index),
+    },
   },
   {
     name: 'resume',

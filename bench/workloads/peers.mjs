@@ -11,7 +11,8 @@ import { stores } from '../lib/stores.mjs'
 
 const COLD_START = fileURLToPath(new URL('../lib/cold-start.mjs', import.meta.url))
 
-const forEachStore = setUp => Object.fromEntries(Object.keys(stores).map(name => [name, context => setUp(name, context)]))
+const forEachStore = setUp =>
+  Object.fromEntries(Object.keys(stores).map(name => [name, context => setUp(name, context)]))
 
 /** `write(store, next)` appends values from `next()`. The store is reopened afterward to check what it contains. */
 function writeWorkload(payload, write) {
@@ -23,7 +24,8 @@ function writeWorkload(payload, write) {
       await store.close()
       const reopened = await stores[name]({ ...context, payload })
       assert.equal(reopened.lastIndex(), count)
-      for (const index of times(100, () => random(count))) assert.deepEqual(reopened.get(index), payloads[payload](index))
+      for (const index of times(100, () => random(count)))
+        assert.deepEqual(reopened.get(index), payloads[payload](index))
       await reopened.close()
     })
     return async () => {
@@ -98,9 +100,21 @@ function getRandom(store, count) {
 }
 
 export const peers = [
-  { name: 'append-1-writer', title: 'Durable append, 1 writer, JSON', ...writeWorkload('json', (store, next) => store.append(next())) },
-  { name: 'append-100-writers', title: 'Durable append, 100 writers, JSON', ...writeWorkload('json', appendConcurrently) },
-  { name: 'append-batch', title: 'Durable batches of 100, bytes', ...writeWorkload('bytes', (store, next) => store.appendBatch(times(100, next))) },
+  {
+    name: 'append-1-writer',
+    title: 'Durable append, 1 writer, JSON',
+    ...writeWorkload('json', (store, next) => store.append(next())),
+  },
+  {
+    name: 'append-100-writers',
+    title: 'Durable append, 100 writers, JSON',
+    ...writeWorkload('json', appendConcurrently),
+  },
+  {
+    name: 'append-batch',
+    title: 'Durable batches of 100, bytes',
+    ...writeWorkload('bytes', (store, next) => store.appendBatch(times(100, next))),
+  },
   { name: 'pipeline-json', title: 'Durable pipeline, JSON', ...writeWorkload('json', pipe) },
   { name: 'pipeline-bytes', title: 'Durable pipeline, bytes', ...writeWorkload('bytes', pipe) },
   { name: 'replay', title: 'Replay, bytes', ...readWorkload('bytes', 100_000, replay) },

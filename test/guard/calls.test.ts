@@ -260,17 +260,20 @@ describe('reading', () => {
     }
   })
 
-  it.each(['get', 'getSync'] as const)('with %s for the first time in a sealed segment takes at most three reads', async call => {
-    const wal = await openCounted()
-    for (let i = 0; i < 40; i++) await wal.appendBatch(batchOf(1000))
-    await wal.rotate()
-    await closed()
-    const opened = await openCounted()
-    counting.clear()
-    expect((await opened[call](20_123)).data).toEqual(entry)
-    expect(counting.calls(/^read/), counting.toString()).toBeLessThanOrEqual(3)
-    expect(counting.bytes(/^read/)).toBeLessThanOrEqual(80 << 10)
-  })
+  it.each(['get', 'getSync'] as const)(
+    'with %s for the first time in a sealed segment takes at most three reads',
+    async call => {
+      const wal = await openCounted()
+      for (let i = 0; i < 40; i++) await wal.appendBatch(batchOf(1000))
+      await wal.rotate()
+      await closed()
+      const opened = await openCounted()
+      counting.clear()
+      expect((await opened[call](20_123)).data).toEqual(entry)
+      expect(counting.calls(/^read/), counting.toString()).toBeLessThanOrEqual(3)
+      expect(counting.bytes(/^read/)).toBeLessThanOrEqual(80 << 10)
+    },
+  )
 
   it('sequentially takes fewer than two reads per MiB', async () => {
     const wal = await openCounted()

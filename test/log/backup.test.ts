@@ -167,7 +167,8 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', testedFo
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs, resumeRetryMs: 0 })
     await fill(wal, 4)
-    const isSegmentWrite = ({ kind, path }: { kind: string; path: string }) => kind === 'write' && /^\/log\/.*wal$/.test(path)
+    const isSegmentWrite = ({ kind, path }: { kind: string; path: string }) =>
+      kind === 'write' && /^\/log\/.*wal$/.test(path)
     fs.failNth(1, { error: 'ENOSPC', filter: isSegmentWrite, sticky: true })
     const pending = wal.append('held').catch(() => undefined)
     await wal.backup('/copy')

@@ -138,4 +138,3 @@ describe('a logger may be', () => {
     expect(reported).toEqual(['committed', 'log opened', 'log closed'])
   })
 })
-

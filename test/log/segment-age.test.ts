@@ -323,7 +323,8 @@ describe('with random clock changes', () => {
         const counted = m.events.slice(reported).filter(step => step.counted)
         // The restart may confirm earlier downtime.
         const confirmedMs = counted.reduce((sum, { stepMs }) => sum + stepMs, 0)
-        for (const [id, age] of before) expect(m.age(id) ?? 0).toBeLessThanOrEqual(age + 4 * MINUTE + 5000 + confirmedMs)
+        for (const [id, age] of before)
+          expect(m.age(id) ?? 0).toBeLessThanOrEqual(age + 4 * MINUTE + 5000 + confirmedMs)
         if (Math.abs(setBy) > HOUR)
           expect(counted.filter(({ stepMs }) => Math.abs(stepMs - closed - setBy) < 5000)).toEqual([])
       }),

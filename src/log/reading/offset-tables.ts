@@ -69,7 +69,9 @@ export class OffsetTables {
   /** Returns undefined unless the segment's complete dense table is in memory. */
   sparseIndex(segment: Segment): SparseIndex | undefined {
     const { offsets } = segment
-    return offsets && isComplete(segment, offsets) ? toSparseIndex(segment, offsets, sizes.indexIntervalBytes) : undefined
+    return offsets && isComplete(segment, offsets)
+      ? toSparseIndex(segment, offsets, sizes.indexIntervalBytes)
+      : undefined
   }
 
   /** Builds a sparse index by scanning the segment, without caching anything. */

@@ -43,21 +43,18 @@ async function openFollower(fileSystem: FileSystem, logger?: Logger) {
 }
 
 describe('a follower of a log whose writer was killed', () => {
-  it.each(['binary', 'ndjson'] as const)(
-    'sees all acknowledged entries on open, without writing: %s',
-    async format => {
-      const fs = await killedAfter(40, { format })
-      const before = fs.contents('/log/watermark')
-      const changed: string[] = []
-      fs.onOperation = ({ kind }) => changed.push(kind)
-      const wal = await openFollower(fs)
-      expect(wal.lastIndex).toBe(40)
-      expect(String((await wal.get(40)).data)).toBe('entry 40')
-      expect(wal.stats().unconfirmedEntries).toBe(0)
-      expect([...new Set(changed)].sort()).toEqual(['sync', 'syncDirectory'])
-      expect(fs.contents('/log/watermark')).toEqual(before)
-    },
-  )
+  it.each(['binary', 'ndjson'] as const)('sees all acknowledged entries on open, without writing: %s', async format => {
+    const fs = await killedAfter(40, { format })
+    const before = fs.contents('/log/watermark')
+    const changed: string[] = []
+    fs.onOperation = ({ kind }) => changed.push(kind)
+    const wal = await openFollower(fs)
+    expect(wal.lastIndex).toBe(40)
+    expect(String((await wal.get(40)).data)).toBe('entry 40')
+    expect(wal.stats().unconfirmedEntries).toBe(0)
+    expect([...new Set(changed)].sort()).toEqual(['sync', 'syncDirectory'])
+    expect(fs.contents('/log/watermark')).toEqual(before)
+  })
 
   it('catches up if it was already running', async () => {
     const fs = new SimulatedFileSystem()

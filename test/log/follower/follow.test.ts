@@ -72,20 +72,17 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', tested
     expect(follower.segments().length).toBe(wal.segments().length)
   })
 
-  it.each([{ intervalMs: 3_600_000 }, 'never'] as const)(
-    'with sync %j sees entries only after fsync',
-    async sync => {
-      const fs = new SimulatedFileSystem()
-      const wal = await write(fs, { sync })
-      await fill(wal, 2)
-      const follower = await follow(fs)
-      await new Promise(resolve => setTimeout(resolve, 60))
-      expect(follower.lastIndex).toBe(0)
-      await wal.sync()
-      await follower.waitForDurable(2)
-      expect(follower.lastIndex).toBe(2)
-    },
-  )
+  it.each([{ intervalMs: 3_600_000 }, 'never'] as const)('with sync %j sees entries only after fsync', async sync => {
+    const fs = new SimulatedFileSystem()
+    const wal = await write(fs, { sync })
+    await fill(wal, 2)
+    const follower = await follow(fs)
+    await new Promise(resolve => setTimeout(resolve, 60))
+    expect(follower.lastIndex).toBe(0)
+    await wal.sync()
+    await follower.waitForDurable(2)
+    expect(follower.lastIndex).toBe(2)
+  })
 
   it('neither writes nor fsyncs', async () => {
     const fs = new SimulatedFileSystem()

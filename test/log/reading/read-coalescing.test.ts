@@ -64,10 +64,7 @@ function coalescingTests(format: 'binary' | 'ndjson'): void {
 
 describe.each(['binary', 'ndjson'] as const)('coalesced reads, format %s', coalescingTests)
 
-describe.each(['binary', 'ndjson'] as const)(
-  'coalesced reads with small buffers, format %s',
-  format => {
-    useTuning(SMALL)
-    coalescingTests(format)
-  },
-)
+describe.each(['binary', 'ndjson'] as const)('coalesced reads with small buffers, format %s', format => {
+  useTuning(SMALL)
+  coalescingTests(format)
+})

@@ -42,20 +42,17 @@ test('a write group takes half of the closed commits and stops at a rotation', (
 
 const data = (i: number) => Buffer.alloc(100 + (i % 7), i)
 
-test.each(['direct', 'buffered'] as const)(
-  'queued commits share writes and fsyncs: %s',
-  async io => {
-    const { wal, fs } = await opened({ io })
-    const operations = watch(fs)
-    await Promise.all(Array.from({ length: ENTRIES }, (_, i) => wal.append(data(i))))
-    expect(wal.stats().commits).toBeGreaterThan(7)
-    // Each write takes half of the queue.
-    expect(operations.filter(({ kind }) => kind === 'write').length).toBeLessThanOrEqual(4)
-    expect(operations.filter(({ kind }) => kind === 'sync').length).toBeLessThanOrEqual(io === 'direct' ? 0 : 4)
-    const entries = await collectEntries(wal.replay())
-    expect(entries.map(entry => entry.data)).toEqual(Array.from({ length: ENTRIES }, (_, i) => data(i)))
-  },
-)
+test.each(['direct', 'buffered'] as const)('queued commits share writes and fsyncs: %s', async io => {
+  const { wal, fs } = await opened({ io })
+  const operations = watch(fs)
+  await Promise.all(Array.from({ length: ENTRIES }, (_, i) => wal.append(data(i))))
+  expect(wal.stats().commits).toBeGreaterThan(7)
+  // Each write takes half of the queue.
+  expect(operations.filter(({ kind }) => kind === 'write').length).toBeLessThanOrEqual(4)
+  expect(operations.filter(({ kind }) => kind === 'sync').length).toBeLessThanOrEqual(io === 'direct' ? 0 : 4)
+  const entries = await collectEntries(wal.replay())
+  expect(entries.map(entry => entry.data)).toEqual(Array.from({ length: ENTRIES }, (_, i) => data(i)))
+})
 
 test.each(['direct', 'buffered'] as const)(
   'power loss during a write group leaves a prefix of its commits: %s',

@@ -25,7 +25,7 @@ export const READING: readonly Mutant[] = [
   {
     name: 'the tail cache has no block limit',
     file: 'src/log/reading/tail-cache.ts',
-    from: "count > sizes.maxTailCacheBlocks",
+    from: 'count > sizes.maxTailCacheBlocks',
     to: 'count < 0',
     suites: ['test/log/reading/tail-cache.test.ts'],
   },

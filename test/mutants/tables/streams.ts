@@ -67,7 +67,11 @@ export const STREAMS: readonly Mutant[] = [
     file: 'src/streams/iterator.ts',
     from: 'while (limit < this.#limit && (this.#chunk[limit]?.index ?? 0) <= kept) limit++',
     to: 'limit = this.#limit',
-    suites: ['test/log/writing/truncation.test.ts', 'test/contract/wal.test.ts', 'test/contract/wal.integration.test.ts'],
+    suites: [
+      'test/log/writing/truncation.test.ts',
+      'test/contract/wal.test.ts',
+      'test/contract/wal.integration.test.ts',
+    ],
   },
   {
     name: 'a tail can be iterated twice',
