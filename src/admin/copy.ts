@@ -111,6 +111,12 @@ class LogCopier {
     const lastIndex = Math.min(this.#options.to ?? Number.POSITIVE_INFINITY, log.committedIndex)
     const firstIndex = await this.#begin(lastIndex)
     if (firstIndex <= lastIndex) {
+      // truncateAfter() inside a batch removes the entry that marks its end. It also starts an epoch at the next index.
+      let epochStart = Infinity
+      for (const { startIndex } of this.#from.consumers.history.epochs.toReversed()) {
+        epochStart = Math.min(epochStart, startIndex)
+        this.#ends.add(epochStart - 1)
+      }
       const onBatchEnd = (index: number) => this.#ends.add(index)
       await this.#pump(log.cursor({ from: firstIndex, to: lastIndex, live: false, onBatchEnd }), {
         firstIndex,
@@ -169,6 +175,8 @@ class LogCopier {
 
   async #copyChunk(chunk: Chunk<unknown>, { firstIndex, lastIndex }: { firstIndex: number; lastIndex: number }) {
     for (const entry of chunk) {
+      // Covers a split transaction whose epoch has dropped out of the bounded history.
+      if (this.#batch.length > 0 && this.#batch[0]!.transactionId !== entry.transactionId) this.#appendBatch()
       this.#batch.push(entry)
       // The requested range may end in the middle of a batch.
       if (!this.#ends.delete(entry.index) && entry.index !== lastIndex) continue

@@ -1,6 +1,8 @@
 import { once } from 'node:events'
 import { describe, expect, test } from 'vitest'
 import type { Entry, Wal } from '../../src/core/types.js'
+import { copyWal, text } from '../../src/index.js'
+import { openMemoryWal } from '../../src/testing/index.js'
 import { turns, walError } from '../helpers/waiting.js'
 import { collectData, type FixtureFactory, range, watermarks } from './fixture.js'
 
@@ -191,6 +193,20 @@ export function concurrentTruncationSuite(createFixture: FixtureFactory): void {
       const reopened = await fixture.open()
       expect(await collectData(reopened.replay())).toEqual(['1', '2', 'new 3'])
       expect([(await reopened.get(2)).data, (await reopened.get(3)).data]).toEqual(['2', 'new 3'])
+    })
+
+    test('does not make copyWal() merge the remainder with the next batch', async () => {
+      const wal = await createFixture().open()
+      const transaction = wal.transaction()
+      for (const data of 'abc') transaction.append(data)
+      await transaction.commit()
+      for (const index of [2, 4]) {
+        await wal.truncateAfter(index)
+        await wal.appendBatch([...'xyz'])
+      }
+      await using copy = await openMemoryWal({ encoding: text(), maxBatchBytes: 4 })
+      await copyWal(wal, copy)
+      expect((await copy.getRange(2, 3)).map(entry => entry.transactionId)).toEqual([transaction.id, undefined])
     })
 
     test('hides it from a read that is in flight', async () => {
