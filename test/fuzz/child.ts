@@ -1,18 +1,25 @@
-import { openSync, readFileSync } from 'node:fs'
-import { resize } from '../../src/core/tuning.js'
-import { SMALL } from '../helpers/tuning.js'
-import { Life } from './life.js'
-import type { Program } from './program.js'
+// The process that the `kill` backend starts: `node child.js <job file>`.
+import { once } from 'node:events'
+import { openSync, readFileSync, writeSync } from 'node:fs'
+import { openWal, text } from '../../src/index.js'
+import type { Job } from './kill.js'
+import { appendRecord, deserialize } from './ledger.js'
+import { type Backend, runPrograms } from './runner.js'
 
-// The process that may be killed: `node child.js <directory> <program> <ledger>`.
-const [directory = '', programPath = '', ledgerPath = ''] = process.argv.slice(2)
-const program = JSON.parse(readFileSync(programPath, 'utf8')) as Program
-const ledger = openSync(ledgerPath, 'a')
-if (program.small) resize(SMALL)
-try {
-  await new Life(directory, program, ledger).run()
-  process.exit(0)
-} catch (error) {
-  console.error(error instanceof Error ? error.stack : error)
-  process.exit(3)
+const { directory, scratch, ledger, program, state, hasResourceLimits } = deserialize<Job>(
+  readFileSync(process.argv[2]!, 'utf8'),
+)
+const fd = openSync(ledger, 'a')
+const backend: Backend = {
+  scratch,
+  hasResourceLimits,
+  open: options => openWal(directory, { ...options, encoding: text() }),
+  record(record) {
+    if (!appendRecord(fd, record)) process.exit(0)
+  },
 }
+// The parent applies resource limits and starts the kill timer once the modules are loaded.
+writeSync(1, 'ready\n')
+await once(process.stdin.resume(), 'end')
+await runPrograms(backend, [program], state)
+process.exit(0)

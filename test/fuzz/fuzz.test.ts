@@ -1,24 +1,79 @@
-import { expect, it } from 'vitest'
-import { runNode } from '../helpers/process.js'
-import { fromRoot, projectRoot, tsc } from '../helpers/project.js'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import type { Wal } from '../../src/index.js'
+import { range } from '../contract/fixture.js'
+import { archiveBackend, fileBackend, memoryBackend } from './backends.js'
+import { generatePrograms } from './program.js'
+import { runPrograms } from './runner.js'
 
-const MINUTE_MS = 60_000
+describe.each([
+  ['memory', 20, memoryBackend],
+  ['file', 4, fileBackend],
+  ['archive', 4, archiveBackend],
+])('%s backend', (_name, seeds, createBackend) => {
+  it.each(range(1, seeds))('matches the model under random overlapping calls (seed %i)', async seed => {
+    const root = mkdtempSync(join(tmpdir(), 'walrus-fuzz-'))
+    onTestFinished(() => rmSync(root, { recursive: true, maxRetries: 3 }))
+    await runPrograms(createBackend(root), generatePrograms(seed))
+  })
+})
 
-it(
-  'random programs leave what the model says, whatever befalls their processes',
-  async () => {
-    const compiled = await runNode(tsc('-p', fromRoot('test/fuzz/tsconfig.json')), {
-      cwd: projectRoot,
-      timeoutMs: MINUTE_MS * 3,
-    })
-    expect(compiled).toEqual({ ended: 0, output: '' })
-    const mounts = process.env['CI'] === undefined || process.getuid?.() !== 0 ? [] : ['--mounts']
-    // The same programs in every run: what fails once fails again. Others are tried by script.
-    const args = [fromRoot('build/fuzz/test/fuzz/main.js'), '--minutes', '1', '--seed', '8000', ...mounts]
-    const { ended, output } = await runNode(args, { cwd: projectRoot, timeoutMs: 5 * MINUTE_MS })
-    console.log(output.trim())
-    expect(ended, output).toBe(0)
-    expect(Number(/fuzzed logs: (\d+)/.exec(output)?.[1])).toBeGreaterThan(3)
-  },
-  10 * MINUTE_MS,
-)
+/** Each returns methods that replace those of the log. `real` has the originals. */
+const bugs: [name: string, failure: RegExp, inject: (real: Wal<string>) => Partial<Wal<string>>][] = [
+  [
+    'a batch that drops its headers',
+    /headers/,
+    real => ({ appendBatch: (data, options) => real.appendBatch(data, { ...options, headers: {} }) }),
+  ],
+  [
+    'a truncation that is applied out of call order',
+    /without taking effect|lastIndex|expected/,
+    real => ({ truncateAfter: index => Promise.resolve().then(() => real.truncateAfter(index)) }),
+  ],
+  [
+    'an acknowledgment of a truncated entry',
+    /acknowledged entry/,
+    real => ({
+      append(data, options) {
+        const index = real.lastIndex + 1
+        return real
+          .append(data, options)
+          .catch(error => (error.code === 'WAL_TRUNCATED' && data !== 'rejected' ? index : Promise.reject(error)))
+      },
+    }),
+  ],
+  [
+    'a range read that omits an entry',
+    /deep-equal/,
+    real => ({ getRange: async (from, to) => (await real.getRange(from, to)).slice(1) }),
+  ],
+  [
+    'a sync() that does nothing',
+    /not durable/,
+    real => ({ sync: async () => void real.sync().catch(() => undefined) }),
+  ],
+]
+
+it.each(bugs)('the fuzzer detects %s', async (_name, failure, inject) => {
+  async function fuzz() {
+    // The same seeds pass above without the bug.
+    for (const seed of range(1, 20)) {
+      const backend = memoryBackend()
+      const { open } = backend
+      backend.open = async options => {
+        const wal = await open(options)
+        const real = new Proxy(wal, {
+          get(_, name) {
+            const value = Reflect.get(Object.getPrototypeOf(wal), name, wal)
+            return typeof value === 'function' ? value.bind(wal) : value
+          },
+        })
+        return Object.assign(wal, inject(real))
+      }
+      await runPrograms(backend, generatePrograms(seed))
+    }
+  }
+  await expect(fuzz()).rejects.toMatchObject({ cause: { message: expect.stringMatching(failure) } })
+})

@@ -1,60 +1,47 @@
 import { readFileSync, writeSync } from 'node:fs'
-import type { Change, LogState } from '../crash/oracle.js'
-import { Oracle } from '../crash/oracle.js'
-import { dataOf, nameIn } from './data.js'
+import { type Change, type LogState, Oracle } from '../crash/oracle.js'
+import { buildPayload, payloadName } from './data.js'
 
-/** A line of what a process that may be killed says of itself; written before and after each call that changes the log. */
-export type Line = { id: number } & (
-  | { change: Change }
-  | { refused: true }
-  | { settled: true }
+/** A line in the file where a process that may be killed records its changes and their outcomes. */
+export type LedgerRecord =
+  | { id: number; change: Change }
+  | { id: number; outcome: 'rejected' | 'committed' }
   | { headMayAdvance: true }
-  | { base: LogState }
-)
+  | { recovered: LogState }
 
-export function say(fd: number, line: Line): void {
-  const text = `${JSON.stringify(line, (key, value) => (key === 'data' ? brief(value) : value))}\n`
-  if (writeSync(fd, text) < text.length) throw new Error('the ledger has met a limit')
+/** Abbreviates payloads to name and length, so that the log reaches a file size limit before the ledger does. */
+export function serialize(value: unknown): string {
+  return JSON.stringify(value, (key, item) => (key === 'data' ? [payloadName(item), item.length] : item))
 }
 
-/** What may be found after the death of the process that wrote the ledger, in a log that held `state` when it was opened. */
-export function oracleOf(path: string, state: LogState, headMayAdvance: boolean): Oracle {
-  const text = readFileSync(path, 'utf8')
-  const lines = text
-    .slice(0, text.lastIndexOf('\n') + 1)
+export function deserialize<T>(text: string): T {
+  return JSON.parse(text, (key, item) => (key === 'data' ? buildPayload(item[0], item[1]) : item))
+}
+
+/** Returns false if the record did not fit. */
+export function appendRecord(fd: number, record: LedgerRecord): boolean {
+  const line = `${serialize(record)}\n`
+  return writeSync(fd, line) === Buffer.byteLength(line)
+}
+
+/** Rebuilds the oracle of a dead process whose log initially contained `state`. */
+export function replayLedger(path: string, state: LogState, headMayAdvance: boolean): Oracle {
+  // The last element is empty or a partial line.
+  const records = readFileSync(path, 'utf8')
     .split('\n')
-    .filter(Boolean)
-    .map(line => JSON.parse(line) as Line)
-  const refused = new Set(lines.filter(line => 'refused' in line).map(({ id }) => id))
-  let oracle = new Oracle(state, headMayAdvance)
+    .slice(0, -1)
+    .map(deserialize<LedgerRecord>)
+  const rejected = new Set(
+    records.flatMap(record => ('outcome' in record && record.outcome === 'rejected' ? record.id : [])),
+  )
   const numbers = new Map<number, number>()
-  for (const line of lines) {
-    if ('change' in line && !refused.has(line.id)) numbers.set(line.id, oracle.accept(revived(line.change)))
-    // It was closed and opened again, and checked what it found.
-    if ('base' in line) oracle = new Oracle({ ...line.base, entries: revivedEntries(line.base) }, headMayAdvance)
-    const number = numbers.get(line.id)
-    if ('floats' in line) oracle.headMayAdvance = true
-    if ('settled' in line && number !== undefined) oracle.settle(number, { durable: false })
+  let oracle = new Oracle(state, headMayAdvance)
+  for (const record of records) {
+    if ('recovered' in record) oracle = new Oracle(record.recovered, headMayAdvance)
+    else if ('headMayAdvance' in record) oracle.headMayAdvance = true
+    else if (rejected.has(record.id)) continue
+    else if ('change' in record) numbers.set(record.id, oracle.accept(record.change))
+    else oracle.settle(numbers.get(record.id)!, { durable: false })
   }
   return oracle
-}
-
-/** A limit on the size of files must not meet the ledger first. */
-function brief(data: string): string {
-  return `${nameIn(data)}${data.length}`
-}
-
-function unabridged(text: string): string {
-  const name = nameIn(text)
-  return dataOf(name, Number(text.slice(name.length)))
-}
-
-/** JSON leaves out what is undefined. */
-function revived(change: Change): Change {
-  if (change.kind !== 'append') return change
-  return { kind: 'append', entries: revivedEntries(change) }
-}
-
-function revivedEntries({ entries }: Pick<LogState, 'entries'>): LogState['entries'] {
-  return entries.map(entry => ({ ...entry, data: unabridged(entry.data), transactionId: entry.transactionId }))
 }

@@ -1,93 +1,103 @@
+/*
+ * Runs seeded random programs against each backend and checks them against one model: `npm run fuzz -- [options]`.
+ *
+ *   --minutes n    duration (default 10)
+ *   --logs n       stop after this many seeds
+ *   --seed n       first seed (default: from the clock)
+ *   --backends a,b memory, file, archive, jetstream (needs nats-server) and kill (needs prlimit); default: all
+ *   --shrink n     seconds to spend on minimizing a failing program (default 30)
+ *   --keep-going   continue after a failure
+ *   --mounts       also use ext4, xfs, btrfs and tmpfs mounts (needs root)
+ *   --full         run some seeds of the kill backend on a disk that fills up (needs root)
+ */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { parseArgs } from 'node:util'
 import { Violation } from '../crash/violation.js'
-import { live, makeLives, patience } from './log-of-lives.js'
+import { NatsServer } from '../jetstream/server.js'
+import { archiveBackend, fileBackend, jetStreamBackend, memoryBackend } from './backends.js'
+import { runWithKills } from './kill.js'
 import { mountAll } from './mounts.js'
-import type { Program } from './program.js'
+import { generatePrograms, type Program, shrink } from './program.js'
+import { runPrograms } from './runner.js'
 
-/*
- * Random programs over the whole interface, against a model in memory, with processes that are killed, stopped and run out of things.
- *
- *   --minutes n   goes on for so long (default 1)    --seed n    the first seed (default: of the clock)
- *   --logs n      so many logs, and then ends        --mounts    also on file systems of their own, as root
- *   --jobs n      so many logs at a time (default 2)  --full      a part of them on disks that they fill, as root
- *   --patience n  seconds after which a life hangs (default 60): more where other work comes first
- */
+const BACKENDS: Record<string, (directory: string, programs: Program[], seed: number) => Promise<void>> = {
+  memory: (_, programs) => runPrograms(memoryBackend(), programs),
+  file: (directory, programs) => runPrograms(fileBackend(directory), programs),
+  archive: (directory, programs) => runPrograms(archiveBackend(directory), programs),
+  async jetstream(directory, programs) {
+    // A server per log, so that streams do not accumulate during a long run.
+    const server = await NatsServer.start()
+    try {
+      const connection = await server.connect()
+      await runPrograms(jetStreamBackend(directory, connection), programs).finally(() => connection.close())
+    } finally {
+      await server.remove()
+    }
+  },
+  kill: (directory, programs, seed) =>
+    runWithKills(directory, programs, values.full && seed % 3 === 0 ? 350_000 + ((seed * 7919) % 500_000) : undefined),
+}
+
 const { values } = parseArgs({
   options: {
-    minutes: { type: 'string', default: '1' },
-    seed: { type: 'string' },
-    logs: { type: 'string' },
+    minutes: { type: 'string', default: '10' },
+    logs: { type: 'string', default: 'Infinity' },
+    seed: { type: 'string', default: String(Date.now() % 1_000_000) },
+    backends: { type: 'string', default: Object.keys(BACKENDS).join() },
+    shrink: { type: 'string', default: '30' },
+    'keep-going': { type: 'boolean' },
     mounts: { type: 'boolean' },
-    jobs: { type: 'string', default: '2' },
     full: { type: 'boolean' },
-    patience: { type: 'string', default: '60' },
   },
 })
-patience.lifeMs = Number(values.patience) * 1000
-const firstSeed = values.seed === undefined ? Date.now() % 1_000_000 : Number(values.seed)
-const most = values.logs === undefined ? Number.POSITIVE_INFINITY : Number(values.logs)
+const backends = values.backends.split(',')
+for (const name of backends) if (!(name in BACKENDS)) throw new TypeError(`Unknown backend '${name}'.`)
+for (const name of ['minutes', 'logs', 'seed', 'shrink'] as const) {
+  if (!(Number(values[name]) >= 0)) throw new TypeError(`--${name} must be a non-negative number.`)
+}
+
 const deadline = Date.now() + Number(values.minutes) * 60_000
 const root = mkdtempSync(join(tmpdir(), 'walrus-fuzz-'))
 const mounts = values.mounts ? mountAll(root) : []
-const places = [root, ...mounts.map(({ path }) => path)]
-let seed = firstSeed
 let logs = 0
-let lives = 0
-let failure: string | undefined
-const work = async () => {
-  while (failure === undefined && seed - firstSeed < most && Date.now() < deadline) await look(seed++)
-}
+let violations = 0
 try {
-  await Promise.all(Array.from({ length: Number(values.jobs) }, work))
+  for (; logs < Number(values.logs) && Date.now() < deadline && (violations === 0 || values['keep-going']); logs++) {
+    for (const backend of backends) await fuzz(backend, Number(values.seed) + logs)
+  }
 } finally {
   for (const { unmount } of mounts) unmount()
   rmSync(root, { recursive: true, force: true })
 }
-console.log(`fuzzed logs: ${logs}, lives: ${lives}, places: ${places.length}, first seed ${firstSeed}`)
-console.log(`violations: ${failure === undefined ? 0 : 1}`)
-process.exitCode = failure === undefined ? 0 : 1
+console.log(
+  `fuzzed logs: ${logs} on each of ${backends.join(', ')}; first seed ${values.seed}; violations: ${violations}`,
+)
+// A hung call may keep the process alive.
+if (violations > 0) process.exit(1)
 
-async function look(seed: number): Promise<void> {
-  const programs = makeLives(seed)
-  if (!values.full) for (const { fate } of programs) fate.diskBytes = undefined
-  // The file systems of their own are small.
-  const isLarge = programs.some(({ largeEvery }) => largeEvery > 0)
-  const place = isLarge ? root : places[seed % places.length]!
-  const found = await attempt(place, programs)
-  logs++
-  lives += programs.length
-  if (found === undefined) return
-  failure ??= found
-  console.log(`seed ${seed} on ${place}: ${found}`)
-  console.log(`shrunk: ${JSON.stringify(await shrink(place, programs))}`)
-  console.log(`again: npm run fuzz -- --seed ${seed} --logs 1`)
-}
-
-async function attempt(place: string, programs: readonly Program[]): Promise<string | undefined> {
-  try {
-    await live(place, programs)
-    return undefined
-  } catch (error) {
-    return error instanceof Violation ? error.message : String((error as Error)?.stack ?? error)
-  }
-}
-
-/** Leaves out steps, a part at a time, as long as what is left still fails. Timing is part of a failure, so it is no proof of the least. */
-async function shrink(place: string, programs: Program[]): Promise<Program[]> {
-  let best = programs
-  const end = Date.now() + 60_000
-  for (let part = 2; part <= 16; part *= 2) {
-    for (let i = 0; i < part && Date.now() < end; i++) {
-      const fewer = best.map(program => {
-        const { steps } = program
-        const size = Math.ceil(steps.length / part)
-        return { ...program, steps: [...steps.slice(0, i * size), ...steps.slice((i + 1) * size)] }
-      })
-      if ((await attempt(place, fewer)) !== undefined) best = fewer
+async function fuzz(backend: string, seed: number): Promise<void> {
+  const programs = generatePrograms(seed)
+  // The mounts are too small for large entries.
+  const mount = programs.some(({ largeEvery }) => largeEvery > 0) ? undefined : mounts[seed % (mounts.length + 1)]
+  let failure: unknown
+  const fails = async (candidate: Program[]) => {
+    const directory = mkdtempSync(join(mount?.path ?? root, 'log-'))
+    try {
+      await BACKENDS[backend]!(directory, candidate, seed)
+      return false
+    } catch (error) {
+      failure = error
+      return true
+    } finally {
+      rmSync(directory, { recursive: true, force: true, maxRetries: 3 })
     }
   }
-  return best
+  if (!(await fails(programs))) return
+  violations++
+  await shrink(programs, fails, Number(values.shrink) * 1000)
+  console.log(`FAILED ${backend}, seed ${seed}:`, failure instanceof Violation ? failure.message : failure)
+  const flags = `${values.mounts ? ' --mounts' : ''}${values.full ? ' --full' : ''}`
+  console.log(`To reproduce: npm run fuzz -- --backends ${backend} --seed ${seed} --logs 1${flags}\n`)
 }

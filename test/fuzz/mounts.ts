@@ -13,7 +13,7 @@ const KINDS = [
   { kind: 'btrfs', make: ['mkfs.btrfs', '-q', '-f'], size: '128M' },
 ] as const
 
-/** File systems of their own, as far as this machine can make and mount them; what it cannot is said. */
+/** Mounts each file system that this kernel supports, and prints the ones that it does not. */
 export function mountAll(root: string): Mount[] {
   const mounts: Mount[] = []
   const attempt = (kind: string, commands: (path: string) => string[][]) => {
@@ -38,12 +38,12 @@ export function mountAll(root: string): Mount[] {
   return mounts
 }
 
-/** A disk that a log fills; `grow` gives it room. */
-export interface TightDisk extends Mount {
+/** A tmpfs small enough for a log to fill. `grow` enlarges it. */
+export interface SmallDisk extends Mount {
   grow: () => void
 }
 
-export function mountTight(path: string, bytes: number): TightDisk {
+export function mountSmallDisk(path: string, bytes: number): SmallDisk {
   mkdirSync(path)
   execFileSync('mount', ['-t', 'tmpfs', '-o', `size=${bytes}`, 'tmpfs', path])
   return {

@@ -1,133 +1,134 @@
 import type { WalOptions } from '../../src/core/types.js'
 import { Random } from '../../src/testing/simulation/random.js'
 
-/** One thing that is done with the log; what `a` and `b` mean depends on it. */
+const WEIGHTS = {
+  append: 12,
+  appendSync: 3,
+  submit: 4,
+  batch: 4,
+  entries: 5,
+  transaction: 3,
+  writable: 2,
+  transform: 1,
+  wrongIndex: 1,
+  sync: 2,
+  wait: 2,
+  rotate: 3,
+  truncateAfter: 5,
+  truncateBefore: 5,
+  reset: 1,
+  reopen: 3,
+  diskFull: 3,
+  crash: 2,
+  backup: 1,
+  copy: 1,
+  verify: 1,
+  compare: 2,
+  get: 4,
+  getSync: 3,
+  getRange: 3,
+  getMany: 2,
+  replay: 3,
+  reverse: 2,
+  filter: 1,
+  tail: 2,
+  markers: 1,
+  readable: 2,
+  observe: 1,
+  consume: 2,
+  yield: 8,
+} as const
+export type Op = keyof typeof WEIGHTS
+const OPS = (Object.keys(WEIGHTS) as Op[]).flatMap(op => Array<Op>(WEIGHTS[op]).fill(op))
+
+/** The runner derives the arguments from `a` and `b`, so a program stays valid when steps are removed. */
 export interface Step {
   op: Op
   a: number
   b: number
-  /** Waits for all that is under way behind it. */
-  settles: boolean
+  /** Waits for all pending calls after this step. Otherwise the next step overlaps with them. */
+  settle: boolean
 }
 
-const OPS = {
-  append: 12,
-  appendSync: 3,
-  submit: 4,
-  batch: 6,
-  entries: 3,
-  transaction: 3,
-  stream: 3,
-  transform: 1,
-  sync: 2,
-  rotate: 3,
-  truncateAfter: 3,
-  truncateBefore: 3,
-  reset: 1,
-  reopen: 2,
-  closeUnderWay: 1,
-  backup: 1,
-  verify: 1,
-  get: 5,
-  getSync: 4,
-  range: 4,
-  many: 2,
-  replay: 3,
-  reverse: 2,
-  heads: 1,
-  compare: 3,
-  tail: 2,
-  marked: 1,
-  readable: 2,
-  observe: 2,
-  consume: 3,
-  pause: 3,
-} as const
-export type Op = keyof typeof OPS
-const WEIGHTED = (Object.keys(OPS) as Op[]).flatMap(op => Array.from({ length: OPS[op] }, () => op))
-
-/** What befalls the process from outside. */
-export interface Fate {
-  ending: 'finish' | 'kill'
-  /** Milliseconds until it is killed. */
-  afterMs: number
-  stops: boolean
-  descriptors: number | undefined
-  fileBytes: number | undefined
-  /** The whole disk, of all lives of the log. */
-  diskBytes: number | undefined
+/** What the `kill` backend does to the process that runs a program. */
+export interface ProcessFaults {
+  killAfterMs: number | undefined
+  /** Sends SIGSTOP and, later, SIGCONT. */
+  suspend: boolean
+  maxDescriptors: number | undefined
+  maxFileBytes: number | undefined
+  /** Applied to the index files and the header cache before the process starts. */
+  cacheCorruption: 'none' | 'remove' | 'truncate' | 'flip' | 'swap' | 'zero'
 }
 
-/** What befalls the indexes beside the sealed segments while nobody has the log open. */
-export type IndexDamage = 'none' | 'remove' | 'cut' | 'flip' | 'exchange' | 'blank'
-
-/** One life of a log. */
+/** Everything that happens to a log between opening it with one set of options and the final close or kill. */
 export interface Program {
+  /** Part of every payload, to make payloads unique across the programs of a log. */
+  id: number
   options: WalOptions
-  small: boolean
-  /** Before it begins. */
-  indexes: IndexDamage
-  /** One entry in so many is as large as the largest things that a log reads and gathers at a time; 0: none is. */
+  smallBuffers: boolean
+  /** About one in this many entries is 64 KiB to 4 MiB. 0 disables them. */
   largeEvery: number
+  /** Enables the `diskFull` steps. Most programs do not, because ENOSPC makes the checks less strict. */
+  fillsDisk: boolean
+  faults: ProcessFaults
   steps: Step[]
-  fate: Fate
 }
 
-/** What is the same in all lives of a log. */
-export interface Given {
-  format: 'binary' | 'ndjson'
-  retains: boolean
-  diskBytes: number | undefined
-}
-
-export function makeProgram(seed: number, { format, retains, diskBytes }: Given): Program {
+/** Generates the programs that run, one after another, on one log. */
+export function generatePrograms(seed: number): Program[] {
   const random = new Random(seed)
-  const one = <T>(...choices: readonly T[]): T => choices[random.below(choices.length)]!
-  const options: WalOptions = {
-    format,
-    sync: one<NonNullable<WalOptions['sync']>>('always', 'always', { intervalMs: 20 }, 'never'),
-    segmentMaxBytes: one(4096, 20_000, 200_000, 64 << 20),
-    writerThread: random.below(4) === 0,
-    io: one('auto', 'auto', 'buffered'),
-    readCacheBytes: one(20_000, 1 << 20, 36 << 20),
-    highWaterMark: one(10_000, 1 << 20),
-    ...(random.below(3) === 0 && { rotation: { maxEntries: 3 + random.below(20) } }),
-    ...(retains && { retention: { maxSegments: 2 + random.below(3) } }),
-  }
-  const steps = Array.from({ length: 10 + random.below(60) }, (): Step => {
-    return {
-      op: WEIGHTED[random.below(WEIGHTED.length)]!,
+  const pick = <T>(...choices: readonly T[]): T => choices[random.below(choices.length)]!
+  const format = pick<'binary' | 'ndjson'>('binary', 'binary', 'ndjson')
+  const hasRetention = random.chance(0.2)
+  return Array.from({ length: 1 + random.below(3) }, (_, id) => ({
+    id,
+    options: {
+      format,
+      sync: pick<NonNullable<WalOptions['sync']>>('always', 'always', { intervalMs: 5 }, 'never'),
+      segmentMaxBytes: pick(4096, 20_000, 200_000, 64 << 20),
+      writerThread: random.chance(0.25),
+      io: pick('auto', 'auto', 'buffered'),
+      readCacheBytes: pick(20_000, 1 << 20, 36 << 20),
+      highWaterMark: pick(10_000, 1 << 20),
+      ...(random.chance(0.3) && { rotation: { maxEntries: 3 + random.below(20) } }),
+      ...(hasRetention && { retention: { maxSegments: 2 + random.below(3) } }),
+    },
+    smallBuffers: random.chance(0.5),
+    largeEvery: random.chance(0.02) ? 11 + 2 * random.below(10) : 0,
+    fillsDisk: random.chance(0.2),
+    faults: {
+      killAfterMs: random.chance(0.7) ? random.below(300) : undefined,
+      suspend: random.chance(0.2),
+      maxDescriptors: random.chance(0.12) ? 36 + random.below(10) : undefined,
+      maxFileBytes: random.chance(0.12) ? 60_000 + random.below(400_000) : undefined,
+      cacheCorruption: pick('none', 'none', 'none', 'remove', 'truncate', 'flip', 'swap', 'zero'),
+    },
+    steps: Array.from({ length: 10 + random.below(60) }, () => ({
+      op: pick(...OPS),
       a: random.below(1 << 20),
       b: random.below(1 << 20),
-      settles: random.below(4) === 0,
+      settle: random.chance(0.2),
+    })),
+  }))
+}
+
+/** Removes steps for as long as `fails` stays true. Failures depend on timing, so the result may not be minimal. */
+export async function shrink(
+  programs: Program[],
+  fails: (programs: Program[]) => Promise<boolean>,
+  timeoutMs: number,
+): Promise<Program[]> {
+  const deadline = Date.now() + timeoutMs
+  let best = programs
+  for (const size of [128, 16, 4, 1]) {
+    for (const i of programs.keys()) {
+      for (let end = best[i]!.steps.length; end > 0 && Date.now() < deadline; end -= size) {
+        const steps = best[i]!.steps.filter((_, at) => at < end - size || at >= end)
+        const candidate = best.with(i, { ...best[i]!, steps })
+        if (await fails(candidate)) best = candidate
+      }
     }
-  })
-  const fate: Fate = {
-    ending: one('kill', 'kill', 'finish'),
-    afterMs: random.below(400),
-    stops: random.below(5) === 0,
-    descriptors: random.below(8) === 0 ? 36 + random.below(10) : undefined,
-    fileBytes: random.below(8) === 0 ? 60_000 + random.below(400_000) : undefined,
-    diskBytes,
   }
-  const small = random.below(2) === 0
-  const indexes = one<IndexDamage>('none', 'none', 'none', 'remove', 'cut', 'flip', 'exchange', 'blank')
-  return { options, small, indexes, largeEvery: random.below(8) === 0 ? 4 + random.below(20) : 0, steps, fate }
-}
-
-const LARGE = [256 << 10, 1 << 20, (1 << 20) + 8192, 4 << 20]
-
-/** Around what a log of usual and of small sizes reads, gathers and keeps at a time; mostly small. */
-export function sizeOf(a: number, largeEvery = 0): number {
-  if (largeEvery > 0 && a % largeEvery === 0)
-    return LARGE[a % LARGE.length]! - [0, 32, 48, 80, 4096][a % 5]! + ((a >> 4) % 3) - 1
-  const boundaries = [512, 2048, 4096, 5120, 6144, 7168, 8192, 12_288, 65_536, 131_072, 262_144, 1 << 20]
-  if (a % 3 !== 0) return a % 200
-  const boundary = boundaries[a % (a % 5 === 0 ? boundaries.length : 8)]!
-  return Math.max(0, boundary - [0, 32, 48, 80][a % 4]! + ((a >> 4) % 3) - 1) * (a % 11 === 0 ? 2 : 1)
-}
-
-/** Whether calls may fail for want of something. */
-export function isTight({ fate }: Program): boolean {
-  return fate.descriptors !== undefined || fate.fileBytes !== undefined || fate.diskBytes !== undefined
+  return best
 }

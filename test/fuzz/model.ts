@@ -1,0 +1,126 @@
+import assert from 'node:assert/strict'
+import { WalError } from '../../src/core/errors.js'
+import type { Entry, WalReader } from '../../src/core/types.js'
+import { type Change, isSame, type LogState, type ModelEntry, nextIndexAfter, Oracle } from '../crash/oracle.js'
+import { payloadName } from './data.js'
+
+/** An appended entry and when it stopped being readable, in ticks of {@link Model.now}. */
+interface Lifetime {
+  entry: ModelEntry
+  /** A read that starts after this must not return the entry. */
+  removedAt: number
+  /** A cursor that yielded the entry must fail after this, because its index can be reused. */
+  replacedAt: number
+}
+
+/**
+ * The expected state of a log, assuming that changes take effect in call order. Reads overlap with changes, so the
+ * model also records the lifetime of each entry: a read may return any entry that existed while it ran.
+ */
+export class Model {
+  readonly oracle: Oracle
+  readonly #lifetimes = new Map<string, Lifetime>()
+  #ticks = 0
+  #pendingTruncations = 0
+  #lastTruncationAt = 0
+
+  constructor(state: LogState, headMayAdvance: boolean) {
+    this.oracle = new Oracle(state, headMayAdvance)
+    this.register(state.entries)
+  }
+
+  get firstIndex(): number {
+    return this.oracle.current.firstIndex
+  }
+
+  get lastIndex(): number {
+    return nextIndexAfter(this.oracle.current) - 1
+  }
+
+  get entries(): readonly ModelEntry[] {
+    return this.oracle.current.entries
+  }
+
+  /** A logical clock that advances with each call. */
+  now(): number {
+    return ++this.#ticks
+  }
+
+  /** Makes entries valid results of reads. */
+  register(entries: readonly ModelEntry[]): void {
+    for (const entry of entries)
+      this.#lifetimes.set(payloadName(entry.data), { entry, removedAt: Infinity, replacedAt: Infinity })
+  }
+
+  lifetime({ index, data }: Pick<ModelEntry, 'index' | 'data'>): Lifetime {
+    return (
+      this.#lifetimes.get(payloadName(data)) ?? assert.fail(`entry ${index} was never appended: ${data.slice(0, 40)}`)
+    )
+  }
+
+  /** Applies a change that the log accepted, and returns its number in the oracle. */
+  apply(change: Change, done?: Promise<unknown>): number {
+    const before = this.entries
+    const number = this.oracle.accept(change)
+    if (change.kind === 'append') {
+      this.register(change.entries)
+      return number
+    }
+    const removed = before.filter(entry => !this.entries.includes(entry)).map(entry => this.lifetime(entry))
+    const markRemoved = () => {
+      for (const lifetime of removed) lifetime.removedAt = Math.min(lifetime.removedAt, this.now())
+    }
+    // A head truncation may leave its entries readable until it resolves. The others hide them immediately.
+    if (change.kind !== 'truncateBefore') markRemoved()
+    for (const lifetime of removed) if (lifetime.entry.index > this.lastIndex) lifetime.replacedAt = this.now()
+    this.#pendingTruncations++
+    void Promise.allSettled([done?.then(markRemoved)]).then(() => {
+      this.#pendingTruncations--
+      this.#lastTruncationAt = this.now()
+    })
+    return number
+  }
+
+  /** Whether entries may have been removed at some point after `time`. */
+  truncatedSince(time: number): boolean {
+    return this.oracle.headMayAdvance || this.#pendingTruncations > 0 || this.#lastTruncationAt > time
+  }
+
+  /** Checks an entry returned by a read that started at `since`. */
+  checkEntry(actual: Entry<string>, since: number): void {
+    const { entry, removedAt } = this.lifetime(actual)
+    const [expected, found] = [entry, toModelEntry(actual)]
+    if (!isSame({ firstIndex: 1, entries: [expected] }, { firstIndex: 1, entries: [found] })) {
+      assert.fail(`read ${describeEntry(found)}, expected ${describeEntry(expected)}`)
+    }
+    assert(removedAt > since, `read entry ${actual.index}, which was removed before the read started`)
+  }
+
+  /** Checks that a log with no pending changes, or a copy of it, matches the model. */
+  async checkLog(wal: WalReader<string>): Promise<void> {
+    new Oracle(this.oracle.current, this.oracle.headMayAdvance).recover(await readState(wal))
+    assert.deepEqual([wal.lastIndex, wal.committedIndex], [this.lastIndex, this.lastIndex])
+  }
+}
+
+function toModelEntry({ index, term, timestamp, data, transactionId, headers }: Entry<string>): ModelEntry {
+  return { index, term, timestamp, data, transactionId, headers: headers && JSON.stringify(headers) }
+}
+
+function describeEntry(entry: ModelEntry): string {
+  return JSON.stringify({ ...entry, data: `${payloadName(entry.data)}${entry.data.length}` })
+}
+
+export async function readState(wal: WalReader<string>): Promise<LogState> {
+  const { firstIndex } = wal
+  const entries: ModelEntry[] = []
+  try {
+    for await (const entry of wal.replay()) entries.push(toModelEntry(entry))
+  } catch (error) {
+    // Retention overtook the replay.
+    if (error instanceof WalError && error.code === 'WAL_TRUNCATED' && wal.firstIndex > firstIndex)
+      return readState(wal)
+    throw error
+  }
+  return { firstIndex: entries[0]?.index ?? wal.firstIndex, entries }
+}

@@ -1,0 +1,653 @@
+import assert from 'node:assert/strict'
+import { randomUUID } from 'node:crypto'
+import { join } from 'node:path'
+import type { Writable } from 'node:stream'
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises'
+import { lastValueFrom, toArray } from 'rxjs'
+import { resize } from '../../src/core/tuning.js'
+import {
+  type CaughtUpMarker,
+  copyWal,
+  type Entry,
+  openWal,
+  text,
+  type Wal,
+  WalError,
+  type WalOptions,
+  type WalReader,
+} from '../../src/index.js'
+import { observe } from '../../src/streams/rxjs/index.js'
+import { openMemoryWal, type SimulatedFileSystem } from '../../src/testing/index.js'
+import type { Change, LogState, ModelEntry } from '../crash/oracle.js'
+import { Violation } from '../crash/violation.js'
+import { SMALL } from '../helpers/tuning.js'
+import { buildPayload, payloadLength } from './data.js'
+import type { LedgerRecord } from './ledger.js'
+import { Model, readState } from './model.js'
+import type { Op, Program, Step } from './program.js'
+
+/** The storage of one log. */
+export interface Backend {
+  /** A directory for backups. */
+  scratch: string
+  /** Set if the log is on a simulated disk, which enables the `crash` steps. */
+  fileSystem?: SimulatedFileSystem
+  unsupported?: readonly Op[]
+  /** Whether any call may run out of descriptors or space. */
+  hasResourceLimits?: boolean
+  open(options: WalOptions): Promise<Wal<string>>
+  follow?(): Promise<WalReader<string>>
+  /** Opens a copy that must contain everything committed so far. */
+  restore?(): Promise<WalReader<string>>
+  setDisk?(state: 'ok' | 'full'): void
+  /** Records progress outside the process, before and after each change. */
+  record?(record: LedgerRecord): void
+}
+
+/** A call that takes longer than this counts as hung. */
+export const HANG_MS = Number(process.env['FUZZ_HANG_MS'] ?? 60_000)
+export const EMPTY_LOG: LogState = { firstIndex: 1, entries: [] }
+
+const RESOURCE_ERRORS = ['WAL_FAILED', 'WAL_NO_SPACE', 'WAL_IO', 'WAL_OUTCOME_UNKNOWN']
+const encoding = text()
+
+/** Runs programs one after another on the same log. Throws a `Violation` with a trace if it deviates from the model. */
+export async function runPrograms(backend: Backend, programs: readonly Program[], initial = EMPTY_LOG): Promise<void> {
+  let model = new Model(initial, programs[0]!.options.retention !== undefined)
+  const trace: string[] = []
+  for (const program of programs) {
+    const restoreTuning = resize(program.smallBuffers ? SMALL : {})
+    trace.push(`options ${JSON.stringify({ ...program.options, smallBuffers: program.smallBuffers })}`)
+    try {
+      model = await new Runner(backend, program, model, trace).run()
+    } catch (cause) {
+      throw new Violation(`${(cause as Error).stack}\nTrace:\n  ${trace.join('\n  ')}`, { cause })
+    } finally {
+      restoreTuning()
+    }
+  }
+}
+
+/** Executes one program. Most steps start a call without awaiting it, and its outcome is checked when it settles. */
+class Runner {
+  readonly #backend: Backend
+  readonly #program: Program
+  readonly #trace: string[]
+  /** Calls that must settle without further steps, with their descriptions. */
+  readonly #pending = new Map<Promise<unknown>, string>()
+  /** Live readers, with the index that each must yield next. */
+  readonly #tails = new Set<{ nextIndex: number }>()
+  /** The last entry of each append that no tail truncation has removed. */
+  readonly #batchEnds = new Set<ModelEntry>()
+  /** Entries that were truncated before they committed, so their appends must reject. */
+  readonly #discarded = new Set<ModelEntry>()
+  readonly #checkpoints = new Map<string, number>()
+  readonly #mayRunOutOfSpace: boolean
+  #model: Model
+  #wal!: Wal<string>
+  #follower: WalReader<string> | undefined
+  #changes = 0
+  #payloads = 0
+  #failed = false
+  #reject!: (error: unknown) => void
+
+  constructor(backend: Backend, program: Program, model: Model, trace: string[]) {
+    this.#backend = backend
+    this.#program = program
+    this.#model = model
+    this.#trace = trace
+    this.#mayRunOutOfSpace = backend.hasResourceLimits || (program.fillsDisk && backend.setDisk !== undefined)
+  }
+
+  /** Returns the model of the closed log. */
+  async run(): Promise<Model> {
+    const watchdog = setTimeout(() => {
+      const tails = [...this.#tails].map(tail => `tail at ${tail.nextIndex}`)
+      const follower = `follower ${this.#follower?.firstIndex}..${this.#follower?.lastIndex}`
+      this.#fail(new Error(`hung: ${[...this.#pending.values(), ...tails, follower].join(', ')}`))
+    }, HANG_MS)
+    try {
+      await new Promise((resolve, reject) => {
+        this.#reject = reject
+        this.#runSteps(watchdog).then(resolve, error => this.#fail(error))
+      })
+      return this.#model
+    } finally {
+      clearTimeout(watchdog)
+      const closed = Promise.allSettled([this.#follower?.close(), this.#wal?.close()])
+      await Promise.race([closed, sleep(HANG_MS, undefined, { ref: false })])
+    }
+  }
+
+  async #runSteps(watchdog: NodeJS.Timeout): Promise<void> {
+    try {
+      await this.#open()
+      this.#follower = await this.#backend.follow?.()
+      for (const step of this.#program.steps) {
+        if (this.#failed) return
+        if (this.#backend.unsupported?.includes(step.op)) continue
+        const { firstIndex, committedIndex, lastIndex, durableIndex, status } = this.#wal
+        assert(
+          durableIndex <= committedIndex && committedIndex <= lastIndex && firstIndex <= lastIndex + 1,
+          'indexes are out of order',
+        )
+        if (status === 'failed') {
+          assert(this.#backend.hasResourceLimits, 'the log failed')
+          await this.#reopen()
+          continue
+        }
+        assert.equal(lastIndex, this.#model.lastIndex, `lastIndex is ${lastIndex}, expected ${this.#model.lastIndex}`)
+        this.#trace.push(
+          `[${firstIndex}..${committedIndex}..${lastIndex}${status === 'open' ? '' : ` ${status}`}] ${step.op}`,
+        )
+        watchdog.refresh()
+        // Most steps return nothing, so that the next one runs in the same tick.
+        const running = this.#execute(step)
+        if (running) await running
+        if (step.settle) await this.#settle()
+      }
+      this.#trace.push('compare and reopen')
+      await this.#compare()
+      await this.#reopen()
+      await this.#wal.close()
+    } catch (error) {
+      if (!this.#backend.hasResourceLimits || !this.#isResourceError(error)) throw error
+    }
+  }
+
+  #execute({ op, a, b }: Step): Promise<void> | void {
+    const wal = this.#wal
+    const { firstIndex, lastIndex } = this.#model
+    switch (op) {
+      case 'append':
+      case 'appendSync':
+      case 'submit':
+      case 'batch':
+      case 'entries':
+      case 'transaction':
+        return this.#append(op, a, b)
+      case 'writable':
+        return this.#writeToStream(wal.writable({ input: 'entry' }), a, b)
+      case 'transform':
+        return this.#writeToStream(
+          wal
+            .transform({ input: 'entry' })
+            .on('data', entry => this.#track(async () => this.#model.checkEntry(entry, 0))),
+          a,
+          b,
+        )
+      case 'wrongIndex':
+        return this.#expectRejection(
+          wal.append('rejected', { expectedLastIndex: lastIndex + 1 }),
+          'WAL_WRONG_EXPECTED_INDEX',
+        )
+      // The ranges include invalid indexes.
+      case 'truncateAfter':
+        return this.#truncate({ kind: op, index: lastIndex + 1 - (a % (b % 8 === 0 ? 30 : 7)) })
+      case 'truncateBefore':
+        return this.#truncate({ kind: op, index: b % 8 === 0 ? lastIndex + (a % 3) : firstIndex - 2 + (a % 10) })
+      case 'reset':
+        return this.#truncate({
+          kind: op,
+          nextIndex: b % 2 === 0 ? lastIndex + 1 + (a % 3) : 1 + (a % (lastIndex + 1)),
+        })
+      case 'sync':
+      case 'wait':
+        return this.#trackRead(async since => {
+          await (op === 'sync' ? wal.sync() : wal.waitForDurable(lastIndex))
+          assert(
+            wal.durableIndex >= lastIndex || this.#model.truncatedSince(since),
+            `entry ${lastIndex} is not durable`,
+          )
+        })
+      case 'rotate':
+        return this.#track(() => wal.rotate())
+      case 'reopen':
+        return this.#reopen()
+      case 'diskFull':
+        return this.#fillDisk(a % 10)
+      case 'crash':
+        return this.#checkCrashImage(a)
+      case 'backup':
+        return this.#trackRead(since => this.#backUp(since))
+      case 'copy':
+        return this.#copy()
+      case 'verify':
+        return this.#trackRead(async () => {
+          const { findings } = await wal.verify()
+          if (wal.status === 'open') assert.deepEqual(findings, [])
+        })
+      case 'compare':
+        return this.#compare()
+      case 'consume':
+        return this.#consume(`consumer-${a % 2}`, 1 + (b % 7))
+      case 'yield':
+        return this.#yield(a, b)
+      default:
+        if (wal.committedIndex >= wal.firstIndex) this.#read(op, a, b)
+    }
+  }
+
+  #fail(error: unknown): void {
+    this.#failed = true
+    this.#reject(error)
+  }
+
+  /** Adds details to the trace line of the current step. */
+  #describe(details: string): void {
+    this.#trace.push(`${this.#trace.pop()} ${details}`)
+  }
+
+  #isResourceError(error: unknown): boolean {
+    if (this.#backend.hasResourceLimits) return hasCode(error, ...RESOURCE_ERRORS)
+    return this.#mayRunOutOfSpace && hasCode(error, 'WAL_NO_SPACE')
+  }
+
+  /** Returns a handler that fails the run unless `isExpected` or a lack of resources explains the error. */
+  #errorHandler(isExpected?: (error: unknown) => boolean): (error: unknown) => void {
+    const step = this.#trace.length - 1
+    return error => {
+      if (this.#failed || this.#isResourceError(error) || isExpected?.(error)) return
+      this.#trace[step] += '   <-- failed'
+      this.#fail(error)
+    }
+  }
+
+  /** A read that starts now may fail only because of a concurrent truncation or close(). */
+  #readErrors(): (error: unknown) => boolean {
+    const [wal, model, since] = [this.#wal, this.#model, this.#model.now()]
+    return error =>
+      (hasCode(error, 'WAL_CLOSED') && isClosed(wal)) ||
+      (hasCode(error, 'WAL_TRUNCATED', 'WAL_INDEX_OUT_OF_RANGE') && model.truncatedSince(since))
+  }
+
+  #track(call: () => Promise<unknown>, isExpected?: (error: unknown) => boolean): void {
+    const settled: Promise<unknown> = call()
+      .catch(this.#errorHandler(isExpected))
+      .finally(() => this.#pending.delete(settled))
+    this.#pending.set(settled, this.#trace.at(-1)!)
+  }
+
+  #trackRead(read: (since: number) => Promise<unknown>): void {
+    this.#track(() => read(this.#model.now()), this.#readErrors())
+  }
+
+  #expectRejection(call: Promise<unknown>, ...codes: string[]): void {
+    this.#track(
+      () => call.then(() => assert.fail(`resolved, expected ${codes.join(' or ')}`)),
+      error => hasCode(error, ...codes),
+    )
+  }
+
+  /** Polls a condition. Returns false if resource limits stop the log, since nothing will make it resume. */
+  async #until(condition: () => boolean): Promise<boolean> {
+    for (let polls = 0; ; polls++) {
+      assert(!this.#failed)
+      if (this.#backend.hasResourceLimits && ['paused', 'failed'].includes(this.#wal.status)) return false
+      if (condition()) return true
+      await (polls < 20 ? nextTurn() : sleep(1))
+    }
+  }
+
+  #settle(): Promise<boolean> {
+    this.#trace.push('settle')
+    return this.#until(() => this.#pending.size === 0 && this.#wal.committedIndex === this.#wal.lastIndex)
+  }
+
+  async #yield(a: number, b: number): Promise<void> {
+    const unit = (['microtasks', 'turns', 'turns', 'ms'] as const)[a % 4]
+    const count = 1 + (b % (unit === 'microtasks' ? 40 : 5))
+    this.#describe(`${count} ${unit}`)
+    if (unit === 'ms') return sleep(count)
+    for (let i = 0; i < count; i++) await (unit === 'turns' ? nextTurn() : undefined)
+  }
+
+  async #open(): Promise<void> {
+    this.#wal = await this.#backend.open(this.#program.options)
+    const state = await readState(this.#wal)
+    this.#model.oracle.recover(state)
+    this.#model = new Model(state, this.#program.options.retention !== undefined)
+    this.#backend.record?.({ recovered: state })
+  }
+
+  /** Closes the log without waiting for pending calls, which close() must complete. */
+  async #reopen(): Promise<void> {
+    const { oracle } = this.#model
+    const failed = this.#wal.status === 'failed'
+    await this.#wal.close().catch(this.#errorHandler())
+    await this.#until(() => this.#pending.size + this.#tails.size === 0)
+    if (failed) oracle.fail()
+    if (!this.#mayRunOutOfSpace) oracle.settle(oracle.accepted, { durable: true })
+    await this.#open()
+  }
+
+  #fillDisk(ms: number): void {
+    const { setDisk } = this.#backend
+    if (!this.#program.fillsDisk || setDisk === undefined) return
+    this.#describe(`for ${ms} ms`)
+    setDisk('full')
+    this.#trackRead(async () => {
+      await sleep(ms)
+      setDisk('ok')
+      await this.#wal.resume()
+    })
+  }
+
+  /** Builds the next entries of the log. With `uniform`, they differ only in their payload. */
+  #nextEntries(count: number, a: number, uniform = false, transactionId?: string): ModelEntry[] {
+    return Array.from({ length: count }, (_, i) => {
+      const n = uniform ? a : a + i
+      return {
+        index: this.#model.lastIndex + 1 + i,
+        data: buildPayload(
+          `${this.#program.id}.${++this.#payloads}:`,
+          payloadLength(a + i * 7, this.#program.largeEvery),
+        ),
+        term: (n >> 3) % 3,
+        timestamp: 1000 + (n % 977),
+        headers: n % 3 === 0 ? undefined : JSON.stringify({ n: `${n}`, 'ä"}': '\\\n,"commit":' }),
+        transactionId,
+      }
+    })
+  }
+
+  /**
+   * Makes a call that changes the log. `isAccepted` is evaluated right after it, because a log accepts or rejects
+   * synchronously. `isExpected` decides which errors are valid in either case.
+   */
+  #change(
+    change: Change,
+    call: () => Promise<unknown>,
+    isAccepted: () => boolean,
+    isExpected: (error: unknown) => boolean,
+  ): void {
+    const id = ++this.#changes
+    const { oracle } = this.#model
+    this.#backend.record?.({ id, change })
+    const done = call()
+    // An appendSync() that fails the log may have written its entry.
+    if (!isAccepted() && this.#wal.status !== 'failed') {
+      this.#backend.record?.({ id, outcome: 'rejected' })
+      this.#track(() => done.then(() => assert.fail('resolved without taking effect')), isExpected)
+      return
+    }
+    const number = this.#model.apply(change, done)
+    this.#track(async () => {
+      await done
+      // If retention got there first, this resolved without waiting for earlier changes.
+      if (change.kind === 'truncateBefore' && oracle.headMayAdvance) return
+      this.#backend.record?.({ id, outcome: 'committed' })
+      oracle.settle(number, { durable: this.#program.options.sync === 'always' })
+    }, isExpected)
+  }
+
+  #append(op: Op, a: number, b: number): void {
+    const wal = this.#wal
+    const isSingle = op === 'append' || op === 'appendSync' || op === 'submit'
+    const transaction = op === 'transaction' && wal.status === 'open' ? wal.transaction() : undefined
+    const entries = this.#nextEntries(isSingle ? 1 : 1 + (b % 7), a, op === 'batch', transaction?.id)
+    const [first, last] = [entries[0]!, entries.at(-1)!]
+    const conditions = b % 3 === 0 ? { expectedLastIndex: first.index - 1 } : {}
+    const { term, ...withoutTerm } = { ...entryOptions(first), ...conditions }
+    const usesDefaultTerm = this.#model.entries.at(-1)?.term === term && !this.#model.oracle.headMayAdvance
+    const options = usesDefaultTerm ? withoutTerm : { ...withoutTerm, term }
+    this.#describe(`${first.index}..${last.index}`)
+
+    const write = () => {
+      if (op === 'append' || op === 'appendSync') return wal[op](first.data, options)
+      if (op === 'submit') return wal.waitForCommit(wal.submit(first.data, options)).then(() => first.index)
+      if (op === 'batch')
+        return wal.appendBatch(
+          entries.map(entry => entry.data),
+          options,
+        )
+      if (transaction === undefined) return wal.appendEntries(entries.map(entryInput), conditions)
+      for (const entry of entries) transaction.append(entry.data, entryOptions(entry))
+      return transaction.commit(conditions)
+    }
+    const call = async () => {
+      assert.deepEqual(
+        await write(),
+        isSingle ? first.index : { firstIndex: first.index, lastIndex: last.index, count: entries.length },
+      )
+      assert(!this.#discarded.has(last), `acknowledged entry ${last.index}, which was truncated before it committed`)
+    }
+    const hasBackpressure = op === 'appendSync' || (op === 'submit' && wal.writableNeedDrain)
+    const since = this.#model.now()
+    // waitForCommit() shares its promise with the later entries of the same commit.
+    const isTruncated = () => this.#discarded.has(last) || (op === 'submit' && this.#model.truncatedSince(since))
+    this.#change(
+      { kind: 'append', entries },
+      call,
+      () => wal.lastIndex === last.index,
+      error =>
+        (hasCode(error, 'WAL_TRUNCATED') && isTruncated()) || (hasCode(error, 'WAL_BACKPRESSURE') && hasBackpressure),
+    )
+    this.#batchEnds.add(last)
+  }
+
+  /** Waits for each chunk to be accepted before writing the next, because the model must know the order of appends. */
+  async #writeToStream(stream: Writable, a: number, b: number): Promise<void> {
+    stream.on('error', this.#errorHandler(this.#readErrors()))
+    for (let i = 0; i <= b % 5 && !stream.destroyed; i++) {
+      const change = { kind: 'append', entries: this.#nextEntries(1, a + i) } as const
+      const [id, entry] = [++this.#changes, change.entries[0]!]
+      this.#backend.record?.({ id, change })
+      this.#model.register(change.entries)
+      let written = false
+      stream.write(entryInput(entry), () => (written = true))
+      if (!(await this.#until(() => written))) stream.destroy()
+      if (this.#wal.lastIndex === entry.index || this.#wal.status === 'failed') this.#model.apply(change)
+      else {
+        assert(stream.destroyed, `the stream dropped entry ${entry.index}`)
+        this.#backend.record?.({ id, outcome: 'rejected' })
+      }
+    }
+    if (!stream.destroyed) stream.end()
+  }
+
+  #truncate(change: Extract<Change, { kind: 'truncateAfter' | 'truncateBefore' | 'reset' }>): void {
+    const wal = this.#wal
+    const { firstIndex, lastIndex, oracle } = this.#model
+    const { kind } = change
+    const index = kind === 'reset' ? change.nextIndex : change.index
+    const call = () => wal[kind](index)
+    this.#describe(`${index}`)
+    const isInvalid =
+      kind === 'truncateAfter'
+        ? index > lastIndex || index < firstIndex - 1
+        : kind === 'truncateBefore' && index > lastIndex + 1
+    const isNoOp = kind === 'truncateAfter' ? index === lastIndex : kind === 'truncateBefore' && index <= firstIndex
+    if (isInvalid) this.#expectRejection(call(), 'WAL_INDEX_OUT_OF_RANGE')
+    else if (isNoOp) this.#track(call)
+    else if (kind === 'truncateBefore' && this.#mayRunOutOfSpace) {
+      // To free space, a head truncation may overtake paused appends, so call order does not predict its effect.
+      oracle.headMayAdvance = true
+      this.#backend.record?.({ headMayAdvance: true })
+      this.#track(call)
+    } else {
+      const isAccepted = () => (kind === 'truncateAfter' ? wal.lastIndex === index : wal.status === 'open')
+      const { committedIndex } = wal
+      this.#change(change, call, isAccepted, error => oracle.headMayAdvance && hasCode(error, 'WAL_INDEX_OUT_OF_RANGE'))
+      if (kind === 'truncateBefore' || !isAccepted()) return
+      for (const entry of this.#batchEnds) {
+        if (kind === 'truncateAfter' && entry.index <= index) continue
+        if (entry.index > committedIndex) this.#discarded.add(entry)
+        this.#batchEnds.delete(entry)
+      }
+    }
+  }
+
+  #read(op: Op, a: number, b: number): void {
+    const [wal, model] = [this.#wal, this.#model]
+    const pickIndex = (n: number) => wal.firstIndex + (n % (wal.committedIndex - wal.firstIndex + 1))
+    const from = pickIndex(a)
+    const to = Math.min(wal.committedIndex, from + (b % 40))
+    const range = Array.from({ length: to - from + 1 }, (_, i) => from + i)
+    const options = { from, to, chunkMaxBytes: 100 + (b % 9000) }
+    this.#describe(`${from}..${to}`)
+
+    const expect = (indexes: number[], read: () => AsyncIterable<Entry<string>> | Promise<Entry<string>[]>) =>
+      this.#trackRead(async since => {
+        const found: number[] = []
+        for await (const entry of await read()) {
+          model.checkEntry(entry, since)
+          found.push(entry.index)
+        }
+        // A tail truncation shortens the range.
+        const highest = model.truncatedSince(since) ? Math.max(0, ...found) : Infinity
+        assert.deepEqual(
+          found,
+          indexes.filter(index => index <= highest),
+        )
+      })
+
+    if (op === 'get' || op === 'getSync') expect([from], async () => [await wal[op](from)])
+    else if (op === 'getRange') expect(range, () => wal.getRange(from, to))
+    else if (op === 'replay') expect(range, () => wal.replay(options))
+    else if (op === 'reverse') expect(range.toReversed(), () => wal.replay({ ...options, reverse: true }))
+    else if (op === 'filter')
+      expect(
+        range.filter(index => index % 3 === 0),
+        () => wal.replay({ ...options, filterMetadata: ({ index }) => index % 3 === 0 }),
+      )
+    else if (op === 'observe')
+      expect(range, () => lastValueFrom(observe(wal, { ...options, live: false }).pipe(toArray())))
+    else if (op === 'getMany') {
+      const indexes = Array.from({ length: b % 12 }, (_, i) => pickIndex(a + i * b))
+      expect(indexes, () => wal.getMany(indexes))
+    } else if (op === 'markers') this.#tail(wal.tail({ from, markers: true }), from, b % 3)
+    else if (op === 'tail') this.#tail(wal.tail({ from, copy: b % 2 === 0 }), from, b % 3)
+    else if (b % 2 === 0) this.#tail(wal.readable({ from }), from, b % 3)
+    else expect(range, () => wal.readable({ ...options, live: false }))
+  }
+
+  /** Reads until the log closes, waiting `delay` event loop iterations after each entry. */
+  #tail(items: AsyncIterable<Entry<string> | CaughtUpMarker>, from: number, delay: number): void {
+    const [wal, model] = [this.#wal, this.#model]
+    const tail = { nextIndex: from }
+    const read = async () => {
+      const openedAt = model.now()
+      let since = openedAt
+      let previous: Entry<string> | undefined
+      for await (const item of items) {
+        if ('marker' in item) {
+          if (previous) assert.equal(item.index, previous.index, 'a marker does not follow its entry')
+          continue
+        }
+        assert.equal(item.index, tail.nextIndex++)
+        // Buffered entries may still be yielded after a head truncation, but not after a tail truncation.
+        model.checkEntry(item, openedAt)
+        assert(model.lifetime(item).replacedAt > since, 'a tail yielded a truncated entry')
+        assert(!previous || model.lifetime(previous).replacedAt > since, 'a tail continued after a truncated entry')
+        previous = item
+        for (let i = 0; i < delay; i++) await nextTurn()
+        since = model.now()
+      }
+      assert(isClosed(wal), 'a tail ended while the log was open')
+    }
+    this.#tails.add(tail)
+    void read()
+      .catch(this.#errorHandler(this.#readErrors()))
+      .finally(() => this.#tails.delete(tail))
+  }
+
+  /** Waits for all pending calls, then checks the log, its live readers, its follower and its archive. */
+  async #compare(): Promise<void> {
+    if (!(await this.#settle())) return
+    const [wal, model, follower] = [this.#wal, this.#model, this.#follower]
+    await model.checkLog(wal)
+    await this.#until(() => [...this.#tails].every(tail => tail.nextIndex > model.lastIndex))
+    await wal.sync()
+    if (follower) {
+      this.#describe('follower')
+      // A follower is eventually consistent, and its indexes alone do not show that it has seen a truncation.
+      for (const deadline = Date.now() + HANG_MS / 2; ; await sleep(3)) {
+        try {
+          await model.checkLog(follower)
+          break
+        } catch (error) {
+          if (Date.now() > deadline || this.#failed || hasCode(error, 'WAL_CORRUPT', 'WAL_IO')) throw error
+        }
+      }
+    }
+    if (this.#backend.restore) {
+      this.#describe('restore')
+      await using restored = await this.#backend.restore()
+      await model.checkLog(restored)
+    }
+  }
+
+  /** Checks what a crash at this moment would leave, while the log keeps running. */
+  #checkCrashImage(seed: number): void {
+    const { fileSystem: disk } = this.#backend
+    if (disk === undefined) return
+    const { oracle } = this.#model
+    const [fileSystem, expected] =
+      seed % 2 === 0
+        ? [disk.killImage({ seed }), oracle.afterKill()]
+        : [disk.crashImage({ seed }), oracle.afterPowerLoss()]
+    this.#track(async () => {
+      await using recovered = await openWal(this.#wal.directory, { encoding, fileSystem, reserveBytes: 0 })
+      expected.recover(await readState(recovered))
+    })
+  }
+
+  async #backUp(since: number): Promise<void> {
+    const { scratch, fileSystem } = this.#backend
+    const [model, { durableIndex }] = [this.#model, this.#wal]
+    const directory = join(scratch, randomUUID())
+    // A backup contains the durable state, in which a pending truncation may not have happened yet.
+    const validSince = model.truncatedSince(since) ? 0 : since
+    const { lastIndex } = await this.#wal.backup(directory)
+    assert(lastIndex >= durableIndex || model.truncatedSince(since), `the backup ends at ${lastIndex}`)
+    await using backup = await openWal(directory, { encoding, reserveBytes: 0, ...(fileSystem && { fileSystem }) })
+    assert.equal(backup.lastIndex, lastIndex)
+    for await (const entry of backup.replay()) model.checkEntry(entry, validSince)
+  }
+
+  async #copy(): Promise<void> {
+    if (!(await this.#settle()) || this.#model.oracle.headMayAdvance) return
+    await using copy = await openMemoryWal({ encoding })
+    await copyWal(this.#wal, copy, { consumers: false })
+    await this.#model.checkLog(copy)
+  }
+
+  /** Reads and checkpoints one chunk, which must follow the consumer's previous checkpoint. */
+  async #consume(name: string, chunkMaxEntries: number): Promise<void> {
+    const since = this.#model.now()
+    const consumer = this.#wal.consumer(name)
+    const previous = this.#checkpoints.get(name)
+    this.#checkpoints.delete(name)
+    this.#describe(name)
+    try {
+      for await (const chunk of consumer.chunks({ chunkMaxEntries, signal: AbortSignal.timeout(30) })) {
+        if (previous !== undefined) assert.equal(chunk.firstIndex, previous + 1)
+        for (const entry of chunk) this.#model.checkEntry(entry, since)
+        this.#trackRead(() => consumer.checkpoint().then(() => this.#checkpoints.set(name, chunk.lastIndex)))
+        break
+      }
+    } catch (error) {
+      if (hasCode(error, 'WAL_TRUNCATED')) consumer.seek('start')
+      else if ((error as Error).name !== 'TimeoutError') throw error
+    } finally {
+      await consumer.close().catch(this.#errorHandler())
+    }
+  }
+}
+
+function entryOptions({ term, timestamp, headers }: ModelEntry) {
+  return { term, timestamp, ...(headers !== undefined && { headers: JSON.parse(headers) as Record<string, string> }) }
+}
+
+function entryInput(entry: ModelEntry) {
+  return { data: entry.data, ...entryOptions(entry) }
+}
+
+function hasCode(error: unknown, ...codes: string[]): boolean {
+  return error instanceof WalError && codes.includes(error.code)
+}
+
+function isClosed({ status }: Wal<string>): boolean {
+  return status === 'closing' || status === 'closed'
+}
