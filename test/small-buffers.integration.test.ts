@@ -1,4 +1,5 @@
-import { SMALL, useTuning } from './helpers/tuning.js'
+import { SMALL } from './helpers/tuning.js'
+import { useTuning } from './helpers/use-tuning.js'
 
 // Runs the consumer tests and the property tests again with tiny internal buffers.
 import './consumers/checkpoint.test.js'

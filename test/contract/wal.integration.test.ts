@@ -1,5 +1,6 @@
 import { describe } from 'vitest'
-import { SMALL, UNOPTIMIZED, useTuning } from '../helpers/tuning.js'
+import { SMALL, UNOPTIMIZED } from '../helpers/tuning.js'
+import { useTuning } from '../helpers/use-tuning.js'
 import { truncationOrderSuite } from './concurrent-truncation-suite.js'
 import { realFixtures, simulatedFixtures } from './fixture.js'
 import { idleCursorSuite } from './follow-suite.js'

@@ -1,5 +1,6 @@
 import { describe } from 'vitest'
-import { SMALL, useTuning } from '../helpers/tuning.js'
+import { SMALL } from '../helpers/tuning.js'
+import { useTuning } from '../helpers/use-tuning.js'
 import { realFixtures, simulatedFixtures } from './fixture.js'
 import { idleCursorSuite } from './follow-suite.js'
 import { basicSuites, faultSuites } from './suites.js'

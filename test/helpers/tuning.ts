@@ -1,5 +1,4 @@
-import { afterAll, beforeAll } from 'vitest'
-import { resize, type Sizes } from '../../src/core/tuning.js'
+import type { Sizes } from '../../src/core/tuning.js'
 
 /** Tiny internal buffers, so that a few entries reach the boundaries that normally take megabytes. */
 export const SMALL: Readonly<Partial<Sizes>> = {
@@ -48,13 +47,4 @@ export const UNOPTIMIZED: Readonly<Partial<Sizes>> = {
   seekIntervalBytes: Infinity,
   indexMinBytes: Infinity,
   inventoryMinSegments: Infinity,
-}
-
-/** Overrides the internal tuning for all tests of the enclosing block. */
-export function useTuning(overrides: Readonly<Partial<Sizes>>): void {
-  let restore: (() => void) | undefined
-  beforeAll(() => {
-    restore = resize(overrides)
-  })
-  afterAll(() => restore?.())
 }

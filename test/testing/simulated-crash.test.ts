@@ -16,7 +16,7 @@ function sectors(letters: string): Buffer {
 }
 
 /** The first letter of each sector; `-` for zeros, `!` for a sector that is mixed. */
-function lettersOf(bytes: Uint8Array): string {
+function sectorLetters(bytes: Uint8Array): string {
   let letters = ''
   for (let at = 0; at < bytes.length; at += SECTOR) {
     const sector = bytes.subarray(at, at + SECTOR)
@@ -39,11 +39,11 @@ async function durableFile(fs: SimulatedFileSystem, path: string, letters: strin
 async function outcomes(fs: SimulatedFileSystem, path = '/a'): Promise<Set<string>> {
   const images = Array.from({ length: SEEDS }, (_, seed) => fs.crashImage({ seed }))
   const seen = new Set<string>()
-  for (const after of images) seen.add((await after.stat(path)) ? lettersOf(after.contents(path)) : 'missing')
+  for (const after of images) seen.add((await after.stat(path)) ? sectorLetters(after.contents(path)) : 'missing')
   return seen
 }
 
-async function namesAfterCuts(fs: SimulatedFileSystem, directory = '/'): Promise<Set<string>> {
+async function namesAfterPowerLoss(fs: SimulatedFileSystem, directory = '/'): Promise<Set<string>> {
   const seen = new Set<string>()
   for (let seed = 0; seed < SEEDS; seed++) {
     const names = await fs.crashImage({ seed }).list(directory)
@@ -71,7 +71,7 @@ describe('file contents after a power loss', () => {
     const fs = new SimulatedFileSystem()
     const file = await durableFile(fs, '/a', 'abcd')
     await store(file, sectors('ABCD'))
-    expect(lettersOf(fs.contents('/a'))).toBe('ABCD')
+    expect(sectorLetters(fs.contents('/a'))).toBe('ABCD')
     expect([...(await outcomes(fs))].sort()).toEqual(mixes('abcd', 'ABCD').sort())
   })
 
@@ -82,10 +82,10 @@ describe('file contents after a power loss', () => {
     await fs.rename('/a', '/b')
     const none = fs.crashImage({ seed: 0 })
     expect(await none.list('/')).toEqual(['a'])
-    expect(lettersOf(none.contents('/a'))).toBe('abcd')
+    expect(sectorLetters(none.contents('/a'))).toBe('abcd')
     const all = fs.crashImage({ seed: 1 })
     expect(await all.list('/')).toEqual(['b'])
-    expect(lettersOf(all.contents('/b'))).toBe('WXYZ!')
+    expect(sectorLetters(all.contents('/b'))).toBe('WXYZ!')
   })
 
   test('a sector that was rewritten twice may be at any of its versions', async () => {
@@ -142,8 +142,8 @@ describe('file contents after a power loss', () => {
     await file.truncate(100)
     await store(file, sectors('x'), 2 * SECTOR)
     await file.sync()
-    expect(await outcomes(fs)).toEqual(new Set([lettersOf(fs.contents('/a'))]))
-    expect(lettersOf(fs.contents('/a'))).toBe('!-x')
+    expect(await outcomes(fs)).toEqual(new Set([sectorLetters(fs.contents('/a'))]))
+    expect(sectorLetters(fs.contents('/a'))).toBe('!-x')
   })
 
   test('an fsync covers only writes that completed before it started', async () => {
@@ -196,11 +196,11 @@ describe('directory entries after a power loss', () => {
     const fs = new SimulatedFileSystem()
     for (const name of 'abc') await (await durableFile(fs, `/${name}`, name)).close()
     for (const name of 'abc') await fs.unlink(`/${name}`)
-    expect((await namesAfterCuts(fs)).size).toBe(8)
+    expect((await namesAfterPowerLoss(fs)).size).toBe(8)
     const all = fs.crashImage({ seed: 0 })
-    expect(lettersOf(all.contents('/b'))).toBe('b')
+    expect(sectorLetters(all.contents('/b'))).toBe('b')
     await fs.syncDirectory('/')
-    expect(await namesAfterCuts(fs)).toEqual(new Set(['']))
+    expect(await namesAfterPowerLoss(fs)).toEqual(new Set(['']))
   })
 
   test('a rename is atomic', async () => {
@@ -208,7 +208,7 @@ describe('directory entries after a power loss', () => {
     await durableFile(fs, '/a', 'a')
     await durableFile(fs, '/b', 'b')
     await fs.rename('/a', '/b')
-    expect(await namesAfterCuts(fs)).toEqual(new Set(['a b', 'b']))
+    expect(await namesAfterPowerLoss(fs)).toEqual(new Set(['a b', 'b']))
     expect(await outcomes(fs, '/b')).toEqual(new Set(['a', 'b']))
   })
 
@@ -218,7 +218,7 @@ describe('directory entries after a power loss', () => {
     await file.sync()
     await fs.rename('/a.tmp', '/a')
     await fs.rename('/a', '/b')
-    expect(await namesAfterCuts(fs)).toEqual(new Set(['', 'a.tmp', 'a', 'b']))
+    expect(await namesAfterPowerLoss(fs)).toEqual(new Set(['', 'a.tmp', 'a', 'b']))
   })
 
   test('a hard link survives independently of the original name', async () => {
@@ -229,11 +229,11 @@ describe('directory entries after a power loss', () => {
     await fs.link('/a', '/d/b')
     await fs.unlink('/a')
     await fs.syncDirectory('/')
-    expect(await namesAfterCuts(fs, '/d')).toEqual(new Set(['', 'b']))
+    expect(await namesAfterPowerLoss(fs, '/d')).toEqual(new Set(['', 'b']))
     await fs.syncDirectory('/d')
     const after = fs.crash({ seed: 0 })
     expect(await after.list('/')).toEqual(['d'])
-    expect(lettersOf(after.contents('/d/b'))).toBe('a')
+    expect(sectorLetters(after.contents('/d/b'))).toBe('a')
   })
 
   test('a directory and its contents can be lost unless its parent is fsynced', async () => {
@@ -241,9 +241,9 @@ describe('directory entries after a power loss', () => {
     await fs.createDirectory('/d')
     await (await fs.open('/d/a', 'create')).sync()
     await fs.syncDirectory('/d')
-    expect(await namesAfterCuts(fs)).toEqual(new Set(['', 'd']))
+    expect(await namesAfterPowerLoss(fs)).toEqual(new Set(['', 'd']))
     await fs.syncDirectory('/')
-    expect(await namesAfterCuts(fs, '/d')).toEqual(new Set(['a']))
+    expect(await namesAfterPowerLoss(fs, '/d')).toEqual(new Set(['a']))
   })
 
   test('a rename across directories is durable once either is fsynced', async () => {
@@ -252,17 +252,17 @@ describe('directory entries after a power loss', () => {
     await fs.syncDirectory('/')
     await fs.open('/from/a', 'create')
     await fs.rename('/from/a', '/to/a')
-    expect(await namesAfterCuts(fs, '/from')).toEqual(new Set(['', 'a']))
+    expect(await namesAfterPowerLoss(fs, '/from')).toEqual(new Set(['', 'a']))
     await fs.syncDirectory('/to')
-    expect(await namesAfterCuts(fs, '/from')).toEqual(new Set(['']))
-    expect(await namesAfterCuts(fs, '/to')).toEqual(new Set(['a']))
+    expect(await namesAfterPowerLoss(fs, '/from')).toEqual(new Set(['']))
+    expect(await namesAfterPowerLoss(fs, '/to')).toEqual(new Set(['a']))
   })
 
   test('an fsync covers only changes that completed before it started', async () => {
     const fs = new SimulatedFileSystem()
     const create = fs.open('/a', 'create')
     await Promise.all([create, fs.syncDirectory('/')])
-    expect(await namesAfterCuts(fs)).toEqual(new Set(['', 'a']))
+    expect(await namesAfterPowerLoss(fs)).toEqual(new Set(['', 'a']))
   })
 
   test('retrying a failed directory fsync does not persist its changes', async () => {
@@ -271,7 +271,7 @@ describe('directory entries after a power loss', () => {
     fs.failNth(1, { filter: ({ kind }) => kind === 'syncDirectory' })
     await expect(fs.syncDirectory('/')).rejects.toMatchObject({ code: 'EIO' })
     await fs.syncDirectory('/')
-    expect(await namesAfterCuts(fs)).toEqual(new Set(['', 'a']))
+    expect(await namesAfterPowerLoss(fs)).toEqual(new Set(['', 'a']))
   })
 })
 
@@ -345,7 +345,7 @@ describe('crash and kill', () => {
     await store(file, sectors('ABCDEFGHIJKLMNOP'))
     for (const seed of [2, 3, 4, 5, 6, 1234567]) {
       const [once, again] = [fs.crashImage({ seed }), fs.crashImage({ seed })]
-      expect(lettersOf(once.contents('/a'))).toBe(lettersOf(again.contents('/a')))
+      expect(sectorLetters(once.contents('/a'))).toBe(sectorLetters(again.contents('/a')))
     }
   })
 
@@ -359,8 +359,8 @@ describe('crash and kill', () => {
     await other.sync()
     await store(file, sectors('C'))
     await file.sync()
-    expect(lettersOf(fs.contents('/a'))).toBe('CB')
-    expect(lettersOf(image.contents('/a'))).toBe('xyz')
+    expect(sectorLetters(fs.contents('/a'))).toBe('CB')
+    expect(sectorLetters(image.contents('/a'))).toBe('xyz')
     expect(await outcomes(fs)).toEqual(new Set(['CB']))
     expect(await outcomes(image)).toEqual(new Set(['xyz']))
   })
@@ -383,11 +383,11 @@ describe('crash and kill', () => {
     await fs.lock('/lock', 'me')
     const next = fs.kill()
     await expect(file.sync()).rejects.toMatchObject({ code: 'SIM_CRASHED' })
-    expect(lettersOf(next.contents('/b'))).toBe('AB')
+    expect(sectorLetters(next.contents('/b'))).toBe('AB')
     expect(await next.lock('/lock', 'me')).toBeDefined()
     const cut = next.crash({ seed: 0 })
     expect(await cut.list('/')).toEqual(['a'])
-    expect(lettersOf(cut.contents('/a'))).toBe('ab')
+    expect(sectorLetters(cut.contents('/a'))).toBe('ab')
   })
 
   test('kill -9 interrupts a write at a page boundary', async () => {
@@ -395,7 +395,7 @@ describe('crash and kill', () => {
     const file = await durableFile(fs, '/a', '')
     file.write(sectors('abcdefghijklmnopqrst'), 0, 20 * SECTOR, 0).catch(() => {})
     const seen = new Set<string>()
-    for (let seed = 0; seed < 50; seed++) seen.add(lettersOf(fs.kill({ seed }).contents('/a')))
+    for (let seed = 0; seed < 50; seed++) seen.add(sectorLetters(fs.kill({ seed }).contents('/a')))
     expect([...seen].sort()).toEqual(['', 'abcdefgh', 'abcdefghijklmnop', 'abcdefghijklmnopqrst'])
   })
 
@@ -472,7 +472,7 @@ describe('direct writes', () => {
       const { fs, file } = await directFile({ seed })
       fs.failNth(1, { error: 'EIO' })
       await expect(file.write(block('b'), 0, 4096, 0)).rejects.toMatchObject({ code: 'EIO', errno: -5 })
-      seen.add(lettersOf(fs.crash({ seed: 0 }).contents('/a')))
+      seen.add(sectorLetters(fs.crash({ seed: 0 }).contents('/a')))
     }
     expect(seen).toContain('aaaaaaaa')
     expect(seen).toContain('bbbbaaaa')

@@ -1,7 +1,8 @@
 import { beforeEach, describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
-import { SMALL, useTuning } from '../../helpers/tuning.js'
+import { SMALL } from '../../helpers/tuning.js'
+import { useTuning } from '../../helpers/use-tuning.js'
 
 const ENTRIES = 600
 const payload = (index: number) => `entry ${index} ${'x'.repeat((index * 7919) % 300)}`

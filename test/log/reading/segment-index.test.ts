@@ -11,7 +11,7 @@ import { indexName } from '../../../src/segments/model/name.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { CountingFileSystem } from '../../guard/counting-file-system.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../../helpers/open-log.js'
-import { useTuning } from '../../helpers/tuning.js'
+import { useTuning } from '../../helpers/use-tuning.js'
 
 useTuning({ seekIntervalBytes: 2048, firstWindowBytes: 4096, windowBytes: 8192, liveWindowBytes: 8192 })
 const track = closeAfterEach()

@@ -3,7 +3,7 @@ import { resize } from '../../../src/core/tuning.js'
 import { verifyWal } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { directory, openLog } from '../../helpers/open-log.js'
-import { useTuning } from '../../helpers/tuning.js'
+import { useTuning } from '../../helpers/use-tuning.js'
 
 const payload = (i: number) => `${i}:`.padEnd(900, 'x')
 
