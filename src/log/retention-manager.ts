@@ -3,7 +3,14 @@ import type { ResolvedRetention } from '../core/options.js'
 import type { HeldInfo, Logger, WalStats } from '../core/types.js'
 import type { Segment } from '../segments/model/segment.js'
 import type { Clock } from '../util/clock.js'
-import { decideRetention, expiredSegments, heldBytesOf, type RetentionDecision } from './retention.js'
+import {
+  decideRetention,
+  expiredSegments,
+  findContinuations,
+  heldBytesOf,
+  type RetentionDecision,
+  type SegmentCapacity,
+} from './retention.js'
 import type { SegmentAgeTracker } from './segment-age.js'
 
 export interface RetentionHost {
@@ -11,6 +18,7 @@ export interface RetentionHost {
   logger: Logger
   directory: string
   segments: () => readonly Segment[]
+  segmentCapacity: SegmentCapacity
   /**
    * Deletes all segments up to the one that `choose` returns. `choose` runs in the write queue, where the segment list
    * cannot change. Resolves to false if it returns undefined.
@@ -152,11 +160,8 @@ export class RetentionManager {
   }
 
   #decide(): RetentionDecision<Segment> {
-    const { limits } = this.#options!
     return decideRetention({
-      segments: this.#host.segments(),
-      limits,
-      ageOf: this.#ageReader(),
+      ...this.#expiryInput(),
       heldFrom: this.#heldFrom(),
       maxHeldBytes: this.#maxHeldBytes,
       pinnedFrom: Math.min(...[...this.#pins].map(pin => pin.from)),
@@ -186,8 +191,13 @@ export class RetentionManager {
   }
 
   #expired(): Segment[] {
-    const { limits } = this.#options!
-    return expiredSegments({ segments: this.#host.segments(), limits, ageOf: this.#ageReader() })
+    return expiredSegments(this.#expiryInput())
+  }
+
+  #expiryInput() {
+    const segments = this.#host.segments()
+    const continuations = findContinuations(segments, this.#host.segmentCapacity)
+    return { segments, continuations, limits: this.#options!.limits, ageOf: this.#ageReader() }
   }
 
   #ageReader(): (segment: Segment) => number | undefined {

@@ -20,6 +20,7 @@ function setUp({ maxHeldBytes = 1000, holdForConsumers = true, maxSegments = 1, 
       clock,
       logger: silent,
       directory: '/log',
+      segmentCapacity: { bytes: Infinity, entries: Infinity },
       segments: () => chain.segments,
       remove: choose => {
         const last = choose()
@@ -33,7 +34,10 @@ function setUp({ maxHeldBytes = 1000, holdForConsumers = true, maxSegments = 1, 
       const before = chain.segments.at(-1)
       const lastIndex = (before?.lastIndex ?? 0) + 10
       if (before !== undefined) before.sealed = true
-      chain.segments = [...chain.segments, { lastIndex, sealed: false, sealedAt: 0, end: { offset: 100 } } as Segment]
+      chain.segments = [
+        ...chain.segments,
+        { lastIndex, sealed: false, sealedAt: 0, header: { publishedEnd: 0 }, end: { offset: 100 } } as Segment,
+      ]
       if (before !== undefined) manager.sealed(before)
       await turns()
     }
