@@ -58,6 +58,8 @@ export class TwoSlotFile {
   readonly file: File
   readonly #magic: string
   #sequence: bigint
+  /** The highest sequence number that this instance has read or tried to write. */
+  #highestSequence: bigint
   /** The slot for the next write. The other slot is not modified until this one has been synced. */
   #target: 0 | 1
   /** The value read at open, which may never have been synced. See `#syncInitialValue`. */
@@ -68,7 +70,7 @@ export class TwoSlotFile {
     this.path = path
     this.file = file
     this.#magic = magic
-    this.#sequence = newest.sequence
+    this.#sequence = this.#highestSequence = newest.sequence
     this.#target = other(newest.slot)
   }
 
@@ -116,6 +118,7 @@ export class TwoSlotFile {
       await file.close()
       return toFailure(newest)
     }
+    await closingOnError(file, restoreLength(file))
     const opened = new TwoSlotFile(path, file, magic, newest)
     opened.#initialValue = newest
     return { kind: 'ok', file: opened, payload: slotPayload(newest.block) }
@@ -202,6 +205,16 @@ export class TwoSlotFile {
     runSync(this.#update(payload, options))
   }
 
+  /** True if another process has stored a newer value. False if the file cannot be read. Blocking. */
+  hasForeignUpdate(): boolean {
+    try {
+      const newest = readNewestSync(this.file, this.#magic)
+      return newest.kind !== 'corrupt' && newest.sequence > this.#highestSequence
+    } catch {
+      return false
+    }
+  }
+
   /** Waits for pending writes and closes the file. */
   async close(): Promise<void> {
     await this.#queue
@@ -215,6 +228,7 @@ export class TwoSlotFile {
 
   *#writeSlot(payload: Uint8Array, sync: boolean): IoTask<void> {
     if (sync) yield* this.#syncInitialValue()
+    this.#highestSequence = this.#sequence + 1n
     yield* writeTask(this.file, encodeSlot(this.#magic, this.#sequence + 1n, payload), this.#target * SLOT_BYTES)
     this.#sequence++
     if (!sync) return
@@ -289,6 +303,12 @@ function bothSlots(magic: string, payload: Uint8Array): Uint8Array {
   both.set(encodeSlot(magic, 1n, payload), 0)
   both.set(encodeSlot(magic, 2n, payload), SLOT_BYTES)
   return both
+}
+
+/** Pads a shortened file with zeros. Reads already treat missing bytes as zeros, so its value does not change. */
+async function restoreLength(file: File): Promise<void> {
+  const size = file.sizeAtOpening ?? file.sizeSync()
+  if (size < TWO_SLOT_FILE_BYTES) await writeFully(file, new Uint8Array(TWO_SLOT_FILE_BYTES - size), size)
 }
 
 async function fill(file: File, both: Uint8Array, { sync }: { sync: boolean }): Promise<void> {
