@@ -3,6 +3,7 @@
  * @module walrus-wal
  */
 
+export { type BackupWalOptions, backupWal } from './admin/backup.js'
 export { type CopyOptions, type CopyReport, copyWal } from './admin/copy.js'
 export { type InspectOptions, inspectWal, type WalInspection } from './admin/inspect.js'
 export { type TrimOptions, type TrimReport, trimWal } from './admin/trim.js'

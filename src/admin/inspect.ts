@@ -4,7 +4,6 @@ import { createFormat } from '../codec/create-format.js'
 import type { Manifest } from '../codec/metadata/manifest.js'
 import { type Format, LATEST_VERSION } from '../codec/record/format.js'
 import { inspectConsumers } from '../consumers/inspect.js'
-import { WalError } from '../core/errors.js'
 import type { WriterInfo } from '../core/report-types.js'
 import type { ConsumerInfo, SegmentInfo } from '../core/types.js'
 import { checkArgument, checkOptions, rules } from '../core/validate.js'
@@ -14,7 +13,7 @@ import { livingHolder } from '../file-system/lock-owner.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import type { FileSystem } from '../file-system/types.js'
 import { boundBy, buildChain, type Claim } from '../segments/catalog/chain.js'
-import { readCatalog, readManifest, readSegmentFiles, readWatermark } from '../segments/catalog/load.js'
+import { assertIsLog, readCatalog, readManifest, readSegmentFiles, readWatermark } from '../segments/catalog/load.js'
 import { provenCommits } from '../segments/follower/unpublished.js'
 import { inspectWriter } from '../segments/follower/writer-info.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
@@ -83,15 +82,6 @@ async function inspectWithRetry(fs: FileSystem, directory: string): Promise<WalI
       if (attempt === ATTEMPTS || (isUnchanged && !isMissing(error))) throw error
     }
   }
-}
-
-export async function assertIsLog(fs: FileSystem, directory: string): Promise<void> {
-  const found = await withIoErrors('inspecting', directory, () => fs.stat(directory))
-  if (found !== undefined) {
-    const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
-    if (catalog.hasManifest || catalog.segments.length > 0) return
-  }
-  throw new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
 }
 
 async function inspect(fs: FileSystem, directory: string): Promise<WalInspection> {

@@ -5,7 +5,8 @@ import { listConsumers } from '../consumers/checkpoint-directory.js'
 import { readCheckpoint } from '../consumers/checkpoint-file.js'
 import { WalError } from '../core/errors.js'
 import type { WalOptions } from '../core/types.js'
-import { checkArgument, checkOptions, integerOf, invalidOption, objectWith, rules } from '../core/validate.js'
+import { checkArgument, checkOptions, integerOf, invalidOption, rules } from '../core/validate.js'
+import { withAccessOf } from '../file-system/file-mode.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { removeFile, removeIfExists } from '../file-system/remove-file.js'
@@ -31,6 +32,8 @@ export interface TrimOptions {
   dryRun?: boolean | undefined
   /** As in `WalOptions`. */
   lock?: WalOptions['lock']
+  /** As in `WalOptions`. */
+  forceUnlock?: boolean | undefined
   /** A file system from walrus-wal/testing. Default: the real file system. */
   fileSystem?: unknown
 }
@@ -51,7 +54,8 @@ const optionRules = {
   keepBytes: integerOf(0),
   force: rules.boolean,
   dryRun: rules.boolean,
-  lock: objectWith('acquire'),
+  lock: rules.lock,
+  forceUnlock: rules.boolean,
   fileSystem: rules.fileSystem,
 }
 const quiet = () => undefined
@@ -70,15 +74,16 @@ export async function trimWal(directory: string, options: TrimOptions): Promise<
   checkOptions('trimWal()', options, optionRules)
   if ((options?.before === undefined) === (options?.keepBytes === undefined))
     throw invalidOption('trimWal() requires exactly one of the options before and keepBytes')
-  const fs = (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem
   const path = resolve(directory)
+  const base = (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem
+  const fs = await withAccessOf(base, `${path}/${MANIFEST_NAME}`)
   await assertIsLog(fs, path)
   if (options.dryRun)
     return withIoErrors('inspecting', path, async () =>
       trimBy(fs, { directory: path, manifest: await readManifest(fs, path) }, options),
     )
   const advice = 'Call truncateBefore() in that process, or stop it first.'
-  const lockOptions = { lock: options.lock, timeoutMs: 0, signal: undefined, advice }
+  const lockOptions = { lock: options.lock, forceUnlock: options.forceUnlock, timeoutMs: 0, signal: undefined, advice }
   const lock = await takeLock({ fs, clock: systemClock, directory: path, ...lockOptions })
   try {
     return await withIoErrors('trimming the log in', path, () => trim(fs, path, options))

@@ -9,7 +9,7 @@ import { type ResolvedOptions, resolveOptions } from '../core/options.js'
 import { type Sizes, sizes } from '../core/tuning.js'
 import type { Encoding, Logger, RecoveryReport, Wal, WalOptions } from '../core/types.js'
 import { checkArgument, invalidOption, rules } from '../core/validate.js'
-import { withFileMode } from '../file-system/file-mode.js'
+import { inheritedAccess, withFileMode } from '../file-system/file-mode.js'
 import { guarded } from '../file-system/guarded.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
@@ -18,7 +18,7 @@ import { explainCorruption } from '../integrity/explain.js'
 import { verifyOpened } from '../integrity/verify-opened.js'
 import { FileLog } from '../log/file-log.js'
 import { withHeaderValidation } from '../segments/catalog/lazy-segment.js'
-import { CONSUMERS_NAME } from '../segments/model/name.js'
+import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
 import { type Opened, openStore } from '../segments/recovery/open-store.js'
 import { takeLock } from '../segments/writing/lock.js'
 import { Reserve } from '../segments/writing/reserve.js'
@@ -63,11 +63,11 @@ export async function openWith(
 ): Promise<Wal<unknown, never>> {
   checkArgument('openWal()', 'directory', directory, rules.directory)
   const options = resolveOptions<never, unknown>(given, bytes() as Encoding<never, unknown>)
-  const fs = fileSystemFor(given.fileSystem as FileSystem | undefined, options)
+  const fs = await fileSystemFor(resolve(directory), options, given.fileSystem as FileSystem | undefined)
   if (options.writerThread) assertHasThread(fs)
   const path = await realPathOf(fs, resolve(directory), options.createIfMissing)
-  const { lock, lockTimeoutMs: timeoutMs, signal } = options
-  const taken = await takeLock({ fs, clock, directory: path, lock, timeoutMs, signal })
+  const { lock, forceUnlock, lockTimeoutMs: timeoutMs, signal } = options
+  const taken = await takeLock({ fs, clock, directory: path, lock, forceUnlock, timeoutMs, signal })
   const thread = await joinThread(fs, options).catch(async error => {
     await taken.release()
     throw error
@@ -197,16 +197,18 @@ async function end({ own }: SegmentStore, consumers: Consumers<unknown>): Promis
   })
 }
 
-/** Wraps the file system so that new files get `fileMode`. */
-export function fileSystemFor(
+/** Wraps the file system so that new files get `fileMode`. If root opens another user's log, they keep that owner. */
+async function fileSystemFor(
+  directory: string,
+  options: Pick<ResolvedOptions<never, unknown>, 'fileMode' | 'logger'>,
   fs: FileSystem = nodeFileSystem,
-  { fileMode, logger }: Pick<ResolvedOptions<never, unknown>, 'fileMode' | 'logger'>,
-): FileSystem {
+): Promise<FileSystem> {
+  const { user, permissions } = await inheritedAccess(fs, `${directory}/${MANIFEST_NAME}`)
+  const fileMode = options.fileMode ?? (user && permissions)
   if (fileMode === undefined) return fs
-  return withFileMode(fs, fileMode, (path, mode) => {
-    const modes = { wanted: fileMode.toString(8), found: mode.toString(8) }
-    logger.warn({ path, ...modes }, 'file system ignores fileMode')
-  })
+  const warn = (path: string, mode: number) =>
+    options.logger.warn({ path, wanted: fileMode.toString(8), found: mode.toString(8) }, 'file system ignores fileMode')
+  return withFileMode(fs, fileMode, warn, user)
 }
 
 /** Fails the log when a custom lock reports that it was lost. */

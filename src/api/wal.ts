@@ -30,7 +30,7 @@ import { type TransactionLimits, Transactions } from './transaction.js'
 const batchRules = { expectedLastIndex: rules.index, signal: rules.signal }
 const appendRules = { ...entryRules, ...batchRules }
 const submitRules = { ...entryRules, expectedLastIndex: rules.index }
-const backupRules = { signal: rules.signal, onProgress: rules.function }
+const backupRules = { hardLinks: rules.boolean, signal: rules.signal, onProgress: rules.function }
 
 export interface WalConfig<Out, In> {
   recoveryReport: RecoveryReport

@@ -11,6 +11,7 @@ import { type Context, UsageError } from './run.js'
 import { countText, plural } from './text.js'
 
 interface Options {
+  forceUnlock?: boolean
   lengthPrefixed?: boolean
   encoding?: string
   logFormat?: string
@@ -31,6 +32,7 @@ export async function run([directory]: [string], options: Options, { signal }: C
     format: oneOf('--log-format', options.logFormat, ['binary', 'ndjson'] as const) ?? stored?.format,
     lockTimeoutMs: wholeNumber('--lock-timeout', options.lockTimeout),
     segmentMaxBytes: byteCount('--segment-max-bytes', options.segmentMaxBytes),
+    forceUnlock: options.forceUnlock,
     logger,
     signal,
   })

@@ -11,7 +11,7 @@ type ConsumerView = ReturnType<typeof consumerView>
 
 export async function run(
   [verb, directory, name, target = 'start']: [Verb, string, string, string?],
-  { json, dryRun }: { json?: boolean; dryRun?: boolean },
+  { json, dryRun, forceUnlock }: { json?: boolean; forceUnlock?: boolean; dryRun?: boolean },
   context: Context,
 ): Promise<void> {
   const log = await inspectWal(directory)
@@ -23,7 +23,7 @@ export async function run(
   if (verb === 'show') return json ? printJson(consumer, context) : print(consumersText([consumer]), context)
   const next = verb === 'delete' ? undefined : resolveTarget(target, log)
   if (dryRun) return note(`dry run: ${describeChange(consumer, next, 'would be')}`)
-  const wal = await openWriter(directory)
+  const wal = await openWriter(directory, forceUnlock)
   try {
     await (next === undefined ? wal.deleteConsumer(name) : seekConsumer(wal, name, next))
   } finally {

@@ -5,8 +5,10 @@ import { openWal } from '../api/open.js'
 import { BUILT_IN_NAMES } from '../codec/encodings/built-in.js'
 import { bytes, decodeData } from '../codec/encodings/encoding.js'
 import type { VerifyOptions, WalReader } from '../core/types.js'
+import { withAccessOf } from '../file-system/file-mode.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { type Conversion, convertLog } from '../integrity/repair.js'
+import { MANIFEST_NAME } from '../segments/model/name.js'
 import { findGaps, noteGaps } from './entry-format.js'
 import { encodingNamed, logger, openReader, storedSettings } from './open.js'
 import { oneOf, wholeNumber } from './parse.js'
@@ -83,6 +85,7 @@ async function copyByAppending(
     encoding: { ...bytes(), name },
     startIndex: from,
     sync: 'never',
+    fileSystem: await withAccessOf(nodeFileSystem, `${reader.directory}/${MANIFEST_NAME}`),
     logger,
   })
   if (wal.firstIndex !== from) {

@@ -1,4 +1,4 @@
-import { type Command, createCommand } from 'commander'
+import { type Command, createCommand, Option } from 'commander'
 import { runCommand } from './run.js'
 
 /** Commands load lazily to keep startup fast. */
@@ -41,6 +41,8 @@ const FORMAT = ['--format <format>', 'table (default), json, ndjson, raw or hex'
 const FILTER = ['--filter <expression>', 'CEL condition, such as data.cents > 100'] as const
 const JSON_OUTPUT = ['--json', 'print JSON'] as const
 const DRY_RUN = ['--dry-run', 'show the effect without changing anything'] as const
+const forceUnlock = () =>
+  new Option('--force-unlock', 'proceed although a writer with a custom lock did not release it').conflicts('dryRun')
 const EXAMPLES = `
 Examples:
   walrus info orders
@@ -135,6 +137,7 @@ function writingCommands(program: Command): void {
     .option('--log-format <format>', 'binary (default) or ndjson; must match an existing log')
     .option('--segment-max-bytes <bytes>', 'segment size that triggers rotation (default: 64M)')
     .option('--lock-timeout <ms>', 'how long to wait for the writer lock (default: 0)')
+    .addOption(forceUnlock())
     .action(action('append'))
   program
     .command('repair <directory>')
@@ -146,6 +149,7 @@ function writingCommands(program: Command): void {
     .option('--output <directory>', 'destination (default: <directory>.repaired)')
     .option(...DRY_RUN)
     .option('--yes', 'do not ask for confirmation')
+    .addOption(forceUnlock())
     .action(action('repair'))
   program
     .command('trim <directory>')
@@ -154,6 +158,7 @@ function writingCommands(program: Command): void {
     .option('--keep-bytes <bytes>', 'delete segments until the log fits in this size, such as 500M')
     .option('--force', 'also delete entries that consumers have not processed')
     .option(...DRY_RUN)
+    .addOption(forceUnlock())
     .action(action('trim'))
   program
     .command('copy <directory> <to>')
@@ -164,7 +169,7 @@ function writingCommands(program: Command): void {
     .action(action('copy'))
   program
     .command('backup <directory> <to>')
-    .description('a copy of a closed log that opens as a log of its own')
+    .description('write a verified, independent copy; safe while the writer is running')
     .action(action('backup', 'backup'))
 }
 
@@ -228,16 +233,19 @@ function consumerCommands(program: Command): void {
     .command('seek <directory> <name> <index>')
     .description('resume at an index, "start" or "end"; stop the writer first')
     .option(...DRY_RUN)
+    .addOption(forceUnlock())
     .action(action('consumers', 'seek'))
   consumers
     .command('reset <directory> <name>')
     .description('resume at the first entry; stop the writer first')
     .option(...DRY_RUN)
+    .addOption(forceUnlock())
     .action(action('consumers', 'reset'))
   consumers
     .command('delete <directory> <name>')
     .description('delete a checkpoint and its retention hold; stop the writer first')
     .option(...DRY_RUN)
+    .addOption(forceUnlock())
     .action(action('consumers', 'delete'))
 }
 

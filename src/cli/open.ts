@@ -1,5 +1,4 @@
 import { resolve } from 'node:path'
-import { assertIsLog } from '../admin/inspect.js'
 import { followWal } from '../api/follow.js'
 import { openWal } from '../api/open.js'
 import { builtIn } from '../codec/encodings/built-in.js'
@@ -7,7 +6,7 @@ import { bytes } from '../codec/encodings/encoding.js'
 import type { Manifest } from '../codec/metadata/manifest.js'
 import type { Encoding, Wal, WalReader } from '../core/types.js'
 import { nodeFileSystem } from '../file-system/node.js'
-import { readManifest } from '../segments/catalog/load.js'
+import { assertIsLog, readManifest } from '../segments/catalog/load.js'
 import { note } from './print.js'
 
 /** Prints warnings, errors and crash recovery to standard error. */
@@ -40,7 +39,7 @@ export function openReader(directory: string): Promise<WalReader<Buffer>> {
 }
 
 /** Opens an existing log for writing, without decoding. */
-export async function openWriter(directory: string): Promise<Wal<unknown, never>> {
+export async function openWriter(directory: string, forceUnlock?: boolean): Promise<Wal<unknown, never>> {
   const { encoding, format } = await storedSettings(directory)
-  return openWal(directory, { encoding: { ...bytes(), name: encoding }, format, logger })
+  return openWal(directory, { encoding: { ...bytes(), name: encoding }, format, forceUnlock, logger })
 }

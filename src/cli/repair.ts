@@ -8,6 +8,7 @@ import { type Context, Exit, UsageError } from './run.js'
 import { countText, linesText, plural } from './text.js'
 
 interface Options {
+  forceUnlock?: boolean
   strategy?: string
   output?: string
   dryRun?: boolean
@@ -17,11 +18,11 @@ interface Options {
 
 export async function run([directory]: [string], options: Options, context: Context): Promise<void> {
   const requested = oneOf('--strategy', options.strategy, ['truncate-at-damage', 'salvage'])
-  const { output, progress } = options
+  const { output, forceUnlock, progress } = options
   const { signal, isTerminal } = context
   const repair = (strategy: RepairReport['strategy'], dryRun: boolean) =>
     withProgress(dryRun ? 'planning' : 'writing', { isTerminal, progress }, onProgress =>
-      repairWal(directory, { strategy, dryRun, signal, output, onProgress }),
+      repairWal(directory, { strategy, dryRun, signal, output, forceUnlock, onProgress }),
     )
   const salvage = await repair('salvage', true)
   const truncate = await repair('truncate-at-damage', true)

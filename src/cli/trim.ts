@@ -5,6 +5,7 @@ import { UsageError } from './run.js'
 import { bytesText, countText, plural } from './text.js'
 
 interface Options {
+  forceUnlock?: boolean
   before?: string
   keepBytes?: string
   force?: boolean
@@ -12,7 +13,7 @@ interface Options {
 }
 
 export async function run([directory]: [string], options: Options): Promise<void> {
-  const { force, dryRun } = options
+  const { force, forceUnlock, dryRun } = options
   const before = wholeNumber('--before', options.before)
   const keepBytes = byteCount('--keep-bytes', options.keepBytes)
   if ((before === undefined) === (keepBytes === undefined))
@@ -21,6 +22,7 @@ export async function run([directory]: [string], options: Options): Promise<void
     before,
     keepBytes,
     force,
+    forceUnlock,
     dryRun,
   })
   const segments = `${plural(removedSegments, 'segment')} (${bytesText(freedBytes)})`

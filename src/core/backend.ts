@@ -246,6 +246,7 @@ export interface AcceptBatchOptions {
 }
 
 export interface BackupOptions {
+  hardLinks?: boolean | undefined
   signal?: AbortSignal
   /** Reports segment bytes, including hard-linked ones. An exception aborts the backup. */
   onProgress?: (progress: Progress) => void

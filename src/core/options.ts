@@ -56,6 +56,7 @@ export interface ResolvedOptions<In, Out> {
   readonly createIfMissing: boolean
   readonly transaction: { readonly timeoutMs: number; readonly maxEntries: number }
   readonly lock: WalOptions['lock']
+  readonly forceUnlock: boolean
   readonly lockTimeoutMs: number
   /** Undefined means 0600, without a warning if the file system ignores modes. */
   readonly fileMode: number | undefined
@@ -154,7 +155,8 @@ export const walRules = {
   startIndex: integerOf(1, Number.MAX_SAFE_INTEGER - 1),
   createIfMissing: rules.boolean,
   transaction: optionsOf({ timeoutMs: rules.timeout, maxEntries: integerOf(1, 0xffffffff) }),
-  lock: objectWith('acquire'),
+  lock: rules.lock,
+  forceUnlock: rules.boolean,
   lockTimeoutMs: rules.patience,
   fileMode: fileModeRule,
   signal: rules.signal,
@@ -189,6 +191,7 @@ export function resolveOptions<In, Out>(
     createIfMissing,
     transaction: { timeoutMs: 30_000, maxEntries: 1000, ...withoutUndefined(input.transaction) },
     lock: input.lock,
+    forceUnlock: input.forceUnlock ?? false,
     lockTimeoutMs: input.lockTimeoutMs ?? 0,
     fileMode: input.fileMode,
     signal: input.signal,

@@ -122,7 +122,7 @@ export interface WalOptions {
   /** Deletes sealed segments, oldest first. Runs periodically and after rotation. Default: keep everything. */
   retention?:
     | {
-        /** Maximum number of segments, including the active one. */
+        /** Maximum number of segments, including the active one. A segment split by crash recovery counts once. */
         maxSegments?: number | undefined
         /** Maximum total size of the segments, in bytes. */
         maxBytes?: number | undefined
@@ -211,8 +211,24 @@ export interface WalOptions {
    * system ignores modes. Default: 0o600.
    */
   fileMode?: number | undefined
-  /** Replaces the operating system's file lock. `acquire()` must reject if another writer holds the lock. */
-  lock?: { acquire(path: string): Promise<{ release(): Promise<void>; lost?: AbortSignal | undefined }> } | undefined
+  /**
+   * Replaces the operating system's file lock. `acquire()` must reject if another writer holds the lock. Aborting `lost`
+   * fails the log.
+   *
+   * `kind` names the mechanism, in up to 64 characters. Default: `'custom'`. Use `'flock'` if `acquire()` calls flock(2)
+   * on `path`. Until a writer releases its lock, opening with a different kind fails with `WAL_LOCKED`.
+   */
+  lock?:
+    | {
+        kind?: string | undefined
+        acquire(path: string): Promise<{ release(): Promise<void>; lost?: AbortSignal | undefined }>
+      }
+    | undefined
+  /**
+   * Opens the log even if the last writer used a different kind of lock and did not release it. If that writer is still
+   * running, it fails with `WAL_FAILED`. A held lock of the same kind is never overridden. Default: false.
+   */
+  forceUnlock?: boolean | undefined
   /** Logs a warning for each fsync slower than this many milliseconds. `Infinity` disables it. Default: 1000. */
   slowSyncMs?: number | undefined
   /** A pino-compatible logger. docs/operations/logging.md lists the messages. Default: none. */
@@ -623,10 +639,20 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
   truncateAfter(index: number): Promise<void>
   /** Deletes all entries. The next entry is assigned `nextIndex`. */
   reset(nextIndex: number): Promise<void>
-  /** Copies the log, up to `durableIndex` as of the call, to a new directory without blocking appends. */
+  /**
+   * Copies the log, up to `durableIndex` as of the call, to a new directory without blocking appends. The copy is
+   * independent, and uses reflinks where available. `hardLinks: true` shares the files of sealed segments where possible,
+   * which saves space but does not protect against their corruption. From another process, use `backupWal()`.
+   * @throws `WAL_IO` (also if the directory exists), `WAL_NO_SPACE`, `WAL_CORRUPT`, `WAL_CLOSED`, `WAL_FAILED`, or
+   * `WAL_TRUNCATED` if a truncation deleted a segment before it was copied.
+   */
   backup(
     directory: string,
-    options?: { signal?: AbortSignal | undefined; onProgress?: ((progress: Progress) => void) | undefined },
+    options?: {
+      hardLinks?: boolean | undefined
+      signal?: AbortSignal | undefined
+      onProgress?: ((progress: Progress) => void) | undefined
+    },
   ): Promise<BackupReport>
   /** Retries the pending writes of a paused log. Rejects with `WAL_NO_SPACE` if the disk is still full. */
   resume(): Promise<void>

@@ -33,6 +33,14 @@ export const rules = {
   },
   path: { must: 'be a path', isType: value => typeof value === 'string', holds: value => value !== '' },
   directory: { must: 'be the path of a directory', isType: value => typeof value === 'string' && value !== '' },
+  lock: {
+    must: 'be an object with acquire() and an optional kind of 1 to 64 characters',
+    isType: value => hasMethods(value, 'acquire'),
+    holds: value => {
+      const { kind = 'custom' } = value as { kind?: unknown }
+      return typeof kind === 'string' && /^.{1,64}$/.test(kind)
+    },
+  },
   fileSystem: {
     must: 'be a FileSystem from walrus-wal/testing',
     isType: value => hasMethods(value, 'open', 'list', 'stat', 'rename', 'lock'),

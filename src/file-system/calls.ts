@@ -14,6 +14,8 @@ export interface BigIntStats {
   dev: bigint
   ino: bigint
   nlink: bigint
+  uid: bigint
+  gid: bigint
   mtimeNs: bigint
 }
 

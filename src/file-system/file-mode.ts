@@ -1,5 +1,5 @@
 import { withOverrides } from './guarded.js'
-import type { File, FileSystem } from './types.js'
+import type { File, FileAccess, FileSystem } from './types.js'
 
 const originals = new WeakMap<FileSystem, FileSystem>()
 
@@ -22,6 +22,7 @@ export function withFileMode(
   fs: FileSystem,
   fileMode: number,
   onIgnored: (path: string, mode: number) => void,
+  user?: FileAccess['user'],
 ): FileSystem {
   let isReported = false
   const checkMode = (path: string, file: File | undefined) => {
@@ -34,12 +35,12 @@ export function withFileMode(
     const overrides: Partial<FileSystem> = {
       async open(path, mode, options) {
         if (mode !== 'create') return inner.open(path, mode, options)
-        const file = await inner.open(path, mode, { ...options, permissions: fileMode })
+        const file = await inner.open(path, mode, { ...options, permissions: fileMode, user })
         checkMode(path, file)
         return file
       },
-      createDirectory: path => inner.createDirectory(path, { permissions: directoryModeFor(fileMode) }),
-      lock: (path, owner, options) => inner.lock(path, owner, { ...options, permissions: fileMode }),
+      createDirectory: path => inner.createDirectory(path, { permissions: directoryModeFor(fileMode), user }),
+      lock: (path, owner, options) => inner.lock(path, owner, { ...options, permissions: fileMode, user }),
     }
     if (inner.writerThread !== undefined)
       overrides.writerThread = async options => {
@@ -51,13 +52,23 @@ export function withFileMode(
   return wrap(fs)
 }
 
-/** Like `withFileMode`, using the mode of the file at `path`. Returns `fs` if that mode is unknown. */
-export async function withModeOf(fs: FileSystem, path: string): Promise<FileSystem> {
-  const file = await fs.open(path, 'read').catch(() => undefined) // Reported when the file is read.
-  if (file === undefined) return fs
-  const permissions = await Promise.resolve(file.identify?.().permissions).finally(() => file.close())
-  // The owner must be able to write the copy even if the original is read-only.
-  return permissions === undefined ? fs : withFileMode(fs, permissions | 0o600, () => undefined)
+/** Wraps `fs` so that new files get the mode of the file at `path` and, when running as root, its owner. */
+export async function withAccessOf(fs: FileSystem, path: string): Promise<FileSystem> {
+  const { permissions, user } = await inheritedAccess(fs, path)
+  return permissions === undefined ? fs : withFileMode(fs, permissions, () => undefined, user)
+}
+
+/**
+ * The mode and owner that new files should take from the file at `path`. `user` is set only if root is working on
+ * another user's file: root-owned files would lock that user out of the log. SQLite does the same for its journals.
+ */
+export async function inheritedAccess(fs: FileSystem, path: string): Promise<FileAccess> {
+  // An inaccessible file is reported when it is read.
+  const [file] = (await fs.identify?.([path]).catch(() => undefined)) ?? []
+  if (file?.kind !== 'file' || file.permissions === undefined) return {}
+  const isForeign = process.geteuid?.() === 0 && (file.user?.uid !== 0 || file.user.gid !== process.getegid?.())
+  // The owner must be able to write the new files even if the original is read-only.
+  return { permissions: file.permissions | 0o600, user: isForeign ? file.user : undefined }
 }
 
 /** Adds search permission wherever `fileMode` grants read permission. */

@@ -1,69 +1,90 @@
-import { sleep } from '../util/timers.js'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { isMissing } from './errno.js'
 import { readFully } from './transfer.js'
 import type { File, FileSystem } from './types.js'
 
-/** Who holds a log. Of all this only `nonce` decides something: whose text it is. */
+/** The record that a writer stores while it holds the lock. Optional fields are absent on platforms without them. */
 export interface LockOwner {
   pid: number
   host: string
-  /** Milliseconds since the Unix epoch. */
+  /** Start of the process, in milliseconds since the Unix epoch. */
   startedAt: number
-  /** Tells this start of the machine from others; where it can be had. */
-  boot?: string
-  /** Tells the process from later ones of the same id; where it can be had. */
-  process?: string
-  /** The PID namespace that both are of, where it can be had: containers may share the host's name and not see each other's processes. */
-  namespace?: string
-  /** The device that the log's directory lies on, as its holder sees it. */
-  device?: string
-  /** The inode of that directory. */
-  directory?: string
-  /** That of the lock's file, where it can be had: a copy of the file has another one. */
-  inode?: string
-  /** Random: two holders never write the same text. */
-  nonce?: string
+  /** The locking mechanism. Locks of different kinds do not exclude each other. */
+  kind?: string | undefined
+  /** Boot ID of the kernel. */
+  boot?: string | undefined
+  /** Start of the process in clock ticks, to detect PID reuse. */
+  process?: string | undefined
+  /** PID namespace. Containers can share a host name without seeing each other's processes. */
+  namespace?: string | undefined
+  /** Device number of the log directory, as the owner sees it. */
+  device?: string | undefined
+  /** Inode of the log directory. */
+  directory?: string | undefined
+  /** Inode of the lock file, to detect a copy. */
+  inode?: string | undefined
+  /** Random value that makes each record unique. */
+  nonce?: string | undefined
 }
 
-/** What is read of a lock's file, at most: far more than a holder writes. */
+/** The kind of the lock that `FileSystem.lock` takes. */
+export const DEFAULT_LOCK_KIND = process.platform === 'win32' ? 'share-mode' : 'flock'
+
 export const MAX_LOCK_TEXT_BYTES = 1024
 const ATTEMPTS = 5
 const PAUSE_MS = 10
 
-/** The text that `FileSystem.lock` writes into the lock's file. */
+/**
+ * The owner file holds the record when the lock file cannot: a custom lock may use the lock path for its own purposes,
+ * and on Windows other processes cannot read a locked file.
+ */
+export function ownerFilePath(lockPath: string): string {
+  return `${lockPath}-owner`
+}
+
 export function lockOwnerText(owner: LockOwner): string {
   return `${JSON.stringify(owner)}\n`
 }
 
-/**
- * The text a holder left in the lock's file; undefined where it cannot be read (Windows keeps others from reading a locked file). A
- * holder writes it just after it got the lock, so an unfinished text is looked at again for some tens of milliseconds.
- */
+/** Reads the record for the lock at `path`, retrying a partly written one. Undefined if none can be read. */
 export async function readLockOwner(fs: FileSystem, path: string): Promise<LockOwner | undefined> {
+  const read = (file: string) => readLockText(fs, file).catch(() => undefined)
   for (let attempt = 1; attempt <= ATTEMPTS; attempt++) {
-    const owner = parseLockOwner(await readLockText(fs, path))
+    const text = (await read(ownerFilePath(path))) ?? (await read(path))
+    if (!text) return undefined
+    const owner = parseLockOwner(text)
     if (owner) return owner
     await sleep(PAUSE_MS)
   }
   return undefined
 }
 
-/** What stands in the lock's file; nothing where it cannot be read. */
-export async function readLockText(fs: FileSystem, path: string): Promise<string> {
+/** Reads a lock file or owner file. Resolves to undefined if there is no regular file at `path`. */
+export async function readLockText(fs: FileSystem, path: string): Promise<string | undefined> {
+  const stats = await fs.stat(path)
+  if (stats?.kind !== 'file') return undefined
+  // Avoid opening the file: closing any descriptor would release a custom fcntl(2) lock on it.
+  if (stats.size === 0) return ''
   let file: File | undefined
   try {
     file = await fs.open(path, 'read')
     const bytes = Buffer.alloc(MAX_LOCK_TEXT_BYTES)
     return bytes.toString('utf8', 0, await readFully(file, bytes, bytes.length, 0))
-  } catch {
-    // Without the name the error it is wanted for is less helpful, and no less true.
-    return ''
+  } catch (error) {
+    if (isMissing(error)) return undefined
+    throw error
   } finally {
     await file?.close()
   }
 }
 
-/** Undefined for a text that no holder wrote, or not to its end. */
-export function parseLockOwner(text: string): LockOwner | undefined {
+export function readLockTextSync(file: File): string {
+  const bytes = Buffer.alloc(MAX_LOCK_TEXT_BYTES)
+  return bytes.toString('utf8', 0, file.readSync(bytes, 0, bytes.length, 0))
+}
+
+/** Returns undefined unless `text` is a complete record. */
+export function parseLockOwner(text = ''): LockOwner | undefined {
   let value: unknown
   try {
     value = JSON.parse(text)

@@ -16,59 +16,60 @@ import { WalError } from '../core/errors.js'
 import { isMissing, isNoSpace } from './errno.js'
 import { FlockError, flock } from './flock.js'
 import { MAX_LOCK_TEXT_BYTES } from './lock-text.js'
+import { setOwner } from './node/chown.js'
 import { isUnsyncedAt } from './node/direct-io.js'
 import type { LockOptions } from './types.js'
 
 /**
- * The one writer's lock is always the kernel's: it ends with the process, however that ends, so nothing is ever decided by a pid
- * or a time. One mechanism per platform, never two, because two kinds of lock do not see each other.
+ * The default writer lock. The kernel releases it when the process exits, so it never depends on a PID or a timeout.
  *
- * Linux: flock(2), by a child process. macOS, BSD: open(2) takes the same lock. Windows: the file is opened with no sharing.
+ * Linux uses flock(2). macOS and the BSDs take the same lock with O_EXLOCK. Windows opens the file without sharing.
  */
 type Outcome = { kind: 'held'; fd: number } | { kind: 'refused' }
-/** How the lock's file is opened, or made. */
-type How = { flags: number; permissions: number }
-/** Whether the file was made by this opening of it. */
+type OpenArgs = { flags: number; permissions: number }
+/** `isNew` is true if this call created the file. */
 type Opened = { fd: number; isNew: boolean }
 
 const truncateFd = promisify(ftruncate)
 
-/** Of the BSD family and macOS; Node has no names for them. */
+/** open(2) flags on macOS and the BSDs. Node has no constant for O_EXLOCK. */
 const BSD_O_NONBLOCK = 0x4
 const BSD_O_EXLOCK = 0x20
 /** libuv's UV_FS_O_EXLOCK on Windows: share mode 0. */
 const WINDOWS_O_EXLOCK = 0x10000000
 
-/** So often the file is another one by the time it is locked, before that is somebody's doing. */
+/** Attempts to lock a file that keeps being replaced. */
 const ATTEMPTS = 10
 const FILE_MODE = 0o600
-/** Left by whoever made the file and was not to take it: the next one is to be as careful. */
-const NOBODY = '{}\n'
+/** Written if we created the lock file but may not use it. An empty file would wrongly signal a clean release. */
+const UNKNOWN_OWNER = '{}\n'
 
 /**
- * Takes the lock and writes `owner` into the file; closing the descriptor is what frees it. Undefined when somebody else has it. Throws WAL_IO where no kernel lock can be had.
+ * Takes the lock and writes `owner` to the file. Closing the descriptor releases it. Resolves to undefined if it is
+ * already held, and throws WAL_IO if the platform or file system cannot lock.
  */
 export async function kernelLock(
   path: string,
   owner: string,
-  { mayTake, permissions = FILE_MODE }: LockOptions = {},
+  { mayTake, permissions = FILE_MODE, user }: LockOptions = {},
 ): Promise<{ fd: number; empty(): Promise<void> } | undefined> {
-  const taken = await takeNamed(path, permissions)
+  const taken = await lockCurrentFile(path, permissions)
   if (taken === undefined) return undefined
   const { fd, isNew } = taken
   let text = owner
   try {
-    // The umask may have taken something away.
+    // Restore bits that the umask cleared.
     if (isNew && permissions !== FILE_MODE) setMode(fd, permissions)
-    text = (await mayTake?.({ text: textIn(fd), isNew, inode: String(fstatSync(fd, { bigint: true }).ino) })) ?? owner
+    if (isNew) setOwner(fd, user)
+    text = (await mayTake?.({ text: readText(fd), isNew, inode: String(fstatSync(fd, { bigint: true }).ino) })) ?? owner
     ftruncateSync(fd, 0)
     writeSync(fd, text, 0)
-    // A mount may keep what is written to itself until a sync: then another view of the same files would show a lock that nobody holds.
+    // A FUSE mount may buffer the record until fsync, which would hide the owner from other mounts.
     if (isUnsyncedAt(path)) fdatasyncSync(fd)
   } catch (error) {
-    // The text is for messages only: a full disk must not keep the log shut that has something to remove from it.
+    // The lock works without the record. A log on a full disk must still open so that it can be truncated.
     if (!isNoSpace(error)) {
-      if (isNew) leaveToNobody(fd)
+      if (isNew) markOwnerUnknown(fd)
       closeSync(fd)
       throw error
     }
@@ -76,20 +77,20 @@ export async function kernelLock(
   return { fd, empty: () => empty(fd, text) }
 }
 
-function leaveToNobody(fd: number): void {
+function markOwnerUnknown(fd: number): void {
   try {
-    writeSync(fd, NOBODY, 0)
+    writeSync(fd, UNKNOWN_OWNER, 0)
   } catch {
-    // A full disk, perhaps. Why the lock was not taken is what counts.
+    // Do not mask the original error.
   }
 }
 
-/** An empty file says that nobody holds it, unless its text is somebody else's by now. */
+/** Empties the file to record a clean release, unless another writer has overwritten it. */
 async function empty(fd: number, owner: string): Promise<void> {
-  if (textIn(fd) === owner) await truncateFd(fd, 0)
+  if (readText(fd) === owner) await truncateFd(fd, 0)
 }
 
-/** Where modes are not kept, other users cannot tell that somebody has the log; nobody else depends on it. */
+/** Best effort. The mode only lets other users read the record. */
 function setMode(fd: number, permissions: number): void {
   try {
     fchmodSync(fd, permissions)
@@ -98,27 +99,24 @@ function setMode(fd: number, permissions: number): void {
   }
 }
 
-function textIn(fd: number): string {
+function readText(fd: number): string {
   const bytes = Buffer.alloc(MAX_LOCK_TEXT_BYTES)
   return bytes.toString('utf8', 0, readSync(fd, bytes, 0, bytes.length, 0))
 }
 
-/**
- * Takes the lock of the file that has the name once it is locked: one that lost its name between being opened and being locked
- * excludes nobody.
- */
-async function takeNamed(path: string, permissions: number): Promise<Opened | undefined> {
+/** Locks the file at `path`. Retries if it was replaced between open and lock, since that lock would exclude no one. */
+async function lockCurrentFile(path: string, permissions: number): Promise<Opened | undefined> {
   for (let attempt = 1; attempt <= ATTEMPTS; attempt++) {
-    const isNew = !isThere(path)
+    const isNew = !exists(path)
     const outcome = await takeLock(path, permissions)
     if (outcome.kind === 'refused') return undefined
-    if (isNamed(path, outcome.fd)) return { fd: outcome.fd, isNew }
+    if (isAtPath(path, outcome.fd)) return { fd: outcome.fd, isNew }
     closeSync(outcome.fd)
   }
-  throw noLock(path, 'it was replaced again and again while it was being locked')
+  throw lockError(path, 'the file was replaced repeatedly')
 }
 
-function isThere(path: string): boolean {
+function exists(path: string): boolean {
   try {
     lstatSync(path)
     return true
@@ -128,7 +126,7 @@ function isThere(path: string): boolean {
   }
 }
 
-function isNamed(path: string, fd: number): boolean {
+function isAtPath(path: string, fd: number): boolean {
   const held = fstatSync(fd, { bigint: true })
   const named = lstatSync(path, { bigint: true, throwIfNoEntry: false })
   return named !== undefined && named.dev === held.dev && named.ino === held.ino
@@ -136,48 +134,49 @@ function isNamed(path: string, fd: number): boolean {
 
 async function takeLock(path: string, permissions: number): Promise<Outcome> {
   const flags = constants.O_RDWR | constants.O_CREAT | (constants.O_NOFOLLOW ?? 0)
-  const how = { flags, permissions }
+  const args = { flags, permissions }
   switch (process.platform) {
     case 'linux':
     case 'android':
-      return lockByFlock(path, how)
+      return lockByFlock(path, args)
     case 'darwin':
     case 'freebsd':
     case 'openbsd':
     case 'netbsd':
-      return lockByOpening(path, { ...how, flags: flags | BSD_O_EXLOCK | BSD_O_NONBLOCK }, ['EAGAIN', 'EWOULDBLOCK'])
+      return lockByOpening(path, { ...args, flags: flags | BSD_O_EXLOCK | BSD_O_NONBLOCK }, ['EAGAIN', 'EWOULDBLOCK'])
     case 'win32':
-      return lockByOpening(path, { ...how, flags: flags | WINDOWS_O_EXLOCK }, ['EBUSY'])
+      return lockByOpening(path, { ...args, flags: flags | WINDOWS_O_EXLOCK }, ['EBUSY'])
     default:
-      throw noLock(path, `there is none for ${process.platform}`)
+      throw lockError(path, `platform ${process.platform} is not supported`)
   }
 }
 
-function lockByOpening(path: string, { flags, permissions }: How, refusals: readonly string[]): Outcome {
+function lockByOpening(path: string, { flags, permissions }: OpenArgs, busyCodes: readonly string[]): Outcome {
   try {
     return { kind: 'held', fd: openSync(path, flags, permissions) }
   } catch (error) {
     const code = (error as NodeJS.ErrnoException).code
-    if (code !== undefined && refusals.includes(code)) return { kind: 'refused' }
-    if (code === 'ENOTSUP' || code === 'EOPNOTSUPP') throw noLock(path, 'its file system has no locks', error)
+    if (code !== undefined && busyCodes.includes(code)) return { kind: 'refused' }
+    if (code === 'ENOTSUP' || code === 'EOPNOTSUPP')
+      throw lockError(path, 'the file system does not support locks', error)
     throw error
   }
 }
 
-async function lockByFlock(path: string, { flags, permissions }: How): Promise<Outcome> {
+async function lockByFlock(path: string, { flags, permissions }: OpenArgs): Promise<Outcome> {
   const fd = openSync(path, flags | constants.O_NONBLOCK, permissions)
   try {
-    if (!fstatSync(fd).isFile()) throw noLock(path, 'it is not a regular file')
+    if (!fstatSync(fd).isFile()) throw lockError(path, 'it is not a regular file')
     if (await flock(fd)) return { kind: 'held', fd }
   } catch (error) {
     closeSync(fd)
-    throw error instanceof FlockError ? noLock(path, error.message, error.cause) : error
+    throw error instanceof FlockError ? lockError(path, error.message, error.cause) : error
   }
   closeSync(fd)
   return { kind: 'refused' }
 }
 
-function noLock(path: string, reason: string, cause?: unknown): WalError {
-  const message = `Cannot take the kernel's lock on '${path}': ${reason}. Pass the option 'lock' to bring a lock of your own.`
+function lockError(path: string, reason: string, cause?: unknown): WalError {
+  const message = `Cannot lock '${path}': ${reason}. Alternatively, supply a custom lock with the option 'lock'.`
   return new WalError('WAL_IO', message, { cause })
 }

@@ -4,6 +4,7 @@ import { WalError } from '../core/errors.js'
 import type { BigIntStats, Callback, Calls, FileCalls, Stats } from './calls.js'
 import { isMissing } from './errno.js'
 import { kernelLock } from './lock.js'
+import { ignoreUnsupported, setOwner } from './node/chown.js'
 import { directIoAt } from './node/direct-io.js'
 import { isLocked } from './node/locked.js'
 import type { File, FileSystem, Identity, OpenMode, OpenOptions } from './types.js'
@@ -47,13 +48,20 @@ export const nodeFileSystem: FileSystem = {
   list: directory => promises.readdir(directory),
   listSync: directory => readdirSync(directory),
 
-  async createDirectory(path, { permissions } = {}) {
+  async createDirectory(path, { permissions, user } = {}) {
     const mode = permissions ?? DIRECTORY_MODE
     await promises.mkdir(path, { mode })
     // Restore bits that the umask cleared. A umask of 0177 would make the directory inaccessible to its owner.
     const found = (await promises.lstat(path)).mode
     const inherited = found & SET_GROUP_ID
-    if ((found & mode) !== mode) await promises.chmod(path, mode | inherited).catch(ignoreUnsupportedChmod)
+    if ((found & mode) !== mode) await promises.chmod(path, mode | inherited).catch(ignoreUnsupported)
+    if (user === undefined) return
+    const fd = openSync(path, constants.O_RDONLY | constants.O_DIRECTORY | constants.O_NOFOLLOW)
+    try {
+      setOwner(fd, user)
+    } finally {
+      closeSync(fd)
+    }
   },
 
   removeDirectory: path => promises.rmdir(path),
@@ -205,6 +213,22 @@ class NodeFile implements File {
     return this.#run<void>(done => this.#calls.ftruncate(this.#fd, length, done))
   }
 
+  /** Node exposes FICLONE only through copyFile(). The /proc paths make it use the open files, even deleted ones. */
+  async cloneFrom(source: File): Promise<boolean> {
+    // Deno's descriptor numbers are not the kernel's.
+    if (process.platform !== 'linux' || 'Deno' in globalThis || !(#fd in source) || source.#closing) return false
+    const { permissions = FILE_MODE } = this.identify()
+    const [from, to] = [`/proc/self/fd/${source.#fd}`, `/proc/self/fd/${this.#fd}`]
+    const clone = this.#run<void>(done => nodeFs.copyFile(from, to, constants.COPYFILE_FICLONE_FORCE, done))
+    const isCloned = await clone.then(
+      () => true,
+      () => false,
+    )
+    // copyFile() applies the source's mode, even if it then fails.
+    await this.#run<void>(done => this.#calls.fchmod(this.#fd, permissions, done)).catch(ignoreUnsupported)
+    return isCloned
+  }
+
   writeSync(buffer: Uint8Array, offset: number, length: number, position: number): number {
     return this.#blocking(() => this.#calls.writeSync(this.#fd, buffer, offset, length, position))
   }
@@ -295,7 +319,7 @@ async function openRegular(
   calls: Calls,
   path: string,
   mode: OpenMode,
-  { direct = false, permissions }: OpenOptions = {},
+  { direct = false, permissions, user }: OpenOptions = {},
 ): Promise<File> {
   if (direct && O_DIRECT === undefined)
     throw errnoError('EINVAL', -22, 'direct I/O is not supported on this platform', path)
@@ -311,17 +335,13 @@ async function openRegular(
     const stats = calls.fstatSync(fd)
     assertRegularFile(path, stats)
     if (permissions !== undefined && mode === 'create' && (stats.mode & PERMISSIONS) !== permissions)
-      await toPromise(done => calls.fchmod(fd, permissions, done)).catch(ignoreUnsupportedChmod)
+      await toPromise(done => calls.fchmod(fd, permissions, done)).catch(ignoreUnsupported)
+    if (mode === 'create') setOwner(fd, user)
     return new NodeFile(calls, { path, fd, size: stats.size })
   } catch (error) {
     await toPromise(done => calls.close(fd, done))
     throw error
   }
-}
-
-/** File systems without permission bits may reject chmod. Callers that care check the resulting mode. */
-function ignoreUnsupportedChmod(error: NodeJS.ErrnoException): void {
-  if (error.code !== 'EPERM' && error.code !== 'ENOTSUP' && error.code !== 'ENOSYS') throw error
 }
 
 /** Linux creates the file before it rejects O_DIRECT, so the failed open leaves an empty file. */
@@ -365,7 +385,7 @@ function noneIfMissing(error: unknown): undefined {
   throw error
 }
 
-function toIdentity({ mode, dev, ino, nlink, size, mtimeNs }: BigIntStats): Identity {
+function toIdentity({ mode, dev, ino, nlink, uid, gid, size, mtimeNs }: BigIntStats): Identity {
   const stats = { mode: Number(mode), size: Number(size) }
   const kind = hasType(stats, constants.S_IFREG) ? 'file' : hasType(stats, constants.S_IFDIR) ? 'directory' : 'other'
   return {
@@ -373,6 +393,7 @@ function toIdentity({ mode, dev, ino, nlink, size, mtimeNs }: BigIntStats): Iden
     device: dev,
     inode: ino,
     links: nlink,
+    user: { uid: Number(uid), gid: Number(gid) },
     size: stats.size,
     ...permissionBits(stats),
     modifiedNs: mtimeNs,

@@ -23,7 +23,7 @@ export interface FileSystem {
   /**
    * Creates one directory with `permissions` (default 0700), regardless of the umask. Fails with EEXIST if it exists.
    */
-  createDirectory(path: string, options?: { permissions?: number }): Promise<void>
+  createDirectory(path: string, options?: FileAccess): Promise<void>
   /** Removes an empty directory. If not implemented, a failed backup leaves an empty staging directory. */
   removeDirectory?(path: string): Promise<void>
   /** Like lstat(2) for each path. A missing path gives undefined. */
@@ -55,8 +55,7 @@ export interface FileSystem {
   /** Free bytes available to this user, or undefined if unknown. */
   freeBytes?(directory: string): Promise<number | undefined>
   /**
-   * Reports whether the lock is held, or undefined if unknown. It must not take the lock, because that could make a
-   * starting writer fail.
+   * Reports whether the lock is held, or undefined if unknown. It must not make a starting writer fail.
    */
   isLocked?(path: string): Promise<boolean | undefined>
   /**
@@ -78,16 +77,20 @@ export interface FileSystem {
  */
 export type DirectIo = 'direct' | 'cached' | 'unsynced'
 
-export interface OpenOptions {
-  /** Bypass the page cache and make each write durable (O_DIRECT, O_DSYNC). Fails with EINVAL if unsupported. */
-  direct?: boolean
-  /** Mode of a created file, applied regardless of the umask. Default 0600. */
-  permissions?: number
+/** Mode and owner for a file or directory that a call creates. */
+export interface FileAccess {
+  /** Permission bits, applied regardless of the umask. Default: 0600 for files and 0700 for directories. */
+  permissions?: number | undefined
+  /** Default: the current user. Only root can choose another. */
+  user?: { uid: number; gid: number } | undefined
 }
 
-export interface LockOptions {
-  /** Mode of the lock file if it is created. Default 0600. */
-  permissions?: number
+export interface OpenOptions extends FileAccess {
+  /** Bypass the page cache and make each write durable (O_DIRECT, O_DSYNC). Fails with EINVAL if unsupported. */
+  direct?: boolean
+}
+
+export interface LockOptions extends FileAccess {
   /**
    * Called after the lock is acquired and before the file is written. Resolve to the text to write instead of `owner`,
    * or reject to release the lock.
@@ -121,6 +124,7 @@ export interface Identity {
   readonly size: number
   /** Permission bits. Undefined on platforms without them. */
   readonly permissions?: number
+  readonly user?: FileAccess['user']
   /** Nanoseconds since the Unix epoch. */
   readonly modifiedNs: bigint
 }
@@ -142,6 +146,8 @@ export interface File {
   /** Makes the contents and size durable, like fdatasync(2). */
   sync(): Promise<void>
   truncate(length: number): Promise<void>
+  /** Makes this empty file a copy-on-write clone (reflink) of `source`. Resolves to false if that is not possible. */
+  cloneFrom?(source: File): Promise<boolean>
   /**
    * Blocking forms, required by `appendSync`. Implement all four or none. They are never called while another
    * modification of the file is in flight.

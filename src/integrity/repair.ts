@@ -13,15 +13,16 @@ import type {
   RepairedConsumer,
   RepairReport,
   VerifyOptions,
+  WalOptions,
 } from '../core/types.js'
 import { checkArgument, checkOptions, invalidOption, oneOf, rules } from '../core/validate.js'
-import { withModeOf } from '../file-system/file-mode.js'
+import { withAccessOf } from '../file-system/file-mode.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import type { FileSystem } from '../file-system/types.js'
 import { StagingDirectory } from '../segments/backup/staging-directory.js'
-import { readCatalog } from '../segments/catalog/load.js'
-import { CONSUMERS_NAME, classifyNames, MANIFEST_NAME } from '../segments/model/name.js'
+import { assertIsLog } from '../segments/catalog/load.js'
+import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
 import { ContentReader } from '../segments/reading/direct-reader.js'
 import { takeLock } from '../segments/writing/lock.js'
 import { abortable } from '../util/abort.js'
@@ -45,6 +46,10 @@ export interface RepairOptions {
   output?: string | undefined
   signal?: AbortSignal | undefined
   onProgress?: ((progress: Progress) => void) | undefined
+  /** As in `WalOptions`. */
+  lock?: WalOptions['lock']
+  /** As in `WalOptions`. */
+  forceUnlock?: boolean | undefined
   /** A file system from walrus-wal/testing. Default: the real file system. */
   fileSystem?: unknown
 }
@@ -53,6 +58,8 @@ const optionRules = {
   strategy: { ...oneOf('truncate-at-damage', 'salvage'), required: true as const },
   dryRun: rules.boolean,
   output: rules.path,
+  lock: rules.lock,
+  forceUnlock: rules.boolean,
   signal: rules.signal,
   onProgress: rules.function,
   fileSystem: rules.fileSystem,
@@ -165,23 +172,29 @@ async function assertOutputAbsent({ fs, output }: Repair): Promise<void> {
 /** A log on a read-only mount, or one that this user can only read, is repaired without the lock. */
 const NOT_WRITABLE = new Set(['EROFS', 'EACCES', 'EPERM'])
 
-async function lockSource({ fs, clock, directory }: Repair): Promise<() => Promise<void>> {
+async function lockSource({
+  fs,
+  clock,
+  directory,
+  options: { lock, forceUnlock },
+}: Repair): Promise<() => Promise<void>> {
   // Check first, because locking would create a lock file in a directory that is not a log.
   await assertIsLog(fs, directory)
-  const lockOptions = { lock: undefined, timeoutMs: 0, signal: undefined, advice: 'Stop the writer before repairing.' }
+  const lockOptions = {
+    lock,
+    forceUnlock,
+    timeoutMs: 0,
+    signal: undefined,
+    advice: 'Stop the writer before repairing.',
+  }
   try {
-    return (await takeLock({ fs, clock, directory, ...lockOptions })).release
+    const owned = await withAccessOf(fs, `${directory}/${MANIFEST_NAME}`)
+    return (await takeLock({ fs: owned, clock, directory, ...lockOptions })).release
   } catch (error) {
     const { cause } = error as { cause?: NodeJS.ErrnoException }
     if (NOT_WRITABLE.has(String(cause?.code))) return async () => undefined
     throw error
   }
-}
-
-async function assertIsLog(fs: FileSystem, directory: string): Promise<void> {
-  const found = await fs.stat(directory)
-  const { hasManifest, segments } = found === undefined ? classifyNames([]) : await readCatalog(fs, directory)
-  if (!hasManifest && segments.length === 0) throw new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
 }
 
 /** `passes` is the total number of passes over the log, used to scale progress. */
@@ -195,15 +208,12 @@ function examine({ fs, directory, options: { signal, onProgress } }: Repair, pas
 async function writeRepairedLog(request: Repair, examined: LogExamination): Promise<RepairReport> {
   const { output } = request
   const newest = examined.survey.files.at(-1)?.path ?? `${request.directory}/${MANIFEST_NAME}`
-  // Copy the file mode so that followers running as other users keep their access.
-  const fs = await withModeOf(request.fs, newest)
+  // Copy the mode and owner so that the service and its followers keep their access.
+  const fs = await withAccessOf(request.fs, newest)
   const repair = { ...request, fs }
   const staging = await StagingDirectory.begin(fs, output, { what: 'repair', refusal: 'WAL_INVALID_OPTION' })
   try {
-    const report = await repairTo(repair, examined, staging.path)
-    await assertOutputAbsent(repair)
-    await staging.publish()
-    return report
+    return await repairTo(repair, examined, staging)
   } catch (error) {
     await staging.discard()
     throw error
@@ -211,20 +221,25 @@ async function writeRepairedLog(request: Repair, examined: LogExamination): Prom
 }
 
 /** Writes the repaired log to `target`, or only computes the report if `target` is undefined. */
-async function repairTo(repair: Repair, examined: LogExamination, target: string | undefined): Promise<RepairReport> {
+async function repairTo(
+  repair: Repair,
+  examined: LogExamination,
+  target: StagingDirectory | undefined,
+): Promise<RepairReport> {
   const { strategy } = repair.options
   const { logId } = examined.survey.manifest
   const checkpoints = await examineCheckpoints(repair.fs, `${repair.directory}/${CONSUMERS_NAME}`, logId)
   const findings = [...withInferredFirstIndex(examined), ...checkpoints]
   const epochs = collectEpochs(repair.fs, examined)
   const plan = withoutTruncatedEntries(planRepair(examined, findings, strategy), epochs, { fs: repair.fs, examined })
-  const log = target === undefined ? undefined : createLog(repair, target, { examined, plan, epochs })
+  const log = target === undefined ? undefined : createLog(repair, target.path, { examined, plan, epochs })
   try {
     const { recovered, reachedEnd } = await copyAll(repair, examined, plan, log)
     const firstRecovered = recovered[0]?.firstIndex ?? plan.firstIndex
-    await log?.finish(firstRecovered, plan.firstIndex)
+    const manifest = await log?.finish(firstRecovered, plan.firstIndex)
     const lastIndex = recovered.at(-1)?.lastIndex ?? plan.firstIndex - 1
     const consumers = await copyCheckpoints(repair, { examined, epochs, lastIndex }, log)
+    if (manifest !== undefined) await target?.publishLog(manifest, () => assertOutputAbsent(repair))
     return {
       dryRun: target === undefined,
       strategy,

@@ -1,12 +1,12 @@
 import { randomBytes } from 'node:crypto'
-import { encodeManifest, MANIFEST_MAGIC } from '../codec/metadata/manifest.js'
+import type { Manifest } from '../codec/metadata/manifest.js'
 import { type Epoch, type Format, type FormatName, LATEST_VERSION, type SegmentHeader } from '../codec/record/format.js'
 import { writeFully } from '../file-system/transfer.js'
-import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { File, FileSystem } from '../file-system/types.js'
-import { predecessorOf, recoveryPointAt } from '../segments/model/ends.js'
+import { closedManifest } from '../segments/backup/staging-directory.js'
+import { predecessorOf } from '../segments/model/ends.js'
 import { epochAt } from '../segments/model/epoch.js'
-import { MANIFEST_NAME, segmentName } from '../segments/model/name.js'
+import { segmentName } from '../segments/model/name.js'
 import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
 import { type CommitContent, writeCommit } from './write-commit.js'
 
@@ -130,19 +130,14 @@ export class RepairedLog {
     await this.close()
   }
 
-  /** Syncs everything and writes a clean-shutdown manifest. `nextIndex` is used only if the log is empty. */
-  async finish(firstIndex: number, nextIndex: number): Promise<void> {
-    const { fs, directory, logId, formatName: format, encoding } = this.#config
+  /** Syncs the last segment and returns the log's manifest. `nextIndex` is used only if the log is empty. */
+  async finish(firstIndex: number, nextIndex: number): Promise<Manifest> {
+    const { logId, formatName: format, encoding } = this.#config
     this.#beginOwnEpoch(this.lastIndex + 1)
     if (this.#current === undefined) this.#file = await this.#begin(nextIndex)
     await this.seal()
-    const recoveryPoint = recoveryPointAt(this.#id, this.#current!.end)
-    const common = { logId, format, encoding, epochs: [...this.#epochs], newestId: this.#id, recoveryPoint }
-    const manifest = encodeManifest({ ...common, firstIndex, closed: true, backup: false })
-    const path = `${directory}/${MANIFEST_NAME}`
-    const file = await TwoSlotFile.create(fs, path, MANIFEST_MAGIC, manifest, { sync: true })
-    await file.close()
-    await fs.syncDirectory(directory)
+    const log = { logId, format, encoding, epochs: [...this.#epochs], firstIndex, backup: false }
+    return closedManifest(log, { id: this.#id, end: this.#current!.end })
   }
 
   async close(): Promise<void> {

@@ -5,7 +5,7 @@ import type { BackupReport } from '../core/types.js'
 import { unwrap } from '../file-system/file-mode.js'
 import { ioError } from '../file-system/io-error.js'
 import type { FileSystem } from '../file-system/types.js'
-import { writeBackup } from '../segments/backup/backup.js'
+import { durablePrefix, writeBackup } from '../segments/backup/backup.js'
 import type { StoreSnapshot } from '../segments/model/segment.js'
 import { ScanFailure } from '../segments/reading/scan.js'
 import type { Clock } from '../util/clock.js'
@@ -54,7 +54,7 @@ export class Backups {
     await Promise.all(this.#running)
   }
 
-  async #write(target: string, { signal, onProgress }: BackupOptions): Promise<BackupReport> {
+  async #write(target: string, { signal, onProgress, hardLinks = false }: BackupOptions): Promise<BackupReport> {
     const { fs, clock, writing, pin } = this.#host
     const { directory, format } = writing.store
     const startedAt = clock.monotonic()
@@ -67,19 +67,19 @@ export class Backups {
       )
     busy.add(target)
     const unpin = pin()
-    const assertWanted = () => {
+    const throwIfAborted = () => {
       if (this.#closed) throw logClosed(directory)
       signal?.throwIfAborted()
     }
     try {
-      assertWanted()
+      throwIfAborted()
       const content = await writeBackup({
         fs,
-        format,
+        hardLinks,
         source: directory,
         target,
-        takeSnapshot: () => takeSnapshot(writing),
-        assertWanted,
+        takeSnapshot: async () => durablePrefix(fs, format, await takeSnapshot(writing)),
+        throwIfAborted,
         onProgress: bytes => onProgress?.({ ...bytes, unit: 'bytes' }),
       })
       return { directory: target, ...content, durationMs: clock.monotonic() - startedAt }

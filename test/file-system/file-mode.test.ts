@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import type { Wal, WalOptions } from '../../src/core/types.js'
-import { withModeOf } from '../../src/file-system/file-mode.js'
+import { withAccessOf } from '../../src/file-system/file-mode.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { repairWal } from '../../src/index.js'
@@ -132,7 +132,7 @@ describe.runIf(isPosix)('fileMode', () => {
 })
 
 it('keeps no mode of a file that cannot be opened, and goes on', async () => {
-  expect(await withModeOf(nodeFileSystem, join(base, 'gone.wal'))).toBe(nodeFileSystem)
+  expect(await withAccessOf(nodeFileSystem, join(base, 'gone.wal'))).toBe(nodeFileSystem)
 })
 
 /** Follows the log as another user, up to the entry wanted. The first call loads the log's code, which that user need not be able to read. */

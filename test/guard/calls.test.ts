@@ -52,7 +52,7 @@ describe('a commit', () => {
       for (let i = 0; i < 20; i++) await wal.append(entry)
       expect([counting.calls(WRITES), counting.calls(SYNCS)]).toEqual([20, 20 * syncs])
       // Each periodic ownership check opens the segment twice.
-      const ownershipChecks = counting.calls(/^identify/)
+      const ownershipChecks = counting.calls(/^(identify|readSync manifest)/)
       const others = counting.calls(/manifest|syncDirectory|open|rename|truncate/)
       expect(others, counting.toString()).toBeLessThanOrEqual(2 * ownershipChecks)
     },
@@ -129,7 +129,7 @@ describe('a rotation', () => {
       await wal.append(entry)
       counting.clear()
       await wal.rotate()
-      costs.push(counting.calls(/^(?!identify|.*mark)/))
+      costs.push(counting.calls(/^(?!identify|readSync manifest|.*mark)/))
       // Ownership checks run before the link, before the manifest update and periodically.
       expect(counting.calls(/^identify/), counting.toString()).toBeLessThanOrEqual(14)
     }

@@ -159,7 +159,7 @@ class SimulatedThread implements Thread {
 function toBigIntStatus({ kind, device, inode, links, size, modifiedNs }: Identity): BigIntStats {
   const kinds = { file: constants.S_IFREG, directory: constants.S_IFDIR, other: constants.S_IFLNK }
   const mode = BigInt(kinds[kind])
-  return { mode, size: BigInt(size), dev: device, ino: inode, nlink: links, mtimeNs: modifiedNs }
+  return { mode, size: BigInt(size), dev: device, ino: inode, uid: 0n, gid: 0n, nlink: links, mtimeNs: modifiedNs }
 }
 
 interface ThreadOptions {

@@ -177,12 +177,12 @@ describe('the writer thread', () => {
   })
 
   test.each([
-    ['ends at once', 'process.exit(7)', /ended at once/],
+    ['ends at once', 'process.exit(7)', /exited during startup/],
     ['throws at once', "throw new Error('not in here')", /not in here/],
     [
       'has open files of its own',
       "require('fs').fstatSync = () => { throw Object.assign(new Error('EBADF: bad file descriptor'), { code: 'EBADF' }) }",
-      /do not share open files/,
+      /do not share file descriptors/,
     ],
   ])('that %s refuses the opening too, and is gone', async (_how, prelude, message) => {
     next.prelude = prelude

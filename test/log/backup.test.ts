@@ -50,8 +50,8 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', testedFo
       directory: '/copy',
       firstIndex: 1,
       lastIndex: 8,
-      linkedSegments: 2,
-      copiedSegments: 1,
+      linkedSegments: 0,
+      copiedSegments: 3,
     })
     expect(report.bytes).toBe(wal.stats().usedBytes)
     await fill(wal, 2)
@@ -112,7 +112,7 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', testedFo
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 8)
     fs.failNth(1, { error: 'EXDEV', sticky: true, filter: ({ kind }) => kind === 'link' })
-    expect(await wal.backup('/copy')).toMatchObject({ linkedSegments: 0, copiedSegments: 3 })
+    expect(await wal.backup('/copy', { hardLinks: true })).toMatchObject({ linkedSegments: 0, copiedSegments: 3 })
     fs.clearFaults()
     expect(await contents(await openIn('/copy', { fileSystem: fs }))).toEqual(expected(1, 8))
   })
@@ -345,7 +345,7 @@ describe('a backup is rejected', () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fs.createDirectory('/copy')
-    expect((await walError(wal.backup('/copy'), 'WAL_IO')).message).toContain('is there already')
+    expect((await walError(wal.backup('/copy'), 'WAL_IO')).message).toContain('already exists')
     expect((await walError(wal.backup('/missing/copy'), 'WAL_IO')).message).toContain('/missing')
   })
 
@@ -392,9 +392,9 @@ describe('a running backup rejects', () => {
     const gate = new Promise<void>(resolve => {
       release = resolve
     })
-    let linked = 0
-    fs.slow = ({ kind }) => (kind === 'link' && linked++ === 1 ? gate : undefined)
-    return { fs, wal, release, reached: () => linked > 1 }
+    let copies = 0
+    fs.slow = ({ kind, path }) => (kind === 'create' && path.endsWith('.wal') && copies++ === 0 ? gate : undefined)
+    return { fs, wal, release, reached: () => copies > 0 }
   }
 
   it('with the abort reason and removes its files', async () => {
@@ -474,7 +474,7 @@ describe('a backup on a real file system', () => {
   it('hard-links sealed segments and survives their deletion from the log', async () => {
     const wal = await openIn(join(directory, 'log'))
     await fill(wal, 8)
-    const report = await wal.backup(join(directory, 'copy'))
+    const report = await wal.backup(join(directory, 'copy'), { hardLinks: true })
     expect(report).toMatchObject({ linkedSegments: 2, copiedSegments: 1 })
     const shared = wal.segments()[0]?.path ?? ''
     expect((await stat(shared)).nlink).toBe(2)
@@ -503,7 +503,7 @@ describe('a backup on a real file system', () => {
     expect(await readdir(join(directory, 'copy.tmp'))).toContain('manifest')
     isDying = false
     await wal.backup(join(directory, 'copy'))
-    expect((await stat(segment)).nlink).toBe(2)
+    expect((await stat(segment)).nlink).toBe(1)
     expect((await readdir(directory)).sort()).toEqual(['copy', 'log'])
     expect(await readdir(join(directory, 'copy'))).not.toContain('draft.tmp')
     expect(await contents(await openIn(join(directory, 'copy')))).toEqual(expected(1, 4))

@@ -66,7 +66,9 @@ describe('opening the files of a log', () => {
     const { store, report } = await openStore(storeContext(fs))
     expect(report).toMatchObject({ clean: true, copiedEntries: 0 })
     expect([store.segments.length, store.active.lastIndex]).toEqual([1, 3])
-    expect(seen.filter(one => /^(write|rename|link|unlink|create)/.test(one) && !one.endsWith(' mark'))).toEqual([])
+    expect(seen.filter(one => /^(write|rename|link|unlink|create)/.test(one) && !one.endsWith(' watermark'))).toEqual(
+      [],
+    )
     await store.close(false)
   })
 

@@ -103,7 +103,7 @@ describe('a writer that sees the same files through another mount', () => {
     const second = await openHere({ fileSystem: otherView })
     expect(second.lastIndex).toBe(1)
     const error = await walError(first.append('two'), 'WAL_FAILED')
-    expect(error.message).toMatch(/lock was taken by another writer, and process \d+ on .+ has the log there now/)
+    expect(error.message).toMatch(/lock was taken by another writer, and process \d+/)
     expect(await second.append('two')).toBe(2)
     await first.close()
     // The text of the one that has the log now is left alone.

@@ -84,7 +84,7 @@ const incidents: [string, RegExp, () => void][] = [
   ['the directory is moved', /log was moved away/, () => renameSync(directory, join(base, 'elsewhere'))],
   [
     'another directory takes its place',
-    /log is another directory by now/,
+    /log is now a different directory/,
     () => {
       renameSync(directory, join(base, 'elsewhere'))
       mkdirSync(directory)
@@ -92,19 +92,15 @@ const incidents: [string, RegExp, () => void][] = [
   ],
   ['the lock is removed', /lock was removed/, () => unlinkSync(at('lock'))],
   ['the lock is replaced', /lock was replaced/, () => replace(at('lock'))],
-  ['the lock is emptied', /lock was written over/, () => truncateSync(at('lock'))],
+  ['the lock is emptied', /lock was overwritten/, () => truncateSync(at('lock'))],
   [
     'another writer has the lock through another view',
-    /lock was taken by another writer, and process 12345 on elsewhere has the log/,
+    /lock was taken by another writer, and process 12345 on elsewhere/,
     () => writeFileSync(at('lock'), JSON.stringify({ pid: 12345, host: 'elsewhere', startedAt: 1, nonce: 'another' })),
   ],
   ['the manifest is removed', /manifest was removed/, () => unlinkSync(at('manifest'))],
   ['the manifest is replaced', /manifest was replaced/, () => replace(at('manifest'))],
-  [
-    'the manifest is truncated',
-    /manifest was truncated: it has 0 bytes, of at least 8192/,
-    () => truncateSync(at('manifest')),
-  ],
+  ['the manifest is truncated', /manifest was truncated: it has 0 bytes/, () => truncateSync(at('manifest'))],
   ['the mark is removed', /watermark was removed/, () => unlinkSync(at('watermark'))],
   ['the mark is replaced', /watermark was replaced/, () => replace(at('watermark'))],
   ['the mark is moved', /watermark was moved away/, () => renameSync(at('watermark'), at('watermark.old'))],
@@ -210,7 +206,7 @@ describe('a writer', () => {
       writeSync(taken, Buffer.alloc(10_000, 'theirs'))
       clock.block(500)
       const error = await walError(wal.append('after'), 'WAL_FAILED')
-      expect(error.message).toMatch(/other code in this process has closed it/)
+      expect(error.message).toMatch(/lost its descriptor/)
       const before = readFileSync(theirs)
       await wal.close()
       expect(readFileSync(theirs).equals(before)).toBe(true)

@@ -128,7 +128,9 @@ describe('the files of an open log', () => {
     expect(fs.contents(store.active.path)).toEqual(bytes)
     const { end } = store.active
     expect(() => store.advance(end)).toThrow(expect.objectContaining({ code: 'WAL_INTERNAL' }))
-    expect(() => store.advance({ ...end, offset: end.offset + 8 })).toThrow(/was to move/)
+    expect(() => store.advance({ ...end, offset: end.offset + 8 })).toThrow(
+      expect.objectContaining({ code: 'WAL_INTERNAL' }),
+    )
     await store.close(true)
   })
 })

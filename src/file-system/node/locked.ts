@@ -1,25 +1,55 @@
+import { closeSync, constants, openSync, statSync } from 'node:fs'
 import { readFile, stat } from 'node:fs/promises'
+import { dirname } from 'node:path'
+import { flockShared } from '../flock.js'
 import { isInPlace, isWithinSight, mayLive } from '../lock-owner.js'
-import { readLockOwner } from '../lock-text.js'
+import { DEFAULT_LOCK_KIND, type LockOwner, readLockOwner } from '../lock-text.js'
 import type { FileSystem } from '../types.js'
+import { bootId } from './this-machine.js'
 
-/** Every lock that somebody on this machine holds and this process may know of, with the inode it is on. */
+/** Lists file locks by inode. Inside a PID namespace, it omits locks taken by processes that are not visible there. */
 const LOCK_TABLE = '/proc/locks'
 
 /**
- * Whether somebody holds the lock at `path`, found out by looking: trying the lock would refuse an opener that comes just then. The
- * kernel's table of locks proves that it is held; holders in other containers are not in it, so what the lock's text says of a process
- * of this host counts too, unless it stands in a copy of the log. Undefined where neither can tell: a text from another host or container, on what
- * may be a snapshot, or none, as a lock of the user's own leaves it.
+ * Reports whether a writer holds the lock at `path`. Consults the kernel's lock table, then the recorded owner's PID,
+ * and probes the lock only if that PID is not meaningful here. Returns undefined if there is no record, or if the owner
+ * cannot be checked: it is on another host or mount, or uses a custom lock in another container.
  */
 export async function isLocked(fs: FileSystem, path: string): Promise<boolean | undefined> {
   if (await isInLockTable(path)) return true
-  const found = await fs.stat(path)
-  if (found?.kind !== 'file' || found.size === 0) return undefined
   const owner = await readLockOwner(fs, path)
   if (owner === undefined) return undefined
   if (!mayLive(owner)) return false
-  return isWithinSight(owner) ? isInPlace(fs, path, owner) : undefined
+  const isDefaultLock = owner.kind === DEFAULT_LOCK_KIND
+  // Windows reuses PIDs quickly, and the record has no start time there to detect it.
+  if (isDefaultLock && process.platform === 'win32') return probeShareMode(path)
+  if (isWithinSight(owner)) return isInPlace(fs, path, owner)
+  return isDefaultLock && owner.boot !== undefined && owner.boot === bootId() ? probeFlock(path, owner) : undefined
+}
+
+/** Takes and releases a shared lock. A writer that starts at this moment retries. */
+function probeFlock(path: string, { device }: LockOwner): boolean | undefined {
+  let fd: number | undefined
+  try {
+    fd = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK)
+    const isFree = flockShared(fd)
+    if (isFree === false) return true
+    // Another mount of the same files may have separate locks.
+    return isFree && String(statSync(dirname(path), { bigint: true }).dev) === device ? false : undefined
+  } catch {
+    return undefined
+  } finally {
+    if (fd !== undefined) closeSync(fd)
+  }
+}
+
+function probeShareMode(path: string): boolean | undefined {
+  try {
+    closeSync(openSync(path, 'r'))
+    return false
+  } catch (error) {
+    return (error as NodeJS.ErrnoException).code === 'EBUSY' ? true : undefined
+  }
 }
 
 async function isInLockTable(path: string): Promise<boolean> {
@@ -27,14 +57,16 @@ async function isInLockTable(path: string): Promise<boolean> {
   try {
     const { dev, ino } = await stat(path)
     const key = lockTableKey(dev, ino)
-    return (await readFile(LOCK_TABLE, 'latin1')).split('\n').some(line => line.includes(key))
+    return (await readFile(LOCK_TABLE, 'latin1'))
+      .split('\n')
+      .some(line => line.includes(key) && line.includes(' WRITE '))
   } catch {
-    // No file, no such table, or no permission to read it: then it proves nothing.
+    // The file or the table is missing or unreadable.
     return false
   }
 }
 
-/** As the table names a file: the device's numbers in hex, the inode's in decimal. */
+/** The table identifies a file as major:minor:inode, with the device numbers in hexadecimal. */
 function lockTableKey(dev: number, ino: number): string {
   const hex = (value: number) => value.toString(16).padStart(2, '0')
   const major = (dev >> 8) & 0xfff

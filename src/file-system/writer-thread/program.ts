@@ -14,8 +14,8 @@ parentPort.on('message', ({ name, args }) => {
     const call = fs[name + 'Sync']
     const result = name === 'read' || name === 'write' ? call(first, memory, ...rest) : call(first, ...rest)
     // Reduce a Stats object to the fields that the log uses.
-    const { mode, size, dev, ino, nlink, mtimeNs } = Object(result)
-    parentPort.postMessage({ value: mode === undefined ? result : { mode, size, dev, ino, nlink, mtimeNs } })
+    const { mode, size, dev, ino, nlink, uid, gid, mtimeNs } = Object(result)
+    parentPort.postMessage({ value: mode === undefined ? result : { mode, size, dev, ino, nlink, uid, gid, mtimeNs } })
   } catch (error) {
     const fields = { message: error.message }
     for (const field of ['code', 'errno', 'syscall', 'path', 'dest']) {

@@ -1,239 +1,192 @@
 import { basename, dirname } from 'node:path'
-import { encodeManifest, MANIFEST_MAGIC } from '../../codec/metadata/manifest.js'
 import type { Format } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
+import type { BackupReport } from '../../core/types.js'
 import { isMissing } from '../../file-system/errno.js'
 import { readFully, writeFully } from '../../file-system/transfer.js'
-import { TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { File, FileSystem } from '../../file-system/types.js'
-import { recoveryPointAt } from '../model/ends.js'
-import { CONSUMERS_NAME, MANIFEST_NAME } from '../model/name.js'
-import type { StoreSnapshot } from '../model/segment.js'
-import { emptyEnd, type Segment, type SegmentEnd } from '../model/segment.js'
+import { CONSUMERS_NAME } from '../model/name.js'
+import { emptyEnd, Segment, type StoreSnapshot } from '../model/segment.js'
 import { walkToIndex } from '../reading/scan.js'
 import { drive } from '../reading/window.js'
-import { StagingDirectory } from './staging-directory.js'
+import { closedManifest, StagingDirectory } from './staging-directory.js'
+
+/** What to copy. Each segment is copied up to its `end`. */
+export interface BackupSource extends Pick<StoreSnapshot, 'segments' | 'manifest'> {
+  /** Segments that are already open, and so remain readable if they are deleted. The caller closes them. */
+  openFiles?: ReadonlyMap<string, File>
+}
 
 export interface BackupJob {
   fs: FileSystem
-  format: Format
-  /** The log's directory. */
+  /** The log directory, which is only read. */
   source: string
-  /** Where the backup is to be. */
   target: string
-  takeSnapshot: () => Promise<StoreSnapshot>
-  /** Called often; what it throws ends the backup. */
-  assertWanted: () => void
+  /** Hard-link sealed segments where possible instead of copying them. */
+  hardLinks: boolean
+  takeSnapshot: () => Promise<BackupSource>
+  /** Checks the complete copy in its staging directory. Rejects to prevent publishing it. */
+  verify?: (directory: string) => Promise<void>
+  throwIfAborted: () => void
   onProgress: (bytes: { done: number; total: number }) => void
 }
 
-export interface BackupContent {
-  firstIndex: number
-  lastIndex: number
-  bytes: number
-  linkedSegments: number
-  copiedSegments: number
-}
+export type BackupContent = Omit<BackupReport, 'directory' | 'durationMs'>
 
 /**
- * Writes a copy of a live log that opens as a log of its own. Checkpoints come before the log, so that none lies beyond it; the
- * manifest comes last.
+ * Writes a copy of a log that opens without recovery. Checkpoints are copied before the snapshot is taken, so that none
+ * points past the end of the copy. The lock record, watermark and caches are not copied.
  */
 export async function writeBackup(job: BackupJob): Promise<BackupContent> {
   const { fs, target } = job
-  await assertVacant(fs, target)
-  const draft = await StagingDirectory.begin(fs, target, { what: 'backup', refusal: 'WAL_IO' })
+  await assertTargetAbsent(fs, target)
+  const staging = await StagingDirectory.begin(fs, target, { what: 'backup', refusal: 'WAL_IO' })
   try {
-    await copyCheckpoints(job, draft.path)
+    await copyCheckpoints(job, staging.path)
     const snapshot = await job.takeSnapshot()
-    const content = await new SegmentTransfer(job, draft.path, snapshot).run()
-    job.assertWanted()
-    await draft.publish()
-    return content
+    const copied = await copySegments(job, staging.path, snapshot)
+    const newest = snapshot.segments.at(-1)!
+    await staging.publishLog(closedManifest({ ...snapshot.manifest, backup: true }, newest), async () => {
+      await job.verify?.(staging.path)
+      job.throwIfAborted()
+    })
+    return { firstIndex: snapshot.manifest.firstIndex, lastIndex: newest.lastIndex, ...copied }
   } catch (error) {
-    await draft.discard()
+    await staging.discard()
     throw error
   }
 }
 
-async function assertVacant(fs: FileSystem, target: string): Promise<void> {
-  const parent = dirname(target)
-  if ((await fs.stat(parent)) === undefined) {
-    throw new WalError(
-      'WAL_IO',
-      `There is no directory ${parent} to write the backup ${basename(target)} into. Create it first.`,
-    )
+/** Ends a writer's snapshot at the commit of its last durable entry, and verifies the active segment up to there. */
+export async function durablePrefix(fs: FileSystem, format: Format, snapshot: StoreSnapshot): Promise<BackupSource> {
+  const { segments, manifest, durableIndex } = snapshot
+  const active = segments.at(-1)!
+  const { header, path, contentStart } = active
+  let end = emptyEnd(header, contentStart)
+  if (durableIndex >= active.firstIndex) {
+    const file = await openSegment(fs, active)
+    const found = await drive(file, walkToIndex(format, active, durableIndex)).finally(() => file.close())
+    end = { ...active.end, ...found, lastIndex: durableIndex }
   }
-  if ((await fs.stat(target)) === undefined) return
-  throw new WalError(
-    'WAL_IO',
-    `${target} is there already. A backup is written into a new directory: give another path.`,
-  )
+  return { manifest, segments: segments.with(-1, new Segment(header, path, contentStart, end, false)) }
 }
 
-async function copyCheckpoints({ fs, source, assertWanted }: BackupJob, temporary: string): Promise<void> {
+async function assertTargetAbsent(fs: FileSystem, target: string): Promise<void> {
+  const parent = dirname(target)
+  if ((await fs.stat(parent)) === undefined)
+    throw new WalError('WAL_IO', `Cannot write ${target}: ${parent} does not exist. Create it first.`)
+  if ((await fs.stat(target)) !== undefined)
+    throw new WalError('WAL_IO', `${target} already exists. Choose a new directory for the copy.`)
+}
+
+async function copyCheckpoints({ fs, source, throwIfAborted }: BackupJob, staging: string): Promise<void> {
   const from = `${source}/${CONSUMERS_NAME}`
   if ((await fs.stat(from))?.kind !== 'directory') return
-  const to = `${temporary}/${CONSUMERS_NAME}`
+  const to = `${staging}/${CONSUMERS_NAME}`
   if ((await fs.stat(to)) === undefined) await fs.createDirectory(to)
   for (const name of await fs.list(from)) {
-    assertWanted()
-    const found = await fs.stat(`${from}/${name}`)
-    if (found?.kind !== 'file' || name.startsWith('.')) continue
-    // A checkpoint is written over in one of its two slots at a time, so a copy taken meanwhile still has the other one.
-    await copyFile(fs, { from: `${from}/${name}`, to: `${to}/${name}`, bytes: found.size, onCopied: () => undefined })
+    throwIfAborted()
+    const stats = await fs.stat(`${from}/${name}`)
+    if (stats?.kind !== 'file' || name.startsWith('.')) continue
+    const file = await fs.open(`${from}/${name}`, 'read').catch((error): undefined => {
+      // The consumer may have been deleted since the listing.
+      if (!isMissing(error)) throw error
+    })
+    // A concurrent update can tear only one of the checkpoint's two slots.
+    if (file !== undefined) await copyFile(fs, file, `${to}/${name}`, { bytes: stats.size }).finally(() => file.close())
   }
   await fs.syncDirectory(to)
 }
 
-class SegmentTransfer {
-  readonly #job: BackupJob
-  readonly #temporary: string
-  readonly #snapshot: StoreSnapshot
-  #done = 0
-  #total = 0
-
-  constructor(job: BackupJob, temporary: string, snapshot: StoreSnapshot) {
-    this.#job = job
-    this.#temporary = temporary
-    this.#snapshot = snapshot
+/** Copies oldest first, which is the order in which retention deletes. */
+async function copySegments(
+  job: BackupJob,
+  staging: string,
+  { segments, openFiles }: BackupSource,
+): Promise<Omit<BackupContent, 'firstIndex' | 'lastIndex'>> {
+  const { fs } = job
+  const total = segments.reduce((sum, { bytes }) => sum + bytes, 0)
+  let done = 0
+  const onCopied = (bytes: number) => {
+    job.throwIfAborted()
+    done += bytes
+    job.onProgress({ done, total })
   }
-
-  async run(): Promise<BackupContent> {
-    const { fs } = this.#job
-    const { segments, manifest } = this.#snapshot
-    const sealed = segments.slice(0, -1)
-    const active = segments.at(-1)!
-    const end = await this.#endOf(active)
-    this.#total = end.offset
-    for (const segment of sealed) this.#total += segment.end.offset
-    let linkedSegments = 0
-    for (const segment of sealed) {
-      if (await this.#link(segment)) linkedSegments++
-      else await this.#copy(segment, segment.end.offset)
-    }
-    await this.#copy(active, end.offset)
-    const recoveryPoint = recoveryPointAt(active.id, end)
-    const content = encodeManifest({
-      ...manifest,
-      newestId: active.id,
-      recoveryPoint,
-      closed: true,
-      backup: true,
-    })
-    const file = await TwoSlotFile.publish(fs, `${this.#temporary}/${MANIFEST_NAME}`, MANIFEST_MAGIC, content)
-    await file.close()
-    const copiedSegments = segments.length - linkedSegments
-    return {
-      firstIndex: manifest.firstIndex,
-      lastIndex: end.lastIndex,
-      bytes: this.#total,
-      linkedSegments,
-      copiedSegments,
-    }
-  }
-
-  /** Where the active segment ends in the backup: behind the commit of the last durable entry. Verifies it up to there. */
-  async #endOf(active: Segment): Promise<SegmentEnd> {
-    const { durableIndex } = this.#snapshot
-    if (durableIndex < active.firstIndex) return emptyEnd(active.header, active.contentStart)
-    return this.#reading(active, async file => {
-      const end = await drive(file, walkToIndex(this.#job.format, active, durableIndex))
-      return { ...active.end, ...end, lastIndex: durableIndex }
-    })
-  }
-
-  /** A second name for a file that nobody will ever write again; false where the file system cannot give it one there. */
-  async #link(segment: Segment): Promise<boolean> {
-    const { fs, assertWanted } = this.#job
-    assertWanted()
-    const found = await fs.stat(segment.path)
-    if (found === undefined) throw removedMeanwhile(segment)
-    assertLength(segment, found.size)
+  let linkedSegments = 0
+  for (const segment of segments) {
+    const { path, bytes, sealed } = segment
+    const to = `${staging}/${basename(path)}`
+    const file = openFiles?.get(path) ?? (await openSegment(fs, segment))
     try {
-      await fs.link(segment.path, this.#pathOf(segment))
-    } catch (error) {
-      if (isMissing(error)) throw removedMeanwhile(segment)
-      return false
-    }
-    this.#advance(segment.end.offset)
-    return true
-  }
-
-  async #copy(segment: Segment, bytes: number): Promise<void> {
-    const { fs } = this.#job
-    const onCopied = (count: number) => {
-      this.#job.assertWanted()
-      this.#advance(count)
-    }
-    try {
-      await copyFile(fs, { from: segment.path, to: this.#pathOf(segment), bytes, onCopied })
-    } catch (error) {
-      throw isMissing(error) ? removedMeanwhile(segment) : error
-    }
-  }
-
-  async #reading<R>(segment: Segment, read: (file: File) => Promise<R>): Promise<R> {
-    try {
-      const file = await this.#job.fs.open(segment.path, 'read')
-      return await read(file).finally(() => file.close())
-    } catch (error) {
-      throw isMissing(error) ? removedMeanwhile(segment) : error
+      const size = await file.size()
+      if (size < bytes) throw tooShortError(path, size, bytes)
+      if (
+        sealed &&
+        job.hardLinks &&
+        (await fs.link(path, to).then(
+          () => true,
+          () => false,
+        ))
+      ) {
+        linkedSegments++
+        onCopied(bytes)
+      } else {
+        // Cloning locks the source file, which would stall commits to the active segment.
+        await copyFile(fs, file, to, { bytes, tryClone: sealed, onCopied })
+      }
+    } finally {
+      if (!openFiles?.has(path)) await file.close()
     }
   }
-
-  #pathOf(segment: Segment): string {
-    return `${this.#temporary}/${basename(segment.path)}`
-  }
-
-  #advance(bytes: number): void {
-    this.#done += bytes
-    this.#job.onProgress({ done: this.#done, total: this.#total })
-  }
+  return { bytes: total, linkedSegments, copiedSegments: segments.length - linkedSegments }
 }
 
-interface Copy {
-  from: string
-  to: string
-  bytes: number
-  onCopied: (bytes: number) => void
-}
-
-/** Copies the first `bytes` of a file and makes them durable under the new name's file. */
-async function copyFile(fs: FileSystem, { from, to, bytes, onCopied }: Copy): Promise<void> {
-  const source = await fs.open(from, 'read')
+async function openSegment(fs: FileSystem, { path, firstIndex, lastIndex }: Segment): Promise<File> {
   try {
-    const target = await fs.open(to, 'create')
-    try {
-      const buffer = Buffer.allocUnsafe(Math.min(sizes.windowBytes, Math.max(bytes, 1)))
+    return await fs.open(path, 'read')
+  } catch (error) {
+    if (!isMissing(error)) throw error
+    const message = `${path} was deleted by truncation or retention before it was copied. Run the backup again.`
+    throw new WalError('WAL_TRUNCATED', message, { segment: path, firstIndex, lastIndex })
+  }
+}
+
+interface CopyOptions {
+  bytes: number
+  tryClone?: boolean
+  onCopied?: (bytes: number) => void
+}
+
+/** Copies the first `bytes` of `source` to a new file and syncs it. */
+async function copyFile(
+  fs: FileSystem,
+  source: File,
+  to: string,
+  { bytes, tryClone, onCopied }: CopyOptions,
+): Promise<void> {
+  const target = await fs.open(to, 'create')
+  try {
+    if (tryClone && (await target.cloneFrom?.(source))) {
+      await target.truncate(bytes)
+      onCopied?.(bytes)
+    } else {
+      const buffer = Buffer.allocUnsafe(Math.min(sizes.windowBytes, bytes))
       for (let done = 0; done < bytes; ) {
         const count = await readFully(source, buffer, Math.min(buffer.length, bytes - done), done)
-        if (count === 0) throw tooShort(from, done, bytes)
+        if (count === 0) throw tooShortError(source.path, done, bytes)
         await writeFully(target, buffer.subarray(0, count), done)
         done += count
-        onCopied(count)
+        onCopied?.(count)
       }
-      await target.sync()
-    } finally {
-      await target.close()
     }
+    await target.sync()
   } finally {
-    await source.close()
+    await target.close()
   }
 }
 
-function assertLength(segment: Segment, size: number): void {
-  if (size < segment.end.offset) throw tooShort(segment.path, size, segment.end.offset)
-}
-
-function tooShort(path: string, size: number, expected: number): WalError {
-  const message = `${path} has ${size} bytes, but ${expected} belong to the log. Restore the file, or see verifyWal and repairWal.`
+function tooShortError(path: string, size: number, expected: number): WalError {
+  const message = `${path} has ${size} bytes, expected at least ${expected}. Run "walrus verify" for details.`
   return new WalError('WAL_CORRUPT', message, { kind: 'corrupt', segment: path, offset: size })
-}
-
-function removedMeanwhile(segment: Segment): WalError {
-  const { path, firstIndex, lastIndex } = segment
-  const message = `${path} was removed by a truncation while the backup was written. Start the backup again.`
-  return new WalError('WAL_TRUNCATED', message, { segment: path, firstIndex, lastIndex })
 }

@@ -1,10 +1,12 @@
 import { randomBytes } from 'node:crypto'
 import { basename, dirname } from 'node:path'
+import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../../codec/metadata/manifest.js'
 import { WalError, type WalErrorCode } from '../../core/errors.js'
 import { isMissing } from '../../file-system/errno.js'
 import { readFully, writeFully } from '../../file-system/transfer.js'
+import { TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { FileSystem } from '../../file-system/types.js'
-
+import { recoveryPointAt } from '../model/ends.js'
 import {
   CONSUMERS_NAME,
   LOCK_NAME,
@@ -13,27 +15,33 @@ import {
   parseSegmentName,
   STAGING_NAME,
 } from '../model/name.js'
+import type { Segment } from '../model/segment.js'
 
-/** What a draft is made for. `refusal`: the code of the error when something else stands in its place. */
+/** The operation that builds the log, and the error code to use if the staging path is occupied. */
 export interface StagingPurpose {
   what: 'backup' | 'repair' | 'restore'
   refusal: WalErrorCode
 }
 
-/** Longer than any first line that is written. */
-const NOTE_BYTES = 1024
+/** Upper bound on the size of the marker file. */
+const MARKER_BYTES = 1024
 
 /**
- * A log's directory that is being made. It stands under `<target>.tmp` and gets its name by one rename at the end, so what a crash leaves
- * under the target's name is whole or not there. A note inside says what it is a draft of: what an interrupted run left is known by
- * that note and cleared by the next one, and nothing is ever deleted for its name alone. A note that is left in a finished directory
- * says another name than the directory has, and goes with the first opening for write.
+ * Builds a log directory atomically, for backup, repair and restore.
+ *
+ * 1. `begin` creates `<target>.tmp` and syncs a marker file that names the operation and the target.
+ * 2. The caller writes and syncs segments and checkpoints. Without a manifest they cannot be opened as a log.
+ * 3. `publishLog` writes the manifest, syncs the directory and renames it. The rename is the commit point.
+ * 4. It then deletes the marker. After a crash before this, the first writer deletes it.
+ *
+ * After a crash the target is either absent or complete. The next run clears a staging directory only if it has a
+ * matching marker, never because of its name alone.
  */
 export class StagingDirectory {
   readonly path: string
   readonly #fs: FileSystem
   readonly #target: string
-  readonly #note: string
+  readonly #marker: string
   readonly #purpose: StagingPurpose
 
   private constructor(fs: FileSystem, target: string, purpose: StagingPurpose) {
@@ -41,32 +49,41 @@ export class StagingDirectory {
     this.#fs = fs
     this.#target = target
     this.#purpose = purpose
-    this.#note = `${firstLine(purpose, target)}\n${randomBytes(16).toString('hex')}\n`
+    this.#marker = `${firstLine(purpose, target)}\n${randomBytes(16).toString('hex')}\n`
   }
 
-  /** Makes the directory, or clears what an interrupted run left. Throws, with nothing changed, where something else is in the way. */
+  /** Creates the directory or clears an interrupted run's. Throws without changes if the path holds anything else. */
   static async begin(fs: FileSystem, target: string, purpose: StagingPurpose): Promise<StagingDirectory> {
-    const draft = new StagingDirectory(fs, target, purpose)
-    const found = await fs.stat(draft.path)
-    if (found === undefined) await fs.createDirectory(draft.path)
-    else if (found.kind !== 'directory') throw draft.#inTheWay('it is no directory')
-    else await draft.#clear()
-    await draft.#writeNote()
-    return draft
+    const staging = new StagingDirectory(fs, target, purpose)
+    const found = await fs.stat(staging.path)
+    if (found === undefined) await fs.createDirectory(staging.path)
+    else if (found.kind !== 'directory') throw staging.#occupiedError('it is not a directory')
+    else await staging.#clear()
+    await staging.#writeMarker()
+    return staging
   }
 
-  /** Makes the directory durable under its name. Throws, with the target not there, when somebody else has taken the draft over. */
+  /** Writes the manifest and publishes the log. `check` runs on the complete log and can reject to prevent that. */
+  async publishLog(manifest: Manifest, check?: () => Promise<void>): Promise<void> {
+    const path = `${this.path}/${MANIFEST_NAME}`
+    const file = await TwoSlotFile.publish(this.#fs, path, MANIFEST_MAGIC, encodeManifest(manifest))
+    await file.close()
+    await check?.()
+    await this.publish()
+  }
+
+  /** Renames the directory to the target, durably. Throws if another process has taken it over. */
   async publish(): Promise<void> {
     const fs = this.#fs
     await fs.syncDirectory(this.path)
-    if (!(await this.#isOwn())) throw this.#inTheWay('another process has begun anew in it')
+    if (!(await this.#isOwn())) throw this.#occupiedError('another process is using it')
     await fs.rename(this.path, this.#target)
     await fs.syncDirectory(dirname(this.#target))
     await fs.unlink(`${this.#target}/${STAGING_NAME}`)
     await fs.syncDirectory(this.#target)
   }
 
-  /** Leaves as little as possible of what came to nothing; what stays is cleared by the next run. Never throws. */
+  /** Deletes the directory after a failure. Never throws; the next run clears whatever remains. */
   async discard(): Promise<void> {
     const fs = this.#fs
     try {
@@ -76,36 +93,35 @@ export class StagingDirectory {
       if (names.includes(CONSUMERS_NAME)) await fs.removeDirectory?.(`${this.path}/${CONSUMERS_NAME}`)
       await fs.removeDirectory?.(this.path)
     } catch {
-      // The reason of the failure is what the caller has to hear.
+      // Do not mask the original error.
     }
   }
 
   async #clear(): Promise<void> {
     const names = await this.#fs.list(this.path)
-    await this.#assertLeftOver(names)
+    await this.#assertAbandoned(names)
     await this.#empty(names)
   }
 
-  /** That every name in the directory was put there by a run for the same target. */
-  async #assertLeftOver(names: readonly string[]): Promise<void> {
+  /** Throws unless the contents come from an interrupted run for the same target. */
+  async #assertAbandoned(names: readonly string[]): Promise<void> {
     const others = names.filter(name => name !== STAGING_NAME)
-    // The note comes first and is synced: nothing else is there without it.
+    // The marker is synced before any other file is created.
     if (others.length === 0) return
-    const foreign = others.find(name => !isOurs(name))
-    if (foreign !== undefined)
-      throw this.#inTheWay(`it holds ${foreign}, which is nothing a ${this.#purpose.what} leaves`)
-    const [line] = ((await this.#readNote()) ?? '').split('\n')
+    const foreign = others.find(name => !isStagedName(name))
+    if (foreign !== undefined) throw this.#occupiedError(`it contains the unrelated file ${foreign}`)
+    const [line] = ((await this.#readMarker()) ?? '').split('\n')
     if (line !== firstLine(this.#purpose, this.#target))
-      throw this.#inTheWay(`it holds ${others[0]}, and nothing says that an unfinished ${this.#purpose.what} left it`)
+      throw this.#occupiedError(`it contains ${others[0]} and is not marked as an unfinished ${this.#purpose.what}`)
     const isLinked = others.includes(CONSUMERS_NAME) && (await this.#kindOf(CONSUMERS_NAME)) !== 'directory'
-    if (isLinked) throw this.#inTheWay(`its ${CONSUMERS_NAME} is no directory`)
+    if (isLinked) throw this.#occupiedError(`its ${CONSUMERS_NAME} entry is not a directory`)
   }
 
   async #kindOf(name: string): Promise<string | undefined> {
     return (await this.#fs.stat(`${this.path}/${name}`))?.kind
   }
 
-  /** The note goes last: what is left if this is interrupted is still known. */
+  /** Deletes the marker last, so that an interrupted cleanup can be resumed. */
   async #empty(names: readonly string[]): Promise<void> {
     const fs = this.#fs
     const consumers = `${this.path}/${CONSUMERS_NAME}`
@@ -118,10 +134,10 @@ export class StagingDirectory {
     if (names.includes(STAGING_NAME)) await fs.unlink(`${this.path}/${STAGING_NAME}`)
   }
 
-  async #writeNote(): Promise<void> {
+  async #writeMarker(): Promise<void> {
     const file = await this.#fs.open(`${this.path}/${STAGING_NAME}`, 'create')
     try {
-      await writeFully(file, Buffer.from(this.#note), 0)
+      await writeFully(file, Buffer.from(this.#marker), 0)
       await file.sync()
     } finally {
       await file.close()
@@ -130,13 +146,13 @@ export class StagingDirectory {
   }
 
   async #isOwn(): Promise<boolean> {
-    return (await this.#readNote()) === this.#note
+    return (await this.#readMarker()) === this.#marker
   }
 
-  async #readNote(): Promise<string | undefined> {
+  async #readMarker(): Promise<string | undefined> {
     try {
       const file = await this.#fs.open(`${this.path}/${STAGING_NAME}`, 'read')
-      const bytes = Buffer.alloc(NOTE_BYTES)
+      const bytes = Buffer.alloc(MARKER_BYTES)
       const length = await readFully(file, bytes, bytes.length, 0).finally(() => file.close())
       return bytes.toString('utf8', 0, length)
     } catch (error) {
@@ -145,20 +161,30 @@ export class StagingDirectory {
     }
   }
 
-  #inTheWay(found: string): WalError {
+  #occupiedError(found: string): WalError {
     const { what, refusal } = this.#purpose
-    const message = `${this.path} is in the way of the ${what} to ${this.#target}: ${found}. Move it away, or give another path.`
+    const message = `Cannot stage the ${what} to ${this.#target} in ${this.path}: ${found}. Move it or choose another target.`
     return new WalError(refusal, message)
   }
+}
+
+/** The manifest of a cleanly closed log that ends with the segment `newest`. */
+export function closedManifest(
+  log: Omit<Manifest, 'newestId' | 'recoveryPoint' | 'closed'>,
+  newest: Pick<Segment, 'id' | 'end'>,
+): Manifest {
+  return { ...log, newestId: newest.id, recoveryPoint: recoveryPointAt(newest.id, newest.end), closed: true }
 }
 
 function firstLine({ what }: StagingPurpose, target: string): string {
   return `walrus-wal: unfinished ${what} to ${basename(target)}`
 }
 
-/** A lock is left by whoever tried to open it. A mark is not ours: it says that somebody did, and may have written there. */
-const OURS: readonly string[] = [MANIFEST_NAME, NEW_MANIFEST_NAME, CONSUMERS_NAME, LOCK_NAME]
+/**
+ * A failed open leaves a lock file. A watermark is not listed, because it means that a writer has used the directory.
+ */
+const STAGED_NAMES: readonly string[] = [MANIFEST_NAME, NEW_MANIFEST_NAME, CONSUMERS_NAME, LOCK_NAME]
 
-function isOurs(name: string): boolean {
-  return OURS.includes(name) || parseSegmentName(name) !== undefined
+function isStagedName(name: string): boolean {
+  return STAGED_NAMES.includes(name) || parseSegmentName(name) !== undefined
 }

@@ -8,6 +8,7 @@ import {
 } from '../../codec/metadata/manifest.js'
 import type { Format, SegmentHeader } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
+import { withIoErrors } from '../../file-system/io-error.js'
 import { readFullySync } from '../../file-system/transfer.js'
 import { type SlotContent, TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { FileSystem } from '../../file-system/types.js'
@@ -24,6 +25,15 @@ export async function readCatalog(fs: FileSystem, directory: string): Promise<Ca
   // Listing and classifying a large directory are both slow, so yield to the event loop in between.
   if (names.length > NAMES_PER_TURN) await nextTurn()
   return classifyNames(names)
+}
+
+/** Throws WAL_NOT_FOUND unless `directory` contains a manifest or a segment. */
+export async function assertIsLog(fs: FileSystem, directory: string): Promise<void> {
+  if ((await withIoErrors('inspecting', directory, () => fs.stat(directory))) !== undefined) {
+    const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
+    if (catalog.hasManifest || catalog.segments.length > 0) return
+  }
+  throw new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
 }
 
 /** Throws WAL_CORRUPT (kind 'manifest') if the manifest is missing or invalid, or WAL_UNSUPPORTED_VERSION. */

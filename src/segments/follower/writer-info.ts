@@ -12,14 +12,13 @@ import { LOCK_NAME, WATERMARK_NAME } from '../model/name.js'
 export async function inspectWriter(fs: FileSystem, directory: string): Promise<WriterInfo> {
   const lock = `${directory}/${LOCK_NAME}`
   const isLocked = await fs.isLocked?.(lock)
-  const lockFile = await fs.stat(lock)
-  const owner = lockFile?.kind === 'file' && lockFile.size > 0 ? await readLockOwner(fs, lock) : undefined
+  const owner = await readLockOwner(fs, lock)
   const slot = await TwoSlotFile.read(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC)
   const reported = slot.kind === 'ok' ? decodeWatermark(Buffer.from(slot.payload))?.writer : undefined
   const identity = owner && { pid: owner.pid, host: owner.host }
   if (isLocked)
     return reported ? { state: reported.status, ...identity, io: reported.io } : { state: 'unknown', ...identity }
   if (owner !== undefined) return { state: isLocked === false ? 'crashed' : 'unknown', ...identity }
-  // A writer with a custom lock leaves no trace in the lock file.
+  // The lock record can be missing if the writer started on a full disk.
   return { state: reported === undefined ? 'closed' : 'unknown' }
 }

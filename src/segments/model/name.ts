@@ -40,6 +40,8 @@ export interface Catalog {
 export const MANIFEST_NAME = 'manifest'
 export const WATERMARK_NAME = 'watermark'
 export const LOCK_NAME = 'lock'
+/** See `ownerFilePath` in file-system/lock-text.ts. */
+const LOCK_OWNER_NAME = 'lock-owner'
 export const CONSUMERS_NAME = 'consumers'
 export const CLOCK_NAME = 'clock'
 /** See writing/reserve.ts. */
@@ -55,7 +57,7 @@ export const STAGING_NAME = 'draft.tmp'
 /** `createTempFile` adds the `~n` suffix if the plain name is unavailable. */
 const OWN_TEMPORARY = /^(next|manifest|watermark|index|header-cache|draft)(~[1-9]\d*)?\.tmp$/
 const OWN = new Set([
-  ...[MANIFEST_NAME, WATERMARK_NAME, HEADER_CACHE_NAME, LOCK_NAME, CONSUMERS_NAME, CLOCK_NAME],
+  ...[MANIFEST_NAME, WATERMARK_NAME, HEADER_CACHE_NAME, LOCK_NAME, LOCK_OWNER_NAME, CONSUMERS_NAME, CLOCK_NAME],
   ...RESERVE_NAMES,
 ])
 

@@ -62,6 +62,25 @@ export async function examineTail(file: File, context: TailContext): Promise<Tai
   return { decision, report, provenEnd: durable.offset }
 }
 
+/**
+ * Finds the end that recovery would keep, while a writer may be appending. Throws like `examineTail`.
+ *
+ * The scan can stop at a write in flight and then find later commits that record it as synced, which looks like
+ * corruption. If it was only in flight, a second scan gets past it.
+ */
+export async function findRecoverableEnd(file: File, context: TailContext): Promise<SegmentEnd> {
+  const newest = context.linked.at(-1)!
+  const scan = () =>
+    driveInTurns(file, scanSegment(context.format, newest.header, { ...newest, fileBytes: file.sizeSync() }))
+  let report = await scan()
+  const durable = durableBound(report, newest, context)
+  if (!reaches(report, durable)) report = await scan()
+  if (report.damage?.unsupportedFlags !== undefined)
+    throwIfUnrecoverable('unsupported', newest, report, durable.lastIndex)
+  if (!reaches(report, durable)) throwIfUnrecoverable('corrupt', newest, report, durable.lastIndex)
+  return report.end
+}
+
 function reaches({ end }: ScanReport, durable: { offset: number; lastIndex: number }): boolean {
   return end.offset >= durable.offset && end.lastIndex >= durable.lastIndex
 }

@@ -2,147 +2,242 @@ import { randomBytes } from 'node:crypto'
 import { WATERMARK_MAGIC } from '../../codec/metadata/manifest.js'
 import { WalError } from '../../core/errors.js'
 import type { WalOptions } from '../../core/types.js'
+import { isNoSpace } from '../../file-system/errno.js'
 import { withIoErrors } from '../../file-system/io-error.js'
-import { mayLive } from '../../file-system/lock-owner.js'
+import { isWithinSight, mayLive } from '../../file-system/lock-owner.js'
 import {
+  DEFAULT_LOCK_KIND,
   type LockOwner,
   lockOwnerText,
+  ownerFilePath,
   parseLockOwner,
   readLockOwner,
   readLockText,
+  readLockTextSync,
 } from '../../file-system/lock-text.js'
 import { bootId, hostName, isAlive, pidNamespace, processStart } from '../../file-system/node/this-machine.js'
-import { TwoSlotFile } from '../../file-system/two-slot-file.js'
-import type { File, FileSystem, FoundLock } from '../../file-system/types.js'
-import type { Clock } from '../../util/clock.js'
-import { pauseOrAbort } from '../../util/clock.js'
+import { removeFile } from '../../file-system/remove-file.js'
+import { writeFully } from '../../file-system/transfer.js'
+import { closingOnError, TwoSlotFile } from '../../file-system/two-slot-file.js'
+import type { FileSystem, FoundLock } from '../../file-system/types.js'
+import { type Clock, pauseOrAbort } from '../../util/clock.js'
 import { readManifest } from '../catalog/load.js'
 import { classifyNames, LOCK_NAME, WATERMARK_NAME } from '../model/name.js'
-import type { HeldLock } from './ownership.js'
-
-/** The one writer's lock, as an opening got it. */
-export interface TakenLock {
-  release: () => Promise<void>
-  /** What the writer compares with the names; undefined for a lock of the user's own. */
-  held: HeldLock | undefined
-  /** Aborts when a lock of the user's own is lost. */
-  lost: AbortSignal | undefined
-}
+import { CHECK_INTERVAL_MS, type HeldLock } from './ownership.js'
 
 export interface LockRequest {
   fs: FileSystem
   clock: Clock
   directory: string
   lock: WalOptions['lock']
+  /** Discard the record of an unreleased lock of another kind. */
+  forceUnlock?: boolean | undefined
   timeoutMs: number
   signal: AbortSignal | undefined
-  /** What to do where another writer has it; undefined: what `openWal` says. */
+  /** Replaces the next step that a WAL_LOCKED message suggests. */
   advice?: string
 }
 
-const RETRY_MS = 100
-/** Times that a lock is asked for that nobody seems to have, and the pause between them. */
-const HOLDERLESS_ATTEMPTS = 10
-const HOLDERLESS_PAUSE_MS = 20
+export interface WriterLock {
+  release: () => Promise<void>
+  /** The file with this writer's record, for OwnershipCheck. */
+  held: HeldLock | undefined
+  /** Aborts when a custom lock is lost. */
+  lost: AbortSignal | undefined
+}
 
-/** Takes the lock; where another writer has it, tries again until the time is over. Rejects with WAL_LOCKED, or the signal's reason. */
-export async function takeLock(request: LockRequest): Promise<TakenLock> {
+const RETRY_MS = 100
+/** Retries for a lock that is held although its recorded owner is not known to be alive. */
+const TRANSIENT_ATTEMPTS = 25
+const TRANSIENT_PAUSE_MS = 20
+/** How long to watch for an active writer. Exceeds the default one-second attribute cache of FUSE mounts. */
+const WATCH_MS = 1300
+const WATCH_POLL_MS = 130
+/** A writer acknowledges nothing once its record has been gone for this long. */
+const FENCE_MS = CHECK_INTERVAL_MS + 200
+
+/**
+ * Takes the writer lock, retrying until `timeoutMs` has passed. Rejects with WAL_LOCKED or the signal's reason.
+ *
+ * Invariant: when this resolves, no earlier writer can acknowledge another entry. A lock excludes only locks of its own
+ * kind, so each writer also stores a record of its identity and lock kind, and removes it on release.
+ *
+ * 1. Fail if there is a record of another kind. Its owner may be alive, and our lock would not exclude it.
+ * 2. Acquire the lock and store our record. A crash from here on leaves the record, and the next writer must use the
+ *    same kind or `forceUnlock`.
+ * 3. Repeat step 1. Default and custom locks keep their records in different files, so if two start concurrently, at
+ *    least one sees the other.
+ * 4. If we displaced the record of a writer that may be alive, wait until its OwnershipCheck is due. That fences it, and
+ *    recovery then finds everything it acknowledged.
+ */
+export async function takeLock(request: LockRequest): Promise<WriterLock> {
   const { clock, timeoutMs, signal } = request
-  const until = clock.monotonic() + timeoutMs
+  const deadline = clock.monotonic() + timeoutMs
   for (;;) {
     signal?.throwIfAborted()
     try {
-      return await takeOnce(request)
+      return await tryLock(request)
     } catch (error) {
-      const leftMs = until - clock.monotonic()
-      if (!(error instanceof WalError) || error.code !== 'WAL_LOCKED' || leftMs <= 0) throw error
-      await pauseOrAbort(clock, Math.min(RETRY_MS, leftMs), signal)
+      const remainingMs = deadline - clock.monotonic()
+      if (!(error instanceof WalError) || error.code !== 'WAL_LOCKED' || remainingMs <= 0) throw error
+      await pauseOrAbort(clock, Math.min(RETRY_MS, remainingMs), signal)
     }
   }
 }
 
-async function takeOnce(request: LockRequest): Promise<TakenLock> {
-  const { fs, directory, lock } = request
+async function tryLock(request: LockRequest): Promise<WriterLock> {
+  const { fs, clock, directory, lock: custom } = request
   const path = `${directory}/${LOCK_NAME}`
-  if (lock !== undefined) {
-    const held = await lock.acquire(path)
-    return { release: () => held.release(), held: undefined, lost: held.lost }
-  }
-  const owner = await ownerOf(request)
-  const judge = new StaleLockCheck(request, path, owner)
-  const mayTake = (found: FoundLock) => judge.mayTake(found)
-  const held = await lockOrRefuse(request, path, () =>
-    withIoErrors('locking', path, () => fs.lock(path, lockOwnerText(owner), { mayTake })),
-  )
+  const ownerPath = ownerFilePath(path)
+  const io = <T>(work: () => Promise<T>) => withIoErrors('locking', path, work)
+  const owner = await io(() => describeThisProcess(request))
+  const check = (file: string) => io(() => checkRecord(request, file, owner))
+  // On Windows every kind of lock uses the owner file.
+  const isWindows = process.platform === 'win32'
+  const checkLockFile = async () => (custom === undefined || isWindows ? undefined : check(path))
+
+  await check(ownerPath)
+  await checkLockFile()
+  let lock = custom === undefined ? await takeDefaultLock(request, path, owner) : await takeCustomLock(custom, path)
   try {
-    if (judge.isUnsure) await judge.settle()
+    const inOwnerFile = await check(ownerPath)
+    if (inOwnerFile !== undefined) await io(() => removeFile(fs, ownerPath))
+    if (custom !== undefined || isWindows) lock = await io(() => addOwnerFile(fs, ownerPath, owner, lock))
+    const inLockFile = await checkLockFile()
+    if (inLockFile !== undefined) await io(() => emptyFile(fs, path))
+    if (inOwnerFile?.mayBeAlive || inLockFile?.mayBeAlive) await pauseOrAbort(clock, FENCE_MS)
+    return lock
   } catch (error) {
-    await held.release()
+    await lock.release()
     throw error
   }
-  const { file } = held
-  const text = lockOwnerText(owner)
-  const found = file && textIn(file)
-  if (found !== undefined && judge.isTaken(found)) {
-    await held.release()
-    throw lockedBy(request, parseLockOwner(found))
-  }
+}
+
+async function describeThisProcess({ fs, clock, directory, lock }: LockRequest): Promise<LockOwner> {
+  const [identity] = (await fs.identify?.([directory])) ?? []
   return {
-    release: () => held.release(),
-    // A full disk takes no text, and the lock is held all the same.
-    held: file && { file, text: found === text ? text : undefined },
-    lost: undefined,
+    pid: process.pid,
+    host: hostName(),
+    startedAt: Math.round(clock.now() - process.uptime() * 1000),
+    kind: lock === undefined ? DEFAULT_LOCK_KIND : (lock.kind ?? 'custom'),
+    boot: bootId(),
+    process: processStart(process.pid),
+    namespace: pidNamespace(),
+    device: identity && String(identity.device),
+    directory: identity && String(identity.inode),
+    nonce: randomBytes(8).toString('hex'),
+  }
+}
+
+/** Looks for another writer's record in `path`. Throws WAL_LOCKED if it is of another kind, unless forced. */
+async function checkRecord(
+  request: LockRequest,
+  path: string,
+  { kind }: LockOwner,
+): Promise<{ mayBeAlive: boolean } | undefined> {
+  const text = await readLockText(request.fs, path)
+  if (text === undefined) return undefined
+  const previous = parseLockOwner(text)
+  // The lock file is empty after a release, and a custom lock may keep its own data there.
+  if (previous?.kind === undefined && path.endsWith(`/${LOCK_NAME}`)) return undefined
+  // A full disk or a crash can leave the owner file empty. Any kind that uses that file may have created it.
+  const isSameKind = previous === undefined ? request.lock !== undefined || kind !== 'flock' : previous.kind === kind
+  if (isSameKind || request.forceUnlock) return { mayBeAlive: previous === undefined || mayLive(previous) }
+  const message = `The log in ${request.directory} has an unreleased '${previous?.kind ?? 'custom'}' lock from ${describe(previous)}, which a '${kind}' lock cannot exclude. Open it with the same kind of lock. If that writer has stopped, override this with forceUnlock: true (CLI: --force-unlock).`
+  throw new WalError('WAL_LOCKED', message)
+}
+
+async function takeCustomLock(custom: NonNullable<WalOptions['lock']>, path: string): Promise<WriterLock> {
+  const lock = await custom.acquire(path)
+  return { release: () => lock.release(), held: undefined, lost: lock.lost }
+}
+
+/** Stores the record in the owner file, and returns `lock` extended to delete it on release. */
+async function addOwnerFile(fs: FileSystem, path: string, owner: LockOwner, lock: WriterLock): Promise<WriterLock> {
+  // A log on a full disk must still open so that it can be truncated.
+  const ignoreNoSpace = (error: unknown): undefined => {
+    if (!isNoSpace(error)) throw error
+  }
+  const file = await fs.open(path, 'create').catch(ignoreNoSpace)
+  if (file === undefined) return lock
+  const store = async () => {
+    // The sync makes the record visible through network and FUSE mounts.
+    await writeFully(file, Buffer.from(lockOwnerText(owner)), 0)
+      .then(() => file.sync())
+      .catch(ignoreNoSpace)
+    return readLockTextSync(file)
+  }
+  const text = await closingOnError(file, store())
+  const release = async () => {
+    try {
+      await file.close()
+      if ((await readLockText(fs, path)) === text) await removeFile(fs, path)
+    } finally {
+      await lock.release()
+    }
+  }
+  return { release, held: { file, text }, lost: lock.lost }
+}
+
+async function emptyFile(fs: FileSystem, path: string): Promise<void> {
+  const file = await fs.open(path, 'write')
+  await file.truncate(0).finally(() => file.close())
+}
+
+async function takeDefaultLock(request: LockRequest, path: string, owner: LockOwner): Promise<WriterLock> {
+  const staleCheck = new StaleLockCheck(request, path, owner)
+  const mayTake = (found: FoundLock) => staleCheck.beforeWrite(found)
+  const lock = await retryTransientHolder(request, path, () =>
+    withIoErrors('locking', path, () => request.fs.lock(path, lockOwnerText(owner), { mayTake })),
+  )
+  try {
+    await staleCheck.afterWrite()
+    const { file } = lock
+    const stored = file && readLockTextSync(file)
+    if (stored !== undefined && staleCheck.isTaken(stored)) throw lockedError(request, parseLockOwner(stored))
+    // On a full disk the record may be missing although the lock is held.
+    const text = stored === lockOwnerText(owner) ? stored : undefined
+    return { release: () => lock.release(), held: file && { file, text }, lost: undefined }
+  } catch (error) {
+    await lock.release()
+    throw error
   }
 }
 
 /**
- * What `lock` gives, or WAL_LOCKED. A program that another thread of this process is just starting has all of its open files for a moment,
- * and so the lock of a log that was closed meanwhile: where the holder has left, or is gone, it is asked for again.
+ * Calls `lock` until it succeeds, or throws WAL_LOCKED. A process other than a writer can hold the lock briefly: a child
+ * between fork and exec has a copy of every descriptor, and `isLocked` may probe with a shared lock.
  */
-async function lockOrRefuse<T>(request: LockRequest, path: string, lock: () => Promise<T | undefined>): Promise<T> {
+async function retryTransientHolder<T>(
+  request: LockRequest,
+  path: string,
+  lock: () => Promise<T | undefined>,
+): Promise<T> {
   for (let attempt = 1; ; attempt++) {
     const held = await lock()
     if (held !== undefined) return held
     const holder = await readLockOwner(request.fs, path)
-    const isThere = holder !== undefined && mayLive(holder)
-    if (isThere || attempt === HOLDERLESS_ATTEMPTS) throw lockedBy(request, holder)
-    await pauseOrAbort(request.clock, HOLDERLESS_PAUSE_MS, request.signal)
+    const isRunning =
+      holder !== undefined && mayLive(holder) && (isWithinSight(holder) || (await request.fs.isLocked?.(path)))
+    if (isRunning || attempt === TRANSIENT_ATTEMPTS) throw lockedError(request, holder)
+    await pauseOrAbort(request.clock, TRANSIENT_PAUSE_MS, request.signal)
   }
-}
-
-function textIn(file: File): string {
-  const bytes = Buffer.alloc(1024)
-  return bytes.toString('utf8', 0, file.readSync(bytes, 0, bytes.length, 0))
-}
-
-async function ownerOf({ fs, clock, directory }: LockRequest): Promise<LockOwner> {
-  const [place] = (await withIoErrors('opening', directory, async () => fs.identify?.([directory]))) ?? []
-  const owner: LockOwner = {
-    pid: process.pid,
-    host: hostName(),
-    startedAt: Math.round(clock.now() - process.uptime() * 1000),
-  }
-  const where = { device: place && String(place.device), directory: place && String(place.inode) }
-  const known = { boot: bootId(), process: processStart(process.pid), namespace: pidNamespace(), ...where }
-  for (const [name, value] of Object.entries(known)) if (value !== undefined) Object.assign(owner, { [name]: value })
-  owner.nonce = randomBytes(8).toString('hex')
-  return owner
 }
 
 /**
- * Decides for whoever has got the kernel's lock whether the log may have a writer all the same: one whose lock's file was removed, or
- * one that sees the same files through another mount, where the kernel's lock is another one. An empty text was left by a writer that
- * has ended in order; one that names this start of the machine and this device was left by one that was killed, for it would hold the
- * lock otherwise; where machines do not number their starts, one that names a process of this host that is gone. Of any other nobody can
- * tell, so the files are watched for a moment before they are taken. Nor of one that stands in a copy of the lock's file and names a process
- * that may live: that one has its lock on the file that was there before, unless it is the whole log that was copied.
+ * Decides whether the previous writer may still be running although we acquired the default lock. That happens if its
+ * lock file was deleted or replaced, or if it uses another mount of the same files, with separate locks.
+ *
+ * The lock is safe to use immediately if the file is empty (a clean release), or if its record comes from this boot,
+ * device and inode (the owner is dead, or it would still hold the lock). Otherwise the log is watched for activity, both
+ * before and after the record is replaced.
  */
 class StaleLockCheck {
   readonly #request: LockRequest
   readonly #path: string
   readonly #owner: LockOwner
-  isUnsure = false
-  #before: LockOwner | undefined
+  #isUncertain = false
+  #previous: LockOwner | undefined
 
   constructor(request: LockRequest, path: string, owner: LockOwner) {
     this.#request = request
@@ -150,108 +245,100 @@ class StaleLockCheck {
     this.#owner = owner
   }
 
-  /** Throws WAL_LOCKED where somebody is at work; then nothing was changed. */
-  async mayTake({ text, isNew, inode }: FoundLock): Promise<string> {
-    this.isUnsure = isNew ? await this.#isUnfinished() : text !== '' && !this.#isOfTheKilled(text, inode)
-    this.#before = parseLockOwner(text)
-    const { fs, clock, directory } = this.#request
-    if (this.isUnsure && (await isAtWork(fs, clock, directory, this.#path))) throw lockedBy(this.#request, this.#before)
-    if (inode !== undefined) this.#owner.inode = inode
+  /** Returns the record to write. Throws WAL_LOCKED, without disturbing it, if another writer is active. */
+  async beforeWrite({ text, isNew, inode }: FoundLock): Promise<string> {
+    this.#previous = parseLockOwner(text)
+    this.#isUncertain = isNew ? await this.#lacksCleanShutdown() : text !== '' && !this.#isPreviousDead(inode)
+    await this.#assertIdle(WATCH_MS)
+    this.#owner.inode = inode
     return lockOwnerText(this.#owner)
   }
 
-  /** The other one, if there is one, finds our text and ends before anything of the log is read. */
-  async settle(): Promise<void> {
-    const { fs, clock, directory } = this.#request
-    if (await isAtWork(fs, clock, directory, this.#path, SETTLE_MS)) throw lockedBy(this.#request, this.#before)
+  /** Waits until an idle writer, if there is one, is fenced by our record. */
+  afterWrite(): Promise<void> {
+    return this.#assertIdle(FENCE_MS)
   }
 
-  /** Whether somebody who sees the same files through another mount has written to the lock's file since we did, at the same moment. */
+  /** True if a process that started concurrently on another mount has overwritten our record. */
   isTaken(text: string): boolean {
     const nonce = parseLockOwner(text)?.nonce
-    return nonce !== undefined && nonce !== this.#owner.nonce && nonce !== this.#before?.nonce
+    return nonce !== undefined && nonce !== this.#owner.nonce && nonce !== this.#previous?.nonce
   }
 
-  #isOfTheKilled(text: string, inode: string | undefined): boolean {
-    const before = parseLockOwner(text)
+  async #assertIdle(durationMs: number): Promise<void> {
+    if (!this.#isUncertain) return
+    const { fs, clock, directory } = this.#request
+    const deadline = clock.monotonic() + durationMs
+    const before = await fingerprint(fs, directory, this.#path)
+    while (clock.monotonic() < deadline) {
+      await pauseOrAbort(clock, WATCH_POLL_MS)
+      if ((await fingerprint(fs, directory, this.#path)) !== before) throw lockedError(this.#request, this.#previous)
+    }
+  }
+
+  #isPreviousDead(inode: string | undefined): boolean {
+    const previous = this.#previous
     const { boot, device, host } = this.#owner
-    if (before?.boot !== boot || before?.device !== device) return false
-    const isCopy = before?.inode !== undefined && before.inode !== inode
-    if (isCopy && mayLive(before) && !this.#isOfAnotherDirectory(before)) return false
-    return boot !== undefined || (before?.host === host && !isAlive(before.pid))
+    if (previous?.boot !== boot || previous?.device !== device) return false
+    const isCopy = previous?.inode !== undefined && previous.inode !== inode
+    if (isCopy && mayLive(previous) && !this.#isCopiedDirectory(previous)) return false
+    return boot !== undefined || (previous?.host === host && !isAlive(previous.pid))
   }
 
-  /** A copy of a whole log, whose writer may live: it is at work elsewhere. Mounts by FUSE give a directory another number now and then. */
-  #isOfAnotherDirectory({ directory }: LockOwner): boolean {
+  /** If the entire log was copied, its writer uses the original. FUSE can renumber a directory, so it never counts. */
+  #isCopiedDirectory({ directory }: LockOwner): boolean {
     if (directory === undefined || directory === this.#owner.directory) return false
     return this.#request.fs.directIo?.(this.#request.directory) !== 'unsynced'
   }
 
-  /** The lock's file is gone although a writer has not ended in order: it may have been taken away from a living one. */
-  async #isUnfinished(): Promise<boolean> {
+  /** A missing lock file without a clean shutdown may have been deleted from under a live writer. */
+  async #lacksCleanShutdown(): Promise<boolean> {
     const { fs, directory } = this.#request
+    // A custom lock creates no lock file. Its writer is fenced through the owner file.
+    if ((await fs.stat(ownerFilePath(this.#path))) !== undefined) return false
     try {
       const { closed, backup } = await readManifest(fs, directory)
       return !closed && !backup
     } catch {
-      // No log yet, or one that the opening will refuse.
+      // There is no log yet, or opening it will report the error.
       return false
     }
   }
 }
 
-function lockedBy({ directory, advice }: LockRequest, holder: LockOwner | undefined): WalError {
-  if (holder !== undefined && isThisProcess(holder)) return lockedHere(directory, advice)
-  const who = holder === undefined ? 'another process' : `process ${holder.pid} on ${holder.host}`
-  const found = `The log in ${directory} is open for writing in ${who}.`
-  const usual = `${found} Close it there, wait for it with lockTimeoutMs, or read it with followWal('${directory}').`
-  return new WalError('WAL_LOCKED', advice === undefined ? usual : `${found} ${advice}`)
+/** A string that changes when a writer modifies the log. Unrelated files in the directory are ignored. */
+async function fingerprint(fs: FileSystem, directory: string, lockPath: string): Promise<string> {
+  const all = await fs.list(directory)
+  const foreign = new Set(classifyNames(all).foreign)
+  const names = all.filter(name => !foreign.has(name)).sort()
+  const stats = (await fs.identify?.(names.map(name => `${directory}/${name}`))) ?? []
+  const files = names.map((name, i) => `${name} ${stats[i]?.size} ${stats[i]?.modifiedNs}`)
+  // Mounts may cache sizes and times, but they revalidate contents on open.
+  const watermark = await TwoSlotFile.read(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC)
+  const position = watermark.kind === 'ok' ? Buffer.from(watermark.payload).toString('hex') : watermark.kind
+  return [await readLockText(fs, lockPath).catch(() => ''), position, ...files].join('\n')
 }
 
-/** Ids are given out again, and machines share files: so the name of the machine and, where it is known, the start of the process count too. */
-function isThisProcess({ pid, host, process: start }: LockOwner): boolean {
-  return pid === process.pid && host === hostName() && (start === undefined || start === processStart(pid))
-}
-
-/** Nobody else is to be looked for. A worker that was terminated may keep its files, and so its locks, until the process ends (Bun does). */
-function lockedHere(directory: string, advice: string | undefined): WalError {
-  const usual = `Share that Wal, close it first, wait for it with lockTimeoutMs, or read it with followWal('${directory}').`
-  const message = `The log in ${directory} is open in this process already (process ${process.pid}), perhaps in a worker, or in one that was terminated before it had closed the log. ${advice ?? usual}`
-  return new WalError('WAL_LOCKED', message)
-}
-
-/** A writer at work changes the mark or the segment many times meanwhile; what mounts cache of names is old by then. */
-const WATCH_MS = 1300
-/** A writer looks for another one's text before its next acknowledgement once this long has passed. */
-export const SETTLE_MS = 700
-const LOOK_EVERY_MS = 130
-
-/** Watches a log's files for a while: whether any of them changes, which nobody but a writer brings about. */
-export async function isAtWork(
-  fs: FileSystem,
-  clock: Clock,
-  directory: string,
-  lockPath: string,
-  watchMs = WATCH_MS,
-): Promise<boolean> {
-  const until = clock.monotonic() + watchMs
-  const before = await signature(fs, directory, lockPath)
-  while (clock.monotonic() < until) {
-    await pauseOrAbort(clock, LOOK_EVERY_MS)
-    if ((await signature(fs, directory, lockPath)) !== before) return true
+function lockedError({ directory, advice }: LockRequest, holder: LockOwner | undefined): WalError {
+  const alternatives = `wait for it with lockTimeoutMs, or read it with followWal('${directory}').`
+  if (holder === undefined || !isThisProcess(holder)) {
+    const next = advice ?? `Close it there, ${alternatives}`
+    return new WalError('WAL_LOCKED', `The log in ${directory} is open for writing in ${describe(holder)}. ${next}`)
   }
-  return false
+  const next =
+    advice ??
+    `If a hot reload (Next.js, Vite) evaluated your module again, share one lazy instance: const getWal = () => (globalThis.wal ??= openWal(...)). Otherwise close the other instance, ${alternatives}`
+  // In Bun, a terminated worker keeps its descriptors, and therefore its locks, until the process exits.
+  return new WalError(
+    'WAL_LOCKED',
+    `The log in ${directory} is open in this process already (process ${process.pid}), possibly in a running or terminated worker. ${next}`,
+  )
 }
 
-async function signature(fs: FileSystem, directory: string, lockPath: string): Promise<string> {
-  const found = await fs.list(directory)
-  // What others keep there, such as the service's own log of lines, says nothing of a writer.
-  const foreign = new Set(classifyNames(found).foreign)
-  const names = found.filter(name => !foreign.has(name)).sort()
-  const seen = (await fs.identify?.(names.map(name => `${directory}/${name}`))) ?? []
-  const parts = names.map((name, i) => `${name} ${seen[i]?.size} ${seen[i]?.modifiedNs}`)
-  // The content too, which a mount gives anew with every opening: sizes and times it may have noted for longer.
-  const mark = await TwoSlotFile.read(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC)
-  const marked = mark.kind === 'ok' ? Buffer.from(mark.payload).toString('hex') : mark.kind
-  return [await readLockText(fs, lockPath), marked, ...parts].join('\n')
+function describe(owner: LockOwner | undefined): string {
+  return owner === undefined ? 'another process' : `process ${owner.pid} on ${owner.host}`
+}
+
+function isThisProcess(owner: LockOwner): boolean {
+  return owner.pid === process.pid && isWithinSight(owner) && mayLive(owner)
 }

@@ -1,7 +1,7 @@
 import { reasonOf, WalError } from '../../core/errors.js'
 import { BLOCK_BYTES } from '../../file-system/block.js'
 import { type IoTask, runAsync } from '../../file-system/io-task.js'
-import { parseLockOwner, readLockOwner } from '../../file-system/lock-text.js'
+import { parseLockOwner, readLockOwner, readLockTextSync } from '../../file-system/lock-text.js'
 import type { File, FileSystem, Identity } from '../../file-system/types.js'
 import type { Clock } from '../../util/clock.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../model/name.js'
@@ -17,7 +17,7 @@ export interface OwnedFile {
   probeOffset?: number
 }
 
-/** The open lock file and the record that this writer stored in it. */
+/** The open lock file or owner file, and the record that this writer stored in it. */
 export interface HeldLock {
   file: File
   /** Undefined if the disk was too full to write it. */
@@ -31,10 +31,12 @@ export interface OwnershipCheckConfig {
   lock: HeldLock | undefined
   /** Returns the files to check in addition to the lock file. */
   held: () => readonly OwnedFile[]
+  /** True if another process has updated the manifest, as recovery and every other writer do. */
+  isManifestChanged?: () => boolean
 }
 
 /** Nothing is acknowledged if the last successful check is older than this. */
-const CHECK_INTERVAL_MS = 500
+export const CHECK_INTERVAL_MS = 500
 /**
  * Idle time after which a write first checks the file size. Checking before every write is too expensive: since Linux
  * 6.13, a stat forces the next write to update the file's timestamps.
@@ -178,14 +180,18 @@ export class OwnershipCheck {
   *#find(): IoTask<Finding | undefined> {
     const { fs, directory, lock, held } = this.#config
     if (fs.identify === undefined) return this.#lockFinding()
-    const path = `${directory}/${LOCK_NAME}`
-    const files = [...(lock === undefined ? [] : [{ path, file: lock.file, minBytes: 0 }]), ...held()]
+    const files = [...(lock === undefined ? [] : [{ path: lock.file.path, file: lock.file, minBytes: 0 }]), ...held()]
     const consumers = `${directory}/${CONSUMERS_NAME}`
     try {
       const paths = [directory, consumers, ...files.map(file => file.path)]
       const stat = { wait: () => fs.identify!(paths), block: () => fs.identifySync!(paths) }
       const seen = (yield stat) as (Identity | undefined)[]
-      return this.#compare(files, seen) ?? this.#lockFinding() ?? this.#consumersFinding(consumers, seen[1])
+      return (
+        this.#compare(files, seen) ??
+        this.#lockFinding() ??
+        this.#manifestFinding() ??
+        this.#consumersFinding(consumers, seen[1])
+      )
     } catch (cause) {
       const reason = reasonOf(cause)
       return { what: `Cannot check the open log files: ${reason}`, cause }
@@ -252,14 +258,18 @@ export class OwnershipCheck {
     return `${directory} is now a different directory: the original was moved, removed or mounted over`
   }
 
+  /** Does not rely on the lock, so it also detects a takeover when locking has failed. */
+  #manifestFinding(): Finding | undefined {
+    return this.#config.isManifestChanged?.() ? { what: 'Another process recovered or modified the log' } : undefined
+  }
+
   #lockFinding(): Finding | undefined {
-    const { lock, directory } = this.#config
+    const { lock } = this.#config
     if (lock?.text === undefined) return undefined
-    const bytes = Buffer.alloc(1024)
-    const found = bytes.toString('utf8', 0, lock.file.readSync(bytes, 0, bytes.length, 0))
+    const found = readLockTextSync(lock.file)
     if (found === lock.text) return undefined
     const holder = parseLockOwner(found)
-    const path = `${directory}/${LOCK_NAME}`
+    const { path } = lock.file
     if (holder === undefined) return { what: `${path} was overwritten and no longer names this writer` }
     return { what: `${path} was taken by another writer` }
   }

@@ -57,7 +57,6 @@ export interface StoreConfig {
   /** True if creation or recovery has already started this writer's epoch. */
   hasStartedEpoch: boolean
   reserve: Reserve
-  /** Undefined: a lock of the user's own. */
   lock: HeldLock | undefined
 }
 
@@ -94,7 +93,14 @@ export class SegmentStore {
     this.directory = config.directory
     this.format = config.format
     const { fs, clock, directory, lock } = config
-    this.own = new OwnershipCheck({ fs, clock, directory, lock, held: () => this.#ownedFiles() })
+    this.own = new OwnershipCheck({
+      fs,
+      clock,
+      directory,
+      lock,
+      held: () => this.#ownedFiles(),
+      isManifestChanged: () => !this.#isClosed && config.manifestFile.hasForeignUpdate(),
+    })
     this.#segments = config.segments
     this.#writer = config.writer
     this.#manifest = config.manifest

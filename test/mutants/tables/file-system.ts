@@ -18,7 +18,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: 'a lock of another inode is taken',
     file: 'src/file-system/lock.ts',
-    from: 'if (isNamed(path, outcome.fd)) return',
+    from: 'if (isAtPath(path, outcome.fd)) return',
     to: 'if (true) return',
     suites: [
       'test/file-system/lock.test.ts',
@@ -29,7 +29,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: "another writer's text is emptied",
     file: 'src/file-system/lock.ts',
-    from: 'if (textIn(fd) === owner) await truncateFd(fd, 0)',
+    from: 'if (readText(fd) === owner) await truncateFd(fd, 0)',
     to: 'await truncateFd(fd, 0)',
     suites: [
       'test/file-system/lock.test.ts',
@@ -41,7 +41,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: 'a lock need be no regular file',
     file: 'src/file-system/lock.ts',
-    from: "if (!fstatSync(fd).isFile()) throw noLock(path, 'it is not a regular file')",
+    from: "if (!fstatSync(fd).isFile()) throw lockError(path, 'it is not a regular file')",
     to: '',
     suites: [
       'test/file-system/lock.test.ts',
@@ -53,7 +53,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: 'a pid that was given again is the writer',
     file: 'src/file-system/lock-owner.ts',
-    from: 'return start === undefined || start === begun',
+    from: 'return start === undefined || start === recordedStart',
     to: 'return true',
     suites: [
       'test/file-system/lock.test.ts',
@@ -139,7 +139,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: 'a slot may name more than it holds',
     file: 'src/file-system/two-slot-file.ts',
-    from: "if (view.getUint32(LENGTH_OFFSET, true) > TWO_SLOT_PAYLOAD_MAX_BYTES) return { kind: 'corrupt', damaged: true }",
+    from: "if (view.getUint32(LENGTH_OFFSET, true) > TWO_SLOT_PAYLOAD_MAX_BYTES) return { kind: 'corrupt', hasCorruptSlot: true }",
     to: '',
     suites: ['test/file-system/two-slot-file.test.ts', 'test/codec/manifest.test.ts'],
   },

@@ -1,0 +1,153 @@
+import { resolve, sep } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
+import { createFormat } from '../codec/create-format.js'
+import type { Manifest } from '../codec/metadata/manifest.js'
+import { WalError } from '../core/errors.js'
+import type { BackupReport, Progress } from '../core/types.js'
+import { checkArgument, checkOptions, invalidOption, rules } from '../core/validate.js'
+import { isMissing } from '../file-system/errno.js'
+import { withAccessOf } from '../file-system/file-mode.js'
+import { ioError } from '../file-system/io-error.js'
+import { nodeFileSystem } from '../file-system/node.js'
+import type { File, FileSystem } from '../file-system/types.js'
+import { examineLog } from '../integrity/examine.js'
+import { type BackupSource, writeBackup } from '../segments/backup/backup.js'
+import { buildChain } from '../segments/catalog/chain.js'
+import { assertIsLog, readCatalog, readManifest, readSegmentFiles, readWatermark } from '../segments/catalog/load.js'
+import { mergeEpochs } from '../segments/model/epoch.js'
+import { MANIFEST_NAME } from '../segments/model/name.js'
+import { chainSegments } from '../segments/recovery/open-store.js'
+import { findRecoverableEnd } from '../segments/recovery/tail.js'
+import { systemClock } from '../util/clock.js'
+
+/** Options of `backupWal`. */
+export interface BackupWalOptions {
+  /** Aborts the backup and deletes the partial copy. */
+  signal?: AbortSignal | undefined
+  /** Reports bytes copied and then verified, so `total` is twice the size of the backup. */
+  onProgress?: ((progress: Progress) => void) | undefined
+  /** A file system from walrus-wal/testing. Default: the real file system. */
+  fileSystem?: unknown
+}
+
+const optionRules = { signal: rules.signal, onProgress: rules.function, fileSystem: rules.fileSystem }
+
+/** A concurrent rotation, truncation or deletion can invalidate a snapshot while it is being read. */
+const SNAPSHOT_ATTEMPTS = 100
+/** This many of the oldest segments are opened up front, so that the writer's retention cannot take them away. */
+const OPEN_SEGMENTS = 256
+
+/**
+ * Copies the log in `directory` to the new directory `target` and verifies the copy. It takes no lock and never writes
+ * to the source, so it works while a writer is running, after a crash and on a read-only mount. To restore, call it with
+ * the backup as the source.
+ *
+ * The copy holds what recovery would keep if the writer were killed during the call: every entry acknowledged before
+ * the call, and possibly complete commits that were still in flight. It includes consumer checkpoints and keeps the
+ * source's file mode and, when run as root, its owner. `target` appears only once it is complete and durable.
+ *
+ * @throws `WAL_NOT_FOUND`, `WAL_CORRUPT`, `WAL_UNSUPPORTED_VERSION`, `WAL_IO` (also if `target` exists),
+ * `WAL_NO_SPACE`, `WAL_TRUNCATED` if the writer deleted a segment before it was copied, `WAL_INVALID_OPTION`.
+ */
+export async function backupWal(
+  directory: string,
+  target: string,
+  options: BackupWalOptions = {},
+): Promise<BackupReport> {
+  checkArgument('backupWal()', 'directory', directory, rules.directory)
+  checkArgument('backupWal()', 'target', target, rules.directory)
+  checkOptions('backupWal()', options, optionRules)
+  const { signal, onProgress } = options
+  signal?.throwIfAborted()
+  const [from, to] = [resolve(directory), resolve(target)]
+  if (to.startsWith(from + sep) || from === `${to}.tmp`)
+    throw invalidOption(`A backup to ${to} would write inside its source ${from}. Choose another target.`)
+  const fs = (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem
+  const startedAt = systemClock.monotonic()
+  const openFiles = new Map<string, File>()
+  let bytes = 0
+  const report = (done: number) => onProgress?.({ done, total: 2 * bytes, unit: 'bytes' })
+  try {
+    await assertIsLog(fs, from)
+    const content = await writeBackup({
+      fs: await withAccessOf(fs, `${from}/${MANIFEST_NAME}`),
+      source: from,
+      target: to,
+      hardLinks: false,
+      takeSnapshot: () => takeSnapshot(fs, from, openFiles),
+      throwIfAborted: () => signal?.throwIfAborted(),
+      onProgress: ({ done, total }) => {
+        bytes = total
+        report(done)
+      },
+      async verify(copy) {
+        await closeFiles(openFiles)
+        const examined = await examineLog(fs, copy, {
+          ...(signal && { signal }),
+          onProgress: ({ done }) => report(bytes + done),
+        })
+        // A gap that a repair declared is part of a valid log.
+        const finding = examined.report.findings.find(({ kind }) => kind !== 'gap')
+        if (finding === undefined) return
+        const { message, segment, ...details } = finding
+        const inSource = (text: string) => text.split(copy).join(from)
+        const text = `Cannot copy the corrupt log in ${from}: ${inSource(message)} Run "walrus verify ${from}" for details.`
+        throw new WalError('WAL_CORRUPT', text, { ...details, ...(segment && { segment: inSource(segment) }) })
+      },
+    })
+    return { directory: to, ...content, durationMs: systemClock.monotonic() - startedAt }
+  } catch (error) {
+    throw signal?.aborted && error === signal.reason ? error : ioError(`copying ${from} to`, to, error)
+  } finally {
+    await closeFiles(openFiles)
+  }
+}
+
+async function takeSnapshot(fs: FileSystem, directory: string, openFiles: Map<string, File>): Promise<BackupSource> {
+  for (let attempt = 1; attempt <= SNAPSHOT_ATTEMPTS; attempt++) {
+    const manifest = await readManifest(fs, directory)
+    try {
+      const snapshot = await readSnapshot(fs, directory, manifest, openFiles)
+      if (snapshot !== undefined) return snapshot
+    } catch (error) {
+      // A writer updates the manifest whenever it changes the set of segments. Without that, the error is real.
+      if (!isMissing(error) && isDeepStrictEqual(manifest, await readManifest(fs, directory))) throw error
+    }
+    await closeFiles(openFiles)
+  }
+  const message = `The segments in ${directory} changed during each of ${SNAPSHOT_ATTEMPTS} attempts to list them. Try again, or call wal.backup() in the writer.`
+  throw new WalError('WAL_IO', message)
+}
+
+/** Resolves to undefined if an epoch started in the meantime, because `manifest` would not describe its entries. */
+async function readSnapshot(
+  fs: FileSystem,
+  directory: string,
+  manifest: Manifest,
+  openFiles: Map<string, File>,
+): Promise<BackupSource | undefined> {
+  // Read the watermark before the segments, so that it cannot point past them.
+  const mark = await readWatermark(fs, directory, manifest.logId)
+  const format = createFormat(manifest.format, manifest.logId)
+  const files = await readSegmentFiles(fs, directory, format, await readCatalog(fs, directory))
+  const { linked, firstIndex } = buildChain(files, manifest)
+  const newest = linked.at(-1)
+  if (newest === undefined)
+    throw new WalError('WAL_NOT_FOUND', `The log in ${directory} has no segments yet. Open it for writing first.`)
+  for (const { path } of new Set([...linked.slice(0, OPEN_SEGMENTS), newest])) openFiles.set(path, fs.openSync(path))
+  const tail = openFiles.get(newest.path)!
+  const end = await findRecoverableEnd(tail, { format, manifest, linked, firstIndex, mark, strict: false })
+  // An epoch that starts with a new segment does not affect the snapshot. One that starts in the newest segment does.
+  const epochs = mergeEpochs(
+    linked.map(({ header }) => header.epoch),
+    manifest.epochs,
+  )
+  const current = (await readManifest(fs, directory)).epochs.at(-1)!
+  if (end.epochOffset !== 0 && current.counter > epochs.at(-1)!.counter) return undefined
+  return { segments: chainSegments(linked, end), manifest: { ...manifest, firstIndex, epochs }, openFiles }
+}
+
+async function closeFiles(files: Map<string, File>): Promise<void> {
+  await Promise.all([...files.values()].map(file => file.close()))
+  files.clear()
+}

@@ -1,0 +1,16 @@
+import { fchownSync } from 'node:fs'
+import type { FileAccess } from '../types.js'
+
+/** Sets the owner of a new file. Uses the descriptor, because the path is in a directory that its owner can modify. */
+export function setOwner(fd: number, user: FileAccess['user']): void {
+  try {
+    if (user !== undefined) fchownSync(fd, user.uid, user.gid)
+  } catch (error) {
+    ignoreUnsupported(error as NodeJS.ErrnoException)
+  }
+}
+
+/** File systems without owners or permission bits may reject chown and chmod. */
+export function ignoreUnsupported(error: NodeJS.ErrnoException): void {
+  if (error.code !== 'EPERM' && error.code !== 'ENOTSUP' && error.code !== 'ENOSYS') throw error
+}
