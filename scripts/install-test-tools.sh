@@ -33,3 +33,6 @@ fi
 
 from_go nats-server github.com/nats-io/nats-server/v2@v2.15.3
 from_go versitygw github.com/versity/versitygw/cmd/versitygw@v1.8.0
+from_conda minio minio-server=2025.01.20.14.49.07
+# Pinned to a version that ignores conditional writes, to test that such a store is rejected.
+from_conda rclone rclone=1.73.3

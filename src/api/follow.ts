@@ -91,6 +91,7 @@ export async function follow(
         verify: asked => verifyOpened({ fs, clock, log: created, logId: created.logId }, asked),
         consumers,
         fileSystem: fs,
+        logger: options.logger,
       }
     },
   })

@@ -166,6 +166,7 @@ function compose({ fs, clock, options, tuning, opened, release, consumers }: Com
         verify: asked => verifyOpened({ fs, clock, log, logId: store.logId }, asked),
         consumers: all,
         fileSystem: reading,
+        logger: options.logger,
       }
     },
   })

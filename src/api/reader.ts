@@ -11,6 +11,7 @@ import type {
   Cursor,
   Entry,
   EntryStream,
+  Logger,
   MarkedCursor,
   ReadableOptions,
   RecoveryReport,
@@ -49,6 +50,7 @@ export interface ReaderLog<Out, Log extends ReadableLog<Out> = ReadableLog<Out>>
   consumers: Consumers<Out>
   /** Undefined for backends without files. */
   fileSystem?: unknown
+  logger?: Logger
 }
 
 export interface ReaderConfig<Out> {
@@ -66,8 +68,8 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   constructor({ recoveryReport, createLog }: ReaderConfig<Out>) {
     super()
     this.recoveryReport = recoveryReport
-    const { log, verify, consumers, fileSystem } = createLog(this)
-    setInternals(this, { log, consumers, fileSystem })
+    const { log, verify, consumers, fileSystem, logger } = createLog(this)
+    setInternals(this, { log, consumers, fileSystem, logger })
     this.#log = log
     this.#verify = verify
     this.#consumers = consumers

@@ -16,6 +16,7 @@ const commands = {
   consumers: () => import('./consumers.js'),
   backup: () => import('./backup.js'),
   ship: () => import('./ship.js'),
+  prune: () => import('./prune.js'),
   restore: () => import('./restore.js'),
   'verify-archive': () => import('./verify-archive.js'),
   bench: () => import('./bench.js'),
@@ -174,47 +175,41 @@ function writingCommands(program: Command): void {
 }
 
 function archiveCommands(program: Command): void {
-  inStore(
+  const command = (usage: string, description: string) =>
     program
-      .command('ship <directory> <archive>')
-      .description(
-        'copies a log, beside its writer, to an archive: s3://bucket/prefix or a directory; goes on until interrupted',
-      ),
-  )
-    .option('--once', 'ship what there is, and end')
-    .option('--interval <ms>', 'how far the archive may be behind, default 1000')
-    .option('--compression <kind>', 'none, auto, zstd or brotli, default none')
-    .option('--key-id <name>', 'what the key of --key-file is called, default "default"')
-    .option('--object-max-bytes <bytes>', 'bytes of the log that one object holds at most, default 8M')
+      .command(usage)
+      .description(description)
+      .option('--endpoint <url>', 'S3 endpoint (default: $AWS_ENDPOINT_URL, or AWS)')
+      .option('--region <name>', 'S3 region (default: $AWS_REGION)')
+      .option('--virtual-host', 'put the bucket in the host name of the endpoint')
+      .option('--key-file <file>', 'encryption key: 32 bytes or 64 hex digits')
+  command('ship <directory> <archive>', 'continuously archive a log to s3://bucket/prefix or a directory')
+    .option('--once', 'upload the current state and exit')
+    .option('--timeout <duration>', 'with --once, fail if no request succeeds for this long (default: 20s)')
+    .option('--take-over', 'permanently fence the copy of the log that owns the archive')
+    .option('--max-age <duration>', 'prune restore points older than this, such as 30d')
+    .option('--interval <ms>', 'time between uploads (default: 1000)')
+    .option('--compression <kind>', 'none (default), auto, zstd or brotli')
+    .option('--key-id <name>', 'name recorded for the key (default: "default")')
+    .option('--object-max-bytes <bytes>', 'most log bytes per object (default: 8M)')
     .action(action('ship'))
-  inStore(
-    program
-      .command('restore <from> <directory>')
-      .description(
-        'brings a log back from an archive (s3://bucket/prefix or a directory), or copies a backup, to where it shall be',
-      ),
-  )
-    .option('--at <time>', 'as it was then (ISO 8601, or ms since 1970)')
-    .option('--index <index>', 'up to this entry')
-    .option('--salvage', 'keep what is whole where objects are missing or damaged')
+  command('restore <from> <directory>', 'restore a log from an archive or backup, or run a read replica')
+    .option('--at <time>', 'restore the state at an ISO 8601 time, Unix ms, or an age such as 10m')
+    .option('--index <index>', 'restore up to this entry')
+    .option('--salvage', 'skip missing and corrupt objects')
+    .option('--follow', 'keep the directory up to date as a read replica')
+    .option('--interval <ms>', 'with --follow, time between polls (default: 1000)')
+    .option('--promote', 'take over the archive with a stopped or new replica, catch up, and exit')
     .action(action('restore'))
-  inStore(
-    program
-      .command('verify-archive <archive>')
-      .description('looks whether all that restores need is in the archive; exit 0: whole, 3: damaged, 1: no answer'),
-  )
-    .option('--full', 'fetch and check everything')
-    .option('--json', 'the whole report as JSON')
+  command('prune <archive>', 'delete archive objects that only old restore points need')
+    .requiredOption('--max-age <duration>', 'keep this period restorable, such as 30d')
+    .option(...DRY_RUN)
+    .option(...JSON_OUTPUT)
+    .action(action('prune'))
+  command('verify-archive <archive>', 'check an archive; exits with 3 if objects are missing or corrupt')
+    .option('--full', 'download and checksum all data')
+    .option(...JSON_OUTPUT)
     .action(action('verify-archive'))
-}
-
-/** Credentials come from the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN. */
-function inStore(command: Command): Command {
-  return command
-    .option('--endpoint <address>', 'of the S3 service, default $AWS_ENDPOINT_URL or that of AWS')
-    .option('--region <name>', 'default $AWS_REGION or us-east-1')
-    .option('--virtual-host', "the bucket's name is part of the host's")
-    .option('--key-file <file>', '32 bytes, or 64 hex digits: what the archive is encrypted with')
 }
 
 function consumerCommands(program: Command): void {

@@ -21,14 +21,28 @@ export function byteCount(option: string, text: string | undefined): number | un
   throw new UsageError(`${option} must be a size such as 4096, 64k or 1.5G, got '${text}'`)
 }
 
+/** Converts a positive duration such as 30s or 1h30m to milliseconds. */
+export function duration(option: string, text: string | undefined): number | undefined {
+  if (text === undefined) return undefined
+  const ms = parseDuration(text)
+  if (ms) return ms
+  throw new UsageError(`${option} must be a duration such as 30s, 12h or 7d, got '${text}'`)
+}
+
+function parseDuration(text: string): number | undefined {
+  if (!/^(\d+(\.\d+)?(ms|[smhd]))+$/.test(text)) return undefined
+  return [...text.matchAll(/([\d.]+)([a-z]+)/g)].reduce(
+    (ms, [, count, unit]) => ms + Number(count) * TIME_UNITS[unit!]!,
+    0,
+  )
+}
+
 /** Converts an ISO 8601 time, Unix milliseconds, or an age such as 10m or 1h30m to Unix milliseconds. */
 export function time(option: string, text: string | undefined): number | undefined {
   if (text === undefined) return undefined
   if (/^\d+(\.\d+)?$/.test(text)) return Number(text)
-  if (/^(\d+(\.\d+)?(ms|[smhd]))+$/.test(text)) {
-    const parts = [...text.matchAll(/([\d.]+)([a-z]+)/g)]
-    return parts.reduce((at, [, count, unit]) => at - Number(count) * TIME_UNITS[unit!]!, systemClock.now())
-  }
+  const ageMs = parseDuration(text)
+  if (ageMs !== undefined) return systemClock.now() - ageMs
   // Date.parse() alone would accept "last 5" and turn February 30 into March 2.
   const day = text.slice(0, 10)
   if (new Date(day).toJSON()?.startsWith(`${day}T`) && Number.isFinite(Date.parse(text))) return Date.parse(text)

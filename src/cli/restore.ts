@@ -1,47 +1,93 @@
+import { once } from 'node:events'
+import { bytes } from '../codec/encodings/encoding.js'
+import { replicateWal } from '../ship/replica.js'
 import { restoreWal } from '../ship/restore.js'
-import { run as runBackup } from './backup.js'
+import { abortable } from '../util/abort.js'
+import { systemClock } from '../util/clock.js'
+import { run as copyBackup } from './backup.js'
+import { logger, storedSettings } from './open.js'
 import { time, wholeNumber } from './parse.js'
 import { note } from './print.js'
 import { withProgress } from './progress.js'
-import { type Context, UsageError } from './run.js'
-import { isArchive, keyFrom, type StoreOptions, storeAt } from './store.js'
+import type { Context } from './run.js'
+import { isArchive, openStore, readKey, rejectFlags, S3_FLAGS, type StoreOptions } from './store.js'
 import { bytesText, plural } from './text.js'
 
 interface Options extends StoreOptions {
   at?: string
   index?: string
   salvage?: boolean
+  follow?: boolean
+  promote?: boolean
+  interval?: string
   progress?: boolean
 }
 
-/** `walrus restore`: from an archive, to any moment, or from a backup, which is of one. */
+const POINT_FLAGS = ['at', 'index', 'salvage'] as const
+const STATUS_INTERVAL_MS = 10_000
+
 export async function run([from, to]: [string, string], options: Options, context: Context): Promise<void> {
-  const at = time('--at', options.at)
-  const index = wholeNumber('--index', options.index)
+  if (options.follow) rejectFlags(options, [...POINT_FLAGS, 'promote'], 'cannot be combined with --follow')
+  else rejectFlags(options, ['interval'], 'requires --follow')
+  if (options.promote) rejectFlags(options, POINT_FLAGS, 'cannot be combined with --promote')
+  if (options.at !== undefined) rejectFlags(options, ['index'], 'cannot be combined with --at')
   if (!(await isArchive(from))) {
-    if (at === undefined && index === undefined && options.salvage !== true)
-      return runBackup(['restore', from, to], options, context)
-    throw new UsageError(
-      `${from} is no archive: a backup is of one moment, so --at, --index and --salvage make no sense there`,
+    rejectFlags(
+      options,
+      [...POINT_FLAGS, ...S3_FLAGS, 'follow', 'promote', 'keyFile'],
+      `requires an archive, but ${from} is not one`,
     )
+    return copyBackup(['restore', from, to], options, context)
   }
+  if (options.follow || options.promote) return replicate(from, to, options, context)
+
   const { signal, isTerminal } = context
-  const { progress } = options
-  const key = await keyFrom(options)
+  const { salvage, progress } = options
+  const request = {
+    at: time('--at', options.at),
+    index: wholeNumber('--index', options.index),
+    key: await readKey(options),
+    salvage,
+    signal,
+  }
   const report = await withProgress('restoring', { isTerminal, progress }, onProgress =>
-    restoreWal(storeAt(from, options), to, {
-      signal,
-      ...(at === undefined ? {} : { at }),
-      ...(index === undefined ? {} : { index }),
-      ...(options.salvage === undefined ? {} : { salvage: options.salvage }),
-      ...(key === undefined ? {} : { key }),
-      ...(onProgress === undefined ? {} : { onProgress }),
-    }),
+    restoreWal(openStore(from, options), to, { ...request, onProgress }),
   )
-  const { firstIndex, lastIndex, bytes, objects, lostRanges } = report
-  for (const lost of lostRanges) note(`entries ${lost.firstIndex} to ${lost.lastIndex} are lost`)
-  note(
-    `${to}: ${plural(lastIndex - firstIndex + 1, 'entry', 'entries')} up to ${lastIndex}, ${bytesText(bytes)} of ${plural(objects, 'object')}`,
+  const { firstIndex, lastIndex } = report
+  for (const lost of report.lostRanges) note(`Lost entries ${lost.firstIndex} to ${lost.lastIndex}`)
+  const content = lastIndex < firstIndex ? 'an empty log' : `entries ${firstIndex} to ${lastIndex}`
+  const asOf = request.index === undefined ? ` as of ${new Date(report.at).toISOString()}` : ''
+  note(`Restored ${content}${asOf} to ${to} (${plural(report.objects, 'object')}, ${bytesText(report.bytes)})`)
+}
+
+async function replicate(from: string, to: string, options: Options, { signal, isTerminal }: Context): Promise<void> {
+  const request = {
+    pollIntervalMs: wholeNumber('--interval', options.interval),
+    key: await readKey(options),
+    logger,
+    signal,
+  }
+  const replica = await withProgress('restoring', { isTerminal, progress: options.progress }, onProgress =>
+    replicateWal(openStore(from, options), to, { ...request, onProgress }),
   )
-  note(`Its first write begins a new epoch: who read beyond entry ${lastIndex} is told so.`)
+  let cancelTimer = () => {}
+  const printStatus = () => {
+    const { status, lastIndex, at, lagMs } = replica.stats()
+    note(`${to}: ${status}, last index ${lastIndex} as of ${new Date(at).toISOString()}, lag ${Math.round(lagMs)} ms`)
+    cancelTimer = systemClock.setTimer(printStatus, STATUS_INTERVAL_MS)
+  }
+  try {
+    if (options.promote) {
+      const encoding = { ...bytes(), name: (await storedSettings(to)).encoding }
+      const wal = await abortable(replica.promote({ encoding, logger }), signal)
+      await wal.close()
+      note(`Promoted ${to} at index ${wal.lastIndex}. It now owns ${from}.`)
+    } else {
+      printStatus()
+      if (!signal.aborted) await once(signal, 'abort')
+    }
+  } finally {
+    cancelTimer()
+    await replica.close()
+  }
 }

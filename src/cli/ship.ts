@@ -1,61 +1,94 @@
 import { once } from 'node:events'
-import type { WalShipper } from '../ship/ship-types.js'
-import { shipWal } from '../ship/ship-wal.js'
+import { WalError } from '../core/errors.js'
+import { startShipper } from '../ship/shipper.js'
+import type { ArchiveStore } from '../ship/store.js'
+import { abortable } from '../util/abort.js'
+import { systemClock } from '../util/clock.js'
 import { whileAwaited } from '../util/keep-alive.js'
 import { logger, openReader } from './open.js'
-import { byteCount, oneOf, wholeNumber } from './parse.js'
+import { byteCount, duration, oneOf, wholeNumber } from './parse.js'
 import { note } from './print.js'
 import type { Context } from './run.js'
-import { keyFrom, type StoreOptions, storeAt } from './store.js'
+import { openStore, readKey, rejectFlags, type StoreOptions } from './store.js'
 import { bytesText, plural } from './text.js'
 
 interface Options extends StoreOptions {
   once?: boolean
+  timeout?: string
+  takeOver?: boolean
+  maxAge?: string
   interval?: string
   compression?: string
   keyId?: string
   objectMaxBytes?: string
 }
 
-/** `walrus ship`: copies a log to an archive, beside its writer, until interrupted. */
 export async function run(
-  [directory, address]: [string, string],
+  [directory, location]: [string, string],
   options: Options,
   { signal }: Context,
 ): Promise<void> {
-  const key = await keyFrom(options)
-  const intervalMs = wholeNumber('--interval', options.interval)
-  const objectMaxBytes = byteCount('--object-max-bytes', options.objectMaxBytes)
-  const compression = oneOf('--compression', options.compression, ['none', 'auto', 'zstd', 'brotli'] as const)
-  const store = storeAt(address, options)
+  if (options.once) rejectFlags(options, ['interval'], 'cannot be combined with --once')
+  else rejectFlags(options, ['timeout'], 'requires --once')
+  const key = await readKey(options)
+  if (key === undefined) rejectFlags(options, ['keyId'], 'requires --key-file')
+  const maxAgeMs = duration('--max-age', options.maxAge)
+  const timeoutMs = options.once ? (duration('--timeout', options.timeout) ?? 20_000) : Infinity
+  const shipOptions = {
+    logger,
+    takeOver: options.takeOver,
+    retention: maxAgeMs === undefined ? undefined : { maxAgeMs },
+    intervalMs: wholeNumber('--interval', options.interval),
+    objectMaxBytes: byteCount('--object-max-bytes', options.objectMaxBytes),
+    compression: oneOf('--compression', options.compression, ['none', 'auto', 'zstd', 'brotli'] as const),
+    encryption: key && { keyId: options.keyId ?? 'default', key },
+  }
+  const store = openStore(location, options)
   const wal = await openReader(directory)
+  const stop = new AbortController()
   try {
-    const shipper = await shipWal(wal, store, {
-      logger,
-      ...(intervalMs === undefined ? {} : { intervalMs }),
-      ...(objectMaxBytes === undefined ? {} : { objectMaxBytes }),
-      ...(compression === undefined ? {} : { compression }),
-      ...(key === undefined ? {} : { encryption: { keyId: options.keyId ?? 'default', key } }),
-    })
-    note(`${directory} is shipped to ${store.name}, up to entry ${shipper.shippedIndex} so far`)
-    if (options.once === true) await shipper.flush({ signal })
-    else await untilEnded(shipper, signal)
-    if (shipper.failure !== undefined) throw shipper.failure
-    await shipper.close()
-    const { objects, bytes, shippedIndex } = shipper.stats()
-    note(
-      `${plural(objects, 'object')}, ${bytesText(bytes)} stored; everything up to entry ${shippedIndex} is in ${store.name}`,
+    const shipper = await abortable(
+      startShipper(wal, abortOnStall(store, timeoutMs, stop), shipOptions, { signal: stop.signal }),
+      signal,
     )
+    if (options.once) {
+      await shipper.flush({ signal })
+      await abortable(shipper.close({ timeoutMs: Infinity }), signal)
+    } else {
+      note(`Shipping ${directory} to ${store.name} (shipped index ${shipper.shippedIndex})`)
+      if (!signal.aborted) await whileAwaited(Promise.race([once(signal, 'abort'), once(shipper, 'fail')]))
+      await shipper.close()
+    }
+    if (shipper.failure !== undefined) throw shipper.failure
+    const { objects, bytes, shippedIndex } = shipper.stats()
+    note(`Shipped up to index ${shippedIndex} to ${store.name} (${plural(objects, 'object')}, ${bytesText(bytes)})`)
+    const { unconfirmedEntries = 0 } = wal.stats()
+    if (unconfirmedEntries > 0) {
+      const message = `The last ${plural(unconfirmedEntries, 'entry', 'entries')} of the crashed writer cannot be proven durable on this file system. Open the log for writing to recover it, then ship again.`
+      throw new WalError('WAL_IO', message)
+    }
   } finally {
+    stop.abort()
     await wal.close()
   }
 }
 
-/** Until somebody interrupts it, or it has failed. */
-async function untilEnded(shipper: WalShipper, signal: AbortSignal): Promise<void> {
-  const interrupted = new Promise<void>(resolve => {
-    if (signal.aborted) resolve()
-    else signal.addEventListener('abort', () => resolve(), { once: true })
-  })
-  await whileAwaited(Promise.race([interrupted, once(shipper, 'fail')]))
+/** Aborts `stop` if no request succeeds for `timeoutMs`. A total limit would also end a large, healthy upload. */
+function abortOnStall(store: ArchiveStore, timeoutMs: number, stop: AbortController): ArchiveStore {
+  const message = `No request to ${store.name} succeeded for ${timeoutMs} ms. Check the store, or raise --timeout.`
+  const startTimer = () => systemClock.setTimer(() => stop.abort(new WalError('WAL_TIMEOUT', message)), timeoutMs)
+  let cancelTimer = startTimer()
+  const progress = <R>(result: R): R => {
+    cancelTimer()
+    cancelTimer = startTimer()
+    return result
+  }
+  return {
+    ...store,
+    putIfAbsent: (...args) => store.putIfAbsent(...args).then(progress),
+    get: (...args) => store.get(...args).then(progress),
+    delete: (...args) => store.delete(...args).then(progress),
+    list: (prefix, options) =>
+      store.list(prefix, { ...options, heartbeat: () => progress(options?.heartbeat?.()) }).then(progress),
+  }
 }

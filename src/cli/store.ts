@@ -1,13 +1,12 @@
 import { readFile, stat } from 'node:fs/promises'
+import { OBJECTS_PREFIX } from '../ship/archive.js'
 import { directoryStore } from '../ship/directory-store.js'
-import { MARKER_NAME } from '../ship/names.js'
-import type { KeySource } from '../ship/object-encoding.js'
 import { s3 } from '../ship/s3.js'
 import type { ArchiveStore } from '../ship/store.js'
-import { logger } from './open.js'
+import type { KeySource } from '../ship/types.js'
 import { UsageError } from './run.js'
 
-/** What the commands that use an archive take. */
+/** Flags shared by the archive commands. */
 export interface StoreOptions {
   endpoint?: string
   region?: string
@@ -15,52 +14,38 @@ export interface StoreOptions {
   keyFile?: string
 }
 
-const S3_ADDRESS = /^s3:\/\/([^/]+)(?:\/(.*))?$/
+export const S3_FLAGS = ['endpoint', 'region', 'virtualHost'] as const
 
-/** The store that an argument names: `s3://bucket/prefix`, with credentials from the environment, or a directory. */
-export function storeAt(address: string, { endpoint, region, virtualHost }: StoreOptions): ArchiveStore {
-  const [, bucket, prefix] = S3_ADDRESS.exec(address) ?? []
-  if (bucket === undefined) return directoryStore(address)
-  const { env } = process
-  const where = endpoint ?? env['AWS_ENDPOINT_URL_S3'] ?? env['AWS_ENDPOINT_URL']
-  const named = region ?? env['AWS_REGION'] ?? env['AWS_DEFAULT_REGION']
-  return s3({
-    endpoint: where ?? `https://s3.${named ?? 'us-east-1'}.amazonaws.com`,
-    bucket,
-    ...(prefix === undefined ? {} : { prefix }),
-    ...(named === undefined ? {} : { region: named }),
-    ...(virtualHost === undefined ? {} : { virtualHost }),
-    logger,
-    credentials: credentialsOfEnvironment(),
-  })
+/** Throws if one of the flags is set, so that none is silently ignored. */
+export function rejectFlags<O>(options: O, names: readonly (keyof O & string)[], reason: string): void {
+  const name = names.find(name => options[name] !== undefined)
+  if (name !== undefined) throw new UsageError(`--${name.replace(/[A-Z]/g, '-$&').toLowerCase()} ${reason}`)
 }
 
-/** Whether an argument names an archive, and not a backup, which is the directory of a log. */
-export async function isArchive(address: string): Promise<boolean> {
-  if (S3_ADDRESS.test(address)) return true
-  return (await stat(`${address}/${MARKER_NAME}`).catch(() => undefined))?.isFile() === true
+/** `location` is `s3://bucket/prefix` or a directory. */
+export function openStore(location: string, options: StoreOptions): ArchiveStore {
+  const [, bucket, prefix] = /^s3:\/\/([^/]+)(?:\/(.*?))?\/?$/.exec(location) ?? []
+  const { endpoint, region, virtualHost } = options
+  if (bucket !== undefined) return s3({ bucket, prefix, endpoint, region, virtualHost })
+  if (location.includes('://'))
+    throw new UsageError(`The archive must be s3://bucket/prefix or a directory, got '${location}'`)
+  rejectFlags(options, S3_FLAGS, 'requires an s3:// archive')
+  return directoryStore(location)
 }
 
-/** The key of a file that holds 32 bytes, or as many in hex digits. */
-export async function keyFrom({ keyFile }: StoreOptions): Promise<KeySource | undefined> {
+/** Distinguishes an archive from a backup, which is a log directory. */
+export async function isArchive(location: string): Promise<boolean> {
+  return location.includes('://') || (await stat(`${location}/${OBJECTS_PREFIX}`).catch(() => undefined)) !== undefined
+}
+
+export async function readKey({ keyFile }: StoreOptions): Promise<KeySource | undefined> {
   if (keyFile === undefined) return undefined
   const bytes = await readFile(keyFile).catch(error => {
-    throw new UsageError(`--key-file: ${(error as Error).message}`)
+    throw new UsageError(`Cannot read --key-file: ${(error as Error).message}`)
   })
   const text = bytes.toString('latin1').trim()
   const key = /^[0-9a-f]{64}$/i.test(text) ? Buffer.from(text, 'hex') : bytes
   if (key.length !== 32)
-    throw new UsageError(`--key-file takes a file of 32 bytes or 64 hex digits; ${keyFile} has ${bytes.length} bytes`)
+    throw new UsageError(`--key-file must contain 32 bytes or 64 hex digits, but ${keyFile} has ${bytes.length} bytes`)
   return () => key
-}
-
-function credentialsOfEnvironment() {
-  const {
-    AWS_ACCESS_KEY_ID: accessKeyId,
-    AWS_SECRET_ACCESS_KEY: secretAccessKey,
-    AWS_SESSION_TOKEN: token,
-  } = process.env
-  if (!accessKeyId || !secretAccessKey)
-    throw new UsageError('s3:// needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment')
-  return { accessKeyId, secretAccessKey, ...(token ? { sessionToken: token } : {}) }
 }

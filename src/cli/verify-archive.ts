@@ -1,8 +1,9 @@
-import { type ArchiveReport, verifyArchive } from '../ship/verify-archive.js'
+import type { ArchiveReport } from '../ship/types.js'
+import { verifyArchive } from '../ship/verify.js'
 import { print } from './print.js'
 import { withProgress } from './progress.js'
 import { type Context, Exit } from './run.js'
-import { keyFrom, type StoreOptions, storeAt } from './store.js'
+import { openStore, readKey, type StoreOptions } from './store.js'
 import { bytesText, plural } from './text.js'
 
 interface Options extends StoreOptions {
@@ -11,32 +12,30 @@ interface Options extends StoreOptions {
   progress?: boolean
 }
 
-/** `walrus verify-archive`: exit 0 whole, 3 damaged. */
-export async function run([address]: [string], options: Options, context: Context): Promise<void> {
+export async function run([location]: [string], options: Options, context: Context): Promise<void> {
   const { signal, isTerminal } = context
   const { full = false, json, progress } = options
-  const key = await keyFrom(options)
+  const key = await readKey(options)
   const report = await withProgress('verifying', { isTerminal, progress }, onProgress =>
-    verifyArchive(storeAt(address, options), {
-      signal,
-      full,
-      ...(key === undefined ? {} : { key }),
-      ...(onProgress === undefined ? {} : { onProgress }),
-    }),
+    verifyArchive(openStore(location, options), { signal, full, key, onProgress }),
   )
-  await print(json ? `${JSON.stringify(report, undefined, 2)}\n` : reportText(address, report, full), context)
+  await print(`${json ? JSON.stringify(report, undefined, 2) : formatReport(location, report, full)}\n`, context)
   if (!report.ok) throw new Exit(3)
 }
 
-function reportText(address: string, report: ArchiveReport, full: boolean): string {
-  const { findings, firstIndex, lastIndex, objects, bytes, segments, newestAt, ok } = report
-  const lines = findings.map(({ kind, message }) => `${kind}: ${message}`)
-  const verdict = ok
-    ? `whole${full ? '' : ', by the sizes and headers of its objects; --full reads them'}`
-    : `damaged, ${plural(findings.length, 'finding')}. walrus restore --salvage keeps what is whole`
+function formatReport(location: string, report: ArchiveReport, full: boolean): string {
+  const { findings, firstIndex, lastIndex, oldestAt, newestAt } = report
+  const lines = findings.map(({ message }) => message)
+  if (report.expired)
+    lines.push('Warning: the oldest objects are missing but were not pruned. Check for lifecycle rules.')
+  const result = report.ok
+    ? `OK${full ? '' : ' (sizes and metadata only; --full also checks the data)'}`
+    : `corrupt (${plural(findings.length, 'finding')}). "walrus restore --salvage" recovers the intact entries.`
   lines.push(
-    `entries ${firstIndex} to ${lastIndex} in ${plural(segments, 'segment')}, ${plural(objects, 'object')}, ${bytesText(bytes)}; last written ${new Date(newestAt).toISOString()}`,
-    `${address}: ${verdict}`,
+    `Newest state: ${lastIndex < firstIndex ? 'empty' : `entries ${firstIndex} to ${lastIndex}`}, generation ${report.generation}`,
+    `Restore window: ${new Date(oldestAt).toISOString()} to ${new Date(newestAt).toISOString()}`,
+    `Stored: ${plural(report.segments, 'segment')} in ${plural(report.objects, 'object')}, ${bytesText(report.bytes)}`,
+    `${location}: ${result}`,
   )
-  return `${lines.join('\n')}\n`
+  return lines.join('\n')
 }

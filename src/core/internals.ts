@@ -1,4 +1,5 @@
 import type { ConsumerPosition, LogHistory, ReadableLog } from './backend.js'
+import type { Logger } from './types.js'
 
 /** Non-public access to a log, for copying, shipping and snapshots. */
 export interface WalInternals {
@@ -13,6 +14,7 @@ export interface WalInternals {
   }
   /** The FileSystem that the log was opened with. Undefined for JetStream. */
   readonly fileSystem: unknown
+  readonly logger: Logger | undefined
 }
 
 /** A registered symbol, because a process may load both the ESM and the CommonJS build. */
@@ -32,6 +34,8 @@ export interface ShipperInternals {
   /** Location of the archive. */
   readonly archive: string
   stats(): { status: string; shippedIndex: number; lagEntries: number; lagMs: number; heldBytes: number }
+  /** One sentence for each condition that makes health() fail. */
+  problems(): string[]
 }
 
 const SHIPPERS: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.shippers')

@@ -1,271 +1,459 @@
-import { randomBytes } from 'node:crypto'
+/*
+ * An archive is an append-only sequence of immutable objects. Each upload takes the next sequence number and holds new
+ * segment bytes (extents) and the log state they lead to (a restore point). There is no catalog besides the listing.
+ *
+ * Invariant: the content of a sequence number never changes. Compaction only concatenates a range of objects, and
+ * pruning only deletes a prefix. A reader that finds an object deleted therefore lists again and continues.
+ */
 import { WalError } from '../core/errors.js'
-import { type DamagedObject, damagedArchive, emptyArchive, noArchive } from './archive-errors.js'
-import { MARKER_NAME, OBJECTS_PREFIX, objectName, sequenceOf } from './names.js'
-import { damageOf, type KeySource, openPart, sealObject } from './object-encoding.js'
-import { decodeObjectHeader, type ObjectHeader } from './object-header.js'
-import { probeExclusive } from './probe.js'
-import { type DecodedState, decodeState, joinBase, mergeStates } from './state.js'
-import type { StoreCaller } from './store-caller.js'
+import { integerOf, objectWith, rules } from '../core/validate.js'
+import type { Clock } from '../util/clock.js'
+import {
+  type CodecOptions,
+  CorruptObject,
+  decodeHeader,
+  type Extent,
+  HEADER_BYTES,
+  isClaim,
+  ObjectCodec,
+  type ObjectHeader,
+  type ObjectMetadata,
+  type RestorePoint,
+} from './object.js'
+import { type ArchiveStore, StoreError } from './store.js'
+import { prefetch, StoreClient, type StoreClientOptions } from './store-client.js'
+import type { ArchiveOptions } from './types.js'
 
-/** An object as it was fetched, whole. */
-interface FetchedObject {
+export const storeRule = objectWith('putIfAbsent', 'get', 'delete', 'list')
+export const archiveRules = {
+  key: rules.function,
+  concurrency: integerOf(1, 256),
+  requestTimeoutMs: rules.duration,
+  signal: rules.signal,
+}
+
+/** A listed object that covers the sequence numbers `first` to `last`. */
+export interface ObjectRef {
   name: string
+  first: number
+  last: number
+  bytes: number
+}
+
+/** Sequence numbers that should be readable but are not. */
+export interface Hole {
+  name: string
+  first: number
+  last: number
+  kind: 'missing' | 'corrupt'
+  reason?: string
+}
+
+/** Records that objects below `sequence` were deleted on purpose, and the time and first index of the oldest point. */
+export interface PruneMarker {
+  sequence: number
+  time: number
+  firstIndex: number
+}
+
+export interface LocatedExtent extends Extent {
+  object: ObjectRef
+  payloadOffset: number
+}
+
+export interface LoadedObject extends ObjectMetadata {
   header: ObjectHeader
-  bytes: Buffer
+  /** Empty unless it was requested. */
+  payload: Buffer
 }
 
-interface ExaminedObject {
-  bytes: Buffer
-  /** Why it is not what it should be, in words; undefined: it is. */
-  damage: string | undefined
-  /** Where that can be read, and is that of the object which was stored under the name. */
-  header: ObjectHeader | undefined
+export const OBJECTS_PREFIX = 'objects/'
+const MARKERS_PREFIX = 'pruned/'
+/** Usually enough to read header and metadata in one request. */
+const PREFIX_BYTES = 4096
+/** Most objects that one poll discovers by GET. A reader that lags further lists instead. */
+const MAX_READ_AHEAD = 16
+const MAX_POLLED_BYTES = 1 << 20
+const RELIST_INTERVAL_MS = 10 * 60_000
+
+const pad = (value: number) => String(value).padStart(16, '0')
+
+/** A compacted object sorts after its sources, so a paginated listing cannot miss both. */
+export function objectName(first: number, last = first): string {
+  return `${OBJECTS_PREFIX}${pad(last)}${first === last ? '' : `-${pad(first)}`}`
 }
 
-/** The newest object of an archive, and all that it says. */
-export interface Newest extends DecodedState {
-  header: ObjectHeader
+export function objectRef(first: number, last: number, bytes: number): ObjectRef {
+  return { name: objectName(first, last), first, last, bytes }
 }
 
-/** What the archive's marker says. */
-interface Marker {
-  logId: string
+export function markerName({ sequence, time, firstIndex }: PruneMarker): string {
+  return `${MARKERS_PREFIX}${pad(sequence)}-${time}-${firstIndex}`
 }
 
-const NO_EPOCH = '0'.repeat(16)
+/** A read did not match the listing. `Archive.withRetry()` determines why. */
+class StaleListing extends Error {
+  readonly object: ObjectRef
+  readonly hole: Hole
 
-/** The objects of an archive: what they are called, and what they have to be. Knows nothing of the log that is shipped. */
+  constructor(object: ObjectRef, problem: Pick<Hole, 'kind' | 'reason'>) {
+    super(`${object.name} is ${problem.kind}`)
+    this.object = object
+    this.hole = { ...object, ...problem }
+  }
+}
+
+export class DeleteDenied extends Error {
+  readonly sequence: number
+
+  constructor(sequence: number, cause: StoreError) {
+    super(cause.message, { cause })
+    this.sequence = sequence
+  }
+}
+
+/** The listing of an archive and access to its objects. Methods that read objects must be called within `withRetry()`. */
 export class Archive {
-  readonly caller: StoreCaller
-  readonly #keySource: KeySource | undefined
-  readonly #keys = new Map<string, Uint8Array>()
-  /** Of which log it is, once the marker has told. */
+  readonly name: string
+  readonly client: StoreClient
+  readonly codec: ObjectCodec
+  readonly concurrency: number
+  /** The current objects in sequence order. They do not overlap. */
+  objects: ObjectRef[] = []
+  /** Objects that were compacted or pruned but not deleted yet, in sequence order. */
+  obsolete: ObjectRef[] = []
+  /** In sequence order. Only the last one applies. */
+  markers: PruneMarker[] = []
+  readonly #clock: Clock
+  readonly #unreadable = new Map<string, Hole>()
+  /** The listed size of each object that has failed one read. */
+  readonly #suspects = new Map<string, number>()
+  readonly #extents = new WeakMap<ObjectRef, LocatedExtent[]>()
+  /** Small objects that the last poll downloaded anyway. */
+  readonly #polled = new Map<string, Buffer>()
+  #listedAt = -Infinity
   #logId: string | undefined
 
-  constructor(caller: StoreCaller, key: KeySource | undefined) {
-    this.caller = caller
-    this.#keySource = key
+  constructor(store: ArchiveStore, options: ArchiveOptions & CodecOptions & StoreClientOptions) {
+    this.name = store.name
+    this.client = new StoreClient(store, options)
+    this.codec = new ObjectCodec(options)
+    this.concurrency = options.concurrency ?? 6
+    this.#clock = options.clock
   }
 
-  get storeName(): string {
-    return this.caller.store.name
+  get firstSequence(): number {
+    return this.markers.at(-1)?.sequence ?? 1
   }
 
-  /** Of which log it is. Rejects with WAL_NOT_FOUND where there is none: an archive whose marker is missing is none. */
-  async marker(): Promise<Marker> {
-    const marker = await this.#markerIfThere()
-    if (marker === undefined) throw noArchive(this.storeName)
-    return marker
+  get lastSequence(): number {
+    return this.objects.at(-1)?.last ?? this.firstSequence - 1
   }
 
-  /** As `marker`, of an archive that is made where there is none, once the store has shown that it can keep writers apart. */
-  async markerOrNew(logId: string, now: number): Promise<Marker> {
+  /** Known once an object has been read. */
+  get logId(): string {
+    return this.#logId!
+  }
+
+  /** Lists the archive. A listing is not a snapshot, so a hole counts only if two listings in a row show it. */
+  async refresh(): Promise<void> {
+    for (let previous = ''; ; ) {
+      await this.#list()
+      const holes = this.holes()
+        .filter(({ name }) => !this.#unreadable.has(name))
+        .map(({ first }) => first)
+        .join()
+      if (holes === '' || holes === previous) break
+      previous = holes
+    }
+    await this.#readAhead()
+    this.#listedAt = this.#clock.monotonic()
+  }
+
+  /** Finds new objects, without a listing if possible. */
+  async poll(): Promise<void> {
+    if (this.#clock.monotonic() - this.#listedAt > RELIST_INTERVAL_MS) return this.refresh()
+    const from = this.lastSequence
+    // If a request fails halfway, the objects found so far are unconfirmed, and the next poll must list.
+    const listedAt = this.#listedAt
+    this.#listedAt = -Infinity
+    await this.#readAhead()
+    const seen = this.range(from, Infinity)
+    // Only a listing shows whether a claim is valid. And the next name may be unused because it was compacted, but
+    // objects are deleted in order, so then the last one is gone too.
+    const isCurrent =
+      seen.length > 0 &&
+      seen.length <= MAX_READ_AHEAD &&
+      !seen.some(isClaim) &&
+      (await this.client.getPrefix(objectName(this.lastSequence), HEADER_BYTES)) !== undefined
+    if (isCurrent) this.#listedAt = listedAt
+    else await this.refresh()
+  }
+
+  async #list(): Promise<void> {
+    const listed = await this.client.list(OBJECTS_PREFIX)
+    // Markers are written before objects are deleted, so they must be read after the objects.
+    const markers = await this.client.list(MARKERS_PREFIX)
+    this.markers = markers
+      .flatMap(({ name }) => parseMarker(name) ?? [])
+      .sort((a, b) => a.sequence - b.sequence || a.time - b.time)
+    const all: ObjectRef[] = []
+    for (const { name, bytes } of listed) {
+      const match = /^objects\/(\d{16})(?:-(\d{16}))?$/.exec(name)
+      if (match === null) continue
+      const last = Number(match[1])
+      // Reusing the reference keeps its cached extents.
+      const known = this.find(last)
+      all.push(
+        known?.name === name && known.bytes === bytes ? known : { name, first: Number(match[2] ?? last), last, bytes },
+      )
+    }
+    // Compacted ranges are aligned, so two objects are either disjoint or nested. The widest one wins.
+    all.sort((a, b) => a.first - b.first || b.last - a.last)
+    this.objects = []
+    this.obsolete = []
+    for (const [i, object] of all.entries()) {
+      if (object.name === all[i - 1]?.name) continue
+      if (!this.isReadable(object) && hasAllSources(object, all.slice(i + 1))) continue
+      if (object.last > this.lastSequence) this.objects.push(object)
+      else this.obsolete.push(object)
+    }
+  }
+
+  /** A listing may omit the newest objects. */
+  async #readAhead(): Promise<void> {
+    this.#polled.clear()
+    for (let count = 0; count < MAX_READ_AHEAD; count++) {
+      const sequence = this.lastSequence + 1
+      const bytes = await this.client.get(objectName(sequence))
+      if (bytes === undefined) return
+      this.objects.push(objectRef(sequence, sequence, bytes.length))
+      if (bytes.length <= MAX_POLLED_BYTES) this.#polled.set(objectName(sequence), bytes)
+    }
+  }
+
+  /** Adds an object written by this process, replacing those it covers. */
+  add(object: ObjectRef): void {
+    const start = this.#position(object.first)
+    this.objects.splice(start, this.#position(object.last + 1) - start, object)
+  }
+
+  /** Deletes in order, which `poll()` relies on. Skips claims, because they fence earlier shippers. */
+  async delete(objects: readonly ObjectRef[]): Promise<void> {
+    for (const object of objects) {
+      if (isClaim(object)) continue
+      await this.client.delete(object.name).catch(error => {
+        const isDenied = error instanceof StoreError && (error.kind === 'retained' || error.kind === 'refused')
+        throw isDenied ? new DeleteDenied(object.last, error) : error
+      })
+    }
+  }
+
+  /** Position in `objects` of the first object that ends at or after `sequence`. */
+  #position(sequence: number): number {
+    let low = 0
+    for (let high = this.objects.length; low < high; ) {
+      const middle = (low + high) >>> 1
+      if (this.objects[middle]!.last < sequence) low = middle + 1
+      else high = middle
+    }
+    return low
+  }
+
+  find(sequence: number): ObjectRef | undefined {
+    const object = this.objects[this.#position(sequence)]
+    return object !== undefined && object.first <= sequence ? object : undefined
+  }
+
+  /** The objects that overlap a range of sequence numbers, except those known to be unreadable. */
+  range(first: number, last: number): ObjectRef[] {
+    return this.objects
+      .slice(this.#position(first), this.#position(last) + 1)
+      .filter(object => object.first <= last && this.isReadable(object))
+  }
+
+  isReadable({ name }: ObjectRef): boolean {
+    return !this.#unreadable.has(name)
+  }
+
+  /** The holes found so far from `first` on, in order. */
+  holes(first = 0): Hole[] {
+    const holes: Hole[] = []
+    let next = Math.max(first, this.firstSequence)
+    for (const object of this.objects.slice(this.#position(next))) {
+      if (object.first > next)
+        holes.push({ name: objectName(next), first: next, last: object.first - 1, kind: 'missing' })
+      if (!this.isReadable(object)) holes.push(this.#unreadable.get(object.name)!)
+      next = object.last + 1
+    }
+    return holes
+  }
+
+  /** Gives unreadable objects another try, because an operator may have put them back. */
+  forgetErrors(): void {
+    this.#unreadable.clear()
+    this.#suspects.clear()
+    this.#listedAt = -Infinity
+  }
+
+  /**
+   * Runs `operation` again whenever one of its reads does not match the listing. An object that fails again after a
+   * new listing was not compacted or pruned, and is treated as a hole from then on.
+   */
+  async withRetry<R>(operation: () => Promise<R>): Promise<R> {
     for (;;) {
-      const there = await this.#markerIfThere()
-      if (there !== undefined) return there
-      const { store } = this.caller
-      const probed = store.isExclusive === true ? 'exclusive by nature' : await probeExclusive(this.caller)
-      const about = { kind: 'walrus-archive', version: 1, logId, probed }
-      const fields = { logId, writerId: randomBytes(16).toString('hex'), sequence: 0, writtenAt: now }
-      const none = { epochCounter: 0, epochId: NO_EPOCH, firstIndex: 0, lastIndex: 0 }
-      const content = { state: Buffer.from(JSON.stringify(about)), payload: Buffer.alloc(0) }
-      const { bytes } = await sealObject({ ...fields, ...none }, content, { compression: 'none', key: undefined })
-      // Whoever was faster made it: then that one is looked at.
-      await this.caller.putIfAbsent(MARKER_NAME, bytes)
-    }
-  }
-
-  async #markerIfThere(): Promise<Marker | undefined> {
-    const bytes = await this.caller.get(MARKER_NAME)
-    if (bytes === undefined) return undefined
-    const { header } = await this.#assertWhole(MARKER_NAME, bytes)
-    this.#logId = header.logId
-    return { logId: header.logId }
-  }
-
-  /**
-   * The newest object and what it says; undefined where nothing was shipped yet. Where it is damaged, `onDamaged` is told what is lost with
-   * it and what the one before says counts; without that, and with any damage that leaves nothing to go by, rejects with WAL_CORRUPT.
-   */
-  async newest(onDamaged?: (damage: DamagedObject) => void): Promise<Newest | undefined> {
-    for (;;) {
-      const found = await this.#newestBytes()
-      if (found === undefined) return undefined
-      const { sequence, bytes } = found
-      const { damage } = await this.#examine(sequence, bytes)
-      if (damage !== undefined) return this.#before(sequence, onDamaged)
-      const newest = await this.#stateOf(headerOf(bytes), bytes)
-      if (newest !== undefined) return newest
-      // Its base has been replaced and deleted meanwhile: there is a newer one.
-    }
-  }
-
-  /** As `newest`, of an archive that must hold something: WAL_NOT_FOUND. */
-  async newestOrThrow(onDamaged?: (damage: DamagedObject) => void): Promise<Newest> {
-    const newest = await this.newest(onDamaged)
-    if (newest === undefined) throw emptyArchive(this.storeName)
-    return newest
-  }
-
-  /** What an object says of the archive; undefined where there is a newer one by now. */
-  async #stateOf(header: ObjectHeader, bytes: Buffer): Promise<Newest | undefined> {
-    const decoded = await this.#decode(header, bytes)
-    const { base } = decoded.split
-    if (base === header.sequence) return { ...decoded, header }
-    const below = await this.object(base)
-    if (below?.damage === undefined && below !== undefined)
-      return { ...joinBase(decoded, await this.#decode(headerOf(below.bytes), below.bytes)), header }
-    if ((await this.caller.get(objectName(header.sequence + 1))) !== undefined) return undefined
-    return this.#rebuilt(await this.#listed(header.sequence))
-  }
-
-  /** What the archive held before its newest objects, of which the last one, at least, is damaged. */
-  async #before(sequence: number, onDamaged: ((damage: DamagedObject) => void) | undefined): Promise<Newest> {
-    const before = await this.#listed(sequence - 1)
-    const newest = await this.#rebuilt(before)
-    const behind = before.filter(known => newest !== undefined && known > newest.header.sequence)
-    const damages = await this.#lostBehind(newest, [...behind, sequence])
-    if (newest === undefined || onDamaged === undefined)
-      throw damagedArchive(this.storeName, damages.at(-1)!, NEWEST_ADVICE)
-    for (const damage of damages) onDamaged(damage)
-    return newest
-  }
-
-  /** What these objects had, none of which is whole, as far as their headers tell. */
-  async #lostBehind(newest: Newest | undefined, sequences: readonly number[]): Promise<DamagedObject[]> {
-    const damages: DamagedObject[] = []
-    let next = (newest?.state.log.lastIndex ?? 0) + 1
-    for (const sequence of sequences) {
-      const { header, damage: reason = 'is not there' } = (await this.object(sequence)) ?? {}
-      // At least one, where not even the header tells.
-      let range = { firstIndex: next, lastIndex: next }
-      if (header !== undefined) {
-        const { epochId, firstIndex, lastIndex } = header
-        // Where nothing was cut, it repeats what smaller objects have.
-        range = { firstIndex: epochId === newest?.header.epochId ? next : firstIndex, lastIndex }
-        if (lastIndex >= firstIndex) next = lastIndex + 1
+      try {
+        return await operation()
+      } catch (error) {
+        if (!(error instanceof StaleListing)) throw error
+        const { object, hole } = error
+        const isConfirmed = this.#suspects.get(object.name) === object.bytes
+        if (isConfirmed) this.#unreadable.set(object.name, hole)
+        // The sources of an unreadable compacted object may still exist.
+        if (!isConfirmed || object.first < object.last) await this.refresh()
+        if (isClaim(object) || this.find(object.last)?.name === object.name)
+          this.#suspects.set(object.name, object.bytes)
       }
-      damages.push({ name: objectName(sequence), reason, kind: 'corrupt', ...range })
-    }
-    return damages
-  }
-
-  /**
-   * What all these objects say together, for when the one that had the rest is gone: each tells of the segments it has a part in.
-   * Undefined where none of them is whole.
-   */
-  async #rebuilt(sequences: readonly number[]): Promise<Newest | undefined> {
-    const states: Newest[] = []
-    for (const sequence of sequences) {
-      const found = await this.object(sequence)
-      if (found === undefined || found.damage !== undefined) continue
-      const header = headerOf(found.bytes)
-      states.push({ ...(await this.#decode(header, found.bytes)), header })
-    }
-    const newest = states.at(-1)
-    return newest && { ...mergeStates(states), header: newest.header }
-  }
-
-  /** Numbers of the objects there are up to that one, oldest first. */
-  async #listed(upTo: number): Promise<number[]> {
-    const listed = await this.caller.list(OBJECTS_PREFIX)
-    const sequences = listed.flatMap(({ name }) => sequenceOf(name) ?? []).filter(sequence => sequence <= upTo)
-    return sequences.sort((a, b) => a - b)
-  }
-
-  /**
-   * A list may be a little old, and whoever writes deletes nothing among its last objects: so from the newest that is listed on each
-   * next one is asked for, until there is none.
-   */
-  async #newestBytes(): Promise<{ sequence: number; bytes: Buffer } | undefined> {
-    for (let attempt = 1; ; attempt++) {
-      const listed = await this.caller.list(OBJECTS_PREFIX)
-      let sequence = Math.max(0, ...listed.flatMap(({ name }) => sequenceOf(name) ?? []))
-      let found = sequence === 0 ? undefined : await this.caller.get(objectName(sequence))
-      for (let next = await this.caller.get(objectName(sequence + 1)); next !== undefined; ) {
-        found = next
-        sequence++
-        next = await this.caller.get(objectName(sequence + 1))
-      }
-      if (found !== undefined) return { sequence, bytes: found }
-      if (sequence === 0) return undefined
-      // It was deleted since it was listed: the writer has gone on far beyond it.
-      if (attempt === LIST_ATTEMPTS) throw damagedArchive(this.storeName, missing(objectName(sequence)), NEWEST_ADVICE)
     }
   }
 
-  /** An object that is referred to. Undefined: it is not there. */
-  async object(sequence: number): Promise<ExaminedObject | undefined> {
-    const bytes = await this.caller.get(objectName(sequence))
-    return bytes && this.#examine(sequence, bytes)
-  }
-
-  /** Copied by hand, an object may have the name of another one, or be of another log. */
-  async #examine(sequence: number, bytes: Buffer): Promise<ExaminedObject> {
-    const reading = decodeObjectHeader(bytes)
-    const isHere =
-      reading.kind === 'ok' &&
-      reading.header.sequence === sequence &&
-      reading.header.logId === (this.#logId ?? reading.header.logId)
-    const damage = (await damageOf(bytes)) ?? (isHere ? undefined : 'is another object than was stored there')
-    return { bytes, damage, header: isHere ? reading.header : undefined }
-  }
-
-  /** The payload of an object that is whole. */
-  async payloadOf(bytes: Buffer): Promise<{ header: ObjectHeader; payload: Buffer }> {
-    const header = headerOf(bytes)
-    return { header, payload: await openPart(bytes, header, 'payload', await this.keyOf(header.keyId)) }
-  }
-
-  async keyOf(keyId: string | undefined): Promise<Uint8Array | undefined> {
-    if (keyId === undefined || this.#keySource === undefined) return undefined
-    const known = this.#keys.get(keyId) ?? (await this.#keySource(keyId))
-    assertKey(keyId, known)
-    this.#keys.set(keyId, known)
-    return known
-  }
-
-  async #decode(header: ObjectHeader, bytes: Buffer): Promise<DecodedState> {
-    const state = await openPart(bytes, header, 'state', await this.keyOf(header.keyId))
+  async read(object: ObjectRef, part: 'metadata' | 'all' = 'metadata'): Promise<LoadedObject> {
     try {
-      const decoded = decodeState(state)
-      // What an object cannot say of itself is known by now.
-      decoded.state.objects.set(header.sequence, { bytes: bytes.length, digest: header.digest })
-      return decoded
-    } catch (cause) {
-      const reason = `holds no state that this version can read (${String(cause)})`
-      const name = objectName(header.sequence)
-      throw damagedArchive(this.storeName, { ...missing(name), reason, kind: 'corrupt' }, SALVAGE_ADVICE)
+      let bytes = await this.#download(object, part === 'all' ? object.bytes : PREFIX_BYTES)
+      const header = decodeHeader(bytes)
+      this.#validate(object, header)
+      const metadataEnd = HEADER_BYTES + header.storedMetadataBytes
+      if (bytes.length < metadataEnd) bytes = await this.#download(object, metadataEnd)
+      const metadata = await this.codec.decodeMetadata(bytes, header)
+      const payload = part === 'all' ? await this.codec.decodePayload(bytes, header) : Buffer.alloc(0)
+      return { header, ...metadata, payload }
+    } catch (error) {
+      throw error instanceof CorruptObject
+        ? new StaleListing(object, { kind: 'corrupt', reason: error.message })
+        : error
     }
   }
 
-  async #assertWhole(name: string, bytes: Buffer): Promise<FetchedObject> {
-    const reason = await damageOf(bytes)
-    if (reason !== undefined)
-      throw damagedArchive(this.storeName, { ...missing(name), reason, kind: 'corrupt' }, SALVAGE_ADVICE)
-    return { name, header: headerOf(bytes), bytes }
+  async #download(object: ObjectRef, length: number): Promise<Buffer> {
+    const { name } = object
+    const bytes =
+      this.#polled.get(name) ??
+      (await (length < object.bytes ? this.client.getPrefix(name, length) : this.client.get(name, length)))
+    if (bytes === undefined) throw new StaleListing(object, { kind: 'missing' })
+    return bytes
+  }
+
+  #validate(object: ObjectRef, header: ObjectHeader): void {
+    const bytes = HEADER_BYTES + header.storedMetadataBytes + header.storedPayloadBytes
+    if (bytes !== object.bytes) throw new CorruptObject(`${object.bytes} bytes instead of ${bytes}`)
+    if (header.first !== object.first || header.last !== object.last)
+      throw new CorruptObject('stored under the wrong name')
+    this.#logId ??= header.logId
+    if (header.logId !== this.#logId) throw new CorruptObject(`belongs to log ${header.logId}`)
+  }
+
+  /** The readable extents uploaded under the sequence numbers `first` to `last`, in upload order. */
+  async extents(first: number, last: number): Promise<LocatedExtent[]> {
+    const objects = this.range(first, last).filter(object => !isClaim(object))
+    const uncached = objects.filter(object => !this.#extents.has(object))
+    const load = async (object: ObjectRef) => ({ object, extents: (await this.read(object)).extents })
+    for await (const { object, extents } of prefetch(uncached, this.concurrency, load)) {
+      const located: LocatedExtent[] = []
+      let payloadOffset = 0
+      for (const extent of extents) {
+        located.push({ ...extent, object, payloadOffset })
+        payloadOffset += extent.end.offset - extent.start
+      }
+      this.#extents.set(object, located)
+    }
+    return objects
+      .flatMap(object => this.#extents.get(object)!)
+      .filter(({ sequence }) => sequence >= first && sequence <= last)
+  }
+
+  /** The nearest readable restore point that matches, starting at `sequence`. */
+  async findPoint(
+    sequence: number,
+    direction: 'forward' | 'backward',
+    matches: (point: RestorePoint) => boolean = () => true,
+  ): Promise<RestorePoint | undefined> {
+    const step = direction === 'forward' ? 1 : -1
+    for (let i = Math.min(this.#position(sequence), this.objects.length - 1); i in this.objects; i += step) {
+      const object = this.objects[i]!
+      if (isClaim(object) || !this.isReadable(object)) continue
+      const { points } = await this.read(object)
+      if (direction === 'backward') points.reverse()
+      const point = points.find(point => (point.sequence - sequence) * step >= 0 && matches(point))
+      if (point !== undefined) return point
+    }
+    return undefined
+  }
+
+  /**
+   * The newest readable restore point. Passing the same `lastSequence` on every retry keeps a slow reader from chasing a
+   * busy shipper. It is ignored once its point has been pruned.
+   */
+  async newestPoint(lastSequence = this.lastSequence): Promise<RestorePoint> {
+    let point = await this.findPoint(lastSequence, 'backward')
+    if (point === undefined || point.base < this.firstSequence)
+      point = await this.findPoint(this.lastSequence, 'backward')
+    if (point !== undefined) return point
+    const hole = this.holes().at(-1)
+    if (hole !== undefined) throw this.corruptionError(hole)
+    throw new WalError('WAL_NOT_FOUND', `No log has been shipped to ${this.name}. Check the archive location.`)
+  }
+
+  /** The last complete restore point at or before `time`. */
+  async pointAt(time: number): Promise<RestorePoint | undefined> {
+    const objects = this.range(0, Infinity)
+    let low = 0
+    for (let high = objects.length - 1; low < high; ) {
+      const middle = (low + high) >>> 1
+      if ((await this.read(objects[middle]!)).header.time <= time) low = middle + 1
+      else high = middle
+    }
+    return this.findPoint(objects[low]?.last ?? 0, 'backward', point => !point.partial && point.time <= time)
+  }
+
+  /** Start of the retained window: the time of the first point whose objects were neither pruned nor expired. */
+  async oldestTime(): Promise<number> {
+    const marker = this.markers.at(-1)
+    const first = this.objects[0]?.first ?? 0
+    if (marker !== undefined && first <= marker.sequence) return marker.time
+    const point = await this.findPoint(first, 'forward', ({ partial, base }) => !partial && base >= first)
+    return (point ?? (await this.newestPoint())).time
+  }
+
+  describe({ name, kind, reason }: Hole, range?: EntryRange): string {
+    const entries = hasEntries(range) ? ` Entries ${range.firstIndex} to ${range.lastIndex} are affected.` : ''
+    return `Object ${name} in the archive ${this.name} is ${kind}${reason ? ` (${reason})` : ''}.${entries}`
+  }
+
+  corruptionError(hole: Hole, range?: EntryRange): WalError {
+    const message = `${this.describe(hole, range)} Put back a copy of the object, or restore with 'salvage' to skip it.`
+    const entries = hasEntries(range) && { firstIndex: range.firstIndex, lastIndex: range.lastIndex }
+    return new WalError('WAL_CORRUPT', message, { kind: hole.kind, segment: hole.name, ...entries })
   }
 }
 
-/** A list of a store may be older than what was deleted since. */
-const LIST_ATTEMPTS = 3
-const NEWEST_ADVICE =
-  "Put it back from a copy of the store, restore with the option 'salvage' what was shipped before it, or delete it by hand where the archive shall go on behind the object before it."
-const SALVAGE_ADVICE = 'Without it nothing tells what the archive holds: put the object back from a copy of the store.'
-
-function missing(name: string) {
-  return { name, reason: 'is not there', kind: 'missing' as const, firstIndex: 1, lastIndex: 0 }
+export interface EntryRange {
+  firstIndex: number
+  lastIndex: number
 }
 
-function headerOf(bytes: Buffer): ObjectHeader {
-  const reading = decodeObjectHeader(bytes)
-  if (reading.kind !== 'ok') throw new Error('unreachable: the object was found to be whole')
-  return reading.header
+export function hasEntries(range: EntryRange | undefined): range is EntryRange {
+  return range !== undefined && range.lastIndex >= range.firstIndex
 }
 
-function assertKey(keyId: string, key: unknown): asserts key is Uint8Array {
-  if (key instanceof Uint8Array && key.length === 32) return
-  const message = `The key '${keyId}' must be 32 bytes for AES-256-GCM, got ${key instanceof Uint8Array ? `${key.length} bytes` : String(typeof key)}.`
-  throw new WalError('WAL_INVALID_OPTION', message)
+function hasAllSources(compacted: ObjectRef, following: readonly ObjectRef[]): boolean {
+  let next = compacted.first
+  for (const { first, last } of following) if (first === next && last <= compacted.last) next = last + 1
+  return next > compacted.last
+}
+
+function parseMarker(name: string): PruneMarker | undefined {
+  const match = /^pruned\/(\d{16})-(\d+)-(\d+)$/.exec(name)
+  return match === null
+    ? undefined
+    : { sequence: Number(match[1]), time: Number(match[2]), firstIndex: Number(match[3]) }
 }

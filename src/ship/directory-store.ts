@@ -8,28 +8,27 @@ import { syncParentDirectory } from '../file-system/sync-parent.js'
 import { readFully, writeFully } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
 import type { ArchiveStore, StoreCallOptions, StoredObject, StoreGetOptions } from './store.js'
-import { StoreError } from './store-error.js'
+import { StoreError } from './store.js'
 
 /**
- * Keeps an archive in a directory: on another disk, or on a network file system. It is made where it is missing; its parent must be
- * there, so that a disk which is not mounted is not mistaken for an empty one. What `putIfAbsent` has stored is on stable storage, as far as
- * the file system keeps its word. A TypeError for what is no path.
+ * Stores an archive in a directory, typically on another disk or a network file system. Objects are fsynced before they
+ * count as shipped. The directory is created if needed, but its parent must exist, so that an unmounted volume is not
+ * mistaken for an empty archive.
  */
 export function directoryStore(path: string): ArchiveStore {
   checkArgument('directoryStore()', 'path', path, rules.directory)
   return new DirectoryStore(nodeFileSystem, resolve(path))
 }
 
-/** Unfinished objects; no name of an archive begins so. */
 const TEMPORARY = /\.tmp$/
 
 class DirectoryStore implements ArchiveStore {
   readonly name: string
-  /** A name is given by a link, of which the file system makes one only. */
+  /** Objects are published with link(2), which fails if the name exists. */
   readonly isExclusive = true
   readonly releasesBuffer = true
   readonly #fs: FileSystem
-  readonly #made = new Set<string>()
+  readonly #knownDirectories = new Set<string>()
 
   constructor(fs: FileSystem, path: string) {
     this.#fs = fs
@@ -37,17 +36,21 @@ class DirectoryStore implements ArchiveStore {
   }
 
   putIfAbsent(name: string, bytes: Uint8Array, { signal }: StoreCallOptions = {}): Promise<'created' | 'exists'> {
-    return this.#calling(`storing ${name}`, async () => {
+    return this.#request(`storing ${name}`, async () => {
       signal?.throwIfAborted()
-      const path = this.#pathOf(name)
+      const path = this.#path(name)
       await this.#makeDirectory(dirname(path))
-      if ((await this.#fs.stat(path)) !== undefined) return 'exists'
+      if ((await this.#fs.stat(path)) !== undefined) {
+        // The caller may be retrying its own request, which failed before the name was durable.
+        await this.#fs.syncDirectory(dirname(path))
+        return 'exists'
+      }
       const temporary = `${path}-${randomBytes(8).toString('hex')}.tmp`
       try {
         await this.#write(temporary, bytes)
         await renameNoReplace(this.#fs, temporary, path)
       } catch (error) {
-        await this.#fs.unlink(temporary).catch(() => undefined) // Perhaps it was never made; the cause is what matters.
+        await this.#fs.unlink(temporary).catch(() => undefined) // Must not mask the original error.
         if ((error as NodeJS.ErrnoException).code === 'EEXIST') return 'exists'
         throw error
       }
@@ -57,18 +60,19 @@ class DirectoryStore implements ArchiveStore {
   }
 
   get(name: string, { range, signal }: StoreGetOptions = {}): Promise<Uint8Array | undefined> {
-    return this.#calling(`reading ${name}`, async () => {
+    return this.#request(`reading ${name}`, async () => {
       signal?.throwIfAborted()
-      const file = await this.#fs.open(this.#pathOf(name), 'read').catch(error => {
+      const file = await this.#fs.open(this.#path(name), 'read').catch(error => {
         if (isMissing(error)) return undefined
         throw error
       })
-      if (file === undefined) return this.#assertThere()
+      if (file === undefined) return this.#assertMounted()
       try {
         const { start, end } = range ?? { start: 0, end: await file.size() }
         const bytes = Buffer.allocUnsafeSlow(end - start)
         const read = await readFully(file, bytes, bytes.length, start)
-        if (read < bytes.length) throw new StoreError('damaged', `${file.path} ends at ${start + read}, before ${end}.`)
+        if (read < bytes.length)
+          throw new StoreError('damaged', `${file.path} has ${start + read} bytes, expected at least ${end}`)
         return bytes
       } finally {
         await file.close()
@@ -77,41 +81,43 @@ class DirectoryStore implements ArchiveStore {
   }
 
   delete(name: string, { signal }: StoreCallOptions = {}): Promise<void> {
-    return this.#calling(`deleting ${name}`, async () => {
+    return this.#request(`deleting ${name}`, async () => {
       signal?.throwIfAborted()
-      await this.#fs.unlink(this.#pathOf(name)).catch(error => {
+      await this.#fs.unlink(this.#path(name)).catch(error => {
         if (!isMissing(error)) throw error
       })
     })
   }
 
-  list(prefix: string, { signal }: StoreCallOptions = {}): Promise<StoredObject[]> {
-    return this.#calling(`listing ${prefix}`, async () => {
+  list(prefix: string, { signal, heartbeat }: StoreCallOptions = {}): Promise<StoredObject[]> {
+    return this.#request(`listing ${prefix}`, async () => {
       signal?.throwIfAborted()
       const folder = prefix.slice(0, prefix.lastIndexOf('/') + 1)
-      const names = await this.#fs.list(this.#pathOf(folder)).catch(error => {
+      const names = await this.#fs.list(this.#path(folder)).catch(error => {
         if (isMissing(error)) return []
         throw error
       })
       const found: StoredObject[] = []
-      for (const name of names) {
+      for (const [i, name] of names.entries()) {
+        signal?.throwIfAborted()
+        if (i % 1000 === 0) heartbeat?.()
         if (TEMPORARY.test(name) || !`${folder}${name}`.startsWith(prefix)) continue
-        const { kind, size } = (await this.#fs.stat(this.#pathOf(folder + name))) ?? { kind: 'other', size: 0 }
+        const { kind, size } = (await this.#fs.stat(this.#path(folder + name))) ?? { kind: 'other', size: 0 }
         if (kind === 'file') found.push({ name: folder + name, bytes: size })
       }
       return found
     })
   }
 
-  #pathOf(name: string): string {
+  #path(name: string): string {
     return `${this.name}/${name}`
   }
 
-  /** A name is absent only from a directory that is there: a disk that is not mounted holds no empty archive. */
-  async #assertThere(): Promise<undefined> {
+  /** Distinguishes a missing object from an unmounted volume. */
+  async #assertMounted(): Promise<undefined> {
     if ((await this.#fs.stat(this.name)) !== undefined) return undefined
     if ((await this.#fs.stat(dirname(this.name))) !== undefined) return undefined
-    throw new StoreError('misconfigured', `There is no directory ${dirname(this.name)}. Is its disk mounted?`)
+    throw new StoreError('misconfigured', `the directory ${dirname(this.name)} does not exist or is not mounted`)
   }
 
   async #write(path: string, bytes: Uint8Array): Promise<void> {
@@ -124,29 +130,29 @@ class DirectoryStore implements ArchiveStore {
     }
   }
 
-  /** Makes a directory inside of the store, and the store itself, but nothing above it. */
+  /** Creates directories up to, but not above, the store's root. */
   async #makeDirectory(path: string): Promise<void> {
-    if (this.#made.has(path)) return
+    if (this.#knownDirectories.has(path)) return
     if (path !== this.name) await this.#makeDirectory(dirname(path))
     const parent = dirname(path)
     try {
       await this.#fs.createDirectory(path)
     } catch (error) {
       if (isMissing(error))
-        throw new StoreError('misconfigured', `There is no directory ${parent}. Is its disk mounted?`)
+        throw new StoreError('misconfigured', `the directory ${parent} does not exist or is not mounted`)
       if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
     }
     await syncParentDirectory(this.#fs, path)
-    this.#made.add(path)
+    this.#knownDirectories.add(path)
   }
 
-  async #calling<R>(doing: string, work: () => Promise<R>): Promise<R> {
+  async #request<R>(operation: string, work: () => Promise<R>): Promise<R> {
     try {
       return await work()
     } catch (error) {
       if (error instanceof StoreError || (error as Error).name === 'AbortError') throw error
-      if (isMissing(error)) this.#made.clear()
-      throw new StoreError(kindOf(error), `${(error as Error).message} while ${doing} in ${this.name}`, {
+      if (isMissing(error)) this.#knownDirectories.clear()
+      throw new StoreError(classify(error), `${(error as Error).message} while ${operation}`, {
         cause: error,
       })
     }
@@ -156,7 +162,7 @@ class DirectoryStore implements ArchiveStore {
 const REFUSED = new Set(['EACCES', 'EPERM', 'EROFS'])
 const MISCONFIGURED = new Set(['ENOTDIR', 'ENAMETOOLONG', 'ELOOP'])
 
-function kindOf(error: unknown): StoreError['kind'] {
+function classify(error: unknown): StoreError['kind'] {
   const code = String((error as NodeJS.ErrnoException).code)
   if (isNoSpace(error)) return 'full'
   if (REFUSED.has(code)) return 'refused'

@@ -1,54 +1,57 @@
 import { dirname, resolve } from 'node:path'
 import { inspectWal } from '../admin/inspect.js'
 import { createFormat } from '../codec/create-format.js'
+import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
 import { WalError } from '../core/errors.js'
-import { fileModeRule } from '../core/options.js'
 import type { IndexRange } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, invalidOption, millisecondsOf, rules } from '../core/validate.js'
-import { withFileMode } from '../file-system/file-mode.js'
 import { withIoErrors } from '../file-system/io-error.js'
-import { nodeFileSystem } from '../file-system/node.js'
+import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { repairUntil } from '../integrity/repair.js'
-import { StagingDirectory } from '../segments/backup/staging-directory.js'
+import { newCopyId, StagingDirectory } from '../segments/backup/staging-directory.js'
 import { readSegmentFile } from '../segments/catalog/load.js'
-import { segmentName } from '../segments/model/name.js'
-import { type Clock, systemClock } from '../util/clock.js'
-import { Archive, type Newest } from './archive.js'
-import { type DamagedObject, damagedArchive, storeFailure } from './archive-errors.js'
-import { fetchParts } from './fetch-parts.js'
-import { type Moment, planRestore, planUpTo, type RestorePlan } from './restore-plan.js'
-import type { RestoreOptions, RestoreReport } from './restore-types.js'
-import { completeRestored, describeDamaged } from './restored-log.js'
-import { storeRule } from './ship-wal.js'
-import type { ArchiveState } from './state.js'
+import { loadFollowView } from '../segments/follower/view.js'
+import { NO_RECOVERY_POINT, recoveryPointAt } from '../segments/model/ends.js'
+import { epochAt, mergeEpochs, nextEpoch } from '../segments/model/epoch.js'
+import { MANIFEST_NAME, STAGING_NAME } from '../segments/model/name.js'
+import { emptyEnd, Segment } from '../segments/model/segment.js'
+import { readEpochs } from '../segments/reading/epoch-trail.js'
+import { endAtIndex, scanSegment } from '../segments/reading/scan.js'
+import { driveSharing } from '../segments/reading/window.js'
+import { nextHeader, publishSegment } from '../segments/writing/publish.js'
+import { systemClock } from '../util/clock.js'
+import { Archive, type EntryRange, hasEntries, storeRule } from './archive.js'
+import {
+  assertComplete,
+  createManifest,
+  downloadRules,
+  planBytes,
+  SegmentDownloader,
+  targetFileSystem,
+  writeCheckpoints,
+} from './download.js'
+import type { RestorePoint } from './object.js'
+import { estimateLosses, type Loss, type Plan, planFullHistory, planRestore, truncatePlan } from './plan.js'
 import type { ArchiveStore } from './store.js'
-import { StoreCaller } from './store-caller.js'
+import { wrapStoreError } from './store-client.js'
+import type { RestoreOptions, RestoreReport } from './types.js'
 
-const optionRules = {
-  at: rules.timestamp,
-  index: integerOf(0),
-  salvage: rules.boolean,
-  key: rules.function,
-  concurrency: integerOf(1, 256),
-  requestTimeoutMs: rules.duration,
-  signal: rules.signal,
-  onProgress: rules.function,
-  fileMode: fileModeRule,
-  fileSystem: rules.fileSystem,
-}
-/** A request is made so often before its error ends the restore. */
-const ATTEMPTS = 8
+const optionRules = { ...downloadRules, at: rules.timestamp, index: integerOf(0), salvage: rules.boolean }
 
 /**
- * Brings a log back from an archive into `directory`, which must not be there, or be empty: the log that was shipped, with its id, its
- * history and its consumers, up to the newest entry, a time or an index. Everything is verified as it arrives. Consumers, stored positions
- * and followers go on in it, or hear `lost: 'after'` where they were further than it is. Its first write begins a new epoch. Can be killed
- * and run again: nothing stands under the directory's name before all of it is durable.
+ * Restores a log from an archive into a new or empty directory: the newest state, or the one selected by `at` or `index`.
+ * Entry ids, key versions, producer state and consumer checkpoints are preserved. Ownership of the archive is not.
  *
- * Rejects with WAL_NOT_FOUND (no archive there, or nothing shipped yet), WAL_CORRUPT (an object is missing or damaged: `firstIndex` and
- * `lastIndex` are what is lost), WAL_INDEX_OUT_OF_RANGE, WAL_TRUNCATED (the archive begins later), WAL_MISMATCH (another key), WAL_IO (also
- * for a mount point, and a directory that is not empty), WAL_NO_SPACE, WAL_INVALID_OPTION, or the signal's reason; misuse by type is a TypeError.
+ * All downloads are checksummed. The directory appears only when it is complete and durable, so an interrupted restore
+ * can be run again. Safe to run beside a shipper.
+ *
+ * @example
+ * const { lastIndex, at } = await restoreWal(store, './data/orders', { at: new Date('2026-03-01T12:00Z') })
+ *
+ * @throws `WAL_NOT_FOUND` if nothing was shipped or no state is known for `at`, `WAL_TRUNCATED` if the target is older
+ * than the retained window, `WAL_INDEX_OUT_OF_RANGE`, `WAL_CORRUPT` with the affected `firstIndex` and `lastIndex`,
+ * `WAL_MISMATCH` for a wrong key, `WAL_IO`, `WAL_NO_SPACE`, `WAL_INVALID_OPTION`
  */
 export async function restoreWal(
   store: ArchiveStore,
@@ -58,219 +61,253 @@ export async function restoreWal(
   checkArgument('restoreWal()', 'store', store, storeRule)
   checkArgument('restoreWal()', 'directory', directory, rules.directory)
   checkOptions('restoreWal()', options, optionRules)
-  options.signal?.throwIfAborted()
-  const fs = (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem
-  const restore: Restore = {
-    fs: options.fileMode === undefined ? fs : withFileMode(fs, options.fileMode, () => undefined),
-    clock: systemClock,
-    target: resolve(directory),
-    archive: new Archive(callerFor(store, options), options.key),
-    moment: momentOf(options),
-    options,
-  }
-  const fromStore = (error: unknown) => {
-    throw storeFailure(store.name, `restoring ${restore.target}`, error)
-  }
+  const at = options.at === undefined ? undefined : Number(millisecondsOf(options.at))
+  if (at !== undefined && options.index !== undefined)
+    throw invalidOption("Options 'at' and 'index' of restoreWal() cannot be combined")
+  if (at !== undefined && Number.isNaN(new Date(at).getTime()))
+    throw invalidOption(`Option 'at' of restoreWal() must be a valid time, got ${String(options.at)}`)
+  const startedAt = systemClock.monotonic()
+  const target = resolve(directory)
+  const archive = new Archive(store, { ...options, clock: systemClock })
   try {
-    return await withIoErrors('restoring', restore.target, () => run(restore).catch(fromStore))
+    const report = await withIoErrors('restoring', target, () =>
+      restore(archive, target, { ...options, at }).catch(error => Promise.reject(wrapStoreError(store, error))),
+    )
+    return { directory: target, ...report, durationMs: systemClock.monotonic() - startedAt }
   } catch (error) {
     throw options.signal?.aborted ? options.signal.reason : error
   }
 }
 
-interface Restore {
-  fs: FileSystem
-  clock: Clock
-  target: string
-  archive: Archive
-  moment: Moment
-  /** The last entry in front of those that are lost at the end. */
-  lastWhole?: number
-  options: RestoreOptions
+interface Request extends RestoreOptions {
+  at: number | undefined
 }
 
-function callerFor(store: ArchiveStore, { signal, requestTimeoutMs = 10_000 }: RestoreOptions): StoreCaller {
-  return new StoreCaller({
-    store,
-    clock: systemClock,
-    signal: signal ?? new AbortController().signal,
-    deadlineMs: requestTimeoutMs,
-    minBytesPerSecond: 128 << 10,
-    attempts: ATTEMPTS,
-  })
+interface Selection {
+  plan: Plan
+  at: number
+  consumers: RestorePoint['consumers']
+  /** Holes after the selected point that may have held the requested state. */
+  skipped: Loss[]
 }
 
-function momentOf({ at, index }: RestoreOptions): Moment {
-  if (at !== undefined && index !== undefined)
-    throw invalidOption("Options 'at' and 'index' of restoreWal() exclude each other: give one of them")
-  if (index !== undefined) return { kind: 'index', index }
-  if (at === undefined) return { kind: 'newest' }
-  const ms = millisecondsOf(at)
-  if (!Number.isFinite(ms)) throw invalidOption(`Option 'at' of restoreWal() must be a time, got ${String(at)}`)
-  return { kind: 'time', at: Number(ms) }
-}
-
-async function run(restore: Restore): Promise<RestoreReport> {
-  const { fs, target, archive, clock, options } = restore
-  const startedAt = clock.monotonic()
+async function restore(
+  archive: Archive,
+  target: string,
+  request: Request,
+): Promise<Omit<RestoreReport, 'directory' | 'durationMs'>> {
+  const fs = targetFileSystem(request)
   await assertVacant(fs, target)
-  await archive.marker()
-  const lostAtEnd: DamagedObject[] = []
-  const newest = await archive.newestOrThrow(options.salvage === true ? damage => lostAtEnd.push(damage) : undefined)
-  const draft = await StagingDirectory.begin(fs, target, { what: 'restore', refusal: 'WAL_IO' })
-  const damages: DamagedObject[] = []
+  await archive.refresh()
+  const { lastSequence } = archive
+  const staging = await StagingDirectory.begin(fs, target, { what: 'restore', refusal: 'WAL_IO' })
   try {
-    const made = await fill(restore, newest, draft.path, damages)
-    if (damages.length > 0) {
-      await draft.discard()
-      const report = await salvage(restore, newest, damages)
-      return { ...report, lostRanges: mergedRanges([...report.lostRanges, ...lostAtEnd]) }
-    }
+    const downloader = new SegmentDownloader(archive, fs, staging.path)
+    const { plan, at, consumers, lost } = await archive.withRetry(async () => {
+      const newest = await archive.newestPoint(lastSequence)
+      const selection = await (request.at === undefined
+        ? selectByIndex(archive, newest, request.index)
+        : selectByTime(archive, newest, request.at))
+      const [skipped] = selection.skipped
+      if (!request.salvage && skipped !== undefined) throw archive.corruptionError(skipped.hole, skipped)
+      const plan = request.salvage ? dropLostTail(selection.plan) : selection.plan
+      if (!request.salvage || planBytes(plan) === 0) assertComplete(archive, plan)
+      await downloader.download(plan, { hidden: false, onProgress: request.onProgress })
+      return { ...selection, plan, lost: [...selection.plan.missing, ...selection.skipped] }
+    })
+    await downloader.removeExcess(plan)
+    await writeCheckpoints(fs, staging.path, archive.logId, consumers)
     await assertVacant(fs, target)
-    await draft.publish()
+    const report = { at, bytes: planBytes(plan), objects: downloader.objects }
+    let manifest = createManifest(archive.logId, newCopyId(), plan)
+    if (plan.missing.length > 0) {
+      const { lostRanges, ...range } = await salvage(fs, {
+        from: staging.path,
+        target,
+        plan,
+        manifest,
+        signal: request.signal,
+      })
+      return { ...report, ...range, lostRanges: mergeRanges([...lost, ...lostRanges]) }
+    }
+    if (plan.truncated)
+      manifest = await truncateAfter(fs, downloader.path(plan.segments.at(-1)!), plan.lastIndex, manifest)
+    // Validates the segment headers and the links between them.
+    const { firstIndex, lastIndex } = await loadFollowView(
+      fs,
+      staging.path,
+      createFormat(manifest.format, manifest.logId),
+      manifest,
+    )
+    await staging.publishLog(manifest)
+    return { ...report, firstIndex, lastIndex, lostRanges: mergeRanges(lost) }
+  } finally {
+    await staging.discard()
+  }
+}
+
+/** The holes between a point and the next readable one. */
+async function holesAfter(archive: Archive, point: RestorePoint, next: RestorePoint | undefined): Promise<Loss[]> {
+  return (await estimateLosses(archive, point.sequence + 1)).filter(
+    ({ hole }) => hole.first < (next?.sequence ?? Infinity),
+  )
+}
+
+async function selectByIndex(archive: Archive, point: RestorePoint, index: number | undefined): Promise<Selection> {
+  const { time: at, consumers, end } = point
+  const skipped = (index ?? Infinity) > end.lastIndex ? await holesAfter(archive, point, undefined) : []
+  if (index === undefined || skipped.length > 0)
+    return { plan: await planRestore(archive, point), at, consumers, skipped }
+  const problem = `Cannot restore ${archive.name} to index ${index}`
+  if (index > end.lastIndex) {
+    const message = `${problem}: the last archived index is ${end.lastIndex}. Use 'at' to restore entries that were truncated.`
+    throw new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index, lastIndex: end.lastIndex })
+  }
+  const full = await (index < point.firstIndex ? planFullHistory(archive, point) : planRestore(archive, point))
+  const { firstIndex } = full
+  if (index < firstIndex - 1) {
+    const message = `${problem}: the archive retains entries ${firstIndex} to ${end.lastIndex}.`
+    throw new WalError('WAL_TRUNCATED', message, { index, firstIndex, lost: 'before' })
+  }
+  const plan = truncatePlan(full, index)
+  if (plan.missing.length === 0 && index > (plan.segments.at(-1)?.lastIndex ?? -1))
+    throw new WalError('WAL_INDEX_OUT_OF_RANGE', `${problem}: it is inside a gap left by a repair.`, { index })
+  return { plan, at, consumers, skipped }
+}
+
+async function selectByTime(archive: Archive, newest: RestorePoint, at: number): Promise<Selection> {
+  const iso = (time: number) => new Date(time).toISOString()
+  const problem = `Cannot restore ${archive.name} to ${iso(at)}`
+  const oldestAt = await archive.oldestTime()
+  const point = at < oldestAt ? undefined : await archive.pointAt(at)
+  if (point === undefined)
+    throw new WalError('WAL_TRUNCATED', `${problem}: the retained window is ${iso(oldestAt)} to ${iso(newest.time)}.`, {
+      lost: 'before',
+    })
+  const { consumers } = point
+  const next = await archive.findPoint(point.sequence + 1, 'forward', ({ partial }) => !partial)
+  const sample = next?.samples.findLast(([time]) => time <= at)
+  if (next !== undefined && sample !== undefined) {
+    const [time, firstIndex, lastIndex] = sample
     return {
-      directory: target,
-      ...made,
-      lostRanges: mergedRanges(lostAtEnd),
-      durationMs: clock.monotonic() - startedAt,
+      plan: truncatePlan(await planRestore(archive, next, firstIndex), lastIndex),
+      at: time,
+      consumers,
+      skipped: [],
     }
-  } catch (error) {
-    await draft.discard()
-    throw error
   }
-}
-
-/** Fetches a log into a directory; what turns out to be damaged is noted with `salvage`, and else ends it. */
-async function fill(
-  restore: Restore,
-  newest: Newest,
-  directory: string,
-  damages: DamagedObject[],
-): Promise<Omit<RestoreReport, 'directory' | 'durationMs' | 'lostRanges'>> {
-  const { fs, archive, options, clock } = restore
-  const { state, header } = newest
-  const plan = planOf(restore, state)
-  const fetched = await fetchParts({
-    archive,
-    fs,
-    directory,
-    segments: plan.segments,
-    objects: state.objects,
-    concurrency: options.concurrency ?? 6,
-    onDamaged: damage => {
-      if (options.salvage !== true) throw damagedArchive(archive.storeName, damage, SALVAGE_ADVICE)
-      damages.push(damage)
-    },
-    onProgress: bytes => options.onProgress?.({ ...bytes, unit: 'bytes' }),
-  })
-  if (damages.length > 0) return { firstIndex: 0, lastIndex: 0, ...fetched }
-  const format = createFormat(state.log.format, header.logId)
-  const ends = await completeRestored({ fs, directory, format, logId: header.logId, state, plan, now: clock.now() })
-  return { ...ends, ...fetched }
-}
-
-function planOf({ archive, moment, lastWhole }: Restore, state: ArchiveState): RestorePlan {
-  const plan = planRestore(state, moment, archive.storeName)
-  return lastWhole === undefined ? plan : planUpTo(plan, lastWhole)
-}
-
-const SALVAGE_ADVICE =
-  "The option 'salvage' keeps what is whole; a copy of the object, put back into the store, loses nothing."
-
-async function assertVacant(fs: FileSystem, target: string): Promise<void> {
-  const parent = dirname(target)
-  if ((await fs.stat(parent)) === undefined)
-    throw new WalError('WAL_IO', `There is no directory ${parent} to restore into. Create it first.`)
-  const found = await fs.stat(target)
-  if (found === undefined) return
-  const [own, above] = (await fs.identify?.([target, parent])) ?? []
-  if (found.kind === 'directory' && own?.device !== above?.device) {
-    const why = 'A log is restored beside its place and then renamed, which cannot be done to a mount point'
-    throw new WalError('WAL_IO', `${target} is a mount point. ${why}: give a directory in it, such as ${target}/log.`)
+  const skipped = at > point.time ? await holesAfter(archive, point, next) : []
+  const later = next ?? newest
+  const mayHaveChanged =
+    later.sequence > point.sequence &&
+    later.end.lastIndex !== point.end.lastIndex &&
+    at > point.time &&
+    at >= later.changedAt
+  if (point.end.lastIndex < point.firstIndex && mayHaveChanged && skipped.length === 0) {
+    const message = `${problem}: the log was empty at ${iso(point.time)}, and its next recorded state is from ${iso(later.time)}. Choose one of these times.`
+    throw new WalError('WAL_NOT_FOUND', message)
   }
-  if (found.kind === 'directory' && (await fs.list(target)).length === 0) return
-  const message = `${target} is there already and not empty. A log is restored into a new directory: give another path, or move that away.`
-  throw new WalError('WAL_IO', message)
+  return { plan: await planRestore(archive, point), at: point.time, consumers, skipped }
 }
 
-/** Where only the end is lost, the log ends before it; else what is whole becomes a log of its own. */
-async function salvage(restore: Restore, newest: Newest, damages: readonly DamagedObject[]): Promise<RestoreReport> {
-  const { state } = newest
-  const plan = planOf(restore, state)
-  const lost = mergedRanges(damages)
-  const lastIndex = Math.max(...plan.segments.flatMap(({ parts }) => parts.map(part => part.lastIndex)))
-  const isAtEnd = lost.length === 1 && lost[0]!.lastIndex >= lastIndex && lost[0]!.firstIndex > plan.firstIndex
-  if (isAtEnd) {
-    const report = await run({ ...restore, lastWhole: lost[0]!.firstIndex - 1 })
-    return { ...report, lostRanges: lost }
+/** If only the end is lost, the rest is an intact log that can keep its id. */
+function dropLostTail(plan: Plan): Plan {
+  if (plan.missing.length === 0) return plan
+  const ranges = mergeRanges(plan.missing)
+  if (ranges.length > 1 || (ranges[0]?.lastIndex ?? Infinity) < plan.lastIndex) return plan
+  const shortened = truncatePlan(plan, (ranges[0]?.firstIndex ?? plan.lastIndex + 1) - 1)
+  return shortened.missing.length === 0 && shortened.lastIndex >= plan.firstIndex ? shortened : plan
+}
+
+/** Ends the log at `lastIndex` as `wal.truncateAfter()` does: with an empty successor segment in a new epoch. */
+async function truncateAfter(fs: FileSystem, path: string, lastIndex: number, manifest: Manifest): Promise<Manifest> {
+  const format = createFormat(manifest.format, manifest.logId)
+  const { header, contentStart, fileBytes } = readSegmentFile(fs, path, format)
+  const segment = new Segment(header, path, contentStart, emptyEnd(header, contentStart), false)
+  if (lastIndex >= segment.firstIndex) {
+    const file = await fs.open(path, 'read')
+    segment.end = (
+      await driveSharing(file, scanSegment(format, header, { contentStart, fileBytes })).finally(() => file.close())
+    ).end
+    if (segment.lastIndex < lastIndex) {
+      const message = `The archived segment ${segment.id} is corrupt after entry ${segment.lastIndex}. Restore to that index or earlier.`
+      throw new WalError('WAL_CORRUPT', message, { kind: 'corrupt', firstIndex: segment.lastIndex + 1, lastIndex })
+    }
+    segment.end = (await endAtIndex(fs, format, { segment, index: lastIndex })).end
   }
-  const report = await salvageParts(restore, newest, plan)
-  return { ...report, lostRanges: mergedRanges([...damages, ...report.lostRanges]) }
+  const epoch = nextEpoch(manifest.epochs, lastIndex + 1)
+  const epochBefore = epochAt(lastIndex, mergeEpochs(readEpochs(fs, format, [segment])))
+  const successor = nextHeader(
+    { firstIndex: lastIndex + 1, epoch, now: systemClock.now(), after: segment },
+    { before: header, limits: header, epochBefore },
+  )
+  // Above every id of the archived history, so that replicas can follow a takeover by this log as a truncation.
+  successor.id = manifest.newestId + 1
+  const published = await publishSegment({ fs, directory: dirname(path), format, header: successor })
+  const recoveryPoint = recoveryPointAt(successor.id, emptyEnd(published.header, published.contentStart))
+  return { ...manifest, newestId: successor.id, epochs: [...manifest.epochs, epoch], recoveryPoint }
 }
 
-/** What could be fetched, with holes, in a directory aside; the repaired log is made of that. */
-async function salvageParts(restore: Restore, newest: Newest, plan: RestorePlan): Promise<RestoreReport> {
-  const { fs, target, clock, options } = restore
-  const startedAt = clock.monotonic()
-  const draft = await StagingDirectory.begin(fs, `${target}.damaged`, { what: 'restore', refusal: 'WAL_IO' })
+/** Builds a log with declared gaps from segment files that have holes. */
+async function salvage(
+  fs: FileSystem,
+  {
+    from,
+    target,
+    plan,
+    manifest,
+    signal,
+  }: { from: string; target: string; plan: Plan; manifest: Manifest; signal: AbortSignal | undefined },
+): Promise<EntryRange & { lostRanges: IndexRange[] }> {
+  const incomplete = {
+    ...manifest,
+    newestId: plan.segments.at(-1)!.segment.id,
+    closed: false,
+    recoveryPoint: NO_RECOVERY_POINT,
+  }
+  // The repair stages its output in the directory that the download occupies now.
+  const source = await StagingDirectory.begin(fs, `${target}.salvage`, { what: 'restore', refusal: 'WAL_IO' })
   try {
-    const { bytes, objects } = await fill(restore, newest, draft.path, [])
-    await removeHeadless(restore, newest, { directory: draft.path, plan })
-    await describeDamaged({ fs, directory: draft.path, logId: newest.header.logId, state: newest.state, plan })
-    // A repair takes no directory that is there, and an empty one may be.
-    await assertVacant(fs, target)
+    for (const name of await fs.list(from))
+      if (name !== STAGING_NAME) await fs.rename(`${from}/${name}`, `${source.path}/${name}`)
+    await (
+      await TwoSlotFile.publish(fs, `${source.path}/${MANIFEST_NAME}`, MANIFEST_MAGIC, encodeManifest(incomplete))
+    ).close()
     if ((await fs.stat(target)) !== undefined) await fs.removeDirectory?.(target)
-    const { lostRanges } = await repairUntil(isBehind(plan), draft.path, {
+    const { lostRanges } = await repairUntil(({ index }) => index > plan.lastIndex, source.path, {
       strategy: 'salvage',
       dryRun: false,
       output: target,
-      ...(options.signal && { signal: options.signal }),
-      ...(options.fileSystem === undefined ? {} : { fileSystem: options.fileSystem }),
+      fileSystem: fs,
+      signal,
     })
     const { firstIndex, lastIndex } = await inspectWal(target, { fileSystem: fs })
-    const durationMs = clock.monotonic() - startedAt
-    return { directory: target, firstIndex, lastIndex, bytes, objects, lostRanges, durationMs }
+    return { firstIndex, lastIndex, lostRanges }
   } finally {
-    await draft.discard()
+    await source.discard()
   }
 }
 
-/** Whether an entry is the first one behind the moment. */
-function isBehind({ cut }: RestorePlan): (entry: { index: number; timestamp: number }) => boolean {
-  if (cut === undefined) return () => false
-  return 'index' in cut ? ({ index }) => index > cut.index : ({ timestamp }) => timestamp > cut.after
+async function assertVacant(fs: FileSystem, target: string): Promise<void> {
+  const error = (problem: string) => new WalError('WAL_IO', `Cannot restore to ${target}: ${problem}`)
+  const parent = dirname(target)
+  if ((await fs.stat(parent)) === undefined) throw error(`${parent} does not exist. Create it first.`)
+  const existing = await fs.stat(target)
+  if (existing === undefined) return
+  const [own, above] = (await fs.identify?.([target, parent])) ?? []
+  if (existing.kind === 'directory' && own?.device !== above?.device)
+    throw error(`it is a mount point, which a rename cannot replace. Use a subdirectory, such as ${target}/log.`)
+  if (existing.kind !== 'directory' || (await fs.list(target)).length > 0)
+    throw error('it exists and is not an empty directory. Move it away or choose another path.')
 }
 
-/** Of a segment whose header is lost nothing can be told apart from chance. */
-async function removeHeadless(
-  { fs }: Restore,
-  { state, header }: Newest,
-  { directory, plan }: { directory: string; plan: RestorePlan },
-): Promise<void> {
-  const format = createFormat(state.log.format, header.logId)
-  for (const { record } of plan.segments) {
-    const path = `${directory}/${segmentName(record.id, record.firstIndex)}`
-    if ((await fs.stat(path)) === undefined) continue
-    try {
-      readSegmentFile(fs, path, format)
-    } catch (error) {
-      if (!(error instanceof WalError)) throw error
-      await fs.unlink(path)
-    }
+function mergeRanges(ranges: readonly EntryRange[]): IndexRange[] {
+  const merged: EntryRange[] = []
+  for (const { firstIndex, lastIndex } of ranges.filter(hasEntries).sort((a, b) => a.firstIndex - b.firstIndex)) {
+    const previous = merged.at(-1)
+    if (previous !== undefined && firstIndex <= previous.lastIndex + 1)
+      previous.lastIndex = Math.max(previous.lastIndex, lastIndex)
+    else merged.push({ firstIndex, lastIndex })
   }
-}
-
-function mergedRanges(damages: readonly Pick<IndexRange, 'firstIndex' | 'lastIndex'>[]): IndexRange[] {
-  const ranges: IndexRange[] = []
-  for (const { firstIndex, lastIndex } of [...damages].sort((a, b) => a.firstIndex - b.firstIndex)) {
-    const before = ranges.at(-1)
-    if (lastIndex < firstIndex) continue
-    if (before === undefined || firstIndex > before.lastIndex + 1)
-      ranges.push({ firstIndex, lastIndex, count: lastIndex - firstIndex + 1 })
-    else {
-      before.lastIndex = Math.max(before.lastIndex, lastIndex)
-      before.count = before.lastIndex - before.firstIndex + 1
-    }
-  }
-  return ranges
+  return merged.map(range => ({ ...range, count: range.lastIndex - range.firstIndex + 1 }))
 }

@@ -1,57 +1,115 @@
-import { randomBytes } from 'node:crypto'
-import { type Channel, channel } from 'node:diagnostics_channel'
+import { channel } from 'node:diagnostics_channel'
 import { EventEmitter } from 'node:events'
-import type { LogHistory, LogReader, RetentionHold } from '../core/backend.js'
-import { WalError } from '../core/errors.js'
-import type { Logger, SegmentInfo, WaitOptions } from '../core/types.js'
+import { reasonOf, WalError } from '../core/errors.js'
+import { internalsOf, shippersOf, type WalInternals } from '../core/internals.js'
+import type { SegmentInfo, WaitOptions, Wal, WalReader } from '../core/types.js'
+import { checkArgument, checkOptions, integerOf, objectWith, oneOf, optionsOf, rules } from '../core/validate.js'
 import { isMissing } from '../file-system/errno.js'
 import { ioError } from '../file-system/io-error.js'
+import type { FileSystem } from '../file-system/types.js'
 import { ScanFailure } from '../segments/reading/scan.js'
 import { abortable } from '../util/abort.js'
-import type { Clock } from '../util/clock.js'
+import { backoffDelay } from '../util/backoff.js'
+import { type Clock, pauseOrAbort, systemClock } from '../util/clock.js'
 import { emitIsolated } from '../util/emit.js'
 import { whileAwaited } from '../util/keep-alive.js'
 import { nextTick } from '../util/timers.js'
-import { Archive } from './archive.js'
-import { fenced, storeFailure } from './archive-errors.js'
-import { ArchiveCatalog } from './catalog.js'
-import type { LogFiles, LogView } from './log-files.js'
-import { objectName } from './names.js'
-import type { KeySource, Sealing } from './object-encoding.js'
-import { type Look, type NextObject, ObjectMaker } from './object-maker.js'
-import { ObjectMemory } from './object-memory.js'
-import { assertDescends, ObjectWriter } from './object-writer.js'
-import { closedLate, damagedHere, heldTooLong, otherLog, shipperClosed } from './ship-errors.js'
-import type { ShipEvents, ShipStats, WalShipper } from './ship-types.js'
-import { ShipWaits } from './ship-waits.js'
-import type { ArchiveStore } from './store.js'
-import { StoreCaller } from './store-caller.js'
-import { StoreError } from './store-error.js'
+import { type Deferred, deferred, IndexWaiters } from '../util/waiters.js'
+import { Archive, storeRule } from './archive.js'
+import { LocalLog } from './local-log.js'
+import { Maintenance } from './maintenance.js'
+import { KEY_ID_MAX_BYTES } from './object.js'
+import { claimArchive } from './ownership.js'
+import { survivingIndex } from './plan.js'
+import { retentionRules } from './prune.js'
+import { type ArchiveStore, StoreError } from './store.js'
+import { wrapStoreError } from './store-client.js'
+import type { ShipEvents, ShipOptions, ShipStats, WalShipper } from './types.js'
+import { Uploader, type UploaderConfig } from './uploader.js'
 
-export interface ShipperConfig {
-  log: LogReader<unknown>
-  history: Pick<LogHistory, 'epochs'>
-  files: LogFiles
-  store: ArchiveStore
-  clock: Clock
-  logger: Logger
-  sealing: Sealing
-  keySource: KeySource | undefined
-  intervalMs: number
-  maxHeldBytes: number
-  retentionGraceMs: number
-  objectMaxBytes: number
-  requestTimeoutMs: number
+const optionRules = {
+  intervalMs: rules.duration,
+  takeOver: rules.boolean,
+  retention: optionsOf(retentionRules),
+  maxLagMs: rules.timeout,
+  maxHeldBytes: integerOf(0),
+  retentionGraceMs: {
+    ...rules.number,
+    must: 'be 0 or more milliseconds',
+    holds: (value: unknown) => Number(value) >= 0,
+  },
+  compression: oneOf('none', 'auto', 'zstd', 'brotli'),
+  encryption: optionsOf({
+    keyId: {
+      must: `be 1 to ${KEY_ID_MAX_BYTES} bytes of UTF-8`,
+      isType: (value: unknown) => typeof value === 'string',
+      holds: (value: unknown) => value !== '' && Buffer.byteLength(value as string) <= KEY_ID_MAX_BYTES,
+      required: true as const,
+    },
+    key: { ...rules.function, required: true as const },
+  }),
+  objectMaxBytes: integerOf(64 << 10, 1 << 30),
+  requestTimeoutMs: rules.duration,
+  logger: objectWith('debug', 'info', 'warn', 'error'),
 }
 
-/** A request may take a second for so many bytes, beside its time-out. */
-const MIN_BYTES_PER_SECOND = 128 << 10
-/** Files that do not fit together, or cannot be read, are looked at so often before they count as damaged. */
-const LOCAL_ATTEMPTS = 5
+// biome-ignore lint/suspicious/noExplicitAny: shipping copies bytes and accepts any entry type.
+type AnyLog = Wal<any, any> | WalReader<any>
 
-type ChannelName = 'ship' | 'retry' | 'held' | 'gap' | 'retained' | 'fail'
-/** Held for good, as those of the log are (log/channels.ts). */
-const channels: Readonly<Record<ChannelName, Channel>> = {
+/**
+ * Continuously uploads the durable entries and consumer checkpoints of a log or follower to an archive, which is created
+ * if needed. Appends never wait for the archive.
+ *
+ * Resolves once the current state is shipped. If the store is unreachable, resolves early and retries in the background,
+ * except with `takeOver`. Later problems appear in `health()` and the logger.
+ *
+ * @example
+ * const shipper = await shipWal(wal, s3({ bucket: 'backups', prefix: 'orders' }))
+ * await shipper.waitForShipped(await wal.append(order))
+ *
+ * @throws `WAL_FENCED` if another copy of the log owns the archive, `WAL_MISMATCH` if the archive belongs to another log
+ * or needs another key, `WAL_UNSUPPORTED` if the store lacks atomic conditional writes or the log has no files, `WAL_IO`
+ * if the credentials or location are wrong, `WAL_CORRUPT`, `WAL_INVALID_OPTION`
+ */
+export function shipWal(wal: AnyLog, store: ArchiveStore, options: ShipOptions = {}): Promise<WalShipper> {
+  return startShipper(wal, store, options)
+}
+
+/** `shipWal()` with an injectable clock, and a signal that stops the shipper without a final flush. */
+export async function startShipper(
+  wal: AnyLog,
+  store: ArchiveStore,
+  options: ShipOptions,
+  { clock = systemClock, signal }: { clock?: Clock; signal?: AbortSignal } = {},
+): Promise<WalShipper> {
+  checkArgument('shipWal()', 'wal', wal, objectWith('tail', 'waitForDurable'))
+  checkArgument('shipWal()', 'store', store, storeRule)
+  checkOptions('shipWal()', options, optionRules)
+  const internals = internalsOf(wal)
+  if (internals?.fileSystem === undefined)
+    throw new WalError(
+      'WAL_UNSUPPORTED',
+      `Cannot ship ${wal.directory}: only logs from openWal() or followWal() can be archived.`,
+    )
+  signal?.throwIfAborted()
+  const shipper = new Shipper(internals, store, options, clock)
+  await shipper.start(signal)
+  const shippers = shippersOf(wal)
+  for (const other of shippers)
+    if (other.archive === store.name && other.stats().status === 'failed') shippers.delete(other)
+  const registration = { archive: store.name, stats: () => shipper.stats(), problems: () => shipper.problems() }
+  shippers.add(registration)
+  shipper.once('close', () => shippers.delete(registration))
+  return shipper
+}
+
+/** A request that has failed this many times in a row is reported by health(). */
+const UNHEALTHY_ATTEMPTS = 4
+/** A checksum mismatch can be a stale page cache beside a direct I/O writer, so the file is read again first. */
+const CORRUPTION_ATTEMPTS = 5
+const WATERMARK_DELAY_MS = 10
+
+const channels = {
   ship: channel('walrus:ship'),
   retry: channel('walrus:ship-retry'),
   held: channel('walrus:ship-held'),
@@ -60,423 +118,368 @@ const channels: Readonly<Record<ChannelName, Channel>> = {
   fail: channel('walrus:ship-fail'),
 }
 
-/**
- * Ships a log: looks at its files every `intervalMs` and stores what is new, as one object if that holds it all. One pass at a time
- * and one request to store at a time, so that objects are numbered without a gap; only the making of an object goes on beside the storing
- * of the one before. What the store refuses for good ends it; what may pass is tried again for ever, while retention waits as long as it
- * may.
- */
-export class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
-  readonly #config: ShipperConfig
-  readonly #caller: StoreCaller
+/** Schedules uploads, holds the log's retention and reports status. */
+class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
+  readonly #wal: WalInternals
+  readonly #options: ShipOptions
+  readonly #clock: Clock
   readonly #archive: Archive
-  readonly #ender = new AbortController()
-  readonly #waits = new ShipWaits()
-  readonly #memory: ObjectMemory
-  #book: ArchiveCatalog | undefined
-  #writer: ObjectWriter | undefined
-  #maker: ObjectMaker | undefined
-  #status: WalShipper['status'] = 'shipping'
-  #failure: WalError | undefined
-  #passing: Promise<void> | undefined
-  #again = false
-  #cancelTimer: (() => void) | undefined
+  readonly #intervalMs: number
+  readonly #maxLagMs: number
+  readonly #stop = new AbortController()
+  readonly #started = deferred<void>()
+  readonly #waiters = new IndexWaiters()
+  readonly #cleanups: (() => void)[] = []
+  readonly #totals = { objects: 0, bytes: 0, segmentBytes: 0 }
+  #uploader: Uploader | undefined
+  #maintenance: Maintenance | undefined
+  #loop: Promise<void> | undefined
   #closing: Promise<void> | undefined
-  #stopWatching: (() => void)[] = []
-  #localFailures = 0
-  /** Whether an object of this shipper's was stored: until then the last request of one that was killed may still arrive. */
-  #hasStored = false
-  #mayAdopt = true
-  /** Last index of the gap that was told last. */
-  #gapTold = 0
-  /** What has been in the archive for `retentionGraceMs`, and what has not: pairs of time and index. */
-  #settledIndex = 0
-  #unsettled: { at: number; index: number }[] = []
+  #failure: WalError | undefined
+  /** Resolved by the next upload to start. */
+  #flushRequest: Deferred<void> | undefined
+  #wake = () => {}
+  #localRetry: ShipEvents['retry'][0] | undefined
+  #upToDateAt: number
   #heldBytes = 0
-  /** When the last look at the log began of which everything is in the archive. */
-  #wholeAt: number
-  #lastError: unknown
-  #objects = 0
-  #bytes = 0
-  #segmentBytes = 0
+  /** Uploads within `retentionGraceMs`, preceded by at most one older upload. */
+  readonly #recentUploads: { at: number; index: number; counter: number }[] = []
 
-  constructor(config: ShipperConfig) {
+  constructor(wal: WalInternals, store: ArchiveStore, options: ShipOptions, clock: Clock) {
     super()
-    this.#config = config
-    this.#wholeAt = config.clock.monotonic()
-    this.#memory = new ObjectMemory(config.objectMaxBytes)
-    this.#caller = new StoreCaller({
-      store: config.store,
-      clock: config.clock,
-      signal: this.#ender.signal,
-      deadlineMs: config.requestTimeoutMs,
-      minBytesPerSecond: MIN_BYTES_PER_SECOND,
-      onRetry: retry => this.#retrying(retry),
+    const { compression, encryption, requestTimeoutMs } = options
+    this.#wal = wal
+    this.#options = options
+    this.#clock = clock
+    this.#intervalMs = options.intervalMs ?? 1000
+    this.#maxLagMs = options.maxLagMs ?? Math.max(60_000, 3 * this.#intervalMs)
+    this.#upToDateAt = clock.monotonic()
+    this.#archive = new Archive(store, {
+      ...encryption,
+      compression,
+      requestTimeoutMs,
+      clock,
+      concurrency: 16,
+      signal: this.#stop.signal,
+      onRetry: retry => this.#onRetry(retry),
     })
-    this.#archive = new Archive(this.#caller, config.keySource)
   }
 
-  /**
-   * Begins. Resolves once the first pass has come to an end, or a request of it is being made again: a store that is away does not keep a
-   * program from starting. Rejects with what ends a shipper.
-   */
-  async start(): Promise<void> {
-    const { log } = this.#config
-    const held = new Promise<void>(resolve => this.once('retry', () => resolve()))
-    const retention = log.holdRetention?.(this.#hold)
-    if (retention !== undefined) this.#stopWatching.push(retention)
-    const ended = () => this.#logClosed()
-    log.events.once('close', ended)
-    this.#stopWatching.push(() => log.events.removeListener('close', ended))
-    await Promise.race([this.#pass(), held])
-    if (this.#failure !== undefined) throw this.#failure
+  start(signal: AbortSignal | undefined): Promise<void> {
+    const { log } = this.#wal
+    const release = log.holdRetention?.({
+      name: 'archive',
+      always: true,
+      heldFrom: () => this.#releasedIndex() + 1,
+      onHeld: held => this.#onHeld(held),
+    })
+    const record = () => this.#uploader?.timeline.record(log.firstIndex, log.committedIndex, this.#epochs.at(-1)!)
+    const close = () => void this.close().catch(() => {}) // Already logged.
+    const abort = () => this.#halt(signal!.reason)
+    log.events.on('commit', record).on('truncate', record).once('close', close)
+    signal?.addEventListener('abort', abort)
+    this.#cleanups.push(() => {
+      release?.()
+      log.events.off('commit', record).off('truncate', record).off('close', close)
+      signal?.removeEventListener('abort', abort)
+    })
+    this.#loop = this.#run().catch(error => this.#fail(error))
+    return abortable(this.#started.promise, this.#stop.signal)
   }
 
   get status(): WalShipper['status'] {
-    return this.#status
+    if (this.#stop.signal.aborted) return this.#failure === undefined ? 'closed' : 'failed'
+    return this.#retry === undefined ? 'shipping' : 'waiting'
   }
 
   get shippedIndex(): number {
-    return this.#book?.shippedOf(this.#config.history.epochs) ?? 0
+    return this.#uploader?.shippedIndex(this.#epochs) ?? 0
   }
 
   get failure(): WalError | undefined {
     return this.#failure
   }
 
+  get #epochs() {
+    return this.#wal.consumers.history.epochs
+  }
+
+  get #retry() {
+    return this.#archive.client.retrying ?? this.#localRetry
+  }
+
   async waitForShipped(index: number, { signal, ref = true }: WaitOptions = {}): Promise<void> {
-    this.#assertAlive()
+    checkArgument('waitForShipped()', 'index', index, rules.index)
     signal?.throwIfAborted()
-    await abortable(whileAwaited(this.#untilShipped(index), ref), signal)
+    await whileAwaited(abortable(abortable(this.#waitForShipped(index), this.#stop.signal), signal), ref)
   }
 
-  async flush({ signal }: { signal?: AbortSignal } = {}): Promise<void> {
-    this.#assertAlive()
+  async #waitForShipped(index: number): Promise<void> {
+    const { log } = this.#wal
+    // During a truncation, the archive may hold an earlier entry with this index.
+    if (index <= this.shippedIndex && index > log.committedIndex) await log.committed(index)
+    if (index > this.shippedIndex) await this.#waiters.wait(index)
+  }
+
+  readonly archive = ({ lastIndex }: SegmentInfo): Promise<void> => this.waitForShipped(lastIndex, { ref: false })
+
+  async flush({ signal }: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     signal?.throwIfAborted()
-    await abortable(whileAwaited(this.#flush()), signal)
+    await whileAwaited(abortable(abortable(this.#flush(), this.#stop.signal), signal))
   }
 
-  /** An index that is not committed yet may be one that a truncation has given out anew: what the archive has under it is another entry. */
-  async #untilShipped(index: number): Promise<void> {
-    const { log } = this.#config
-    if (index <= this.shippedIndex && index > log.committedIndex)
-      await abortable(log.committed(index), this.#ender.signal)
-    if (index > this.shippedIndex) await this.#waits.untilShipped(index)
-  }
-
-  readonly archive = async ({ lastIndex }: SegmentInfo): Promise<void> => {
-    await this.waitForShipped(lastIndex, { ref: false })
+  async #flush(): Promise<void> {
+    const { log } = this.#wal
+    const target = log.committedIndex
+    if (log.status === 'open') await log.durable(Math.min(target, log.lastIndex))
+    for (;;) {
+      this.#flushRequest ??= deferred()
+      this.#wake()
+      await this.#flushRequest.promise
+      if (this.shippedIndex >= Math.min(target, log.durableIndex)) return
+      if (log.status === 'failed')
+        throw new WalError(
+          'WAL_FAILED',
+          `Cannot ship ${log.name} past index ${this.shippedIndex}: the log has failed. Reopen it and ship again.`,
+        )
+      await pauseOrAbort(this.#clock, WATERMARK_DELAY_MS, this.#stop.signal)
+    }
   }
 
   stats(): ShipStats {
-    const { log, clock } = this.#config
-    const lagEntries = Math.max(0, log.durableIndex - Math.max(this.shippedIndex, log.firstIndex - 1))
-    const stats: ShipStats = {
-      status: this.#status,
-      shippedIndex: this.shippedIndex,
+    const { log } = this.#wal
+    const { status, shippedIndex } = this
+    const lagEntries = Math.max(0, log.durableIndex - Math.max(shippedIndex, log.firstIndex - 1))
+    return {
+      status,
+      shippedIndex,
       lagEntries,
-      lagMs: lagEntries === 0 ? 0 : clock.monotonic() - this.#wholeAt,
-      heldBytes: this.#heldBytes,
-      objects: this.#objects,
-      bytes: this.#bytes,
-      segmentBytes: this.#segmentBytes,
-      requests: { ...this.#caller.requests },
+      lagMs: lagEntries === 0 ? 0 : this.#clock.monotonic() - this.#upToDateAt,
+      heldBytes: status === 'failed' || this.#releasedIndex() >= log.durableIndex ? 0 : this.#heldBytes,
+      ...this.#totals,
+      requests: { ...this.#archive.client.requests },
+      ...(status === 'waiting' && { lastError: this.#retry!.error }),
     }
-    if (this.#status === 'waiting') stats.lastError = this.#lastError
-    return stats
   }
 
-  close({ timeoutMs = 10_000 }: { timeoutMs?: number } = {}): Promise<void> {
+  /** The reasons that health() reports. */
+  problems(): string[] {
+    const subject = `Shipping to ${this.#archive.name}`
+    if (this.#failure !== undefined) return [`${subject} has stopped: ${this.#failure.message}`]
+    const problems = this.#maintenance?.problems ?? []
+    const retry = this.#retry
+    if (retry !== undefined && retry.attempt >= UNHEALTHY_ATTEMPTS)
+      problems.push(`${subject} has failed ${retry.attempt} times in a row: ${reasonOf(retry.error)}`)
+    const { lagMs, lagEntries } = this.stats()
+    if (lagMs > this.#maxLagMs) problems.push(`${subject} lags by ${Math.round(lagMs)} ms (${lagEntries} entries).`)
+    return problems
+  }
+
+  close({ timeoutMs = 10_000 }: { timeoutMs?: number | undefined } = {}): Promise<void> {
     this.#closing ??= this.#close(timeoutMs)
     return this.#closing
   }
 
-  // ---- passes
-
-  /** One pass after the other; whoever asks during one gets another one behind it. */
-  #pass(): Promise<void> {
-    if (this.#passing !== undefined) {
-      this.#again = true
-      return this.#passing.then(() => this.#passing)
-    }
-    this.#cancelTimer?.()
-    const { clock, intervalMs } = this.#config
-    const begunAt = clock.monotonic()
-    this.#passing = this.#run().finally(() => {
-      this.#passing = undefined
-      if (this.#isEnded) return
-      if (this.#again) void this.#pass()
-      else this.#wakeIn(Math.max(intervalMs / 10, begunAt + intervalMs - clock.monotonic()))
-    })
-    this.#again = false
-    return this.#passing
-  }
-
-  #wakeIn(delayMs: number): void {
-    this.#cancelTimer = this.#config.clock.setTimer(() => void this.#pass(), delayMs)
-  }
-
-  /** Never rejects. */
-  async #run(): Promise<void> {
-    this.#waits.passBegins()
-    try {
-      await this.#ship()
-      this.#localFailures = 0
-      this.#waits.passDone()
-    } catch (error) {
-      this.#passFailed(error)
-    }
-  }
-
-  /** What comes after the last look is for the next pass: of a log that is always written to none would ever end. */
-  async #ship(): Promise<void> {
-    const maker = this.#maker ?? (await this.#open())
-    let isBusy = false
-    for (let look = await maker.look(this.#book!); ; ) {
-      const { next } = look
-      if (next === undefined) return this.#caughtUp(look, isBusy)
-      const { isFull } = next.draft
-      isBusy ||= isFull
-      // Where more is waiting it is made ready while this is on its way. What is to be deleted goes before.
-      const ahead = isFull && next.book.deletable.length === 0 ? maker.look(next.book) : undefined
-      const isStored = await this.#store(next).finally(() => ahead?.catch(() => undefined))
-      if (isStored && ahead === undefined) await this.#sweep()
-      if (isStored && !isFull) return this.#caughtUp(look, isBusy)
-      look = await ((isStored && ahead) || maker.look(this.#book!))
-    }
-  }
-
-  async #open(): Promise<ObjectMaker> {
-    const { clock, sealing, files, objectMaxBytes: maxBytes } = this.#config
-    const { logId } = (await files.look()).manifest
-    const { logId: archived } = await this.#archive.markerOrNew(logId, clock.now())
-    if (archived !== logId) throw otherLog(this.#archive.storeName, archived, logId)
-    await this.#readNewest()
-    this.#settledIndex = this.shippedIndex
-    this.#writer = new ObjectWriter(this.#archive, sealing, {
-      logId,
-      writerId: randomBytes(16).toString('hex'),
-      memory: this.#memory,
-    })
-    const onLook = (book: ArchiveCatalog, view: LogView) => {
-      assertDescends(this.#archive.storeName, book, view.epochs)
-      this.#tellGap(book, view)
-    }
-    this.#maker = new ObjectMaker({ ...this.#config, writer: this.#writer, maxBytes, memory: this.#memory, onLook })
-    return this.#maker
-  }
-
-  async #readNewest(): Promise<void> {
-    const newest = await this.#archive.newest()
-    this.#book = new ArchiveCatalog(newest && { ...newest, sequence: newest.header.sequence })
-    this.#waits.shipped(this.shippedIndex)
-  }
-
-  /** True: it is in the archive; false: another object is, and nothing that was made behind it counts. */
-  async #store({ draft, sealed, view, book }: NextObject): Promise<boolean> {
-    const stored = await this.#writer!.store(sealed)
-    if (stored.kind === 'exists') return this.#adopt(stored.header, view)
-    const { sequence, digest, firstIndex, lastIndex } = sealed.header
-    if (draft.replaces) await this.#writer!.assertStored(sequence, digest)
-    this.#unsettle(this.shippedIndex)
-    this.#book = book
-    this.#hasStored = true
-    this.#status = 'shipping'
-    this.#objects++
-    this.#bytes += sealed.bytes.length
-    this.#segmentBytes += draft.payloadBytes
-    this.#unsettled.push({ at: this.#config.clock.monotonic(), index: this.shippedIndex })
-    this.#settled()
-    this.#publishEvent('ship', { object: sequence, bytes: sealed.bytes.length, firstIndex, lastIndex })
-    this.#waits.shipped(this.shippedIndex)
-    if (this.#config.store.releasesBuffer === true) this.#memory.give(sealed.bytes)
-    return true
-  }
-
-  /**
-   * Another shipper of this log was faster. Where this log's history has gone beyond that one's, that one is the one that will stop; and
-   * what one that was killed had sent may arrive late, once. Else this one stops.
-   */
-  async #adopt(theirs: { epochCounter: number; epochId: string }, view: LogView): Promise<false> {
-    const ours = view.epochs.at(-1)!
-    const isOlder = theirs.epochCounter < ours.counter
-    const isSame = theirs.epochCounter === ours.counter && theirs.epochId === ours.id
-    const mayBeLate = isSame && !this.#hasStored && this.#mayAdopt
-    if (!isOlder && !mayBeLate) throw fenced(this.#archive.storeName, 'the next object is one of another shipper.')
-    this.#mayAdopt = isOlder
-    await this.#readNewest()
-    return false
-  }
-
-  /** Deletes what nothing refers to any more. What the store keeps on purpose is told once and forgotten. */
-  async #sweep(): Promise<void> {
-    const book = this.#book!
-    const gone = new Set<number>()
-    for (const sequence of book.deletable) {
-      try {
-        await this.#caller.delete(objectName(sequence))
-      } catch (error) {
-        if (!(error instanceof StoreError) || (error.kind !== 'retained' && error.kind !== 'refused')) throw error
-        this.#publishEvent('retained', { object: sequence, error })
-      }
-      gone.add(sequence)
-    }
-    if (gone.size > 0) book.forgetGarbage(gone)
-  }
-
-  /** What was busy may be so again in the next interval: its memory is kept. */
-  #caughtUp({ at }: Look, isBusy: boolean): void {
-    if (!isBusy) this.#memory.clear()
-    this.#wholeAt = at
-    this.#status = 'shipping'
-  }
-
-  /** With the next object that is stored the archive has a new beginning behind what it never got. */
-  #tellGap(book: ArchiveCatalog, view: LogView): void {
-    const gap = book.gapBefore(view)
-    if (gap === undefined || gap.lastIndex <= this.#gapTold) return
-    const { logger, files } = this.#config
-    logger.warn(
-      { directory: files.directory, ...gap },
-      'entries were removed before they were shipped; the archive goes on behind them',
-    )
-    this.#publishEvent('gap', gap)
-    this.#gapTold = gap.lastIndex
-  }
-
-  // ---- failure
-
-  #retrying(retry: ShipEvents['retry'][0]): void {
-    const { logger, files } = this.#config
-    this.#status = 'waiting'
-    this.#lastError = retry.error
-    logger.warn({ directory: files.directory, ...retry }, 'a request of the shipper failed and is made again')
-    this.#publishEvent('retry', retry)
-  }
-
-  /** What concerns the files may pass with the next look; everything else ends the shipper. */
-  #passFailed(error: unknown): void {
-    if (this.#isEnded) return
-    const isLocal = error instanceof ScanFailure || isMissing(error) || (error as Error)?.name === 'Inconsistent'
-    if (isLocal && ++this.#localFailures < LOCAL_ATTEMPTS) return
-    this.#fail(this.#asWalError(error))
-  }
-
-  #asWalError(error: unknown): WalError {
-    const { directory } = this.#config.files
-    if (error instanceof ScanFailure) return damagedHere(error)
-    const explained = ioError(
-      'shipping',
-      directory,
-      storeFailure(this.#archive.storeName, `shipping ${directory}`, error),
-    )
-    return explained instanceof WalError ? explained : new WalError('WAL_IO', String(explained), { cause: error })
-  }
-
-  #fail(error: WalError): void {
-    if (this.#isEnded) return
-    const { logger, files } = this.#config
-    this.#failure = error
-    logger.error({ directory: files.directory, error }, 'the shipper has stopped; the log goes on')
-    this.#end('failed')
-    this.#publishEvent('fail', { error })
-    this.#waits.end(error)
-  }
-
-  #end(status: 'failed' | 'closed'): void {
-    this.#status = status
-    this.#cancelTimer?.()
-    for (const stop of this.#stopWatching.splice(0)) stop()
-    this.#ender.abort(this.#failure ?? shipperClosed(this.#config.files.directory))
-  }
-
-  // ---- retention
-
-  readonly #hold: RetentionHold = {
-    name: 'archive',
-    always: true,
-    heldFrom: () => (this.#isEnded ? undefined : this.#settled() + 1),
-    onHeld: held => this.#held(held),
-  }
-
-  /** What lies above was taken back: what comes under the same indexes has not been in the archive yet. */
-  #unsettle(shippedIndex: number): void {
-    this.#settledIndex = Math.min(this.#settledIndex, shippedIndex)
-    for (const shipped of this.#unsettled) shipped.index = Math.min(shipped.index, shippedIndex)
-  }
-
-  #settled(): number {
-    const { clock, retentionGraceMs } = this.#config
-    const before = clock.monotonic() - retentionGraceMs
-    while (this.#unsettled.length > 0 && this.#unsettled[0]!.at <= before)
-      this.#settledIndex = this.#unsettled.shift()!.index
-    return Math.min(this.#settledIndex, this.shippedIndex)
-  }
-
-  #held({ heldBytes, maxHeldBytes }: { heldBytes: number; maxHeldBytes: number }): void {
-    const most = Math.min(maxHeldBytes, this.#config.maxHeldBytes)
-    this.#heldBytes = heldBytes
-    this.#publishEvent('held', { heldBytes, maxHeldBytes: most })
-    if (heldBytes > most)
-      this.#fail(heldTooLong(this.#config.files.directory, this.shippedIndex + 1, { heldBytes, most }))
-  }
-
-  // ---- the end
-
-  /** Its files are shipped to the end. Who has to know that closes the shipper first. */
-  #logClosed(): void {
-    const { logger, files } = this.#config
-    const closing = this.close().catch(error => {
-      logger.error({ directory: files.directory, error }, 'the log was closed, and not all of it is in the archive')
-    })
-    void whileAwaited(closing)
-  }
-
-  async #flush(): Promise<void> {
-    const { log } = this.#config
-    const target = log.committedIndex
-    if (log.status === 'open') await log.durable(Math.min(target, log.lastIndex))
-    const done = this.#waits.untilPassed()
-    void this.#pass()
-    await done
-    if (target > this.shippedIndex && target <= log.durableIndex && target >= log.firstIndex)
-      await this.#waits.untilShipped(target)
-  }
-
   async #close(timeoutMs: number): Promise<void> {
-    if (this.#isEnded) return this.#closed()
-    let cancel: (() => void) | undefined
-    const { clock, files } = this.#config
-    const late = new Promise<never>((_, reject) => {
-      cancel = clock.setTimer(() => reject(closedLate(files.directory, timeoutMs)), timeoutMs, { keepAlive: true })
-    })
+    const { name } = this.#wal.log
+    const timeout = new AbortController()
+    const expire = () => {
+      const message = `Could not finish shipping ${name} to ${this.#archive.name} within ${timeoutMs} ms (shipped index ${this.shippedIndex}). The next shipper resumes from there.`
+      timeout.abort(new WalError('WAL_TIMEOUT', message, { cause: this.#retry?.error }))
+    }
+    const cancelTimer = this.#clock.setTimer(expire, timeoutMs, { keepAlive: true })
     try {
-      await Promise.race([this.#flush(), late])
+      if (this.#stop.signal.aborted) return
+      await this.flush({ signal: timeout.signal })
+      // The next shipper completes interrupted maintenance, so a timeout here is not an error.
+      await abortable(this.#maintenance!.run(), timeout.signal).catch(() => {})
+    } catch (error) {
+      this.#log('error', { error }, 'shipper closed before all entries were archived')
+      throw error
     } finally {
-      cancel?.()
-      if (!this.#isEnded) this.#end('closed')
-      await this.#closed()
+      cancelTimer()
+      this.#halt(new WalError('WAL_CLOSED', `The shipper of ${name} is closed.`))
+      await this.#loop
+      nextTick(() => emitIsolated(this, 'close', []))
     }
   }
 
-  async #closed(): Promise<void> {
-    await this.#passing
-    this.#waits.end(this.#failure ?? shipperClosed(this.#config.files.directory))
-    this.#publishEvent('close')
+  async #run(): Promise<void> {
+    const { uploader, maintenance } = await this.#open()
+    while (!this.#stop.signal.aborted) {
+      const startedAt = this.#clock.monotonic()
+      const flushRequest = this.#flushRequest
+      this.#flushRequest = undefined
+      const warn = () =>
+        this.#log('warn', { lagEntries: this.stats().lagEntries, maxLagMs: this.#maxLagMs }, 'shipping is lagging')
+      await this.#upload(uploader, flushRequest !== undefined).finally(this.#clock.setTimer(warn, this.#maxLagMs))
+      this.#upToDateAt = startedAt
+      this.#markStarted()
+      flushRequest?.resolve()
+      void maintenance.run()
+      if (this.#flushRequest === undefined && !this.#stop.signal.aborted)
+        await this.#sleep(startedAt + this.#intervalMs - this.#clock.monotonic())
+    }
   }
 
-  get #isEnded(): boolean {
-    return this.#status === 'failed' || this.#status === 'closed'
+  async #open(): Promise<{ uploader: Uploader; maintenance: Maintenance }> {
+    const { log, fileSystem } = this.#wal
+    const { takeOver = false, objectMaxBytes = 8 << 20, retention } = this.#options
+    const archive = this.#archive
+    const clock = this.#clock
+    await archive.codec.validate()
+    const local = new LocalLog(fileSystem as FileSystem, log, clock)
+    const { logId, copyId, firstIndex } = (await local.view()).manifest
+    const claim = await claimArchive(archive, {
+      logId,
+      ownerId: copyId ?? logId,
+      firstIndex,
+      takeOver,
+      continues: point => local.continues(point),
+    })
+    this.#log('info', { generation: claim.generation, archivedIndex: claim.lastIndex }, 'archive claimed')
+    const uploader = await Uploader.resume({
+      archive,
+      local,
+      clock,
+      claim,
+      objectMaxBytes,
+      onUpload: upload => this.#onUpload(upload),
+      onGap: gap => {
+        this.#log('warn', gap, 'entries were deleted before they were shipped')
+        this.#publish('gap', gap)
+      },
+    })
+    const maintenance = new Maintenance({
+      archive,
+      uploader,
+      clock,
+      objectMaxBytes,
+      maxAgeMs: retention?.maxAgeMs,
+      localFirstIndex: () => Math.min(log.firstIndex, log.segmentInfos()[0]?.firstIndex ?? Infinity),
+      log: (level, fields, message) => this.#log(level, fields, message),
+      onRetained: retained => this.#publish('retained', retained),
+      onFenced: error => this.#fail(error),
+    })
+    this.#uploader = uploader
+    this.#maintenance = maintenance
+    await maintenance.findLosses()
+    return { uploader, maintenance }
   }
 
-  #assertAlive(): void {
-    if (this.#failure !== undefined) throw this.#failure
-    if (this.#isEnded) throw shipperClosed(this.#config.files.directory)
+  /** Retries local read errors, such as EMFILE or a segment deleted meanwhile. StoreClient retries store errors. */
+  async #upload(uploader: Uploader, checkFence: boolean): Promise<void> {
+    for (let attempt = 1; ; attempt++) {
+      try {
+        await uploader.upload(checkFence)
+        this.#localRetry = undefined
+        return
+      } catch (error) {
+        this.#stop.signal.throwIfAborted()
+        if (error instanceof WalError || error instanceof StoreError) throw error
+        if (error instanceof ScanFailure && attempt >= CORRUPTION_ATTEMPTS) throw error
+        if (attempt === 1 && isMissing(error)) continue
+        this.#localRetry = { call: 'read log', error, attempt, delayMs: backoffDelay(attempt - 1, 10, 30_000) }
+        this.#onRetry(this.#localRetry)
+        await pauseOrAbort(this.#clock, this.#localRetry.delayMs, this.#stop.signal)
+      }
+    }
   }
 
-  #publishEvent<K extends keyof ShipEvents>(name: K, ...payload: ShipEvents[K]): void {
-    const diagnostics = channels[name as ChannelName]
-    if (diagnostics?.hasSubscribers) diagnostics.publish({ ...payload[0], directory: this.#config.files.directory })
-    nextTick(() => emitIsolated(this, name, payload))
+  async #sleep(delayMs: number): Promise<void> {
+    const { promise, resolve } = deferred<void>()
+    this.#wake = resolve
+    await promise.finally(this.#clock.setTimer(resolve, Math.max(delayMs, 1)))
   }
+
+  /** Once shipWal() has resolved there is no caller to reject, so even permission errors are retried. */
+  #markStarted(): void {
+    this.#archive.client.retryForever = true
+    this.#started.resolve()
+  }
+
+  #onRetry(retry: ShipEvents['retry'][0]): void {
+    const { error } = retry
+    this.#log('warn', retry, 'shipping failed, retrying')
+    this.#publish('retry', retry)
+    // An outage must not keep a service from starting. A takeover, however, has to wait for its fence.
+    const isOutage = error instanceof StoreError ? error.kind !== 'refused' : !(error instanceof ScanFailure)
+    if (isOutage && (!this.#options.takeOver || this.#uploader !== undefined)) this.#markStarted()
+  }
+
+  #onUpload({ object, segmentBytes, ...range }: Parameters<UploaderConfig['onUpload']>[0]): void {
+    const index = this.shippedIndex
+    this.#totals.objects++
+    this.#totals.bytes += object.bytes
+    this.#totals.segmentBytes += segmentBytes
+    this.#maintenance!.uploaded(object)
+    this.#recentUploads.push({ at: this.#clock.monotonic(), index, counter: this.#epochs.at(-1)!.counter })
+    this.#expireUploads()
+    this.#publish('ship', { object: object.last, bytes: object.bytes, ...range })
+    this.#waiters.resolveUpTo(index)
+  }
+
+  /** Returns the newest upload whose grace period has passed, and forgets older ones. */
+  #expireUploads() {
+    const uploads = this.#recentUploads
+    const deadline = this.#clock.monotonic() - (this.#options.retentionGraceMs ?? 5000)
+    while (uploads.length > 1 && uploads[1]!.at <= deadline) uploads.shift()
+    return uploads.length > 0 && uploads[0]!.at <= deadline ? uploads[0] : undefined
+  }
+
+  /** The last index that the log's retention may delete. */
+  #releasedIndex(): number {
+    const upload = this.#expireUploads()
+    return upload === undefined ? 0 : Math.min(upload.index, survivingIndex(upload, this.#epochs))
+  }
+
+  #onHeld({ heldBytes, maxHeldBytes: logLimit }: ShipEvents['held'][0]): void {
+    const maxHeldBytes = Math.min(logLimit, this.#options.maxHeldBytes ?? 8 * 1024 ** 3)
+    this.#heldBytes = heldBytes
+    this.#publish('held', { heldBytes, maxHeldBytes })
+    if (heldBytes <= maxHeldBytes) return
+    const firstIndex = this.shippedIndex + 1
+    const message = `Retention in ${this.#wal.log.name} kept ${heldBytes} bytes for the archive, more than maxHeldBytes (${maxHeldBytes}). Entries from ${firstIndex} on may be deleted without being archived. Fix the store, then call shipWal() again.`
+    this.#fail(new WalError('WAL_TRUNCATED', message, { lost: 'before', firstIndex }))
+  }
+
+  #fail(cause: unknown): void {
+    if (this.#stop.signal.aborted) return
+    const error = toWalError(this.#wal.log.name, wrapStoreError(this.#archive.client.store, cause))
+    this.#failure = error
+    this.#log('error', { error }, 'shipping stopped')
+    this.#publish('fail', { error })
+    this.#halt(error)
+  }
+
+  /** Cancels all requests and rejects all waiting callers with `reason`. */
+  #halt(reason: unknown): void {
+    for (const cleanup of this.#cleanups.splice(0)) cleanup()
+    this.#stop.abort(reason)
+    this.#wake()
+  }
+
+  #log(level: 'info' | 'warn' | 'error', fields: object, message: string): void {
+    if (this.#stop.signal.aborted) return
+    const logger = this.#options.logger ?? this.#wal.logger
+    logger?.[level]({ directory: this.#wal.log.name, archive: this.#archive.name, ...fields }, message)
+  }
+
+  #publish<K extends keyof typeof channels>(name: K, payload: ShipEvents[K][0]): void {
+    if (channels[name].hasSubscribers) channels[name].publish({ ...payload, directory: this.#wal.log.name })
+    nextTick(() => emitIsolated(this, name, [payload]))
+  }
+}
+
+function toWalError(directory: string, cause: unknown): WalError {
+  if (cause instanceof ScanFailure) {
+    const { segment, stop } = cause
+    const offset = stop.kind === 'bad' ? stop.offset : 0
+    const message = `Cannot ship ${segment.path}: ${cause.message} at offset ${offset}. Run "walrus verify" for details.`
+    return new WalError('WAL_CORRUPT', message, { kind: 'corrupt', segment: segment.path, offset })
+  }
+  const error = ioError('shipping', directory, cause)
+  return error instanceof WalError
+    ? error
+    : new WalError('WAL_IO', `Cannot ship ${directory}: ${reasonOf(cause)}`, { cause })
 }

@@ -1,48 +1,91 @@
 /**
- * Where an archive is kept. Names are made of `a-z`, `0-9`, `-` and `/`, never used for other bytes again once they were given, and at
- * most 64 characters long. Every call may be made concurrently with others.
+ * Object storage for an archive. Object names consist of `a-z`, `0-9`, `-` and `/` and have at most 64 characters.
  *
- * A call rejects with a StoreError whose `kind` says what may be done about it; whatever else it rejects with counts as kind 'unknown'.
- * Calls need no time-outs or retries of their own: an archive gives each call a signal that ends it, waits, and calls again.
+ * Methods may be called concurrently and need no timeouts or retries of their own. They should reject with a
+ * {@link StoreError}; any other error is treated as transient.
  */
 export interface ArchiveStore {
-  /** What messages call it: a path, or the address of a bucket. */
+  /** Location shown in messages and metrics, such as a path or bucket URL. */
   readonly name: string
-  /**
-   * True: `putIfAbsent` is exclusive by the nature of the store. Otherwise an archive tries it when it is made, with eight writers at once,
-   * and refuses a store that lets two of them win.
-   */
-  readonly isExclusive?: boolean
-  /**
-   * True: `putIfAbsent` looks at the bytes it was given no more once something is stored under their name. The next object is made in the same
-   * memory then, which spares a busy program most of its garbage collections. Default false: they are the store's for good.
-   */
-  readonly releasesBuffer?: boolean
-  /**
-   * Stores all of `bytes` under a name that nobody has, or nothing at all. Resolves 'exists', with nothing changed, where there is
-   * something under that name. Of all the calls for one name that there ever are at most one resolves 'created'.
-   */
+  /** Set if `putIfAbsent` is known to be atomic. Otherwise it is tested when the archive is created. */
+  readonly isExclusive?: boolean | undefined
+  /** Set if `putIfAbsent` does not use `bytes` after it resolves, so that the shipper can reuse the buffer. */
+  readonly releasesBuffer?: boolean | undefined
+  /** Atomically creates an object. If the name is in use, changes nothing and resolves to `'exists'`. */
   putIfAbsent(name: string, bytes: Uint8Array, options?: StoreCallOptions): Promise<'created' | 'exists'>
-  /** What is stored under the name, or that part of it; undefined where it is certain that nothing is. */
+  /** Reads an object or a range of it. Resolves to undefined only if the object certainly does not exist. */
   get(name: string, options?: StoreGetOptions): Promise<Uint8Array | undefined>
-  /** Nothing is stored under the name any more; none there is no error. Kind 'retained' where the store keeps it on purpose. */
+  /** Deletes an object. Succeeds if it does not exist. */
   delete(name: string, options?: StoreCallOptions): Promise<void>
-  /** Everything whose name begins with `prefix`, in any order; what was stored a moment ago may be missing. */
+  /** Lists the objects whose names start with `prefix`, in any order. The newest few may be omitted. */
   list(prefix: string, options?: StoreCallOptions): Promise<StoredObject[]>
 }
 
+/** Options passed to every method of an {@link ArchiveStore}. */
 export interface StoreCallOptions {
-  /** Ends the call, which rejects then; what it was doing may be done all the same. */
-  signal?: AbortSignal
+  /** Aborted on timeout or shutdown. The request may still take effect. */
+  signal?: AbortSignal | undefined
+  /** Restarts the request timeout. Call it after each page of a long listing. */
+  heartbeat?: (() => void) | undefined
 }
 
+/** Options passed to {@link ArchiveStore.get}. */
 export interface StoreGetOptions extends StoreCallOptions {
-  /** The bytes from `start` up to `end`, which is not included; both lie inside of what is stored, as far as the archive knows. */
-  range?: { start: number; end: number }
+  /** Byte range to read; `end` is exclusive. */
+  range?: { start: number; end: number } | undefined
 }
 
+/** An item of a listing. */
 export interface StoredObject {
   name: string
-  /** Its size. */
+  /** Exact size of the object. */
   bytes: number
+}
+
+/** Classifies a failed store request. */
+export type StoreErrorKind =
+  /** A timeout, connection error or 5xx response. The request may have taken effect. */
+  | 'unknown'
+  /** The store is out of space. */
+  | 'full'
+  /** The credentials were rejected or lack a permission. */
+  | 'refused'
+  /** The bucket or directory does not exist, or the request is invalid for this store. */
+  | 'misconfigured'
+  /** The store lacks a required feature, such as conditional writes. */
+  | 'unsupported'
+  /** A policy or object lock prevents a deletion. */
+  | 'retained'
+  /** The object is shorter than the requested range. */
+  | 'damaged'
+
+/** Makes `instanceof` work across the ESM and CommonJS builds. */
+const BRAND: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.StoreError')
+
+/** A failed request to an {@link ArchiveStore}. */
+export class StoreError extends Error {
+  /** @internal */
+  static override [Symbol.hasInstance](value: unknown): boolean {
+    return typeof value === 'object' && value !== null && BRAND in value
+  }
+
+  readonly kind: StoreErrorKind
+  /** HTTP status, if there was a response. */
+  declare readonly status?: number
+  /** The store's error code, such as `SlowDown`. */
+  declare readonly storeCode?: string
+
+  constructor(
+    kind: StoreErrorKind,
+    message: string,
+    details: { cause?: unknown; status?: number | undefined; storeCode?: string | undefined } = {},
+  ) {
+    const { cause, status, storeCode } = details
+    super(message, cause === undefined ? undefined : { cause })
+    Object.defineProperty(this, BRAND, { value: true })
+    this.name = 'StoreError'
+    this.kind = kind
+    if (status !== undefined) this.status = status
+    if (storeCode !== undefined) this.storeCode = storeCode
+  }
 }

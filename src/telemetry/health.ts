@@ -1,13 +1,16 @@
 import { isError } from '../core/errors.js'
+import { shippersOf } from '../core/internals.js'
 import type { HealthReport, WalReader } from '../core/types.js'
 
 /**
- * Summarizes a log for a health check endpoint. `ok` is false if the log is paused, failed, closing or closed, or if a
- * consumer has stopped or stalled. `reasons` has one sentence per problem. Never throws.
+ * Summarizes a log for a health check endpoint. `ok` is false if the log is paused, failed, closing or closed, if a
+ * consumer has stopped or stalled, or if a shipper is failing, lagging or has found archived entries missing. `reasons`
+ * has one item per problem. Never throws.
  */
 export function health(wal: WalReader<unknown>): HealthReport {
   const { status } = wal
   const reasons = status === 'open' ? consumerReasons(wal) : [REASONS[status]]
+  for (const shipper of shippersOf(wal)) reasons.push(...shipper.problems())
   return { ok: reasons.length === 0, status, reasons }
 }
 

@@ -1,27 +1,19 @@
 import { createServer, type IncomingMessage, request, type Server, type ServerResponse } from 'node:http'
 
-/** What becomes of a request on its way. */
-export type Fate =
+export type Fault =
   | 'pass'
-  /** It never arrives. */
-  | 'cut before'
-  /** It is done, and its answer is lost. */
-  | 'cut after'
-  /** It is done twice; the second answer is given. */
-  | 'repeat'
-  /** Half of its body arrives, then the connection ends. */
-  | 'half'
-  /** Its answer never ends. */
-  | 'endless'
+  | 'drop request'
+  | 'drop response'
+  | 'duplicate'
+  | 'partial body'
+  | 'stall response'
   | { status: number; code: string; headers?: Record<string, string> }
 
-/** Stands between a client and a server, and does to each request what it is told. */
+/** An HTTP proxy that injects network faults. */
 export class FaultProxy {
-  /** Asked for each request, which are numbered from 1 on. */
-  fate: (request: { method: string; path: string; number: number }) => Fate = () => 'pass'
+  fault: (request: { method: string }) => Fault = () => 'pass'
   readonly #server: Server
   readonly #target: number
-  #count = 0
 
   private constructor(target: number) {
     this.#target = target
@@ -46,45 +38,45 @@ export class FaultProxy {
   }
 
   async #handle(incoming: IncomingMessage, outgoing: ServerResponse): Promise<void> {
-    const { method = '', url: path = '' } = incoming
-    const fate = this.fate({ method, path, number: ++this.#count })
+    const { method = '' } = incoming
+    const fault = this.fault({ method })
     const chunks: Buffer[] = []
     for await (const chunk of incoming) chunks.push(chunk)
     const body = Buffer.concat(chunks)
-    if (fate === 'cut before') return void outgoing.destroy()
-    if (typeof fate === 'object') {
-      outgoing.writeHead(fate.status, fate.headers)
-      return void outgoing.end(`<Error><Code>${fate.code}</Code></Error>`)
+    if (fault === 'drop request') return void outgoing.destroy()
+    if (typeof fault === 'object') {
+      outgoing.writeHead(fault.status, fault.headers)
+      return void outgoing.end(`<Error><Code>${fault.code}</Code></Error>`)
     }
-    if (fate === 'half') {
+    if (fault === 'partial body') {
       await this.#forward(incoming, body.subarray(0, body.length >> 1), true).catch(() => undefined)
       return void outgoing.destroy()
     }
-    if (fate === 'repeat') await this.#forward(incoming, body)
-    const answer = await this.#forward(incoming, body)
-    if (fate === 'cut after') return void outgoing.destroy()
-    outgoing.writeHead(answer.status, answer.headers)
-    if (fate === 'endless') return void outgoing.write(answer.body.subarray(0, answer.body.length >> 1))
-    outgoing.end(answer.body)
+    if (fault === 'duplicate') await this.#forward(incoming, body)
+    const response = await this.#forward(incoming, body)
+    if (fault === 'drop response') return void outgoing.destroy()
+    outgoing.writeHead(response.status, response.headers)
+    if (fault === 'stall response') return void outgoing.write(response.body.subarray(0, response.body.length >> 1))
+    outgoing.end(response.body)
   }
 
-  /** `isCut`: the connection ends behind the bytes given, which are not all that were announced. */
   #forward(
     { method, url: path, headers }: IncomingMessage,
     body: Buffer,
-    isCut = false,
+    disconnect = false,
   ): Promise<{ status: number; headers: Record<string, string>; body: Buffer }> {
     return new Promise((resolve, reject) => {
-      const sent = request({ host: '127.0.0.1', port: this.#target, method, path, headers }, async answer => {
+      const sent = request({ host: '127.0.0.1', port: this.#target, method, path, headers }, async response => {
         const chunks: Buffer[] = []
-        for await (const chunk of answer) chunks.push(chunk)
-        const kept: Record<string, string> = {}
-        for (const [name, value] of Object.entries(answer.headers))
-          if (typeof value === 'string' && !/^(connection|transfer-encoding|keep-alive)$/.test(name)) kept[name] = value
-        resolve({ status: answer.statusCode!, headers: kept, body: Buffer.concat(chunks) })
+        for await (const chunk of response) chunks.push(chunk)
+        const responseHeaders: Record<string, string> = {}
+        for (const [name, value] of Object.entries(response.headers))
+          if (typeof value === 'string' && !/^(connection|transfer-encoding|keep-alive)$/.test(name))
+            responseHeaders[name] = value
+        resolve({ status: response.statusCode!, headers: responseHeaders, body: Buffer.concat(chunks) })
       })
       sent.once('error', reject)
-      if (!isCut) sent.end(body)
+      if (!disconnect) sent.end(body)
       else sent.write(body, () => sent.destroy())
     })
   }

@@ -1,64 +1,60 @@
-import type { ArchiveStore, StoreCallOptions, StoredObject, StoreGetOptions } from '../../src/ship/store.js'
+import type { ArchiveStore, StoredObject, StoreGetOptions } from '../../src/ship/store.js'
 
-export interface StoreCall {
+interface StoreCall {
   kind: 'put' | 'get' | 'delete' | 'list'
   name: string
-  bytes?: Uint8Array
+  /** Applies the request. A hook can keep it to simulate a request that arrives late. */
+  apply: () => unknown
 }
 
-/** A store in memory that counts what is asked of it, and fails as it is told. */
+/** An in-memory store with fault injection. Instances that share `objects` are clients of one bucket. */
 export class MemoryStore implements ArchiveStore {
-  readonly name = 'memory'
-  readonly objects = new Map<string, Uint8Array>()
-  readonly calls: StoreCall[] = []
+  name = 'memory'
   isExclusive = true
-  /** Asked before each call: what it throws is thrown in its place. */
-  before: (call: StoreCall, number: number) => void | Promise<void> = () => undefined
-  /** Asked behind each call, which has had its effect: what it throws is what the caller gets. */
-  after: (call: StoreCall, number: number) => void | Promise<void> = () => undefined
+  releasesBuffer = true
+  readonly objects: Map<string, Buffer>
+  readonly counts = { put: 0, get: 0, delete: 0, list: 0 }
+  /** Hooks that run before and after a request takes effect. They may throw or delay. */
+  before: ((call: StoreCall) => unknown) | undefined
+  after: ((call: StoreCall) => unknown) | undefined
 
-  count(kind: StoreCall['kind']): number {
-    return this.calls.filter(call => call.kind === kind).length
+  constructor(objects = new Map<string, Buffer>()) {
+    this.objects = objects
   }
 
-  /** Names of the archive's objects, oldest first. */
   get names(): string[] {
     return [...this.objects.keys()].filter(name => name.startsWith('objects/')).sort()
   }
 
-  putIfAbsent(name: string, bytes: Uint8Array, _options?: StoreCallOptions): Promise<'created' | 'exists'> {
-    return this.#call({ kind: 'put', name, bytes }, () => {
-      if (this.isExclusive && this.objects.has(name)) return 'exists'
-      this.objects.set(name, new Uint8Array(bytes))
+  putIfAbsent(name: string, bytes: Uint8Array): Promise<'created' | 'exists'> {
+    return this.#call('put', name, () => {
+      if (this.objects.has(name)) return 'exists'
+      this.objects.set(name, Buffer.from(bytes))
       return 'created'
     })
   }
 
   get(name: string, { range }: StoreGetOptions = {}): Promise<Uint8Array | undefined> {
-    return this.#call({ kind: 'get', name }, () => {
-      const bytes = this.objects.get(name)
-      return range === undefined ? bytes && new Uint8Array(bytes) : bytes?.slice(range.start, range.end)
-    })
+    return this.#call('get', name, () => this.objects.get(name)?.subarray(range?.start, range?.end))
   }
 
   delete(name: string): Promise<void> {
-    return this.#call({ kind: 'delete', name }, () => void this.objects.delete(name))
+    return this.#call('delete', name, () => void this.objects.delete(name))
   }
 
   list(prefix: string): Promise<StoredObject[]> {
-    return this.#call({ kind: 'list', name: prefix }, () =>
+    return this.#call('list', prefix, () =>
       [...this.objects]
         .filter(([name]) => name.startsWith(prefix))
-        .map(([name, bytes]) => ({ name, bytes: bytes.length })),
+        .map(([name, { length }]) => ({ name, bytes: length })),
     )
   }
 
-  async #call<R>(call: StoreCall, work: () => R): Promise<R> {
-    this.calls.push(call)
-    const number = this.calls.length
-    await this.before(call, number)
-    const result = work()
-    await this.after(call, number)
+  async #call<R>(kind: StoreCall['kind'], name: string, apply: () => R): Promise<R> {
+    this.counts[kind]++
+    await this.before?.({ kind, name, apply })
+    const result = apply()
+    await this.after?.({ kind, name, apply })
     return result
   }
 }

@@ -14,6 +14,8 @@ export interface Manifest {
   closed: boolean
   /** This directory is a backup that was never written to. */
   backup: boolean
+  /** Random in each backup, restore and replica, and absent in the original. Identifies the owner of an archive. */
+  copyId?: string
   /** A position known to be durable. */
   recoveryPoint: RecoveryPoint
 }
@@ -44,7 +46,7 @@ export const MAX_EPOCHS = 100
  *   112 recovery point: segment id, offset, index, start of its last commit
  *   144 recovery point: minimum and maximum timestamp f64, last term
  *   168 number of epochs u32, zero u32     176 epochs, each: counter, id (8), start index
- *   after the epochs: offset of the last epoch record before the recovery point
+ *   after the epochs: offset of the last epoch record before the recovery point; in a copy, the copy id (16)
  */
 const AT = {
   logId: 0,
@@ -85,7 +87,7 @@ export function encodeManifest(manifest: Manifest): Buffer {
     putEpoch(bytes, AT.epochs + i * EPOCH_BYTES, epoch)
   })
   putU64(bytes, AT.epochs + epochs.length * EPOCH_BYTES, recoveryPoint.epochOffset)
-  return bytes
+  return manifest.copyId === undefined ? bytes : Buffer.concat([bytes, Buffer.from(manifest.copyId, 'hex')])
 }
 
 /** Decodes a slot payload that passed its checksum. Returns undefined if a field is invalid. */
@@ -119,6 +121,8 @@ export function decodeManifest(bytes: Buffer): Manifest | undefined {
       epochOffset: getU64(bytes, epochOffsetAt),
     },
   }
+  const copyId = bytes.subarray(epochOffsetAt + 8)
+  if (copyId.length >= 16) manifest.copyId = copyId.toString('hex', 0, 16)
   const epochNumbers = manifest.epochs.flatMap(({ counter, startIndex }) => [counter, startIndex])
   const numbers = [
     ...positionFields(manifest),

@@ -10,7 +10,7 @@ import { CONSUMERS_NAME } from '../model/name.js'
 import { emptyEnd, Segment, type StoreSnapshot } from '../model/segment.js'
 import { walkToIndex } from '../reading/scan.js'
 import { drive } from '../reading/window.js'
-import { closedManifest, StagingDirectory } from './staging-directory.js'
+import { closedManifest, newCopyId, StagingDirectory } from './staging-directory.js'
 
 /** What to copy. Each segment is copied up to its `end`. */
 export interface BackupSource extends Pick<StoreSnapshot, 'segments' | 'manifest'> {
@@ -47,10 +47,13 @@ export async function writeBackup(job: BackupJob): Promise<BackupContent> {
     const snapshot = await job.takeSnapshot()
     const copied = await copySegments(job, staging.path, snapshot)
     const newest = snapshot.segments.at(-1)!
-    await staging.publishLog(closedManifest({ ...snapshot.manifest, backup: true }, newest), async () => {
-      await job.verify?.(staging.path)
-      job.throwIfAborted()
-    })
+    await staging.publishLog(
+      closedManifest({ ...snapshot.manifest, backup: true, copyId: newCopyId() }, newest),
+      async () => {
+        await job.verify?.(staging.path)
+        job.throwIfAborted()
+      },
+    )
     return { firstIndex: snapshot.manifest.firstIndex, lastIndex: newest.lastIndex, ...copied }
   } catch (error) {
     await staging.discard()

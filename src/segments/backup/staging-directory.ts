@@ -12,6 +12,7 @@ import {
   LOCK_NAME,
   MANIFEST_NAME,
   NEW_MANIFEST_NAME,
+  NEXT_SEGMENT_NAME,
   parseSegmentName,
   STAGING_NAME,
 } from '../model/name.js'
@@ -183,8 +184,13 @@ function firstLine({ what }: StagingPurpose, target: string): string {
 /**
  * A failed open leaves a lock file. A watermark is not listed, because it means that a writer has used the directory.
  */
-const STAGED_NAMES: readonly string[] = [MANIFEST_NAME, NEW_MANIFEST_NAME, CONSUMERS_NAME, LOCK_NAME]
+const STAGED_NAMES: readonly string[] = [MANIFEST_NAME, NEW_MANIFEST_NAME, NEXT_SEGMENT_NAME, CONSUMERS_NAME, LOCK_NAME]
 
 function isStagedName(name: string): boolean {
   return STAGED_NAMES.includes(name) || parseSegmentName(name) !== undefined
+}
+
+/** Every copy of a log needs a new `Manifest.copyId`, or it would inherit the ownership of the log's archive. */
+export function newCopyId(): string {
+  return randomBytes(16).toString('hex')
 }

@@ -43,6 +43,8 @@ export const LOCK_NAME = 'lock'
 /** See `ownerFilePath` in file-system/lock-text.ts. */
 const LOCK_OWNER_NAME = 'lock-owner'
 export const CONSUMERS_NAME = 'consumers'
+/** Marks a directory that replicateWal() may overwrite. */
+export const REPLICA_NAME = 'replica'
 export const CLOCK_NAME = 'clock'
 /** See writing/reserve.ts. */
 export const RESERVE_NAMES = ['reserve-1', 'reserve-2', 'reserve-3', 'reserve-4']
@@ -57,7 +59,16 @@ export const STAGING_NAME = 'draft.tmp'
 /** `createTempFile` adds the `~n` suffix if the plain name is unavailable. */
 const OWN_TEMPORARY = /^(next|manifest|watermark|index|header-cache|draft)(~[1-9]\d*)?\.tmp$/
 const OWN = new Set([
-  ...[MANIFEST_NAME, WATERMARK_NAME, HEADER_CACHE_NAME, LOCK_NAME, LOCK_OWNER_NAME, CONSUMERS_NAME, CLOCK_NAME],
+  ...[
+    MANIFEST_NAME,
+    WATERMARK_NAME,
+    HEADER_CACHE_NAME,
+    LOCK_NAME,
+    LOCK_OWNER_NAME,
+    CONSUMERS_NAME,
+    CLOCK_NAME,
+    REPLICA_NAME,
+  ],
   ...RESERVE_NAMES,
 ])
 

@@ -1,7 +1,9 @@
-// `npm run drill -- --rounds 100 --seed 1`: loses the disk of a log at a random moment, again and again, and goes on with what its archive
-// brings back: nothing that was acknowledged as shipped may be missing, nothing may be there that nobody wrote, and consumers go on.
-// `--at-requests 150`: the writer is killed at each of its first 150 requests to the store instead, before it is made and behind it.
-// `--store http://host:port/bucket/prefix`, with DRILL_ACCESS and DRILL_SECRET, ships to a bucket; default: to a directory.
+// Disk-loss drill: kills a shipping writer, deletes its log, restores it and continues. Everything reported as shipped
+// must be restored, including consumer checkpoints.
+//
+//   npm run drill -- --rounds 100 --seed 1
+//   --at-requests 150                         kill before and after each of the first 150 store requests instead
+//   --store http://host:port/bucket/prefix    use S3, with credentials from DRILL_ACCESS and DRILL_SECRET
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -13,7 +15,7 @@ import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 import { openWal, text, WalError } from 'walrus-wal'
 import { restoreWal, shipWal, verifyArchive } from 'walrus-wal/ship'
-import { runOf, type Told } from './entry.js'
+import { type Report, writingRun } from './entry.js'
 import { drillStore } from './store.js'
 
 const { values } = parseArgs({
@@ -27,32 +29,30 @@ const { values } = parseArgs({
 const seed = Number(values.seed)
 const requests = Number(values['at-requests'])
 const rounds = requests > 0 ? requests * 2 : Number(values.rounds)
-if (!Number.isSafeInteger(rounds) || rounds < 1) throw new TypeError('--rounds takes a number from 1 on')
+if (!Number.isSafeInteger(rounds) || rounds < 1) throw new TypeError('--rounds must be a positive integer')
 const root = mkdtempSync(join(tmpdir(), 'walrus-drill-'))
-const place = values.store ?? join(root, 'archive')
-const store = drillStore(place)
+const location = values.store ?? join(root, 'archive')
+const store = drillStore(location)
 const counts = { kills: 0, restores: 0, shipped: 0, compared: 0, empty: 0 }
 
-/** A small generator, so that a seed tells a run. */
 let state = seed + 1
 function random(below: number): number {
   state = (Math.imul(state, 1_103_515_245) + 12_345) & 0x7fffffff
   return state % below
 }
 
-/** Runs a writer until it is killed, and gives what it told last. */
-async function writeAndKill(directory: string, round: number): Promise<Told | undefined> {
+async function writeAndKill(directory: string, round: number): Promise<Report | undefined> {
   const request = requests > 0 ? Math.ceil(round / 2) : 0
   const moment = round % 2 === 0 ? 'before' : 'after'
   const program = fileURLToPath(new URL('writer.js', import.meta.url))
-  const given = [program, directory, place, String(round), String(request), moment]
-  const writer = spawn(process.execPath, given, { stdio: ['ignore', 'pipe', 'inherit'] })
+  const args = [program, directory, location, String(round), String(request), moment]
+  const writer = spawn(process.execPath, args, { stdio: ['ignore', 'pipe', 'inherit'] })
   const ended = once(writer, 'exit')
-  let last: Told | undefined
+  let last: Report | undefined
   const lines = createInterface(writer.stdout)
   const first = new Promise<void>(resolve => {
     lines.on('line', line => {
-      last = JSON.parse(line) as Told
+      last = JSON.parse(line) as Report
       resolve()
     })
   })
@@ -62,20 +62,19 @@ async function writeAndKill(directory: string, round: number): Promise<Told | un
     writer.kill('SIGKILL')
   }
   const [code, signal] = await ended
-  if (signal !== 'SIGKILL') throw new Error(`the writer ended by itself, with code ${code}, in round ${round}`)
+  if (signal !== 'SIGKILL') throw new Error(`the writer exited with code ${code}, in round ${round}`)
   counts.kills++
   return last
 }
 
-/** What every index was last told to hold. */
-const known = new Map<number, number>()
-let told: Told | undefined
+const runByIndex = new Map<number, number>()
+let reported: Report | undefined
 
-function note(next: Told | undefined): void {
+function recordReport(next: Report | undefined): void {
   if (next === undefined) return
-  told = next
+  reported = next
   counts.shipped++
-  for (const index of known.keys()) if (index > next.lastIndex) known.delete(index)
+  for (const index of runByIndex.keys()) if (index > next.lastIndex) runByIndex.delete(index)
 }
 
 async function restoreAndCompare(round: number): Promise<string | undefined> {
@@ -83,7 +82,7 @@ async function restoreAndCompare(round: number): Promise<string | undefined> {
   try {
     await restoreWal(store, directory)
   } catch (error) {
-    const isEmpty = error instanceof WalError && error.code === 'WAL_NOT_FOUND' && told === undefined
+    const isEmpty = error instanceof WalError && error.code === 'WAL_NOT_FOUND' && reported === undefined
     if (!isEmpty) throw error
     counts.empty++
     return undefined
@@ -96,29 +95,29 @@ async function restoreAndCompare(round: number): Promise<string | undefined> {
 }
 
 async function compare(wal: Awaited<ReturnType<typeof openWal<string, string>>>, round: number): Promise<void> {
-  const least = told?.lastIndex ?? 0
-  if (wal.lastIndex < least)
-    throw new Error(`round ${round}: the log ends with ${wal.lastIndex}, and ${least} was told as shipped`)
+  const shippedIndex = reported?.lastIndex ?? 0
+  if (wal.lastIndex < shippedIndex)
+    throw new Error(`round ${round}: the log ends with ${wal.lastIndex}, and ${shippedIndex} was reported as shipped`)
   let index = wal.firstIndex
   for await (const entry of wal.replay()) {
-    const run = runOf(entry.data, entry.index)
-    const before = known.get(entry.index)
+    const run = writingRun(entry.data, entry.index)
+    const before = runByIndex.get(entry.index)
     if (entry.index !== index++ || run === undefined || run > round)
       throw new Error(`round ${round}: entry ${entry.index} is wrong`)
     if (before !== undefined && run < before)
       throw new Error(`round ${round}: entry ${entry.index} is of run ${run}, not ${before}`)
-    known.set(entry.index, run)
+    runByIndex.set(entry.index, run)
     counts.compared++
   }
   for (const consumer of wal.consumers()) {
     const { checkpointIndex } = consumer
-    if (told !== undefined && checkpointIndex < told.consumer)
-      throw new Error(`round ${round}: the consumer is at ${checkpointIndex}, and was at ${told.consumer}`)
+    if (reported !== undefined && checkpointIndex < reported.consumer)
+      throw new Error(`round ${round}: the consumer is at ${checkpointIndex}, and was at ${reported.consumer}`)
   }
 }
 
-/** Trying out whether a bucket keeps writers apart takes more requests than there are to be killed at: the archive is there before. */
-async function makeArchive(directory: string): Promise<void> {
+/** Created up front, so that the conditional-write probe does not use up the kill points. */
+async function createArchive(directory: string): Promise<void> {
   const wal = await openWal(directory, { encoding: text() })
   await (await shipWal(wal, store)).close()
   await wal.close()
@@ -126,18 +125,17 @@ async function makeArchive(directory: string): Promise<void> {
 
 try {
   let directory: string = join(root, 'log-0')
-  if (requests > 0) await makeArchive(directory)
+  if (requests > 0) await createArchive(directory)
   for (let round = 1; round <= rounds; round++) {
-    note(await writeAndKill(directory, round))
+    recordReport(await writeAndKill(directory, round))
     const restored = await restoreAndCompare(round)
-    // The disk is lost, unless nothing was shipped of the log yet.
     if (restored !== undefined) rmSync(directory, { recursive: true, force: true })
     directory = restored ?? directory
   }
   const { ok, objects, findings } = await verifyArchive(store, { full: true })
-  if (!ok) throw new Error(`the archive is damaged: ${findings[0]?.message}`)
+  if (!ok) throw new Error(`the archive is corrupt: ${findings[0]?.message}`)
   console.log(
-    `${counts.kills} kills, ${counts.restores} restores equal to what was told as shipped, ${counts.compared} entries compared, ${objects} objects; seed ${seed}`,
+    `${counts.kills} kills, ${counts.restores} verified restores, ${counts.compared} entries compared, ${objects} objects; seed ${seed}`,
   )
 } finally {
   rmSync(root, { recursive: true, force: true })

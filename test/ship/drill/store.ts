@@ -1,15 +1,14 @@
 import { type ArchiveStore, directoryStore, s3 } from 'walrus-wal/ship'
 
-/** The store that the drill ships to: a directory, or the bucket that the environment names. */
-export function drillStore(place: string): ArchiveStore {
-  if (!place.startsWith('http')) return directoryStore(place)
-  const url = new URL(place)
+export function drillStore(location: string): ArchiveStore {
+  if (!location.startsWith('http')) return directoryStore(location)
+  const url = new URL(location)
   const [bucket = '', ...prefix] = url.pathname.slice(1).split('/')
   const { DRILL_ACCESS: accessKeyId = '', DRILL_SECRET: secretAccessKey = '' } = process.env
   return s3({ endpoint: url.origin, bucket, prefix: prefix.join('/'), credentials: { accessKeyId, secretAccessKey } })
 }
 
-/** The same, which kills the process at that request: before it is made, or behind it, before anybody hears of the answer. */
+/** Wraps a store to kill the process just before or after the given request. */
 export function killedAt(store: ArchiveStore, request: number, moment: 'before' | 'after'): ArchiveStore {
   let count = 0
   const killing = async <R>(work: () => Promise<R>): Promise<R> => {
@@ -22,9 +21,9 @@ export function killedAt(store: ArchiveStore, request: number, moment: 'before' 
   return {
     name: store.name,
     ...(store.isExclusive === undefined ? {} : { isExclusive: store.isExclusive }),
-    putIfAbsent: (...given) => killing(() => store.putIfAbsent(...given)),
-    get: (...given) => killing(() => store.get(...given)),
-    delete: (...given) => killing(() => store.delete(...given)),
-    list: (...given) => killing(() => store.list(...given)),
+    putIfAbsent: (...args) => killing(() => store.putIfAbsent(...args)),
+    get: (...args) => killing(() => store.get(...args)),
+    delete: (...args) => killing(() => store.delete(...args)),
+    list: (...args) => killing(() => store.list(...args)),
   }
 }

@@ -1,0 +1,24 @@
+import { pruneArchive } from '../ship/prune.js'
+import { duration } from './parse.js'
+import { print } from './print.js'
+import type { Context } from './run.js'
+import { openStore, readKey, type StoreOptions } from './store.js'
+import { bytesText, plural } from './text.js'
+
+interface Options extends StoreOptions {
+  maxAge: string
+  dryRun?: boolean
+  json?: boolean
+}
+
+export async function run([location]: [string], options: Options, context: Context): Promise<void> {
+  const { maxAge, dryRun, json } = options
+  const report = await pruneArchive(openStore(location, options), {
+    maxAgeMs: duration('--max-age', maxAge)!,
+    dryRun,
+    key: await readKey(options),
+    signal: context.signal,
+  })
+  const summary = `${dryRun ? 'Would delete' : 'Deleted'} ${plural(report.objects, 'object')} (${bytesText(report.bytes)}). Oldest remaining restore point: ${new Date(report.oldestAt).toISOString()}`
+  await print(`${json ? JSON.stringify(report, undefined, 2) : summary}\n`, context)
+}

@@ -1,0 +1,211 @@
+// Writes archived state to a local directory. Shared by restore and the replica.
+import { isDeepStrictEqual } from 'node:util'
+import type { Manifest } from '../codec/metadata/manifest.js'
+import { CheckpointDirectory, listConsumers } from '../consumers/checkpoint-directory.js'
+import { fileModeRule } from '../core/options.js'
+import { rules } from '../core/validate.js'
+import { withFileMode } from '../file-system/file-mode.js'
+import { nodeFileSystem } from '../file-system/node.js'
+import { removeIfExists } from '../file-system/remove-file.js'
+import { writeFully } from '../file-system/transfer.js'
+import type { FileSystem } from '../file-system/types.js'
+import { recoveryPointAt } from '../segments/model/ends.js'
+import { CONSUMERS_NAME, parseSegmentName, segmentName } from '../segments/model/name.js'
+import { type Archive, archiveRules, type ObjectRef } from './archive.js'
+import type { RestorePoint } from './object.js'
+import { lossesInPlan, type Plan, type PlannedSegment } from './plan.js'
+import { prefetch } from './store-client.js'
+import type { RestoreOptions } from './types.js'
+
+export const downloadRules = {
+  ...archiveRules,
+  onProgress: rules.function,
+  fileMode: fileModeRule,
+  fileSystem: rules.fileSystem,
+}
+
+export function targetFileSystem({ fileSystem = nodeFileSystem, fileMode }: RestoreOptions): FileSystem {
+  const fs = fileSystem as FileSystem
+  return fileMode === undefined ? fs : withFileMode(fs, fileMode, () => undefined)
+}
+
+export function assertComplete(archive: Archive, plan: Plan): void {
+  const [loss] = lossesInPlan(archive, plan)
+  if (loss !== undefined) throw archive.corruptionError(loss.hole, loss)
+}
+
+/** A local segment file whose first `bytes` are durable and match the archive. */
+interface LocalSegment {
+  salt: string
+  path: string
+  generation: number
+  bytes: number
+}
+
+const PART_SUFFIX = '.part'
+
+/** Downloads segment files. It remembers its progress, so that a retry or a later plan fetches only the rest. */
+export class SegmentDownloader {
+  objects = 0
+  readonly #archive: Archive
+  readonly #fs: FileSystem
+  readonly #directory: string
+  /** By final path. */
+  readonly #files = new Map<string, LocalSegment>()
+
+  constructor(archive: Archive, fs: FileSystem, directory: string) {
+    this.#archive = archive
+    this.#fs = fs
+    this.#directory = directory
+  }
+
+  path({ segment }: PlannedSegment): string {
+    return `${this.#directory}/${segmentName(segment.id, segment.firstIndex)}`
+  }
+
+  /** Declares that the segment's file exists and that its first `bytes` are valid. */
+  adopt(planned: PlannedSegment, bytes: number): void {
+    const path = this.path(planned)
+    this.#files.set(path, { salt: planned.segment.salt, path, generation: planned.extents[0]!.generation, bytes })
+  }
+
+  /**
+   * Writes and fsyncs the plan's segments, oldest first. With `hidden`, new files have temporary names until all of
+   * them are complete, so that followers never see a partial segment.
+   */
+  async download(
+    plan: Plan,
+    { hidden, onProgress }: { hidden: boolean; onProgress: RestoreOptions['onProgress'] },
+  ): Promise<void> {
+    const jobs = plan.segments
+      .filter(({ extents }) => extents.length > 0)
+      .map(planned => {
+        const local = this.#localSegment(planned, hidden)
+        return {
+          planned,
+          local,
+          extents: planned.extents.filter(({ end }) => Math.min(end.offset, planned.offset) > local.bytes),
+        }
+      })
+    const total = planBytes(plan)
+    let done = jobs.reduce((sum, { planned, local }) => sum + Math.min(local.bytes, planned.offset), 0)
+    const objects = jobs
+      .flatMap(({ extents }) => extents.map(({ object }) => object))
+      .filter((object, i, all) => object !== all[i - 1])
+    const payloads = prefetch(objects, this.#archive.concurrency, async object => ({
+      object,
+      payload: (await this.#archive.read(object, 'all')).payload,
+    }))
+    let current: { object: ObjectRef; payload: Buffer } | undefined
+    try {
+      for (const { planned, local, extents } of jobs.filter(({ extents }) => extents.length > 0)) {
+        const isNew = this.#files.get(this.path(planned)) !== local
+        if (isNew) await removeIfExists(this.#fs, local.path)
+        const file = await this.#fs.open(local.path, isNew ? 'create' : 'write')
+        this.#files.set(this.path(planned), local)
+        let written = local.bytes
+        try {
+          for (const { object, payloadOffset, start, end } of extents) {
+            if (current?.object !== object) {
+              current = (await payloads.next()).value!
+              this.objects++
+            }
+            const from = Math.max(start, written)
+            const to = Math.min(end.offset, planned.offset)
+            await writeFully(
+              file,
+              current.payload.subarray(payloadOffset + from - start, payloadOffset + to - start),
+              from,
+            )
+            done += to - written
+            written = to
+            onProgress?.({ done, total, unit: 'bytes' })
+          }
+        } finally {
+          await file.sync().finally(() => file.close())
+          local.bytes = written
+        }
+      }
+    } finally {
+      await payloads.return()
+    }
+    const renames = jobs.filter(({ planned, local }) => local.path !== this.path(planned))
+    for (const { planned, local } of renames) {
+      await this.#fs.rename(local.path, this.path(planned))
+      local.path = this.path(planned)
+    }
+    await this.#fs.syncDirectory(this.#directory)
+  }
+
+  #localSegment(planned: PlannedSegment, hidden: boolean): LocalSegment {
+    const path = this.path(planned)
+    const { salt } = planned.segment
+    const { generation } = planned.extents[0]!
+    const known = this.#files.get(path)
+    if (known?.salt !== salt) return { salt, path: hidden ? path + PART_SUFFIX : path, generation, bytes: 0 }
+    // A new owner uploads a segment again if its copy may differ.
+    return known.generation === generation ? known : Object.assign(known, { generation, bytes: 0 })
+  }
+
+  /** Deletes the segment files, and the bytes of the newest segment, that are not part of the plan. */
+  async removeExcess(plan: Plan): Promise<void> {
+    const kept = new Set(plan.segments.filter(({ extents }) => extents.length > 0).map(planned => this.path(planned)))
+    for (const path of this.#files.keys()) if (!kept.has(path)) this.#files.delete(path)
+    const excess = (await this.#fs.list(this.#directory)).filter(
+      name => parseSegmentName(name.replace(PART_SUFFIX, '')) !== undefined && !kept.has(`${this.#directory}/${name}`),
+    )
+    for (const name of excess.sort()) await this.#fs.unlink(`${this.#directory}/${name}`)
+    if (excess.length > 0) await this.#fs.syncDirectory(this.#directory)
+
+    const newest = plan.segments.at(-1)!
+    const local = this.#files.get(this.path(newest))
+    if (local === undefined || (await this.#fs.stat(local.path))!.size <= newest.offset) return
+    local.bytes = Math.min(local.bytes, newest.offset)
+    const file = await this.#fs.open(local.path, 'write')
+    try {
+      await file.truncate(newest.offset)
+      await file.sync()
+    } finally {
+      await file.close()
+    }
+  }
+}
+
+export function planBytes({ segments }: Plan): number {
+  return segments.reduce((sum, { extents, offset }) => sum + Math.min(offset, extents.at(-1)?.end.offset ?? 0), 0)
+}
+
+/** The manifest of a cleanly closed copy. The `backup` flag makes its first write start a new segment and epoch. */
+export function createManifest(logId: string, copyId: string, { point, firstIndex }: Plan): Manifest {
+  const { format, encoding, epochs, segment, end } = point
+  return {
+    logId,
+    copyId,
+    format,
+    encoding,
+    firstIndex,
+    newestId: segment.id,
+    epochs: [...epochs],
+    closed: true,
+    backup: true,
+    recoveryPoint: recoveryPointAt(segment.id, end),
+  }
+}
+
+/** Makes the directory's checkpoints equal to `consumers`. */
+export async function writeCheckpoints(
+  fs: FileSystem,
+  directory: string,
+  logId: string,
+  consumers: RestorePoint['consumers'],
+): Promise<void> {
+  const path = `${directory}/${CONSUMERS_NAME}`
+  const existing = new Set(await listConsumers(fs, path))
+  const store = new CheckpointDirectory(fs, path, [...existing])
+  for (const [name, position] of consumers) {
+    const stored = existing.delete(name) ? store.load(name) : undefined
+    if (stored?.kind === 'ok' && isDeepStrictEqual(stored.position, position)) continue
+    await store.store(name, { logId, position }, { replace: true }).finally(() => store.release(name))
+  }
+  for (const name of existing) await store.remove(name)
+}

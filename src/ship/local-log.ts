@@ -1,0 +1,204 @@
+import { isDeepStrictEqual } from 'node:util'
+import { crc32OfAll } from '../codec/bytes/crc32.js'
+import { EntryPositions, startScan } from '../codec/bytes/memory.js'
+import { createFormat } from '../codec/create-format.js'
+import type { Format } from '../codec/record/format.js'
+import { CheckpointDirectory, listConsumers } from '../consumers/checkpoint-directory.js'
+import type { Position, ReadableLog } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
+import { sizes } from '../core/tuning.js'
+import { isMissing } from '../file-system/errno.js'
+import { readFully } from '../file-system/transfer.js'
+import type { FileSystem } from '../file-system/types.js'
+import { readManifest, readWatermark } from '../segments/catalog/load.js'
+import { type FollowView, Inconsistent, isAdvance, loadFollowView } from '../segments/follower/view.js'
+import { CONSUMERS_NAME } from '../segments/model/name.js'
+import { emptyEnd, type Segment, type SegmentEnd } from '../segments/model/segment.js'
+import { ScanFailure } from '../segments/reading/scan.js'
+import { readWindow } from '../segments/reading/window.js'
+import { type Clock, pauseOrAbort } from '../util/clock.js'
+import type { RestorePoint } from './object.js'
+
+/** A read that overlaps a rotation or truncation can see inconsistent files. */
+const VIEW_ATTEMPTS = 20
+const VIEW_RETRY_MS = 10
+const TAIL_BYTES = 256
+const MIN_READ_BYTES = 64 << 10
+
+/** A buffer that grows on demand and is reused, which spares a busy writer most large allocations. */
+export class ReusableBuffer {
+  #bytes = Buffer.alloc(0)
+
+  /** Returns the first `length` bytes. Earlier content is preserved. */
+  resize(length: number): Buffer {
+    if (length > this.#bytes.length) {
+      const larger = Buffer.allocUnsafeSlow(Math.ceil(length * 1.25))
+      this.#bytes.copy(larger)
+      this.#bytes = larger
+    }
+    return this.#bytes.subarray(0, length)
+  }
+}
+
+/** Reads the durable state of a log from its files. Takes no lock, writes nothing, and works after the log closes. */
+export class LocalLog {
+  readonly #fs: FileSystem
+  readonly #log: ReadableLog<unknown>
+  readonly #clock: Clock
+  #format: Format | undefined
+  #view: FollowView | undefined
+
+  constructor(fs: FileSystem, log: ReadableLog<unknown>, clock: Clock) {
+    this.#fs = fs
+    this.#log = log
+    this.#clock = clock
+  }
+
+  /** The result is valid until the next call. */
+  async view(): Promise<FollowView> {
+    const { durableIndex } = this.#log
+    const active = this.#log.segmentInfos().at(-1)
+    for (let attempt = 1; ; attempt++) {
+      try {
+        const view = await this.#load()
+        // The watermark file trails the last commits, and never catches up if the writer was killed.
+        if (active?.id === view.segments.at(-1)!.id && active.lastIndex === durableIndex)
+          extend(view, active.bytes, durableIndex)
+        return view
+      } catch (error) {
+        const isTransient = error instanceof Inconsistent || (error instanceof WalError && error.code === 'WAL_CORRUPT')
+        if (!isTransient || attempt === VIEW_ATTEMPTS) throw error
+        await pauseOrAbort(this.#clock, VIEW_RETRY_MS)
+      }
+    }
+  }
+
+  async #load(): Promise<FollowView> {
+    const directory = this.#log.name
+    const manifest = await readManifest(this.#fs, directory)
+    const previous = this.#view
+    if (previous !== undefined && isDeepStrictEqual(manifest, previous.manifest)) {
+      const watermark = await readWatermark(this.#fs, directory, manifest.logId)
+      if (watermark === undefined) return previous
+      if (isAdvance(watermark, previous)) return extend(previous, watermark.offset, watermark.index)
+    }
+    this.#format ??= createFormat(manifest.format, manifest.logId)
+    this.#view = await loadFollowView(this.#fs, directory, this.#format, manifest)
+    return this.#view
+  }
+
+  /** The stored checkpoint of each consumer, or undefined if it is unreadable. */
+  async checkpoints(logId: string): Promise<[string, Position | undefined][]> {
+    const directory = `${this.#log.name}/${CONSUMERS_NAME}`
+    const names = await listConsumers(this.#fs, directory)
+    const store = new CheckpointDirectory(this.#fs, directory, names)
+    return [...names].sort().map(name => {
+      const checkpoint = store.load(name)
+      return [name, checkpoint.kind === 'ok' && checkpoint.logId === logId ? checkpoint.position : undefined]
+    })
+  }
+
+  /** Whether the log contains the point's history, as opposed to being an older or diverged copy of the directory. */
+  async continues(point: RestorePoint): Promise<boolean> {
+    const { epochs, segments } = await this.view()
+    const { counter, id } = point.epochs.at(-1)!
+    if (epochs.at(-1)!.counter < counter || epochs.some(epoch => epoch.counter === counter && epoch.id !== id))
+      return false
+    const segment = segments.find(segment => segment.id === point.segment.id)
+    if (segment === undefined) return segments.at(-1)!.id > point.segment.id
+    try {
+      // Truncation leaves the removed bytes in the file, so they are absent only if this copy never had them.
+      return (
+        segment.header.salt === point.segment.salt && (await this.tailCrc(segment, point.end.offset)) === point.tailCrc
+      )
+    } catch (error) {
+      if (isMissing(error)) return true // Deleted by the writer just now.
+      throw error
+    }
+  }
+
+  async tailCrc({ path }: Segment, offset: number): Promise<number> {
+    const bytes = Buffer.alloc(Math.min(TAIL_BYTES, offset))
+    const file = await this.#fs.open(path, 'read')
+    const length = await readFully(file, bytes, bytes.length, offset - bytes.length).finally(() => file.close())
+    return crc32OfAll(bytes.subarray(0, length))
+  }
+
+  /**
+   * Copies the commits after `after`, or the header and first commits, into `target` at `targetOffset`, and returns
+   * where they end. Reads as many as fit in `maxBytes`, but at least one. Verifies every checksum, so that local
+   * corruption never reaches the archive.
+   */
+  async readCommits(
+    segment: Segment,
+    after: SegmentEnd | undefined,
+    { target, targetOffset, maxBytes }: { target: ReusableBuffer; targetOffset: number; maxBytes: number },
+  ): Promise<SegmentEnd> {
+    const format = this.#format!
+    const { header, contentStart } = segment
+    const start = after?.offset ?? 0
+    const before = after ?? emptyEnd(header, contentStart)
+    const end = { ...before }
+    const state = startScan({
+      binding: format.bind(header),
+      maxEntryBytes: header.maxEntryBytes,
+      offset: before.offset,
+      limit: segment.end.offset,
+      index: before.lastIndex + 1,
+      previousCrc: before.commitCrc,
+    })
+    const slice = (from: number, to: number) =>
+      target.resize(targetOffset + to - start).subarray(targetOffset + from - start)
+    const file = await this.#fs.open(segment.path, 'read')
+    try {
+      if (after === undefined && (await readFully(file, slice(0, contentStart), contentStart, 0)) < contentStart)
+        throw unexpectedEnd(segment, 0)
+      let { lastIndex, minTimestamp, maxTimestamp } = before
+      const entries = new EntryPositions()
+      for (let limit = start + maxBytes, need = 0; state.offset < state.limit; ) {
+        const { offset } = state
+        const length = Math.min(Math.max(need, sizes.windowBytes), state.limit - offset, Math.max(limit - offset, 0))
+        const window = await readWindow(file, { offset, length })
+        slice(window.start, window.start + window.length).set(window.bytes.subarray(0, window.length))
+        entries.clear()
+        const stop = format.scan(window, state, entries)
+        format.eachStamp(window, entries, (timestamp, lastTerm) => {
+          minTimestamp = Math.min(minTimestamp, timestamp)
+          maxTimestamp = Math.max(maxTimestamp, timestamp)
+          if (++lastIndex === state.wholeIndex - 1)
+            Object.assign(end, { lastIndex, minTimestamp, maxTimestamp, lastTerm })
+        })
+        if (stop.kind === 'end') break
+        if (stop.kind !== 'more') throw new ScanFailure(segment, stop)
+        if (window.length < length || offset + length === state.limit) throw unexpectedEnd(segment, state.offset)
+        need = stop.need
+        if (offset + length < limit) continue
+        if (state.wholeEnd > before.offset) break
+        // The first commit alone exceeds the limit.
+        limit = state.offset + Math.max(need, maxBytes, MIN_READ_BYTES)
+      }
+    } finally {
+      await file.close()
+    }
+    return {
+      ...end,
+      offset: state.wholeEnd,
+      commitCrc: state.previousCrc!,
+      commitOffset: state.lastCommitOffset || before.commitOffset,
+      epochOffset: state.epochOffset || before.epochOffset,
+    }
+  }
+}
+
+function extend(view: FollowView, offset: number, lastIndex: number): FollowView {
+  const active = view.segments.at(-1)!
+  if (lastIndex > active.lastIndex) {
+    active.end = { ...active.end, offset, lastIndex }
+    view.lastIndex = Math.max(view.lastIndex, lastIndex)
+  }
+  return view
+}
+
+function unexpectedEnd(segment: Segment, offset: number): ScanFailure {
+  return new ScanFailure(segment, { kind: 'bad', offset, reason: 'unexpected end of file', blank: false })
+}

@@ -1,0 +1,131 @@
+import { reasonOf, WalError } from '../core/errors.js'
+import type { Clock } from '../util/clock.js'
+import { type Archive, DeleteDenied, hasEntries, type ObjectRef } from './archive.js'
+import { BLOCK_WIDTH, compact } from './compaction.js'
+import { unrepairedLosses } from './plan.js'
+import { planPrune, prune } from './prune.js'
+import type { Uploader } from './uploader.js'
+
+export interface MaintenanceConfig {
+  archive: Archive
+  uploader: Uploader
+  clock: Clock
+  maxAgeMs: number | undefined
+  objectMaxBytes: number
+  /** The lowest index that can still be uploaded again. */
+  localFirstIndex: () => number
+  log: (level: 'warn' | 'error', fields: object, message: string) => void
+  onRetained: (retained: { object: number; error: unknown }) => void
+  onFenced: (error: WalError) => void
+}
+
+const HOUR_MS = 3_600_000
+
+/** A shipper's background work: auditing, pruning and compaction. It never delays uploads. */
+export class Maintenance {
+  readonly #config: MaintenanceConfig
+  readonly #uploaded: ObjectRef[] = []
+  #running: Promise<void> | undefined
+  #prunedAt: number | undefined
+  #nextBlockEnd: number
+  /** Set after a failure until the next audit. Compacting without being able to delete would only add data. */
+  #isCompactionPaused = false
+  #loss: string | undefined
+  #failure: string | undefined
+
+  constructor(config: MaintenanceConfig) {
+    this.#config = config
+    this.#nextBlockEnd = Math.max(1, Math.ceil(config.archive.lastSequence / BLOCK_WIDTH) - 1) * BLOCK_WIDTH
+  }
+
+  get problems(): string[] {
+    return [this.#loss, this.#failure].filter(problem => problem !== undefined)
+  }
+
+  uploaded(object: ObjectRef): void {
+    this.#uploaded.push(object)
+  }
+
+  /** Starts whatever is due, unless a run is in progress. Never rejects. */
+  run(): Promise<void> {
+    this.#running ??= this.#run()
+      .catch(error => this.#handleError(error))
+      .finally(() => {
+        this.#running = undefined
+      })
+    return this.#running
+  }
+
+  async #run(): Promise<void> {
+    const { archive, clock, maxAgeMs = Infinity, objectMaxBytes } = this.#config
+    this.#addUploads()
+    if (clock.monotonic() - (this.#prunedAt ?? -Infinity) >= Math.min(HOUR_MS, maxAgeMs / 4))
+      await this.#auditAndPrune()
+    const limits = { maxBytes: objectMaxBytes, maxSpanMs: Math.min(24 * HOUR_MS, maxAgeMs / 4) }
+    // The newest block stays uncompacted, so that replicas and lagging listings can find its objects by number.
+    while (!this.#isCompactionPaused && this.#nextBlockEnd + BLOCK_WIDTH <= archive.lastSequence) {
+      const blockEnd = this.#nextBlockEnd
+      this.#nextBlockEnd += BLOCK_WIDTH
+      await compact(archive, blockEnd, limits)
+      this.#addUploads()
+    }
+  }
+
+  #addUploads(): void {
+    const { archive } = this.#config
+    for (const object of this.#uploaded.splice(0)) if (object.first > archive.lastSequence) archive.add(object)
+  }
+
+  async #auditAndPrune(): Promise<void> {
+    const { archive, uploader, clock, maxAgeMs, log } = this.#config
+    // Taken before the audit checks the fence, so that a fenced shipper cannot advance the window afterward.
+    const windowStart = maxAgeMs === undefined ? undefined : clock.now() - maxAgeMs
+    const isFirstRun = this.#prunedAt === undefined
+    this.#prunedAt = clock.monotonic()
+    // Startup has just done the equivalent of an audit.
+    const segments = isFirstRun ? 0 : await uploader.audit()
+    if (segments > 0) log('warn', { segments }, 'archived segments are missing or corrupt, uploading them again')
+    try {
+      await prune(archive, await planPrune(archive, windowStart))
+    } finally {
+      await this.findLosses()
+    }
+    this.#failure = undefined
+    this.#isCompactionPaused = false
+  }
+
+  /** Records the entries that the archive has lost and the log cannot upload again. */
+  async findLosses(): Promise<void> {
+    const { archive, localFirstIndex, log } = this.#config
+    const losses = await archive.withRetry(() => unrepairedLosses(archive))
+    const [first, ...more] = losses
+      .map(loss => ({ ...loss, lastIndex: Math.min(loss.lastIndex, localFirstIndex() - 1) }))
+      .filter(loss => hasEntries(loss))
+    const others = more.length > 0 ? ` ${more.length} more ranges are affected.` : ''
+    const loss =
+      first &&
+      `${archive.describe(first.hole, first)}${others} The log no longer has them. Check for bucket lifecycle rules.`
+    if (first !== undefined && loss !== this.#loss)
+      log(
+        'error',
+        { object: first.hole.name, firstIndex: first.firstIndex, lastIndex: first.lastIndex },
+        'archived entries are lost',
+      )
+    this.#loss = loss
+  }
+
+  #handleError(error: unknown): void {
+    const { archive, maxAgeMs, log, onRetained, onFenced } = this.#config
+    if (error instanceof WalError && error.code === 'WAL_FENCED') {
+      onFenced(error)
+      return
+    }
+    this.#isCompactionPaused = true
+    log('warn', { error }, 'archive maintenance failed')
+    const denied = error instanceof DeleteDenied
+    if (denied) onRetained({ object: error.sequence, error: error.cause })
+    // Write-only credentials are a valid setup as long as no retention is configured.
+    if (!denied || maxAgeMs !== undefined)
+      this.#failure = `Cannot prune or compact the archive ${archive.name}: ${reasonOf(error)}`
+  }
+}

@@ -1,0 +1,330 @@
+// The format of archive objects. docs/guides/archive.md has the byte layout.
+import { createCipheriv, createDecipheriv, createHash, randomBytes, webcrypto } from 'node:crypto'
+import { isDeepStrictEqual, promisify } from 'node:util'
+import zlib from 'node:zlib'
+import { crc32OfAll } from '../codec/bytes/crc32.js'
+import type { Epoch, FormatName } from '../codec/record/format.js'
+import type { Position } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
+import type { SegmentEnd } from '../segments/model/segment.js'
+import type { KeySource } from './types.js'
+
+/** The part of a segment header that is needed to plan a restore. */
+export interface SegmentRef {
+  id: number
+  /** Identifies the segment. Ids alone repeat when a restored copy takes over. */
+  salt: string
+  firstIndex: number
+  /** Start of the gap that a repair declared before this segment, or `firstIndex`. */
+  lowestIndex: number
+  /** `salt` is unknown if the log had already deleted the predecessor. */
+  predecessor: { id: number; salt: string | null; offset: number; lastIndex: number; commitCrc: number } | null
+}
+
+/** A byte range of a segment file that ends on a commit boundary. An object's payload is its extents, in order. */
+export interface Extent {
+  segment: SegmentRef
+  /** Sequence number of the upload that contained the first byte. */
+  sequence: number
+  generation: number
+  /** The log's current epoch at the time of the upload. */
+  epoch: Epoch
+  start: number
+  firstIndex: number
+  end: SegmentEnd
+}
+
+/** The log's index range at a time between two restore points. */
+export type CommitSample = [time: number, firstIndex: number, lastIndex: number]
+
+/** A state of the log whose data is entirely in the objects `base` to `sequence`. */
+export interface RestorePoint {
+  base: number
+  sequence: number
+  generation: number
+  time: number
+  /** Only a prefix of the state at `time`, recorded while uploading a backlog. Never selected by time. */
+  partial: boolean
+  format: FormatName
+  encoding: string
+  firstIndex: number
+  /** The newest segment and its end. */
+  segment: SegmentRef
+  end: SegmentEnd
+  /** Checksum of the last bytes before `end`. Detects a log directory that was rolled back. */
+  tailCrc: number
+  epochs: readonly Epoch[]
+  consumers: [name: string, position: Position][]
+  /** States since the previous point that are prefixes of this one. */
+  samples: CommitSample[]
+  /** The previous point was current until this time. 0 if unknown. */
+  changedAt: number
+}
+
+export interface ObjectMetadata {
+  extents: Extent[]
+  points: RestorePoint[]
+}
+
+/** The header fields that describe the archive as of an object. */
+export interface ObjectInfo {
+  logId: string
+  ownerId: string
+  /** The owner that this generation replaced. Zeros in generation 1. */
+  replacedId: string
+  /** Random for each claim, so that two shippers never write identical objects. */
+  shipperId: string
+  /** The sequence numbers covered. They are equal unless compaction wrote the object. */
+  first: number
+  last: number
+  generation: number
+  /** Time of the newest restore point so far. */
+  time: number
+  /** One more than the `lastIndex` of the previous object. With `lastIndex`, it bounds what a lost object held. */
+  firstIndex: number
+  lastIndex: number
+  /** The log's first index when the archive was created. */
+  originIndex: number
+}
+
+export interface ObjectHeader extends ObjectInfo {
+  compression: Compression
+  keyId: string
+  metadataBytes: number
+  payloadBytes: number
+  storedMetadataBytes: number
+  storedPayloadBytes: number
+}
+
+export const HEADER_BYTES = 320
+export const KEY_ID_MAX_BYTES = 64
+const MAGIC = 'WALRUSAR'
+const VERSION = 1
+const COMPRESSIONS = ['none', 'zstd', 'brotli'] as const
+type Compression = (typeof COMPRESSIONS)[number]
+const IDS = ['logId', 'ownerId', 'replacedId', 'shipperId'] as const
+const NUMBERS = [
+  'first',
+  'last',
+  'generation',
+  'time',
+  'firstIndex',
+  'lastIndex',
+  'originIndex',
+  'metadataBytes',
+  'payloadBytes',
+  'storedMetadataBytes',
+  'storedPayloadBytes',
+] as const
+const OFFSET = {
+  version: 8,
+  compression: 12,
+  keyIdLength: 13,
+  keyId: 16,
+  ids: 80,
+  numbers: 144,
+  metadata: 232,
+  payload: 264,
+  crc: 316,
+}
+/** AES-GCM authenticates the header up to the stored sizes, which are unknown before encryption. */
+const AUTHENTICATED_BYTES = 216
+const NONCE_BYTES = 12
+const TAG_BYTES = 16
+type Section = 'metadata' | 'payload'
+
+export class CorruptObject extends Error {}
+
+function encodeHeader(header: ObjectHeader, digests?: Record<Section, Buffer>): Buffer {
+  const bytes = Buffer.alloc(HEADER_BYTES)
+  bytes.write(MAGIC, 'latin1')
+  bytes.writeUInt32LE(VERSION, OFFSET.version)
+  bytes[OFFSET.compression] = COMPRESSIONS.indexOf(header.compression)
+  bytes[OFFSET.keyIdLength] = bytes.write(header.keyId, OFFSET.keyId, KEY_ID_MAX_BYTES)
+  for (const [i, field] of IDS.entries()) bytes.write(header[field], OFFSET.ids + i * 16, 16, 'hex')
+  for (const [i, field] of NUMBERS.entries()) bytes.writeDoubleLE(header[field], OFFSET.numbers + i * 8)
+  digests?.metadata.copy(bytes, OFFSET.metadata)
+  digests?.payload.copy(bytes, OFFSET.payload)
+  bytes.writeUInt32LE(crc32OfAll(bytes.subarray(0, OFFSET.crc)), OFFSET.crc)
+  return bytes
+}
+
+export function decodeHeader(bytes: Buffer): ObjectHeader {
+  if (bytes.length < HEADER_BYTES || bytes.toString('latin1', 0, 8) !== MAGIC) throw new CorruptObject('invalid header')
+  if (bytes.readUInt32LE(OFFSET.crc) !== crc32OfAll(bytes.subarray(0, OFFSET.crc)))
+    throw new CorruptObject('header checksum mismatch')
+  const version = bytes.readUInt32LE(OFFSET.version)
+  const compression = COMPRESSIONS[bytes[OFFSET.compression]!]
+  if (version !== VERSION || compression === undefined)
+    throw new WalError(
+      'WAL_UNSUPPORTED_VERSION',
+      `Unsupported archive format (version ${version}). Upgrade walrus-wal.`,
+    )
+  const keyId = bytes.toString('utf8', OFFSET.keyId, OFFSET.keyId + bytes[OFFSET.keyIdLength]!)
+  const header = { compression, keyId } as ObjectHeader
+  for (const [i, field] of IDS.entries())
+    header[field] = bytes.toString('hex', OFFSET.ids + i * 16, OFFSET.ids + (i + 1) * 16)
+  for (const [i, field] of NUMBERS.entries()) header[field] = bytes.readDoubleLE(OFFSET.numbers + i * 8)
+  return header
+}
+
+const EMPTY_SECTIONS = { metadataBytes: 0, payloadBytes: 0, storedMetadataBytes: 0, storedPayloadBytes: 0 }
+
+/** A claim (see ownership.ts) is a bare header. All other objects are longer, so a listing identifies claims. */
+export function encodeClaim(info: ObjectInfo): Buffer {
+  return encodeHeader({ ...info, ...EMPTY_SECTIONS, compression: 'none', keyId: '' })
+}
+
+export function isClaim({ bytes }: { bytes: number }): boolean {
+  return bytes === HEADER_BYTES
+}
+
+export interface CodecOptions {
+  key?: KeySource | undefined
+  /** The key and compression for new objects. Existing objects name their own. */
+  keyId?: string | undefined
+  compression?: Compression | 'auto' | undefined
+}
+
+/** Compresses, encrypts and checksums objects. Metadata and payload are separate, so metadata can be read alone. */
+export class ObjectCodec {
+  readonly #source: KeySource | undefined
+  readonly #keyId: string
+  readonly #compression: Compression
+  readonly #keys = new Map<string, Uint8Array>()
+
+  constructor({ key, keyId = '', compression = 'none' }: CodecOptions) {
+    this.#source = key
+    this.#keyId = keyId
+    const best = 'zstdCompress' in zlib ? 'zstd' : 'brotli'
+    this.#compression = compression === 'auto' ? best : compression
+  }
+
+  /** Rejects if the configured key or compression is unavailable. */
+  async validate(): Promise<void> {
+    await compress(Buffer.alloc(0), this.#compression)
+    if (this.#keyId !== '') await this.#key(this.#keyId)
+  }
+
+  async encode(
+    info: ObjectInfo,
+    metadata: ObjectMetadata,
+    payload: Buffer,
+    allocate: (size: number) => Buffer = Buffer.allocUnsafeSlow,
+  ): Promise<Buffer> {
+    const json = serializeMetadata(metadata)
+    const header: ObjectHeader = {
+      ...info,
+      ...EMPTY_SECTIONS,
+      compression: this.#compression,
+      keyId: this.#keyId,
+      metadataBytes: json.length,
+      payloadBytes: payload.length,
+    }
+    const storedMetadata = await this.#encrypt(zlib.deflateRawSync(json), header, 'metadata')
+    const storedPayload = await this.#encrypt(await compress(payload, this.#compression), header, 'payload')
+    header.storedMetadataBytes = storedMetadata.length
+    header.storedPayloadBytes = storedPayload.length
+    const bytes = allocate(HEADER_BYTES + storedMetadata.length + storedPayload.length)
+    encodeHeader(header, { metadata: await sha256(storedMetadata), payload: await sha256(storedPayload) }).copy(bytes)
+    storedMetadata.copy(bytes, HEADER_BYTES)
+    storedPayload.copy(bytes, HEADER_BYTES + storedMetadata.length)
+    return bytes
+  }
+
+  async decodeMetadata(bytes: Buffer, header: ObjectHeader): Promise<ObjectMetadata> {
+    if (header.storedMetadataBytes === 0) return { extents: [], points: [] }
+    const deflated = await this.#readSection(bytes, header, 'metadata')
+    return parseMetadata(zlib.inflateRawSync(deflated, { maxOutputLength: header.metadataBytes }))
+  }
+
+  async decodePayload(bytes: Buffer, header: ObjectHeader): Promise<Buffer> {
+    if (header.storedPayloadBytes === 0) return Buffer.alloc(0)
+    const stored = await this.#readSection(bytes, header, 'payload')
+    if (header.compression === 'none') return stored
+    return zlibFunction(`${header.compression}Decompress`)(stored, { maxOutputLength: header.payloadBytes || 1 })
+  }
+
+  async #encrypt(bytes: Buffer, header: ObjectHeader, section: Section): Promise<Buffer> {
+    if (header.keyId === '') return bytes
+    const nonce = randomBytes(NONCE_BYTES)
+    const cipher = createCipheriv('aes-256-gcm', await this.#key(header.keyId), nonce)
+    cipher.setAAD(associatedData(encodeHeader(header), section))
+    return Buffer.concat([nonce, cipher.update(bytes), cipher.final(), cipher.getAuthTag()])
+  }
+
+  async #readSection(bytes: Buffer, header: ObjectHeader, section: Section): Promise<Buffer> {
+    const boundary = HEADER_BYTES + header.storedMetadataBytes
+    const stored = section === 'metadata' ? bytes.subarray(HEADER_BYTES, boundary) : bytes.subarray(boundary)
+    const digest = bytes.subarray(OFFSET[section], OFFSET[section] + 32)
+    if (!digest.equals(await sha256(stored))) throw new CorruptObject(`${section} checksum mismatch`)
+    if (header.keyId === '') return stored
+    const key = await this.#key(header.keyId)
+    try {
+      const decipher = createDecipheriv('aes-256-gcm', key, stored.subarray(0, NONCE_BYTES))
+      decipher.setAAD(associatedData(bytes, section))
+      decipher.setAuthTag(stored.subarray(-TAG_BYTES))
+      return Buffer.concat([decipher.update(stored.subarray(NONCE_BYTES, -TAG_BYTES)), decipher.final()])
+    } catch (cause) {
+      const message = `Cannot decrypt the archive with the key supplied for '${header.keyId}'. Check the key.`
+      throw new WalError('WAL_MISMATCH', message, { cause })
+    }
+  }
+
+  async #key(keyId: string): Promise<Uint8Array> {
+    if (this.#source === undefined)
+      throw new WalError('WAL_MISMATCH', `The archive is encrypted with key '${keyId}'. Pass 'key' or --key-file.`)
+    const key: unknown = this.#keys.get(keyId) ?? (await this.#source(keyId))
+    if (!(key instanceof Uint8Array) || key.length !== 32) {
+      const actual = key instanceof Uint8Array ? `${key.length} bytes` : typeof key
+      throw new WalError('WAL_INVALID_OPTION', `Encryption key '${keyId}' must be 32 bytes, got ${actual}.`)
+    }
+    this.#keys.set(keyId, key)
+    return key
+  }
+}
+
+function associatedData(header: Buffer, section: Section): Buffer {
+  return Buffer.concat([header.subarray(0, AUTHENTICATED_BYTES), Buffer.from(section)])
+}
+
+/** Each point omits the fields that equal those of the point before it. */
+function serializeMetadata({ extents, points }: ObjectMetadata): Buffer {
+  const deltas = points.map((point, i) => {
+    const changed = Object.entries(point).filter(
+      ([field, value]) => !isDeepStrictEqual(value, points[i - 1]?.[field as keyof RestorePoint]),
+    )
+    return Object.fromEntries(changed)
+  })
+  return Buffer.from(JSON.stringify({ extents, points: deltas }))
+}
+
+function parseMetadata(json: Buffer): ObjectMetadata {
+  const { extents, points } = JSON.parse(json.toString()) as ObjectMetadata
+  for (let i = 1; i < points.length; i++) points[i] = { ...points[i - 1]!, ...points[i]! }
+  // JSON stores the infinite time bounds of an empty segment as null.
+  for (const { end } of [...extents, ...points]) {
+    end.minTimestamp ??= Infinity
+    end.maxTimestamp ??= -Infinity
+  }
+  return { extents, points }
+}
+
+async function sha256(bytes: Buffer): Promise<Buffer> {
+  // Large inputs go to the thread pool so that they do not delay the writer.
+  if (bytes.length < 256 << 10) return createHash('sha256').update(bytes).digest()
+  return Buffer.from(await webcrypto.subtle.digest('SHA-256', bytes))
+}
+
+function compress(bytes: Buffer, compression: Compression): Buffer | Promise<Buffer> {
+  if (compression === 'none') return bytes
+  // Brotli's default quality is too slow to keep up with a busy log.
+  const options = compression === 'brotli' ? { params: { [zlib.constants.BROTLI_PARAM_QUALITY]: 3 } } : {}
+  return zlibFunction(`${compression}Compress`)(bytes, options)
+}
+
+function zlibFunction(name: string): (bytes: Buffer, options: object) => Promise<Buffer> {
+  const implementation = (zlib as unknown as Record<string, typeof zlib.brotliCompress | undefined>)[name]
+  if (implementation !== undefined) return promisify(implementation)
+  throw new WalError('WAL_UNSUPPORTED', `zstd requires Node.js 22.15 or later, but this is ${process.version}.`)
+}

@@ -1,0 +1,127 @@
+/*
+ * Fencing
+ *
+ * Objects are created with putIfAbsent() under consecutive sequence numbers. A shipper sends number n + 1 only after
+ * n is stored, and stops for good if that name holds anything but its own bytes.
+ *
+ * Every shipper start, takeover or not, first writes a claim:
+ *
+ * 1. Read the newest object, n. Its header names the owner and the generation.
+ * 2. Check that this log is the owner or may take over.
+ * 3. Create object n + 1 as a claim. If the name is in use, repeat from step 1.
+ * 4. List the archive. After a long pause, n + 1 may have been written, compacted or pruned, and deleted, so that step
+ *    3 succeeded on a reused name. Readers ignore such a claim because a compacted object or prune marker covers its
+ *    number. Repeat from step 1.
+ *
+ * Invariant: claims are never deleted. A claim occupies the only name that the previous shipper can write next, so
+ * that shipper stays fenced however late it returns. SlateDB fences its write-ahead log writers in a similar way.
+ *
+ * The delayed requests of a fenced shipper are harmless. A new upload conflicts with the claim. A duplicate of an old
+ * upload, or a compacted object, has the content that its sequence numbers already have. A DELETE targets an object
+ * that is already compacted or pruned, and such an object is never needed again (see prune.ts).
+ *
+ * A crash before step 3 changes nothing. A crash after it leaves the previous shipper fenced and the archive owned by
+ * this log, which restarts without another takeover. Until its first restore point is stored, a restore returns the
+ * last state of the previous owner.
+ *
+ * The owner id is the manifest's copy id, which is new in every backup, restore and replica, or the log id for the
+ * original. Claims record the owner that they replaced, which can never claim the archive again.
+ */
+import { randomBytes } from 'node:crypto'
+import { WalError } from '../core/errors.js'
+import { type Archive, objectName, objectRef } from './archive.js'
+import { encodeClaim, HEADER_BYTES, isClaim, type ObjectInfo, type RestorePoint } from './object.js'
+import { probeConditionalWrites } from './probe.js'
+import { prefetch } from './store-client.js'
+
+export interface Claimant {
+  logId: string
+  ownerId: string
+  firstIndex: number
+  takeOver: boolean
+  /** Whether the log continues from a point shipped under its owner id. A file-level copy shares the id but may not. */
+  continues(point: RestorePoint): Promise<boolean>
+}
+
+/** Fences every earlier shipper and returns the header of the new claim. */
+export async function claimArchive(archive: Archive, claimant: Claimant): Promise<ObjectInfo> {
+  const { client } = archive
+  const checkedClaims = new Set<string>()
+  await archive.refresh()
+  if (archive.objects.length === 0 && !client.store.isExclusive) await probeConditionalWrites(client)
+  for (;;) {
+    const claim = await archive.withRetry(() => prepareClaim(archive, claimant, checkedClaims))
+    const name = objectName(claim.last)
+    if (await client.create(name, encodeClaim(claim))) {
+      await archive.refresh()
+      if (archive.lastSequence < claim.last) archive.add(objectRef(claim.last, claim.last, HEADER_BYTES))
+      if (archive.find(claim.last)?.name !== name) continue
+      if (archive.lastSequence > claim.last) throw fencedError(archive)
+      return claim
+    }
+    await archive.poll()
+    if (archive.lastSequence < claim.last) {
+      const message = `The store ${archive.name} rejects the creation of ${name} but does not return it. If the bucket is versioned, remove the delete marker.`
+      throw new WalError('WAL_IO', message)
+    }
+  }
+}
+
+async function prepareClaim(archive: Archive, claimant: Claimant, checkedClaims: Set<string>): Promise<ObjectInfo> {
+  const { logId, ownerId, firstIndex } = claimant
+  const sequence = archive.lastSequence + 1
+  const own = { logId, ownerId, shipperId: randomBytes(16).toString('hex'), first: sequence, last: sequence }
+  const newest = archive.objects.at(-1)
+  if (newest === undefined)
+    return {
+      ...own,
+      replacedId: '0'.repeat(32),
+      generation: 1,
+      time: 0,
+      firstIndex,
+      lastIndex: firstIndex - 1,
+      originIndex: firstIndex,
+    }
+  if (!archive.isReadable(newest)) throw archive.corruptionError(archive.holes().at(-1)!)
+  const { header } = await archive.read(newest)
+  if (header.logId !== logId) {
+    const message = `The archive ${archive.name} belongs to log ${header.logId}, not ${logId}. Use a separate prefix or directory for each log.`
+    throw new WalError('WAL_MISMATCH', message)
+  }
+  // Read in any case, so that a wrong encryption key fails before the owner is fenced.
+  const point = await archive.findPoint(header.last, 'backward')
+  const claim = { ...header, ...own, firstIndex: header.lastIndex + 1 }
+  if (header.ownerId === ownerId && (point?.generation !== header.generation || (await claimant.continues(point))))
+    return claim
+
+  if (header.replacedId === ownerId || (await wasReplaced(archive, ownerId, checkedClaims))) {
+    const message = `This log was replaced as the owner of the archive ${archive.name} (now generation ${header.generation}) and cannot ship to it again. Restore the archive and take over with the restored log.`
+    throw new WalError('WAL_FENCED', message)
+  }
+  if (!claimant.takeOver) {
+    const message = `Another copy of this log owns the archive ${archive.name} (generation ${header.generation}, last index ${header.lastIndex}). Use a different archive, or replace the owner with 'takeOver: true' or --take-over.`
+    throw new WalError('WAL_FENCED', message)
+  }
+  return { ...claim, generation: header.generation + 1, replacedId: header.ownerId }
+}
+
+async function wasReplaced(archive: Archive, ownerId: string, checked: Set<string>): Promise<boolean> {
+  const claims = [...archive.obsolete, ...archive.objects].filter(
+    object => isClaim(object) && archive.isReadable(object) && !checked.has(object.name),
+  )
+  for await (const { header } of prefetch(claims, archive.concurrency, claim => archive.read(claim))) {
+    if (header.replacedId === ownerId) return true
+    checked.add(objectName(header.last))
+  }
+  return false
+}
+
+/** Rejects if another shipper has written a claim after `sequence`, the caller's last object. */
+export async function assertNotFenced(archive: Archive, sequence: number): Promise<void> {
+  if ((await archive.client.getPrefix(objectName(sequence + 1), HEADER_BYTES)) !== undefined) throw fencedError(archive)
+}
+
+export function fencedError({ name }: Archive): WalError {
+  const message = `Another shipper has claimed the archive ${name}, so this log is no longer being archived. After a failover, stop writing to this log. Otherwise, run only one shipper per archive.`
+  return new WalError('WAL_FENCED', message)
+}

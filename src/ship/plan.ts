@@ -1,0 +1,234 @@
+// Works out which extents make up a state of the log, and which entries a hole in the archive affects.
+import type { Epoch } from '../codec/record/format.js'
+import { type Archive, type EntryRange, type Hole, hasEntries, type LocatedExtent, objectName } from './archive.js'
+import { CorruptObject, decodeHeader, type Extent, HEADER_BYTES, type RestorePoint, type SegmentRef } from './object.js'
+
+export interface PlannedSegment {
+  segment: SegmentRef
+  /** Where the segment ends in this state. The archive may hold more of it. */
+  offset: number
+  lastIndex: number
+  /** Empty if the segment header is lost, because no entry can be verified without it. */
+  extents: LocatedExtent[]
+}
+
+/** Entries whose data is lost. It was uploaded before or under the sequence number `before`. */
+export interface MissingRange extends EntryRange {
+  before: number
+}
+
+export interface Plan extends EntryRange {
+  point: RestorePoint
+  /** Oldest first. */
+  segments: PlannedSegment[]
+  missing: MissingRange[]
+  /** Whether the state ends before the point does. */
+  truncated: boolean
+}
+
+/** Groups extents by segment salt. A segment that is uploaded again replaces its earlier extents. */
+export function groupBySegment<E extends Extent>(extents: readonly E[]): Map<string, E[]> {
+  const groups = new Map<string, E[]>()
+  for (const extent of extents) {
+    const group = groups.get(extent.segment.salt) ?? []
+    while (group.length > 0 && group.at(-1)!.end.offset > extent.start) group.pop()
+    group.push(extent)
+    groups.set(extent.segment.salt, group)
+  }
+  return groups
+}
+
+export function isContiguous(extents: readonly Extent[]): boolean {
+  return extents.every(({ start }, i) => start === (extents[i - 1]?.end.offset ?? 0))
+}
+
+/** The highest index written up to `epoch` that no later epoch has truncated. */
+export function survivingIndex(epoch: Pick<Epoch, 'counter'>, epochs: readonly Epoch[]): number {
+  let index = Infinity
+  for (let i = epochs.length - 1; i >= 0 && epochs[i]!.counter > epoch.counter; i--)
+    index = Math.min(index, epochs[i]!.startIndex - 1)
+  return index
+}
+
+/** Plans the state of `point`, optionally with an earlier first index. */
+export async function planRestore(archive: Archive, point: RestorePoint, firstIndex = point.firstIndex): Promise<Plan> {
+  const plan = buildPlan(point, firstIndex, await archive.extents(point.base, point.sequence))
+  if (plan.missing.length === 0) return plan
+  // The shipper may have uploaded the lost segments again since.
+  const later = await archive.extents(point.base, Infinity)
+  const repaired = buildPlan(
+    point,
+    firstIndex,
+    later.filter(({ generation }) => generation <= point.generation),
+  )
+  return repaired.missing.length === 0 ? repaired : plan
+}
+
+/** Plans the state of `point` preceded by all archived entries that the log has deleted since. */
+export async function planFullHistory(archive: Archive, point: RestorePoint): Promise<Plan> {
+  const plan = buildPlan(point, 0, await archive.extents(archive.firstSequence, point.sequence))
+  const segments = plan.segments.slice(plan.segments.findIndex(({ extents }) => extents.length > 0))
+  const firstIndex = segments[0]!.segment.lowestIndex
+  return { ...plan, firstIndex, segments, missing: plan.missing.filter(({ lastIndex }) => lastIndex >= firstIndex) }
+}
+
+/** Follows the predecessor links from the point's newest segment down to `firstIndex`. */
+function buildPlan(point: RestorePoint, firstIndex: number, extents: readonly LocatedExtent[]): Plan {
+  const groups = groupBySegment(extents)
+  const segments: PlannedSegment[] = []
+  const missing: MissingRange[] = []
+  let link: Omit<PlannedSegment, 'extents'> | undefined = {
+    segment: point.segment,
+    offset: point.end.offset,
+    lastIndex: point.end.lastIndex,
+  }
+  let before = point.sequence
+  while (link !== undefined) {
+    const { segment, offset }: Omit<PlannedSegment, 'extents'> = link
+    const own: LocatedExtent[] = (groups.get(segment.salt) ?? []).filter(({ start }) => start < offset)
+    const planned = { ...link, extents: own[0]?.start === 0 ? own : [] }
+    segments.push(planned)
+    const uploadedAt = own[0]?.sequence ?? before
+    for (const range of missingRanges(planned, planned.extents.length > 0 ? before : uploadedAt)) missing.push(range)
+    before = uploadedAt
+    // The first upload of a segment is the most likely to know the salt of its predecessor.
+    const predecessor: SegmentRef['predecessor'] = (own[0]?.segment ?? segment).predecessor
+    if (predecessor === null || segment.lowestIndex <= firstIndex) break
+    const linked: Extent | undefined =
+      predecessor.salt === null
+        ? extents.findLast(
+            extent => extent.segment.id === predecessor.id && extent.end.commitCrc === predecessor.commitCrc,
+          )
+        : groups.get(predecessor.salt)?.[0]
+    if (linked !== undefined) {
+      link = { segment: linked.segment, offset: predecessor.offset, lastIndex: predecessor.lastIndex }
+      continue
+    }
+    // The link is lost. Continue with the newest older extent that the epochs prove to be part of this history.
+    const older: Extent | undefined = extents.findLast(
+      ({ segment: { id }, epoch, end }) =>
+        id < predecessor.id &&
+        point.epochs.some(known => known.id === epoch.id) &&
+        end.lastIndex <= survivingIndex(epoch, point.epochs),
+    )
+    link =
+      older && older.end.lastIndex >= firstIndex
+        ? { segment: older.segment, offset: older.end.offset, lastIndex: older.end.lastIndex }
+        : undefined
+    missing.push({ firstIndex: (link?.lastIndex ?? 0) + 1, lastIndex: predecessor.lastIndex, before })
+  }
+  for (const range of missing) range.firstIndex = Math.max(range.firstIndex, firstIndex)
+  missing.sort((a, b) => a.firstIndex - b.firstIndex)
+  return { point, firstIndex, lastIndex: point.end.lastIndex, segments: segments.reverse(), missing, truncated: false }
+}
+
+function* missingRanges(
+  { segment, extents, offset, lastIndex }: PlannedSegment,
+  before: number,
+): Generator<MissingRange> {
+  let end = { offset: 0, lastIndex: segment.firstIndex - 1 }
+  for (const extent of extents) {
+    if (extent.start > end.offset)
+      yield { firstIndex: end.lastIndex + 1, lastIndex: extent.firstIndex - 1, before: extent.sequence }
+    end = extent.end
+  }
+  if (end.offset < offset) yield { firstIndex: end.lastIndex + 1, lastIndex, before }
+}
+
+/** Limits a plan to the extents needed up to `lastIndex`. */
+export function truncatePlan(plan: Plan, lastIndex: number): Plan {
+  if (lastIndex >= plan.lastIndex && plan.missing.length === 0) return plan
+  // A segment that starts right after `lastIndex` is kept for its header, which may declare a gap or producer state.
+  const segments = plan.segments.filter(
+    ({ segment, extents }) => segment.firstIndex <= lastIndex + (extents.length > 0 ? 1 : 0),
+  )
+  const last = segments.pop()
+  if (last === undefined) return { ...plan, lastIndex, segments, truncated: true }
+  const extents = last.extents.filter(({ start, firstIndex }) => start === 0 || firstIndex <= lastIndex)
+  segments.push({ ...last, extents, offset: Math.min(last.offset, extents.at(-1)?.end.offset ?? 0) })
+  const isComplete = segments.every(
+    (planned, i) =>
+      isContiguous(planned.extents) &&
+      (planned.extents.at(-1)?.end.offset ?? -1) >= planned.offset &&
+      (i === 0 || planned.segment.predecessor?.id === segments[i - 1]!.segment.id),
+  )
+  // Lost bytes without entries, such as an empty segment, matter too if they precede the end.
+  const missing = plan.missing
+    .filter(({ firstIndex }) => firstIndex <= lastIndex + (isComplete ? 0 : 1))
+    .map(range => ({ ...range, lastIndex: Math.min(range.lastIndex, lastIndex) }))
+  return { ...plan, lastIndex, segments, missing, truncated: true }
+}
+
+export interface Loss extends EntryRange {
+  hole: Hole
+}
+
+/** Attributes the missing ranges of a plan to the holes that caused them. */
+export function lossesInPlan(archive: Archive, { missing }: Plan): Loss[] {
+  if (missing.length === 0) return []
+  const holes = archive.holes()
+  const losses = new Map<string, Loss>()
+  for (const { firstIndex, lastIndex, before } of missing) {
+    const hole = holes.findLast(({ first }) => first <= before) ?? {
+      name: objectName(before - 1),
+      first: before - 1,
+      last: before - 1,
+      kind: 'missing',
+    }
+    losses.set(hole.name, { hole, firstIndex: losses.get(hole.name)?.firstIndex ?? firstIndex, lastIndex })
+  }
+  return [...losses.values()]
+}
+
+/** Estimates the entries in each hole from `first` on, using the headers of the neighboring objects. */
+export async function estimateLosses(archive: Archive, first = 0): Promise<Loss[]> {
+  const header = async (sequence: number) => {
+    const [object] = archive.range(sequence, sequence)
+    return object && (await archive.read(object)).header
+  }
+  const losses: Loss[] = []
+  for (const hole of archive.holes(first)) {
+    const own = await salvageHeader(archive, hole)
+    const next = await header(hole.last + 1)
+    const previous = (await header(hole.first - 1)) ?? losses.at(-1)
+    const firstIndex =
+      previous === undefined
+        ? (archive.markers.at(-1)?.firstIndex ?? (next ?? own)?.originIndex ?? 1)
+        : previous.lastIndex + 1
+    // Without any header, assume that the hole held one entry.
+    losses.push({
+      hole,
+      firstIndex,
+      lastIndex: next === undefined ? (own?.lastIndex ?? firstIndex) : next.firstIndex - 1,
+    })
+  }
+  return losses
+}
+
+async function salvageHeader(archive: Archive, { kind, name, last }: Hole) {
+  const bytes = kind === 'corrupt' ? await archive.client.getPrefix(name, HEADER_BYTES) : undefined
+  try {
+    const header = bytes && decodeHeader(bytes)
+    return header?.last === last ? header : undefined
+  } catch (error) {
+    if (error instanceof CorruptObject) return undefined
+    throw error
+  }
+}
+
+/** Like `estimateLosses()`, but without the entries that were uploaded again later. */
+export async function unrepairedLosses(archive: Archive): Promise<Loss[]> {
+  const losses = await estimateLosses(archive)
+  if (losses.length === 0) return []
+  const extents = (await archive.extents(losses[0]!.hole.last + 1, Infinity)).sort(
+    (a, b) => b.end.lastIndex - a.end.lastIndex,
+  )
+  return losses.flatMap(loss => {
+    // The log deletes its oldest entries first, so a repair covers a suffix of the loss.
+    let { lastIndex } = loss
+    for (const { sequence, firstIndex, end } of extents)
+      if (sequence > loss.hole.last && end.lastIndex >= lastIndex) lastIndex = Math.min(lastIndex, firstIndex - 1)
+    const rest = { ...loss, lastIndex }
+    return loss.lastIndex < loss.firstIndex || hasEntries(rest) ? [rest] : []
+  })
+}

@@ -1,0 +1,378 @@
+/*
+ * A replica applies each restore point in the order that a writer uses, so followers need no special handling:
+ *
+ * 1. Append to existing segments and write new ones under temporary names. fsync them.
+ * 2. Rename the new segments and fsync the directory.
+ * 3. Write and fsync the manifest, then write the watermark. Followers now see the new state.
+ * 4. Delete the segments that the log no longer has, and update the checkpoints.
+ *
+ * Invariant: the manifest refers only to verified, durable bytes. After a crash in any step, the next run keeps the
+ * segments older than the manifest's newest one, downloads the others again and repeats steps 2 to 4.
+ */
+import { EventEmitter } from 'node:events'
+import { resolve } from 'node:path'
+import { openWal } from '../api/open.js'
+import { createFormat } from '../codec/create-format.js'
+import { bytes } from '../codec/encodings/encoding.js'
+import {
+  encodeManifest,
+  encodeWatermark,
+  MANIFEST_MAGIC,
+  type Manifest,
+  WATERMARK_MAGIC,
+} from '../codec/metadata/manifest.js'
+import { WalError } from '../core/errors.js'
+import { resolveOptions } from '../core/options.js'
+import type { Encoding, Wal, WalOptions } from '../core/types.js'
+import { checkArgument, checkOptions, objectWith, rules } from '../core/validate.js'
+import { ioError } from '../file-system/io-error.js'
+import { removeIfExists } from '../file-system/remove-file.js'
+import { syncParentDirectory } from '../file-system/sync-parent.js'
+import { TwoSlotFile } from '../file-system/two-slot-file.js'
+import type { FileSystem } from '../file-system/types.js'
+import { newCopyId } from '../segments/backup/staging-directory.js'
+import { readCatalog, readManifest, readSegmentFile } from '../segments/catalog/load.js'
+import { LOCK_NAME, MANIFEST_NAME, REPLICA_NAME, WATERMARK_NAME } from '../segments/model/name.js'
+import { assertMatches } from '../segments/recovery/open-store.js'
+import { takeLock } from '../segments/writing/lock.js'
+import { onAbort } from '../util/abort.js'
+import { type Clock, systemClock } from '../util/clock.js'
+import { emitIsolated } from '../util/emit.js'
+import { Archive, storeRule } from './archive.js'
+import {
+  assertComplete,
+  createManifest,
+  downloadRules,
+  SegmentDownloader,
+  targetFileSystem,
+  writeCheckpoints,
+} from './download.js'
+import type { RestorePoint } from './object.js'
+import { claimArchive } from './ownership.js'
+import { type Plan, planRestore } from './plan.js'
+import type { ArchiveStore } from './store.js'
+import { wrapStoreError } from './store-client.js'
+import type { ReplicaEvents, ReplicaOptions, ReplicaStats, WalReplica } from './types.js'
+
+const optionRules = {
+  ...downloadRules,
+  pollIntervalMs: rules.duration,
+  logger: objectWith('debug', 'info', 'warn', 'error'),
+}
+
+/**
+ * Keeps `directory` up to date from an archive, and resolves once it has caught up. The directory must be new, empty or
+ * an earlier replica of the same log. It stays locked against writers; read it with `followWal()`. An open replica keeps
+ * the process alive.
+ *
+ * Replication is asynchronous: the replica lags by up to the shipping interval plus the poll interval plus request time.
+ *
+ * @example
+ * const replica = await replicateWal(store, './data/replica')
+ * for await (const entry of (await followWal(replica.directory)).tail()) apply(entry)
+ *
+ * @throws `WAL_MISMATCH` if the directory holds anything else, `WAL_LOCKED`, and the errors of `restoreWal()`
+ */
+export function replicateWal(
+  store: ArchiveStore,
+  directory: string,
+  options: ReplicaOptions = {},
+): Promise<WalReplica> {
+  return startReplica(store, directory, options, systemClock)
+}
+
+/** `replicateWal()` with an injectable clock. */
+export async function startReplica(
+  store: ArchiveStore,
+  directory: string,
+  options: ReplicaOptions,
+  clock: Clock,
+): Promise<WalReplica> {
+  checkArgument('replicateWal()', 'store', store, storeRule)
+  checkArgument('replicateWal()', 'directory', directory, rules.directory)
+  checkOptions('replicateWal()', options, optionRules)
+  const { signal } = options
+  signal?.throwIfAborted()
+  const replica = new Replica(store, resolve(directory), options, clock)
+  const unsubscribe = signal && onAbort(signal, () => void replica.close().catch(() => {}))
+  try {
+    await replica.start()
+    signal?.throwIfAborted()
+    return replica
+  } catch (error) {
+    await replica.close()
+    throw signal?.aborted ? signal.reason : error
+  } finally {
+    unsubscribe?.()
+  }
+}
+
+class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
+  readonly directory: string
+  readonly #options: ReplicaOptions
+  readonly #clock: Clock
+  readonly #fs: FileSystem
+  readonly #archive: Archive
+  readonly #downloader: SegmentDownloader
+  readonly #stop = new AbortController()
+  #lock: { release(): Promise<void> } | undefined
+  #manifest: Manifest | undefined
+  #applied: RestorePoint | undefined
+  #appliedSequence = 0
+  #archivedIndex = 0
+  #upToDateAt = 0
+  #lastError: unknown
+  #queue: Promise<unknown> = Promise.resolve()
+  #cancelTimer = () => {}
+  #closing: Promise<void> | undefined
+
+  constructor(store: ArchiveStore, directory: string, options: ReplicaOptions, clock: Clock) {
+    super()
+    this.directory = directory
+    this.#options = options
+    this.#clock = clock
+    this.#fs = targetFileSystem(options)
+    this.#archive = new Archive(store, {
+      ...options,
+      clock,
+      signal: this.#stop.signal,
+      onRetry: ({ error }) => this.#reportError(error),
+    })
+    this.#downloader = new SegmentDownloader(this.#archive, this.#fs, directory)
+  }
+
+  async start(): Promise<void> {
+    await this.#enqueue(async () => {
+      // Read the archive first, so that a wrong location or key creates nothing.
+      await this.#archive.refresh()
+      await this.#archive.withRetry(() => this.#archive.newestPoint())
+      await this.#openDirectory()
+      await this.#update()
+    })
+    this.#schedule()
+  }
+
+  get status(): WalReplica['status'] {
+    if (this.#stop.signal.aborted) return 'closed'
+    return this.#lastError === undefined ? 'following' : 'waiting'
+  }
+
+  get lastIndex(): number {
+    return this.#applied!.end.lastIndex
+  }
+
+  stats(): ReplicaStats {
+    const { status, lastIndex } = this
+    return {
+      status,
+      lastIndex,
+      at: this.#applied!.time,
+      lagEntries: Math.max(0, this.#archivedIndex - lastIndex),
+      lagMs: this.#clock.monotonic() - this.#upToDateAt,
+      ...(status === 'waiting' && { lastError: this.#lastError }),
+    }
+  }
+
+  sync(): Promise<void> {
+    return this.#enqueue(() => this.#update())
+  }
+
+  async promote<In, Out>(
+    options: WalOptions & { encoding?: Encoding<In, Out> | undefined } = {},
+  ): Promise<Wal<Out, In>> {
+    const { fileSystem, fileMode } = this.#options
+    const walOptions = {
+      fileSystem,
+      fileMode,
+      ...options,
+      encoding: options.encoding ?? (bytes() as Encoding<In, Out>),
+    }
+    // Fencing cannot be undone, so invalid options and an unusable archive must fail first.
+    const { format, encoding } = resolveOptions(walOptions, walOptions.encoding)
+    assertMatches({ directory: this.directory, format, encoding: encoding.name }, this.#manifest!)
+    await this.#enqueue(async () => {
+      await this.#update()
+      const { logId, copyId, firstIndex } = this.#manifest!
+      await claimArchive(this.#archive, {
+        logId,
+        ownerId: copyId!,
+        firstIndex,
+        takeOver: true,
+        continues: async () => false,
+      })
+      // Only after the fence is it certain that the previous owner reports nothing more as shipped.
+      await this.#update()
+      await this.#fs.unlink(`${this.directory}/${REPLICA_NAME}`)
+      await this.#fs.syncDirectory(this.directory)
+      this.#halt()
+    })
+    await this.close()
+    return openWal(this.directory, walOptions)
+  }
+
+  close(): Promise<void> {
+    this.#halt()
+    this.#closing ??= this.#queue.then(async () => {
+      await this.#lock?.release()
+      emitIsolated(this, 'close', [])
+    })
+    return this.#closing
+  }
+
+  #halt(): void {
+    this.#cancelTimer()
+    this.#stop.abort(new WalError('WAL_CLOSED', `The replica in ${this.directory} is closed.`))
+  }
+
+  #schedule(): void {
+    if (this.#stop.signal.aborted) return
+    const poll = () =>
+      this.sync()
+        .catch(error => this.#reportError(error))
+        .finally(() => this.#schedule())
+    this.#cancelTimer = this.#clock.setTimer(() => void poll(), this.#options.pollIntervalMs ?? 1000, {
+      keepAlive: true,
+    })
+  }
+
+  #reportError(error: unknown): void {
+    if (this.#stop.signal.aborted) return
+    this.#lastError = error
+    this.#options.logger?.warn(
+      { directory: this.directory, archive: this.#archive.name, error },
+      'replica update failed, retrying',
+    )
+    emitIsolated(this, 'retry', [{ error }])
+  }
+
+  #enqueue(operation: () => Promise<void>): Promise<void> {
+    const result = this.#queue.then(async () => {
+      this.#stop.signal.throwIfAborted()
+      try {
+        await operation()
+      } catch (error) {
+        this.#archive.forgetErrors()
+        throw ioError('replicating to', this.directory, wrapStoreError(this.#archive.client.store, error))
+      }
+    })
+    this.#queue = result.catch(() => {})
+    return result
+  }
+
+  async #openDirectory(): Promise<void> {
+    const fs = this.#fs
+    const { directory } = this
+    const mismatch = (problem: string) =>
+      new WalError('WAL_MISMATCH', `Cannot replicate to ${directory}: ${problem}. Use a new directory.`)
+    const listReplica = async () => {
+      const names = await fs.list(directory)
+      if (!names.includes(REPLICA_NAME) && names.some(name => name !== LOCK_NAME && name !== 'lost+found'))
+        throw mismatch('it is neither empty nor a replica')
+      return names
+    }
+    if ((await fs.stat(directory)) === undefined) await fs.createDirectory(directory)
+    // Checked before locking too, because locking writes to the directory.
+    await listReplica()
+    this.#lock = await takeLock({ fs, clock: this.#clock, directory, lock: undefined, timeoutMs: 0, signal: undefined })
+    const names = await listReplica()
+    if (!names.includes(REPLICA_NAME)) await (await fs.open(`${directory}/${REPLICA_NAME}`, 'create')).close()
+    await fs.syncDirectory(directory)
+    await syncParentDirectory(fs, directory)
+    if (!names.includes(MANIFEST_NAME)) return
+    this.#manifest = await readManifest(fs, directory)
+    if (this.#manifest.logId !== this.#archive.logId)
+      throw mismatch(`it is a replica of log ${this.#manifest.logId}, not ${this.#archive.logId}`)
+    if (!this.#manifest.backup) throw mismatch('it has been written to since it was a replica')
+  }
+
+  async #update(): Promise<void> {
+    const archive = this.#archive
+    const startedAt = this.#clock.monotonic()
+    await archive.poll()
+    const { lastSequence } = archive
+    if (lastSequence !== this.#appliedSequence) {
+      await this.#publish(await archive.withRetry(() => this.#download(lastSequence)))
+      this.#appliedSequence = lastSequence
+    }
+    this.#upToDateAt = startedAt
+    this.#lastError = undefined
+  }
+
+  async #download(lastSequence: number): Promise<Plan> {
+    const archive = this.#archive
+    const point = await archive.newestPoint(lastSequence)
+    const [hole] = archive.holes(point.sequence + 1)
+    if (hole !== undefined) throw archive.corruptionError(hole)
+    this.#assertNotOlder(point)
+    this.#archivedIndex = point.end.lastIndex
+    const plan = await planRestore(archive, point)
+    assertComplete(archive, plan)
+    const isInitial = this.#applied === undefined
+    if (isInitial && this.#downloader.objects === 0) await this.#adoptSegments(plan)
+    await this.#downloader.download(plan, {
+      hidden: this.#manifest !== undefined,
+      onProgress: isInitial ? this.#options.onProgress : undefined,
+    })
+    return plan
+  }
+
+  /** If the store has lost its newest objects, the replica may hold the only copy of those entries. */
+  #assertNotOlder({ sequence, generation, epochs, end }: RestorePoint): void {
+    const applied = this.#applied
+    const local = this.#manifest
+    if (local === undefined) return
+    const isPrefix =
+      local.epochs.some(({ id }) => id === epochs.at(-1)!.id) && end.lastIndex < local.recoveryPoint.index
+    // A takeover by an older copy also shortens the log, legitimately.
+    if (applied === undefined ? isPrefix && generation === 1 : sequence < applied.sequence) {
+      const message = `The archive ${this.#archive.name} (last index ${end.lastIndex}) is older than the replica in ${this.directory} (last index ${local.recoveryPoint.index}). Check whether the store has lost objects.`
+      throw new WalError('WAL_CORRUPT', message, { kind: 'missing' })
+    }
+  }
+
+  /** Keeps the segment files of an earlier run. */
+  async #adoptSegments({ point, segments }: Plan): Promise<void> {
+    const format = createFormat(point.format, this.#archive.logId)
+    // The initial download fsyncs each file before it creates the next.
+    const newestId = this.#manifest?.newestId ?? (await readCatalog(this.#fs, this.directory)).segments.at(-1)?.id ?? 0
+    for (const planned of segments) {
+      const path = this.#downloader.path(planned)
+      if ((await this.#fs.stat(path)) === undefined) continue
+      try {
+        const { header, fileBytes } = readSegmentFile(this.#fs, path, format)
+        const isComplete = header.id < newestId && fileBytes >= planned.offset
+        if (header.salt === planned.segment.salt) this.#downloader.adopt(planned, isComplete ? planned.offset : 0)
+      } catch (error) {
+        // A file with a torn header is replaced.
+        if (!(error instanceof WalError)) throw error
+      }
+    }
+  }
+
+  async #publish(plan: Plan): Promise<void> {
+    const { point, firstIndex, lastIndex } = plan
+    const { logId } = this.#archive
+    const manifest = createManifest(logId, this.#manifest?.copyId ?? newCopyId(), plan)
+    await this.#writeSlots(MANIFEST_NAME, MANIFEST_MAGIC, encodeManifest(manifest))
+    this.#manifest = manifest
+    await this.#writeSlots(
+      WATERMARK_NAME,
+      WATERMARK_MAGIC,
+      encodeWatermark({ ...manifest.recoveryPoint, logId, epoch: point.epochs.at(-1)! }),
+    )
+    await this.#downloader.removeExcess(plan)
+    await writeCheckpoints(this.#fs, this.directory, logId, point.consumers)
+    const isNew = point.sequence !== this.#applied?.sequence
+    this.#applied = point
+    if (isNew) emitIsolated(this, 'update', [{ firstIndex, lastIndex, at: point.time }])
+  }
+
+  async #writeSlots(name: string, magic: string, payload: Buffer): Promise<void> {
+    const path = `${this.directory}/${name}`
+    const opened = await TwoSlotFile.open(this.#fs, path, magic)
+    if (opened.kind === 'ok') return opened.file.write(payload, { sync: true }).finally(() => opened.file.close())
+    await removeIfExists(this.#fs, path)
+    await (await TwoSlotFile.publish(this.#fs, path, magic, payload)).close()
+    await this.#fs.syncDirectory(this.directory)
+  }
+}

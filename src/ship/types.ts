@@ -1,0 +1,285 @@
+import type { EventEmitter } from 'node:events'
+import type { WalError } from '../core/errors.js'
+import type {
+  Encoding,
+  IndexRange,
+  Logger,
+  Progress,
+  SegmentInfo,
+  Timestamp,
+  WaitOptions,
+  Wal,
+  WalOptions,
+} from '../core/types.js'
+
+/** Returns the 32-byte encryption key with the given id. Results are cached. */
+export type KeySource = (keyId: string) => Uint8Array | Promise<Uint8Array>
+
+/** Options for `shipWal()`. */
+export interface ShipOptions {
+  /** Milliseconds between uploads. Nothing is uploaded while the log is unchanged. @defaultValue 1000 */
+  intervalMs?: number | undefined
+  /**
+   * Makes this log the owner of an archive that another copy of the log owns, and permanently fences that copy. Set it
+   * for a failover only, never in shared configuration. @defaultValue false
+   */
+  takeOver?: boolean | undefined
+  /** Prunes objects that no restore point of the last `maxAgeMs` milliseconds needs. By default nothing is pruned. */
+  retention?: { maxAgeMs: number } | undefined
+  /** Lag in milliseconds above which `health()` fails. @defaultValue 60000, or three intervals if that is longer */
+  maxLagMs?: number | undefined
+  /**
+   * Most bytes that the log's retention keeps because they are not shipped yet. Above it, or above the log's own
+   * `retention.maxHeldBytes`, the shipper fails with `WAL_TRUNCATED`. A follower cannot hold retention.
+   * @defaultValue 8 GiB
+   */
+  maxHeldBytes?: number | undefined
+  /**
+   * Milliseconds for which the log's retention keeps shipped entries, because self-hosted stores may acknowledge a PUT
+   * before they fsync it. @defaultValue 5000
+   */
+  retentionGraceMs?: number | undefined
+  /** `'auto'` selects zstd if available (Node.js 22.15), and Brotli otherwise. @defaultValue 'none' */
+  compression?: 'none' | 'zstd' | 'brotli' | 'auto' | undefined
+  /**
+   * Encrypts objects with AES-256-GCM before upload. `keyId` (1 to 64 bytes) is stored in plain text. After a key
+   * rotation, `key` must still return the earlier keys.
+   */
+  encryption?: { keyId: string; key: KeySource } | undefined
+  /** Most segment bytes per object, from 64 KiB to 1 GiB. A larger commit is not split. @defaultValue 8 MiB */
+  objectMaxBytes?: number | undefined
+  /** Request timeout in milliseconds, extended by one second per 128 KiB. @defaultValue 10000 */
+  requestTimeoutMs?: number | undefined
+  /** Receives retries, lag warnings and failures. @defaultValue the log's logger */
+  logger?: Logger | undefined
+}
+
+/** Events of a {@link WalShipper}. */
+export interface ShipEvents {
+  /** An object was uploaded. `object` is its sequence number. Without new entries, `lastIndex < firstIndex`. */
+  ship: [{ object: number; bytes: number; firstIndex: number; lastIndex: number }]
+  /** A request failed and will be retried after `delayMs`. */
+  retry: [{ call: string; error: unknown; attempt: number; delayMs: number }]
+  /** The log's retention is keeping more bytes for the shipper than before. */
+  held: [{ heldBytes: number; maxHeldBytes: number }]
+  /** These entries were deleted from the log before they were shipped. Shipping continues after them. */
+  gap: [{ firstIndex: number; lastIndex: number }]
+  /** The store denied the deletion of an obsolete object. */
+  retained: [{ object: number; error: unknown }]
+  /** The shipper stopped permanently. The log is not affected. */
+  fail: [{ error: WalError }]
+  close: []
+}
+
+/** Request counts, including retries. */
+export interface StoreRequests {
+  put: number
+  get: number
+  delete: number
+  list: number
+  retried: number
+}
+
+/** Result of {@link WalShipper.stats}. */
+export interface ShipStats {
+  status: WalShipper['status']
+  shippedIndex: number
+  /** Durable entries that are not in the archive yet. */
+  lagEntries: number
+  /** Milliseconds since the archive was last up to date, or 0 if `lagEntries` is 0. */
+  lagMs: number
+  /** Bytes that the log's retention is keeping for the shipper. */
+  heldBytes: number
+  /** Objects uploaded by this shipper, excluding compaction. */
+  objects: number
+  /** Stored size of those objects. */
+  bytes: number
+  /** Segment bytes in those objects, before compression. */
+  segmentBytes: number
+  requests: StoreRequests
+  /** The error of the request being retried. */
+  lastError?: unknown
+}
+
+/** Uploads a log to an archive until it is closed or fails. */
+export interface WalShipper extends EventEmitter<ShipEvents> {
+  /** `'waiting'` while a failed request is being retried. */
+  readonly status: 'shipping' | 'waiting' | 'failed' | 'closed'
+  /** Index of the last entry that can be restored from the archive. */
+  readonly shippedIndex: number
+  /** The error that stopped the shipper. */
+  readonly failure: WalError | undefined
+  /** Resolves once `shippedIndex >= index`. @throws `failure`, or `WAL_CLOSED` */
+  waitForShipped(index: number, options?: WaitOptions): Promise<void>
+  /** Uploads the entries and checkpoints committed before the call. @throws `failure`, or `WAL_CLOSED` */
+  flush(options?: { signal?: AbortSignal | undefined }): Promise<void>
+  /** Resolves once the segment is shipped. Suitable for the log's `retention.archive` option. */
+  readonly archive: (segment: SegmentInfo) => Promise<void>
+  stats(): ShipStats
+  /**
+   * Flushes and stops. The log stays open. Closing the log also closes its shippers.
+   * @throws `WAL_TIMEOUT` if the flush takes longer than `timeoutMs` (default 10000). The shipper still stops.
+   */
+  close(options?: { timeoutMs?: number | undefined }): Promise<void>
+}
+
+/** Options shared by the functions that read an archive. */
+export interface ArchiveOptions {
+  /** Required if the archive is encrypted. */
+  key?: KeySource | undefined
+  /** Most concurrent requests. @defaultValue 6 */
+  concurrency?: number | undefined
+  /** Request timeout in milliseconds, extended by one second per 128 KiB. @defaultValue 10000 */
+  requestTimeoutMs?: number | undefined
+  signal?: AbortSignal | undefined
+}
+
+/** Options for `restoreWal()`. */
+export interface RestoreOptions extends ArchiveOptions {
+  /**
+   * Restores the last state recorded at or before this time on the shipper's clock. Entry timestamps are not used.
+   * Never splits a batch or transaction. Excludes `index`.
+   */
+  at?: Timestamp | undefined
+  /** Restores the current history up to exactly this entry, like `truncateAfter()`, even inside a batch. */
+  index?: number | undefined
+  /**
+   * Skips missing and corrupt objects instead of failing. A loss at the end shortens the log. Any other loss yields a
+   * log with a new id and declared gaps, as `repairWal()` does. @defaultValue false
+   */
+  salvage?: boolean | undefined
+  /** Mode of the created files, regardless of the umask. @defaultValue 0o600 */
+  fileMode?: number | undefined
+  /** Reports downloaded segment bytes. Throwing cancels the restore. */
+  onProgress?: ((progress: Progress) => void) | undefined
+  /** A FileSystem from `walrus-wal/testing`. */
+  fileSystem?: unknown
+}
+
+/** Result of `restoreWal()`. */
+export interface RestoreReport {
+  directory: string
+  firstIndex: number
+  lastIndex: number
+  /** When the restored state was recorded, in Unix milliseconds. With `index`, the time of the newest state. */
+  at: number
+  /** Segment bytes written. */
+  bytes: number
+  /** Objects downloaded. */
+  objects: number
+  /** Entries skipped by `salvage`. */
+  lostRanges: IndexRange[]
+  durationMs: number
+}
+
+/** Options for `verifyArchive()`. */
+export interface VerifyArchiveOptions extends ArchiveOptions {
+  /** Downloads and checksums all data, instead of only object sizes and metadata. @defaultValue false */
+  full?: boolean | undefined
+  /** Reports the stored size of the objects checked. Throwing cancels the verification. */
+  onProgress?: ((progress: Progress) => void) | undefined
+}
+
+/** A missing or corrupt object. */
+export interface ArchiveFinding {
+  kind: 'missing' | 'corrupt'
+  /** Name of the object, or of the first of several consecutive missing objects. */
+  object: string
+  /** The affected entries, if any. */
+  firstIndex?: number
+  lastIndex?: number
+  message: string
+}
+
+/** Result of `verifyArchive()`. */
+export interface ArchiveReport {
+  /** True if there are no findings. */
+  ok: boolean
+  findings: ArchiveFinding[]
+  logId: string
+  /** Starts at 1 and increases with each takeover. */
+  generation: number
+  /** Index range of the newest restore point. */
+  firstIndex: number
+  lastIndex: number
+  /** Times of the oldest and newest restore point, in Unix milliseconds. */
+  oldestAt: number
+  newestAt: number
+  /** True if the oldest objects were deleted other than by pruning, for example by a bucket lifecycle rule. */
+  expired: boolean
+  /** Number and stored size of the retained objects. */
+  objects: number
+  bytes: number
+  /** Archived segments, including those since deleted from the log. */
+  segments: number
+}
+
+/** Options for `pruneArchive()`. */
+export interface PruneOptions extends ArchiveOptions {
+  /** Every moment within this many milliseconds before now stays restorable. */
+  maxAgeMs: number
+  /** Reports what would be deleted and changes nothing. @defaultValue false */
+  dryRun?: boolean | undefined
+}
+
+/** Result of `pruneArchive()`. */
+export interface PruneReport {
+  dryRun: boolean
+  /** Number and stored size of the objects that were, or would be, deleted. */
+  objects: number
+  bytes: number
+  /** Time of the oldest remaining restore point, in Unix milliseconds. */
+  oldestAt: number
+}
+
+/** Options for `replicateWal()`. `signal` and `onProgress` apply to the initial download. */
+export interface ReplicaOptions extends Omit<RestoreOptions, 'at' | 'index' | 'salvage'> {
+  /** Milliseconds between checks for new objects. @defaultValue 1000 */
+  pollIntervalMs?: number | undefined
+  /** Receives retries and failures. */
+  logger?: Logger | undefined
+}
+
+/** Result of {@link WalReplica.stats}. Lag is relative to the archive; add the shipper's lag for the total. */
+export interface ReplicaStats {
+  status: WalReplica['status']
+  lastIndex: number
+  /** When the shipper recorded the replica's current state, in Unix milliseconds. */
+  at: number
+  /** Entries seen in the archive but not applied yet. */
+  lagEntries: number
+  /** Milliseconds since the replica was last known to match the archive. */
+  lagMs: number
+  /** Why the last update failed, while `status` is `'waiting'`. */
+  lastError?: unknown
+}
+
+/** Events of a {@link WalReplica}. */
+export interface ReplicaEvents {
+  /** A new state is durable in the directory. */
+  update: [{ firstIndex: number; lastIndex: number; at: number }]
+  /** An update failed and will be retried at the next poll. */
+  retry: [{ error: unknown }]
+  close: []
+}
+
+/** Keeps a local directory up to date from an archive. Read the directory with `followWal()`. */
+export interface WalReplica extends EventEmitter<ReplicaEvents> {
+  readonly directory: string
+  /** `'waiting'` while updates are failing. The replica retries until it is closed. */
+  readonly status: 'following' | 'waiting' | 'closed'
+  readonly lastIndex: number
+  stats(): ReplicaStats
+  /** Applies everything shipped before the call. @throws the errors of `restoreWal()`, or `WAL_CLOSED` */
+  sync(): Promise<void>
+  /**
+   * Fences the archive's owner, applies everything it shipped, closes the replica and opens the directory with
+   * `openWal(directory, options)`. The returned log owns the archive: pass it to `shipWal()`. Entries that the previous
+   * owner had not shipped are lost.
+   * @throws the errors of `sync()`, after which the call can be repeated, and those of `openWal()`
+   */
+  promote<In, Out>(options: WalOptions & { encoding: Encoding<In, Out> }): Promise<Wal<Out, In>>
+  promote(options?: WalOptions & { encoding?: undefined }): Promise<Wal<Buffer, Uint8Array | string>>
+  /** Stops updating and unlocks the directory. `replicateWal()` resumes from there. */
+  close(): Promise<void>
+}

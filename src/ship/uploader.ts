@@ -1,0 +1,299 @@
+import { isDeepStrictEqual } from 'node:util'
+import { MAX_EPOCHS } from '../codec/metadata/manifest.js'
+import type { Epoch } from '../codec/record/format.js'
+import { lossAt } from '../consumers/position.js'
+import { lowestIndexOf } from '../segments/catalog/links.js'
+import type { FollowView } from '../segments/follower/view.js'
+import type { Segment, SegmentEnd } from '../segments/model/segment.js'
+import type { Clock } from '../util/clock.js'
+import { type Archive, type EntryRange, type ObjectRef, objectRef } from './archive.js'
+import { type LocalLog, ReusableBuffer } from './local-log.js'
+import type { Extent, ObjectInfo, RestorePoint, SegmentRef } from './object.js'
+import { assertNotFenced, fencedError } from './ownership.js'
+import { groupBySegment, isContiguous, survivingIndex } from './plan.js'
+import { Timeline } from './timeline.js'
+
+export interface UploaderConfig {
+  archive: Archive
+  local: LocalLog
+  clock: Clock
+  claim: ObjectInfo
+  objectMaxBytes: number
+  onUpload: (upload: EntryRange & { object: ObjectRef; segmentBytes: number }) => void
+  onGap: (gap: EntryRange) => void
+}
+
+/** How much of a segment is archived, and the sequence number of its first extent. */
+interface ArchivedSegment {
+  base: number
+  end: SegmentEnd
+}
+
+interface PendingObject {
+  info: ObjectInfo
+  extents: Extent[]
+  point: RestorePoint | undefined
+  bytes: Buffer
+}
+
+/** Uploads the difference between a log and an archive that this process has claimed. */
+export class Uploader {
+  readonly timeline: Timeline
+  readonly #config: UploaderConfig
+  /** By segment salt. */
+  #segments = new Map<string, ArchivedSegment>()
+  readonly #lostSegments = new Set<string>()
+  #head: ObjectInfo
+  /** The newest point of this generation. */
+  #point: RestorePoint | undefined
+  #needsPoint = true
+  #gapEnd = 0
+
+  private constructor(config: UploaderConfig) {
+    this.#config = config
+    this.#head = config.claim
+    this.timeline = new Timeline(config.clock, config.claim.time)
+  }
+
+  /** Determines what is already archived. A segment with a missing extent is uploaded again from its start. */
+  static async resume(config: UploaderConfig): Promise<Uploader> {
+    const { archive, local, claim } = config
+    const uploader = new Uploader(config)
+    const point = await archive.withRetry(() => archive.findPoint(claim.last, 'backward'))
+    // Older extents must not be reused, because a delayed prune may still delete them.
+    const groups = groupBySegment(await archive.withRetry(() => archive.extents(point?.base ?? 0, claim.last)))
+    if (point?.generation === claim.generation) uploader.#point = point
+    for (const segment of (await local.view()).segments) {
+      const extents = groups.get(segment.header.salt)
+      if (extents === undefined || !isContiguous(extents)) continue
+      const { generation, end } = extents.at(-1)!
+      // An earlier owner may have continued the same segment differently. The chained commit CRC rules that out.
+      const isIdentical = segment.sealed && end.offset === segment.end.offset && end.commitCrc === segment.end.commitCrc
+      if (generation === claim.generation || isIdentical)
+        uploader.#segments.set(segment.header.salt, { base: extents[0]!.sequence, end })
+    }
+    return uploader
+  }
+
+  /** Shipped entries that the log has truncated since do not count. */
+  shippedIndex(epochs: readonly Epoch[]): number {
+    const point = this.#point
+    return point === undefined ? 0 : Math.min(point.end.lastIndex, survivingIndex(point.epochs.at(-1)!, epochs))
+  }
+
+  /** Lists the archive and schedules the segments that it has lost for another upload. Resolves to their number. */
+  async audit(): Promise<number> {
+    const { archive, claim } = this.#config
+    const expected = [...this.#segments]
+    const { last } = this.#head
+    await archive.refresh()
+    const groups = await archive.withRetry(async () => {
+      const newest = archive.range(last + 1, Infinity).at(-1)
+      if (newest !== undefined && (await archive.read(newest)).header.shipperId !== claim.shipperId)
+        throw fencedError(archive)
+      return groupBySegment(
+        await archive.extents(
+          expected.reduce((min, [, { base }]) => Math.min(min, base), last),
+          last,
+        ),
+      )
+    })
+    for (const [salt, { end }] of expected) {
+      const extents = groups.get(salt) ?? []
+      if (!isContiguous(extents) || (extents.at(-1)?.end.offset ?? 0) < end.offset) this.#lostSegments.add(salt)
+    }
+    if (archive.range(last, last).length === 0) this.#needsPoint = true
+    return this.#lostSegments.size
+  }
+
+  /** Uploads the log's current durable state. With `checkFence`, detects a takeover even if nothing has changed. */
+  async upload(checkFence: boolean): Promise<void> {
+    const { archive, local } = this.#config
+    const { last } = this.#head
+    const view = await local.view()
+    const live = new Set(view.segments.map(({ header }) => header.salt))
+    this.#segments = new Map([...this.#segments].filter(([salt]) => live.has(salt) && !this.#lostSegments.has(salt)))
+    this.#lostSegments.clear()
+    this.#reportGap(view)
+
+    // The next object is prepared during the upload of the current one, but never sent before that one is stored.
+    const objects = this.#buildObjects(view)
+    for (let next = await objects.next(); !next.done; ) {
+      const [stored, following] = await Promise.allSettled([this.#store(next.value), objects.next()])
+      if (stored.status === 'rejected') throw stored.reason
+      if (following.status === 'rejected') throw following.reason
+      next = following.value
+    }
+    if (checkFence && this.#head.last === last) await assertNotFenced(archive, last)
+  }
+
+  async #store({ info, extents, point, bytes }: PendingObject): Promise<void> {
+    const { archive, onUpload } = this.#config
+    const object = objectRef(info.first, info.last, bytes.length)
+    if (!(await archive.client.create(object.name, bytes))) throw fencedError(archive)
+    // The response may have been delayed past a takeover by a copy that lacks these entries.
+    await assertNotFenced(archive, info.last)
+    this.#head = info
+    for (const extent of extents) track(this.#segments, extent)
+    this.#point = point ?? this.#point
+    if (point?.partial === false) {
+      this.timeline.advance(point)
+      this.#needsPoint = false
+    }
+    onUpload({ object, firstIndex: info.firstIndex, lastIndex: info.lastIndex, segmentBytes: payloadBytes(extents) })
+  }
+
+  /** Yields the objects that bring the archive up to `view`. The last one holds the complete restore point. */
+  async *#buildObjects(view: FollowView): AsyncGenerator<PendingObject, void> {
+    const { archive, local, objectMaxBytes, claim } = this.#config
+    const time = this.timeline.now()
+    const epoch = view.epochs.at(-1)!
+    const archived = new Map(this.#segments)
+    const shippedIndex = this.shippedIndex(view.epochs)
+    const target = new ReusableBuffer()
+    const outputs = [new ReusableBuffer(), new ReusableBuffer()]
+    const { retried } = archive.client.requests
+    let info = this.#head
+    let extents: Extent[] = []
+    let base = Infinity
+
+    const pointAfter = (slot: number, partial: boolean) => {
+      const { end } = archived.get(view.segments[slot]!.header.salt)!
+      return this.#createPoint(view, slot, { base, sequence: info.last + 1, time, partial, end })
+    }
+    const finishObject = async (point: RestorePoint | undefined): Promise<PendingObject> => {
+      const sequence = info.last + 1
+      const lastIndex = point?.end.lastIndex ?? Math.max(info.lastIndex, extents.at(-1)!.end.lastIndex)
+      info = {
+        ...info,
+        first: sequence,
+        last: sequence,
+        time: point?.time ?? info.time,
+        firstIndex: info.lastIndex + 1,
+        lastIndex,
+      }
+      // A request that timed out may still be reading its buffer.
+      const reuse = archive.client.store.releasesBuffer && archive.client.requests.retried === retried
+      const allocate = reuse ? (size: number) => outputs[sequence % 2]!.resize(size) : undefined
+      const bytes = await archive.codec.encode(
+        info,
+        { extents, points: point ? [point] : [] },
+        target.resize(payloadBytes(extents)),
+        allocate,
+      )
+      const object = { info, extents, point, bytes }
+      extents = []
+      return object
+    }
+
+    let targetOffset = 0
+    let lastSlot = 0
+    for (const [slot, segment] of view.segments.entries()) {
+      for (;;) {
+        const known = archived.get(segment.header.salt)
+        base = Math.min(base, known?.base ?? Infinity)
+        const start = known?.end.offset ?? 0
+        if (start >= segment.end.offset) break
+        const maxBytes = objectMaxBytes - targetOffset
+        const isFull = maxBytes <= 0 || (extents.length > 0 && lastSlot === slot)
+        const end = isFull
+          ? undefined
+          : await local.readCommits(segment, known?.end, { target, targetOffset, maxBytes })
+        if (end === undefined || (extents.length > 0 && end.offset - start > maxBytes)) {
+          // A backlog becomes restorable as it is uploaded, wherever the prefix so far is a valid log.
+          const { lastIndex } = extents.at(-1)!.end
+          const isValid =
+            lastIndex >= Math.max(shippedIndex + 1, epoch.startIndex, view.firstIndex) &&
+            lastIndex <= view.segments[lastSlot]!.lastIndex
+          yield finishObject(isValid ? await pointAfter(lastSlot, true) : undefined)
+          targetOffset = 0
+          continue
+        }
+        const firstIndex = known === undefined ? segment.firstIndex : known.end.lastIndex + 1
+        const extent = {
+          segment: segmentRef(view, slot),
+          sequence: info.last + 1,
+          generation: claim.generation,
+          epoch,
+          start,
+          firstIndex,
+          end,
+        }
+        extents.push(extent)
+        track(archived, extent)
+        targetOffset += end.offset - start
+        lastSlot = slot
+      }
+    }
+    const point = await pointAfter(view.segments.length - 1, false)
+    if (extents.length > 0 || this.#needsPoint || !isSameState(point, this.#point!))
+      yield finishObject(this.timeline.annotate(point, lowestIndexOf(view.segments[0]!)))
+  }
+
+  async #createPoint(
+    view: FollowView,
+    slot: number,
+    fields: Pick<RestorePoint, 'base' | 'sequence' | 'time' | 'partial' | 'end'>,
+  ): Promise<RestorePoint> {
+    const { local, claim } = this.#config
+    const { lastIndex, offset } = fields.end
+    const previous = new Map(this.#point?.consumers)
+    const consumers: RestorePoint['consumers'] = []
+    for (const [name, current] of await local.checkpoints(claim.logId)) {
+      // A checkpoint is archived only with its entries, unless they were truncated: that consumer must fail on resume.
+      const isReady =
+        current !== undefined && (current.index <= lastIndex || lossAt(current, view.epochs) !== undefined)
+      const position = isReady ? current : previous.get(name)
+      if (position !== undefined) consumers.push([name, position])
+    }
+    return {
+      ...fields,
+      generation: claim.generation,
+      format: view.manifest.format,
+      encoding: view.manifest.encoding,
+      firstIndex: Math.min(view.firstIndex, lastIndex + 1),
+      segment: segmentRef(view, slot),
+      tailCrc: await local.tailCrc(view.segments[slot]!, offset),
+      epochs: view.epochs.slice(-MAX_EPOCHS),
+      consumers,
+      samples: [],
+      changedAt: 0,
+    }
+  }
+
+  #reportGap({ segments, epochs }: FollowView): void {
+    const { salt, predecessor } = segments[0]!.header
+    if (this.#point === undefined || predecessor === undefined || this.#segments.has(salt)) return
+    const gap = { firstIndex: this.shippedIndex(epochs) + 1, lastIndex: predecessor.lastIndex }
+    if (gap.lastIndex < gap.firstIndex || gap.lastIndex === this.#gapEnd) return
+    this.#gapEnd = gap.lastIndex
+    this.#config.onGap(gap)
+  }
+}
+
+function track(segments: Map<string, ArchivedSegment>, { segment, sequence, end }: Extent): void {
+  segments.set(segment.salt, { base: segments.get(segment.salt)?.base ?? sequence, end })
+}
+
+function payloadBytes(extents: readonly Extent[]): number {
+  return extents.reduce((sum, { start, end }) => sum + end.offset - start, 0)
+}
+
+function isSameState(a: RestorePoint, b: RestorePoint): boolean {
+  return (['partial', 'firstIndex', 'segment', 'end', 'epochs', 'consumers'] as const).every(field =>
+    isDeepStrictEqual(a[field], b[field]),
+  )
+}
+
+function segmentRef({ segments }: FollowView, slot: number): SegmentRef {
+  const segment: Segment = segments[slot]!
+  const { id, salt, firstIndex, predecessor } = segment.header
+  const link = predecessor && {
+    id: predecessor.id,
+    salt: segments[slot - 1]?.header.salt ?? null,
+    offset: predecessor.endOffset,
+    lastIndex: predecessor.lastIndex,
+    commitCrc: predecessor.commitCrc,
+  }
+  return { id, salt, firstIndex, lowestIndex: lowestIndexOf(segment), predecessor: link ?? null }
+}

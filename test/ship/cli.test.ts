@@ -1,0 +1,97 @@
+import { spawn, spawnSync } from 'node:child_process'
+import { once } from 'node:events'
+import { appendFileSync, readdirSync, writeFileSync } from 'node:fs'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { openWal, text } from '../../src/index.js'
+import { fileContents, indexes, useWorkingDirectory, walrus } from '../cli/in-process.js'
+import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+
+async function succeeds(command: string, input = ''): Promise<string> {
+  const { status, out, err } = await walrus(command, input)
+  expect(status, err).toBe(0)
+  return out
+}
+
+async function fails(command: string, expected: string): Promise<void> {
+  expect(await walrus(command)).toMatchObject({ status: 1, err: expect.stringContaining(expected) })
+}
+
+describe('archive commands', () => {
+  useWorkingDirectory()
+
+  it('ship, verify, restore and take over an encrypted archive', async () => {
+    writeFileSync('key', 'ab'.repeat(32))
+    await succeeds('append log', 'a\nb\nc\n')
+    await succeeds('ship log archive --once --key-file key')
+    await succeeds('verify-archive archive --key-file key')
+    await fails('restore archive copy', 'WAL_MISMATCH')
+    await succeeds('restore archive copy --key-file key --index 2')
+    expect(await indexes('cat copy')).toEqual([1, 2])
+    await fails('ship copy archive --once --key-file key', 'WAL_FENCED')
+    await succeeds('ship copy archive --once --key-file key --take-over')
+    await fails('ship log archive --once --key-file key --take-over', 'WAL_FENCED')
+    appendFileSync(`archive/objects/${readdirSync('archive/objects').sort()[1]}`, '!')
+    expect((await walrus('verify-archive archive --key-file key')).status).toBe(3)
+  })
+
+  it('prune deletes nothing with --dry-run', async () => {
+    await succeeds('append log', 'a\n')
+    await succeeds('ship log archive --once')
+    const wal = await openWal('log', { encoding: text() })
+    await wal.reset(5)
+    await wal.close()
+    await succeeds('ship log archive --once')
+    const before = fileContents()
+    expect(JSON.parse(await succeeds('prune archive --max-age 1ms --dry-run --json'))).toMatchObject({ objects: 1 })
+    expect(fileContents()).toEqual(before)
+    await succeeds('prune archive --max-age 1ms')
+    expect(readdirSync('archive/objects')).toHaveLength(3)
+  })
+
+  it('ship --once uploads every acknowledged entry of a killed writer', async () => {
+    assertBuildIsFresh()
+    const writer = `require(${JSON.stringify(fromRoot('dist/index.cjs'))}).openWal('log').then(async wal => {
+      for (let i = 0; i < 200; i++) await wal.append('order')
+      process.kill(process.pid, 'SIGKILL')
+    })`
+    spawnSync(process.execPath, ['-e', writer])
+    await succeeds('ship log archive --once')
+    expect(JSON.parse(await succeeds('verify-archive archive --json'))).toMatchObject({ lastIndex: 200 })
+  })
+
+  it('ship --once times out if the endpoint is down', async () => {
+    vi.stubEnv('AWS_ACCESS_KEY_ID', 'id').stubEnv('AWS_SECRET_ACCESS_KEY', 'secret')
+    onTestFinished(() => void vi.unstubAllEnvs())
+    await succeeds('append log', 'a\n')
+    await fails('ship log s3://bucket/log --endpoint http://127.0.0.1:1 --once --timeout 500ms', 'WAL_TIMEOUT')
+  })
+
+  it('restore --follow keeps up, and --promote resumes after it is killed', async () => {
+    assertBuildIsFresh()
+    const ship = () => succeeds('append log', 'a\n').then(() => succeeds('ship log archive --once'))
+    await ship()
+    const args = [fromRoot('dist/cli/walrus.cjs'), ...'restore archive replica --follow --interval 20'.split(' ')]
+    const child = spawn(process.execPath, args)
+    onTestFinished(() => void child.kill('SIGKILL'))
+    await once(child.stderr, 'data')
+    await ship()
+    await expect.poll(() => indexes('cat replica'), { timeout: 20_000 }).toEqual([1, 2])
+    child.kill('SIGKILL')
+    await once(child, 'exit')
+    await ship()
+    await succeeds('restore archive replica --promote')
+    expect(await indexes('cat replica')).toEqual([1, 2, 3])
+    await succeeds('ship replica archive --once')
+  })
+
+  it.each([
+    ['ship log archive --once --interval 5', '--interval'],
+    ['ship log archive --timeout 5s', '--timeout'],
+    ['ship log archive --key-id a', '--key-id'],
+    ['ship log archive --region x', '--region'],
+    ['prune archive --max-age 7', '--max-age'],
+    ['restore archive log --follow --index 1', '--index'],
+    ['restore archive log --interval 5', '--interval'],
+    ['restore backup log --key-file key', '--key-file'],
+  ])('reject "%s"', fails)
+})

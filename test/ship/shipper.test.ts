@@ -1,0 +1,235 @@
+import { randomBytes } from 'node:crypto'
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import { once } from 'node:events'
+import { setImmediate, setTimeout } from 'node:timers/promises'
+import promClient from 'prom-client'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { resize } from '../../src/core/tuning.js'
+import { health } from '../../src/index.js'
+import { StoreError, verifyArchive } from '../../src/ship/index.js'
+import { exportTo } from '../../src/telemetry/prometheus.js'
+import { ArchiveFixture, expectSameLog, fill, readAll, shipEach, shippedLog, unreachable } from './fixture.js'
+
+const objectMaxBytes = 64 << 10
+
+describe('shipWal', () => {
+  it.each(['binary', 'ndjson'] as const)('ships commits larger than a read window or an object (%s)', async format => {
+    onTestFinished(resize({ windowBytes: 4 << 10 }))
+    const { fixture, wal, shipper } = await shippedLog({ format }, { objectMaxBytes })
+    for (const [count, bytes] of [
+      [3, 100],
+      [100, 1000],
+      [1, 58_000],
+      [1, 9000],
+      [2, 100_000],
+      [1, 65_200],
+      [40, 10],
+    ] as const) {
+      await fill(wal, count, bytes)
+      await wal.append('with metadata', { headers: { source: 'test' }, term: wal.lastIndex })
+      if (count === 1) await wal.rotate()
+    }
+    await shipper.flush()
+    await expectSameLog(await fixture.restored(), wal)
+  })
+
+  it.each(['binary', 'ndjson'] as const)(
+    'resumes after restarts without uploading anything twice (%s)',
+    async format => {
+      const fixture = new ArchiveFixture()
+      let uploaded = 0
+      for (let run = 0; run < 4; run++) {
+        const wal = await fixture.open({ directory: '/log', format })
+        await fill(wal, 3, 5000 + run)
+        const shipper = await fixture.ship(wal)
+        uploaded += shipper.stats().segmentBytes
+        expect(uploaded).toBe(wal.stats().usedBytes)
+        await expectSameLog(await fixture.restored(), wal)
+        fixture.kill(shipper)
+        await wal.close()
+      }
+    },
+  )
+
+  it('makes a backlog restorable while it is being uploaded', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog({}, { objectMaxBytes })
+    for (let i = 0; i < 30; i++) await fill(wal, 1, 10_000)
+    store.before = () => shipper.shippedIndex > 10 && unreachable()
+    shipper.flush().catch(() => {})
+    await once(shipper, 'retry')
+    expect(await readAll(await fixture.restored())).toEqual((await readAll(wal)).slice(0, shipper.shippedIndex))
+    for (const { length } of store.objects.values()) expect(length).toBeLessThan(objectMaxBytes + 2000)
+  })
+
+  it('sends one PUT per interval, and no request while idle', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog({}, { intervalMs: 1000 })
+    const idle = { ...store.counts }
+    await fixture.advanceUntil(() => fixture.clock.monotonic() > 5000)
+    expect(store.counts).toEqual(idle)
+    for (let i = 0; i < 5; i++) await fill(wal, 1)
+    await fixture.drive(shipper.waitForShipped(5))
+    expect(store.counts).toMatchObject({ put: idle.put + 1, list: idle.list })
+  })
+
+  it.each(['none', 'brotli', 'auto'] as const)(
+    'encrypts, and supports key rotation (compression %s)',
+    async compression => {
+      const keys: Record<string, Buffer> = { a: randomBytes(32), b: randomBytes(32) }
+      const key = (id: string) => keys[id]!
+      const { fixture, wal, shipper, store } = await shippedLog({}, { compression, encryption: { keyId: 'a', key } })
+      await shipEach(wal, shipper, 5)
+      await expect(fixture.ship(wal)).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
+      await shipper.close()
+      await shipEach(wal, await fixture.ship(wal, { compression, encryption: { keyId: 'b', key } }), 30)
+      for (const bytes of store.objects.values()) expect(bytes.includes('xxxxxxxxxx')).toBe(false)
+      await expectSameLog(await fixture.restored({ key }), wal)
+      for (const options of [{}, { key: () => randomBytes(32) }])
+        await expect(fixture.restore(options)).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
+    },
+  )
+
+  it('ships the rest when the log closes', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await fill(wal, 5)
+    await Promise.all([once(shipper, 'close'), wal.close()])
+    expect(await fixture.restore()).toMatchObject({ lastIndex: 5 })
+  })
+
+  it('does not count entries that replaced shipped ones as shipped', async () => {
+    const { wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 5)
+    const truncation = wal.truncateAfter(2)
+    const waiting = shipper.waitForShipped(5).catch(error => error)
+    await truncation
+    await fill(wal, 2)
+    expect(shipper.shippedIndex).toBe(2)
+    await shipper.close()
+    expect(await waiting).toMatchObject({ code: 'WAL_CLOSED' })
+  })
+
+  it('reports entries deleted before they were shipped, and continues', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 2)
+    await fill(wal, 5)
+    await wal.rotate()
+    await fill(wal, 5)
+    await wal.truncateBefore(8)
+    const [gap] = await Promise.all([once(shipper, 'gap'), shipper.flush()])
+    expect(gap).toEqual([{ firstIndex: 3, lastIndex: 7 }])
+    await expectSameLog(await fixture.restored(), wal)
+  })
+
+  it('publishes diagnostics and metrics until it is closed', async () => {
+    const { wal, shipper } = await shippedLog()
+    const listener = vi.fn()
+    subscribe('walrus:ship', listener)
+    const registry = new promClient.Registry()
+    onTestFinished(exportTo(wal, registry, promClient))
+    await shipEach(wal, shipper, 1)
+    unsubscribe('walrus:ship', listener)
+    expect(listener.mock.calls).toMatchObject([
+      [{ directory: wal.directory, firstIndex: 1, lastIndex: 1 }, 'walrus:ship'],
+    ])
+    expect(await registry.metrics()).toMatch(/walrus_shipper_shipped_index{.*} 1\n/)
+    await Promise.all([once(shipper, 'close'), shipper.close()])
+    expect(await registry.metrics()).not.toContain('walrus_shipper_shipped_index{')
+  })
+})
+
+describe('shipping failures', () => {
+  it.each(['before', 'after'] as const)('retries requests that fail %s taking effect', async hook => {
+    const fixture = new ArchiveFixture()
+    const failed = new Set<string>()
+    fixture.store.isExclusive = false
+    fixture.store[hook] = ({ kind, name }) => !failed.has(kind + name) && failed.add(kind + name) && unreachable()
+    const wal = await fixture.open()
+    const shipper = await fixture.ship(wal)
+    await fixture.drive(shipEach(wal, shipper, 40))
+    await expectSameLog(await fixture.restored(), wal)
+  })
+
+  it.each(['unknown', 'full', 'refused', 'misconfigured'] as const)(
+    'reports %s errors in health() and the logger, then recovers',
+    async kind => {
+      const logger = { debug() {}, info() {}, warn: vi.fn(), error() {} }
+      const { fixture, wal, shipper, store } = await shippedLog({ logger })
+      store.before = () => Promise.reject(new StoreError(kind, 'injected'))
+      const flushed = shipEach(wal, shipper, 1)
+      await fixture.advanceUntil(() => logger.warn.mock.calls.length > 9)
+      expect(health(wal).ok).toBe(false)
+      expect(shipper.stats()).toMatchObject({ status: 'waiting', lagEntries: 1, lastError: { kind } })
+      store.before = undefined
+      await fixture.drive(flushed)
+      expect(health(wal).ok).toBe(true)
+    },
+  )
+
+  it('reports lag while a request hangs, and retries it after the timeout', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog({}, { maxLagMs: 2000 })
+    store.before = () => new Promise(() => {})
+    const flushed = shipEach(wal, shipper, 1)
+    await fixture.advanceUntil(() => fixture.clock.monotonic() > 8000)
+    expect(health(wal).ok).toBe(false)
+    store.before = undefined
+    await fixture.drive(flushed)
+    expect(health(wal).ok).toBe(true)
+  })
+
+  it('rejects close() after the timeout, and the next shipper resumes', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog()
+    store.before = unreachable
+    await fill(wal, 3)
+    await expect(fixture.drive(shipper.close())).rejects.toMatchObject({ code: 'WAL_TIMEOUT' })
+    await fixture.ship(wal, {}, fixture.connect())
+    await expectSameLog(await fixture.restored(), wal)
+  })
+
+  it('stops instead of uploading corrupt bytes', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog()
+    await fill(wal, 3, 100)
+    const { path, bytes } = (await wal.rotate())!
+    const file = await fixture.fs.open(path, 'write')
+    await file.write(Buffer.from('!'), 0, 1, bytes - 30)
+    await file.close()
+    await expect(fixture.drive(shipper.flush())).rejects.toMatchObject({ code: 'WAL_CORRUPT', segment: path })
+    expect(await verifyArchive(store)).toMatchObject({ ok: true, lastIndex: 0 })
+  })
+})
+
+describe('the retention hold', () => {
+  const logOptions = { segmentMaxBytes: 16 << 10, retention: { maxSegments: 1, holdForConsumers: false } }
+
+  it('keeps entries until they are shipped and the grace period has passed', async () => {
+    const { fixture, wal, shipper } = await shippedLog(logOptions)
+    for (let i = 0; i < 4; i++) await fill(wal, 1, 10_000)
+    await Promise.all([shipper.archive(wal.segments()[0]!), shipper.flush()])
+    await fill(wal, 1, 10_000)
+    await setImmediate()
+    expect(wal.firstIndex).toBe(1)
+    fixture.clock.advance(5000)
+    await wal.rotate()
+    await expect.poll(() => wal.firstIndex).toBe(5)
+  })
+
+  it('applies while the encryption key is being fetched', async () => {
+    const fixture = new ArchiveFixture()
+    const wal = await fixture.open(logOptions)
+    const key = async () => {
+      for (let i = 0; i < 4; i++) await fill(wal, 1, 10_000)
+      return setTimeout(20, Buffer.alloc(32))
+    }
+    await fixture.ship(wal, { encryption: { keyId: 'a', key } })
+    expect(wal.firstIndex).toBe(1)
+  })
+
+  it('fails the shipper above maxHeldBytes, and a new shipper restores health', async () => {
+    const { fixture, wal, shipper } = await shippedLog(logOptions, { maxHeldBytes: 40_000 })
+    for (let i = 0; i < 10; i++) await fill(wal, 1, 10_000)
+    await expect.poll(() => wal.segments().length).toBe(1)
+    expect(shipper.failure).toMatchObject({ code: 'WAL_TRUNCATED', lost: 'before' })
+    expect(health(wal).ok).toBe(false)
+    await fixture.ship(wal)
+    expect(health(wal).ok).toBe(true)
+    await expectSameLog(await fixture.restored(), wal)
+  })
+})
