@@ -2,42 +2,42 @@ import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { lockOwnerText, readLockOwner } from '../../src/file-system/lock-text.js'
 import type { File, FileSystem } from '../../src/file-system/types.js'
 
-/** A WebAssembly memory starts at a page; nothing else in Node is sure to. @types/node has no name for it. */
+/** WebAssembly memory is the only page-aligned allocation in Node. @types/node does not declare it. */
 function alignedBuffer(): Buffer {
   type Memory = new (size: { initial: number; maximum: number }) => { buffer: ArrayBuffer }
   const { Memory } = Reflect.get(globalThis, 'WebAssembly') as { Memory: Memory }
   return Buffer.from(new Memory({ initial: 1, maximum: 1 }).buffer)
 }
 
-/** Where a file system is tried out: an empty directory of it. */
-export interface Scene {
+/** A file system under test, with an empty directory. */
+export interface Fixture {
   fs: FileSystem
   directory: string
-  /** Puts something that is neither file nor directory there. */
+  /** Creates something that is neither a file nor a directory. */
   placeOther(path: string): Promise<void>
   tearDown(): Promise<void>
 }
 
-/** The lawful differences. */
+/** Behavior that may differ between implementations. */
 export interface Supports {
   direct: boolean
-  /** Bytes on their way to and from the disk pass through memory that is aligned. */
+  /** True if unaligned buffers are copied through aligned memory. */
   aligns?: boolean
 }
 
-/** What every FileSystem must do; run by each implementation's own test file. */
-export function fileSystemConformance(name: string, supports: Supports, setUp: () => Promise<Scene>): void {
-  describe(`${name} keeps the contract of FileSystem`, () => {
-    let scene: Scene
+/** The contract of FileSystem. Each implementation's test file runs it. */
+export function fileSystemConformance(name: string, supports: Supports, setUp: () => Promise<Fixture>): void {
+  describe(`FileSystem contract: ${name}`, () => {
+    let fixture: Fixture
     let fs: FileSystem
-    const at = (file: string) => `${scene.directory}/${file}`
+    const at = (file: string) => `${fixture.directory}/${file}`
     const bytes = (text: string) => Buffer.from(text)
 
     beforeEach(async () => {
-      scene = await setUp()
-      fs = scene.fs
+      fixture = await setUp()
+      fs = fixture.fs
     })
-    afterEach(() => scene.tearDown())
+    afterEach(() => fixture.tearDown())
 
     async function created(file: string, text = ''): Promise<File> {
       const handle = await fs.open(at(file), 'create')
@@ -45,31 +45,31 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       return handle
     }
 
-    async function textOf(file: File): Promise<string> {
+    async function readText(file: File): Promise<string> {
       const buffer = Buffer.alloc(100)
       return buffer.toString('utf8', 0, await file.read(buffer, 0, 100, 0))
     }
 
     async function textAt(path: string): Promise<string> {
       const file = await fs.open(path, 'read')
-      const text = await textOf(file)
+      const text = await readText(file)
       await file.close()
       return text
     }
 
-    test('what was written is read back, from any place into any place', async () => {
+    test('reads and writes at any buffer offset and file position', async () => {
       const file = await created('a', 'hello world')
       const buffer = Buffer.from('..........')
       expect(await file.read(buffer, 2, 5, 6)).toBe(5)
       expect(buffer.toString()).toBe('..world...')
       expect(await file.write(bytes('xxEARTHxx'), 2, 5, 6)).toBe(5)
       await file.sync()
-      expect(await textOf(file)).toBe('hello EARTH')
+      expect(await readText(file)).toBe('hello EARTH')
       expect(await file.size()).toBe(11)
       await file.close()
     })
 
-    test('reading stops at the end of the file', async () => {
+    test('stops reading at the end of the file', async () => {
       const file = await created('a', 'abc')
       const buffer = Buffer.alloc(10)
       expect(await file.read(buffer, 0, 10, 1)).toBe(2)
@@ -78,22 +78,22 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       await file.close()
     })
 
-    test('several buffers are written one behind the other', async () => {
+    test('writes several buffers consecutively', async () => {
       const file = await created('a', '0123456789')
       expect(await file.writev?.([bytes('ab'), bytes(''), bytes('cde')], 3)).toBe(5)
-      expect(await textOf(file)).toBe('012abcde89')
+      expect(await readText(file)).toBe('012abcde89')
       await file.close()
       await expect(file.writev?.([bytes('x')], 0)).rejects.toMatchObject({ code: 'EBADF' })
     })
 
-    test('a write of nothing changes nothing', async () => {
+    test('does not extend the file for an empty write', async () => {
       const file = await created('a')
       expect(await file.write(bytes(''), 0, 0, 100)).toBe(0)
       expect(await file.size()).toBe(0)
       await file.close()
     })
 
-    test('a hole reads as zeros', async () => {
+    test('reads a hole as zeros', async () => {
       const file = await created('a', 'abc')
       await file.write(bytes('z'), 0, 1, 10_000)
       expect(await file.size()).toBe(10_001)
@@ -104,16 +104,16 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       await file.close()
     })
 
-    test('truncate shortens, and lengthens with zeros', async () => {
+    test('shortens or zero-extends a file with truncate', async () => {
       const file = await created('a', 'abcdef')
       await file.truncate(2)
-      expect(await textOf(file)).toBe('ab')
+      expect(await readText(file)).toBe('ab')
       await file.truncate(4)
-      expect(await textOf(file)).toBe('ab\0\0')
+      expect(await readText(file)).toBe('ab\0\0')
       await file.close()
     })
 
-    test('openSync and readSync read what the asynchronous calls wrote', async () => {
+    test('reads asynchronous writes with openSync and readSync', async () => {
       const file = await created('a', 'abc')
       const reader = fs.openSync(at('a'))
       const buffer = Buffer.alloc(3)
@@ -124,19 +124,19 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       await reader.close()
       await file.close()
       expect(() => fs.openSync(at('missing'))).toThrow(expect.objectContaining({ code: 'ENOENT' }))
-      expect(() => fs.openSync(scene.directory)).toThrow(expect.objectContaining({ code: 'EISDIR' }))
+      expect(() => fs.openSync(fixture.directory)).toThrow(expect.objectContaining({ code: 'EISDIR' }))
     })
 
-    test('blocking calls write, sync and truncate at once, and refuse what is closed or open for reading', async () => {
+    test('applies blocking calls immediately and rejects them on closed or read-only files', async () => {
       const file = await created('a', 'abcdef')
       expect(file.writeSync!(bytes('xYZx'), 1, 2, 2)).toBe(2)
       expect(file.writevSync!([bytes('12'), bytes('345')], 6)).toBe(5)
       file.syncSync!()
-      expect(await textOf(file)).toBe('abYZef12345')
+      expect(await readText(file)).toBe('abYZef12345')
       file.truncateSync!(3)
-      expect(await textOf(file)).toBe('abY')
+      expect(await readText(file)).toBe('abY')
       const again = fs.openSync(at('a'), 'write')
-      expect([again.writeSync!(bytes('q'), 0, 1, 0), await textOf(file)]).toEqual([1, 'qbY'])
+      expect([again.writeSync!(bytes('q'), 0, 1, 0), await readText(file)]).toEqual([1, 'qbY'])
       again.closeSync()
       const reader = fs.openSync(at('a'))
       expect(() => reader.writeSync!(bytes('q'), 0, 1, 0)).toThrow(expect.objectContaining({ code: 'EBADF' }))
@@ -153,14 +153,14 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       expect(() => fs.openSync(at('missing'), 'write')).toThrow(expect.objectContaining({ code: 'ENOENT' }))
     })
 
-    test('identifySync answers as identify does', async () => {
+    test('returns the same result from identifySync and identify', async () => {
       const file = await created('a', 'abc')
-      const paths = [at('a'), at('missing'), `${at('a')}/below`, scene.directory]
+      const paths = [at('a'), at('missing'), `${at('a')}/below`, fixture.directory]
       expect(fs.identifySync!(paths)).toEqual(await fs.identify!(paths))
       await file.close()
     })
 
-    test('create wants a new name, read and write an existing one', async () => {
+    test('requires a new path for create and an existing one for read and write', async () => {
       await (await created('a', 'old')).close()
       await expect(fs.open(at('a'), 'create')).rejects.toMatchObject({ code: 'EEXIST', errno: -17 })
       await expect(fs.open(at('b'), 'read')).rejects.toMatchObject({ code: 'ENOENT', errno: -2 })
@@ -174,7 +174,7 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       expect(await textAt(at('a'))).toBe('new')
     })
 
-    test('a file opened to read cannot be written', async () => {
+    test('rejects writes to a read-only file', async () => {
       await (await created('a', 'abc')).close()
       const file = await fs.open(at('a'), 'read')
       await expect(file.write(bytes('x'), 0, 1, 0)).rejects.toMatchObject({ code: 'EBADF' })
@@ -183,31 +183,31 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       expect(await textAt(at('a'))).toBe('abc')
     })
 
-    test('nothing but a regular file is opened', async () => {
-      await scene.placeOther(at('link'))
+    test('opens only regular files', async () => {
+      await fixture.placeOther(at('link'))
       await expect(fs.open(at('link'), 'read')).rejects.toMatchObject({ code: 'ELOOP' })
       await expect(fs.open(at('link'), 'write')).rejects.toMatchObject({ code: 'ELOOP' })
       await expect(fs.open(at('link'), 'create')).rejects.toMatchObject({ code: 'EEXIST' })
-      await expect(fs.open(scene.directory, 'read')).rejects.toMatchObject({ code: 'EISDIR' })
-      await expect(fs.open(scene.directory, 'write')).rejects.toMatchObject({ code: 'EISDIR' })
+      await expect(fs.open(fixture.directory, 'read')).rejects.toMatchObject({ code: 'EISDIR' })
+      await expect(fs.open(fixture.directory, 'write')).rejects.toMatchObject({ code: 'EISDIR' })
     })
 
-    test('stat tells kind and size, and follows nothing', async () => {
+    test('reports type and size without following links', async () => {
       await (await created('a', 'abc')).close()
-      await scene.placeOther(at('link'))
+      await fixture.placeOther(at('link'))
       expect(await fs.stat(at('a'))).toEqual({ kind: 'file', size: 3 })
-      expect(await fs.stat(scene.directory)).toMatchObject({ kind: 'directory' })
+      expect(await fs.stat(fixture.directory)).toMatchObject({ kind: 'directory' })
       expect(await fs.stat(at('link'))).toMatchObject({ kind: 'other' })
       expect(await fs.stat(at('b'))).toBeUndefined()
       expect(await fs.stat(at('no/b'))).toBeUndefined()
       await expect(fs.stat(at('a/b'))).rejects.toMatchObject({ code: 'ENOTDIR' })
     })
 
-    test('directories are created and listed', async () => {
+    test('creates and lists directories', async () => {
       await fs.createDirectory(at('d'))
       await (await created('d/b[1]')).close()
       await (await created('a')).close()
-      expect((await fs.list(scene.directory)).sort()).toEqual(['a', 'd'])
+      expect((await fs.list(fixture.directory)).sort()).toEqual(['a', 'd'])
       expect(await fs.list(at('d'))).toEqual(['b[1]'])
       await expect(fs.createDirectory(at('d'))).rejects.toMatchObject({ code: 'EEXIST' })
       await expect(fs.createDirectory(at('no/d'))).rejects.toMatchObject({ code: 'ENOENT' })
@@ -215,18 +215,18 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       await expect(fs.list(at('a'))).rejects.toMatchObject({ code: 'ENOTDIR' })
     })
 
-    test('rename moves and replaces; an open file follows', async () => {
+    test('replaces the target on rename and keeps open files valid', async () => {
       const file = await created('a', 'new')
       await (await created('b', 'old')).close()
       await fs.rename(at('a'), at('b'))
-      expect(await fs.list(scene.directory)).toEqual(['b'])
+      expect(await fs.list(fixture.directory)).toEqual(['b'])
       await file.write(bytes('!'), 0, 1, 3)
       await file.close()
       expect(await textAt(at('b'))).toBe('new!')
       await expect(fs.rename(at('a'), at('c'))).rejects.toMatchObject({ code: 'ENOENT' })
     })
 
-    test('a directory is renamed with what is in it', async () => {
+    test('renames a directory with its contents', async () => {
       await fs.createDirectory(at('d.tmp'))
       await (await created('d.tmp/a', 'abc')).close()
       await fs.rename(at('d.tmp'), at('d'))
@@ -238,47 +238,47 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       await expect(fs.rename(at('e'), at('f'))).rejects.toMatchObject({ code: 'ENOTDIR' })
     })
 
-    test('an unlinked file stays readable while it is open', async () => {
+    test('keeps an unlinked file usable while it is open', async () => {
       const file = await created('a', 'abc')
       await fs.unlink(at('a'))
       expect(await fs.stat(at('a'))).toBeUndefined()
-      await fs.syncDirectory(scene.directory)
-      expect(await textOf(file)).toBe('abc')
+      await fs.syncDirectory(fixture.directory)
+      expect(await readText(file)).toBe('abc')
       await file.write(bytes('d'), 0, 1, 3)
       await file.sync()
-      expect(await textOf(file)).toBe('abcd')
+      expect(await readText(file)).toBe('abcd')
       await file.close()
       await expect(fs.unlink(at('a'))).rejects.toMatchObject({ code: 'ENOENT' })
     })
 
-    test('a hard link is the same file', async () => {
+    test('shares contents between hard links', async () => {
       const file = await created('a', 'abc')
       await fs.link(at('a'), at('b'))
       await file.write(bytes('X'), 0, 1, 0)
       await file.close()
       await fs.rename(at('a'), at('b'))
-      expect((await fs.list(scene.directory)).sort()).toEqual(['a', 'b'])
+      expect((await fs.list(fixture.directory)).sort()).toEqual(['a', 'b'])
       await fs.unlink(at('a'))
       expect(await textAt(at('b'))).toBe('Xbc')
       await expect(fs.link(at('b'), at('b'))).rejects.toMatchObject({ code: 'EEXIST' })
       await expect(fs.link(at('a'), at('c'))).rejects.toMatchObject({ code: 'ENOENT' })
     })
 
-    test('syncDirectory wants a directory', async () => {
+    test('rejects syncDirectory for anything but a directory', async () => {
       await (await created('a')).close()
-      await fs.syncDirectory(scene.directory)
+      await fs.syncDirectory(fixture.directory)
       await expect(fs.syncDirectory(at('no'))).rejects.toMatchObject({ code: 'ENOENT' })
       await expect(fs.syncDirectory(at('a'))).rejects.toMatchObject({ code: 'ENOTDIR' })
     })
 
-    test('close waits for the calls under way, and nothing reaches the file afterwards', async () => {
+    test('waits for calls in flight on close and rejects later calls', async () => {
       const file = await created('a')
       const order: string[] = []
       const write = file.write(bytes('abc'), 0, 3, 0).then(() => order.push('write'))
       const sync = file.sync().then(() => order.push('sync'))
       const close = file.close().then(() => order.push('close'))
       const buffer = Buffer.alloc(3)
-      // Refused already while the closing waits.
+      // Calls are rejected as soon as close() has been called.
       await expect(file.write(bytes('XYZ'), 0, 3, 0)).rejects.toMatchObject({ code: 'EBADF', errno: -9 })
       await Promise.all([write, sync, close])
       expect(order.at(-1)).toBe('close')
@@ -289,25 +289,25 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       await expect(file.truncate(0)).rejects.toMatchObject({ code: 'EBADF' })
       await expect(file.size()).rejects.toMatchObject({ code: 'EBADF' })
       expect(() => file.readSync(buffer, 0, 3, 0)).toThrow(expect.objectContaining({ code: 'EBADF' }))
-      expect(await textOf(successor)).toBe('mine')
+      expect(await readText(successor)).toBe('mine')
       expect(await textAt(at('a'))).toBe('abc')
       await successor.close()
     })
 
-    test('closing twice is closing once', async () => {
+    test('allows closing twice', async () => {
       const file = await created('a')
       await Promise.all([file.close(), file.close()])
       await file.close()
     })
 
-    test('an error names the file', async () => {
+    test('includes the path in errors', async () => {
       const file = await created('a')
       await file.close()
       await expect(file.sync()).rejects.toMatchObject({ path: at('a') })
       await expect(fs.open(at('b'), 'read')).rejects.toMatchObject({ path: at('b') })
     })
 
-    test('one holder at a time has the lock, and its owner can be read', async () => {
+    test('grants the lock to one holder at a time and stores its record', async () => {
       const owner = { pid: 1234, host: 'here', startedAt: 5.5 }
       const lock = await fs.lock(at('lock'), lockOwnerText(owner))
       expect(lock).toBeDefined()
@@ -322,19 +322,19 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
       expect(await textAt(at('lock'))).toBe('')
     })
 
-    test('of many who want the lock at once one gets it', async () => {
+    test('grants one of several concurrent lock requests', async () => {
       const locks = await Promise.all(Array.from({ length: 8 }, () => fs.lock(at('lock'), 'x')))
       const held = locks.filter(lock => lock !== undefined)
       expect(held).toHaveLength(1)
       await held[0]?.release()
     })
 
-    test('the lock is not put on what is not a file', async () => {
-      await scene.placeOther(at('lock'))
+    test('does not lock a symbolic link', async () => {
+      await fixture.placeOther(at('lock'))
       await expect(fs.lock(at('lock'), 'x')).rejects.toMatchObject({ code: 'ELOOP' })
     })
 
-    test('the text of a lock nobody finished writing is no owner', async () => {
+    test('reports no owner for an incomplete lock record', async () => {
       for (const text of ['', '{"pid":1', '[]', 'null', '{"pid":"1","host":"h","startedAt":1}']) {
         const file = await created('lock', text)
         expect(await readLockOwner(fs, at('lock'))).toBeUndefined()
@@ -345,7 +345,7 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
     })
 
     describe.runIf(supports.direct)('direct I/O', () => {
-      test('writes and reads whole blocks', async () => {
+      test('writes and reads full blocks', async () => {
         const file = await fs.open(at('a'), 'create', { direct: true })
         const block = alignedBuffer().fill('w', 0, 8192)
         expect(await file.write(block, 0, 8192, 4096)).toBe(8192)
@@ -358,7 +358,7 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
         await reader.close()
       })
 
-      test('writes whole blocks from several buffers', async () => {
+      test('writes full blocks from several buffers', async () => {
         const file = await fs.open(at('a'), 'create', { direct: true })
         const memory = alignedBuffer()
         memory.fill(1, 0, 4096).fill(2, 4096, 12288)
@@ -374,7 +374,7 @@ export function fileSystemConformance(name: string, supports: Supports, setUp: (
         await reader.close()
       })
 
-      test('what is not aligned is EINVAL', async () => {
+      test('rejects unaligned writes with EINVAL', async () => {
         const file = await fs.open(at('a'), 'create', { direct: true })
         const block = alignedBuffer()
         await expect(file.write(block, 0, 100, 0)).rejects.toMatchObject({ code: 'EINVAL', errno: -22 })

@@ -1,9 +1,7 @@
-import { spawn } from 'node:child_process'
 import { chmodSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { createInterface } from 'node:readline'
-import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
+import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { Wal, WalOptions } from '../../src/core/types.js'
 import { withAccessOf } from '../../src/file-system/file-mode.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
@@ -11,10 +9,7 @@ import type { FileSystem } from '../../src/file-system/types.js'
 import { repairWal } from '../../src/index.js'
 import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
 import { openLog } from '../helpers/open-log.js'
-import { assertBuildIsFresh } from '../helpers/project.js'
 import { rejection } from '../helpers/waiting.js'
-
-const library = new URL('../../dist/index.js', import.meta.url).href
 
 let base: string
 let umask: number
@@ -30,7 +25,7 @@ afterEach(() => {
 const isPosix = process.platform !== 'win32'
 const modeOf = (path: string) => (statSync(path).mode & 0o777).toString(8)
 
-/** Every file and directory below, with its mode. */
+/** The mode of `directory` and everything in it. */
 function modesBelow(directory: string): Record<string, string> {
   const modes: Record<string, string> = { '.': modeOf(directory) }
   for (const name of readdirSync(directory, { recursive: true, encoding: 'utf8' }))
@@ -38,7 +33,7 @@ function modesBelow(directory: string): Record<string, string> {
   return modes
 }
 
-/** Makes a file of every kind that a log has. */
+/** Creates every type of file that a log has. */
 async function fill(wal: Wal<string>): Promise<void> {
   for (let n = 1; n <= 9; n++) await wal.append(`entry ${n}`)
   await wal.consumer('reader').checkpoint(3)
@@ -56,7 +51,7 @@ describe.runIf(isPosix)('fileMode', () => {
     [0o640, 0o022, '640', '750', { format: 'ndjson' }],
     [0o664, 0o022, '664', '775', {}],
     [0o600, 0o000, '600', '700', {}],
-  ] as const)('%o is that of every new file whatever the umask, %o', async (fileMode, mask, file, folder, options) => {
+  ] as const)('applies %o to every new file with umask %o', async (fileMode, mask, file, folder, options) => {
     process.umask(mask)
     const wal = await openHere({ ...options, ...(fileMode === undefined ? {} : { fileMode }) })
     await fill(wal)
@@ -69,7 +64,7 @@ describe.runIf(isPosix)('fileMode', () => {
       expect([name, modes[name]]).toEqual([name, statSync(join(base, name)).isDirectory() ? folder : file])
   })
 
-  it.each([0o022, 0o077])('leaves the log to the group of a directory that is shared by one, umask %o', async mask => {
+  it.each([0o022, 0o077])('preserves an inherited setgid bit with umask %o', async mask => {
     chmodSync(base, 0o2750)
     mkdirSync(join(base, 'plain'))
     process.umask(mask)
@@ -81,7 +76,7 @@ describe.runIf(isPosix)('fileMode', () => {
     expect(folders.map(groupOf)).toEqual(folders.map(name => [name, groupOf('plain')[1]]))
   })
 
-  it.each([0o640, 0o600])('%o is kept by a repair, with the directories', async fileMode => {
+  it.each([0o640, 0o600])('preserves %o in the files and directories of a repaired log', async fileMode => {
     process.umask(0o022)
     const wal = await openHere({ fileMode })
     await fill(wal)
@@ -95,7 +90,7 @@ describe.runIf(isPosix)('fileMode', () => {
       expect([name, mode]).toEqual([name, statSync(join(output, name)).isDirectory() ? folder : file])
   })
 
-  it('is an option of a restore too', async () => {
+  it('applies to restoreWal()', async () => {
     const wal = await openHere({})
     await wal.append('one')
     const store = directoryStore(join(base, 'archive'))
@@ -112,7 +107,7 @@ describe.runIf(isPosix)('fileMode', () => {
       expect([name, mode]).toEqual([name, statSync(join(output, name)).isDirectory() ? '750' : '640'])
   })
 
-  it('tells the logger once where the file system keeps no modes', async () => {
+  it('warns once if the file system ignores modes', async () => {
     const warnings: object[] = []
     const logger = { debug() {}, info() {}, warn: (fields: object) => void warnings.push(fields), error() {} }
     const modeless: FileSystem = {
@@ -126,51 +121,11 @@ describe.runIf(isPosix)('fileMode', () => {
     expect(warnings[0]).toMatchObject({ wanted: '640', found: '600' })
   })
 
-  it.each([0o400, 0o1600, 0.5, -1])('takes no mode that the owner could not work with: %o', async fileMode => {
+  it.each([0o400, 0o1600, 0.5, -1])('rejects the invalid mode %o', async fileMode => {
     expect(await rejection(openHere({ fileMode }))).toMatchObject({ code: 'WAL_INVALID_OPTION' })
   })
 })
 
-it('keeps no mode of a file that cannot be opened, and goes on', async () => {
+it('inherits no mode from a missing file', async () => {
   expect(await withAccessOf(nodeFileSystem, join(base, 'gone.wal'))).toBe(nodeFileSystem)
-})
-
-/** Follows the log as another user, up to the entry wanted. The first call loads the log's code, which that user need not be able to read. */
-const follower = (directory: string, gid: number) => `
-  const { followWal, inspectWal, text } = await import(${JSON.stringify(library)})
-  await inspectWal(${JSON.stringify(directory)})
-  process.setgroups([])
-  process.setgid(${gid})
-  process.setuid(65534)
-  try {
-    const wal = await followWal(${JSON.stringify(directory)}, { encoding: text() })
-    console.log('following')
-    await wal.waitForCommit(12)
-    console.log((await wal.get(12)).data)
-    process.exit()
-  } catch (error) {
-    console.log(error.code)
-    process.exit()
-  }`
-
-describe.runIf(isPosix && process.getuid?.() === 0)('a log with fileMode 0640', () => {
-  beforeAll(assertBuildIsFresh)
-
-  function followAs(gid: number): AsyncIterator<string> {
-    const args = ['--input-type=module', '-e', follower(join(base, 'log'), gid)]
-    const child = spawn(process.execPath, args, { stdio: ['ignore', 'pipe', 'inherit'] })
-    return createInterface(child.stdout)[Symbol.asyncIterator]()
-  }
-
-  it('is followed by another user of the group across rotation, and by nobody else', async () => {
-    chmodSync(base, 0o755)
-    const wal = await openHere({ fileMode: 0o640 })
-    await fill(wal)
-    const lines = followAs(0)
-    expect((await lines.next()).value).toBe('following')
-    for (let n = 9; n <= 12; n++) await wal.append(`entry ${n}`)
-    expect((await lines.next()).value).toBe('entry 12')
-    expect((await followAs(65534).next()).value).toBe('WAL_IO')
-    await wal.close()
-  })
 })

@@ -1,5 +1,5 @@
-// Takes the lock at argv[2], says how that went, and holds it until it is killed or, with `try`, ends at once. Bundled by
-// test/helpers/bundled.ts: the package hides the file system.
+// Tries to take the lock at argv[2] and prints the result. Holds it until killed, or exits immediately with `try`.
+// test/helpers/bundled.ts bundles it, because the package does not export the file system.
 import { hostname } from 'node:os'
 import { nodeFileSystem } from '../../src/file-system/node.ts'
 

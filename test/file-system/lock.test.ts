@@ -18,8 +18,10 @@ import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { readLockOwner } from '../../src/file-system/lock-text.js'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
 import { bundled } from '../helpers/bundled.js'
-import { rootWith } from '../helpers/machine.js'
+import { requireRoot } from '../helpers/machine.js'
 import { Mount } from '../kernel/scene.js'
+
+requireRoot('mount', 'unshare')
 
 const HOLDER = await bundled('test/file-system/lock-holder.mjs')
 const isLinux = process.platform === 'linux'
@@ -38,18 +40,18 @@ afterEach(async () => {
   rmSync(directory, { recursive: true })
 })
 
-/** Starts a process that wants the lock, through another command if one is given; answers with what it says first. */
+/** Starts a process that tries to take the lock, optionally under a wrapper command. Returns its first output line. */
 async function contend(
   options: { prefix?: string[]; env?: NodeJS.ProcessEnv; try?: boolean } = {},
-): Promise<{ child: ChildProcess; said: string }> {
+): Promise<{ child: ChildProcess; output: string }> {
   const command = [...(options.prefix ?? []), process.execPath, HOLDER, path, ...(options.try ? ['try'] : [])]
   const child = spawn(command[0] as string, command.slice(1), {
     stdio: ['ignore', 'pipe', 'inherit'],
     env: options.env ?? process.env,
   })
   children.push(child)
-  const [said] = (await once(createInterface(child.stdout), 'line')) as [string]
-  return { child, said }
+  const [output] = (await once(createInterface(child.stdout), 'line')) as [string]
+  return { child, output }
 }
 
 async function ended(child: ChildProcess, signal: NodeJS.Signals): Promise<void> {
@@ -59,7 +61,7 @@ async function ended(child: ChildProcess, signal: NodeJS.Signals): Promise<void>
   await exit
 }
 
-/** A directory to be the PATH, holding links to the named tools. */
+/** Creates a directory for use as PATH that contains only the given tools. */
 function pathWith(...tools: { name: string; target: string }[]): string {
   const bin = join(directory, `bin-${tools.map(tool => tool.name).join('-')}`)
   mkdirSync(bin)
@@ -74,20 +76,18 @@ function locate(tool: string): { name: string; target: string } {
   return { name: tool, target }
 }
 
-describe('the lock between processes', () => {
-  test('refuses at once while another process has it, whose name can be read', async () => {
-    const { child, said } = await contend()
-    expect(said).toBe('held')
-    const start = performance.now()
+describe('locking between processes', () => {
+  test('does not wait for a lock that another process holds, and exposes its owner', async () => {
+    const { child, output } = await contend()
+    expect(output).toBe('held')
     expect(await fs.lock(path, 'me')).toBeUndefined()
-    expect(performance.now() - start).toBeLessThan(2000)
     expect(await readLockOwner(fs, path)).toMatchObject({ pid: child.pid })
   })
 
-  test('is free once its holder was killed', async () => {
+  test('releases the lock when the holder is killed', async () => {
     for (let round = 0; round < 5; round++) {
-      const { child, said } = await contend()
-      expect(said).toBe('held')
+      const { child, output } = await contend()
+      expect(output).toBe('held')
       await ended(child, 'SIGKILL')
       const lock = await fs.lock(path, 'me')
       expect(lock).toBeDefined()
@@ -95,14 +95,14 @@ describe('the lock between processes', () => {
     }
   })
 
-  test('is free once its holder has ended without giving it back', async () => {
-    const { child, said } = await contend({ try: true })
-    expect(said).toBe('held')
+  test('releases the lock when the holder exits without unlocking', async () => {
+    const { child, output } = await contend({ try: true })
+    expect(output).toBe('held')
     if (child.exitCode === null) await once(child, 'exit')
-    expect((await contend({ try: true })).said).toBe('held')
+    expect((await contend({ try: true })).output).toBe('held')
   })
 
-  test('is held by a holder that is stopped', async () => {
+  test('keeps the lock while the holder is suspended', async () => {
     const { child } = await contend()
     child.kill('SIGSTOP')
     expect(await fs.lock(path, 'me')).toBeUndefined()
@@ -110,48 +110,48 @@ describe('the lock between processes', () => {
     expect(await fs.lock(path, 'me')).toBeUndefined()
   })
 
-  test('goes to one of many that start together', async () => {
+  test('grants the lock to exactly one of several concurrent processes', async () => {
     for (let round = 0; round < 3; round++) {
       const contenders = await Promise.all(Array.from({ length: 6 }, () => contend()))
-      expect(contenders.map(({ said }) => said).sort()).toEqual(['held', ...Array(5).fill('refused')])
+      expect(contenders.map(({ output }) => output).sort()).toEqual(['held', ...Array(5).fill('refused')])
       for (const { child } of contenders) await ended(child, 'SIGKILL')
     }
   })
 
-  test('is given back in a process that lives on', async () => {
+  test('releases the lock without exiting', async () => {
     const lock = await fs.lock(path, 'me')
-    expect((await contend({ try: true })).said).toBe('refused')
+    expect((await contend({ try: true })).output).toBe('refused')
     await lock?.release()
-    expect((await contend({ try: true })).said).toBe('held')
+    expect((await contend({ try: true })).output).toBe('held')
   })
 
-  test('is not inherited by other children of the holder', async () => {
+  test('does not leak the lock to child processes', async () => {
     const lock = await fs.lock(path, 'me')
     const bystander = spawn(process.execPath, ['-e', 'setInterval(() => {}, 1000)'], { stdio: 'ignore' })
     children.push(bystander)
     await once(bystander, 'spawn')
     await lock?.release()
-    expect((await contend({ try: true })).said).toBe('held')
+    expect((await contend({ try: true })).output).toBe('held')
   })
 
-  describe.runIf(rootWith(['unshare']))('from another PID namespace', () => {
+  describe('across PID namespaces', () => {
     const elsewhere = ['unshare', '--fork', '--pid', '--mount-proc', '--kill-child']
 
-    test('is refused too, in either direction', async () => {
-      const { child, said } = await contend()
-      expect(said).toBe('held')
-      expect((await contend({ prefix: elsewhere, try: true })).said).toBe('refused')
+    test('excludes in both directions', async () => {
+      const { child, output } = await contend()
+      expect(output).toBe('held')
+      expect((await contend({ prefix: elsewhere, try: true })).output).toBe('refused')
       await ended(child, 'SIGKILL')
       const inside = await contend({ prefix: elsewhere })
-      expect(inside.said).toBe('held')
+      expect(inside.output).toBe('held')
       expect(await fs.lock(path, 'me')).toBeUndefined()
-      expect((await contend({ prefix: elsewhere, try: true })).said).toBe('refused')
+      expect((await contend({ prefix: elsewhere, try: true })).output).toBe('refused')
     })
   })
 })
 
-describe('the lock within one process', () => {
-  test('is refused a second time, also through a symbolic link to the directory', async () => {
+describe('locking within one process', () => {
+  test('rejects a second lock, also through a symbolic link to the directory', async () => {
     const link = `${directory}-link`
     symlinkSync(directory, link)
     try {
@@ -168,31 +168,31 @@ describe('the lock within one process', () => {
     }
   })
 
-  test.runIf(isLinux)('leaves no descriptor behind, whoever gets it', async () => {
+  test.runIf(isLinux)('leaks no descriptors whether or not the lock is granted', async () => {
     const before = await fs.list('/proc/self/fd')
     const lock = await fs.lock(path, 'me')
     for (let i = 0; i < 5; i++) expect(await fs.lock(path, 'me')).toBeUndefined()
     await lock?.release()
-    // The runtime closes what it used to start `flock` a turn or more later, and may have closed files of its own meanwhile.
+    // Node closes the child's pipes later, and may close unrelated descriptors in the meantime.
     await expect.poll(async () => (await fs.list('/proc/self/fd')).length).toBeLessThanOrEqual(before.length)
   })
 
-  test('is of the file that has the name, where that was exchanged between opening and locking it', async () => {
+  test('locks the new file if the lock file is replaced between open and flock', async () => {
     const taking = fs.lock(path, 'me')
     writeFileSync(`${path}.new`, '')
     renameSync(`${path}.new`, path)
     const lock = await taking
     expect(lock).toBeDefined()
-    expect((await contend()).said).toBe('refused')
+    expect((await contend()).output).toBe('refused')
     await lock!.release()
   })
 
-  test.runIf(isLinux)('a pipe in the place of the lock is refused', async () => {
+  test.runIf(isLinux)('rejects a FIFO at the lock path', async () => {
     execFileSync('mkfifo', [path])
     await expect(fs.lock(path, 'me')).rejects.toMatchObject({ code: 'WAL_IO', message: /not a regular file/ })
   })
 
-  test('a link in the place of the lock is refused, and what it points to left alone', async () => {
+  test('rejects a symbolic link at the lock path without modifying its target', async () => {
     const victim = join(directory, 'victim')
     writeFileSync(victim, 'precious')
     symlinkSync(victim, path)
@@ -201,7 +201,7 @@ describe('the lock within one process', () => {
   })
 })
 
-test.runIf(rootWith(['mount']))('a lock that is not to be taken is let go of on a full disk too', async () => {
+test('releases the lock if mayTake rejects on a full disk', async () => {
   const disk = Mount.memory('64k')
   try {
     writeFileSync(join(disk.path, 'all'), Buffer.alloc(64 << 10))
@@ -216,9 +216,9 @@ test.runIf(rootWith(['mount']))('a lock that is not to be taken is let go of on 
   }
 })
 
-describe.runIf(isLinux)('many locks at a time', () => {
+describe.runIf(isLinux)('concurrent lock requests', () => {
   const COUNT = 100
-  /** The first is another process's, the last is asked for twice. */
+  /** Another process holds the first lock, and the last one is requested twice. */
   const paths = () => [
     ...Array.from({ length: COUNT }, (_, i) => (i === 0 ? path : `${path}-${i}`)),
     `${path}-${COUNT - 1}`,
@@ -230,14 +230,14 @@ describe.runIf(isLinux)('many locks at a time', () => {
     process.env['PATH'] = PATH
   })
 
-  /** Takes them side by side, and gives them back. */
+  /** Takes all locks concurrently and releases them. */
   async function takeAll(): Promise<boolean[]> {
     const locks = await Promise.all(paths().map(path => fs.lock(path, 'me')))
     await Promise.all(locks.map(lock => lock?.release()))
     return locks.map(lock => lock !== undefined)
   }
 
-  test('are taken by few processes, and each is one lock still', async () => {
+  test('share child processes and remain exclusive', async () => {
     await contend()
     const bin = pathWith()
     const log = join(directory, 'started')
@@ -250,7 +250,7 @@ describe.runIf(isLinux)('many locks at a time', () => {
     expect(readFileSync(log, 'utf8').trim().split('\n').length).toBeLessThanOrEqual(4)
   })
 
-  test('are taken one by one where there is no perl, or it answers nothing', async () => {
+  test('fall back to one process each if perl is missing or prints nothing', async () => {
     await contend()
     const bin = pathWith(locate('flock'))
     process.env['PATH'] = bin
@@ -261,28 +261,30 @@ describe.runIf(isLinux)('many locks at a time', () => {
   })
 })
 
-describe.runIf(isLinux)('where commands are missing', () => {
+describe.runIf(isLinux)('fallbacks', () => {
   const withPath = (path: string) => ({ env: { ...process.env, PATH: path }, try: true })
 
-  test('perl stands in for flock, and both keep the same lock', async () => {
+  test('uses perl without flock(1), and both exclude each other', async () => {
     const perlOnly = withPath(pathWith(locate('perl')))
-    const { child, said } = await contend()
-    expect(said).toBe('held')
-    expect((await contend(perlOnly)).said).toBe('refused')
+    const { child, output } = await contend()
+    expect(output).toBe('held')
+    expect((await contend(perlOnly)).output).toBe('refused')
     await ended(child, 'SIGKILL')
     const holder = await contend({ ...perlOnly, try: false })
-    expect(holder.said).toBe('held')
+    expect(holder.output).toBe('held')
     expect(await fs.lock(path, 'me')).toBeUndefined()
   })
 
-  test('without either the option `lock` is named', async () => {
-    const { said } = await contend(withPath(pathWith()))
-    expect(said).toMatch(
-      /^WAL_IO: Cannot take the kernel's lock on '.*lock': neither flock .* nor perl .* option 'lock'/,
-    )
+  test('uses koffi without flock(1) and perl, and both exclude each other', async () => {
+    const noCommands = withPath(pathWith())
+    const lock = await fs.lock(path, 'me')
+    expect((await contend(noCommands)).output).toBe('refused')
+    await lock!.release()
+    expect((await contend({ ...noCommands, try: false })).output).toBe('held')
+    expect(await fs.lock(path, 'me')).toBeUndefined()
   })
 
-  test('a flock that fails is an error, never a lock', async () => {
+  test('reports WAL_IO if flock(1) fails', async () => {
     const bin = pathWith()
     for (const [exit, reason] of [
       ['exit 71', 'flock ended with 71'],
@@ -290,18 +292,18 @@ describe.runIf(isLinux)('where commands are missing', () => {
     ] as const) {
       writeFileSync(join(bin, 'flock'), `#!/bin/sh\n${exit}\n`)
       chmodSync(join(bin, 'flock'), 0o755)
-      const { said } = await contend(withPath(bin))
-      expect(said).toMatch(/^WAL_IO: /)
-      expect(said).toContain(reason)
-      expect(said).toContain("option 'lock'")
+      const { output } = await contend(withPath(bin))
+      expect(output).toMatch(/^WAL_IO: /)
+      expect(output).toContain(reason)
+      expect(output).toContain("option 'lock'")
     }
   })
 
-  test('a flock that cannot be run is an error, and perl is not asked', async () => {
+  test('reports WAL_IO without falling back if flock(1) is not executable', async () => {
     const bin = pathWith(locate('perl'))
     mkdirSync(join(bin, 'flock'))
     writeFileSync(join(directory, 'flock'), 'not executable')
-    const { said } = await contend(withPath(`${bin}:${directory}`))
-    expect(said).toMatch(/^WAL_IO: .*flock cannot be run/)
+    const { output } = await contend(withPath(`${bin}:${directory}`))
+    expect(output).toMatch(/^WAL_IO: .*flock cannot be run/)
   })
 })

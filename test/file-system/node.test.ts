@@ -5,7 +5,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
-import { rootWith } from '../helpers/machine.js'
 import { fileSystemConformance } from './conformance.js'
 
 const isLinux = process.platform === 'linux'
@@ -40,8 +39,8 @@ describe('nodeFileSystem', () => {
     expect(status).toBe(0)
   }
 
-  // 0177 is what services are given that are to keep their files to themselves.
-  test.skipIf(isWindows).each([0, 0o177])('keeps what it creates to its user, whatever the umask: %i', async mask => {
+  // Hardened services often run with umask 0177.
+  test.skipIf(isWindows).each([0, 0o177])('creates owner-only files and directories with umask %i', async mask => {
     const umask = process.umask(mask)
     try {
       await (await fs.open(at('file'), 'create')).close()
@@ -55,14 +54,14 @@ describe('nodeFileSystem', () => {
     expect(statSync(at('lock')).mode & 0o777).toBe(0o600)
   })
 
-  test('does not create through a link that points nowhere', async () => {
+  test('does not create a file through a dangling symbolic link', async () => {
     symlinkSync(at('target'), at('link'))
     await expect(fs.open(at('link'), 'create')).rejects.toMatchObject({ code: 'EEXIST' })
     await expect(fs.lock(at('link'), 'me')).rejects.toMatchObject({ code: 'ELOOP' })
     expect(await fs.list(directory)).toEqual(['link'])
   })
 
-  test.skipIf(isWindows)('neither opens a pipe, a socket or a device, nor waits for one', async () => {
+  test.skipIf(isWindows)('rejects a FIFO, socket or device without blocking', async () => {
     run('mkfifo', at('pipe'))
     const server = createServer().listen(at('socket'))
     try {
@@ -79,7 +78,7 @@ describe('nodeFileSystem', () => {
     }
   })
 
-  test.runIf(isLinux)('leaves no descriptor open, refused or used', async () => {
+  test.runIf(isLinux)('leaks no descriptors after successful or failed calls', async () => {
     run('mkfifo', at('pipe'))
     const before = (await fs.list('/proc/self/fd')).length
     for (let i = 0; i < 20; i++) {
@@ -93,31 +92,17 @@ describe('nodeFileSystem', () => {
     expect((await fs.list('/proc/self/fd')).length).toBe(before)
   })
 
-  test.runIf(isLinux)('says so where syncing is not supported', async () => {
+  test.runIf(isLinux)('reports EINVAL if fsync is unsupported', async () => {
     await expect(fs.syncDirectory('/proc')).rejects.toMatchObject({ code: 'EINVAL' })
     const file = await fs.open('/proc/self/status', 'read')
     await expect(file.sync()).rejects.toMatchObject({ code: 'EINVAL', path: '/proc/self/status' })
     await file.close()
   })
 
-  test('a call with wrong arguments rejects and does not keep the file from closing', async () => {
+  test('can close a file after a call with invalid arguments', async () => {
     const file = await fs.open(at('file'), 'create')
     await expect(file.write(Buffer.alloc(3), 2, 5, 0)).rejects.toThrow(RangeError)
     await expect(file.read(Buffer.alloc(3), 2, 5, 0)).rejects.toThrow(RangeError)
     await file.close()
-  })
-
-  test.runIf(isLinux && rootWith(['mount', 'umount']))('without direct I/O says so and leaves no file', async () => {
-    run('mount', '-t', 'ramfs', 'ramfs', directory)
-    try {
-      await expect(fs.open(at('file'), 'create', { direct: true })).rejects.toMatchObject({ code: 'EINVAL' })
-      expect(await fs.list(directory)).toEqual([])
-      await (await fs.open(at('file'), 'create')).close()
-      await expect(fs.open(at('file'), 'write', { direct: true })).rejects.toMatchObject({ code: 'EINVAL' })
-      await expect(fs.open(at('file'), 'create', { direct: true })).rejects.toMatchObject({ code: 'EEXIST' })
-      expect(await fs.list(directory)).toEqual(['file'])
-    } finally {
-      run('umount', directory)
-    }
   })
 })

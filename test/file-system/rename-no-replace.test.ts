@@ -3,7 +3,7 @@ import { renameNoReplace } from '../../src/file-system/rename-no-replace.js'
 import type { FileSystem, Identity } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 
-/** A mount on which each name has an inode of its own, which goes along with a rename. */
+/** Simulates a FUSE mount that gives each hard link its own inode number, which a rename preserves. */
 function withMadeUpInodes(inner: SimulatedFileSystem): FileSystem {
   const inodes = new Map<string, bigint>()
   let next = 1n
@@ -30,7 +30,7 @@ function withMadeUpInodes(inner: SimulatedFileSystem): FileSystem {
   })
 }
 
-test('a file that is open is still what its name says where every link has an inode of its own', async () => {
+test('preserves the inode number on a mount that renumbers hard links', async () => {
   const inner = new SimulatedFileSystem()
   await inner.createDirectory('/log')
   const fs = withMadeUpInodes(inner)
@@ -43,7 +43,7 @@ test('a file that is open is still what its name says where every link has an in
   expect(inner.contents('/log/a').toString()).toBe('content')
 })
 
-test('a name that is taken is never written over there either', async () => {
+test('does not overwrite the target on a mount that renumbers hard links', async () => {
   const inner = new SimulatedFileSystem()
   await inner.createDirectory('/log')
   inner.place('/log/a.tmp', Buffer.from('content'))
@@ -54,7 +54,7 @@ test('a name that is taken is never written over there either', async () => {
   expect(inner.contents('/log/a').toString()).toBe('of another log')
 })
 
-test('a link that is refused for another reason than that there are none is an error', async () => {
+test('propagates link errors other than missing hard link support', async () => {
   const fs = new SimulatedFileSystem()
   await fs.createDirectory('/log')
   fs.place('/log/a.tmp', Buffer.from('content'))
@@ -63,7 +63,7 @@ test('a link that is refused for another reason than that there are none is an e
   expect(await fs.list('/log')).toEqual(['a.tmp'])
 })
 
-test('a name that is taken is not written over where there are no links', async () => {
+test('does not overwrite the target if hard links are unsupported', async () => {
   const fs = new SimulatedFileSystem()
   await fs.createDirectory('/log')
   fs.place('/log/a.tmp', Buffer.from('content'))

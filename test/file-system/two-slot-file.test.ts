@@ -21,7 +21,7 @@ async function emptyDirectory(seed = 0): Promise<SimulatedFileSystem> {
   return fs
 }
 
-/** A published file, its name durable. */
+/** Publishes a file and syncs its directory. */
 async function published(
   first: string | Buffer = 'value 1',
   diskSeed = 0,
@@ -38,12 +38,12 @@ async function valueIn(fs: SimulatedFileSystem): Promise<string> {
 }
 
 async function opened(fs: SimulatedFileSystem): Promise<TwoSlotFile> {
-  const opening = await TwoSlotFile.open(fs, PATH, MAGIC)
-  if (opening.kind !== 'ok') throw new Error(`expected a value, got ${opening.kind}`)
-  return opening.file
+  const result = await TwoSlotFile.open(fs, PATH, MAGIC)
+  if (result.kind !== 'ok') throw new Error(`expected a value, got ${result.kind}`)
+  return result.file
 }
 
-/** A payload that reaches over all sectors of its slot, so that a torn slot shows. */
+/** A payload that spans every sector of its slot, so that any torn write is detectable. */
 function wide(text: string): Buffer {
   return Buffer.alloc(TWO_SLOT_PAYLOAD_MAX_BYTES, `${text} `)
 }
@@ -52,15 +52,15 @@ async function wideValueIn(fs: SimulatedFileSystem): Promise<string> {
   return (await valueIn(fs)).split(' ', 1)[0] as string
 }
 
-/** Damages one byte of a slot's payload. */
-function rot(fs: SimulatedFileSystem, slot: number): void {
+/** Flips one bit in a slot's payload. */
+function corruptSlot(fs: SimulatedFileSystem, slot: number): void {
   const bytes = fs.contents(PATH)
   bytes[slot * 4096 + 60]! ^= 1
   fs.place(PATH, bytes)
 }
 
-describe('a two-slot file', () => {
-  test('holds the value it was created with, in full size', async () => {
+describe('TwoSlotFile', () => {
+  test('is created at full size with its initial value', async () => {
     const { fs, file } = await published()
     expect(await valueIn(fs)).toBe('value 1')
     expect(await fs.stat(PATH)).toEqual({ kind: 'file', size: TWO_SLOT_FILE_BYTES })
@@ -68,7 +68,7 @@ describe('a two-slot file', () => {
     expect(file.path).toBe(PATH)
   })
 
-  test('holds the last value written, in the same process and the next', async () => {
+  test('returns the last value written, also after reopening', async () => {
     const { fs, file } = await published()
     for (let i = 2; i <= 5; i++) {
       await file.write(payload(`value ${i}`), { sync: true })
@@ -81,7 +81,7 @@ describe('a two-slot file', () => {
     expect(await valueIn(fs)).toBe('')
   })
 
-  test('takes effect in the order of the calls, with the payload of the call', async () => {
+  test('applies writes in call order and copies the payload', async () => {
     const { fs, file } = await published()
     const buffer = payload('mine')
     const first = file.write(buffer, { sync: false })
@@ -94,7 +94,7 @@ describe('a two-slot file', () => {
     expect(await valueIn(fs)).toBe('4')
   })
 
-  test('holds up to its limit and refuses more', async () => {
+  test('accepts the maximum payload and rejects a larger one', async () => {
     const { fs, file } = await published()
     const largest = Buffer.alloc(TWO_SLOT_PAYLOAD_MAX_BYTES, 'x')
     await file.write(largest, { sync: true })
@@ -106,10 +106,10 @@ describe('a two-slot file', () => {
     expect(await fs.list('/dir')).toEqual(['value'])
   })
 
-  test('one rotten slot gives the value in the other', async () => {
+  test('falls back to the other slot if one is corrupt', async () => {
     const { fs, file } = await published('old')
     await file.write(payload('new'), { sync: true })
-    rot(fs, 1)
+    corruptSlot(fs, 1)
     expect(await valueIn(fs)).toBe('new')
     const bytes = fs.contents(PATH)
     bytes[1 * 4096 + 60]! ^= 1
@@ -118,33 +118,33 @@ describe('a two-slot file', () => {
     expect(await valueIn(fs)).toBe('old')
   })
 
-  test('after a write of both slots one rotten slot loses nothing', async () => {
+  test('survives corruption of either slot after writing both', async () => {
     for (const slot of [0, 1]) {
       const { fs, file } = await published('old')
       await file.write(payload('new'), { sync: true, both: true })
-      rot(fs, slot)
+      corruptSlot(fs, slot)
       expect(await valueIn(fs)).toBe('new')
     }
   })
 
-  test('a write after one slot has rotted repairs that slot and spares the good one', async () => {
+  test('overwrites the corrupt slot and preserves the valid one', async () => {
     for (const slot of [0, 1]) {
       const { fs } = await published('old')
-      rot(fs, slot)
+      corruptSlot(fs, slot)
       const file = await opened(fs)
       await file.write(payload('new'), { sync: true })
-      rot(fs, slot)
+      corruptSlot(fs, slot)
       expect(await valueIn(fs)).toBe('old')
     }
   })
 
-  test('tells missing, corrupt and of another kind apart', async () => {
+  test('distinguishes a missing file from a corrupt one or a wrong magic', async () => {
     const { fs } = await published()
     expect(await TwoSlotFile.open(fs, '/dir/none', MAGIC)).toEqual({ kind: 'missing' })
     expect(await TwoSlotFile.read(fs, '/dir/none', MAGIC)).toEqual({ kind: 'missing' })
     expect(await TwoSlotFile.read(fs, PATH, 'WALTEST2')).toEqual({ kind: 'corrupt' })
-    rot(fs, 0)
-    rot(fs, 1)
+    corruptSlot(fs, 0)
+    corruptSlot(fs, 1)
     expect(await TwoSlotFile.open(fs, PATH, MAGIC)).toEqual({ kind: 'corrupt' })
     for (const size of [0, 4095, 8192]) {
       fs.place(PATH, Buffer.alloc(size))
@@ -152,7 +152,7 @@ describe('a two-slot file', () => {
     }
   })
 
-  test('a length beyond the slot is corruption, even under a good checksum', async () => {
+  test('treats an oversized length as corruption despite a valid checksum', async () => {
     const { fs } = await published()
     const bytes = fs.contents(PATH)
     for (const slot of [0, 4096]) {
@@ -163,7 +163,7 @@ describe('a two-slot file', () => {
     expect(await TwoSlotFile.read(fs, PATH, MAGIC)).toEqual({ kind: 'corrupt' })
   })
 
-  test('a newer slot of a later version is unsupported, an older one does not matter', async () => {
+  test('reports an unsupported version only for the newest valid slot', async () => {
     const { fs, file } = await published('old')
     await file.write(payload('new'), { sync: true })
     const bytes = fs.contents(PATH)
@@ -173,13 +173,13 @@ describe('a two-slot file', () => {
     sealBlock(bytes.subarray(0, 4096), MAGIC, { version: 1, incompatible: 4 })
     fs.place(PATH, bytes)
     expect(await TwoSlotFile.open(fs, PATH, MAGIC)).toEqual({ kind: 'unsupported', version: 1, incompatible: 4 })
-    // The newest slot of what this version can read has rotted, and the other one it must not touch.
+    // With the newest slot corrupt, the unsupported older one becomes current.
     bytes[60]! ^= 1
     fs.place(PATH, bytes)
     expect(await TwoSlotFile.read(fs, PATH, MAGIC)).toEqual({ kind: 'unsupported', version: 2, incompatible: 0 })
   })
 
-  test('create refuses a name that is taken, publish replaces a tmp that a crash left', async () => {
+  test('rejects an existing path on create and replaces an orphan temporary file on publish', async () => {
     const { fs } = await published()
     await expect(TwoSlotFile.create(fs, PATH, MAGIC, payload('x'), { sync: true })).rejects.toMatchObject({
       code: 'EEXIST',
@@ -190,7 +190,7 @@ describe('a two-slot file', () => {
     expect((await fs.list('/dir')).sort()).toEqual(['b', 'value'])
   })
 
-  test('an error of the disk comes through, and no handle stays open', async () => {
+  test('propagates I/O errors without leaking descriptors', async () => {
     const { fs, file } = await published()
     await file.close()
     fs.failNth(1, { filter: ({ kind }) => kind === 'read', error: 'EIO' })
@@ -201,11 +201,11 @@ describe('a two-slot file', () => {
     })
     await fs.unlink('/dir/b')
     await fs.unlink(PATH)
-    // Only an open handle would keep their space.
+    // An open descriptor would keep the space allocated.
     expect(fs.usedBytes).toBe(0)
   })
 
-  test('a write that fails leaves the value before, and the next one succeeds', async () => {
+  test('keeps the old value after a failed write and accepts the next write', async () => {
     const { fs, file } = await published('old')
     fs.failNth(1, { filter: ({ kind }) => kind === 'write' })
     await expect(file.write(payload('lost'), { sync: true })).rejects.toMatchObject({ code: 'EIO' })
@@ -214,7 +214,7 @@ describe('a two-slot file', () => {
     expect(await valueIn(fs.crash({ seed: 0 }))).toBe('new')
   })
 
-  test('short writes and short reads are carried on', async () => {
+  test('retries short writes and short reads', async () => {
     const { fs, file } = await published('old')
     fs.failNth(1, { filter: ({ kind }) => kind === 'write', shortWrite: 1000 })
     await file.write(payload('new'), { sync: true })
@@ -222,48 +222,48 @@ describe('a two-slot file', () => {
     expect(await valueIn(fs)).toBe('new')
   })
 
-  test('a reader beside a writer looks a second time at a slot that seems torn', async () => {
+  test('rereads a slot that appears torn during a concurrent write', async () => {
     const { fs, file } = await published('old')
     await file.write(payload('newer'), { sync: true })
-    const whole = fs.contents(PATH)
-    rot(fs, 0)
+    const intact = fs.contents(PATH)
+    corruptSlot(fs, 0)
     const reader = await fs.open(PATH, 'read')
     const read = reader.read.bind(reader)
     let reads = 0
     reader.read = async (...request) => {
       const count = await read(...request)
-      if (++reads === 1) fs.place(PATH, whole)
+      if (++reads === 1) fs.place(PATH, intact)
       return count
     }
     expect(await readSlots(reader, MAGIC)).toEqual({ kind: 'ok', payload: new Uint8Array(payload('newer')) })
   })
 })
 
-describe('a two-slot file after a power cut', () => {
-  /** Runs the scene once, cutting the power in the midst of each of its operations with many seeds. */
-  async function everyCut(
-    scene: (fs: SimulatedFileSystem, acknowledge: (value: string) => void) => Promise<void>,
+describe('TwoSlotFile after power loss', () => {
+  /** Runs `workload` once, and checks many crash images taken during each operation. */
+  async function forEachCrash(
+    workload: (fs: SimulatedFileSystem, acknowledge: (value: string) => void) => Promise<void>,
     check: (after: SimulatedFileSystem, acknowledged: string) => Promise<void>,
   ): Promise<void> {
     const { fs, file } = await published(wide('0'))
     await file.close()
     const states: { after: SimulatedFileSystem; acknowledged: string }[] = []
     let acknowledged = '0'
-    const cut = () => {
+    const takeImages = () => {
       for (let seed = 0; seed < SEEDS; seed++) states.push({ after: fs.crashImage({ seed }), acknowledged })
     }
-    fs.onOperation = cut
-    await scene(fs, value => {
+    fs.onOperation = takeImages
+    await workload(fs, value => {
       acknowledged = value
     })
-    cut()
+    takeImages()
     expect(states.length).toBeGreaterThan(SEEDS)
     for (const state of states) await check(state.after, state.acknowledged)
   }
 
   test('holds the last synced value or the one being written', async () => {
     const seen = new Set<number>()
-    await everyCut(
+    await forEachCrash(
       async (fs, acknowledge) => {
         const file = await opened(fs)
         for (let i = 1; i <= 4; i++) {
@@ -279,8 +279,8 @@ describe('a two-slot file after a power cut', () => {
     expect([...seen].sort()).toEqual([0, 1])
   })
 
-  test('unsynced writes never cost the last synced value', async () => {
-    await everyCut(
+  test('never loses the last synced value to unsynced writes', async () => {
+    await forEachCrash(
       async (fs, acknowledge) => {
         const file = await opened(fs)
         for (let i = 1; i <= 8; i++) {
@@ -294,25 +294,25 @@ describe('a two-slot file after a power cut', () => {
     )
   })
 
-  test('a value nobody knows to be on disk is proven before the older one is given up', async () => {
+  test('syncs the value read at open before overwriting the other slot', async () => {
     for (let diskSeed = 0; diskSeed < 20; diskSeed++) {
       const { fs, file } = await published(wide('old'), diskSeed)
       await file.write(wide('shown'), { sync: false })
       fs.failWriteBack(PATH, { reported: 'nobody' })
       const restarted = fs.kill()
       expect(await wideValueIn(restarted)).toBe('shown')
-      const cuts: SimulatedFileSystem[] = []
+      const images: SimulatedFileSystem[] = []
       restarted.onOperation = () => {
-        for (let seed = 0; seed < 20; seed++) cuts.push(restarted.crashImage({ seed }))
+        for (let seed = 0; seed < 20; seed++) images.push(restarted.crashImage({ seed }))
       }
       const next = await opened(restarted)
       await next.write(wide('new'), { sync: true })
-      for (const after of cuts) expect(['old', 'shown', 'new']).toContain(await wideValueIn(after))
+      for (const after of images) expect(['old', 'shown', 'new']).toContain(await wideValueIn(after))
       expect(await wideValueIn(restarted.crash({ seed: 0 }))).toBe('new')
     }
   })
 
-  test('a write of both slots is durable whatever it is asked, an unsynced one costs no sync', async () => {
+  test('always syncs a write of both slots and never an unsynced write', async () => {
     const { fs, file } = await published(wide('old'))
     let syncs = 0
     fs.onOperation = ({ kind }) => {
@@ -326,17 +326,17 @@ describe('a two-slot file after a power cut', () => {
     expect(await wideValueIn(fs.crash({ seed: 0 }))).toBe('newest')
   })
 
-  test('publish leaves the whole file under its name or none', async () => {
+  test('is either complete or absent after publish', async () => {
     const fs = await emptyDirectory()
-    const cuts: SimulatedFileSystem[] = []
+    const images: SimulatedFileSystem[] = []
     fs.onOperation = () => {
-      for (let seed = 0; seed < SEEDS; seed++) cuts.push(fs.crashImage({ seed }))
+      for (let seed = 0; seed < SEEDS; seed++) images.push(fs.crashImage({ seed }))
     }
-    await TwoSlotFile.publish(fs, PATH, MAGIC, wide('whole'))
+    await TwoSlotFile.publish(fs, PATH, MAGIC, wide('intact'))
     await fs.syncDirectory('/dir')
     const seen = new Set<string>()
-    for (const after of cuts) seen.add(await wideValueIn(after))
-    expect([...seen].sort()).toEqual(['missing', 'whole'])
-    expect(await wideValueIn(fs.crash({ seed: 0 }))).toBe('whole')
+    for (const after of images) seen.add(await wideValueIn(after))
+    expect([...seen].sort()).toEqual(['intact', 'missing'])
+    expect(await wideValueIn(fs.crash({ seed: 0 }))).toBe('intact')
   })
 })

@@ -13,7 +13,7 @@ import { fileSystemConformance } from './conformance.js'
 const PAGE = 4096
 
 fileSystemConformance(
-  'nodeFileSystem by its writer thread',
+  'nodeFileSystem with a writer thread',
   { direct: process.platform === 'linux', aligns: true },
   async () => {
     const directory = mkdtempSync(join(tmpdir(), 'walrus-thread-'))
@@ -31,11 +31,11 @@ fileSystemConformance(
 )
 
 describe('the writer thread', () => {
-  test("its errors are Node's own, but for the stack", async () => {
+  test('returns the same errors as node:fs', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'walrus-thread-'))
     const { fs, leave } = await nodeFileSystem.writerThread!({ syncsAside: true })
     const at = (name: string) => join(directory, name)
-    const told = async (call: Promise<unknown>) => {
+    const describeError = async (call: Promise<unknown>) => {
       const error = await call.then(
         () => expect.unreachable(),
         (error: NodeJS.ErrnoException) => error,
@@ -58,42 +58,42 @@ describe('the writer thread', () => {
         await file.write(Buffer.alloc(1), 0, 1, 0).finally(() => file.close())
       },
     ]
-    for (const call of failing) expect(await told(call(fs))).toEqual(await told(call(nodeFileSystem)))
+    for (const call of failing) expect(await describeError(call(fs))).toEqual(await describeError(call(nodeFileSystem)))
     await leave()
     rmSync(directory, { recursive: true })
   })
 })
 
-/** A thread whose calls are answered when the test says so. */
-class HeldThread implements Thread {
+/** A thread whose replies the test controls. */
+class ManualThread implements Thread {
   readonly memory = Buffer.alloc(4 * PAGE)
   readonly sent: Request[] = []
   isAlive = false
-  keepAlive(yes: boolean): void {
-    this.isAlive = yes
+  keepAlive(enabled: boolean): void {
+    this.isAlive = enabled
   }
   send(request: Request): void {
     this.sent.push(request)
   }
 }
 
-function held() {
-  const thread = new HeldThread()
-  const handOver = new ThreadChannel(thread)
+function setUp() {
+  const thread = new ManualThread()
+  const channel = new ThreadChannel(thread)
   const ended: unknown[] = []
   const done = (error: Error | null, value?: unknown) => ended.push(error ?? value)
-  const reply = (value: unknown) => handOver.settle({ value } as Reply)
-  return { thread, handOver, ended, done, reply }
+  const reply = (value: unknown) => channel.settle({ value } as Reply)
+  return { thread, channel, ended, done, reply }
 }
 
-const names = (thread: HeldThread) => thread.sent.map(({ name, args }) => `${name} ${args[0]}`)
+const names = (thread: ManualThread) => thread.sent.map(({ name, args }) => `${name} ${args[0]}`)
 
-describe('handing over', () => {
-  test('calls are sent at once, in order, and settle in that order', () => {
-    const { thread, handOver, ended, done, reply } = held()
-    handOver.call('fdatasync', [1], done)
-    handOver.write(2, [Buffer.from('tw'), Buffer.from('o')], 7, done)
-    handOver.call('close', [3], done)
+describe('ThreadChannel', () => {
+  test('sends calls immediately and completes them in order', () => {
+    const { thread, channel, ended, done, reply } = setUp()
+    channel.call('fdatasync', [1], done)
+    channel.write(2, [Buffer.from('tw'), Buffer.from('o')], 7, done)
+    channel.call('close', [3], done)
     expect(thread.sent).toEqual([
       { name: 'fdatasync', args: [1] },
       { name: 'write', args: [2, 0, 3, 7] },
@@ -105,108 +105,108 @@ describe('handing over', () => {
     expect(ended).toEqual([undefined, 3])
   })
 
-  test('the process is kept alive while a call is under way, and no longer', () => {
-    const { thread, handOver, done, reply } = held()
+  test('keeps the process alive only while a call is in flight', () => {
+    const { thread, channel, done, reply } = setUp()
     expect(thread.isAlive).toBe(false)
-    handOver.call('close', [1], done)
-    handOver.call('close', [2], done)
+    channel.call('close', [1], done)
+    channel.call('close', [2], done)
     reply(undefined)
     expect(thread.isAlive).toBe(true)
     reply(undefined)
     expect(thread.isAlive).toBe(false)
   })
 
-  test('bytes for which there is no room wait, and so does everything behind them', () => {
-    const { thread, handOver, done, reply } = held()
-    for (const fd of [1, 2, 3]) handOver.write(fd, [Buffer.alloc(2 * PAGE, fd)], 0, done)
-    handOver.call('close', [4], done)
+  test('queues a write and all later calls while shared memory is full', () => {
+    const { thread, channel, done, reply } = setUp()
+    for (const fd of [1, 2, 3]) channel.write(fd, [Buffer.alloc(2 * PAGE, fd)], 0, done)
+    channel.call('close', [4], done)
     expect(names(thread)).toEqual(['write 1', 'write 2'])
     reply(2 * PAGE)
     expect(names(thread)).toEqual(['write 1', 'write 2', 'write 3', 'close 4'])
     expect(thread.memory).toEqual(Buffer.concat([Buffer.alloc(2 * PAGE, 3), Buffer.alloc(2 * PAGE, 2)]))
   })
 
-  test('half the memory is the most that is written or read at a time, in whole blocks', () => {
-    const { thread, handOver, done } = held()
-    handOver.write(1, [Buffer.alloc(PAGE, 1), Buffer.alloc(2 * PAGE, 2)], 0, done)
-    handOver.read(1, Buffer.alloc(3 * PAGE), 0, done)
+  test('limits a transfer to half of the shared memory', () => {
+    const { thread, channel, done } = setUp()
+    channel.write(1, [Buffer.alloc(PAGE, 1), Buffer.alloc(2 * PAGE, 2)], 0, done)
+    channel.read(1, Buffer.alloc(3 * PAGE), 0, done)
     expect(thread.sent.map(({ args }) => args[2])).toEqual([2 * PAGE, 2 * PAGE])
     expect(thread.memory.subarray(0, 2 * PAGE)).toEqual(Buffer.concat([Buffer.alloc(PAGE, 1), Buffer.alloc(PAGE, 2)]))
   })
 
-  test('what is read comes into the buffer it was asked for, and not a byte more', () => {
-    const { thread, handOver, ended, done, reply } = held()
+  test('copies exactly the bytes read into the destination', () => {
+    const { thread, channel, ended, done, reply } = setUp()
     const buffer = Buffer.from('..........')
-    handOver.read(1, buffer.subarray(2, 8), 0, done)
+    channel.read(1, buffer.subarray(2, 8), 0, done)
     thread.memory.write('hello world')
     reply(5)
     expect(buffer.toString()).toBe('..hello...')
     expect(ended).toEqual([5])
   })
 
-  test('an error carries all that was told of it', () => {
-    const { handOver, ended, done } = held()
-    handOver.call('close', [1], done)
-    handOver.settle({ error: { message: 'ENOSPC: no space', errno: -28, code: 'ENOSPC' } } as Reply)
+  test('preserves error properties', () => {
+    const { channel, ended, done } = setUp()
+    channel.call('close', [1], done)
+    channel.settle({ error: { message: 'ENOSPC: no space', errno: -28, code: 'ENOSPC' } } as Reply)
     expect(ended).toEqual([Object.assign(new Error('ENOSPC: no space'), { errno: -28, code: 'ENOSPC' })])
   })
 
-  test('once the thread has ended every call fails: under way, waiting for room, and later', async () => {
-    const { thread, handOver, ended, done } = held()
-    handOver.write(1, [Buffer.alloc(2 * PAGE)], 0, done)
-    handOver.write(2, [Buffer.alloc(2 * PAGE)], 0, done)
-    handOver.write(3, [Buffer.alloc(2 * PAGE)], 0, done)
-    handOver.call('close', [4], done)
+  test('fails in-flight, queued and later calls after the thread exits', async () => {
+    const { thread, channel, ended, done } = setUp()
+    channel.write(1, [Buffer.alloc(2 * PAGE)], 0, done)
+    channel.write(2, [Buffer.alloc(2 * PAGE)], 0, done)
+    channel.write(3, [Buffer.alloc(2 * PAGE)], 0, done)
+    channel.call('close', [4], done)
     const cause = new Error('out of memory')
-    handOver.end(cause)
+    channel.end(cause)
     const failure = new Error('The writer thread has ended', { cause })
     expect(ended).toEqual(Array(4).fill(failure))
     expect(new Set(ended).size).toBe(4)
-    handOver.call('close', [5], done)
+    channel.call('close', [5], done)
     expect(ended).toHaveLength(4)
     await new Promise(resolve => setImmediate(resolve))
     expect(ended).toEqual(Array(5).fill(failure))
     expect(thread.sent).toHaveLength(2)
   })
 
-  test('files are closed all the same once the thread has ended', () => {
-    const { thread, handOver } = held()
+  test('closes files locally after the thread exits', () => {
+    const { thread, channel } = setUp()
     const closed: number[] = []
-    const own = { close: (fd: number) => closed.push(fd) } as never
-    const calls = threadCalls(handOver, handOver, own, { closesFdsOnExit: false })
+    const local = { close: (fd: number) => closed.push(fd) } as never
+    const calls = threadCalls(channel, channel, local, { closesFdsOnExit: false })
     calls.close(1, () => undefined)
-    handOver.end(new Error('gone'))
+    channel.end(new Error('gone'))
     calls.close(2, () => undefined)
     calls.closeSync(3)
     expect([names(thread), closed]).toEqual([['close 1'], [2, 3]])
   })
 
-  test('what Node has closed with the thread is not closed again: the number may belong to somebody else', async () => {
-    const { handOver } = held()
-    const own = { close: () => expect.unreachable(), closeSync: () => expect.unreachable() } as never
-    const calls = threadCalls(handOver, handOver, own, { closesFdsOnExit: true })
-    handOver.end(new Error('gone'))
+  test('does not close descriptors again that Node closed with the thread', async () => {
+    const { channel } = setUp()
+    const local = { close: () => expect.unreachable(), closeSync: () => expect.unreachable() } as never
+    const calls = threadCalls(channel, channel, local, { closesFdsOnExit: true })
+    channel.end(new Error('gone'))
     calls.closeSync(2)
     expect(await new Promise(resolve => calls.close(1, resolve))).toBeNull()
   })
 
-  test('files are closed by the thread that opened them, and waited for before it goes', async () => {
-    const { thread, handOver, reply } = held()
-    const own = { close: () => expect.unreachable(), closeSync: () => expect.unreachable() } as never
-    const calls = threadCalls(handOver, handOver, own, { closesFdsOnExit: false })
+  test('closes files on the thread that opened them and waits for that', async () => {
+    const { thread, channel, reply } = setUp()
+    const local = { close: () => expect.unreachable(), closeSync: () => expect.unreachable() } as never
+    const calls = threadCalls(channel, channel, local, { closesFdsOnExit: false })
     calls.closeSync(1)
     let isIdle = false
-    const idle = handOver.idle().then(() => (isIdle = true))
+    const idle = channel.idle().then(() => (isIdle = true))
     await Promise.resolve()
     expect([names(thread), isIdle]).toEqual([['close 1'], false])
     reply(undefined)
     await idle
-    await handOver.idle()
+    await channel.idle()
   })
 
-  test('syncs of files go to the thread that is there for them, everything else does not', () => {
-    const [writing, syncing] = [held(), held()]
-    const calls = threadCalls(writing.handOver, syncing.handOver, {} as never, { closesFdsOnExit: false })
+  test('sends only fdatasync to the sync thread', () => {
+    const [writing, syncing] = [setUp(), setUp()]
+    const calls = threadCalls(writing.channel, syncing.channel, {} as never, { closesFdsOnExit: false })
     calls.fdatasync(1, () => undefined)
     calls.fsync(2, () => undefined)
     calls.ftruncate(3, 0, () => undefined)
@@ -214,23 +214,23 @@ describe('handing over', () => {
   })
 })
 
-describe('the memory shared with a thread', () => {
-  test('is handed out in pages that nobody else has, and all of it again once it is given back', () => {
+describe('Ring', () => {
+  test('allocates disjoint pages and reclaims all of them', () => {
     const pages = 8
-    const step = fc.oneof(fc.constant('give' as const), fc.nat(4 * PAGE))
+    const step = fc.oneof(fc.constant('free' as const), fc.nat(4 * PAGE))
     fc.assert(
       fc.property(fc.array(step, { maxLength: 100 }), steps => {
         const ring = new Ring(pages * PAGE)
         const out: number[][] = []
         for (const one of steps) {
-          if (one === 'give') {
+          if (one === 'free') {
             if (out.shift() !== undefined) ring.free()
             continue
           }
           const wanted = Math.max(1, Math.ceil(one / PAGE))
           const at = ring.allocate(one)
           if (at === undefined) {
-            // Where nothing is out there is room; so nobody waits for ever.
+            // An empty ring must satisfy any request, or callers would deadlock.
             expect(out.length).toBeGreaterThan(0)
             continue
           }

@@ -3,15 +3,13 @@ import { chmodSync, mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync }
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
+import { nodeFileSystem as fs } from '../../src/file-system/node.js'
 import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
-import { rootWith } from '../helpers/machine.js'
+import { requireRoot } from '../helpers/machine.js'
 import { openBytes } from '../helpers/open-log.js'
 import { Mount, Writer } from './scene.js'
 
-const canMount = rootWith(['mount'])
-const canBecomeNobody = rootWith([])
-if (!canMount || !canBecomeNobody)
-  console.log('Read-only mounts and other users are left out: they need root and mount.')
+requireRoot('mount')
 
 let directory: string
 beforeEach(() => {
@@ -19,8 +17,8 @@ beforeEach(() => {
 })
 afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
-describe('a place where no log can be', () => {
-  it('a file is not a directory', async () => {
+describe('an unusable log path', () => {
+  it('fails with WAL_IO for a regular file', async () => {
     const path = join(directory, 'file')
     writeFileSync(path, 'somebody else’s')
     await expect(openBytes(path)).rejects.toMatchObject({
@@ -30,12 +28,12 @@ describe('a place where no log can be', () => {
     await expect(openBytes(join(path, 'below'))).rejects.toMatchObject({ code: 'WAL_IO' })
   })
 
-  it.runIf(canBecomeNobody)('a directory of somebody else, for a user without permission', async () => {
+  it('fails with EACCES for a directory of another user', async () => {
     const path = join(directory, 'private')
     mkdirSync(path, { mode: 0o700 })
     chmodSync(directory, 0o755)
     const library = JSON.stringify(new URL('../../dist/index.js', import.meta.url).href)
-    // The first call loads the log's code, which that user need not be able to read.
+    // Load the library before dropping privileges, since that user may not read it.
     const program = `import(${library}).then(async ({ inspectWal, openWal }) => {
       await inspectWal(process.argv[1]).catch(() => undefined)
       process.setgroups([])
@@ -47,7 +45,7 @@ describe('a place where no log can be', () => {
     expect(output.trim()).toBe('WAL_IO EACCES')
   })
 
-  it.runIf(canMount)('a file system mounted read-only', async () => {
+  it('fails with EROFS on a read-only mount', async () => {
     const disk = Mount.memory('2m')
     try {
       const log = `${disk.path}/log`
@@ -62,8 +60,8 @@ describe('a place where no log can be', () => {
   })
 })
 
-describe.runIf(canMount)('a mount point', () => {
-  it('is no place to restore a log to, and that is said before anything is fetched', async () => {
+describe('a mount point', () => {
+  it('is rejected as a restore target before anything is downloaded', async () => {
     const disk = Mount.memory('2m')
     try {
       const wal = await openBytes(join(directory, 'log'))
@@ -87,9 +85,9 @@ describe.runIf(canMount)('a mount point', () => {
   })
 })
 
-describe.runIf(canMount)('a mount point on a file system without syncs', () => {
-  it('takes a log, the places of consumers and an archive', async () => {
-    // No directory of proc can be synced, and none of squashfs, which firmware and images are made of.
+describe('a mount point whose parent does not support fsync', () => {
+  it('can hold a log, checkpoints and an archive', async () => {
+    // Like squashfs, proc cannot fsync a directory.
     const below = join(directory, 'proc')
     const disk = join(below, 'tty')
     mkdirSync(below)
@@ -108,4 +106,19 @@ describe.runIf(canMount)('a mount point on a file system without syncs', () => {
       execFileSync('umount', [below])
     }
   })
+})
+
+it('reports EINVAL and leaves no file if direct I/O is unsupported', async () => {
+  const path = join(directory, 'file')
+  execFileSync('mount', ['-t', 'ramfs', 'ramfs', directory])
+  try {
+    await expect(fs.open(path, 'create', { direct: true })).rejects.toMatchObject({ code: 'EINVAL' })
+    expect(await fs.list(directory)).toEqual([])
+    await (await fs.open(path, 'create')).close()
+    await expect(fs.open(path, 'write', { direct: true })).rejects.toMatchObject({ code: 'EINVAL' })
+    await expect(fs.open(path, 'create', { direct: true })).rejects.toMatchObject({ code: 'EEXIST' })
+    expect(await fs.list(directory)).toEqual(['file'])
+  } finally {
+    execFileSync('umount', [directory])
+  }
 })

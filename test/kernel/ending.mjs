@@ -1,4 +1,4 @@
-// A writer that ends by itself, in one of several ways, in the midst of its work. What it was told is on its standard output by then.
+// A writer that exits with appends in flight. It prints each committed index to standard output.
 import { writeSync } from 'node:fs'
 import { openWal } from '../../dist/index.js'
 
@@ -12,7 +12,7 @@ function end() {
   if (way === 'exit') process.exit(3)
   if (way === 'throw') {
     setImmediate(() => {
-      throw new Error('of the program')
+      throw new Error('application error')
     })
   }
 }
@@ -25,7 +25,7 @@ wal.on('commit', ({ lastIndex }) => {
   end()
 })
 
-// All in one go and over some turns of the event loop: there is always something accepted that is not committed.
+// Appends are not awaited, so some are always accepted but not yet committed.
 for (let turn = 0; turn < 40 && !isEnding; turn++) {
   for (let n = 0; n < 5; n++) {
     const first = wal.lastIndex + 1

@@ -2,14 +2,10 @@ import { mkdtempSync, rmSync, unlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import { rootWith } from '../helpers/machine.js'
+import { requireRoot } from '../helpers/machine.js'
 import { check, Mount, Writer } from './scene.js'
 
-const canMount = rootWith(['mount'])
-const canLimit = rootWith(['prlimit'])
-const canTrace = rootWith(['strace'])
-if (!canMount || !canLimit || !canTrace)
-  console.log('Real faults are left out where root, mount, prlimit or strace is missing.')
+requireRoot('mount', 'prlimit', 'strace')
 
 let directory: string
 beforeEach(() => {
@@ -17,13 +13,13 @@ beforeEach(() => {
 })
 afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
-const hows = [
+const modes = [
   ['', false],
-  [', written by a thread', true],
+  [', with a writer thread', true],
 ] as const
 
-describe.runIf(canMount).each(hows)('a disk that is full%s', (_how, writerThread) => {
-  it('pauses the log, and the same entries are written once there is space', async () => {
+describe.each(modes)('a full disk%s', (_how, writerThread) => {
+  it('pauses the log and writes the pending entries once there is space', async () => {
     const disk = Mount.memory('600k')
     try {
       const filler = `${disk.path}/filler`
@@ -40,7 +36,7 @@ describe.runIf(canMount).each(hows)('a disk that is full%s', (_how, writerThread
       writer.signal('SIGUSR2')
       await writer.until(() => writer.find('resumed') === true && writer.acknowledged > held + 10)
       await writer.kill()
-      unlinkSync(`${log}/watermark`) // Room for the next opening, which has a segment to publish.
+      unlinkSync(`${log}/watermark`) // Frees space for the segment that recovery creates.
       expect(await check(log, writer.acknowledged, 1000)).toBeGreaterThanOrEqual(writer.acknowledged)
     } finally {
       await disk.remove()
@@ -48,8 +44,8 @@ describe.runIf(canMount).each(hows)('a disk that is full%s', (_how, writerThread
   })
 })
 
-describe.runIf(canLimit).each(hows)('limits of a process%s', (_how, writerThread) => {
-  it('a file that may grow no further is followed by the next one', async () => {
+describe.each(modes)('resource limits%s', (_how, writerThread) => {
+  it('rotates when a segment reaches the file size limit', async () => {
     const settings = { options: { writerThread }, entries: 400, bytes: 500 }
     const writer = new Writer(directory, settings, ['prlimit', '--fsize=30000'])
     await writer.ended()
@@ -58,7 +54,7 @@ describe.runIf(canLimit).each(hows)('limits of a process%s', (_how, writerThread
     expect(await check(directory, 400, 500)).toBe(400)
   })
 
-  it('without descriptors for the next segment the log goes on in the old one', async () => {
+  it('continues in the old segment if no descriptor is available', async () => {
     const settings = { options: { segmentMaxBytes: 5000, writerThread }, entries: 400, bytes: 500, hoard: true }
     const writer = new Writer(directory, settings, ['prlimit', '--nofile=100'])
     await writer.ended()
@@ -68,7 +64,7 @@ describe.runIf(canLimit).each(hows)('limits of a process%s', (_how, writerThread
   })
 })
 
-describe.runIf(canTrace)('a call that fails', () => {
+describe('a failing system call', () => {
   const inject = (what: string) => [
     'strace',
     '-f',
@@ -88,18 +84,15 @@ describe.runIf(canTrace)('a call that fails', () => {
     ['fdatasync:error=ENOSPC:when=9', 'buffered', 'pool'],
     ['fdatasync:error=EIO:when=9', 'buffered', 'thread'],
     ['pwrite64:error=EIO:when=9', 'direct', 'thread'],
-  ] as const)(
-    '%s with io %s by the %s: the log fails, and comes back with all it acknowledged',
-    async (what, io, by) => {
-      const options = { io, writerThread: by === 'thread' }
-      const writer = new Writer(directory, { options, concurrency: 2, entries: 500 }, inject(what))
-      await writer.ended()
-      expect(writer.find('failed')).toMatchObject({ code: 'WAL_FAILED', cause: /error=(\w+)/.exec(what)![1] })
-      expect(await check(directory, writer.acknowledged)).toBeGreaterThanOrEqual(writer.acknowledged)
-    },
-  )
+  ] as const)('fails the log and loses nothing acknowledged: %s, %s I/O, %s', async (what, io, by) => {
+    const options = { io, writerThread: by === 'thread' }
+    const writer = new Writer(directory, { options, concurrency: 2, entries: 500 }, inject(what))
+    await writer.ended()
+    expect(writer.find('failed')).toMatchObject({ code: 'WAL_FAILED', cause: /error=(\w+)/.exec(what)![1] })
+    expect(await check(directory, writer.acknowledged)).toBeGreaterThanOrEqual(writer.acknowledged)
+  })
 
-  it('a directory that cannot be synced fails the opening, loudly', async () => {
+  it('fails openWal() if the directory cannot be synced', async () => {
     const writer = new Writer(directory, { entries: 5 }, inject('fsync:error=EINVAL:when=1+'))
     await writer.ended()
     expect(writer.find('failed')).toMatchObject({ code: 'WAL_IO', cause: 'EINVAL' })

@@ -1,8 +1,8 @@
-// Fills a disk with a log until that pauses, then takes every byte that is still free, and dies as a killed process does.
+// Appends until the log pauses, consumes the remaining free space, and kills itself.
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { openWal } from '../../dist/index.js'
 
-const [directory, eater] = process.argv.slice(2)
+const [directory, ballast] = process.argv.slice(2)
 
 const wal = await openWal(directory, { segmentMaxBytes: 256 << 10, resumeRetryMs: 0 })
 let paused = false
@@ -16,7 +16,7 @@ while (!paused) {
   )
   await new Promise(resolve => setImmediate(resolve))
 }
-const fd = openSync(eater, 'a')
+const fd = openSync(ballast, 'a')
 for (const bytes of [1 << 20, 1 << 16, 1 << 12]) {
   try {
     while (writeSync(fd, Buffer.alloc(bytes, 7)) === bytes);

@@ -2,14 +2,16 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
-import { rootWith } from '../helpers/machine.js'
+import { requireRoot } from '../helpers/machine.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
 import { check, Writer } from './scene.js'
 
-describe.runIf(rootWith(['strace']))('a call that a signal interrupts', () => {
+requireRoot('strace')
+
+describe('an interrupted system call', () => {
   beforeAll(assertBuildIsFresh)
 
-  it.each(['pwrite64', 'fdatasync', 'fsync'])('%s: EINTR is no failure, it is done again', async call => {
+  it.each(['pwrite64', 'fdatasync', 'fsync'])('retries %s after EINTR', async call => {
     const directory = mkdtempSync(join(tmpdir(), 'walrus-eintr-'))
     try {
       const inject = ['-e', `trace=${call}`, '-e', `inject=${call}:error=EINTR:when=1+3`]

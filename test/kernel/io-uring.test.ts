@@ -5,7 +5,7 @@ import { beforeAll, describe, it } from 'vitest'
 import { assertBuildIsFresh } from '../helpers/project.js'
 import { check, Writer } from './scene.js'
 
-// libuv can do its file calls by io_uring, past everything that looks at system calls. Off by default in Node.js 20.
+// libuv can use io_uring for file I/O, which bypasses the system calls that the other tests trace.
 describe.runIf(process.platform === 'linux')('with UV_USE_IO_URING=1', () => {
   beforeAll(assertBuildIsFresh)
 
@@ -13,7 +13,7 @@ describe.runIf(process.platform === 'linux')('with UV_USE_IO_URING=1', () => {
     ['direct', { io: 'auto' }],
     ['buffered', { io: 'buffered' }],
     ['ndjson', { format: 'ndjson' }],
-  ] as const)('a writer killed with SIGKILL loses nothing it was told is stored: %s', async (_, options) => {
+  ] as const)('loses no acknowledged entries on SIGKILL: %s', async (_, options) => {
     const directory = mkdtempSync(join(tmpdir(), 'walrus-uring-'))
     try {
       let acknowledged = 0

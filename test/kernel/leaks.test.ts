@@ -8,10 +8,9 @@ import { collectGarbage, countRetained } from '../helpers/garbage.js'
 import { openBytes } from '../helpers/open-log.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 
-/** More by WALRUS_LEAK_CYCLES. */
 const CYCLES = Number(process.env['WALRUS_LEAK_CYCLES'] ?? 20)
 const WARM_UP = 10
-const MOST_GROWTH_BYTES = 4_000_000
+const MAX_GROWTH_BYTES = 4_000_000
 
 let root: string
 beforeEach(() => {
@@ -30,7 +29,7 @@ async function heldBytes(): Promise<number> {
   return heapUsed + arrayBuffers
 }
 
-/** Everything a program does with a log, much of it left half-done. */
+/** Exercises a log and abandons readers and a transaction partway. */
 async function cycle(options: WalOptions): Promise<void> {
   const directory = join(root, 'log')
   const wal = await openBytes(directory, { sync: 'never', ...options })
@@ -60,29 +59,29 @@ async function cycle(options: WalOptions): Promise<void> {
   await wal.close()
 }
 
-describe.runIf(process.platform === 'linux')('opening, writing, reading, leaving and closing over and over', () => {
+describe.runIf(process.platform === 'linux')('repeated open, use and close', () => {
   it.each([
     ['format binary', { format: 'binary' }],
     ['format ndjson', { format: 'ndjson' }],
-    ['written by a thread', { writerThread: true }],
-  ] as const)('keeps no file open and holds no memory, %s', async (_how, options) => {
+    ['with a writer thread', { writerThread: true }],
+  ] as const)('leaks no descriptors or memory, %s', async (_how, options) => {
     let [files, bytes] = [0, 0]
     for (let n = 0; n < WARM_UP + CYCLES; n++) {
       if (n === WARM_UP) [files, bytes] = [openFiles(), await heldBytes()]
       await cycle(options)
     }
     expect(openFiles()).toBe(files)
-    expect((await heldBytes()) - bytes).toBeLessThan(MOST_GROWTH_BYTES)
+    expect((await heldBytes()) - bytes).toBeLessThan(MAX_GROWTH_BYTES)
   })
 })
 
-/** Loads the package anew, as test runners do for each file, and waits for an entry that never comes. Gives what leads to all of that copy. */
+/** Loads and uses a fresh copy of the package, as test runners do per file. Returns a weak reference into it. */
 async function useCopy(): Promise<WeakRef<object>> {
   const require = createRequire(import.meta.url)
   const forget = () => {
     for (const path of Object.keys(require.cache)) if (path.startsWith(fromRoot('dist'))) delete require.cache[path]
   }
-  // Another test of this process may have imported the package: then some of it is here, and stays.
+  // An earlier test in this process may have loaded the package.
   forget()
   const { openWal } = require('../../dist/index.cjs') as { openWal: typeof openBytes }
   const wal = await openWal(join(root, 'log'))
@@ -93,7 +92,7 @@ async function useCopy(): Promise<WeakRef<object>> {
   return new WeakRef(wal.constructor)
 }
 
-it('a copy of the package whose logs are closed is not kept in memory', async () => {
+it('lets a copy of the package be garbage collected once its logs are closed', async () => {
   assertBuildIsFresh()
   expect(await countRetained([await useCopy(), await useCopy()])).toBe(0)
 })

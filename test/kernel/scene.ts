@@ -8,7 +8,7 @@ import { openBytes } from '../helpers/open-log.js'
 
 const writer = fileURLToPath(new URL('writer.mjs', import.meta.url))
 
-/** What the writer tells, a line each. */
+/** One line of output from writer.mjs. */
 export interface Message {
   opened?: number
   io?: string
@@ -31,18 +31,18 @@ export interface WriterSettings {
   concurrency?: number
   entries?: number
   bytes?: number
-  /** Leaves no file descriptor to the log once it is open. */
+  /** Uses up all file descriptors after opening the log. */
   hoard?: boolean
 }
 
-/** A writing process, and what it has told so far. */
+/** A writer process and its output so far. */
 export class Writer {
   readonly messages: Message[] = []
   readonly #child: ChildProcess
   readonly #exited: Promise<void>
   #rest = ''
 
-  /** `wrapper`: a command in front of node, such as prlimit or strace with their options. */
+  /** `wrapper` is a command prefix, such as prlimit or strace with its options. */
   constructor(directory: string, settings: WriterSettings, wrapper: readonly string[] = []) {
     const [command, ...args] = [...wrapper, process.execPath, writer, directory, JSON.stringify(settings)]
     const env = { ...process.env, UV_THREADPOOL_SIZE: '1' }
@@ -68,7 +68,7 @@ export class Writer {
     if (!holds()) throw new Error(`the writer ended too early: ${JSON.stringify(this.messages.slice(-3))}`)
   }
 
-  /** Waits for its end; everything it told before has then been read. */
+  /** Resolves once the process has exited and all its output has been read. */
   ended(): Promise<void> {
     return this.#exited
   }
@@ -91,10 +91,7 @@ export function pause(ms: number): Promise<void> {
   })
 }
 
-/**
- * Opens the log and holds it to what its writers were told: everything up to `acknowledged` is there, nothing is invented, nothing
- * twice or left out. Returns the last index.
- */
+/** Checks that the log holds consecutive, correct entries up to at least `acknowledged`. Returns its last index. */
 export async function check(directory: string, acknowledged: number, bytes = 200): Promise<number> {
   const wal = await openBytes(directory)
   try {
@@ -102,9 +99,9 @@ export async function check(directory: string, acknowledged: number, bytes = 200
       throw new Error(`lost: the log ends at ${wal.lastIndex}, ${acknowledged} was acknowledged`)
     let next = 1
     for await (const entry of wal.replay()) {
-      if (entry.index !== next) throw new Error(`entry ${entry.index} stands where ${next} should`)
+      if (entry.index !== next) throw new Error(`expected entry ${next}, got ${entry.index}`)
       const expected = `${entry.index}:${'x'.repeat((entry.index * 7919) % bytes)}`
-      if (entry.data.toString() !== expected) throw new Error(`entry ${entry.index} does not hold what was written`)
+      if (entry.data.toString() !== expected) throw new Error(`entry ${entry.index} has the wrong payload`)
       next++
     }
     if (next !== wal.lastIndex + 1) throw new Error(`replay ended at ${next - 1}, the log ends at ${wal.lastIndex}`)
@@ -114,7 +111,7 @@ export async function check(directory: string, acknowledged: number, bytes = 200
   }
 }
 
-/** A file system of our own, mounted for the time of a scene. */
+/** A temporary file system. */
 export class Mount {
   readonly path: string
   readonly #scratch: string
@@ -132,13 +129,13 @@ export class Mount {
   static image(kind: 'ext4' | 'xfs' | 'btrfs'): Mount {
     const scratch = mkdtempSync(join(tmpdir(), 'walrus-disk-'))
     const image = join(scratch, 'image')
-    // The smallest that mkfs.xfs makes.
+    // mkfs.xfs rejects much smaller images.
     run('truncate', '-s', '320M', image)
     run(`mkfs.${kind}`, '-q', kind === 'ext4' ? '-F' : '-f', image)
     return new Mount(scratch, ['-o', 'loop', image])
   }
 
-  /** A memory file system of a given size, which fills up. */
+  /** A tmpfs with a size limit. */
   static memory(size: string): Mount {
     const scratch = mkdtempSync(join(tmpdir(), 'walrus-disk-'))
     return new Mount(scratch, ['-t', 'tmpfs', '-o', `size=${size}`, 'tmpfs'])
@@ -149,8 +146,8 @@ export class Mount {
   }
 
   /**
-   * Another process that runs in a copy of the mounts (as a test of the lock does) keeps a file system alive for a while; mounted
-   * again meanwhile, it would be the one whose power was cut.
+   * Waits until the loop device is detached. Another mount namespace can keep the file system alive, and mounting it
+   * again would then reuse the instance that was shut down.
    */
   async unmount(): Promise<void> {
     run('umount', this.path)
@@ -158,7 +155,7 @@ export class Mount {
     while (existsSync(image) && execFileSync('losetup', ['-j', image]).length > 0) await pause(20)
   }
 
-  /** The power goes: everything that was not flushed to the disk is gone, the file system answers nothing more. */
+  /** Simulates power loss: discards unflushed data and fails all further I/O. */
   cutPower(): void {
     run('xfs_io', '-x', '-c', 'shutdown', this.path)
   }

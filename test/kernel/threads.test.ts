@@ -9,7 +9,7 @@ import { openBytes } from '../helpers/open-log.js'
 
 const library = JSON.stringify(new URL('../../dist/index.js', import.meta.url).href)
 
-/** Writes 500 entries to a log of its own in a worker thread; resolves with its last index, or the code of what went wrong. */
+/** Writes 500 entries in a worker thread. Resolves to the last index or an error code. */
 function inThread(directory: string): Promise<number | string> {
   const program = `
     import(${library}).then(async ({ openWal }) => {
@@ -25,7 +25,7 @@ function inThread(directory: string): Promise<number | string> {
   })
 }
 
-it('logs in worker threads and in the main thread work side by side; one directory has one writer', async () => {
+it('runs logs in several threads, with one writer per directory', async () => {
   expect(fileURLToPath(JSON.parse(library) as string)).toContain('dist')
   const directory = mkdtempSync(join(tmpdir(), 'walrus-threads-'))
   try {
@@ -49,9 +49,9 @@ it('logs in worker threads and in the main thread work side by side; one directo
   }
 })
 
-it('a worker that is terminated while it lets go of the lock leaves the log free', async () => {
+it('releases the lock if a worker is terminated during close()', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'walrus-threads-'))
-  // The lock's text goes last before the lock: from then on libuv's pool has other things to do.
+  // Emptying the lock file is the last step before the release. Saturate the libuv pool at that point.
   const program = `
     const fs = require('node:fs')
     const { pbkdf2 } = require('node:crypto')
@@ -75,7 +75,7 @@ it('a worker that is terminated while it lets go of the lock leaves the log free
   }
 })
 
-it('a worker opens a log without making anything of zlib: terminated meanwhile it would take the process along', async () => {
+it('creates no zlib stream while opening, which is unsafe if the worker is terminated', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'walrus-threads-'))
   const program = `
     const { parentPort, workerData } = require('node:worker_threads')
@@ -99,8 +99,8 @@ it('a worker opens a log without making anything of zlib: terminated meanwhile i
   }
 })
 
-/** A worker with a log of its own that a thread below it writes; it does as it is told. */
-function nestedLog(directory: string, options: object): { worker: Worker; said: () => Promise<string> } {
+/** Starts a worker whose log uses a nested writer thread. It closes the log when it receives a message. */
+function nestedLog(directory: string, options: object): { worker: Worker; nextMessage: () => Promise<string> } {
   const program = `
     import(${library}).then(async ({ openWal }) => {
       const { workerData, parentPort } = await import('node:worker_threads')
@@ -113,27 +113,27 @@ function nestedLog(directory: string, options: object): { worker: Worker; said: 
       parentPort.postMessage('closed')
     })`
   const worker = new Worker(program, { eval: true, workerData: { directory, options }, stderr: true })
-  const said = () =>
+  const nextMessage = () =>
     new Promise<string>((resolve, reject) => void worker.once('message', resolve).once('error', reject))
-  return { worker, said }
+  return { worker, nextMessage }
 }
 
-describe('the writer thread of a log in a worker closes what it opened, and nothing else', () => {
+describe('a writer thread nested in a worker', () => {
   it.each([
     ['closed', {}],
     ['closed', { sync: { intervalMs: 5 } }],
     ['terminated', {}],
     ['terminated', { sync: { intervalMs: 5 } }],
-  ] as const)('when the log is %s, %o', async (how, options) => {
+  ] as const)('closes only its own descriptors when the log is %s, %o', async (how, options) => {
     const directory = mkdtempSync(join(tmpdir(), 'walrus-threads-'))
-    const { worker, said } = nestedLog(join(directory, 'log'), options)
+    const { worker, nextMessage } = nestedLog(join(directory, 'log'), options)
     try {
-      expect(await said()).toBe('open')
-      // They get the numbers that the log has given back meanwhile.
+      expect(await nextMessage()).toBe('open')
+      // These reuse descriptor numbers that the log has released.
       const mine = Array.from({ length: 20 }, (_, i) => openSync(join(directory, `mine-${i}`), 'w'))
       if (how === 'closed') {
         worker.postMessage('close')
-        expect(await said()).toBe('closed')
+        expect(await nextMessage()).toBe('closed')
       }
       await worker.terminate()
       for (const fd of mine) expect(fstatSync(fd).isFile()).toBe(true)

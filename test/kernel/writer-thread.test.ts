@@ -10,32 +10,32 @@ import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { until, walError } from '../helpers/waiting.js'
 
-/** Of libuv's pool; nothing here asks for another number. */
+/** Size of the libuv thread pool. */
 const POOL_THREADS = Number(process.env['UV_THREADPOOL_SIZE'] ?? 4)
 
 const { Worker } = threads
-/** Those that were started since the test began. */
+/** Workers started during the current test. */
 const workers: Thread[] = []
 const ended = new Set<Thread>()
-/** Of the next one that is started: what that throws, and what is put before its program. */
-const next = { refusal: undefined as Error | undefined, prelude: '' }
+/** For the next worker: an error for its constructor to throw, and code to run before its program. */
+const next = { startError: undefined as Error | undefined, prelude: '' }
 
 class Observed extends Worker {
   constructor(program: string | URL, options?: WorkerOptions) {
-    if (next.refusal !== undefined) throw next.refusal
+    if (next.startError !== undefined) throw next.startError
     super(`${next.prelude};${program}`, options)
     workers.push(this)
     this.once('exit', () => ended.add(this))
   }
 }
 
-/** What everybody in this process starts threads by from now on, whenever they were loaded. */
-function startThreadsBy(worker: typeof Worker): void {
+/** Replaces the Worker class, also for modules that are already loaded. */
+function installWorker(worker: typeof Worker): void {
   Object.assign(threads, { Worker: worker })
   syncBuiltinESMExports()
 }
-beforeAll(() => startThreadsBy(Observed))
-afterAll(() => startThreadsBy(Worker))
+beforeAll(() => installWorker(Observed))
+afterAll(() => installWorker(Worker))
 
 let root: string
 beforeEach(() => {
@@ -44,7 +44,7 @@ beforeEach(() => {
   ended.clear()
 })
 afterEach(() => {
-  next.refusal = undefined
+  next.startError = undefined
   next.prelude = ''
   rmSync(root, { recursive: true })
 })
@@ -53,7 +53,7 @@ function openHere(name: string, options: WalOptions = { writerThread: true }): P
   return openBytes(join(root, name), { segmentMaxBytes: 20_000, ...options })
 }
 
-/** Makes every thread of the pool wait until the returned function is called: each opens a pipe that nobody writes to. */
+/** Blocks every pool thread on opening a FIFO, until the returned function is called. */
 function blockPool(): () => Promise<void> {
   const pipe = join(root, 'pipe')
   execFileSync('mkfifo', [pipe])
@@ -75,7 +75,7 @@ function blockPool(): () => Promise<void> {
   }
 }
 
-/** Everything that a writer may ask of its log, but for closing it. */
+/** Runs every write operation except close(). */
 async function useAll(wal: BytesWal): Promise<void> {
   for (let n = 0; n < 20; n++) await wal.append(`one by one ${n}`)
   await wal.appendBatch(Array.from({ length: 100 }, (_, n) => `${n}`.repeat(100)))
@@ -91,14 +91,14 @@ async function useAll(wal: BytesWal): Promise<void> {
 
 const isWindows = process.platform === 'win32'
 
-describe.skipIf(isWindows)('a libuv pool in which every thread is busy', () => {
+describe.skipIf(isWindows)('a saturated libuv thread pool', () => {
   test.each<WalOptions>([
     { io: 'direct' },
     { io: 'buffered' },
     { format: 'ndjson' },
     { sync: { intervalMs: 5 } },
     { sync: 'never' },
-  ])('does not stall a log that a thread writes: %o', async options => {
+  ])('does not stall a log with a writer thread: %o', async options => {
     const wal = await openHere('log', { ...options, writerThread: true })
     const release = blockPool()
     try {
@@ -113,7 +113,7 @@ describe.skipIf(isWindows)('a libuv pool in which every thread is busy', () => {
     expect(String((await again.get(again.lastIndex)).data)).toBe('anew')
   })
 
-  test('does stall one that it writes itself: what is tried here can fail', async () => {
+  test('stalls a log without a writer thread (negative control)', async () => {
     const stalled = await openHere('stalled', {})
     const wal = await openHere('log')
     const release = blockPool()
@@ -129,7 +129,7 @@ describe.skipIf(isWindows)('a libuv pool in which every thread is busy', () => {
 })
 
 describe('the writer thread', () => {
-  test('is one for all logs, is there from the first opening to the last closing, and then anew', async () => {
+  test('is shared by all logs, stops with the last one and restarts on demand', async () => {
     const plain = await openHere('plain', {})
     expect(workers).toHaveLength(0)
     const logs = await Promise.all(['a', 'b', 'c'].map(name => openHere(name)))
@@ -148,7 +148,7 @@ describe('the writer thread', () => {
     expect(ended.size).toBe(2)
   })
 
-  test('has another one beside it that syncs, where appends do not wait for syncs', async () => {
+  test('uses a second thread for fsync if appends do not wait for it', async () => {
     const wal = await openHere('a', { writerThread: true, sync: { intervalMs: 1 } })
     const other = await openHere('b', { writerThread: true, sync: 'never' })
     expect(workers).toHaveLength(2)
@@ -158,33 +158,33 @@ describe('the writer thread', () => {
     expect(ended.size).toBe(2)
   })
 
-  test('goes with an opening that fails', async () => {
+  test('stops if openWal() fails', async () => {
     await (await openHere('a', { format: 'ndjson' })).close()
     await walError(openHere('a', { format: 'binary', writerThread: true }), 'WAL_MISMATCH')
     expect([workers.length, ended.size]).toEqual([1, 1])
     await (await openHere('a', {})).close()
   })
 
-  test('that cannot be started refuses the opening and leaves no lock behind', async () => {
-    const refusal = new Error('no threads today')
-    next.refusal = refusal
+  test('fails openWal() and releases the lock if it cannot start', async () => {
+    const startError = new Error('no threads today')
+    next.startError = startError
     const error = await walError(openHere('a'), 'WAL_IO')
     expect(error.message).toContain('no threads today')
-    expect(error.cause).toBe(refusal)
-    next.refusal = undefined
+    expect(error.cause).toBe(startError)
+    next.startError = undefined
     await using wal = await openHere('a')
     expect(await wal.append('after all')).toBe(1)
   })
 
   test.each([
-    ['ends at once', 'process.exit(7)', /exited during startup/],
-    ['throws at once', "throw new Error('not in here')", /not in here/],
+    ['exits at startup', 'process.exit(7)', /exited during startup/],
+    ['throws at startup', "throw new Error('not in here')", /not in here/],
     [
-      'has open files of its own',
+      'has a separate descriptor table',
       "require('fs').fstatSync = () => { throw Object.assign(new Error('EBADF: bad file descriptor'), { code: 'EBADF' }) }",
       /do not share file descriptors/,
     ],
-  ])('that %s refuses the opening too, and is gone', async (_how, prelude, message) => {
+  ])('fails openWal() and stops if it %s', async (_how, prelude, message) => {
     next.prelude = prelude
     expect((await walError(openHere('a'), 'WAL_IO')).message).toMatch(message)
     expect([workers.length, ended.size]).toEqual([1, 1])
@@ -193,7 +193,7 @@ describe('the writer thread', () => {
     expect(await wal.append('after all')).toBe(1)
   })
 
-  test('that dies in the midst of a write fails the log; what it acknowledged is there', async () => {
+  test('fails the log without losing acknowledged entries if it dies during a write', async () => {
     const wal = await openHere('log')
     const other = await openHere('other')
     await wal.append('acknowledged')
@@ -206,7 +206,7 @@ describe('the writer thread', () => {
     expect(wal.status).toBe('failed')
     await wal.close()
 
-    // The other log finds out when it writes; it has let go of its files all the same.
+    // The other log fails at its next write and can still close its files.
     await walError(other.append('too late'), 'WAL_FAILED')
     await other.close()
 
@@ -219,7 +219,7 @@ describe('the writer thread', () => {
     expect(ended.size).toBe(2)
   })
 
-  test('that died is told of when the log is closed', async () => {
+  test('makes close() reject if it has died', async () => {
     const wal = await openHere('log')
     await wal.append('acknowledged')
     await workers[0]!.terminate()
@@ -228,7 +228,7 @@ describe('the writer thread', () => {
     expect(again.lastIndex).toBe(1)
   })
 
-  test('writes to the file system of the machine only', async () => {
+  test('cannot be combined with a custom file system', async () => {
     const fs = new SimulatedFileSystem()
     expect((await walError(openBytes(fs, { writerThread: true }), 'WAL_INVALID_OPTION')).message).toMatch(
       /writerThread.*fileSystem/,
@@ -239,7 +239,7 @@ describe('the writer thread', () => {
     await wal.close()
   })
 
-  test('is nothing a follower or a reader notices', async () => {
+  test('never exposes shared memory to readers', async () => {
     const wal = await openHere('log')
     const tail = wal.tail()
     for (let n = 1; n <= 300; n++) void wal.append(Buffer.alloc(500, n))

@@ -1,12 +1,11 @@
-// A writer for the scenes on real file systems: appends entries whose data say their index, and tells on its standard output what was
-// acknowledged, a line per commit. What reaches the pipe is outside of the disk that is about to fail.
+// The writer process for tests on real file systems. It reports each acknowledgment on standard output, which is a pipe
+// and therefore survives the failure of the disk.
 import { openSync, writeSync } from 'node:fs'
 import { openWal } from '../../dist/index.js'
 
 const [directory, settings] = process.argv.slice(2)
 const { options = {}, concurrency = 4, entries = Infinity, bytes = 200, hoard = false } = JSON.parse(settings ?? '{}')
 
-/** Takes every file descriptor the process may still have. */
 function takeAllDescriptors() {
   try {
     for (;;) openSync('/dev/null', 'r')
@@ -18,7 +17,7 @@ function takeAllDescriptors() {
 const say = message => writeSync(1, `${JSON.stringify(message)}\n`)
 const describe = error => ({ code: error.code, cause: error.cause?.code ?? error.cause?.errno, message: error.message })
 
-/** Data that can be told from the index alone. */
+/** The payload depends only on the index, so the test can verify it. */
 export const dataOf = index => `${index}:${'x'.repeat((index * 7919) % bytes)}`
 
 try {
@@ -28,7 +27,7 @@ try {
   say({ opened: wal.lastIndex, io: wal.stats().io })
   process.on('SIGUSR2', () => void wal.resume().catch(error => say({ resume: describe(error) })))
   if (hoard) takeAllDescriptors()
-  // A paused log keeps no process alive; this one waits to be told to go on.
+  // A paused log does not keep the process alive, but this writer must wait for SIGUSR2.
   const waiting = setInterval(() => undefined, 1000)
   let left = entries
   const write = async () => {

@@ -11,8 +11,8 @@ async function killed(): Promise<SimulatedFileSystem> {
   return fs.kill()
 }
 
-describe('the segment that was the newest when the writer was killed', () => {
-  it('is sealed for the one that opens the log: retention removes it', async () => {
+describe('the active segment of a killed writer', () => {
+  it('is sealed by recovery and later deleted by retention', async () => {
     const fileSystem = await killed()
     const wal = await openBytes(fileSystem, { rotation: { maxEntries: 10 }, retention: { maxSegments: 3 } })
     expect(wal.recoveryReport.clean).toBe(false)
@@ -23,7 +23,7 @@ describe('the segment that was the newest when the writer was killed', () => {
     await wal.close()
   })
 
-  it('goes with truncateBefore, and leaves no hole', async () => {
+  it('is deleted by truncateBefore() without leaving a gap', async () => {
     const fileSystem = await killed()
     const wal = await openBytes(fileSystem, { rotation: { maxEntries: 10 } })
     for (let i = 0; i < 100; i++) await wal.append(`${i}`)
@@ -38,8 +38,8 @@ describe('the segment that was the newest when the writer was killed', () => {
   })
 })
 
-describe('bytes behind the end of a log that was closed in order', () => {
-  it('are cut off, as after a crash, and not written over', async () => {
+describe('bytes after the clean-shutdown offset', () => {
+  it('are discarded by recovery instead of being overwritten', async () => {
     const fs = new SimulatedFileSystem()
     const closed = await openBytes(fs)
     await closed.append('one')

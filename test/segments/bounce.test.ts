@@ -4,7 +4,7 @@ import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { openLog } from '../helpers/open-log.js'
 import { turns } from '../helpers/waiting.js'
 
-/** A log that was there already: its first write goes by way of memory that the logs of a thread share. */
+/** The first write after reopening includes an epoch record, so it needs a bounce buffer. */
 async function reopened(fs = new SimulatedFileSystem()) {
   const wal = await openLog(fs)
   await wal.close()
@@ -13,8 +13,8 @@ async function reopened(fs = new SimulatedFileSystem()) {
   return again
 }
 
-/** So many logs whose first write gets no answer; the function returned lets it have one. */
-async function withHeldWrites(count: number) {
+/** Opens `count` logs whose first write stalls. The returned function completes those writes. */
+async function stallWrites(count: number) {
   const hung = Array.from({ length: count }, async () => {
     const fs = new SimulatedFileSystem()
     const disk = new DiskSwitch(fs)
@@ -28,27 +28,27 @@ async function withHeldWrites(count: number) {
       await wal.close()
     }
   })
-  const goOn = await Promise.all(hung)
-  return () => Promise.all(goOn.map(end => end()))
+  const release = await Promise.all(hung)
+  return () => Promise.all(release.map(end => end()))
 }
 
-describe('a log whose disk does not answer', () => {
-  it('holds up no other log of its thread, whichever way that writes', async () => {
-    const goOn = await withHeldWrites(3)
+describe('the bounce buffer pool', () => {
+  it('does not let a stalled disk block append() or appendSync() on other logs', async () => {
+    const release = await stallWrites(3)
     const wal = await reopened()
     expect(await wal.append('first')).toBe(1)
     await wal.close()
     const sync = await reopened()
     expect(sync.appendSync('first')).toBe(1)
     await sync.close()
-    await goOn()
+    await release()
   })
 
-  it('and many others: once one answers the next goes on', async () => {
-    const goOn = await withHeldWrites(20)
+  it('resumes a waiting write when a buffer is released', async () => {
+    const release = await stallWrites(20)
     const wal = await reopened()
     const waiting = wal.append('behind them')
-    await goOn()
+    await release()
     expect(await waiting).toBe(1)
     await wal.close()
   })

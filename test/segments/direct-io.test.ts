@@ -18,7 +18,7 @@ const at = (magic: number, path = '/log') =>
     () => path,
   )
 
-describe('what direct writes are', () => {
+describe('direct I/O detection', () => {
   it.each([
     ['ext4', 0xef53, 'direct'],
     ['xfs', 0x58465342, 'direct'],
@@ -27,7 +27,7 @@ describe('what direct writes are', () => {
     ['overlay', 0x794c7630, 'cached'],
     ['FUSE', 0x65735546, 'unsynced'],
     ['anything else', 0x1234, 'cached'],
-  ])('is known by the magic number of %s', (_, magic, expected) => {
+  ])('classifies %s by its magic number', (_, magic, expected) => {
     expect(at(magic)).toBe(expected)
   })
 
@@ -36,18 +36,18 @@ describe('what direct writes are', () => {
     ['/data/log', 'cached'],
     ['/data/fast disk/log', 'direct'],
     ['/database/log', 'direct'],
-  ])('of ext4 by the mount that %s lies on', (path, expected) => {
+  ])('uses the ext4 mount options for %s', (path, expected) => {
     expect(at(0xef53, path)).toBe(expected)
   })
 
-  it('goes by the topmost of two mounts in one place', () => {
+  it('uses the later of two mounts on the same mount point', () => {
     const over = `${MOUNTS}50 22 8:9 / / rw - ext4 /dev/sde1 rw,data=journal\n`
     expect(mountAt(over, '/log')?.superOptions).toContain('data=journal')
   })
 })
 
-/** Appends so many entries; what was asked of segments meanwhile. */
-async function asked(io: WalOptions['io'], directIo: DirectIo, fs = new SimulatedFileSystem()) {
+/** Appends five entries and records the operations on segments. */
+async function appendAndRecord(io: WalOptions['io'], directIo: DirectIo, fs = new SimulatedFileSystem()) {
   const fileSystem = new Proxy(fs as FileSystem, {
     get: (_, name) => (name === 'directIo' ? () => directIo : Reflect.get(fs, name)?.bind?.(fs)),
   })
@@ -63,7 +63,7 @@ async function asked(io: WalOptions['io'], directIo: DirectIo, fs = new Simulate
   return { wal, fs, io: stats, syncs: calls.filter(kind => kind === 'sync').length, calls }
 }
 
-describe('a log on a file system whose direct writes are', () => {
+describe('I/O mode selection', () => {
   it.each([
     ['direct', 'auto', 'direct', 0],
     ['cached', 'auto', 'buffered', 5],
@@ -71,13 +71,16 @@ describe('a log on a file system whose direct writes are', () => {
     ['direct', 'direct', 'direct', 0],
     ['cached', 'direct', 'buffered', 0],
     ['unsynced', 'direct', 'buffered', 5],
-  ] as const)('%s, with io %s: stats say %s, %i syncs for 5 commits', async (directIo, io, stats, syncs) => {
-    const { wal, ...found } = await asked(io, directIo)
-    expect(found).toMatchObject({ io: stats, syncs })
-    await wal.close()
-  })
+  ] as const)(
+    'on a %s file system, io %s reports %s and uses %i fsyncs for 5 commits',
+    async (directIo, io, stats, syncs) => {
+      const { wal, ...found } = await appendAndRecord(io, directIo)
+      expect(found).toMatchObject({ io: stats, syncs })
+      await wal.close()
+    },
+  )
 
-  it.each(['auto', 'direct'] as const)('refused stays buffered after the first, io %s', async io => {
+  it.each(['auto', 'direct'] as const)('stays buffered after a direct write is rejected, with io %s', async io => {
     const fs = new SimulatedFileSystem()
     const opened: boolean[] = []
     fs.failNth(1, { error: 'EINVAL', sticky: true, filter: ({ kind, direct }) => kind === 'write' && direct === true })
@@ -97,13 +100,13 @@ describe('a log on a file system whose direct writes are', () => {
     await wal.rotate()
     for (let i = 0; i < 20; i++) await wal.append(`entry ${i}`)
     expect(opened).toEqual([true, false, false])
-    const cut = await openBytes(fs.crash({ seed: 0 }))
-    expect(cut.lastIndex).toBe(40)
-    await cut.close()
+    const recovered = await openBytes(fs.crash({ seed: 0 }))
+    expect(recovered.lastIndex).toBe(40)
+    await recovered.close()
   })
 
-  it('not what they seem loses nothing that a seal has named: there is a real sync behind it', async () => {
-    const { wal, fs } = await asked('auto', 'direct')
+  it('syncs a segment before sealing it even with direct I/O', async () => {
+    const { wal, fs } = await appendAndRecord('auto', 'direct')
     const synced: string[] = []
     fs.onOperation = ({ kind, path }) => {
       if (kind === 'sync') synced.push(path.split('/').at(-1)!)

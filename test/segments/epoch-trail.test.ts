@@ -4,7 +4,7 @@ import { readEpochs } from '../../src/segments/reading/epoch-trail.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { formats, headerFor } from '../codec/segment-bytes.js'
 
-it.each(formats)('a trail of epochs only leads back, format %s', name => {
+it.each(formats)('follows epoch records backward and rejects a forward link in format %s', name => {
   const fs = new SimulatedFileSystem()
   const header = headerFor(name)
   const format = createFormat(name, header.logId)

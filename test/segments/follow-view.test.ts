@@ -15,16 +15,16 @@ const viewOf = (...counters: number[]) =>
     counters.map(counter => epoch(counter)),
   )
 
-it('a follower does not go back to an older state of the log', () => {
+it('finds the common index of two views and rejects an older view', () => {
   expect(commonIndex(viewOf(1, 2), viewOf(1, 2, 3))).toBe(29)
   expect(commonIndex(viewOf(1, 2), viewOf(7))).toBe(0)
   expect(() => commonIndex(viewOf(5), viewOf(1, 2))).toThrow('an older state')
 })
 
-it('a follower of a copy that is some openings older is told what it has no more', () => {
+it('reports the lost range if the log is replaced by a copy from an earlier epoch', () => {
   const before = viewOf(1, 2, 3, 4, 5)
   const lost = (firstIndex: number) => ({ code: 'WAL_TRUNCATED', lost: 'after', firstIndex, lastIndex: 55 })
-  // Written to since: final. Else a cache may show what was, so that it counts only where it stays.
+  // A diverged copy fails immediately. A merely older one may be a stale cache, so its error is retryable.
   expect(() => commonIndex(before, viewWith(70, [epoch(1), epoch(2), epoch(3, 'other')]))).toThrow(
     expect.objectContaining(lost(30)),
   )

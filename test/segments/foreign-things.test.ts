@@ -19,8 +19,8 @@ beforeEach(() => {
 afterEach(() => rmSync(base, { recursive: true, force: true }))
 const keep = closeAfterEach()
 
-/** Things that the log never makes. */
-const things: [string, (path: string) => void][] = [
+/** File types that the log never creates under its file names. */
+const fileTypes: [string, (path: string) => void][] = [
   [
     'directory',
     path => {
@@ -29,29 +29,29 @@ const things: [string, (path: string) => void][] = [
     },
   ],
   [
-    'link to a file',
+    'symbolic link',
     path => {
       writeFileSync(join(base, 'precious'), 'mine')
       symlinkSync(join(base, 'precious'), path)
     },
   ],
-  ['link to nothing', path => symlinkSync(join(base, 'nowhere'), path)],
+  ['dangling symbolic link', path => symlinkSync(join(base, 'nowhere'), path)],
   ['pipe', path => execFileSync('mkfifo', [path])],
 ]
 
 const TEMPORARY = ['next.tmp', 'manifest.tmp', 'watermark.tmp', 'index.tmp', 'draft.tmp']
-const LARGE = 'x'.repeat(5000) // So that a sealed segment has an index.
+const LARGE = 'x'.repeat(5000) // Large enough for sealed segments to get an index file.
 
 const kinds = (paths: readonly string[]) => paths.map(path => lstatSync(path).mode)
 
-/** What somebody has who copies the directory of a living writer; a pipe would never end. */
+/** Copies the directory of a running writer. FIFOs are skipped because reading one would block. */
 function copyTo(name: string): void {
   const filter = (from: string) => !lstatSync(from).isFIFO()
   cpSync(directory, join(base, name), { recursive: true, verbatimSymlinks: true, filter })
 }
 
-/** Everything a log does with temporary files. */
-async function live(): Promise<void> {
+/** Runs every operation that creates a temporary file. */
+async function exercise(): Promise<void> {
   const wal = keep(await openLog(directory, { rotation: { maxEntries: 3 } }))
   for (let n = 0; n < 10; n++) await wal.append(LARGE)
   const consumer = wal.consumer('view')
@@ -61,14 +61,14 @@ async function live(): Promise<void> {
   await wal.close()
 }
 
-describe.skipIf(process.platform === 'win32').each(things)('a %s under a temporary name of the log', (_kind, make) => {
-  it('is left alone by a new log, one that was closed, and one whose writer was killed', async () => {
+describe.skipIf(process.platform === 'win32').each(fileTypes)('a %s at a temporary path of the log', (_kind, make) => {
+  it('survives creation, reopening and recovery', async () => {
     mkdirSync(join(directory, 'consumers'), { recursive: true })
     const paths = [...TEMPORARY, 'consumers/.view.tmp'].map(name => join(directory, name))
     for (const path of paths) make(path)
     const before = kinds(paths)
-    await live()
-    await live()
+    await exercise()
+    await exercise()
     const wal = keep(await openLog(directory))
     await wal.append('not closed')
     copyTo('killed')
@@ -79,16 +79,16 @@ describe.skipIf(process.platform === 'win32').each(things)('a %s under a tempora
     expect(readdirSync(directory).filter(name => name.includes('~'))).toEqual([])
   })
 
-  it('keeps no unfinished file of the log: one under the next name goes with the next opening', async () => {
-    await live()
+  it('does not prevent cleanup of orphan files with numbered names', async () => {
+    await exercise()
     make(join(directory, 'next.tmp'))
     for (const name of ['next~2.tmp', 'next~3.tmp']) writeFileSync(join(directory, name), 'half a header')
-    await live()
+    await exercise()
     expect(readdirSync(directory).filter(name => name.startsWith('next'))).toEqual(['next.tmp'])
   })
 
-  it('is left alone where it bears the name of the index of a segment that goes', async () => {
-    await live()
+  it('survives at the index path of a deleted segment', async () => {
+    await exercise()
     const indexes = () => readdirSync(directory).filter(name => name.endsWith('.idx'))
     const paths = indexes().map(name => join(directory, name))
     expect(paths.length).toBeGreaterThan(1)
@@ -108,8 +108,8 @@ describe.skipIf(process.platform === 'win32').each(things)('a %s under a tempora
     expect(kinds(paths)).toEqual(before)
   })
 
-  it('is left alone by trimWal and by the pruning of snapshots', async () => {
-    await live()
+  it('survives trimWal() and snapshot pruning', async () => {
+    await exercise()
     const snapshots = snapshotStore<number>(join(base, 'snapshots'))
     const wal = keep(await openLog(directory))
     await snapshots.save(wal, wal.lastIndex, 1)
@@ -125,7 +125,7 @@ describe.skipIf(process.platform === 'win32').each(things)('a %s under a tempora
   })
 })
 
-describe('a sealed segment that somebody has already deleted', () => {
+describe('a sealed segment that another process has deleted', () => {
   const segments = () => readdirSync(directory).filter(name => name.endsWith('.wal'))
   const remove = (name: string | undefined) => rmSync(join(directory, name!))
 
@@ -134,21 +134,21 @@ describe('a sealed segment that somebody has already deleted', () => {
     ['truncateAfter', [1, 2], wal => wal.truncateAfter(3), { firstIndex: 1, lastIndex: 3 }],
     ['reset', [0, 2], wal => wal.reset(1), { firstIndex: 1, lastIndex: 0 }],
   ] as [string, number[], (wal: Wal<string>) => Promise<void>, object][])(
-    'is no obstacle to %s, which was to remove it',
-    async (_call, gone, cut, left) => {
+    'does not fail a %s that would delete it',
+    async (_call, gone, truncate, left) => {
       const wal = keep(await openLog(directory, { rotation: { maxEntries: 3 } }))
       for (let n = 1; n <= 10; n++) await wal.append(`${n}`)
       const names = segments()
       for (const n of gone) remove(names[n])
-      await cut(wal)
-      expect(await wal.append('on it goes')).toBe(wal.lastIndex)
+      await truncate(wal)
+      expect(await wal.append('next')).toBe(wal.lastIndex)
       await wal.truncateAfter(wal.lastIndex - 1)
       await wal.close()
       expect(await expectToolsAgree(directory)).toMatchObject(left)
     },
   )
 
-  it('is no obstacle to retention, whose archive may move it away', async () => {
+  it('does not fail retention if the archive hook moved it', async () => {
     const retention = { maxSegments: 2, archive: async ({ path }: SegmentInfo) => rmSync(path) }
     const wal = keep(await openLog(directory, { rotation: { maxEntries: 3 }, retention }))
     for (let n = 1; n <= 10; n++) await wal.append(`${n}`)
@@ -158,7 +158,7 @@ describe('a sealed segment that somebody has already deleted', () => {
     expect(await expectToolsAgree(directory)).toMatchObject({ firstIndex: 7, lastIndex: 11 })
   })
 
-  it('is one together with its directory: nothing that stands there now is touched', async () => {
+  it('fails the log without touching the new directory if the directory was replaced', async () => {
     const wal = keep(await openLog(directory, { rotation: { maxEntries: 3 } }))
     for (let n = 1; n <= 10; n++) await wal.append(`${n}`)
     rmSync(directory, { recursive: true })

@@ -25,9 +25,9 @@ import { type BytesWal, openBytes } from '../helpers/open-log.js'
 const SEGMENTS = 12
 const PER_SEGMENT = 5
 const ENTRIES = SEGMENTS * PER_SEGMENT
-/** In a slot of the manifest. */
+/** Offset within a manifest slot. */
 const OLDEST_EPOCH_ID = 232
-const dataOf = (index: number) => `entry ${index}`
+const payload = (index: number) => `entry ${index}`
 
 let directory: string
 let counting: CountingFileSystem
@@ -35,7 +35,7 @@ let wal: BytesWal | undefined
 let restore: () => void
 beforeEach(() => {
   restore = resize({ inventoryMinSegments: 3 })
-  directory = join(mkdtempSync(join(tmpdir(), 'walrus-inventory-')), 'log')
+  directory = join(mkdtempSync(join(tmpdir(), 'walrus-header-cache-')), 'log')
   counting = new CountingFileSystem()
 })
 afterEach(async () => {
@@ -60,44 +60,44 @@ async function closed(): Promise<void> {
 async function fill(log: BytesWal, segments: number): Promise<void> {
   for (let i = 0; i < segments; i++) {
     const from = log.lastIndex + 1
-    await log.appendBatch(Array.from({ length: PER_SEGMENT }, (_, k) => dataOf(from + k)))
+    await log.appendBatch(Array.from({ length: PER_SEGMENT }, (_, k) => payload(from + k)))
     await log.rotate()
   }
 }
 
-/** A log of `SEGMENTS` sealed segments and an empty one, closed in order. */
+/** Creates and closes a log with `SEGMENTS` sealed segments and an empty active one. */
 async function manySealed(format: 'binary' | 'ndjson' = 'binary'): Promise<void> {
   await fill(await open({ format }), SEGMENTS)
   await closed()
 }
 
-const inventory = () => join(directory, 'header-cache')
+const cachePath = () => join(directory, 'header-cache')
 const segment = (id: number) =>
   join(directory, readdirSync(directory).find(name => name.endsWith('.wal') && Number(name.slice(0, 16)) === id)!)
-/** Segments that were opened. */
+/** The number of times a segment file was opened. */
 const opened = () => counting.calls(/^open(Sync)? segment/)
 
 async function expectEntries(log: Pick<BytesWal, 'firstIndex' | 'lastIndex' | 'get' | 'getSync' | 'replay'>) {
   const seen: string[] = []
   for await (const { data } of log.replay({ to: log.lastIndex })) seen.push(data.toString())
-  const all = Array.from({ length: log.lastIndex - log.firstIndex + 1 }, (_, i) => dataOf(log.firstIndex + i))
+  const all = Array.from({ length: log.lastIndex - log.firstIndex + 1 }, (_, i) => payload(log.firstIndex + i))
   expect(seen).toEqual(all)
   for (let index = log.firstIndex; index < log.lastIndex; index += 7) {
-    expect((await log.get(index)).data.toString()).toBe(dataOf(index))
-    expect(log.getSync(index + 1).data.toString()).toBe(dataOf(index + 1))
+    expect((await log.get(index)).data.toString()).toBe(payload(index))
+    expect(log.getSync(index + 1).data.toString()).toBe(payload(index + 1))
   }
 }
 
-describe.each(['binary', 'ndjson'] as const)('a log with an inventory, format %s', format => {
-  it('is opened with a few files read, and says of its segments what it said before', async () => {
+describe.each(['binary', 'ndjson'] as const)('the header cache with format %s', format => {
+  it('avoids reading most headers and yields the same segment list', async () => {
     await manySealed(format)
-    const kept = readFileSync(inventory())
-    rmSync(inventory())
+    const kept = readFileSync(cachePath())
+    rmSync(cachePath())
     let log = await open()
     const [infos, stats] = [log.segments(), log.stats()]
     expect(opened()).toBeGreaterThan(SEGMENTS)
     await closed()
-    expect(readFileSync(inventory()).equals(kept)).toBe(true)
+    expect(readFileSync(cachePath()).equals(kept)).toBe(true)
     log = await open()
     expect(opened(), counting.toString()).toBeLessThan(6)
     expect(log.segments()).toEqual(infos)
@@ -109,10 +109,10 @@ describe.each(['binary', 'ndjson'] as const)('a log with an inventory, format %s
 
   it.each<[string, (log: BytesWal) => Promise<unknown>]>([
     ['rotations', log => fill(log, 2)],
-    ['a truncation at the front', log => log.truncateBefore(3 * PER_SEGMENT + 2)],
-    ['a truncation at the end', log => log.truncateAfter(ENTRIES - PER_SEGMENT - 2)],
+    ['a head truncation', log => log.truncateBefore(3 * PER_SEGMENT + 2)],
+    ['a tail truncation', log => log.truncateAfter(ENTRIES - PER_SEGMENT - 2)],
     [
-      'both, and rotations',
+      'both truncations and rotations',
       async log => {
         await log.truncateAfter(ENTRIES - 2 * PER_SEGMENT)
         await log.truncateBefore(PER_SEGMENT + 1)
@@ -126,9 +126,9 @@ describe.each(['binary', 'ndjson'] as const)('a log with an inventory, format %s
         await fill(log, 5)
       },
     ],
-  ])('is what it became by %s, closed or killed', async (_, change) => {
+  ])('stays correct after %s, with or without a clean shutdown', async (_, change) => {
     await manySealed(format)
-    const before = readFileSync(inventory())
+    const before = readFileSync(cachePath())
     const log = await open()
     await change(log)
     const infos = log.segments()
@@ -136,7 +136,7 @@ describe.each(['binary', 'ndjson'] as const)('a log with an inventory, format %s
     cpSync(directory, killed, { recursive: true })
     await closed()
     for (const stale of [false, true]) {
-      if (stale) writeFileSync(inventory(), before)
+      if (stale) writeFileSync(cachePath(), before)
       const again = await open()
       expect(again.segments()).toEqual(infos)
       await expectEntries(again)
@@ -150,13 +150,13 @@ describe.each(['binary', 'ndjson'] as const)('a log with an inventory, format %s
   })
 })
 
-const ruins: [string, () => void][] = [
-  ['missing', () => rmSync(inventory())],
-  ['empty', () => writeFileSync(inventory(), '')],
-  ['cut', () => writeFileSync(inventory(), readFileSync(inventory()).subarray(0, -312))],
-  ['of zeros', () => writeFileSync(inventory(), Buffer.alloc(readFileSync(inventory()).length))],
-  ['flipped in its head', () => flip(inventory(), 50)],
-  ['flipped behind it', () => flip(inventory(), 4096 + 3 * 312 + 20)],
+const corruptions: [string, () => void][] = [
+  ['missing', () => rmSync(cachePath())],
+  ['empty', () => writeFileSync(cachePath(), '')],
+  ['truncated', () => writeFileSync(cachePath(), readFileSync(cachePath()).subarray(0, -312))],
+  ['all zeros', () => writeFileSync(cachePath(), Buffer.alloc(readFileSync(cachePath()).length))],
+  ['corrupt in its header', () => flip(cachePath(), 50)],
+  ['corrupt in its body', () => flip(cachePath(), 4096 + 3 * 312 + 20)],
 ]
 
 function flip(path: string, at: number): void {
@@ -165,24 +165,24 @@ function flip(path: string, at: number): void {
   writeFileSync(path, bytes)
 }
 
-describe('an inventory that is', () => {
-  it.each(ruins)('%s costs reading all headers, and is made anew', async (_, ruin) => {
+describe('an unusable header cache', () => {
+  it.each(corruptions)('is ignored and rebuilt if it is %s', async (_, corrupt) => {
     await manySealed()
-    const right = readFileSync(inventory())
-    ruin()
+    const right = readFileSync(cachePath())
+    corrupt()
     const log = await open()
     expect(opened()).toBeGreaterThan(SEGMENTS)
     await expectEntries(log)
     await closed()
-    expect(readFileSync(inventory()).equals(right)).toBe(true)
+    expect(readFileSync(cachePath()).equals(right)).toBe(true)
   })
 
-  it('of another log with the same names is not believed', async () => {
+  it('is ignored if it belongs to another log with the same file names', async () => {
     await manySealed()
     const own = directory
     directory = join(directory, '..', 'other')
     await manySealed()
-    copyFileSync(inventory(), join(own, 'header-cache'))
+    copyFileSync(cachePath(), join(own, 'header-cache'))
     await closed()
     directory = own
     const log = await open()
@@ -190,26 +190,26 @@ describe('an inventory that is', () => {
     await expectEntries(log)
   })
 
-  it('of a copy that has gone on by itself is not believed', async () => {
+  it('is ignored if it belongs to a diverged copy', async () => {
     await manySealed()
     const own = directory
     directory = join(own, '..', 'copy')
     cpSync(own, directory, { recursive: true })
     await fill(await open(), 4)
     await closed()
-    copyFileSync(inventory(), join(own, 'header-cache'))
+    copyFileSync(cachePath(), join(own, 'header-cache'))
     directory = own
     await fill(await open(), 4)
     await closed()
-    copyFileSync(join(own, '..', 'copy', 'header-cache'), inventory())
+    copyFileSync(join(own, '..', 'copy', 'header-cache'), cachePath())
     const log = await open()
     expect(opened()).toBeGreaterThan(SEGMENTS)
     await expectEntries(log)
   })
 
-  it('whose newest segment is another one is not believed', async () => {
+  it('is ignored if its newest header differs from the segment', async () => {
     await manySealed()
-    const bytes = readFileSync(inventory())
+    const bytes = readFileSync(cachePath())
     const memory = allocateMemory(bytes.length)
     memory.bytes.set(bytes)
     const logId = bytes.toString('hex', 32, 48)
@@ -220,13 +220,13 @@ describe('an inventory that is', () => {
       const createdAt = header.createdAt + (i === known.count - 1 ? 1 : 0)
       other.add({ header: { ...header, createdAt }, contentStart: known.contentStartAt(i) })
     }
-    writeFileSync(inventory(), other.end(logId))
+    writeFileSync(cachePath(), other.end(logId))
     const log = await open()
     expect(opened()).toBeGreaterThan(SEGMENTS)
     await expectEntries(log)
   })
 
-  it('of another history than the manifest says is not believed', async () => {
+  it('is ignored if its epochs contradict the manifest', async () => {
     await manySealed()
     const log = await open()
     await log.truncateAfter(ENTRIES - PER_SEGMENT)
@@ -243,37 +243,36 @@ describe('an inventory that is', () => {
     expect((await verifyWal(directory)).findings[0]).toMatchObject({ kind: 'foreign' })
   })
 
-  it('a directory is left alone, and nothing is different', async () => {
+  it('is ignored and preserved if it is a directory', async () => {
     await manySealed()
-    rmSync(inventory())
-    mkdirSync(inventory())
+    rmSync(cachePath())
+    mkdirSync(cachePath())
     await expectEntries(await open())
     await closed()
-    expect(readdirSync(inventory())).toEqual([])
+    expect(readdirSync(cachePath())).toEqual([])
   })
 })
 
-describe('in a log with an inventory', () => {
+describe('corruption in a log with a header cache', () => {
   const missing: [string, () => void][] = [
     ['missing', () => rmSync(segment(5))],
-    ['there twice', () => copyFileSync(segment(5), join(directory, '0000000000000005-0000000000000009.wal'))],
-    ['missing, the newest one', () => rmSync(segment(SEGMENTS + 1))],
-    ['missing, the oldest one', () => rmSync(segment(1))],
+    ['duplicated', () => copyFileSync(segment(5), join(directory, '0000000000000005-0000000000000009.wal'))],
+    ['the newest and missing', () => rmSync(segment(SEGMENTS + 1))],
+    ['the oldest and missing', () => rmSync(segment(1))],
   ]
-  it.each(missing)('a segment that is %s is refused by the opening, as without', async (_, damage) => {
+  it.each(missing)('fails at open, as without the cache, for a segment that is %s', async (_, corrupt) => {
     await manySealed()
-    damage()
-    const refusal = await open().catch(error => error as Error)
-    expect(refusal).toMatchObject({ code: 'WAL_CORRUPT' })
-    rmSync(inventory())
-    expect(await open().catch(error => error as Error)).toMatchObject({ message: (refusal as Error).message })
+    corrupt()
+    const failure = await open().catch(error => error as Error)
+    expect(failure).toMatchObject({ code: 'WAL_CORRUPT' })
+    rmSync(cachePath())
+    expect(await open().catch(error => error as Error)).toMatchObject({ message: (failure as Error).message })
   })
 
-  /** Another log's segment, one of a copy that went on by itself, and a header that rots. */
-  const exchanges: [string, string, () => Promise<void>][] = [
-    ['has a damaged header', 'corrupt', async () => flip(segment(5), 100)],
+  const replacements: [string, string, () => Promise<void>][] = [
+    ['has a corrupt header', 'corrupt', async () => flip(segment(5), 100)],
     [
-      'was exchanged for that of another log',
+      'was replaced by one from another log',
       'foreign',
       async () => {
         const path = segment(5)
@@ -285,7 +284,7 @@ describe('in a log with an inventory', () => {
       },
     ],
   ]
-  describe.each(exchanges)('a segment that %s', (_, kind, damage) => {
+  describe.each(replacements)('a segment that %s', (_, kind, corrupt) => {
     it.each<[string, (log: BytesWal) => unknown]>([
       ['get', log => log.get(22)],
       ['getSync', async log => log.getSync(22)],
@@ -296,25 +295,25 @@ describe('in a log with an inventory', () => {
         },
       ],
       ['backup', log => log.backup(join(directory, '..', 'backup'))],
-    ])('gives nothing to %s, each time', async (_, read) => {
+    ])('fails every call to %s', async (_, read) => {
       await manySealed()
-      await damage()
+      await corrupt()
       const log = await open()
       expect(opened()).toBeLessThan(6)
       for (let i = 0; i < 2; i++)
         await expect(read(log)).rejects.toMatchObject({ code: 'WAL_CORRUPT', kind, segment: segment(5) })
-      expect((await log.get(3)).data.toString()).toBe(dataOf(3))
+      expect((await log.get(3)).data.toString()).toBe(payload(3))
       expect((await log.verify()).ok).toBe(false)
       await closed()
       expect((await verifyWal(directory)).ok).toBe(false)
       await expect(followWal(directory)).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
-      // Nobody believes the inventory any more.
+      // The cache was deleted, so this open reads all headers.
       await expect(open()).rejects.toMatchObject({ code: 'WAL_CORRUPT', kind })
       expect(existsSync(join(directory, '..', 'backup'))).toBe(false)
     })
   })
 
-  it('a segment that was cut short ends with an error, behind what is left of it', async () => {
+  it('reads up to a shortened segment and then fails', async () => {
     await manySealed()
     const { bytes } = (await open()).segments()[4]!
     await closed()
@@ -329,10 +328,10 @@ describe('in a log with an inventory', () => {
     expect(read.length).toBeLessThan(25)
     await expect(log.get(25)).rejects.toMatchObject({ code: 'WAL_CORRUPT', segment: segment(5) })
     expect((await log.verify()).ok).toBe(false)
-    expect((await log.get(26)).data.toString()).toBe(dataOf(26))
+    expect((await log.get(26)).data.toString()).toBe(payload(26))
   })
 
-  it('a segment that was found damaged is not listed again by the writer that goes on', async () => {
+  it('does not cache a header again after finding it corrupt', async () => {
     await manySealed()
     flip(segment(5), 100)
     const log = await open()
@@ -342,26 +341,26 @@ describe('in a log with an inventory', () => {
     await expect(open()).rejects.toMatchObject({ code: 'WAL_CORRUPT', segment: segment(5) })
   })
 
-  it('a segment with a damaged header is not cut: the log fails, and loses nothing', async () => {
+  it('fails without losing entries if truncateAfter() targets a segment with a corrupt header', async () => {
     await manySealed()
-    const whole = readFileSync(segment(5))
+    const intact = readFileSync(segment(5))
     flip(segment(5), 100)
     const log = await open()
     await expect(log.truncateAfter(23)).rejects.toMatchObject({ code: 'WAL_FAILED', cause: { code: 'WAL_CORRUPT' } })
     await expect(log.append('more')).rejects.toMatchObject({ code: 'WAL_FAILED' })
     await closed()
-    writeFileSync(segment(5), whole)
+    writeFileSync(segment(5), intact)
     const again = await open()
     expect(again.lastIndex).toBe(ENTRIES)
     await expectEntries(again)
   })
 
-  it('nobody is told of a file that is not the log’s', async () => {
+  it('does not warn about the cache as an unrecognized file', async () => {
     await manySealed()
-    const told: unknown[] = []
-    const logger = { debug() {}, info() {}, error() {}, warn: (...given: unknown[]) => void told.push(given) }
+    const warnings: unknown[] = []
+    const logger = { debug() {}, info() {}, error() {}, warn: (...args: unknown[]) => void warnings.push(args) }
     await open({ logger })
-    expect(told).toEqual([])
+    expect(warnings).toEqual([])
     expect((await inspectWal(directory)).segments).toHaveLength(SEGMENTS + 1)
   })
 })

@@ -19,7 +19,7 @@ const keep = closeAfterEach()
 const original = () => join(base, 'original')
 const copy = () => join(base, 'copy')
 
-/** As `cp -al` and `rsync --link-dest` make copies. */
+/** Copies a directory like `cp -al` or `rsync --link-dest`. */
 function linkAll(from: string, to: string): void {
   mkdirSync(to)
   for (const name of readdirSync(from)) {
@@ -35,7 +35,7 @@ async function contentOf(wal: Wal<string>): Promise<string[]> {
   return found
 }
 
-describe.each(['binary', 'ndjson'] as const)('a copy of a closed log whose files are hard links, format %s', format => {
+describe.each(['binary', 'ndjson'] as const)('a hard-linked copy of a closed log with format %s', format => {
   const open = openLogWithDefaults({ format })
 
   beforeEach(async () => {
@@ -51,7 +51,7 @@ describe.each(['binary', 'ndjson'] as const)('a copy of a closed log whose files
   it.each([
     ['the copy', copy, original],
     ['the log', original, copy],
-  ])('leaves the other one as it was when %s is written to', async (_which, written, other) => {
+  ])('leaves the other directory unchanged when %s is written to', async (_which, written, other) => {
     const wal = await open(written())
     await wal.append('four')
     await wal.rotate()
@@ -64,13 +64,13 @@ describe.each(['binary', 'ndjson'] as const)('a copy of a closed log whose files
     expect(await contentOf(left)).toEqual(['one', 'two', 'three'])
     expect(left.consumers()).toMatchObject([{ name: 'view', checkpointIndex: 2 }])
     expect(await left.append('its own')).toBe(4)
-    // The lock's file is one too.
+    // The lock file is shared too, so only one can be open at a time.
     await left.close()
     const again = keep(await open(written()))
     expect(await contentOf(again)).toEqual(['one', 'two', 'three', 'four', 'five'])
   })
 
-  it('can be written while the log is, and neither loses what it acknowledges', async () => {
+  it('can be written concurrently with the original once it has its own lock file', async () => {
     unlinkSync(join(copy(), 'lock'))
     const [one, other] = [await open(original()), await open(copy())]
     for (const n of [1, 2, 3]) {

@@ -4,8 +4,8 @@ import { classifyNames, indexName, parseSegmentName, segmentName } from '../../s
 
 const number = fc.integer({ min: 1, max: Number.MAX_SAFE_INTEGER })
 
-describe('names of segments', () => {
-  test('hold their numbers, and sort as they do', () => {
+describe('segment file names', () => {
+  test('round-trip and sort numerically', () => {
     fc.assert(
       fc.property(number, number, number, number, (a, b, c, d) => {
         expect(parseSegmentName(segmentName(a, b))).toEqual({ id: a, firstIndex: b })
@@ -26,11 +26,11 @@ describe('names of segments', () => {
     ['000000000000000a-0000000000000001.wal'],
     ['٠000000000000001-0000000000000001.wal'],
     [''],
-  ])('%j is none', name => {
+  ])('do not match %j', name => {
     expect(parseSegmentName(name)).toBe(undefined)
   })
 
-  test('any other name is foreign, and no name is two things', () => {
+  test('classify each directory entry exactly once', () => {
     const own = [
       'manifest',
       'watermark',
@@ -70,7 +70,7 @@ describe('names of segments', () => {
     )
   })
 
-  test('the index of a segment has its name', () => {
+  test('determine the index file name', () => {
     const name = indexName(`/log/${segmentName(3, 7)}`)
     expect(name).toBe('/log/0000000000000003-0000000000000007.idx')
     expect(classifyNames([name.slice(5)]).indexes).toHaveLength(1)

@@ -5,7 +5,7 @@ import type { SimulatedOperation } from '../../src/testing/simulation/operation.
 import { commit, emptyDisk, storeContext } from '../helpers/store.js'
 import { walError } from '../helpers/waiting.js'
 
-/** The calls that change something, in order: `write manifest`, `rename segment`. */
+/** Records modifying operations in order, such as `write manifest` or `rename segment`. */
 function watch(fs: SimulatedFileSystem): string[] {
   const seen: string[] = []
   fs.onOperation = ({ kind, path, to }: SimulatedOperation) => {
@@ -15,7 +15,7 @@ function watch(fs: SimulatedFileSystem): string[] {
   return seen
 }
 
-/** A log of two segments with entries 1 to 5, whose writer was killed after it had synced all of them, or but the last. */
+/** A killed writer's log with entries 1 to 5 in two segments. Entry 5 is synced only if `synced` is set. */
 async function killed({ synced = true } = {}): Promise<SimulatedFileSystem> {
   const fs = await emptyDisk()
   const { store } = await openStore(storeContext(fs, { io: 'buffered' }))
@@ -28,8 +28,8 @@ async function killed({ synced = true } = {}): Promise<SimulatedFileSystem> {
   return fs.kill()
 }
 
-describe('opening the files of a log', () => {
-  it('creates one: the manifest first, and no segment that it does not name', async () => {
+describe('openStore()', () => {
+  it('creates the manifest before the first segment and then updates it', async () => {
     const fs = await emptyDisk()
     const seen = watch(fs)
     const { store, report } = await openStore(storeContext(fs, { startIndex: 7 }))
@@ -44,7 +44,7 @@ describe('opening the files of a log', () => {
     expect(fs.openFiles).toBe(0)
   })
 
-  it('refuses what the log is not, and leaves it as it is', async () => {
+  it('rejects a missing log or a mismatch without changing anything', async () => {
     const fs = await emptyDisk()
     await walError(openStore(storeContext(fs, { createIfMissing: false })), 'WAL_NOT_FOUND')
     expect(await fs.list('/log')).toEqual([])
@@ -57,7 +57,7 @@ describe('opening the files of a log', () => {
     expect([await fs.list('/log'), fs.openFiles]).toEqual([names, 0])
   })
 
-  it('goes on in the same segment after a close in order, and writes nothing but the mark', async () => {
+  it('resumes in the same segment after a clean shutdown and writes only the watermark', async () => {
     const fs = await emptyDisk()
     const first = await openStore(storeContext(fs))
     await commit(first.store, 3)
@@ -72,9 +72,9 @@ describe('opening the files of a log', () => {
     await store.close(false)
   })
 
-  it('brings a log back in a successor with what was not proven, noted before anything is removed', async () => {
+  it('publishes the recovered segment, then updates the manifest, then deletes orphan files', async () => {
     const fs = await killed()
-    fs.place('/log/0000000000000009-0000000000000099.idx', Buffer.from('of a segment that has gone'))
+    fs.place('/log/0000000000000009-0000000000000099.idx', Buffer.from('orphan index'))
     const seen = watch(fs)
     const { store, report } = await openStore(storeContext(fs))
     expect(report).toMatchObject({ clean: false, discardedBytes: 0, copiedEntries: 1 })
@@ -87,22 +87,22 @@ describe('opening the files of a log', () => {
       [1, 1],
       [2, 6],
     ])
-    const [published, noted, removed] = [/^(link|rename) segment/, /^write manifest/, /^unlink .*idx/].map(what =>
+    const [published, recorded, removed] = [/^(link|rename) segment/, /^write manifest/, /^unlink .*idx/].map(what =>
       seen.findIndex(one => what.test(one)),
     )
     expect(published).toBeGreaterThanOrEqual(0)
-    expect(noted).toBeGreaterThan(published!)
-    expect(removed).toBeGreaterThan(noted!)
+    expect(recorded).toBeGreaterThan(published!)
+    expect(removed).toBeGreaterThan(recorded!)
     await store.close(true)
-    // What was shown is there, whatever the power takes.
+    // The recovered entries must survive power loss.
     const again = await openStore(storeContext(fs.crash({ seed: 0 })))
     expect([again.report.clean, again.store.active.lastIndex]).toEqual([true, 5])
     await again.store.close(false)
   })
 
-  it('leaves out what a power cut tore, unless it must be strict', async () => {
-    const cut = (await killed({ synced: false })).crash({ seed: 0 })
-    const { store, report } = await openStore(storeContext(cut.crashImage({ seed: 0 })))
+  it('discards a torn write unless recovery is strict', async () => {
+    const crashed = (await killed({ synced: false })).crash({ seed: 0 })
+    const { store, report } = await openStore(storeContext(crashed.crashImage({ seed: 0 })))
     expect([store.active.lastIndex, report.clean]).toEqual([4, false])
     await store.close(false)
     const torn = await killed()
@@ -115,7 +115,7 @@ describe('opening the files of a log', () => {
     expect(left.discardedFromIndex).toBe(5)
   })
 
-  it('closes what it has opened, whichever call fails', async () => {
+  it('closes all files if any operation fails', async () => {
     for (let nth = 1; ; nth++) {
       const fs = await killed()
       const fault = fs.failNth(nth, { filter: ({ kind }) => kind !== 'unlink' })

@@ -12,15 +12,15 @@ afterEach(() => rmSync(root, { recursive: true }))
 
 const inRoot = (...path: string[]) => join(root, ...path)
 
-/** A log as a writer leaves it that was killed with two entries on disk. */
+/** Creates the files that a writer killed after two entries would leave. */
 async function killedLog(directory: string): Promise<void> {
   await using wal = await openLog(inRoot('living'))
   await wal.appendBatch(['one', 'two'])
   cpSync(inRoot('living'), directory, { recursive: true })
 }
 
-describe('unfinished files of a writer that was killed', () => {
-  it('a half-made segment does not stop the next recovery, which makes one under the same name', async () => {
+describe('orphan files', () => {
+  it('recovers although a partial segment occupies the temporary name', async () => {
     await killedLog(inRoot('killed'))
     writeFileSync(inRoot('killed', 'next.tmp'), 'half a header')
     await using wal = await openLog(inRoot('killed'))
@@ -29,15 +29,15 @@ describe('unfinished files of a writer that was killed', () => {
     expect(existsSync(inRoot('killed', 'next.tmp'))).toBe(false)
   })
 
-  it('nor does a half-made mark', async () => {
+  it('deletes a partial watermark', async () => {
     await killedLog(inRoot('killed'))
-    writeFileSync(inRoot('killed', 'watermark.tmp'), 'half a mark')
+    writeFileSync(inRoot('killed', 'watermark.tmp'), 'half a watermark')
     await using wal = await openLog(inRoot('killed'))
     expect(wal.lastIndex).toBe(2)
     expect(existsSync(inRoot('killed', 'watermark.tmp'))).toBe(false)
   })
 
-  it('a half-made manifest of a log that never was does not stop its creation', async () => {
+  it('creates the log although an interrupted creation left a partial manifest', async () => {
     mkdirSync(inRoot('new'))
     writeFileSync(inRoot('new', 'manifest.tmp'), 'half a manifest')
     writeFileSync(inRoot('new', 'next.tmp'), '')

@@ -14,13 +14,13 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { trimWal } from '../../src/admin/trim.js'
-import type { Wal, WalOptions } from '../../src/core/types.js'
+import type { Wal } from '../../src/core/types.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { repairWal } from '../../src/integrity/repair.js'
 import { expectToolsAgree } from '../helpers/agreement.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import { closeAfterEach, openLog } from '../helpers/open-log.js'
+import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 
 let directory: string
@@ -33,10 +33,10 @@ afterEach(async () => {
 })
 const keep = closeAfterEach(() => undefined)
 
-const openHere = async (options: WalOptions = {}) => keep(await openLog(directory, options))
+const openHere = async (options: LogOptions = {}) => keep(await openLog(directory, options))
 
-/** The same files as another mount shows them: on another device, and with locks that see nothing of those taken here. */
-const otherView: FileSystem = {
+/** Simulates a second mount of the same files, with its own device number and separate locks. */
+const otherMount: FileSystem = {
   ...nodeFileSystem,
   async identify(paths) {
     const seen = await nodeFileSystem.identify!(paths)
@@ -46,13 +46,13 @@ const otherView: FileSystem = {
     writeFileSync(path, (await options?.mayTake?.({ text: readFileSync(path, 'utf8'), isNew: false })) ?? owner)
     return { release: async () => undefined }
   },
-  async open(...given) {
-    const file = await nodeFileSystem.open(...given)
+  async open(...args) {
+    const file = await nodeFileSystem.open(...args)
     return Object.assign(file, { identify: undefined })
   },
 }
 
-/** Appends until the log fails, or is told to stop. */
+/** Appends until the log fails or the returned function is called. */
 function keepAppending(wal: Wal<string>): () => Promise<{ acknowledged: number; error: unknown }> {
   let stopped = false
   let acknowledged = wal.lastIndex
@@ -71,22 +71,22 @@ function keepAppending(wal: Wal<string>): () => Promise<{ acknowledged: number; 
   }
 }
 
-describe('a writer that sees the same files through another mount', () => {
-  it.each(['always', 'never'] as const)('is refused while the first one writes, sync %s', async sync => {
+describe('a second writer on another mount of the same files', () => {
+  it.each(['always', 'never'] as const)('is rejected while the first writer is active, with sync %s', async sync => {
     const first = await openHere({ sync })
     await first.append('one')
     const stop = keepAppending(first)
-    const error = await walError(openHere({ fileSystem: otherView }), 'WAL_LOCKED')
+    const error = await walError(openHere({ fileSystem: otherMount }), 'WAL_LOCKED')
     expect(error.message).toContain(`process ${process.pid}`)
     expect((await stop()).error).toBeUndefined()
-    await first.append('and nothing happened to it')
+    await first.append('still open')
     await first.sync()
   })
 
-  it('is the only one where both take the lock at the same moment', async () => {
+  it('is rejected if the other writer overwrites the lock record concurrently', async () => {
     const another = JSON.stringify({ pid: 12345, host: 'elsewhere', startedAt: 1, nonce: 'another' })
-    const lock: FileSystem['lock'] = async (path, ...given) => {
-      const held = await nodeFileSystem.lock(path, ...given)
+    const lock: FileSystem['lock'] = async (path, ...args) => {
+      const held = await nodeFileSystem.lock(path, ...args)
       writeFileSync(path, another)
       return held
     }
@@ -95,42 +95,42 @@ describe('a writer that sees the same files through another mount', () => {
     expect(readFileSync(join(directory, 'lock'), 'utf8')).toBe(another)
   })
 
-  it('is let in beside one that rests, which acknowledges nothing more', async () => {
+  it('takes over from an idle writer and fences it', async () => {
     const first = await openHere()
     await first.append('one')
-    // It rests once it has told other processes of its last commit and has looked after it for the last time.
+    // Wait for the last watermark write and ownership check.
     await new Promise(resolve => setTimeout(resolve, 1000))
-    const second = await openHere({ fileSystem: otherView })
+    const second = await openHere({ fileSystem: otherMount })
     expect(second.lastIndex).toBe(1)
     const error = await walError(first.append('two'), 'WAL_FAILED')
     expect(error.message).toMatch(/lock was taken by another writer, and process \d+/)
     expect(await second.append('two')).toBe(2)
     await first.close()
-    // The text of the one that has the log now is left alone.
+    // Closing the fenced writer must not erase the new owner's record.
     expect(readFileSync(join(directory, 'lock'), 'utf8')).toContain('"pid"')
   })
 })
 
 const lockPath = () => join(directory, 'lock')
 
-/** As tools do that never write in place: a copy takes the name, and whoever locks it excludes nobody who has the file of before. */
+/** Replaces a file with a copy, as rsync does. A lock on the copy does not exclude a lock on the original. */
 function replace(path: string): void {
   copyFileSync(path, `${path}.copy`)
   renameSync(`${path}.copy`, path)
 }
 
-describe('a lock whose file was removed, or replaced by a copy', () => {
+describe('a deleted or replaced lock file', () => {
   it.each([
     ['removed', () => unlinkSync(lockPath())],
     ['replaced', () => replace(lockPath())],
-  ])('lets nobody in while its writer writes: %s', async (_what, happens) => {
+  ])('loses no acknowledged entries to a second writer: %s', async (_what, interfere) => {
     const first = await openHere()
     await first.append('one')
     const stop = keepAppending(first)
-    happens()
+    interfere()
     const second = await openHere().catch(error => error.code as string)
     const { acknowledged, error } = await stop()
-    // Either way everything that was acknowledged is there.
+    // Either the second writer is rejected or the first one is fenced.
     if (typeof second === 'string') expect(second).toBe('WAL_LOCKED')
     else expect(error).toMatchObject({ code: 'WAL_FAILED' })
     await first.close().catch(() => undefined)
@@ -141,18 +141,18 @@ describe('a lock whose file was removed, or replaced by a copy', () => {
   it.each([
     ['trimWal', () => trimWal(directory, { before: 2 })],
     ['repairWal', () => repairWal(directory, { strategy: 'salvage', dryRun: false, output: `${directory}.repaired` })],
-  ])('lets no tool in either, nor anybody behind it: %s', async (_name, tool) => {
+  ])('does not admit %s while the writer is active', async (_name, tool) => {
     const first = await openHere()
     await first.append('one')
     const stop = keepAppending(first)
     unlinkSync(lockPath())
     await walError(tool(), 'WAL_LOCKED')
-    // The next one is as careful.
+    // An empty file would look like a clean release to the next writer.
     expect(readFileSync(lockPath(), 'utf8')).not.toBe('')
     await stop()
   })
 
-  it('ends an opening that is under way, which names nothing any more', async () => {
+  it('aborts a recovery in progress before it publishes a segment', async () => {
     const running = await openHere()
     await running.append('one')
     const copy = mkdtempSync(join(tmpdir(), 'walrus-copy-'))
@@ -172,46 +172,45 @@ describe('a lock whose file was removed, or replaced by a copy', () => {
     rmSync(copy, { recursive: true })
   })
 
-  it('is no matter where the whole log was copied: nobody waits to see whether its writer is at work', async () => {
-    const living = await openHere()
-    await living.append('one')
+  it('does not delay opening a copy of the entire log', async () => {
+    const running = await openHere()
+    await running.append('one')
     const copy = mkdtempSync(join(tmpdir(), 'walrus-copy-'))
     cpSync(directory, copy, { recursive: true })
-    // A clock that stands still: whoever waits would wait for ever.
+    // With a stopped clock, any wait would hang the test.
     const opened = await openLog(copy, { clock: new ManualClock() })
     expect(opened.lastIndex).toBe(1)
     await opened.close()
     rmSync(copy, { recursive: true })
   }, 10_000)
 
-  it('is no matter once its writer has ended in order', async () => {
+  it('does not delay opening after a clean shutdown', async () => {
     const first = await openHere()
     await first.append('one')
     await first.close()
     unlinkSync(join(directory, 'lock'))
-    const started = performance.now()
-    await openHere()
-    expect(performance.now() - started).toBeLessThan(1000)
+    expect((await openHere({ clock: new ManualClock() })).lastIndex).toBe(1)
   })
 })
 
-describe('a text that a writer left which did not end in order', () => {
+describe('an unreleased lock record', () => {
   it.each([
-    ['of another machine', { boot: 'another', host: 'elsewhere', device: '1' }],
-    ['that nobody finished', undefined],
-  ])('%s makes the opening look for a moment, and no longer', async (_whose, change) => {
+    ['from another host', { boot: 'another', host: 'elsewhere', device: '1' }],
+    ['that is incomplete', undefined],
+  ])('%s delays opening while the log is watched for activity', async (_whose, change) => {
     const first = await openHere()
     await first.append('one')
     const owner = JSON.parse(readFileSync(join(directory, 'lock'), 'utf8'))
     await first.close()
     writeFileSync(join(directory, 'lock'), change === undefined ? '{"pid":' : JSON.stringify({ ...owner, ...change }))
-    const started = performance.now()
-    const wal = await openHere()
-    expect(performance.now() - started).toBeGreaterThan(1000)
+    const clock = new ManualClock()
+    const ticker = setInterval(() => clock.advance(clock.delays()[0] ?? 0), 1)
+    const wal = await openHere({ clock }).finally(() => clearInterval(ticker))
+    expect(clock.monotonic()).toBeGreaterThan(1000)
     expect(await wal.append('two')).toBe(2)
   })
 
-  it('lets the log open although somebody else keeps writing to a file of his own there', async () => {
+  it('ignores writes to unrelated files while watching for activity', async () => {
     const first = await openHere()
     const owner = JSON.parse(readFileSync(join(directory, 'lock'), 'utf8'))
     await first.close()
@@ -221,14 +220,12 @@ describe('a text that a writer left which did not end in order', () => {
     expect(await wal.append('one')).toBe(1)
   })
 
-  it('of a writer killed here is no reason to wait', async () => {
+  it('does not delay opening if its owner was killed on this host', async () => {
     const first = await openHere()
     await first.append('one')
     const killed = readFileSync(join(directory, 'lock'), 'utf8')
     await first.close()
     writeFileSync(join(directory, 'lock'), killed)
-    const started = performance.now()
-    await openHere()
-    expect(performance.now() - started).toBeLessThan(1000)
+    expect((await openHere({ clock: new ManualClock() })).lastIndex).toBe(1)
   })
 })

@@ -16,15 +16,15 @@ const SMALL: Tuning = { ...sizes, preallocation: { afterBytes: 2 * BLOCK, maxByt
 async function opened(
   options: WalOptions & { tuning?: Tuning; disk?: SimulatedFileSystemOptions } = {},
 ): Promise<{ wal: BytesWal; fs: SimulatedFileSystem }> {
-  const { tuning = SMALL, disk, ...given } = options
-  const fs = (given.fileSystem as SimulatedFileSystem | undefined) ?? new SimulatedFileSystem(disk)
-  const wal = await openBytes(fs, { ...given, clock: new ManualClock(), tuning })
+  const { tuning = SMALL, disk, ...walOptions } = options
+  const fs = (walOptions.fileSystem as SimulatedFileSystem | undefined) ?? new SimulatedFileSystem(disk)
+  const wal = await openBytes(fs, { ...walOptions, clock: new ManualClock(), tuning })
   onTestFinished(() => wal.close().catch(() => undefined))
   return { wal, fs }
 }
 
-/** What a segment's file holds: its bytes in all, and how many zeros are its last. */
-function shapeOf(fs: SimulatedFileSystem, segment: { path: string }): { size: number; zeros: number } {
+/** The size of a segment file and the number of trailing zeros. */
+function measure(fs: SimulatedFileSystem, segment: { path: string }): { size: number; zeros: number } {
   const bytes = fs.contents(segment.path)
   let zeros = 0
   while (zeros < bytes.length && bytes[bytes.length - 1 - zeros] === 0) zeros++
@@ -33,12 +33,12 @@ function shapeOf(fs: SimulatedFileSystem, segment: { path: string }): { size: nu
 
 const active = (wal: BytesWal) => wal.segments().at(-1)!
 
-/** Appends lone entries, each a commit of its own, until the segment holds `bytes`. */
+/** Appends one entry per commit until the segment holds `bytes`. */
 async function grow(wal: BytesWal, bytes: number): Promise<void> {
   while (active(wal).bytes < bytes) await wal.append(Buffer.alloc(900, 1))
 }
 
-/** The writes to segments from now on. */
+/** Records writes to segments. */
 function watchWrites(fs: SimulatedFileSystem): SimulatedOperation[] {
   const writes: SimulatedOperation[] = []
   fs.onOperation = operation => {
@@ -47,24 +47,24 @@ function watchWrites(fs: SimulatedFileSystem): SimulatedOperation[] {
   return writes
 }
 
-describe('zeros ahead of the content', () => {
-  test('are not written for a log of few entries', async () => {
+describe('preallocation', () => {
+  test('is skipped for a small log', async () => {
     const { wal, fs } = await opened()
     await grow(wal, BLOCK)
-    expect(shapeOf(fs, active(wal)).size).toBeLessThanOrEqual(CONTENT + 2 * BLOCK)
+    expect(measure(fs, active(wal)).size).toBeLessThanOrEqual(CONTENT + 2 * BLOCK)
   })
 
-  test('are not written before small commits have brought what they are worth', async () => {
+  test('starts only after small commits exceed the threshold', async () => {
     const preallocation = { afterBytes: 64 * BLOCK, maxBytes: 8 * BLOCK }
     const { wal, fs } = await opened({ tuning: { ...sizes, preallocation } })
     await grow(wal, 3 * BLOCK)
-    expect(shapeOf(fs, active(wal)).size).toBe(Math.ceil(active(wal).bytes / BLOCK) * BLOCK)
+    expect(measure(fs, active(wal)).size).toBe(Math.ceil(active(wal).bytes / BLOCK) * BLOCK)
   })
 
-  test('are as many as small commits have brought, up to a step, and save the writes that would extend the file', async () => {
+  test('extends the file in steps so that commits do not', async () => {
     const { wal, fs } = await opened()
     await grow(wal, 40 * BLOCK)
-    const before = shapeOf(fs, active(wal)).size
+    const before = measure(fs, active(wal)).size
     const writes = watchWrites(fs)
     await grow(wal, 80 * BLOCK)
     const extending = writes.filter((write, i) => {
@@ -75,35 +75,35 @@ describe('zeros ahead of the content', () => {
     expect(extending.every(({ length }) => length === SMALL.preallocation.maxBytes)).toBe(true)
   })
 
-  test('never reach beyond the size of a segment', async () => {
+  test('stops at segmentMaxBytes', async () => {
     const segmentMaxBytes = 20 * BLOCK
     const { wal, fs } = await opened({ segmentMaxBytes })
     let largest = 0
     for (let i = 0; i < 400; i++) {
       await wal.append(Buffer.alloc(900, 1))
-      largest = Math.max(largest, shapeOf(fs, active(wal)).size)
+      largest = Math.max(largest, measure(fs, active(wal)).size)
     }
     expect(wal.segments().length).toBeGreaterThan(3)
     expect(largest).toBeLessThanOrEqual(segmentMaxBytes + CONTENT + BLOCK)
   })
 
-  test('are given back when the segment is sealed, cut off, or the log closed', async () => {
+  test('is released by rotation, truncation and close', async () => {
     const { wal, fs } = await opened()
     await grow(wal, 10 * BLOCK)
-    expect(shapeOf(fs, active(wal)).zeros).toBeGreaterThan(BLOCK)
+    expect(measure(fs, active(wal)).zeros).toBeGreaterThan(BLOCK)
     const sealed = (await wal.rotate())!
-    expect(shapeOf(fs, sealed).size).toBe(sealed.bytes)
+    expect(measure(fs, sealed).size).toBe(sealed.bytes)
     await grow(wal, 10 * BLOCK)
     await wal.truncateAfter(wal.lastIndex - 1)
-    const cut = wal.segments().at(-2)!
-    expect(shapeOf(fs, cut).zeros).toBeLessThan(BLOCK)
+    const truncated = wal.segments().at(-2)!
+    expect(measure(fs, truncated).zeros).toBeLessThan(BLOCK)
     await grow(wal, 10 * BLOCK)
     const last = active(wal)
     await wal.close()
-    expect(shapeOf(fs, last).zeros).toBeLessThan(BLOCK)
+    expect(measure(fs, last).zeros).toBeLessThan(BLOCK)
   })
 
-  test('are no damage after a power cut, and nothing behind them is taken for an entry', async () => {
+  test('is not mistaken for a torn write or an entry after power loss', async () => {
     const { wal, fs } = await opened()
     await grow(wal, 10 * BLOCK)
     const { lastIndex } = wal
@@ -113,10 +113,10 @@ describe('zeros ahead of the content', () => {
     expect(await collectEntries(after.wal.replay())).toHaveLength(lastIndex)
   })
 
-  test('that find no space pause nothing, and leave the space to the commits', async () => {
+  test('is abandoned on ENOSPC without pausing the log', async () => {
     const { wal, fs } = await opened()
     await grow(wal, 3 * BLOCK)
-    const { zeros } = shapeOf(fs, active(wal))
+    const { zeros } = measure(fs, active(wal))
     const isZeros = ({ length }: SimulatedOperation) => length !== undefined && length > 2 * BLOCK
     fs.failNth(1, {
       filter: operation => operation.kind === 'write' && isZeros(operation),
@@ -125,22 +125,22 @@ describe('zeros ahead of the content', () => {
     })
     await grow(wal, 30 * BLOCK)
     expect(wal.status).toBe('open')
-    expect(shapeOf(fs, active(wal)).zeros).toBeLessThan(Math.max(zeros, BLOCK))
+    expect(measure(fs, active(wal)).zeros).toBeLessThan(Math.max(zeros, BLOCK))
     expect(await collectEntries(wal.replay())).toHaveLength(wal.lastIndex)
   })
 
-  test('are left out where commits are large, or written through the page cache', async () => {
+  test('is skipped for large commits and buffered I/O', async () => {
     const large = await opened()
     for (let i = 0; i < 4; i++) await large.wal.append(Buffer.alloc(200_000, 1))
-    expect(shapeOf(large.fs, active(large.wal)).zeros).toBeLessThan(BLOCK)
+    expect(measure(large.fs, active(large.wal)).zeros).toBeLessThan(BLOCK)
     const buffered = await opened({ io: 'buffered' })
     await grow(buffered.wal, 10 * BLOCK)
-    expect(shapeOf(buffered.fs, active(buffered.wal)).zeros).toBeLessThan(8)
+    expect(measure(buffered.fs, active(buffered.wal)).zeros).toBeLessThan(8)
   })
 
-  test('come with the sizes that a program gets, too', async () => {
+  test('is active with the default sizes', async () => {
     const { wal, fs } = await opened({ tuning: sizes })
     while (active(wal).bytes < 200_000) await wal.append(Buffer.alloc(4000, 1))
-    expect(shapeOf(fs, active(wal)).zeros).toBeGreaterThan(10_000)
+    expect(measure(fs, active(wal)).zeros).toBeGreaterThan(10_000)
   })
 })

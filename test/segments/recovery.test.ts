@@ -10,7 +10,7 @@ const FACTS: readonly (keyof TailEvidence)[] = [
   'strict',
 ]
 
-/** Every combination of the facts there is. */
+/** Every combination of inputs. */
 const everything: TailEvidence[] = Array.from(
   { length: 1 << FACTS.length },
   (_, bits) => Object.fromEntries(FACTS.map((fact, i) => [fact, (bits & (1 << i)) !== 0])) as unknown as TailEvidence,
@@ -21,62 +21,62 @@ const matching = (evidence: TailEvidence) =>
     Object.entries(when).every(([fact, value]) => evidence[fact as keyof TailEvidence] === value),
   )
 
-describe('the table of what an opening does about the newest segment', () => {
-  test('names every fact there is', () => {
+describe('the recovery decision table', () => {
+  test('uses every input', () => {
     const named = new Set(TAIL_RULES.flatMap(({ when }) => Object.keys(when)))
     expect([...named].sort()).toEqual([...FACTS].sort())
   })
 
-  test('is total: every combination has a rule, and the first that matches decides', () => {
+  test('covers every combination and applies the first matching rule', () => {
     for (const evidence of everything) expect(decideTail(evidence)).toBe(matching(evidence)[0]?.decision)
   })
 
-  test('has no rule that is never reached', () => {
+  test('has no unreachable rule', () => {
     const reached = new Set(everything.map(evidence => matching(evidence)[0]))
     expect(reached.size).toBe(TAIL_RULES.length)
   })
 
-  test('decides by nothing but the evidence', () => {
+  test('does not depend on property order', () => {
     for (const evidence of everything) {
       const copy = Object.fromEntries(Object.entries(evidence).reverse()) as unknown as TailEvidence
       expect(decideTail(copy)).toBe(decideTail(evidence))
     }
   })
 
-  // What docs/reference/durability.md promises, said once more and in other words than the table's.
-  const duties: [string, (evidence: TailEvidence, decision: TailDecision) => boolean][] = [
+  // The guarantees of docs/reference/durability.md, stated independently of the table.
+  const guarantees: [string, (evidence: TailEvidence, decision: TailDecision) => boolean][] = [
     [
-      'what a later version wrote is refused, whatever else is there',
+      'always rejects data from a newer version',
       ({ unsupported }, decision) => unsupported === (decision === 'unsupported'),
     ],
     [
-      'damage below what is proven is never passed over',
+      'never ignores corruption of durable data',
       ({ durableIsIntact, unsupported }, decision) => unsupported || durableIsIntact || decision === 'corrupt',
     ],
     [
-      'nothing is called corrupt that was not proven',
+      'reports corruption only for durable data',
       ({ durableIsIntact }, decision) => decision !== 'corrupt' || !durableIsIntact,
     ],
     [
-      'the log goes on in the same file only after a close in order, with nothing behind the end',
+      'reuses the segment only after a clean shutdown with no trailing bytes',
       ({ closedAtEnd, torn, durableIsIntact }, decision) =>
         decision !== 'continue' || (closedAtEnd && !torn && durableIsIntact),
     ],
     [
-      "only 'strict' refuses what is torn",
+      'rejects a torn write only in strict mode',
       ({ strict, torn }, decision) => decision !== 'refuse-torn' || (strict && torn),
     ],
     [
-      "'strict' lets nothing torn pass",
+      'never accepts a torn write in strict mode',
       ({ strict, torn }, decision) => !(strict && torn) || !['continue', 'replace', 'succeed'].includes(decision),
     ],
     [
-      'a segment is replaced only if it holds no commit',
+      'replaces a segment only if it has no commits',
       ({ hasCommits }, decision) => decision !== 'replace' || !hasCommits,
     ],
-    ['and succeeded only if it holds one', ({ hasCommits }, decision) => decision !== 'succeed' || hasCommits],
+    ['seals a segment only if it has commits', ({ hasCommits }, decision) => decision !== 'succeed' || hasCommits],
   ]
-  test.each(duties)('%s', (_what, holds) => {
+  test.each(guarantees)('%s', (_what, holds) => {
     for (const evidence of everything)
       expect([evidence, holds(evidence, decideTail(evidence))]).toEqual([evidence, true])
   })

@@ -6,7 +6,7 @@ import { scanSegment } from '../../src/segments/reading/scan.js'
 import { formats, headerFor } from '../codec/segment-bytes.js'
 import { commits, driveOver, type Given, write } from '../codec/written-segment.js'
 
-describe.each(formats.map(name => [name] as const))("a scan of a segment, format '%s'", name => {
+describe.each(formats.map(name => [name] as const))("scanSegment() with format '%s'", name => {
   const format = createFormat(name, headerFor(name).logId)
   const contentStart = format.encodeHeader(headerFor(name)).length
   const scan = (bytes: Buffer, scanBytes?: number) =>
@@ -16,14 +16,14 @@ describe.each(formats.map(name => [name] as const))("a scan of a segment, format
       ({ length }) => length,
     )
 
-  /** Smaller than a header, smaller than an entry, cutting commits anywhere; a multiple of 8, as the layouts want it. */
+  /** Window sizes that split headers, entries and commits anywhere. They must be multiples of 8. */
   const scanBytes = fc.integer({ min: 1, max: 800 }).map(n => n * 8)
 
-  test('finds the same whatever it reads at a time', () => {
+  test('returns the same result for any window size', () => {
     fc.assert(
-      fc.property(commits, scanBytes, (given, atATime) => {
-        const { bytes, ends } = write(format, name, given)
-        const report = scan(bytes, atATime)
+      fc.property(commits, scanBytes, (input, windowBytes) => {
+        const { bytes, ends } = write(format, name, input)
+        const report = scan(bytes, windowBytes)
         expect(report).toEqual(scan(bytes))
         expect([report.end.offset, report.damage, report.commits.length]).toEqual([ends.at(-1), undefined, ends.length])
       }),
@@ -31,26 +31,25 @@ describe.each(formats.map(name => [name] as const))("a scan of a segment, format
     )
   })
 
-  test('finds the same end of a file that was cut anywhere, or went on with zeros', () => {
-    const place = fc.double({ min: 0, max: 1, noNaN: true })
+  test('finds the same end for any window size in a truncated or zero-padded file', () => {
+    const fraction = fc.double({ min: 0, max: 1, noNaN: true })
     fc.assert(
-      fc.property(commits, scanBytes, place, fc.boolean(), (given, atATime, at, zeros) => {
-        const { bytes, ends } = write(format, name, given)
-        const cut = contentStart + Math.floor(at * (bytes.length - contentStart))
-        const left = Buffer.concat([bytes.subarray(0, cut), Buffer.alloc(zeros ? 3000 : 0)])
-        const report = scan(left, atATime)
-        // Zeros may be what was cut off: the padding of an entry.
-        if (!zeros) expect(report.end.offset).toBe(ends.findLast(end => end <= cut) ?? contentStart)
-        const whole = scan(left)
-        const { minTimestamp, maxTimestamp, ...end } = whole.end
-        expect(report).toMatchObject({ commits: whole.commits, provenEnd: whole.provenEnd, end })
+      fc.property(commits, scanBytes, fraction, fc.boolean(), (input, windowBytes, at, zeros) => {
+        const { bytes, ends } = write(format, name, input)
+        const length = contentStart + Math.floor(at * (bytes.length - contentStart))
+        const left = Buffer.concat([bytes.subarray(0, length), Buffer.alloc(zeros ? 3000 : 0)])
+        const report = scan(left, windowBytes)
+        // Appended zeros can restore the padding of a truncated entry.
+        if (!zeros) expect(report.end.offset).toBe(ends.findLast(end => end <= length) ?? contentStart)
+        const reference = scan(left)
+        const { minTimestamp, maxTimestamp, ...end } = reference.end
+        expect(report).toMatchObject({ commits: reference.commits, provenEnd: reference.provenEnd, end })
       }),
       { numRuns: 150 },
     )
   })
 
-  /** One below, at and one above what is read at a time, and far above it. */
-  test.each([-1, 0, 1, 7, 8, 9, 300_000, 900_000])('passes entries that are %i bytes longer than its window', more => {
+  test.each([-1, 0, 1, 7, 8, 9, 300_000, 900_000])('reads entries that are %i bytes longer than the window', more => {
     const size = Math.max(1, (1 << 18) + more)
     const entries: Given[] = [10, size, 10, size].map((length, i) => ({
       payload: Buffer.alloc(Math.min(length, 1 << 20), i + 1),
@@ -59,8 +58,8 @@ describe.each(formats.map(name => [name] as const))("a scan of a segment, format
     }))
     const alone = entries.map(entry => [{ entries: [entry], transactionId: undefined }])
     const together = [[{ entries, transactionId: undefined }]]
-    for (const given of [alone, together, [...together, ...alone]]) {
-      const { bytes, ends } = write(format, name, given)
+    for (const input of [alone, together, [...together, ...alone]]) {
+      const { bytes, ends } = write(format, name, input)
       const { end, damage, commits } = scan(bytes)
       expect([end.offset, damage, commits.length]).toEqual([bytes.length, undefined, ends.length])
       expect(end.lastTerm).toBe(3)
@@ -68,7 +67,7 @@ describe.each(formats.map(name => [name] as const))("a scan of a segment, format
   })
 })
 
-test('a commit of ndjson that lacks the end of its line is no evidence, also where that end lies behind the window', () => {
+test('ignores an NDJSON commit whose newline is outside the window', () => {
   const header = headerFor('ndjson')
   const format = createFormat('ndjson', header.logId)
   const entries = [{ payload: Buffer.from('1'), term: 1, timestamp: 1 }]

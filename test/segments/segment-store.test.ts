@@ -29,7 +29,7 @@ const segmentsOf = async (fs: SimulatedFileSystem) =>
     .map(name => Number(name.split('-')[0]))
     .sort()
 
-/** What the next opening finds. */
+/** The index range after reopening. */
 async function reopened(fs: SimulatedFileSystem) {
   const { store } = await openStore(storeContext(fs))
   const found = { firstIndex: store.firstIndex, lastIndex: store.active.lastIndex }
@@ -37,8 +37,8 @@ async function reopened(fs: SimulatedFileSystem) {
   return found
 }
 
-describe('the files of an open log', () => {
-  it.each(['direct', 'buffered'] as const)('a commit counts once the end has moved over it, %s', async io => {
+describe('SegmentStore', () => {
+  it.each(['direct', 'buffered'] as const)('exposes a commit only after advance(), with %s I/O', async io => {
     const { store } = await opened(io)
     const bodies = [buildCommitBody(store, 1, 3), buildCommitBody(store, 4, 2)]
     const ends = await runAsync(store.writing(bodies))
@@ -50,7 +50,7 @@ describe('the files of an open log', () => {
     await store.close(true)
   })
 
-  it('the mark never claims more than is synced', async () => {
+  it('keeps the watermark at or below the synced offset', async () => {
     const { store } = await opened()
     const { offset } = store.active.end
     await commit(store, 2)
@@ -60,7 +60,7 @@ describe('the files of an open log', () => {
     await store.close(true)
   })
 
-  it('rotates: what is sealed is durable, and the next segment goes on behind it', async () => {
+  it('syncs the sealed segment on rotation and links the next one to it', async () => {
     const { fs, store } = await opened()
     await commit(store, 3)
     const { sealed, opened: next } = (await store.rotate())!
@@ -69,7 +69,7 @@ describe('the files of an open log', () => {
     expect(await reopened(fs.crash({ seed: 0 }))).toEqual({ firstIndex: 1, lastIndex: 3 })
   })
 
-  it('goes on in the old segment where no new one can be had', async () => {
+  it('continues in the old segment if a new one cannot be created', async () => {
     const { fs, store } = await opened()
     await commit(store, 1)
     fs.failNth(1, { error: 'ENOSPC', filter: ({ kind }) => kind === 'create' })
@@ -80,7 +80,7 @@ describe('the files of an open log', () => {
     expect(await reopened(fs)).toEqual({ firstIndex: 1, lastIndex: 2 })
   })
 
-  it('removes from the front whole segments only, the oldest first, once the manifest says so', async () => {
+  it('updates the manifest and then deletes segments oldest first on head truncation', async () => {
     const { fs, store } = await four()
     const seen: string[] = []
     fs.onOperation = ({ kind, path }) => {
@@ -95,7 +95,7 @@ describe('the files of an open log', () => {
     expect(await reopened(fs.crash({ seed: 0 }))).toEqual({ firstIndex: 6, lastIndex: 6 })
   })
 
-  it('ends the log within a segment, in an epoch of its own', async () => {
+  it('starts a new epoch on tail truncation inside a segment', async () => {
     const { fs, store } = await four()
     const removed = await store.truncateAfter(3)
     expect([removed.map(({ id }) => id), store.active.firstIndex, store.epoch]).toMatchObject([
@@ -109,7 +109,7 @@ describe('the files of an open log', () => {
     expect(await reopened(fs.crash({ seed: 0 }))).toEqual({ firstIndex: 1, lastIndex: 4 })
   })
 
-  it('begins anew at any index', async () => {
+  it('resets to any index', async () => {
     const { fs, store } = await four()
     const removed = await store.reset(50)
     expect([removed.length, store.firstIndex, store.active.lastIndex]).toEqual([4, 50, 49])
@@ -117,7 +117,7 @@ describe('the files of an open log', () => {
     expect(await reopened(fs.crash({ seed: 0 }))).toEqual({ firstIndex: 50, lastIndex: 49 })
   })
 
-  it('takes no commit that does not follow, and no end that goes back', async () => {
+  it('rejects a non-consecutive commit and an end that does not advance', async () => {
     const { fs, store } = await opened()
     await commit(store, 2)
     const bytes = fs.contents(store.active.path)

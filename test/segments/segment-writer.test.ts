@@ -9,14 +9,14 @@ const PATH = '/segment'
 const BLOCK = 4096
 const preallocation = { afterBytes: Number.POSITIVE_INFINITY, maxBytes: 0, segmentMaxBytes: 1 << 20 }
 
-/** A file of `length` bytes, and a writer that goes on behind them. */
-async function writerOf({ length = BLOCK, wanted = 'auto' as const, fs = new SimulatedFileSystem() } = {}) {
-  const before = bytesOf(length, 7)
+/** Creates a file of `length` bytes and a writer that appends to it. */
+async function setUp({ length = BLOCK, wanted = 'auto' as const, fs = new SimulatedFileSystem() } = {}) {
+  const before = pattern(length, 7)
   fs.place(PATH, before)
   return { fs, before, writer: await SegmentWriter.open(fs, PATH, wanted, { end: length, preallocation }) }
 }
 
-const bytesOf = (length: number, seed: number) =>
+const pattern = (length: number, seed: number) =>
   Buffer.from(Array.from({ length }, (_, i) => ((i * 31 + seed) % 255) + 1))
 
 interface Run {
@@ -25,7 +25,7 @@ interface Run {
   end: number
 }
 
-/** `content` in an arena, as far from a block's beginning as its place in the file is: it can be written from there. */
+/** Puts `content` in an arena, aligned like `offset`, so that it can be written without copying. */
 function alignedRun(content: Buffer, offset: number): Run {
   const memory = acquireArena(content.length + BLOCK)
   expect(memory.address).toBeGreaterThanOrEqual(0)
@@ -34,22 +34,22 @@ function alignedRun(content: Buffer, offset: number): Run {
   return { memory, start, end: start + content.length }
 }
 
-/** `content` in memory that no disk takes as it is. */
-function anyRun(content: Buffer): Run {
+/** Puts `content` in unaligned memory. */
+function unalignedRun(content: Buffer): Run {
   return { memory: viewMemory(Buffer.concat([Buffer.alloc(8), content])), start: 8, end: 8 + content.length }
 }
 
-describe('the writer of the active segment', () => {
+describe('SegmentWriter', () => {
   it.each([
-    ['straight from where the runs lie', alignedRun],
-    ['by way of aligned memory', anyRun],
-  ])('appends runs of any length behind what is there, %s', async (_how, runOf) => {
-    const { fs, before, writer } = await writerOf({ length: BLOCK + 100 })
+    ['from aligned memory', alignedRun],
+    ['through a bounce buffer', unalignedRun],
+  ])('appends runs of any length %s', async (_how, makeRun) => {
+    const { fs, before, writer } = await setUp({ length: BLOCK + 100 })
     expect(writer.io).toBe('direct')
     let content = before
     for (const [i, length] of [1, 300, BLOCK - 401, BLOCK, 3 * BLOCK + 5, 17].entries()) {
-      const [first, second] = [bytesOf(length, i), bytesOf(9, i + 50)]
-      const runs = [runOf(first, content.length), runOf(second, content.length + length)]
+      const [first, second] = [pattern(length, i), pattern(9, i + 50)]
+      const runs = [makeRun(first, content.length), makeRun(second, content.length + length)]
       await runAsync(writer.writeTask(runs, content.length))
       for (const { memory } of runs) releaseArena(memory)
       content = Buffer.concat([content, first, second])
@@ -57,19 +57,21 @@ describe('the writer of the active segment', () => {
       expect(file.subarray(0, content.length).equals(content), `run ${i}`).toBe(true)
       expect(
         file.subarray(content.length).every(byte => byte === 0),
-        `behind run ${i}`,
+        `after run ${i}`,
       ).toBe(true)
     }
-    // Around the page cache: durable without a sync.
+    // Direct writes are durable without an fsync.
     expect(fs.crash({ seed: 0 }).contents(PATH).subarray(0, content.length).equals(content)).toBe(true)
     await writer.close()
   })
 
-  it('writes again what a refused write was to hold, over whatever that has left', async () => {
-    const { fs, before, writer } = await writerOf({ length: BLOCK + 100 })
-    const [lost, kept] = [bytesOf(3 * BLOCK, 1), bytesOf(2 * BLOCK, 2)]
+  it('overwrites the remains of a failed write', async () => {
+    const { fs, before, writer } = await setUp({ length: BLOCK + 100 })
+    const [lost, kept] = [pattern(3 * BLOCK, 1), pattern(2 * BLOCK, 2)]
     const write = (content: Buffer) =>
-      runAsync(writer.writeTask([anyRun(content.subarray(0, 50)), anyRun(content.subarray(50))], before.length))
+      runAsync(
+        writer.writeTask([unalignedRun(content.subarray(0, 50)), unalignedRun(content.subarray(50))], before.length),
+      )
     fs.failNth(2, { error: 'ENOSPC', filter: ({ kind }) => kind === 'write' })
     await expect(write(lost)).rejects.toMatchObject({ code: 'ENOSPC' })
     await writer.truncate(before.length)
@@ -78,11 +80,11 @@ describe('the writer of the active segment', () => {
     await writer.close()
   })
 
-  it('goes on through the page cache, synced, once the file system refuses a direct write', async () => {
-    const { fs, before, writer } = await writerOf()
+  it('falls back to a synced buffered write if a direct write is rejected', async () => {
+    const { fs, before, writer } = await setUp()
     fs.failNth(1, { error: 'EINVAL', filter: ({ kind }) => kind === 'write' })
-    const content = bytesOf(500, 3)
-    await runAsync(writer.writeTask([anyRun(content)], before.length))
+    const content = pattern(500, 3)
+    await runAsync(writer.writeTask([unalignedRun(content)], before.length))
     expect(writer.io).toBe('buffered')
     expect(
       fs
@@ -95,8 +97,8 @@ describe('the writer of the active segment', () => {
         .crashImage({ seed: 0 })
         .contents(PATH)
         .subarray(before.length + 500, before.length + 1000)
-    // From then on a write is durable once somebody syncs.
-    await runAsync(writer.writeTask([anyRun(content)], before.length + 500))
+    // Later writes need an explicit fsync.
+    await runAsync(writer.writeTask([unalignedRun(content)], before.length + 500))
     expect(durable()).not.toEqual(content)
     await writer.sync()
     expect(durable()).toEqual(content)
@@ -104,9 +106,9 @@ describe('the writer of the active segment', () => {
     expect(fs.openFiles).toBe(0)
   })
 
-  it('takes direct I/O as it is asked for: refused where there is none and it must be', async () => {
+  it('uses buffered I/O for auto and fails for direct if direct I/O is unsupported', async () => {
     const fs = new SimulatedFileSystem({ supportsDirect: false })
-    const { writer } = await writerOf({ fs })
+    const { writer } = await setUp({ fs })
     expect([writer.io, writer.kernelIo]).toEqual(['buffered', 'buffered'])
     await writer.close()
     const opening = SegmentWriter.open(fs, PATH, 'direct', { end: BLOCK, preallocation })
@@ -114,8 +116,8 @@ describe('the writer of the active segment', () => {
     expect(fs.openFiles).toBe(0)
   })
 
-  it('tries space out without a trace', async () => {
-    const { fs, before, writer } = await writerOf({ length: BLOCK + 10 })
+  it('probes for free space without changing the file', async () => {
+    const { fs, before, writer } = await setUp({ length: BLOCK + 10 })
     await writer.probeSpace(before.length, 3 * BLOCK)
     expect(fs.contents(PATH)).toEqual(before)
     fs.capacityBytes = 2 * BLOCK

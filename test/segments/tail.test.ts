@@ -13,7 +13,7 @@ import { walError } from '../helpers/waiting.js'
 const PATH = '/newest'
 const SIZES = [10, 200, 3000, 50]
 
-describe.each(formats.map(name => [name] as const))("the newest segment as an opening finds it, format '%s'", name => {
+describe.each(formats.map(name => [name] as const))("examineTail() with format '%s'", name => {
   const header = headerFor(name)
   const format = createFormat(name, header.logId)
   const contentStart = format.encodeHeader(header).length
@@ -24,14 +24,14 @@ describe.each(formats.map(name => [name] as const))("the newest segment as an op
       { entries: [{ payload: Buffer.alloc(size, i + 65), term: i, timestamp: i }], transactionId: undefined },
     ]),
   )
-  /** Each commit proves what lies before it, so all but the last are known to have been durable. */
-  const proven = ends.at(-2)!
+  /** Each commit records the previous one as synced, so all but the last are known to be durable. */
+  const durableEnd = ends.at(-2)!
   const lastIndex = header.firstIndex + SIZES.length - 1
   const scan = (content: Buffer) =>
     driveOver(content, scanSegment(format, header, { contentStart, fileBytes: content.length }), ({ length }) => length)
 
-  /** `closed`: the manifest says so, and where. */
-  function found(content: Buffer, { closed = false, ...more }: { closed?: boolean } & Partial<TailContext> = {}) {
+  /** With `closed`, the manifest records a clean shutdown at the end of `bytes`. */
+  function setUp(content: Buffer, { closed = false, ...more }: { closed?: boolean } & Partial<TailContext> = {}) {
     const fs = new SimulatedFileSystem()
     fs.place(PATH, content)
     const { id, firstIndex } = header
@@ -44,33 +44,31 @@ describe.each(formats.map(name => [name] as const))("the newest segment as an op
     return { fs, file, newest, examine: () => examineTail(file, context) }
   }
 
-  it('goes on where a log was closed in order, after a look at its last commit only', async () => {
-    const { examine, fs } = found(Buffer.concat([bytes, Buffer.alloc(5000)]), { closed: true })
-    const read: number[] = []
-    fs.onOperation = () => read.push(1)
+  it('verifies only the last commit after a clean shutdown', async () => {
+    const { examine } = setUp(Buffer.concat([bytes, Buffer.alloc(5000)]), { closed: true })
     const { decision, report } = await examine()
     expect([decision, report.end.offset, report.end.lastIndex]).toEqual(['continue', bytes.length, lastIndex])
     expect(report.commits).toEqual([])
   })
 
-  it('does not believe a close behind which something stands', async () => {
-    const { examine } = found(Buffer.concat([bytes, Buffer.from('{"x')]), { closed: true })
+  it('runs recovery if bytes follow the clean-shutdown offset', async () => {
+    const { examine } = setUp(Buffer.concat([bytes, Buffer.from('{"x')]), { closed: true })
     const { decision, report } = await examine()
     expect([decision, report.end.offset]).toEqual(['succeed', bytes.length])
     expect(report.damage?.bytes).toBe(3)
   })
 
-  it('keeps what is proven and copies the rest, entry for entry', async () => {
-    const { fs, file, newest, examine } = found(bytes)
+  it('keeps the durable commits and copies the rest unchanged', async () => {
+    const { fs, file, newest, examine } = setUp(bytes)
     const finding = await examine()
-    expect([finding.decision, finding.provenEnd]).toEqual(['succeed', proven])
-    const cut = await splitTail(file, format, newest, finding)
-    expect(cut.kept).toMatchObject({ offset: proven, lastIndex: lastIndex - 1, lastTerm: SIZES.length - 2 })
-    expect(cut.copied).toMatchObject([{ offset: proven, end: bytes.length, firstIndex: lastIndex }])
+    expect([finding.decision, finding.provenEnd]).toEqual(['succeed', durableEnd])
+    const split = await splitTail(file, format, newest, finding)
+    expect(split.kept).toMatchObject({ offset: durableEnd, lastIndex: lastIndex - 1, lastTerm: SIZES.length - 2 })
+    expect(split.copied).toMatchObject([{ offset: durableEnd, end: bytes.length, firstIndex: lastIndex }])
     const next = { ...header, id: header.id + 1, firstIndex: lastIndex, salt: '0'.repeat(32) }
     fs.place('/next', format.encodeHeader(next))
     const target = await fs.open('/next', 'write')
-    const end = await copyCommits(file, format, newest, cut, { file: target, header: next, contentStart })
+    const end = await copyCommits(file, format, newest, split, { file: target, header: next, contentStart })
     const copy = fs.contents('/next')
     const report = driveOver(
       copy,
@@ -81,39 +79,39 @@ describe.each(formats.map(name => [name] as const))("the newest segment as an op
       damage: undefined,
       end: { offset: end.offset, lastIndex, lastTerm: SIZES.length - 1 },
     })
-    expect(copy.includes(bytes.subarray(proven + 70, proven + 120))).toBe(true)
+    expect(copy.includes(bytes.subarray(durableEnd + 70, durableEnd + 120))).toBe(true)
   })
 
-  it('leaves a torn commit out, unless recovery is strict', async () => {
-    const torn = bytes.subarray(0, proven + 20)
-    const { decision, report } = await found(torn).examine()
-    expect([decision, report.end.offset, report.end.lastIndex]).toEqual(['succeed', proven, lastIndex - 1])
-    const error = await walError(found(torn, { strict: true }).examine(), 'WAL_CORRUPT')
-    expect(error).toMatchObject({ kind: 'torn', segment: PATH, offset: proven, firstIndex: lastIndex })
+  it('discards a torn commit unless recovery is strict', async () => {
+    const torn = bytes.subarray(0, durableEnd + 20)
+    const { decision, report } = await setUp(torn).examine()
+    expect([decision, report.end.offset, report.end.lastIndex]).toEqual(['succeed', durableEnd, lastIndex - 1])
+    const error = await walError(setUp(torn, { strict: true }).examine(), 'WAL_CORRUPT')
+    expect(error).toMatchObject({ kind: 'torn', segment: PATH, offset: durableEnd, firstIndex: lastIndex })
   })
 
-  it('refuses damage below what had been durable', async () => {
-    const damaged = Buffer.from(bytes)
-    damaged[ends[0]! + 60]! ^= 1
-    const error = await walError(found(damaged).examine(), 'WAL_CORRUPT')
+  it('rejects corruption of durable data', async () => {
+    const corrupted = Buffer.from(bytes)
+    corrupted[ends[0]! + 60]! ^= 1
+    const error = await walError(setUp(corrupted).examine(), 'WAL_CORRUPT')
     expect(error).toMatchObject({ kind: 'corrupt', offset: ends[0], firstIndex: header.firstIndex + 1 })
   })
 
-  it('refuses a segment that ends below a mark of its own epoch: it is an older copy', async () => {
+  it('rejects a segment that ends before the watermark of its epoch', async () => {
     const mark = { epoch: header.epoch, segmentId: header.id, offset: bytes.length, index: lastIndex }
-    await expect(found(bytes, { mark }).examine()).resolves.toMatchObject({ provenEnd: bytes.length })
-    const older = bytes.subarray(0, proven)
-    await walError(found(older, { mark }).examine(), 'WAL_CORRUPT')
-    await walError(found(older, { mark: { ...mark, offset: 0 } }).examine(), 'WAL_CORRUPT')
-    // What a later epoch was told binds nobody here.
+    await expect(setUp(bytes, { mark }).examine()).resolves.toMatchObject({ provenEnd: bytes.length })
+    const older = bytes.subarray(0, durableEnd)
+    await walError(setUp(older, { mark }).examine(), 'WAL_CORRUPT')
+    await walError(setUp(older, { mark: { ...mark, offset: 0 } }).examine(), 'WAL_CORRUPT')
+    // An offset in another segment and epoch does not apply.
     const other = { ...mark, epoch: { counter: 9, id: 'f'.repeat(16), startIndex: 1 }, segmentId: 9 }
-    await expect(found(older, { mark: { ...other, index: 0 } }).examine()).resolves.toMatchObject({
+    await expect(setUp(older, { mark: { ...other, index: 0 } }).examine()).resolves.toMatchObject({
       decision: 'succeed',
     })
   })
 
-  it('replaces a segment in which nothing is whole', async () => {
-    const { decision, report } = await found(bytes.subarray(0, contentStart)).examine()
+  it('replaces a segment without a valid commit', async () => {
+    const { decision, report } = await setUp(bytes.subarray(0, contentStart)).examine()
     expect([decision, report.end.lastIndex]).toEqual(['replace', header.firstIndex - 1])
   })
 })

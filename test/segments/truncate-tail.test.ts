@@ -11,13 +11,13 @@ import { driveOver } from '../codec/written-segment.js'
 import { openLog } from '../helpers/open-log.js'
 
 it.each(['binary', 'ndjson'] as const)(
-  'a cut finds the same end as reading the whole segment does, in batches and between openings: %s',
+  'finds the same truncation point with an offset table as with a full scan in format %s',
   async format => {
     const directory = mkdtempSync(join(tmpdir(), 'walrus-cut-'))
     onTestFinished(() => rmSync(directory, { recursive: true }))
-    for (let opening = 1; opening <= 3; opening++) {
+    for (let run = 1; run <= 3; run++) {
       const wal = await openLog(directory, { format })
-      await wal.append('alone', { term: opening })
+      await wal.append('alone', { term: run })
       await wal.appendBatch(['a', 'batch', 'of four', 'x'.repeat(5000)])
       await wal.append('alone')
       await wal.close()
@@ -34,12 +34,12 @@ it.each(['binary', 'ndjson'] as const)(
     expect([end.lastIndex, end.epochOffset > 0]).toEqual([18, true])
     const segment = new Segment(header, path, contentStart, end, false)
     for (let index = 1; index <= 18; index++) {
-      const whole = driveOver(bytes, walkToIndex(layout, segment, index), all)
+      const expected = driveOver(bytes, walkToIndex(layout, segment, index), all)
       segment.offsets = undefined
       const { end: found, offsets } = driveOver(bytes, walkTruncated(layout, segment, index), all)
-      expect([found, offsets.count]).toEqual([whole, index])
+      expect([found, offsets.count]).toEqual([expected, index])
       segment.offsets = driveOver(bytes, walkTruncated(layout, segment, 18), all).offsets
-      expect(driveOver(bytes, walkTruncated(layout, segment, index), all).end).toEqual(whole)
+      expect(driveOver(bytes, walkTruncated(layout, segment, index), all).end).toEqual(expected)
       expect(segment.offsets.count).toBe(18)
     }
   },

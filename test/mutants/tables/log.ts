@@ -203,7 +203,7 @@ export const LOG: readonly Mutant[] = [
   {
     name: 'waiting for the lock has no end',
     file: 'src/segments/writing/lock.ts',
-    from: "error.code !== 'WAL_LOCKED' || leftMs <= 0",
+    from: "error.code !== 'WAL_LOCKED' || remainingMs <= 0",
     to: "error.code !== 'WAL_LOCKED'",
     suites: ['test/api/lock-timeout.test.ts'],
   },

@@ -3,9 +3,12 @@ import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../../src/testing/simulation/operation.js'
 import { openBytes } from '../../helpers/open-log.js'
 
-describe('an opening that fails', () => {
+describe('a failed open', () => {
   it.each([
-    ['the mark cannot be made', ({ kind, path }: SimulatedOperation) => kind === 'create' && path === '/log/watermark'],
+    [
+      'the watermark cannot be created',
+      ({ kind, path }: SimulatedOperation) => kind === 'create' && path === '/log/watermark',
+    ],
     ['the directory cannot be synced', ({ kind }: SimulatedOperation) => kind === 'syncDirectory'],
   ])('leaves no file open when %s', async (_, filter) => {
     for (let nth = 1; ; nth++) {
@@ -18,7 +21,7 @@ describe('an opening that fails', () => {
     }
   })
 
-  it('because the name of the directory was not stored leaves no manifest that hides it', async () => {
+  it('creates no manifest until the directory entry is durable', async () => {
     const fs = new SimulatedFileSystem()
     fs.failNth(1, {
       filter: ({ kind, path }) => kind === 'syncDirectory' && path === '/',

@@ -4,7 +4,7 @@ import { followWal, verifyWal } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { type BytesWal, directory, openBytes } from '../../helpers/open-log.js'
 
-/** Around what an opening and a reader read at a time, and what a commit holds before the next one begins. */
+/** Sizes near the read windows and the commit size limit. */
 const BOUNDARIES = [256 << 10, 512 << 10, 750_000]
 const around = fc
   .tuple(fc.constantFrom(...BOUNDARIES), fc.constantFrom(-80, -33, -1, 0, 1, 32, 80))
@@ -14,7 +14,7 @@ const size = fc.oneof(
   { weight: 2, arbitrary: fc.nat({ max: 750_000 }) },
   { weight: 2, arbitrary: around },
 )
-/** Batches of 1 to 4 entries, and whether the next one is sent before it is there. */
+/** A batch of 1 to 4 entries, and whether it is awaited before the next one. */
 const step = fc.record({ sizes: fc.array(size, { minLength: 1, maxLength: 4 }), awaited: fc.boolean() })
 const program = fc.array(step, { minLength: 1, maxLength: 3 })
 
@@ -38,7 +38,7 @@ async function run(format: 'binary' | 'ndjson', steps: readonly { sizes: number[
     const done = wal.appendBatch(batch).then(({ lastIndex }) => {
       acknowledged = lastIndex
     })
-    // The power goes under what is still on its way.
+    // The crash may reject batches in flight.
     done.catch(() => undefined)
     if (awaited) await done
   }
@@ -54,7 +54,7 @@ async function expectAllOf(wal: BytesWal, model: readonly number[]): Promise<voi
   expect(indexes).toEqual(Array.from({ length: wal.lastIndex }, (_, i) => i + 1))
 }
 
-/** Opens what is left twice, with an append between: nothing that was acknowledged is missing, and no part of a batch is there. */
+/** Recovers twice, with an append in between. All acknowledged entries must survive, and batches must be atomic. */
 async function expectRecovered(left: SimulatedFileSystem, run: Run, steps: readonly { sizes: number[] }[]) {
   const acknowledged = run.acknowledged()
   const ends = steps.map((_, i) => steps.slice(0, i + 1).reduce((sum, { sizes }) => sum + sizes.length, 0))
@@ -71,8 +71,8 @@ async function expectRecovered(left: SimulatedFileSystem, run: Run, steps: reado
   await again.close()
 }
 
-describe.each(['binary', 'ndjson'] as const)('a log that was killed, its commits larger than a window, %s', format => {
-  it('opens with all that was acknowledged, by batches', async () => {
+describe.each(['binary', 'ndjson'] as const)('commits larger than a read window with format %s', format => {
+  it('recovers all acknowledged batches atomically', async () => {
     await fc.assert(
       fc.asyncProperty(program, fc.integer({ min: 0, max: 9 }), fc.boolean(), async (steps, seed, power) => {
         const ran = await run(format, steps)
@@ -83,7 +83,7 @@ describe.each(['binary', 'ndjson'] as const)('a log that was killed, its commits
     )
   })
 
-  it('of many lines in one commit, too', async () => {
+  it('recovers a commit with thousands of entries', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { format })
     const batch = Array.from({ length: 3000 }, (_, i) => dataOf(i + 1, 200))
@@ -96,7 +96,7 @@ describe.each(['binary', 'ndjson'] as const)('a log that was killed, its commits
     expect(await verifyWal(directory, { fileSystem: killed })).toMatchObject({ ok: true, entries: 6000 })
   })
 
-  it('is followed and verified whole', async () => {
+  it('can be followed and verified', async () => {
     const sizes = [10, 300_000, 10, 600_000, 750_000, 10]
     const ran = await run(format, [
       { sizes, awaited: true },

@@ -8,7 +8,7 @@ const LARGEST = Number.MAX_SAFE_INTEGER - 1
 const BLOCK_BYTES = 4096
 const TOO_LARGE = [2n ** 53n, 2n ** 63n, 2n ** 64n - 1n]
 
-/** A number of a block replaced, as only a program does it that seals the block again. */
+/** Overwrites a 64-bit field and recomputes the block's checksum. */
 function forge(fs: SimulatedFileSystem, path: string, offset: number, value: bigint, blocks = 1): void {
   const bytes = fs.contents(path)
   for (let i = 0; i < blocks; i++) {
@@ -19,8 +19,8 @@ function forge(fs: SimulatedFileSystem, path: string, offset: number, value: big
   fs.place(path, bytes)
 }
 
-describe('numbers beyond what JavaScript counts', () => {
-  it.each(['binary', 'ndjson'] as const)('an index is never one: the log is full before, format %s', async format => {
+describe('integers above Number.MAX_SAFE_INTEGER', () => {
+  it.each(['binary', 'ndjson'] as const)('are never assigned as indexes with format %s', async format => {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { format, startIndex: LARGEST - 1 })
     expect([await wal.append('one'), await wal.append('two')]).toEqual([LARGEST - 1, LARGEST])
@@ -33,7 +33,7 @@ describe('numbers beyond what JavaScript counts', () => {
     await expect(again.append('three')).rejects.toMatchObject({ code })
   })
 
-  it('in the header of a segment are refused: id, first index, epoch, published end and index, predecessor', async () => {
+  it('are rejected in a segment header', async () => {
     for (const offset of [48, 56, 64, 80, 208, 216, 240, 248, 256])
       for (const value of TOO_LARGE) {
         const { fs } = await threeSegments()
@@ -43,7 +43,7 @@ describe('numbers beyond what JavaScript counts', () => {
       }
   })
 
-  it('in the manifest are refused: first index, newest segment, floor', async () => {
+  it('are rejected in the manifest', async () => {
     for (const field of [96, 104, 112, 120, 128])
       for (const value of TOO_LARGE) {
         const { fs } = await threeSegments()

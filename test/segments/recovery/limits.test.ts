@@ -13,7 +13,7 @@ async function lengths(wal: BytesWal): Promise<number[]> {
   return found
 }
 
-/** What is there now, after a kill, and to who verifies it. */
+/** Checks the entry sizes in the open log, after a kill and with verifyWal(). */
 async function expectKept(fs: SimulatedFileSystem, wal: BytesWal, kept: number[]): Promise<void> {
   expect(await lengths(wal)).toEqual(kept)
   const again = await openBytes(fs.killImage({ seed: 0 }), SMALL)
@@ -22,7 +22,7 @@ async function expectKept(fs: SimulatedFileSystem, wal: BytesWal, kept: number[]
   expect(await verifyWal(directory, { fileSystem: fs })).toMatchObject({ ok: true, entries: kept.length })
 }
 
-describe.each(['binary', 'ndjson'] as const)('entries larger than those that a segment was made for, %s', format => {
+describe.each(['binary', 'ndjson'] as const)('entries above the limit in the segment header with format %s', format => {
   const create = async (fill?: (wal: BytesWal) => Promise<unknown>) => {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { ...SMALL, format })
@@ -32,7 +32,7 @@ describe.each(['binary', 'ndjson'] as const)('entries larger than those that a s
   }
 
   it.each(['always', 'never'] as const)(
-    'stay readable where recovery copies them under a lower limit, sync %s',
+    'stay readable if recovery copies them under a lower limit, with sync %s',
     async sync => {
       const fs = new SimulatedFileSystem()
       const wal = await openBytes(fs, { ...LARGE, format, sync, io: 'buffered' })
@@ -45,14 +45,14 @@ describe.each(['binary', 'ndjson'] as const)('entries larger than those that a s
     },
   )
 
-  it('go to another one where that is empty', async () => {
+  it('start a new segment in an empty log', async () => {
     const fs = await create()
     const wal = await openBytes(fs, LARGE)
     await wal.append(large)
     await expectKept(fs, wal, [50_000])
   })
 
-  it('go to another one where that was begun by a rotation', async () => {
+  it('start a new segment after a rotation', async () => {
     const fs = await create(async wal => {
       await wal.append('a')
       await wal.rotate()
@@ -62,7 +62,7 @@ describe.each(['binary', 'ndjson'] as const)('entries larger than those that a s
     await expectKept(fs, wal, [1, 50_000])
   })
 
-  it('go to another one by appendSync too, which has to wait for it', async () => {
+  it('make appendSync() report backpressure until the new segment exists', async () => {
     const fs = await create(wal => wal.append('a'))
     const wal = await openBytes(fs, LARGE)
     expect(wal.appendSync('b')).toBe(2)
@@ -81,7 +81,7 @@ describe.each(['binary', 'ndjson'] as const)('entries larger than those that a s
     await expectKept(fs, wal, [1, 1, 50_000])
   })
 
-  it('wait for space where there is none for another one, and smaller ones do not', async () => {
+  it('pause the log if the new segment cannot be created, unlike smaller entries', async () => {
     const fs = await create(wal => wal.append('a'))
     const wal = await openBytes(fs, { ...LARGE, reserveBytes: 0, resumeRetryMs: 0 })
     const isNext = ({ kind }: { kind: string }) => kind === 'create'

@@ -2,7 +2,7 @@ import { expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { openLog } from '../../helpers/open-log.js'
 
-it('recovers a log of text whose last proven commit is longer than a page', async () => {
+it('recovers an NDJSON log whose last durable commit is longer than a page', async () => {
   const fs = new SimulatedFileSystem()
   const wal = await openLog(fs, { format: 'ndjson' })
   for (const letter of ['a', 'b', 'c']) await wal.append(letter.repeat(6000))

@@ -5,10 +5,10 @@ import { openBytes } from '../../helpers/open-log.js'
 import { flipBit, readAll, segmentsIn } from '../../helpers/small-log.js'
 
 const formats = ['binary', 'ndjson'] as const
-/** No timer of the log syncs anything while a test runs. */
+/** The interval is too long to elapse during a test. */
 const UNSYNCED: WalOptions = { sync: { intervalMs: 600_000 }, io: 'buffered' }
 
-/** What a process leaves that was killed with five entries in five commits, none of them synced. */
+/** The disk of a writer that was killed after five unsynced commits. */
 async function killedUnsynced(format: (typeof formats)[number]): Promise<{ fs: SimulatedFileSystem; path: string }> {
   const fs = new SimulatedFileSystem()
   const wal = await openBytes(fs, { ...UNSYNCED, format })
@@ -24,8 +24,8 @@ const dataOf = async (fs: SimulatedFileSystem) => {
   return { wal, data: (await readAll(wal)).map(({ data }) => data) }
 }
 
-describe.each(formats)('commits that were never synced, format %s', format => {
-  it('end at the first bad one, though whole ones follow', async () => {
+describe.each(formats)('unsynced commits with format %s', format => {
+  it('are discarded from the first invalid one, even if valid ones follow', async () => {
     const { fs, path } = await killedUnsynced(format)
     flipBit(fs, path, fs.contents(path).indexOf('entry 3'))
     const { wal, data } = await dataOf(fs)
@@ -36,7 +36,7 @@ describe.each(formats)('commits that were never synced, format %s', format => {
       tornSegmentPath: path,
       copiedEntries: 2,
     })
-    // What was left out can be looked at until the log is opened again.
+    // The discarded data stays available for inspection until the next open.
     expect(String(fs.contents(path))).toContain('entry 5')
     expect(await wal.append('"instead of 3"')).toBe(3)
     await wal.close()
@@ -45,7 +45,7 @@ describe.each(formats)('commits that were never synced, format %s', format => {
   })
 
   it.each(['nobody', 'next-sync'] as const)(
-    'survive a write-back that failed, told to %s: recovery copies what only the page cache has',
+    'survive a failed writeback (reported: %s) because recovery copies them from the page cache',
     async reported => {
       const { fs, path } = await killedUnsynced(format)
       fs.failWriteBack(path, { reported })
@@ -57,7 +57,7 @@ describe.each(formats)('commits that were never synced, format %s', format => {
     },
   )
 
-  it('are lost without recovery: the disk never had them', async () => {
+  it('are lost if power fails after a failed writeback and before recovery', async () => {
     const { fs, path } = await killedUnsynced(format)
     fs.failWriteBack(path, { reported: 'nobody' })
     const after = await dataOf(fs.crash({ seed: 1 }))
