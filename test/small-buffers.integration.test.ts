@@ -9,6 +9,6 @@ import './consumers/retention.test.js'
 import './consumers/run.test.js'
 import './integrity/random.test.js'
 import './segments/recovery/large-commits.test.js'
-import './segments/scan.test.js'
+import './segments/reading/scan.test.js'
 
 useTuning(SMALL)

@@ -7,7 +7,7 @@ import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { backupWal, repairWal, trimWal, verifyWal } from '../../src/index.js'
 import { requireRoot } from '../helpers/machine.js'
 import { openBytes } from '../helpers/open-log.js'
-import { Mount } from './scene.js'
+import { Mount } from './fixtures.js'
 
 beforeAll(() => requireRoot('mount', 'mkfs.xfs'))
 

@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
-import { check, Mount, Writer } from './scene.js'
+import { check, Mount, Writer } from './fixtures.js'
 
 requireRoot('mount', 'prlimit', 'strace')
 

@@ -8,7 +8,7 @@ import { requireRoot } from '../helpers/machine.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
 import { until, walError } from '../helpers/waiting.js'
-import { Mount } from './scene.js'
+import { Mount } from './fixtures.js'
 
 requireRoot('fallocate', 'mkfs.btrfs', 'mkfs.ext4', 'mkfs.xfs', 'mount')
 

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
-import { check, Writer } from './scene.js'
+import { check, Writer } from './fixtures.js'
 
 requireRoot('strace')
 

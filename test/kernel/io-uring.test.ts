@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { beforeAll, describe, it } from 'vitest'
 import { assertBuildIsFresh } from '../helpers/project.js'
-import { check, Writer } from './scene.js'
+import { check, Writer } from './fixtures.js'
 
 // libuv can use io_uring for file I/O, which bypasses the system calls that the other tests trace.
 describe.runIf(process.platform === 'linux')('with UV_USE_IO_URING=1', () => {

@@ -21,9 +21,9 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     from: 'if (isAtPath(path, outcome.fd)) return',
     to: 'if (true) return',
     suites: [
-      'test/file-system/lock.test.ts',
+      'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/other-writer.test.ts',
+      'test/segments/writing/stale-lock.test.ts',
     ],
   },
   {
@@ -32,10 +32,10 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     from: 'if (readText(fd) === owner) await truncateFd(fd, 0)',
     to: 'await truncateFd(fd, 0)',
     suites: [
-      'test/file-system/lock.test.ts',
+      'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/other-writer.test.ts',
-      'test/segments/ownership.test.ts',
+      'test/segments/writing/stale-lock.test.ts',
+      'test/segments/writing/ownership.test.ts',
     ],
   },
   {
@@ -44,10 +44,10 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     from: "if (!fstatSync(fd).isFile()) throw lockError(path, 'it is not a regular file')",
     to: '',
     suites: [
-      'test/file-system/lock.test.ts',
+      'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/other-writer.test.ts',
-      'test/kernel/bad-places.test.ts',
+      'test/segments/writing/stale-lock.test.ts',
+      'test/kernel/unusable-paths.test.ts',
     ],
   },
   {
@@ -56,9 +56,9 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     from: 'return start === undefined || start === recordedStart',
     to: 'return true',
     suites: [
-      'test/file-system/lock.test.ts',
+      'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/other-writer.test.ts',
+      'test/segments/writing/stale-lock.test.ts',
     ],
   },
   {
@@ -74,9 +74,9 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     from: 'if (boot !== undefined && now !== undefined && now !== boot) return false',
     to: '',
     suites: [
-      'test/file-system/lock.test.ts',
+      'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/other-writer.test.ts',
+      'test/segments/writing/stale-lock.test.ts',
     ],
   },
   {
@@ -85,9 +85,9 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     from: 'if (host !== hostName()) return true',
     to: 'if (host !== hostName()) return false',
     suites: [
-      'test/file-system/lock.test.ts',
+      'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/other-writer.test.ts',
+      'test/segments/writing/stale-lock.test.ts',
     ],
   },
   {
@@ -96,9 +96,9 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     from: 'if (!isAlive(pid)) return false',
     to: '',
     suites: [
-      'test/file-system/lock.test.ts',
+      'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/other-writer.test.ts',
+      'test/segments/writing/stale-lock.test.ts',
     ],
   },
   {
@@ -153,7 +153,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
       'test/file-system/node.test.ts',
       'test/testing/differential.test.ts',
       'test/kernel/faults.test.ts',
-      'test/segments/direct-io.test.ts',
+      'test/segments/writing/direct-io.test.ts',
     ],
   },
   {

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { decideTail, TAIL_RULES, type TailDecision, type TailEvidence } from '../../src/segments/recovery/rules.js'
+import { decideTail, TAIL_RULES, type TailDecision, type TailEvidence } from '../../../src/segments/recovery/rules.js'
 
 const FACTS: readonly (keyof TailEvidence)[] = [
   'closedAtEnd',

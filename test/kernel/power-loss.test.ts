@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
-import { check, Mount, pause, Writer } from './scene.js'
+import { check, Mount, pause, Writer } from './fixtures.js'
 
 requireRoot('mkfs.ext4', 'mkfs.xfs', 'mount', 'xfs_io')
 

@@ -1,8 +1,8 @@
 import { expect, it } from 'vitest'
-import { createFormat } from '../../src/codec/create-format.js'
-import { readEpochs } from '../../src/segments/reading/epoch-trail.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { formats, headerFor } from '../codec/segment-bytes.js'
+import { createFormat } from '../../../src/codec/create-format.js'
+import { readEpochs } from '../../../src/segments/reading/epoch-trail.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { formats, headerFor } from '../../codec/segment-bytes.js'
 
 it.each(formats)('follows epoch records backward and rejects a forward link in format %s', name => {
   const fs = new SimulatedFileSystem()

@@ -2,9 +2,9 @@ import { linkSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statSync, unlink
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import type { Wal } from '../../src/core/types.js'
-import { expectToolsAgree } from '../helpers/agreement.js'
-import { closeAfterEach, openLogWithDefaults } from '../helpers/open-log.js'
+import type { Wal } from '../../../src/core/types.js'
+import { expectToolsAgree } from '../../helpers/agreement.js'
+import { closeAfterEach, openLogWithDefaults } from '../../helpers/open-log.js'
 
 let base: string
 beforeEach(() => {

@@ -3,12 +3,12 @@ import { cpSync, lstatSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlink
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import type { SegmentInfo, Wal } from '../../src/core/types.js'
-import { trimWal } from '../../src/index.js'
-import { snapshotStore } from '../../src/snapshots/store.js'
-import { expectToolsAgree } from '../helpers/agreement.js'
-import { closeAfterEach, openLog } from '../helpers/open-log.js'
-import { walError } from '../helpers/waiting.js'
+import type { SegmentInfo, Wal } from '../../../src/core/types.js'
+import { trimWal } from '../../../src/index.js'
+import { snapshotStore } from '../../../src/snapshots/store.js'
+import { expectToolsAgree } from '../../helpers/agreement.js'
+import { closeAfterEach, openLog } from '../../helpers/open-log.js'
+import { walError } from '../../helpers/waiting.js'
 
 let base: string
 let directory: string

@@ -1,9 +1,9 @@
 import { describe, expect, it } from 'vitest'
-import { openStore } from '../../src/segments/recovery/open-store.js'
-import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
-import { commit, emptyDisk, storeContext } from '../helpers/store.js'
-import { walError } from '../helpers/waiting.js'
+import { openStore } from '../../../src/segments/recovery/open-store.js'
+import type { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import type { SimulatedOperation } from '../../../src/testing/simulation/operation.js'
+import { commit, emptyDisk, storeContext } from '../../helpers/store.js'
+import { walError } from '../../helpers/waiting.js'
 
 /** Records modifying operations in order, such as `write manifest` or `rename segment`. */
 function watch(fs: SimulatedFileSystem): string[] {

@@ -1,10 +1,10 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { viewMemory } from '../../src/codec/bytes/memory.js'
-import { createFormat } from '../../src/codec/create-format.js'
-import { scanSegment } from '../../src/segments/reading/scan.js'
-import { formats, headerFor } from '../codec/segment-bytes.js'
-import { commits, driveOver, type Given, write } from '../codec/written-segment.js'
+import { viewMemory } from '../../../src/codec/bytes/memory.js'
+import { createFormat } from '../../../src/codec/create-format.js'
+import { scanSegment } from '../../../src/segments/reading/scan.js'
+import { formats, headerFor } from '../../codec/segment-bytes.js'
+import { commits, driveOver, type Given, write } from '../../codec/written-segment.js'
 
 describe.each(formats.map(name => [name] as const))("scanSegment() with format '%s'", name => {
   const format = createFormat(name, headerFor(name).logId)

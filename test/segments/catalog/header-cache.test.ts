@@ -13,14 +13,14 @@ import {
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import { allocateMemory } from '../../src/codec/bytes/memory.js'
-import { HeaderCache, HeaderCacheEncoder } from '../../src/codec/metadata/header-cache.js'
-import { resize } from '../../src/core/tuning.js'
-import type { WalOptions } from '../../src/core/types.js'
-import { followWal, inspectWal, verifyWal } from '../../src/index.js'
-import { resealBlock } from '../crash/structure/reseal.js'
-import { CountingFileSystem } from '../guard/counting-file-system.js'
-import { type BytesWal, openBytes } from '../helpers/open-log.js'
+import { allocateMemory } from '../../../src/codec/bytes/memory.js'
+import { HeaderCache, HeaderCacheEncoder } from '../../../src/codec/metadata/header-cache.js'
+import { resize } from '../../../src/core/tuning.js'
+import type { WalOptions } from '../../../src/core/types.js'
+import { followWal, inspectWal, verifyWal } from '../../../src/index.js'
+import { resealBlock } from '../../crash/structure/reseal.js'
+import { CountingFileSystem } from '../../guard/counting-file-system.js'
+import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 
 const SEGMENTS = 12
 const PER_SEGMENT = 5

@@ -7,7 +7,7 @@ import { nodeFileSystem as fs } from '../../src/file-system/node.js'
 import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
 import { requireRoot } from '../helpers/machine.js'
 import { openBytes } from '../helpers/open-log.js'
-import { Mount, Writer } from './scene.js'
+import { Mount, Writer } from './fixtures.js'
 
 requireRoot('mount')
 

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { commonIndex, type FollowView } from '../../src/segments/follower/view.js'
+import { commonIndex, type FollowView } from '../../../src/segments/follower/view.js'
 
 const epoch = (counter: number, id = `${counter}`) => ({ counter, id, startIndex: 10 * counter })
 const viewWith = (lastIndex: number, epochs: ReturnType<typeof epoch>[]) =>

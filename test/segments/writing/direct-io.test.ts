@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest'
-import { classifyDirectIo } from '../../src/file-system/node/direct-io.js'
-import { mountAt } from '../../src/file-system/node/mounts.js'
-import type { DirectIo, FileSystem } from '../../src/file-system/types.js'
-import type { WalOptions } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { openBytes } from '../helpers/open-log.js'
+import { classifyDirectIo } from '../../../src/file-system/node/direct-io.js'
+import { mountAt } from '../../../src/file-system/node/mounts.js'
+import type { DirectIo, FileSystem } from '../../../src/file-system/types.js'
+import type { WalOptions } from '../../../src/index.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { openBytes } from '../../helpers/open-log.js'
 
 const MOUNTS = `22 1 8:1 / / rw,relatime - ext4 /dev/sda1 rw,discard,errors=remount-ro
 30 22 8:2 / /data rw - ext4 /dev/sdb1 rw,data=journal

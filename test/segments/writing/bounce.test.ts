@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
-import { DiskSwitch } from '../../src/testing/disk-switch.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { openLog } from '../helpers/open-log.js'
-import { turns } from '../helpers/waiting.js'
+import { DiskSwitch } from '../../../src/testing/disk-switch.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { openLog } from '../../helpers/open-log.js'
+import { turns } from '../../helpers/waiting.js'
 
 /** The first write after reopening includes an epoch record, so it needs a bounce buffer. */
 async function reopened(fs = new SimulatedFileSystem()) {

@@ -19,7 +19,7 @@ import { readLockOwner } from '../../src/file-system/lock-text.js'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
 import { bundled } from '../helpers/bundled.js'
 import { requireRoot } from '../helpers/machine.js'
-import { Mount } from '../kernel/scene.js'
+import { Mount } from '../kernel/fixtures.js'
 
 requireRoot('mount', 'unshare')
 

@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest'
-import { runAsync } from '../../src/file-system/io-task.js'
-import { openStore } from '../../src/segments/recovery/open-store.js'
-import { PublishDeclined } from '../../src/segments/writing/publish.js'
-import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { buildCommitBody, commit, emptyDisk, storeContext } from '../helpers/store.js'
-import { rejection } from '../helpers/waiting.js'
+import { runAsync } from '../../../src/file-system/io-task.js'
+import { openStore } from '../../../src/segments/recovery/open-store.js'
+import { PublishDeclined } from '../../../src/segments/writing/publish.js'
+import type { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { buildCommitBody, commit, emptyDisk, storeContext } from '../../helpers/store.js'
+import { rejection } from '../../helpers/waiting.js'
 
 async function opened(io: 'direct' | 'buffered' = 'buffered') {
   const fs = await emptyDisk()

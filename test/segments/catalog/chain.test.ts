@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest'
-import type { Manifest } from '../../src/codec/metadata/manifest.js'
-import type { Epoch, SegmentHeader } from '../../src/codec/record/format.js'
-import { WalError } from '../../src/core/errors.js'
-import { boundBy, buildChain } from '../../src/segments/catalog/chain.js'
-import type { SegmentFile } from '../../src/segments/model/segment.js'
+import type { Manifest } from '../../../src/codec/metadata/manifest.js'
+import type { Epoch, SegmentHeader } from '../../../src/codec/record/format.js'
+import { WalError } from '../../../src/core/errors.js'
+import { boundBy, buildChain } from '../../../src/segments/catalog/chain.js'
+import type { SegmentFile } from '../../../src/segments/model/segment.js'
 
 const makeEpoch = (counter: number, startIndex = 1): Epoch => ({ counter, id: `${counter}`.repeat(16), startIndex })
 

@@ -21,14 +21,14 @@ import {
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import type { WalOptions } from '../../src/core/types.js'
-import { nodeFileSystem } from '../../src/file-system/node.js'
-import type { FileSystem } from '../../src/file-system/types.js'
-import { verifyWal } from '../../src/index.js'
-import { expectToolsAgree } from '../helpers/agreement.js'
-import { ManualClock } from '../helpers/manual-clock.js'
-import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
-import { walError } from '../helpers/waiting.js'
+import type { WalOptions } from '../../../src/core/types.js'
+import { nodeFileSystem } from '../../../src/file-system/node.js'
+import type { FileSystem } from '../../../src/file-system/types.js'
+import { verifyWal } from '../../../src/index.js'
+import { expectToolsAgree } from '../../helpers/agreement.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { closeAfterEach, type LogOptions, openLog } from '../../helpers/open-log.js'
+import { walError } from '../../helpers/waiting.js'
 
 let base: string
 let directory: string

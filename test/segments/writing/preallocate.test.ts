@@ -1,12 +1,12 @@
 import { describe, expect, onTestFinished, test } from 'vitest'
-import type { Tuning } from '../../src/api/open.js'
-import { sizes } from '../../src/core/tuning.js'
-import type { WalOptions } from '../../src/core/types.js'
-import { SimulatedFileSystem, type SimulatedFileSystemOptions } from '../../src/testing/simulated.js'
-import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
-import { collectEntries } from '../contract/fixture.js'
-import { ManualClock } from '../helpers/manual-clock.js'
-import { type BytesWal, openBytes } from '../helpers/open-log.js'
+import type { Tuning } from '../../../src/api/open.js'
+import { sizes } from '../../../src/core/tuning.js'
+import type { WalOptions } from '../../../src/core/types.js'
+import { SimulatedFileSystem, type SimulatedFileSystemOptions } from '../../../src/testing/simulated.js'
+import type { SimulatedOperation } from '../../../src/testing/simulation/operation.js'
+import { collectEntries } from '../../contract/fixture.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 
 const BLOCK = 4096
 /** A segment's header fills the first block. */

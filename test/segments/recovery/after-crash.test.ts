@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { openBytes } from '../helpers/open-log.js'
-import { until } from '../helpers/waiting.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { openBytes } from '../../helpers/open-log.js'
+import { until } from '../../helpers/waiting.js'
 
 /** A log whose writer was killed with five entries in its only segment. */
 async function killed(): Promise<SimulatedFileSystem> {
