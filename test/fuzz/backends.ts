@@ -1,9 +1,16 @@
 import { randomUUID } from 'node:crypto'
 import { join } from 'node:path'
 import type { NatsConnection } from '@nats-io/transport-node'
-import { followWal, openWal, text, type Wal, type WalOptions, type WalReader } from '../../src/index.js'
+import { followWal, openWal, text } from '../../src/index.js'
 import { followJetStreamWal, openJetStreamWal } from '../../src/jetstream/index.js'
-import { directoryStore, restoreWal, shipWal, type WalShipper } from '../../src/ship/index.js'
+import {
+  directoryStore,
+  replicateWal,
+  restoreWal,
+  shipWal,
+  type WalReplica,
+  type WalShipper,
+} from '../../src/ship/index.js'
 import { MemoryStorage, type MemoryWal, openMemoryWal } from '../../src/testing/index.js'
 import type { Backend } from './runner.js'
 
@@ -43,21 +50,45 @@ export function jetStreamBackend(root: string, connection: NatsConnection): Back
   }
 }
 
-/** A file log that ships continuously. Every comparison also restores the archive and checks the result. */
+/**
+ * A file log that ships continuously. Every comparison checks a restore and a follower of a read replica. Between
+ * programs it fails over: first to a restored log, then to the promoted replica.
+ */
 export function archiveBackend(root: string): Backend {
   const store = directoryStore(join(root, 'archive'))
+  const newDirectory = () => join(root, randomUUID())
+  let directory = newDirectory()
+  let takeOver = false
   let shipper: WalShipper
+  let replica: WalReplica | undefined
   return {
     scratch: root,
-    async open(options: WalOptions): Promise<Wal<string>> {
-      const wal = await openWal(join(root, 'log'), { ...options, encoding })
-      shipper = await shipWal(wal, store, { intervalMs: 5, retentionGraceMs: 0 })
+    async open(options) {
+      const wal = await openWal(directory, { ...options, encoding })
+      shipper = await shipWal(wal, store, { intervalMs: 5, retentionGraceMs: 0, objectMaxBytes: 64 << 10, takeOver })
+      takeOver = false
       return wal
     },
-    async restore(): Promise<WalReader<string>> {
+    async follow() {
       await shipper.flush()
-      const { directory } = await restoreWal(store, join(root, randomUUID()))
-      return openWal(directory, { encoding })
+      replica ??= await replicateWal(store, newDirectory(), { pollIntervalMs: 10 })
+      return followWal(replica.directory, { encoding })
     },
+    async restore() {
+      await shipper.flush()
+      await replica?.sync()
+      return openWal((await restoreWal(store, newDirectory())).directory, { encoding })
+    },
+    async failOver(count) {
+      await shipper.close()
+      takeOver = count % 2 === 1
+      if (takeOver) directory = (await restoreWal(store, newDirectory())).directory
+      else {
+        await using promoted = await replica!.promote({ encoding })
+        directory = promoted.directory
+        replica = undefined
+      }
+    },
+    dispose: async () => replica?.close(),
   }
 }

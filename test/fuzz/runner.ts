@@ -39,6 +39,9 @@ export interface Backend {
   follow?(): Promise<WalReader<string>>
   /** Opens a copy that must contain everything committed so far. */
   restore?(): Promise<WalReader<string>>
+  /** Replaces the closed log with a copy. Called between programs, counting from 1. */
+  failOver?(count: number): Promise<void>
+  dispose?(): Promise<void>
   setDisk?(state: 'ok' | 'full'): void
   /** Records progress outside the process, before and after each change. */
   record?(record: LedgerRecord): void
@@ -55,10 +58,12 @@ const encoding = text()
 export async function runPrograms(backend: Backend, programs: readonly Program[], initial = EMPTY_LOG): Promise<void> {
   let model = new Model(initial, programs[0]!.options.retention !== undefined)
   const trace: string[] = []
-  for (const program of programs) {
+  await using _cleanup = { [Symbol.asyncDispose]: async () => backend.dispose?.() }
+  for (const [i, program] of programs.entries()) {
     const restoreTuning = resize(program.smallBuffers ? SMALL : {})
     trace.push(`options ${JSON.stringify({ ...program.options, smallBuffers: program.smallBuffers })}`)
     try {
+      if (i > 0) await backend.failOver?.(i)
       model = await new Runner(backend, program, model, trace).run()
     } catch (cause) {
       throw new Violation(`${(cause as Error).stack}\nTrace:\n  ${trace.join('\n  ')}`, { cause })
@@ -559,6 +564,11 @@ class Runner {
     await model.checkLog(wal)
     await this.#until(() => [...this.#tails].every(tail => tail.nextIndex > model.lastIndex))
     await wal.sync()
+    if (this.#backend.restore) {
+      this.#describe('restore')
+      await using restored = await this.#backend.restore()
+      await model.checkLog(restored)
+    }
     if (follower) {
       this.#describe('follower')
       // A follower is eventually consistent, and its indexes alone do not show that it has seen a truncation.
@@ -570,11 +580,6 @@ class Runner {
           if (Date.now() > deadline || this.#failed || hasCode(error, 'WAL_CORRUPT', 'WAL_IO')) throw error
         }
       }
-    }
-    if (this.#backend.restore) {
-      this.#describe('restore')
-      await using restored = await this.#backend.restore()
-      await model.checkLog(restored)
     }
   }
 
