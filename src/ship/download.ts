@@ -9,7 +9,7 @@ import { nodeFileSystem } from '../file-system/node.js'
 import { removeIfExists } from '../file-system/remove-file.js'
 import { writeFully } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
-import { recoveryPointAt } from '../segments/model/ends.js'
+import { closedManifest } from '../segments/backup/staging-directory.js'
 import { CONSUMERS_NAME, parseSegmentName, segmentName } from '../segments/model/name.js'
 import { type Archive, archiveRules, type ObjectRef } from './archive.js'
 import type { RestorePoint } from './object.js'
@@ -178,18 +178,8 @@ export function planBytes({ segments }: Plan): number {
 /** The manifest of a cleanly closed copy. The `backup` flag makes its first write start a new segment and epoch. */
 export function createManifest(logId: string, copyId: string, { point, firstIndex }: Plan): Manifest {
   const { format, encoding, epochs, segment, end } = point
-  return {
-    logId,
-    copyId,
-    format,
-    encoding,
-    firstIndex,
-    newestId: segment.id,
-    epochs: [...epochs],
-    closed: true,
-    backup: true,
-    recoveryPoint: recoveryPointAt(segment.id, end),
-  }
+  const log = { logId, copyId, format, encoding, firstIndex, epochs: [...epochs], backup: true }
+  return closedManifest(log, { id: segment.id, end })
 }
 
 /** Makes the directory's checkpoints equal to `consumers`. */
