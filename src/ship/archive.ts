@@ -75,6 +75,8 @@ const PREFIX_BYTES = 4096
 const MAX_READ_AHEAD = 16
 const MAX_POLLED_BYTES = 1 << 20
 const RELIST_INTERVAL_MS = 10 * 60_000
+/** Shorter than the 16 default shipping intervals for which a new object stays uncompacted. */
+const MAX_POLL_GAP_MS = 15_000
 
 const pad = (value: number) => String(value).padStart(16, '0')
 
@@ -132,6 +134,7 @@ export class Archive {
   /** Small objects that the last poll downloaded anyway. */
   readonly #polled = new Map<string, Buffer>()
   #listedAt = -Infinity
+  #polledAt = -Infinity
   #logId: string | undefined
 
   constructor(store: ArchiveStore, options: ArchiveOptions & CodecOptions & StoreClientOptions) {
@@ -167,12 +170,17 @@ export class Archive {
       previous = holes
     }
     await this.#readAhead()
-    this.#listedAt = this.#clock.monotonic()
+    this.#listedAt = this.#polledAt = this.#clock.monotonic()
   }
 
-  /** Finds new objects, without a listing if possible. */
+  /**
+   * Finds new objects, without a listing if possible. A delayed duplicate PUT can re-create a compacted object, which
+   * then appears to be the newest. So this also lists periodically and after a pause.
+   */
   async poll(): Promise<void> {
-    if (this.#clock.monotonic() - this.#listedAt > RELIST_INTERVAL_MS) return this.refresh()
+    const now = this.#clock.monotonic()
+if (now - this.#listedAt > RELIST_INTERVAL_MS || now - this.#polledAt > MAX_POLL_GAP_MS) return this.refresh()
+this.#polledAt = now
     const from = this.lastSequence
     // If a request fails halfway, the objects found so far are unconfirmed, and the next poll must list.
     const listedAt = this.#listedAt

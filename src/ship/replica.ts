@@ -174,7 +174,7 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
   }
 
   sync(): Promise<void> {
-    return this.#enqueue(() => this.#update())
+    return this.#enqueue(() => this.#archive.refresh().then(() => this.#update()))
   }
 
   async promote<In, Out>(
@@ -227,7 +227,7 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
   #schedule(): void {
     if (this.#stop.signal.aborted) return
     const poll = () =>
-      this.sync()
+      this.#enqueue(() => this.#update())
         .catch(error => this.#reportError(error))
         .finally(() => this.#schedule())
     this.#cancelTimer = this.#clock.setTimer(() => void poll(), this.#options.pollIntervalMs ?? 1000, {

@@ -82,6 +82,7 @@ export class StoreClient {
   ): Promise<R> {
     const { clock, signal, onRetry, requestTimeoutMs = 10_000 } = this.#options
     const call = `${method.toUpperCase()} ${name}`
+    const failures = new Map<StoreError['kind'], number>()
     try {
       for (let attempt = 1; ; attempt++) {
         signal?.throwIfAborted()
@@ -99,7 +100,8 @@ export class StoreClient {
             cause instanceof StoreError
               ? cause
               : new StoreError('unknown', `${call} failed: ${String(cause)}`, { cause })
-          if (!this.#shouldRetry(method, error, attempt)) throw error
+          failures.set(error.kind, (failures.get(error.kind) ?? 0) + 1)
+if (!this.#shouldRetry(method, error, failures.get(error.kind)!)) throw error
           const delayMs =
             backoffDelay(attempt - 1, error.kind === 'full' ? 1000 : 100, 30_000) * (0.5 + Math.random() / 2)
           const retry = { call, error, attempt, delayMs }
@@ -114,8 +116,8 @@ export class StoreClient {
     }
   }
 
-  #shouldRetry(method: Method, { kind }: StoreError, attempt: number): boolean {
-    if (attempt < MAX_ATTEMPTS[kind]) return true
+  #shouldRetry(method: Method, { kind }: StoreError, failures: number): boolean {
+    if (failures < MAX_ATTEMPTS[kind]) return true
     // A failed deletion only wastes space, and the next maintenance run repeats it.
     return this.retryForever && method !== 'delete' && kind !== 'unsupported' && kind !== 'damaged'
   }

@@ -1,3 +1,4 @@
+import { once } from 'node:events'
 import { setImmediate } from 'node:timers/promises'
 import { describe, expect, it } from 'vitest'
 import { health } from '../../src/index.js'
@@ -87,7 +88,7 @@ describe('archive ownership', () => {
     await shipEach(wal, shipper, 40)
     release()
     const resume = await block(slow, 'after', 'put')
-    await replica.sync()
+    await fixture.drive(once(replica, 'update'))
     expect(replica.lastIndex).toBe(40)
     resume()
     await shipEach(copy, await takeover, 1)

@@ -31,12 +31,12 @@ describe('replicateWal', () => {
     const replica = await fixture.replicate('/replica', connection)
     const { list } = connection.counts
     await shipEach(wal, shipper, 3)
-    await replica.sync()
+    await fixture.drive(once(replica, 'update'))
     expect([replica.lastIndex, connection.counts.list]).toEqual([3, list])
     await wal.reset(100)
     await shipEach(wal, shipper, 50)
     await pruneArchive(store, { maxAgeMs: 1 })
-    await replica.sync()
+    await fixture.drive(once(replica, 'update'))
     const follower = await follow(fixture, '/replica')
     await expectSameLog(follower, wal)
     const copy = await fixture.restored({ index: 120 })
@@ -67,6 +67,16 @@ describe('replicateWal', () => {
       await (await fixture.replicate('/replica', fixture.connect(), image)).close()
       await expectSameLog(await fixture.open({ directory: '/replica' }, image), wal)
     }
+  })
+
+  it('does not mistake a delayed duplicate of a compacted object for the newest', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog()
+    const replica = await fixture.replicate()
+    const [name, bytes] = [...store.objects].at(-1)!
+    await shipEach(wal, shipper, 40)
+    expect(await store.putIfAbsent(name, bytes)).toBe('created')
+    await replica.sync()
+    expect(replica.lastIndex).toBe(40)
   })
 
   it('reports lag during an outage and recovers', async () => {
