@@ -14,7 +14,10 @@ import { openWal } from 'walrus-wal'
 import { directoryStore, replicateWal, restoreWal, shipWal, verifyArchive } from 'walrus-wal/ship'
 import { SimulatedFileSystem } from 'walrus-wal/testing'
 
-const { values, positionals } = parseArgs({ allowPositionals: true, options: { objects: { type: 'string', default: '1000000' } } })
+const { values, positionals } = parseArgs({
+  allowPositionals: true,
+  options: { objects: { type: 'string', default: '1000000' } },
+})
 const root = mkdtempSync(join(tmpdir(), 'walrus-bench-'))
 
 function memoryStore() {
@@ -30,7 +33,8 @@ function memoryStore() {
     },
     get: async (name, { range } = {}) => objects.get(name)?.subarray(range?.start, range?.end),
     delete: async name => void objects.delete(name),
-    list: async prefix => [...objects].filter(([name]) => name.startsWith(prefix)).map(([name, { length }]) => ({ name, bytes: length })),
+    list: async prefix =>
+      [...objects].filter(([name]) => name.startsWith(prefix)).map(([name, { length }]) => ({ name, bytes: length })),
   }
 }
 
@@ -38,7 +42,9 @@ async function measure(label, operation) {
   const [cpu, start] = [process.cpuUsage(), performance.now()]
   const result = await operation()
   const { user, system } = process.cpuUsage(cpu)
-  console.log(`${label}: ${((user + system) / 1e6).toFixed(2)} s CPU, ${((performance.now() - start) / 1000).toFixed(2)} s elapsed`)
+  console.log(
+    `${label}: ${((user + system) / 1e6).toFixed(2)} s CPU, ${((performance.now() - start) / 1000).toFixed(2)} s elapsed`,
+  )
   return result
 }
 
@@ -70,7 +76,9 @@ function renumber(object, sequence, updateMetadata) {
   const metadataEnd = 320 + header.readDoubleLE(216)
   let stored = object.subarray(320, metadataEnd)
   if (updateMetadata) {
-    const json = inflateRawSync(stored).toString().replace(/"(sequence|base)":\d+/g, `"$1":${sequence}`)
+    const json = inflateRawSync(stored)
+      .toString()
+      .replace(/"(sequence|base)":\d+/g, `"$1":${sequence}`)
     stored = deflateRawSync(json)
     header.writeDoubleLE(json.length, 200)
     header.writeDoubleLE(stored.length, 216)
@@ -118,7 +126,9 @@ async function throughput() {
   const batch = Array(1024).fill(Buffer.alloc(1024, 1))
   for (let i = 0; i < 256; i++) await wal.appendBatch(batch)
   const store = directoryStore(join(root, 'archive'))
-  await measure('256 MiB, file copy without fsync', () => cpSync(wal.directory, join(root, 'copy'), { recursive: true }))
+  await measure('256 MiB, file copy without fsync', () =>
+    cpSync(wal.directory, join(root, 'copy'), { recursive: true }),
+  )
   await measure('256 MiB, ship', async () => (await shipWal(wal, store)).close())
   await measure('256 MiB, restore', () => restoreWal(store, join(root, 'restored')))
   await wal.close()

@@ -18,6 +18,7 @@ import { CONSUMERS_NAME, indexName, MANIFEST_NAME } from '../segments/model/name
 import type { SegmentFile } from '../segments/model/segment.js'
 import { takeLock } from '../segments/writing/lock.js'
 import { Reserve } from '../segments/writing/reserve.js'
+import { minimum } from '../util/arrays.js'
 import { systemClock } from '../util/clock.js'
 
 /** Options of `trimWal`. Set exactly one of `before` and `keepBytes`. */
@@ -131,7 +132,7 @@ async function trimBy(
     options.before ?? firstToKeep(chain.linked, options.keepBytes!),
     chain.linked.at(-1)?.firstIndex ?? 0,
   )
-  const firstIndex = Math.max(chain.firstIndex, Math.min(wanted, ...holds.map(({ from }) => from)))
+  const firstIndex = Math.max(chain.firstIndex, minimum([wanted, ...holds.map(({ from }) => from)]))
   const obsolete = [
     ...chain.below,
     ...chain.linked.slice(0, -1).filter((_, i) => sealedLastIndex(chain.linked, i) < firstIndex),

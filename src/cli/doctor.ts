@@ -6,6 +6,7 @@ import { MAGIC } from '../file-system/node/magic.js'
 import { mountAt } from '../file-system/node/mounts.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
+import { maximum } from '../util/arrays.js'
 import { systemClock } from '../util/clock.js'
 import { colors } from './colors.js'
 import { print } from './print.js'
@@ -160,7 +161,7 @@ async function checkClock(path: string): Promise<Finding[]> {
   const times = await Promise.all(
     (await listNames(path)).map(async name => (await stat(join(path, name)).catch(() => undefined))?.mtimeMs ?? 0),
   )
-  const ahead = Math.max(0, ...times) - systemClock.now()
+  const ahead = maximum([0, ...times]) - systemClock.now()
   if (ahead <= CLOCK_TOLERANCE_MS) return [{ check: 'clock', verdict: 'good', text: timeText(systemClock.now()) }]
   const text = `a file is dated ${Math.round(ahead / 1000)} s in the future. Check the system clock.`
   return [{ check: 'clock', verdict: 'bad', text }]

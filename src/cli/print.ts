@@ -1,4 +1,5 @@
 import { once } from 'node:events'
+import { maximum } from '../util/arrays.js'
 import type { Context } from './run.js'
 import { escapeControls } from './text.js'
 
@@ -20,7 +21,7 @@ export function note(text: string): void {
 /** Formats a borderless table. `right` lists the right-aligned columns. */
 export function tableText(head: string[], rows: string[][], right: readonly number[] = []): string {
   const lines = [head, ...rows].map(cells => cells.map(escapeControls))
-  const widths = head.map((_, column) => Math.max(...lines.map(cells => cells[column]!.length)))
+  const widths = head.map((_, column) => maximum(lines.map(cells => cells[column]!.length)))
   const padded = (cell: string, column: number) =>
     right.includes(column) ? cell.padStart(widths[column]!) : cell.padEnd(widths[column]!)
   return lines.map(cells => `${cells.map(padded).join('  ').trimEnd()}\n`).join('')

@@ -1,4 +1,5 @@
 import type { SegmentInfo } from '../core/types.js'
+import { maximum, minimum } from '../util/arrays.js'
 import type { InspectorOptions } from './options.js'
 import type { Sample } from './sampler.js'
 
@@ -40,8 +41,8 @@ function sampledRate(samples: readonly Sample[]): number | undefined {
 }
 
 function historicalRate(segments: readonly SegmentInfo[], usedBytes: number): number | undefined {
-  const first = Math.min(...segments.map(({ firstTimestamp = Number.POSITIVE_INFINITY }) => firstTimestamp))
-  const last = Math.max(...segments.map(({ lastTimestamp = Number.NEGATIVE_INFINITY }) => lastTimestamp))
+  const first = minimum(segments.map(({ firstTimestamp = Number.POSITIVE_INFINITY }) => firstTimestamp))
+  const last = maximum(segments.map(({ lastTimestamp = Number.NEGATIVE_INFINITY }) => lastTimestamp))
   const seconds = (last - first) / 1000
   return Number.isFinite(seconds) && seconds > 0 ? usedBytes / seconds : undefined
 }

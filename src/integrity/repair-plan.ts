@@ -1,6 +1,7 @@
 import type { SegmentHeader } from '../codec/record/format.js'
 import { sizes } from '../core/tuning.js'
 import type { Finding, RepairReport } from '../core/types.js'
+import { maximum } from '../util/arrays.js'
 import type { Corruption } from './audit.js'
 import type { Lineage } from './lineage.js'
 import type { Survey } from './survey.js'
@@ -39,7 +40,7 @@ export function planRepair(
   const commits = results.flatMap(intactSources)
   const { firstIndex } = lineage
   const known = [...commits, ...findings.filter(({ kind }) => kind !== 'torn')].map(({ lastIndex }) => lastIndex ?? 0)
-  const lastIndex = Math.max(firstIndex - 1, ...known)
+  const lastIndex = maximum([firstIndex - 1, ...known])
   if (strategy === 'truncate-at-damage')
     return { sources: beforeFirstCorruption(commits, firstIndex), firstIndex, lastIndex }
   const corrupt = [...results.flatMap(corruptSources), ...headerless(survey, results, lastIndex)]
@@ -77,7 +78,7 @@ function headerless(survey: Survey, results: readonly SegmentResult[], knownLast
     const limits = results.map(({ target }) => target.header.maxEntryBytes)
     return {
       ...({ kind: 'entries', path, header: undefined, offset: 0, firstIndex } as const),
-      maxEntryBytes: Math.max(DEFAULT_MAX_ENTRY_BYTES, ...limits),
+      maxEntryBytes: maximum([DEFAULT_MAX_ENTRY_BYTES, ...limits]),
       end: successor?.endOffset ?? fileBytes,
       lastIndex: successor?.lastIndex ?? Math.max(knownLastIndex, firstIndex + sizes.maxLostEntries),
     }

@@ -26,6 +26,7 @@ import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
 import { ContentReader } from '../segments/reading/direct-reader.js'
 import { takeLock } from '../segments/writing/lock.js'
 import { abortable } from '../util/abort.js'
+import { maximum } from '../util/arrays.js'
 import { type Clock, systemClock } from '../util/clock.js'
 import { examineLog, type LogExamination } from './examine.js'
 import { planRepair, type RepairPlan, type Source } from './repair-plan.js'
@@ -290,7 +291,7 @@ function createLog(
   const { format, encoding } = repair.conversion ?? survey.manifest
   const headers = files.map(({ header }) => header)
   const logId = randomBytes(16).toString('hex')
-  const counter = Math.max(...epochs.map(epoch => epoch.counter), ...headers.map(({ epoch }) => epoch.counter)) + 1
+  const counter = maximum([...epochs.map(epoch => epoch.counter), ...headers.map(({ epoch }) => epoch.counter)]) + 1
   return new RepairedLog({
     fs,
     directory: target,
@@ -302,8 +303,8 @@ function createLog(
     formatName: format,
     encoding,
     limits: {
-      maxEntryBytes: Math.max(16 << 20, ...headers.map(({ maxEntryBytes }) => maxEntryBytes)),
-      maxBatchBytes: Math.max(64 << 20, ...headers.map(({ maxBatchBytes }) => maxBatchBytes)),
+      maxEntryBytes: maximum([16 << 20, ...headers.map(({ maxEntryBytes }) => maxEntryBytes)]),
+      maxBatchBytes: maximum([64 << 20, ...headers.map(({ maxBatchBytes }) => maxBatchBytes)]),
     },
     format: createFormat(format, logId, encoding === 'text'),
     now: clock.now(),

@@ -11,6 +11,7 @@ import { interpretManifest, readCatalog, readSegmentFile, readWatermark } from '
 import { NO_RECOVERY_POINT } from '../segments/model/ends.js'
 import { type Catalog, MANIFEST_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
+import { minimum, pushAll } from '../util/arrays.js'
 
 /** The metadata of a log directory. Corruption is collected in `findings` instead of being thrown. */
 export interface Survey {
@@ -55,7 +56,7 @@ export async function surveyLog(fs: FileSystem, directory: string, createFormat:
     findings.push({ kind: 'manifest', message })
   }
   const headers = await readAllHeaders(fs, directory, { createFormat, catalog, stored })
-  findings.push(...headers.findings)
+  pushAll(findings, headers.findings)
   const { files, headerless } = headers
   const manifest = stored ?? rebuildManifest(files)
   const format = createFormat(manifest.format, manifest.logId)
@@ -161,7 +162,7 @@ function rebuildManifest(files: readonly SegmentFile[]): Manifest {
   const own = files.filter(file => file.header.logId === newest?.header.logId)
   const epochs = new Map<number, Epoch>()
   for (const { header } of own) epochs.set(header.epoch.counter, header.epoch)
-  const firstIndex = Math.min(...own.map(file => file.header.firstIndex), Infinity)
+  const firstIndex = minimum([...own.map(file => file.header.firstIndex), Infinity])
   const initialEpoch = { counter: 0, id: '0'.repeat(16), startIndex: 1 }
   return {
     logId: newest?.header.logId ?? '0'.repeat(32),

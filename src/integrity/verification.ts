@@ -5,6 +5,7 @@ import { errnoOf, isMissing } from '../file-system/errno.js'
 import { ioError } from '../file-system/io-error.js'
 import type { FileSystem } from '../file-system/types.js'
 import { ContentReader } from '../segments/reading/direct-reader.js'
+import { pushAll } from '../util/arrays.js'
 import { type SegmentResult, type Target, verifySegment } from './verify-segment.js'
 
 export interface Verification {
@@ -47,7 +48,7 @@ export async function verifyTargets(verification: Verification): Promise<Verific
     if ('message' in outcome) findings.push(outcome)
     else {
       results.push(outcome)
-      findings.push(...outcome.findings)
+      pushAll(findings, outcome.findings)
     }
   }
   const entries = results.reduce((sum, result) => sum + entriesFrom(verification.firstIndex, result), 0)

@@ -9,6 +9,7 @@ import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { MANIFEST_NAME } from '../segments/model/name.js'
 import type { Segment } from '../segments/model/segment.js'
+import { pushAll } from '../util/arrays.js'
 import type { Clock } from '../util/clock.js'
 import { isOk, verifyTargets } from './verification.js'
 import type { Target } from './verify-segment.js'
@@ -55,7 +56,7 @@ export async function verifyOpenLog(
     wasDeleted: target => !log.segments.some(({ path }) => path === target.path),
   })
   check()
-  findings.push(...report.findings)
+  pushAll(findings, report.findings)
   return { ...report, ok: isOk(findings), findings, durationMs: clock.monotonic() - startedAt }
 }
 

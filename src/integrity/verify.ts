@@ -13,6 +13,7 @@ import type { FileSystem } from '../file-system/types.js'
 import { readCatalog, readWatermark } from '../segments/catalog/load.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
 import { abortable } from '../util/abort.js'
+import { pushAll } from '../util/arrays.js'
 import { type Clock, systemClock } from '../util/clock.js'
 import { sleep } from '../util/timers.js'
 import { examineLog, type LogExamination } from './examine.js'
@@ -73,7 +74,7 @@ export async function verifyWith(directory: string, config: VerifyConfig): Promi
   }
   const findings = await withoutInFlightWrite(directory, examined, config)
   const { logId } = examined.survey.manifest
-  findings.push(...(await examineCheckpoints(fs, `${directory}/${CONSUMERS_NAME}`, logId)))
+  pushAll(findings, await examineCheckpoints(fs, `${directory}/${CONSUMERS_NAME}`, logId))
   return { ...examined.report, ok: isOk(findings), findings, durationMs: clock.monotonic() - startedAt }
 }
 

@@ -2,6 +2,7 @@ import type { RetentionHold } from '../core/backend.js'
 import type { ResolvedRetention } from '../core/options.js'
 import type { HeldInfo, Logger, WalStats } from '../core/types.js'
 import type { Segment } from '../segments/model/segment.js'
+import { minimum } from '../util/arrays.js'
 import type { Clock } from '../util/clock.js'
 import {
   decideRetention,
@@ -170,7 +171,7 @@ export class RetentionManager {
 
   #heldFrom(): number {
     const holds = [...this.#holds.keys()].filter(({ name, always }) => always === true || this.#holdsRetention(name))
-    return Math.min(...holds.map(hold => hold.heldFrom() ?? Number.POSITIVE_INFINITY))
+    return minimum(holds.map(hold => hold.heldFrom() ?? Number.POSITIVE_INFINITY))
   }
 
   #holdsRetention(name = ''): boolean {

@@ -179,8 +179,8 @@ export class Archive {
    */
   async poll(): Promise<void> {
     const now = this.#clock.monotonic()
-if (now - this.#listedAt > RELIST_INTERVAL_MS || now - this.#polledAt > MAX_POLL_GAP_MS) return this.refresh()
-this.#polledAt = now
+    if (now - this.#listedAt > RELIST_INTERVAL_MS || now - this.#polledAt > MAX_POLL_GAP_MS) return this.refresh()
+    this.#polledAt = now
     const from = this.lastSequence
     // If a request fails halfway, the objects found so far are unconfirmed, and the next poll must list.
     const listedAt = this.#listedAt

@@ -101,7 +101,7 @@ export class StoreClient {
               ? cause
               : new StoreError('unknown', `${call} failed: ${String(cause)}`, { cause })
           failures.set(error.kind, (failures.get(error.kind) ?? 0) + 1)
-if (!this.#shouldRetry(method, error, failures.get(error.kind)!)) throw error
+          if (!this.#shouldRetry(method, error, failures.get(error.kind)!)) throw error
           const delayMs =
             backoffDelay(attempt - 1, error.kind === 'full' ? 1000 : 100, 30_000) * (0.5 + Math.random() / 2)
           const retry = { call, error, attempt, delayMs }

@@ -14,6 +14,7 @@ import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { removeFile } from '../file-system/remove-file.js'
 import type { FileSystem } from '../file-system/types.js'
+import { pushAll } from '../util/arrays.js'
 import { systemClock } from '../util/clock.js'
 import {
   isTempFile,
@@ -176,7 +177,10 @@ class FileSnapshots<S> implements SnapshotStore<S> {
         if (kept < keep && (await this.#read(path, internals)) !== undefined) kept++
         else obsolete.push(path)
       }
-      obsolete.push(...(await this.#list()).filter(isTempFile).map(name => `${this.directory}/${name}`))
+      pushAll(
+        obsolete,
+        (await this.#list()).filter(isTempFile).map(name => `${this.directory}/${name}`),
+      )
       const unlinked: string[] = []
       for (const path of obsolete) if (await removeFile(this.#fs, path)) unlinked.push(path)
       if (unlinked.length > 0) await this.#fs.syncDirectory(this.directory)

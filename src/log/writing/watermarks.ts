@@ -1,3 +1,4 @@
+import { minimum } from '../../util/arrays.js'
 import { writerViolation } from './errors.js'
 
 /** truncateBefore(): `index` becomes the first index. */
@@ -140,7 +141,7 @@ export class Watermarks {
   /** Falls back to the durable entries after a failure. Those removed by a pending truncateAfter() stay hidden. */
   failed(): void {
     const limits = this.#pending.filter(({ side }) => side === 'after').map(({ index }) => index)
-    this.#durable = Math.max(this.#storedFirstIndex() - 1, Math.min(this.#durable, ...limits))
+    this.#durable = Math.max(this.#storedFirstIndex() - 1, minimum([this.#durable, ...limits]))
     this.#committed = this.#last = this.#durable
     this.#pending = []
   }

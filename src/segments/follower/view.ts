@@ -3,6 +3,7 @@ import type { Epoch, Format } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import { isMissing } from '../../file-system/errno.js'
 import type { FileSystem } from '../../file-system/types.js'
+import { maximum, minimum } from '../../util/arrays.js'
 import { boundBy, buildChain, type Chain, type Claim } from '../catalog/chain.js'
 import { readCatalog, readSegmentFiles, readWatermark } from '../catalog/load.js'
 import { type Catalog, segmentName } from '../model/name.js'
@@ -50,7 +51,7 @@ export async function loadFollowView(
   manifest: Manifest,
 ): Promise<FollowView> {
   const catalog = await readCatalog(fs, directory)
-  const newestListed = Math.max(0, ...catalog.segments.map(({ id }) => id))
+  const newestListed = maximum([0, ...catalog.segments.map(({ id }) => id)])
   if (newestListed < manifest.newestId) await addByName(fs, directory, manifest, catalog)
   const files = await readFiles(fs, directory, format, catalog)
   const { linked, firstIndex } = buildVisibleChain(files, manifest, newestListed)
@@ -172,7 +173,7 @@ export function commonIndex(before: FollowView, after: FollowView): number {
   // The epoch is too old to appear in the new view, so assume that nothing is shared.
   if (same === undefined) return 0
   const since = after.epochs.filter(epoch => epoch.counter > last.counter)
-  return Math.min(Number.POSITIVE_INFINITY, ...since.map(epoch => epoch.startIndex - 1))
+  return minimum([Number.POSITIVE_INFINITY, ...since.map(epoch => epoch.startIndex - 1)])
 }
 
 /**
@@ -199,7 +200,7 @@ function commonWithOlder(before: FollowView, after: FollowView): number {
   if (divergedEpochs(before, after).length > 0) return commonWithDiverged(before, after)
   const newest = after.epochs.at(-1)!.counter
   const later = before.epochs.filter(({ counter }) => counter > newest)
-  const common = Math.min(after.lastIndex, ...later.map(({ startIndex }) => startIndex - 1))
+  const common = minimum([after.lastIndex, ...later.map(({ startIndex }) => startIndex - 1)])
   const { lastIndex } = before
   if (common >= lastIndex) return Number.POSITIVE_INFINITY
   const cause = replacedError(after, `is older than the log followed so far: it ends before entry ${common + 1}`, {
@@ -218,7 +219,7 @@ function divergedEpochs(before: FollowView, after: FollowView): Epoch[] {
 function commonWithDiverged(before: FollowView, after: FollowView): number {
   const { counter } = divergedEpochs(before, after)[0]!
   const starts = [...before.epochs, ...after.epochs].filter(epoch => epoch.counter >= counter)
-  const common = Math.min(...starts.map(({ startIndex }) => startIndex - 1))
+  const common = minimum(starts.map(({ startIndex }) => startIndex - 1))
   const { lastIndex } = before
   if (common >= lastIndex) return Number.POSITIVE_INFINITY
   const found = `diverges from the log followed so far, starting at entry ${common + 1}`

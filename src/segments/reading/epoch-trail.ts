@@ -4,6 +4,7 @@ import { WalError } from '../../core/errors.js'
 import { isMissing } from '../../file-system/errno.js'
 import { readFullySync } from '../../file-system/transfer.js'
 import type { File, FileSystem } from '../../file-system/types.js'
+import { pushAll } from '../../util/arrays.js'
 import type { Segment, SegmentEnd } from '../model/segment.js'
 
 /** Read size. After many short epochs, one read covers many records. */
@@ -27,7 +28,7 @@ export function readEpochs(fs: FileSystem, format: Format, segments: readonly Tr
     const { epoch, epochBefore } = segment.header
     if (epochBefore !== undefined) epochs.push(epochBefore)
     epochs.push(epoch)
-    if (segment.end.epochOffset !== 0) epochs.push(...readEpochRecords(fs, format, segment))
+    if (segment.end.epochOffset !== 0) pushAll(epochs, readEpochRecords(fs, format, segment))
   }
   return epochs
 }

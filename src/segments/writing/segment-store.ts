@@ -15,6 +15,7 @@ import { type IoTask, runAsync, runSync } from '../../file-system/io-task.js'
 import { removeFile, removeIfExists } from '../../file-system/remove-file.js'
 import { closingOnError, TWO_SLOT_FILE_BYTES, type TwoSlotFile } from '../../file-system/two-slot-file.js'
 import type { FileSystem } from '../../file-system/types.js'
+import { pushAll } from '../../util/arrays.js'
 import type { Clock } from '../../util/clock.js'
 import { closeAll } from '../../util/close-all.js'
 import type { CommitBody } from '../model/ends.js'
@@ -541,7 +542,7 @@ export class SegmentStore {
    */
   async #removeFiles(segments: readonly Segment[]): Promise<void> {
     const { fs, directory, reserve } = this.#config
-    this.#pendingDeletes.push(...segments)
+    pushAll(this.#pendingDeletes, segments)
     if (this.#isManifestDirty || this.#pendingDeletes.length === 0) return
     try {
       for (let segment = this.#pendingDeletes[0]; segment !== undefined; segment = this.#pendingDeletes[0]) {

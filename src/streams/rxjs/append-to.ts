@@ -3,6 +3,7 @@ import type { Log } from '../../core/backend.js'
 import { logClosed, WalError } from '../../core/errors.js'
 import { internalsOf } from '../../core/internals.js'
 import type { Cursor, Entry, Wal, WalReader } from '../../core/types.js'
+import { minimum } from '../../util/arrays.js'
 import { Delivery, endWith } from './delivery.js'
 
 /**
@@ -139,7 +140,7 @@ class EntryFinder<T> {
   /** `truncations` is the count at the time of the append. A later truncation may have reassigned the index. */
   async find(index: number, truncations: number): Promise<Entry<T>> {
     for (;;) {
-      const kept = Math.min(...this.#kept.slice(truncations))
+      const kept = minimum(this.#kept.slice(truncations))
       if (index > kept) throw truncatedError(index, kept)
       const cursor = this.#cursorBefore(index)
       const { value: entry, done } = await cursor.next()
