@@ -8,7 +8,7 @@ import './consumers/loss.test.js'
 import './consumers/retention.test.js'
 import './consumers/run.test.js'
 import './integrity/random.test.js'
-import './segments/recovery/large-commits.test.js'
+import './segments/recovery/large-commits.integration.test.js'
 import './segments/reading/scan.test.js'
 
 useTuning(SMALL)

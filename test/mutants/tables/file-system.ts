@@ -23,7 +23,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: [
       'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/writing/stale-lock.test.ts',
+      'test/segments/writing/stale-lock.integration.test.ts',
     ],
   },
   {
@@ -34,8 +34,8 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: [
       'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/writing/stale-lock.test.ts',
-      'test/segments/writing/ownership.test.ts',
+      'test/segments/writing/stale-lock.integration.test.ts',
+      'test/segments/writing/ownership.integration.test.ts',
     ],
   },
   {
@@ -46,7 +46,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: [
       'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/writing/stale-lock.test.ts',
+      'test/segments/writing/stale-lock.integration.test.ts',
       'test/kernel/unusable-paths.test.ts',
     ],
   },
@@ -58,7 +58,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: [
       'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/writing/stale-lock.test.ts',
+      'test/segments/writing/stale-lock.integration.test.ts',
     ],
   },
   {
@@ -76,7 +76,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: [
       'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/writing/stale-lock.test.ts',
+      'test/segments/writing/stale-lock.integration.test.ts',
     ],
   },
   {
@@ -87,7 +87,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: [
       'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/writing/stale-lock.test.ts',
+      'test/segments/writing/stale-lock.integration.test.ts',
     ],
   },
   {
@@ -98,7 +98,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: [
       'test/file-system/lock.integration.test.ts',
       'test/file-system/lock-owner.test.ts',
-      'test/segments/writing/stale-lock.test.ts',
+      'test/segments/writing/stale-lock.integration.test.ts',
     ],
   },
   {

@@ -143,7 +143,6 @@ describe.each(['binary', 'ndjson'] as const)('the header cache with format %s', 
       await closed()
     }
     directory = killed
-    rmSync(join(directory, 'lock'))
     await expectEntries(await open())
     await closed()
     expect((await verifyWal(directory)).ok).toBe(true)
