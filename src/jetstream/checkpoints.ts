@@ -1,255 +1,237 @@
-import type { Msg, NatsConnection, Subscription } from '@nats-io/nats-core'
-import type { CheckpointStore, Position, StoredCheckpoint } from '../core/backend.js'
+import type { StreamConfig } from '@nats-io/jetstream'
+import { type KV, type KvEntry, Kvm } from '@nats-io/kv'
+import type { CheckpointRecord, CheckpointStore, Position, StoredCheckpoint } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
-import { monotonic, sleep } from '../util/timers.js'
-import type { StoredMessage, StreamApi, StreamConfig } from './api.js'
-import {
-  codeOf,
-  engineFailure,
-  isFinal,
-  isNoRoom,
-  isRefusedSetting,
-  isUnheard,
-  STREAM_NOT_FOUND,
-  WRONG_LAST_SEQUENCE,
-  WRONG_LAST_SEQUENCE_CONSTANT,
-} from './errors.js'
-import type { LogNames } from './subjects.js'
+import { isConflict, isNoResponders, isOutOfSpace, MAX_BYTES_REQUIRED, STREAM_EXISTS, serverCode } from './errors.js'
+import type { RetryLimit, Session } from './session.js'
+import { validateBucket } from './settings.js'
 
-/** More consumers of one log are not listed. */
-const MOST_CONSUMERS = 1024
-const RETRY_MS = 200
-
-interface Kept {
-  revision: number
-  checkpoint: { logId: string; position: Position } | undefined
-}
+const CONCURRENT_READS = 64
+/** Sizes to try for a new bucket in an account with `max_bytes_required`. */
+const BUCKET_SIZES = [1 << 20, 128 << 10, 16 << 10]
+/** An upper bound for a stored checkpoint without a failure, excluding its subject. */
+const CHECKPOINT_BYTES = 240
 
 /**
- * The checkpoints of a log's consumers, in a bucket of NATS' key-value store: `nats kv ls WALC_<name>` lists them. Each is stored on the
- * condition that nobody else has done so since it was loaded: whoever comes second is told.
+ * Stores consumer checkpoints in the key-value bucket `WALC_<name>`, which is created on first use. Every write is
+ * conditional on the revision that was loaded, so a second consumer with the same name is detected. All reads go to the
+ * bucket's leader, because retention deletes entries based on them.
  */
 export class JetStreamCheckpoints implements CheckpointStore {
-  readonly #names: LogNames
-  readonly #api: StreamApi
-  readonly #connection: NatsConnection
-  readonly #config: StreamConfig
-  /** How long servers that do not answer are asked again, in milliseconds. */
-  readonly #deadlineMs: number
-  /** As they are stored, as far as is known. By key. */
-  readonly #kept = new Map<string, Kept>()
-  /** The revision that was loaded, or stored, last under a name: what the next store expects. */
-  readonly #loaded = new Map<string, number>()
-  #subscription: Subscription | undefined
-  /** The bucket is there. */
-  #isMade = false
+  readonly #session: Session
+  readonly #logConfig: StreamConfig
+  readonly #buckets: Kvm
+  readonly #bucketName: string
+  readonly #stream: string
+  readonly #prefix: string
+  #kv!: KV
+  /** Undefined while the bucket does not exist. */
+  #bucketConfig: StreamConfig | undefined
+  #creating: Promise<void> | undefined
+  readonly #cache = new Map<string, { revision: number; checkpoint: StoredCheckpoint }>()
+  /** The revision that the next store() of each name expects. */
+  readonly #expected = new Map<string, number>()
+  readonly #storing = new Set<string>()
+  /** The state of the bucket at the last complete refresh. */
+  #refreshedState = ''
 
-  constructor(
-    connection: NatsConnection,
-    names: LogNames,
-    { api, replicas, deadlineMs }: { api: StreamApi; replicas: number; deadlineMs: number },
-  ) {
-    this.#deadlineMs = deadlineMs
-    this.#connection = connection
-    this.#names = names
-    this.#api = api
-    this.#config = bucketConfig(names, replicas)
+  constructor(session: Session, logConfig: StreamConfig) {
+    this.#session = session
+    this.#logConfig = logConfig
+    this.#buckets = new Kvm(session.manager.jetstream())
+    this.#bucketName = `WALC_${session.logName}`
+    this.#stream = `KV_${this.#bucketName}`
+    this.#prefix = `$KV.${this.#bucketName}.`
   }
 
-  /** Reads all there are, and from now on what others store. */
-  async open(): Promise<void> {
-    this.#subscription = this.#connection.subscribe(`${this.#names.checkpoints}.>`, {
-      callback: (error, message) => {
-        if (error === null) void this.#heard(message)
-      },
-    })
-    for (const until = monotonic() + this.#deadlineMs; ; await sleep(RETRY_MS))
-      try {
-        return await this.refresh()
-      } catch (error) {
-        if (isFinal(error) || monotonic() > until) throw error
-      }
-  }
-
-  /** Reads again what is stored. */
-  async refresh(): Promise<void> {
-    try {
-      const filter = { multi_last: [`${this.#names.checkpoints}.>`], batch: MOST_CONSUMERS }
-      const messages = await this.#api.directBatch(filter)
-      this.#isMade = true
-      for (const message of messages) this.#keep(message)
-    } catch (error) {
-      if (!isMissing(error)) throw engineFailure(this.placeOf('*'), 'reading the checkpoints', error)
+  /** Loads all checkpoints and watches for changes. */
+  async open(limit: RetryLimit): Promise<void> {
+    const session = this.#session
+    // A plain subscription instead of kv.watch(), which needs a JetStream consumer and the permissions and quota for it.
+    const subscribe = async () => {
+      this.#kv = await this.#buckets.open(this.#bucketName, { allow_direct: false })
+      await session.subscribe(`${this.#prefix}>`, ({ subject }) => {
+        const name = this.#nameFromSubject(subject)
+        // If this misses an update, the next conditional write detects it.
+        if (!this.#storing.has(name)) this.#read(name).catch(() => undefined)
+      })
     }
+    await session.retry('opening', subscribe, limit)
+    await this.refresh(limit)
   }
 
-  stop(): void {
-    this.#subscription?.unsubscribe()
+  /** Reloads all checkpoints. Rejects unless the result is complete. */
+  refresh(limit?: RetryLimit): Promise<void> {
+    const attempt = async (signal: AbortSignal) => {
+      const info = await this.#session.findStream(this.#stream, `${this.#prefix}>`)
+      if (info === undefined) return
+      validateBucket(info.config)
+      this.#bucketConfig = info.config
+      const state = `${info.created} ${info.state.last_seq} ${info.state.messages}`
+      if (state === this.#refreshedState) return
+      const listed = Object.keys(info.state.subjects ?? {}).map(subject => this.#nameFromSubject(subject))
+      const names = [...new Set([...listed, ...this.#cache.keys()])]
+      while (names.length > 0) {
+        signal.throwIfAborted()
+        await Promise.all(names.splice(-CONCURRENT_READS).map(name => this.#read(name)))
+      }
+      this.#refreshedState = state
+    }
+    return this.#session.retry('reading the checkpoints of', attempt, limit)
+  }
+
+  async #read(name: string): Promise<KvEntry | null> {
+    const before = this.#cache.get(name)
+    const entry = await this.#kv.get(toKey(name))
+    const cached = this.#cache.get(name)
+    if (entry === null) {
+      if (cached === before) this.#cache.delete(name)
+    } else if (entry.revision > ((cached ?? before)?.revision ?? 0)) {
+      this.#cache.set(name, { revision: entry.revision, checkpoint: this.#parse(name, entry) })
+    }
+    return entry
+  }
+
+  #parse(name: string, entry: KvEntry): StoredCheckpoint {
+    if (entry.operation !== 'PUT') return { kind: 'missing' }
+    try {
+      const { logId, index, epochCounter, epochId, failure } = entry.json<
+        Position & Omit<CheckpointRecord, 'position'>
+      >()
+      if (Number.isSafeInteger(index)) return { kind: 'ok', logId, position: { index, epochCounter, epochId }, failure }
+    } catch {
+      // Reported below.
+    }
+    const message = `${this.placeOf(name)} does not contain a valid checkpoint. Call seek() to set a new position.`
+    return { kind: 'unusable', error: new WalError('WAL_CORRUPT', message, { kind: 'corrupt' }) }
   }
 
   list(): readonly string[] {
-    return [...this.#kept].flatMap(([key, { checkpoint }]) => (checkpoint === undefined ? [] : [nameOf(key)]))
+    return [...this.processedIndexes().keys()]
+  }
+
+  /** The last processed index of each consumer. It is 0 if the checkpoint is unreadable. */
+  processedIndexes(): Map<string, number> {
+    const indexes = new Map<string, number>()
+    for (const [name, { checkpoint }] of this.#cache)
+      if (checkpoint.kind !== 'missing') indexes.set(name, checkpoint.kind === 'ok' ? checkpoint.position.index : 0)
+    return indexes
   }
 
   placeOf(name: string): string {
-    return `${this.#names.checkpoints}.${keyOf(name)}`
+    return this.#prefix + toKey(name)
   }
 
-  /** The index up to which each name has processed. */
-  positions(): { name: string; index: number }[] {
-    return this.list().map(name => ({ name, index: this.#kept.get(keyOf(name))!.checkpoint!.position.index }))
+  #nameFromSubject(subject: string): string {
+    return subject.slice(this.#prefix.length).replaceAll('=', '.')
   }
 
   load(name: string): StoredCheckpoint {
-    const kept = this.#kept.get(keyOf(name))
-    this.#loaded.set(name, kept?.revision ?? 0)
-    return kept?.checkpoint === undefined ? { kind: 'missing' } : { kind: 'ok', ...kept.checkpoint }
+    const cached = this.#cache.get(name)
+    this.#expected.set(name, cached?.revision ?? 0)
+    return cached?.checkpoint ?? { kind: 'missing' }
   }
 
   hasChanged(name: string): boolean {
-    return (this.#kept.get(keyOf(name))?.revision ?? 0) !== (this.#loaded.get(name) ?? 0)
+    return (this.#cache.get(name)?.revision ?? 0) !== (this.#expected.get(name) ?? 0)
   }
 
-  async store(name: string, checkpoint: { logId: string; position: Position }): Promise<void> {
-    const { logId, position } = checkpoint
-    const data = Buffer.from(JSON.stringify({ logId, ...position }))
+  async store(name: string, record: CheckpointRecord): Promise<void> {
+    const value = this.#serialize(record)
+    this.#storing.add(name)
     try {
-      const revision = await this.#putUntilAnswered(name, data)
-      this.#loaded.set(name, revision)
-      this.#kept.set(keyOf(name), { revision, checkpoint })
-    } catch (error) {
-      throw this.#refusal(name, error)
+      const revision = await this.#session.retry(`storing checkpoint '${name}' of`, () => this.#put(name, value))
+      this.#expected.set(name, revision)
+      this.#cache.set(name, { revision, checkpoint: { kind: 'ok', ...record } })
+    } finally {
+      this.#storing.delete(name)
     }
   }
 
-  /** While the servers elect a leader there is no answer: then once more, on the same condition. */
-  async #putUntilAnswered(name: string, data: Buffer): Promise<number> {
-    const until = monotonic() + this.#deadlineMs
-    for (;;) {
+  /** Omits the failure if it would exceed a message size limit, because the position matters more. */
+  #serialize({ logId, position, failure }: CheckpointRecord): string {
+    const value = JSON.stringify({ logId, ...position, failure })
+    const limits = [this.#session.connection.info?.max_payload, this.#bucketConfig?.max_msg_size]
+    const fits = limits.every((limit = 0) => limit <= 0 || Buffer.byteLength(value) + CHECKPOINT_BYTES <= limit)
+    return fits ? value : JSON.stringify({ logId, ...position })
+  }
+
+  async #put(name: string, value: string): Promise<number> {
+    if (this.#bucketConfig === undefined) {
+      this.#creating ??= this.#createBucket().finally(() => {
+        this.#creating = undefined
+      })
+      await this.#creating
+    }
+    if (!this.#cache.has(name)) await this.#assertRoomForNewKey(name)
+    const previousSeq = this.#expected.get(name) ?? 0
+    try {
+      return await this.#kv.put(toKey(name), value, { previousSeq })
+    } catch (cause) {
+      // Fails with "stream not found" if the bucket was deleted.
+      if (isNoResponders(cause)) await this.#session.streamInfo(this.#stream)
+      if (!isConflict(cause)) throw cause
+      const current = await this.#read(name)
+      // An earlier attempt may have been stored although its acknowledgment was lost.
+      if (current?.string() === value) return current.revision
+      const isOutdated = current === null ? previousSeq === 0 : current.revision <= previousSeq
+      if (isOutdated) throw new Error('The bucket leader returned an outdated checkpoint')
+      const message = `Another process has changed the checkpoint of consumer '${name}' of ${this.#session.name}. Stop that consumer or use another name.`
+      throw new WalError('WAL_CONSUMER_ACTIVE', message, { cause })
+    }
+  }
+
+  /** A full bucket can reject even overwrites, which would stop every consumer, so half of it is kept free. */
+  async #assertRoomForNewKey(name: string): Promise<void> {
+    if (this.#bucketConfig!.max_bytes <= 0) return
+    const { config, state } = await this.#session.streamInfo(this.#stream)
+    const newKeys = [...this.#storing].filter(other => !this.#cache.has(other)).indexOf(name) + 1
+    const messages = ((state.num_subjects ?? 0) + newKeys) * Math.max(1, config.max_msgs_per_subject)
+    const bytes = state.bytes + (messages - state.messages) * (CHECKPOINT_BYTES + this.placeOf(name).length)
+    if (config.max_bytes <= 0 || bytes <= config.max_bytes / 2) return
+    const message = `Bucket ${this.#bucketName} has no room for consumer '${name}' (max_bytes is ${config.max_bytes}). Raise the limit or delete unused consumers.`
+    throw new WalError('WAL_NO_SPACE', message)
+  }
+
+  async #createBucket(): Promise<void> {
+    const { num_replicas: replicas, placement } = this.#logConfig
+    for (const maxBytes of [-1, ...BUCKET_SIZES]) {
       try {
-        if (!this.#isMade) await this.#make()
-        return await this.#put(name, data)
+        await this.#buckets.create(this.#bucketName, { replicas, max_bytes: maxBytes, ...(placement && { placement }) })
+        break
       } catch (error) {
-        const isAnswer = isNoRoom(error) || isWrongRevision(error) || isRefusedSetting(error)
-        const isOver = isAnswer || isFinal(error) || monotonic() > until
-        if (isOver || codeOf(error) === STREAM_NOT_FOUND) throw error
-        await sleep(RETRY_MS)
+        if (serverCode(error) === STREAM_EXISTS) break
+        const needsOtherSize = serverCode(error) === MAX_BYTES_REQUIRED || isOutOfSpace(error)
+        if (!needsOtherSize || maxBytes === BUCKET_SIZES.at(-1)) throw error
       }
     }
+    const { config } = await this.#session.streamInfo(this.#stream)
+    validateBucket(config)
+    this.#bucketConfig = config
   }
 
-  /** A copy of it may have been stored though no answer came: then it is there, under the revision that it got. */
-  async #put(name: string, data: Buffer): Promise<number> {
-    const subject = this.placeOf(name)
-    const expected = this.#loaded.get(name) ?? 0
-    try {
-      return await this.#api.put(subject, data, expected)
-    } catch (error) {
-      if (isNoRoom(error)) throw error
-      const stored = await this.#api.leaderGet({ last_by_subj: subject })
-      if (stored !== undefined && Buffer.compare(stored.data, data) === 0) return stored.seq
-      // Refused because of something newer, of which there is nothing: one of the two answers is of a leader that is none any more.
-      // Where nothing is left of what was stored it was deleted.
-      const isOld = stored === undefined ? expected === 0 : stored.seq <= expected
-      const isUnclear = isWrongRevision(error) && isOld
-      throw isUnclear ? new Error('the servers do not agree yet', { cause: error }) : error
-    }
-  }
-
-  #refusal(name: string, cause: unknown): WalError {
-    if (isWrongRevision(cause)) {
-      const message = `Consumer '${name}' of ${this.#names.name} is read elsewhere: another reader has stored its position in ${this.placeOf(name)}. End that one, or take another name.`
-      return new WalError('WAL_CONSUMER_ACTIVE', message, { cause })
-    }
-    if (isNoRoom(cause))
-      return new WalError('WAL_NO_SPACE', `There is no space to store the checkpoint in ${this.placeOf(name)}.`, {
-        cause,
-      })
-    return engineFailure(this.placeOf(name), 'storing the checkpoint', cause)
-  }
-
+  /** Purges the subject, because kv.delete() would leave a marker that takes space forever. */
   async remove(name: string): Promise<void> {
-    try {
-      if (this.#isMade) await this.#api.purge({ filter: this.placeOf(name) })
-    } catch (error) {
-      throw engineFailure(this.placeOf(name), 'removing the checkpoint', error)
-    }
-    this.#kept.delete(keyOf(name))
-    this.#loaded.delete(name)
+    const session = this.#session
+    await session.retry(`deleting checkpoint '${name}' of`, async () => {
+      if ((await session.findStream(this.#stream)) === undefined) return
+      await session.manager.streams.purge(this.#stream, { filter: this.placeOf(name) })
+    })
+    this.#cache.delete(name)
+    this.#expected.delete(name)
   }
 
   async release(): Promise<void> {}
-
-  async #make(): Promise<void> {
-    await this.#api.create(this.#config)
-    this.#isMade = true
-  }
-
-  /** Somebody may have stored: what is there is asked for, because what is heard may have been refused. */
-  async #heard({ subject }: Msg): Promise<void> {
-    const key = subject.slice(this.#names.checkpoints.length + 1)
-    try {
-      const stored = await this.#api.leaderGet({ last_by_subj: subject })
-      if (stored === undefined) this.#kept.delete(key)
-      else this.#keep(stored)
-    } catch {
-      // The condition under which the next position is stored finds out what was missed here.
-    }
-  }
-
-  #keep({ seq, subject, data }: StoredMessage): void {
-    const key = subject.slice(this.#names.checkpoints.length + 1)
-    if ((this.#kept.get(key)?.revision ?? 0) > seq) return
-    this.#kept.set(key, { revision: seq, checkpoint: parse(data) })
-  }
 }
 
-/** Stores the positions. One that another reader has taken is that one's by now; who waited for it here was told. */
-export async function endConsumers(consumers: { end(): Promise<void> }): Promise<void> {
-  await consumers.end().catch(error => {
-    if ((error as { code?: unknown }).code !== 'WAL_CONSUMER_ACTIVE') throw error
+/** Stores the final checkpoints. A consumer that has moved to another process does not make close() fail. */
+export async function closeConsumers(consumers: { end(): Promise<void> }): Promise<void> {
+  await consumers.end().catch((error: WalError) => {
+    if (error.code !== 'WAL_CONSUMER_ACTIVE') throw error
   })
 }
 
-function parse(data: Uint8Array): Kept['checkpoint'] {
-  try {
-    const { logId, index, epochCounter, epochId } = JSON.parse(Buffer.from(data).toString())
-    return { logId, position: { index, epochCounter, epochId } }
-  } catch {
-    return undefined // Nothing of ours, such as the mark of a key that was deleted.
-  }
-}
-
-function isMissing(error: unknown): boolean {
-  return codeOf(error) === STREAM_NOT_FOUND || codeOf(error) === 503 || isUnheard(error)
-}
-
-function isWrongRevision(error: unknown): boolean {
-  return codeOf(error) === WRONG_LAST_SEQUENCE || codeOf(error) === WRONG_LAST_SEQUENCE_CONSTANT
-}
-
-/** A dot parts a key into tokens, none of which may be empty; names may have it anywhere. */
-function keyOf(name: string): string {
+/** Consumer names may contain dots anywhere, but keys may not. */
+function toKey(name: string): string {
   return name.replaceAll('.', '=')
-}
-
-function nameOf(key: string): string {
-  return key.replaceAll('=', '.')
-}
-
-/** A bucket as NATS' own clients make it. */
-function bucketConfig({ checkpointStream, checkpoints }: LogNames, replicas: number): StreamConfig {
-  return {
-    name: checkpointStream,
-    subjects: [`${checkpoints}.>`],
-    retention: 'limits',
-    storage: 'file',
-    discard: 'new',
-    num_replicas: replicas,
-    max_msgs_per_subject: 1,
-    max_age: 0,
-    allow_rollup_hdrs: true,
-    allow_direct: true,
-    deny_delete: true,
-  }
 }

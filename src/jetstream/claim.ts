@@ -1,139 +1,140 @@
-import { randomBytes } from 'node:crypto'
-import type { NatsConnection } from '@nats-io/nats-core'
+import type { StreamInfo } from '@nats-io/jetstream'
+import type { Msg, Subscription } from '@nats-io/nats-core'
 import { WalError } from '../core/errors.js'
-import type { StreamApi, StreamInfo } from './api.js'
-import { type ControlState, encodeControl, epochsFrom, withEpoch } from './control.js'
-import { codeOf, engineFailure, isFinal, isNoRoom, isUnheard, STREAM_NOT_FOUND, WRONG_LAST_SEQUENCE } from './errors.js'
-import { withRoom } from './room.js'
+import type { Logger } from '../core/types.js'
+import { monotonic } from '../util/timers.js'
+import { type ControlRecord, randomId, startEpoch } from './control.js'
+import { isNoResponders, isOutOfSpace, isRetryable, STORE_FAILED, serverCode } from './errors.js'
+import type { LogStream } from './log-stream.js'
+import type { RetryLimit } from './session.js'
 import { readState, type StoredState } from './stored-state.js'
-import type { LogNames } from './subjects.js'
+import { StreamStore } from './stream-store.js'
 
 export interface ClaimConfig {
-  connection: NatsConnection
-  api: StreamApi
-  names: LogNames
+  stream: LogStream
   encoding: string
   startIndex: number
-  /** False: a writer that is alive keeps the log. */
   takeOver: boolean
-  /** Of this writer, for messages. */
-  writer: string
-  /** Answers, from just before the claim on, whoever asks whether the log has a writer. */
-  alive: { start(): void; stop(): void }
-  deadlineMs: number
-  sleep: (ms: number) => Promise<unknown>
-  monotonic: () => number
+  writer: ControlRecord['writer']
+  messageBytes: number
+  logger: Logger
+  /** Another process wants to take over and asks this writer to send nothing for a while. */
+  onYieldRequest: (durationMs: number) => void
 }
 
-/** The log, claimed. */
 export interface Claim {
-  control: ControlState
-  /** The writer before has left in order, or there was none. */
-  clean: boolean
+  store: StreamStore
+  /** Whether the previous writer shut down cleanly, or the log is new. */
+  wasClean: boolean
+  /** Answers liveness checks. A failed writer unsubscribes. */
+  presence: Subscription
 }
 
-/** How long a writer that has a connection is given to say that it is alive. */
-const ALIVE_MS = 2000
+const LIVENESS_TIMEOUT_MS = 2000
 
 /**
- * Makes this writer the log's one: its claim is a message, and every message names the one before it, so what the writer before sends from
- * then on is refused. Whoever loses a race looks again and claims after the winner.
+ * Makes this process the log's writer.
+ *
+ * 1. Read the log's state from the leader. With `takeOver: false`, stop if another writer is connected.
+ * 2. Append a control record with a new epoch, on the condition that the stream has not changed. This fences the
+ *    previous writer (see StreamStore). A crash before this step changes nothing. After it, the log has no writer.
+ * 3. If the stream has changed, ask the current writer to hold its writes briefly, and start again. A busy writer would
+ *    otherwise win every race. Only progress depends on its cooperation, not safety.
  */
-export async function claim(config: ClaimConfig, first: StreamInfo): Promise<Claim> {
-  const { api, names, deadlineMs, monotonic, sleep } = config
-  const until = monotonic() + deadlineMs
-  const id = randomBytes(8).toString('hex')
-  for (let info: StreamInfo | undefined = first; ; info = undefined) {
+export function claimLog(config: ClaimConfig, limit: RetryLimit): Promise<Claim> {
+  const { session, subjects } = config.stream
+  const attempt = async (signal: AbortSignal) => {
+    const startedAt = monotonic()
     try {
-      const claimed = await attempt(config, info ?? (await api.info()), id)
-      if (claimed !== undefined) return claimed
+      return await tryClaim(config, { ...limit, signal })
     } catch (error) {
-      const isOver =
-        error instanceof WalError || isFinal(error) || codeOf(error) === STREAM_NOT_FOUND || monotonic() > until
-      if (isOver) throw engineFailure(names.name, 'opening', error)
-      await sleep(100)
+      const hasLostRace = error instanceof WalError && (error.fenced || error.code === 'WAL_OUTCOME_UNKNOWN')
+      if (signal.aborted || !(hasLostRace || isRetryable(error))) throw error
+      // Covers the backoff and the next attempt.
+      if (config.takeOver) session.notify(subjects.writer, Math.ceil(1000 + 2 * (monotonic() - startedAt)))
+      throw hasLostRace ? new Error('Another writer keeps changing the stream') : error
     }
   }
+  return session.retry('opening', attempt, limit)
 }
 
-/** Undefined: somebody else was faster. */
-async function attempt(config: ClaimConfig, info: StreamInfo, id: string): Promise<Claim | undefined> {
-  const { api, names, encoding } = config
-  const state = await readState(api, names, info)
-  // An earlier attempt, of which no answer came.
-  if (state?.control.epochs.at(-1)?.id === id) return { control: state.control, clean: false }
-  if (state !== undefined && state.control.encoding !== encoding)
-    throw otherEncoding(names, state.control.encoding, encoding)
-  if (state !== undefined && !config.takeOver && !state.control.closed) await refuseWhileAlive(config, state.control)
-  const expected = state?.tip ?? 0
-  const next = claimed(config, state, id)
-  config.alive.start()
+async function tryClaim(config: ClaimConfig, limit: RetryLimit): Promise<Claim> {
+  const { stream, encoding, writer } = config
+  const { session, subjects } = stream
+  const info = await stream.info()
+  const state = (await readState(stream, info)) ?? emptyState(config)
+  const previous = state.control
+  if (previous.encoding !== encoding) {
+    const message = `${session.name} uses encoding '${previous.encoding}', not '${encoding}'. Open it with the stored encoding.`
+    throw new WalError('WAL_MISMATCH', message)
+  }
+  if (!config.takeOver && !previous.isClosed) await assertNoLiveWriter(stream, previous)
+  const store = new StreamStore(stream, state, config.messageBytes, config.logger)
+  const change = {
+    writer,
+    isClosed: false,
+    epochs: startEpoch(previous.epochs, state.end.nextIndex),
+    fenceSeq: previous.isClosed ? 0 : state.lastSeq + previous.writer.maxInFlight + 1,
+  }
+  // Subscribe first, so that there is no moment at which the new writer appears dead.
+  const presence = await session.subscribe(subjects.writer, message => handleWriterMessage(message, config))
   try {
-    const seq = await publishClaim(api, names, { bytes: encodeControl(next), expected })
-    return { control: { ...next, seq }, clean: state === undefined || state.control.closed }
+    limit.signal?.throwIfAborted()
+    await store.publishControl(change, limit).catch(async error => {
+      if (!isOutOfSpace(error) || !(state.isParked || (await canFreeSpace(stream, info, error)))) throw error
+      await store.parkControl(change, limit)
+    })
+    return { store, presence, wasClean: previous.isClosed }
   } catch (error) {
-    config.alive.stop()
-    if (codeOf(error) === WRONG_LAST_SEQUENCE) return undefined
+    presence.unsubscribe()
     throw error
   }
 }
 
-/** A full stream has to be opened before anybody can make room in it. */
-async function publishClaim(
-  api: StreamApi,
-  { controls }: LogNames,
-  { bytes, expected }: { bytes: Buffer; expected: number },
-): Promise<number> {
-  try {
-    return await api.publish(controls, bytes, expected)
-  } catch (error) {
-    if (!isNoRoom(error)) throw error
-    return await withRoom(api, () => api.publish(controls, bytes, expected))
-  }
+function handleWriterMessage(message: Msg, { writer, onYieldRequest }: ClaimConfig): void {
+  if (message.reply) message.respond(writer.description)
+  else onYieldRequest(Number(message.string()) || 0)
 }
 
-function claimed(
-  { encoding, startIndex, writer }: ClaimConfig,
-  state: StoredState | undefined,
-  id: string,
-): ControlState {
-  if (state === undefined) {
-    const place = {
-      seq: 0,
-      firstIndex: startIndex,
-      next: startIndex,
-      base: 0,
-      cuts: [],
-      lastTerm: 0,
-      maxBefore: Number.NEGATIVE_INFINITY,
-    }
-    return {
-      logId: randomBytes(16).toString('hex'),
-      encoding,
-      ...place,
-      epochs: withEpoch([], startIndex, id),
-      closed: false,
-      writer,
-    }
-  }
-  const { control, next, lastTerm, maxTimestamp: maxBefore } = state
-  const epochs = epochsFrom(withEpoch(control.epochs, next, id), control.firstIndex)
-  return { ...control, next, lastTerm, maxBefore, epochs, closed: false, writer }
+/** Whether truncating this log would help: it is at its own limit, or at least half the average stream size. */
+async function canFreeSpace({ session }: LogStream, { state, config }: StreamInfo, error: unknown): Promise<boolean> {
+  if (state.last_seq === 0) return false
+  if (serverCode(error) === STORE_FAILED) return true
+  const account = await session.manager.getAccountInfo().catch(() => undefined)
+  return account === undefined || 2 * state.bytes * config.num_replicas >= account.storage / account.streams
 }
 
-async function refuseWhileAlive({ connection, names }: ClaimConfig, { writer }: ControlState): Promise<void> {
+async function assertNoLiveWriter({ session, subjects }: LogStream, { writer }: ControlRecord): Promise<void> {
   try {
-    await connection.request(names.writer, '', { timeout: ALIVE_MS })
+    await session.connection.request(subjects.writer, '', {
+      timeout: Math.min(LIVENESS_TIMEOUT_MS, session.timeoutMs / 2),
+    })
   } catch (error) {
-    // Nobody listens. A writer that does, and is too busy to answer, is alive.
-    if (isUnheard(error)) return
-    if (isFinal(error)) throw error
+    if (isNoResponders(error)) return
+    // A writer that is subscribed but too busy to respond is alive.
+    if (!isRetryable(error)) throw error
   }
-  const message = `${names.name} has a writer that is alive (${writer}), and takeOver is false. Close that one first, or take it over.`
+  const message = `The writer of ${session.name} (${writer.description}) is still alive. Close it first, or set takeOver: true.`
   throw new WalError('WAL_LOCKED', message)
 }
 
-function otherEncoding({ name }: LogNames, stored: string, given: string): WalError {
-  const message = `The log in ${name} was written with encoding '${stored}', not '${given}'. Open it with that one.`
-  return new WalError('WAL_MISMATCH', message)
+function emptyState({ encoding, startIndex, writer }: ClaimConfig): StoredState {
+  const end = { nextIndex: startIndex, lastTerm: 0, maxTimestamp: -Number.MAX_VALUE, offset: 0 }
+  const control: ControlRecord = {
+    revision: 0,
+    logId: randomId() + randomId(),
+    encoding,
+    firstIndex: startIndex,
+    firstSeq: 1,
+    firstOffset: 0,
+    end,
+    truncations: [],
+    resetCount: 0,
+    epochs: [],
+    fenceSeq: 0,
+    writer,
+    isClosed: true,
+  }
+  const controlRange = { firstSeq: 0, lastSeq: 0 }
+  return { control, controlRange, lastSeq: 0, end, isTorn: false, isParked: false, parkedSubject: undefined }
 }

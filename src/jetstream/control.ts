@@ -1,112 +1,112 @@
+import { randomBytes } from 'node:crypto'
 import type { LogEpoch } from '../core/backend.js'
-import { type Frame, FrameWriter, KIND_CONTROL } from './frame.js'
-
-/** Messages up to `seq` hold nothing from `next` on: what is there was cut off. */
-export interface Cut {
-  readonly seq: number
-  readonly next: number
-}
+import { FRAME_HEADER_BYTES, type Frame, FrameWriter, KIND_CONTROL, type LogEnd } from './frame.js'
 
 /**
- * What a log is, as its newest control message tells: each tells all, so that one is enough. The engine can take nothing off the end of a
- * stream; what a log has lost there stays in it, and the cuts say what counts.
+ * The equivalent of a file log's manifest. Every open, truncation and close appends a complete copy to the stream, so
+ * the latest one and the last frame describe the log.
  */
-export interface ControlState {
-  /** Sequence of the message; 0 before there is one. */
-  readonly seq: number
+export interface ControlRecord {
+  /** Incremented by each record. */
+  readonly revision: number
   readonly logId: string
-  /** Name of the encoding. */
   readonly encoding: string
   readonly firstIndex: number
-  /** The index behind the last one at that time. */
-  readonly next: number
-  /** Messages below this sequence do not belong to the log: it was reset. */
-  readonly base: number
-  /** Rising in both of their numbers. */
-  readonly cuts: readonly Cut[]
+  /** Messages before this sequence contain no live entries and can be purged. */
+  readonly firstSeq: number
+  /** The offset of the message at `firstSeq`. */
+  readonly firstOffset: number
+  readonly end: LogEnd
+  /**
+   * JetStream cannot remove a suffix of a stream, so tail truncations are logical: in messages before `seq`, the entries
+   * from `nextIndex` are dead. Both fields increase along the array.
+   */
+  readonly truncations: readonly { readonly seq: number; readonly nextIndex: number }[]
+  readonly resetCount: number
   readonly epochs: readonly LogEpoch[]
-  /** The writer has left in order. */
-  readonly closed: boolean
-  /** The writer, for messages. */
-  readonly writer: string
-  readonly lastTerm: number
-  readonly maxBefore: number
+  /** The record is padded to reach this sequence, which no pipelined write expects. See StreamStore. */
+  readonly fenceSeq: number
+  readonly writer: { readonly id: string; readonly description: string; readonly maxInFlight: number }
+  /** Whether the writer shut down cleanly. */
+  readonly isClosed: boolean
 }
 
-/** More of them would not fit a message; a position in an older one can no longer be told from a lost one. */
-const MOST_EPOCHS = 1000
-
-export function encodeControl(state: ControlState): Buffer {
-  const { seq: _, lastTerm, maxBefore, epochs, cuts, ...rest } = state
-  const writer = new FrameWriter(1024)
-  const listed = epochs.map(({ counter, id, startIndex }) => [counter, id, startIndex])
-  writer.addText(JSON.stringify({ ...rest, cuts: cuts.map(cut => [cut.seq, cut.next]), epochs: listed }))
-  const { counter, id } = epochs.at(-1)!
-  const place = { kind: KIND_CONTROL, flags: 0, firstIndex: state.next, count: 0 }
-  return writer.seal({ ...place, epochId: id, epochCounter: counter, maxBefore, lastTerm })
+/** The writer's notification that the log has changed. */
+export interface Announcement {
+  writerId: string
+  revision: number
+  lastSeq: number
+  nextIndex: number
 }
 
-export function decodeControl(frame: Frame): ControlState {
-  const { cuts, epochs, ...rest } = JSON.parse(frame.text)
-  return {
-    ...rest,
-    seq: frame.seq,
-    cuts: cuts.map(([seq, next]: [number, number]) => ({ seq, next })),
-    epochs: epochs.map(([counter, id, startIndex]: [number, string, number]) => ({ counter, id, startIndex })),
-    lastTerm: frame.lastTerm,
-    maxBefore: frame.maxBefore,
-  }
+/** Bounds the size of a record. A checkpoint from an older epoch can no longer be validated and is reported as lost. */
+const MAX_EPOCHS = 1000
+
+export function randomId(): string {
+  return randomBytes(8).toString('hex')
 }
 
-/** A new epoch behind those; one in which nothing was written is of no further use. */
-export function withEpoch(epochs: readonly LogEpoch[], startIndex: number, id: string): readonly LogEpoch[] {
+/** Adds an epoch and drops those that have no entries left. */
+export function startEpoch(epochs: readonly LogEpoch[], startIndex: number): readonly LogEpoch[] {
   const counter = (epochs.at(-1)?.counter ?? 0) + 1
-  const written = epochs.filter(epoch => epoch.startIndex < startIndex)
-  return [...written.slice(1 - MOST_EPOCHS), { counter, id, startIndex }]
+  // The first epoch also identifies the position before the first entry, so it stays even if it is empty.
+  const kept = epochs.filter(
+    (epoch, i) => epoch.startIndex < startIndex || (i === 0 && epoch.startIndex === startIndex),
+  )
+  return [...kept.slice(1 - MAX_EPOCHS), { counter, id: randomId(), startIndex }]
 }
 
-/** The epochs that entries from `firstIndex` on, and the place in front of it, belong to. */
-export function epochsFrom(epochs: readonly LogEpoch[], firstIndex: number): readonly LogEpoch[] {
-  const first = epochs.findLastIndex(({ startIndex }) => startIndex < firstIndex)
-  return first <= 0 ? epochs : epochs.slice(first)
+/** Drops the history that is no longer needed for the entries from `firstIndex` and the position before them. */
+export function pruneHistory(record: ControlRecord): ControlRecord {
+  const firstEpoch = record.epochs.findLastIndex(({ startIndex }) => startIndex < record.firstIndex)
+  const truncations = record.truncations.filter(({ seq }) => seq > record.firstSeq)
+  return { ...record, truncations, epochs: record.epochs.slice(Math.max(0, firstEpoch)) }
 }
 
-/** The cuts with one more, made by the message `seq`; those that it makes pointless go. */
-export function withCut(cuts: readonly Cut[], cut: Cut): readonly Cut[] {
-  return [...cuts.filter(({ next }) => next < cut.next), cut]
+/** Marks everything after `record.end` in the messages before `seq` as dead. */
+export function addTruncation(record: ControlRecord, seq: number): ControlRecord {
+  const { nextIndex } = record.end
+  const earlier = record.truncations.filter(truncation => truncation.nextIndex < nextIndex)
+  return { ...record, truncations: [...earlier, { seq, nextIndex }] }
 }
 
-/** Which of the entries of a frame belong to the log; undefined: none. */
-export function livingPart(
-  { base, cuts, firstIndex }: ControlState,
-  frame: { seq: number; firstIndex: number; lastIndex: number },
-): { from: number; to: number } | undefined {
-  if (frame.seq < base) return undefined
-  const cut = cuts.find(({ seq }) => seq > frame.seq)
-  const from = Math.max(firstIndex, frame.firstIndex)
-  const to = Math.min(frame.lastIndex, (cut?.next ?? Number.POSITIVE_INFINITY) - 1)
-  return from <= to ? { from, to } : undefined
+/** The first dead index in the message `seq`, or Infinity. */
+function firstDeadIndex({ truncations }: ControlRecord, seq: number): number {
+  return truncations.find(truncation => truncation.seq > seq)?.nextIndex ?? Infinity
 }
 
-/** Between which sequences the message lies that holds an index, with what is known of the indexes there. */
-export interface Bracket {
-  low: number
-  high: number
-  /** An index that lies at `low` or before. */
-  lowIndex: number
-  /** An index that lies behind `high`. */
-  highIndex: number
+/** Returns the frame without its dead entries, or undefined if it has no live ones. */
+export function liveEntries(record: ControlRecord, frame: Frame): Frame | undefined {
+  const lastIndex = Math.min(frame.lastIndex, firstDeadIndex(record, frame.seq) - 1)
+  if (frame.seq < record.firstSeq || lastIndex < Math.max(frame.firstIndex, record.firstIndex)) return undefined
+  // After a stream restore, the same sequence can hold a frame of another history.
+  const epoch = record.epochs.findLast(({ startIndex }) => startIndex <= lastIndex)
+  return epoch === undefined || epoch.id === frame.epochId ? frame.upTo(lastIndex) : undefined
 }
 
-/** Where to look for an index; `tip`: the last message, behind which lies `next`. */
-export function bracketOf(state: ControlState, index: number, tip: { seq: number; next: number }): Bracket {
-  const { cuts, base, firstIndex } = state
-  const before = cuts.findLast(cut => cut.next <= index)
-  const after = cuts.find(cut => cut.next > index)
-  return {
-    low: Math.max(base, (before?.seq ?? 0) + 1),
-    lowIndex: before?.next ?? firstIndex,
-    high: after === undefined ? tip.seq : after.seq - 1,
-    highIndex: after?.next ?? tip.next,
+/** Splits a record into messages of at most `messageBytes`. Empty messages are prepended to reach `minMessages`. */
+export function encodeControl(
+  record: ControlRecord,
+  { messageBytes, minMessages, previousSeq }: { messageBytes: number; minMessages: number; previousSeq: number },
+): Buffer[] {
+  const json = Buffer.from(JSON.stringify(record))
+  const partBytes = messageBytes - FRAME_HEADER_BYTES
+  const count = Math.ceil(json.length / partBytes)
+  const padding = Math.max(0, minMessages - count)
+  const header = { kind: KIND_CONTROL, epochId: record.writer.id, firstIndex: previousSeq, count }
+  return Array.from({ length: padding + count }, (_, part) => {
+    const writer = new FrameWriter(FRAME_HEADER_BYTES, 0)
+    if (part >= padding) writer.addBytes(json.subarray((part - padding) * partBytes, (part - padding + 1) * partBytes))
+    return writer.seal({ ...header, ...record.end, part, hasMore: part < padding + count - 1 })
+  })
+}
+
+/** Returns undefined for any other message. */
+export function parseAnnouncement(data: Uint8Array): Announcement | undefined {
+  try {
+    const parsed: Announcement = JSON.parse(Buffer.from(data).toString())
+    return [parsed.revision, parsed.lastSeq, parsed.nextIndex].every(Number.isSafeInteger) ? parsed : undefined
+  } catch {
+    return undefined
   }
 }

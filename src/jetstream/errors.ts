@@ -1,91 +1,96 @@
 import { reasonOf, WalError } from '../core/errors.js'
 
-/** An error that JetStream has answered with. `code` is its own: docs of NATS call it err_code. */
-export class EngineError extends Error {
-  readonly code: number
-
-  constructor({ err_code = 0, description = 'an error without words' }: { err_code?: number; description?: string }) {
-    super(`${description} (${err_code})`)
-    this.name = 'EngineError'
-    this.code = err_code
-  }
-}
-
-export const STREAM_NOT_FOUND = 10059
+// JetStream error codes (`err_code`), from server/errors.json in nats-server.
+export const NO_SUITABLE_PEERS = 10005
 export const STREAM_EXISTS = 10058
-export const NO_MESSAGE = 10037
-export const WRONG_LAST_SEQUENCE = 10071
-/** Of a key. */
-export const WRONG_LAST_SEQUENCE_CONSTANT = 10164
-/** The stream, the account or the server has no room: 10077 is `max_bytes`. */
-const NO_ROOM = new Set([10077, 10047, 10028, 10122])
-/** Settings that the engine does not take: of the replicas above all. */
-const REFUSED_SETTINGS = new Set([10052, 10074, 10005])
+export const STREAM_NOT_FOUND = 10059
+export const NOT_CLUSTERED = 10074
+export const STORE_FAILED = 10077
+export const MAX_BYTES_REQUIRED = 10113
+const WRONG_LAST_SEQUENCE = [10071, 10164]
+/** Account quota, server store, memory reservation, storage reservation, per-stream cap. */
+const LIMIT_EXCEEDED = [10002, 10023, 10028, 10047, 10122]
+/** Permanent despite a 5xx status: no account, JetStream disabled (two codes), invalid config, purge denied. */
+const PERMANENT = [10035, 10039, 10076, 10052, 10110, NOT_CLUSTERED]
+/** Transient despite a 4xx status: an atomic batch was interrupted, or too many are in progress. */
+const TRANSIENT = [10176, 10210]
 
-export function codeOf(error: unknown): number {
-  return error instanceof EngineError ? error.code : 0
+/** Searches the cause chain. Compares names, because the application may use another copy of the NATS client. */
+function findCause(error: unknown, ...names: string[]): Error | undefined {
+  for (let cause = error as Error | undefined; cause; cause = cause.cause as Error | undefined)
+    if (names.includes(cause.name)) return cause
+  return undefined
 }
 
-export function isNoRoom(error: unknown): boolean {
-  return NO_ROOM.has(codeOf(error))
+function apiError(error: unknown) {
+  const found = findCause(error, 'JetStreamApiError', 'StreamNotFoundError')
+  return found as (Error & { code: number; status: number }) | undefined
 }
 
-export function isRefusedSetting(error: unknown): boolean {
-  return REFUSED_SETTINGS.has(codeOf(error))
+/** The JetStream error code, or 0 if the error is not a server response. */
+export function serverCode(error: unknown): number {
+  return apiError(error)?.code ?? 0
 }
 
-/** Errors of the client are told by their names: the caller may have another copy of it. What has happened may lie deep in `cause`. */
-function isNamed(error: unknown, ...names: string[]): boolean {
-  for (let one = error as Error | undefined; one !== undefined && one !== null; one = one.cause as Error | undefined)
-    if (names.includes(one.name)) return true
-  return false
+export function isOutOfSpace(error: unknown): boolean {
+  if (error instanceof WalError) return error.code === 'WAL_NO_SPACE'
+  const code = serverCode(error)
+  // STORE_FAILED also covers I/O errors, and only its description tells them apart.
+  return code === STORE_FAILED ? /maximum (bytes|messages)/.test(reasonOf(error)) : LIMIT_EXCEEDED.includes(code)
 }
 
-/** Nobody listens where it was asked. The class is NoRespondersError, the name is not. */
-export function isUnheard(error: unknown): boolean {
-  return isNamed(error, 'NoResponders', 'NoRespondersError')
+export function isConflict(error: unknown): boolean {
+  return WRONG_LAST_SEQUENCE.includes(serverCode(error))
 }
 
-function isPermission(error: unknown): boolean {
-  return isNamed(error, 'PermissionViolationError')
+export function isNoResponders(error: unknown): boolean {
+  return findCause(error, 'NoResponders', 'NoRespondersError') !== undefined
 }
 
-/** Trying again will not help: the rights of the connection's user, or the connection is gone for good. */
-export function isFinal(error: unknown): boolean {
-  return isPermission(error) || isNamed(error, 'ClosedConnectionError', 'DrainingConnectionError')
+export function isPermissionDenied(error: unknown): boolean {
+  return findCause(error, 'PermissionViolationError') !== undefined
 }
 
-/** What the caller of a log hears of an error of the engine or of the connection. */
-export function engineFailure(name: string, doing: string, cause: unknown): WalError {
+/** Whether the request certainly had no effect, and repeating it would not help. */
+export function isRejection(error: unknown): boolean {
+  const response = apiError(error)
+  if (response === undefined) return isPermissionDenied(error) || findCause(error, 'InvalidArgumentError') !== undefined
+  if (TRANSIENT.includes(response.code)) return false
+  return response.status < 500 || PERMANENT.includes(response.code) || isOutOfSpace(response)
+}
+
+export function isRetryable(error: unknown): boolean {
+  if (error instanceof WalError || isRejection(error)) return false
+  return findCause(error, 'ClosedConnectionError', 'DrainingConnectionError') === undefined
+}
+
+export function describeCause(cause: unknown): string {
+  const response = apiError(cause)
+  if (response !== undefined) return `${response.message} (${response.code})`
+  // The client reports this as "jetstream is not enabled", which is only one of the possible reasons.
+  return isNoResponders(cause) ? 'No JetStream server responded' : reasonOf(cause)
+}
+
+export function toWalError(name: string, operation: string, cause: unknown): WalError {
   if (cause instanceof WalError) return cause
-  if (codeOf(cause) === STREAM_NOT_FOUND) return streamGone(name, cause)
-  const reason = reasonOf(cause)
-  const rights = isPermission(cause)
-    ? ' The user of the connection lacks the right; docs/guides/jetstream.md lists those that are needed.'
-    : ''
-  return new WalError('WAL_IO', `${reason} while ${doing} in ${name}.${rights}`, { cause })
+  if (serverCode(cause) === STREAM_NOT_FOUND) return streamNotFound(name, cause)
+  const problem = `${describeCause(cause)} while ${operation} ${name}.`
+  if (isOutOfSpace(cause)) return new WalError('WAL_NO_SPACE', `${problem} Free storage or raise the limit.`, { cause })
+  const hint = isPermissionDenied(cause) ? ' See docs/guides/jetstream.md for the required permissions.' : ''
+  return new WalError('WAL_IO', problem + hint, { cause })
 }
 
-export function streamGone(name: string, cause: unknown): WalError {
-  const message = `There is no stream for the log in ${name}: it was never made, or was deleted. Restore it from a copy with copyWal(), or begin a new log.`
+export function streamNotFound(name: string, cause?: unknown): WalError {
+  const message = `The stream of ${name} does not exist or was deleted. Check the name and domain, or restore the log with copyWal().`
   return new WalError('WAL_NOT_FOUND', message, { cause })
 }
 
-export function noRoom(name: string, heldEntries: number, cause: unknown): WalError {
-  const message = `There is no space for ${name}; ${heldEntries} entries wait in memory. Raise max_bytes of the stream, or truncateBefore(); then call resume().`
-  // As a disk says it, so that whoever looks for that finds it.
-  const space = Object.assign(new Error('ENOSPC: no space left in the stream', { cause }), { code: 'ENOSPC' })
-  return new WalError('WAL_NO_SPACE', message, { cause: space })
-}
-
-export function fencedOff(name: string, seq: number): WalError {
-  const message = `Another writer has taken over ${name}: message ${seq} of its stream is not ours. What this writer had not committed is not in the log. Open it again to take it over.`
+export function fencedError(name: string): WalError {
+  const message = `Another writer has taken over ${name}. Appends rejected with this error are not in the log. Reopen the log to take it back.`
   return new WalError('WAL_FAILED', message, { fenced: true })
 }
 
-export function outcomeUnknown(name: string, details: { index: number; timeoutMs: number; cause: unknown }): WalError {
-  const { index, timeoutMs, cause } = details
-  const reason = reasonOf(cause)
-  const message = `${name} gave no answer for ${timeoutMs} ms (${reason}). Whether entries from ${index} on are stored is unknown: open the log again and look at lastIndex.`
+export function outcomeUnknown(name: string, index: number, cause: unknown): WalError {
+  const message = `Cannot confirm a write to ${name}: ${describeCause(cause)}. Entries from index ${index} may or may not be stored. Reopen the log and check its last entries.`
   return new WalError('WAL_OUTCOME_UNKNOWN', message, { index, cause })
 }

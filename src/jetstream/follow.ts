@@ -6,49 +6,41 @@ import { Consumers } from '../consumers/consumers.js'
 import { WalError } from '../core/errors.js'
 import { type FollowEncoding, followRules, resolveFollowOptions } from '../core/options.js'
 import type { Encoding, FollowOptions, WalReader } from '../core/types.js'
-import { checkArgument, checkOptions } from '../core/validate.js'
+import { checkOptions } from '../core/validate.js'
 import { pauseOrAbort, systemClock } from '../util/clock.js'
-import { monotonic, sleep } from '../util/timers.js'
-import { StreamApi } from './api.js'
-import { endConsumers, JetStreamCheckpoints } from './checkpoints.js'
-import { checkServer, connectionRule } from './connection.js'
-import { codeOf, engineFailure, isFinal, STREAM_NOT_FOUND, streamGone } from './errors.js'
+import { closeConsumers, JetStreamCheckpoints } from './checkpoints.js'
+import type { Announcement } from './control.js'
+import { streamNotFound } from './errors.js'
 import { JetStreamFollowerLog } from './follower-log.js'
-import { readState, type StoredState } from './stored-state.js'
-import { type LogNames, namesOf } from './subjects.js'
-import { type Durability, supportOf } from './support.js'
-import { verifyStream } from './verify-stream.js'
-import { DEFAULT_READ_CACHE_BYTES, DEFAULT_REQUEST_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, sharedRules } from './waits.js'
+import { LogStream } from './log-stream.js'
+import { type JetStreamOptions, Session, sessionRules } from './session.js'
+import { streamName } from './settings.js'
+import { readState } from './stored-state.js'
+import { DEFAULT_READ_CACHE_BYTES } from './stream-reader.js'
+import { supportedMethods } from './support.js'
 
-/** Options of `followJetStreamWal`. */
+/** Options of `followJetStreamWal()`. */
 export interface FollowJetStreamOptions
-  extends Pick<FollowOptions, 'readCacheBytes' | 'waitForLog' | 'signal' | 'logger'> {
-  /** Milliseconds between looks at the stream where nothing is heard of the writer. Default 1,000. */
-  pollIntervalMs?: number
-  /** As in `openJetStreamWal`: with `'disk'` what is committed counts as durable. Default `'quorum'`. */
-  durability?: Durability
-  /** How long an answer to a read is waited for in all, in milliseconds. Default 60,000. */
-  timeoutMs?: number
-  /** How long one answer of a server is waited for, in milliseconds. Default 5,000. */
-  requestTimeoutMs?: number
+  extends JetStreamOptions,
+    Pick<FollowOptions, 'readCacheBytes' | 'waitForLog' | 'logger'> {
+  /**
+   * Milliseconds between polls, which detect changes whose notification was lost.
+   * @defaultValue 1000
+   */
+  pollIntervalMs?: number | undefined
 }
 
-const DEFAULT_POLL_MS = 1000
+type Options = FollowJetStreamOptions & { encoding?: FollowEncoding | undefined }
 
-const { fileSystem: _, ...shared } = followRules
-const followJetStreamRules = {
-  ...shared,
-  ...sharedRules,
-}
-
-type Given = FollowJetStreamOptions & { encoding?: FollowEncoding }
+const { fileSystem: _, ...commonRules } = followRules
 
 /**
- * Opens a log in a stream of NATS JetStream for reading, beside its writer, wherever that runs. It shows what a majority of the servers has,
- * within milliseconds, and follows truncation and take-overs. Consumers keep their positions in the cluster, as those of the writer do.
+ * Opens a JetStream log for reading, on any machine. The follower sees committed entries, truncations and takeovers.
+ * Its consumers share their checkpoints with those of the writer.
  *
- * Rejects with WAL_NOT_FOUND (`waitForLog` waits for it), WAL_MISMATCH (another encoding; `bytes()` reads any, `'stored'` takes the one of
- * the stored name), WAL_CORRUPT, WAL_UNSUPPORTED_VERSION, WAL_IO, WAL_INVALID_OPTION; misuse by type is a TypeError.
+ * @throws WAL_NOT_FOUND unless `waitForLog` is set.
+ * @throws WAL_MISMATCH if the log uses another encoding. `bytes()` reads any log, and `'stored'` any built-in encoding.
+ * @throws WAL_IO, WAL_CORRUPT, WAL_UNSUPPORTED_VERSION or WAL_INVALID_OPTION, like `openJetStreamWal()`.
  */
 export function followJetStreamWal<In, Out>(
   connection: NatsConnection,
@@ -68,61 +60,52 @@ export function followJetStreamWal(
 export async function followJetStreamWal(
   connection: NatsConnection,
   name: string,
-  given: Given = {},
+  options: Options = {},
 ): Promise<WalReader<unknown>> {
-  checkArgument('followJetStreamWal()', 'connection', connection, connectionRule)
-  checkArgument('followJetStreamWal()', 'name', name, {
-    must: 'be a string',
-    isType: value => typeof value === 'string',
-  })
-  checkOptions('followJetStreamWal()', given, followJetStreamRules)
-  checkServer(connection)
-  const names = namesOf(name)
-  const timeoutMs = given.requestTimeoutMs ?? DEFAULT_REQUEST_TIMEOUT_MS
-  const apiOf = (stream: string) => new StreamApi({ connection, stream, timeoutMs, clock: systemClock })
-  const state = await awaitState(apiOf(names.stream), names, given)
-  const encoding = encodingFor(names, state.control.encoding, given.encoding ?? (bytes() as Encoding<never, unknown>))
-  const checkpoints = new JetStreamCheckpoints(connection, names, {
-    api: apiOf(names.checkpointStream),
-    deadlineMs: given.timeoutMs ?? DEFAULT_TIMEOUT_MS,
-    replicas: state.replicas,
-  })
-  await checkpoints.open()
-  return compose({ connection, names, api: apiOf(names.stream), given, state, encoding, checkpoints })
+  checkOptions('followJetStreamWal()', options, { ...commonRules, ...sessionRules })
+  const session = await Session.create('followJetStreamWal()', connection, name, options)
+  try {
+    return await followInSession(session, options)
+  } catch (error) {
+    session.close()
+    throw error
+  }
 }
 
-interface Pieces {
-  connection: NatsConnection
-  names: LogNames
-  api: StreamApi
-  given: Given
-  state: StoredState
-  encoding: Encoding<never, unknown>
-  checkpoints: JetStreamCheckpoints
-}
-
-function compose({ given, checkpoints, ...pieces }: Pieces): WalReader<unknown> {
-  const { logger } = resolveFollowOptions(sharedOf(given), bytes() as Encoding<never, unknown>)
-  const wal = new WalReaderImpl<unknown>({
+async function followInSession(session: Session, options: Options): Promise<WalReader<unknown>> {
+  const { signal, pollIntervalMs = 1000, readCacheBytes: cacheBytes = DEFAULT_READ_CACHE_BYTES } = options
+  const { config, limit } = await waitForStream(session, options, pollIntervalMs)
+  const stream = new LogStream(session, config)
+  const checkpoints = new JetStreamCheckpoints(session, config)
+  await checkpoints.open(limit)
+  let log: JetStreamFollowerLog<unknown> | undefined
+  let latest: Announcement | undefined
+  const onAnnouncement = (announcement: Announcement) => {
+    latest = announcement
+    log?.onAnnouncement(announcement)
+  }
+  await session.retry('following', () => stream.onAnnouncement(onAnnouncement), limit)
+  const view = await session.retry('following', async () => readState(stream, await stream.info()), limit)
+  if (view === undefined) throw streamNotFound(session.name)
+  const encoding = selectEncoding(session.name, view.control.encoding, options.encoding ?? bytes())
+  const { logger } = resolveFollowOptions({ logger: options.logger, signal }, encoding)
+  return new WalReaderImpl<unknown>({
     recoveryReport: { clean: true, discardedBytes: 0, copiedEntries: 0, removedFiles: [], durationMs: 0 },
     createLog: events => {
-      const log: JetStreamFollowerLog<unknown> = new JetStreamFollowerLog<unknown>({
-        ...{
-          ...pieces,
-          readCacheBytes: given.readCacheBytes ?? DEFAULT_READ_CACHE_BYTES,
-          clock: systemClock,
-          sleep,
-          monotonic,
-          events,
-          logger,
-        },
-        supports: supportOf(given.durability ?? 'quorum'),
-        isDurable: given.durability === 'disk',
-        deadlineMs: given.timeoutMs ?? DEFAULT_TIMEOUT_MS,
-        pollIntervalMs: given.pollIntervalMs ?? DEFAULT_POLL_MS,
-        release: (): Promise<void> => endConsumers(consumers).finally(() => checkpoints.stop()),
+      log = new JetStreamFollowerLog({
+        stream,
+        view,
+        events,
+        encoding,
+        logger,
+        cacheBytes,
+        pollIntervalMs,
+        supports: supportedMethods(options.durability),
+        closeConsumers: (): Promise<void> => closeConsumers(consumers),
       })
-      const consumers: Consumers<unknown> = new Consumers<unknown>({
+      if (latest !== undefined) log.onAnnouncement(latest)
+      const { reader } = log
+      const consumers = new Consumers({
         log,
         history: log,
         clock: systemClock,
@@ -130,70 +113,26 @@ function compose({ given, checkpoints, ...pieces }: Pieces): WalReader<unknown> 
         storeIn: undefined,
         logger,
       })
-      void pieces.connection.closed().then(cause => log.connectionClosed(connectionClosed(pieces.names, cause)))
-      return { log, verify: asked => verifyStream(log, asked, monotonic), consumers }
+      return { log, consumers, verify: verifyOptions => reader.verify(verifyOptions) }
     },
-  })
-  return wal as unknown as WalReader<unknown>
+  }) as unknown as WalReader<unknown>
 }
 
-function sharedOf({ waitForLog, signal, readCacheBytes, logger }: Given): FollowOptions {
-  const given = Object.entries({ waitForLog, signal, readCacheBytes, logger }).filter(
-    ([, value]) => value !== undefined,
-  )
-  return Object.fromEntries(given)
-}
-
-function connectionClosed({ name }: LogNames, cause: unknown): WalError {
-  return new WalError(
-    'WAL_FAILED',
-    `The connection of the log in ${name} was closed. Follow it again with another one.`,
-    { cause },
-  )
-}
-
-/** Where the log stands, once there is one. */
-async function awaitState(api: StreamApi, names: LogNames, given: Given): Promise<StoredState & { replicas: number }> {
-  const { waitForLog = false, signal, pollIntervalMs = DEFAULT_POLL_MS, timeoutMs = DEFAULT_TIMEOUT_MS } = given
-  const until = monotonic() + timeoutMs
+/** With `waitForLog`, `timeoutMs` restarts whenever the server responds that there is no log yet. */
+async function waitForStream(session: Session, { waitForLog, signal }: Options, pollIntervalMs: number) {
   for (;;) {
-    signal?.throwIfAborted()
-    const found = await firstLook(api, names, monotonic() > until)
-    if (found !== undefined) return found
-    if (!waitForLog && found === undefined) throw streamGone(names.name, undefined)
+    const limit = session.startLimit(signal)
+    await session.retry('following', () => session.serverInfo(), limit)
+    const info = await session.retry('following', () => session.findStream(streamName(session.logName)), limit)
+    if (info !== undefined && info.state.last_seq > 0) return { config: info.config, limit }
+    if (!waitForLog) throw streamNotFound(session.name)
     await pauseOrAbort(systemClock, pollIntervalMs, signal)
   }
 }
 
-/** Undefined: there is no log yet. */
-async function firstLook(
-  api: StreamApi,
-  names: LogNames,
-  isOver: boolean,
-): Promise<(StoredState & { replicas: number }) | undefined> {
-  try {
-    const info = await api.info()
-    const state = await readState(api, names, info)
-    return state && { ...state, replicas: info.config.num_replicas ?? 1 }
-  } catch (error) {
-    if (codeOf(error) === STREAM_NOT_FOUND) return undefined
-    if (error instanceof WalError || isFinal(error) || isOver) throw engineFailure(names.name, 'following', error)
-    await sleep(200)
-    return firstLook(api, names, isOver)
-  }
-}
-
-/** What the log's entries are decoded with. Throws WAL_MISMATCH. */
-function encodingFor({ name }: LogNames, stored: string, asked: FollowEncoding): Encoding<never, unknown> {
-  if (asked !== 'stored') {
-    if (asked.name === stored || asked.name === bytes().name) return asked
-    const message = `The log in ${name} was written with encoding '${stored}', not '${asked.name}'. Follow it with that one, or with bytes().`
-    throw new WalError('WAL_MISMATCH', message)
-  }
-  const known = builtIn(stored)
-  if (known !== undefined) return known
-  throw new WalError(
-    'WAL_MISMATCH',
-    `The log in ${name} was written with encoding '${stored}', which is none of this package. Give that encoding, or bytes().`,
-  )
+function selectEncoding(name: string, stored: string, requested: FollowEncoding): Encoding<never, unknown> {
+  const encoding = requested === 'stored' ? builtIn(stored) : requested
+  if (encoding?.name === stored || encoding?.name === bytes().name) return encoding
+  const problem = encoding === undefined ? 'which is not built in' : `not '${encoding.name}'`
+  throw new WalError('WAL_MISMATCH', `${name} uses encoding '${stored}', ${problem}. Pass that encoding or bytes().`)
 }

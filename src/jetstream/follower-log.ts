@@ -1,247 +1,241 @@
-import type { NatsConnection, Subscription } from '@nats-io/nats-core'
-import type { LogEpoch, LogHistory, ReadableLog } from '../core/backend.js'
-import type { WalError } from '../core/errors.js'
-import { logClosed } from '../core/errors.js'
-import type { Encoding, WalStats } from '../core/types.js'
+import type { EventEmitter } from 'node:events'
+import type {
+  CursorOptions,
+  LogCursor,
+  LogEpoch,
+  LogHistory,
+  LogStatus,
+  LogSupport,
+  ReadableLog,
+} from '../core/backend.js'
+import { EndListeners } from '../core/end-listeners.js'
+import { logClosed, WalError } from '../core/errors.js'
+import type { Encoding, Entry, Logger, WalEvents } from '../core/types.js'
+import { EventPublisher } from '../log/event-publisher.js'
+import type { IndexedCursor } from '../log/reading/indexed-cursor.js'
 import { CommitStatistics } from '../log/writing/statistics.js'
-import type { Clock } from '../util/clock.js'
-import type { ControlState } from './control.js'
-import { codeOf, engineFailure, isFinal, STREAM_NOT_FOUND, streamGone } from './errors.js'
-import { parsePlace } from './place.js'
-import { JetStreamReading, type ReadingConfig } from './reading.js'
-import { readState, type StoredState } from './stored-state.js'
+import { systemClock } from '../util/clock.js'
+import { IndexWaiters } from '../util/waiters.js'
+import type { Announcement } from './control.js'
+import { isRetryable, STREAM_NOT_FOUND, serverCode, streamNotFound, toWalError } from './errors.js'
+import type { StreamView } from './frame-source.js'
+import type { LogStream } from './log-stream.js'
+import { NOT_FOUND_RETRIES } from './session.js'
+import { readState } from './stored-state.js'
+import { StreamReader } from './stream-reader.js'
 
-export interface FollowerLogConfig<T> extends Omit<ReadingConfig, 'control'> {
-  connection: NatsConnection
-  clock: Clock
-  state: StoredState
+export interface FollowerLogConfig<T> {
+  stream: LogStream
+  view: StreamView
+  events: EventEmitter<WalEvents>
+  supports: LogSupport
   encoding: Encoding<never, T>
-  readCacheBytes: number
-  deadlineMs: number
-  /** How often it looks by itself, where nothing is heard of the writer. */
+  logger: Logger | undefined
+  cacheBytes: number
   pollIntervalMs: number
-  release: () => Promise<void>
+  closeConsumers: () => Promise<void>
 }
 
-/** So often in a row a stream has to be missing. */
-const GONE_AFTER = 5
+const MAX_FORMER_WRITERS = 64
 
-/** A log in a stream of a cluster, as who does not write it sees it: told by the writer how far it is, and looking by itself now and then. */
-export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements ReadableLog<T>, LogHistory {
-  readonly waitsAhead = true
-  tip: number
+/** A read-only view of a JetStream log. Follows the writer's announcements, and polls in case one is lost. */
+export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
+  readonly name: string
+  readonly supports: LogSupport
+  readonly events: EventEmitter<WalEvents>
+  readonly encoding: Encoding<never, T>
+  readonly openCursors = new Set<IndexedCursor<T>>()
+  readonly reader: StreamReader<T>
+  readonly heldBytes = () => 0
+  status: LogStatus = 'open'
+  failure: WalError | undefined
   readonly #config: FollowerLogConfig<T>
-  readonly #subscription: Subscription
-  #changes: (() => void)[] = []
+  readonly #publisher: EventPublisher
+  readonly #commitWaiters = new IndexWaiters()
+  readonly #endListeners = new EndListeners(() => this.failure)
+  #view: StreamView
+  /** Identifies outdated responses. Sequences and revisions cannot, because a stream restore rewinds them. */
+  #formerWriters: string[] = []
+  #lastPoll: Promise<unknown> = Promise.resolve()
+  #queuedPoll: Promise<void> | undefined
   #cancelTimer: (() => void) | undefined
-  #isLooking = false
-  #again = false
-  /** Each waits for a look that begins after it has asked, and hears what went wrong in it. */
-  #askers: ((trouble: unknown) => void)[] = []
-  #gone = 0
-  /** When the stream was made, as far as is known. */
-  #created: string | undefined
+  #notFoundCount = 0
   #closing: Promise<void> | undefined
 
   constructor(config: FollowerLogConfig<T>) {
-    const { names, state, readCacheBytes, deadlineMs, connection } = config
-    super({ ...config, control: state.control }, config.encoding, { readCacheBytes, deadlineMs })
+    const { stream, cacheBytes } = config
     this.#config = config
-    this.committedIndex = state.next - 1
-    this.tip = state.tip
-    this.#subscription = connection.subscribe(names.tip, {
-      callback: (error, message) => {
-        if (error === null) this.#heard(message.data)
-      },
+    this.#view = config.view
+    this.name = stream.session.name
+    this.supports = config.supports
+    this.events = config.events
+    this.encoding = config.encoding
+    this.#publisher = new EventPublisher(config.events, this.name, config.logger)
+    const source = { stream, cacheBytes, view: () => this.#view, refresh: () => this.refresh() }
+    this.reader = new StreamReader<T>(this, this.#publisher, source)
+    stream.session.onConnectionClosed(cause => {
+      const message = `The NATS connection of ${this.name} was closed. Follow the log again with a new connection.`
+      this.#fail(new WalError('WAL_FAILED', message, { cause }))
     })
-    this.#lookLater()
+    this.#schedulePoll()
   }
 
-  get epochs(): readonly LogEpoch[] {
-    return this.control.epochs
+  get firstIndex(): number {
+    return this.#view.control.firstIndex
+  }
+
+  get committedIndex(): number {
+    return this.#view.end.nextIndex - 1
   }
 
   get lastIndex(): number {
     return this.committedIndex
   }
 
-  // ---- following
-
-  /** The writer has told how far it is: where nothing but entries came, that is all there is to know. */
-  #heard(data: Uint8Array): void {
-    if (this.status !== 'open') return
-    const place = parsePlace(data)
-    const isKnown = place?.log === this.logId && place.control === this.control.seq
-    const isPlain = isKnown && !this.#isLooking
-    if (!isPlain) this.#look()
-    else if (place.seq > this.tip) this.#moveTo(place.seq, place.next)
+  get durableIndex(): number {
+    return this.supports.sync ? this.committedIndex : this.firstIndex - 1
   }
 
-  async lookAgain(): Promise<void> {
-    await this.#news()
+  get logId(): string {
+    return this.reader.frames.view.control.logId
   }
 
-  /** Rejects with WAL_IO where nobody answers. */
-  refresh(): Promise<void> {
-    return this.frames.retrying('following', async () => {
-      const trouble = await this.#news()
-      if (trouble !== undefined) throw trouble
-    })
+  get epochs(): readonly LogEpoch[] {
+    return this.reader.frames.view.control.epochs
   }
 
-  #news(): Promise<unknown> {
-    return new Promise(resolve => {
-      this.#askers.push(resolve)
-      this.#look()
-    })
+  get settledIndex(): number {
+    return this.committedIndex
   }
 
-  #look(): void {
-    this.#again = true
-    if (!this.#isLooking) void this.#lookOn()
+  get isClosed(): boolean {
+    return this.status === 'closing' || this.status === 'closed'
   }
 
-  /** Once more where somebody has asked meanwhile. A busy writer may keep this up for long, so that each hears of its own look. */
-  async #lookOn(): Promise<void> {
-    this.#isLooking = true
-    while (this.#again && this.status === 'open') {
-      this.#again = false
-      const askers = this.#askers.splice(0)
-      const trouble = await this.#tryLook()
-      for (const answer of askers) answer(trouble)
-    }
-    this.#isLooking = false
-    for (const answer of this.#askers.splice(0)) answer(undefined)
-    this.#lookLater()
+  get(index: number): Promise<Entry<T>> {
+    return this.reader.get(index)
   }
 
-  /** Resolves with what went wrong. */
-  async #tryLook(): Promise<unknown> {
-    try {
-      await this.#lookOnce()
-      this.#gone = 0
-      return undefined
-    } catch (error) {
-      this.#lookFailed(error)
-      return error
-    }
+  getSync(index: number): Entry<T> {
+    return this.reader.getSync(index)
   }
 
-  async #lookOnce(): Promise<void> {
-    const { api, names } = this.#config
-    const info = await api.info()
-    this.frames.purgedBelow(info.state.first_seq)
-    if (info.created === this.#created && info.state.last_seq <= this.tip) return
-    const state = await readState(api, names, info)
-    if (state === undefined || this.status !== 'open') return
-    this.#created = info.created
-    this.#take(state)
+  cursor(options?: CursorOptions<T>): LogCursor<T> {
+    return this.reader.cursor(options)
   }
 
-  /** A server that does not answer is asked again later; what is there can be read meanwhile. */
-  #lookFailed(error: unknown): void {
-    const { name } = this
-    this.#gone = codeOf(error) === STREAM_NOT_FOUND ? this.#gone + 1 : 0
-    if (isFinal(error)) this.#fail(engineFailure(name, 'following', error))
-    else if (this.#gone >= GONE_AFTER) this.#fail(streamGone(name, error))
+  indexAtTime(timestamp: number, upTo: number): Promise<number> {
+    return this.reader.indexAtTime(timestamp, upTo)
   }
 
-  #lookLater(): void {
-    this.#cancelTimer?.()
-    if (this.status === 'open')
-      this.#cancelTimer = this.#config.clock.setTimer(() => this.#look(), this.#config.pollIntervalMs)
+  segmentInfos(): [] {
+    return []
   }
 
-  #take({ control, tip, next }: StoredState): void {
-    const before = this.control
-    if (control.logId === before.logId) {
-      this.control = control
-      if (control.seq !== before.seq) this.#changed(before, control)
-      if (tip > this.tip) this.#moveTo(tip, next)
-    } else this.#fail(streamGone(this.name, undefined))
+  onEnd(listener: (error: WalError | undefined) => void): () => void {
+    return this.#endListeners.add(listener)
   }
 
-  /** What the controls since have done: cut off the end, or all, or removed from the front. */
-  #changed(before: ControlState, control: ControlState): void {
-    const cuts = control.cuts.filter(cut => cut.seq > before.seq)
-    const wasReset = control.base > before.base
-    const next = wasReset ? control.firstIndex : Math.min(...cuts.map(cut => cut.next))
-    if (wasReset) this.firstIndex = control.firstIndex
-    if (next !== Number.POSITIVE_INFINITY) this.#takenBack(next - 1, wasReset)
-    if (control.firstIndex > this.firstIndex) this.#removedBefore(control.firstIndex)
-  }
-
-  #takenBack(lastIndex: number, wasReset: boolean): void {
-    this.frames.cut()
-    if (wasReset || lastIndex < this.committedIndex) this.committedIndex = lastIndex
-    for (const cursor of [...this.openCursors]) cursor.truncated(lastIndex, wasReset ? 0 : lastIndex)
-    const side = wasReset ? 'reset' : 'after'
-    this.publisher.publishEvent('truncate', { firstIndex: this.firstIndex, lastIndex, side })
-  }
-
-  #removedBefore(firstIndex: number): void {
-    this.firstIndex = firstIndex
-    this.committedIndex = Math.max(this.committedIndex, firstIndex - 1)
-    this.publisher.publishEvent('truncate', { firstIndex, lastIndex: this.committedIndex, side: 'before' })
-  }
-
-  #moveTo(tip: number, next: number): void {
-    const firstIndex = this.committedIndex + 1
-    this.tip = tip
-    this.committedIndex = next - 1
-    this.#wake()
-    if (next > firstIndex) this.publisher.publishEvent('commit', { firstIndex, lastIndex: next - 1, bytes: 0 })
-  }
-
-  #wake(): void {
-    for (const change of this.#changes.splice(0)) change()
-    this.wakeCursors()
-  }
-
-  #fail(error: WalError): void {
-    if (this.status !== 'open') return
-    this.failure = error
-    this.status = 'failed'
-    this.#end(error)
-    this.publisher.publishEvent('fail', { error })
-  }
-
-  /** The connection is gone for good. */
-  connectionClosed(error: WalError): void {
-    this.#fail(error)
-  }
-
-  #end(error: WalError | undefined): void {
-    this.#cancelTimer?.()
-    this.tellEnd(error)
-    this.#wake()
-  }
-
-  async committed(index: number): Promise<void> {
-    while (index > this.committedIndex) {
-      if (this.isClosed) throw logClosed(this.name)
-      if (this.failure !== undefined) throw this.failure
-      await new Promise<void>(resolve => this.#changes.push(resolve))
-    }
+  committed(index: number): Promise<void> {
+    if (!(index > this.committedIndex)) return Promise.resolve()
+    if (this.status === 'open') return this.#commitWaiters.wait(index)
+    return Promise.reject(this.isClosed ? logClosed(this.name) : this.failure)
   }
 
   durable(index: number): Promise<void> {
     return this.committed(index)
   }
 
-  readonly heldBytes = () => 0
+  stats() {
+    const writes = { ...new CommitStatistics().snapshot(), pendingBytes: 0, pendingEntries: 0, usedBytes: 0 }
+    return { ...writes, ...this.reader.stats() }
+  }
 
-  stats(): Omit<WalStats, 'openTransactions' | 'consumers'> {
-    return {
-      ...new CommitStatistics().snapshot(),
-      pendingBytes: 0,
-      pendingEntries: 0,
-      segments: 0,
-      usedBytes: 0,
-      cursors: this.openCursors.size,
-      io: 'buffered',
-      fallbackReads: this.healed,
+  onAnnouncement({ writerId, revision, lastSeq, nextIndex }: Announcement): void {
+    const { control } = this.#view
+    const isSameControl = writerId === control.writer.id && revision === control.revision
+    if (isSameControl) this.#apply({ control, lastSeq, end: { nextIndex } })
+    else void this.#poll()
+  }
+
+  async refresh(): Promise<void> {
+    await this.#config.stream.session.retry('following', () => this.#poll())
+    if (this.failure !== undefined) throw this.failure
+  }
+
+  /** Reads the leader's state in a poll that starts after this call. Polls do not overlap. The result may be ignored. */
+  #poll(): Promise<void> {
+    if (this.#queuedPoll !== undefined) return this.#queuedPoll
+    const { stream } = this.#config
+    const poll = this.#lastPoll.then(async () => {
+      this.#queuedPoll = undefined
+      if (this.status !== 'open') return
+      const state = await readState(stream, await stream.info())
+      this.#notFoundCount = 0
+      if (state !== undefined) this.#apply(state)
+    })
+    this.#queuedPoll = poll
+    this.#lastPoll = poll.catch(error => this.#onPollError(error)).then(() => this.#schedulePoll())
+    return poll
+  }
+
+  #onPollError(error: unknown): void {
+    this.#notFoundCount = serverCode(error) === STREAM_NOT_FOUND ? this.#notFoundCount + 1 : 0
+    const isPermanent = this.#notFoundCount > 0 ? this.#notFoundCount > NOT_FOUND_RETRIES : !isRetryable(error)
+    if (isPermanent) this.#fail(toWalError(this.name, 'following', error))
+  }
+
+  #schedulePoll(): void {
+    this.#cancelTimer?.()
+    if (this.status !== 'open') return
+    this.#cancelTimer = systemClock.setTimer(() => void this.#poll(), this.#config.pollIntervalMs)
+  }
+
+  #isNewer({ control, lastSeq }: StreamView): boolean {
+    const known = this.#view.control
+    if (control.writer.id !== known.writer.id) return !this.#formerWriters.includes(control.writer.id)
+    return control.revision === known.revision ? lastSeq > this.#view.lastSeq : control.revision > known.revision
+  }
+
+  #apply(view: StreamView): void {
+    if (this.status !== 'open' || !this.#isNewer(view)) return
+    const previous = this.#view.control
+    const { control } = view
+    if (control.logId !== previous.logId) return void this.#fail(streamNotFound(this.name))
+    if (control.writer.id !== previous.writer.id)
+      this.#formerWriters = [...this.#formerWriters.slice(1 - MAX_FORMER_WRITERS), previous.writer.id]
+    let knownIndex = this.committedIndex
+    this.#view = view
+    const { firstIndex, lastIndex } = this
+    const isReset = control.resetCount > previous.resetCount
+    const commonIndex = control === previous ? Infinity : lastCommonIndex(previous.epochs, control.epochs)
+    if (isReset || Math.min(commonIndex, lastIndex) < knownIndex) {
+      knownIndex = Math.min(commonIndex, lastIndex)
+      this.reader.invalidate()
+      this.reader.truncateCursors(knownIndex, isReset ? 0 : knownIndex)
+      this.#publisher.publishEvent('truncate', { firstIndex, lastIndex: knownIndex, side: isReset ? 'reset' : 'after' })
     }
+    if (firstIndex > (isReset ? knownIndex + 1 : previous.firstIndex))
+      this.#publisher.publishEvent('truncate', { firstIndex, lastIndex, side: 'before' })
+    this.#commitWaiters.resolveUpTo(lastIndex)
+    this.reader.wakeCursors()
+    const firstNew = Math.max(firstIndex, knownIndex + 1)
+    if (firstNew <= lastIndex) this.#publisher.publishEvent('commit', { firstIndex: firstNew, lastIndex, bytes: 0 })
+  }
+
+  #fail(error: WalError): void {
+    if (this.status !== 'open') return
+    this.failure = error
+    this.#stop('failed', error)
+    this.#publisher.publishEvent('fail', { error })
+  }
+
+  #stop(status: LogStatus, reason: WalError): void {
+    this.status = status
+    this.#cancelTimer?.()
+    this.#commitWaiters.rejectAll(reason)
+    this.#endListeners.tell()
+    this.reader.wakeCursors()
   }
 
   close(): Promise<void> {
@@ -250,16 +244,23 @@ export class JetStreamFollowerLog<T> extends JetStreamReading<T> implements Read
   }
 
   async #close(): Promise<void> {
-    const hadFailed = this.status === 'failed'
-    this.status = 'closing'
-    this.#subscription.unsubscribe()
-    if (!hadFailed) this.#end(undefined)
+    this.#stop('closing', logClosed(this.name))
     try {
-      await this.#config.release()
+      await this.#config.closeConsumers()
     } finally {
       this.status = 'closed'
-      this.#wake()
-      this.publisher.publishEvent('close')
+      this.#config.stream.session.close()
+      this.reader.wakeCursors()
+      this.#publisher.publishEvent('close')
     }
   }
+}
+
+/** The last index up to which two histories are known to agree. They diverge after a tail truncation or a restore. */
+function lastCommonIndex(known: readonly LogEpoch[], current: readonly LogEpoch[]): number {
+  const currentIds = current.map(({ id }) => id)
+  const shared = known.findLastIndex(({ id }) => currentIds.includes(id))
+  if (shared < 0) return current[0]!.startIndex - 1
+  const successors = [known[shared + 1], current[currentIds.indexOf(known[shared]!.id) + 1]]
+  return Math.min(...successors.map(epoch => epoch?.startIndex ?? Infinity)) - 1
 }

@@ -1,32 +1,26 @@
 import type { Frame } from './frame.js'
 
-/** A place in the stream that is known: entries from `firstIndex` to `lastIndex` lie in the message `seq`. */
-export interface Landmark {
-  seq: number
-  firstIndex: number
-  lastIndex: number
-}
+type FrameLocation = Pick<Frame, 'seq' | 'firstIndex' | 'lastIndex'>
 
-const MOST_LANDMARKS = 4096
+const MAX_EVICTED_LOCATIONS = 4096
 
-/** Frames that were read or written last, by index, and where those lie that are no longer kept. Only of what belongs to the log. */
+/** An LRU cache of live frames. Keeps the locations of some evicted frames as a sparse index. */
 export class FrameCache {
   readonly #maxBytes: number
-  /** By sequence; the one used last comes last. */
+  /** By sequence, least recently used first. */
   readonly #frames = new Map<number, Frame>()
   #bytes = 0
-  /** By sequence, and so by index too. */
-  #landmarks: Landmark[] = []
+  /** Sorted by index. */
+  #locations: FrameLocation[] = []
 
   constructor(maxBytes: number) {
     this.#maxBytes = maxBytes
   }
 
-  /** `part`: what of its entries belongs to the log. */
-  keep(frame: Frame, { from, to }: { from: number; to: number }): void {
+  add(frame: Frame): void {
     if (!this.#frames.delete(frame.seq)) this.#bytes += frame.length
     this.#frames.set(frame.seq, frame)
-    this.#note({ seq: frame.seq, firstIndex: from, lastIndex: to })
+    this.#addLocation(frame)
     for (const [seq, oldest] of this.#frames) {
       if (this.#bytes <= this.#maxBytes || this.#frames.size === 1) break
       this.#frames.delete(seq)
@@ -34,46 +28,42 @@ export class FrameCache {
     }
   }
 
-  /** The frame that holds an index, if it is here. */
-  holding(index: number): Frame | undefined {
-    const mark = this.#landmarks[this.#placeOf(index)]
-    if (mark === undefined || index > mark.lastIndex) return undefined
-    const frame = this.#frames.get(mark.seq)
-    if (frame === undefined) return undefined
-    this.#frames.delete(mark.seq)
-    this.#frames.set(mark.seq, frame)
-    return frame.upTo(mark.lastIndex)
+  get(index: number): Frame | undefined {
+    const location = this.#locations[this.#findSlot(index)]
+    const frame = location && this.#frames.get(location.seq)
+    if (frame === undefined || index > frame.lastIndex) return undefined
+    this.#frames.delete(frame.seq)
+    this.#frames.set(frame.seq, frame)
+    return frame
   }
 
-  /** The known place that holds an index or is the nearest in front of it, and the nearest behind it. */
-  around(index: number): { before: Landmark | undefined; behind: Landmark | undefined } {
-    const place = this.#placeOf(index)
-    return { before: this.#landmarks[place], behind: this.#landmarks[place + 1] }
+  /** The last known frame that starts at or before `index`, and the first that starts after it. */
+  neighbors(index: number): { before: FrameLocation | undefined; after: FrameLocation | undefined } {
+    const slot = this.#findSlot(index)
+    return { before: this.#locations[slot], after: this.#locations[slot + 1] }
   }
 
-  /** The log was cut or reset: what is known may not be so any more. */
   clear(): void {
     this.#frames.clear()
-    this.#landmarks = []
+    this.#locations = []
     this.#bytes = 0
   }
 
-  #note(mark: Landmark): void {
-    const place = this.#placeOf(mark.firstIndex)
-    if (this.#landmarks[place]?.seq === mark.seq) return
-    if (place === this.#landmarks.length - 1) this.#landmarks.push(mark)
-    else this.#landmarks.splice(place + 1, 0, mark)
-    if (this.#landmarks.length > MOST_LANDMARKS)
-      this.#landmarks = this.#landmarks.filter((one, at) => at % 2 === 0 || this.#frames.has(one.seq))
+  #addLocation({ seq, firstIndex, lastIndex }: Frame): void {
+    const slot = this.#findSlot(firstIndex)
+    if (this.#locations[slot]?.seq === seq) return
+    this.#locations.splice(slot + 1, 0, { seq, firstIndex, lastIndex })
+    if (this.#locations.length > this.#frames.size + MAX_EVICTED_LOCATIONS)
+      this.#locations = this.#locations.filter((location, i) => i % 2 === 0 || this.#frames.has(location.seq))
   }
 
-  /** Place of the last landmark that does not begin behind an index; -1: there is none. */
-  #placeOf(index: number): number {
+  /** The slot of the last location that starts at or before `index`, or -1. */
+  #findSlot(index: number): number {
     let low = 0
-    let high = this.#landmarks.length
+    let high = this.#locations.length
     while (low < high) {
       const middle = (low + high) >>> 1
-      if (this.#landmarks[middle]!.firstIndex <= index) low = middle + 1
+      if (this.#locations[middle]!.firstIndex <= index) low = middle + 1
       else high = middle
     }
     return low - 1

@@ -1,112 +1,153 @@
-import { randomBytes } from 'node:crypto'
-import type { BackupOptions, LogBackend, RetentionHold } from '../core/backend.js'
+import type { EventEmitter } from 'node:events'
+import type {
+  BackupOptions,
+  CursorOptions,
+  LogBackend,
+  LogCursor,
+  LogEpoch,
+  LogHistory,
+  LogSupport,
+  RetentionHold,
+} from '../core/backend.js'
 import { unsupported } from '../core/capabilities.js'
-import type { BackupReport, WalStats } from '../core/types.js'
-import { assertCanTruncate, truncatedAfter } from '../log/reading/errors.js'
-import { type ControlState, epochsFrom, withCut, withEpoch } from './control.js'
-import type { JetStreamRetention } from './retention.js'
-import { type JetStreamLogConfig, JetStreamWriting } from './writing.js'
+import { EndListeners } from '../core/end-listeners.js'
+import { WalError } from '../core/errors.js'
+import type { ResolvedOptions } from '../core/options.js'
+import type { BackupReport, Encoding, Entry, WalEvents } from '../core/types.js'
+import { EventPublisher } from '../log/event-publisher.js'
+import type { IndexedCursor } from '../log/reading/indexed-cursor.js'
+import { WritableLog } from '../log/writing/writable-log.js'
+import type { Clock } from '../util/clock.js'
+import type { JetStreamCheckpoints } from './checkpoints.js'
+import type { Claim } from './claim.js'
+import type { Announcement } from './control.js'
+import { JetStreamWriter } from './jetstream-writer.js'
+import { JetStreamRetention, type JetStreamRetentionOptions } from './retention.js'
+import { StreamReader } from './stream-reader.js'
 
-/** A log whose entries lie in a stream of a cluster, open for writing. */
-export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements LogBackend<T, In> {
-  constructor(config: JetStreamLogConfig<T, In>, retention?: (log: JetStreamLog<T, In>) => JetStreamRetention) {
-    super(config)
-    this.retention = retention?.(this)
-  }
+export interface JetStreamLogConfig<T, In> extends Claim {
+  clock: Clock
+  events: EventEmitter<WalEvents>
+  supports: LogSupport
+  options: ResolvedOptions<In, T>
+  frameBytes: number
+  retention: JetStreamRetentionOptions | undefined
+  checkpoints: JetStreamCheckpoints
+  closeConsumers: () => Promise<void>
+  backup: (directory: string, options?: BackupOptions) => Promise<BackupReport>
+}
 
-  async truncateAfter(index: number): Promise<void> {
-    this.assertAccepting()
-    this.#assertCutAfter(index)
-    if (index === this.lastIndex) return this.committed(index)
-    let term = index < this.firstIndex ? 0 : this.composer.termOf(index)
-    if (term === undefined) {
-      term = (await this.frames.holding(index)).termOf(index)
-      this.assertAccepting()
-      this.#assertCutAfter(index)
-    }
-    await this.#takeBack(index, 'after', term)
-  }
+/** The JetStream backend. Connects the writer to readers and retention. */
+export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T, In>, LogHistory {
+  readonly name: string
+  readonly supports: LogSupport
+  readonly events: EventEmitter<WalEvents>
+  readonly encoding: Encoding<never, T>
+  readonly openCursors = new Set<IndexedCursor<T>>()
+  readonly reader: StreamReader<T>
+  readonly writer: JetStreamWriter<In>
+  readonly #config: JetStreamLogConfig<T, In>
+  readonly #publisher: EventPublisher
+  readonly #retention: JetStreamRetention | undefined
+  readonly #endListeners = new EndListeners(() => this.failure)
+  #closing: Promise<void> | undefined
 
-  #assertCutAfter(index: number): void {
-    const { firstIndex, lastIndex } = this
-    assertCanTruncate('truncateAfter', index, this, index <= lastIndex && index >= firstIndex - 1)
-  }
-
-  async reset(nextIndex: number): Promise<void> {
-    this.assertAccepting()
-    assertCanTruncate('reset', nextIndex, this, nextIndex >= 1)
-    await this.#purge(await this.#takeBack(nextIndex - 1, 'reset', 0))
-  }
-
-  #takeBack(lastIndex: number, side: 'after' | 'reset', term: number): Promise<number> {
-    const kept = side === 'reset' ? 0 : lastIndex
-    const upTo = this.lastIndex
-    const before = this.epochs
-    this.#cutDrafts(kept)
-    this.lastIndex = lastIndex
-    this.committedIndex = side === 'reset' ? lastIndex : Math.min(this.committedIndex, lastIndex)
-    if (side === 'reset') this.firstIndex = lastIndex + 1
-    this.epochs = withEpoch(before, lastIndex + 1, randomBytes(8).toString('hex'))
-    this.composer.restart(lastIndex, term, this.epochs.at(-1)!)
-    const { firstIndex, epochs } = this
-    const stored = this.operate((state, seq) =>
-      cutState({ ...state, lastTerm: term, epochs }, { side, seq, firstIndex, next: lastIndex + 1 }),
-    )
-    this.backlog.commits.rejectAbove(kept, index => truncatedAfter(index, lastIndex), upTo)
-    for (const cursor of [...this.openCursors]) cursor.truncated(lastIndex, kept)
-    for (const listener of [...this.takeBackListeners]) listener(kept)
-    this.settleWaiters()
-    return stored.then(seq => {
-      this.frames.cut()
-      for (const cursor of this.openCursors) cursor.invalidate()
-      this.publisher.publishEvent('truncate', { firstIndex, lastIndex, side })
-      return seq
+  constructor(config: JetStreamLogConfig<T, In>) {
+    super()
+    const { store, clock, options, frameBytes, retention, checkpoints } = config
+    const { stream } = store
+    const { name } = stream.session
+    const { logger } = options
+    const publisher = new EventPublisher(config.events, name, logger)
+    this.#config = config
+    this.#publisher = publisher
+    this.name = name
+    this.supports = config.supports
+    this.events = config.events
+    this.encoding = options.encoding
+    this.reader = new StreamReader<T>(this, publisher, {
+      stream,
+      cacheBytes: options.readCacheBytes,
+      view: () => store.state,
+      refresh: () => this.writer.assertOwnership(),
     })
-  }
-
-  /** Of what waits or is under way nothing above an index counts any more. */
-  #cutDrafts(kept: number): void {
-    for (const draft of [...this.sent, ...this.composer.waiting]) {
-      const above = draft.bytesAbove(Math.max(kept, this.committedIndex)) - draft.bytesAbove(draft.keptTo)
-      this.backlog.remove(Math.max(0, above))
-      draft.keptTo = Math.min(draft.keptTo, kept)
-    }
-  }
-
-  async truncateBefore(index: number): Promise<void> {
-    if (this.status !== 'paused') this.assertAccepting()
-    assertCanTruncate('truncateBefore', index, this, index <= this.lastIndex + 1)
-    if (index <= this.firstIndex) return
-    if (index - 1 > this.committedIndex) await this.committed(index - 1)
-    const lowest = await this.#lowestNeeded(index)
-    const seq = await this.#moveStart(index)
-    await this.#purge(lowest ?? seq)
-    if (this.status === 'paused') void this.fullStream.tryHeld()
-  }
-
-  /** The message that holds an index; undefined: none does yet. */
-  async #lowestNeeded(index: number): Promise<number | undefined> {
-    return index <= this.committedIndex ? (await this.frames.holding(index)).seq : undefined
-  }
-
-  async #moveStart(index: number): Promise<number> {
-    const change = (state: ControlState) => ({
-      ...state,
-      firstIndex: Math.max(state.firstIndex, index),
-      epochs: epochsFrom(state.epochs, index),
+    const { frames } = this.reader
+    this.writer = new JetStreamWriter({
+      name,
+      clock,
+      publisher,
+      options,
+      store,
+      frames,
+      frameBytes,
+      onChange: () => this.#onChange(),
+      onTailTruncating: (lastIndex, keptIndex) => this.reader.truncateCursors(lastIndex, keptIndex),
+      onTailTruncated: () => this.reader.invalidate(),
+      beforeClose: () => {
+        this.#onChange()
+        return config.closeConsumers()
+      },
     })
-    const stored = this.operate(change, true)
-    if (this.status === 'paused') void this.fullStream.makeRoom()
-    const seq = await stored
-    this.firstIndex = Math.max(this.firstIndex, index)
-    this.wakeCursors()
-    this.publisher.publishEvent('truncate', { firstIndex: index, lastIndex: this.lastIndex, side: 'before' })
-    return seq
+    const remove = (index: number, epochId: string) => this.writer.removeExpired(index, epochId)
+    this.#retention =
+      retention && new JetStreamRetention(retention, { store, frames, checkpoints, clock, logger, publisher, remove })
+    stream.session.onConnectionClosed(cause => {
+      const message = `The NATS connection of ${name} was closed. The most recent entries may or may not be stored. Reopen the log with a new connection.`
+      if (!this.isClosed) this.writer.fail(new WalError('WAL_FAILED', message, { cause }))
+    })
+    store.announce()
   }
 
-  async #purge(seq: number): Promise<void> {
-    await this.frames.retrying('removing', () => this.config.api.purge({ seq }))
-    this.frames.purgedBelow(seq)
+  override get durableIndex(): number {
+    return this.supports.sync ? this.committedIndex : Math.min(this.firstIndex - 1, this.committedIndex)
+  }
+
+  get logId(): string {
+    return this.reader.frames.view.control.logId
+  }
+
+  get epochs(): readonly LogEpoch[] {
+    return this.reader.frames.view.control.epochs
+  }
+
+  get settledIndex(): number {
+    return this.committedIndex
+  }
+
+  get isClosed(): boolean {
+    return this.status === 'closing' || this.status === 'closed'
+  }
+
+  get(index: number): Promise<Entry<T>> {
+    return this.reader.get(index)
+  }
+
+  getSync(index: number): Entry<T> {
+    return this.reader.getSync(index)
+  }
+
+  cursor(options?: CursorOptions<T>): LogCursor<T> {
+    return this.reader.cursor(options)
+  }
+
+  indexAtTime(timestamp: number, upTo: number): Promise<number> {
+    return this.reader.indexAtTime(timestamp, upTo)
+  }
+
+  segmentInfos(): [] {
+    return []
+  }
+
+  onEnd(listener: (error: WalError | undefined) => void): () => void {
+    return this.#endListeners.add(listener)
+  }
+
+  settled(): Promise<void> {
+    return this.writer.flush()
+  }
+
+  appendSync(): never {
+    throw unsupported(this, 'appendSync')
   }
 
   rotate(): never {
@@ -114,31 +155,38 @@ export class JetStreamLog<T, In = T> extends JetStreamWriting<T, In> implements 
   }
 
   backup(directory: string, options?: BackupOptions): Promise<BackupReport> {
-    return this.config.backup(directory, options)
+    return this.#config.backup(directory, options)
   }
 
-  readonly holdRetention = (hold: RetentionHold): (() => void) => this.retention?.hold(hold) ?? (() => {})
-  readonly heldBytes = (name: string, heldFrom: number) => this.retention?.heldBytes(name, heldFrom) ?? 0
+  readonly holdRetention = (hold: RetentionHold): (() => void) => this.#retention?.hold(hold) ?? (() => {})
+  readonly heldBytes = (name: string, heldFrom: number) => this.#retention?.heldBytes(name, heldFrom) ?? 0
 
-  stats(): Omit<WalStats, 'openTransactions' | 'consumers'> {
-    return {
-      ...this.statistics.snapshot(),
-      pendingBytes: this.backlog.bytes,
-      pendingEntries: this.lastIndex - this.committedIndex,
-      segments: 0,
-      usedBytes: this.retention?.usedBytes ?? 0,
-      cursors: this.openCursors.size,
-      io: 'buffered',
-      fallbackReads: this.healed,
+  stats() {
+    return { ...this.writer.commitStats(), ...this.reader.stats(), usedBytes: this.#config.store.usedBytes }
+  }
+
+  /** Lets an idle writer notice a takeover. A busy one notices when its next write is rejected. */
+  onAnnouncement({ writerId }: Announcement): void {
+    const isForeign = writerId !== this.#config.store.state.control.writer.id
+    if (isForeign && this.failure === undefined) this.writer.assertOwnership().catch(() => undefined)
+  }
+
+  #onChange(): void {
+    if (this.failure !== undefined) this.#config.presence.unsubscribe()
+    if (this.failure !== undefined || this.isClosed) {
+      this.#retention?.stop()
+      this.#endListeners.tell()
     }
+    this.#retention?.checkSize()
+    this.reader.wakeCursors()
   }
-}
 
-/** What the log is once its end was cut, or all of it. */
-function cutState(
-  state: ControlState,
-  { side, seq, firstIndex, next }: { side: 'after' | 'reset'; seq: number; firstIndex: number; next: number },
-): ControlState {
-  if (side === 'reset') return { ...state, firstIndex, next, base: seq, cuts: [] }
-  return { ...state, next, cuts: withCut(state.cuts, { seq, next }) }
+  close(): Promise<void> {
+    this.#retention?.stop()
+    this.#closing ??= this.writer.close().finally(() => {
+      this.#config.store.stream.session.close()
+      this.#publisher.publishEvent('close')
+    })
+    return this.#closing
+  }
 }

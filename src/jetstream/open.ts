@@ -1,110 +1,31 @@
-import type { EventEmitter } from 'node:events'
 import process from 'node:process'
-import type { NatsConnection, Subscription } from '@nats-io/nats-core'
+import type { StreamInfo } from '@nats-io/jetstream'
+import type { NatsConnection } from '@nats-io/nats-core'
 import { WalImpl } from '../api/wal.js'
 import { bytes } from '../codec/encodings/encoding.js'
 import { Consumers } from '../consumers/consumers.js'
-import type { BackupOptions } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import { type ResolvedOptions, resolveOptions, walRules } from '../core/options.js'
-import type { BackupReport, Encoding, Wal, WalEvents, WalOptions } from '../core/types.js'
-import { checkArgument, checkOptions, integerOf, invalidOption, optionsOf, rules } from '../core/validate.js'
+import type { Encoding, Wal, WalOptions } from '../core/types.js'
+import { checkOptions, integerOf, invalidOption, optionsOf, rules } from '../core/validate.js'
 import { hostName } from '../file-system/node/this-machine.js'
+import { abortable } from '../util/abort.js'
 import { type Clock, systemClock } from '../util/clock.js'
-import { monotonic, sleep } from '../util/timers.js'
-import { StreamApi, type StreamInfo } from './api.js'
-import { backupOf } from './backup.js'
-import { endConsumers, JetStreamCheckpoints } from './checkpoints.js'
-import { type Claim, claim } from './claim.js'
-import { checkServer, checkSyncAlways, connectionRule, defaultReplicas, messageBytesOf } from './connection.js'
-import type { ControlState } from './control.js'
-import {
-  codeOf,
-  engineFailure,
-  isFinal,
-  isRefusedSetting,
-  STREAM_EXISTS,
-  STREAM_NOT_FOUND,
-  streamGone,
-} from './errors.js'
+import { backupToDirectory } from './backup.js'
+import { closeConsumers, JetStreamCheckpoints } from './checkpoints.js'
+import { claimLog } from './claim.js'
+import { randomId } from './control.js'
+import { describeCause, NO_SUITABLE_PEERS, NOT_CLUSTERED, STREAM_EXISTS, serverCode, streamNotFound } from './errors.js'
 import { JetStreamLog } from './jetstream-log.js'
-import { parsePlace, type ToldPlace } from './place.js'
-import { JetStreamRetention } from './retention.js'
-import { takeRoomBack } from './room.js'
-import { checkSettings, streamConfig } from './settings.js'
-import { type LogNames, namesOf } from './subjects.js'
-import { type Durability, supportOf } from './support.js'
-import { verifyStream } from './verify-stream.js'
-import { DEFAULT_READ_CACHE_BYTES, DEFAULT_REQUEST_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, sharedRules } from './waits.js'
-import type { JetStreamLogConfig } from './writing.js'
+import { LogStream } from './log-stream.js'
+import type { JetStreamRetentionOptions } from './retention.js'
+import { type JetStreamOptions, Session, sessionRules } from './session.js'
+import { createSubjects, newStreamConfig, streamName, validateLogStream } from './settings.js'
+import { DEFAULT_READ_CACHE_BYTES } from './stream-reader.js'
+import { supportedMethods } from './support.js'
 
-/** Options of `openJetStreamWal`. What a log in a directory takes beside these has no meaning on a cluster and is refused by name. */
-export interface JetStreamWalOptions
-  extends Pick<
-    WalOptions,
-    | 'highWaterMark'
-    | 'maxEntryBytes'
-    | 'maxBatchBytes'
-    | 'startIndex'
-    | 'transaction'
-    | 'createIfMissing'
-    | 'resumeRetryMs'
-    | 'readCacheBytes'
-    | 'logger'
-  > {
-  /** Servers that have a copy each: 1, 3 or 5. Only for a log that is being made. Default: 3 in a cluster, 1 on a server that is alone. */
-  replicas?: 1 | 3 | 5
-  /** `max_bytes` of the stream; above it appends are WAL_NO_SPACE. Only for a log that is being made. Default: no limit. */
-  maxBytes?: number
-  /**
-   * What an acknowledgement means. `'quorum'`, the default: a majority of the servers has it, in the memory of their systems at least; `durableIndex`
-   * stays behind, `sync()` and `waitForDurable()` are WAL_UNSUPPORTED, and checkpoints, `'finish'` and `close()` go by `committedIndex`. `'disk'`:
-   * it is on stable storage, your word that all servers have `sync_interval: always`.
-   */
-  durability?: Durability
-  /** Address of a server's monitoring, `http://host:8222`: with `durability: 'disk'` it is asked whether the server syncs. */
-  monitorUrl?: string | readonly string[]
-  /** False: WAL_LOCKED while the log has a writer that is alive. Default true: this one takes over, and the other fails with `fenced`. */
-  takeOver?: boolean
-  /** Which entries are removed, oldest first. Default: none. Looked at every five seconds. */
-  retention?: {
-    /** Bytes of the stream to keep. */
-    maxBytes?: number
-    /** Milliseconds since an entry was stored, by the servers' clocks. */
-    maxAgeMs?: number
-    /** As in a directory: whether removal waits for consumers with a stored position, wherever they run, or for which. Default true. */
-    holdForConsumers?: boolean | readonly string[]
-    /** Bytes held back for consumers, at most, as far as that can be estimated. Default 8 GiB. */
-    maxHeldBytes?: number
-  }
-  /** Messages on their way at a time. Default 8. */
-  maxInFlight?: number
-  /** A message is complete when the next entry would make it longer than this; a batch may. Default 256 KiB. */
-  frameMaxBytes?: number
-  /** How long the outcome of a write may stay unknown, or a read unanswered, before it fails, in milliseconds. Default 60,000. */
-  timeoutMs?: number
-  /** How long one answer of a server is waited for, in milliseconds. Default 5,000. */
-  requestTimeoutMs?: number
-}
-
-const DEFAULT_FRAME_BYTES = 256 << 10
-const DEFAULT_MAX_IN_FLIGHT = 8
-/** Head of a frame and of its entry. */
-const ENTRY_FRAME_BYTES = 128
-const MAX_HELD_BYTES = 8 * 1024 ** 3
-
-const urlRule = {
-  must: 'be an address or an array of them',
-  isType: (value: unknown) => typeof value === 'string' || Array.isArray(value),
-}
-const replicasRule = {
-  must: 'be 1, 3 or 5',
-  isType: (value: unknown) => typeof value === 'number',
-  holds: (value: unknown) => [1, 3, 5].includes(Number(value)),
-}
-/** Options that mean on a cluster what they mean in a directory. */
-const OF_ANY_LOG = [
-  'encoding',
+/** Options that mean the same as in `openWal()`. */
+const COMMON_OPTIONS = [
   'highWaterMark',
   'maxEntryBytes',
   'maxBatchBytes',
@@ -116,13 +37,52 @@ const OF_ANY_LOG = [
   'logger',
 ] as const
 
-type OfAnyLog = Pick<typeof walRules, (typeof OF_ANY_LOG)[number]>
+/** Options of `openJetStreamWal()`. The file-specific options of `openWal()` are rejected. */
+export interface JetStreamWalOptions extends JetStreamOptions, Pick<WalOptions, (typeof COMMON_OPTIONS)[number]> {
+  /** The replica count of a new stream. Defaults to 3 in a cluster and 1 on a single server. */
+  replicas?: 1 | 3 | 5 | undefined
+  /** `max_bytes` of a new stream. At this size the log pauses with WAL_NO_SPACE. Unlimited by default. */
+  maxBytes?: number | undefined
+  /** Monitoring URLs such as `http://host:8222`. With `durability: 'disk'`, opening verifies that these servers fsync. */
+  monitorUrl?: string | readonly string[] | undefined
+  /**
+   * Whether to fence a connected writer. If false, opening fails with WAL_LOCKED instead.
+   * @defaultValue true
+   */
+  takeOver?: boolean | undefined
+  /** Removes the oldest entries automatically. By default nothing is removed. */
+  retention?: JetStreamRetentionOptions | undefined
+  /**
+   * The number of commits that can await acknowledgment at once, from 1 to 256.
+   * @defaultValue 8
+   */
+  maxInFlight?: number | undefined
+  /**
+   * The target size of a message, in bytes. A single entry or batch can exceed it.
+   * @defaultValue 262144 (256 KiB)
+   */
+  frameMaxBytes?: number | undefined
+}
 
-const jetStreamRules = {
-  ...(Object.fromEntries(OF_ANY_LOG.map(name => [name, walRules[name]])) as OfAnyLog),
-  replicas: replicasRule,
+type OpenOptions = JetStreamWalOptions & { encoding?: Encoding<never, unknown> | undefined }
+
+/** Covers the frame header and the entry header. */
+const ENTRY_OVERHEAD_BYTES = 128
+
+const openRules = {
+  ...Object.fromEntries(COMMON_OPTIONS.map(name => [name, walRules[name]])),
+  ...sessionRules,
+  encoding: walRules.encoding,
+  replicas: {
+    must: 'be 1, 3 or 5',
+    isType: (value: unknown) => typeof value === 'number',
+    holds: (value: unknown) => [1, 3, 5].includes(Number(value)),
+  },
   maxBytes: integerOf(1),
-  monitorUrl: urlRule,
+  monitorUrl: {
+    must: 'be a URL or an array of URLs',
+    isType: (value: unknown) => typeof value === 'string' || Array.isArray(value),
+  },
   takeOver: rules.boolean,
   retention: optionsOf({
     maxBytes: integerOf(1),
@@ -132,18 +92,24 @@ const jetStreamRules = {
   }),
   maxInFlight: integerOf(1, 256),
   frameMaxBytes: integerOf(1),
-  ...sharedRules,
 }
 
 /**
- * Opens a log that lies in a stream of NATS JetStream, for writing and reading, creating it when it is missing: the same `Wal` as that of
- * `openWal`, on as many servers as there are replicas. The connection is the caller's, who closes it after the log.
+ * Opens or creates a log in a NATS JetStream stream and becomes its only writer. A previous writer fails with
+ * WAL_FAILED and `fenced: true`. Close the log before closing the connection.
  *
- * The log has one writer: opening it takes it over, and the writer before fails with WAL_FAILED, `fenced: true`, at its next write at the latest.
+ * @example
+ * ```ts
+ * const wal = await openJetStreamWal(await connect(), 'orders', { encoding: json() })
+ * await wal.append({ item: 'tea' })
+ * ```
  *
- * Rejects with WAL_NOT_FOUND (`createIfMissing: false`), WAL_LOCKED (`takeOver: false`), WAL_MISMATCH (another encoding), WAL_CORRUPT (the
- * stream holds something else, or its end is gone), WAL_INVALID_OPTION (also for a stream with settings that would lose entries, named),
- * WAL_UNSUPPORTED_VERSION (a server before 2.12), WAL_NO_SPACE, WAL_IO (no answer, no right); misuse by type is a TypeError.
+ * @throws WAL_NOT_FOUND with `createIfMissing: false`, or WAL_LOCKED with `takeOver: false`.
+ * @throws WAL_MISMATCH if the log uses another encoding.
+ * @throws WAL_INVALID_OPTION also if a setting of the existing stream or bucket could lose data.
+ * @throws WAL_NO_SPACE if other streams have used up the quota.
+ * @throws WAL_IO after `timeoutMs`, for a missing permission, or if the server rejects a request.
+ * @throws WAL_CORRUPT if the end of the log is missing, or WAL_UNSUPPORTED_VERSION before nats-server 2.12.
  */
 export function openJetStreamWal<In, Out>(
   connection: NatsConnection,
@@ -158,268 +124,152 @@ export function openJetStreamWal(
 export function openJetStreamWal(
   connection: NatsConnection,
   name: string,
-  options: JetStreamWalOptions & { encoding?: Encoding<never, unknown> } = {},
+  options: OpenOptions = {},
 ): Promise<Wal<unknown, never>> {
   return openJetStream(connection, name, options, systemClock)
 }
 
-/** As `openJetStreamWal`, with the clock given. */
+/** openJetStreamWal() with a clock for timestamps and background work. Network timeouts always use real time. */
 export async function openJetStream(
   connection: NatsConnection,
   name: string,
-  given: JetStreamWalOptions & { encoding?: Encoding<never, unknown> },
+  options: OpenOptions,
   clock: Clock,
 ): Promise<Wal<unknown, never>> {
-  checkArgument('openJetStreamWal()', 'connection', connection, connectionRule)
-  checkArgument('openJetStreamWal()', 'name', name, { must: 'be a string', isType: value => typeof value === 'string' })
-  checkOptions('openJetStreamWal()', given, jetStreamRules)
-  const names = namesOf(name)
-  checkServer(connection)
-  if (given.durability === 'disk') for (const url of [given.monitorUrl ?? []].flat()) await checkSyncAlways(url)
-  const opening = new Opening(connection, names, { given, clock })
-  return opening.open()
+  checkOptions('openJetStreamWal()', options, openRules)
+  const session = await Session.create('openJetStreamWal()', connection, name, options)
+  try {
+    return await openInSession(session, options, clock)
+  } catch (error) {
+    session.close()
+    throw error
+  }
 }
 
-interface OpeningOptions {
-  given: JetStreamWalOptions & { encoding?: Encoding<never, unknown> }
-  clock: Clock
+async function openInSession(session: Session, input: OpenOptions, clock: Clock): Promise<Wal<unknown, never>> {
+  const startedAt = clock.monotonic()
+  const limit = session.startLimit(input.signal)
+  const retry = <R>(attempt: () => Promise<R>) => session.retry('opening', attempt, limit)
+  if (input.durability === 'disk') {
+    const checks = [input.monitorUrl ?? []].flat().map(url => assertServerSyncs(url, session.requestTimeoutMs))
+    await abortable(Promise.all(checks), input.signal)
+  }
+  const server = await retry(() => session.serverInfo())
+  const { config, state } = await retry(() => findOrCreateStream(session, input))
+  const stream = new LogStream(session, config)
+  validateLogStream(config, stream.subjects)
+  // Leader reads return base64, and a leaf node connection does not carry responses larger than max_payload.
+  const mayCrossLeaf = server.domain !== undefined || session.apiPrefix !== '$JS.API'
+  const maxPayload = mayCrossLeaf ? Math.floor(0.75 * server.max_payload) : server.max_payload
+  const messageBytes = usableMessageBytes(Math.min(maxPayload, orUnlimited(config.max_msg_size)))
+  const options = resolveCommonOptions(input, messageBytes)
+  const { encoding, logger, startIndex } = options
+
+  // Anything that is likely to fail comes before the claim, so that a failed open does not fence a working writer.
+  let log: JetStreamLog<unknown, never> | undefined
+  const checkpoints = new JetStreamCheckpoints(session, config)
+  await checkpoints.open(limit)
+  await retry(() =>
+    Promise.all([stream.subjects.tip, stream.subjects.writer].map(subject => session.assertCanPublish(subject))),
+  )
+  await retry(() => stream.onAnnouncement(announcement => log?.onAnnouncement(announcement)))
+  const { takeOver = true, maxInFlight = 8, frameMaxBytes = 256 << 10 } = input
+  const writer = { id: randomId(), description: `process ${process.pid} on ${hostName()}`, maxInFlight }
+  const onYieldRequest = (durationMs: number) => log?.writer.yieldFor(durationMs)
+  const claim = await claimLog(
+    { stream, encoding: encoding.name, startIndex, takeOver, writer, messageBytes, logger, onYieldRequest },
+    limit,
+  )
+  // Completes a purge that a crash interrupted.
+  if (Math.max(1, state.first_seq) < claim.store.state.control.firstSeq) await claim.store.purgeOrWarn(limit)
+
+  const durationMs = clock.monotonic() - startedAt
+  const wal = new WalImpl<unknown, never>({
+    recoveryReport: { clean: claim.wasClean, discardedBytes: 0, copiedEntries: 0, removedFiles: [], durationMs },
+    transaction: { ...options.transaction, maxBatchBytes: options.maxBatchBytes },
+    createLog: events => {
+      log = new JetStreamLog({
+        ...claim,
+        clock,
+        events,
+        options,
+        checkpoints,
+        supports: supportedMethods(input.durability),
+        // A commit larger than the stream could never be stored.
+        frameBytes: Math.min(frameMaxBytes, messageBytes, orUnlimited(config.max_bytes) / 4),
+        retention: input.retention,
+        closeConsumers: (): Promise<void> => closeConsumers(consumers),
+        backup: (directory, backupOptions) => backupToDirectory(wal, encoding, directory, backupOptions),
+      })
+      const { reader } = log
+      const consumers = new Consumers({ log, history: log, clock, store: checkpoints, storeIn: undefined, logger })
+      return { log, consumers, verify: verifyOptions => reader.verify(verifyOptions) }
+    },
+  }) as unknown as Wal<unknown, never>
+  return wal
 }
 
-/** One opening. */
-class Opening {
-  readonly #connection: NatsConnection
-  readonly #names: LogNames
-  readonly #given: OpeningOptions['given']
-  readonly #clock: Clock
-  readonly #options: ResolvedOptions<never, unknown>
-  readonly #api: StreamApi
-  readonly #startedAt: number
-  readonly #writer = `process ${process.pid} on ${hostName()}`
-  #subscriptions: Subscription[] = []
-
-  constructor(connection: NatsConnection, names: LogNames, { given, clock }: OpeningOptions) {
-    this.#connection = connection
-    this.#names = names
-    this.#given = given
-    this.#clock = clock
-    this.#startedAt = clock.monotonic()
-    this.#options = resolved(given, messageBytesOf(connection))
-    this.#api = this.#apiOf(names.stream)
-  }
-
-  #apiOf(stream: string): StreamApi {
-    return new StreamApi({
-      connection: this.#connection,
-      stream,
-      timeoutMs: this.#given.requestTimeoutMs ?? DEFAULT_REQUEST_TIMEOUT_MS,
-      clock: systemClock,
-    })
-  }
-
-  async open(): Promise<Wal<unknown, never>> {
-    const info = await this.#stream()
-    checkSettings(this.#names, info.config)
-    const replicas = info.config.num_replicas ?? 1
-    const checkpoints = new JetStreamCheckpoints(this.#connection, this.#names, {
-      api: this.#apiOf(this.#names.checkpointStream),
-      deadlineMs: this.#timeoutMs,
-      replicas,
-    })
-    try {
-      await checkpoints.open()
-      const claimed = await this.#claim(info)
-      await this.#takeRoomBack(info)
-      return this.#compose(claimed, checkpoints)
-    } catch (error) {
-      checkpoints.stop()
-      this.#unsubscribe()
+async function findOrCreateStream(session: Session, options: OpenOptions): Promise<StreamInfo> {
+  const { logName, manager, apiPrefix } = session
+  const existing = await session.findStream(streamName(logName))
+  if (existing !== undefined) return existing
+  if (options.createIfMissing === false) throw streamNotFound(session.name)
+  const server = await session.serverInfo()
+  const domain = /^\$JS\.([^.]+)\.API$/.exec(apiPrefix)?.[1] ?? server.domain
+  const subjects = createSubjects(logName, domain ?? server.cluster)
+  const create = (replicas: number) =>
+    manager.streams.add(newStreamConfig(logName, subjects, replicas, options.maxBytes))
+  const mayBeClustered = server.cluster !== undefined || apiPrefix !== '$JS.API'
+  try {
+    return await create(options.replicas ?? (mayBeClustered ? 3 : 1)).catch(error => {
+      // A single leaf node also reports a cluster name, so only the attempt shows whether replication is possible.
+      if (options.replicas === undefined && serverCode(error) === NOT_CLUSTERED) return create(1)
       throw error
-    }
-  }
-
-  /** The stream as it is, or a new one. A server that is not ready yet is asked again. */
-  async #stream(): Promise<StreamInfo> {
-    const until = monotonic() + this.#timeoutMs
-    for (let missing = 0; ; ) {
-      try {
-        return missing === 0 ? await this.#api.info() : await this.#create()
-      } catch (error) {
-        if (codeOf(error) === STREAM_NOT_FOUND && missing++ === 0) continue
-        if (codeOf(error) === STREAM_EXISTS) missing = 0
-        const isOver = error instanceof WalError || isFinal(error) || isRefusedSetting(error) || monotonic() > until
-        if (isOver) throw engineFailure(this.#names.name, 'opening', error)
-        await sleep(200)
-      }
-    }
-  }
-
-  /** Nothing of the log depends on it: where it cannot be done now, the next opening does it. */
-  async #takeRoomBack({ config }: StreamInfo): Promise<void> {
-    const { name, stream } = this.#names
-    const message = `max_bytes of the stream ${stream} is still higher than it was set, from when room was made in it`
-    await takeRoomBack(this.#api, config).catch(error => this.#options.logger.warn({ log: name, error }, message))
-  }
-
-  #create(): Promise<StreamInfo> {
-    if (!this.#options.createIfMissing) throw streamGone(this.#names.name, undefined)
-    const { replicas = defaultReplicas(this.#connection), maxBytes } = this.#given
-    return this.#api.create(streamConfig(this.#names, { replicas, maxBytes }))
-  }
-
-  get #timeoutMs(): number {
-    return this.#given.timeoutMs ?? DEFAULT_TIMEOUT_MS
-  }
-
-  #claim(info: StreamInfo): Promise<Claim> {
-    return claim(
-      {
-        ...{ connection: this.#connection, api: this.#api, names: this.#names, writer: this.#writer, sleep },
-        ...{ encoding: this.#options.encoding.name, startIndex: this.#options.startIndex },
-        ...{
-          takeOver: this.#given.takeOver ?? true,
-          deadlineMs: this.#timeoutMs,
-          monotonic,
-        },
-        alive: { start: () => this.#answerWhetherAlive(), stop: () => this.#unsubscribe() },
-      },
-      info,
-    )
-  }
-
-  /** Whoever opens the log and may not take it over asks. */
-  #answerWhetherAlive(): void {
-    const answer = this.#connection.subscribe(this.#names.writer, {
-      callback: (error, message) => {
-        if (error === null) message.respond(this.#writer)
-      },
     })
-    this.#subscriptions.push(answer)
-  }
-
-  #unsubscribe(): void {
-    for (const subscription of this.#subscriptions.splice(0)) subscription.unsubscribe()
-  }
-
-  #compose({ control, clean }: Claim, checkpoints: JetStreamCheckpoints): Wal<unknown, never> {
-    const { transaction, maxBatchBytes, logger } = this.#options
-    const durationMs = this.#clock.monotonic() - this.#startedAt
-    const wal: WalImpl<unknown, never> = new WalImpl<unknown, never>({
-      recoveryReport: { clean, discardedBytes: 0, copiedEntries: 0, removedFiles: [], durationMs },
-      transaction: { ...transaction, maxBatchBytes },
-      createLog: events => {
-        const release = (): Promise<void> => endConsumers(consumers).finally(() => this.#leave(checkpoints))
-        const parts = {
-          control,
-          checkpoints,
-          events,
-          release,
-          backup: backupOf(() => wal as unknown as Wal<unknown, never>, this.#options.encoding),
-        }
-        const log = this.#createLog(parts)
-        const consumers = new Consumers<unknown>({
-          log,
-          history: log,
-          clock: this.#clock,
-          store: checkpoints,
-          storeIn: undefined,
-          logger,
-        })
-        this.#watch(log, control)
-        return { log, verify: asked => verifyStream(log, asked, monotonic), consumers }
-      },
-    })
-    return wal as unknown as Wal<unknown, never>
-  }
-
-  #createLog({ checkpoints, ...more }: LogPieces): JetStreamLog<unknown, never> {
-    const { encoding, highWaterMark, maxEntryBytes, maxBatchBytes, resumeRetryMs, readCacheBytes } = this.#options
-    const given = this.#given
-    const messageBytes = messageBytesOf(this.#connection)
-    const config: JetStreamLogConfig<unknown, never> = {
-      ...{ names: this.#names, api: this.#api, clock: this.#clock, sleep, monotonic, ...more },
-      supports: supportOf(given.durability ?? 'quorum'),
-      isDurable: given.durability === 'disk',
-      logger: this.#options.logger,
-      options: {
-        ...{ encoding, highWaterMark, maxEntryBytes, maxBatchBytes, resumeRetryMs, readCacheBytes, messageBytes },
-        maxInFlight: given.maxInFlight ?? DEFAULT_MAX_IN_FLIGHT,
-        frameBytes: Math.min(given.frameMaxBytes ?? DEFAULT_FRAME_BYTES, messageBytes),
-        deadlineMs: this.#timeoutMs,
-      },
-      tell: place => this.#tell(place),
-    }
-    return new JetStreamLog<unknown, never>(config, given.retention && (log => this.#retention(log, checkpoints)))
-  }
-
-  #retention(log: JetStreamLog<unknown, never>, checkpoints: JetStreamCheckpoints): JetStreamRetention {
-    const {
-      maxBytes = Infinity,
-      maxAgeMs = Infinity,
-      holdForConsumers = true,
-      maxHeldBytes = MAX_HELD_BYTES,
-    } = this.#given.retention!
-    const limits = { maxBytes, maxAgeMs, holdForConsumers, maxHeldBytes }
-    const publishEvent = log.announceHeld
-    return new JetStreamRetention({
-      log,
-      api: this.#api,
-      clock: this.#clock,
-      logger: this.#options.logger,
-      limits,
-      checkpoints,
-      publishEvent,
-    })
-  }
-
-  /** Followers hear how far the log is, and a writer that was taken over that it is none any more. Who does not hear it finds out. */
-  #tell(place: ToldPlace): void {
-    if (!this.#connection.isClosed()) this.#connection.publish(this.#names.tip, JSON.stringify(place))
-  }
-
-  /** Ends the log's service when its connection is closed, or another writer tells that it has taken over. */
-  #watch(log: JetStreamLog<unknown, never>, control: ControlState): void {
-    const { name } = this.#names
-    void this.#connection.closed().then(cause => {
-      if (log.isClosed) return
-      const message = `The connection of the log in ${name} was closed. Which of the last entries were stored is unknown: open it again with another one.`
-      log.fail(new WalError('WAL_FAILED', message, cause ? { cause } : {}))
-    })
-    const others = this.#connection.subscribe(this.#names.tip, {
-      callback: (error, message) => {
-        const place = error === null ? parsePlace(message.data) : undefined
-        if (place !== undefined) log.heardOf(place)
-      },
-    })
-    this.#subscriptions.push(others)
-    this.#tell({ log: control.logId, seq: control.seq, next: control.next, control: control.seq })
-  }
-
-  async #leave(checkpoints: JetStreamCheckpoints): Promise<void> {
-    checkpoints.stop()
-    this.#unsubscribe()
+  } catch (error) {
+    const isPeerOffline = serverCode(error) === NO_SUITABLE_PEERS && describeCause(error).includes('offline')
+    // A plain Error makes the caller retry.
+    throw isPeerOffline || serverCode(error) === STREAM_EXISTS ? new Error(describeCause(error)) : error
   }
 }
 
-interface LogPieces {
-  control: ControlState
-  checkpoints: JetStreamCheckpoints
-  events: EventEmitter<WalEvents>
-  release: () => Promise<void>
-  backup: (directory: string, options?: BackupOptions) => Promise<BackupReport>
+function orUnlimited(limit: number): number {
+  return limit > 0 ? limit : Infinity
 }
 
-/** An entry has to fit a message: the limit is the server's where the user names none. */
-function resolved(
-  given: JetStreamWalOptions & { encoding?: Encoding<never, unknown> },
-  messageBytes: number,
-): ResolvedOptions<never, unknown> {
-  const largest = messageBytes - ENTRY_FRAME_BYTES
-  if (given.maxEntryBytes !== undefined && given.maxEntryBytes > largest)
+/** Subtracts room for NATS headers, which count toward the server's limits. */
+function usableMessageBytes(limit: number): number {
+  const usable = limit - Math.min(1024, Math.max(160, limit >> 2))
+  if (usable > ENTRY_OVERHEAD_BYTES) return usable
+  throw invalidOption(
+    `A message size limit of ${limit} bytes leaves no room for entries. Raise max_payload or max_msg_size`,
+  )
+}
+
+function resolveCommonOptions(input: OpenOptions, messageBytes: number): ResolvedOptions<never, unknown> {
+  const maxEntryBytes = messageBytes - ENTRY_OVERHEAD_BYTES
+  if (input.maxEntryBytes !== undefined && input.maxEntryBytes > maxEntryBytes)
     throw invalidOption(
-      `Option 'maxEntryBytes' of openJetStreamWal() must be ${largest} or less with max_payload of this server, got ${given.maxEntryBytes}`,
+      `Option 'maxEntryBytes' of openJetStreamWal() must be at most ${maxEntryBytes} to fit max_payload and max_msg_size, got ${input.maxEntryBytes}`,
     )
-  const known = OF_ANY_LOG.flatMap(name => (given[name] === undefined ? [] : [[name, given[name]]]))
-  const all = resolveOptions<never, unknown>(Object.fromEntries(known), bytes() as Encoding<never, unknown>)
-  const cacheBytes = given.readCacheBytes ?? DEFAULT_READ_CACHE_BYTES
-  return { ...all, maxEntryBytes: Math.min(all.maxEntryBytes, largest), readCacheBytes: cacheBytes }
+  const common = Object.fromEntries([...COMMON_OPTIONS, 'encoding' as const].map(name => [name, input[name]]))
+  const resolved = resolveOptions<never, unknown>(common, bytes() as Encoding<never, unknown>)
+  const { readCacheBytes = DEFAULT_READ_CACHE_BYTES } = input
+  return { ...resolved, readCacheBytes, maxEntryBytes: Math.min(resolved.maxEntryBytes, maxEntryBytes) }
+}
+
+async function assertServerSyncs(monitorUrl: string, timeoutMs: number): Promise<void> {
+  let settings: { jetstream?: { config?: { sync_always?: boolean } } }
+  try {
+    const response = await fetch(new URL('/varz', monitorUrl), { signal: AbortSignal.timeout(timeoutMs) })
+    settings = (await response.json()) as typeof settings
+  } catch (cause) {
+    throw new WalError('WAL_IO', `Cannot read the server's fsync setting from ${monitorUrl}. Check monitorUrl.`, {
+      cause,
+    })
+  }
+  if (settings.jetstream?.config?.sync_always === true) return
+  throw invalidOption(
+    `Option 'durability' is 'disk', but the server at ${monitorUrl} acknowledges before fsync. Set sync_interval: always in its jetstream block, or use 'quorum'`,
+  )
 }

@@ -1,61 +1,59 @@
 import type { RetentionHold } from '../core/backend.js'
-import type { HeldInfo, Logger } from '../core/types.js'
+import type { WalError } from '../core/errors.js'
+import type { Logger } from '../core/types.js'
+import type { EventPublisher } from '../log/event-publisher.js'
 import type { Clock } from '../util/clock.js'
-import type { StreamApi } from './api.js'
 import type { JetStreamCheckpoints } from './checkpoints.js'
-import type { Frames } from './frames.js'
+import { type FrameSource, interpolate } from './frame-source.js'
+import type { StreamStore } from './stream-store.js'
 
-export interface JetStreamRetentionLimits {
-  maxBytes: number
-  maxAgeMs: number
-  holdForConsumers: boolean | readonly string[]
-  maxHeldBytes: number
-}
-
-/** The log that is kept short. */
-interface RetainedLog {
-  readonly name: string
-  readonly firstIndex: number
-  readonly committedIndex: number
-  readonly frames: Frames
-  truncateBefore(index: number): Promise<void>
+/** Limits beyond which the oldest entries are removed. */
+export interface JetStreamRetentionOptions {
+  /** Approximate size of the stream to keep, in bytes. The last commit is always kept. */
+  maxBytes?: number | undefined
+  /** Milliseconds to keep an entry after the server stored it. The writer's and servers' clocks should agree. */
+  maxAgeMs?: number | undefined
+  /**
+   * Keep entries that consumers have not processed, wherever they run. An array limits this to the named consumers.
+   * @defaultValue true
+   */
+  holdForConsumers?: boolean | readonly string[] | undefined
+  /**
+   * The most bytes to keep beyond the limits for consumers.
+   * @defaultValue 8589934592 (8 GiB)
+   */
+  maxHeldBytes?: number | undefined
 }
 
 export interface RetentionConfig {
-  log: RetainedLog
-  api: StreamApi
+  store: StreamStore
+  frames: FrameSource
+  checkpoints: JetStreamCheckpoints
   clock: Clock
   logger: Logger
-  limits: JetStreamRetentionLimits
-  checkpoints: JetStreamCheckpoints
-  publishEvent: (held: HeldInfo) => void
+  publisher: EventPublisher
+  remove: (index: number, epochId: string) => Promise<boolean>
 }
 
-const CHECK_MS = 5000
-const SHORTEST_MS = 50
-/** Of what is to go is removed at a time; what is left is measured anew, because messages differ in size. */
-const STEP = 0.9
+const IDLE_INTERVAL_MS = 5000
+/** Delays while the log exceeds maxBytes: after a pass that removed entries, and after one that could not. */
+const BUSY_INTERVAL_MS = 50
+const BLOCKED_INTERVAL_MS = 1000
 
-/** Removes the oldest entries of a log on a cluster by itself, and waits for consumers, wherever they run, before it does. */
+/** Removes the oldest entries in the background. A pass removes nothing unless all of its reads succeed. */
 export class JetStreamRetention {
+  readonly #options: JetStreamRetentionOptions
   readonly #config: RetentionConfig
   readonly #holds = new Set<RetentionHold>()
-  #usedBytes = 0
-  #bytesPerEntry = 0
-  #newBytes = 0
-  #told = 0
-  #running = false
-  #stopped = false
-  #cancelTimer: (() => void) | undefined
+  /** The result of the last pass that was limited by a hold. */
+  #held = { firstIndex: 0, expiredIndex: 0, bytes: 0 }
+  #timer: { delayMs: number; cancel: () => void } | undefined
+  #isStopped = false
 
-  constructor(config: RetentionConfig) {
+  constructor(options: JetStreamRetentionOptions, config: RetentionConfig) {
+    this.#options = options
     this.#config = config
-    this.#wakeIn(SHORTEST_MS)
-  }
-
-  /** Bytes that the stream takes, as it was last looked at. */
-  get usedBytes(): number {
-    return this.#usedBytes + this.#newBytes
+    this.#schedule(BUSY_INTERVAL_MS)
   }
 
   hold(hold: RetentionHold): () => void {
@@ -63,132 +61,140 @@ export class JetStreamRetention {
     return () => this.#holds.delete(hold)
   }
 
+  /** An estimate based on the last pass. */
   heldBytes(name: string, heldFrom: number): number {
-    if (!this.#isWaitedFor(name)) return 0
-    const { firstIndex, committedIndex } = this.#config.log
-    const over = this.usedBytes - this.#config.limits.maxBytes
-    const unread = Math.max(0, committedIndex - Math.max(heldFrom, firstIndex) + 1) * this.#bytesPerEntry
-    return Math.max(0, Math.min(over, Math.round(unread)))
+    const { firstIndex, expiredIndex, bytes } = this.#held
+    if (!this.#holdsFor(name) || heldFrom >= expiredIndex) return 0
+    return Math.round(bytes * Math.min(1, (expiredIndex - heldFrom) / (expiredIndex - firstIndex)))
   }
 
-  committed(bytes: number): void {
-    this.#newBytes += bytes
-    if (this.usedBytes > this.#config.limits.maxBytes) this.#wakeIn(SHORTEST_MS)
+  /** Called after each commit. Only replaces the idle timer, so frequent commits cannot keep postponing the pass. */
+  checkSize(): void {
+    if (this.#timer?.delayMs === IDLE_INTERVAL_MS && this.#isTooLarge) this.#schedule(BUSY_INTERVAL_MS)
   }
 
   stop(): void {
-    this.#stopped = true
-    this.#cancelTimer?.()
+    this.#isStopped = true
+    this.#timer?.cancel()
   }
 
-  #wakeIn(delayMs: number): void {
-    if (this.#stopped || this.#running) return
-    this.#cancelTimer?.()
-    this.#cancelTimer = this.#config.clock.setTimer(() => void this.#run(), delayMs)
+  get #isTooLarge(): boolean {
+    return this.#config.store.usedBytes > (this.#options.maxBytes ?? Infinity)
   }
 
-  /** Never rejects: what goes wrong is reported and tried again. */
+  #schedule(delayMs: number): void {
+    if (this.#isStopped) return
+    this.#timer?.cancel()
+    this.#timer = { delayMs, cancel: this.#config.clock.setTimer(() => void this.#run(), delayMs) }
+  }
+
   async #run(): Promise<void> {
-    this.#running = true
+    const { logger, store } = this.#config
+    this.#timer = undefined
+    let hasRemoved = false
     try {
-      while (!this.#stopped && (await this.#pass()));
+      hasRemoved = await this.#runPass()
     } catch (error) {
-      const { logger, log } = this.#config
-      if (!this.#stopped)
-        logger.error({ log: log.name, error }, 'retention could not remove entries; they stay and are tried again')
-    } finally {
-      this.#running = false
-      this.#wakeIn(CHECK_MS)
+      // WAL_TRUNCATED only means that the application truncated the log during the pass.
+      if (!this.#isStopped && (error as WalError).code !== 'WAL_TRUNCATED')
+        logger.error({ log: store.stream.session.name, error }, 'retention failed, will retry')
     }
+    if (this.#isTooLarge) this.#schedule(hasRemoved ? BUSY_INTERVAL_MS : BLOCKED_INTERVAL_MS)
+    else this.#schedule(IDLE_INTERVAL_MS)
   }
 
-  /** Removes some of what is due; whether there may be more. */
-  async #pass(): Promise<boolean> {
-    const { log } = this.#config
-    const { firstIndex } = log
-    const due = Math.max(await this.#dueByBytes(), await this.#dueByAge())
-    if (due <= firstIndex) return false
-    const index = await this.#heldBack(due)
-    if (index <= firstIndex || this.#stopped) return false
-    await log.truncateBefore(index)
-    return index === due
+  async #runPass(): Promise<boolean> {
+    const { store, remove } = this.#config
+    const { firstIndex, epochs } = store.state.control
+    if (firstIndex === store.state.end.nextIndex) return false
+    const expiredIndex = Math.max(await this.#firstWithinSize(), await this.#firstWithinAge())
+    if (expiredIndex <= firstIndex) return false
+    const index = await this.#applyHolds(expiredIndex)
+    return index > firstIndex && !this.#isStopped && remove(index, epochs.at(-1)!.id)
   }
 
-  /** The index below which entries are too many. */
-  async #dueByBytes(): Promise<number> {
-    const { api, log, limits } = this.#config
-    const { state } = await api.info()
-    const entries = log.committedIndex - log.firstIndex + 1
-    this.#usedBytes = state.bytes
-    this.#newBytes = 0
-    this.#bytesPerEntry = entries > 0 ? state.bytes / entries : 0
-    const over = state.bytes - limits.maxBytes
-    if (over <= 0 || entries <= 1) return 0
-    const index = log.firstIndex + Math.max(1, Math.floor((over / this.#bytesPerEntry) * STEP))
-    // Whole messages go: one that the index lies in goes on being kept.
-    const frame = await log.frames.holding(Math.min(index, log.committedIndex))
-    return frame.firstIndex > log.firstIndex ? frame.firstIndex : Math.min(frame.lastIndex + 1, log.committedIndex)
+  async #firstWithinSize(): Promise<number> {
+    if (!this.#isTooLarge) return 0
+    const { store, frames } = this.#config
+    const { offset, nextIndex } = store.state.end
+    const index = await this.#indexAtOffset(offset - this.#options.maxBytes!)
+    return index < nextIndex ? index : (await frames.find(nextIndex - 1)).firstIndex
   }
 
-  /** The index below which entries are too old, by the time at which the servers have stored them. */
-  async #dueByAge(): Promise<number> {
-    const { api, log, limits, clock } = this.#config
-    if (limits.maxAgeMs === Number.POSITIVE_INFINITY) return 0
-    const start_time = new Date(clock.now() - limits.maxAgeMs).toISOString()
-    // What is committed while the server is asked is young.
-    const next = log.committedIndex + 1
-    const [first] = await api.directBatch({ start_time, batch: 1 })
-    if (first === undefined) return next
-    return Math.min((await log.frames.firstIndexAt(first.seq)) ?? next, next)
+  async #firstWithinAge(): Promise<number> {
+    const { store, frames, clock } = this.#config
+    const { stream } = store
+    const { control, end } = store.state
+    const cutoff = clock.now() - (this.#options.maxAgeMs ?? Infinity)
+    if (cutoff <= 0) return 0
+    // An entry expires only if the leader returns it, or a later one, with an old enough time. The first probe is the
+    // oldest entry, because usually nothing has expired.
+    let low = control.firstIndex
+    for (let high = end.nextIndex - 1, step = 1; low <= high; step *= 4) {
+      const { seq, firstIndex, lastIndex } = await frames.find(low + Math.min(step - 1, Math.floor((high - low) / 2)))
+      const message = await stream.session.retry('reading', () => stream.getFromLeader({ seq }))
+      if (message !== undefined && message.time.getTime() < cutoff) low = lastIndex + 1
+      else high = firstIndex - 1
+    }
+    return low
   }
 
-  /** As much of it as no consumer has yet to read, and what is beyond `maxHeldBytes`. */
-  async #heldBack(due: number): Promise<number> {
-    const { checkpoints, limits, log } = this.#config
-    if (limits.holdForConsumers === false) return due
-    await checkpoints.refresh()
-    const waiting = this.#waiting().filter(({ from }) => from < due)
-    if (waiting.length === 0) return due
-    const from = Math.min(...waiting.map(one => one.from))
-    const heldBytes = Math.round((due - Math.max(from, log.firstIndex)) * this.#bytesPerEntry)
-    this.#tell(waiting, heldBytes)
-    if (heldBytes <= limits.maxHeldBytes) return from
-    return due - Math.floor(limits.maxHeldBytes / this.#bytesPerEntry)
+  /** The first index whose frame starts at or after `offset`. */
+  async #indexAtOffset(offset: number): Promise<number> {
+    const { control, end } = this.#config.store.state
+    let low = { index: control.firstIndex, offset: control.firstOffset }
+    let high = { index: end.nextIndex, offset: end.offset }
+    for (let step = 0; low.index < high.index && low.offset < offset; step++) {
+      const fraction = (offset - low.offset) / (high.offset - low.offset)
+      const frame = await this.#config.frames.find(interpolate(low.index, high.index - 1, fraction, step))
+      if (frame.startOffset < offset) low = { index: frame.lastIndex + 1, offset: frame.offset }
+      else high = { index: frame.firstIndex, offset: frame.startOffset }
+    }
+    return low.index
   }
 
-  /** Who has yet to read from where on. What is stored is newer than what a consumer that rests here has last noted. */
-  #waiting(): { name: string; from: number; hold: RetentionHold | undefined }[] {
-    const stored = this.#config.checkpoints
-      .positions()
-      .map(({ name, index }) => ({ name, from: index + 1, hold: this.#holdOf(name) }))
-    const names = new Set(stored.map(({ name }) => name))
-    const others = [...this.#holds].filter(({ name = '' }) => !names.has(name))
-    const unstored = others.map(hold => ({
-      name: hold.name ?? '',
-      from: hold.heldFrom() ?? Number.POSITIVE_INFINITY,
-      hold,
-    }))
-    return [...stored, ...unstored].filter(({ name }) => this.#isWaitedFor(name))
+  /** Lowers `expiredIndex` to the first entry that a reader needs, but keeps no more than maxHeldBytes. */
+  async #applyHolds(expiredIndex: number): Promise<number> {
+    const { store, frames, checkpoints, logger, publisher } = this.#config
+    const { holdForConsumers, maxHeldBytes = 8 * 1024 ** 3 } = this.#options
+    if (holdForConsumers !== false) await checkpoints.refresh()
+    const readers = this.#readers().filter(({ from }) => from < expiredIndex)
+    const neededIndex = readers.reduce((lowest, { from }) => Math.min(lowest, from), expiredIndex)
+    const firstIndex = Math.max(neededIndex, store.state.control.firstIndex)
+    if (firstIndex >= expiredIndex) {
+      this.#held = { firstIndex: 0, expiredIndex: 0, bytes: 0 }
+      return expiredIndex
+    }
+    const { offset } = await frames.find(expiredIndex - 1)
+    const heldBytes = offset - (await frames.find(firstIndex)).startOffset
+    const hasGrown = heldBytes > this.#held.bytes
+    this.#held = { firstIndex, expiredIndex, bytes: heldBytes }
+    for (const { name: consumer, hold } of hasGrown ? readers : []) {
+      const held = { consumer, heldBytes, maxHeldBytes }
+      const fields = { log: store.stream.session.name, ...held }
+      if (heldBytes <= maxHeldBytes) logger.warn(fields, 'retention is delayed by a lagging consumer')
+      else logger.warn(fields, 'retention is removing entries that a consumer has not read')
+      publisher.publishEvent('held', held)
+      hold?.onHeld?.({ heldBytes, maxHeldBytes })
+    }
+    return heldBytes <= maxHeldBytes
+      ? firstIndex
+      : Math.min(expiredIndex, await this.#indexAtOffset(offset - maxHeldBytes))
   }
 
-  #holdOf(name: string): RetentionHold | undefined {
-    return [...this.#holds].find(hold => hold.name === name)
+  /** A stored checkpoint overrides the local hold of the same name, because the consumer may now run elsewhere. */
+  #readers(): { name: string; from: number; hold: RetentionHold | undefined }[] {
+    const stored = this.#config.checkpoints.processedIndexes()
+    const holds = new Map([...this.#holds].map(hold => [hold.name, hold]))
+    const remote = [...stored].map(([name, index]) => ({ name, from: index + 1, hold: holds.get(name) }))
+    const local = [...this.#holds]
+      .filter(({ name = '' }) => !stored.has(name))
+      .map(hold => ({ name: hold.name ?? '', from: hold.heldFrom() ?? Infinity, hold }))
+    return [...remote, ...local].filter(({ name, hold }) => hold?.always || this.#holdsFor(name))
   }
 
-  #isWaitedFor(name: string): boolean {
-    const { holdForConsumers } = this.#config.limits
+  #holdsFor(name: string): boolean {
+    const { holdForConsumers = true } = this.#options
     return typeof holdForConsumers === 'boolean' ? holdForConsumers : holdForConsumers.includes(name)
-  }
-
-  #tell(waiting: { name: string; hold: RetentionHold | undefined }[], heldBytes: number): void {
-    if (heldBytes <= this.#told) return
-    this.#told = heldBytes
-    const { limits, logger, log, publishEvent } = this.#config
-    const held = { heldBytes, maxHeldBytes: limits.maxHeldBytes }
-    for (const { name, hold } of waiting) {
-      logger.warn({ log: log.name, consumer: name, ...held }, 'retention keeps entries that a consumer has yet to read')
-      publishEvent({ consumer: name, ...held })
-      hold?.onHeld?.(held)
-    }
   }
 }

@@ -1,122 +1,119 @@
+import type { StreamConfig } from '@nats-io/jetstream'
 import { invalidOption } from '../core/validate.js'
-import type { StreamConfig } from './api.js'
-import type { LogNames } from './subjects.js'
 
-/** The stream of a new log. */
-export function streamConfig(
-  names: LogNames,
-  { replicas, maxBytes }: { replicas: number; maxBytes: number | undefined },
-): StreamConfig {
+export interface Subjects {
+  /** Stored: frames of entries. */
+  entries: string
+  /** Stored: control records. */
+  control: string
+  /** Not stored: the writer announces each commit. */
+  tip: string
+  /** Not stored: liveness checks and takeover requests for the writer. */
+  writer: string
+  /** The stream's only subject while that writer has parked it. See StreamStore. */
+  parked: (writerId: string) => string
+}
+
+/**
+ * Subjects cross leaf node connections, although streams do not. `scope`, the domain or cluster in which the stream was
+ * created, keeps logs with the same name from storing each other's messages.
+ */
+export function createSubjects(logName: string, scope: string | undefined): Subjects {
+  const suffix = scope ? `@${scope.replace(/[\s.*>@]/g, '_')}` : ''
+  const subject = (kind: string) => `wal.${logName}.${kind}${suffix}`
   return {
-    name: names.stream,
-    description: 'A log of walrus-wal (npm). Do not publish to it, nor delete or purge its messages.',
-    subjects: [names.entries, names.controls],
+    entries: subject('log'),
+    control: subject('ctl'),
+    tip: subject('tip'),
+    writer: subject('writer'),
+    parked: writerId => subject(`parked-${writerId}`),
+  }
+}
+
+export function existingSubjects(logName: string, config: StreamConfig): Subjects {
+  return createSubjects(logName, config.subjects?.[0]?.split('@')[1])
+}
+
+export function streamName(logName: string): string {
+  return `WAL_${logName}`
+}
+
+export function newStreamConfig(logName: string, subjects: Subjects, replicas: number, maxBytes = -1) {
+  return {
+    name: streamName(logName),
+    description: 'Managed by walrus-wal. Do not publish, delete or purge messages.',
+    subjects: [subjects.entries, subjects.control],
     retention: 'limits',
     storage: 'file',
     discard: 'new',
     num_replicas: replicas,
-    max_msgs: -1,
-    max_bytes: maxBytes ?? -1,
-    max_age: 0,
-    max_msgs_per_subject: -1,
+    max_bytes: maxBytes,
     allow_direct: true,
     allow_atomic: true,
     deny_delete: true,
-  }
+  } satisfies Partial<StreamConfig>
 }
 
-/** What a setting must be, and what would come of another. */
-interface Demand {
-  setting: string
-  holds: (config: StreamConfig) => boolean
-  must: string
-  otherwise: string
-}
+/** The stream metadata key that holds the control record of a parked stream. */
+export const PARKED_KEY = 'walrus-control'
 
-const isUnset = (value: unknown) =>
-  value === undefined || value === 0 || value === -1 || value === false || value === null || value === ''
-const unlimited = (setting: string): Demand => ({
-  setting,
-  holds: config => isUnset(config[setting]),
-  must: 'be unset',
-  otherwise: 'the engine would remove entries behind the log',
-})
-const absent = (setting: string, otherwise: string): Demand => ({
-  setting,
-  holds: config => isUnset(config[setting]),
-  must: 'be unset',
-  otherwise,
-})
+const UNSET = [undefined, null, false, 0, -1, '']
+const REMOVES_DATA = 'the server would delete data that is still needed'
 
-const demands: Demand[] = [
-  unlimited('max_age'),
-  unlimited('max_msgs'),
-  unlimited('max_msgs_per_subject'),
-  unlimited('subject_delete_marker_ttl'),
-  unlimited('allow_msg_ttl'),
-  unlimited('allow_rollup_hdrs'),
-  {
-    setting: 'discard',
-    holds: ({ discard }) => discard === 'new',
-    must: "be 'new'",
-    otherwise: 'a full stream would drop its oldest entries instead of refusing new ones',
-  },
-  {
-    setting: 'retention',
-    holds: ({ retention }) => retention === 'limits',
-    must: "be 'limits'",
-    otherwise: 'entries would be gone once somebody has read them',
-  },
-  {
-    setting: 'storage',
-    holds: ({ storage }) => storage === 'file',
-    must: "be 'file'",
-    otherwise: 'the log would be gone with the servers that hold it in memory',
-  },
-  absent('mirror', 'a mirror takes no entries'),
-  absent('sources', 'messages of other streams would come between the entries'),
-  absent('subject_transform', 'entries would be stored under other subjects'),
-  absent('republish', 'each message would be sent twice'),
-  absent('no_ack', 'nobody would hear whether an entry is stored'),
-  absent('sealed', 'the stream takes nothing any more'),
-  absent('deny_purge', 'truncateBefore() and retention could remove nothing'),
-  absent('first_seq', 'the stream is not the beginning of a log'),
-  absent('persist_mode', "an acknowledgement would come before the entry is written ('async')"),
-  {
-    setting: 'allow_direct',
-    holds: ({ allow_direct }) => allow_direct === true,
-    must: 'be true',
-    otherwise: 'readers could not ask the replicas',
-  },
-  {
-    setting: 'allow_atomic',
-    holds: ({ allow_atomic }) => allow_atomic === true,
-    must: 'be true',
-    otherwise: 'batches above max_payload could be stored in part',
-  },
+type Requirement = [setting: keyof StreamConfig, allowed: readonly unknown[], consequence: string]
+
+const COMMON_REQUIREMENTS: Requirement[] = [
+  ['max_age', UNSET, REMOVES_DATA],
+  ['max_msgs', UNSET, REMOVES_DATA],
+  ['discard', ['new'], REMOVES_DATA],
+  ['retention', ['limits'], REMOVES_DATA],
+  ['storage', ['file'], 'a server restart would lose data'],
+  ['persist_mode', [...UNSET, 'default'], 'the server would acknowledge data before writing it'],
+  ['mirror', UNSET, 'the stream cannot be written'],
+  ['sources', UNSET, 'other streams would add messages'],
+  ['no_ack', UNSET, 'writes would not be acknowledged'],
 ]
 
-/** Throws WAL_INVALID_OPTION, naming the setting, where the engine would lose, double or reorder entries of such a stream. */
-export function checkSettings(names: LogNames, config: StreamConfig): void {
-  for (const { setting, holds, must, otherwise } of demands) {
-    if (setting === 'first_seq' && Number(config[setting] ?? 0) <= 1) continue
-    if (setting === 'persist_mode' && config[setting] === 'default') continue
-    if (Array.isArray(config[setting]) && (config[setting] as unknown[]).length === 0) continue
-    if (!holds(config))
-      throw refused(names, `${setting} must ${must}, got ${JSON.stringify(config[setting])}`, otherwise)
-  }
-  const subjects = [...(config.subjects ?? [])].sort()
-  const wanted = [names.controls, names.entries].sort()
-  if (subjects.join() === wanted.join()) return
-  throw refused(
-    names,
-    `subjects must be ${wanted.join(' and ')}, got ${subjects.join(', ') || 'none'}`,
-    'other messages would come between the entries',
-  )
+const LOG_REQUIREMENTS: Requirement[] = [
+  ...COMMON_REQUIREMENTS,
+  ['max_msgs_per_subject', UNSET, REMOVES_DATA],
+  ['subject_delete_marker_ttl', UNSET, REMOVES_DATA],
+  ['allow_msg_ttl', UNSET, REMOVES_DATA],
+  ['allow_rollup_hdrs', UNSET, REMOVES_DATA],
+  ['republish', UNSET, 'every message would be published twice'],
+  ['sealed', UNSET, 'the stream cannot be written'],
+  ['deny_purge', UNSET, 'truncateBefore() and retention could not free space'],
+  ['first_seq', [...UNSET, 1], 'a new stream would look like a purged one'],
+  ['allow_direct', [true], 'readers could not use the replicas'],
+  ['allow_atomic', [true], 'takeovers and large batches would fail'],
+]
+
+const NO_TRANSFORM: Requirement = ['subject_transform', UNSET, 'messages would be stored under other subjects']
+
+/** @throws WAL_INVALID_OPTION naming a setting under which the server could lose, duplicate or reorder entries. */
+export function validateLogStream(config: StreamConfig, { entries, control }: Subjects): void {
+  validate(config, LOG_REQUIREMENTS)
+  if (config.metadata?.[PARKED_KEY] !== undefined) return
+  validate(config, [NO_TRANSFORM])
+  if (config.subjects?.toSorted().join() === [control, entries].join()) return
+  throw invalidSetting(config, 'subjects', `${control} and ${entries}`, 'the stream would store unrelated messages')
 }
 
-function refused({ name, stream }: LogNames, what: string, otherwise: string): Error {
+/** @throws WAL_INVALID_OPTION naming a setting under which the server could lose checkpoints. */
+export function validateBucket(config: StreamConfig): void {
+  validate(config, [...COMMON_REQUIREMENTS, NO_TRANSFORM])
+}
+
+function validate(config: StreamConfig, requirements: readonly Requirement[]): void {
+  for (const [setting, allowed, consequence] of requirements) {
+    if (allowed.includes(config[setting])) continue
+    throw invalidSetting(config, setting, JSON.stringify(allowed[0]) ?? 'unset', consequence)
+  }
+}
+
+function invalidSetting(config: StreamConfig, setting: keyof StreamConfig, expected: string, consequence: string) {
+  const label = setting === 'max_age' ? 'max_age (TTL)' : setting
   return invalidOption(
-    `The stream ${stream} of ${name} is not one that keeps a log: ${what}; otherwise ${otherwise}. Mend it with 'nats stream edit', or take another name`,
+    `Setting ${label} of stream ${config.name} must be ${expected}, got ${JSON.stringify(config[setting])}; otherwise ${consequence}. Change it with "nats stream edit", or use another log name`,
   )
 }

@@ -1,76 +1,106 @@
+import type { StreamInfo } from '@nats-io/jetstream'
 import { logSeed } from '../codec/record/checksum.js'
 import { WalError } from '../core/errors.js'
-import type { StreamApi, StreamInfo } from './api.js'
-import { type ControlState, decodeControl } from './control.js'
-import { type Frame, readFrame } from './frame.js'
-import type { LogNames } from './subjects.js'
+import type { ControlRecord } from './control.js'
+import { type Frame, type LogEnd, parseFrame } from './frame.js'
+import type { LogStream } from './log-stream.js'
+import { PARKED_KEY } from './settings.js'
 
-/** What a stream tells of the log in it. */
+/** The state of a log according to the stream's leader. */
 export interface StoredState {
-  /** The last message that was looked at. */
-  tip: number
-  /** The index behind the last entry. */
-  next: number
-  control: ControlState
-  lastTerm: number
-  /** The greatest timestamp so far. */
-  maxTimestamp: number
+  readonly control: ControlRecord
+  /** The messages of the latest control record in the stream. `control` is newer if it is parked. */
+  readonly controlRange: { readonly firstSeq: number; readonly lastSeq: number }
+  readonly lastSeq: number
+  readonly end: LogEnd
+  /** The stream ends with an incomplete batch, which is not part of the log. */
+  readonly isTorn: boolean
+  /** `control` is stored only in the stream's metadata. */
+  readonly isParked: boolean
+  /** Set while the stream accepts messages only on this subject. */
+  readonly parkedSubject: string | undefined
 }
+
+/** The JSON value of PARKED_KEY. It is superseded by any complete write after `lastSeq`. */
+export interface ParkedRecord {
+  lastSeq: number
+  control: ControlRecord
+}
+
+/** Each direct get reaches a random replica, so this many attempts almost certainly reach all of them. */
+export const REPLICA_ATTEMPTS = 16
 
 /**
- * Reads where the log stands, in two questions to the leader: its newest control and its last message. Undefined: nothing was ever written
- * there. Rejects with WAL_CORRUPT where the stream holds something else, or its last message is gone.
+ * Reads the latest control record and the last frame.
+ *
+ * @returns Undefined if the stream has never been written.
+ * @throws WAL_CORRUPT if either is missing.
  */
-export async function readState(
-  api: StreamApi,
-  names: LogNames,
-  { state }: StreamInfo,
-): Promise<StoredState | undefined> {
-  const control = await readControl(api, names)
-  if (control === undefined) {
-    if (state.last_seq === 0) return undefined
-    throw damaged(names, `it has ${state.last_seq} messages and none that says what the log is`)
+export async function readState(stream: LogStream, info: StreamInfo): Promise<StoredState | undefined> {
+  if (info.state.last_seq === 0) return undefined
+  try {
+    return await readStateAt(stream, info)
+  } catch (error) {
+    if ((error as WalError).code !== 'WAL_CORRUPT') throw error
+    const { state, config } = await stream.info()
+    const isSameRange = state.last_seq === info.state.last_seq && state.messages === info.state.messages
+    if (isSameRange && config.metadata?.[PARKED_KEY] === info.config.metadata?.[PARKED_KEY]) throw error
+    throw new Error('The stream was purged during the read')
   }
-  if (control.seq >= state.last_seq) return stateAt(control.seq, control.next, control)
-  return behind(names, control, await lastFrame(api, names, { seq: state.last_seq, seed: logSeed(control.logId) }))
 }
 
-/** What the log is, as the leader has it; undefined: nobody has said so. */
-export async function readControl(api: StreamApi, names: LogNames): Promise<ControlState | undefined> {
-  const stored = await api.leaderGet({ last_by_subj: names.controls })
-  if (stored === undefined) return undefined
-  const frame = readFrame(stored.seq, stored.data, 0)
-  if (frame === undefined) throw damaged(names, `message ${stored.seq}, which says what the log is, is not whole`)
-  return decodeControl(frame)
+async function readStateAt(stream: LogStream, { state, config }: StreamInfo): Promise<StoredState> {
+  const { control, controlRange } = await readControl(stream)
+  const parkedJson = config.metadata?.[PARKED_KEY]
+  const parked: ParkedRecord | undefined = parkedJson === undefined ? undefined : JSON.parse(parkedJson)
+  const lastSeq = Math.max(state.last_seq, controlRange.lastSeq)
+  let seq = lastSeq
+  let lastFrame: Frame | undefined
+  while (lastFrame === undefined && seq > Math.max(controlRange.lastSeq, parked?.lastSeq ?? 0)) {
+    const frame = await readFrameAt(stream, seq, logSeed(control.logId))
+    if (frame.hasMore) seq -= frame.part + 1
+    else if (frame.isControl) throw new Error('The stream leader returned an outdated control record')
+    else lastFrame = frame
+  }
+  const isParked = parked !== undefined && lastFrame === undefined && parked.lastSeq >= controlRange.lastSeq
+  const current = isParked ? parked.control : control
+  return {
+    control: current,
+    controlRange,
+    lastSeq,
+    end: lastFrame?.end ?? current.end,
+    isTorn: seq < lastSeq,
+    isParked,
+    parkedSubject: parked && config.subjects[0],
+  }
 }
 
-function stateAt(tip: number, next: number, control: ControlState): StoredState {
-  return { tip, next, control, lastTerm: control.lastTerm, maxTimestamp: control.maxBefore }
+async function readControl(stream: LogStream): Promise<Pick<StoredState, 'control' | 'controlRange'>> {
+  const message = await stream.getFromLeader({ last_by_subj: stream.subjects.control })
+  let last = message && parseFrame(message, 0)
+  // An incomplete record refers to its predecessor.
+  if (last?.hasMore) last = await readFrameAt(stream, last.firstIndex, 0)
+  if (!last?.isControl) throw corruptStream(stream, 'its control record is missing or fails its checksum')
+  const firstSeq = last.seq - last.count + 1
+  const parts = await Promise.all(
+    Array.from({ length: last.count - 1 }, (_, i) => readFrameAt(stream, firstSeq + i, 0)),
+  )
+  const control = JSON.parse(Buffer.concat([...parts, last].map(frame => frame.body)).toString())
+  return { control, controlRange: { firstSeq, lastSeq: last.seq } }
 }
 
-function behind(names: LogNames, control: ControlState, frame: Frame): StoredState {
-  if (frame.isControl) throw damaged(names, `message ${frame.seq} was not the last control`)
-  let maxTimestamp = frame.maxBefore
-  for (let index = frame.firstIndex; index <= frame.lastIndex; index++)
-    maxTimestamp = Math.max(maxTimestamp, frame.timestampOf(index))
-  return { tip: frame.seq, next: frame.lastIndex + 1, control, lastTerm: frame.lastTerm, maxTimestamp }
-}
-
-/** The leader may have lost what another replica has. */
-async function lastFrame(
-  api: StreamApi,
-  names: LogNames,
-  { seq, seed }: { seq: number; seed: number },
-): Promise<Frame> {
-  for (let asked = 0; asked < 10; asked++) {
-    const message = asked === 0 ? await api.leaderGet({ seq }) : await api.directGet(seq)
-    const frame = message && readFrame(seq, message.data, seed)
+/** Reads from the leader, and from the other replicas if the leader has lost the message. */
+async function readFrameAt(stream: LogStream, seq: number, seed: number): Promise<Frame> {
+  for (let attempt = 0; attempt <= REPLICA_ATTEMPTS; attempt++) {
+    const message = await (attempt === 0 ? stream.getFromLeader({ seq }) : stream.getNext(seq, 'direct'))
+    const frame = message?.seq === seq ? parseFrame(message, seed) : undefined
     if (frame !== undefined) return frame
+    if (attempt === 0 && seq < (await stream.info()).state.first_seq) break
   }
-  throw damaged(names, `its last message, ${seq}, is in no replica, or not whole: the next index is unknown`)
+  throw corruptStream(stream, `message ${seq} is missing or fails its checksum`)
 }
 
-function damaged({ name, stream }: LogNames, what: string): WalError {
-  const message = `The stream ${stream} of ${name} holds no whole log: ${what}. Restore it from a copy with copyWal() into a log of another name.`
+function corruptStream({ session }: LogStream, problem: string): WalError {
+  const message = `Cannot find the end of ${session.name}: ${problem}. Restore a backup into a new log with copyWal().`
   return new WalError('WAL_CORRUPT', message, { kind: 'corrupt' })
 }

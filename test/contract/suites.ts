@@ -4,6 +4,7 @@ import { abortSuite } from './abort-suite.js'
 import { appendSuite } from './append-suite.js'
 import { appendSyncFaultSuite, appendSyncSuite } from './append-sync-suite.js'
 import { backpressureSuite } from './backpressure-suite.js'
+import { busyWriterSuite } from './busy-writer-suite.js'
 import { closeSuite } from './close-suite.js'
 import { concurrentReadersSuite } from './concurrent-readers-suite.js'
 import { concurrentTruncationSuite } from './concurrent-truncation-suite.js'
@@ -46,6 +47,7 @@ export function faultSuites(createFixture: SimulatedFixtureFactory): void {
   backpressureSuite(createFixture)
   eventSuite(createFixture)
   truncateSuite(createFixture)
+  busyWriterSuite(createFixture)
   abortSuite(createFixture)
   closeSuite(createFixture)
   if (createFixture.hasFiles === false) return

@@ -2,7 +2,6 @@ import { readdirSync } from 'node:fs'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { runNode, runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
-import { natsServer } from '../jetstream/server.js'
 
 /** `NN-name.ts` is an example; a file without a number is a part of one. */
 const sources = readdirSync(fromRoot('examples')).filter(name => name.endsWith('.ts'))
@@ -10,8 +9,6 @@ const examples = sources.filter(name => /^\d/.test(name))
 
 describe('the examples', () => {
   beforeAll(async () => {
-    // For the one that runs on a cluster. Without a server it fails, and says what it needs.
-    if (natsServer !== undefined) process.env['NATS_SERVER'] = natsServer
     assertBuildIsFresh()
     if (sources.length === 0) return
     const compiler = tsc('-p', fromRoot('examples/tsconfig.json'))

@@ -5,18 +5,18 @@ import { join } from 'node:path'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import { fromRoot } from '../helpers/project.js'
 import { Networks } from './networks.js'
-import { freePort, natsServer } from './server.js'
+import { freePort, killProcess, serverCommand } from './server.js'
 
 const NAMES = ['n1', 'n2', 'n3']
 const PORTS = ['4222', '4223', '4224', '6222', '6223', '6224', '8222', '8223', '8224']
 
-/** The three servers of docs/cluster, on ports and in a directory of the test's own; on a machine of its own each, as far as networks go, where asked. */
+/** The three servers of docs/cluster, on free ports and in a temporary directory. */
 export class NatsCluster {
   readonly names = NAMES
   readonly #directory: string
   readonly #ports: ReadonlyMap<string, number>
   readonly #processes = new Map<string, ChildProcess>()
-
+  readonly #connections: NatsConnection[] = []
   readonly networks: Networks | undefined
 
   private constructor(directory: string, ports: ReadonlyMap<string, number>, networks: Networks | undefined) {
@@ -25,47 +25,49 @@ export class NatsCluster {
     this.networks = networks
   }
 
-  /** `running`: or its servers are started by the test, each by `startOne()`. */
-  static async start({ apart = false, running = true } = {}): Promise<NatsCluster> {
+  /** `isolated` gives each server its own network namespace. With `running: false`, the test calls startNode(). */
+  static async start({ isolated = false, running = true } = {}): Promise<NatsCluster> {
     const ports = new Map<string, number>()
     for (const port of PORTS) ports.set(port, await freePort())
-    const networks = apart ? new Networks(NAMES) : undefined
+    const networks = isolated ? new Networks(NAMES) : undefined
     const cluster = new NatsCluster(mkdtempSync(join(tmpdir(), 'walrus-cluster-')), ports, networks)
-    if (running) for (const name of NAMES) await cluster.startOne(name)
+    if (running) for (const name of NAMES) cluster.startNode(name)
     return cluster
   }
 
-  async startOne(name: string): Promise<void> {
+  startNode(name: string): void {
     const path = join(this.#directory, `${name}.conf`)
-    writeFileSync(path, this.placed(readFileSync(fromRoot(`docs/cluster/${name}.conf`), 'utf8')))
+    writeFileSync(path, this.rewriteAddresses(readFileSync(fromRoot(`docs/cluster/${name}.conf`), 'utf8')))
     const log = join(this.#directory, `${name}.log`)
-    const [command, ...args] = [...(this.networks?.inside(name) ?? []), natsServer!, '-c', path, '-l', log]
+    const [command, ...args] = [...(this.networks?.commandPrefix(name) ?? []), serverCommand(), '-c', path, '-l', log]
     this.#processes.set(name, spawn(command!, args, { stdio: 'ignore', cwd: this.#directory }))
   }
 
-  /** With the addresses of docs/cluster replaced by those that are served here. */
-  placed(text: string): string {
-    return text.replace(/127\.0\.0\.1:(\d+)/g, (_, port: string) => this.#addressOf(port))
+  /** Replaces the addresses of docs/cluster with those of this cluster. */
+  rewriteAddresses(text: string): string {
+    return text.replace(/127\.0\.0\.1:(\d+)/g, (_, port: string) => this.#address(port))
   }
 
-  /** Of a port in docs/cluster: its last digit is the server, and 62.. are those of the servers among each other. */
-  #addressOf(port: string): string {
+  /** In docs/cluster, a port's last digit selects the server, and ports 62xx are routes between servers. */
+  #address(port: string): string {
     const network = port.startsWith('62') ? 'servers' : 'clients'
-    const host = this.networks?.addressOf(NAMES[Number(port.at(-1)) - 2]!, network) ?? '127.0.0.1'
+    const host = this.networks?.address(NAMES[Number(port.at(-1)) - 2]!, network) ?? '127.0.0.1'
     return `${host}:${this.#ports.get(port)}`
   }
 
-  /** `only`: to that server and no other. */
+  /** Connects to any server, or only to the named one. remove() closes the connection. */
   async connect(only?: string): Promise<NatsConnection> {
-    const ports = PORTS.slice(0, 3).filter((_, at) => only === undefined || NAMES[at] === only)
-    const servers = ports.map(port => this.#addressOf(port))
-    return connect({
+    const ports = PORTS.slice(0, 3).filter((_, i) => only === undefined || NAMES[i] === only)
+    const servers = ports.map(port => this.#address(port))
+    const connection = await connect({
       servers,
       ignoreClusterUpdates: only !== undefined,
       maxReconnectAttempts: -1,
       reconnectTimeWait: 200,
       waitOnFirstConnect: true,
     })
+    this.#connections.push(connection)
+    return connection
   }
 
   signal(name: string, signal: NodeJS.Signals): void {
@@ -73,15 +75,11 @@ export class NatsCluster {
   }
 
   kill(name: string): Promise<void> {
-    const child = this.#processes.get(name)
-    if (child === undefined || child.exitCode !== null || child.signalCode !== null) return Promise.resolve()
-    return new Promise(resolve => {
-      child.once('exit', () => resolve())
-      child.kill('SIGKILL')
-    })
+    return killProcess(this.#processes.get(name))
   }
 
   async remove(): Promise<void> {
+    await Promise.all(this.#connections.map(connection => connection.close()))
     for (const name of NAMES) await this.kill(name)
     this.networks?.remove()
     rmSync(this.#directory, { recursive: true, force: true })

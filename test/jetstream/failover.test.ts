@@ -2,118 +2,94 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/transport-node'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import { text } from '../../src/codec/encodings/encoding.js'
-import { openJetStreamWal } from '../../src/jetstream/open.js'
-import { collectData, range } from '../contract/fixture.js'
+import { range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
 import { NatsCluster } from './cluster.js'
+import { eventually, openWriter, storedData } from './helpers.js'
 import { Load } from './load.js'
-import { natsServer } from './server.js'
 
-/** `npm run failover`: as often as it takes to be believed. In CI a sample. */
-const FULL = process.env['WALRUS_FAILOVER'] === 'full'
-/** Of the test that CI runs too; those below run by hand only. */
-const LIMIT_MS = FULL ? 1_800_000 : 60_000
-const ROUNDS = FULL ? { leader: 10, all: 3, pause: 1 } : { leader: 1, all: 0, pause: 0 }
-const options = { encoding: text(), durability: 'disk', requestTimeoutMs: 2000 } as const
+/** Set by `npm run failover`. The integration tier kills the leader only once. */
+const IS_SOAK = process.env['WALRUS_FAILOVER'] === 'full'
+const ROUNDS = IS_SOAK ? { leader: 10, all: 3, freeze: 1 } : { leader: 1, all: 0, freeze: 0 }
+// Without a cache, consumers read from the servers and notice an entry that was purged too early.
+const options = {
+  durability: 'disk',
+  requestTimeoutMs: 2000,
+  readCacheBytes: 1,
+  retention: { maxBytes: 50_000 },
+} as const
 
-async function leaderOf(connection: NatsConnection, name: string): Promise<string> {
-  for (;;) {
-    const manager = await jetstreamManager(connection, { checkAPI: false })
-    const info = await manager.streams.info(`WAL_${name}`).catch(() => undefined)
-    if (info?.cluster?.leader) return info.cluster.leader
-    await sleep(200)
-  }
+async function startCluster(isolated: boolean) {
+  const cluster = await NatsCluster.start({ isolated })
+  onTestFinished(() => cluster.remove())
+  return { cluster, connection: await cluster.connect() }
 }
 
-describe.skipIf(natsServer === undefined)('a log on three servers', () => {
-  it(
-    'loses, doubles and reorders nothing while servers are killed and paused',
-    async () => {
-      const cluster = await NatsCluster.start()
-      onTestFinished(() => cluster.remove())
-      const connection = await cluster.connect()
-      const name = 'failover'
-      const wal = await openJetStreamWal(connection, name, options)
-      const load = new Load(wal)
-      const leader = () => leaderOf(connection, name)
-      for (let round = 0; round < ROUNDS.leader; round++) {
-        await load.recovered()
-        const killed = await leader()
-        await cluster.kill(killed)
-        await sleep(3000)
-        await cluster.startOne(killed)
-        await load.recovered()
-      }
-      for (let round = 0; round < ROUNDS.all; round++) {
-        for (const server of cluster.names) await cluster.kill(server)
-        for (const server of cluster.names) await cluster.startOne(server)
-        await load.recovered()
-      }
-      for (let round = 0; round < ROUNDS.pause; round++) {
-        const paused = await leader()
-        cluster.signal(paused, 'SIGSTOP')
-        await sleep(12_000)
-        cluster.signal(paused, 'SIGCONT')
-        await load.recovered()
-      }
-      await load.end()
-      await wal.close()
-      const again = await openJetStreamWal(connection, name, options)
-      await load.check(again)
-      console.log(
-        `${load.acknowledged} acknowledged, none lost; longest without one: ${Math.round(load.longestGapMs)} ms`,
-      )
-      await again.close()
-      await connection.close()
-    },
-    LIMIT_MS,
-  )
+async function findLeader(connection: NatsConnection): Promise<string> {
+  const { streams } = await jetstreamManager(connection, { checkAPI: false })
+  return eventually(async () => (await streams.info('WAL_log').catch(() => undefined))?.cluster?.leader)
+}
 
-  // In network namespaces: root and iproute2, and more time than CI has.
-  describe.runIf(FULL)('that are parted', () => {
-    it('loses, doubles and reorders nothing, whichever server is cut off from the others', async () => {
-      const cluster = await NatsCluster.start({ apart: true })
-      onTestFinished(() => cluster.remove())
-      const connection = await cluster.connect()
-      onTestFinished(() => connection.close())
-      const wal = await openJetStreamWal(connection, 'parted', options)
-      const load = new Load(wal)
-      for (const server of [await leaderOf(connection, 'parted'), ...cluster.names]) {
-        await load.recovered()
-        cluster.networks!.set(server, 'servers', 'down')
-        await sleep(12_000)
-        cluster.networks!.set(server, 'servers', 'up')
-        await load.recovered()
-      }
-      await load.end()
-      await load.check(wal)
-      console.log(`parted: ${load.acknowledged} acknowledged; longest without one: ${Math.round(load.longestGapMs)} ms`)
-      await wal.close()
-    }, 600_000)
-
-    it('lets the majority take the log over, and fences the writer on the other side', async () => {
-      const cluster = await NatsCluster.start({ apart: true })
-      onTestFinished(() => cluster.remove())
-      const all = await cluster.connect()
-      await openJetStreamWal(all, 'taken', options).then(wal => wal.close())
-      const alone = await leaderOf(all, 'taken')
-      const here = await cluster.connect(alone)
-      const there = await cluster.connect(cluster.names.find(name => name !== alone))
-      onTestFinished(() => Promise.all([all, here, there].map(one => one.close())).then(() => undefined))
-      const old = await openJetStreamWal(here, 'taken', options)
-      onTestFinished(() => old.close())
-      const acked = range(1, 10).map(n => `old ${n}`)
-      for (const data of acked) await old.append(data)
-      cluster.networks!.set(alone, 'servers', 'down')
-      const dark = walError(old.append('in the dark'), 'WAL_FAILED')
-      const wal = await openJetStreamWal(there, 'taken', options)
-      onTestFinished(() => wal.close())
-      expect(await wal.append('new')).toBe(11)
-      cluster.networks!.set(alone, 'servers', 'up')
-      expect(await dark).toMatchObject({ fenced: true })
-      expect(await wal.append('newer')).toBe(12)
-      expect(await collectData(wal.replay())).toEqual([...acked, 'new', 'newer'])
-    }, 120_000)
-  })
+it('loses, duplicates and reorders nothing while servers are killed, with retention and truncation active', {
+  timeout: IS_SOAK ? 1_800_000 : 120_000,
+}, async () => {
+  const { cluster, connection } = await startCluster(false)
+  const load = new Load(await openWriter(connection, 'log', options))
+  await load.waitForProgress()
+  for (const _ of range(1, ROUNDS.leader)) {
+    const leader = await findLeader(connection)
+    await cluster.kill(leader)
+    await sleep(3000)
+    cluster.startNode(leader)
+    await load.waitForProgress()
+  }
+  for (const _ of range(1, ROUNDS.all)) {
+    for (const node of cluster.names) await cluster.kill(node)
+    for (const node of cluster.names) cluster.startNode(node)
+    await load.waitForProgress()
+  }
+  for (const _ of range(1, ROUNDS.freeze)) {
+    const leader = await findLeader(connection)
+    cluster.signal(leader, 'SIGSTOP')
+    await sleep(12_000)
+    cluster.signal(leader, 'SIGCONT')
+    await load.waitForProgress()
+  }
+  await load.stop()
+  load.check(await storedData(connection, 'log'))
+  console.log(load.summary)
 })
+
+if (IS_SOAK)
+  describe('a network partition', () => {
+    it('loses, duplicates and reorders nothing, whichever server is isolated', { timeout: 600_000 }, async () => {
+      const { cluster, connection } = await startCluster(true)
+      const load = new Load(await openWriter(connection, 'log', options))
+      await load.waitForProgress()
+      for (const node of [await findLeader(connection), ...cluster.names]) {
+        cluster.networks!.set(node, 'servers', 'down')
+        await sleep(12_000)
+        cluster.networks!.set(node, 'servers', 'up')
+        await load.waitForProgress()
+      }
+      await load.stop()
+      load.check(await storedData(connection, 'log'))
+      console.log(load.summary)
+    })
+
+    it('lets the majority take over and fences the writer in the minority', async () => {
+      const { cluster, connection } = await startCluster(true)
+      await (await openWriter(connection, 'log', options)).close()
+      const isolated = await findLeader(connection)
+      const old = await openWriter(await cluster.connect(isolated), 'log', options)
+      await old.append('before')
+      cluster.networks!.set(isolated, 'servers', 'down')
+      const rejected = walError(old.append('during'), 'WAL_FAILED')
+      const wal = await openWriter(await cluster.connect(cluster.names.find(node => node !== isolated)), 'log', options)
+      await wal.append('new')
+      cluster.networks!.set(isolated, 'servers', 'up')
+      expect(await rejected).toMatchObject({ fenced: true })
+      await wal.append('after')
+      expect(await storedData(connection, 'log')).toEqual(['before', 'new', 'after'])
+    })
+  })

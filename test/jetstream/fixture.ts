@@ -7,32 +7,55 @@ import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { systemClock } from '../../src/util/clock.js'
 import type { SimulatedFixture } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import { HeldConnection } from './held-connection.js'
+import { Gate, intercept, STREAM_FULL } from './connections.js'
+import { uniqueName } from './helpers.js'
 
-let made = 0
-
-/** A stream of its own on a server, for the suites that every log passes. Whoever asks it for a file asks for too much. */
-export function jetStreamFixture(real: NatsConnection, more: object = {}): SimulatedFixture {
+/**
+ * Runs the contract suites on a new stream. setDisk() is emulated on the connection: 'held' delays writes, 'full'
+ * rejects entries, and 'broken' lets another writer take over just before the next write.
+ */
+export function jetStreamFixture(nc: NatsConnection): SimulatedFixture {
   const clock = new ManualClock()
-  const name = `world-${process.pid}-${made++}`
-  let encoding: Encoding<never, unknown> = text() as Encoding<never, unknown>
-  const held = new HeldConnection(real, () =>
-    openJetStream(real, name, { ...more, encoding }, systemClock).then(wal => wal.close()),
-  )
-  const openAs = async <Out, In>(own: Encoding<In, Out>, given: WalOptions = {}): Promise<Wal<Out, In>> => {
-    // What says how files are written has no meaning here, and most tests that set it are about something else.
-    const { segmentMaxBytes: _s, readCacheBytes: _r, io: _i, sync: _y, format: _f, rotation: _o, ...options } = given
-    encoding = own as unknown as Encoding<never, unknown>
-    const all = { durability: 'disk', ...more, ...options, encoding }
-    const wal = await openJetStream(held.connection, name, all as Parameters<typeof openJetStream>[2], clock)
+  const name = uniqueName()
+  const gate = new Gate()
+  let encoding = text() as Encoding<never, unknown>
+  let state = 'ok'
+  let takeover: Promise<void> | undefined
+  const setDisk = (next: string) => {
+    state = next
+    takeover = undefined
+    if (state === 'held') gate.isClosed = true
+    else gate.open()
+  }
+  const connection = intercept(nc, async (subject, send) => {
+    if (!/^wal\..*\.(log|ctl)$/.test(subject)) return send()
+    if (state === 'broken') takeover ??= openJetStream(nc, name, { encoding }, systemClock).then(wal => wal.close())
+    await takeover
+    await gate.pass()
+    return state === 'full' && subject.endsWith('.log') ? STREAM_FULL : send()
+  })
+  const openAs = async <Out, In>(requested: Encoding<In, Out>, walOptions: WalOptions = {}): Promise<Wal<Out, In>> => {
+    // Tests that set file options usually test something else, so the options are dropped.
+    const {
+      segmentMaxBytes: _s,
+      readCacheBytes: _r,
+      io: _i,
+      sync: _y,
+      format: _f,
+      rotation: _o,
+      ...options
+    } = walOptions
+    encoding = requested as unknown as Encoding<never, unknown>
+    const all = { durability: 'disk', ...options, encoding }
+    const wal = await openJetStream(connection, name, all as Parameters<typeof openJetStream>[2], clock)
     onTestFinished(() => {
-      held.set('ok')
+      setDisk('ok')
       return wal.close().catch(() => undefined)
     })
     return wal as unknown as Wal<Out, In>
   }
   const noFiles = (): never => {
-    throw new Error('a log on a cluster has no files')
+    throw new Error('a JetStream log has no files')
   }
   return {
     directory: `jetstream/${name}`,
@@ -40,7 +63,7 @@ export function jetStreamFixture(real: NatsConnection, more: object = {}): Simul
     get fs(): SimulatedFileSystem {
       return noFiles()
     },
-    setDisk: state => held.set(state),
+    setDisk,
     open: options => openAs(text(), options),
     openAs,
     names: noFiles,

@@ -3,60 +3,75 @@ import { expect } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
 import { range } from '../contract/fixture.js'
 
-const WRITERS = 100
-const CONSUMERS = 3
+const PRODUCERS = 100
+const CONSUMERS = ['a', 'b', 'c']
 
-/** Writers and consumers at work, and what came of them. */
+/** Runs producers, consumers and truncations on a log, and records what was acknowledged and delivered. */
 export class Load {
   readonly #wal: Wal<string>
-  readonly #acked = new Map<number, string>()
-  readonly #seen = range(1, CONSUMERS).map(() => [] as number[])
-  readonly #work: Promise<unknown>[]
-  #stop = false
-  #lastAt = performance.now()
-  longestGapMs = 0
+  /** Data by index - 1. */
+  readonly #acknowledged: string[] = []
+  readonly #delivered = CONSUMERS.map((): string[] => [])
+  readonly #tasks: Promise<unknown>
+  #isStopped = false
+  #lastAcknowledgedAt = performance.now()
+  #longestGapMs = 0
+  #truncations = 0
+  #removals = 0
 
   constructor(wal: Wal<string>) {
     this.#wal = wal
-    this.#work = range(1, WRITERS).map(writer => this.#write(writer))
-    for (const [at, seen] of this.#seen.entries())
-      void wal.consumer(`view-${at}`).run(entries => void seen.push(...entries.map(({ index }) => index)))
+    wal.on('truncate', ({ side }) => side === 'before' && this.#removals++)
+    for (const [i, name] of CONSUMERS.entries())
+      void wal.consumer(name).run(entries => void this.#delivered[i]!.push(...entries.map(({ data }) => data)))
+    this.#tasks = Promise.all([this.#truncate(), ...range(1, PRODUCERS).map(producer => this.#produce(producer))])
   }
 
-  get acknowledged(): number {
-    return this.#acked.size
+  get summary(): string {
+    const removals = `${this.#truncations} rounds of truncation, ${this.#removals} head removals including retention`
+    return `${this.#acknowledged.length} entries, ${removals}, longest stall ${Math.round(this.#longestGapMs)} ms`
   }
 
-  async #write(writer: number): Promise<void> {
-    for (let n = 0; !this.#stop; n++) {
-      const data = `${writer}:${n}`
-      this.#acked.set(await this.#wal.append(data), data)
+  async #produce(producer: number): Promise<void> {
+    for (let n = 0; !this.#isStopped; n++) {
+      const data = `${producer}:${n}`
+      this.#acknowledged[(await this.#wal.append(data)) - 1] = data
       const now = performance.now()
-      this.longestGapMs = Math.max(this.longestGapMs, now - this.#lastAt)
-      this.#lastAt = now
-      await sleep(2)
+      this.#longestGapMs = Math.max(this.#longestGapMs, now - this.#lastAcknowledgedAt)
+      this.#lastAcknowledgedAt = now
+      await sleep(20)
     }
   }
 
-  /** Waits until there is progress again. */
-  async recovered(): Promise<void> {
-    const { acknowledged } = this
-    while (this.acknowledged < acknowledged + WRITERS) await sleep(50)
+  async #truncate(): Promise<void> {
+    const wal = this.#wal
+    for (; !this.#isStopped; this.#truncations++) {
+      await sleep(200)
+      await wal.truncateAfter(wal.submit('rolled back') - 1)
+      // Removes little, so that retention has work to do.
+      await wal.truncateBefore(Math.min(wal.firstIndex + 10, ...this.#delivered.map(({ length }) => length + 1)))
+    }
   }
 
-  async end(): Promise<void> {
-    this.#stop = true
-    await Promise.all(this.#work)
-    for (const at of this.#seen.keys())
-      await this.#wal.consumer(`view-${at}`).waitForProcessed(this.#wal.committedIndex)
+  /** Waits until appends are acknowledged and retention has removed entries. */
+  async waitForProgress(): Promise<void> {
+    const { firstIndex, lastIndex } = this.#wal
+    const truncations = this.#truncations
+    const hasRetentionRun = () => this.#wal.firstIndex > firstIndex + 10 * (this.#truncations - truncations + 1)
+    while (this.#wal.committedIndex < lastIndex + PRODUCERS || !hasRetentionRun())
+      await Promise.race([sleep(50), this.#tasks])
   }
 
-  /** Everything acknowledged is there, once and in order; what each consumer has seen too. */
-  async check(wal: Wal<string>): Promise<void> {
-    const found: string[] = []
-    for await (const { data } of wal.replay()) found.push(data)
-    expect(found.length).toBe(this.#acked.size)
-    for (const [index, data] of this.#acked) if (found[index - 1] !== data) expect(found[index - 1]).toBe(data)
-    for (const seen of this.#seen) expect(seen.toSorted((a, b) => a - b)).toEqual(range(1, found.length))
+  async stop(): Promise<void> {
+    this.#isStopped = true
+    await this.#tasks
+    for (const name of CONSUMERS) await this.#wal.consumer(name).waitForProcessed(this.#wal.committedIndex)
+    await this.#wal.close()
+  }
+
+  /** Every consumer got every acknowledged entry once and in order, and the stream has those that were not removed. */
+  check(stored: string[]): void {
+    expect(stored).toEqual(this.#acknowledged.slice(this.#wal.firstIndex - 1))
+    for (const delivered of this.#delivered) expect(delivered).toEqual(this.#acknowledged)
   }
 }

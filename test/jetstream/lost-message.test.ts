@@ -5,34 +5,31 @@ import type { Cursor, Wal } from '../../src/core/types.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
+import { logStreamConfig } from './helpers.js'
 import { oneServer } from './one-server.js'
-import { NO_SERVER, natsServer } from './server.js'
 
-/** Three entries to a message: 1 to 3, 4 to 6, and so on. */
+/** Each message holds three entries. */
 const MESSAGES = 5
 const lost = { kind: 'missing', firstIndex: 7, lastIndex: 9 }
 
-describe.skipIf(natsServer === undefined)(`a message in no replica (${natsServer ? 'nats-server' : NO_SERVER})`, () => {
-  const at = oneServer()
+describe('a message that is missing on all replicas', () => {
+  const nats = oneServer()
 
-  /** A log whose third message of entries somebody has deleted. */
-  async function damaged(name: string): Promise<Wal<string>> {
-    const { streams } = await jetstreamManager(at.nc)
-    // As a log's own, except that messages can be deleted from it.
-    const subjects = [`wal.${name}.log`, `wal.${name}.ctl`]
-    const settings = { discard: 'new', allow_direct: true, allow_atomic: true }
-    await streams.add({ name: `WAL_${name}`, subjects, ...settings } as never)
+  /** Opens a log whose third message of entries was deleted. */
+  async function openWithGap(name: string): Promise<Wal<string>> {
+    const { streams } = await jetstreamManager(nats.nc)
+    await streams.add(logStreamConfig(name))
     const options = { encoding: text(), readCacheBytes: 1 }
-    const whole = await openJetStreamWal(at.nc, name, options)
-    for (const n of range(0, MESSAGES - 1)) await whole.appendBatch(range(1, 3).map(m => `${3 * n + m}`))
-    await whole.close()
+    const intact = await openJetStreamWal(nats.nc, name, options)
+    for (const n of range(0, MESSAGES - 1)) await intact.appendBatch(range(1, 3).map(m => `${3 * n + m}`))
+    await intact.close()
     await streams.deleteMessage(`WAL_${name}`, 4)
-    const wal = await openJetStreamWal(at.nc, name, options)
+    const wal = await openJetStreamWal(nats.nc, name, options)
     onTestFinished(() => wal.close())
     return wal
   }
 
-  /** What a cursor hands out, and what ends it. */
+  /** Reads a cursor until it fails. */
   async function readAll(cursor: Cursor<string>): Promise<{ indexes: number[]; error: unknown }> {
     const indexes: number[] = []
     const error = await rejection(
@@ -43,9 +40,9 @@ describe.skipIf(natsServer === undefined)(`a message in no replica (${natsServer
     return { indexes, error }
   }
 
-  it('is WAL_CORRUPT with the range of its entries, for every reader, behind all that is in front of it', async () => {
-    const wal = await damaged('lost')
-    const [replay, tail, got, consumed] = await Promise.all([
+  it('fails every reader with WAL_CORRUPT and the lost range, after delivering the earlier entries', async () => {
+    const wal = await openWithGap('lost')
+    const [replay, tail, getError, consumed] = await Promise.all([
       readAll(wal.replay()),
       readAll(wal.tail()),
       walError(wal.get(8), 'WAL_CORRUPT'),
@@ -55,13 +52,13 @@ describe.skipIf(natsServer === undefined)(`a message in no replica (${natsServer
       expect(indexes).toEqual(range(1, 6))
       expect(error).toMatchObject({ code: 'WAL_CORRUPT', ...lost })
     }
-    expect(got).toMatchObject(lost)
+    expect(getError).toMatchObject(lost)
     expect(consumed).toMatchObject({ code: 'WAL_CORRUPT', ...lost })
     expect(wal.stats().fallbackReads).toBe(0)
   })
 
-  it('is a finding; what lies behind it can be read, and written', async () => {
-    const wal = await damaged('found')
+  it('is reported by verify(), and later entries stay readable and writable', async () => {
+    const wal = await openWithGap('found')
     const report = await wal.verify()
     expect(report).toMatchObject({ ok: false, entries: 12, findings: [lost] })
     expect(await wal.append('on')).toBe(16)

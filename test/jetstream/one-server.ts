@@ -2,7 +2,7 @@ import type { NatsConnection } from '@nats-io/transport-node'
 import { afterAll, beforeAll } from 'vitest'
 import { NatsServer } from './server.js'
 
-/** A server, and a connection to it, for as long as the suite that calls this runs. */
+/** Starts a server and a connection that the tests of the current suite share. */
 export function oneServer(): { readonly server: NatsServer; readonly nc: NatsConnection } {
   let server: NatsServer
   let nc: NatsConnection

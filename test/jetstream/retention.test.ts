@@ -1,60 +1,101 @@
+import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { jetstreamManager } from '@nats-io/jetstream'
+import { expect, it, onTestFinished } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
-import { openJetStreamWal } from '../../src/jetstream/open.js'
-import { JetStreamRetention, type RetentionConfig } from '../../src/jetstream/retention.js'
+import { openJetStream } from '../../src/jetstream/open.js'
 import { systemClock } from '../../src/util/clock.js'
-import { collectData, fill, range } from '../contract/fixture.js'
-import { until } from '../helpers/waiting.js'
+import { range } from '../contract/fixture.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { intercept } from './connections.js'
+import { eventually, openFollower, openWriter, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
-import { NO_SERVER, natsServer } from './server.js'
 
-it('retention by age removes nothing that is committed while the servers are asked', async () => {
-  const cuts: number[] = []
-  const log = {
-    ...{ name: 'log', firstIndex: 1, committedIndex: 10 },
-    truncateBefore: async (index: number) => {
-      cuts.push(index)
-      log.firstIndex = index
-      retention.stop()
-    },
-  }
-  const api = {
-    info: async () => ({ state: { bytes: 1000 } }),
-    // There is no message that young, says the server; then some are written.
-    directBatch: async () => {
-      log.committedIndex += 5
-      return []
-    },
-  }
-  const limits = { maxBytes: Infinity, maxAgeMs: 1000, holdForConsumers: false, maxHeldBytes: Infinity }
-  const parts = { log, api, clock: systemClock, limits, logger: console, publishEvent: () => {} }
-  const retention = new JetStreamRetention(parts as unknown as RetentionConfig)
-  onTestFinished(() => retention.stop())
-  await until(() => cuts.length > 0)
-  expect(cuts).toEqual([11])
+const nats = oneServer()
+
+it('truncateBefore() keeps the appends that are in flight', async () => {
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name)
+  await wal.append('done')
+  await Promise.all([wal.append('new'), wal.truncateBefore(2)])
+  expect(await storedData(nats.nc, name)).toEqual(['new'])
 })
 
-describe.skipIf(natsServer === undefined)(`retention: maxAgeMs (${natsServer ? 'nats-server' : NO_SERVER})`, () => {
-  const at = oneServer()
+it('runs while commits are only milliseconds apart', async () => {
+  const clock = new ManualClock()
+  const wal = await openJetStream(nats.nc, uniqueName(), { retention: { maxBytes: 1000 } }, clock)
+  onTestFinished(() => wal.close())
+  for (const _ of range(1, 200)) {
+    await wal.append('x'.repeat(1000) as never)
+    clock.advance(10)
+  }
+  expect(wal.firstIndex).toBeGreaterThan(1)
+})
 
-  it('removes what the servers have had for longer, once consumers have read it', async () => {
-    const open = (retention?: { maxAgeMs: number }) =>
-      openJetStreamWal(at.nc, 'aged', { encoding: text(), ...(retention && { retention }) })
-    const before = await open()
-    await fill(before, 10)
-    await before.consumer('slow').checkpoint(4)
-    await before.close()
-    await sleep(1500)
-    const wal = await open({ maxAgeMs: 1400 })
-    onTestFinished(() => wal.close())
-    await wal.append('young')
-    await until(() => wal.firstIndex === 5)
-    expect(await collectData(wal.replay())).toEqual([...range(5, 10).map(n => `entry ${n}`), 'young'])
-    await wal.consumer('slow').checkpoint(11)
+it('removes no more than maxBytes requires if entry sizes vary', async () => {
+  const name = uniqueName()
+  const first = await openWriter(nats.nc, name)
+  await first.append('x'.repeat(500_000))
+  for (const n of range(1, 50)) await first.append(`${n}`)
+  const wal = await openWriter(nats.nc, name, { retention: { maxBytes: 50_000 } })
+  await eventually(() => wal.firstIndex > 1)
+  await wal.close()
+  expect(wal.firstIndex).toBe(2)
+  expect((await (await jetstreamManager(nats.nc)).streams.info(`WAL_${name}`)).state.bytes).toBeLessThan(50_000)
+})
+
+it("waits for a follower's consumer, up to maxHeldBytes", async () => {
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name, { retention: { maxBytes: 55_000, maxHeldBytes: 205_000 } })
+  await wal.append('first')
+  const consumer = (await openFollower(nats.nc, name)).consumer('slow')
+  await consumer.checkpoint(1)
+  const held = once(wal, 'held')
+  for (const _ of range(1, 20)) await wal.append('x'.repeat(10_000))
+  expect(await held).toMatchObject([{ consumer: 'slow' }])
+  await eventually(() => wal.firstIndex === 2)
+  await consumer.checkpoint(5)
+  await eventually(() => wal.firstIndex === 6)
+  for (const _ of range(1, 20)) await wal.append('x'.repeat(10_000))
+  await eventually(() => wal.firstIndex >= 17)
+  expect(wal.firstIndex).toBeLessThanOrEqual(18)
+})
+
+it('removes nothing while the checkpoints cannot be read', async () => {
+  let isOffline = false
+  let errors = 0
+  const connection = intercept(nats.nc, (subject, send) =>
+    isOffline && subject.includes('KV_') ? nats.nc.request('unserved') : send(),
+  )
+  const logger = { debug() {}, info() {}, warn() {}, error: () => void errors++ }
+  const wal = await openWriter(connection, uniqueName(), { retention: { maxBytes: 5000 }, timeoutMs: 2000, logger })
+  isOffline = true
+  for (const _ of range(1, 10)) await wal.append('x'.repeat(1000))
+  await eventually(() => errors > 0)
+  expect(wal.firstIndex).toBe(1)
+  isOffline = false
+  await eventually(() => wal.firstIndex > 1)
+})
+
+it('expires and reads entries correctly although a short mirror answers direct gets', async () => {
+  const name = uniqueName()
+  const { streams } = await jetstreamManager(nats.nc)
+  const first = await openWriter(nats.nc, name)
+  await streams.add({ name: 'recent', mirror: { name: `WAL_${name}` }, max_msgs: 3, mirror_direct: true })
+  const cutoffs: number[] = []
+  for (const n of range(1, 40)) {
+    await first.append(`${n}`)
+    if (n % 4 > 0) continue
+    await sleep(3)
+    cutoffs.push(Date.now())
+  }
+  await first.close()
+  await eventually(async () => (await streams.info('recent')).state.last_seq > 40)
+  for (const [i, cutoff] of cutoffs.entries()) {
+    const clock = { ...systemClock, now: () => cutoff + 1000 }
+    const wal = await openJetStream(nats.nc, name, { retention: { maxAgeMs: 1000 }, encoding: text() }, clock)
+    await eventually(() => wal.firstIndex > 4 * i + 1)
     await wal.close()
-    const again = await open({ maxAgeMs: 2_000_000 })
-    expect(again.firstIndex).toBe(5)
-    await again.close()
-  })
+    expect(await storedData(nats.nc, name)).toEqual(range(4 * i + 5, 40).map(String))
+  }
 })

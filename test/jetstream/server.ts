@@ -1,110 +1,92 @@
-import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { createServer } from 'node:net'
+import { type ChildProcess, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { type AddressInfo, createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
-import { projectRoot } from '../helpers/project.js'
+import { requireTools } from '../helpers/machine.js'
 
-/** The version that `.ci/run` installs. */
-const VERSION = '2.15.3'
-
-/** Path of the server; undefined where there is none. */
-export const natsServer = [
-  process.env['WALRUS_NATS_SERVER'],
-  join(projectRoot, 'build/tools/nats-server'),
-  onPath(),
-].find(path => path !== undefined && existsSync(path))
-
-/** What a suite says that cannot be run here; CI fails instead. */
-export const NO_SERVER = `needs nats-server ${VERSION}: go install github.com/nats-io/nats-server/v2@v${VERSION}, and WALRUS_NATS_SERVER set to its path`
-
-function onPath(): string | undefined {
-  try {
-    return execFileSync('sh', ['-c', 'command -v nats-server'], { encoding: 'utf8' }).trim()
-  } catch {
-    return undefined
-  }
+/** The server's executable. Set NATS_SERVER to test another version than the one on PATH. */
+export function serverCommand(): string {
+  const command = process.env['NATS_SERVER']
+  if (command === undefined) requireTools('nats-server')
+  return command ?? 'nats-server'
 }
 
-/** A server of the test's own. */
+export interface ServerOptions {
+  /** Additional lines of the configuration file. */
+  config?: string
+  /** Additional lines of its jetstream block. */
+  jetstream?: string
+  maxPayload?: string
+}
+
+/** A nats-server process with a temporary store. */
 export class NatsServer {
   readonly port: number
-  readonly directory: string
-  readonly #configuration: string
-  readonly #login: object
+  readonly directory = mkdtempSync(join(tmpdir(), 'walrus-nats-'))
+  readonly #connections: NatsConnection[] = []
   #process: ChildProcess | undefined
 
-  private constructor(directory: string, port: number, configuration: string, login: object) {
-    this.#login = login
-    this.directory = directory
+  private constructor(port: number) {
     this.port = port
-    this.#configuration = configuration
   }
 
-  /** `more`: lines of its configuration. `login`: who connects to it where a test names nobody. */
-  static async start({ more = '', login = {}, maxPayload = '8MB' } = {}): Promise<NatsServer> {
-    const directory = mkdtempSync(join(tmpdir(), 'walrus-nats-'))
-    const port = await freePort()
+  static async start({ config = '', jetstream = '', maxPayload = '8MB' }: ServerOptions = {}): Promise<NatsServer> {
+    const server = new NatsServer(await freePort())
     const lines = [
-      'server_name: alone',
-      `listen: 127.0.0.1:${port}`,
+      `server_name: server-${server.port}`,
+      `listen: 127.0.0.1:${server.port}`,
       `max_payload: ${maxPayload}`,
-      `jetstream { store_dir: "${directory}/js" }`,
-      more,
+      `jetstream {\nstore_dir: "${server.directory}/js"\n${jetstream}\n}`,
+      config,
     ]
-    const server = new NatsServer(directory, port, lines.join('\n'), login)
+    writeFileSync(join(server.directory, 'server.conf'), lines.join('\n'))
     await server.start()
     return server
   }
 
   async start(): Promise<void> {
-    const path = join(this.directory, 'server.conf')
-    writeFileSync(path, this.#configuration)
-    this.#process = spawn(natsServer!, ['-c', path, '-l', join(this.directory, 'log')], { stdio: 'ignore' })
-    const connection = await this.connect()
-    await connection.close()
+    this.#process = spawn(serverCommand(), ['-c', 'server.conf', '-l', 'log'], { cwd: this.directory, stdio: 'ignore' })
+    await (await this.connect()).close()
   }
 
-  /** Tries until it answers. */
+  /** Waits for the server to start. remove() closes the connection. */
   async connect(options: object = {}): Promise<NatsConnection> {
     const servers = `127.0.0.1:${this.port}`
     for (let attempt = 0; ; attempt++) {
       try {
-        return await connect({ servers, maxReconnectAttempts: -1, reconnectTimeWait: 100, ...this.#login, ...options })
+        const connection = await connect({ servers, maxReconnectAttempts: -1, reconnectTimeWait: 100, ...options })
+        this.#connections.push(connection)
+        return connection
       } catch (error) {
-        if (attempt === 100) throw error
-        await new Promise(resolve => setTimeout(resolve, 50))
+        if (attempt === 400) throw error
+        await sleep(50)
       }
     }
   }
 
-  signal(signal: NodeJS.Signals): void {
-    this.#process?.kill(signal)
-  }
-
-  kill(signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
-    const child = this.#process
-    this.#process = undefined
-    if (child === undefined) return Promise.resolve()
-    return new Promise(resolve => {
-      child.once('exit', () => resolve())
-      child.kill(signal)
-    })
+  kill(): Promise<void> {
+    return killProcess(this.#process)
   }
 
   async remove(): Promise<void> {
+    await Promise.all(this.#connections.map(connection => connection.close()))
     await this.kill()
     rmSync(this.directory, { recursive: true, force: true })
   }
 }
 
-export function freePort(): Promise<number> {
-  return new Promise((resolve, reject) => {
-    const server = createServer().once('error', reject)
-    server.listen(0, '127.0.0.1', () => {
-      const { port } = server.address() as { port: number }
-      server.close(() => resolve(port))
-    })
-  })
+export async function killProcess(child: ChildProcess | undefined): Promise<void> {
+  if (child?.kill('SIGKILL')) await once(child, 'close')
+}
+
+export async function freePort(): Promise<number> {
+  const probe = createServer().listen(0, '127.0.0.1')
+  await once(probe, 'listening')
+  const { port } = probe.address() as AddressInfo
+  await once(probe.close(), 'close')
+  return port
 }

@@ -1,202 +1,151 @@
-import type { Msg } from '@nats-io/nats-core'
-import type { NatsConnection } from '@nats-io/transport-node'
-import { describe, expect, it, onTestFinished } from 'vitest'
-import { text } from '../../src/codec/encodings/encoding.js'
-import type { WalError } from '../../src/core/errors.js'
-import { followJetStreamWal } from '../../src/jetstream/follow.js'
-import { openJetStreamWal } from '../../src/jetstream/open.js'
-import { collectData, fill } from '../contract/fixture.js'
-import { rejection, until, walError } from '../helpers/waiting.js'
-import { answering } from './answering.js'
+import { describe, expect, it } from 'vitest'
+import { collectData, fill, range } from '../contract/fixture.js'
+import { rejection, walError } from '../helpers/waiting.js'
+import { Gate, intercept, jsonResponse, withoutAnnouncements } from './connections.js'
+import { eventually, openFollower, openWriter, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
-import { NO_SERVER, natsServer } from './server.js'
 
-let made = 0
-const newName = () => `stale-${process.pid}-${made++}`
-const encoding = text()
+const nats = oneServer()
+const pollingOnly = () => withoutAnnouncements(nats.nc)
 
-/** What comes by waits while it is shut. */
-class Gate {
-  isShut = false
-  #go: (() => void) | undefined
+it('a follower does not report entries removed by an unseen reset as corrupt', async () => {
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name)
+  await fill(wal, 10)
+  const follower = await openFollower(pollingOnly(), name, { pollIntervalMs: 600_000 })
+  await wal.reset(3)
+  await fill(wal, 2)
+  expect((await walError(follower.get(8), 'WAL_INDEX_OUT_OF_RANGE')).lastIndex).toBe(4)
+  expect(await collectData(follower.replay())).toEqual(['entry 3', 'entry 4'])
+})
 
-  async pass(): Promise<void> {
-    if (this.isShut)
-      await new Promise<void>(resolve => {
-        this.#go = resolve
-      })
+describe('a replay that starts just before its follower sees a truncation', () => {
+  /** The follower's next poll shows the truncation, but not the `added` entries after it. */
+  async function startReplay(added: number, { failLaterPolls = false } = {}) {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name)
+    await fill(wal, 10)
+    const [request, response] = [new Gate(), new Gate()]
+    let isOffline = false
+    const connection = intercept(pollingOnly(), async (subject, send) => {
+      if (!subject.includes('STREAM.INFO')) return send()
+      await request.pass()
+      if (isOffline) throw new Error('timeout')
+      return send().finally(() => response.pass())
+    })
+    const follower = await openFollower(connection, name, { pollIntervalMs: 20, timeoutMs: 2000 })
+    request.isClosed = true
+    await eventually(() => request.waiting)
+    await wal.truncateAfter(5)
+    response.isClosed = true
+    request.open()
+    await eventually(() => response.waiting)
+    for (const n of range(1, added)) await wal.append(`new ${n}`)
+    const replay = follower.replay()
+    isOffline = failLaterPolls
+    response.open()
+    await new Promise(resolve => follower.once('truncate', resolve))
+    return replay
   }
 
-  get isWaitedAt(): boolean {
-    return this.#go !== undefined
+  it.each([0, 2, 5, 8])('delivers the replacement entries up to its original end (%i added)', async added => {
+    const expected = [...range(1, 5).map(n => `entry ${n}`), ...range(1, Math.min(5, added)).map(n => `new ${n}`)]
+    expect(await collectData(await startReplay(added))).toEqual(expected)
+  })
+
+  it('fails if the end of the log cannot be read', async () => {
+    await walError(collectData(await startReplay(5, { failLaterPolls: true })), 'WAL_IO')
+  })
+})
+
+it('a fenced writer reports the takeover, not corruption, for entries that its successor purged', async () => {
+  const name = uniqueName()
+  const old = await openWriter(pollingOnly(), name, { readCacheBytes: 1 })
+  for (const n of range(1, 4)) await old.append(`entry ${n}`)
+  await (await openWriter(nats.nc, name)).truncateBefore(4)
+  expect(await walError(old.get(2), 'WAL_FAILED')).toMatchObject({ fenced: true })
+  await eventually(() => old.status === 'failed')
+})
+
+describe.each([
+  ['announcements', () => nats.nc],
+  ['polling', pollingOnly],
+])('with %s', (_, connection) => {
+  const api = async (call: string, name: string, body = {}) => {
+    const response = await nats.nc.request(`$JS.API.STREAM.${call}.WAL_${name}`, JSON.stringify(body), {
+      timeout: 10_000,
+    })
+    return response.json<{ config: object; state: object; deliver_subject: string }>()
   }
 
-  open(): void {
-    this.isShut = false
-    this.#go?.()
-  }
-}
+  it('the writer and followers of a deleted log fail if a new log takes its name', async () => {
+    const name = uniqueName()
+    const old = await openWriter(connection(), name)
+    await old.append('old')
+    const follower = await openFollower(connection(), name, { pollIntervalMs: 200 })
+    const next = walError(follower.tail({ from: 2 }).next(), 'WAL_NOT_FOUND')
+    await api('DELETE', name)
+    const wal = await openWriter(nats.nc, name)
+    for (const data of ['a', 'b']) await wal.append(data)
+    await next
+    await walError(old.append('late'), 'WAL_NOT_FOUND')
+    expect(await storedData(nats.nc, name)).toEqual(['a', 'b'])
+  })
 
-describe.skipIf(natsServer === undefined)(
-  `who has not heard the news (${natsServer ? 'nats-server' : NO_SERVER})`,
-  () => {
-    const at = oneServer()
-
-    /** A connection on which nobody hears how far a log is. */
-    function deaf(): NatsConnection {
-      return new Proxy(at.nc, {
-        get(target, key) {
-          const value: unknown = Reflect.get(target, key)
-          if (key === 'subscribe')
-            return (subject: string, options: object) =>
-              target.subscribe(subject.endsWith('.tip') ? `nowhere.${subject}` : subject, options)
-          return typeof value === 'function' ? value.bind(target) : value
-        },
-      })
+  it.each([1, 30])('a tail fails after the stream is restored and %i entries are appended', async count => {
+    const name = uniqueName()
+    const old = await openWriter(nats.nc, name)
+    await fill(old, 5)
+    const chunks: Uint8Array[] = []
+    const subscription = nats.nc.subscribe(`snapshot.${name}`)
+    const { config, state } = await api('SNAPSHOT', name, { deliver_subject: `snapshot.${name}` })
+    for await (const message of subscription) {
+      chunks.push(Buffer.from(message.data))
+      if (message.data.length === 0) break
+      message.respond()
     }
+    for (const n of range(6, 20)) await old.append(`old ${n}`)
+    await old.close()
+    const follower = await openFollower(connection(), name)
+    const ended = rejection(follower.tail({ from: 21 }).next())
+    await api('DELETE', name)
+    const { deliver_subject } = await api('RESTORE', name, { config, state })
+    for (const chunk of chunks) await nats.nc.request(deliver_subject, chunk, { timeout: 10_000 })
+    const wal = await openWriter(nats.nc, name)
+    for (const n of range(1, count)) await wal.append(`new ${n}`)
+    expect(await ended).toMatchObject({ code: 'WAL_TRUNCATED', firstIndex: 6 })
+    await follower.waitForCommit(6)
+    expect((await follower.get(6)).data).toBe('new 1')
+  })
+})
 
-    it('a follower does not take for damage what a reset has removed', async () => {
-      const name = newName()
-      const wal = await openJetStreamWal(at.nc, name, { encoding })
-      onTestFinished(() => wal.close())
-      await fill(wal, 10)
-      const follower = await followJetStreamWal(deaf(), name, { encoding, pollIntervalMs: 600_000, readCacheBytes: 1 })
-      onTestFinished(() => follower.close())
-      await wal.reset(3)
-      await fill(wal, 2)
-      expect((await walError(follower.get(8), 'WAL_INDEX_OUT_OF_RANGE')).lastIndex).toBe(4)
-      expect(await collectData(follower.replay())).toEqual(['entry 3', 'entry 4'])
-    })
+it('a consumer recognizes its own checkpoint after a lost acknowledgment and a stale read', async () => {
+  let puts = 0
+  let staleReads = 0
+  const connection = intercept(nats.nc, async (subject, send) => {
+    if (subject.startsWith('$KV.') && ++puts === 2) return send().then(() => Promise.reject(new Error('timeout')))
+    const isStale = subject.includes('STREAM.MSG.GET.KV_') && puts >= 2 && staleReads++ === 0
+    return isStale ? jsonResponse({ message: { seq: 1, subject: '$KV.WALC_stale.view' } }) : send()
+  })
+  const wal = await openWriter(connection, 'stale')
+  await fill(wal, 3)
+  const consumer = wal.consumer('view')
+  for (const index of range(1, 3)) await consumer.checkpoint(index)
+  expect([consumer.checkpointIndex, staleReads > 1]).toEqual([3, true])
+})
 
-    describe('a replay that a follower begins just before it hears of a cut', () => {
-      /** The follower hears of the cut, and not yet of the `added` entries that were written behind it by then. */
-      async function beginBeforeCut(added: number) {
-        const name = newName()
-        const wal = await openJetStreamWal(at.nc, name, { encoding })
-        onTestFinished(() => wal.close())
-        await fill(wal, 10)
-        const question = new Gate()
-        const answer = new Gate()
-        let isSilent = false
-        const late = answering(deaf(), async (subject, ask) => {
-          if (!subject.includes('STREAM.INFO')) return ask()
-          await question.pass()
-          if (isSilent) throw new Error('nobody answers')
-          const answered = await ask()
-          await answer.pass()
-          return answered
-        })
-        const options = { encoding, pollIntervalMs: 20, timeoutMs: 300 }
-        const follower = await followJetStreamWal(late, name, options)
-        onTestFinished(() => follower.close())
-        question.isShut = true
-        await until(() => question.isWaitedAt)
-        await wal.truncateAfter(5)
-        answer.isShut = true
-        question.open()
-        await until(() => answer.isWaitedAt)
-        for (let n = 1; n <= added; n++) await wal.append(`new ${n}`)
-        const replay = follower.replay()
-        const hear = async () => {
-          const heard = new Promise(resolve => follower.once('truncate', resolve))
-          answer.open()
-          await heard
-        }
-        const silence = () => {
-          isSilent = true
-        }
-        return { replay, hear, silence }
-      }
-
-      it.each([0, 2, 5, 8])('gives what was written behind the cut up to its end: %i entries', async added => {
-        const { replay, hear } = await beginBeforeCut(added)
-        await hear()
-        const kept = [1, 2, 3, 4, 5].map(n => `entry ${n}`)
-        const written = [1, 2, 3, 4, 5].slice(0, added).map(n => `new ${n}`)
-        expect(await collectData(replay)).toEqual([...kept, ...written])
-      })
-
-      it('fails where nobody says what lies behind the cut', async () => {
-        const { replay, hear, silence } = await beginBeforeCut(5)
-        silence()
-        await hear()
-        await walError(collectData(replay), 'WAL_IO')
-      })
-    })
-
-    it('a writer that was taken over says so, and not that entries are lost', async () => {
-      const name = newName()
-      const old = await openJetStreamWal(deaf(), name, { encoding, readCacheBytes: 1, frameMaxBytes: 1 })
-      onTestFinished(() => old.close())
-      for (const n of [1, 2, 3, 4]) await old.append(`entry ${n}`)
-      const wal = await openJetStreamWal(at.nc, name, { encoding })
-      onTestFinished(() => wal.close())
-      await wal.truncateBefore(4)
-      expect(await walError(old.get(2), 'WAL_FAILED')).toMatchObject({ fenced: true })
-      await until(() => old.status === 'failed')
-    })
-
-    it.each([
-      ['hears of it', () => at.nc],
-      ['finds it by itself', () => deaf()],
-    ])('a reader and a writer of a log in whose place is another: who %s', async (_, connection) => {
-      const name = newName()
-      const options = { encoding, frameMaxBytes: 1, readCacheBytes: 1 }
-      const old = await openJetStreamWal(connection(), name, options)
-      onTestFinished(() => old.close())
-      for (const n of [1, 2, 3]) await old.append(`old ${n}`)
-      const follower = await followJetStreamWal(connection(), name, {
-        encoding,
-        pollIntervalMs: 200,
-        readCacheBytes: 1,
-      })
-      onTestFinished(() => follower.close())
-      const tail = follower.tail()
-      for (const n of [1, 2, 3]) expect((await tail.next()).value?.data).toBe(`old ${n}`)
-      const next = rejection(tail.next())
-      await at.nc.request(`$JS.API.STREAM.DELETE.WAL_${name}`)
-      const wal = await openJetStreamWal(at.nc, name, options)
-      onTestFinished(() => wal.close())
-      for (const n of [1, 2, 3, 4, 5]) await wal.append(`new ${n}`)
-      expect(await next).toMatchObject({ code: 'WAL_NOT_FOUND' })
-      expect(['WAL_NOT_FOUND', 'WAL_FAILED']).toContain(((await rejection(old.append('x'))) as WalError).code)
-      expect(await collectData(wal.replay())).toEqual([1, 2, 3, 4, 5].map(n => `new ${n}`))
-    })
-
-    it('a consumer does not take a late copy of its own position for that of another reader', async () => {
-      let puts = 0
-      let gets = 0
-      const isPosition = (subject: string) => subject.startsWith('$KV.')
-      const parted = answering(at.nc, async (subject, ask) => {
-        // The first copy has no answer and is stored; who asks for it is told by a server that has not heard of it.
-        if (isPosition(subject) && ++puts === 2) return ask().then(() => Promise.reject(new Error('timeout')))
-        const isQuestion = subject.includes('STREAM.MSG.GET.KV_') && puts >= 2
-        if (isQuestion && ++gets <= 2) return { json: () => ({ message: { seq: 1, subject: '', data: '' } }) } as Msg
-        return ask()
-      })
-      const wal = await openJetStreamWal(parted, newName(), { encoding })
-      onTestFinished(() => wal.close())
-      await fill(wal, 3)
-      const consumer = wal.consumer('view')
-      await consumer.checkpoint(1)
-      await consumer.checkpoint(2)
-      await consumer.checkpoint(3)
-      expect([consumer.checkpointIndex, gets > 1]).toEqual([3, true])
-    })
-
-    it.each([1, 2, 3, 4, 5, 6])('an opening goes on when its question %i has no answer', async lost => {
-      const name = newName()
-      await openJetStreamWal(at.nc, name, { encoding }).then(wal => wal.close())
-      let asked = 0
-      const lossy = answering(at.nc, (_, ask) => {
-        const answer = ask()
-        if (++asked !== lost) return answer
-        return answer.then(() => Promise.reject(Object.assign(new Error('timeout'), { name: 'TimeoutError' })))
-      })
-      const wal = await openJetStreamWal(lossy, name, { encoding })
-      expect([await wal.append('a'), await wal.append('b'), await wal.append('c')]).toEqual([1, 2, 3])
-      await wal.close()
-      expect(asked).toBeGreaterThan(lost)
-    })
-  },
-)
+it.each(range(1, 14))('opens, appends and truncates although response %i is lost', async lost => {
+  const name = uniqueName()
+  await (await openWriter(nats.nc, name)).close()
+  let requests = 0
+  const lossy = intercept(nats.nc, (_, send) =>
+    ++requests === lost ? send().then(() => Promise.reject(new Error('timeout'))) : send(),
+  )
+  const wal = await openWriter(lossy, name)
+  for (const data of ['a', 'b', 'c']) await wal.append(data)
+  await wal.truncateBefore(2)
+  await wal.truncateAfter(2)
+  await wal.close()
+  expect(requests).toBeGreaterThanOrEqual(lost)
+  expect(await storedData(nats.nc, name)).toEqual(['b'])
+})

@@ -1,4 +1,3 @@
-import type { LogReader } from '../../core/backend.js'
 import { logClosed, WalError } from '../../core/errors.js'
 import { checkArgument, rules, show, wrongType } from '../../core/validate.js'
 import type { Segment } from '../../segments/model/segment.js'
@@ -13,15 +12,6 @@ export interface LogBounds {
   /** Set once the log has failed. The state of entries after the durable index is then unknown. */
   readonly failure: WalError | undefined
   readonly isClosed: boolean
-}
-
-/** The error for waiting on an index that will never be committed. */
-export function unreachableIndex(index: number, log: Pick<LogReader<unknown>, 'status'> & LogBounds): WalError {
-  const { failure, status, name, lastIndex } = log
-  if (failure !== undefined) return failure
-  if (status === 'closed' || status === 'closing') return logClosed(name)
-  const message = `Entry ${index} has not been appended. The last index is ${lastIndex}.`
-  return new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index, lastIndex })
 }
 
 /** Throws if `index` is not a valid truncation point. */

@@ -458,7 +458,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     const truncation: HeadTruncation = { side: 'before', index }
     this.watermarks.plan(truncation)
     const mayOvertake = () => index <= this.watermarks.committedIndex + 1
-    const done = this.runInOrder(() => this.#truncateHead(index), mayOvertake)
+    const done = this.runInOrder(() => this.truncateHead(index), mayOvertake)
     return done.finally(() => this.watermarks.finish(truncation))
   }
 
@@ -466,10 +466,10 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     if (index <= this.storedFirstIndex) return
     const truncation: HeadTruncation = { side: 'before', index }
     this.watermarks.planFirst(truncation)
-    await this.#freeSpace(() => this.#truncateHead(index)).finally(() => this.watermarks.finish(truncation))
+    await this.#freeSpace(() => this.truncateHead(index)).finally(() => this.watermarks.finish(truncation))
   }
 
-  async #truncateHead(index: number): Promise<void> {
+  protected async truncateHead(index: number): Promise<void> {
     if (index <= this.storedFirstIndex) return
     await this.syncStorage()
     await this.truncateStorageHead(index)

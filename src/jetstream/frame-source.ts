@@ -1,0 +1,220 @@
+import { logSeed } from '../codec/record/checksum.js'
+import { WalError } from '../core/errors.js'
+import { truncatedAfter, truncatedBefore } from '../log/reading/errors.js'
+import { type ControlRecord, liveEntries } from './control.js'
+import { isRetryable } from './errors.js'
+import { Frame, parseFrame } from './frame.js'
+import { FrameCache } from './frame-cache.js'
+import type { LogStream } from './log-stream.js'
+import { REPLICA_ATTEMPTS } from './stored-state.js'
+
+/** What is known to be stored. Excludes the writer's pending operations. */
+export interface StreamView {
+  readonly control: ControlRecord
+  readonly lastSeq: number
+  readonly end: { readonly nextIndex: number }
+}
+
+export interface FrameSourceConfig {
+  stream: LogStream
+  cacheBytes: number
+  view: () => StreamView
+  /** Updates the view from the leader. Rejects if that is not possible. */
+  refresh: () => Promise<void>
+  onFallbackRead: (frame: Frame) => void
+}
+
+/** The sequences `low` to `high` contain the entries from `lowIndex` up to but excluding `highIndex`. */
+interface SearchRange {
+  low: number
+  high: number
+  lowIndex: number
+  highIndex: number
+}
+
+/** Finds frames by entry index. JetStream skips missing messages silently, so loss is detected as a gap in the indexes. */
+export class FrameSource {
+  readonly cache: FrameCache
+  readonly #config: FrameSourceConfig
+  readonly #seed: number
+
+  constructor(config: FrameSourceConfig) {
+    this.#config = config
+    this.#seed = logSeed(config.view().control.logId)
+    this.cache = new FrameCache(config.cacheBytes)
+  }
+
+  get view(): StreamView {
+    return this.#config.view()
+  }
+
+  /**
+   * Returns the frame that contains `index`, without dead entries.
+   *
+   * @throws WAL_TRUNCATED, WAL_IO, or WAL_CORRUPT if no replica has it.
+   */
+  async find(index: number): Promise<Frame> {
+    return this.cache.get(index) ?? this.#load(index, ['direct', 'leader', ...Array(REPLICA_ATTEMPTS).fill('direct')])
+  }
+
+  /** Like find(), for decisions that delete data. */
+  findOnLeader(index: number): Promise<Frame> {
+    return this.#load(index, ['leader'])
+  }
+
+  async #load(index: number, sources: readonly ('direct' | 'leader')[]): Promise<Frame> {
+    const { stream, refresh, onFallbackRead } = this.#config
+    const { control, end } = this.view
+    if (index < control.firstIndex) throw truncatedBefore(index, control.firstIndex)
+    if (index >= end.nextIndex) throw truncatedAfter(index, end.nextIndex - 1)
+    let gap!: SearchRange
+    for (const [attempt, source] of sources.entries()) {
+      const result = await this.#search(index, source, gap ?? this.#initialRange(index))
+      if (result instanceof Frame) {
+        this.cache.add(result)
+        if (attempt > 0) onFallbackRead(result)
+        return result
+      }
+      if (source === 'direct') continue
+      // The entry may have been truncated by a writer whose announcement has not arrived.
+      await refresh()
+      const current = this.view.control
+      if (index < current.firstIndex || current.epochs.at(-1)!.id !== control.epochs.at(-1)!.id)
+        return this.#load(index, sources)
+      gap = { ...result, high: this.#initialRange(index).high }
+    }
+    const range = { firstIndex: Math.max(gap.lowIndex, control.firstIndex), lastIndex: gap.highIndex - 1 }
+    const message = `Entries ${range.firstIndex} to ${range.lastIndex} of ${stream.session.name} are missing or corrupt on all reachable replicas. Restore a backup with copyWal().`
+    throw new WalError('WAL_CORRUPT', message, { kind: 'missing', index, ...range })
+  }
+
+  /** Indexes increase with sequences between two tail truncations, so the search is limited to one such span. */
+  #initialRange(index: number): SearchRange {
+    const { control, lastSeq, end } = this.view
+    const previous = control.truncations.findLast(({ nextIndex }) => nextIndex <= index)
+    const next = control.truncations.find(({ nextIndex }) => nextIndex > index)
+    const range = {
+      low: previous?.seq ?? control.firstSeq,
+      lowIndex: previous?.nextIndex ?? control.firstIndex,
+      high: next === undefined ? lastSeq : next.seq - 1,
+      highIndex: (next ?? end).nextIndex,
+    }
+    const { before, after } = this.cache.neighbors(index)
+    if (before !== undefined && before.seq >= range.low) {
+      if (index <= before.lastIndex)
+        return { low: before.seq, high: before.seq, lowIndex: before.firstIndex, highIndex: before.lastIndex + 1 }
+      range.low = before.seq + 1
+      range.lowIndex = before.lastIndex + 1
+    }
+    return after !== undefined && after.seq <= range.high
+      ? { ...range, high: after.seq - 1, highIndex: after.firstIndex }
+      : range
+  }
+
+  /** Returns the frame, or the range at which the search ended. */
+  async #search(index: number, source: 'direct' | 'leader', initial: SearchRange): Promise<Frame | SearchRange> {
+    const range = { ...initial }
+    for (let step = 0; range.low <= range.high; step++) {
+      const seq = interpolate(
+        range.low,
+        range.high,
+        (index - range.lowIndex) / (range.highIndex - range.lowIndex),
+        step,
+      )
+      const frame = await this.#readNext(seq, range.high, source)
+      if (frame === 'unavailable') break
+      if (frame === undefined || index < frame.firstIndex) {
+        range.high = seq - 1
+        range.highIndex = Math.min(range.highIndex, frame?.firstIndex ?? Infinity)
+        continue
+      }
+      // A dead frame can precede the live one with the same index only in an earlier span.
+      if (index <= frame.lastIndex) {
+        const live = liveEntries(this.view.control, frame)
+        return live !== undefined && index <= live.lastIndex ? live : range
+      }
+      range.low = frame.seq + 1
+      range.lowIndex = frame.lastIndex + 1
+    }
+    return range
+  }
+
+  /** Returns the first intact frame in a range of sequences. Only leader reads are retried. */
+  async #readNext(from: number, to: number, source: 'direct' | 'leader'): Promise<Frame | 'unavailable' | undefined> {
+    const { stream } = this.#config
+    for (let seq = from; seq <= to; ) {
+      const message = await stream.session.retry('reading', () =>
+        stream.getNext(seq, source).catch(error => {
+          if (source === 'leader' || !isRetryable(error)) throw error
+          return 'unavailable' as const
+        }),
+      )
+      if (message === 'unavailable') return message
+      if (message === undefined || message.seq > to) break
+      const frame = parseFrame(message, this.#seed)
+      if (frame !== undefined) return frame
+      seq = message.seq + 1
+    }
+    return undefined
+  }
+
+  /** Reads a batch of frames after `seq`. It may have gaps and dead frames. Never rejects. */
+  async readAfter(seq: number): Promise<Frame[]> {
+    const { lastSeq } = this.view
+    try {
+      const messages = seq < lastSeq ? await this.#config.stream.getBatch(seq + 1) : []
+      return messages.flatMap(message => (message.seq <= lastSeq && parseFrame(message, this.#seed)) || [])
+    } catch {
+      return [] // The caller falls back to find(), which reports the error.
+    }
+  }
+}
+
+/** The next probe of an interpolation search. Every third step bisects, which keeps skewed data logarithmic. */
+export function interpolate(low: number, high: number, fraction: number, step: number): number {
+  const position = step % 3 === 2 || !Number.isFinite(fraction) ? 0.5 : Math.max(0, fraction)
+  return Math.min(high, low + Math.floor(position * (high - low + 1)))
+}
+
+/** Reads consecutive frames for one reader, prefetching one batch. */
+export class FrameScanner {
+  readonly #source: FrameSource
+  #current: Frame | undefined
+  #buffered: Frame[] = []
+  #prefetch: Promise<Frame[]> | undefined
+
+  constructor(source: FrameSource) {
+    this.#source = source
+  }
+
+  invalidate(): void {
+    this.#current = this.#prefetch = undefined
+    this.#buffered = []
+  }
+
+  /** Like FrameSource.find(), but much faster for ascending indexes. */
+  async find(index: number): Promise<Frame> {
+    const source = this.#source
+    const current = this.#current && liveEntries(source.view.control, this.#current)
+    if (current !== undefined && index >= current.firstIndex && index <= current.lastIndex) return current
+    let frame = source.cache.get(index) ?? this.#takeBuffered(index)
+    if (frame === undefined && current?.lastIndex === index - 1) {
+      const batch = this.#prefetch ?? source.readAfter(current.seq)
+      this.#prefetch = undefined
+      this.#buffered = await batch
+      const last = this.#buffered.at(-1)
+      frame = this.#takeBuffered(index)
+      if (frame && last!.lastIndex + 1 < source.view.end.nextIndex) this.#prefetch = source.readAfter(last!.seq)
+    }
+    this.#current = frame ?? (await source.find(index))
+    return this.#current
+  }
+
+  #takeBuffered(index: number): Frame | undefined {
+    for (; this.#buffered.length > 0; this.#buffered.shift()) {
+      const frame = liveEntries(this.#source.view.control, this.#buffered[0]!)
+      if (frame !== undefined && index <= frame.lastIndex) return index >= frame.firstIndex ? frame : undefined
+    }
+    return undefined
+  }
+}

@@ -1,0 +1,142 @@
+import { randomBytes } from 'node:crypto'
+import {
+  type ApiError,
+  JetStreamApiError,
+  type MsgRequest,
+  type StoredMsg,
+  type StreamConfig,
+  type StreamInfo,
+} from '@nats-io/jetstream'
+import { createInbox, headers, type Msg } from '@nats-io/nats-core'
+import { clearTimeout, setTimeout } from '../util/timers.js'
+import { deferred } from '../util/waiters.js'
+import { type Announcement, parseAnnouncement } from './control.js'
+import { isRejection } from './errors.js'
+import type { Session } from './session.js'
+import { existingSubjects, PARKED_KEY, type Subjects } from './settings.js'
+
+export type StoredMessage = Pick<StoredMsg, 'seq' | 'data'>
+
+const BATCH_READ_BYTES = 1 << 20
+const BATCH_READ_MESSAGES = 1000
+
+/**
+ * Single requests to a log's stream, without retries.
+ *
+ * Direct gets are fast, but any replica or mirror may answer them. A frame returned by one can be verified, but the
+ * absence of a frame proves nothing. Purges, the end of the log and corruption errors must rely on leader reads.
+ */
+export class LogStream {
+  readonly session: Session
+  readonly subjects: Subjects
+  readonly #name: string
+
+  constructor(session: Session, config: StreamConfig) {
+    this.session = session
+    this.subjects = existingSubjects(session.logName, config)
+    this.#name = config.name
+  }
+
+  info(): Promise<StreamInfo> {
+    return this.session.streamInfo(this.#name)
+  }
+
+  async onAnnouncement(listener: (announcement: Announcement) => void): Promise<void> {
+    await this.session.subscribe(this.subjects.tip, ({ data }) => {
+      const announcement = parseAnnouncement(data)
+      if (announcement !== undefined) listener(announcement)
+    })
+  }
+
+  async getFromLeader(query: MsgRequest): Promise<StoredMsg | undefined> {
+    return (await this.session.manager.streams.getMessage(this.#name, query)) ?? undefined
+  }
+
+  /** Returns the first message with entries at or after `seq`. */
+  async getNext(seq: number, source: 'direct' | 'leader'): Promise<StoredMessage | undefined> {
+    const query = { seq, next_by_subj: this.subjects.entries }
+    if (source === 'leader') return this.getFromLeader(query)
+    return (await this.session.manager.direct.getMessage(this.#name, query)) ?? undefined
+  }
+
+  /**
+   * Reads messages with entries from `seq` by direct get. After an error or a timeout, returns those received so far.
+   *
+   * A raw request, because getBatch() of @nats-io/jetstream 3.4.0 has a fixed timeout that covers only the first message.
+   */
+  async getBatch(seq: number): Promise<StoredMessage[]> {
+    const { connection, manager, apiPrefix, requestTimeoutMs } = this.session
+    if (connection.isClosed() || connection.isDraining()) return []
+    const messages: StoredMessage[] = []
+    const done = deferred<void>()
+    const inbox = createInbox(manager.getOptions().watcherPrefix)
+    const subscription = connection.subscribe(inbox, {
+      callback: (error, message) => {
+        if (error || message.headers?.code !== 0) done.resolve()
+        else messages.push({ seq: Number(message.headers.last('Nats-Sequence')), data: message.data })
+      },
+    })
+    const timer = setTimeout(() => done.resolve(), requestTimeoutMs)
+    const query = { seq, next_by_subj: this.subjects.entries, batch: BATCH_READ_MESSAGES, max_bytes: BATCH_READ_BYTES }
+    connection.publish(`${apiPrefix}.DIRECT.GET.${this.#name}`, JSON.stringify(query), { reply: inbox })
+    await done.promise
+    clearTimeout(timer)
+    subscription.unsubscribe()
+    return messages
+  }
+
+  /**
+   * Stores messages if the stream's last sequence is `lastSeq`. Several messages form an atomic batch (NATS ADR-50).
+   *
+   * Raw requests, because the batch commit of @nats-io/jetstream 3.4.0 drops the server's error code.
+   */
+  async publish(subject: string, messages: readonly Uint8Array[], lastSeq: number): Promise<void> {
+    const { connection, requestTimeoutMs: timeout } = this.session
+    const batchId = messages.length > 1 ? randomBytes(8).toString('hex') : undefined
+    const responses = messages.map((data, i) => {
+      const fields = headers()
+      if (i === 0) fields.set('Nats-Expected-Last-Sequence', String(lastSeq))
+      if (batchId !== undefined) {
+        fields.set('Nats-Batch-Id', batchId)
+        fields.set('Nats-Batch-Sequence', String(i + 1))
+        if (i === messages.length - 1) fields.set('Nats-Batch-Commit', '1')
+      }
+      return connection.request(subject, data, { timeout, headers: fields }).then(parseAck)
+    })
+    const result = deferred<number | undefined>()
+    // If the server rejects an earlier message, it answers the commit only with "batch is incomplete".
+    for (const response of responses.slice(0, -1)) response.catch(error => isRejection(error) && result.reject(error))
+    responses.at(-1)!.then(result.resolve, result.reject)
+    const seq = await result.promise
+    if (seq !== lastSeq + messages.length) throw new Error(`Unexpected acknowledgment for sequence ${seq}`)
+  }
+
+  /** Deletes the messages before `seq`, or only those with the subject `filter`. */
+  async purge(seq: number, filter?: string): Promise<void> {
+    // The server treats sequence 0 as "everything".
+    if (seq > 1) await this.session.manager.streams.purge(this.#name, filter === undefined ? { seq } : { seq, filter })
+  }
+
+  /** Stores a control record in the stream's metadata and makes `subject` the only way to publish. */
+  async park({ metadata }: StreamConfig, subject: string, record: string): Promise<void> {
+    await this.session.manager.streams.update(this.#name, {
+      subjects: [subject],
+      subject_transform: { src: subject, dest: this.subjects.control },
+      metadata: { ...metadata, [PARKED_KEY]: record },
+    })
+  }
+
+  async unpark(config: StreamConfig): Promise<void> {
+    const { [PARKED_KEY]: _, ...metadata } = config.metadata ?? {}
+    const subjects = [this.subjects.entries, this.subjects.control]
+    await this.session.manager.streams.update(this.#name, { subjects, metadata, subject_transform: undefined as never })
+  }
+}
+
+/** Returns the assigned sequence. All but the last message of a batch get an empty response. */
+function parseAck(response: Msg): number | undefined {
+  if (response.data.length === 0) return undefined
+  const { error, seq } = response.json<{ error?: ApiError; seq: number }>()
+  if (error !== undefined) throw new JetStreamApiError(error)
+  return seq
+}

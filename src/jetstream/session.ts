@@ -1,0 +1,238 @@
+import { type JetStreamManager, jetstreamManager, type StreamInfo } from '@nats-io/jetstream'
+import type { Msg, NatsConnection, Subscription } from '@nats-io/nats-core'
+import { logClosed, WalError } from '../core/errors.js'
+import { checkArgument, integerOf, invalidOption, oneOf, rules } from '../core/validate.js'
+import { abortable, onAbort } from '../util/abort.js'
+import { backoffDelay } from '../util/backoff.js'
+import { clearTimeout, monotonic, setTimeout, sleep } from '../util/timers.js'
+import { isPermissionDenied, isRetryable, STREAM_NOT_FOUND, serverCode, toWalError } from './errors.js'
+
+/** Options shared by `openJetStreamWal()` and `followJetStreamWal()`. */
+export interface JetStreamOptions {
+  /** The JetStream domain that stores the log. Defaults to the domain of the connected server. */
+  domain?: string | undefined
+  /** The subject prefix of a JetStream API imported from another account. Cannot be combined with `domain`. */
+  apiPrefix?: string | undefined
+  /**
+   * What an acknowledgment guarantees.
+   *
+   * - `'quorum'`: a majority of the replicas has the entry, possibly only in the page cache. `durableIndex` does not
+   *   advance, and `sync()` and `waitForDurable()` fail with WAL_UNSUPPORTED.
+   * - `'disk'`: a majority has also synced it. Use this only if every server has `sync_interval: always`.
+   *
+   * @defaultValue 'quorum'
+   */
+  durability?: 'quorum' | 'disk' | undefined
+  /**
+   * Milliseconds for which opening, a read, a write or a checkpoint is retried before it fails.
+   * @defaultValue 60000
+   */
+  timeoutMs?: number | undefined
+  /**
+   * Milliseconds to wait for one response before retrying.
+   * @defaultValue 5000
+   */
+  requestTimeoutMs?: number | undefined
+  /** Aborts opening. Has no effect once the log is open. */
+  signal?: AbortSignal | undefined
+}
+
+const isString = (value: unknown) => typeof value === 'string'
+const matching = (pattern: RegExp, must: string) => ({
+  must,
+  isType: isString,
+  holds: (value: unknown) => pattern.test(String(value)),
+})
+
+export const sessionRules = {
+  domain: matching(/^[^\s.*>]+$/, 'be a single NATS subject token'),
+  apiPrefix: matching(/^[^\s.*>]+(\.[^\s.*>]+)*\.?$/, 'be a NATS subject without wildcards'),
+  durability: oneOf('quorum', 'disk'),
+  timeoutMs: integerOf(1, 0x7fffffff),
+  requestTimeoutMs: integerOf(1, 0x7fffffff),
+  signal: rules.signal,
+}
+
+const connectionRule = {
+  must: 'be a NATS connection, for example from @nats-io/transport-node',
+  isType: (value: unknown) => ['request', 'subscribe', 'closed'].every(key => typeof Object(value)[key] === 'function'),
+}
+
+/** A restarting server briefly reports existing streams as missing, so a known stream gets this many more attempts. */
+export const NOT_FOUND_RETRIES = 4
+
+export interface RetryLimit {
+  /** Monotonic time. */
+  deadline: number
+  signal?: AbortSignal | undefined
+}
+
+/** Callbacks for `connection.closed()`. A promise handler per log could not be removed and would leak closed logs. */
+const closeListeners = new WeakMap<NatsConnection, Set<(cause: unknown) => void>>()
+
+/** One log's use of the application's NATS connection: timeouts, retries and subscriptions. */
+export class Session {
+  readonly connection: NatsConnection
+  readonly manager: JetStreamManager
+  /** The name that the application chose. */
+  readonly logName: string
+  /** Identifies the log in messages. */
+  readonly name: string
+  readonly apiPrefix: string
+  readonly timeoutMs: number
+  readonly requestTimeoutMs: number
+  readonly #closed = new AbortController()
+
+  static async create(call: string, connection: NatsConnection, name: string, options: JetStreamOptions) {
+    checkArgument(call, 'connection', connection, connectionRule)
+    checkArgument(call, 'name', name, { must: 'be a string', isType: isString })
+    if (!/^[\w-]{1,128}$/.test(name))
+      throw invalidOption(`A JetStream log name must be 1 to 128 characters from A-Z a-z 0-9 _ -, got '${name}'`)
+    const { domain, timeoutMs = 60_000, requestTimeoutMs = 5000 } = options
+    if (domain !== undefined && options.apiPrefix !== undefined)
+      throw invalidOption(`Options 'domain' and 'apiPrefix' of ${call} cannot be combined`)
+    const apiPrefix = options.apiPrefix ?? (domain === undefined ? '$JS.API' : `$JS.${domain}.API`)
+    const timeout = Math.min(timeoutMs, requestTimeoutMs)
+    const manager = await jetstreamManager(connection, { apiPrefix, timeout, checkAPI: false })
+    return new Session(connection, manager, name, timeoutMs)
+  }
+
+  private constructor(connection: NatsConnection, manager: JetStreamManager, logName: string, timeoutMs: number) {
+    this.connection = connection
+    this.manager = manager
+    this.logName = logName
+    this.name = `jetstream/${logName}`
+    this.timeoutMs = timeoutMs
+    this.apiPrefix = manager.getOptions().apiPrefix!
+    this.requestTimeoutMs = manager.getOptions().timeout!
+  }
+
+  startLimit(signal?: AbortSignal): RetryLimit {
+    return { deadline: monotonic() + this.timeoutMs, signal }
+  }
+
+  /**
+   * Repeats `attempt` with backoff until it succeeds or fails permanently. The deadline, the signal and close() also
+   * interrupt a running attempt, so an attempt must check its signal before it writes.
+   *
+   * @throws The reason of `limit.signal`, or a WalError.
+   */
+  async retry<R>(
+    operation: string,
+    attempt: (signal: AbortSignal) => Promise<R>,
+    limit = this.startLimit(),
+  ): Promise<R> {
+    const signals = limit.signal === undefined ? [this.#closed.signal] : [limit.signal, this.#closed.signal]
+    for (const signal of signals) signal.throwIfAborted()
+    const stop = new AbortController()
+    let lastError: unknown
+    const expire = () => stop.abort(lastError ?? new Error(`No response within ${this.timeoutMs} ms`))
+    const timer = setTimeout(expire, Math.max(0, limit.deadline - monotonic()))
+    const cleanups = signals.map(signal => onAbort(signal, reason => stop.abort(reason)))
+    try {
+      for (let attempts = 0, notFound = 0; ; attempts++) {
+        try {
+          stop.signal.throwIfAborted()
+          return await abortable(attempt(stop.signal), stop.signal)
+        } catch (error) {
+          limit.signal?.throwIfAborted()
+          notFound = serverCode(error) === STREAM_NOT_FOUND ? notFound + 1 : 0
+          const shouldRetry = notFound > 0 ? notFound <= NOT_FOUND_RETRIES : isRetryable(error)
+          if (!shouldRetry || stop.signal.aborted) throw toWalError(this.name, operation, error)
+          lastError = error
+        }
+        await sleep(backoffDelay(attempts, 20, 1000), undefined, { signal: stop.signal }).catch(() => undefined)
+      }
+    } finally {
+      clearTimeout(timer)
+      for (const cleanup of cleanups) cleanup()
+    }
+  }
+
+  /** Describes the connected server. Throws a retryable error while the client is reconnecting. */
+  async serverInfo(): Promise<{ max_payload: number; cluster?: string; domain?: string }> {
+    if (this.connection.info === undefined) await this.connection.flush()
+    const { info } = this.connection
+    if (info === undefined) throw new Error('Not connected to a NATS server')
+    const [major = 0, minor = 0] = info.version.split('.').map(Number)
+    // Atomic batch publishing was added in 2.12.
+    if (major > 2 || (major === 2 && minor >= 12)) return info
+    throw new WalError('WAL_UNSUPPORTED_VERSION', `nats-server ${info.version} is too old. Upgrade to 2.12 or later.`)
+  }
+
+  /** Returns the leader's view of a stream. Replicas answer if there is no leader, but their state may be stale. */
+  async streamInfo(stream: string, subjectFilter?: string): Promise<StreamInfo> {
+    const request = subjectFilter === undefined ? undefined : { subjects_filter: subjectFilter }
+    const info = await this.manager.streams.info(stream, request)
+    if (info.config.num_replicas > 1 && !info.cluster?.leader) throw new Error(`Stream ${stream} has no leader`)
+    return info
+  }
+
+  /** Like streamInfo(), but resolves with undefined if, and only if, the server says that the stream does not exist. */
+  findStream(stream: string, subjectFilter?: string): Promise<StreamInfo | undefined> {
+    return this.streamInfo(stream, subjectFilter).catch(error => {
+      if (serverCode(error) !== STREAM_NOT_FOUND) throw error
+      return undefined
+    })
+  }
+
+  /** Subscribes until close(). Waits for a round trip, because the server reports a denial asynchronously. */
+  async subscribe(subject: string, onMessage: (message: Msg) => void): Promise<Subscription> {
+    this.#closed.signal.throwIfAborted()
+    let denial: Error | undefined
+    const subscription = this.connection.subscribe(subject, {
+      callback: (error, message) => {
+        if (error) denial = error
+        else onMessage(message)
+      },
+    })
+    onAbort(this.#closed.signal, () => subscription.unsubscribe())
+    try {
+      await this.connection.flush()
+      if (denial !== undefined) throw denial
+      return subscription
+    } catch (error) {
+      subscription.unsubscribe()
+      throw error
+    }
+  }
+
+  /** Sends an empty request. The client reports a denied publish only for requests. */
+  async assertCanPublish(subject: string): Promise<void> {
+    let denial: unknown
+    this.connection.request(subject, '', { timeout: this.requestTimeoutMs }).catch(error => {
+      if (isPermissionDenied(error)) denial = error
+    })
+    await this.connection.flush()
+    await sleep(0) // Lets the rejection reach its handler.
+    if (denial !== undefined) throw denial
+  }
+
+  /** Publishes a hint whose loss does not affect correctness. */
+  notify(subject: string, payload: unknown): void {
+    const { connection } = this
+    if (!connection.isClosed() && !connection.isDraining()) connection.publish(subject, JSON.stringify(payload))
+  }
+
+  onConnectionClosed(listener: (cause: unknown) => void): void {
+    const listeners = connectionCloseListeners(this.connection)
+    listeners.add(listener)
+    onAbort(this.#closed.signal, () => listeners.delete(listener))
+  }
+
+  /** Ends all retries and subscriptions. The connection stays open. */
+  close(): void {
+    this.#closed.abort(logClosed(this.name))
+  }
+}
+
+function connectionCloseListeners(connection: NatsConnection): Set<(cause: unknown) => void> {
+  const existing = closeListeners.get(connection)
+  if (existing !== undefined) return existing
+  const listeners = new Set<(cause: unknown) => void>()
+  closeListeners.set(connection, listeners)
+  void connection.closed().then(cause => {
+    for (const listener of listeners) listener(cause)
+  })
+  return listeners
+}

@@ -1,0 +1,164 @@
+import { decodeData } from '../codec/encodings/encoding.js'
+import type { CursorOptions, LogCursor, LogReader } from '../core/backend.js'
+import { unsupported } from '../core/capabilities.js'
+import { metadataOf } from '../core/entry.js'
+import { logClosed, WalError } from '../core/errors.js'
+import type { Encoding, Entry, Finding, VerifyOptions, VerifyReport } from '../core/types.js'
+import type { EventPublisher } from '../log/event-publisher.js'
+import { assertReadable } from '../log/reading/errors.js'
+import { IndexedCursor, type IndexedLog, type LoadedEntries } from '../log/reading/indexed-cursor.js'
+import { ownCopy } from '../log/reading/own-data.js'
+import { ReverseCursor } from '../log/reading/reverse-cursor.js'
+import { startOf } from '../log/reading/seek.js'
+import { abortable } from '../util/abort.js'
+import { monotonic } from '../util/timers.js'
+import type { Frame } from './frame.js'
+import { FrameScanner, FrameSource, type FrameSourceConfig } from './frame-source.js'
+
+export const DEFAULT_READ_CACHE_BYTES = 8 << 20
+
+type Host<T> = LogReader<T> & IndexedLog<T> & { readonly encoding: Encoding<never, T> }
+
+/** The read operations of a JetStream log, shared by writers and followers. */
+export class StreamReader<T> {
+  readonly frames: FrameSource
+  readonly #log: Host<T>
+  #fallbackReads = 0
+
+  constructor(log: Host<T>, publisher: EventPublisher, config: Omit<FrameSourceConfig, 'onFallbackRead'>) {
+    this.#log = log
+    this.frames = new FrameSource({
+      ...config,
+      onFallbackRead: ({ seq, firstIndex, lastIndex }) => {
+        this.#fallbackReads++
+        publisher.publishEvent('fallbackRead', { seq, firstIndex, lastIndex })
+      },
+    })
+  }
+
+  stats() {
+    const cursors = this.#log.openCursors.size
+    return { segments: 0, io: 'buffered' as const, cursors, fallbackReads: this.#fallbackReads }
+  }
+
+  wakeCursors(): void {
+    for (const cursor of this.#log.openCursors) cursor.wake()
+  }
+
+  truncateCursors(lastIndex: number, keptIndex: number): void {
+    for (const cursor of [...this.#log.openCursors]) cursor.truncated(lastIndex, keptIndex)
+  }
+
+  /** Discards all buffered frames after a tail truncation. */
+  invalidate(): void {
+    this.frames.cache.clear()
+    for (const cursor of this.#log.openCursors) cursor.invalidate()
+  }
+
+  async get(index: number): Promise<Entry<T>> {
+    assertReadable(index, this.#log)
+    // The entry may be truncated, or the log closed, during the read.
+    const frame = await this.frames.find(index).finally(() => assertReadable(index, this.#log))
+    return this.#decode(frame.entry(index), true)
+  }
+
+  getSync(index: number): Entry<T> {
+    assertReadable(index, this.#log)
+    const frame = this.frames.cache.get(index)
+    if (frame === undefined) throw unsupported(this.#log, 'getSync', `Entry ${index} is not cached. Use get(${index}).`)
+    return this.#decode(frame.entry(index), true)
+  }
+
+  #decode(stored: Entry<Buffer>, copy = false, raw = false): Entry<T> {
+    if (copy) stored.data = ownCopy(stored.data)
+    const entry = stored as unknown as Entry<T>
+    if (!raw) entry.data = decodeData(this.#log.encoding, stored.data, stored.index, stored)
+    return entry
+  }
+
+  cursor(options: CursorOptions<T> = { live: false }): LogCursor<T> {
+    const log = this.#log
+    if (log.isClosed) throw logClosed(log.name)
+    if (options.reverse) return new ReverseCursor(log, options)
+    const scanner = new FrameScanner(this.frames)
+    const source = {
+      load: async (index: number) => this.#toEntries(await scanner.find(index), options),
+      invalidate: () => scanner.invalidate(),
+      outlivesLog: false,
+      chunkMaxEntries: Infinity,
+      chunkMaxBytes: 1 << 18,
+    }
+    const { from = 'start' } = options
+    // A follower may lag, so it waits for an index that it has not seen yet.
+    const isAhead = log.refresh !== undefined && Number.isSafeInteger(from) && Number(from) > log.lastIndex
+    const start = isAhead ? { index: Number(from), floating: false, seek: undefined } : startOf(from, log)
+    return new IndexedCursor(log, source, start, options)
+  }
+
+  #toEntries(frame: Frame, { filterMetadata, copy, raw }: CursorOptions<T>): LoadedEntries<T> {
+    return {
+      firstIndex: frame.firstIndex,
+      lastIndex: frame.lastIndex,
+      bytesOf: index => frame.bytesOf(index),
+      endsBatch: index => frame.endsBatch(index),
+      read: index => {
+        const stored = frame.entry(index)
+        if (filterMetadata !== undefined && !filterMetadata(metadataOf(stored))) return undefined
+        return this.#decode(stored, copy, raw)
+      },
+    }
+  }
+
+  /** Timestamps need not increase, but their running maximum does. Bisects on that, then scans. */
+  async indexAtTime(timestamp: number, upTo: number): Promise<number> {
+    let index = this.#log.firstIndex
+    try {
+      for (let high = upTo; index <= high; ) {
+        const frame = await this.frames.find(index + Math.floor((high - index) / 2))
+        if (frame.maxTimestamp >= timestamp) high = frame.firstIndex - 1
+        else index = frame.lastIndex + 1
+      }
+      for (const scanner = new FrameScanner(this.frames); index <= upTo; ) {
+        const frame = await scanner.find(index)
+        for (; index <= Math.min(frame.lastIndex, upTo); index++)
+          if (frame.timestampOf(index) >= timestamp) return index
+      }
+      return upTo + 1
+    } catch (error) {
+      const isOvertaken = (error as WalError).lost === 'before' && index < this.#log.firstIndex
+      if (isOvertaken) return this.indexAtTime(timestamp, upTo)
+      throw error
+    }
+  }
+
+  /** Checks that every entry can be read from at least one replica. Bypasses the cache. */
+  async verify({ signal, onProgress }: VerifyOptions): Promise<VerifyReport> {
+    const log = this.#log
+    const startedAt = monotonic()
+    const { firstIndex, committedIndex } = log
+    const findings: Finding[] = []
+    const totals = { entries: 0, bytes: 0 }
+    const scanner = new FrameScanner(this.frames)
+    this.frames.cache.clear()
+    for (let index = firstIndex; index <= Math.min(committedIndex, log.committedIndex); ) {
+      signal?.throwIfAborted()
+      try {
+        const frame = await abortable(scanner.find(index), signal)
+        const next = Math.min(frame.lastIndex, committedIndex) + 1
+        totals.entries += next - index
+        totals.bytes += frame.length
+        index = next
+      } catch (error) {
+        if (!(error instanceof WalError) || (error.code !== 'WAL_CORRUPT' && error.code !== 'WAL_TRUNCATED'))
+          throw error
+        const { lastIndex = index, message } = error
+        if (error.code === 'WAL_CORRUPT') findings.push({ kind: 'missing', firstIndex: index, lastIndex, message })
+        index = Math.max(index, lastIndex) + 1
+      }
+      const total = committedIndex - firstIndex + 1
+      onProgress?.({ done: Math.min(total, index - firstIndex), total, unit: 'entries' })
+    }
+    const durationMs = monotonic() - startedAt
+    return { ok: findings.length === 0, ...totals, segments: [], findings, throughPageCache: true, durationMs }
+  }
+}

@@ -1,0 +1,258 @@
+import { WalError } from '../core/errors.js'
+import type { Logger } from '../core/types.js'
+import { type Announcement, addTruncation, type ControlRecord, encodeControl, pruneHistory } from './control.js'
+import {
+  describeCause,
+  fencedError,
+  isConflict,
+  isOutOfSpace,
+  isRejection,
+  outcomeUnknown,
+  streamNotFound,
+  toWalError,
+} from './errors.js'
+import { FRAME_HEADER_BYTES, type LogEnd, MESSAGE_OVERHEAD_BYTES } from './frame.js'
+import type { LogStream } from './log-stream.js'
+import type { RetryLimit } from './session.js'
+import { type ParkedRecord, readState, type StoredState } from './stored-state.js'
+
+/** Messages that have been sent. */
+export interface Write {
+  readonly subject: string
+  readonly messages: readonly Buffer[]
+  /** The sequence that the first message must follow. */
+  readonly afterSeq: number
+  /** Resolves with the error, or with undefined once the server has acknowledged the messages. */
+  readonly response: Promise<unknown>
+}
+
+/**
+ * Writes frames and control records to a stream, and tracks what is stored.
+ *
+ * Fencing. Every write names the sequence that it must follow, and the server rejects it otherwise. A retry therefore
+ * cannot create a duplicate, and a new writer's control record invalidates the old writer's next write. That is not
+ * enough with pipelining: if writes expecting n and n + 1 are in flight and the record is stored as n + 1, the second
+ * write would succeed. So the record is padded, in one atomic batch, beyond every sequence that a write in flight can
+ * expect. Invariant: once a write has been displaced, no later write of that writer is stored.
+ *
+ * Parking. A full stream rejects control records too, but it must remain possible to open and truncate it. The server
+ * still accepts configuration changes, so the record is "parked" in the stream's metadata instead:
+ *
+ * 1. One update stores the record and replaces the stream's subjects with one that only this writer uses, which fences
+ *    all other writers. Updates are unconditional, so the writer then verifies that no write preceded the update.
+ * 2. Truncated entries are purged. After a crash, readers and the next writer use the parked record.
+ * 3. When there is space, the record is published on the private subject. This supersedes the parked copy.
+ * 4. A second update restores the subjects. After a crash, the next writer does this.
+ */
+export class StreamStore {
+  state: StoredState
+  readonly stream: LogStream
+  /** The largest payload that the server accepts. */
+  readonly messageBytes: number
+  readonly #logger: Logger
+  /** Writes up to this sequence got no definite response and may still arrive. */
+  #uncertainSeq = 0
+
+  constructor(stream: LogStream, state: StoredState, messageBytes: number, logger: Logger) {
+    this.stream = stream
+    this.state = state
+    this.messageBytes = messageBytes
+    this.#logger = logger
+  }
+
+  get usedBytes(): number {
+    return this.state.end.offset - this.state.control.firstOffset
+  }
+
+  send(subject: string, messages: readonly Buffer[], afterSeq: number): Write {
+    const response = this.stream.publish(subject, messages, afterSeq).catch(error => {
+      if (!isRejection(error)) this.#uncertainSeq = Math.max(this.#uncertainSeq, afterSeq + 1)
+      return error
+    })
+    return { subject, messages, afterSeq, response }
+  }
+
+  /** Records that the oldest write in flight is stored. */
+  advance({ afterSeq, messages }: Write, end: LogEnd): void {
+    this.state = { ...this.state, lastSeq: afterSeq + messages.length, end }
+  }
+
+  announce(): void {
+    const { control, lastSeq, end } = this.state
+    const { writer, revision } = control
+    const announcement: Announcement = { writerId: writer.id, revision, lastSeq, nextIndex: end.nextIndex }
+    this.stream.session.notify(this.stream.subjects.tip, announcement)
+  }
+
+  /**
+   * Determines the outcome of the oldest write after an error, and resends it if necessary. Resolves once it is stored.
+   *
+   * @throws WAL_OUTCOME_UNKNOWN if it may be stored. Every other error means that it is not in the log.
+   */
+  async recover(write: Write, firstError: unknown, limit?: RetryLimit): Promise<void> {
+    const { session } = this.stream
+    let error = firstError
+    if (!isRejection(error))
+      this.#logger.warn({ log: session.name, error }, 'write not acknowledged, checking the stream')
+    const attempt = async (signal: AbortSignal): Promise<WalError | undefined> => {
+      const outcome = await this.#findOutcome(write, error)
+      if (outcome !== 'absent') return outcome === 'stored' ? undefined : outcome
+      if (isRejection(error) && !isConflict(error)) return toWalError(session.name, 'writing to', error)
+      signal.throwIfAborted()
+      error = await this.send(write.subject, write.messages, write.afterSeq).response
+      if (error !== undefined) throw new Error(describeCause(error))
+      return undefined
+    }
+    const failure = await session.retry('writing to', attempt, limit).catch((cause: WalError) => {
+      limit?.signal?.throwIfAborted()
+      const isCertain = write.afterSeq >= this.#uncertainSeq && isRejection(error) && !isConflict(error)
+      if (isCertain) return toWalError(session.name, 'writing to', error)
+      return cause.code === 'WAL_NOT_FOUND' ? cause : this.#outcomeUnknown(cause.cause ?? cause)
+    })
+    if (failure !== undefined) throw failure
+  }
+
+  async #findOutcome({ messages, afterSeq }: Write, error: unknown): Promise<'stored' | 'absent' | WalError> {
+    const { stream } = this
+    const { name } = stream.session
+    const current = await readState(stream, await stream.info())
+    if (current === undefined) return afterSeq === 0 ? 'absent' : streamNotFound(name)
+    const displacement = this.#displacement(current)
+    if (displacement?.code === 'WAL_NOT_FOUND' && afterSeq > 0) return displacement
+    if (current.lastSeq < afterSeq)
+      throw new Error(`The stream ends at sequence ${current.lastSeq}, but ${afterSeq} was acknowledged`)
+    if (current.lastSeq === afterSeq) return displacement ?? 'absent'
+    const isUncertain = afterSeq < this.#uncertainSeq
+    const count = Math.min(messages.length, current.lastSeq - afterSeq)
+    const stored = await stream.getFromLeader({ seq: afterSeq + count })
+    if (stored === undefined) return isUncertain ? this.#outcomeUnknown(error) : fencedError(name)
+    // Without a new writer, a different message may be a delayed copy of one of this writer's earlier attempts.
+    if (!messages[count - 1]!.equals(stored.data))
+      return isUncertain && displacement === undefined ? this.#outcomeUnknown(error) : fencedError(name)
+    if (count === messages.length) return 'stored'
+    if (displacement !== undefined) return displacement
+    // A server without replicas keeps the start of an atomic batch that exceeds a quota, and may not respond at all.
+    this.state = { ...this.state, lastSeq: current.lastSeq, isTorn: true }
+    const message = `The server stored only ${count} of ${messages.length} messages of a batch for ${name}. Check its storage limits.`
+    return new WalError('WAL_NO_SPACE', message, { cause: isRejection(error) ? error : undefined })
+  }
+
+  #outcomeUnknown(cause: unknown): WalError {
+    return outcomeUnknown(this.stream.session.name, this.state.end.nextIndex, cause)
+  }
+
+  /** Returns an error if another writer or another log has replaced this one. */
+  #displacement({ control, lastSeq }: StoredState): WalError | undefined {
+    const { name } = this.stream.session
+    if (control.logId !== this.state.control.logId) return streamNotFound(name)
+    const isOutdated = lastSeq < this.state.lastSeq && control.revision < this.state.control.revision
+    return isOutdated || control.writer.id === this.state.control.writer.id ? undefined : fencedError(name)
+  }
+
+  async checkOwnership(): Promise<WalError | undefined> {
+    const { stream } = this
+    const current = await stream.session.retry('reading', async () => readState(stream, await stream.info()))
+    return current === undefined ? streamNotFound(stream.session.name) : this.#displacement(current)
+  }
+
+  /** Whether publishControl() must succeed before frames can be written. */
+  get needsControl(): boolean {
+    return this.state.isTorn || this.state.parkedSubject !== undefined
+  }
+
+  /** Builds the next record. A change that sets `end` is a tail truncation. */
+  #nextRecord(change: Partial<ControlRecord>): ControlRecord {
+    const { control, end, lastSeq, isTorn } = this.state
+    const fenceSeq = Math.max(control.fenceSeq, change.fenceSeq ?? 0, this.#uncertainSeq)
+    let record: ControlRecord = { ...control, end, ...change, fenceSeq, revision: control.revision + 1 }
+    if (isTorn || change.end !== undefined) record = addTruncation(record, lastSeq + 1)
+    const isEmpty = record.firstIndex === record.end.nextIndex
+    record = pruneHistory(isEmpty ? { ...record, firstSeq: lastSeq + 1, firstOffset: end.offset } : record)
+    const bytes = JSON.stringify(record).length + FRAME_HEADER_BYTES + MESSAGE_OVERHEAD_BYTES
+    return { ...record, end: { ...record.end, offset: end.offset + bytes } }
+  }
+
+  /** Appends a control record to the stream. No other write may be in flight. Throws like recover(). */
+  async publishControl(change: Partial<ControlRecord>, limit?: RetryLimit): Promise<void> {
+    const { lastSeq, controlRange: previous, parkedSubject } = this.state
+    const control = this.#nextRecord(change)
+    const { messageBytes } = this
+    const minMessages = control.fenceSeq - lastSeq
+    const messages = encodeControl(control, { messageBytes, minMessages, previousSeq: previous.lastSeq })
+    const write = this.send(parkedSubject ?? this.stream.subjects.control, messages, lastSeq)
+    const error = await write.response
+    if (error !== undefined) await this.recover(write, error, limit)
+    this.advance(write, control.end)
+    const controlRange = { firstSeq: lastSeq + 1, lastSeq: this.state.lastSeq }
+    this.state = { ...this.state, control, controlRange, isTorn: false, isParked: false }
+    if (parkedSubject !== undefined) await this.#unpark(limit)
+  }
+
+  /** Publishes a control record, or parks it if there is no space. */
+  async storeControl(change: Partial<ControlRecord>): Promise<void> {
+    try {
+      await this.publishControl(change)
+    } catch (error) {
+      if (!isOutOfSpace(error)) throw error
+      await this.parkControl(change)
+    }
+  }
+
+  async parkControl(change: Partial<ControlRecord>, limit?: RetryLimit): Promise<void> {
+    const { stream } = this
+    const { session } = stream
+    const { lastSeq } = this.state
+    const control = this.#nextRecord(change)
+    const record = JSON.stringify({ lastSeq, control } satisfies ParkedRecord)
+    let isSent = false
+    const attempt = async (signal: AbortSignal): Promise<StoredState> => {
+      const info = await stream.info()
+      const current = await readState(stream, info)
+      if (current === undefined) throw streamNotFound(session.name)
+      const { writer, revision } = current.control
+      if (writer.id === control.writer.id && revision === control.revision) return current
+      if (current.lastSeq > lastSeq || this.#displacement(current) !== undefined) {
+        // Another writer was first and must not stay locked out.
+        if (isSent) await this.#unpark(limit)
+        throw fencedError(session.name)
+      }
+      signal.throwIfAborted()
+      isSent = true
+      await stream.park(info.config, stream.subjects.parked(control.writer.id), record)
+      throw new Error('The stream update is not confirmed yet')
+    }
+    this.state = await session.retry('updating the full stream of', attempt, limit).catch((error: WalError) => {
+      throw isSent && error.code === 'WAL_IO' && !isRejection(error) ? this.#outcomeUnknown(error.cause) : error
+    })
+  }
+
+  /** Restores the stream's subjects, unless another writer has parked a record that is still current. */
+  async #unpark(limit?: RetryLimit): Promise<void> {
+    const { stream } = this
+    const attempt = async (signal: AbortSignal) => {
+      const info = await stream.info()
+      const current = await readState(stream, info)
+      signal.throwIfAborted()
+      if (current?.parkedSubject !== undefined && !current.isParked) await stream.unpark(info.config)
+    }
+    await stream.session.retry('updating the stream of', attempt, limit)
+    this.state = { ...this.state, parkedSubject: undefined }
+  }
+
+  /** Deletes the messages that the stored control record declares dead. The stream always keeps a control record. */
+  async purge(limit?: RetryLimit): Promise<void> {
+    const { stream } = this
+    const { control, controlRange } = this.state
+    const attempt = async () => {
+      await stream.purge(Math.min(control.firstSeq, controlRange.firstSeq))
+      if (control.firstSeq > controlRange.firstSeq) await stream.purge(control.firstSeq, stream.subjects.entries)
+    }
+    await stream.session.retry('purging', attempt, limit)
+  }
+
+  /** A failed purge only wastes space, and the next truncation or open repeats it. */
+  async purgeOrWarn(limit?: RetryLimit): Promise<void> {
+    const log = this.stream.session.name
+    await this.purge(limit).catch(error => this.#logger.warn({ log, error }, 'cannot purge truncated entries'))
+  }
+}

@@ -1,0 +1,81 @@
+import { once } from 'node:events'
+import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
+import type { Msg, NatsConnection } from '@nats-io/nats-core'
+import { onTestFinished } from 'vitest'
+import type { NatsServer } from './server.js'
+
+function override(connection: NatsConnection, methods: Partial<NatsConnection>): NatsConnection {
+  return new Proxy(connection, {
+    get(target, key) {
+      const value: unknown = Reflect.get(Object.hasOwn(methods, key) ? methods : target, key)
+      return typeof value === 'function' ? value.bind(target) : value
+    },
+  })
+}
+
+/** Routes every request through `handler`, which can delay, drop or replace it. */
+export function intercept(
+  connection: NatsConnection,
+  handler: (subject: string, send: () => Promise<Msg>) => Promise<Msg>,
+): NatsConnection {
+  return override(connection, { request: (...args) => handler(args[0], () => connection.request(...args)) })
+}
+
+/** A connection that never receives the writer's announcements. */
+export function withoutAnnouncements(connection: NatsConnection): NatsConnection {
+  return override(connection, {
+    subscribe: (subject, options) => connection.subscribe(subject.replace('.tip', '.unused'), options),
+  })
+}
+
+export function jsonResponse(body: object): Msg {
+  return { data: Buffer.from(JSON.stringify(body)), json: () => body } as unknown as Msg
+}
+
+export const STREAM_FULL = jsonResponse({
+  error: { code: 503, err_code: 10077, description: 'maximum bytes exceeded' },
+})
+
+/** Blocks callers of pass() while it is closed. */
+export class Gate {
+  isClosed = false
+  readonly #waiters: (() => void)[] = []
+
+  get waiting(): number {
+    return this.#waiters.length
+  }
+
+  async pass(): Promise<void> {
+    if (this.isClosed) await new Promise<void>(resolve => this.#waiters.push(resolve))
+  }
+
+  open(): void {
+    this.isClosed = false
+    for (const resolve of this.#waiters.splice(0)) resolve()
+  }
+}
+
+/** Connects through a TCP proxy. After disconnect(), the client reconnects by itself. */
+export async function connectThroughProxy(server: NatsServer) {
+  const sockets: Socket[] = []
+  const proxy = createServer({ noDelay: true }, client => {
+    const upstream = connect({ port: server.port, host: '127.0.0.1', noDelay: true })
+    sockets.push(
+      client.on('error', () => {}),
+      upstream.on('error', () => {}),
+    )
+    client.pipe(upstream).pipe(client)
+  })
+  await once(proxy.listen(0, '127.0.0.1'), 'listening')
+  const disconnect = () => {
+    for (const socket of sockets.splice(0)) socket.destroy()
+  }
+  const { port } = proxy.address() as AddressInfo
+  const connection = await server.connect({ servers: `127.0.0.1:${port}`, reconnectTimeWait: 20 })
+  onTestFinished(async () => {
+    await connection.close()
+    proxy.close()
+    disconnect()
+  })
+  return { connection, disconnect }
+}

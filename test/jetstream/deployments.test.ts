@@ -1,0 +1,109 @@
+import { jetstreamManager } from '@nats-io/jetstream'
+import { Kvm } from '@nats-io/kv'
+import { describe, expect, it } from 'vitest'
+import { range } from '../contract/fixture.js'
+import { rejection, walError } from '../helpers/waiting.js'
+import { eventually, openFollower, openWriter, startServer, storedData } from './helpers.js'
+import { freePort } from './server.js'
+
+describe('a hub with a leaf node', () => {
+  async function startLinked(useDomains: boolean) {
+    const link = `127.0.0.1:${await freePort()}`
+    const start = (domain: string, leafnodes: string) =>
+      startServer({
+        jetstream: useDomains ? `domain: ${domain}` : '',
+        config: `leafnodes { ${leafnodes} }`,
+        maxPayload: '1MB',
+      })
+    const { nc: hub } = await start('hub', `listen: ${link}`)
+    const { nc: leaf } = await start('leaf', `remotes: [{ url: "nats://${link}" }]`)
+    hub.subscribe('ping', { callback: (_, message) => void message.respond() })
+    await eventually(() => leaf.request('ping').catch(() => false))
+    return { hub, leaf }
+  }
+
+  it.each([true, false])('keeps logs with the same name apart (domains: %s)', async useDomains => {
+    const connections = Object.entries(await startLinked(useDomains))
+    for (const [i, [side, connection]] of connections.entries()) {
+      const wal = await openWriter(connection, 'orders', { takeOver: false })
+      for (const _ of range(0, 5 * i)) await wal.append(side)
+      await wal.consumer('view').checkpoint(i + 1)
+    }
+    for (const [i, [side, connection]] of connections.entries()) {
+      expect(await storedData(connection, 'orders')).toEqual(range(0, 5 * i).map(() => side))
+      expect((await openWriter(connection, 'orders')).consumer('view').checkpointIndex).toBe(i + 1)
+    }
+  })
+
+  it.each([{ domain: 'hub' }, { apiPrefix: '$JS.hub.API' }])(
+    "uses the hub's log from the leaf with %o",
+    async options => {
+      const { hub, leaf } = await startLinked(true)
+      const wal = await openWriter(leaf, 'orders', options)
+      for (const data of ['a', 'b', 'c'.repeat(700_000)]) await wal.append(data)
+      await wal.consumer('view').checkpoint(2)
+      await wal.truncateBefore(2)
+      await wal.appendBatch(range(1, 20).map(() => 'd'.repeat(100_000)))
+      expect(await storedData(leaf, 'orders', { ...options, timeoutMs: 10_000 })).toHaveLength(22)
+      await walError(openFollower(leaf, 'orders'), 'WAL_NOT_FOUND')
+      expect((await openWriter(hub, 'orders')).consumer('view').checkpointIndex).toBe(2)
+      expect(await rejection(wal.append('late'))).toMatchObject({ fenced: true })
+    },
+  )
+})
+
+it('three nodes: takes over and truncates a full log, and does not mistake an offline bucket for an empty one', async () => {
+  const routes = [await freePort(), await freePort(), await freePort()].map(port => `127.0.0.1:${port}`)
+  const config = (route: string, i: number) =>
+    `server_tags: [n${i}]\ncluster { name: c, listen: ${route}, routes: [${routes.map(other => `nats://${other}`)}] }`
+  const nodes = await Promise.all(routes.map((route, i) => startServer({ config: config(route, i) })))
+  const { nc } = nodes[0]!
+  const options = { maxBytes: 50_000, resumeRetryMs: 0, requestTimeoutMs: 1500, frameMaxBytes: 1 }
+  const old = await openWriter(nc, 'orders', options)
+  const { streams } = await jetstreamManager(nc)
+  expect((await streams.info('WAL_orders')).config.num_replicas).toBe(3)
+  await new Kvm(nc).create('WALC_orders', { placement: { cluster: 'c', tags: ['n2'] } })
+  const appends = Promise.allSettled(range(1, 200).map(() => old.append('x'.repeat(200))))
+  await eventually(() => old.status === 'paused')
+  const wal = await openWriter(nodes[1]!.nc, 'orders', options)
+  expect((await appends).filter(({ status }) => status === 'fulfilled')).toHaveLength(wal.lastIndex)
+  await wal.truncateBefore(wal.lastIndex + 1)
+  await wal.consumer('view').checkpoint(await wal.append('new'))
+  await wal.close()
+  expect(await storedData(nc, 'orders')).toEqual(['new'])
+
+  await nodes[2]!.server.kill()
+  await eventually(() =>
+    streams.info('WAL_orders').then(
+      ({ cluster }) => cluster?.leader,
+      () => false,
+    ),
+  )
+  await walError(openWriter(nc, 'orders', { timeoutMs: 3000 }), 'WAL_IO')
+  await nodes[2]!.server.start()
+  expect((await openWriter(nc, 'orders', options)).consumer('view').checkpointIndex).toBe(wal.lastIndex)
+})
+
+describe('opening', () => {
+  it('waits while the client is reconnecting', async () => {
+    const { server, nc } = await startServer()
+    await server.kill()
+    await eventually(() => nc.info === undefined)
+    const opening = [openWriter(nc, 'orders'), openFollower(nc, 'orders', { waitForLog: true, pollIntervalMs: 20 })]
+    await server.start()
+    expect((await Promise.all(opening)).map(log => log.status)).toEqual(['open', 'open'])
+  })
+
+  it.each([
+    ['writer', openWriter],
+    ['follower', openFollower],
+  ])('a %s honors timeoutMs and signal', async (_, open) => {
+    const { server, nc } = await startServer({ jetstream: 'enabled: false' })
+    for (const isConnected of [true, false]) {
+      if (!isConnected) await server.kill()
+      await walError(open(nc, 'orders', { timeoutMs: 100, requestTimeoutMs: 1e9 }), 'WAL_IO')
+      const signal = AbortSignal.timeout(100)
+      expect(await rejection(open(nc, 'orders', { signal, timeoutMs: 1e9, requestTimeoutMs: 1e9 }))).toBe(signal.reason)
+    }
+  })
+})

@@ -1,0 +1,50 @@
+import type { NatsConnection } from '@nats-io/nats-core'
+import { onTestFinished, vi } from 'vitest'
+import { text } from '../../src/codec/encodings/encoding.js'
+import {
+  type FollowJetStreamOptions,
+  followJetStreamWal,
+  type JetStreamWalOptions,
+  openJetStreamWal,
+} from '../../src/jetstream/index.js'
+import { collectData } from '../contract/fixture.js'
+import { NatsServer, type ServerOptions } from './server.js'
+
+let logCount = 0
+export const uniqueName = () => `log-${logCount++}`
+
+/** Starts a server that is removed after the current test. */
+export async function startServer(options?: ServerOptions) {
+  const server = await NatsServer.start(options)
+  onTestFinished(() => server.remove())
+  return { server, nc: await server.connect() }
+}
+
+export async function openWriter(connection: NatsConnection, name: string, options: JetStreamWalOptions = {}) {
+  const wal = await openJetStreamWal(connection, name, { ...options, encoding: text() })
+  onTestFinished(() => wal.close().catch(() => undefined))
+  return wal
+}
+
+export async function openFollower(connection: NatsConnection, name: string, options: FollowJetStreamOptions = {}) {
+  const follower = await followJetStreamWal(connection, name, { ...options, encoding: text() })
+  onTestFinished(() => follower.close())
+  return follower
+}
+
+/** Reads a log from the server, so that the writer's cache cannot hide a loss. */
+export async function storedData(connection: NatsConnection, name: string, options?: FollowJetStreamOptions) {
+  const follower = await openFollower(connection, name, options)
+  return collectData(follower.replay()).finally(() => follower.close())
+}
+
+/** Polls without spinning, which would take CPU from the servers. */
+export function eventually<T>(condition: () => T | Promise<T>) {
+  return vi.waitUntil(condition, { timeout: 60_000, interval: 10 })
+}
+
+/** The minimal configuration of a stream that an operator creates for a log. */
+export function logStreamConfig(name: string) {
+  const subjects = [`wal.${name}.log`, `wal.${name}.ctl`]
+  return { name: `WAL_${name}`, subjects, discard: 'new' as const, allow_direct: true, allow_atomic: true }
+}

@@ -1,0 +1,241 @@
+import { jetstream, jetstreamManager } from '@nats-io/jetstream'
+import { Kvm } from '@nats-io/kv'
+import { describe, expect, it } from 'vitest'
+import type { Wal } from '../../src/core/types.js'
+import { fill, range } from '../contract/fixture.js'
+import { walError } from '../helpers/waiting.js'
+import { Gate, intercept, STREAM_FULL, withoutAnnouncements } from './connections.js'
+import { eventually, logStreamConfig, openWriter, startServer, storedData, uniqueName } from './helpers.js'
+import { oneServer } from './one-server.js'
+
+const account = (limits: string) => ({
+  config: `accounts { A { jetstream { ${limits} }, users: [{ user: a, password: a }] } }\nno_auth_user: a`,
+})
+
+/** Appends entries of one size until the log pauses. Returns the outcome of the append that is still pending. */
+async function fillUp(wal: Wal<string>, bytes: number): Promise<{ pending: Promise<unknown> }> {
+  const paused = new Promise(resolve => wal.once('pause', resolve))
+  for (;;) {
+    const pending = wal.append('x'.repeat(bytes)).catch(error => error)
+    await Promise.race([pending, paused])
+    if (wal.status === 'open') continue
+    expect(wal.status).toBe('paused')
+    return { pending }
+  }
+}
+
+describe.each([
+  ['the account quota', account('max_file: 1MB'), undefined],
+  ['the server store', { jetstream: 'max_file_store: 1MB' }, undefined],
+  ['max_bytes at the per-stream cap', account('max_file: 100MB, disk_max_stream_bytes: 1MB'), 1 << 20],
+])('a log that fills %s', (_, serverOptions, maxBytes) => {
+  const options = { maxBytes, resumeRetryMs: 0 }
+
+  /** Leaves no room even for a control record. */
+  async function createFullLog() {
+    const { nc } = await startServer(serverOptions)
+    const wal = await openWriter(withoutAnnouncements(nc), 'full', options)
+    for (const _ of range(1, 4)) await wal.append('x'.repeat(260_000))
+    return { nc, wal, ...(await fillUp(wal, 100)) }
+  }
+
+  it('pauses, and resumes after truncateBefore()', async () => {
+    const { nc, wal, pending } = await createFullLog()
+    await walError(wal.append('rejected'), 'WAL_NO_SPACE')
+    await walError(wal.resume(), 'WAL_NO_SPACE')
+    await wal.truncateBefore(3)
+    expect([await pending, wal.status]).toEqual([wal.lastIndex, 'open'])
+    expect(await storedData(nc, 'full')).toHaveLength(wal.lastIndex - 2)
+    const { config } = await (await jetstreamManager(nc)).streams.info('WAL_full')
+    expect([config.subjects, config.subject_transform]).toEqual([logStreamConfig('full').subjects, undefined])
+  })
+
+  it('can be opened repeatedly, and the old writer stays fenced when space is freed', async () => {
+    const { nc, wal, pending } = await createFullLog()
+    const { committedIndex } = wal
+    for (const _ of range(1, 3)) await openWriter(nc, 'full', options)
+    expect(await storedData(nc, 'full')).toHaveLength(committedIndex)
+    await (await openWriter(nc, 'full', options)).truncateBefore(committedIndex + 1)
+    await walError(wal.resume(), 'WAL_FAILED')
+    expect(await pending).toMatchObject({ fenced: true })
+    expect(await (await openWriter(nc, 'full', options)).append('new')).toBe(committedIndex + 1)
+    expect(await storedData(nc, 'full')).toEqual(['new'])
+  })
+
+  it('can be reset after large entries have filled it', async () => {
+    const { nc } = await startServer(serverOptions)
+    await fillUp(await openWriter(nc, 'full', options), 400_000)
+    const wal = await openWriter(nc, 'full', options)
+    await wal.truncateAfter(1)
+    expect(await storedData(nc, 'full')).toHaveLength(1)
+    await wal.reset(50)
+    expect(await wal.append('x'.repeat(400_000))).toBe(50)
+    expect(await storedData(nc, 'full')).toHaveLength(1)
+  })
+
+  it.each(['truncation', 'takeover'])(
+    'never exposes part of a batch that exceeds the limit, before a %s',
+    async next => {
+      const { nc } = await startServer({ ...serverOptions, maxPayload: '128KB' })
+      let wal = await openWriter(nc, 'full', { ...options, requestTimeoutMs: 1000 })
+      for (const _ of range(1, 7)) await wal.append('x'.repeat(100_000))
+      const batch = range(1, 6).map(n => `${n}`.repeat(100_000))
+      const pending = wal.appendBatch(batch).catch(error => error)
+      await eventually(() => wal.status !== 'open')
+      expect([wal.status, (await storedData(nc, 'full')).length]).toEqual(['paused', 7])
+      if (next === 'takeover') wal = await openWriter(nc, 'full', options)
+      await wal.truncateBefore(next === 'takeover' ? 7 : 8)
+      await wal.append('new')
+      expect(await pending).toMatchObject(next === 'takeover' ? { fenced: true } : { firstIndex: 8 })
+      expect((await storedData(nc, 'full')).map(data => data[0]).join('')).toBe(next === 'takeover' ? 'xn' : '123456n')
+    },
+  )
+})
+
+it('rejects a writer but serves followers if another stream fills the quota', async () => {
+  const { nc } = await startServer(account('max_file: 1MB'))
+  const wal = await openWriter(nc, 'small')
+  await wal.append('a')
+  await wal.close()
+  await (await jetstreamManager(nc)).streams.add({ name: 'other' })
+  for (let bytes = 1 << 19; bytes > 0; bytes >>= 1)
+    await jetstream(nc)
+      .publish('other', Buffer.alloc(bytes))
+      .catch(() => {})
+  expect((await walError(openWriter(nc, 'small'), 'WAL_NO_SPACE')).message).toContain('10002')
+  expect(await storedData(nc, 'small')).toEqual(['a'])
+})
+
+it('stores checkpoints under max_bytes_required, and reports a missing maxBytes without retrying', async () => {
+  const { nc } = await startServer(account('max_file: 2MB, max_bytes_required: true'))
+  expect((await walError(openWriter(nc, 'log', { timeoutMs: 1e9 }), 'WAL_IO')).message).toContain('10113')
+  const wal = await openWriter(nc, 'log', { maxBytes: 1_500_000 })
+  await wal.append('a')
+  await wal.consumer('view').checkpoint(1)
+  expect((await openWriter(nc, 'log')).consumer('view').checkpointIndex).toBe(1)
+})
+
+it.each(['max_payload', 'max_msg_size'])(
+  'keeps working as opens and truncations accumulate under a small %s',
+  async limit => {
+    const { nc } = await startServer(limit === 'max_payload' ? { maxPayload: '1024' } : {})
+    if (limit === 'max_msg_size')
+      await (await jetstreamManager(nc)).streams.add({ ...logStreamConfig('log'), max_msg_size: 512 })
+    for (const index of range(1, 30)) {
+      const wal = await openWriter(nc, 'log')
+      await wal.appendBatch(range(index, index + 50).map(String))
+      await wal.truncateAfter(index)
+      if (index === 1) await wal.consumer('view').checkpoint(1)
+      await walError(wal.append('x'.repeat(1000)), 'WAL_ENTRY_TOO_LARGE')
+    }
+    expect(await storedData(nc, 'log')).toEqual(range(1, 30).map(String))
+    const { value } = await (await openWriter(nc, 'log')).consumer('view').chunks().next()
+    expect(value?.[0]?.index).toBe(2)
+  },
+)
+
+describe('the checkpoint bucket', () => {
+  const nats = oneServer()
+
+  it('can hold more than 1,024 consumers', async () => {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name)
+    await wal.append('a')
+    await Promise.all(range(1, 1100).map(n => wal.consumer(`tenant-${n}`).checkpoint(1)))
+    await wal.close()
+    expect((await openWriter(nats.nc, name)).consumers()).toHaveLength(1100)
+  })
+
+  it('is rejected if it has a TTL', async () => {
+    await new Kvm(nats.nc).create('WALC_expiring', { ttl: 600_000 })
+    expect((await walError(openWriter(nats.nc, 'expiring'), 'WAL_INVALID_OPTION')).message).toContain('max_age')
+  })
+
+  it('rejects new consumers before it is too full for the existing ones', async () => {
+    await new Kvm(nats.nc).create('WALC_tight', { max_bytes: 4000 })
+    const wal = await openWriter(nats.nc, 'tight')
+    await fill(wal, 10)
+    await wal.consumer('first').checkpoint(1)
+    const results = await Promise.allSettled(range(1, 40).map(n => wal.consumer(`other-${n}`).checkpoint(1)))
+    expect(results.at(-1)).toMatchObject({ reason: { code: 'WAL_NO_SPACE' } })
+    await wal.consumer('first').checkpoint(10)
+  })
+})
+
+describe('a paused log', () => {
+  const nats = oneServer()
+
+  /** Opens a log with five entries whose stream then rejects further entries. `gate` delays their responses. */
+  async function openFull() {
+    const name = uniqueName()
+    const stream = { isFull: false, gate: new Gate() }
+    const connection = intercept(nats.nc, async (subject, send) => {
+      if (!subject.endsWith('.log')) return send()
+      const response = stream.isFull ? STREAM_FULL : await send()
+      await stream.gate.pass()
+      return response
+    })
+    const wal = await openWriter(connection, name, { resumeRetryMs: 0 })
+    await wal.appendBatch(['1', '2', '3', '4', '5'])
+    stream.isFull = true
+    return { wal, name, stream, paused: () => eventually(() => wal.status === 'paused') }
+  }
+
+  it('runs a truncateBefore() that arrives during a retry', async () => {
+    const { wal, stream, paused } = await openFull()
+    const pending = wal.append('6')
+    await paused()
+    stream.gate.isClosed = true
+    const retried = walError(wal.resume(), 'WAL_NO_SPACE')
+    await eventually(() => stream.gate.waiting)
+    stream.isFull = false
+    const truncated = wal.truncateBefore(4)
+    stream.gate.open()
+    await Promise.all([retried, truncated])
+    expect([await pending, wal.status, wal.firstIndex]).toEqual([6, 'open', 4])
+  })
+
+  it('applies a queued truncateAfter() in order when it resumes', async () => {
+    const { wal, name, stream, paused } = await openFull()
+    const calls = [walError(wal.append('6'), 'WAL_TRUNCATED'), wal.truncateAfter(3), wal.append('new')]
+    await paused()
+    stream.isFull = false
+    await Promise.all([wal.resume(), ...calls])
+    expect(await storedData(nats.nc, name)).toEqual(['1', '2', '3', 'new'])
+  })
+
+  it('does not store a queued truncateAfter() with a truncateBefore() that overtakes it', async () => {
+    const { wal, name, paused } = await openFull()
+    const calls = Promise.allSettled([wal.append('6'), wal.truncateAfter(3), wal.append('lost')])
+    await paused()
+    await wal.truncateBefore(2)
+    await (await openWriter(nats.nc, name)).append('new')
+    await calls
+    expect([wal.status, await storedData(nats.nc, name)]).toEqual(['failed', ['2', '3', '4', '5', 'new']])
+  })
+
+  it('acknowledges an entry whose retry succeeds during close()', async () => {
+    const { wal, name, stream, paused } = await openFull()
+    const pending = wal.append('6')
+    await paused()
+    stream.isFull = false
+    stream.gate.isClosed = true
+    const resumed = wal.resume()
+    await eventually(() => stream.gate.waiting)
+    const closed = wal.close()
+    stream.gate.open()
+    await Promise.all([resumed, closed])
+    expect([await pending, (await storedData(nats.nc, name)).at(-1)]).toEqual([6, '6'])
+  })
+
+  it('rejects queued operations on close()', async () => {
+    const { wal, paused } = await openFull()
+    const calls = [
+      walError(wal.append('6'), 'WAL_TRUNCATED'),
+      walError(wal.truncateAfter(4), 'WAL_NO_SPACE'),
+      walError(wal.append('new'), 'WAL_NO_SPACE'),
+    ]
+    await paused()
+    await Promise.all([wal.close(), ...calls])
+  })
+})
