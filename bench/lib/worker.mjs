@@ -36,6 +36,16 @@ const context = {
   },
 }
 
+function startTimer() {
+  const cpuMs = () => {
+    const { user, system } = process.cpuUsage()
+    return (user + system) / 1000
+  }
+  const now = unit === 'µs CPU' ? cpuMs : () => performance.now()
+  const start = now()
+  return () => now() - start
+}
+
 const commands = {
   check: () => workload.skip?.(context),
   async setUp() {
@@ -44,15 +54,15 @@ const commands = {
   warmUp: () => commands.round(WARM_UP_MS),
   async round(durationMs = ROUND_MS) {
     if (unit !== 'entries/s' && !unit.startsWith('µs')) return step()
-    const startCpu = process.cpuUsage()
-    const start = performance.now()
+    const elapsedMs = startTimer()
     let operations = 0
-    do operations += await step()
-    while (performance.now() - start < durationMs * scale)
-    const micros = (performance.now() - start) * 1000
-    const { user, system } = process.cpuUsage(startCpu)
-    if (unit === 'entries/s') return (operations / micros) * 1e6
-    return (unit === 'µs CPU' ? user + system : micros) / operations
+    // A round lasts `durationMs` on the measured clock, so a busy machine does not shorten a CPU round.
+    while (operations === 0 || elapsedMs() < durationMs * scale) {
+      const nextCheck = performance.now() + 10
+      do operations += await step()
+      while (performance.now() < nextCheck)
+    }
+    return unit === 'entries/s' ? (1000 * operations) / elapsedMs() : (1000 * elapsedMs()) / operations
   },
   async tearDown() {
     for (const cleanup of cleanups) await cleanup()
