@@ -2,7 +2,8 @@ import * as threads from 'node:worker_threads'
 
 /** Copies bytes into an unpooled buffer of exactly their size, which can be transferred to another thread. */
 export function ownCopy(data: Uint8Array): Buffer {
-  const own = Buffer.allocUnsafeSlow(data.length)
+  // Zero-filling a small buffer costs less than turning zero-filling off.
+  const own = data.length <= 1024 ? Buffer.alloc(data.length) : Buffer.allocUnsafeSlow(data.length)
   own.set(data)
   return own
 }
