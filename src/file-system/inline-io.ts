@@ -6,8 +6,11 @@ const MAX_BYTES = 16 * 1024
 const BUDGET_MS = 2
 /** The page cache answers in microseconds. A call that takes this long has probably waited for the device. */
 const SLOW_CALL_MS = 0.5
-/** A slow call suspends inline I/O for this multiple of its duration, so slow calls block about 2% of the time. */
+/** A slow call suspends inline I/O for this multiple of its duration. */
 const BACKOFF_FACTOR = 50
+/** A slow call after this many fast ones is more likely CPU contention than a slow device, and gets a short backoff. */
+const OUTLIER_AFTER_CALLS = 64
+const OUTLIER_BACKOFF_FACTOR = 1
 
 /**
  * Decides whether a small read or write runs synchronously on the main thread. A page cache hit costs far less than a
@@ -17,6 +20,7 @@ const BACKOFF_FACTOR = 50
 export class InlineIo {
   readonly #now: () => number
   #spentMs = 0
+  #fastCalls = 0
   #suspendedUntil: number | undefined
 
   constructor(now: () => number = monotonic) {
@@ -38,7 +42,12 @@ export class InlineIo {
     } finally {
       const end = this.#now()
       const elapsedMs = end - start
-      if (elapsedMs >= SLOW_CALL_MS) this.#suspendedUntil = end + elapsedMs * BACKOFF_FACTOR
+      if (elapsedMs < SLOW_CALL_MS) this.#fastCalls++
+      else {
+        const factor = this.#fastCalls >= OUTLIER_AFTER_CALLS ? OUTLIER_BACKOFF_FACTOR : BACKOFF_FACTOR
+        this.#suspendedUntil = end + elapsedMs * factor
+        this.#fastCalls = 0
+      }
       this.#spentMs += elapsedMs
       if (this.#spentMs >= BUDGET_MS) setImmediate(this.#renewBudget)
     }

@@ -63,6 +63,17 @@ describe.each(['read', 'write'] as const)('an inline %s', operation => {
     expect(await run()).toBe(20)
   })
 
+  it('backs off briefly after an isolated slow call, and longer if it repeats', async () => {
+    const { disk, [operation]: run } = await setUp()
+    for (let i = 0; i < 5; i++) await run()
+    disk.latencyMs = 30
+    for (const expectedCalls of [1, 1, 0]) {
+      expect(await run()).toBe(expectedCalls)
+      clock.now += 100
+      await nextTurn()
+    }
+  })
+
   it.each([false, undefined])('is not used on a custom file system with inlineIo: %s', async inlineIo => {
     expect(await (await setUp({ inlineIo }))[operation]()).toBe(0)
   })
