@@ -310,15 +310,12 @@ describe('a consumer of a follower', () => {
     await first.waitForCommit(5)
     const seen: number[] = []
     const consumer = first.consumer('billing', { directory: '/mine' })
-    const stop = new AbortController()
-    const running = consumer.run(
-      entries => {
-        for (const { index } of entries) seen.push(index)
-        if (seen.length >= 5) stop.abort()
-      },
-      { signal: stop.signal },
-    )
-    await running.catch(() => undefined)
+    const running = consumer.run(entries => {
+      for (const { index } of entries) seen.push(index)
+    })
+    await consumer.waitForProcessed(5)
+    await consumer.drain()
+    await running
     await first.close()
     expect(seen).toEqual([1, 2, 3, 4, 5])
     await fill(wal, 2)
