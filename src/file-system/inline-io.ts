@@ -1,4 +1,5 @@
-import { monotonic, setImmediate } from '../util/timers.js'
+import type { Clock } from '../util/clock.js'
+import { setImmediate } from '../util/timers.js'
 
 /** Larger transfers always use the thread pool. */
 const MAX_BYTES = 16 * 1024
@@ -18,29 +19,29 @@ const OUTLIER_BACKOFF_FACTOR = 1
  * timed, and callers use the thread pool after a slow call or when the budget is used up.
  */
 export class InlineIo {
-  readonly #now: () => number
+  readonly #clock: Clock
   #spentMs = 0
   #fastCalls = 0
   #suspendedUntil: number | undefined
 
-  constructor(now: () => number = monotonic) {
-    this.#now = now
+  constructor(clock: Clock) {
+    this.#clock = clock
   }
 
   allows(bytes: number): boolean {
     if (bytes > MAX_BYTES || this.#spentMs >= BUDGET_MS) return false
-    if (this.#suspendedUntil !== undefined && this.#now() < this.#suspendedUntil) return false
+    if (this.#suspendedUntil !== undefined && this.#clock.monotonic() < this.#suspendedUntil) return false
     this.#suspendedUntil = undefined
     return true
   }
 
   /** Runs and times a call that `allows()` has permitted. */
   run<Result>(call: () => Result): Result {
-    const start = this.#now()
+    const start = this.#clock.monotonic()
     try {
       return call()
     } finally {
-      const end = this.#now()
+      const end = this.#clock.monotonic()
       const elapsedMs = end - start
       if (elapsedMs < SLOW_CALL_MS) this.#fastCalls++
       else {

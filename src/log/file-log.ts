@@ -82,7 +82,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
     this.#logger = options.logger
     this.#neverSyncs = options.sync.kind === 'never'
     this.publisher = new EventPublisher(events, store.directory, loggerOf(options))
-    this.#readSide = new ReadSide(fs, this, options)
+    this.#readSide = new ReadSide(fs, clock, this, options)
     this.#reads = new DecodedReads(this.#readSide, options.encoding as Encoding<never, Out>)
     const ages = openAges({ fs, clock, store, options, publisher: this.publisher, sealedByOpening })
     this.writer = new FileWriter<In>({

@@ -103,7 +103,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#publisher = new EventPublisher(events, directory, loggerOf(config))
     this.#deadWriterScan = new DeadWriterScan(config)
     this.#poller = new WatermarkPoller(fs, this.#path(WATERMARK_NAME))
-    this.#side = new ReadSide(fs, this, config)
+    this.#side = new ReadSide(fs, clock, this, config)
     this.#reads = new DecodedReads(this.#side, config.encoding)
     this.#watcher = new ChangeWatcher({ clock, pollIntervalMs, check: full => this.#poll(full) })
     this.#watcher.notify()

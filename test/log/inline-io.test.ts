@@ -1,29 +1,24 @@
-import { describe, expect, it, vi } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import type { File } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { nextTurn } from '../../src/util/timers.js'
 import { CountingFileSystem } from '../guard/counting-file-system.js'
+import { ManualClock } from '../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
-
-// Inline calls are timed with this clock, which only the simulated disk advances.
-const clock = vi.hoisted(() => ({ now: 0 }))
-vi.mock('../../src/file-system/inline-io.js', async importOriginal => {
-  const { InlineIo } = await importOriginal<typeof import('../../src/file-system/inline-io.js')>()
-  return { InlineIo: InlineIo.bind(undefined, () => clock.now) }
-})
 
 const track = closeAfterEach(() => undefined)
 const SCATTERED = Array.from({ length: 20 }, (_, i) => 200 - 9 * i)
 
 /** A log of 200 entries. `disk` sets the latency and the error of synchronous segment reads and writes. */
 async function setUp(options: LogOptions = {}) {
+  const clock = new ManualClock()
   const fs = new SimulatedFileSystem()
   const disk: { latencyMs: number; error?: Error | undefined } = { latencyMs: 0 }
   const slowDown = (file: File) => {
     for (const method of ['readSync', 'writeSync'] as const) {
       const original = file[method]!.bind(file)
       file[method] = (...args) => {
-        clock.now += disk.latencyMs
+        clock.block(disk.latencyMs)
         if (disk.error) throw disk.error
         return original(...args)
       }
@@ -33,7 +28,9 @@ async function setUp(options: LogOptions = {}) {
   const open = fs.open.bind(fs)
   fs.open = (...args) => (args[0].endsWith('.wal') ? open(...args).then(slowDown) : open(...args))
   const counting = new CountingFileSystem(fs)
-  const wal = track(await openLog(counting.fileSystem, { inlineIo: true, sync: { intervalMs: 60_000 }, ...options }))
+  const wal = track(
+    await openLog(counting.fileSystem, { clock, inlineIo: true, sync: { intervalMs: 60_000 }, ...options }),
+  )
   await wal.appendBatch(Array.from({ length: 200 }, (_, i) => `entry ${i + 1}`))
   await wal.get(1)
   /** Each returns its number of synchronous calls. */
@@ -47,29 +44,29 @@ async function setUp(options: LogOptions = {}) {
     for (let i = 0; i < 20; i++) await wal.append(data)
     return counting.calls(/^writeSync segment/)
   }
-  return { fs, wal, disk, read, write }
+  return { fs, clock, wal, disk, read, write }
 }
 
 describe.each(['read', 'write'] as const)('an inline %s', operation => {
   it('falls back to the thread pool after one slow call, and is tried again later', async () => {
-    const { disk, [operation]: run } = await setUp()
+    const { clock, disk, [operation]: run } = await setUp()
     expect(await run()).toBe(20)
     disk.latencyMs = 30
     expect(await run()).toBe(1)
     await nextTurn()
     expect(await run()).toBe(0)
     disk.latencyMs = 0
-    clock.now += 10_000
+    clock.block(10_000)
     expect(await run()).toBe(20)
   })
 
   it('backs off briefly after an isolated slow call, and longer if it repeats', async () => {
-    const { disk, [operation]: run } = await setUp()
+    const { clock, disk, [operation]: run } = await setUp()
     for (let i = 0; i < 5; i++) await run()
     disk.latencyMs = 30
     for (const expectedCalls of [1, 1, 0]) {
       expect(await run()).toBe(expectedCalls)
-      clock.now += 100
+      clock.block(100)
       await nextTurn()
     }
   })

@@ -13,6 +13,7 @@ import type { File, FileSystem } from '../../file-system/types.js'
 import { findGap, findSegment, type Segment } from '../../segments/model/segment.js'
 import { ScanFailure } from '../../segments/reading/scan.js'
 import { readWindow, type WindowRequest } from '../../segments/reading/window.js'
+import type { Clock } from '../../util/clock.js'
 import type { PendingCommit } from '../writing/pending-commit.js'
 import {
   assertReadable,
@@ -84,7 +85,12 @@ export class ReadSide {
   readonly windows = new WindowBudget()
   readonly liveCursors = new Set<LiveCursor>()
 
-  constructor(fs: FileSystem, state: ReadableState, { encoding, readCacheBytes, inlineIo }: ReadSideOptions) {
+  constructor(
+    fs: FileSystem,
+    clock: Clock,
+    state: ReadableState,
+    { encoding, readCacheBytes, inlineIo }: ReadSideOptions,
+  ) {
     this.state = state
     const tailBytes = Math.min(sizes.tailCacheBytes, readCacheBytes * TAIL_CACHE_SHARE)
     this.tailCache = new TailCache(tailBytes)
@@ -94,7 +100,7 @@ export class ReadSide {
     const config = { fs, files: this.#files, format: state.format, onScanned }
     this.tables = new OffsetTables({ ...config, maxBytes: readCacheBytes - tailBytes })
     this.seekIndex = new SeekIndex(config)
-    this.#inlineIo = inlineIo ? new InlineIo() : undefined
+    this.#inlineIo = inlineIo ? new InlineIo(clock) : undefined
     this.#decodesText = decoderOf(encoding)?.fromText !== undefined
   }
 

@@ -55,7 +55,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     this.#config = config
     this.store = store
     const writesInline = options.inlineIo && !options.writerThread && !this.#syncsEveryCommit && store.canBlock
-    this.#inlineIo = writesInline ? new InlineIo() : undefined
+    this.#inlineIo = writesInline ? new InlineIo(clock) : undefined
     this.builder = new FileCommitBuilder(this.builderConfig, store, {
       segmentMaxBytes: options.segmentMaxBytes,
       segmentMaxEntries: options.rotation.maxEntries ?? Infinity,
