@@ -191,8 +191,10 @@ export function eventSuite(createFixture: SimulatedFixtureFactory): void {
     })
   })
 
+  if (createFixture.hasFiles === false) return
+
   describe('diagnostics channels', () => {
-    fileTest('carry the payload of the events, with the directory', async () => {
+    test('carry the payload of the events, with the directory', async () => {
       const fixture = createFixture()
       const names = ['commit', 'sync', 'rotate', 'remove', 'recovery', 'truncate', 'close']
       const channels = Object.fromEntries(names.map(name => [name, recordChannel(`walrus:${name}`)]))
@@ -212,7 +214,7 @@ export function eventSuite(createFixture: SimulatedFixtureFactory): void {
       expect(channels['close']).toEqual([{ directory }])
     })
 
-    fileTest('a subscriber that throws does not affect the log', async () => {
+    test('a subscriber that throws does not affect the log', async () => {
       const caught = catchUncaught()
       const throwing = () => {
         throw new Error('subscriber')
@@ -231,7 +233,7 @@ export function eventSuite(createFixture: SimulatedFixtureFactory): void {
   })
 
   describe('a logger', () => {
-    fileTest('receives a warning about an unknown file at startup', async () => {
+    test('receives a warning about an unknown file at startup', async () => {
       const fixture = createFixture()
       await fixture.write('notes.txt', Buffer.from('mine'))
       const warned: [object, string | undefined][] = []
@@ -247,7 +249,7 @@ export function eventSuite(createFixture: SimulatedFixtureFactory): void {
       expect(warned).toMatchObject([[{ name: 'notes.txt' }, expect.any(String)]])
     })
 
-    fileTest('that throws does not affect the log', async () => {
+    test('that throws does not affect the log', async () => {
       const fixture = createFixture()
       await fixture.write('notes.txt', Buffer.from('mine'))
       const caught = catchUncaught()

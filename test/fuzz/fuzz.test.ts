@@ -29,7 +29,7 @@ const bugs: [name: string, failure: RegExp, inject: (real: Wal<string>) => Parti
   ],
   [
     'a truncation that is applied out of call order',
-    /without taking effect|lastIndex|expected/,
+    /truncateAfter \d+ +<-- failed|lastIndex is/,
     real => ({ truncateAfter: index => Promise.resolve().then(() => real.truncateAfter(index)) }),
   ],
   [
@@ -75,5 +75,5 @@ it.each(bugs)('the fuzzer detects %s', async (_name, failure, inject) => {
       await runPrograms(backend, generatePrograms(seed))
     }
   }
-  await expect(fuzz()).rejects.toMatchObject({ cause: { message: expect.stringMatching(failure) } })
+  await expect(fuzz()).rejects.toThrow(failure)
 })
