@@ -7,7 +7,7 @@ import './consumers/consumer.test.js'
 import './consumers/loss.test.js'
 import './consumers/retention.test.js'
 import './consumers/run.test.js'
-import './integrity/random.test.js'
+import './integrity/random.integration.test.js'
 import './segments/recovery/large-commits.integration.test.js'
 import './segments/reading/scan.test.js'
 

@@ -1,13 +1,13 @@
 import { MANIFEST_MAGIC } from '../codec/metadata/manifest.js'
 import type { Format } from '../codec/record/format.js'
+import { examineCheckpoints } from '../consumers/inspect.js'
 import type { LogStatus } from '../core/backend.js'
-import type { WalError } from '../core/errors.js'
-import { logClosed } from '../core/errors.js'
+import { logClosed, type WalError } from '../core/errors.js'
 import type { Finding, VerifyOptions, VerifyReport } from '../core/types.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
-import { MANIFEST_NAME } from '../segments/model/name.js'
+import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
 import type { Segment } from '../segments/model/segment.js'
 import { pushAll } from '../util/arrays.js'
 import type { Clock } from '../util/clock.js'
@@ -31,7 +31,7 @@ export interface VerifiableState {
  * Verifies an open log up to its `committedIndex` at the time of the call. Skips segments that are deleted during the
  * verification.
  */
-export async function verifyOpenLog(
+async function verifyOpenLog(
   fs: FileSystem,
   clock: Clock,
   log: VerifiableState,
@@ -83,4 +83,15 @@ async function examineManifest(fs: FileSystem, directory: string): Promise<Findi
   if (found.kind !== 'ok') return [{ kind: 'manifest', message: `${path} is missing or corrupt in both slots.` }]
   const { slot, offset } = found.corruptSlot!
   return [{ kind: 'manifest', offset, message: `${path}: slot ${slot} is corrupt, so the other slot is used.` }]
+}
+
+/** Verifies an open log and its consumer checkpoints. */
+export async function verifyOpened(
+  { fs, clock, log, logId }: { fs: FileSystem; clock: Clock; log: VerifiableState; logId: string },
+  options: VerifyOptions,
+): Promise<VerifyReport> {
+  const report = await verifyOpenLog(fs, clock, log, options)
+  const checkpoints = await examineCheckpoints(fs, `${log.directory}/${CONSUMERS_NAME}`, logId)
+  const findings = [...report.findings, ...checkpoints]
+  return { ...report, ok: isOk(findings), findings }
 }

@@ -15,11 +15,11 @@ import { rejection, turns, until, walError } from '../helpers/waiting.js'
 
 const root = mkdtempSync(join(tmpdir(), 'walrus-copy-'))
 afterAll(() => rmSync(root, { recursive: true }))
-let made = 0
-const place = () => join(root, `log-${made++}`)
+let directoryCount = 0
+const newDirectory = () => join(root, `log-${directoryCount++}`)
 
 async function onDisk(options: WalOptions = {}): Promise<Wal<string>> {
-  const wal = await openLog(place(), { sync: 'never', ...options })
+  const wal = await openLog(newDirectory(), { sync: 'never', ...options })
   onTestFinished(() => wal.close())
   return wal
 }
@@ -28,13 +28,13 @@ function inMemory(startIndex = 1): Promise<Wal<string>> {
   return openMemoryWal({ encoding: text(), startIndex })
 }
 
-/** Everything of an entry but what each log has of its own. */
-function keptOf({ checksum: _, ...entry }: Entry<unknown>) {
+/** Checksums differ between logs. */
+function withoutChecksum({ checksum: _, ...entry }: Entry<unknown>) {
   return entry
 }
 
-async function contentOf(wal: WalReader<unknown>) {
-  return (await collectEntries(wal.replay())).map(keptOf)
+async function readEntries(wal: WalReader<unknown>) {
+  return (await collectEntries(wal.replay())).map(withoutChecksum)
 }
 
 /** The last index of every batch. */
@@ -49,8 +49,8 @@ async function batchEnds(wal: WalReader<unknown>): Promise<number[]> {
   return ends
 }
 
-/** Entries of every kind from index 5 on, of which 5 and 6 are removed again. */
-async function filled(wal: Wal<string>): Promise<void> {
+/** Appends entries of every kind from index 5, then truncates 5 and 6. */
+async function fill(wal: Wal<string>): Promise<void> {
   await wal.appendBatch(['gone', 'gone', 'kept'])
   await wal.append('alone', { term: 3, timestamp: 1000.25, headers: { from: 'here' } })
   await wal.appendBatch(Array.from({ length: 40 }, (_, n) => `of a batch larger than a chunk ${n}`))
@@ -73,18 +73,18 @@ describe('copyWal', () => {
       'disk',
       async () => [await onDisk({ startIndex: 5, format: 'ndjson', segmentMaxBytes: 500 }), await onDisk()],
     ],
-  ] as const)('from %s to %s keeps all of each entry, and the bounds of batches', async (_from, _to, open) => {
+  ] as const)('preserves entries and batch boundaries from %s to %s', async (_from, _to, open) => {
     const [from, to] = (await open()) as unknown as [Wal<string>, Wal<string>]
-    await filled(from)
+    await fill(from)
     const report = await copyWal(from, to)
     expect(report).toMatchObject({ firstIndex: 7, lastIndex: 51, entries: 45, consumers: [], lostConsumers: [] })
     expect([to.firstIndex, to.lastIndex, to.committedIndex]).toEqual([7, 51, 51])
-    expect(await contentOf(to)).toEqual(await contentOf(from))
+    expect(await readEntries(to)).toEqual(await readEntries(from))
     expect(await batchEnds(from)).toEqual(ENDS)
     expect(await batchEnds(to)).toEqual(ENDS)
   })
 
-  it('goes on behind what is there, once that has shown to be the same', async () => {
+  it('resumes an aborted copy', async () => {
     const from = await onDisk()
     for (const n of range(1, 30)) await from.appendBatch([`a${n}`, `b${n}`, `c${n}`])
     const to = await onDisk()
@@ -99,16 +99,16 @@ describe('copyWal', () => {
     const reached = to.lastIndex
     expect([reached >= 18 && reached < 90, reached % 3]).toEqual([true, 0])
     const progress: Progress[] = []
-    const report = await copyWal(from, to, { onProgress: told => progress.push(told) })
+    const report = await copyWal(from, to, { onProgress: update => progress.push(update) })
     expect(report).toMatchObject({ firstIndex: reached + 1, lastIndex: 90, entries: 90 - reached })
     expect(progress.at(-1)).toEqual({ done: 90 - reached, total: 90 - reached, unit: 'entries' })
-    expect(await contentOf(to)).toEqual(await contentOf(from))
+    expect(await readEntries(to)).toEqual(await readEntries(from))
     expect(await batchEnds(to)).toEqual(range(1, 30).map(n => 3 * n))
     expect(await copyWal(from, to)).toMatchObject({ firstIndex: 91, lastIndex: 90, entries: 0 })
   })
 
-  it('goes on after a kill, in a process of its own', async () => {
-    const directories = [place(), place()]
+  it('resumes after SIGKILL', async () => {
+    const directories = [newDirectory(), newDirectory()]
     const from = await openBytes(directories[0]!)
     for (const n of range(1, 2000)) void from.appendBatch([`${n}`, 'x'.repeat(200)])
     await from.close()
@@ -123,40 +123,40 @@ describe('copyWal', () => {
     expect(to.lastIndex % 2).toBe(0)
     const { firstIndex } = await copyWal(reader, to)
     expect(firstIndex).toBeLessThan(4001)
-    expect(await contentOf(to)).toEqual(await contentOf(reader))
+    expect(await readEntries(to)).toEqual(await readEntries(reader))
     await Promise.all([reader.close(), to.close()])
   })
 
-  it('refuses a log that is no beginning of the copy, and leaves it as it is', async () => {
+  it('rejects a destination that is not a prefix of the source', async () => {
     const from = await inMemory()
     await from.appendBatch(['a', 'b', 'c'])
     const other = await inMemory()
     await other.append('a')
     await other.append('B')
-    expect((await walError(copyWal(from, other), 'WAL_MISMATCH')).message).toContain('another entry 2')
+    expect((await walError(copyWal(from, other), 'WAL_MISMATCH')).message).toContain('index 2')
     const ahead = await inMemory()
     await ahead.appendBatch(['a', 'b', 'c', 'd'])
-    expect((await walError(copyWal(from, ahead), 'WAL_MISMATCH')).message).toContain('up to 4')
+    expect((await walError(copyWal(from, ahead), 'WAL_MISMATCH')).message).toContain('index 4')
     expect([other.lastIndex, ahead.lastIndex]).toEqual([2, 4])
-    const behind = await inMemory()
-    await behind.append('a')
+    const lagging = await inMemory()
+    await lagging.append('a')
     await from.truncateBefore(3)
-    expect(await walError(copyWal(from, behind), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before', index: 2 })
-    await expect(copyWal({ replay() {} } as never, behind)).rejects.toThrow(/must be a log that this package/)
-    await expect(copyWal(from, behind, { form: 1 } as never)).rejects.toThrow(/no option 'form'/)
+    expect(await walError(copyWal(from, lagging), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before', index: 2 })
+    await expect(copyWal({ replay() {} } as never, lagging)).rejects.toThrow(TypeError)
+    await expect(copyWal(from, lagging, { form: 1 } as never)).rejects.toThrow(/no option 'form'/)
   })
 
-  it('copies part of a log, and what another encoding makes of it', async () => {
+  it('copies a range that ends inside a batch', async () => {
     const from = await openMemoryWal({ encoding: json<{ n: number }>() })
     await from.appendBatch(range(1, 9).map(n => ({ n })))
     const to = await openMemoryWal({ encoding: json<{ n: number }>() })
     expect(await copyWal(from, to, { from: 3, to: 6 })).toMatchObject({ firstIndex: 3, lastIndex: 6 })
-    expect((await contentOf(to)).map(({ index, data }) => [index, data])).toEqual(range(3, 6).map(n => [n, { n }]))
+    expect((await readEntries(to)).map(({ index, data }) => [index, data])).toEqual(range(3, 6).map(n => [n, { n }]))
     expect(await batchEnds(to)).toEqual([6])
   })
 
-  it('takes the places of consumers along, by name, and says which are of no use', async () => {
-    const from = await openLog(place(), { encoding: bytes() })
+  it('copies checkpoints and reports invalid ones', async () => {
+    const from = await openLog(newDirectory(), { encoding: bytes() })
     await from.appendBatch(['1', '2', '3', '4'])
     await from.consumer('near').checkpoint(2)
     await from.consumer('far').checkpoint(4)
@@ -177,7 +177,7 @@ describe('copyWal', () => {
     await Promise.all([from.close(), follower.close()])
   })
 
-  it('sets consumers back in the copy that were sent back since the last one', async () => {
+  it('copies a checkpoint that was rewound since the last copy', async () => {
     const [from, to] = [await inMemory(), await inMemory()]
     await from.appendBatch(['1', '2', '3', '4'])
     const consumer = from.consumer('views')
@@ -193,7 +193,7 @@ describe('copyWal', () => {
     expect(to.consumer('views').checkpointIndex).toBe(0)
   })
 
-  it('is back-pressured by the log it writes to', async () => {
+  it('respects backpressure from the destination', async () => {
     const from = await inMemory()
     await Promise.all(range(1, 200).map(n => from.append(`${n} ${'x'.repeat(1000)}`)))
     const to = await openMemoryWal({ encoding: text(), highWaterMark: 10_000 })

@@ -4,7 +4,7 @@ import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { openLog } from '../helpers/open-log.js'
 import { rejection, walError } from '../helpers/waiting.js'
 
-/** Ten segments of ten entries, closed in order or killed. */
+/** Ten segments of ten entries each. */
 async function tenSegments(how: 'closed' | 'killed' = 'closed'): Promise<SimulatedFileSystem> {
   const fs = new SimulatedFileSystem()
   const wal = await openLog(fs, { rotation: { maxEntries: 10 } })
@@ -18,7 +18,7 @@ const reopened = (fileSystem: SimulatedFileSystem) => openLog(fileSystem)
 
 describe('trimWal', () => {
   it.each(['closed', 'killed'] as const)(
-    'removes whole segments of a log that was %s, exact to the index',
+    'deletes old segments of a %s log and sets the exact first index',
     async how => {
       const fileSystem = await tenSegments(how)
       const report = await trimWal('/log', { before: 55, fileSystem })
@@ -31,7 +31,7 @@ describe('trimWal', () => {
     },
   )
 
-  it('keeps so many bytes, and always the newest segment', async () => {
+  it('honors keepBytes and always keeps the newest segment', async () => {
     const fileSystem = await tenSegments()
     const { size } = (await fileSystem.stat('/log/0000000000000001-0000000000000001.wal'))!
     const report = await trimWal('/log', { keepBytes: 3 * size, fileSystem })
@@ -40,7 +40,7 @@ describe('trimWal', () => {
     expect(await trimWal('/log', { keepBytes: 0, fileSystem })).toMatchObject({ firstIndex: 91, removedSegments: 0 })
   })
 
-  it('keeps what stored consumers have yet to process, unless force', async () => {
+  it('keeps unprocessed entries unless force is set', async () => {
     const fileSystem = await tenSegments()
     const wal = await reopened(fileSystem)
     const consumer = wal.consumer('slow')
@@ -52,13 +52,13 @@ describe('trimWal', () => {
     expect(await trimWal('/log', { ...options, force: true })).toMatchObject({ firstIndex: 80, heldFor: [] })
   })
 
-  it('never passes the newest segment, and a lower index does nothing', async () => {
+  it('clamps the index between the first entry and the newest segment', async () => {
     const fileSystem = await tenSegments()
     expect(await trimWal('/log', { before: 1, fileSystem })).toMatchObject({ firstIndex: 1, removedSegments: 0 })
     expect((await trimWal('/log', { before: 1e6, fileSystem })).firstIndex).toBe(91)
   })
 
-  it('leaves a log that its next opening finishes, whenever the power goes', async () => {
+  it('is atomic under power loss at any operation', async () => {
     const fs = await tenSegments()
     for (let at = 1; at < 40; at++) {
       const image = fs.crash({ seed: at })
@@ -71,7 +71,7 @@ describe('trimWal', () => {
     }
   })
 
-  it('refuses a log that is open, a place without one, and what is not asked for in one way', async () => {
+  it('rejects a locked log, a missing log and invalid options', async () => {
     const fileSystem = await tenSegments()
     const wal = await reopened(fileSystem)
     await walError(trimWal('/log', { before: 5, fileSystem }), 'WAL_LOCKED')

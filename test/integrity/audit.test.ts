@@ -7,7 +7,7 @@ import { driveOver, write } from '../codec/written-segment.js'
 
 const COMMITS = 8
 
-describe.each(formats.map(name => [name] as const))("an audit of a segment's content, format '%s'", name => {
+describe.each(formats.map(name => [name] as const))('auditContent, format %s', name => {
   const header = headerFor(name)
   const { firstIndex } = header
   const format = createFormat(name, header.logId)
@@ -35,21 +35,21 @@ describe.each(formats.map(name => [name] as const))("an audit of a segment's con
   let restore: (() => void) | undefined
   afterEach(() => restore?.())
 
-  it('finds nothing in what is whole, whatever zeros stand behind it', () => {
+  it('reports no corruption for intact commits followed by zeros', () => {
     for (const zeros of [0, 10_000]) {
       const found = audit(Buffer.concat([bytes, Buffer.alloc(zeros)]))
-      const stretch = { offset: contentStart, end: bytes.length, firstIndex, lastIndex: firstIndex + 2 * COMMITS - 1 }
+      const run = { offset: contentStart, end: bytes.length, firstIndex, lastIndex: firstIndex + 2 * COMMITS - 1 }
       expect(found).toMatchObject({
         entries: 2 * COMMITS,
         endOffset: bytes.length,
         corruptions: [],
-        intactRuns: [stretch],
+        intactRuns: [run],
       })
-      expect([found.minTimestamp, found.maxTimestamp, found.lastIndex]).toEqual([0, COMMITS - 1, stretch.lastIndex])
+      expect([found.minTimestamp, found.maxTimestamp, found.lastIndex]).toEqual([0, COMMITS - 1, run.lastIndex])
     }
   })
 
-  it('goes on behind damage, and says which entries are lost between two whole stretches', () => {
+  it('resumes after a corrupt commit and reports its index range', () => {
     const found = audit(broken(2))
     expect(found.corruptions).toMatchObject([
       { offset: starts[2], end: ends[2], firstIndex: firstIndex + 4, lastIndex: firstIndex + 5, entriesBefore: 4 },
@@ -61,20 +61,20 @@ describe.each(formats.map(name => [name] as const))("an audit of a segment's con
     expect(found.entries).toBe(2 * COMMITS - 2)
   })
 
-  it('takes damage in neighbours for one, and damage apart for two', () => {
+  it('merges only adjacent corrupt commits', () => {
     expect(audit(broken(2, 3)).corruptions).toMatchObject([
       { offset: starts[2], end: ends[3], lastIndex: firstIndex + 7 },
     ])
     expect(audit(broken(1, 5)).corruptions.map(({ offset }) => offset)).toEqual([starts[1], starts[5]])
   })
 
-  it('knows no end of what is lost where nothing whole follows', () => {
+  it('leaves the range open if no intact commit follows', () => {
     const found = audit(broken(COMMITS - 1))
     expect(found.corruptions).toMatchObject([{ offset: starts[COMMITS - 1], lastIndex: undefined }])
     expect([found.endOffset, found.lastIndex]).toEqual([starts[COMMITS - 1], firstIndex + 2 * COMMITS - 3])
   })
 
-  it('counts the damages that it has no room for', () => {
+  it('counts corrupt ranges beyond the report limit', () => {
     restore = resize({ maxDamages: 2 })
     const found = audit(broken(0, 2, 4, 6))
     expect([found.corruptions.length, found.omittedCorruptions, found.entries]).toEqual([2, 2, 2 * COMMITS - 8])

@@ -3,9 +3,9 @@ import { verifyWal } from '../../src/index.js'
 import { type BytesWal, directory, openBytes } from '../helpers/open-log.js'
 import { readAll, type Written } from '../helpers/small-log.js'
 import { closedImage, type Files, filesIn, restore, withFile } from './image.js'
-import { judge } from './judge.js'
+import { checkOutcome } from './outcome.js'
 
-async function goOn(files: Files, write: (wal: BytesWal) => Promise<unknown>) {
+async function extendCopy(files: Files, write: (wal: BytesWal) => Promise<unknown>) {
   const fs = await restore(files)
   const wal = await openBytes(fs, { io: 'buffered' })
   await write(wal)
@@ -14,7 +14,7 @@ async function goOn(files: Files, write: (wal: BytesWal) => Promise<unknown>) {
   return { files: await filesIn(fs), entries }
 }
 
-/** Two copies of a log that was closed, each gone on by itself: same ids, same salts, same lengths, other entries. */
+/** Two diverged copies of a log, with equal IDs, salts and lengths but different entries. */
 async function forks() {
   const { files, segments } = await closedImage()
   const write = (word: string) => async (wal: BytesWal) => {
@@ -22,26 +22,30 @@ async function forks() {
     await wal.rotate()
     await wal.append('later')
   }
-  return { a: await goOn(files, write('aaaa')), b: await goOn(files, write('bbbb')), shared: segments.at(-1)! }
+  return {
+    a: await extendCopy(files, write('aaaa')),
+    b: await extendCopy(files, write('bbbb')),
+    shared: segments.at(-1)!,
+  }
 }
 
-describe('a segment of a copy of the log that went on by itself', () => {
-  it('is refused in the place of the log’s own, though it is of the same length', async () => {
+describe('a segment from a diverged copy', () => {
+  it('is rejected even if its length matches', async () => {
     const { a, b, shared } = await forks()
     expect(b.files.get(shared)!.length).toBe(a.files.get(shared)!.length)
     const mixed = withFile(a.files, shared, b.files.get(shared)!)
-    const outcome = await judge(mixed, a)
-    expect(outcome).toMatchObject({ kind: 'refused', error: { code: 'WAL_CORRUPT', segment: shared } })
+    const outcome = await checkOutcome(mixed, a)
+    expect(outcome).toMatchObject({ kind: 'rejected', error: { code: 'WAL_CORRUPT', segment: shared } })
     expect((await verifyWal(directory, { fileSystem: await restore(mixed) })).ok).toBe(false)
   })
 
-  it('is refused by get, getSync and a cursor that begins in it', async () => {
+  it('is rejected by get, getSync and getRange', async () => {
     const { a, b, shared } = await forks()
-    const strange = b.entries.find(({ data }) => data === 'bbbb')!.index
+    const foreign = b.entries.find(({ data }) => data === 'bbbb')!.index
     for (const read of [
-      (wal: BytesWal) => wal.get(strange),
-      async (wal: BytesWal) => wal.getSync(strange),
-      (wal: BytesWal) => wal.getRange(strange, strange + 1),
+      (wal: BytesWal) => wal.get(foreign),
+      async (wal: BytesWal) => wal.getSync(foreign),
+      (wal: BytesWal) => wal.getRange(foreign, foreign + 1),
     ]) {
       const wal = await openBytes(await restore(withFile(a.files, shared, b.files.get(shared)!)), { io: 'buffered' })
       await expect(read(wal)).rejects.toMatchObject({ code: 'WAL_CORRUPT', segment: shared })

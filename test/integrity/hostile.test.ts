@@ -12,19 +12,19 @@ import { rejection } from '../helpers/waiting.js'
 
 const [PREDECESSOR_ID, PREDECESSOR_END, PREDECESSOR_LAST, LARGEST_ENTRY, LAST_TERM] = [240, 248, 256, 168, 296]
 
-/** In a slot of the manifest. */
+/** Offset within a manifest slot. */
 const FIRST_INDEX = 144
 
-describe('a header with a right checksum and a hostile number', () => {
+describe('invalid metadata with a valid checksum', () => {
   it.each([
-    ['a predecessor of a higher id', PREDECESSOR_ID, 32_773n],
+    ['a predecessor with a higher ID', PREDECESSOR_ID, 32_773n],
     ['itself as its predecessor', PREDECESSOR_ID, 3n],
     ['a predecessor that ends at 2^53 - 1', PREDECESSOR_END, 2n ** 53n - 1n],
     ['a predecessor whose last index is 2^53 - 1', PREDECESSOR_LAST, 2n ** 53n - 1n],
-    ['a predecessor that ends beyond the numbers there are', PREDECESSOR_END, 2n ** 64n - 1n],
-    ['a largest entry beyond the numbers there are', LARGEST_ENTRY, 2n ** 64n - 1n],
-    ['a last term beyond the numbers there are', LAST_TERM, 2n ** 64n - 1n],
-  ])('%s: refused by all, in bounded time and memory', async (_what, at, value) => {
+    ['an end offset above 2^53', PREDECESSOR_END, 2n ** 64n - 1n],
+    ['an entry limit above 2^53', LARGEST_ENTRY, 2n ** 64n - 1n],
+    ['a term above 2^53', LAST_TERM, 2n ** 64n - 1n],
+  ])('rejects %s with a bounded number of reads', async (_what, at, value) => {
     const { fs } = await threeSegments()
     const path = (await segmentsIn(fs)).at(-1)!
     const bytes = fs.contents(path)
@@ -33,7 +33,7 @@ describe('a header with a right checksum and a hostile number', () => {
     fs.place(path, bytes)
     let reads = 0
     fs.onOperation = ({ kind }) => {
-      if (kind === 'read' && reads++ > 10_000) throw new Error('reads without end')
+      if (kind === 'read' && reads++ > 10_000) throw new Error('too many reads')
     }
     expect(await rejection(openBytes(fs.crashImage({ seed: 1 })))).toMatchObject({
       code: 'WAL_CORRUPT',
@@ -48,7 +48,7 @@ describe('a header with a right checksum and a hostile number', () => {
     expect(repaired.entries).toBeGreaterThanOrEqual(8)
   })
 
-  it('a first index above all that is there: refused by opening and by verifying, or nobody could read what comes next', async () => {
+  it('rejects a first index past the end of the log', async () => {
     const { fs } = await threeSegments()
     const path = `${directory}/manifest`
     const bytes = fs.contents(path)
@@ -63,7 +63,7 @@ describe('a header with a right checksum and a hostile number', () => {
     expect(await rejection(openBytes(fs))).toMatchObject(lost)
   })
 
-  it('an empty segment without a header behind one without content: no range ends before it begins', async () => {
+  it('reports no inverted range for an empty segment with a corrupt header', async () => {
     const { fs } = await threeSegments()
     const wal = await openBytes(fs)
     await wal.rotate()
@@ -77,7 +77,7 @@ describe('a header with a right checksum and a hostile number', () => {
     expect(String(await rejection(openBytes(fs)))).not.toContain('Entries 13')
   })
 
-  it('two files of one segment are refused by opening and by verifying', async () => {
+  it('rejects two files with the same segment ID', async () => {
     const { fs } = await threeSegments()
     const [first, second] = await segmentsIn(fs)
     const bytes = fs.contents(second!)
@@ -92,14 +92,14 @@ describe('a header with a right checksum and a hostile number', () => {
 })
 
 describe('verify of an open log', () => {
-  it('tells of too few descriptors by a WalError', async () => {
+  it('reports EMFILE as WAL_IO', async () => {
     const root = mkdtempSync(join(tmpdir(), 'walrus-hostile-'))
     let isOut = false
-    const refused = () =>
+    const rejected = () =>
       Promise.reject(Object.assign(new Error('EMFILE: too many open files'), { code: 'EMFILE', errno: -24 }))
     const fileSystem: FileSystem = {
       ...nodeFileSystem,
-      open: (path, mode, options) => (isOut ? refused() : nodeFileSystem.open(path, mode, options)),
+      open: (path, mode, options) => (isOut ? rejected() : nodeFileSystem.open(path, mode, options)),
     }
     const wal = await openBytes(fileSystem, { directory: join(root, 'log') })
     await wal.append('x')

@@ -5,11 +5,11 @@ import { readAll, type Written } from '../helpers/small-log.js'
 
 type Format = NonNullable<WalOptions['format']>
 
-const MARK_INTERVAL_MS = 10
+const WATERMARK_INTERVAL_MS = 10
 
 export type Files = ReadonlyMap<string, Buffer>
 
-/** The files of a log, and what is in it. Damage is done to copies. */
+/** An immutable snapshot of a log's files and entries. */
 export interface Image {
   files: Files
   entries: readonly Written[]
@@ -36,7 +36,7 @@ async function commitOne(wal: BytesWal, data: string): Promise<void> {
   await transaction.commit()
 }
 
-/** Three segments with eight commits of one length each, which fill some 512-byte sectors. */
+/** Three segments with eight equally long commits each. */
 export async function fillWithEqualCommits(wal: BytesWal): Promise<void> {
   for (let segment = 0; segment < 3; segment++) {
     if (segment > 0) await wal.rotate()
@@ -44,7 +44,7 @@ export async function fillWithEqualCommits(wal: BytesWal): Promise<void> {
   }
 }
 
-/** A log as it lies there after `write` and a close in order. */
+/** The log after `write` and a clean shutdown. */
 export async function closedImage(write: Write = fillThreeSegments, format: Format = 'binary'): Promise<Image> {
   const fs = new SimulatedFileSystem()
   const { wal, image } = await written(fs, write, format)
@@ -52,16 +52,16 @@ export async function closedImage(write: Write = fillThreeSegments, format: Form
   return image(fs)
 }
 
-/** A log as it lies there when its writer was killed after `write`, before or after it had written its mark. */
+/** The log after `write` and a kill, with or without its watermark. */
 export async function killedImage(
   write: Write = fillThreeSegments,
-  { withMark = false, format = 'binary' }: { withMark?: boolean; format?: Format } = {},
+  { withWatermark = false, format = 'binary' }: { withWatermark?: boolean; format?: Format } = {},
 ): Promise<Image> {
   const fs = new SimulatedFileSystem()
   const { image } = await written(fs, write, format)
-  if (withMark) await new Promise(resolve => setTimeout(resolve, 3 * MARK_INTERVAL_MS))
+  if (withWatermark) await new Promise(resolve => setTimeout(resolve, 3 * WATERMARK_INTERVAL_MS))
   const killed = fs.kill()
-  if (!withMark) killed.remove(`${directory}/watermark`)
+  if (!withWatermark) killed.remove(`${directory}/watermark`)
   return image(killed)
 }
 
@@ -101,7 +101,7 @@ export async function restore(files: Files): Promise<SimulatedFileSystem> {
   return fs
 }
 
-/** The files with one of them replaced, or without it. */
+/** Returns a copy with one file replaced or deleted. */
 export function withFile(files: Files, path: string, bytes: Buffer | undefined): Files {
   const changed = new Map(files)
   if (bytes === undefined) changed.delete(path)
@@ -109,7 +109,6 @@ export function withFile(files: Files, path: string, bytes: Buffer | undefined):
   return changed
 }
 
-/** The files with one bit of one of them flipped. */
 export function withBitFlipped(files: Files, path: string, bit: number): Files {
   const copy = Buffer.from(files.get(path)!)
   copy[bit >> 3]! ^= 1 << (bit & 7)

@@ -9,7 +9,7 @@ import { rejection } from '../helpers/waiting.js'
 
 const epoch = { counter: 1, id: '1'.repeat(16), startIndex: 1 }
 
-/** Segment `id` of a log with ten entries in each; it names the one before it as its predecessor. */
+/** Segment `id` of a log with ten entries per segment. */
 function segment(id: number, patch: Partial<SegmentHeader> = {}, fileBytes = 10_000): SegmentFile {
   const firstIndex = 10 * id - 9
   const predecessor = id === 1 ? undefined : { id: id - 1, lastIndex: firstIndex - 1, endOffset: 9000 }
@@ -26,17 +26,16 @@ const five = [1, 2, 3, 4, 5].map(id => segment(id))
 const without = (...ids: number[]) => five.filter(({ id }) => !ids.includes(id))
 const idsOf = ({ links }: ReturnType<typeof traceLineage>) => links.map(({ file }) => file.id)
 
-describe('the lineage of a damaged log', () => {
-  it('is the chain where nothing is wrong, each link with the header that names it', () => {
+describe('traceLineage', () => {
+  it('links each segment of an intact log to its successor', () => {
     const { links, firstIndex, problems } = traceLineage(survey(five))
     expect([links.map(({ file }) => file.id), firstIndex, problems]).toEqual([[1, 2, 3, 4, 5], 1, []])
     expect(links.map(({ successor }) => successor?.id)).toEqual([2, 3, 4, 5, undefined])
   })
 
-  it('goes on behind what is missing, and notes all of it', () => {
+  it('reports every missing segment', () => {
     const found = traceLineage(survey(without(2, 4)))
     expect(idsOf(found)).toEqual([1, 3, 5])
-    // Nobody names the end of a segment whose successor is missing.
     expect(found.links.map(({ successor }) => successor?.id)).toEqual([undefined, undefined, undefined])
     expect(found.problems).toMatchObject([
       { finding: { kind: 'missing', lastIndex: 40 }, missingId: 4, follows: { id: 3 } },
@@ -44,13 +43,13 @@ describe('the lineage of a damaged log', () => {
     ])
   })
 
-  it('leaves to the readers of the content what those see better', () => {
-    const cut = [segment(1, {}, 8000), ...five.slice(1)]
-    expect(traceLineage(survey(cut)).problems).toEqual([])
-    expect(() => buildChain(cut, survey(cut).manifest)).toThrow(/has 8000 bytes/)
+  it('leaves short files to the content scan', () => {
+    const truncated = [segment(1, {}, 8000), ...five.slice(1)]
+    expect(traceLineage(survey(truncated)).problems).toEqual([])
+    expect(() => buildChain(truncated, survey(truncated).manifest)).toThrow(/has 8000 bytes/)
   })
 
-  it('begins anywhere where no manifest says where the log begins', () => {
+  it('accepts any first segment if the manifest is missing', () => {
     const rest = survey(without(1, 2), { firstIndex: 21 }, true)
     expect(traceLineage(rest)).toMatchObject({ firstIndex: 21, problems: [] })
   })
@@ -60,17 +59,17 @@ describe('the lineage of a damaged log', () => {
     ['one in the middle is missing', without(3), {}],
     ['the first two are missing', without(1, 2), {}],
     ['the newest is missing', without(5), {}],
-    ['one is of another log', [...without(2), segment(2, { logId: 'other' })], {}],
+    ['one is from another log', [...without(2), segment(2, { logId: 'other' })], {}],
     ['one was renamed', [...without(4), segment(4, { id: 7 })], {}],
-    ['two are of one id', [...five, { ...segment(3), path: '/log/3 again' }], {}],
-    ['one is of another history', [...without(2), segment(2, { epoch: other })], {}],
-    ['the manifest knows another history', five, { epochs: [other] }],
-  ])('an opening refuses with the first that is problems here: %s', async (_what, files, patch) => {
-    const damaged = survey(files, patch)
-    const { problems } = traceLineage(damaged)
-    const refusal = await rejection((async () => buildChain(files, damaged.manifest))())
+    ['two have the same ID', [...five, { ...segment(3), path: '/log/3 again' }], {}],
+    ['one is from a diverged copy', [...without(2), segment(2, { epoch: other })], {}],
+    ['the manifest is from a diverged copy', five, { epochs: [other] }],
+  ])('reports the same first problem as buildChain: %s', async (_what, files, patch) => {
+    const corrupted = survey(files, patch)
+    const { problems } = traceLineage(corrupted)
+    const error = await rejection((async () => buildChain(files, corrupted.manifest))())
     const { kind, message, segment: path } = problems[0]!.finding
-    expect(refusal).toMatchObject({ code: 'WAL_CORRUPT', kind, ...(path !== undefined && { segment: path }) })
-    expect((refusal as Error).message.startsWith(message)).toBe(true)
+    expect(error).toMatchObject({ code: 'WAL_CORRUPT', kind, ...(path !== undefined && { segment: path }) })
+    expect((error as Error).message.startsWith(message)).toBe(true)
   })
 })

@@ -3,8 +3,7 @@ import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openBytes } from '../helpers/open-log.js'
 import { flipBit, readAll, segmentsIn } from '../helpers/small-log.js'
 
-// A log that was opened when all was well, and whose first segment rots afterwards.
-describe.each(['binary', 'ndjson'] as const)('a byte that rots under an open log, format %s', format => {
+describe.each(['binary', 'ndjson'] as const)('corruption while the log is open, format %s', format => {
   async function rotten() {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { format })
@@ -18,19 +17,24 @@ describe.each(['binary', 'ndjson'] as const)('a byte that rots under an open log
     return { wal: again, path }
   }
 
-  it('is noticed by every way of reading, with segment and index; other entries can be read', async () => {
+  it('fails every read method with its location and leaves other segments readable', async () => {
     const { wal, path } = await rotten()
-    const damage = { code: 'WAL_CORRUPT', segment: path, firstIndex: expect.any(Number), offset: expect.any(Number) }
-    await expect(wal.get(2)).rejects.toMatchObject(damage)
-    expect(() => wal.getSync(2)).toThrow(expect.objectContaining(damage))
-    await expect(wal.getRange(1, 3)).rejects.toMatchObject(damage)
-    await expect(readAll(wal)).rejects.toMatchObject(damage)
+    const corruption = {
+      code: 'WAL_CORRUPT',
+      segment: path,
+      firstIndex: expect.any(Number),
+      offset: expect.any(Number),
+    }
+    await expect(wal.get(2)).rejects.toMatchObject(corruption)
+    expect(() => wal.getSync(2)).toThrow(expect.objectContaining(corruption))
+    await expect(wal.getRange(1, 3)).rejects.toMatchObject(corruption)
+    await expect(readAll(wal)).rejects.toMatchObject(corruption)
     expect(String((await wal.get(4)).data)).toBe('"entry 4"')
     expect(await wal.append('"entry 5"')).toBe(5)
     await wal.close()
   })
 
-  it('is noticed by a tail, after every entry before it', async () => {
+  it('fails a tail without delivering later entries', async () => {
     const { wal, path } = await rotten()
     const seen: number[] = []
     const reading = (async () => {

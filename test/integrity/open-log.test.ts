@@ -5,18 +5,18 @@ import { flipBit, readAll } from '../helpers/small-log.js'
 import { closedImage, restore } from './image.js'
 
 const HEADER_BYTES = 4096
-/** Prime, so that all bits of a byte have their turn. */
-const STRIDE = process.env['WALRUS_DAMAGE'] === 'all' ? 1 : 29
+/** Odd, so that every bit position is covered. */
+const STRIDE = process.env['WALRUS_CORRUPTION'] === 'all' ? 1 : 29
 
-/** A range of indexes that an error names, or the one index that was read. */
+/** Whether the error's index range, if any, includes `index`. */
 function covers(error: WalError, index: number): boolean {
   return (error.firstIndex ?? index) <= index && index <= (error.lastIndex ?? index)
 }
 
-describe('a bit that rots in an open log', () => {
-  it('is noticed by every way to read, with the place, and takes nothing else along', async () => {
+describe('a bit flip while the log is open', () => {
+  it('fails only reads of the affected entries', async () => {
     const image = await closedImage()
-    let refused = 0
+    let rejected = 0
     for (const [i, path] of image.segments.entries()) {
       const { firstIndex, lastIndex } = image.infos[i]!
       for (let bit = HEADER_BYTES * 8; bit < image.files.get(path)!.length * 8; bit += STRIDE) {
@@ -30,18 +30,18 @@ describe('a bit that rots in an open log', () => {
           else {
             expect(got).toMatchObject({ code: 'WAL_CORRUPT', segment: path })
             expect([firstIndex <= index && index <= lastIndex, covers(got, index)]).toEqual([true, true])
-            refused++
+            rejected++
           }
         }
         expect((await wal.verify()).ok).toBe(false)
-        await wal.append('goes on all the same')
+        await wal.append('still writable')
         await wal.close()
       }
     }
-    expect(refused).toBeGreaterThan(100)
+    expect(rejected).toBeGreaterThan(100)
   })
 
-  it('is noticed in what was read before, too: nothing is believed a second time', async () => {
+  it('is detected in entries that were already read once', async () => {
     const image = await closedImage()
     const fs = await restore(image.files)
     const wal = await openBytes(fs)

@@ -24,47 +24,47 @@ async function threeSegments(
   return { fs: left, paths: names.map(name => `${directory}/${name}`) }
 }
 
-type Damage = (fs: SimulatedFileSystem, paths: string[]) => void
+type Mutation = (fs: SimulatedFileSystem, paths: string[]) => void
 const remove =
-  (...at: number[]): Damage =>
+  (...at: number[]): Mutation =>
   (fs, paths) => {
     for (const i of at) fs.remove(paths[i]!)
   }
 const flip =
-  (at: number, what: string): Damage =>
+  (at: number, what: string): Mutation =>
   (fs, paths) =>
     flipBit(fs, paths[at]!, fs.contents(paths[at]!).indexOf(what))
 const shorten =
-  (at: number): Damage =>
+  (at: number): Mutation =>
   (fs, paths) =>
     fs.place(paths[at]!, readUsedBytes(fs, paths[at]!).subarray(0, -40))
-const spoilHeader =
-  (at: number): Damage =>
+const corruptHeader =
+  (at: number): Mutation =>
   (fs, paths) =>
     flipBit(fs, paths[at]!, 60)
 
-/** What is lost, and, where salvaging saves it all the same, nothing of it. */
-const cases: [string, 'closed' | 'both', Damage, [number, number], { saved?: true }][] = [
-  ['the first segment is gone', 'both', remove(0), [1, 4], {}],
-  ['the middle one is gone', 'both', remove(1), [5, 8], {}],
-  ['the newest is gone', 'closed', remove(2), [9, 12], {}],
-  ['the first two are gone', 'both', remove(0, 1), [1, 8], {}],
-  ['the last two are gone', 'closed', remove(1, 2), [5, 12], {}],
-  ['all are gone', 'closed', remove(0, 1, 2), [1, 12], {}],
+/** Name, shutdown kinds, mutation, affected range, and whether salvage recovers that range. */
+const cases: [string, 'closed' | 'both', Mutation, [number, number], { saved?: true }][] = [
+  ['first segment missing', 'both', remove(0), [1, 4], {}],
+  ['middle segment missing', 'both', remove(1), [5, 8], {}],
+  ['last segment missing', 'closed', remove(2), [9, 12], {}],
+  ['first two segments missing', 'both', remove(0, 1), [1, 8], {}],
+  ['last two segments missing', 'closed', remove(1, 2), [5, 12], {}],
+  ['all segments missing', 'closed', remove(0, 1, 2), [1, 12], {}],
   ['a bit of the last entry is flipped', 'closed', flip(2, 'entry 2-3'), [12, 12], {}],
-  ['the middle one is short', 'both', shorten(1), [8, 8], {}],
-  ['the newest is short', 'closed', shorten(2), [12, 12], {}],
-  ['the header of the middle one is damaged', 'both', spoilHeader(1), [5, 8], { saved: true }],
-  ['the header of the newest is damaged', 'closed', spoilHeader(2), [9, 12], { saved: true }],
+  ['middle segment truncated', 'both', shorten(1), [8, 8], {}],
+  ['last segment truncated', 'closed', shorten(2), [12, 12], {}],
+  ['middle header corrupt', 'both', corruptHeader(1), [5, 8], { saved: true }],
+  ['last header corrupt', 'closed', corruptHeader(2), [9, 12], { saved: true }],
 ]
 
 describe.each(['binary', 'ndjson'] as const)(
-  'opening, verifying and repairing name the same lost entries, format %s',
+  'open, verify and repair report the same index range, format %s',
   format => {
-    for (const [what, when, inflict, [firstIndex, lastIndex], { saved }] of cases)
-      it.each(when === 'both' ? [true, false] : [true])(`${what}, closed in order: %s`, async isClosed => {
+    for (const [what, when, mutate, [firstIndex, lastIndex], { saved }] of cases)
+      it.each(when === 'both' ? [true, false] : [true])(`${what}, clean shutdown: %s`, async isClosed => {
         const { fs, paths } = await threeSegments(format, isClosed)
-        inflict(fs, paths)
+        mutate(fs, paths)
         const lost = { firstIndex, lastIndex }
         expect((await verifyWal(directory, { fileSystem: fs })).findings).toMatchObject([lost])
         const { findings, lostRanges } = await repairWal(directory, { strategy: 'salvage', fileSystem: fs })
@@ -74,7 +74,7 @@ describe.each(['binary', 'ndjson'] as const)(
         expect(error).toMatchObject({ code: 'WAL_CORRUPT', ...lost })
       })
 
-    it('a bit flipped below what is known to be durable, in a log that was not closed', async () => {
+    it('bit flip in durable data after a crash', async () => {
       const { fs, paths } = await threeSegments(format, false)
       flip(2, 'entry 2-1')(fs, paths)
       const lost = { firstIndex: 10, lastIndex: 10 }
@@ -82,20 +82,20 @@ describe.each(['binary', 'ndjson'] as const)(
       expect(await rejection(openLog(fs))).toMatchObject(lost)
     })
 
-    it('says at least, and that nothing is known, where only bounds are', async () => {
+    it('does not claim an exact range if only a bound is known', async () => {
       const { fs, paths } = await threeSegments(format, false)
       fs.remove(paths[2]!)
       const [finding] = (await verifyWal(directory, { fileSystem: fs })).findings
-      expect(finding!.message).toMatch(/from entry 9 on if anything|9 to \d+ at least/)
+      expect(finding!.message).toMatch(/unknown .* 9|9 to \d+ at least/)
     })
 
-    it('salvages the last entries of a log whose last commit is damaged, zeros at their ends and all', async () => {
+    it('salvages entries that end in zeros from a corrupt last commit', async () => {
       const fs = new SimulatedFileSystem()
       const wal = await openBytes(fs, { io: 'buffered', format })
-      await wal.appendBatch(['first', 'damaged', 'a', Buffer.alloc(100)])
+      await wal.appendBatch(['first', 'corrupted', 'a', Buffer.alloc(100)])
       await wal.close()
       const name = (await fs.list(directory)).find(one => one.endsWith('.wal'))!
-      const stored = format === 'binary' ? 'damaged' : Buffer.from('damaged').toString('base64')
+      const stored = format === 'binary' ? 'corrupted' : Buffer.from('corrupted').toString('base64')
       flipBit(fs, `${directory}/${name}`, fs.contents(`${directory}/${name}`).indexOf(stored))
       const { lostRanges } = await repairWal(directory, { strategy: 'salvage', fileSystem: fs })
       expect(lostRanges).toMatchObject([{ firstIndex: 2, lastIndex: 2 }])

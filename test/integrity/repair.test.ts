@@ -24,19 +24,19 @@ async function threeSegments(options: WalOptions = {}): Promise<{ fs: SimulatedF
     transaction.append(`d${segment}`)
     await transaction.commit()
   }
-  const entries = await entriesOf(fs, directory, wal)
+  const entries = await readEntries(fs, directory, wal)
   await wal.close()
   return { fs, entries }
 }
 
-async function entriesOf(
+async function readEntries(
   fs: SimulatedFileSystem,
   path = repaired,
   opened?: Awaited<ReturnType<typeof openText>>,
 ): Promise<Entries> {
   const wal = opened ?? (await openText(fs, path))
   const entries: Entries = []
-  // The checksum covers the log's id, and the repaired log has another.
+  // Checksums differ because they cover the log ID.
   for await (const { checksum: _, ...entry } of wal.replay({ skipGaps: true })) entries.push(entry)
   if (opened === undefined) await wal.close()
   return entries
@@ -44,7 +44,7 @@ async function entriesOf(
 
 const openText = (fs: SimulatedFileSystem, path = repaired) => openLog(fs, { directory: path })
 
-const segmentsOf = async (fs: SimulatedFileSystem) =>
+const segmentPaths = async (fs: SimulatedFileSystem) =>
   (await fs.list(directory))
     .filter(name => name.endsWith('.wal'))
     .sort()
@@ -54,14 +54,13 @@ function repair(fs: SimulatedFileSystem, options: Partial<RepairOptions> = {}): 
   return repairWal(directory, { strategy: 'salvage', dryRun: false, fileSystem: fs, ...options })
 }
 
-/** Offset of some text in a file. */
 const find = (fs: SimulatedFileSystem, path: string, what: string) => fs.contents(path).indexOf(what)
 
 const range = (firstIndex: number, lastIndex: number) => ({ firstIndex, lastIndex, count: lastIndex - firstIndex + 1 })
 const indexesOf = (entries: Entries) => entries.map(({ index }) => index)
 
 describe.each(formats)('repairWal of a log in format %s', format => {
-  it('copies a healthy log whole, and leaves it as it is', async () => {
+  it('copies an intact log without modifying it', async () => {
     const { fs, entries } = await threeSegments({ format })
     for (const strategy of ['salvage', 'truncate-at-damage'] as const) {
       const output = `/${strategy}`
@@ -75,68 +74,68 @@ describe.each(formats)('repairWal of a log in format %s', format => {
         consumers: [],
         output,
       })
-      expect(await entriesOf(fs, output)).toEqual(entries)
+      expect(await readEntries(fs, output)).toEqual(entries)
       expect(await verifyWal(output, { fileSystem: fs })).toMatchObject({ ok: true, findings: [], entries: 12 })
       expect((await inspectWal(output, { fileSystem: fs })).format).toBe(format)
     }
-    expect(await entriesOf(fs, directory)).toEqual(entries)
+    expect(await readEntries(fs, directory)).toEqual(entries)
   })
 
-  it('salvages every entry but the damaged one, and declares the gap', async () => {
+  it('salvages all but the corrupt entry and declares a gap', async () => {
     const { fs, entries } = await threeSegments({ format })
-    const [, second] = await segmentsOf(fs)
+    const [, second] = await segmentPaths(fs)
     flipBit(fs, second!, find(fs, second!, 'beta 1'))
     const report = await repair(fs)
     expect(report).toMatchObject({ keptEntries: 11, lostRanges: [range(6, 6)] })
     const verified = await verifyWal(repaired, { fileSystem: fs })
     expect(verified).toMatchObject({ ok: false, findings: [{ kind: 'gap', firstIndex: 6, lastIndex: 6 }] })
-    expect(await entriesOf(fs)).toEqual(entries.filter(({ index }) => index !== 6))
+    expect(await readEntries(fs)).toEqual(entries.filter(({ index }) => index !== 6))
   })
 
-  it('cuts before the damage', async () => {
+  it('truncates before the first corrupt commit', async () => {
     const { fs, entries } = await threeSegments({ format })
-    const [, second] = await segmentsOf(fs)
+    const [, second] = await segmentPaths(fs)
     flipBit(fs, second!, find(fs, second!, 'beta 1'))
     const report = await repair(fs, { strategy: 'truncate-at-damage' })
     expect(report).toMatchObject({ keptEntries: 5, lostRanges: [range(6, 12)] })
-    expect(await entriesOf(fs)).toEqual(entries.slice(0, 5))
+    expect(await readEntries(fs)).toEqual(entries.slice(0, 5))
     expect(await verifyWal(repaired, { fileSystem: fs })).toMatchObject({ ok: true, findings: [] })
     await using wal = await openText(fs)
     expect(await wal.append('next')).toBe(6)
   })
 
-  it('salvages what a segment without a readable header holds', async () => {
+  it('salvages segments with unreadable headers', async () => {
     const { fs, entries } = await threeSegments({ format })
-    for (const path of await segmentsOf(fs)) flipBit(fs, path, 60)
+    for (const path of await segmentPaths(fs)) flipBit(fs, path, 60)
     const report = await repair(fs)
     expect(report.findings.filter(({ kind }) => kind === 'corrupt')).toHaveLength(3)
     expect(report.keptEntries).toBe(12)
-    expect(await entriesOf(fs)).toEqual(entries)
+    expect(await readEntries(fs)).toEqual(entries)
   })
 
-  it('works without a manifest, and names the first index it assumed', async () => {
+  it('infers and reports the first index without a manifest', async () => {
     const { fs, entries } = await threeSegments({ format, startIndex: 101 })
     fs.remove(`${directory}/manifest`)
     const report = await repair(fs)
     expect(report).toMatchObject({ keptEntries: 12, findings: [{ kind: 'manifest', firstIndex: 101 }] })
-    expect(await entriesOf(fs)).toEqual(entries)
+    expect(await readEntries(fs)).toEqual(entries)
   })
 
   it('bridges a missing segment with a gap', async () => {
     const { fs, entries } = await threeSegments({ format })
-    fs.remove((await segmentsOf(fs))[1]!)
+    fs.remove((await segmentPaths(fs))[1]!)
     expect(await repair(fs)).toMatchObject({ keptEntries: 8, lostRanges: [range(5, 8)] })
-    expect(await entriesOf(fs)).toEqual(entries.filter(({ index }) => index < 5 || index > 8))
+    expect(await readEntries(fs)).toEqual(entries.filter(({ index }) => index < 5 || index > 8))
   })
 
-  it('salvages entries and commits larger than what is read at a time', async () => {
+  it('salvages entries and commits larger than the read window', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openLog(fs, { io: 'buffered', format })
     const large = (letter: string, mebibytes: number) => letter.repeat(mebibytes << 20)
     await wal.appendBatch(['small', large('b', 3), 'rotten', large('d', 2), 'after'])
     await wal.appendBatch([large('f', 2), large('g', 2)])
     await wal.append('end')
-    const [path] = await segmentsOf(fs)
+    const [path] = await segmentPaths(fs)
     await wal.close()
     expect(await verifyWal(directory, { fileSystem: fs })).toMatchObject({ ok: true, entries: 8 })
     flipBit(fs, path!, find(fs, path!, 'rotten'))
@@ -144,7 +143,7 @@ describe.each(formats)('repairWal of a log in format %s', format => {
     expect(findings).toMatchObject([{ kind: 'corrupt', firstIndex: 1, lastIndex: 5 }])
     expect(entries).toBe(3)
     expect(await repair(fs)).toMatchObject({ keptEntries: 7, lostRanges: [range(3, 3)] })
-    const kept = await entriesOf(fs)
+    const kept = await readEntries(fs)
     expect(kept.map(({ index, data }) => [index, data[0], data.length])).toEqual([
       [1, 's', 5],
       [2, 'b', 3 << 20],
@@ -156,13 +155,13 @@ describe.each(formats)('repairWal of a log in format %s', format => {
     ])
   })
 
-  it('begins behind a beginning that is lost, and ends before an end that is', async () => {
+  it('narrows the index range if the first and last entries are lost', async () => {
     const { fs } = await threeSegments({ format })
-    const [first, , last] = await segmentsOf(fs)
+    const [first, , last] = await segmentPaths(fs)
     fs.remove(first!)
     fs.place(last!, readUsedBytes(fs, last!).subarray(0, -40))
     expect(await repair(fs)).toMatchObject({ lostRanges: [range(1, 4), range(12, 12)] })
-    const kept = await entriesOf(fs)
+    const kept = await readEntries(fs)
     expect(indexesOf(kept)).toEqual([5, 6, 7, 8, 9, 10, 11])
     await using wal = await openText(fs)
     expect([wal.firstIndex, wal.lastIndex]).toEqual([5, 11])
@@ -170,30 +169,30 @@ describe.each(formats)('repairWal of a log in format %s', format => {
 })
 
 describe('repairWal', () => {
-  it('comes to an end where a damaged entry is full of what looks like heads of long ones', async () => {
+  it('terminates if a corrupt payload resembles many large entry headers', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs)
     const head = Buffer.alloc(16)
     head.writeUInt32LE(900_000, 4)
-    await wal.appendBatch(['before', Buffer.alloc(3 << 20, head), 'behind'])
+    await wal.appendBatch(['before', Buffer.alloc(3 << 20, head), 'after'])
     await wal.close()
-    const [path] = await segmentsOf(fs)
+    const [path] = await segmentPaths(fs)
     flipBit(fs, path!, 2 << 20)
     expect(await repair(fs)).toMatchObject({ keptEntries: 2, lostRanges: [range(2, 2)] })
   })
 
-  it('only tells what it would do unless told otherwise', async () => {
+  it('defaults to a dry run', async () => {
     const { fs } = await threeSegments()
-    fs.remove((await segmentsOf(fs))[1]!)
+    fs.remove((await segmentPaths(fs))[1]!)
     const before = fs.operations
-    const would = await repairWal(directory, { strategy: 'salvage', fileSystem: fs })
+    const planned = await repairWal(directory, { strategy: 'salvage', fileSystem: fs })
     expect(fs.operations).toBe(before)
-    expect(would).toMatchObject({ dryRun: true, output: repaired })
-    const { dryRun: _, ...did } = await repair(fs)
-    expect(would).toMatchObject(did)
+    expect(planned).toMatchObject({ dryRun: true, output: repaired })
+    const { dryRun: _, ...actual } = await repair(fs)
+    expect(planned).toMatchObject(actual)
   })
 
-  it('keeps what was truncated away out of the copy', async () => {
+  it('does not restore truncated entries', async () => {
     const { fs } = await threeSegments()
     const wal = await openText(fs, directory)
     await wal.truncateAfter(10)
@@ -201,12 +200,12 @@ describe('repairWal', () => {
     await wal.truncateBefore(3)
     await wal.close()
     expect(await repair(fs)).toMatchObject({ keptEntries: 9, lostRanges: [], findings: [] })
-    const kept = await entriesOf(fs)
+    const kept = await readEntries(fs)
     expect(indexesOf(kept)).toEqual([3, 4, 5, 6, 7, 8, 9, 10, 11])
     expect(kept.at(-1)!.data).toBe('new 11')
   })
 
-  it.each([4, 5])('keeps it out too where the segment is lost that it was truncated with, after %i', async kept => {
+  it.each([4, 5])('honors truncateAfter(%i) even if the segment that recorded it is missing', async kept => {
     const fs = new SimulatedFileSystem()
     const wal = await openLog(fs)
     await wal.appendBatch(['1', '2'])
@@ -217,28 +216,28 @@ describe('repairWal', () => {
     await wal.rotate()
     await wal.append('new')
     await wal.close()
-    fs.remove((await segmentsOf(fs))[1]!)
+    fs.remove((await segmentPaths(fs))[1]!)
     expect((await repair(fs)).lostRanges).toEqual([range(kept + 1, kept + 1)])
     const { findings } = await verifyWal(repaired, { fileSystem: fs })
     expect(findings.map(({ kind }) => kind)).toEqual(['gap'])
   })
 
-  it('leaves a torn end out, as opening would', async () => {
+  it('discards a torn write', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { io: 'buffered' })
     await wal.append('one')
     await wal.appendBatch(['two', 'three'])
     const killed = fs.kill()
     killed.remove(`${directory}/watermark`)
-    const [active] = await segmentsOf(killed)
+    const [active] = await segmentPaths(killed)
     killed.place(active!, readUsedBytes(killed, active!).subarray(0, -1))
     const report = await repair(killed)
     expect(report).toMatchObject({ keptEntries: 1, lostRanges: [], findings: [{ kind: 'torn' }] })
   })
 
-  it('makes an empty log of one that has nothing left', async () => {
+  it('creates an empty log if nothing is recoverable', async () => {
     const { fs } = await threeSegments()
-    fs.remove((await segmentsOf(fs))[0]!)
+    fs.remove((await segmentPaths(fs))[0]!)
     const report = await repair(fs, { strategy: 'truncate-at-damage' })
     expect(report).toMatchObject({ keptEntries: 0, lostRanges: [range(1, 12)] })
     await using wal = await openText(fs)
@@ -248,7 +247,7 @@ describe('repairWal', () => {
 
   it('keeps the gap that an earlier repair declared', async () => {
     const { fs } = await threeSegments()
-    fs.remove((await segmentsOf(fs))[1]!)
+    fs.remove((await segmentPaths(fs))[1]!)
     await repair(fs)
     for (const strategy of ['salvage', 'truncate-at-damage'] as const) {
       const report = await repairWal(repaired, { strategy, dryRun: false, output: `/${strategy}`, fileSystem: fs })
@@ -256,7 +255,7 @@ describe('repairWal', () => {
     }
   })
 
-  it('refuses a log that is open, an output that exists, and what is no log', async () => {
+  it('rejects a locked log, an existing output and invalid arguments', async () => {
     const { fs } = await threeSegments()
     const wal = await openText(fs, directory)
     await walError(repair(fs), 'WAL_LOCKED')
@@ -273,16 +272,16 @@ describe('repairWal', () => {
     expect(String(fs.contents('/other.tmp/mine'))).toBe('x')
   })
 
-  it('never deletes a whole log for its name', async () => {
+  it('does not delete a log that has the name of the staging directory', async () => {
     const { fs } = await threeSegments()
-    await repair(fs, { output: '/whole.tmp' })
-    const names = await fs.list('/whole.tmp')
-    expect((await walError(repair(fs, { output: '/whole' }), 'WAL_INVALID_OPTION')).message).toContain('/whole.tmp')
-    expect(await fs.list('/whole.tmp')).toEqual(names)
+    await repair(fs, { output: '/intact.tmp' })
+    const names = await fs.list('/intact.tmp')
+    expect((await walError(repair(fs, { output: '/intact' }), 'WAL_INVALID_OPTION')).message).toContain('/intact.tmp')
+    expect(await fs.list('/intact.tmp')).toEqual(names)
     expect(names).not.toContain('draft.tmp')
   })
 
-  it('tells of its progress, and stops when aborted', async () => {
+  it('reports progress and stops when aborted', async () => {
     const { fs } = await threeSegments()
     const seen: { done: number; total: number }[] = []
     await repair(fs, { onProgress: ({ done, total }) => seen.push({ done, total }) })
@@ -294,24 +293,24 @@ describe('repairWal', () => {
     expect(await fs.stat('/b')).toBeUndefined()
   })
 
-  it('can be cut at any operation and run again', async () => {
+  it('can be rerun after power loss at any operation', async () => {
     const { fs } = await threeSegments()
-    const [, second] = await segmentsOf(fs)
+    const [, second] = await segmentPaths(fs)
     flipBit(fs, second!, find(fs, second!, 'beta 1'))
     const image = fs.crashImage({ seed: 0 })
     const start = image.operations
     await repair(image)
     const count = image.operations - start
     expect(count).toBeGreaterThan(15)
-    for (let cut = 1; cut <= count + 1; cut++)
-      // What a missing sync takes shows late: once the name is there.
-      for (const seed of cut < count - 3 ? [0, 1, 7] : [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]) {
+    for (let crashPoint = 1; crashPoint <= count + 1; crashPoint++)
+      // A missing fsync shows only after the final rename, so use more seeds there.
+      for (const seed of crashPoint < count - 3 ? [0, 1, 7] : [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]) {
         const run = fs.crashImage({ seed: 0 })
-        run.crashAt(run.operations + cut)
+        run.crashAt(run.operations + crashPoint)
         await repair(run).catch(() => undefined)
         const left = run.crash({ seed })
-        if (cut <= count && (await left.stat(repaired)) === undefined) await repair(left)
-        expect(indexesOf(await entriesOf(left))).toEqual([1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12])
+        if (crashPoint <= count && (await left.stat(repaired)) === undefined) await repair(left)
+        expect(indexesOf(await readEntries(left))).toEqual([1, 2, 3, 4, 5, 7, 8, 9, 10, 11, 12])
         expect(await verifyWal(repaired, { fileSystem: left })).toMatchObject({
           findings: [{ kind: 'gap' }],
           entries: 11,
@@ -323,12 +322,12 @@ describe('repairWal', () => {
 describe('a gap', () => {
   async function withGap(): Promise<SimulatedFileSystem> {
     const { fs } = await threeSegments()
-    fs.remove((await segmentsOf(fs))[1]!)
+    fs.remove((await segmentPaths(fs))[1]!)
     await repair(fs)
     return fs
   }
 
-  it('fails whoever reads into it, with its range, unless they skip it', async () => {
+  it('fails reads with its index range unless skipGaps is set', async () => {
     await using wal = await openText(await withGap())
     const details = { code: 'WAL_CORRUPT', kind: 'gap', firstIndex: 5, lastIndex: 8 }
     const read: number[] = []
@@ -353,17 +352,17 @@ describe('a gap', () => {
     expect((await wal.verify()).findings).toMatchObject([{ kind: 'gap' }])
   })
 
-  it('stays through appends, reopening and a crash', async () => {
+  it('survives appends, reopening and a crash', async () => {
     const fs = await withGap()
     const wal = await openText(fs)
     await wal.append('13')
     const killed = fs.kill()
-    expect(indexesOf(await entriesOf(killed))).toEqual([1, 2, 3, 4, 9, 10, 11, 12, 13])
+    expect(indexesOf(await readEntries(killed))).toEqual([1, 2, 3, 4, 9, 10, 11, 12, 13])
     await using again = await openText(killed)
     await expect(again.get(6)).rejects.toMatchObject({ kind: 'gap' })
   })
 
-  it('can be cut into from both sides', async () => {
+  it('can contain the target of either truncation', async () => {
     for (const [side, index, kept] of [
       ['before', 7, [9, 10, 11, 12]],
       ['before', 5, [9, 10, 11, 12]],
@@ -374,7 +373,7 @@ describe('a gap', () => {
       const fs = await withGap()
       const wal = await openText(fs)
       await (side === 'before' ? wal.truncateBefore(index) : wal.truncateAfter(index))
-      expect(indexesOf(await entriesOf(fs, repaired, wal))).toEqual(kept)
+      expect(indexesOf(await readEntries(fs, repaired, wal))).toEqual(kept)
       const next = side === 'after' ? index + 1 : 13
       expect(await wal.append('next')).toBe(next)
       const isGap = ({ kind }: { kind: string }) => kind === 'gap'
@@ -383,11 +382,11 @@ describe('a gap', () => {
       expect((await verifyWal(repaired, { fileSystem: fs })).findings.every(isGap)).toBe(true)
       await using again = await openText(fs)
       expect(again.firstIndex).toBe(side === 'before' ? index : 1)
-      expect(indexesOf(await entriesOf(fs, repaired, again))).toEqual([...kept, next])
+      expect(indexesOf(await readEntries(fs, repaired, again))).toEqual([...kept, next])
     }
   })
 
-  it('that was cut into twice is still understood', async () => {
+  it('stays valid after truncation from both sides', async () => {
     const fs = await withGap()
     const wal = await openText(fs)
     await wal.truncateBefore(6)

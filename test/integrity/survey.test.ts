@@ -6,45 +6,45 @@ import { isModifying } from '../../src/testing/simulation/operation.js'
 import { walError } from '../helpers/waiting.js'
 import { closedImage, type Files, restore, withFile } from './image.js'
 
-const look = (fs: SimulatedFileSystem) => surveyLog(fs, '/log', createFormat)
-const kindsOf = ({ findings }: Awaited<ReturnType<typeof look>>) => findings.map(({ kind }) => kind)
+const runSurvey = (fs: SimulatedFileSystem) => surveyLog(fs, '/log', createFormat)
+const kindsOf = ({ findings }: Awaited<ReturnType<typeof runSurvey>>) => findings.map(({ kind }) => kind)
 
-/** Damages both slots of a file, or one of them. */
+/** Corrupts the listed slots of a two-slot file. */
 function withSlots(files: Files, path: string, ...slots: number[]): Files {
   const bytes = Buffer.from(files.get(path)!)
   for (const slot of slots) bytes.fill(7, slot * 4096 + 100, slot * 4096 + 200)
   return withFile(files, path, bytes)
 }
 
-describe.each(['binary', 'ndjson'] as const)('a survey of a directory, format %s', format => {
+describe.each(['binary', 'ndjson'] as const)('surveyLog, format %s', format => {
   const image = closedImage(undefined, format)
 
-  it('tells what is there, finds nothing wrong with it, and changes nothing', async () => {
+  it('describes an intact log without writing', async () => {
     const { files, segments } = await image
     const fs = await restore(files)
     fs.onOperation = ({ kind, path }) => {
       if (isModifying(kind)) throw new Error(`${kind} of ${path}`)
     }
-    const survey = await look(fs)
+    const survey = await runSurvey(fs)
     expect(survey).toMatchObject({ isManifestRebuilt: false, headerless: [], findings: [], format: { name: format } })
     expect(survey.files.map(({ path }) => path)).toEqual(segments)
     expect(survey.watermark).toMatchObject({ index: 8 })
     expect(fs.openFiles).toBe(0)
   })
 
-  it('notes that one slot of the manifest is damaged, and believes the other', async () => {
+  it('reports a corrupt manifest slot and uses the other', async () => {
     const { files } = await image
     for (const slot of [0, 1]) {
-      const survey = await look(await restore(withSlots(files, '/log/manifest', slot)))
+      const survey = await runSurvey(await restore(withSlots(files, '/log/manifest', slot)))
       expect([survey.isManifestRebuilt, kindsOf(survey), survey.manifest.firstIndex]).toEqual([false, ['manifest'], 1])
     }
   })
 
-  it.each(['damaged', 'missing'])('guesses a manifest that is %s from the segments', async how => {
+  it.each(['corrupted', 'missing'])('infers a %s manifest from the segments', async how => {
     const { files, segments } = await image
-    const given =
+    const mutated =
       how === 'missing' ? withFile(files, '/log/manifest', undefined) : withSlots(files, '/log/manifest', 0, 1)
-    const survey = await look(await restore(given))
+    const survey = await runSurvey(await restore(mutated))
     expect([survey.isManifestRebuilt, kindsOf(survey), survey.files.length]).toEqual([
       true,
       ['manifest'],
@@ -54,36 +54,36 @@ describe.each(['binary', 'ndjson'] as const)('a survey of a directory, format %s
     expect(survey.manifest.logId).toBe(survey.files[0]!.header.logId)
   })
 
-  it('goes on where a header cannot be read, with what the name says', async () => {
+  it('uses the file name if a segment header is unreadable', async () => {
     const { files, segments } = await image
     const bytes = Buffer.from(files.get(segments[1]!)!).fill(0, 0, 300)
-    const survey = await look(await restore(withFile(files, segments[1]!, bytes)))
+    const survey = await runSurvey(await restore(withFile(files, segments[1]!, bytes)))
     expect(survey.headerless).toEqual([{ path: segments[1], id: 2, firstIndex: 4, fileBytes: bytes.length }])
     expect(survey.findings).toMatchObject([{ kind: 'corrupt', segment: segments[1], offset: 0, firstIndex: 4 }])
     expect(survey.files).toHaveLength(segments.length - 1)
   })
 
-  it('notes what has the name of a segment and is none', async () => {
+  it('reports a segment that is not a regular file', async () => {
     const { files, segments } = await image
     const fs = await restore(withFile(files, segments[1]!, undefined))
     fs.placeOther(segments[1]!)
-    const survey = await look(fs)
+    const survey = await runSurvey(fs)
     expect(survey.findings).toMatchObject([{ kind: 'foreign', segment: segments[1] }])
     expect(survey.headerless).toEqual([])
   })
 
-  it('says that there is no log only where nothing speaks for one', async () => {
+  it('throws WAL_NOT_FOUND only without a manifest and segments', async () => {
     const fs = new SimulatedFileSystem()
-    await walError(look(fs), 'WAL_NOT_FOUND')
+    await walError(runSurvey(fs), 'WAL_NOT_FOUND')
     await fs.createDirectory('/log')
-    await walError(look(fs), 'WAL_NOT_FOUND')
+    await walError(runSurvey(fs), 'WAL_NOT_FOUND')
     fs.place('/log/manifest', Buffer.alloc(8192, 7))
-    expect(kindsOf(await look(fs))).toEqual(['manifest'])
+    expect(kindsOf(await runSurvey(fs))).toEqual(['manifest'])
   })
 
-  it('throws what is no damage: a disk that does not answer', async () => {
+  it('throws I/O errors that do not indicate corruption', async () => {
     const fs = await restore((await image).files)
     fs.failNth(1, { error: 'EACCES', filter: ({ kind, path }) => kind === 'open' && path.endsWith('.wal') })
-    expect((await walError(look(fs), 'WAL_IO')).cause).toMatchObject({ code: 'EACCES' })
+    expect((await walError(runSurvey(fs), 'WAL_IO')).cause).toMatchObject({ code: 'EACCES' })
   })
 })

@@ -13,9 +13,9 @@ import { flipBit, readUsedBytes, segmentsIn, threeSegments } from '../helpers/sm
 
 const FIRST_COMMIT = 4096
 const COMMIT_HEADER_BYTES = 48
-const MARK_INTERVAL_MS = 10
+const WATERMARK_INTERVAL_MS = 10
 
-/** Verification without waiting for a writer that may be alive. */
+/** Verifies without the polling delay for a live writer. */
 const verify = (fs: SimulatedFileSystem): Promise<VerifyReport> =>
   verifyWith(directory, { fs, clock: new ManualClock(), pause: () => Promise.resolve(), options: {} })
 
@@ -31,7 +31,7 @@ async function realDirectory(): Promise<string> {
 }
 
 describe('verifyWal', () => {
-  it('finds nothing wrong with a log that was closed', async () => {
+  it('reports no findings for an intact log', async () => {
     const { fs, entries } = await threeSegments()
     const report = await verifyWal(directory, { fileSystem: fs })
     expect(report).toMatchObject({ ok: true, entries: entries.length, findings: [], throughPageCache: false })
@@ -43,7 +43,7 @@ describe('verifyWal', () => {
     expect(report.bytes).toBeGreaterThan(3 * FIRST_COMMIT)
   })
 
-  it('does its work where the process may have no more address space, and a repair too', async () => {
+  it('verifies and repairs when WebAssembly memory cannot be allocated', async () => {
     const path = join(await realDirectory(), 'log')
     const wal = await openBytes(path)
     await wal.append('one')
@@ -61,7 +61,7 @@ describe('verifyWal', () => {
     }
   })
 
-  it('says where an entry is damaged, and goes on behind it', async () => {
+  it('locates a corrupt entry and continues after it', async () => {
     const { fs, entries } = await threeSegments()
     const [, second] = await segmentsIn(fs)
     flipBit(fs, second!, FIRST_COMMIT + COMMIT_HEADER_BYTES + 32)
@@ -73,7 +73,7 @@ describe('verifyWal', () => {
     ])
   })
 
-  it('reports two damages in one segment as two', async () => {
+  it('reports separate corrupt ranges in one segment', async () => {
     const { fs } = await threeSegments()
     const [first] = await segmentsIn(fs)
     flipBit(fs, first!, FIRST_COMMIT + 20)
@@ -104,7 +104,7 @@ describe('verifyWal', () => {
     }
   })
 
-  it('finds a segment that was cut, though its successor says where it ended', async () => {
+  it('finds a truncated sealed segment', async () => {
     const { fs } = await threeSegments()
     const [first] = await segmentsIn(fs)
     fs.place(first!, readUsedBytes(fs, first!).subarray(0, -60))
@@ -113,7 +113,7 @@ describe('verifyWal', () => {
     ])
   })
 
-  it('finds a segment under another name, and one of another log', async () => {
+  it('finds duplicate segments and segments from another log', async () => {
     const { fs } = await threeSegments()
     const [first, second] = await segmentsIn(fs)
     fs.place(`${directory}/0000000000000004-0000000000000013.wal`, fs.contents(second!))
@@ -124,14 +124,14 @@ describe('verifyWal', () => {
     expect(findings.map(({ kind }) => kind)).toContain('foreign')
   })
 
-  it('tells a torn end from damage by what is proven', async () => {
+  it('distinguishes a torn write from corruption of durable data', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs)
     for (let i = 0; i < 3; i++) await wal.append(`entry ${i}`)
-    await new Promise(resolve => setTimeout(resolve, MARK_INTERVAL_MS * 3))
+    await new Promise(resolve => setTimeout(resolve, WATERMARK_INTERVAL_MS * 3))
     const killed = fs.kill()
     const [active] = await segmentsIn(killed)
-    // With 'always' the last commit may be torn; the one before was proven by it. The mark proves it in a process that was killed.
+    // Each commit proves its predecessor durable. Only the watermark proves the last one.
     killed.place(active!, readUsedBytes(killed, active!).subarray(0, -3))
     expect((await verify(killed)).findings).toMatchObject([{ kind: 'corrupt', firstIndex: 3, lastIndex: 3 }])
     killed.remove(`${directory}/watermark`)
@@ -141,14 +141,14 @@ describe('verifyWal', () => {
     expect((await verify(killed)).findings[0]).toMatchObject({ kind: 'corrupt', offset: FIRST_COMMIT, firstIndex: 1 })
   })
 
-  it('reads entries of a killed log above the mark without calling them damage', async () => {
+  it('accepts intact entries past the watermark after a crash', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { sync: 'never' })
     await wal.appendBatch(['a', 'b'])
     expect(await verify(fs.kill())).toMatchObject({ ok: true, entries: 2 })
   })
 
-  it('finds one bad slot of the manifest, and works without any', async () => {
+  it('reports corrupt slots and a missing manifest', async () => {
     for (const [slots, expected] of [
       [[0], 'slot 0'],
       [[1], 'slot 1'],
@@ -165,7 +165,7 @@ describe('verifyWal', () => {
     expect((await verify(fs)).findings).toMatchObject([{ kind: 'manifest' }])
   })
 
-  it('refuses a directory without a log, and what a later version wrote', async () => {
+  it('rejects a missing log and unknown options', async () => {
     const fs = new SimulatedFileSystem()
     await expect(verifyWal('/nothing', { fileSystem: fs })).rejects.toMatchObject({ code: 'WAL_NOT_FOUND' })
     await fs.createDirectory('/empty')
@@ -176,7 +176,7 @@ describe('verifyWal', () => {
     })
   })
 
-  it('writes nothing and leaves the lock alone', async () => {
+  it('writes nothing and takes no lock', async () => {
     const { fs } = await threeSegments()
     const before = fs.operations
     await verify(fs)
@@ -184,12 +184,12 @@ describe('verifyWal', () => {
     expect(fs.operations).toBe(before)
   })
 
-  it('reads through the page cache where direct I/O cannot be had, and says so', async () => {
+  it('reports that it used the page cache if direct I/O is unavailable', async () => {
     const { fs } = await threeSegments({ supportsDirect: false })
     expect(await verify(fs)).toMatchObject({ ok: true, throughPageCache: true })
   })
 
-  it('sees on the disk what the page cache hides', async () => {
+  it('detects lost writes that the page cache hides', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { sync: 'never' })
     await wal.append('lost')
@@ -201,7 +201,7 @@ describe('verifyWal', () => {
     expect(report).toMatchObject({ throughPageCache: false, entries: 0 })
   })
 
-  it('tells of its progress and stops when aborted', async () => {
+  it('reports progress and stops when aborted', async () => {
     const { fs } = await threeSegments()
     const seen: number[] = []
     let total = 0
@@ -226,7 +226,7 @@ describe('verifyWal', () => {
 })
 
 describe('verifyWal on a real file system', () => {
-  it('works beside a writer that appends, rotates and truncates', async () => {
+  it('runs concurrently with appends, rotation and truncation', async () => {
     const path = await realDirectory()
     const wal = await openBytes(path, { segmentMaxBytes: 60_000 })
     let stop = false
@@ -249,7 +249,7 @@ describe('verifyWal on a real file system', () => {
     expect(await verifyWal(path)).toMatchObject({ ok: true })
   })
 
-  it('holds one window in memory, however large the log', async () => {
+  it('uses bounded memory for a large log', async () => {
     const path = await realDirectory()
     const wal = await openBytes(path, { sync: 'never', segmentMaxBytes: 256 << 20 })
     const block = Buffer.alloc(1 << 20, 7)
@@ -264,25 +264,25 @@ describe('verifyWal on a real file system', () => {
     expect(peak - before).toBeLessThan(32 << 20)
   })
 
-  it('changes no byte and no time of any file', async () => {
+  it('changes no file content or modification time', async () => {
     const path = await realDirectory()
     const wal = await openBytes(path)
     await wal.append('kept')
     await wal.close()
-    const look = async () =>
+    const snapshot = async () =>
       Promise.all(
         (await readdir(path)).sort().map(async name => {
           const { mtimeMs, size } = await stat(join(path, name))
           return [name, mtimeMs, size, (await readFile(join(path, name))).toString('hex')]
         }),
       )
-    const before = await look()
+    const before = await snapshot()
     await verifyWal(path)
     await inspectWal(path)
-    expect(await look()).toEqual(before)
+    expect(await snapshot()).toEqual(before)
   })
 
-  it.runIf(existsSync('/proc/self/fd'))('leaves no descriptor open, however it ends', async () => {
+  it.runIf(existsSync('/proc/self/fd'))('leaks no file descriptors on findings or aborts', async () => {
     const path = await realDirectory()
     const wal = await openBytes(path)
     for (let i = 0; i < 3; i++) {
@@ -311,7 +311,7 @@ describe('verifyWal on a real file system', () => {
     expect(readdirSync('/proc/self/fd').length).toBeLessThanOrEqual(before)
   })
 
-  it('names a file in the place of the directory', async () => {
+  it('rejects a path that is a file', async () => {
     const path = join(await realDirectory(), 'file')
     await writeFile(path, '')
     await expect(verifyWal(path)).rejects.toMatchObject({ code: 'WAL_IO' })
@@ -320,7 +320,7 @@ describe('verifyWal on a real file system', () => {
 })
 
 describe('wal.verify', () => {
-  it('verifies an open log up to what is committed', async () => {
+  it('verifies an open log up to committedIndex', async () => {
     const { fs, entries } = await threeSegments()
     const wal = await openBytes(fs)
     await wal.append('more')
@@ -334,7 +334,7 @@ describe('wal.verify', () => {
     [3, 10],
     [7, 6],
     [13, 0],
-  ])('counts the entries that the log holds from %i on, open and closed', async (firstIndex, entries) => {
+  ])('counts only the entries from firstIndex %i', async (firstIndex, entries) => {
     const { fs } = await threeSegments()
     const wal = await openBytes(fs)
     await wal.truncateBefore(firstIndex)
@@ -343,7 +343,7 @@ describe('wal.verify', () => {
     expect(await verify(fs)).toMatchObject({ ok: true, entries })
   })
 
-  it('finds what rots under an open log', async () => {
+  it('finds corruption that occurs while the log is open', async () => {
     const { fs } = await threeSegments()
     const wal = await openBytes(fs)
     const [first] = await segmentsIn(fs)
@@ -355,7 +355,7 @@ describe('wal.verify', () => {
     await wal.close()
   })
 
-  it('is WAL_CLOSED when the log closes meanwhile, and leaves removed segments out', async () => {
+  it('skips concurrently deleted segments and rejects on close', async () => {
     const { fs } = await threeSegments()
     const wal = await openBytes(fs)
     const removing = wal.verify({ onProgress: () => void wal.truncateBefore(9) })
@@ -366,7 +366,7 @@ describe('wal.verify', () => {
     await expect(wal.verify()).rejects.toMatchObject({ code: 'WAL_CLOSED' })
   })
 
-  it('follows the signal, and refuses options it does not know', async () => {
+  it('honors the signal and rejects unknown options', async () => {
     const { fs } = await threeSegments()
     const wal = await openBytes(fs)
     const stop = new AbortController()
@@ -377,7 +377,7 @@ describe('wal.verify', () => {
     await wal.close()
   })
 
-  it('says nothing of entries whose sync failed', async () => {
+  it('ignores entries whose fsync failed', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { io: 'buffered' })
     await wal.append('kept')
@@ -389,14 +389,14 @@ describe('wal.verify', () => {
 })
 
 describe('inspectWal', () => {
-  it('tells what a log is, also after a kill', async () => {
+  it('describes a closed log and a crashed log', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { startIndex: 7, clock: new ManualClock() })
     await wal.append('a' as never)
     await wal.rotate()
     await wal.append('b' as never)
     const image = fs.crashImage({ seed: 1 })
-    // The text of a lock whose holder is gone; here that process lives on.
+    // The simulated crash leaves this live process's ID in the lock file.
     image.place(`${directory}/lock`, Buffer.alloc(0))
     await wal.close()
     for (const files of [image, fs]) {
@@ -409,7 +409,7 @@ describe('inspectWal', () => {
     }
   })
 
-  it('refuses a damaged log instead of telling half of it', async () => {
+  it('rejects a log with a missing segment', async () => {
     const { fs } = await threeSegments()
     fs.remove((await segmentsIn(fs))[1]!)
     await expect(inspectWal(directory, { fileSystem: fs })).rejects.toMatchObject({

@@ -10,7 +10,7 @@ import { closedImage, type Files, filesIn, restore, withFile } from './image.js'
 const BLOCK_BYTES = 4096
 const MAGIC_BYTES = 8
 
-/** The files with every block of one of them sealed again, as a later version would. */
+/** Rewrites a file's blocks with other feature flags and valid checksums. */
 function resealed(files: Files, path: string, blocks: number, features: BlockFeatures): Files {
   const bytes = Buffer.from(files.get(path)!)
   for (let i = 0; i < blocks; i++) {
@@ -22,8 +22,8 @@ function resealed(files: Files, path: string, blocks: number, features: BlockFea
 
 const withoutLock = (files: Files) => withFile(files, `${directory}/lock`, undefined)
 
-describe('what a later version wrote', () => {
-  it('is refused with WAL_UNSUPPORTED_VERSION by all who read it, and nothing is touched', async () => {
+describe('a file from a newer version', () => {
+  it('is rejected with WAL_UNSUPPORTED_VERSION without modifying the log', async () => {
     const image = await closedImage()
     for (const features of [{ version: 3 }, { incompatible: 1 }, { incompatible: 0x8000_0000 }])
       for (const [path, blocks] of [
@@ -31,7 +31,7 @@ describe('what a later version wrote', () => {
         [image.segments[2]!, 1],
         [`${directory}/manifest`, 2],
       ] as const) {
-        // A leftover that an opening which understands everything would remove.
+        // A successful open would delete this orphan file.
         const files = withFile(resealed(image.files, path, blocks, features), `${directory}/next.tmp`, Buffer.alloc(10))
         const fs = await restore(files)
         const code = 'WAL_UNSUPPORTED_VERSION'
@@ -42,15 +42,15 @@ describe('what a later version wrote', () => {
       }
   })
 
-  it('is read when all it has is a compatible feature', async () => {
+  it('is accepted if it uses only compatible features', async () => {
     const image = await closedImage()
-    const fs = await restore(resealed(image.files, image.segments[1]!, 1, { compatible: 4 }))
+    const fs = await restore(resealed(image.files, image.segments[1]!, 1, { version: 2, compatible: 4 }))
     const wal = await openBytes(fs)
     expect(wal.lastIndex).toBe(image.entries.length)
     await wal.close()
   })
 
-  it('is damage when its checksum does not fit', async () => {
+  it('is reported as corrupt on a checksum mismatch', async () => {
     const image = await closedImage()
     for (const path of [image.segments[0]!, image.segments[2]!]) {
       const bytes = Buffer.from(image.files.get(path)!)
@@ -61,7 +61,7 @@ describe('what a later version wrote', () => {
   })
 })
 
-describe('a symbolic link under a name of the log', () => {
+describe('a log file that is a symbolic link', () => {
   it('is never followed', async () => {
     const root = await mkdtemp(join(tmpdir(), 'walrus-links-'))
     try {

@@ -38,7 +38,7 @@ const idOf = (span: ReadableSpan) => span.spanContext().spanId
 const turn = () => new Promise(setImmediate)
 
 describe('traced()', () => {
-  it('makes spans of append, commit and processing, in one trace', async () => {
+  it('creates append, commit and process spans in one trace', async () => {
     const log = traced(wal, { tracer, traceparent: true })
     const request = tracer.startSpan('request')
     await context.with(trace.setSpan(context.active(), request), () => log.append({ order: 1 }))
@@ -72,7 +72,7 @@ describe('traced()', () => {
     expect((await wal.get(1)).headers?.['traceparent']).toBe(`00-${request.spanContext().traceId}-${idOf(append!)}-01`)
   })
 
-  it('stores nothing unless it is told to, and no header over one that is there', async () => {
+  it('stores traceparent only when enabled and never overwrites it', async () => {
     await traced(wal, { tracer }).append({ n: 1 }, { headers: { type: 'a' } })
     const own = `00-${'ab'.repeat(16)}-${'cd'.repeat(8)}-01`
     const log = traced(wal, { tracer, traceparent: true })
@@ -95,7 +95,7 @@ describe('traced()', () => {
     expect(spans('walrus append')).toHaveLength(5)
   })
 
-  it('links what was written, or is processed, together', async () => {
+  it('links the appends of a group commit or consumer chunk', async () => {
     const log = traced(wal, { tracer, traceparent: true })
     await Promise.all([log.append({ n: 1 }), log.append({ n: 2 }), log.append({ n: 3 })])
     const index = log.submit({ n: 4 })
@@ -117,7 +117,7 @@ describe('traced()', () => {
     await follower.close()
   })
 
-  it('says what went wrong', async () => {
+  it('records errors on spans', async () => {
     const log = traced(wal, { tracer })
     await expect(log.append({ n: 1 }, { expectedLastIndex: 7 })).rejects.toThrow()
     expect(() => log.submit(new Map() as never)).toThrow()
@@ -133,7 +133,7 @@ describe('traced()', () => {
     expect(failed.at(-1)!.events[0]).toMatchObject({ name: 'exception' })
   })
 
-  it('is the log in all else, and refuses what it does not know', async () => {
+  it('delegates other members and rejects invalid arguments', async () => {
     const log = traced(wal, { tracer })
     expect(log.directory).toBe(wal.directory)
     await log.append({ n: 1 })

@@ -27,7 +27,7 @@ export const DAMAGE: readonly Mutant[] = [
     file: 'src/integrity/repaired-log.ts',
     from: '    await file.sync()\n',
     to: '',
-    suites: ['test/integrity/repair.test.ts', 'test/integrity/random.test.ts'],
+    suites: ['test/integrity/repair.test.ts', 'test/integrity/random.integration.test.ts'],
   },
   {
     name: 'repair goes on behind a loss that is no gap',

@@ -289,7 +289,7 @@ export const SEGMENTS: readonly Mutant[] = [
     suites: [
       'test/segments/recovery/rules.test.ts',
       'test/segments/recovery/unsynced.test.ts',
-      'test/integrity/bits.test.ts',
+      'test/integrity/bits.integration.test.ts',
       'test/segments/recovery/after-crash.test.ts',
     ],
   },
