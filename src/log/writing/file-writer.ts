@@ -149,7 +149,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     if (store.mustSucceed || this.#exceedsHardLimits(commits)) await this.#prepareSegment(commits)
     else if (commits[0]!.rotateBefore) await this.#tryRotate()
     try {
-      return await runAsync(store.writing(commits, this.#inlineIo))
+      return await runAsync(this.#syncer.measureWrite(store.writing(commits, this.#inlineIo)))
     } catch (error) {
       this.#hasPartialWrite = true
       if (!isFileTooBig(error) || store.active.isEmpty) throw error
@@ -260,7 +260,8 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     const commits = [...this.queue.items] as PendingCommit[]
     const ends = this.#writeBlocking(commits, append)
     try {
-      if (this.#syncsEveryCommit) runSync(this.#syncer.measure(store.syncing(ends.at(-1)!.offset)))
+      if (this.#syncsEveryCommit && store.io !== 'direct')
+        runSync(this.#syncer.measure(store.syncing(ends.at(-1)!.offset)))
       runSync(store.own.assertingIfDue())
     } catch (error) {
       throw this.failWhile('syncing', error)
@@ -282,7 +283,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     try {
       this.assertNextCommit(commits[0]!)
       runSync(this.store.own.assertingIfDue())
-      return runSync(this.store.writing(commits))
+      return runSync(this.#syncer.measureWrite(this.store.writing(commits)))
     } catch (error) {
       const isRetryable = isNoSpace(error) || error instanceof BouncePoolExhausted
       throw isRetryable ? this.#undoBlockingWrite(error, append) : this.failWhile('writing', error)

@@ -61,14 +61,8 @@ export class Syncer {
 
   /** Runs a task that syncs and records its duration. I/O errors are wrapped in SyncFailure. */
   *measure<T>(task: IoTask<T>): IoTask<T> {
-    const { clock, store, logger, slowSyncMs } = this.#config
-    const startedAt = clock.monotonic()
     try {
-      const result = yield* task
-      const durationMs = clock.monotonic() - startedAt
-      this.#record(durationMs)
-      if (durationMs >= slowSyncMs) logger.warn({ directory: store.directory, durationMs, slowSyncMs }, 'slow fsync')
-      return result
+      return yield* this.#timed(task)
     } catch (error) {
       throw error instanceof PublishDeclined || isInvariantViolation(error) ? error : new SyncFailure(error)
     }
@@ -78,13 +72,23 @@ export class Syncer {
   syncWrite(writtenEnd: number): Promise<void> | undefined {
     const { store } = this.#config
     if (store.io !== 'direct') return runAsync(this.measure(store.syncing(writtenEnd)))
-    this.#record(0)
     return undefined
   }
 
-  #record(durationMs: number): void {
+  /** With direct I/O, the write is the sync, so its duration is the sync latency. */
+  measureWrite<T>(write: IoTask<T>): IoTask<T> {
+    return this.#config.store.io === 'direct' ? this.#timed(write) : write
+  }
+
+  *#timed<T>(task: IoTask<T>): IoTask<T> {
+    const { clock, store, logger, slowSyncMs } = this.#config
+    const startedAt = clock.monotonic()
+    const result = yield* task
+    const durationMs = clock.monotonic() - startedAt
+    if (durationMs >= slowSyncMs) logger.warn({ directory: store.directory, durationMs, slowSyncMs }, 'slow fsync')
     this.#config.statistics.synced(durationMs)
     this.#config.publisher.publish('sync', { durationMs })
+    return result
   }
 
   /** Schedules a background sync unless one is already scheduled. */
