@@ -1,4 +1,4 @@
-# Alert rules for Prometheus; docs/operations/metrics.md says what the figures mean. The thresholds are a start: they know nothing of your service.
+# Prometheus alert rules for walrus-wal. Adjust the thresholds to your service.
 groups:
   - name: walrus-wal
     rules:
@@ -8,16 +8,16 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: '{{ $labels.log }} has no space'
+          summary: 'The disk of {{ $labels.log }} is full'
           runbook: 'docs/operations/runbook.md#the-disk-is-full'
       - alert: WalrusFailed
-        expr: 'walrus_status{status="failed"} == 1'
+        expr: 'max without (status) (walrus_status{status="failed"}) == 1 or increase(walrus_failures_total[5m]) > 0'
         for: 0m
         labels:
           severity: page
         annotations:
-          summary: 'A write or a sync of {{ $labels.log }} failed: close it and open it again'
-          runbook: 'docs/operations/runbook.md#the-log-will-not-open'
+          summary: '{{ $labels.log }} has failed'
+          runbook: 'docs/operations/runbook.md#the-log-has-failed'
       - alert: WalrusConsumerStopped
         expr: 'walrus_consumer_state{state="stopped"} == 1'
         for: 1m
@@ -25,49 +25,60 @@ groups:
           severity: page
         annotations:
           summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} has stopped'
-          runbook: 'docs/operations/runbook.md#a-consumer-is-stuck-or-has-failed'
+          runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
       - alert: WalrusConsumerRetrying
         expr: 'walrus_consumer_state{state="retrying"} == 1'
         for: 15m
         labels:
           severity: ticket
         annotations:
-          summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} fails at one entry again and again'
-          runbook: 'docs/operations/runbook.md#a-consumer-is-stuck-or-has-failed'
+          summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} keeps retrying'
+          runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
+      - alert: WalrusConsumerStalled
+        expr: 'walrus_consumer_stalled_seconds > 0'
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} is making no progress'
+          runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
       - alert: WalrusConsumerLagGrows
         expr: 'deriv(walrus_consumer_lag_entries[15m]) > 0 and walrus_consumer_lag_entries > 10000'
         for: 30m
         labels:
           severity: ticket
         annotations:
-          summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} falls behind'
-          runbook: 'docs/operations/runbook.md#a-consumer-is-stuck-or-has-failed'
+          summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} has growing lag'
+          runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
       - alert: WalrusSlowSync
-        expr: 'histogram_quantile(0.99, sum by (le, log) (rate(walrus_sync_duration_seconds_bucket[5m]))) > 1'
+        expr: 'histogram_quantile(0.99, rate(walrus_sync_duration_seconds_bucket[5m])) > 1'
         for: 10m
         labels:
           severity: ticket
         annotations:
-          summary: 'One sync in a hundred of {{ $labels.log }} takes more than a second'
+          summary: 'p99 fsync latency of {{ $labels.log }} exceeds 1 s'
+          runbook: 'docs/operations/runbook.md#syncs-are-slow'
       - alert: WalrusFollowerBehind
         expr: 'walrus_follower_unconfirmed_entries > 0'
         for: 10m
         labels:
           severity: ticket
         annotations:
-          summary: 'A follower of {{ $labels.log }} cannot show what a dead writer left'
-          runbook: 'docs/operations/runbook.md#a-follower-is-behind'
+          summary: 'A follower of {{ $labels.log }} is waiting for its crashed writer'
+          runbook: 'docs/operations/runbook.md#a-follower-is-lagging'
       - alert: WalrusShipperFailed
         expr: 'walrus_shipper_state{state="failed"} == 1'
         for: 0m
         labels:
           severity: page
         annotations:
-          summary: 'Nothing more of {{ $labels.log }} is copied to {{ $labels.archive }}: docs/guides/archive.md says what to do'
+          summary: 'Archiving {{ $labels.log }} to {{ $labels.archive }} has failed'
+          runbook: 'docs/operations/runbook.md#the-archive-is-lagging'
       - alert: WalrusArchiveBehind
         expr: 'walrus_shipper_lag_seconds > 300'
         for: 5m
         labels:
           severity: ticket
         annotations:
-          summary: 'What {{ $labels.log }} has committed is not in {{ $labels.archive }} for minutes'
+          summary: 'Archive {{ $labels.archive }} lags {{ $labels.log }} by more than 5 minutes'
+          runbook: 'docs/operations/runbook.md#the-archive-is-lagging'

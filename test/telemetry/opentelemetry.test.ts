@@ -19,7 +19,7 @@ beforeEach(async () => {
 })
 afterEach(() => rm(directory, { recursive: true }))
 
-function metering() {
+function createMeter() {
   const exporter = new InMemoryMetricExporter(AggregationTemporality.CUMULATIVE)
   const reader = new PeriodicExportingMetricReader({ exporter, exportIntervalMillis: 3_600_000 })
   const provider = new MeterProvider({ readers: [reader] })
@@ -33,15 +33,17 @@ function metering() {
 }
 
 describe('exportTo() of walrus-wal/opentelemetry', () => {
-  it('tells a meter what a log does, until it is stopped', async () => {
-    const { meter, provider, collect } = metering()
+  it('records metrics until it is stopped', async () => {
+    const { meter, provider, collect } = createMeter()
     const wal = await openLog(directory)
     const stop = exportTo(wal, meter)
     await wal.appendBatch(['one', 'two', 'three'])
-    await wal.consumer('mailer').checkpoint(1)
+    const mailer = wal.consumer('mailer')
+    await mailer.checkpoint(1)
+    await mailer.close()
     await new Promise(setImmediate)
-    const told = await collect()
-    const of = (name: string) => told.get(name)?.dataPoints.map(({ attributes, value }) => ({ attributes, value }))
+    const collected = await collect()
+    const of = (name: string) => collected.get(name)?.dataPoints.map(({ attributes, value }) => ({ attributes, value }))
     const log = wal.directory
     expect(of('walrus_committed_entries_total')).toEqual([{ attributes: { log }, value: 3 }])
     expect(of('walrus_durable_index')).toEqual([{ attributes: { log }, value: 3 }])
@@ -50,28 +52,31 @@ describe('exportTo() of walrus-wal/opentelemetry', () => {
     const [entries] = of('walrus_commit_entries')!
     expect(entries!.value).toMatchObject({ count: 1, sum: 3, buckets: { counts: expect.any(Array) } })
     expect((entries!.value as { buckets: { boundaries: number[] } }).buckets.boundaries).toContain(5000)
-    const live = METRICS.map(({ name }) => name as string).filter(
-      name => !/^walrus_(follower_behind|replica|shipper)_/.test(name),
-    )
-    expect(live.filter(name => !told.has(name))).toEqual([])
+    const live = METRICS.map(({ name }) => name as string).filter(name => !/^walrus_(follower|shipper)_/.test(name))
+    expect(live.filter(name => !collected.has(name))).toEqual([])
+    const values = async (name: string) => (await collect()).get(name)?.dataPoints.map(({ value }) => value)
+    expect(await values('walrus_consumer_lag_entries')).toEqual([2])
+    await wal.deleteConsumer('mailer')
+    expect(await values('walrus_consumer_lag_entries')).toEqual([0])
     stop()
     await wal.append('four')
+    expect(await values('walrus_status')).toEqual([0, 0, 0, 0, 0])
     expect((await collect()).get('walrus_committed_entries_total')?.dataPoints[0]?.value).toBe(3)
     await provider.shutdown()
     await wal.close()
   })
 
-  it('tells of a follower how far it is', async () => {
-    const { meter, provider, collect } = metering()
+  it('reports the position of a follower', async () => {
+    const { meter, provider, collect } = createMeter()
     const wal = await openLog(directory)
     await wal.append('one')
     const follower = await followWal(directory, { encoding: text() })
     exportTo(follower, meter)
-    const told = await collect()
-    const figure = (name: string) => told.get(name)?.dataPoints[0]?.value
-    expect(figure('walrus_is_follower')).toBe(1)
-    expect(figure('walrus_committed_index')).toBe(1)
-    expect(figure('walrus_follower_unconfirmed_entries')).toBe(0)
+    const collected = await collect()
+    const gauge = (name: string) => collected.get(name)?.dataPoints[0]?.value
+    expect(gauge('walrus_is_follower')).toBe(1)
+    expect(gauge('walrus_committed_index')).toBe(1)
+    expect(gauge('walrus_follower_unconfirmed_entries')).toBe(0)
     await follower.close()
     await provider.shutdown()
     await wal.close()

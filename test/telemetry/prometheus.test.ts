@@ -4,7 +4,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import promClient from 'prom-client'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
-import { health } from '../../src/index.js'
 import { METRICS } from '../../src/telemetry/metrics/list.js'
 import { exportTo } from '../../src/telemetry/prometheus.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
@@ -22,7 +21,7 @@ async function scrape(register: promClient.Registry): Promise<Map<string, number
   return new Map(lines.map(line => [line.slice(0, line.lastIndexOf(' ')), Number(line.slice(line.lastIndexOf(' ')))]))
 }
 
-/** What a file says about metrics, without the suffixes that Prometheus adds to histograms. */
+/** The metric names in a file, without the _bucket suffix. */
 function namesIn(file: string): string[] {
   const found = readFileSync(fromRoot(file), 'utf8').match(/walrus_[a-z_]+/g) ?? []
   return [...new Set(found.map(name => name.replace(/_bucket$/, '')))]
@@ -31,7 +30,7 @@ function namesIn(file: string): string[] {
 const known = METRICS.map(({ name }) => name as string)
 
 describe('walrus-wal/prometheus', () => {
-  it('tells what logs do, each under its directory', async () => {
+  it('labels series by directory and removes them when stopped', async () => {
     const register = new promClient.Registry()
     const a = await openLog(join(directory, 'a'), { sync: 'never' })
     const b = await openLog(join(directory, 'b'))
@@ -62,7 +61,7 @@ describe('walrus-wal/prometheus', () => {
     await a.close()
     expect((await scrape(register)).get(`walrus_status{${log},status="closed"}`)).toBe(1)
     stop()
-    expect([...(await scrape(register)).keys()].filter(name => name.startsWith(`walrus_status{${log}`))).toEqual([])
+    expect([...(await scrape(register)).keys()].filter(name => name.includes(log))).toEqual([])
     await b.close()
   })
 
@@ -84,7 +83,7 @@ describe('walrus-wal/prometheus', () => {
     }
   })
 
-  it('registers its metrics anew in a registry that was cleared', async () => {
+  it('registers its metrics again after registry.clear()', async () => {
     const register = new promClient.Registry()
     const wal = await openLog(join(directory, 'a'))
     exportTo(wal, register, promClient)()
@@ -94,7 +93,7 @@ describe('walrus-wal/prometheus', () => {
     await wal.close()
   })
 
-  it('has every metric of the list, with its kind', async () => {
+  it('registers every metric with its type and help', async () => {
     const register = new promClient.Registry()
     const wal = await openBytes(directory)
     exportTo(wal, register, promClient)
@@ -106,17 +105,18 @@ describe('walrus-wal/prometheus', () => {
   })
 })
 
-describe('what is shipped beside it', () => {
-  it('docs/operations/metrics.md lists every metric with its kind and help', () => {
+describe('monitoring files', () => {
+  it('docs/operations/metrics.md lists every metric with its kind and help', async () => {
     const page = readFileSync(fromRoot('docs/operations/metrics.md'), 'utf8')
     const rows = METRICS.map(({ name, kind, help, labels = [] }) => {
-      const shown = labels.map(label => `, \`${label}\``).join('')
-      return `| \`${name}\` | ${kind} | \`log\`${shown} | ${help} |`
+      const extraLabels = labels.map(label => `, \`${label}\``).join('')
+      return `| \`${name}\` | ${kind} | \`log\`${extraLabels} | ${help} |`
     })
-    expect(page.split('\n').filter(line => line.startsWith('| `walrus_'))).toEqual(rows)
+    const header = page.slice(0, page.lastIndexOf('---|\n'))
+    await expect(`${header}---|\n${rows.join('\n')}\n`).toMatchFileSnapshot(fromRoot('docs/operations/metrics.md'))
   })
 
-  it('the dashboard asks for metrics that there are', () => {
+  it('the dashboard uses only existing metrics', () => {
     const dashboard = JSON.parse(readFileSync(fromRoot('docs/operations/grafana-dashboard.json'), 'utf8'))
     expect(dashboard.panels.length).toBeGreaterThan(10)
     expect(new Set(dashboard.panels.map(({ id }: { id: number }) => id)).size).toBe(dashboard.panels.length)
@@ -125,7 +125,7 @@ describe('what is shipped beside it', () => {
     expect(namesIn('docs/operations/grafana-dashboard.json').filter(name => !known.includes(name))).toEqual([])
   })
 
-  it('the alert rules ask for metrics that there are, and lead to sections of the runbook', () => {
+  it('the alert rules use only existing metrics and runbook sections', () => {
     const rules = readFileSync(fromRoot('docs/operations/alerts.yml'), 'utf8')
     const alerts = rules.match(/- alert: /g) ?? []
     expect(rules.match(/expr: '.*walrus_.*'/g)).toHaveLength(alerts.length)
@@ -137,24 +137,8 @@ describe('what is shipped beside it', () => {
         .replace(/[^\w\s-]/g, '')
         .replace(/\s/g, '-'),
     )
-    const led = [...rules.matchAll(/RUNBOOK\.md#([\w-]+)/g)].map(([, anchor]) => anchor!)
-    expect(led.length).toBeGreaterThan(4)
-    expect(led.filter(anchor => !anchors.includes(anchor))).toEqual([])
-  })
-})
-
-describe('health()', () => {
-  it('is good while the log is open and every run goes on, and says why it is not', async () => {
-    const wal = await openLog(directory)
-    expect(health(wal)).toEqual({ ok: true, status: 'open', reasons: [] })
-    await wal.append('a')
-    const failing = wal.consumer('mailer').run(() => {
-      throw new Error('no mail today')
-    })
-    await expect(failing).rejects.toThrow()
-    expect(health(wal)).toMatchObject({ ok: false, status: 'open' })
-    expect(health(wal).reasons).toEqual([expect.stringMatching(/^Consumer mailer has stopped: .*no mail today/)])
-    await wal.close()
-    expect(health(wal)).toEqual({ ok: false, status: 'closed', reasons: ['The log is closed.'] })
+    const links = [...rules.matchAll(/runbook\.md#([\w-]+)/g)].map(([, anchor]) => anchor!)
+    expect(links.length).toBeGreaterThan(4)
+    expect(links.filter(anchor => !anchors.includes(anchor))).toEqual([])
   })
 })

@@ -44,7 +44,8 @@ function logGauges(wal: WalReader<unknown>): GaugeSample[] {
 }
 
 function consumerGauges(wal: WalReader<unknown>): GaugeSample[] {
-  return wal.consumers().flatMap(({ name: consumer, lagEntries, heldBytes, state }) => [
+  return wal.consumers().flatMap(({ name: consumer, lagEntries, heldBytes, state, stalledMs = 0 }) => [
+    { name: 'walrus_consumer_stalled_seconds', value: stalledMs / 1000, labels: { consumer } },
     { name: 'walrus_consumer_lag_entries', value: lagEntries, labels: { consumer } },
     { name: 'walrus_consumer_held_bytes', value: heldBytes, labels: { consumer } },
     ...STATES.map(each => ({

@@ -56,6 +56,10 @@ const definitions = {
   walrus_cursors: gauge('Number of open cursors.'),
   walrus_consumer_lag_entries: gauge('Committed entries that the consumer has not processed.', CONSUMER),
   walrus_consumer_held_bytes: gauge('Bytes retained for the consumer.', CONSUMER),
+  walrus_consumer_stalled_seconds: gauge(
+    'Seconds without progress once stallTimeoutMs has passed, otherwise 0.',
+    CONSUMER,
+  ),
   walrus_consumer_state: gauge('1 for the current consumer state, 0 for the others.', ['consumer', 'state']),
   walrus_is_follower: gauge('1 for a follower, 0 for a writer.'),
   walrus_follower_unconfirmed_entries: gauge('Entries from a dead writer that the follower cannot prove are durable.'),

@@ -1,15 +1,18 @@
 import type { BatchObservableCallback, Counter, Histogram, Meter, ObservableGauge } from '@opentelemetry/api'
 import type { WalReader } from '../../core/types.js'
 import { recordEvents } from './events.js'
-import { readGauges } from './gauges.js'
+import { type GaugeSample, readGauges } from './gauges.js'
 import { METRICS, type MetricName } from './list.js'
+
+/** Gauges for which 0 means that a condition does not apply. */
+const CONDITION = /_(status|state|lag|held|stalled|pending|unconfirmed)/
 
 /**
  * Records the log's metrics on an OpenTelemetry meter, with the same names and buckets as `walrus-wal/prometheus`. Logs
  * can share a meter: the `log` attribute is the directory. Gauges are read at collection time.
  *
  * @returns A function that stops recording. The OpenTelemetry API cannot delete series, so a reader with cumulative
- * temporality keeps the last counter and histogram values.
+ * temporality keeps the last values, with state and lag gauges set to 0.
  */
 export function exportTo(wal: WalReader<unknown>, meter: Meter): () => void {
   const log = wal.directory
@@ -22,8 +25,17 @@ export function exportTo(wal: WalReader<unknown>, meter: Meter): () => void {
     else if (kind === 'counter') counters.set(name, meter.createCounter(name, { description }))
     else gauges.set(name, meter.createObservableGauge(name, { description }))
   }
+  let isStopped = false
+  let previous: GaugeSample[] = []
   const collect: BatchObservableCallback = result => {
-    for (const { name, value, labels } of readGauges(wal)) result.observe(gauges.get(name)!, value, { log, ...labels })
+    const current = isStopped ? [] : readGauges(wal)
+    // A cumulative reader repeats the last value of a series forever, so an alert for a deleted consumer or a stopped
+    // export would never resolve. Record a final 0. Current samples come last and replace it.
+    const cleared = previous.filter(({ name }) => CONDITION.test(name)).map(sample => ({ ...sample, value: 0 }))
+    for (const { name, value, labels } of [...cleared, ...current])
+      result.observe(gauges.get(name)!, value, { log, ...labels })
+    previous = current
+    if (isStopped) meter.removeBatchObservableCallback(collect, all)
   }
   const all = [...gauges.values()]
   meter.addBatchObservableCallback(collect, all)
@@ -33,6 +45,6 @@ export function exportTo(wal: WalReader<unknown>, meter: Meter): () => void {
   })
   return () => {
     stop()
-    meter.removeBatchObservableCallback(collect, all)
+    isStopped = true
   }
 }

@@ -1,0 +1,68 @@
+import { spawnSync } from 'node:child_process'
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { afterAll, beforeAll, expect, it } from 'vitest'
+import { requireTools } from '../helpers/machine.js'
+import { fromRoot } from '../helpers/project.js'
+
+const RULES = fromRoot('docs/operations/alerts.yml')
+const directory = mkdtempSync(join(tmpdir(), 'walrus-alerts-'))
+beforeAll(() => requireTools('promtool'))
+afterAll(() => rmSync(directory, { recursive: true }))
+
+// One sample per minute, in promtool's notation: a healthy hour, an unhealthy hour, and another healthy hour.
+const incident = (value: number) => `0+0x59 ${value}+0x59 0+0x59`
+const CASES: [alert: string, series: Record<string, string>][] = [
+  ['WalrusPaused', { 'walrus_status{status="paused"}': incident(1) }],
+  ['WalrusFailed', { 'walrus_status{status="failed"}': incident(1) }],
+  // The application reopened the log between two scrapes.
+  ['WalrusFailed', { walrus_failures_total: '0+0x112 1+0x66' }],
+  ['WalrusConsumerStopped', { 'walrus_consumer_state{state="stopped"}': incident(1) }],
+  ['WalrusConsumerRetrying', { 'walrus_consumer_state{state="retrying"}': incident(1) }],
+  ['WalrusConsumerStalled', { walrus_consumer_stalled_seconds: incident(90) }],
+  ['WalrusConsumerLagGrows', { walrus_consumer_lag_entries: '20000+0x59 20000+100x59 26000-100x59' }],
+  [
+    'WalrusSlowSync',
+    {
+      'walrus_sync_duration_seconds_bucket{le="1"}': '0+100x59 6000+90x59 11400+100x59',
+      'walrus_sync_duration_seconds_bucket{le="2.5"}': '0+100x179',
+      'walrus_sync_duration_seconds_bucket{le="+Inf"}': '0+100x179',
+    },
+  ],
+  ['WalrusFollowerBehind', { walrus_follower_unconfirmed_entries: incident(3) }],
+  ['WalrusShipperFailed', { 'walrus_shipper_state{state="failed"}': incident(1) }],
+  ['WalrusArchiveBehind', { walrus_shipper_lag_seconds: incident(600) }],
+]
+
+function promtool(command: 'test' | 'check', content: object): void {
+  const file = join(directory, 'input.json')
+  writeFileSync(file, JSON.stringify(content))
+  const { status, stdout, stderr } = spawnSync('promtool', [command, 'rules', file], { encoding: 'utf8' })
+  expect(status, stdout + stderr).toBe(0)
+}
+
+it('has a case for every alert', () => {
+  expect(new Set(CASES.map(([alert]) => alert))).toEqual(new Set(readFileSync(RULES, 'utf8').match(/(?<=alert: )\w+/g)))
+})
+
+it.each(CASES)('%s fires alone during the incident and resolves afterward', (alert, input) => {
+  const firing = (minute: number, alerts: string[]) => ({
+    expr: 'count by (alertname) (ALERTS{alertstate="firing"})',
+    eval_time: `${minute}m`,
+    exp_samples: alerts.map(name => ({ labels: `{alertname="${name}"}`, value: 1 })),
+  })
+  const test = {
+    interval: '1m',
+    input_series: Object.entries(input).map(([series, values]) => ({ series, values })),
+    promql_expr_test: [firing(55, []), firing(115, [alert]), firing(175, [])],
+  }
+  promtool('test', { rule_files: [RULES], tests: [test] })
+})
+
+it('uses valid PromQL in the dashboard', () => {
+  const text = readFileSync(fromRoot('docs/operations/grafana-dashboard.json'), 'utf8')
+  const panels: { targets: { expr: string }[] }[] = JSON.parse(text.replaceAll('$__rate_interval', '5m')).panels
+  const rules = panels.flatMap(({ targets }) => targets).map(({ expr }, i) => ({ record: `panel_${i}`, expr }))
+  promtool('check', { groups: [{ name: 'dashboard', rules }] })
+})
