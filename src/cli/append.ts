@@ -1,9 +1,10 @@
-import { addAbortSignal } from 'node:stream'
+import { addAbortSignal, pipeline as pipe } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { openWal } from '../api/open.js'
 import { BUILT_IN_NAMES } from '../codec/encodings/built-in.js'
 import { bytes, text } from '../codec/encodings/encoding.js'
 import { reasonOf } from '../core/errors.js'
+import { lines } from '../streams/lines.js'
 import { encodingNamed, logger, storedSettings } from './open.js'
 import { byteCount, oneOf, wholeNumber } from './parse.js'
 import { note } from './print.js'
@@ -19,7 +20,7 @@ interface Options {
   segmentMaxBytes?: string
 }
 
-/** The default `maxEntryBytes`. Checked while reading, so that input without delimiters cannot exhaust memory. */
+/** The default `maxEntryBytes`. Checked while reading, so that a bad length cannot exhaust memory. */
 const MAX_RECORD_BYTES = 16 << 20
 
 export async function run([directory]: [string], options: Options, { signal }: Context): Promise<void> {
@@ -47,7 +48,9 @@ export async function run([directory]: [string], options: Options, { signal }: C
   async function* payloads() {
     try {
       const input = addAbortSignal(signal, process.stdin)
-      for await (const record of options.lengthPrefixed ? splitFrames(input) : splitLines(input))
+      for await (const record of options.lengthPrefixed
+        ? splitFrames(input)
+        : pipe(input, lines({ as: 'bytes' }), () => {}))
         yield toPayload(record)
     } catch (error) {
       inputError = error
@@ -79,41 +82,18 @@ function payloadConverter(name: string, { lengthPrefixed }: Options): (record: B
   }
 }
 
-/** Splits at LF only. A preceding CR is part of the payload. */
-async function* splitLines(input: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
-  let parts: Buffer[] = []
-  let length = 0
-  for await (const chunk of input) {
-    let start = 0
-    for (let end = chunk.indexOf(0x0a); end !== -1; end = chunk.indexOf(0x0a, start)) {
-      checkLength(length + end - start)
-      yield Buffer.concat([...parts, chunk.subarray(start, end)])
-      parts = []
-      length = 0
-      start = end + 1
-    }
-    parts.push(chunk.subarray(start))
-    length = checkLength(length + chunk.length - start)
-  }
-  if (length > 0) yield Buffer.concat(parts)
-}
-
 /** Splits records that each start with a 32-bit big-endian length. */
 async function* splitFrames(input: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
   let rest = Buffer.alloc(0)
   for await (const chunk of input) {
     rest = Buffer.concat([rest, chunk])
     while (rest.length >= 4) {
-      const end = 4 + checkLength(rest.readUInt32BE(0))
+      const end = 4 + rest.readUInt32BE(0)
+      if (end - 4 > MAX_RECORD_BYTES) throw new Error(`The record is longer than ${MAX_RECORD_BYTES} bytes`)
       if (rest.length < end) break
       yield rest.subarray(4, end)
       rest = rest.subarray(end)
     }
   }
   if (rest.length > 0) throw new Error('The input ended in the middle of a record')
-}
-
-function checkLength(length: number): number {
-  if (length > MAX_RECORD_BYTES) throw new Error(`The entry exceeds the limit of ${MAX_RECORD_BYTES} bytes`)
-  return length
 }

@@ -12,7 +12,6 @@ export type SeekTarget = number | 'start' | 'end'
 export type InspectedConsumer = Omit<ConsumerInfo, 'state' | 'active'> & {
   state: ConsumerInfo['state'] | 'unknown'
   active: boolean | undefined
-  failedIndex?: number
 }
 
 /** The inspector's data source: a writer or a follower in this process. */

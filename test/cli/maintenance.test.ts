@@ -114,5 +114,8 @@ describe('repair', () => {
     await walrus('backup salvaged backup')
     await walrus('restore backup restored')
     expect(await indexes('cat restored')).toEqual(remaining)
+    await walrus('ship salvaged archive --once')
+    await walrus('restore archive unarchived')
+    expect(await indexes('cat unarchived')).toEqual(remaining)
   })
 })

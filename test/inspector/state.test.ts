@@ -64,3 +64,19 @@ it('reports a paused, resumed and failed writer to other processes', async () =>
   await expect(wal.append('rejected')).rejects.toThrow()
   await expect.poll(external, POLL).toMatchObject({ ok: false, writer: { state: 'failed' } })
 })
+
+it('reports a stopped consumer and its failing index, also after a seek', async () => {
+  const { wal, external } = await writerAndFollower()
+  const handler = (chunk: readonly { data: string }[]) => {
+    if (chunk[0]!.data === 'new') throw new Error('poison')
+  }
+  await expect(wal.consumer('mailer').run(handler, { chunkMaxEntries: 1 })).rejects.toThrow()
+  const stopped = {
+    ok: false,
+    consumers: [{ state: 'stopped', failedIndex: 2, error: expect.stringContaining('poison') }],
+  }
+  await expect.poll(external, POLL).toMatchObject(stopped)
+  const embedded = client(wal)
+  expect(await embedded('seek?consumer=mailer&to=end', 'POST')).toEqual({})
+  for (const api of [embedded, external]) expect(await api()).toMatchObject(stopped)
+})
