@@ -1,7 +1,9 @@
-import type { ConsumerPosition, LogBackend, LogCursor } from '../core/backend.js'
+import { isDeepStrictEqual } from 'node:util'
+import type { ConsumerPosition, LogBackend, LogCursor, ReadableLog } from '../core/backend.js'
 import { copyEntryOptions, metadataOf } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf, type WalInternals } from '../core/internals.js'
+import { entryProducer, type ProducerStates } from '../core/keys.js'
 import type { Chunk, Entry, Progress, Wal, WalReader } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, objectWith, rules, show, wrongType } from '../core/validate.js'
 import { onAbort } from '../util/abort.js'
@@ -58,6 +60,8 @@ const copyRules = {
  * copied last, capped at the last copied entry, and replace those of the destination. Resolves with the same durability
  * as `'finish'` of the destination's `writable()`.
  *
+ * Key versions and producer sequences are those of the source as of the last copied entry.
+ *
  * An interrupted copy can be rerun: it checks that the destination's last entry matches the source, then resumes. An
  * empty destination is reset to the first copied index. Do not write to the destination during the copy.
  *
@@ -90,6 +94,11 @@ function requireInternals(name: string, reader: object): WalInternals {
   throw wrongType(`Argument '${name}' of copyWal() must be a log opened by walrus-wal, got ${show(reader)}`)
 }
 
+/** Resolves with undefined if the log no longer reaches back to `index`. */
+function producersAt(log: ReadableLog<unknown>, index: number): Promise<ProducerStates | undefined> {
+  return log.keyIndex.query(() => (index < log.firstIndex - 1 ? undefined : new Map(log.keyIndex.producersAt(index))))
+}
+
 class LogCopier {
   readonly #from: WalInternals
   readonly #to: Wal<unknown, unknown>
@@ -110,6 +119,10 @@ class LogCopier {
     const { log } = this.#from
     const lastIndex = Math.min(this.#options.to ?? Number.POSITIVE_INFINITY, log.committedIndex)
     const firstIndex = await this.#begin(lastIndex)
+    // Read before the copy, during which retention could remove their segments.
+    const producersBefore = await producersAt(log, firstIndex - 1)
+    const producersAfter = await producersAt(log, Math.max(lastIndex, firstIndex - 1))
+    await this.#setProducers(producersBefore)
     if (firstIndex <= lastIndex) {
       // truncateAfter() inside a batch removes the entry that marks its end. It also starts an epoch at the next index.
       let epochStart = Infinity
@@ -124,7 +137,15 @@ class LogCopier {
       })
     }
     await this.#target.settled()
+    await this.#setProducers(producersAfter)
     return { firstIndex, lastIndex: Math.max(lastIndex, firstIndex - 1) }
+  }
+
+  /** Copies what the entries do not carry: sequences from before the first entry, and deleteProducer() calls. */
+  async #setProducers(states: ProducerStates | undefined): Promise<void> {
+    if (states === undefined) return
+    const current = await producersAt(this.#target, this.#target.committedIndex)
+    if (!isDeepStrictEqual(current, states)) await this.#target.replaceProducers(states)
   }
 
   /** Validates the destination and returns the first index to copy. */
@@ -191,9 +212,10 @@ class LogCopier {
     const batch = this.#batch
     this.#batch = []
     const { transactionId, index } = batch[0]!
-    const inputs = batch.map(entry => ({ data: entry.data, ...copyEntryOptions(entry) }))
+    const inputs = batch.map(entry => ({ data: entry.data, ...copyEntryOptions(entry), version: entry.version }))
     const expectedLastIndex = index - 1
-    this.#target.acceptBatch(inputs, { expectedLastIndex, ...(transactionId !== undefined && { transactionId }) })
+    const producer = entryProducer(batch.at(-1)!)
+    this.#target.acceptBatch(inputs, { expectedLastIndex, transactionId, producer, verbatim: true })
   }
 
   async consumers(

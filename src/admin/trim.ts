@@ -14,7 +14,7 @@ import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { buildChain } from '../segments/catalog/chain.js'
 import { interpretManifest, readCatalog, readManifest, readSegmentFiles } from '../segments/catalog/load.js'
-import { CONSUMERS_NAME, indexName, MANIFEST_NAME } from '../segments/model/name.js'
+import { CONSUMERS_NAME, cacheNames, MANIFEST_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { takeLock } from '../segments/writing/lock.js'
 import { Reserve } from '../segments/writing/reserve.js'
@@ -184,5 +184,5 @@ async function readHolds(
 
 async function remove(fs: FileSystem, path: string): Promise<void> {
   await removeIfExists(fs, path)
-  await removeFile(fs, indexName(path))
+  for (const cache of cacheNames(path)) await removeFile(fs, cache)
 }

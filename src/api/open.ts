@@ -17,6 +17,7 @@ import type { FileSystem } from '../file-system/types.js'
 import { explainCorruption } from '../integrity/explain.js'
 import { verifyOpened } from '../integrity/verify-open-log.js'
 import { FileLog } from '../log/file-log.js'
+import type { FileKeyIndex } from '../log/keys/file-key-index.js'
 import { withHeaderValidation } from '../segments/catalog/lazy-segment.js'
 import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
 import { type Opened, openStore } from '../segments/recovery/open-store.js'
@@ -98,7 +99,7 @@ export async function openWith(
       },
     })
     watchLost(opened.store, taken.lost)
-    return compose({ fs, clock, options, tuning, opened, release, consumers: { directory: consumers, names } })
+    return await compose({ fs, clock, options, tuning, opened, release, consumers: { directory: consumers, names } })
   } catch (error) {
     const explained = await explainCorruption(fs, path, error)
     await release()
@@ -131,7 +132,16 @@ interface Composition {
   consumers: { directory: string; names: string[] }
 }
 
-function compose({ fs, clock, options, tuning, opened, release, consumers }: Composition): Wal<unknown, never> {
+async function compose({
+  fs,
+  clock,
+  options,
+  tuning,
+  opened,
+  release,
+  consumers,
+}: Composition): Promise<Wal<unknown, never>> {
+  let keyIndex!: FileKeyIndex
   const { store, report, unread, listedUpTo } = opened
   const reading = withHeaderValidation(fs, store.format, unread)
   tellOfRecovery(store.directory, report, options.logger)
@@ -160,6 +170,7 @@ function compose({ fs, clock, options, tuning, opened, release, consumers }: Com
         store: new CheckpointDirectory(guarded(fs, store.own), consumers.directory, consumers.names),
         storeIn: own => new CheckpointDirectory(fs, own),
       })
+      keyIndex = log.keyIndex
       log.publisher.publish('recovery', report)
       return {
         log,
@@ -171,6 +182,7 @@ function compose({ fs, clock, options, tuning, opened, release, consumers }: Com
     },
   })
   tellOfOpening(wal, options)
+  await keyIndex.preload()
   return wal as unknown as Wal<unknown, never>
 }
 

@@ -4,13 +4,16 @@ import { type InspectOptions, inspect } from 'node:util'
 import type { Consumers } from '../consumers/consumers.js'
 import type { ReadableLog } from '../core/backend.js'
 import { assertSupports } from '../core/capabilities.js'
+import { logClosed } from '../core/errors.js'
 import { setInternals } from '../core/internals.js'
+import { findLatest, type IndexBounds, type KeyIndex, keyRule, type ProducerStates } from '../core/keys.js'
 import type {
   ConsumerInfo,
   ConsumerOptions,
   Cursor,
   Entry,
   EntryStream,
+  KeyIterator,
   Logger,
   MarkedCursor,
   ReadableOptions,
@@ -35,6 +38,7 @@ import { whileAwaited } from '../util/keep-alive.js'
 
 const signalRules = { signal: rules.signal }
 const waitRules = { signal: rules.signal, ref: rules.boolean }
+const keysRules = { prefix: { must: 'be a string', isType: keyRule.isType } }
 const verifyRules = { signal: rules.signal, onProgress: rules.function }
 
 /** Verifies entries up to `committedIndex` as of the call. Rejects with WAL_CLOSED if the log closes first. */
@@ -176,6 +180,52 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   readable(options?: ReadableOptions<Out> & { as?: 'entries' }): EntryStream<Out>
   readable(options?: ReadableOptions<Out>): EntryStream<Out> {
     return readable(this.#log, readableRequest(options))
+  }
+
+  // ---- keys and producers
+
+  async version(key: string): Promise<number> {
+    checkArgument('version()', 'key', key, keyRule)
+    const keyIndex = this.#keyIndex()
+    return keyIndex.query(() => findLatest(keyIndex, key, this.#committedRange()).version)
+  }
+
+  keys(options?: { prefix?: string }): KeyIterator {
+    checkOptions('keys()', options, keysRules)
+    const iterator = this.#sortedKeys(options?.prefix ?? '')
+    const toArray = async () => {
+      const keys: string[] = []
+      for await (const key of iterator) keys.push(key)
+      return keys
+    }
+    return Object.assign(iterator, { toArray })
+  }
+
+  async *#sortedKeys(prefix: string): AsyncGenerator<string, void, undefined> {
+    yield* (await this.#keyIndex().keys(prefix, this.#committedRange())).sort()
+  }
+
+  async lastSequence(producerId: string): Promise<bigint | undefined> {
+    checkArgument('lastSequence()', 'producerId', producerId, keyRule)
+    return this.#keyIndex().query(() => this.#committedProducers().get(producerId)?.sequence)
+  }
+
+  async producers(): Promise<{ id: string; sequence: bigint }[]> {
+    const states = await this.#keyIndex().query(() => [...this.#committedProducers().values()])
+    return states.map(({ id, sequence }) => ({ id, sequence })).sort((a, b) => (a.id < b.id ? -1 : 1))
+  }
+
+  #keyIndex(): KeyIndex {
+    if (this.status === 'closing' || this.status === 'closed') throw logClosed(this.directory)
+    return this.#log.keyIndex
+  }
+
+  #committedRange(): IndexBounds {
+    return { firstIndex: this.firstIndex, lastIndex: this.committedIndex }
+  }
+
+  #committedProducers(): ProducerStates {
+    return this.#log.isResetPending ? new Map() : this.#log.keyIndex.producersAt(this.committedIndex)
   }
 
   // ---- consumers

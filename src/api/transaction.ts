@@ -1,8 +1,9 @@
 import { randomBytes } from 'node:crypto'
 import type { Log } from '../core/backend.js'
-import { copyEntryOptions, entryRules, metadataBytes } from '../core/entry.js'
+import { checkExpectedVersion, conditionalEntryRules, copyEntryOptions, metadataBytes } from '../core/entry.js'
 import { logClosed, WalError } from '../core/errors.js'
-import type { BatchOptions, EntryInput, EntryOptions, IndexRange, WalTransaction } from '../core/types.js'
+import { producerRule } from '../core/keys.js'
+import type { BatchOptions, ConditionalEntryOptions, EntryInput, IndexRange, WalTransaction } from '../core/types.js'
 import { checkOptions, rules } from '../core/validate.js'
 import { abortable } from '../util/abort.js'
 import { type Clock, systemClock } from '../util/clock.js'
@@ -94,31 +95,38 @@ class Transaction<In> implements WalTransaction<In> {
     return this.#state
   }
 
-  append(data: In, options?: EntryOptions): void {
-    checkOptions('append() of a transaction', options, entryRules)
+  append(data: In, options?: ConditionalEntryOptions): void {
+    checkOptions('append() of a transaction', options, conditionalEntryRules)
     this.#checkPending()
     if (this.#entries.length >= this.#limits.maxEntries) {
       throw this.#tooLarge(`${this.#limits.maxEntries} entries, its limit (option 'maxEntries')`)
     }
     // Validate now, so that one invalid entry does not reject the entire transaction at commit.
     const metadata = copyEntryOptions(options ?? {})
-    const encoded = this.#log.encode(data, metadata.headers)
+    const expectedVersion = options?.expectedVersion
+    if (expectedVersion !== undefined) checkExpectedVersion(expectedVersion, metadata.key)
+    const encoded = this.#log.encode(data, metadata)
     const bytes = encoded.length + metadataBytes(metadata)
     if (this.#entries.length > 0 && this.#bytes + bytes > this.#limits.maxBatchBytes) {
       throw this.#tooLarge(`${this.#bytes} of at most ${this.#limits.maxBatchBytes} bytes (option 'maxBatchBytes')`)
     }
-    const entry = { data: encoded, ...metadata }
+    const entry = { data: encoded, ...metadata, expectedVersion }
     this.#bytes += bytes
     this.#entries.push(entry)
   }
 
   /** If the log does not accept the batch, the transaction stays pending and commit() can be retried. */
   async commit(options: BatchOptions = {}): Promise<IndexRange> {
-    checkOptions('commit()', options, { expectedLastIndex: rules.index, signal: rules.signal })
-    const { expectedLastIndex, signal } = options
+    checkOptions('commit()', options, { expectedLastIndex: rules.index, producer: producerRule, signal: rules.signal })
+    const { expectedLastIndex, producer, signal } = options
     signal?.throwIfAborted()
     this.#checkPending()
-    const range = this.#log.acceptEncoded(this.#entries, { expectedLastIndex, transactionId: this.id })
+    let range: IndexRange
+    try {
+      range = this.#log.acceptEncoded(this.#entries, { expectedLastIndex, producer, transactionId: this.id })
+    } catch (error) {
+      return abortable(this.#log.confirmRejection(error), signal)
+    }
     this.end('committed')
     if (range.count > 0)
       await abortable(this.#acknowledged(range.lastIndex), signal, cause => outcomeUnknown(range, cause))

@@ -1,8 +1,9 @@
 import type { EventEmitter } from 'node:events'
 import type { BackupOptions, LogBackend } from '../core/backend.js'
 import { assertSupports } from '../core/capabilities.js'
-import { copyEntryOptions, entryRules } from '../core/entry.js'
+import { checkEntryInput, conditionalEntryRules, copyEntryOptions, entryRules } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
+import { keyRule, producerRule } from '../core/keys.js'
 import type {
   AppendOptions,
   BackupReport,
@@ -20,15 +21,15 @@ import type {
   WalTransform,
   WalWritable,
 } from '../core/types.js'
-import { checkArgument, checkOptions, type OptionRules, rules, show, wrongType } from '../core/validate.js'
+import { checkArgument, checkOptions, type OptionRules, rules } from '../core/validate.js'
 import { transform } from '../streams/transform.js'
 import { writable } from '../streams/writable.js'
 import { abortable } from '../util/abort.js'
 import { type ReaderLog, WalReaderImpl } from './reader.js'
 import { type TransactionLimits, Transactions } from './transaction.js'
 
-const batchRules = { expectedLastIndex: rules.index, signal: rules.signal }
-const appendRules = { ...entryRules, ...batchRules }
+const batchRules = { expectedLastIndex: rules.index, producer: producerRule, signal: rules.signal }
+const appendRules = { ...conditionalEntryRules, ...batchRules }
 const submitRules = { ...entryRules, expectedLastIndex: rules.index }
 const backupRules = { hardLinks: rules.boolean, signal: rules.signal, onProgress: rules.function }
 
@@ -143,6 +144,11 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
     return this.#log.truncateAfter(index)
   }
 
+  async deleteProducer(producerId: string): Promise<void> {
+    checkArgument('deleteProducer()', 'producerId', producerId, keyRule)
+    return this.#log.deleteProducer(producerId)
+  }
+
   async reset(nextIndex: number): Promise<void> {
     assertSupports(this.#log, 'reset')
     return this.#log.reset(nextIndex)
@@ -169,8 +175,10 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
       checkOptions(call, options, known)
       const { signal } = options
       if (signal?.aborted) return Promise.reject(signal.reason)
+      const previousIndex = this.lastIndex
       const result = accept()
       const index = this.lastIndex
+      if (index === previousIndex) return abortable(result, signal)
       return abortable(result, signal, cause => {
         const message = `The wait for entry ${index} was aborted. The entry is still queued; call waitForCommit(${index}) for the outcome.`
         return new WalError('WAL_OUTCOME_UNKNOWN', message, { cause, index })
@@ -188,13 +196,6 @@ function asArray<T>(call: string, given: readonly T[]): readonly T[] {
 }
 
 function asEntries<In>(call: string, given: readonly EntryInput<In>[]): readonly EntryInput<In>[] {
-  asArray(call, given)
-  for (let i = 0; i < given.length; i++) {
-    const entry: unknown = given[i]
-    if (typeof entry === 'object' && entry !== null) continue
-    throw wrongType(
-      `Each of the entries of ${call} must be { data, term?, timestamp?, headers? }; entries[${i}] is ${show(entry)}`,
-    )
-  }
+  for (const entry of asArray(call, given)) checkEntryInput(call, entry)
   return given
 }

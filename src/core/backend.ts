@@ -1,8 +1,10 @@
 import type { EventEmitter } from 'node:events'
 import type { WalError } from './errors.js'
+import type { KeyIndex, ProducerLease, ProducerStates } from './keys.js'
 import type {
   BackupReport,
   Chunk,
+  ConditionalEntryOptions,
   Encoding,
   Entry,
   EntryInput,
@@ -153,6 +155,9 @@ export interface ConsumableLog<T> extends LogReader<T> {
 export interface CursorOptions<T> {
   /** Skips decoding, so that each entry's `data` is the stored Buffer. */
   raw?: boolean
+  /** Reads only this key, through the KeyIndex. */
+  key?: string
+  fromVersion?: number
   /** Default `'start'`. */
   from?: From
   /** Inclusive. A cursor that is not live stops no later than the `committedIndex` at its creation. */
@@ -215,7 +220,7 @@ export interface Log<T, In = T> extends LogReader<T> {
   /** Like accept(), for an atomic batch. Also throws WAL_BATCH_TOO_LARGE. */
   acceptBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): IndexRange
   /** Encodes `data` into a new buffer without appending it. Throws WAL_INVALID_ENTRY or WAL_ENTRY_TOO_LARGE. */
-  encode(data: In, headers?: EntryOptions['headers']): Uint8Array
+  encode(data: In, metadata?: EntryOptions): Uint8Array
   /** Like acceptBatch(), for data returned by encode(). */
   acceptEncoded(entries: readonly EntryInput<Uint8Array>[], options?: AcceptBatchOptions): IndexRange
   /** Whether the uncommitted bytes exceed `highWaterMark`. */
@@ -234,13 +239,31 @@ export interface Log<T, In = T> extends LogReader<T> {
   acknowledged?(index: number): Promise<void>
   /** Resolves when all accepted entries are synced or, with `sync: 'never'`, committed. */
   settled(): Promise<void>
+  /** Rejects with an error from accept(). A conflict or duplicate first waits for the competing entry to commit. */
+  confirmRejection(error: unknown): Promise<never>
+  /** Reserves a producer id for one stream. Throws WAL_PRODUCER_ACTIVE. */
+  leaseProducer(id: string): ProducerLease
 }
 
-export interface AcceptOptions extends EntryOptions {
+interface AcceptConditions {
   expectedLastIndex?: number
+  /** `checksum` is set by streams that number their chunks. */
+  producer?: { id: string; sequence: bigint | number; checksum?: number | undefined }
+  /** Required while the producer is leased. */
+  lease?: ProducerLease
 }
-export interface AcceptBatchOptions {
-  expectedLastIndex?: number
+
+export interface AcceptOptions extends ConditionalEntryOptions, AcceptConditions {}
+
+export interface BatchEntry extends ConditionalEntryOptions {
+  /** Used only with `verbatim`. */
+  version?: number | undefined
+}
+
+/** `key` and `expectedVersion` are a condition on the entire batch. They do not set the key of its entries. */
+export interface AcceptBatchOptions extends AcceptConditions, Pick<BatchEntry, 'key' | 'expectedVersion'> {
+  /** Stores the given versions and producer state without checking them. For copies of another log. */
+  verbatim?: boolean
   /** 16 hex digits, stored with every entry of the batch. */
   transactionId?: string
 }
@@ -270,6 +293,9 @@ export interface LogSupport {
 /** The backend of a WalReader. */
 export interface ReadableLog<T> extends LogReader<T> {
   readonly supports: LogSupport
+  readonly keyIndex: KeyIndex
+  /** True while `keyIndex` still has the producers from before a reset(). */
+  readonly isResetPending?: boolean
   get(index: number): Promise<Entry<T>>
   /** Reads several entries, in the requested order, with less I/O than separate get() calls. */
   getAll?(indexes: readonly number[]): Promise<Entry<T>[]>
@@ -293,6 +319,9 @@ export interface AppendableLog<T, In = T> extends Log<T, In> {
   /** Resolves when all accepted entries are on stable storage. */
   sync(): Promise<void>
   resume(): Promise<void>
+  deleteProducer(id: string): Promise<void>
+  /** Durably replaces all producers, after the entries accepted so far. */
+  replaceProducers(states: ProducerStates): Promise<void>
 }
 
 export interface TruncatableLog {

@@ -3,32 +3,64 @@
  * letters, copyWal) uses these functions instead of naming fields. They are typed so that a field added to
  * `EntryOptions` or `Entry` does not compile until it is handled here.
  */
+
 import { WalError } from './errors.js'
-import type { Entry, EntryMetadata, EntryOptions, Timestamp } from './types.js'
-import { millisecondsOf, type OptionRule, rules, show, wrongType } from './validate.js'
+import { isValidKey, keyRule, sequenceRule } from './keys.js'
+import type { ConditionalEntryOptions, Entry, EntryInput, EntryMetadata, EntryOptions, Timestamp } from './types.js'
+import { checkArgument, invalidOption, millisecondsOf, type OptionRule, rules, show, wrongType } from './validate.js'
 
 /** Requires every property of `T` to be listed, even if its value is undefined. */
-type AllFields<T> = { [K in keyof Required<T>]: T[K] }
+export type AllFields<T> = { [K in keyof Required<T>]: T[K] }
 
 /** Size of the length prefix of stored headers. */
-const HEADERS_LENGTH_BYTES = 4
+export const HEADERS_PREFIX_BYTES = 4
+/** Size of the version and length that precede a stored key. */
+export const KEY_PREFIX_BYTES = 9
 
 /** Option rules for every call that accepts `EntryOptions`. */
 export const entryRules: Record<keyof EntryOptions, OptionRule> = {
   term: rules.term,
   timestamp: rules.timestamp,
   headers: rules.headers,
+  key: { must: 'be a string', isType: keyRule.isType },
+}
+
+export const conditionalEntryRules: Record<keyof ConditionalEntryOptions, OptionRule> = {
+  ...entryRules,
+  expectedVersion: rules.number,
+}
+
+/** Properties that the log assigns. They are ignored if an entry that was read is appended again. */
+const ASSIGNED_FIELDS: Record<Exclude<keyof EntryMetadata, keyof EntryOptions>, true> = {
+  index: true,
+  checksum: true,
+  transactionId: true,
+  version: true,
+}
+
+/** Rejects unknown properties, because a misspelled condition would otherwise turn into an unconditional append. */
+export function checkEntryInput(call: string, entry: unknown): asserts entry is EntryInput<unknown> {
+  if (typeof entry !== 'object' || entry === null) {
+    throw wrongType(`Each entry of ${call} must be an object with a 'data' property, got ${show(entry)}`)
+  }
+  for (const name in entry) {
+    if (name === 'data' || Object.hasOwn(conditionalEntryRules, name)) continue
+    if ('index' in entry && Object.hasOwn(ASSIGNED_FIELDS, name)) continue
+    const known = Object.keys(conditionalEntryRules).join(', ')
+    throw invalidOption(`An entry of ${call} has the unknown property '${name}'. Valid properties: data, ${known}`)
+  }
 }
 
 /**
  * Validates and copies the metadata that a writer can set. The source may be an options object or an entry that was
  * read; other properties are left out. The copy shares no mutable state with the source.
  */
-export function copyEntryOptions({ term, timestamp, headers }: EntryOptions): AllFields<EntryOptions> {
+export function copyEntryOptions({ term, timestamp, headers, key }: EntryOptions): AllFields<EntryOptions> {
   return {
     term: term === undefined ? undefined : checkTerm(term),
     timestamp: timestamp === undefined ? undefined : checkTimestamp(timestamp),
     headers: copyOfHeaders(encodeHeaders(headers)),
+    key: key === undefined ? undefined : checkKey(key),
   }
 }
 
@@ -38,6 +70,7 @@ export function metadataBytes(options: EntryOptions): number {
     term: 0,
     timestamp: 0,
     headers: headersBytes(encodeHeaders(options.headers)),
+    key: options.key === undefined ? 0 : KEY_PREFIX_BYTES + Buffer.byteLength(options.key),
   }
   return Object.values(bytes).reduce((sum, size) => sum + size)
 }
@@ -58,11 +91,15 @@ type OptionalFields = Omit<EntryMetadata, 'index' | 'term' | 'timestamp' | 'chec
 
 /** Assigns field by field because this runs per entry on the read path, where spreading frozen objects is slow. */
 function copyOptionalFields<T extends EntryMetadata>(source: EntryMetadata, target: T): T {
-  const { transactionId, headers }: AllFields<OptionalFields> = {
+  const { transactionId, key, version, headers }: AllFields<OptionalFields> = {
     transactionId: source.transactionId,
+    key: source.key,
+    version: source.version,
     headers: source.headers,
   }
   if (transactionId !== undefined) target.transactionId = transactionId
+  if (key !== undefined) target.key = key
+  if (version !== undefined) target.version = version
   if (headers !== undefined) target.headers = { ...headers }
   return target
 }
@@ -92,7 +129,7 @@ export function copyOfHeaders(text: Buffer | undefined): Record<string, string> 
 
 /** Stored size of the result of `encodeHeaders`. */
 export function headersBytes(text: Buffer | undefined): number {
-  return text === undefined ? 0 : HEADERS_LENGTH_BYTES + text.length
+  return text === undefined ? 0 : HEADERS_PREFIX_BYTES + text.length
 }
 
 /** Also accepts plain objects from another realm (vm, Jest). */
@@ -127,4 +164,26 @@ export function checkTimestamp(timestamp: Timestamp): number {
     'WAL_INVALID_ENTRY',
     `The timestamp must be a finite number of milliseconds since 1970, got ${value}.`,
   )
+}
+
+/** Returns the key to store. Throws WAL_INVALID_ENTRY, or a TypeError for a wrong type. */
+export function checkKey(key: string): string {
+  if (typeof key !== 'string') throw wrongType(`The key must be a string, got ${show(key)}`)
+  if (isValidKey(key)) return key
+  const problem = key.isWellFormed() ? `${Buffer.byteLength(key)} bytes` : 'a lone surrogate'
+  throw new WalError('WAL_INVALID_ENTRY', `The key must ${keyRule.must}, got ${problem}.`)
+}
+
+/** Throws WAL_INVALID_OPTION, or a TypeError for a wrong type. */
+export function checkExpectedVersion(version: number, key: string | undefined): void {
+  if (typeof version !== 'number') throw wrongType(`expectedVersion must be a number, got ${show(version)}`)
+  if (key === undefined) throw invalidOption('expectedVersion requires a key')
+  if (Number.isSafeInteger(version) && version >= 0) return
+  throw invalidOption(`expectedVersion must be a non-negative integer, got ${version}`)
+}
+
+/** Returns the producer sequence to store. Throws WAL_INVALID_OPTION, or a TypeError for a wrong type. */
+export function checkSequence(sequence: unknown): bigint {
+  checkArgument('a producer', 'sequence', sequence, sequenceRule)
+  return BigInt(sequence as bigint | number)
 }

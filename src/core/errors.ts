@@ -11,6 +11,10 @@ export type WalErrorCode =
   | 'WAL_TRUNCATED'
   | 'WAL_INDEX_OUT_OF_RANGE'
   | 'WAL_WRONG_EXPECTED_INDEX'
+  | 'WAL_WRONG_EXPECTED_VERSION'
+  | 'WAL_DUPLICATE'
+  | 'WAL_PRODUCER_ACTIVE'
+  | 'WAL_TOO_MANY_PRODUCERS'
   | 'WAL_ENTRY_TOO_LARGE'
   | 'WAL_BATCH_TOO_LARGE'
   | 'WAL_BACKPRESSURE'
@@ -51,6 +55,10 @@ export interface WalErrorDetails {
   offset?: number
   kind?: CorruptionKind
   fenced?: boolean
+  key?: string
+  expected?: number
+  actual?: number
+  producer?: string
 }
 
 /** Identifies a WalError across copies of this module. */
@@ -116,6 +124,14 @@ export class WalError extends Error {
   declare readonly kind?: CorruptionKind
   /** With `WAL_FAILED` on JetStream: true if another writer took over the log. */
   declare readonly fenced?: boolean
+  /** The affected key. */
+  declare readonly key?: string
+  /** With `key`: the version that the caller expected. */
+  declare readonly expected?: number
+  /** With `key`: its current version (`WAL_WRONG_EXPECTED_VERSION`) or oldest retained version (`WAL_TRUNCATED`). */
+  declare readonly actual?: number
+  /** Id of the affected producer. */
+  declare readonly producer?: string
 
   constructor(code: WalErrorCode, message: string, details: WalErrorDetails = {}) {
     const { cause, ...fields } = details

@@ -33,6 +33,10 @@ export interface Entry<T> {
   checksum: number
   /** Id of the transaction that wrote the entry (16 hex digits), if any. */
   transactionId?: string
+  /** The key passed when the entry was appended, if any. */
+  key?: string
+  /** Position among the entries of `key`, starting at 1. Present if and only if `key` is. */
+  version?: number
   /** The headers passed when the entry was appended. Absent if there were none. */
   headers?: Record<string, string>
 }
@@ -50,9 +54,23 @@ export interface EntryOptions {
    * lone surrogate is `WAL_INVALID_ENTRY`.
    */
   headers?: Record<string, string> | undefined
+  /**
+   * Adds the entry to a keyed stream, where it gets the next version. Must be 1 to 255 bytes of UTF-8, or the append
+   * fails with `WAL_INVALID_ENTRY`. The key plus 9 bytes counts toward `maxEntryBytes` and `maxBatchBytes`.
+   */
+  key?: string | undefined
+}
+/** Metadata with an optimistic concurrency check on `key`. */
+export interface ConditionalEntryOptions extends EntryOptions {
+  /**
+   * The version that `key` must have before this append; 0 means that it has no retained entries. Queued appends and
+   * earlier entries of the same batch count. On a conflict nothing is appended, and the call rejects with
+   * `WAL_WRONG_EXPECTED_VERSION` once the competing entry is committed, or with that entry's error if it fails.
+   */
+  expectedVersion?: number | undefined
 }
 /** A payload with its metadata, for `appendEntries()` and streams with `input: 'entry'`. */
-export interface EntryInput<In> extends EntryOptions {
+export interface EntryInput<In> extends ConditionalEntryOptions {
   /** The payload, before encoding. */
   data: In
 }
@@ -283,6 +301,13 @@ export interface FollowOptions {
 export type From = 'start' | 'end' | number | { timestamp: Timestamp }
 /** Options common to all cursors. */
 export interface ReadOptions<T = unknown> {
+  /**
+   * Reads only the entries of this key, using the key index. If its first versions were removed, the read fails with
+   * `WAL_TRUNCATED`; pass `from: 'start'` or a retained `fromVersion` to read what remains. Chunks may split a batch.
+   */
+  key?: string | undefined
+  /** With `key`: the lowest version to read, inclusive. Default: 1. */
+  fromVersion?: number | undefined
   /** The first entry to read. Default: `'start'`. */
   from?: From | undefined
   /** Index of the last entry to read, inclusive. A replay clamps it to `committedIndex`. */
@@ -319,6 +344,8 @@ export interface ReplayOptions<T = unknown> extends ReadOptions<T> {
    * order. Default: false.
    */
   reverse?: boolean | undefined
+  /** Ends the replay after this many entries, counted after filtering. Default: unlimited. */
+  limit?: number | undefined
 }
 /** Options for calls that can wait indefinitely. */
 export interface WaitOptions {
@@ -413,6 +440,13 @@ export interface Cursor<T> extends WalIterator<Entry<T>>, AsyncDisposable {
    * entry objects; the array itself belongs to the caller.
    */
   chunks(): WalIterator<Chunk<T>>
+  /** Reads the remaining entries into an array. For a tail, it resolves only when the tail ends. */
+  toArray(): Promise<Entry<T>[]>
+}
+/** The result of `keys()`. */
+export interface KeyIterator extends WalIterator<string> {
+  /** Reads the remaining keys into an array. */
+  toArray(): Promise<string[]>
 }
 /**
  * A tail that also yields a `CaughtUpMarker` each time it catches up. Test for one with `'marker' in item`. In
@@ -514,6 +548,24 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
    * ```
    */
   consumer(name: string, options?: ConsumerOptions<T>): WalConsumer<T>
+  /**
+   * Resolves with the version of the last committed entry of `key`, or 0 if none is retained.
+   * @throws `WAL_INVALID_OPTION` for an invalid key, `WAL_CORRUPT`, `WAL_IO`, `WAL_CLOSED`.
+   * @example
+   * ```ts
+   * await wal.append(event, { key: 'order-7', expectedVersion: await wal.version('order-7') })
+   * ```
+   */
+  version(key: string): Promise<number>
+  /**
+   * Yields the keys that have committed, retained entries, sorted like `Array.prototype.sort()`. It reads the entire key
+   * index and holds the matching keys in memory. Fails like `version()`.
+   */
+  keys(options?: { prefix?: string | undefined }): KeyIterator
+  /** Resolves with the last committed sequence of a producer, or undefined if it has none. Fails like `version()`. */
+  lastSequence(producerId: string): Promise<bigint | undefined>
+  /** Lists the producers with their last committed sequences, sorted by id. Fails like `version()`. */
+  producers(): Promise<{ id: string; sequence: bigint }[]>
   /** Lists the consumers that are active or have a checkpoint. */
   consumers(): ConsumerInfo[]
   /** Deletes a consumer's checkpoint and releases its retention hold. */
@@ -542,6 +594,16 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
 // ---- writing
 /** Options that apply to an append as a whole. */
 export interface BatchOptions {
+  /**
+   * Makes the append idempotent. `id` has 1 to 255 bytes of UTF-8. `sequence` is an unsigned 64-bit integer that is
+   * committed atomically with the entries and survives retention. It must exceed the producer's previous sequence, or
+   * the call rejects with `WAL_DUPLICATE` once that one is committed. Gaps are allowed, so never continue past an append
+   * that failed for another reason. An empty batch stores no sequence.
+   *
+   * Also fails with `WAL_PRODUCER_ACTIVE` while a stream uses the id, `WAL_MISMATCH` if a stream numbered its chunks
+   * under the id, and `WAL_TOO_MANY_PRODUCERS` beyond 1,024 ids.
+   */
+  producer?: { id: string; sequence: bigint | number } | undefined
   /** Rejects with `WAL_WRONG_EXPECTED_INDEX` and appends nothing unless `lastIndex` equals this value. */
   expectedLastIndex?: number | undefined
   /**
@@ -551,7 +613,7 @@ export interface BatchOptions {
   signal?: AbortSignal | undefined
 }
 /** Options for `append()` and `appendBatch()`. */
-export interface AppendOptions extends EntryOptions, BatchOptions {}
+export interface AppendOptions extends ConditionalEntryOptions, BatchOptions {}
 /**
  * A log open for writing.
  *
@@ -637,7 +699,13 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    * @throws `WAL_INDEX_OUT_OF_RANGE` above `lastIndex` or below `firstIndex - 1`.
    */
   truncateAfter(index: number): Promise<void>
-  /** Deletes all entries. The next entry is assigned `nextIndex`. */
+  /**
+   * Durably forgets a producer's sequence. Its entries remain. Does nothing for an unknown id. A file log starts a new
+   * segment to record the change.
+   * @throws `WAL_PRODUCER_ACTIVE` while a stream uses the id, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`.
+   */
+  deleteProducer(producerId: string): Promise<void>
+  /** Deletes all entries, key versions and producers. The next entry is assigned `nextIndex`. */
   reset(nextIndex: number): Promise<void>
   /**
    * Copies the log, up to `durableIndex` as of the call, to a new directory without blocking appends. The copy is
@@ -666,7 +734,7 @@ export interface WalTransaction<In> extends AsyncDisposable {
    * Encodes and buffers one entry.
    * @throws `WAL_TRANSACTION_CLOSED`, `WAL_TRANSACTION_EXPIRED`, `WAL_BATCH_TOO_LARGE`, or a validation error.
    */
-  append(data: In, options?: EntryOptions): void
+  append(data: In, options?: ConditionalEntryOptions): void
   /** Appends the entries as one batch and resolves when it is committed. */
   commit(options?: BatchOptions): Promise<IndexRange>
   /** Discards the buffered entries. */

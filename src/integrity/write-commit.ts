@@ -1,7 +1,6 @@
 import { allocateMemory } from '../codec/bytes/memory.js'
-import { FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION, type Format } from '../codec/record/format.js'
-import { storedPayload } from '../codec/record/stored-payload.js'
-import { encodeHeaders } from '../core/entry.js'
+import { FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION, type Format } from '../codec/record/format.js'
+import { attributeFlags, storedAttributes, storedPayload } from '../codec/record/stored-payload.js'
 import type { Entry } from '../core/types.js'
 import { writeFully } from '../file-system/transfer.js'
 import type { File } from '../file-system/types.js'
@@ -27,17 +26,20 @@ export async function writeCommit(
   { file, binding, end }: CommitLocation,
 ): Promise<SegmentEnd> {
   let size = format.commitPrefixBytes + format.commitSuffixBytes
-  const payloads = entries.map(({ headers, data }) => storedPayload(encodeHeaders(headers), data))
-  entries.forEach(({ transactionId }, slot) => {
-    size += format.entryBytes(payloads[slot]!, transactionId !== undefined)
+  const stored = entries.map((entry, slot) => {
+    const attributes = storedAttributes(entry)
+    const inTransaction = entry.transactionId === undefined ? 0 : FLAG_IN_TRANSACTION
+    const flags = (endsBatch(slot) ? FLAG_ENDS_BATCH : 0) | inTransaction | attributeFlags(attributes)
+    return { payload: storedPayload(entry.data, attributes), flags }
   })
+  for (const { payload, flags } of stored) size += format.entryBytes(payload, flags)
   const memory = allocateMemory(size)
   let position = format.commitPrefixBytes
   let { minTimestamp, maxTimestamp, lastTerm } = end
   entries.forEach((entry, slot) => {
     const { index, term, timestamp, transactionId } = entry
-    const flags = flagsOf(entry, endsBatch(slot))
-    position = format.writeEntry(memory, position, { index, term, timestamp, flags, transactionId }, payloads[slot]!)
+    const { payload, flags } = stored[slot]!
+    position = format.writeEntry(memory, position, { index, term, timestamp, flags, transactionId }, payload)
     minTimestamp = Math.min(minTimestamp, timestamp)
     maxTimestamp = Math.max(maxTimestamp, timestamp)
     lastTerm = term
@@ -57,9 +59,4 @@ export async function writeCommit(
     lastTerm,
     epochOffset: end.epochOffset,
   }
-}
-
-function flagsOf({ transactionId, headers }: Entry<Buffer>, endsBatch: boolean): number {
-  const inTransaction = transactionId === undefined ? 0 : FLAG_IN_TRANSACTION
-  return (endsBatch ? FLAG_ENDS_BATCH : 0) | inTransaction | (headers === undefined ? 0 : FLAG_HAS_HEADERS)
 }

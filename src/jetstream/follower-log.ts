@@ -12,6 +12,7 @@ import { EndListeners } from '../core/end-listeners.js'
 import { logClosed, WalError } from '../core/errors.js'
 import type { Encoding, Entry, Logger, WalEvents } from '../core/types.js'
 import { EventPublisher } from '../log/event-publisher.js'
+import { MemoryKeyIndex } from '../log/keys/memory-key-index.js'
 import type { IndexedCursor } from '../log/reading/indexed-cursor.js'
 import { CommitStatistics } from '../log/writing/statistics.js'
 import { systemClock } from '../util/clock.js'
@@ -44,6 +45,7 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
   readonly supports: LogSupport
   readonly events: EventEmitter<WalEvents>
   readonly encoding: Encoding<never, T>
+  readonly keyIndex = new MemoryKeyIndex()
   readonly openCursors = new Set<IndexedCursor<T>>()
   readonly reader: StreamReader<T>
   readonly heldBytes = () => 0

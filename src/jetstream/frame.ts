@@ -1,8 +1,8 @@
 import { BufferView } from '../codec/bytes/buffers.js'
 import { crc32OfAll } from '../codec/bytes/crc32.js'
 import { entryChecksum } from '../codec/record/checksum.js'
-import { type EntryFields, FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION } from '../codec/record/format.js'
-import { takeHeaders } from '../codec/record/stored-payload.js'
+import { ATTRIBUTE_FLAGS, type EntryFields, FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION } from '../codec/record/format.js'
+import { unpackAttributes } from '../codec/record/stored-payload.js'
 import { WalError } from '../core/errors.js'
 import type { Entry } from '../core/types.js'
 
@@ -239,7 +239,7 @@ export class Frame implements FrameHeader {
       checksum: bytes.readUInt32LE(offset + 8),
     }
     if (inTransaction) entry.transactionId = bytes.toString('hex', offset + ENTRY_BYTES, start)
-    if ((flags & FLAG_HAS_HEADERS) !== 0) takeHeaders(entry)
+    if ((flags & ATTRIBUTE_FLAGS) !== 0) unpackAttributes(entry, flags)
     return entry
   }
 

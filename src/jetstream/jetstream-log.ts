@@ -15,6 +15,7 @@ import { WalError } from '../core/errors.js'
 import type { ResolvedOptions } from '../core/options.js'
 import type { BackupReport, Encoding, Entry, WalEvents } from '../core/types.js'
 import { EventPublisher } from '../log/event-publisher.js'
+import { MemoryKeyIndex } from '../log/keys/memory-key-index.js'
 import type { IndexedCursor } from '../log/reading/indexed-cursor.js'
 import { WritableLog } from '../log/writing/writable-log.js'
 import type { Clock } from '../util/clock.js'
@@ -43,6 +44,7 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
   readonly supports: LogSupport
   readonly events: EventEmitter<WalEvents>
   readonly encoding: Encoding<never, T>
+  readonly keyIndex = new MemoryKeyIndex()
   readonly openCursors = new Set<IndexedCursor<T>>()
   readonly reader: StreamReader<T>
   readonly writer: JetStreamWriter<In>
@@ -73,6 +75,7 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
     })
     const { frames } = this.reader
     this.writer = new JetStreamWriter({
+      keyIndex: this.keyIndex,
       name,
       clock,
       publisher,

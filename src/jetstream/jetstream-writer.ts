@@ -241,6 +241,14 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     await (index < this.storedFirstIndex ? this.#store.purgeOrWarn() : nextTurn())
   }
 
+  protected prepareFor(): never {
+    throw new WalError('WAL_UNSUPPORTED', 'JetStream logs do not support keys or producers.')
+  }
+
+  protected async storeProducers(): Promise<void> {
+    this.prepareFor()
+  }
+
   protected readTerm(): number {
     return INHERITED_TERM
   }

@@ -24,6 +24,8 @@ import type { Clock } from '../util/clock.js'
 import { Backups } from './backups.js'
 import { EventPublisher } from './event-publisher.js'
 import { IndexWriter } from './index-writer.js'
+import { FileKeyIndex, fileKeySource } from './keys/file-key-index.js'
+import { KeyCursor, type KeySource } from './keys/key-cursor.js'
 import { DecodedReads } from './reading/decoded-reads.js'
 import { type ReadableState, ReadSide } from './reading/read-side.js'
 import { ReverseCursor } from './reading/reverse-cursor.js'
@@ -59,6 +61,8 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
   readonly #store: SegmentStore
   protected readonly writer: FileWriter<In>
   readonly #readSide: ReadSide
+  readonly keyIndex: FileKeyIndex
+  readonly #keySource: KeySource<Out>
   readonly #reads: DecodedReads<Out>
   readonly #endListeners = new EndListeners(() => this.failure)
   readonly #neverSyncs: boolean
@@ -83,6 +87,14 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
     this.#neverSyncs = options.sync.kind === 'never'
     this.publisher = new EventPublisher(events, store.directory, loggerOf(options))
     this.#readSide = new ReadSide(fs, clock, this, options)
+    this.keyIndex = new FileKeyIndex({
+      fs,
+      readSide: this.#readSide,
+      logId: store.logId,
+      logger: options.logger,
+      store,
+    })
+    this.#keySource = fileKeySource<Out>(this, this.#readSide)
     this.#reads = new DecodedReads(this.#readSide, options.encoding as Encoding<never, Out>)
     const ages = openAges({ fs, clock, store, options, publisher: this.publisher, sealedByOpening })
     this.writer = new FileWriter<In>({
@@ -91,11 +103,16 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
       clock,
       publisher: this.publisher,
       options,
+      keyIndex: this.keyIndex,
       commitMaxBytes: tuning.commitMaxBytes,
       readTerm: (index, commit) => this.#readSide.termOf(index, commit),
-      onCommitted: (commit, start) => this.#readSide.committed(commit, start),
+      onCommitted: (commit, start) => {
+        this.#readSide.committed(commit, start)
+        this.keyIndex.committed(store.active, commit)
+      },
       onSealed: sealed => {
         this.#indexes.add(sealed)
+        this.keyIndex.segmentsChanged()
         this.#retention.sealed(sealed)
       },
       onChange: () => this.#onChange(),
@@ -184,6 +201,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
 
   cursor(options: CursorOptions<Out> = { live: false }): LogCursor<Out> {
     this.#assertOpen()
+    if (options.key !== undefined) return new KeyCursor(this.#keySource, options.key, options)
     if (options.reverse) return new ReverseCursor(this, options)
     return this.#reads.cursor(options, startOf(options.from ?? 'start', this))
   }
@@ -215,6 +233,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
 
   #onSegmentsRemoved(segments: readonly Segment[], reason: 'retention' | 'truncate'): void {
     this.#readSide.evict(segments)
+    this.keyIndex.segmentsChanged()
     for (const segment of segments) this.publisher.publishEvent('remove', { segment: segment.info(), reason })
     this.#readSide.changed()
   }
@@ -252,6 +271,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
       () => this.#readSide.close(),
       () => this.#backups.close(),
       () => this.#indexes.close(),
+      () => this.keyIndex.close(),
       () => this.#retention.close(),
       () => this.#release(),
     ]

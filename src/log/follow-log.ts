@@ -32,6 +32,8 @@ import type { Clock } from '../util/clock.js'
 import { ChangeWatcher, WatermarkPoller } from './change-watcher.js'
 import { DeadWriterScan } from './dead-writer-scan.js'
 import { EventPublisher } from './event-publisher.js'
+import { FileKeyIndex, fileKeySource } from './keys/file-key-index.js'
+import { KeyCursor, type KeySource } from './keys/key-cursor.js'
 import { DecodedReads } from './reading/decoded-reads.js'
 import { type ReadableState, ReadSide } from './reading/read-side.js'
 import { ReverseCursor } from './reading/reverse-cursor.js'
@@ -80,6 +82,8 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   readonly #publisher: EventPublisher
   readonly #side: ReadSide
   readonly #watcher: ChangeWatcher
+  readonly keyIndex: FileKeyIndex
+  readonly #keySource: KeySource<Out>
   readonly #reads: DecodedReads<Out>
   readonly #endListeners = new EndListeners(() => this.#failure)
   readonly #watches = new Map<string, () => void>()
@@ -104,6 +108,8 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#deadWriterScan = new DeadWriterScan(config)
     this.#poller = new WatermarkPoller(fs, this.#path(WATERMARK_NAME))
     this.#side = new ReadSide(fs, clock, this, config)
+    this.keyIndex = new FileKeyIndex({ fs, readSide: this.#side, logId: this.logId, logger: config.logger })
+    this.#keySource = fileKeySource<Out>(this, this.#side)
     this.#reads = new DecodedReads(this.#side, config.encoding)
     this.#watcher = new ChangeWatcher({ clock, pollIntervalMs, check: full => this.#poll(full) })
     this.#watcher.notify()
@@ -195,6 +201,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
 
   cursor(options: CursorOptions<Out> = { live: false }): LogCursor<Out> {
     if (this.isClosed) throw logClosed(this.directory)
+    if (options.key !== undefined) return new KeyCursor(this.#keySource, options.key, options)
     if (options.reverse) return new ReverseCursor(this, options)
     const { from = 'start' } = options
     const isAhead = typeof from === 'number' && Number.isSafeInteger(from) && from > this.lastIndex
@@ -272,6 +279,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#endListeners.tell()
     await this.#watcher.stop()
     this.#side.close()
+    await this.keyIndex.close()
     try {
       await this.#config.release()
     } finally {
@@ -362,6 +370,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#view = { ...fresh, lastIndex, segments }
     this.#history = this.#createHistory(fresh)
     this.#side.evict(removed)
+    this.keyIndex.segmentsChanged()
     if (common < old.lastIndex) this.#truncated(common, old.lastIndex)
     if (fresh.firstIndex > old.firstIndex)
       this.#publisher.publishEvent('truncate', { firstIndex: fresh.firstIndex, lastIndex, side: 'before' })

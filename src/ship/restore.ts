@@ -17,6 +17,7 @@ import { epochAt, mergeEpochs, nextEpoch } from '../segments/model/epoch.js'
 import { MANIFEST_NAME, STAGING_NAME } from '../segments/model/name.js'
 import { emptyEnd, Segment } from '../segments/model/segment.js'
 import { readEpochs } from '../segments/reading/epoch-trail.js'
+import { ProducerReader } from '../segments/reading/producers.js'
 import { endAtIndex, scanSegment } from '../segments/reading/scan.js'
 import { driveSharing } from '../segments/reading/window.js'
 import { nextHeader, publishSegment } from '../segments/writing/publish.js'
@@ -243,7 +244,8 @@ async function truncateAfter(fs: FileSystem, path: string, lastIndex: number, ma
   )
   // Above every id of the archived history, so that replicas can follow a takeover by this log as a truncation.
   successor.id = manifest.newestId + 1
-  const published = await publishSegment({ fs, directory: dirname(path), format, header: successor })
+  const producers = header.producers && (await new ProducerReader(fs, format).read([segment], lastIndex))
+  const published = await publishSegment({ fs, directory: dirname(path), format, header: successor, producers })
   const recoveryPoint = recoveryPointAt(successor.id, emptyEnd(published.header, published.contentStart))
   return { ...manifest, newestId: successor.id, epochs: [...manifest.epochs, epoch], recoveryPoint }
 }

@@ -1,6 +1,6 @@
 import type { Writable } from 'node:stream'
 import type { Log } from '../core/backend.js'
-import { copyEntryOptions } from '../core/entry.js'
+import { checkEntryInput, copyEntryOptions } from '../core/entry.js'
 import { isError, WalError } from '../core/errors.js'
 import { sizes } from '../core/tuning.js'
 import type { EntryInput, StreamInputOptions, StreamReport } from '../core/types.js'
@@ -117,10 +117,9 @@ export class StreamAppender<In> {
   }
 
   #toEntry(chunk: unknown): EntryInput<In> {
-    if (typeof chunk !== 'object' || chunk === null)
-      throw wrongType(`${this.#call} with input: 'entry' expects an object with a data property, got ${show(chunk)}`)
+    checkEntryInput(this.#call, chunk)
     const entry = chunk as EntryInput<In>
-    return { data: entry.data, ...copyEntryOptions(entry) }
+    return { data: entry.data, ...copyEntryOptions(entry), expectedVersion: entry.expectedVersion }
   }
 
   #toBatch(chunk: unknown): EntryInput<In>[] {

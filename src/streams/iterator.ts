@@ -47,6 +47,8 @@ class EntryCursor<T> implements Cursor<T> {
   /** The read in flight contains truncated entries. Its result is discarded and the cursor rereads the range. */
   #dropNext = false
 
+  /** Entries that the `limit` option allows after those of the current chunk. */
+  #remaining: number
   readonly #ref: boolean
   readonly #isReverse: boolean
 
@@ -56,6 +58,7 @@ class EntryCursor<T> implements Cursor<T> {
 
   constructor(log: LogReader<T>, request: ReadRequest<T>) {
     this.#ref = request.ref
+    this.#remaining = request.limit ?? Infinity
     this.#isReverse = request.cursor.reverse === true
     try {
       request.signal?.throwIfAborted()
@@ -89,7 +92,10 @@ class EntryCursor<T> implements Cursor<T> {
   }
 
   get nextIndex(): number {
-    if (this.#position === this.#chunk.length) return this.#readingFrom ?? this.#cursor?.nextIndex ?? 0
+    if (this.#position === this.#chunk.length) {
+      // At the limit, the underlying cursor may be past the last entry that was yielded.
+      if (this.#remaining > 0 || this.#position === 0) return this.#readingFrom ?? this.#cursor?.nextIndex ?? 0
+    }
     const last = this.#chunk[this.#position - 1]
     if (this.#isReverse) return last === undefined ? this.#chunk.lastIndex : last.index - 1
     return last === undefined ? this.#chunk.firstIndex : last.index + 1
@@ -115,6 +121,15 @@ class EntryCursor<T> implements Cursor<T> {
       () => this.#enqueue(this.#nextChunk),
       () => this.#close(),
     )
+  }
+
+  async toArray(): Promise<Entry<T>[]> {
+    const entries: Entry<T>[] = []
+    for (let step = await this.next(); !step.done; step = await this.next()) {
+      entries.push(step.value)
+      while (this.#position < this.#limit) entries.push(this.#chunk[this.#position++]!)
+    }
+    return entries
   }
 
   /** Bypasses the queue, because it must be able to end a `next()` that is waiting for new entries. */
@@ -156,6 +171,7 @@ class EntryCursor<T> implements Cursor<T> {
   async #load<R>(toResult: () => IteratorResult<R, void>): Promise<IteratorResult<R, void>> {
     for (;;) {
       if (this.#failure !== undefined && !this.#ended) throw this.#fail(this.#failure.error)
+      if (this.#remaining === 0) this.#close()
       if (this.#ended || this.#cursor === undefined) return done
       this.#readingFrom = this.#cursor.nextIndex
       let chunk: Chunk<T> | undefined
@@ -182,9 +198,10 @@ class EntryCursor<T> implements Cursor<T> {
   /** Returns false if the iterator was closed or aborted during the read. */
   #setChunk(chunk: Chunk<T>): boolean {
     if (this.#ended || this.#failure) return false
-    this.#chunk = chunk
+    this.#chunk = chunk.length < this.#remaining ? chunk : firstEntries(chunk, this.#remaining, this.#isReverse)
     this.#position = 0
-    this.#limit = chunk.length
+    this.#limit = this.#chunk.length
+    this.#remaining -= this.#limit
     this.#readingFrom = undefined
     return true
   }
@@ -220,12 +237,14 @@ class EntryCursor<T> implements Cursor<T> {
     }
     let limit = this.#position
     while (limit < this.#limit && (this.#chunk[limit]?.index ?? 0) <= kept) limit++
+    this.#remaining += this.#limit - limit
     this.#limit = limit
     return Math.max(delivered, Math.min(this.#chunk.lastIndex, kept))
   }
 
   /** Drops the buffered entries, so that the next read reports the truncation. */
   #dropRest(): number {
+    this.#remaining += this.#limit - this.#position
     this.#limit = this.#position
     return 0
   }
@@ -241,6 +260,12 @@ class EntryCursor<T> implements Cursor<T> {
       `This cursor is already being read as ${this.#mode}. Create another one with replay() or tail().`,
     )
   }
+}
+
+function firstEntries<T>(chunk: Chunk<T>, count: number, isReverse: boolean): Chunk<T> {
+  const { index } = chunk[count - 1]!
+  const range = { firstIndex: isReverse ? index : chunk.firstIndex, lastIndex: isReverse ? chunk.lastIndex : index }
+  return Object.assign(chunk.slice(0, count), range)
 }
 
 class CursorChunks<T> implements AsyncIterableIterator<Chunk<T>, void, undefined> {

@@ -1,6 +1,7 @@
 import type { CursorOptions } from '../core/backend.js'
+import { keyRule } from '../core/keys.js'
 import type { ReadableOptions, ReplayOptions, TailOptions } from '../core/types.js'
-import { checkOptions, oneOf, rules } from '../core/validate.js'
+import { checkOptions, integerOf, invalidOption, oneOf, rules } from '../core/validate.js'
 
 /** Validated options of replay(), tail() or readable(), split between the cursor and its adapter. */
 export interface ReadRequest<T> {
@@ -8,9 +9,13 @@ export interface ReadRequest<T> {
   readonly signal: AbortSignal | undefined
   /** Whether waiting for new entries keeps the process alive. */
   readonly ref: boolean
+  /** Maximum number of entries to yield. */
+  readonly limit?: number | undefined
 }
 
 const readRules = {
+  key: keyRule,
+  fromVersion: rules.count,
   from: rules.from,
   to: rules.index,
   signal: rules.signal,
@@ -27,7 +32,7 @@ const readRules = {
 /** Options shared by readable() and observe(). */
 export const readableRules = { ...readRules, live: rules.boolean }
 
-const replayRules = { ...readRules, reverse: rules.boolean }
+const replayRules = { ...readRules, reverse: rules.boolean, limit: integerOf(0) }
 const tailRules = { ...readRules, markers: rules.boolean }
 
 /** `replay(42)` is short for `replay({ from: 42 })`. */
@@ -65,6 +70,9 @@ function request<T>(
   options: (TailOptions<T> & ReplayOptions<T> & { markers?: boolean }) | undefined,
   live: boolean,
 ): ReadRequest<T> {
-  const { signal, ref = true, ...cursor } = options ?? {}
-  return { cursor: { ...cursor, live }, signal, ref: ref && live }
+  const { signal, ref = true, limit, ...cursor } = options ?? {}
+  if (cursor.fromVersion !== undefined && cursor.key === undefined) throw invalidOption('fromVersion requires a key')
+  // Avoids decoding entries beyond the limit.
+  if (limit && !cursor.filter && !cursor.filterMetadata) cursor.chunkMaxEntries ??= limit
+  return { cursor: { ...cursor, live }, signal, ref: ref && live, limit }
 }

@@ -8,7 +8,7 @@ import { WalError } from '../../src/core/errors.js'
 import { headerFor } from './segment-bytes.js'
 
 const LENGTH_OF_MORE = Buffer.from([200, 0, 0, 0, 0x7b, 0x7d])
-const none = (text: string) => Buffer.from(storedPayload(Buffer.from(text), Buffer.from('data')))
+const none = (text: string) => Buffer.from(storedPayload(Buffer.from('data'), { headers: Buffer.from(text) }))
 
 /** A window with one commit of one entry that has flag 4 and stores this: whole by all its checksums. */
 function windowWith(name: FormatName, stored: Uint8Array): Window {
@@ -40,7 +40,9 @@ function outcome(name: FormatName, stored: Uint8Array): unknown {
 
 describe('an entry that says it has headers, and is whole by its checksum', () => {
   it.each(['binary', 'ndjson'] as const)('has them, format %s', name => {
-    expect(outcome(name, storedPayload(encodeHeaders({ a: 'b' }), Buffer.from('data')))).toEqual({ a: 'b' })
+    expect(outcome(name, storedPayload(Buffer.from('data'), { headers: encodeHeaders({ a: 'b' }) }))).toEqual({
+      a: 'b',
+    })
   })
 
   it.each([

@@ -20,7 +20,7 @@ interface Given {
 
 /** One commit of these entries; `spoil` is called with its lines before it gets its checksum. */
 function commitOf(format: NdjsonFormat, given: readonly Given[], spoil: (lines: Buffer) => void): Buffer {
-  const size = given.reduce((sum, { data }) => sum + format.entryBytes(data), 0)
+  const size = given.reduce((sum, { data }) => sum + format.entryBytes(data, 0), 0)
   const memory = allocateMemory(size + format.commitSuffixBytes)
   let end = 0
   for (const [i, { data, term, timestamp, transactionId }] of given.entries()) {
@@ -100,7 +100,7 @@ describe.each([
         expect(format.writeEntry(arena, position, fields, data)).toBe(end)
         const bytes = alone.bytes.subarray(position, end)
         expect(arena.bytes.subarray(position, end).equals(bytes)).toBe(true)
-        expect(end - position).toBeLessThanOrEqual(format.entryBytes(data))
+        expect(end - position).toBeLessThanOrEqual(format.entryBytes(data, 0))
       }),
       { numRuns: 1000 },
     )

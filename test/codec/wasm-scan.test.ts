@@ -13,7 +13,7 @@ const LONG = wasmCodec!.stage.bytes.length + 8
 
 /** One commit of entries of these lengths; every third ends a batch, and the last. */
 function commitOf(lengths: readonly number[]): Buffer {
-  const size = lengths.reduce((sum, length) => sum + format.entryBytes(Buffer.alloc(length), false), 0)
+  const size = lengths.reduce((sum, length) => sum + format.entryBytes(Buffer.alloc(length), 0), 0)
   const memory = allocateMemory(format.commitPrefixBytes + size)
   let end = format.commitPrefixBytes
   for (const [i, length] of lengths.entries()) {

@@ -67,14 +67,15 @@ export function write(
     const entries = batches.flatMap(({ entries, transactionId }) =>
       entries.map(({ payload, headers, ...one }, i) => ({
         ...one,
-        payload: storedPayload(encodeHeaders(headers), payload),
+        payload: storedPayload(payload, { headers: encodeHeaders(headers) }),
         hasHeaders: headers !== undefined,
         transactionId,
         isLast: i === entries.length - 1,
       })),
     )
     const size = entries.reduce(
-      (sum, { payload, transactionId }) => sum + format.entryBytes(payload, transactionId !== undefined),
+      (sum, { payload, transactionId }) =>
+        sum + format.entryBytes(payload, transactionId === undefined ? 0 : FLAG_IN_TRANSACTION),
       0,
     )
     const memory = allocateMemory(format.commitPrefixBytes + size + format.commitSuffixBytes)
@@ -82,7 +83,7 @@ export function write(
     for (const [i, { payload, isLast, hasHeaders, ...fields }] of entries.entries()) {
       const inTransaction = fields.transactionId === undefined ? 0 : FLAG_IN_TRANSACTION
       const flags = (isLast ? FLAG_ENDS_BATCH : 0) | inTransaction | (hasHeaders ? FLAG_HAS_HEADERS : 0)
-      const bound = end + format.entryBytes(payload, fields.transactionId !== undefined)
+      const bound = end + format.entryBytes(payload, flags)
       end = format.writeEntry(memory, end, { ...fields, index: index + i, flags }, payload)
       expect(end).toBeLessThanOrEqual(bound)
     }

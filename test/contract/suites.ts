@@ -14,6 +14,7 @@ import { eventSuite } from './event-suite.js'
 import type { FixtureFactory, SimulatedFixtureFactory } from './fixture.js'
 import { followSuite } from './follow-suite.js'
 import { headersSuite } from './headers-suite.js'
+import { conflictFaultSuite, keysSuite, producersSuite } from './keys-suite.js'
 import { markerSuite } from './marker-suite.js'
 import { openSuite } from './open-suite.js'
 import { readSuite } from './read-suite.js'
@@ -32,6 +33,8 @@ import { writableSuite } from './writable-suite.js'
 export function basicSuites(createFixture: FixtureFactory): void {
   appendSuite(createFixture)
   headersSuite(createFixture)
+  keysSuite(createFixture)
+  producersSuite(createFixture)
   readSuite(createFixture)
   reverseSuite(createFixture)
   markerSuite(createFixture)
@@ -48,6 +51,7 @@ export function faultSuites(createFixture: SimulatedFixtureFactory): void {
   eventSuite(createFixture)
   truncateSuite(createFixture)
   busyWriterSuite(createFixture)
+  conflictFaultSuite(createFixture)
   abortSuite(createFixture)
   closeSuite(createFixture)
   if (createFixture.hasFiles === false) return

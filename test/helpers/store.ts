@@ -46,7 +46,7 @@ export function storeContext(fs: FileSystem, patch: Partial<OpenStoreOptions> = 
 /** Serializes a commit of `count` entries whose payloads contain their indexes. */
 export function buildCommitBody({ format }: SegmentStore, firstIndex: number, count = 1): CommitBody {
   const payloads = Array.from({ length: count }, (_, i) => Buffer.from(`entry ${firstIndex + i}`))
-  const bytes = payloads.reduce((sum, payload) => sum + format.entryBytes(payload, false), 0)
+  const bytes = payloads.reduce((sum, payload) => sum + format.entryBytes(payload, 0), 0)
   const memory = allocateMemory(format.commitPrefixBytes + bytes + format.commitSuffixBytes)
   const offsets = new EntryPositions()
   let end = format.commitPrefixBytes

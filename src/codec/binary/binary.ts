@@ -102,8 +102,10 @@ export class BinaryFormat implements Format {
     return segmentBinding(header)
   }
 
-  entryBytes(payload: Uint8Array, inTransaction: boolean): number {
-    return align8(ENTRY_HEADER_BYTES + (inTransaction ? TRANSACTION_ID_BYTES : 0) + payload.length)
+  entryBytes(payload: Uint8Array, flags: number): number {
+    return align8(
+      ENTRY_HEADER_BYTES + ((flags & FLAG_IN_TRANSACTION) === 0 ? 0 : TRANSACTION_ID_BYTES) + payload.length,
+    )
   }
 
   writeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {

@@ -2,8 +2,8 @@ import type { Entry } from '../../core/types.js'
 import { type BufferLocation, BufferView } from '../bytes/buffers.js'
 import type { Window } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
-import { FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION } from '../record/format.js'
-import { takeHeaders } from '../record/stored-payload.js'
+import { ATTRIBUTE_FLAGS, FLAG_IN_TRANSACTION } from '../record/format.js'
+import { unpackAttributes } from '../record/stored-payload.js'
 
 /* Entries of the binary format. See binary.ts for the layout. */
 
@@ -25,6 +25,6 @@ export function entryAt(window: Window, location: BufferLocation, position: numb
     checksum: words[word]! >>> 0,
   }
   if (inTransaction) entry.transactionId = bytes.toString('hex', position + ENTRY_HEADER_BYTES, dataAt)
-  if ((flags & FLAG_HAS_HEADERS) !== 0) takeHeaders(entry)
+  if ((flags & ATTRIBUTE_FLAGS) !== 0) unpackAttributes(entry, flags)
   return entry
 }

@@ -22,10 +22,12 @@ const ENCODING_NAME_MAX_BYTES = 64
  *    96 encoding name (u32 length, then 64 bytes)    168 largest entry       176 largest batch
  *   184 salt (16)             200 created at f64     208 published end       216 published last index
  *   224 gap first index       232 gap last index
- *   240 predecessor: id       248 end offset         256 last index          264 CRC of last commit u32, zero u32
+ *   240 predecessor: id       248 end offset         256 last index          264 CRC of last commit u32
  *   272 least timestamp f64   280 largest timestamp f64   288 sealed at f64     296 last term
  *   304 predecessor: offset of its last epoch record
  *   312 epoch of the entry before the first index: counter   320 id (8)   328 start index (all zero for none)
+ *
+ * The producer snapshot has its size at 164 and its CRC at 268, u32 each.
  */
 const AT = {
   logId: BLOCK_PAYLOAD_OFFSET,
@@ -38,6 +40,7 @@ const AT = {
   flags: 92,
   encodingLength: 96,
   encoding: 100,
+  producerBytes: 164,
   maxEntry: 168,
   maxBatch: 176,
   salt: 184,
@@ -47,12 +50,16 @@ const AT = {
   gapFirst: 224,
   gapLast: 232,
   predecessor: 240,
+  producerCrc: 268,
   epochOffset: 304,
   epochBefore: 312,
 } as const
 
 const FLAG_BEGINS = 1
 const FLAG_GAP = 2
+const FLAG_KEYS = 4
+/** Far above any real snapshot. Bounds the allocation for a forged header. */
+const MAX_PRODUCER_BYTES = 16 << 20
 const FORMAT_BINARY = 1
 
 export function encodeSegmentHeader(header: SegmentHeader): Buffer {
@@ -80,7 +87,12 @@ export function putHeaderFields(block: Buffer, header: SegmentHeader): void {
   block.write(header.epoch.id, AT.epochId, 8, 'hex')
   putU64(block, AT.epochStart, header.epoch.startIndex)
   block.writeUInt32LE(FORMAT_BINARY, AT.format)
-  block.writeUInt32LE((header.begins ? FLAG_BEGINS : 0) | (header.gap === undefined ? 0 : FLAG_GAP), AT.flags)
+  block.writeUInt32LE(
+    (header.begins ? FLAG_BEGINS : 0) | (header.gap === undefined ? 0 : FLAG_GAP) | (header.hasKeys ? FLAG_KEYS : 0),
+    AT.flags,
+  )
+  block.writeUInt32LE(header.producers?.bytes ?? 0, AT.producerBytes)
+  block.writeUInt32LE(header.producers?.crc ?? 0, AT.producerCrc)
   block.writeUInt32LE(name.length, AT.encodingLength)
   name.copy(block, AT.encoding)
   putU64(block, AT.maxEntry, header.maxEntryBytes)
@@ -124,7 +136,9 @@ export function decodeSegmentHeader(bytes: Buffer): HeaderOutcome {
   if (state.kind !== 'ok' || block.readUInt32LE(AT.format) !== FORMAT_BINARY) return { kind: 'corrupt' }
   scratch.bytes.set(block)
   const header = readFields()
-  return hasSafeNumbers(header) ? { kind: 'ok', header, contentStart: SEGMENT_HEADER_BYTES } : { kind: 'corrupt' }
+  const contentStart = SEGMENT_HEADER_BYTES + (header.producers?.bytes ?? 0)
+  const isValid = hasSafeNumbers(header) && contentStart % SEGMENT_HEADER_BYTES === 0
+  return isValid ? { kind: 'ok', header, contentStart } : { kind: 'corrupt' }
 }
 
 /** Decodes a copy of the block range [HEADER_FIELDS.start, HEADER_FIELDS.end) that starts at `at`. */
@@ -173,6 +187,7 @@ function readFields(): SegmentHeader {
   const u64 = (at: number): number => readU64(words, at >> 2)
   const flags = words[AT.flags >> 2]!
   const begins = (flags & FLAG_BEGINS) !== 0
+  const producerBytes = words[AT.producerBytes >> 2]! >>> 0
   const nameBytes = Math.min(words[AT.encodingLength >> 2]! >>> 0, ENCODING_NAME_MAX_BYTES)
   return {
     version: LATEST_VERSION,
@@ -196,6 +211,8 @@ function readFields(): SegmentHeader {
     begins,
     gap: (flags & FLAG_GAP) === 0 ? undefined : { firstIndex: u64(AT.gapFirst), lastIndex: u64(AT.gapLast) },
     predecessor: begins ? undefined : readPredecessor(words, doubles),
+    producers: producerBytes === 0 ? undefined : { bytes: producerBytes, crc: words[AT.producerCrc >> 2]! >>> 0 },
+    hasKeys: (flags & FLAG_KEYS) === 0 ? undefined : true,
   }
 }
 
@@ -229,7 +246,7 @@ function readPredecessor(words: Int32Array, doubles: Float64Array): Predecessor 
 
 /** Whether all u64 fields are safe integers and consistent with each other. */
 export function hasSafeNumbers(header: SegmentHeader): boolean {
-  const { predecessor, epoch, epochBefore, gap } = header
+  const { predecessor, epoch, epochBefore, gap, producers } = header
   // Fields of an NDJSON header can have any JSON type.
   const safe = (value: number) => Number.isSafeInteger(value) && value >= 0
   if (!safe(header.id) || !safe(header.firstIndex) || !safe(epoch.counter) || !safe(epoch.startIndex)) return false
@@ -238,6 +255,8 @@ export function hasSafeNumbers(header: SegmentHeader): boolean {
   if (epochBefore !== undefined && !(safe(epochBefore.counter) && safe(epochBefore.startIndex))) return false
   if (gap !== undefined && !(safe(gap.firstIndex) && gap.firstIndex <= gap.lastIndex)) return false
   if (gap !== undefined && gap.lastIndex !== header.firstIndex - 1) return false
+  if (producers !== undefined && !(safe(producers?.bytes) && producers.bytes <= MAX_PRODUCER_BYTES)) return false
+  if (producers !== undefined && producers.crc >>> 0 !== producers.crc) return false
   if (predecessor === undefined) return true
   if (!safe(predecessor.id) || !safe(predecessor.endOffset) || !safe(predecessor.lastIndex)) return false
   return (

@@ -13,8 +13,8 @@ const NUMBER_WIDTH = 16
  * version. `crc` comes last and covers the bytes before `,"crc":`.
  */
 export function encodeNdjsonHeader(header: SegmentHeader): Buffer {
-  const { version, publishedEnd, publishedLastIndex, ...rest } = header
-  const fixed = { kind: KIND, version, compatible: 0, incompatible: 0, ...storable(rest) }
+  const { version, publishedEnd, publishedLastIndex, producers, hasKeys, ...rest } = header
+  const fixed = { kind: KIND, version, compatible: 0, incompatible: 0, ...storable(rest), producers, hasKeys }
   const published = `,"publishedEnd":${padNumber(publishedEnd)},"publishedLastIndex":${padNumber(publishedLastIndex)}`
   const body = `${JSON.stringify(fixed).slice(0, -1)}${published}`
   const bytes = Buffer.from(body, 'utf8')
@@ -47,7 +47,7 @@ export function decodeNdjsonHeader(bytes: Buffer): HeaderOutcome {
   if (parsed.version !== LATEST_VERSION || parsed.incompatible !== 0)
     return { kind: 'unsupported', version: parsed.version }
   if (!hasFields(parsed)) return { kind: 'corrupt' }
-  return { kind: 'ok', header: toHeader(parsed), contentStart: end + 1 }
+  return { kind: 'ok', header: toHeader(parsed), contentStart: end + 1 + (parsed.producers?.bytes ?? 0) }
 }
 
 type Parsed = SegmentHeader & { kind: string; incompatible: number }
@@ -97,5 +97,7 @@ function toHeader(parsed: Parsed): SegmentHeader {
     publishedEnd,
     publishedLastIndex,
     predecessor: predecessor === undefined ? undefined : { ...predecessor, ...times },
+    producers: parsed.producers,
+    hasKeys: parsed.hasKeys,
   }
 }

@@ -1,14 +1,14 @@
 import type { Entry } from '../../core/types.js'
 import { type BufferLocation, BufferView } from '../bytes/buffers.js'
 import type { Window } from '../bytes/memory.js'
-import { type EntryFields, FLAG_ENDS_BATCH, FLAG_HAS_HEADERS } from '../record/format.js'
-import { splitStored, storedPayload } from '../record/stored-payload.js'
-import { endOfDigits, endOfHeaders, integerAt, isAscii, textPayload } from './data.js'
+import { ATTRIBUTE_FLAGS, type EntryFields, FLAG_ENDS_BATCH } from '../record/format.js'
+import { type Attributes, storedPayload, tryUnpackAttributes } from '../record/stored-payload.js'
+import { parseAttributes } from './attributes.js'
+import { endOfDigits, integerAt, isAscii, textPayload } from './data.js'
 import { findTrailer } from './trailer.js'
 
 /* Parsing of entry lines. See ndjson.ts for the layout. */
 
-const KEY_BEHIND_HEADERS = /^,"(data|base64|text)":/
 export const ENTRY_PREFIX_MAX_BYTES = 256
 const NEWLINE = 10
 const BRACE = 0x7d
@@ -17,9 +17,7 @@ const BRACE = 0x7d
 export interface Line {
   fields: EntryFields
   checksum: number
-  /** Where the text of the headers lies; two times the same where there are none. */
-  headersAt: number
-  headersEnd: number
+  attributes: Attributes | undefined
   key: 'data' | 'base64' | 'text'
   dataAt: number
   dataEnd: number
@@ -35,34 +33,16 @@ export function parseLine({ bytes }: Window, position: number, limit: number): L
 export function parseLineTo(bytes: Buffer, position: number, end: number): Line | undefined {
   if (end <= position || bytes[end - 1] !== BRACE) return undefined
   const head = parseLineHead(bytes, position, end)
-  const place = head && placeOfData(bytes, { at: head.end, end }, head.key)
-  if (place === undefined) return undefined
-  const { fields, checksum } = head!
-  const { headersAt, headersEnd, key, dataAt } = place
-  if (headersEnd > headersAt !== ((fields.flags & FLAG_HAS_HEADERS) !== 0)) return undefined
+  if (head === undefined) return undefined
+  const { fields, checksum, attributes, key, end: dataAt } = head
   const dataEnd = findTrailer(bytes, dataAt, end)?.position ?? end - 1
-  return { fields, checksum, headersAt, headersEnd, key, dataAt, dataEnd }
-}
-
-/** Where a line's headers and its data begin, `at` being valueAt its first key of these. */
-function placeOfData(
-  bytes: Buffer,
-  { at, end }: { at: number; end: number },
-  key: string,
-): Pick<Line, 'headersAt' | 'headersEnd' | 'key' | 'dataAt'> | undefined {
-  if (key !== 'headers') return { headersAt: at, headersEnd: at, key: key as Line['key'], dataAt: at }
-  const headersEnd = endOfHeaders(bytes, at, end)
-  const match = KEY_BEHIND_HEADERS.exec(bytes.toString('latin1', headersEnd, Math.min(end, headersEnd + 16)))
-  if (match === null) return undefined
-  return { headersAt: at, headersEnd, key: match[1] as Line['key'], dataAt: headersEnd + match[0].length }
+  return { fields, checksum, attributes, key, dataAt, dataEnd }
 }
 
 /** Reconstructs the stored payload, which the checksum covers. Returns undefined if the line is malformed. */
 export function linePayload({ bytes }: Window, line: Line): Buffer | undefined {
   const data = decodeLineData(bytes, line)
-  if (data === undefined || line.headersAt === line.headersEnd) return data
-  const { buffer, byteOffset, length } = storedPayload(bytes.subarray(line.headersAt, line.headersEnd), data)
-  return Buffer.from(buffer, byteOffset, length)
+  return data === undefined || line.attributes === undefined ? data : storedPayload(data, line.attributes)
 }
 
 /** Decodes the data of a line, as a view if it is inline. Returns undefined if it is malformed. */
@@ -130,29 +110,25 @@ function readNumber(bytes: Buffer, keyBytes: number): number {
   return value
 }
 
-/** Undefined where its headers are none. */
+/** Returns undefined if the attributes are malformed. */
 export function entryFrom({ fields, checksum }: Line, payload: Buffer): Entry<Buffer> | undefined {
   const { index, term, timestamp, transactionId, flags } = fields
   const entry: Entry<Buffer> = { index, term, timestamp, data: payload, checksum }
   if (transactionId !== undefined) entry.transactionId = transactionId
-  return (flags & FLAG_HAS_HEADERS) === 0 ? entry : withHeaders(entry)
+  return (flags & ATTRIBUTE_FLAGS) === 0 || tryUnpackAttributes(entry, flags) ? entry : undefined
 }
 
-function withHeaders(entry: Entry<Buffer>): Entry<Buffer> | undefined {
-  const parts = splitStored(entry.data)
-  return parts && Object.assign(entry, parts)
-}
-
-/* The fixed fields at the start of a line. */
+/* The metadata fields at the start of a line. */
 
 const TRANSACTION_ID = '"transactionId":"'
 const ID_DIGITS = 16
-const KEYS = ['data', 'base64', 'text', 'headers'] as const
+const KEYS = ['data', 'base64', 'text'] as const
 const QUOTED = KEYS.map(key => `"${key}":`)
 
 export interface LineHead {
   fields: EntryFields
   checksum: number
+  attributes: Attributes | undefined
   key: (typeof KEYS)[number]
   /** Position after the key and its colon. */
   end: number
@@ -161,7 +137,7 @@ export interface LineHead {
 /** Parser position, or -1 after a syntax error. Reused between calls. */
 const reading = { at: 0 }
 
-/** Parses the fixed fields of the line at [position, end). Returns undefined if they are malformed. */
+/** Parses the metadata fields of the line at [position, end). Returns undefined if they are malformed. */
 export function parseLineHead(bytes: Buffer, position: number, end: number): LineHead | undefined {
   reading.at = position
   const index = integer(bytes, end, '{"index":')
@@ -172,12 +148,25 @@ export function parseLineHead(bytes: Buffer, position: number, end: number): Lin
   const transactionId = parseTransactionId(bytes, end)
   const checksum = integer(bytes, end, '"checksum":')
   if (!consume(bytes, ',') || Number.isNaN(timestamp)) return undefined
+  let attributes: Attributes | undefined
+  if ((flags & ATTRIBUTE_FLAGS) !== 0) {
+    const parsed = parseAttributes(bytes, reading.at, end, flags)
+    if (parsed === undefined) return undefined
+    attributes = parsed.attributes
+    reading.at = parsed.end
+  }
   for (let i = 0; i < KEYS.length; i++) {
     const { at } = reading
     if (!isAscii(bytes, at, QUOTED[i]!)) continue
     const valueAt = at + QUOTED[i]!.length
     if (valueAt > end) return undefined
-    return { fields: { index, term, timestamp, flags, transactionId }, checksum, key: KEYS[i]!, end: valueAt }
+    return {
+      fields: { index, term, timestamp, flags, transactionId },
+      checksum,
+      attributes,
+      key: KEYS[i]!,
+      end: valueAt,
+    }
   }
   return undefined
 }

@@ -20,6 +20,7 @@ import { indexSeed } from '../bytes/u64.js'
 import { wasmCodec } from '../bytes/wasm.js'
 import { entryChecksum, logSeed, segmentBinding } from '../record/checksum.js'
 import {
+  ATTRIBUTE_FLAGS,
   type CommitProbe,
   type CommitSeal,
   type EntryFields,
@@ -36,7 +37,8 @@ import {
   type SegmentHeader,
   UNKNOWN_INCOMPATIBLE_FLAGS,
 } from '../record/format.js'
-import { dataStart, headersText } from '../record/stored-payload.js'
+import { splitPayload } from '../record/stored-payload.js'
+import { KEY_AND_PRODUCER_MAX_BYTES, keyAndProducerText, writeAttributes } from './attributes.js'
 import { copyToWasm, ESCAPE_BYTES, escapedBytes, putAscii, putInteger, putNumber, putText } from './data.js'
 import { decodeNdjsonHeader, encodeNdjsonHeader, NDJSON_HEADER_MAX_BYTES } from './header.js'
 import { isJsonLine } from './json-line.js'
@@ -117,9 +119,13 @@ export class NdjsonFormat implements Format {
     return segmentBinding(header)
   }
 
-  entryBytes(payload: Uint8Array): number {
+  entryBytes(payload: Uint8Array, flags: number): number {
+    const parts = splitAttributes(payload, flags & ~FLAG_HAS_HEADERS)
+    const attributeBytes = parts === undefined ? 0 : Buffer.byteLength(keyAndProducerText(parts))
     const base64 = 4 * Math.ceil(payload.length / 3)
-    return ENTRY_PREFIX_MAX_BYTES + (this.#isText ? Math.max(base64, escapedBytes(payload)) : base64) + 4
+    return (
+      ENTRY_PREFIX_MAX_BYTES + attributeBytes + (this.#isText ? Math.max(base64, escapedBytes(payload)) : base64) + 4
+    )
   }
 
   writeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
@@ -129,8 +135,8 @@ export class NdjsonFormat implements Format {
     }
     const { bytes } = memory
     const { index, term, timestamp, flags, transactionId } = fields
-    const start = (flags & FLAG_HAS_HEADERS) === 0 ? 0 : dataStart(payload)
-    const data = start === 0 ? payload : payload.subarray(start)
+    const parts = splitAttributes(payload, flags)
+    const data = parts?.data ?? payload
     let at = putInteger(bytes, putAscii(bytes, position, '{"index":'), index)
     at = putInteger(bytes, putAscii(bytes, at, ',"term":'), term)
     at = putNumber(bytes, putAscii(bytes, at, ',"timestamp":'), timestamp)
@@ -138,7 +144,7 @@ export class NdjsonFormat implements Format {
     if (transactionId !== undefined) at = putAscii(bytes, at, `,"transactionId":"${transactionId}"`)
     at = putInteger(bytes, putAscii(bytes, at, ',"checksum":'), entryChecksum(this.#logSeed, fields, payload))
     at = putAscii(bytes, at, ',')
-    if (start > 0) at = writeHeaders(bytes, at, headersText(payload, start))
+    if (parts !== undefined) at = writeAttributes(bytes, at, parts)
     return putAscii(bytes, this.#writeData(bytes, at, data), '}\n')
   }
 
@@ -418,8 +424,7 @@ export class NdjsonFormat implements Format {
       return `a line is not the expected entry ${index}`
     if (entryChecksum(this.#logSeed, line.fields, payload) !== line.checksum)
       return `entry ${index} does not match its checksum`
-    const hasHeaders = (line.fields.flags & FLAG_HAS_HEADERS) !== 0
-    return hasHeaders && entryFrom(line, payload) === undefined
+    return line.attributes !== undefined && entryFrom(line, payload) === undefined
       ? `entry ${index} has malformed metadata`
       : payload.length
   }
@@ -437,7 +442,7 @@ interface CommitLines {
 }
 
 function maxLineBytes({ maxEntryBytes }: ScanState): number {
-  return ENTRY_PREFIX_MAX_BYTES + ESCAPE_BYTES * maxEntryBytes + 4 + COMMIT_MAX_BYTES
+  return ENTRY_PREFIX_MAX_BYTES + KEY_AND_PRODUCER_MAX_BYTES + ESCAPE_BYTES * maxEntryBytes + 4 + COMMIT_MAX_BYTES
 }
 
 /** Handles a commit that extends past the window: requests more bytes, or reports a torn commit at the limit. */
@@ -476,8 +481,7 @@ function toWord(bytes: number): number {
   return Math.ceil(bytes / 8) * 8
 }
 
-function writeHeaders(bytes: Buffer, position: number, text: Uint8Array): number {
-  const at = position + bytes.write('"headers":', position, 'latin1')
-  bytes.set(text, at)
-  return at + text.length + bytes.write(',', at + text.length, 'latin1')
+function splitAttributes(payload: Uint8Array, flags: number): ReturnType<typeof splitPayload> {
+  if ((flags & ATTRIBUTE_FLAGS) === 0) return undefined
+  return splitPayload(Buffer.from(payload.buffer, payload.byteOffset, payload.length), flags)
 }

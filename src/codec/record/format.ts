@@ -21,7 +21,7 @@ export interface Format {
   /** Returns the binding: the CRC seed that makes commits valid only in this segment. */
   bind(header: SegmentHeader): number
   /** Upper bound of the serialized size of an entry. */
-  entryBytes(payload: Uint8Array, inTransaction: boolean): number
+  entryBytes(payload: Uint8Array, flags: number): number
   /** Serializes one entry at `position` and returns its end. `payload` is the stored payload (stored-payload.ts). */
   writeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number
   /** Like `writeEntry`, but may leave the checksum to `sealEntries`. */
@@ -106,9 +106,12 @@ export interface EntryFields {
 /** Entry flags. A reader must reject unknown flags in the low 16 bits and may ignore the high 16 bits. */
 export const FLAG_ENDS_BATCH = 1
 export const FLAG_IN_TRANSACTION = 2
-/** The payload includes headers. See stored-payload.ts. */
+/** Attributes at the start of the payload. See stored-payload.ts. */
 export const FLAG_HAS_HEADERS = 4
-export const UNKNOWN_INCOMPATIBLE_FLAGS = 0xffff & ~(FLAG_ENDS_BATCH | FLAG_IN_TRANSACTION | FLAG_HAS_HEADERS)
+export const FLAG_HAS_KEY = 8
+export const FLAG_HAS_PRODUCER = 16
+export const ATTRIBUTE_FLAGS = FLAG_HAS_HEADERS | FLAG_HAS_KEY | FLAG_HAS_PRODUCER
+export const UNKNOWN_INCOMPATIBLE_FLAGS = 0xffff & ~(FLAG_ENDS_BATCH | FLAG_IN_TRANSACTION | ATTRIBUTE_FLAGS)
 
 /** Commit fields that are known only once the commit has a file offset. */
 export interface CommitSeal {
@@ -212,6 +215,10 @@ export interface SegmentHeader {
   /** Indexes declared lost before this segment (salvaged logs). */
   gap: { firstIndex: number; lastIndex: number } | undefined
   predecessor: Predecessor | undefined
+  /** Size and CRC of the producer snapshot that follows the header. See producer-snapshot.ts. */
+  producers?: { bytes: number; crc: number } | undefined
+  /** A hint that the log uses keys, so that the writer loads the key index at startup. */
+  hasKeys?: true | undefined
 }
 
 export type HeaderOutcome =

@@ -1,55 +1,124 @@
+import { type AllFields, encodeHeaders, HEADERS_PREFIX_BYTES, KEY_PREFIX_BYTES } from '../../core/entry.js'
 import { WalError } from '../../core/errors.js'
+import { entryProducer, type ProducerState, setEntryProducer } from '../../core/keys.js'
 import type { Entry } from '../../core/types.js'
+import { BufferView } from '../bytes/buffers.js'
+import { FLAG_HAS_HEADERS, FLAG_HAS_KEY, FLAG_HAS_PRODUCER } from './format.js'
 
 /*
- * What an entry with flag 4 stores in place of its data:
+ * The stored payload of an entry is its data, preceded by the attributes that its flags announce:
  *
- *   | length of the text, u32 | text of the headers, a JSON object whose members are strings | data |
+ *   flag 8    | version u64 | key length u8 | key |
+ *   flag 16   | sequence u64 | checksum u32 | has checksum u8 | id length u8 | producer id |
+ *   flag 4    | length u32 | headers as a JSON object |
  *
- * Length and checksum of the entry are of all of it, so that a reader that looks for damage need not know of headers.
+ * The entry's length and checksum cover all of it, so scanning and verification need not know about attributes.
  */
-const LENGTH_BYTES = 4
+const PRODUCER_PREFIX_BYTES = 14
+const TWO_POW_32 = 2 ** 32
 
-/** `text`: the headers', undefined where there are none: then what is stored are the data themselves. */
-export function storedPayload(text: Uint8Array | undefined, data: Uint8Array): Uint8Array {
-  if (text === undefined) return data
-  const stored = new Uint8Array(LENGTH_BYTES + text.length + data.length)
-  new DataView(stored.buffer).setUint32(0, text.length, true)
-  stored.set(text, LENGTH_BYTES)
-  stored.set(data, LENGTH_BYTES + text.length)
+/** The variable-length metadata of an entry. */
+export interface Attributes {
+  key?: string | undefined
+  /** Required with `key`. */
+  version?: number | undefined
+  producer?: ProducerState | undefined
+  /** The result of `encodeHeaders`. */
+  headers?: Buffer | undefined
+}
+
+/** The attributes of a decoded entry, for writing it again unchanged. */
+export function storedAttributes(entry: Entry<unknown>): AllFields<Attributes> {
+  const { key, version, headers } = entry
+  return { key, version, producer: entryProducer(entry), headers: encodeHeaders(headers) }
+}
+
+export function attributeFlags({ key, producer, headers }: Attributes): number {
+  return (
+    (key === undefined ? 0 : FLAG_HAS_KEY) |
+    (producer === undefined ? 0 : FLAG_HAS_PRODUCER) |
+    (headers === undefined ? 0 : FLAG_HAS_HEADERS)
+  )
+}
+
+/** Returns `data` itself if there are no attributes. */
+export function storedPayload<Data extends Uint8Array>(
+  data: Data,
+  { key, version, producer, headers }: Attributes,
+): Data | Buffer {
+  const producerAt = key === undefined ? 0 : KEY_PREFIX_BYTES + Buffer.byteLength(key)
+  const headersAt = producerAt + (producer === undefined ? 0 : PRODUCER_PREFIX_BYTES + Buffer.byteLength(producer.id))
+  const dataAt = headersAt + (headers === undefined ? 0 : HEADERS_PREFIX_BYTES + headers.length)
+  if (dataAt === 0) return data
+  const stored = Buffer.allocUnsafe(dataAt + data.length)
+  if (key !== undefined) {
+    stored.writeUInt32LE(version! % TWO_POW_32, 0)
+    stored.writeUInt32LE(Math.floor(version! / TWO_POW_32), 4)
+    stored[8] = stored.write(key, KEY_PREFIX_BYTES)
+  }
+  if (producer !== undefined) {
+    stored.writeBigUInt64LE(producer.sequence, producerAt)
+    stored.writeUInt32LE(producer.checksum ?? 0, producerAt + 8)
+    stored[producerAt + 12] = producer.checksum === undefined ? 0 : 1
+    stored[producerAt + 13] = stored.write(producer.id, producerAt + PRODUCER_PREFIX_BYTES)
+  }
+  if (headers !== undefined) stored.set(headers, stored.writeUInt32LE(headers.length, headersAt))
+  stored.set(data, dataAt)
   return stored
 }
 
-/** Where the data begin in what is stored of an entry with headers; beyond its end where it is not what was written. */
-export function dataStart({ buffer, byteOffset, length }: Uint8Array): number {
-  if (length < LENGTH_BYTES) return Infinity
-  return LENGTH_BYTES + new DataView(buffer, byteOffset, LENGTH_BYTES).getUint32(0, true)
+/** Inverts `storedPayload`. `data` and `headers` are views. Returns undefined if the attributes are malformed. */
+export function splitPayload(stored: Buffer, flags: number): (Attributes & { data: Buffer }) | undefined {
+  const { length } = stored
+  let key: string | undefined
+  let version: number | undefined
+  let producer: ProducerState | undefined
+  let headers: Buffer | undefined
+  let at = 0
+  if ((flags & FLAG_HAS_KEY) !== 0) {
+    at = KEY_PREFIX_BYTES + (stored[8] ?? 0)
+    if (at === KEY_PREFIX_BYTES || at > length) return undefined
+    version = stored.readUInt32LE(0) + stored.readUInt32LE(4) * TWO_POW_32
+    if (version === 0 || !Number.isSafeInteger(version)) return undefined
+    key = stored.toString('utf8', KEY_PREFIX_BYTES, at)
+  }
+  if ((flags & FLAG_HAS_PRODUCER) !== 0) {
+    const idAt = at + PRODUCER_PREFIX_BYTES
+    const end = idAt + (stored[at + 13] ?? 0)
+    if (end === idAt || end > length) return undefined
+    const checksum = stored[at + 12] === 0 ? undefined : stored.readUInt32LE(at + 8)
+    producer = { id: stored.toString('utf8', idAt, end), sequence: stored.readBigUInt64LE(at), checksum }
+    at = end
+  }
+  if ((flags & FLAG_HAS_HEADERS) !== 0) {
+    const textAt = at + HEADERS_PREFIX_BYTES
+    at = textAt > length ? textAt : textAt + stored.readUInt32LE(at)
+    if (at > length) return undefined
+    headers = stored.subarray(textAt, at)
+  }
+  return { key, version, producer, headers, data: new BufferView(stored.buffer, stored.byteOffset + at, length - at) }
 }
 
-/** The text of the headers, whose data begin at `start`. */
-export function headersText(stored: Uint8Array, start: number): Uint8Array {
-  return stored.subarray(LENGTH_BYTES, start)
-}
-
-/** Headers and data of an entry, the latter a view; undefined where it is not what was written. */
-export function splitStored(stored: Buffer): { headers: Record<string, string>; data: Buffer } | undefined {
-  const start = dataStart(stored)
-  const headers = start > stored.length ? undefined : parseHeaders(stored.toString('utf8', LENGTH_BYTES, start))
-  return headers && { headers, data: stored.subarray(start) }
-}
-
-/** Takes the headers off what was stored in the place of the data. */
-export function takeHeaders(entry: Entry<Buffer>): void {
-  const parts = splitStored(entry.data)
-  if (parts === undefined) throw unreadableHeaders(entry.index)
+/** Moves the attributes from `entry.data` to their own properties. Returns false if they are malformed. */
+export function tryUnpackAttributes(entry: Entry<Buffer>, flags: number): boolean {
+  const parts = splitPayload(entry.data, flags)
+  if (parts === undefined) return false
   entry.data = parts.data
-  entry.headers = parts.headers
+  if (parts.key !== undefined) {
+    entry.key = parts.key
+    entry.version = parts.version
+  }
+  if (parts.producer !== undefined) setEntryProducer(entry, parts.producer)
+  if (parts.headers === undefined) return true
+  entry.headers = parseHeaders(parts.headers.toString())
+  return entry.headers !== undefined
 }
 
-/** An entry whose checksum is right and whose headers are none: another program has written it. */
-function unreadableHeaders(index: number): WalError {
-  const message = `Entry ${index} is intact and says that it has headers, but none can be read from it: no JSON object of strings stands in front of its data. Another program has written it; docs/reference/format.md says what belongs there.`
-  return new WalError('WAL_CORRUPT', message, { index, kind: 'corrupt' })
+/** Like `tryUnpackAttributes`, but throws WAL_CORRUPT. */
+export function unpackAttributes(entry: Entry<Buffer>, flags: number): void {
+  if (tryUnpackAttributes(entry, flags)) return
+  const message = `Entry ${entry.index} has a valid checksum but a malformed key, producer or headers. Check the program that wrote it against docs/reference/format.md.`
+  throw new WalError('WAL_CORRUPT', message, { index: entry.index, kind: 'corrupt' })
 }
 
 function parseHeaders(text: string): Record<string, string> | undefined {
@@ -59,6 +128,6 @@ function parseHeaders(text: string): Record<string, string> | undefined {
     if (!isObject || !Object.values(headers).every(value => typeof value === 'string')) return undefined
     return headers as Record<string, string>
   } catch {
-    return undefined // Not what was written.
+    return undefined // The caller reports the entry as corrupt.
   }
 }

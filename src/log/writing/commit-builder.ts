@@ -1,13 +1,15 @@
-import { FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, FLAG_IN_TRANSACTION } from '../../codec/record/format.js'
-import { storedPayload } from '../../codec/record/stored-payload.js'
-import { checkTerm, checkTimestamp, encodeHeaders, headersBytes } from '../../core/entry.js'
+import { FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION } from '../../codec/record/format.js'
+import { type Attributes, attributeFlags, storedPayload } from '../../codec/record/stored-payload.js'
+import { checkTerm, checkTimestamp, encodeHeaders } from '../../core/entry.js'
 import { WalError } from '../../core/errors.js'
 import type { EntryOptions } from '../../core/types.js'
 import type { Clock } from '../../util/clock.js'
 import { setImmediate } from '../../util/timers.js'
+import type { Assignment } from '../keys/append-conditions.js'
 import type { QueuedCommit } from './queued-commit.js'
 import type { Watermarks } from './watermarks.js'
 
+const NO_ATTRIBUTES: Attributes = { key: undefined, version: undefined, producer: undefined, headers: undefined }
 const MAX_INDEX = Number.MAX_SAFE_INTEGER - 1
 
 export interface CommitBuilderConfig<Commit> {
@@ -22,7 +24,7 @@ export interface CommitBuilderConfig<Commit> {
 /** A validated, non-empty atomic batch. The arrays have one element per entry. */
 export interface PreparedBatch {
   firstIndex: number
-  /** As stored, including headers. */
+  /** As stored, including attributes. */
   payloads: readonly Uint8Array[]
   terms: readonly number[]
   timestamps: readonly number[]
@@ -86,10 +88,11 @@ export abstract class CommitBuilder<Commit extends QueuedCommit> {
   }
 
   #addWithMetadata(payload: Uint8Array, options: EntryOptions): Commit {
-    const stored = this.#toStored(payload, options)
+    const attributes = this.#attributes(options, undefined, undefined)
+    const stored = this.#toStored(payload, attributes)
     const term = options.term === undefined ? this.#defaultTerm() : checkTerm(options.term)
     const timestamp = options.timestamp === undefined ? this.#now() : checkTimestamp(options.timestamp)
-    return this.#add(stored, term, timestamp, FLAG_ENDS_BATCH | (stored === payload ? 0 : FLAG_HAS_HEADERS))
+    return this.#add(stored, term, timestamp, FLAG_ENDS_BATCH | attributeFlags(attributes))
   }
 
   #add(stored: Uint8Array, term: number, timestamp: number, flags: number): Commit {
@@ -101,7 +104,12 @@ export abstract class CommitBuilder<Commit extends QueuedCommit> {
   }
 
   /** Adds one or more entries to a single commit, which makes them atomic. */
-  addBatch(data: readonly Uint8Array[], options: readonly EntryOptions[], transactionId: string | undefined): Commit {
+  addBatch(
+    data: readonly Uint8Array[],
+    options: readonly EntryOptions[],
+    transactionId: string | undefined,
+    assignment?: Assignment,
+  ): Commit {
     const count = data.length
     const payloads = data.slice()
     const terms: number[] = []
@@ -115,9 +123,12 @@ export abstract class CommitBuilder<Commit extends QueuedCommit> {
       lastTerm = term === undefined ? (lastTerm ?? this.#defaultTerm()) : checkTerm(term)
       terms.push(lastTerm)
       timestamps.push(timestamp === undefined ? this.#now() : checkTimestamp(timestamp))
-      const stored = this.#toStored(data[i]!, options[i]!)
+      // On the last entry, so that truncating part of a batch also rolls back its sequence.
+      const producer = i === count - 1 ? assignment?.producer : undefined
+      const attributes = this.#attributes(options[i]!, assignment?.keys[i], producer)
+      const stored = this.#toStored(data[i]!, attributes)
       payloads[i] = stored
-      flags.push(commonFlags | (stored === data[i] ? 0 : FLAG_HAS_HEADERS) | (i === count - 1 ? FLAG_ENDS_BATCH : 0))
+      flags.push(commonFlags | attributeFlags(attributes) | (i === count - 1 ? FLAG_ENDS_BATCH : 0))
       bytes += stored.length
     }
     // A batch of one entry is limited only by maxEntryBytes, like append().
@@ -129,11 +140,11 @@ export abstract class CommitBuilder<Commit extends QueuedCommit> {
     return commit
   }
 
-  assertEntryFits(payload: Uint8Array, headers?: Buffer): void {
+  assertEntryFits(payload: Uint8Array, metadataBytes = 0): void {
     const { maxEntryBytes } = this.#config
-    const bytes = headers === undefined ? payload.length : payload.length + headersBytes(headers)
+    const bytes = payload.length + metadataBytes
     if (bytes <= maxEntryBytes) return
-    const detail = headers === undefined ? '' : ` (including ${headersBytes(headers)} bytes of headers)`
+    const detail = metadataBytes === 0 ? '' : ` (including ${metadataBytes} bytes of headers, key and producer)`
     const message = `Entry of ${bytes} bytes${detail} exceeds maxEntryBytes (${maxEntryBytes}). Raise the option or split the data.`
     throw new WalError('WAL_ENTRY_TOO_LARGE', message)
   }
@@ -145,11 +156,15 @@ export abstract class CommitBuilder<Commit extends QueuedCommit> {
     throw new WalError('WAL_BATCH_TOO_LARGE', message)
   }
 
-  /** Returns `payload` itself if the entry has no headers. */
-  #toStored(payload: Uint8Array, options: EntryOptions): Uint8Array {
-    const headers = encodeHeaders(options.headers)
-    this.assertEntryFits(payload, headers)
-    return storedPayload(headers, payload)
+  #attributes({ headers }: EntryOptions, keyed: Assignment['keys'][number], producer: Assignment['producer']) {
+    if (headers === undefined && keyed === undefined && producer === undefined) return NO_ATTRIBUTES
+    return { key: keyed?.key, version: keyed?.version, producer, headers: encodeHeaders(headers) }
+  }
+
+  #toStored(payload: Uint8Array, attributes: Attributes): Uint8Array {
+    const stored = attributes === NO_ATTRIBUTES ? payload : storedPayload(payload, attributes)
+    this.assertEntryFits(payload, stored.length - payload.length)
+    return stored
   }
 
   #nextIndex(count: number): number {

@@ -103,7 +103,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
   }
 
   protected writeEntry(index: number, payload: Uint8Array, term: number, timestamp: number, flags: number) {
-    const commit = this.#reserve(this.#format.entryBytes(payload, false), 1)
+    const commit = this.#reserve(this.#format.entryBytes(payload, flags), 1)
     if (index !== commit.firstIndex + commit.count) this.#misplaced(commit, index)
     const fields = this.#fields
     fields.index = index
@@ -128,7 +128,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
 
   /** Unlike repeated writeEntry() calls, computes all checksums in one pass. */
   protected writeBatch({ firstIndex, payloads, terms, timestamps, flags, transactionId }: PreparedBatch) {
-    const commit = this.#reserve(this.#batchBytes(payloads, transactionId !== undefined), payloads.length)
+    const commit = this.#reserve(this.#batchBytes(payloads, flags), payloads.length)
     if (firstIndex !== commit.firstIndex + commit.count) this.#misplaced(commit, firstIndex)
     const format = this.#format
     const fields = this.#fields
@@ -166,9 +166,9 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
     return commit
   }
 
-  #batchBytes(payloads: readonly Uint8Array[], inTransaction: boolean): number {
+  #batchBytes(payloads: readonly Uint8Array[], flags: readonly number[]): number {
     let bytes = 0
-    for (const payload of payloads) bytes += this.#format.entryBytes(payload, inTransaction)
+    for (let i = 0; i < payloads.length; i++) bytes += this.#format.entryBytes(payloads[i]!, flags[i]!)
     // Two blocks leave room for the segment header and the commit header.
     const maxBytes = sizes.places - 2 * BLOCK_BYTES
     if (bytes <= maxBytes || payloads.length === 1) return bytes

@@ -1,6 +1,7 @@
 import { acquireScratch, releaseScratch } from '../../codec/encodings/encoding.js'
 import type { AcceptOptions } from '../../core/backend.js'
 import { WalError } from '../../core/errors.js'
+import type { ProducerStates } from '../../core/keys.js'
 import { sizes } from '../../core/tuning.js'
 import { isFileTooBig, isNoSpace } from '../../file-system/errno.js'
 import { InlineIo } from '../../file-system/inline-io.js'
@@ -12,6 +13,7 @@ import { PublishDeclined } from '../../segments/writing/publish.js'
 import { wasRefusedSpace } from '../../segments/writing/reserve.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
 import { setImmediate } from '../../util/timers.js'
+import type { Assignment } from '../keys/append-conditions.js'
 import { commitInProgress } from '../reading/errors.js'
 import { SyncFailure } from './errors.js'
 import { FileCommitBuilder } from './file-commit-builder.js'
@@ -48,12 +50,15 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   /** appendSync() was rejected, so the next drained() must wait for the queue to empty. */
   #wasAppendSyncRejected = false
   #isRotationScheduled = false
+  /** Whether the segment of the next accepted entry has a producer snapshot. */
+  #hasProducerSnapshot: boolean
 
   constructor(config: FileWriterConfig<In>) {
     const { store, clock, publisher, options, commitMaxBytes } = config
     super(config, store.active.lastIndex)
     this.#config = config
     this.store = store
+    this.#hasProducerSnapshot = store.active.header.producers !== undefined
     const writesInline = options.inlineIo && !options.writerThread && !this.#syncsEveryCommit && store.canBlock
     this.#inlineIo = writesInline ? new InlineIo(clock) : undefined
     this.builder = new FileCommitBuilder(this.builderConfig, store, {
@@ -321,6 +326,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   #rollBack({ commit, rollBack }: BlockingAppend): void {
     this.queue.remove(commit)
     rollBack()
+    this.conditions.truncated(commit.firstIndex - 1)
     this.backlog.remove(commit.bytes, 1)
     commit.release()
   }
@@ -367,10 +373,10 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
    *
    * @throws PublishDeclined if the new segment could not be created. The old one is then still active.
    */
-  async #rotate(): Promise<Segment | undefined> {
+  async #rotate(producers?: ProducerStates): Promise<Segment | undefined> {
     if (this.store.active.isEmpty) return undefined
     await this.#syncer.idle()
-    const rotated = await this.#syncer.measureAsync(() => this.store.rotate())
+    const rotated = await this.#syncer.measureAsync(() => this.store.rotate(producers))
     this.watermarks.synced(this.watermarks.writtenIndex)
     if (rotated === undefined) return undefined
     this.statistics.rotated()
@@ -409,6 +415,28 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     const needsSuccessor = store.mustSucceed || (store.limitsGrew && store.active.isEmpty)
     if (needsSuccessor) await this.#syncer.measureAsync(() => store.beginSuccessor())
     else if (store.limitsGrew || this.#exceedsMaxOffset(commits)) await this.#rotate()
+  }
+
+  // ---- Producers
+
+  /** A producer's entries may only be written to a segment with a snapshot, so the first producer starts one. */
+  protected prepareFor({ producer }: Assignment): void {
+    // A failure of the task fails the log, and with it the append.
+    if (producer !== undefined && !this.#hasProducerSnapshot) this.replaceProducers(new Map()).catch(() => undefined)
+  }
+
+  override async replaceProducers(states: ProducerStates): Promise<void> {
+    this.assertAccepting()
+    this.#hasProducerSnapshot = true
+    this.builder.startSegment()
+    await super.replaceProducers(states)
+  }
+
+  /** Starts a segment whose snapshot is `states`. Its rename is the commit point, as in any rotation. */
+  protected async storeProducers(states: ProducerStates): Promise<void> {
+    await this.#syncer.idle()
+    if (this.store.active.isEmpty) await this.#syncer.measureAsync(() => this.store.beginSuccessor(states))
+    else await this.#rotate(states)
   }
 
   // ---- Truncation

@@ -6,15 +6,17 @@ import {
   isPassThrough,
   releaseScratch,
 } from '../../codec/encodings/encoding.js'
-import type { AcceptBatchOptions, AcceptOptions, LogStatus } from '../../core/backend.js'
-import { encodeHeaders } from '../../core/entry.js'
+import type { AcceptBatchOptions, AcceptOptions, BatchEntry, LogStatus } from '../../core/backend.js'
+import { metadataBytes } from '../../core/entry.js'
 import { logClosed, WalError } from '../../core/errors.js'
+import type { KeyIndex, ProducerStates } from '../../core/keys.js'
 import type { ResolvedOptions } from '../../core/options.js'
 import type { Encoding, EntryInput, EntryOptions, IndexRange } from '../../core/types.js'
 import type { Clock } from '../../util/clock.js'
 import { nextTurn, setImmediate } from '../../util/timers.js'
 import { deferred, IndexWaiters } from '../../util/waiters.js'
 import type { EventPublisher } from '../event-publisher.js'
+import { AppendConditions, type Assignment, isKeyed } from '../keys/append-conditions.js'
 import { assertCanTruncate, assertExpected } from '../reading/errors.js'
 import { Backlog } from './backlog.js'
 import type { CommitBuilder, CommitBuilderConfig } from './commit-builder.js'
@@ -30,6 +32,8 @@ export interface LogWriterConfig<In> {
   name: string
   clock: Clock
   publisher: EventPublisher
+  /** Must cover a commit once publishCommit() returns, and any other operation once its I/O resolves. */
+  keyIndex: KeyIndex
   options: ResolvedOptions<In, unknown>
   /** Called after the watermarks or the status have changed. */
   onChange: () => void
@@ -56,6 +60,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   readonly name: string
   readonly watermarks: Watermarks
   readonly backlog: Backlog
+  readonly conditions: AppendConditions
   protected readonly queue = new WorkQueue<Commit>()
   protected readonly statistics = new CommitStatistics()
   protected abstract readonly builder: CommitBuilder<Commit>
@@ -81,6 +86,11 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     this.#encoding = encoding
     this.#needsNoEncoding = isPassThrough(encoding)
     this.watermarks = new Watermarks(name, lastIndex, () => this.storedFirstIndex)
+    this.conditions = new AppendConditions({
+      watermarks: this.watermarks,
+      keyIndex: config.keyIndex,
+      committed: index => this.acknowledged(index),
+    })
     this.backlog = new Backlog(highWaterMark, () => publisher.publishEvent('drain'))
     this.#stall = new DiskFullStall({ name, clock, publisher, logger, resumeRetryMs, runQueue: () => void this.#run() })
   }
@@ -110,6 +120,12 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
 
   /** Follow-up work that durability does not depend on, such as notifying followers. */
   protected abstract finishTailTruncation(truncation: TailTruncation): Promise<void>
+
+  /** Durably replaces all producers, as of the last stored entry. */
+  protected abstract storeProducers(states: ProducerStates): Promise<void>
+
+  /** Called before a batch with keys or a producer is queued. May queue a task that must precede it. */
+  protected abstract prepareFor(assignment: Assignment): void
 
   /** Returns the term that entries inherit while a tail truncation to `keptIndex` is pending. */
   protected abstract readTerm(keptIndex: number): number
@@ -156,9 +172,9 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
 
   // ---- Admission. Every entry passes through admit() or #admitBatch().
 
-  encode(data: In, headers?: EntryOptions['headers']): Uint8Array {
+  encode(data: In, metadata?: EntryOptions): Uint8Array {
     const payload = this.#encodeWith(encodeData, data)
-    this.builder.assertEntryFits(payload, encodeHeaders(headers))
+    this.builder.assertEntryFits(payload, metadata && metadataBytes(metadata))
     // Buffer.slice() would return a view of the caller's memory.
     return new Uint8Array(payload)
   }
@@ -172,7 +188,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     try {
       return this.#encodeAndAdmit(data, options).wait(this.watermarks.lastIndex)
     } catch (error) {
-      return Promise.reject(error)
+      return this.conditions.confirmRejection(error)
     }
   }
 
@@ -190,7 +206,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
       const { commit, range } = this.#admitBatch(this.#encodeBatch(entries), entries, options)
       return commit === undefined ? Promise.resolve(range) : commit.wait(range)
     } catch (error) {
-      return Promise.reject(error)
+      return this.conditions.confirmRejection(error)
     }
   }
 
@@ -239,6 +255,9 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   }
 
   protected admit(payload: Uint8Array, options: AcceptOptions | undefined): Commit {
+    if (options !== undefined && (isKeyed(options) || options.producer !== undefined)) {
+      return this.#admitBatch([payload], [options], { producer: options.producer, lease: options.lease }).commit!
+    }
     const { openCommit } = this.builder
     const bytesBefore = openCommit === undefined ? 0 : openCommit.bytes
     try {
@@ -252,24 +271,49 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
 
   #admitBatch(
     payloads: readonly Uint8Array[],
-    metadata: readonly EntryOptions[],
-    { expectedLastIndex, transactionId }: AcceptBatchOptions = {},
+    metadata: readonly BatchEntry[],
+    options: AcceptBatchOptions = {},
   ): { commit?: Commit; range: IndexRange } {
     this.assertAccepting()
     const { lastIndex } = this.watermarks
-    if (expectedLastIndex !== undefined) assertExpected(expectedLastIndex, lastIndex)
+    if (options.expectedLastIndex !== undefined) assertExpected(options.expectedLastIndex, lastIndex)
+    const assignment = this.conditions.check(metadata, options)
     const count = payloads.length
     const range = { firstIndex: lastIndex + 1, lastIndex: lastIndex + count, count }
     if (count === 0) return { range }
+    if (assignment !== undefined) this.prepareFor(assignment)
     const { openCommit } = this.builder
     const bytesBefore = openCommit === undefined ? 0 : openCommit.bytes
     try {
-      const commit = this.builder.addBatch(payloads, metadata, transactionId)
+      const commit = this.builder.addBatch(payloads, metadata, options.transactionId, assignment)
+      if (assignment !== undefined) this.conditions.accepted(assignment)
       this.backlog.add(commit.bytes - (commit === openCommit ? bytesBefore : 0), count)
       return { commit, range }
     } catch (error) {
       throw isInvariantViolation(error) ? this.fail(error) : error
     }
+  }
+
+  // ---- Producers
+
+  async deleteProducer(id: string): Promise<void> {
+    this.assertAccepting()
+    this.conditions.assertNotLeased(id)
+    const states = new Map(this.conditions.producers())
+    // An earlier call may have removed the producer without being durable yet.
+    await (states.delete(id) ? this.replaceProducers(states) : this.flush())
+  }
+
+  async replaceProducers(states: ProducerStates): Promise<void> {
+    this.assertAccepting()
+    const onStored = this.conditions.replaceProducers(states)
+    await this.runInOrder(async () => {
+      await this.storeProducers(states).catch(error => {
+        // Later appends were checked against the new state, so the log cannot continue without it.
+        throw isRecoverable(error) ? this.failWhile('storing producers', error) : error
+      })
+      onStored()
+    })
   }
 
   // ---- Waiting
@@ -419,6 +463,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     this.backlog.remove(bytes, count)
     this.statistics.committed(count, bytes, durationMs)
     this.publishCommit(commit)
+    this.conditions.committed(lastIndex)
     this.queue.done(commit)
     commit.release()
     commit.resolve()
@@ -536,6 +581,8 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     this.queue.rejectAppendsAbove(keptIndex, reason)
     this.#commitWaiters.rejectAbove(keptIndex, reason, lastIndex)
     watermarks.plan(truncation)
+    this.conditions.truncated(keptIndex)
+    const onReset = side === 'reset' ? this.conditions.replaceProducers(new Map()) : undefined
     const readTerm = () => this.readTerm(keptIndex)
     builder.restart(readTerm)
     const done = this.runInOrder(async () => {
@@ -548,6 +595,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
       await this.finishTailTruncation(truncation)
       if (this.#failure !== undefined) return
       watermarks.tailTruncated(truncation)
+      onReset?.()
       this.#notify() // A reset can advance committedIndex.
     })
     this.#notify()

@@ -81,6 +81,10 @@ export class Watermarks {
     return lowest
   }
 
+  get isResetPending(): boolean {
+    return this.#pending.some(({ side }) => side === 'reset')
+  }
+
   accepted(index: number, lastIndex = index): void {
     if (index !== this.#last + 1) this.#violation(`entry ${index} was accepted after entry ${this.#last}`, index)
     this.#last = lastIndex
@@ -101,7 +105,7 @@ export class Watermarks {
       this.#violation(`entry ${lastIndex} was committed, but the last accepted entry is ${this.#last}`, lastIndex)
     this.#committed = lastIndex
     if (this.#pending.length === 0) return lastIndex
-    return this.#pending.some(({ side }) => side === 'reset') ? 0 : Math.min(lastIndex, this.ceiling)
+    return this.isResetPending ? 0 : Math.min(lastIndex, this.ceiling)
   }
 
   synced(index: number): void {

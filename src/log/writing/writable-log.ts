@@ -1,5 +1,6 @@
 import type { AcceptBatchOptions, AcceptOptions, LogStatus } from '../../core/backend.js'
 import type { WalError } from '../../core/errors.js'
+import type { ProducerLease, ProducerStates } from '../../core/keys.js'
 import type { EntryInput, EntryOptions, IndexRange } from '../../core/types.js'
 import type { LogWriter } from './log-writer.js'
 
@@ -23,6 +24,10 @@ export abstract class WritableLog<In> {
     return this.writer.watermarks.durableIndex
   }
 
+  get isResetPending(): boolean {
+    return this.writer.watermarks.isResetPending
+  }
+
   get status(): LogStatus {
     return this.writer.status
   }
@@ -35,8 +40,8 @@ export abstract class WritableLog<In> {
     return this.writer.backlog.needsDrain
   }
 
-  encode(data: In, headers?: EntryOptions['headers']): Uint8Array {
-    return this.writer.encode(data, headers)
+  encode(data: In, metadata?: EntryOptions): Uint8Array {
+    return this.writer.encode(data, metadata)
   }
 
   accept(data: In, options?: AcceptOptions): number {
@@ -57,6 +62,22 @@ export abstract class WritableLog<In> {
 
   appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange> {
     return this.writer.appendBatch(entries, options)
+  }
+
+  confirmRejection(error: unknown): Promise<never> {
+    return this.writer.conditions.confirmRejection(error)
+  }
+
+  leaseProducer(id: string): ProducerLease {
+    return this.writer.conditions.lease(id)
+  }
+
+  deleteProducer(id: string): Promise<void> {
+    return this.writer.deleteProducer(id)
+  }
+
+  replaceProducers(states: ProducerStates): Promise<void> {
+    return this.writer.replaceProducers(states)
   }
 
   committed(index: number): Promise<void> {

@@ -17,12 +17,21 @@ export function indexName(segment: string): string {
   return segment.replace(/\.wal$/, '.idx')
 }
 
-/** The inverse of `indexName`. */
-export function segmentNameForIndex(index: string): string {
-  return `${index.slice(0, -'idx'.length)}wal`
+export function keyTableName(segment: string): string {
+  return segment.replace(/\.wal$/, '.keys')
 }
 
-const INDEX_PATTERN = /^\d{16}-\d{16}\.idx$/
+/** The rebuildable files that are deleted together with a segment. */
+export function cacheNames(segment: string): string[] {
+  return [indexName(segment), keyTableName(segment)]
+}
+
+/** The inverse of `indexName` and `keyTableName`. */
+export function segmentNameForIndex(index: string): string {
+  return `${index.slice(0, index.lastIndexOf('.'))}.wal`
+}
+
+const INDEX_PATTERN = /^\d{16}-\d{16}\.(idx|keys)$/
 
 /** The files in a log directory, by type. */
 export interface Catalog {
@@ -50,6 +59,7 @@ export const CLOCK_NAME = 'clock'
 export const RESERVE_NAMES = ['reserve-1', 'reserve-2', 'reserve-3', 'reserve-4']
 export const NEXT_SEGMENT_NAME = 'next.tmp'
 export const NEW_MANIFEST_NAME = 'manifest.tmp'
+export const NEW_KEY_TABLE_NAME = 'keys.tmp'
 export const NEW_INDEX_NAME = 'index.tmp'
 /** See catalog/header-cache.ts. */
 export const HEADER_CACHE_NAME = 'header-cache'
@@ -57,7 +67,7 @@ export const NEW_HEADER_CACHE_NAME = 'header-cache.tmp'
 /** Marker file of a staging directory. See backup/staging-directory.ts. */
 export const STAGING_NAME = 'draft.tmp'
 /** `createTempFile` adds the `~n` suffix if the plain name is unavailable. */
-const OWN_TEMPORARY = /^(next|manifest|watermark|index|header-cache|draft)(~[1-9]\d*)?\.tmp$/
+const OWN_TEMPORARY = /^(next|manifest|watermark|index|keys|header-cache|draft)(~[1-9]\d*)?\.tmp$/
 const OWN = new Set([
   ...[
     MANIFEST_NAME,

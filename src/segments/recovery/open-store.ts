@@ -25,6 +25,7 @@ import { epochAt, mergeEpochs, nextEpoch } from '../model/epoch.js'
 import { type Catalog, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
 import { emptyEnd, endBy, Segment, type SegmentEnd } from '../model/segment.js'
+import { ProducerReader } from '../reading/producers.js'
 import { type HeldLock, OwnershipCheck } from '../writing/ownership.js'
 import type { PreallocationPlan } from '../writing/preallocate.js'
 import { type Limits, maxLimits, PublishDeclined, publishSegment } from '../writing/publish.js'
@@ -230,7 +231,7 @@ async function createFirstSegment(context: Context, catalog: Catalog, current: O
     epochBefore: undefined,
     now: clock.now(),
   })
-  const { path, contentStart } = await publish(context, { fs, directory, format, header })
+  const { path, contentStart } = await publish(context, { fs, directory, format, header, producers: undefined })
   const segment = new Segment(header, path, contentStart, emptyEnd(header, contentStart), false)
   const saved = await saveManifest(context, current, { newestId: 1, recoveryPoint: recoveryPointAt(1, segment.end) })
   const removedFiles = await removeFiles(context, { temporary: orphanNames(catalog), segments: [] })
@@ -294,13 +295,17 @@ async function recover(context: Context, catalog: Catalog, current: OpenManifest
     ...newHeader(context, manifest, plan),
     ...maxLimits(newest.header, context.limits),
     ...linkToPredecessor(newest, split, replaces, now),
+    hasKeys: newest.header.hasKeys,
   }
+  const producers =
+    newest.header.producers &&
+    (await new ProducerReader(fs, format).read(chainSegments([newest], split.kept), split.kept.lastIndex))
   let end: SegmentEnd | undefined
   const writeContent = async (file: File, contentStart: number) => {
     end = await copyCommits(source, format, newest, split, { file, header, contentStart })
     return { publishedEnd: end.offset, publishedLastIndex: end.lastIndex }
   }
-  const published = await publish(context, { fs, directory, format, header, writeContent }).catch(error => {
+  const published = await publish(context, { fs, directory, format, header, producers, writeContent }).catch(error => {
     throw wasRefusedSpace(error) ? noSpaceToRecover(directory, split, error) : error
   })
   const active = new Segment(published.header, published.path, published.contentStart, end!, false)

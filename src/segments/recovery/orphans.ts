@@ -1,7 +1,7 @@
 import type { Logger } from '../../core/types.js'
 import { removeIfExists } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
-import { type Catalog, indexName, segmentNameForIndex } from '../model/name.js'
+import { type Catalog, cacheNames, segmentNameForIndex } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
 import type { OwnershipCheck } from '../writing/ownership.js'
 
@@ -33,7 +33,7 @@ export async function removeFiles(
   const paths = files.temporary.map(name => `${directory}/${name}`)
   for (const { path } of files.segments) {
     paths.push(path)
-    if ((await fs.stat(indexName(path))) !== undefined) paths.push(indexName(path))
+    for (const cache of cacheNames(path)) if ((await fs.stat(cache)) !== undefined) paths.push(cache)
   }
   if (paths.length > 0) await context.own?.assert()
   const removed: string[] = []

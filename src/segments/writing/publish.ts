@@ -1,5 +1,7 @@
 import { randomBytes } from 'node:crypto'
+import { withProducerSnapshot } from '../../codec/metadata/producer-snapshot.js'
 import type { Epoch, Format, SegmentHeader } from '../../codec/record/format.js'
+import type { ProducerStates } from '../../core/keys.js'
 import { isNoSpace, isOutOfDescriptors } from '../../file-system/errno.js'
 import { renameNoReplace } from '../../file-system/rename-no-replace.js'
 import { createTempFile } from '../../file-system/temp-file.js'
@@ -21,6 +23,8 @@ export interface Publication {
   directory: string
   format: Format
   header: SegmentHeader
+  /** The producers before the segment's first entry, or undefined if the log has never had one. */
+  producers: ProducerStates | undefined
   /** Writes the segment's initial commits at `contentStart`. Resolves to their end offset and last index. */
   writeContent?: (file: File, contentStart: number) => Promise<{ publishedEnd: number; publishedLastIndex: number }>
   /** Called after the file is synced. Reject to prevent the rename. */
@@ -72,14 +76,14 @@ async function renameSegment(fs: FileSystem, temporary: string, path: string): P
 
 async function prepare(publication: Publication): Promise<Pick<Published, 'header' | 'contentStart'> & { file: File }> {
   const { fs, directory, format, writeContent } = publication
-  let { header } = publication
+  let { header, snapshot } = withProducerSnapshot(publication.header, publication.producers)
   let file: File | undefined
   try {
     file = await createTempFile(fs, `${directory}/${NEXT_SEGMENT_NAME}`)
-    const contentStart = format.encodeHeader(header).length
+    const contentStart = format.encodeHeader(header).length + snapshot.length
     // The header records where the content ends, so the content is written first.
     if (writeContent !== undefined) header = { ...header, ...(await writeContent(file, contentStart)) }
-    await writeFully(file, format.encodeHeader(header), 0)
+    await writeFully(file, Buffer.concat([format.encodeHeader(header), snapshot]), 0)
     return { header, file, contentStart }
   } catch (error) {
     await discard(fs, file)
@@ -102,6 +106,8 @@ export interface Successor {
   after: Segment | 'nothing'
   /** Entries immediately before this segment that a repair declared lost. */
   gap?: SegmentHeader['gap']
+  /** Replaces the producer state that the segment would inherit. */
+  producers?: ProducerStates | undefined
 }
 
 export type Limits = Pick<SegmentHeader, 'maxEntryBytes' | 'maxBatchBytes'>

@@ -9,6 +9,7 @@ import {
 } from '../../codec/metadata/manifest.js'
 import type { Epoch, Format, SealedCommit, SegmentHeader } from '../../codec/record/format.js'
 import { invariantViolation } from '../../core/errors.js'
+import type { ProducerStates } from '../../core/keys.js'
 import { isNoSpace } from '../../file-system/errno.js'
 import type { InlineIo } from '../../file-system/inline-io.js'
 import { type IoTask, runAsync, runSync } from '../../file-system/io-task.js'
@@ -21,7 +22,7 @@ import { closeAll } from '../../util/close-all.js'
 import type { CommitBody } from '../model/ends.js'
 import { endAfter, recoveryPointAt, watermarkOf } from '../model/ends.js'
 import { EpochHistory, nextEpoch } from '../model/epoch.js'
-import { indexName, WATERMARK_NAME } from '../model/name.js'
+import { cacheNames, WATERMARK_NAME } from '../model/name.js'
 import {
   emptyEnd,
   findGap,
@@ -32,6 +33,7 @@ import {
   type StoreSnapshot,
 } from '../model/segment.js'
 import { readEpochs } from '../reading/epoch-trail.js'
+import { ProducerReader } from '../reading/producers.js'
 import { endAtIndex } from '../reading/scan.js'
 import { type HeldLock, type OwnedFile, OwnershipCheck, TruncationProbe } from './ownership.js'
 import type { PreallocationPlan } from './preallocate.js'
@@ -71,6 +73,9 @@ export class SegmentStore {
   readonly directory: string
   readonly format: Format
   readonly own: OwnershipCheck
+  readonly producers: ProducerReader
+  /** Set by the key index and recorded in later segment headers. See `SegmentHeader.hasKeys`. */
+  hasKeys: true | undefined
   readonly #config: StoreConfig
   #segments: readonly Segment[]
   #writer: SegmentWriter
@@ -103,6 +108,8 @@ export class SegmentStore {
       isManifestChanged: () => !this.#isClosed && config.manifestFile.hasForeignUpdate(),
     })
     this.#segments = config.segments
+    this.producers = new ProducerReader(fs, config.format)
+    this.hasKeys = this.active.header.hasKeys
     this.#writer = config.writer
     this.#manifest = config.manifest
     this.#syncedEnd = this.active.end.offset
@@ -327,18 +334,18 @@ export class SegmentStore {
    * Throws PublishDeclined if nothing changed. Resolves to undefined if the old segment held no live entries and was
    * replaced instead of sealed.
    */
-  async rotate(): Promise<{ sealed: Segment; opened: Segment } | undefined> {
+  async rotate(producers?: ProducerStates): Promise<{ sealed: Segment; opened: Segment } | undefined> {
     await this.own.assertIfDue()
     if (this.mustSucceed) {
-      await this.beginSuccessor()
+      await this.beginSuccessor(producers)
       return this.#segments.length > 1 ? { sealed: this.#segments.at(-2)!, opened: this.active } : undefined
     }
     const sealed = this.active
     await this.#seal()
     const now = this.#config.clock.now()
     const epoch = this.#hasStartedEpoch ? this.epoch : this.#firstEpoch()
-    const header = this.#headerFor({ firstIndex: sealed.lastIndex + 1, epoch, now, after: sealed })
-    const { segment, writer } = await this.#publish(header)
+    const successor = { firstIndex: sealed.lastIndex + 1, epoch, now, after: sealed, producers }
+    const { segment, writer } = await this.#publish(successor)
     Object.assign(sealed, { sealed: true, sealedAt: now })
     const epochs = epoch === this.epoch ? {} : { epochs: [...this.#manifest.epochs, epoch] }
     await this.#activate([...this.#segments, segment], writer, epochs)
@@ -387,12 +394,13 @@ export class SegmentStore {
    * 4. Delete the segments that are no longer linked. After a crash, the next open recognizes them by their older epoch
    *    and deletes them.
    */
-  async truncateAfter(index: number): Promise<Segment[]> {
+  async truncateAfter(index: number, producers?: ProducerStates): Promise<Segment[]> {
     await this.own.assert()
     await this.#seal()
     const containing = index < this.firstIndex ? undefined : findSegment(this.#segments, index)
     const common = {
       firstIndex: index + 1,
+      producers,
       epoch: nextEpoch(this.#manifest.epochs, index + 1),
       now: this.#config.clock.now(),
     }
@@ -408,8 +416,8 @@ export class SegmentStore {
   /**
    * Starts a new segment and epoch. The epoch distinguishes a restored backup's new entries from the original log's.
    */
-  async beginSuccessor(): Promise<void> {
-    await this.truncateAfter(this.active.lastIndex)
+  async beginSuccessor(producers?: ProducerStates): Promise<void> {
+    await this.truncateAfter(this.active.lastIndex, producers)
   }
 
   /** Truncates at an index that is in no segment: before the first entry, or in a gap left by a repair. */
@@ -425,8 +433,9 @@ export class SegmentStore {
   /** Empties the log and returns the removed segments. Follows steps 2 to 4 of `truncateAfter`, with no predecessor. */
   reset(nextIndex: number): Promise<Segment[]> {
     const epoch = nextEpoch(this.#manifest.epochs, nextIndex)
+    const producers = this.active.header.producers && new Map()
     return this.#startEpochSegment(
-      { firstIndex: nextIndex, epoch, now: this.#config.clock.now(), after: 'nothing' },
+      { firstIndex: nextIndex, epoch, now: this.#config.clock.now(), after: 'nothing', producers },
       [],
       nextIndex,
     )
@@ -458,7 +467,7 @@ export class SegmentStore {
   /** Publishes a segment that starts a new epoch after `kept`, and deletes all other segments. */
   async #startEpochSegment(successor: Successor, kept: readonly Segment[], firstIndex: number): Promise<Segment[]> {
     // The first write to a restored backup frees no space, so it must not use the reserve.
-    const publish = () => this.#publish(this.#headerFor(successor))
+    const publish = () => this.#publish(successor)
     const opened = await (this.#manifest.backup ? publish() : this.#config.reserve.use(publish))
     const keptIds = new Set(kept.map(({ id }) => id))
     const removed = this.#segments.filter(({ id }) => !keptIds.has(id))
@@ -471,14 +480,19 @@ export class SegmentStore {
     return removed
   }
 
-  async #publish(header: SegmentHeader): Promise<{ segment: Segment; writer: SegmentWriter }> {
+  async #publish(successor: Successor): Promise<{ segment: Segment; writer: SegmentWriter }> {
     const { fs, directory, format, preallocation } = this.#config
+    let { producers } = successor
+    if (this.active.header.producers) producers ??= await this.producers.read(this.#segments, successor.firstIndex - 1)
+    const publication = { fs, directory, format, header: this.#headerFor(successor), producers }
     await this.own.assert()
-    const { path, contentStart, identity } = await publishSegment({ fs, directory, format, header })
+    const { header, path, contentStart, identity } = await publishSegment(publication)
     await this.own.assertAfterPublish(path, identity)
     const writer = await SegmentWriter.open(fs, path, this.io, { end: contentStart, preallocation, like: this.#writer })
     await closingOnError(writer, this.own.assertPublished(path, identity, writer.file))
-    return { writer, segment: new Segment(header, path, contentStart, emptyEnd(header, contentStart), false) }
+    const segment = new Segment(header, path, contentStart, emptyEnd(header, contentStart), false)
+    if (producers !== undefined) this.producers.begin(segment, producers)
+    return { writer, segment }
   }
 
   /** Makes the last of `segments` the active segment and records it in the manifest. */
@@ -503,7 +517,7 @@ export class SegmentStore {
   #headerFor(successor: Successor): SegmentHeader {
     const { limits } = this.#config
     const epochBefore = this.#history.at(successor.firstIndex - 1)
-    return nextHeader(successor, { before: this.active.header, limits, epochBefore })
+    return { ...nextHeader(successor, { before: this.active.header, limits, epochBefore }), hasKeys: this.hasKeys }
   }
 
   #ownedFiles(): OwnedFile[] {
@@ -553,7 +567,7 @@ export class SegmentStore {
         // The file was already gone, which may mean that the directory was just swapped.
         if (!isRemoved) await this.own.assert()
         this.#pendingDeletes.shift()
-        await removeFile(fs, indexName(path))
+        for (const cache of cacheNames(path)) await removeFile(fs, cache)
       }
     } catch (error) {
       if (!wasRefusedSpace(error)) throw error

@@ -11,8 +11,8 @@ export const CODEC: readonly Mutant[] = [
   {
     name: 'any number of a header is taken',
     file: 'src/codec/metadata/segment-header.ts',
-    from: 'return hasSafeNumbers(header) ?',
-    to: 'return header !== undefined ?',
+    from: 'isValid = hasSafeNumbers(header) &&',
+    to: 'isValid =',
     suites: ['test/integrity/hostile.test.ts', 'test/segments/recovery/large-numbers.test.ts'],
   },
   {

@@ -1,0 +1,54 @@
+import { isValidKey, MAX_SEQUENCE, type ProducerState, type ProducerStates } from '../../core/keys.js'
+import { crc32OfAll } from '../bytes/crc32.js'
+import type { SegmentHeader } from '../record/format.js'
+import { SEGMENT_HEADER_BYTES } from './segment-header.js'
+
+/*
+ * A producer snapshot is the state of all producers before a segment's first entry. It is one line of JSON between the
+ * header, which holds its length and CRC, and the first commit:
+ *
+ *   {"producers":[{"id":"pg","sequence":"123"},{"id":"import","sequence":"9","checksum":456}]}
+ *
+ * Kafka keeps the same data in .snapshot files. Inside the segment, it is part of every backup and archive.
+ */
+
+/** The sequence is a string, because most JSON parsers round numbers above 2^53. */
+export function producerToJson({ id, sequence, checksum }: ProducerState): object {
+  return { id, sequence: String(sequence), checksum }
+}
+
+/** Throws if the value is not a result of `producerToJson`. */
+export function producerFromJson(value: unknown): ProducerState {
+  const { id, sequence: digits, checksum } = value as { id: string; sequence: string; checksum?: number }
+  const sequence = BigInt(digits)
+  const isValid = isValidKey(id) && sequence >= 0n && sequence <= MAX_SEQUENCE
+  if (isValid && (checksum === undefined || checksum >>> 0 === checksum)) return { id, sequence, checksum }
+  throw new RangeError('Invalid producer state')
+}
+
+export function encodeProducers(states: ProducerStates): Buffer {
+  return Buffer.from(`${JSON.stringify({ producers: Array.from(states.values(), producerToJson) })}\n`)
+}
+
+/** Ignores padding after the line. Returns undefined if the line is malformed. */
+export function decodeProducers(bytes: Buffer): Map<string, ProducerState> | undefined {
+  try {
+    const { producers } = JSON.parse(bytes.toString('utf8', 0, bytes.indexOf('\n'))) as { producers: unknown[] }
+    return new Map(producers.map(producerFromJson).map(state => [state.id, state]))
+  } catch {
+    return undefined // The caller reports the snapshot as corrupt.
+  }
+}
+
+/** Returns the header to write and the bytes that follow it. `states` is undefined if the log never had a producer. */
+export function withProducerSnapshot(
+  header: SegmentHeader,
+  states: ProducerStates | undefined,
+): { header: SegmentHeader; snapshot: Buffer } {
+  if (states === undefined) return { header: { ...header, producers: undefined }, snapshot: Buffer.alloc(0) }
+  const line = encodeProducers(states)
+  // Direct I/O needs the first commit of a binary segment at a block boundary.
+  const alignment = header.format === 'binary' ? SEGMENT_HEADER_BYTES : 1
+  const snapshot = Buffer.concat([line], Math.ceil(line.length / alignment) * alignment)
+  return { header: { ...header, producers: { bytes: snapshot.length, crc: crc32OfAll(snapshot) } }, snapshot }
+}

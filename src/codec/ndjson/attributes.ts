@@ -1,0 +1,66 @@
+import { isValidKey, MAX_KEY_BYTES } from '../../core/keys.js'
+import { producerFromJson, producerToJson } from '../metadata/producer-snapshot.js'
+import { FLAG_HAS_HEADERS, FLAG_HAS_KEY, FLAG_HAS_PRODUCER } from '../record/format.js'
+import { type Attributes, attributeFlags } from '../record/stored-payload.js'
+import { ESCAPE_BYTES, endOfHeaders, isAscii, putAscii } from './data.js'
+
+/* The members between the checksum and the data of a line. Each is followed by a comma. */
+
+const STRING = String.raw`"(?:[^"\\]|\\.)+"`
+const KEY_AND_PRODUCER = new RegExp(
+  String.raw`^(?:"key":${STRING},"version":\d+,)?(?:"producer":\{"id":${STRING},"sequence":"\d+"(?:,"checksum":\d+)?\},)?`,
+)
+export const KEY_AND_PRODUCER_MAX_BYTES = 128 + 2 * ESCAPE_BYTES * MAX_KEY_BYTES
+const HEADERS = '"headers":'
+
+export function keyAndProducerText({ key, version, producer }: Attributes): string {
+  const keyText = key === undefined ? '' : `"key":${JSON.stringify(key)},"version":${version},`
+  return producer === undefined ? keyText : `${keyText}"producer":${JSON.stringify(producerToJson(producer))},`
+}
+
+/** Returns the position of the data member. */
+export function writeAttributes(bytes: Buffer, position: number, attributes: Attributes): number {
+  const end = position + bytes.write(keyAndProducerText(attributes), position)
+  const { headers } = attributes
+  if (headers === undefined) return end
+  const at = putAscii(bytes, end, HEADERS)
+  bytes.set(headers, at)
+  return putAscii(bytes, at + headers.length, ',')
+}
+
+/** Parses the members that `flags` announces. Returns undefined if they are missing or malformed. */
+export function parseAttributes(
+  bytes: Buffer,
+  position: number,
+  limit: number,
+  flags: number,
+): { attributes: Attributes; end: number } | undefined {
+  let attributes: Attributes | undefined = {}
+  let end = position
+  const expected = flags & (FLAG_HAS_KEY | FLAG_HAS_PRODUCER)
+  if (expected !== 0) {
+    const text = bytes.toString('latin1', position, Math.min(limit, position + KEY_AND_PRODUCER_MAX_BYTES))
+    end += KEY_AND_PRODUCER.exec(text)![0].length
+    attributes = parseKeyAndProducer(bytes.toString('utf8', position, end - 1))
+    if (attributes === undefined || attributeFlags(attributes) !== expected) return undefined
+  }
+  if ((flags & FLAG_HAS_HEADERS) === 0) return { attributes, end }
+  const headersEnd = endOfHeaders(bytes, end + HEADERS.length, limit)
+  if (!isAscii(bytes, end, HEADERS) || !isAscii(bytes, headersEnd, ',')) return undefined
+  attributes.headers = bytes.subarray(end + HEADERS.length, headersEnd)
+  return { attributes, end: headersEnd + 1 }
+}
+
+function parseKeyAndProducer(members: string): Attributes | undefined {
+  try {
+    const { key, version, producer } = JSON.parse(`{${members}}`) as {
+      key?: string
+      version?: number
+      producer?: object
+    }
+    if (key !== undefined && !(isValidKey(key) && Number.isSafeInteger(version))) return undefined
+    return { key, version, producer: producer && producerFromJson(producer) }
+  } catch {
+    return undefined // The caller reports the line as corrupt.
+  }
+}

@@ -1,0 +1,107 @@
+/* Types and validation that all backends share for keyed streams and idempotent producers. */
+import { WalError } from './errors.js'
+import { type OptionRule, optionsOf } from './validate.js'
+
+/** Maximum UTF-8 size of a key or producer id. Its stored length is one byte. */
+export const MAX_KEY_BYTES = 255
+/** Bounds the producer snapshot, which every segment repeats. */
+export const MAX_PRODUCERS = 1024
+export const MAX_SEQUENCE = 0xffff_ffff_ffff_ffffn
+
+/** The state of a producer after one append. It is stored in the last entry of that append. */
+export interface ProducerState {
+  readonly id: string
+  readonly sequence: bigint
+  /** Running CRC-32 of the chunks of a stream that numbers them itself. Undefined for explicit sequences. */
+  readonly checksum: number | undefined
+}
+
+export type ProducerStates = ReadonlyMap<string, ProducerState>
+
+/** A stream's exclusive use of a producer id. */
+export interface ProducerLease {
+  /** Resolves with the producer's state once that state is committed. */
+  stored(): Promise<ProducerState | undefined>
+  /** Idempotent. */
+  release(): void
+}
+
+/** An inclusive range of log indexes. */
+export interface IndexBounds {
+  readonly firstIndex: number
+  readonly lastIndex: number
+}
+
+/** Receives the entries of a key, newest first. Returns false to stop. */
+export type KeyVisitor = (index: number, version: number) => boolean
+
+/**
+ * Looks up keys and producers among the entries that a backend has stored. Callers pass the committed range, so an
+ * implementation need not know about pending truncations. Lookups are synchronous because admission is, and may block
+ * to rebuild a cache. They throw if stored entries are unreadable, and never guess.
+ */
+export interface KeyIndex {
+  visit(key: string, range: IndexBounds, visitor: KeyVisitor): void
+  /** The producers as of entry `index`, which is at least `firstIndex - 1`. Later commits may mutate the result. */
+  producersAt(index: number): ProducerStates
+  /** The distinct keys in the range that start with `prefix`, in any order. */
+  keys(prefix: string, range: IndexBounds): Promise<string[]>
+  /** Runs lookups without blocking for long. `read` is restarted after each slice of a rebuild. */
+  query<R>(read: () => R): Promise<R>
+}
+
+/** The newest entry of a key in the range. Index and version are 0 if there is none. */
+export function findLatest(keyIndex: KeyIndex, key: string, range: IndexBounds): { index: number; version: number } {
+  const latest = { index: 0, version: 0 }
+  keyIndex.visit(key, range, (index, version) => {
+    latest.index = index
+    latest.version = version
+    return false
+  })
+  return latest
+}
+
+export function isValidKey(key: string): boolean {
+  return (
+    key !== '' && key.isWellFormed() && (key.length * 3 <= MAX_KEY_BYTES || Buffer.byteLength(key) <= MAX_KEY_BYTES)
+  )
+}
+
+/** For keys and producer ids. */
+export const keyRule: OptionRule = {
+  must: `be a string of 1 to ${MAX_KEY_BYTES} bytes of UTF-8`,
+  isType: value => typeof value === 'string',
+  holds: value => isValidKey(value as string),
+}
+
+export const sequenceRule: OptionRule = {
+  must: 'be a non-negative safe integer or a bigint from 0 to 2^64 - 1',
+  isType: value => typeof value === 'number' || typeof value === 'bigint',
+  holds: value =>
+    typeof value === 'bigint'
+      ? value >= 0n && value <= MAX_SEQUENCE
+      : Number.isSafeInteger(value) && Number(value) >= 0,
+}
+
+export const producerRule = /* @__PURE__ */ optionsOf({
+  id: { ...keyRule, required: true },
+  sequence: { ...sequenceRule, required: true },
+})
+
+export function mixedSequences({ id, checksum }: ProducerState): WalError {
+  const mode = checksum === undefined ? 'explicit sequences' : 'automatically numbered stream chunks'
+  const message = `Producer '${id}' uses ${mode}, and the two kinds of sequence cannot be mixed. Use another id, or call deleteProducer() first.`
+  return new WalError('WAL_MISMATCH', message, { producer: id })
+}
+
+/** Hidden from users, because a bigint would make JSON.stringify(entry) throw. */
+const PRODUCER: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.producer')
+
+export function setEntryProducer(entry: object, producer: ProducerState): void {
+  Object.defineProperty(entry, PRODUCER, { value: producer })
+}
+
+/** The producer state stored in a decoded entry. Copies of the entry do not have it. */
+export function entryProducer(entry: object): ProducerState | undefined {
+  return (entry as { [PRODUCER]?: ProducerState })[PRODUCER]
+}

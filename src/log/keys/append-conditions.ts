@@ -1,0 +1,239 @@
+import type { AcceptBatchOptions, BatchEntry } from '../../core/backend.js'
+import { checkExpectedVersion, checkKey, checkSequence } from '../../core/entry.js'
+import { WalError } from '../../core/errors.js'
+import {
+  findLatest,
+  type KeyIndex,
+  keyRule,
+  MAX_PRODUCERS,
+  mixedSequences,
+  type ProducerLease,
+  type ProducerState,
+  type ProducerStates,
+} from '../../core/keys.js'
+import { checkArgument } from '../../core/validate.js'
+import type { Watermarks } from '../writing/watermarks.js'
+
+interface KeyVersion {
+  readonly index: number
+  readonly key: string
+  readonly version: number
+}
+
+/** The versions and producer state that a batch stores if it is accepted. */
+export interface Assignment {
+  readonly lastIndex: number
+  /** One element per entry. */
+  readonly keys: readonly (KeyVersion | undefined)[]
+  readonly producer: ProducerState | undefined
+}
+
+/** An append by one producer, or a replacement of all producers that takes effect after entry `index`. */
+type ProducerChange = { index: number; state: ProducerState } | { index: number; states: ProducerStates }
+
+interface Lease extends ProducerLease {
+  /** The last sequence that the stream has seen or written. */
+  sequence: bigint | undefined
+}
+
+interface ConditionHost {
+  readonly watermarks: Watermarks
+  readonly keyIndex: KeyIndex
+  committed(index: number): Promise<void>
+}
+
+/**
+ * Assigns key versions and checks expected versions and producer sequences, for every backend. It overlays the
+ * operations that are still queued on the backend's KeyIndex, so each call sees the effect of all earlier calls.
+ */
+export class AppendConditions {
+  readonly #host: ConditionHost
+  /** Uncommitted keyed entries in index order, and the newest of them for each key. */
+  #pendingKeys: KeyVersion[] = []
+  #newestPending = new Map<string, KeyVersion>()
+  /** In call order. */
+  #pendingProducers: ProducerChange[] = []
+  /** Cached result of `producers()`. */
+  #producers: Map<string, ProducerState> | undefined
+  readonly #leases = new Map<string, Lease>()
+  /** For each conflict, the commit of the entry that caused it. */
+  readonly #competingCommits = new WeakMap<WalError, Promise<void>>()
+
+  constructor(host: ConditionHost) {
+    this.#host = host
+  }
+
+  /** Validates a batch without changing any state. Returns undefined if it involves neither keys nor a producer. */
+  check(entries: readonly BatchEntry[], options: AcceptBatchOptions): Assignment | undefined {
+    // First, so that a retried append is reported as a duplicate and not as a conflict with itself.
+    const producer = options.producer && this.#checkProducer(options.producer, options)
+    if (options.expectedVersion !== undefined) this.#checkVersion(options.key, options.expectedVersion, undefined)
+    if (producer === undefined && !entries.some(isKeyed)) return undefined
+    const { lastIndex } = this.#host.watermarks
+    const assigned = entries.length > 1 ? new Map<string, number>() : undefined
+    const keys = entries.map((entry, i) => {
+      if (!isKeyed(entry)) return undefined
+      const key = entry.key!
+      const version = options.verbatim
+        ? entry.version!
+        : this.#checkVersion(key, entry.expectedVersion, assigned?.get(key)) + 1
+      assigned?.set(key, version)
+      return { index: lastIndex + 1 + i, key, version }
+    })
+    return { lastIndex: lastIndex + entries.length, keys, producer }
+  }
+
+  /** Records a checked batch once it is queued. */
+  accepted({ lastIndex, keys, producer }: Assignment): void {
+    for (const entry of keys) {
+      if (entry === undefined) continue
+      this.#pendingKeys.push(entry)
+      this.#newestPending.set(entry.key, entry)
+    }
+    if (producer === undefined) return
+    this.#pendingProducers.push({ index: lastIndex, state: producer })
+    this.#producers?.set(producer.id, producer)
+    const lease = this.#leases.get(producer.id)
+    if (lease !== undefined) lease.sequence = producer.sequence
+  }
+
+  /** Drops the entries up to `lastIndex`, which the KeyIndex now covers. */
+  committed(lastIndex: number): void {
+    if (this.#pendingKeys.length === 0 && this.#pendingProducers.length === 0) return
+    const count = this.#pendingKeys.findIndex(({ index }) => index > lastIndex)
+    for (const entry of this.#pendingKeys.splice(0, count < 0 ? Infinity : count)) {
+      if (this.#newestPending.get(entry.key) === entry) this.#newestPending.delete(entry.key)
+    }
+    this.#pendingProducers = this.#pendingProducers.filter(change => 'states' in change || change.index > lastIndex)
+  }
+
+  /** Rolls back everything after entry `keptIndex`. */
+  truncated(keptIndex: number): void {
+    this.#pendingKeys = this.#pendingKeys.filter(({ index }) => index <= keptIndex)
+    this.#newestPending = new Map(this.#pendingKeys.map(entry => [entry.key, entry]))
+    this.#pendingProducers = this.#pendingProducers.filter(({ index }) => index <= keptIndex)
+    this.#producers = undefined
+  }
+
+  /**
+   * Rejects with an error that admission threw. A conflict or duplicate is withheld until the competing entry is
+   * committed, because callers take it as proof that the entry exists. If that entry fails, its error is used instead.
+   */
+  async confirmRejection(error: unknown): Promise<never> {
+    const commit = this.#competingCommits.get(error as WalError)
+    if (commit !== undefined) await commit
+    throw error
+  }
+
+  #conflict(error: WalError, competingIndex: number): WalError {
+    // Subscribe now: after a truncation, the index could belong to a different entry.
+    const commit = this.#host.committed(competingIndex)
+    commit.catch(() => undefined)
+    this.#competingCommits.set(error, commit)
+    return error
+  }
+
+  /** Returns the current version. `versionInBatch` is the one assigned to an earlier entry of the same batch. */
+  #checkVersion(given: string | undefined, expected: number | undefined, versionInBatch: number | undefined): number {
+    if (expected !== undefined) checkExpectedVersion(expected, given)
+    const key = checkKey(given!)
+    const actual = versionInBatch ?? this.#latest(key).version
+    if (expected === undefined || expected === actual) return actual
+    const message = `Expected key '${key}' at version ${expected}, but it is at version ${actual}. Nothing was appended. Reload the key and retry.`
+    const error = new WalError('WAL_WRONG_EXPECTED_VERSION', message, { key, expected, actual })
+    throw this.#conflict(error, this.#newestPending.get(key)?.index ?? 0)
+  }
+
+  #latest(key: string): { version: number } {
+    const { plannedRange, committedIndex } = this.#host.watermarks
+    const { firstIndex } = plannedRange
+    const pending = this.#newestPending.get(key)
+    if (pending !== undefined && pending.index >= firstIndex) return pending
+    return findLatest(this.#host.keyIndex, key, { firstIndex, lastIndex: committedIndex })
+  }
+
+  // ---- Producers
+
+  /** The producers after all queued operations. */
+  producers(): ProducerStates {
+    if (this.#producers !== undefined) return this.#producers
+    const { keyIndex, watermarks } = this.#host
+    const isReplaced = this.#pendingProducers.some(change => 'states' in change)
+    let states = new Map(isReplaced ? [] : keyIndex.producersAt(watermarks.committedIndex))
+    for (const change of this.#pendingProducers) {
+      if ('states' in change) states = new Map(change.states)
+      else states.set(change.state.id, change.state)
+    }
+    this.#producers = states
+    return states
+  }
+
+  /** Records a queued replacement of all producers. Call the result once the KeyIndex reflects it. */
+  replaceProducers(states: ProducerStates): () => void {
+    const replacement = { index: this.#host.watermarks.lastIndex, states }
+    this.#pendingProducers.push(replacement)
+    this.#producers = undefined
+    return () => {
+      this.#pendingProducers = this.#pendingProducers.filter(change => change !== replacement)
+    }
+  }
+
+  lease(id: string): ProducerLease {
+    checkArgument('a producer stream', 'id', id, keyRule)
+    this.assertNotLeased(id)
+    const lease: Lease = {
+      sequence: undefined,
+      stored: async () => {
+        const [state, committed] = await this.#host.keyIndex.query(
+          () => [this.producers().get(id), this.#host.committed(this.#pendingIndex(id))] as const,
+        )
+        await committed
+        lease.sequence = state?.sequence
+        return state
+      },
+      release: () => {
+        if (this.#leases.get(id) === lease) this.#leases.delete(id)
+      },
+    }
+    this.#leases.set(id, lease)
+    return lease
+  }
+
+  assertNotLeased(id: string): void {
+    if (!this.#leases.has(id)) return
+    const message = `Producer '${id}' is in use by a stream. Wait for that stream to close, or use another id.`
+    throw new WalError('WAL_PRODUCER_ACTIVE', message, { producer: id })
+  }
+
+  #checkProducer(given: NonNullable<AcceptBatchOptions['producer']>, options: AcceptBatchOptions): ProducerState {
+    const { id, checksum } = given
+    const next = { id, sequence: checkSequence(given.sequence), checksum }
+    if (options.verbatim) return next
+    const lease = this.#leases.get(id)
+    if (lease !== options.lease) this.assertNotLeased(id)
+    const producers = this.producers()
+    const current = producers.get(id)
+    if (lease?.sequence !== undefined && lease.sequence !== current?.sequence) {
+      const message = `Entries of producer '${id}' were removed by truncateAfter() or reset(). Restart the stream to resend them.`
+      throw new WalError('WAL_TRUNCATED', message, { lost: 'after', producer: id })
+    }
+    if (current === undefined) {
+      if (producers.size < MAX_PRODUCERS) return next
+      const message = `Cannot add producer '${id}': the log has reached its limit of ${MAX_PRODUCERS} producers. Remove finished ones with deleteProducer().`
+      throw new WalError('WAL_TOO_MANY_PRODUCERS', message, { producer: id })
+    }
+    if ((checksum === undefined) !== (current.checksum === undefined)) throw mixedSequences(current)
+    if (next.sequence > current.sequence) return next
+    const message = `Sequence ${next.sequence} of producer '${id}' is not above its stored sequence ${current.sequence}. Nothing was appended.`
+    throw this.#conflict(new WalError('WAL_DUPLICATE', message, { producer: id }), this.#pendingIndex(id))
+  }
+
+  /** The last uncommitted entry of a producer, or 0. */
+  #pendingIndex(id: string): number {
+    return this.#pendingProducers.findLast(change => 'state' in change && change.state.id === id)?.index ?? 0
+  }
+}
+
+export function isKeyed({ key, expectedVersion }: BatchEntry): boolean {
+  return key !== undefined || expectedVersion !== undefined
+}

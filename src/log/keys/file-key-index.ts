@@ -1,0 +1,331 @@
+import {
+  HashedKey,
+  KeyMemtable,
+  type KeyTable,
+  StoredKeyTable,
+  type TableIdentity,
+} from '../../codec/metadata/key-table.js'
+import { logSeed } from '../../codec/record/checksum.js'
+import { logClosed } from '../../core/errors.js'
+import type { IndexBounds, KeyIndex, KeyVisitor, ProducerStates } from '../../core/keys.js'
+import type { Logger } from '../../core/types.js'
+import { isMissing } from '../../file-system/errno.js'
+import { removeFile } from '../../file-system/remove-file.js'
+import { readFullySync } from '../../file-system/transfer.js'
+import type { File, FileSystem } from '../../file-system/types.js'
+import { writeCache } from '../../segments/catalog/cache-file.js'
+import { keyTableName, NEW_KEY_TABLE_NAME } from '../../segments/model/name.js'
+import type { Segment } from '../../segments/model/segment.js'
+import { EntryScanner } from '../../segments/reading/entry-scanner.js'
+import { findProducerSegment, ProducerReader } from '../../segments/reading/producers.js'
+import type { SegmentStore } from '../../segments/writing/segment-store.js'
+import { nextTurn } from '../../util/timers.js'
+import type { ReadSide } from '../reading/read-side.js'
+import type { PendingCommit } from '../writing/pending-commit.js'
+import type { KeySource } from './key-cursor.js'
+import { KeyFeed } from './key-feed.js'
+
+/** Segment bytes that `query` scans before it yields to the event loop. */
+const SLICE_BYTES = 1 << 20
+const MAX_OPEN_TABLES = 32
+/** Thrown through the callback of `query` to end a slice. */
+const END_OF_SLICE = Symbol('end of slice')
+
+/** The key table of one segment: not loaded yet, stored in a file, or being built in memory. */
+interface Slot {
+  segment: Segment
+  stored: StoredKeyTable | undefined
+  building: { memtable: KeyMemtable; scanner: EntryScanner; isSaving: boolean } | undefined
+}
+
+export interface FileKeyIndexConfig {
+  fs: FileSystem
+  readSide: ReadSide
+  logId: string
+  logger: Logger
+  /** Absent in a follower, which never writes tables. */
+  store?: SegmentStore
+}
+
+/**
+ * The key index of a file log: one table per segment, searched from newest to oldest, and loaded on first use.
+ *
+ * A segment file is only ever appended to, so its table never becomes wrong. Truncation narrows the range of the
+ * segment that belongs to the log, and lookups ignore postings outside that range. A table that is missing, stale or
+ * corrupt is rebuilt from its segment.
+ */
+export class FileKeyIndex implements KeyIndex {
+  readonly #config: FileKeyIndexConfig
+  readonly #producers: ProducerReader
+  readonly #lookupKey: HashedKey
+  /** Separate from `#lookupKey`, because a lookup can trigger a rebuild. */
+  readonly #insertKey: HashedKey
+  /** In the order in which they were opened. */
+  readonly #files = new Map<Slot, File>()
+  /** The segment list that `#slots` mirrors. Undefined until keys are first used. */
+  #segments: readonly Segment[] | undefined
+  #slots: Slot[] = []
+  #bytesLeftInSlice = Infinity
+  /** The segment whose read failed in the current query. */
+  #failure: { error: unknown; segment: Segment } | undefined
+  #saving = Promise.resolve()
+
+  constructor(config: FileKeyIndexConfig) {
+    this.#config = config
+    this.#producers = config.store?.producers ?? new ProducerReader(config.fs, config.readSide.state.format)
+    this.#lookupKey = new HashedKey(logSeed(config.logId))
+    this.#insertKey = new HashedKey(logSeed(config.logId))
+  }
+
+  visit(key: string, { firstIndex, lastIndex }: IndexBounds, visitor: KeyVisitor): void {
+    const slots = this.#currentSlots()
+    const hashed = this.#lookupKey.set(key)
+    // Lowered after each posting, so that a table that is rebuilt midway repeats none.
+    let maxIndex = lastIndex
+    const visitInRange: KeyVisitor = (index, version) => {
+      if (index > maxIndex) return true
+      maxIndex = index - 1
+      return index >= firstIndex && visitor(index, version)
+    }
+    const search = (table: KeyTable) => table.visit(hashed, visitInRange)
+    for (let i = slots.length - 1; i >= 0; i--) {
+      const slot = slots[i]!
+      maxIndex = Math.min(maxIndex, slot.segment.lastIndex)
+      if (maxIndex < firstIndex) return
+      if (slot.segment.firstIndex <= maxIndex && !this.#withTable(slot, search)) return
+    }
+  }
+
+  async keys(prefix: string, range: IndexBounds): Promise<string[]> {
+    const keys = new Set<string>()
+    for (const slot of this.#currentSlots()) {
+      const collect = (table: KeyTable) => {
+        const lastIndex = Math.min(range.lastIndex, slot.segment.lastIndex)
+        const isExact = table instanceof StoredKeyTable && table.isWithin({ ...range, lastIndex })
+        const isOutside = (index: number) => index < range.firstIndex || index > lastIndex
+        for (const key of table.keys()) {
+          if (!key.startsWith(prefix) || keys.has(key)) continue
+          if (isExact || !table.visit(this.#lookupKey.set(key), isOutside)) keys.add(key)
+        }
+      }
+      await this.query(() => this.#currentSlots().includes(slot) && this.#withTable(slot, collect))
+      await nextTurn()
+    }
+    return [...keys]
+  }
+
+  producersAt(index: number): ProducerStates {
+    const segment = findProducerSegment(this.#config.readSide.state.segments, index)
+    try {
+      return this.#producers.readSync(segment, index, scanner => this.#readMore(scanner, segment))
+    } catch (error) {
+      throw this.#readError(error, segment, segment.firstIndex)
+    }
+  }
+
+  async query<R>(read: () => R): Promise<R> {
+    const { state } = this.#config.readSide
+    for (let attempt = 1; ; ) {
+      if (state.isClosed) throw logClosed(state.name)
+      try {
+        return this.#runSlice(read)
+      } catch (error) {
+        const failure = this.#failure
+        // Waiting for saves keeps a long rebuild from accumulating memtables.
+        if (error === END_OF_SLICE) await Promise.all([nextTurn(), this.#saving])
+        else if (!failure || !(await state.shouldRetryRead?.(failure.error, failure.segment, attempt++))) throw error
+      }
+    }
+  }
+
+  /** Loads what admission will need, if the newest segment header shows that the log uses keys or producers. */
+  async preload(): Promise<void> {
+    const { state } = this.#config.readSide
+    const { hasKeys, producers } = state.segments.at(-1)!.header
+    if (!hasKeys && producers === undefined) return
+    const loadAll = () => {
+      this.producersAt(state.committedIndex)
+      if (hasKeys) for (const slot of this.#currentSlots()) this.#withTable(slot, () => undefined)
+    }
+    // The rest of the log stays usable. Lookups that need the unreadable segment report the error.
+    await this.query(loadAll).catch(error => {
+      this.#config.logger.warn({ directory: state.directory, error }, 'cannot load the key index')
+    })
+  }
+
+  /** Indexes a commit from memory. With direct I/O, reading it back would go to the disk. */
+  committed(active: Segment, { memory, offsets, count, firstIndex }: PendingCommit): void {
+    const usesKeys = this.#segments !== undefined
+    if (!usesKeys && active.header.producers === undefined) return
+    offsets.checkedIn = memory.bytes
+    const window = { ...memory, start: 0, length: memory.bytes.length }
+    const entries = this.#config.readSide.state.format.materialize(window, offsets, { from: 0, to: count, firstIndex })
+    this.#producers.committed(active, entries)
+    if (usesKeys) this.#startBuilding(this.#currentSlots().at(-1)!).scanner.committed(active, entries)
+  }
+
+  /** Saves the tables of newly sealed segments and releases those of deleted ones. */
+  segmentsChanged(): void {
+    if (this.#segments !== undefined) this.#currentSlots()
+  }
+
+  async close(): Promise<void> {
+    await this.#saving
+    for (const slot of this.#files.keys()) this.#closeFile(slot)
+    this.#slots = []
+    this.#segments = undefined
+  }
+
+  #runSlice<R>(read: () => R): R {
+    this.#failure = undefined
+    this.#bytesLeftInSlice = SLICE_BYTES
+    try {
+      return read()
+    } finally {
+      this.#bytesLeftInSlice = Infinity
+    }
+  }
+
+  #readMore(scanner: EntryScanner, segment: Segment): void {
+    if (this.#bytesLeftInSlice <= 0) throw END_OF_SLICE
+    this.#bytesLeftInSlice -= scanner.readMore(segment)
+  }
+
+  #readError(error: unknown, segment: Segment, index: number): unknown {
+    if (error === END_OF_SLICE) return error
+    const { readSide } = this.#config
+    const { firstIndex, committedIndex } = readSide.state
+    this.#failure = { error, segment }
+    return readSide.toReadError(error, segment, Math.min(Math.max(index, firstIndex), committedIndex))
+  }
+
+  #currentSlots(): readonly Slot[] {
+    const { segments } = this.#config.readSide.state
+    if (segments === this.#segments) return this.#slots
+    const unused = new Map(this.#slots.map(slot => [slot.segment.header.salt, slot]))
+    this.#segments = segments
+    this.#slots = segments.map(segment => {
+      const slot = unused.get(segment.header.salt) ?? { segment, stored: undefined, building: undefined }
+      unused.delete(segment.header.salt)
+      slot.segment = segment
+      if (!segment.sealed || slot.building === undefined) return slot
+      if (this.#config.store === undefined) this.#tryLoad(slot)
+      else this.#saveIfComplete(slot)
+      return slot
+    })
+    for (const slot of unused.values()) this.#closeFile(slot)
+    return this.#slots
+  }
+
+  /** Runs `use` on a table that covers the entire segment. Runs it again if the stored table proves unreadable. */
+  #withTable<R>(slot: Slot, use: (table: KeyTable) => R): R {
+    const { segment } = slot
+    if (slot.stored === undefined && slot.building === undefined && segment.sealed) this.#tryLoad(slot)
+    try {
+      if (slot.stored !== undefined) return use(slot.stored)
+    } catch (error) {
+      this.#discard(slot, error)
+    }
+    const { memtable, scanner } = this.#startBuilding(slot)
+    try {
+      while (scanner.nextIndex <= segment.lastIndex) this.#readMore(scanner, segment)
+    } catch (error) {
+      throw this.#readError(error, segment, scanner.nextIndex)
+    }
+    this.#saveIfComplete(slot)
+    return use(memtable)
+  }
+
+  #startBuilding(slot: Slot): NonNullable<Slot['building']> {
+    if (slot.building !== undefined) return slot.building
+    const { fs, readSide, store } = this.#config
+    const memtable = new KeyMemtable(slot.segment.firstIndex)
+    const scanner = new EntryScanner(fs, readSide.state.format, slot.segment, ({ key, index, version }) => {
+      if (key === undefined) return
+      memtable.add(this.#insertKey.set(key), index, version!)
+      if (store !== undefined) store.hasKeys = true
+    })
+    slot.building = { memtable, scanner, isSaving: false }
+    return slot.building
+  }
+
+  // ---- Table files
+
+  #tryLoad(slot: Slot): void {
+    try {
+      slot.stored = new StoredKeyTable(tableIdentity(slot.segment), (target, length, offset) =>
+        readFullySync(this.#openFile(slot), target, length, offset),
+      )
+      slot.building = undefined
+    } catch (error) {
+      this.#discard(slot, error)
+    }
+  }
+
+  #discard(slot: Slot, error: unknown): void {
+    slot.stored = undefined
+    this.#closeFile(slot)
+    const path = keyTableName(slot.segment.path)
+    if (!isMissing(error)) this.#config.logger.info({ path, error }, 'rebuilding a key table')
+  }
+
+  #saveIfComplete(slot: Slot): void {
+    const { segment, building } = slot
+    const { store, logger } = this.#config
+    if (!segment.sealed || store === undefined || building === undefined || building.isSaving) return
+    if (building.scanner.nextIndex <= segment.lastIndex) return
+    building.isSaving = true
+    this.#saving = this.#saving
+      .then(() => this.#save(slot, building.memtable, store))
+      .catch(error => logger.warn({ path: keyTableName(segment.path), error }, 'cannot write a key table'))
+  }
+
+  async #save(slot: Slot, memtable: KeyMemtable, store: SegmentStore): Promise<void> {
+    const { fs } = this.#config
+    const exists = () => store.segments.some(({ path }) => path === slot.segment.path)
+    const path = keyTableName(slot.segment.path)
+    const encoder = memtable.encode(tableIdentity(slot.segment))
+    let step = encoder.next()
+    for (; !step.done; step = encoder.next()) await nextTurn()
+    await store.own.assertIfDue()
+    if (!exists()) return
+    await writeCache(fs, { path, temporary: `${store.directory}/${NEW_KEY_TABLE_NAME}` }, step.value)
+    if (exists()) this.#tryLoad(slot)
+    else await removeFile(fs, path)
+  }
+
+  #openFile(slot: Slot): File {
+    let file = this.#files.get(slot)
+    if (file !== undefined) return file
+    if (this.#files.size >= MAX_OPEN_TABLES) this.#closeFile(this.#files.keys().next().value!)
+    file = this.#config.fs.openSync(keyTableName(slot.segment.path))
+    this.#files.set(slot, file)
+    return file
+  }
+
+  #closeFile(slot: Slot): void {
+    const file = this.#files.get(slot)
+    this.#files.delete(slot)
+    try {
+      file?.closeSync()
+    } catch {
+      // The file is read-only, so a failed close loses nothing.
+    }
+  }
+}
+
+export function fileKeySource<T>(log: KeySource<T>['log'], readSide: ReadSide): KeySource<T> {
+  return {
+    log,
+    feed: new KeyFeed(log),
+    read: indexes => readSide.getAll(indexes),
+    hasGapBefore: index =>
+      readSide.state.segments.some(
+        ({ header: { gap } }) => gap && gap.lastIndex >= log.firstIndex && gap.lastIndex < index,
+      ),
+  }
+}
+
+function tableIdentity({ header, firstIndex, lastIndex, end }: Segment): TableIdentity {
+  return { salt: header.salt, firstIndex, lastIndex, commitCrc: end.commitCrc }
+}

@@ -1,0 +1,63 @@
+import { type ScanState, startScan } from '../../codec/bytes/memory.js'
+import type { Format } from '../../codec/record/format.js'
+import type { Entry } from '../../core/types.js'
+import type { FileSystem } from '../../file-system/types.js'
+import type { Segment } from '../model/segment.js'
+import { ScanFailure, startSegmentScan, walkSegment } from './scan.js'
+import { driveSync } from './window.js'
+
+/**
+ * Passes each entry of one segment to a callback, exactly once and in order. Entries come from the file, one window at
+ * a time, or straight from the writer's commits. Their data is valid only during the callback.
+ */
+export class EntryScanner {
+  readonly #fs: FileSystem
+  readonly #format: Format
+  readonly #onEntry: (entry: Entry<Buffer>) => void
+  #state: ScanState
+
+  constructor(fs: FileSystem, format: Format, segment: Segment, onEntry: (entry: Entry<Buffer>) => void) {
+    this.#fs = fs
+    this.#format = format
+    this.#onEntry = onEntry
+    this.#state = startSegmentScan(format, segment)
+  }
+
+  get nextIndex(): number {
+    return this.#state.index
+  }
+
+  /**
+   * Reads at least one more entry with blocking I/O and returns the number of bytes consumed. If it throws (ScanFailure
+   * or an I/O error), nothing has changed.
+   */
+  readMore(segment: Segment): number {
+    const format = this.#format
+    const { index: firstIndex, offset, batch } = this.#state
+    const state = { ...this.#state, batch: { ...batch }, limit: segment.end.offset }
+    let entries: Entry<Buffer>[] = []
+    const scan = walkSegment(format, segment, state, (window, found) => {
+      entries = format.materialize(window, found, { from: 0, to: found.count, firstIndex })
+      return entries.length > 0 ? 'stop' : undefined
+    })
+    const file = this.#fs.openSync(segment.path)
+    try {
+      driveSync(file, scan)
+    } finally {
+      file.closeSync()
+    }
+    if (entries.length === 0) throw new ScanFailure(segment, { kind: 'end' })
+    for (const entry of entries) this.#onEntry(entry)
+    this.#state = state
+    return state.offset - offset
+  }
+
+  /** Takes the entries of the commit at the end of `segment`, unless earlier entries are still unread. */
+  committed({ end }: Segment, entries: readonly Entry<Buffer>[]): void {
+    if (entries[0]!.index !== this.nextIndex) return
+    for (const entry of entries) this.#onEntry(entry)
+    const { binding, maxEntryBytes } = this.#state
+    const { offset, lastIndex, commitCrc: previousCrc } = end
+    this.#state = startScan({ binding, maxEntryBytes, offset, limit: offset, index: lastIndex + 1, previousCrc })
+  }
+}
