@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { sealBlock } from '../../../src/codec/metadata/block.js'
+import { resealBlock } from '../../crash/structure/reseal.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { directory, openBytes } from '../../helpers/open-log.js'
 import { readAll, segmentsIn, threeSegments } from '../../helpers/small-log.js'
@@ -14,7 +14,7 @@ function forge(fs: SimulatedFileSystem, path: string, offset: number, value: big
   for (let i = 0; i < blocks; i++) {
     const block = bytes.subarray(i * BLOCK_BYTES, (i + 1) * BLOCK_BYTES)
     block.writeBigUInt64LE(value, offset)
-    sealBlock(block, block.toString('latin1', 0, 8))
+    resealBlock(block, 0)
   }
   fs.place(path, bytes)
 }
