@@ -1,7 +1,24 @@
-/** The negative errno of a system error, or 0. `error.code` is not enough, because Node has no name for EDQUOT. */
+/** On Windows, libuv numbers errors from -4095 to about -4000. These are the ones that the log acts on. */
+const FROM_WINDOWS: Record<string, number> = {
+  EPERM: -1,
+  EACCES: -13,
+  EEXIST: -17,
+  EXDEV: -18,
+  EINVAL: -22,
+  ENFILE: -23,
+  EMFILE: -24,
+  EFBIG: -27,
+  ENOSPC: -28,
+  EMLINK: -31,
+  ENOSYS: -38,
+  ENOTSUP: -95,
+}
+
+/** The negative Unix errno of a system error, or 0. `error.code` is not enough, because Node has no name for EDQUOT. */
 export function errnoOf(error: unknown): number {
-  const errno = (error as { errno?: unknown } | null)?.errno
-  return typeof errno === 'number' ? errno : 0
+  const { errno, code = '' } = (error ?? {}) as NodeJS.ErrnoException
+  if (typeof errno !== 'number') return 0
+  return errno < -4000 ? (FROM_WINDOWS[code] ?? errno) : errno
 }
 
 const EMFILE = -24

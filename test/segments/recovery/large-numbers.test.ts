@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { resealBlock } from '../../crash/structure/reseal.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { resealBlock } from '../../crash/structure/reseal.js'
 import { directory, openBytes } from '../../helpers/open-log.js'
 import { readAll, segmentsIn, threeSegments } from '../../helpers/small-log.js'
 
