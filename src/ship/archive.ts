@@ -68,11 +68,13 @@ export interface LoadedObject extends ObjectMetadata {
 }
 
 export const OBJECTS_PREFIX = 'objects/'
+/** The numbers of uploads that compaction merges into one object. */
+export const BLOCK_WIDTHS = [16, 256, 4096] as const
 const MARKERS_PREFIX = 'pruned/'
 /** Usually enough to read header and metadata in one request. */
 const PREFIX_BYTES = 4096
 /** Most objects that one poll discovers by GET. A reader that lags further lists instead. */
-const MAX_READ_AHEAD = 16
+const MAX_READ_AHEAD = 32
 const MAX_POLLED_BYTES = 1 << 20
 const RELIST_INTERVAL_MS = 10 * 60_000
 /** Shorter than the 16 default shipping intervals for which a new object stays uncompacted. */
@@ -169,6 +171,7 @@ export class Archive {
       if (holes === '' || holes === previous) break
       previous = holes
     }
+    for (const hole of this.holes()) if (this.find(hole.first) === undefined) await this.#findUnlisted(hole)
     await this.#readAhead()
     this.#listedAt = this.#polledAt = this.#clock.monotonic()
   }
@@ -225,6 +228,17 @@ export class Archive {
       if (!this.isReadable(object) && hasAllSources(object, all.slice(i + 1))) continue
       if (object.last > this.lastSequence) this.objects.push(object)
       else this.obsolete.push(object)
+    }
+  }
+
+  /** A listing may omit a recent object, such as the one that compaction just wrote in place of others. */
+  async #findUnlisted(hole: Hole): Promise<void> {
+    for (let sequence = hole.first; sequence <= hole.last; sequence = (this.find(sequence)?.last ?? Infinity) + 1) {
+      for (const width of [1, ...BLOCK_WIDTHS]) {
+        const last = Math.ceil(sequence / width) * width
+        const bytes = await this.client.get(objectName(last - width + 1, last))
+        if (bytes !== undefined) this.add(objectRef(last - width + 1, last, bytes.length))
+      }
     }
   }
 

@@ -9,12 +9,10 @@
  * After a crash in between, readers prefer the wider object and the next prune deletes the sources. Alignment ensures
  * that the results of competing or delayed compactions never overlap partially.
  */
-import { type Archive, type LoadedObject, type ObjectRef, objectRef } from './archive.js'
+import { type Archive, BLOCK_WIDTHS, type LoadedObject, type ObjectRef, objectRef } from './archive.js'
 import type { Extent } from './object.js'
 import { prefetch } from './store-client.js'
 
-export const BLOCK_WIDTH = 16
-const WIDTHS = [BLOCK_WIDTH, BLOCK_WIDTH ** 2, BLOCK_WIDTH ** 3]
 
 export interface CompactionLimits {
   maxBytes: number
@@ -24,7 +22,7 @@ export interface CompactionLimits {
 
 /** Compacts the blocks that end at the sequence number `last`. */
 export async function compact(archive: Archive, last: number, limits: CompactionLimits): Promise<void> {
-  for (const width of WIDTHS.filter(width => last % width === 0)) {
+  for (const width of BLOCK_WIDTHS.filter(width => last % width === 0)) {
     const sources = await archive.withRetry(() => merge(archive, last - width + 1, last, limits))
     await archive.delete(sources)
   }

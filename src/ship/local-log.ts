@@ -32,7 +32,7 @@ export class ReusableBuffer {
   /** Returns the first `length` bytes. Earlier content is preserved. */
   resize(length: number): Buffer {
     if (length > this.#bytes.length) {
-      const larger = Buffer.allocUnsafeSlow(Math.ceil(length * 1.25))
+      const larger = Buffer.allocUnsafeSlow(Math.max(length, this.#bytes.length * 2))
       this.#bytes.copy(larger)
       this.#bytes = larger
     }

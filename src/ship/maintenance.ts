@@ -1,7 +1,7 @@
 import { reasonOf, WalError } from '../core/errors.js'
 import type { Clock } from '../util/clock.js'
-import { type Archive, DeleteDenied, hasEntries, type ObjectRef } from './archive.js'
-import { BLOCK_WIDTH, compact } from './compaction.js'
+import { type Archive, BLOCK_WIDTHS, DeleteDenied, hasEntries, type ObjectRef } from './archive.js'
+import { compact } from './compaction.js'
 import { unrepairedLosses } from './plan.js'
 import { planPrune, prune } from './prune.js'
 import type { Uploader } from './uploader.js'
@@ -19,6 +19,7 @@ export interface MaintenanceConfig {
   onFenced: (error: WalError) => void
 }
 
+const [BLOCK_WIDTH] = BLOCK_WIDTHS
 const HOUR_MS = 3_600_000
 
 /** A shipper's background work: auditing, pruning and compaction. It never delays uploads. */

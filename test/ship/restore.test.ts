@@ -81,6 +81,16 @@ describe('restoreWal', () => {
     }
   })
 
+  it('finds recent objects that the listing omits', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog()
+    await shipEach(wal, shipper, 32)
+    const recent = [...store.objects.keys()].slice(-6)
+    expect(recent).toContain(objectName(1, 16))
+    const stale = fixture.connect()
+    stale.list = async prefix => (await store.list(prefix)).filter(({ name }) => !recent.includes(name))
+    await expectSameLog(await fixture.restored({}, stale), wal)
+  })
+
   it('handles a listing of 150,000 objects', async () => {
     const { fixture, wal, shipper, store } = await shippedLog()
     await shipEach(wal, shipper, 1)

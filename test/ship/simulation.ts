@@ -94,7 +94,8 @@ export class Simulation {
 
   async #startWriter(fs: SimulatedFileSystem, wal: Wal<string>, takeOver = false): Promise<void> {
     const store = this.#connect()
-    const options = { takeOver, retention: { maxAgeMs: WINDOW_MS }, objectMaxBytes: 64 << 10, requestTimeoutMs: 500 }
+    const objectMaxBytes = this.#random(3) === 0 ? 64 << 10 : 1 << 20
+    const options = { takeOver, retention: { maxAgeMs: WINDOW_MS }, objectMaxBytes, requestTimeoutMs: 500 }
     this.#owner = { fs, wal, store, shipper: await this.#fixture.drive(this.#fixture.ship(wal, options, store)) }
     await this.#flush()
   }

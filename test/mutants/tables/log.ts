@@ -189,7 +189,7 @@ export const LOG: readonly Mutant[] = [
   {
     name: 'trimming passes by consumers',
     file: 'src/admin/trim.ts',
-    from: 'Math.max(chain.firstIndex, Math.min(wanted, ...holds.map(({ from }) => from)))',
+    from: 'Math.max(chain.firstIndex, minimum([wanted, ...holds.map(({ from }) => from)]))',
     to: 'Math.max(chain.firstIndex, wanted)',
     suites: ['test/admin/trim.test.ts'],
   },
