@@ -10,3 +10,6 @@ for script in soak:crash soak:corruption soak:consumers fuzz kill9 powercuts dri
 done
 node test/matrix/types.mjs
 node test/matrix/runtimes.mjs --suites
+for seed in {2..20}; do
+  SEED=$seed npx vitest run test/ship/simulation.integration.test.ts -t 'restores every'
+done
