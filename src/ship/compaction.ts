@@ -13,7 +13,6 @@ import { type Archive, BLOCK_WIDTHS, type LoadedObject, type ObjectRef, objectRe
 import type { Extent } from './object.js'
 import { prefetch } from './store-client.js'
 
-
 export interface CompactionLimits {
   maxBytes: number
   /** An object is pruned only as a whole, so it must not span much of the retention window. */
