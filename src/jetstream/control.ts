@@ -27,9 +27,21 @@ export interface ControlRecord {
   /** The record is padded to reach this sequence, which no pipelined write expects. See StreamStore. */
   readonly fenceSeq: number
   readonly writer: { readonly id: string; readonly description: string; readonly maxInFlight: number }
+  /** Absent until the log first uses a key or a producer, so that other logs are never scanned. */
+  readonly producers?: ProducerHistory | undefined
   /** Whether the writer shut down cleanly. */
   readonly isClosed: boolean
 }
+
+/** The producer state that cannot be recovered from the retained entries. States are results of producerToJson(). */
+export interface ProducerHistory {
+  /** The producers before the first entry. */
+  readonly base: readonly object[]
+  /** Changes by deleteProducer() and copyWal(), each effective after entry `index`. */
+  readonly edits: readonly { revision: number; index: number; deleted: string[]; changed: object[] }[]
+}
+
+export const NO_PRODUCERS: ProducerHistory = { base: [], edits: [] }
 
 /** The writer's notification that the log has changed. */
 export interface Announcement {
@@ -54,6 +66,15 @@ export function startEpoch(epochs: readonly LogEpoch[], startIndex: number): rea
     (epoch, i) => epoch.startIndex < startIndex || (i === 0 && epoch.startIndex === startIndex),
   )
   return [...kept.slice(1 - MAX_EPOCHS), { counter, id: randomId(), startIndex }]
+}
+
+/** The last index up to which two histories are known to agree. They diverge after a tail truncation or a restore. */
+export function lastCommonIndex(known: readonly LogEpoch[], current: readonly LogEpoch[]): number {
+  const currentIds = current.map(({ id }) => id)
+  const shared = known.findLastIndex(({ id }) => currentIds.includes(id))
+  if (shared < 0) return current[0]!.startIndex - 1
+  const successors = [known[shared + 1], current[currentIds.indexOf(known[shared]!.id) + 1]]
+  return Math.min(...successors.map(epoch => epoch?.startIndex ?? Infinity)) - 1
 }
 
 /** Drops the history that is no longer needed for the entries from `firstIndex` and the position before them. */

@@ -10,14 +10,14 @@ import type {
 } from '../core/backend.js'
 import { EndListeners } from '../core/end-listeners.js'
 import { logClosed, WalError } from '../core/errors.js'
+import type { KeyIndex } from '../core/keys.js'
 import type { Encoding, Entry, Logger, WalEvents } from '../core/types.js'
 import { EventPublisher } from '../log/event-publisher.js'
-import { MemoryKeyIndex } from '../log/keys/memory-key-index.js'
 import type { IndexedCursor } from '../log/reading/indexed-cursor.js'
 import { CommitStatistics } from '../log/writing/statistics.js'
 import { systemClock } from '../util/clock.js'
 import { IndexWaiters } from '../util/waiters.js'
-import type { Announcement } from './control.js'
+import { type Announcement, lastCommonIndex } from './control.js'
 import { isRetryable, STREAM_NOT_FOUND, serverCode, streamNotFound, toWalError } from './errors.js'
 import type { StreamView } from './frame-source.js'
 import type { LogStream } from './log-stream.js'
@@ -45,7 +45,6 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
   readonly supports: LogSupport
   readonly events: EventEmitter<WalEvents>
   readonly encoding: Encoding<never, T>
-  readonly keyIndex = new MemoryKeyIndex()
   readonly openCursors = new Set<IndexedCursor<T>>()
   readonly reader: StreamReader<T>
   readonly heldBytes = () => 0
@@ -62,6 +61,8 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
   #queuedPoll: Promise<void> | undefined
   #cancelTimer: (() => void) | undefined
   #notFoundCount = 0
+  #freezeCount = 0
+  #postponed: Announcement | undefined
   #closing: Promise<void> | undefined
 
   constructor(config: FollowerLogConfig<T>) {
@@ -74,7 +75,7 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
     this.encoding = config.encoding
     this.#publisher = new EventPublisher(config.events, this.name, config.logger)
     const source = { stream, cacheBytes, view: () => this.#view, refresh: () => this.refresh() }
-    this.reader = new StreamReader<T>(this, this.#publisher, source)
+    this.reader = new StreamReader<T>(this, this.#publisher, source, () => this.#freezeView())
     stream.session.onConnectionClosed(cause => {
       const message = `The NATS connection of ${this.name} was closed. Follow the log again with a new connection.`
       this.#fail(new WalError('WAL_FAILED', message, { cause }))
@@ -96,6 +97,10 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
 
   get durableIndex(): number {
     return this.supports.sync ? this.committedIndex : this.firstIndex - 1
+  }
+
+  get keyIndex(): KeyIndex {
+    return this.reader.keyIndex
   }
 
   get logId(): string {
@@ -153,7 +158,18 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
     return { ...writes, ...this.reader.stats() }
   }
 
-  onAnnouncement({ writerId, revision, lastSeq, nextIndex }: Announcement): void {
+  /** Postpones announcements until the result is called. Polls continue. */
+  #freezeView(): () => void {
+    this.#freezeCount++
+    return () => {
+      if (--this.#freezeCount === 0 && this.#postponed !== undefined) this.onAnnouncement(this.#postponed)
+    }
+  }
+
+  onAnnouncement(announcement: Announcement): void {
+    this.#postponed = this.#freezeCount > 0 ? announcement : undefined
+    if (this.#postponed !== undefined) return
+    const { writerId, revision, lastSeq, nextIndex } = announcement
     const { control } = this.#view
     const isSameControl = writerId === control.writer.id && revision === control.revision
     if (isSameControl) this.#apply({ control, lastSeq, end: { nextIndex } })
@@ -256,13 +272,4 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
       this.#publisher.publishEvent('close')
     }
   }
-}
-
-/** The last index up to which two histories are known to agree. They diverge after a tail truncation or a restore. */
-function lastCommonIndex(known: readonly LogEpoch[], current: readonly LogEpoch[]): number {
-  const currentIds = current.map(({ id }) => id)
-  const shared = known.findLastIndex(({ id }) => currentIds.includes(id))
-  if (shared < 0) return current[0]!.startIndex - 1
-  const successors = [known[shared + 1], current[currentIds.indexOf(known[shared]!.id) + 1]]
-  return Math.min(...successors.map(epoch => epoch?.startIndex ?? Infinity)) - 1
 }

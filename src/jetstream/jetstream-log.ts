@@ -12,10 +12,10 @@ import type {
 import { unsupported } from '../core/capabilities.js'
 import { EndListeners } from '../core/end-listeners.js'
 import { WalError } from '../core/errors.js'
+import type { KeyIndex } from '../core/keys.js'
 import type { ResolvedOptions } from '../core/options.js'
 import type { BackupReport, Encoding, Entry, WalEvents } from '../core/types.js'
 import { EventPublisher } from '../log/event-publisher.js'
-import { MemoryKeyIndex } from '../log/keys/memory-key-index.js'
 import type { IndexedCursor } from '../log/reading/indexed-cursor.js'
 import { WritableLog } from '../log/writing/writable-log.js'
 import type { Clock } from '../util/clock.js'
@@ -44,7 +44,6 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
   readonly supports: LogSupport
   readonly events: EventEmitter<WalEvents>
   readonly encoding: Encoding<never, T>
-  readonly keyIndex = new MemoryKeyIndex()
   readonly openCursors = new Set<IndexedCursor<T>>()
   readonly reader: StreamReader<T>
   readonly writer: JetStreamWriter<In>
@@ -73,9 +72,8 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
       view: () => store.state,
       refresh: () => this.writer.assertOwnership(),
     })
-    const { frames } = this.reader
+    const { frames, keyIndex } = this.reader
     this.writer = new JetStreamWriter({
-      keyIndex: this.keyIndex,
       name,
       clock,
       publisher,
@@ -83,6 +81,7 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
       store,
       frames,
       frameBytes,
+      keyIndex,
       onChange: () => this.#onChange(),
       onTailTruncating: (lastIndex, keptIndex) => this.reader.truncateCursors(lastIndex, keptIndex),
       onTailTruncated: () => this.reader.invalidate(),
@@ -103,6 +102,10 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
 
   override get durableIndex(): number {
     return this.supports.sync ? this.committedIndex : Math.min(this.firstIndex - 1, this.committedIndex)
+  }
+
+  get keyIndex(): KeyIndex {
+    return this.reader.keyIndex
   }
 
   get logId(): string {
@@ -143,6 +146,18 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
 
   onEnd(listener: (error: WalError | undefined) => void): () => void {
     return this.#endListeners.add(listener)
+  }
+
+  /** Loads the key index, which admission and truncation query synchronously, and starts retention. */
+  async start(): Promise<void> {
+    try {
+      await this.keyIndex.query(() => undefined)
+    } catch (error) {
+      // The rest of the log stays usable, and keyed operations report the error.
+      if ((error as WalError).code !== 'WAL_CORRUPT') throw error
+      this.#config.options.logger.warn({ log: this.name, error }, 'cannot load the key index')
+    }
+    this.#retention?.start()
   }
 
   settled(): Promise<void> {

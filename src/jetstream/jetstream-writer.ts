@@ -1,20 +1,23 @@
 import { logSeed } from '../codec/record/checksum.js'
 import { WalError } from '../core/errors.js'
+import type { ProducerStates } from '../core/keys.js'
 import { LogWriter, type LogWriterConfig } from '../log/writing/log-writer.js'
 import type { TailTruncation } from '../log/writing/watermarks.js'
 import { isTask, type Task } from '../log/writing/work-queue.js'
 import { clearTimeout, nextTurn, setImmediate, setTimeout } from '../util/timers.js'
 import { type Deferred, deferred } from '../util/waiters.js'
-import { type ControlRecord, startEpoch } from './control.js'
+import { type ControlRecord, NO_PRODUCERS, startEpoch } from './control.js'
 import { describeCause, isOutOfSpace } from './errors.js'
 import { Frame, INHERITED_TERM, type LogEnd } from './frame.js'
 import { FrameBuilder, type PendingFrames } from './frame-builder.js'
 import type { FrameSource } from './frame-source.js'
+import type { StreamKeyIndex } from './stream-key-index.js'
 import type { StreamStore, Write } from './stream-store.js'
 
 export interface JetStreamWriterConfig<In> extends LogWriterConfig<In> {
   store: StreamStore
   frames: FrameSource
+  keyIndex: StreamKeyIndex
   frameBytes: number
   onTailTruncated: () => void
   /** Runs after the last commit and before the log is marked as closed. */
@@ -33,6 +36,7 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   readonly #inFlight: { commit: PendingFrames; write: Write; end: LogEnd }[] = []
   #isPipelineOpen = false
   #isSendScheduled = false
+  #isKeyUseQueued = false
   /** Set while writes are held back so that another process can take over. */
   #yielding: Deferred<void> | undefined
   /** Set once a takeover is known. The log fails with it when no write is left whose outcome is open. */
@@ -133,7 +137,11 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   protected publishCommit(commit: PendingFrames): void {
     const { messages, afterSeq } = this.#inFlight[0]!.write
     this.watermarks.synced(commit.lastIndex)
-    for (const [i, bytes] of messages.entries()) this.#config.frames.cache.add(new Frame(afterSeq + 1 + i, bytes))
+    for (const [i, bytes] of messages.entries()) {
+      const frame = new Frame(afterSeq + 1 + i, bytes)
+      this.#config.frames.cache.add(frame)
+      this.#config.keyIndex.add(frame)
+    }
     this.#store.announce()
   }
 
@@ -150,6 +158,26 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     // Has the same code as a full disk, so that one handler works for both backends.
     const cause = Object.assign(new Error(`ENOSPC: ${describeCause(reason)}`, { cause: reason }), { code: 'ENOSPC' })
     return new WalError('WAL_NO_SPACE', message, { cause })
+  }
+
+  // ---- Keys and producers
+
+  /** Before the first keyed entry is stored, the control record must tell readers to build the key index. */
+  protected prepareFor(): void {
+    if (this.#isKeyUseQueued || this.#store.state.control.producers !== undefined) return
+    this.#isKeyUseQueued = true
+    const markKeyUse = async () => {
+      const { producers = NO_PRODUCERS } = this.#store.state.control
+      await this.#storeControl({ producers }).catch((error: WalError) => this.fail(error))
+    }
+    // The append reports a failure.
+    this.runInOrder(markKeyUse).catch(() => undefined)
+  }
+
+  protected async storeProducers(states: ProducerStates): Promise<void> {
+    if (states.size === 0 && this.#store.state.control.producers === undefined) return
+    await this.#storeControl({ producers: this.#config.keyIndex.historyWith(states) })
+    this.#store.announce()
   }
 
   // ---- Takeover
@@ -208,7 +236,12 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   /** The record names the first message to keep, so the purge can be repeated safely at any later time. */
   protected async truncateStorageHead(firstIndex: number): Promise<void> {
     const frame = firstIndex < this.#store.state.end.nextIndex ? await this.#findFirstKept(firstIndex) : undefined
-    await this.#storeControl({ firstIndex, ...(frame && { firstSeq: frame.seq, firstOffset: frame.startOffset }) })
+    const producers = this.#config.keyIndex.historyFrom(firstIndex)
+    await this.#storeControl({
+      firstIndex,
+      producers,
+      ...(frame && { firstSeq: frame.seq, firstOffset: frame.startOffset }),
+    })
     this.#config.onChange()
     this.#store.announce()
     await this.#store.purge()
@@ -225,10 +258,12 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   protected async truncateStorageTail({ side, index }: TailTruncation): Promise<number> {
     const { control, end } = this.#store.state
     const nextIndex = index + 1
+    const history = side === 'reset' ? control.producers && NO_PRODUCERS : control.producers
     const isEmpty = side === 'reset' || index < control.firstIndex
     const lastTerm = isEmpty ? 0 : (await this.#config.frames.find(index)).termOf(index)
     await this.#storeControl({
       end: { ...end, nextIndex, lastTerm },
+      producers: history && { ...history, edits: history.edits.filter(edit => edit.index <= index) },
       epochs: startEpoch(control.epochs, nextIndex),
       ...(side === 'reset' && { firstIndex: nextIndex, resetCount: control.resetCount + 1 }),
     })
@@ -239,14 +274,6 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   protected async finishTailTruncation({ index }: TailTruncation): Promise<void> {
     this.#store.announce()
     await (index < this.storedFirstIndex ? this.#store.purgeOrWarn() : nextTurn())
-  }
-
-  protected prepareFor(): never {
-    throw new WalError('WAL_UNSUPPORTED', 'JetStream logs do not support keys or producers.')
-  }
-
-  protected async storeProducers(): Promise<void> {
-    this.prepareFor()
   }
 
   protected readTerm(): number {

@@ -4,7 +4,7 @@ import type { NatsConnection } from '@nats-io/nats-core'
 import { WalImpl } from '../api/wal.js'
 import { bytes } from '../codec/encodings/encoding.js'
 import { Consumers } from '../consumers/consumers.js'
-import { WalError } from '../core/errors.js'
+import { logClosed, WalError } from '../core/errors.js'
 import { type ResolvedOptions, resolveOptions, walRules } from '../core/options.js'
 import type { Encoding, Wal, WalOptions } from '../core/types.js'
 import { checkOptions, integerOf, invalidOption, optionsOf, rules } from '../core/validate.js'
@@ -206,7 +206,13 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
       return { log, consumers, verify: verifyOptions => reader.verify(verifyOptions) }
     },
   }) as unknown as Wal<unknown, never>
-  return wal
+  try {
+    await abortable(log!.start(), input.signal)
+    return wal
+  } catch (error) {
+    log!.writer.fail(logClosed(session.name))
+    throw error
+  }
 }
 
 async function findOrCreateStream(session: Session, options: OpenOptions): Promise<StreamInfo> {

@@ -53,6 +53,9 @@ export class JetStreamRetention {
   constructor(options: JetStreamRetentionOptions, config: RetentionConfig) {
     this.#options = options
     this.#config = config
+  }
+
+  start(): void {
     this.#schedule(BUSY_INTERVAL_MS)
   }
 

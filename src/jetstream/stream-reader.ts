@@ -1,10 +1,12 @@
 import { decodeData } from '../codec/encodings/encoding.js'
-import type { CursorOptions, LogCursor, LogReader } from '../core/backend.js'
+import type { CursorOptions, LogCursor, ReadableLog } from '../core/backend.js'
 import { unsupported } from '../core/capabilities.js'
 import { metadataOf } from '../core/entry.js'
 import { logClosed, WalError } from '../core/errors.js'
-import type { Encoding, Entry, Finding, VerifyOptions, VerifyReport } from '../core/types.js'
+import type { Entry, Finding, VerifyOptions, VerifyReport } from '../core/types.js'
 import type { EventPublisher } from '../log/event-publisher.js'
+import { KeyCursor, type KeySource } from '../log/keys/key-cursor.js'
+import { KeyFeed } from '../log/keys/key-feed.js'
 import { assertReadable } from '../log/reading/errors.js'
 import { IndexedCursor, type IndexedLog, type LoadedEntries } from '../log/reading/indexed-cursor.js'
 import { ownCopy } from '../log/reading/own-data.js'
@@ -14,18 +16,26 @@ import { abortable } from '../util/abort.js'
 import { monotonic } from '../util/timers.js'
 import type { Frame } from './frame.js'
 import { FrameScanner, FrameSource, type FrameSourceConfig } from './frame-source.js'
+import { StreamKeyIndex } from './stream-key-index.js'
 
 export const DEFAULT_READ_CACHE_BYTES = 8 << 20
 
-type Host<T> = LogReader<T> & IndexedLog<T> & { readonly encoding: Encoding<never, T> }
+type Host<T> = ReadableLog<T> & IndexedLog<T>
 
 /** The read operations of a JetStream log, shared by writers and followers. */
 export class StreamReader<T> {
   readonly frames: FrameSource
+  readonly keyIndex: StreamKeyIndex
+  readonly #keySource: KeySource<T>
   readonly #log: Host<T>
   #fallbackReads = 0
 
-  constructor(log: Host<T>, publisher: EventPublisher, config: Omit<FrameSourceConfig, 'onFallbackRead'>) {
+  constructor(
+    log: Host<T>,
+    publisher: EventPublisher,
+    config: Omit<FrameSourceConfig, 'onFallbackRead'>,
+    freezeView?: () => () => void,
+  ) {
     this.#log = log
     this.frames = new FrameSource({
       ...config,
@@ -34,6 +44,8 @@ export class StreamReader<T> {
         publisher.publishEvent('fallbackRead', { seq, firstIndex, lastIndex })
       },
     })
+    this.keyIndex = new StreamKeyIndex(this.frames, freezeView)
+    this.#keySource = { log, feed: new KeyFeed(log), read: indexes => this.#readRaw(indexes) }
   }
 
   stats() {
@@ -62,6 +74,17 @@ export class StreamReader<T> {
     return this.#decode(frame.entry(index), true)
   }
 
+  /** Sequential, so that entries in the same frame share one read. */
+  async #readRaw(indexes: readonly number[]): Promise<Entry<Buffer>[]> {
+    const entries: Entry<Buffer>[] = []
+    for (const index of indexes) {
+      const entry = (await this.frames.find(index)).entry(index)
+      entry.data = ownCopy(entry.data)
+      entries.push(entry)
+    }
+    return entries
+  }
+
   getSync(index: number): Entry<T> {
     assertReadable(index, this.#log)
     const frame = this.frames.cache.get(index)
@@ -79,6 +102,7 @@ export class StreamReader<T> {
   cursor(options: CursorOptions<T> = { live: false }): LogCursor<T> {
     const log = this.#log
     if (log.isClosed) throw logClosed(log.name)
+    if (options.key !== undefined) return new KeyCursor(this.#keySource, options.key, options)
     if (options.reverse) return new ReverseCursor(log, options)
     const scanner = new FrameScanner(this.frames)
     const source = {
