@@ -50,6 +50,7 @@ export class StreamStore {
   /** The largest payload that the server accepts. */
   readonly messageBytes: number
   readonly #logger: Logger
+  readonly #previousWriterId: string
   /** Writes up to this sequence got no definite response and may still arrive. */
   #uncertainSeq = 0
 
@@ -58,6 +59,7 @@ export class StreamStore {
     this.state = state
     this.messageBytes = messageBytes
     this.#logger = logger
+    this.#previousWriterId = state.control.writer.id
   }
 
   get usedBytes(): number {
@@ -145,7 +147,7 @@ export class StreamStore {
   #displacement({ control, lastSeq }: StoredState): WalError | undefined {
     const { name } = this.stream.session
     if (control.logId !== this.state.control.logId) return streamNotFound(name)
-    const isOutdated = lastSeq < this.state.lastSeq && control.revision < this.state.control.revision
+    const isOutdated = lastSeq < this.state.lastSeq && control.writer.id === this.#previousWriterId
     return isOutdated || control.writer.id === this.state.control.writer.id ? undefined : fencedError(name)
   }
 

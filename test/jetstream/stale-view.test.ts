@@ -92,7 +92,7 @@ describe.each([
     expect(await storedData(nats.nc, name)).toEqual(['a', 'b'])
   })
 
-  it.each([1, 30])('a tail fails after the stream is restored and %i entries are appended', async count => {
+  it.each([1, 30])('a tail and the old writer fail after the stream is restored and %i entries are appended', async count => {
     const name = uniqueName()
     const old = await openWriter(nats.nc, name)
     await fill(old, 5)
@@ -105,7 +105,7 @@ describe.each([
       message.respond()
     }
     for (const n of range(6, 20)) await old.append(`old ${n}`)
-    await old.close()
+    for (const index of [2, 3]) await old.truncateBefore(index)
     const follower = await openFollower(connection(), name)
     const ended = rejection(follower.tail({ from: 21 }).next())
     await api('DELETE', name)
@@ -116,6 +116,7 @@ describe.each([
     expect(await ended).toMatchObject({ code: 'WAL_TRUNCATED', firstIndex: 6 })
     await follower.waitForCommit(6)
     expect((await follower.get(6)).data).toBe('new 1')
+    await eventually(() => old.status === 'failed')
   })
 })
 
