@@ -142,7 +142,7 @@ async function compose({
   consumers,
 }: Composition): Promise<Wal<unknown, never>> {
   let keyIndex!: FileKeyIndex
-  const { store, report, unread, listedUpTo } = opened
+  const { store, report, unread, lastCachedId } = opened
   const reading = withHeaderValidation(fs, store.format, unread)
   tellOfRecovery(store.directory, report, options.logger)
   const wal = new WalImpl<unknown, never>({
@@ -159,8 +159,8 @@ async function compose({
         tuning,
         release: releaseAll,
         events,
-        sealedByOpening: !report.clean,
-        listedUpTo,
+        sealedByRecovery: !report.clean,
+        lastCachedId,
       })
       const all = new Consumers({
         log,

@@ -37,12 +37,12 @@ export class CheckpointDirectory implements CheckpointStore {
     return this.#names
   }
 
-  placeOf(name: string): string {
+  locate(name: string): string {
     return `${this.#directory}/${name}`
   }
 
   load(name: string): StoredCheckpoint {
-    const found = readCheckpoint(this.#fs, this.placeOf(name))
+    const found = readCheckpoint(this.#fs, this.locate(name))
     if (found.kind === 'missing') return found
     const conflict = findCaseConflict(name, this.#fs.listSync?.(this.#directory) ?? [])
     if (conflict !== undefined) throw caseConflictError(name, conflict, this.#directory)
@@ -55,7 +55,7 @@ export class CheckpointDirectory implements CheckpointStore {
     { replace }: { replace: boolean },
   ): Promise<void> {
     const known = this.#files.get(name)
-    const file = known ?? new CheckpointFile(this.#fs, this.placeOf(name), { logId, replace })
+    const file = known ?? new CheckpointFile(this.#fs, this.locate(name), { logId, replace })
     if (known === undefined) this.#files.set(name, file)
     const key = name.toLowerCase()
     const stored = (this.#queues.get(key) ?? Promise.resolve()).then(() => file.store(position, failure))
@@ -68,7 +68,7 @@ export class CheckpointDirectory implements CheckpointStore {
 
   async remove(name: string): Promise<void> {
     const file =
-      this.#files.get(name) ?? new CheckpointFile(this.#fs, this.placeOf(name), { logId: '', replace: false })
+      this.#files.get(name) ?? new CheckpointFile(this.#fs, this.locate(name), { logId: '', replace: false })
     await file.remove()
     this.#files.delete(name)
   }

@@ -63,7 +63,7 @@ export class Checkpoint {
   constructor(config: CheckpointConfig) {
     this.#config = config
     const { store, name, history } = config
-    this.location = store.placeOf(name)
+    this.location = store.locate(name)
     const found = store.load(name)
     if (found.kind === 'unusable') this.#loadError = found.error
     else if (found.kind === 'ok' && found.logId !== history.logId)

@@ -131,7 +131,7 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
   #iterate(call: string, options: ConsumerReadOptions | undefined, buffer?: EntryBuffer<T>) {
     checkOptions(call, options, readRules)
     const { signal, ref = true, ...limits } = options ?? {}
-    const cursor = { ...limits, filter: this.#options.filter, onTakenBack: buffer?.onTruncate }
+    const cursor = { ...limits, filter: this.#options.filter, onTruncated: buffer?.onTruncate }
     const reader = this.#createReader({ cursor, ref })
     this.#readers.add(reader)
     const abort = (reason: unknown) => {

@@ -139,7 +139,7 @@ export class Consumers<T> {
     if (found.kind === 'missing') return undefined
     if (found.kind === 'unusable') return { name, index: 0, loss: found.error }
     const { index } = found.position
-    if (found.logId !== logId) return { name, index, loss: foreignCheckpointError(store.placeOf(name)) }
+    if (found.logId !== logId) return { name, index, loss: foreignCheckpointError(store.locate(name)) }
     const loss = lossAt(found.position, epochs)
     return loss === undefined ? { name, index } : { name, index, loss: divergedError(name, loss) }
   }
@@ -164,7 +164,7 @@ export class Consumers<T> {
   #state(name: string, ownDirectory: string | undefined): ConsumerState<T> {
     const { log, history, clock, logger } = this.#config
     const store = this.#storeFor(name, ownDirectory)
-    const location = store.placeOf(name)
+    const location = store.locate(name)
     const known = this.#states.get(location)
     // Another process may have advanced the checkpoint.
     const isStale = known !== undefined && !known.isOpen && store.hasChanged?.(name) === true

@@ -131,7 +131,7 @@ export interface CheckpointStore {
   /** The names that have a checkpoint. May omit those that other processes created after the log was opened. */
   list(): readonly string[]
   /** The checkpoint's path or subject, for messages. Unique across names and stores. */
-  placeOf(name: string): string
+  locate(name: string): string
   /** Synchronous, so a remote store loads its checkpoints at startup. Throws WAL_IO on a transient read error. */
   load(name: string): StoredCheckpoint
   /**
@@ -191,7 +191,7 @@ export interface CursorOptions<T> {
    * index that it has delivered or still will. The cursor resumes after that index. If `next`, the cursor's next index,
    * has advanced since the reader requested a chunk, that chunk is stale and must be dropped.
    */
-  onTakenBack?: (kept: number, next: number) => number
+  onTruncated?: (kept: number, next: number) => number
   /** Called synchronously during a tail truncation that fails the cursor, with the error of its next read. */
   onLost?: (error: WalError) => void
 }
@@ -234,7 +234,7 @@ export interface Log<T, In = T> extends LogReader<T> {
    * Calls the listener synchronously from truncateAfter() and reset(), before any index is reused, with the last
    * surviving index (0 for a reset). Returns an unsubscribe function.
    */
-  onTakeBack(listener: (lastIndex: number) => void): () => void
+  onTailTruncation(listener: (lastIndex: number) => void): () => void
   /** Like committed(), but never rejected by the truncation of a later entry. */
   acknowledged?(index: number): Promise<void>
   /** Resolves when all accepted entries are synced or, with `sync: 'never'`, committed. */

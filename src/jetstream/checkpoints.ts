@@ -102,7 +102,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
     } catch {
       // Reported below.
     }
-    const message = `${this.placeOf(name)} does not contain a valid checkpoint. Call seek() to set a new position.`
+    const message = `${this.locate(name)} does not contain a valid checkpoint. Call seek() to set a new position.`
     return { kind: 'unusable', error: new WalError('WAL_CORRUPT', message, { kind: 'corrupt' }) }
   }
 
@@ -118,7 +118,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
     return indexes
   }
 
-  placeOf(name: string): string {
+  locate(name: string): string {
     return this.#prefix + toKey(name)
   }
 
@@ -187,7 +187,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
     const { config, state } = await this.#session.streamInfo(this.#stream)
     const newKeys = [...this.#storing].filter(other => !this.#cache.has(other)).indexOf(name) + 1
     const messages = ((state.num_subjects ?? 0) + newKeys) * Math.max(1, config.max_msgs_per_subject)
-    const bytes = state.bytes + (messages - state.messages) * (CHECKPOINT_BYTES + this.placeOf(name).length)
+    const bytes = state.bytes + (messages - state.messages) * (CHECKPOINT_BYTES + this.locate(name).length)
     if (config.max_bytes <= 0 || bytes <= config.max_bytes / 2) return
     const message = `Bucket ${this.#bucketName} has no room for consumer '${name}' (max_bytes is ${config.max_bytes}). Raise the limit or delete unused consumers.`
     throw new WalError('WAL_NO_SPACE', message)
@@ -215,7 +215,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
     const session = this.#session
     await session.retry(`deleting checkpoint '${name}' of`, async () => {
       if ((await session.findStream(this.#stream)) === undefined) return
-      await session.manager.streams.purge(this.#stream, { filter: this.placeOf(name) })
+      await session.manager.streams.purge(this.#stream, { filter: this.locate(name) })
     })
     this.#cache.delete(name)
     this.#expected.delete(name)

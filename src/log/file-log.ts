@@ -43,9 +43,9 @@ export interface FileLogConfig<In, Out> {
   options: ResolvedOptions<In, Out>
   tuning: Pick<Sizes, 'commitMaxBytes'>
   /** Whether crash recovery sealed the segment before the active one. */
-  sealedByOpening?: boolean
+  sealedByRecovery?: boolean
   /** The id of the newest segment in the header cache, or 0. */
-  listedUpTo?: number
+  lastCachedId?: number
   /** Stores the consumer checkpoints and releases the lock. */
   release: () => Promise<void>
   events: EventEmitter<WalEvents>
@@ -77,7 +77,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
 
   constructor(config: FileLogConfig<In, Out>) {
     super()
-    const { fs, clock, store, options, tuning, release, events, sealedByOpening = false, listedUpTo = 0 } = config
+    const { fs, clock, store, options, tuning, release, events, sealedByRecovery = false, lastCachedId = 0 } = config
     this.name = this.directory = store.directory
     this.events = events
     this.#store = store
@@ -96,7 +96,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
     })
     this.#keySource = fileKeySource<Out>(this, this.#readSide)
     this.#reads = new DecodedReads(this.#readSide, options.encoding as Encoding<never, Out>)
-    const ages = openAges({ fs, clock, store, options, publisher: this.publisher, sealedByOpening })
+    const ages = openAges({ fs, clock, store, options, publisher: this.publisher, sealedByRecovery })
     this.writer = new FileWriter<In>({
       name: this.name,
       store,
@@ -137,7 +137,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
       freeBytes: async () => fs.freeBytes?.(store.directory),
       publishEvent: held => this.publisher.publishEvent('held', held),
     })
-    this.#indexes = new IndexWriter({ fs, store, reads: this.#readSide, logger: options.logger, listedUpTo })
+    this.#indexes = new IndexWriter({ fs, store, reads: this.#readSide, logger: options.logger, lastCachedId })
     const pin = () => this.#retention.pin(this.firstIndex)
     this.#backups = new Backups({ fs, clock, writing: this.writer, pin })
     this.#stopRotation = startRotation(options.rotation, {

@@ -17,7 +17,7 @@ export interface IndexWriterConfig {
   reads: Pick<ReadSide, 'tables' | 'seekIndex'>
   logger: Logger
   /** Id of the newest segment in the header cache, or 0. */
-  listedUpTo: number
+  lastCachedId: number
 }
 
 interface Job {
@@ -41,7 +41,7 @@ export class IndexWriter {
 
   constructor(config: IndexWriterConfig) {
     this.#config = config
-    this.#lastCachedId = config.listedUpTo
+    this.#lastCachedId = config.lastCachedId
     this.#start()
   }
 

@@ -13,16 +13,16 @@ export function openAges(parts: {
   store: { directory: string; segments: readonly Segment[] }
   options: Pick<ResolvedOptions<never, unknown>, 'rotation' | 'retention' | 'logger'>
   publisher: EventPublisher
-  sealedByOpening: boolean
+  sealedByRecovery: boolean
 }): SegmentAgeTracker | undefined {
-  const { fs, clock, store, options, publisher, sealedByOpening } = parts
+  const { fs, clock, store, options, publisher, sealedByRecovery } = parts
   const { rotation, retention, logger } = options
   const limit = retention?.limits.maxAgeMs ?? Number.POSITIVE_INFINITY
   if (rotation.maxAgeMs === undefined && limit === Number.POSITIVE_INFINITY) return undefined
   const { directory } = store
   const publishEvent = (step: ClockStepInfo) => publisher.publishEvent('clock', step)
   const config = { fs, clock, directory, logger, maxAgeMs: limit, segments: () => store.segments, publishEvent }
-  return new SegmentAgeTracker(config, { sealedByOpening })
+  return new SegmentAgeTracker(config, { sealedByRecovery })
 }
 
 export interface SegmentAgeConfig {
@@ -90,8 +90,8 @@ export class SegmentAgeTracker {
   #reported = { steps: 0, lastStepMs: 0 }
   #closed = false
 
-  /** `sealedByOpening` is true if recovery sealed the segment before the active one. */
-  constructor(config: SegmentAgeConfig, { sealedByOpening }: { sealedByOpening: boolean }) {
+  /** `sealedByRecovery` is true if recovery sealed the segment before the active one. */
+  constructor(config: SegmentAgeConfig, { sealedByRecovery }: { sealedByRecovery: boolean }) {
     const { clock, segments } = config
     this.#config = config
     this.#file = new ClockStateFile(config.fs, config.directory)
@@ -100,9 +100,9 @@ export class SegmentAgeTracker {
     this.#offset = this.#openedWall - this.#openedAt
     this.#waitUntil = this.#openedAt + GRACE_MS
     const [before, active] = segments().slice(-2)
-    this.#closedBefore = ((sealedByOpening ? before : active) ?? before)?.id ?? 0
+    this.#closedBefore = ((sealedByRecovery ? before : active) ?? before)?.id ?? 0
     this.#preexisting = new WeakSet(segments())
-    if (sealedByOpening) this.#createdAt.set(segments().at(-1)!, this.#openedAt)
+    if (sealedByRecovery) this.#createdAt.set(segments().at(-1)!, this.#openedAt)
   }
 
   /** Milliseconds left in the grace period. */

@@ -193,7 +193,7 @@ class CommitTracker {
   async #watch(): Promise<void> {
     this.#isWatching = true
     // Truncated indexes will be reused, possibly by another writer.
-    const unsubscribe = this.#log.onTakeBack(lastIndex => this.#pending.dropAfter(lastIndex))
+    const unsubscribe = this.#log.onTailTruncation(lastIndex => this.#pending.dropAfter(lastIndex))
     while (this.hasPending) {
       try {
         await this.#log.committed(this.#pending.first)

@@ -80,7 +80,7 @@ class EntryCursor<T> implements Cursor<T> {
     const opened = log.cursor({
       ...cursor,
       mayShare: () => ifAlive(target => target.#mode === 'chunks') ?? false,
-      onTakenBack: (kept, next) => ifAlive(target => target.#onTruncate(kept, next)) ?? 0,
+      onTruncated: (kept, next) => ifAlive(target => target.#onTruncate(kept, next)) ?? 0,
     })
     const subscriptions = [signal && onAbort(signal, reason => ifAlive(target => target.#abort(reason)))]
     if (!cursor.live) subscriptions.push(log.onEnd(error => ifAlive(target => target.#onLogEnd(error, log.name))))

@@ -56,7 +56,7 @@ class LogReadable<T> extends Readable implements EntryStream<T> {
     try {
       this.#cursor = log.cursor({
         ...cursor,
-        onTakenBack: (kept, next) => this.#onTruncate(kept, next),
+        onTruncated: (kept, next) => this.#onTruncate(kept, next),
         onLost: error => this.destroy(error),
       })
       this.#lastPushed = this.#cursor.nextIndex - 1

@@ -43,7 +43,7 @@ class LogTransform<T, In> extends Duplex {
     this.#appender = appender
     appender.onAppend = (firstIndex, lastIndex) => this.#onAppend(firstIndex, lastIndex)
     this.#subscriptions.push(log.onEnd(error => this.#onLogEnd(error)))
-    this.#subscriptions.push(log.onTakeBack(lastIndex => this.#onTruncate(lastIndex)))
+    this.#subscriptions.push(log.onTailTruncation(lastIndex => this.#onTruncate(lastIndex)))
     this.#subscriptions.push(destroyOnAbort(this, signal))
   }
 

@@ -16,7 +16,7 @@ function setup() {
   const stored: number[] = []
   const waiting: (() => void)[] = []
   const store: CheckpointConfig['store'] = {
-    placeOf: name => name,
+    locate: name => name,
     load: () => ({ kind: 'missing' }),
     store: (_name, { position }) =>
       new Promise(resolve => {

@@ -51,6 +51,6 @@ export async function openTrackedLog(options: MemoryWalOptions = {}) {
       }
     }
   log.onEnd = track(log.onEnd.bind(log))
-  log.onTakeBack = track(log.onTakeBack.bind(log))
+  log.onTailTruncation = track(log.onTailTruncation.bind(log))
   return { wal, log, cursors, listeners }
 }

@@ -31,7 +31,7 @@ class Machine {
     return this.log.lines.filter(({ level }) => level === 'warn').length
   }
 
-  async open(sealedByOpening = false): Promise<void> {
+  async open(sealedByRecovery = false): Promise<void> {
     if (this.chain.length === 0) await this.fs.createDirectory('/log')
     this.ages = new SegmentAgeTracker(
       {
@@ -43,7 +43,7 @@ class Machine {
         segments: () => this.chain,
         publishEvent: step => this.events.push(step),
       },
-      { sealedByOpening },
+      { sealedByRecovery },
     )
     await this.ages.update()
   }

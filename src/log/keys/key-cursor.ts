@@ -79,7 +79,7 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
       if (typeof from === 'object') this.#seeker = start
       else start.close()
     }
-    this.#truncationListener = log.cursor({ from: 'end', live: false, onTakenBack: kept => this.#truncated(kept) })
+    this.#truncationListener = log.cursor({ from: 'end', live: false, onTruncated: kept => this.#truncated(kept) })
   }
 
   get nextIndex(): number {
@@ -368,7 +368,7 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
 
   /** Fails the cursor if it has delivered an entry after `kept`. Truncating other keys does not affect it. */
   #truncated(kept: number): number {
-    const { reverse, onTakenBack, onLost } = this.#options
+    const { reverse, onTruncated, onLost } = this.#options
     this.#discardResolved()
     this.#catchUp.truncated(kept)
     this.#resolvedIndex = Math.min(this.#resolvedIndex, kept)
@@ -379,7 +379,7 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
     }
     if (this.#highestDelivered <= kept) return 0
     // The reader may still hold some of the delivered entries in its own buffer.
-    const consumed = onTakenBack?.(kept, this.nextIndex) ?? this.#highestDelivered
+    const consumed = onTruncated?.(kept, this.nextIndex) ?? this.#highestDelivered
     if (!reverse && consumed <= kept) {
       this.#from = consumed + 1
       this.#resolvedIndex = this.#highestDelivered = consumed

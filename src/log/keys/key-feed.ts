@@ -34,7 +34,7 @@ export class KeyFeed {
   }
 
   #start(): void {
-    const onTakenBack = (keptIndex: number) => {
+    const onTruncated = (keptIndex: number) => {
       this.#lastIndex = Math.min(this.#lastIndex, keptIndex)
       this.#stop()
       return 0
@@ -44,7 +44,7 @@ export class KeyFeed {
       live: true,
       raw: true,
       mayShare: () => true,
-      onTakenBack,
+      onTruncated,
     }) as LogCursor<Buffer>
     this.#lastIndex = this.#cursor.nextIndex - 1
     void this.#run(this.#cursor)

@@ -139,7 +139,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
       this.#next = Math.min(this.#next, index + 1)
       return
     }
-    const lastIndex = this.#options.onTakenBack?.(kept, this.#next) ?? this.#next - 1
+    const lastIndex = this.#options.onTruncated?.(kept, this.#next) ?? this.#next - 1
     if (lastIndex <= index) {
       this.#next = Math.min(this.#next, lastIndex + 1)
       return

@@ -151,7 +151,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
   }
 
   #rewind(index: number, kept: number): void {
-    const lastIndex = this.#options.onTakenBack?.(kept, this.#next) ?? this.#next - 1
+    const lastIndex = this.#options.onTruncated?.(kept, this.#next) ?? this.#next - 1
     if (lastIndex <= index) {
       this.#next = Math.min(this.#next, lastIndex + 1)
       return

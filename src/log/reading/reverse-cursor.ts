@@ -48,7 +48,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
     if (typeof from === 'object') this.#seeker = start
     else start.close()
     if (from !== 'start') this.#from = from === 'end' ? log.committedIndex + 1 : Number(from)
-    this.#truncationListener = log.cursor({ from: 'end', live: false, onTakenBack: kept => this.#truncated(kept) })
+    this.#truncationListener = log.cursor({ from: 'end', live: false, onTruncated: kept => this.#truncated(kept) })
   }
 
   get nextIndex(): number {
@@ -97,7 +97,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
     if (this.#highestDelivered <= kept) this.#next = Math.min(this.#next, kept)
     else {
       this.#failure = { error: deliveredEntriesTruncated(kept, this.#highestDelivered) }
-      this.#options.onTakenBack?.(kept, this.#next)
+      this.#options.onTruncated?.(kept, this.#next)
     }
     return 0
   }
@@ -138,7 +138,7 @@ export class ReverseCursor<T> implements LogCursor<T> {
 
   /** Returns a block's chunks in log order, or undefined if the block is too large. */
   async #read(from: number, to: number): Promise<Chunk<T>[] | undefined> {
-    const { filter, chunkMaxEntries, onTakenBack, reverse, mayShare, ...options } = this.#options
+    const { filter, chunkMaxEntries, onTruncated, reverse, mayShare, ...options } = this.#options
     const cursor = this.#log.cursor({ ...options, from, to })
     this.#reading = cursor
     const chunks: Chunk<T>[] = []

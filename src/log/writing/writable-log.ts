@@ -116,7 +116,7 @@ export abstract class WritableLog<In> {
     return this.writer.reset(nextIndex)
   }
 
-  onTakeBack(listener: (keptIndex: number) => void): () => void {
+  onTailTruncation(listener: (keptIndex: number) => void): () => void {
     return this.writer.onTailTruncation(listener)
   }
 }

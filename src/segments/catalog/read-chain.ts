@@ -24,7 +24,7 @@ export interface ChainSource {
 export interface LoadedChain {
   chain: Chain
   /** ID of the newest segment in the header cache, or 0 if the cache is missing or unusable. */
-  listedUpTo: number
+  lastCachedId: number
 }
 
 /**
@@ -38,7 +38,7 @@ export async function readChain(source: ChainSource): Promise<LoadedChain> {
   const known = useCache ? await chainFromCache(source).catch(() => undefined) : undefined
   if (known !== undefined) return known
   const files = await readSegmentFiles(fs, directory, format, catalog)
-  return { chain: buildChain(files, manifest), listedUpTo: 0 }
+  return { chain: buildChain(files, manifest), lastCachedId: 0 }
 }
 
 /**
@@ -61,7 +61,7 @@ async function chainFromCache(source: ChainSource): Promise<LoadedChain | undefi
   if (lowestIndexOf(oldest) > manifest.firstIndex || oldest.lastIndex < manifest.firstIndex) return undefined
   const chain = buildChain(files, { ...manifest, firstIndex: Math.max(manifest.firstIndex, lowestIndexOf(files[0]!)) })
   if (chain.linked[0] !== files[0] || chain.below.length + chain.dead.length > 0) return undefined
-  return { chain: { ...chain, firstIndex: manifest.firstIndex, older }, listedUpTo: last.id }
+  return { chain: { ...chain, firstIndex: manifest.firstIndex, older }, lastCachedId: last.id }
 }
 
 /** Loads the first `count` segments from the cache. Resolves to undefined if any of them is not cached. */

@@ -63,7 +63,7 @@ export interface Opened {
   store: SegmentStore
   report: RecoveryReport
   /** ID of the newest segment in the header cache, or 0 if the cache is missing or unusable. */
-  listedUpTo: number
+  lastCachedId: number
   /** Segments loaded from the header cache, whose files have not been read. */
   unread: readonly LazySegment[]
 }
@@ -181,7 +181,7 @@ async function createManifest(context: Context): Promise<OpenManifest> {
 async function openSegments(context: Context, catalog: Catalog, current: OpenManifest): Promise<Opened> {
   const { fs, directory } = context
   const { format, manifest } = current
-  const { chain, listedUpTo } = await readChain({ fs, directory, format, manifest, catalog })
+  const { chain, lastCachedId } = await readChain({ fs, directory, format, manifest, catalog })
   const newest = chain.linked.at(-1)
   const unread = chain.older ?? []
   // The store also reads older segments, for tail truncation and epoch lookups.
@@ -190,7 +190,7 @@ async function openSegments(context: Context, catalog: Catalog, current: OpenMan
     newest === undefined
       ? await createFirstSegment(context, catalog, current)
       : await openNewest(reading, catalog, current, { chain, newest })
-  return { ...opened, listedUpTo, unread }
+  return { ...opened, lastCachedId, unread }
 }
 
 async function openNewest(

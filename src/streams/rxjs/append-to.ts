@@ -125,7 +125,7 @@ class EntryFinder<T> {
   constructor(wal: WalReader<T>) {
     this.#wal = wal
     const log = internalsOf(wal)?.log as Partial<Log<T>> | undefined
-    this.#unsubscribe = log?.onTakeBack?.(lastIndex => {
+    this.#unsubscribe = log?.onTailTruncation?.(lastIndex => {
       this.#kept.push(lastIndex)
       // The cursor may have read truncated entries, which invalidates it.
       void this.#cursor?.return?.()
