@@ -67,8 +67,7 @@ export class CheckpointDirectory implements CheckpointStore {
   }
 
   async remove(name: string): Promise<void> {
-    const file =
-      this.#files.get(name) ?? new CheckpointFile(this.#fs, this.locate(name), { logId: '', replace: false })
+    const file = this.#files.get(name) ?? new CheckpointFile(this.#fs, this.locate(name), { logId: '', replace: false })
     await file.remove()
     this.#files.delete(name)
   }

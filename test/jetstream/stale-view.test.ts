@@ -92,32 +92,35 @@ describe.each([
     expect(await storedData(nats.nc, name)).toEqual(['a', 'b'])
   })
 
-  it.each([1, 30])('a tail and the old writer fail after the stream is restored and %i entries are appended', async count => {
-    const name = uniqueName()
-    const old = await openWriter(nats.nc, name)
-    await fill(old, 5)
-    const chunks: Uint8Array[] = []
-    const subscription = nats.nc.subscribe(`snapshot.${name}`)
-    const { config, state } = await api('SNAPSHOT', name, { deliver_subject: `snapshot.${name}` })
-    for await (const message of subscription) {
-      chunks.push(Buffer.from(message.data))
-      if (message.data.length === 0) break
-      message.respond()
-    }
-    for (const n of range(6, 20)) await old.append(`old ${n}`)
-    for (const index of [2, 3]) await old.truncateBefore(index)
-    const follower = await openFollower(connection(), name)
-    const ended = rejection(follower.tail({ from: 21 }).next())
-    await api('DELETE', name)
-    const { deliver_subject } = await api('RESTORE', name, { config, state })
-    for (const chunk of chunks) await nats.nc.request(deliver_subject, chunk, { timeout: 10_000 })
-    const wal = await openWriter(nats.nc, name)
-    for (const n of range(1, count)) await wal.append(`new ${n}`)
-    expect(await ended).toMatchObject({ code: 'WAL_TRUNCATED', firstIndex: 6 })
-    await follower.waitForCommit(6)
-    expect((await follower.get(6)).data).toBe('new 1')
-    await eventually(() => old.status === 'failed')
-  })
+  it.each([1, 30])(
+    'a tail and the old writer fail after the stream is restored and %i entries are appended',
+    async count => {
+      const name = uniqueName()
+      const old = await openWriter(nats.nc, name)
+      await fill(old, 5)
+      const chunks: Uint8Array[] = []
+      const subscription = nats.nc.subscribe(`snapshot.${name}`)
+      const { config, state } = await api('SNAPSHOT', name, { deliver_subject: `snapshot.${name}` })
+      for await (const message of subscription) {
+        chunks.push(Buffer.from(message.data))
+        if (message.data.length === 0) break
+        message.respond()
+      }
+      for (const n of range(6, 20)) await old.append(`old ${n}`)
+      for (const index of [2, 3]) await old.truncateBefore(index)
+      const follower = await openFollower(connection(), name)
+      const ended = rejection(follower.tail({ from: 21 }).next())
+      await api('DELETE', name)
+      const { deliver_subject } = await api('RESTORE', name, { config, state })
+      for (const chunk of chunks) await nats.nc.request(deliver_subject, chunk, { timeout: 10_000 })
+      const wal = await openWriter(nats.nc, name)
+      for (const n of range(1, count)) await wal.append(`new ${n}`)
+      expect(await ended).toMatchObject({ code: 'WAL_TRUNCATED', firstIndex: 6 })
+      await follower.waitForCommit(6)
+      expect((await follower.get(6)).data).toBe('new 1')
+      await eventually(() => old.status === 'failed')
+    },
+  )
 })
 
 it('a consumer recognizes its own checkpoint after a lost acknowledgment and a stale read', async () => {

@@ -4,6 +4,7 @@ import { CONSUMERS } from './tables/consumers.js'
 import { DAMAGE } from './tables/damage.js'
 import { FILE_SYSTEM } from './tables/file-system.js'
 import { INVARIANTS } from './tables/invariants.js'
+import { JETSTREAM } from './tables/jetstream.js'
 import { LOG } from './tables/log.js'
 import { READING } from './tables/reading.js'
 import { SEGMENTS } from './tables/segments.js'
@@ -16,6 +17,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...DAMAGE,
   ...FILE_SYSTEM,
   ...INVARIANTS,
+  ...JETSTREAM,
   ...LOG,
   ...READING,
   ...SEGMENTS,
