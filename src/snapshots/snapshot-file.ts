@@ -55,7 +55,7 @@ function encode(metadata: SnapshotMetadata, state: Uint8Array): Buffer {
 }
 
 /** Corruption is returned as a `problem` instead of being thrown. */
-export type ReadResult = { metadata: SnapshotMetadata; state: Buffer } | { problem: string }
+export type ReadResult = { metadata: SnapshotMetadata; state: Buffer; bytes: number } | { problem: string }
 
 function decode(bytes: Buffer): ReadResult {
   if (bytes.length < BODY_OFFSET || !bytes.subarray(0, MAGIC.length).equals(MAGIC))
@@ -66,7 +66,7 @@ function decode(bytes: Buffer): ReadResult {
     return { problem: 'checksum mismatch' }
   const end = BODY_OFFSET + bytes.readUInt32LE(LENGTH_OFFSET)
   const metadata = JSON.parse(bytes.toString('utf8', BODY_OFFSET, end)) as SnapshotMetadata
-  return { metadata, state: bytes.subarray(end) }
+  return { metadata, state: bytes.subarray(end), bytes: bytes.length }
 }
 
 export async function readSnapshot(fs: FileSystem, path: string): Promise<ReadResult> {

@@ -200,7 +200,7 @@ class FileSnapshots<S> implements SnapshotStore<S> {
     this.#logger?.warn({ path, reason: problem }, 'snapshot skipped')
   }
 
-  #snapshot(path: string, { metadata, state }: IntactSnapshot, log: WalReader<unknown>): Snapshot<S> {
+  #snapshot(path: string, { metadata, state, bytes }: IntactSnapshot, log: WalReader<unknown>): Snapshot<S> {
     const { position, savedAt, encoding } = metadata
     const { index } = parsePosition(position)!
     if (encoding !== this.#encoding.name) {
@@ -209,7 +209,7 @@ class FileSnapshots<S> implements SnapshotStore<S> {
     }
     if (index + 1 < log.firstIndex) throw gapError(path, index, log)
     const decoded = decodeData(this.#encoding, state, index, { index, term: 0, timestamp: savedAt, checksum: 0 })
-    return { index, position, path, bytes: state.length, savedAt, state: decoded }
+    return { index, position, path, bytes, savedAt, state: decoded }
   }
 
   /** Snapshot file names, newest first. */

@@ -26,7 +26,7 @@ describe('snapshotStore', () => {
     const saved = await store.save(wal, 5, new Map([['a', 5]]))
     await store.save(wal, 3, new Map([['a', 3]]))
     const found = await store.load(wal)
-    expect(found).toMatchObject({ index: 5, position: saved.position, path: saved.path, state: new Map([['a', 5]]) })
+    expect(found).toMatchObject({ ...saved, index: 5, state: new Map([['a', 5]]) })
     expect(found!.savedAt).toBeCloseTo(Date.now(), -5)
     const consumer = wal.consumer('view')
     consumer.seek({ position: found!.position })
