@@ -251,7 +251,8 @@ export class Run<T> {
 
   #orderingKey(entry: Entry<T>): Task['key'] {
     try {
-      const key: unknown = this.#config.options.key?.(entry)
+      const { options } = this.#config
+      const key: unknown = options.key ? options.key(entry) : entry.key
       if (key === undefined || typeof key === 'string' || typeof key === 'number') return key
       // An object or a promise would be a different key each time, which silently disables ordering.
       throw wrongType(`Option 'key' of run() must return a string, got ${show(key)} for entry ${entry.index}`)

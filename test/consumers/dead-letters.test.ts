@@ -120,6 +120,14 @@ describe.each([{}, { concurrency: 2 }])('run(handler, %j)', mode => {
     ])
   })
 
+  it('gives a dead letter the same key, a new version and no producer sequence', async () => {
+    const [wal, dead] = [await open(json()), await open(json())]
+    await wal.appendBatch([1, 2], { key: 'k', producer: { id: 'p', sequence: 7 } })
+    await consume(wal, ({ lastIndex }) => lastIndex === 2 && Promise.reject('503'), { ...mode, deadLetter: dead })
+    expect(dead.getSync(1)).toMatchObject({ data: 2, key: 'k', version: 1 })
+    expect(await dead.lastSequence('p')).toBeUndefined()
+  })
+
   it('does not upcast a dead letter twice', async () => {
     const encoding = json<number>({ upcast: value => Number(value) * 100 })
     const [wal, dead] = [await open(encoding), await open(encoding)]

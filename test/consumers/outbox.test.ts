@@ -313,6 +313,16 @@ describe('concurrency', () => {
     await wal.close()
   })
 
+  it('orders by the entry key by default', async () => {
+    const { wal, consumer, started, finish, running } = await setup(0, { concurrency: 8 })
+    await wal.appendEntries(['a', 'a', 'b', undefined, undefined].map(key => ({ data: 'x', key })))
+    await until(() => started.includes(5))
+    expect(started).toEqual([1, 3, 4, 5])
+    await finish(1)
+    await Promise.all([consumer.drain(), finish(2, 3, 4, 5), running])
+    await wal.close()
+  })
+
   it('finishes overtaken entries on drain(), so that none is delivered twice', async () => {
     const key = ({ index }: Entry<string>) => (index === 3 ? 'b' : 'a')
     const { wal, consumer, started, finish, running } = await setup(4, { concurrency: 2, key })
