@@ -385,12 +385,32 @@ export interface ReadableOptions<T = unknown> extends TailOptions<T> {
   /** Read-ahead buffer size: in entries (default 0), or in bytes with `'ndjson'` (default 65,536). */
   highWaterMark?: number | undefined
 }
-/** Options for `writable()` and `transform()`. */
-export interface StreamInputOptions {
+/** Makes a `writable()` or `transform()` stream safe to rerun: chunks that are already stored are skipped. */
+export interface StreamProducerOptions<Chunk> {
+  /** The stream has exclusive use of this id until it ends. Creating a second one throws `WAL_PRODUCER_ACTIVE`. */
+  id: string
+  /**
+   * Returns the chunk's position in the source, such as an offset or LSN. It must increase with every chunk, or the
+   * stream fails with `WAL_INVALID_ENTRY`. It is not called for an empty batch.
+   *
+   * By default, chunks are numbered from 1. A rerun must then repeat all stored chunks, with the same encoded payloads
+   * and metadata. Otherwise it fails with `WAL_MISMATCH` before appending anything.
+   */
+  sequence?: ((chunk: Chunk) => bigint | number) | undefined
+}
+/** Options for `writable()` and `transform()`. `input` determines the argument type of `producer.sequence`. */
+export type StreamInputOptions<In = never> = CommonStreamOptions &
+  (
+    | { input?: 'data' | undefined; producer?: StreamProducerOptions<In> | undefined }
+    | { input: 'entry'; producer?: StreamProducerOptions<EntryInput<In> & Partial<EntryMetadata>> | undefined }
+    | { input: 'batch'; producer?: StreamProducerOptions<In[]> | undefined }
+  )
+/** The part of `StreamInputOptions` that does not depend on the chunk type. */
+export interface CommonStreamOptions {
   /**
    * What a chunk is. Default: `'data'`.
    * - `'data'`: the payload of one entry.
-   * - `'entry'`: an `EntryInput`, or an entry that was read from a log.
+   * - `'entry'`: an `EntryInput`, or an entry that was read from a log. It keeps its key and gets a new version.
    * - `'batch'`: an array of payloads, which is appended atomically.
    */
   input?: 'data' | 'entry' | 'batch' | undefined
@@ -407,6 +427,8 @@ export interface StreamReport {
   readonly firstIndex: number | undefined
   /** Index of the last of them. */
   readonly lastIndex: number | undefined
+  /** Number of chunks that were not appended because `producer` had already stored them. */
+  readonly skippedChunks: number
 }
 /** The stream returned by `writable()`. An error caused by a chunk has its number, from 1, in `error.chunk`. */
 export interface WalWritable extends Writable, StreamReport {
@@ -682,9 +704,9 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    * await pipeline(source, wal.writable())
    * ```
    */
-  writable(options?: StreamInputOptions): WalWritable
+  writable(options?: StreamInputOptions<In>): WalWritable
   /** Like `writable()`, but emits each entry, decoded from its stored bytes, once it is committed. */
-  transform(options?: StreamInputOptions): WalTransform
+  transform(options?: StreamInputOptions<In>): WalTransform
   /** Seals the active segment and starts a new one. Resolves with the sealed segment, or undefined if it was empty. */
   rotate(): Promise<SegmentInfo | undefined>
   /**

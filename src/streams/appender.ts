@@ -2,17 +2,24 @@ import type { Writable } from 'node:stream'
 import type { Log } from '../core/backend.js'
 import { checkEntryInput, copyEntryOptions } from '../core/entry.js'
 import { isError, WalError } from '../core/errors.js'
+import { keyRule } from '../core/keys.js'
 import { sizes } from '../core/tuning.js'
 import type { EntryInput, StreamInputOptions, StreamReport } from '../core/types.js'
-import { checkOptions, oneOf, rules, show, wrongType } from '../core/validate.js'
+import { checkOptions, oneOf, optionsOf, rules, show, wrongType } from '../core/validate.js'
 import { whileAwaited } from '../util/keep-alive.js'
 import { nextTurn } from '../util/timers.js'
 import { IndexRuns } from './index-runs.js'
 import { destroyedError, settle, waitForSettled } from './lifecycle.js'
+import { StreamProducer } from './producer.js'
 
 export type Callback = (error?: Error | null) => void
 
-const inputRules = { input: oneOf('data', 'entry', 'batch'), signal: rules.signal, highWaterMark: rules.count }
+const inputRules = {
+  input: oneOf('data', 'entry', 'batch'),
+  producer: optionsOf({ id: { ...keyRule, required: true }, sequence: rules.function }),
+  signal: rules.signal,
+  highWaterMark: rules.count,
+}
 
 /**
  * The write side of writable() and transform(). Appends chunks in order, and defers the write callback while the log is
@@ -24,6 +31,7 @@ export class StreamAppender<In> {
   readonly #call: string
   readonly #log: Log<unknown, In>
   readonly #input: StreamInputOptions['input']
+  readonly #producer: StreamProducer<In> | undefined
   readonly #commits: CommitTracker
   /** Number of chunks handled so far. */
   #chunks = 0
@@ -37,7 +45,8 @@ export class StreamAppender<In> {
     checkOptions(call, options, inputRules)
     this.#call = call
     this.#log = log
-    this.#input = options.input
+    this.#input = options.input ?? 'data'
+    this.#producer = options.producer && new StreamProducer(log, options.producer)
     this.#commits = new CommitTracker(log)
   }
 
@@ -46,7 +55,7 @@ export class StreamAppender<In> {
   }
 
   get report(): StreamReport {
-    return this.#commits.totals
+    return { ...this.#commits.totals, skippedChunks: this.#producer?.skippedChunks ?? 0 }
   }
 
   async settled(): Promise<StreamReport> {
@@ -56,11 +65,15 @@ export class StreamAppender<In> {
 
   /** Implements `_write` and `_writev`. */
   write(chunks: readonly { chunk: unknown }[], callback: Callback, first = 0): void {
+    if (this.#producer?.isLoaded === false) {
+      this.#after(this.#producer.load(), callback, () => this.write(chunks, callback))
+      return
+    }
     let next = first
     try {
       while (next < chunks.length && this.#tryAppend(chunks[next]!.chunk)) next++
     } catch (error) {
-      callback(withChunkNumber(error, this.#chunks + 1))
+      this.#reject(withChunkNumber(error, this.#chunks + 1), callback)
       return
     }
     if (next === chunks.length) this.#acknowledge(callback)
@@ -70,6 +83,8 @@ export class StreamAppender<In> {
   /** Implements `_final`. */
   async finish(): Promise<void> {
     await waitForSettled(this.#log, this.#lastIndex)
+    await this.#producer?.finish()
+    this.#producer?.release()
   }
 
   /**
@@ -77,6 +92,7 @@ export class StreamAppender<In> {
    * by then. An abort does not wait, and neither does a log that is paused, which may last indefinitely.
    */
   destroy(error: Error | null, callback: Callback): void {
+    this.#producer?.release()
     this.#cancelWait?.(error ?? undefined)
     const { events, status } = this.#log
     if (!error || error.name === 'AbortError' || status === 'paused' || !this.#commits.hasPending) {
@@ -104,27 +120,33 @@ export class StreamAppender<In> {
   }
 
   #append(chunk: unknown): void {
-    if (this.#input === 'batch') {
-      const entries = this.#toBatch(chunk)
-      if (entries.length === 0) return
-      const { firstIndex, lastIndex } = this.#log.acceptBatch(entries)
-      this.#appended(firstIndex, lastIndex)
-    } else {
-      const entry = this.#input === 'entry' ? this.#toEntry(chunk) : undefined
-      const index = this.#log.accept(entry === undefined ? (chunk as In) : entry.data, entry)
+    if (this.#input === 'data' && this.#producer === undefined) {
+      const index = this.#log.accept(chunk as In)
       this.#appended(index, index)
+      return
     }
+    const entries = this.#toEntries(chunk)
+    // An empty batch has no entry that could store a sequence, so producers do not count it.
+    if (entries.length === 0) return
+    const range = this.#producer ? this.#producer.append(chunk, entries) : this.#log.acceptBatch(entries)
+    if (range !== undefined) this.#appended(range.firstIndex, range.lastIndex)
   }
 
-  #toEntry(chunk: unknown): EntryInput<In> {
-    checkEntryInput(this.#call, chunk)
-    const entry = chunk as EntryInput<In>
-    return { data: entry.data, ...copyEntryOptions(entry), expectedVersion: entry.expectedVersion }
-  }
-
-  #toBatch(chunk: unknown): EntryInput<In>[] {
+  #toEntries(chunk: unknown): EntryInput<In>[] {
+    if (this.#input === 'data') return [{ data: chunk as In }]
+    if (this.#input === 'entry') {
+      const entry = chunk as EntryInput<In>
+      checkEntryInput(this.#call, entry)
+      return [{ data: entry.data, expectedVersion: entry.expectedVersion, ...copyEntryOptions(entry) }]
+    }
     if (Array.isArray(chunk)) return Array.from(chunk, data => ({ data }))
     throw wrongType(`${this.#call} with input: 'batch' expects an array, got ${show(chunk)}`)
+  }
+
+  /** A version conflict is reported only once the competing entry is committed. */
+  #reject(error: Error, callback: Callback): void {
+    if ((error as WalError).code !== 'WAL_WRONG_EXPECTED_VERSION') callback(error)
+    else this.#after(this.#log.confirmRejection(error), callback, () => callback(error))
   }
 
   #appended(firstIndex: number, lastIndex: number): void {

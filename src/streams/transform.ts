@@ -59,6 +59,10 @@ class LogTransform<T, In> extends Duplex {
     return this.#appender.report.lastIndex
   }
 
+  get skippedChunks(): number {
+    return this.#appender.report.skippedChunks
+  }
+
   settled(): Promise<StreamReport> {
     return this.#appender.settled()
   }

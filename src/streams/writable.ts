@@ -43,6 +43,10 @@ class LogWritable<In> extends Writable {
     return this.#appender.report.lastIndex
   }
 
+  get skippedChunks(): number {
+    return this.#appender.report.skippedChunks
+  }
+
   settled(): Promise<StreamReport> {
     return this.#appender.settled()
   }

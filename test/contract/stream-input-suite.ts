@@ -6,19 +6,19 @@ import { text } from '../../src/codec/encodings/encoding.js'
 import type { StreamInputOptions } from '../../src/core/types.js'
 import { transform } from '../../src/streams/transform.js'
 import { writable } from '../../src/streams/writable.js'
-import { until, walError } from '../helpers/waiting.js'
+import { turns, until, walError } from '../helpers/waiting.js'
 import type { OpenLog } from './controlled-log.js'
 
-/** The input modes and the report that writable() and transform() share. */
+/** The input modes, producers and report that writable() and transform() share. */
 export function streamInputSuite(openLog: OpenLog): void {
   describe.each(['writable', 'transform'])('%s() input', kind => {
     async function setup() {
       const controlled = await openLog({ encoding: text(), maxEntryBytes: 200 })
       onTestFinished(controlled.close)
       const { log } = controlled
-      const create = (options?: StreamInputOptions) =>
+      const create = (options?: StreamInputOptions<string>) =>
         kind === 'writable' ? writable(log, options) : transform(log, options).resume()
-      const pipe = async (chunks: Iterable<unknown>, options?: StreamInputOptions) => {
+      const pipe = async (chunks: Iterable<unknown>, options?: StreamInputOptions<string>) => {
         const stream = create(options)
         await pipeline(Readable.from(chunks), stream)
         return stream.settled()
@@ -97,5 +97,133 @@ export function streamInputSuite(openLog: OpenLog): void {
       await expect(pipe(['fg'], { input: 'batch' })).rejects.toThrow(TypeError)
       expect(await stored()).toBe('abcd')
     })
+
+    const numbered = { producer: { id: 'p' } }
+    const explicit = { producer: { id: 'p', sequence: (data: string) => BigInt(data) } }
+
+    test("keeps the key, but not the version or sequence, with input: 'entry'", async () => {
+      const { pipe, entries } = await setup()
+      await pipe([{ data: 'a', key: 'k', expectedVersion: 0 }], { input: 'entry', ...numbered })
+      await pipe([{ data: 'a', key: 'k', expectedVersion: 0 }, { data: 'b' }], { input: 'entry', ...numbered })
+      await pipe((await entries()).slice(0, 1), { input: 'entry' })
+      expect((await entries())[2]).toMatchObject({ key: 'k', version: 2 })
+      const rerun = await pipe([{ data: 'a', key: 'k' }, { data: 'b' }], { input: 'entry', ...numbered })
+      expect(rerun).toMatchObject({ skippedChunks: 2, committedEntries: 0 })
+      await expect(pipe([{ data: 'a', key: 'k', expectVersion: 0 }], { input: 'entry' })).rejects.toThrow(
+        'expectVersion',
+      )
+    })
+
+    test('reports a version conflict only once the competing entry is committed', async () => {
+      const { log, create, setDisk } = await setup()
+      setDisk('held')
+      log.accept('a', { key: 'k' })
+      const failed = once(create({ input: 'entry' }).end({ data: 'b', key: 'k', expectedVersion: 0 }), 'error')
+      const early = await Promise.race([failed, turns(10)])
+      setDisk('ok')
+      expect(early).toBeUndefined()
+      expect(await failed).toMatchObject([{ code: 'WAL_WRONG_EXPECTED_VERSION', chunk: 1, actual: 1 }])
+    })
+
+    test('resumes a producer after a rejected chunk, and after its entries were deleted', async () => {
+      const { pipe, stored, truncateBefore } = await setup()
+      await walError(pipe(['a', 'b', oversized, 'd'], numbered), 'WAL_ENTRY_TOO_LARGE')
+      expect(await pipe([...'abcd'], numbered)).toEqual({
+        skippedChunks: 2,
+        committedEntries: 2,
+        firstIndex: 3,
+        lastIndex: 4,
+      })
+      expect(await stored()).toBe('abcd')
+      await truncateBefore(5)
+      expect(await pipe([...'abcd'], numbered)).toMatchObject({ skippedChunks: 4, committedEntries: 0 })
+    })
+
+    test('rejects a rerun with different or shorter input before appending anything', async () => {
+      const { pipe, stored } = await setup()
+      await pipe(['ab', 'c'], numbered)
+      for (const input of [['xb', 'c', 'd'], ['ab', 'x', 'd'], ['c', 'ab', 'd'], ['a', 'bc', 'd'], ['ab'], []])
+        await walError(pipe(input, numbered), 'WAL_MISMATCH')
+      for (const metadata of [{ key: 'k' }, { headers: { a: 'b' } }, { term: 1 }, { timestamp: 0 }])
+        await walError(
+          pipe([{ data: 'ab', ...metadata }, { data: 'c' }], { input: 'entry', ...numbered }),
+          'WAL_MISMATCH',
+        )
+      expect(await stored()).toBe('abc')
+    })
+
+    test('treats a batch as one chunk of a producer and ignores empty batches', async () => {
+      const { pipe, stored } = await setup()
+      const options = { input: 'batch', ...numbered } as const
+      await pipe([['a', 'b'], [], ['c'], []], options)
+      await walError(pipe([['a'], ['b', 'c']], options), 'WAL_MISMATCH')
+      expect(await pipe([['a', 'b'], ['c'], ['d']], options)).toMatchObject({ skippedChunks: 2 })
+      await pipe([[], ['1', '2']], { input: 'batch', producer: { id: 'q', sequence: rows => BigInt(rows[0]!) } })
+      expect(await stored()).toBe('abcd12')
+    })
+
+    test('skips only the stored prefix of explicit sequences', async () => {
+      const { pipe, stored } = await setup()
+      await pipe([...'025'], explicit)
+      expect(await pipe([...'2'], explicit)).toMatchObject({ skippedChunks: 1 })
+      expect(await pipe([...'259'], explicit)).toMatchObject({ skippedChunks: 2 })
+      expect(await stored()).toBe('0259')
+    })
+
+    test('rejects a sequence that does not increase, even among skipped chunks', async () => {
+      const { pipe, stored } = await setup()
+      for (const input of ['556', '216', '637'])
+        await expect(pipe([...input], explicit)).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY', chunk: 2 })
+      for (const invalid of ['-1', String(2n ** 64n), 'x'])
+        await expect(pipe([invalid], explicit)).rejects.toMatchObject({ chunk: 1 })
+      expect(await stored()).toBe('56')
+    })
+
+    test('rejects numbered and explicit sequences under one id', async () => {
+      const { pipe, truncateAfter } = await setup()
+      for (const [first, second] of [
+        [numbered, explicit],
+        [explicit, numbered],
+      ]) {
+        await pipe([...'12'], first)
+        await walError(pipe(['1'], second), 'WAL_MISMATCH')
+        await truncateAfter(0)
+      }
+    })
+
+    test('has exclusive use of its producer id until it is destroyed', async () => {
+      const { log, create, pipe, stored } = await setup()
+      const stream = create(numbered)
+      const inUse = expect.objectContaining({ code: 'WAL_PRODUCER_ACTIVE' })
+      expect(() => create(numbered)).toThrow(inUse)
+      expect(() => log.accept('x', { producer: { id: 'p', sequence: 9 } })).toThrow(inUse)
+      await new Promise(resolve => stream.write('a', resolve))
+      stream.destroy()
+      await pipe([...'ab'], numbered)
+      expect(await stored()).toBe('ab')
+    })
+
+    test.each(['', 'c'])('fails if skipped chunks are truncated, with remaining input %j', async rest => {
+      const { create, pipe, stored, truncateAfter } = await setup()
+      await pipe([...'ab'], numbered)
+      const stream = create(numbered)
+      await new Promise(resolve => stream.write('a', resolve))
+      await truncateAfter(1)
+      await walError(pipeline(Readable.from(['b', ...rest]), stream), 'WAL_TRUNCATED')
+      await pipe([...'abc'], numbered)
+      expect(await stored()).toBe('abc')
+    })
+  })
+
+  test('transform() does not emit skipped chunks', async () => {
+    const { log, close } = await openLog({ encoding: text() })
+    const run = (batches: string[][]) =>
+      Readable.from(batches)
+        .pipe(transform(log, { input: 'batch', producer: { id: 'p' } }))
+        .toArray()
+    expect(await run([['a']])).toMatchObject([{ data: 'a' }])
+    expect(await run([['a']])).toEqual([])
+    expect(await run([['a'], ['b', 'c']])).toMatchObject([{ data: 'b' }, { data: 'c' }])
+    await close()
   })
 }
