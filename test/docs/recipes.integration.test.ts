@@ -1,0 +1,184 @@
+/*
+ * Runs the code of docs/guides/recipes.md in child processes. Each recipe's "Usage" part is replaced by a driver that
+ * brings the log to `count` items and prints what the recipe made of them.
+ */
+import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { transformSync } from 'rolldown/utils'
+import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { runNode } from '../helpers/process.js'
+import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+
+const sections = readFileSync(fromRoot('docs/guides/recipes.md'), 'utf8').split(/^## /m)
+
+const drivers = {
+  'In-memory view': `
+    while (wal.lastIndex < count) {
+      await retry(() => wal.append({ account: 'a', cents: 1 }))
+      await Promise.all([balance('a'), balance('a')])
+      killPoint()
+    }
+    console.log(await balance('a'))
+    await wal.close()`,
+  Snapshots: `
+    while (wal.lastIndex < count * 300) {
+      await retry(() => wal.appendBatch(Array(300).fill({ item: 'a', change: 1 })))
+      await loadStock()
+      killPoint()
+    }
+    console.log((await loadStock()).get('a') / 300)
+    await wal.close()`,
+  'Exactly-once view': `
+    // This SQLite build leaves its lock after a kill, and recovers only in WAL mode.
+    fs.mkdirSync('db', { recursive: true })
+    fs.rmSync('db/view.lock', { recursive: true, force: true })
+    const db = new sqlite.Database('db/view')
+    db.exec('PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL')
+    const exec = db.exec.bind(db)
+    db.exec = sql => {
+      exec(sql)
+      if (sql === 'COMMIT') killPoint()
+      if (sql === 'COMMIT' && fault === 'lost-commit') throw new Error('connection lost')
+    }
+    project(db)
+    while (wal.lastIndex < count) {
+      await retry(() => wal.appendBatch(Array(2).fill({ item: 'a', quantity: 1 })))
+      await consumer.waitForCaughtUp()
+    }
+    await consumer.waitForCaughtUp()
+    console.log(db.get('SELECT quantity FROM sold').quantity)
+    await wal.close()
+    db.close()`,
+  Outbox: `
+    deliver(async id => record(id))
+    while (outbox.lastIndex < count) await retry(() => outbox.append({ text: 'a' }, { key: 'k' + (outbox.lastIndex % 3) }))
+    await consumer.waitForCaughtUp()
+    console.log(new Set(recorded()).size)
+    await Promise.all([outbox.close(), deadLetter.close()])`,
+  Inbox: `
+    for (let id = 0; id < count; id++) {
+      await Promise.all([1, 2].map(() => retry(() => receive('m' + id, { cents: id }))))
+      killPoint()
+    }
+    await printIfSequential(inbox, data => data.cents)`,
+  Aggregate: `
+    for (let id = 0; id < count; id++) {
+      if ((await wal.version('w' + id)) === 0) await retry(() => book('w' + id, 1))
+      await Promise.all([1, 2, 3].map(() => retry(() => book('w' + id, -1)).then(killPoint)))
+    }
+    console.log((await wal.replay({ filter: ({ data }) => data.cents < 0 }).toArray()).length)
+    await wal.close()`,
+  'Resumable import': `
+    // Long lines spread the import over many commits.
+    const row = (_, id) => JSON.stringify({ id, padding: 'x'.repeat(1 << 20) })
+    fs.writeFileSync('rows', Array.from({ length: count }, row).join('\\n'))
+    wal.on('commit', ({ firstIndex, lastIndex }) => { for (let i = firstIndex; i <= lastIndex; i++) killPoint() })
+    await retry(() => importFile('rows'))
+    await printIfSequential(wal, data => data.id)`,
+  'Graceful shutdown': `
+    while (wal.lastIndex < count) await retry(() => wal.append(String(wal.lastIndex)))
+    let stopping
+    const running = work(async (job, signal) => {
+      await undefined
+      record(job)
+      if (job !== '4' || fault !== 'deadline') return
+      stopping = shutDown(1)
+      await new Promise(resolve => signal.addEventListener('abort', resolve))
+    })
+    await (fault === 'deadline' ? running : consumer.waitForCaughtUp())
+    await (stopping ?? shutDown(60_000))
+    console.log(new Set(recorded()).size)`,
+}
+
+/** Replaces 'walrus-wal' for the recipe. Faults occur at the seventh opportunity. */
+const harness = `
+  import assert from 'node:assert'
+  import fs from 'node:fs'
+  import * as walrus from 'walrus-wal'
+  export * from 'walrus-wal'
+
+  const [count, fault] = [Number(process.argv[2]), process.argv[3]]
+  let [encoded, steps, retries] = [0, 0, 0]
+  process.on('exit', () => assert.equal(retries, fault === 'reject' ? 1 : 0))
+
+  export function openWal(directory, { encoding, ...options }) {
+    const encode = data => (fault === 'reject' && ++encoded === 7 ? assert.fail('injected') : encoding.encode(data))
+    return walrus.openWal(directory, { ...options, encoding: { ...encoding, encode } })
+  }
+  Object.assign(globalThis, {
+    fs,
+    count,
+    fault,
+    killPoint: () => fault === 'kill' && ++steps === 7 && process.kill(process.pid, 'SIGKILL'),
+    retry: action => action().catch(() => (retries++, action())),
+    record: effect => (fs.appendFileSync('effects', effect + ' '), killPoint()),
+    recorded: () => fs.readFileSync('effects', 'utf8').trim().split(' '),
+    async printIfSequential(wal, toId) {
+      for await (const { index, data } of wal.replay()) assert.equal(toId(data), index - 1)
+      console.log(wal.lastIndex)
+      await wal.close()
+    },
+  })`
+
+function setup(recipe: keyof typeof drivers) {
+  // Inside the repository, so that 'walrus-wal' and SQLite resolve.
+  mkdirSync(fromRoot('build'), { recursive: true })
+  const cwd = mkdtempSync(fromRoot('build/recipe-'))
+  onTestFinished(() => rmSync(cwd, { recursive: true }))
+  const [, source] = /```ts\n(.*?)\/\/ Usage/s.exec(sections.find(section => section.startsWith(recipe))!)!
+  const { code } = transformSync('recipe.ts', source!.replace("'walrus-wal'", "'./harness.mjs'") + drivers[recipe])
+  writeFileSync(join(cwd, 'recipe.mjs'), code)
+  writeFileSync(join(cwd, 'harness.mjs'), harness)
+  const run = async (count: number, fault = 'none') => {
+    const { ended, output } = await runNode(['recipe.mjs', String(count), fault], { cwd, timeoutMs: 60_000 })
+    expect(ended, output).toBe(fault === 'kill' ? 'SIGKILL' : 0)
+    return Number(output)
+  }
+  return { cwd, run }
+}
+
+beforeAll(assertBuildIsFresh)
+
+it('has a driver for every recipe with a usage section', () => {
+  const titles = sections.filter(section => section.includes('// Usage')).map(section => section.split('\n')[0])
+  expect(titles).toEqual(Object.keys(drivers))
+})
+
+describe.each(Object.keys(drivers) as (keyof typeof drivers)[])('%s', recipe => {
+  it('loses and duplicates nothing after a rejected append and a second run', async () => {
+    const { run } = setup(recipe)
+    expect([await run(10, 'reject'), await run(16)]).toEqual([10, 16])
+  })
+
+  it('loses and duplicates nothing after SIGKILL', async () => {
+    const { run } = setup(recipe)
+    await run(16, 'kill')
+    expect(await run(16)).toBe(16)
+  })
+})
+
+it('rebuilds the exactly-once view after its database is recreated', async () => {
+  const { cwd, run } = setup('Exactly-once view')
+  await run(10)
+  rmSync(join(cwd, 'db'), { recursive: true })
+  expect(await run(10)).toBe(10)
+})
+
+it('applies a chunk to the exactly-once view once if a successful COMMIT reports an error', async () => {
+  expect(await setup('Exactly-once view').run(10, 'lost-commit')).toBe(10)
+})
+
+it('gives new outbox messages new ids after a restore', async () => {
+  const { cwd, run } = setup('Outbox')
+  await run(2)
+  cpSync(join(cwd, 'outbox'), join(cwd, 'backup'), { recursive: true })
+  await run(4)
+  rmSync(join(cwd, 'outbox'), { recursive: true })
+  cpSync(join(cwd, 'backup'), join(cwd, 'outbox'), { recursive: true })
+  expect(await run(4)).toBe(6)
+})
+
+it('redelivers the jobs that a shutdown deadline interrupted', async () => {
+  const { run } = setup('Graceful shutdown')
+  expect([await run(20, 'deadline'), await run(20)]).toEqual([5, 20])
+})
