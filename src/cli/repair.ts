@@ -41,11 +41,12 @@ export async function run([directory]: [string], options: Options, context: Cont
   )
 }
 
-function planLines({ strategy, keptEntries, lostRanges, consumers }: RepairReport): string[] {
+function planLines({ strategy, keptEntries, lostRanges, warnings, consumers }: RepairReport): string[] {
   const lost = lostRanges.reduce((sum, { count }) => sum + count, 0)
   return [
     `${strategy} keeps ${plural(keptEntries, 'entry', 'entries')} and loses ${countText(lost)}`,
     ...lostRanges.map(({ firstIndex, lastIndex }) => `  lost: ${firstIndex} to ${lastIndex}`),
+    ...warnings.map(warning => `  warning: ${warning}`),
     ...consumers.map(({ name, checkpointIndex, repairedIndex, error }) => {
       if (error !== undefined) return `  consumer ${name} needs a seek: ${error.message}`
       const change = repairedIndex === checkpointIndex ? 'stays at' : `moves from ${checkpointIndex} to`

@@ -33,6 +33,7 @@ import { planRepair, type RepairPlan, type Source } from './repair-plan.js'
 import { RepairedLog } from './repaired-log.js'
 import { walkCommits, walkEntries } from './salvage.js'
 import { collectEpochs, withoutTruncatedEntries } from './source-epochs.js'
+import { SourceProducers } from './source-producers.js'
 import type { CommitContent } from './write-commit.js'
 
 export interface RepairOptions {
@@ -235,10 +236,14 @@ async function repairTo(
   const plan = withoutTruncatedEntries(planRepair(examined, findings, strategy), epochs, { fs: repair.fs, examined })
   const log = target === undefined ? undefined : createLog(repair, target.path, { examined, plan, epochs })
   try {
-    const { recovered, reachedEnd } = await copyAll(repair, examined, plan, log)
+    const producers = new SourceProducers(repair.fs, examined)
+    await producers.readRemovedEntries(plan)
+    const { recovered, reachedEnd, hasKeys } = await copyAll(repair, examined, plan, { log, producers })
     const firstRecovered = recovered[0]?.firstIndex ?? plan.firstIndex
-    const manifest = await log?.finish(firstRecovered, plan.firstIndex)
     const lastIndex = recovered.at(-1)?.lastIndex ?? plan.firstIndex - 1
+    await producers.finish(lastIndex)
+    const manifest = await log?.finish(firstRecovered, plan.firstIndex, producers.states)
+    const lost = lostRanges(recovered, examined, reachedEnd ? { ...plan, lastIndex } : plan)
     const consumers = await copyCheckpoints(repair, { examined, epochs, lastIndex }, log)
     if (manifest !== undefined) await target?.publishLog(manifest, () => assertOutputAbsent(repair))
     return {
@@ -246,13 +251,33 @@ async function repairTo(
       strategy,
       findings,
       keptEntries: recovered.reduce((sum, { count }) => sum + count, 0),
-      lostRanges: lostRanges(recovered, examined, reachedEnd ? { ...plan, lastIndex } : plan),
+      lostRanges: lost,
+      warnings: repairWarnings(lost, lastIndex, hasKeys, producers),
       consumers,
       output: repair.output,
     }
   } finally {
     await log?.close()
   }
+}
+
+function repairWarnings(lost: IndexRange[], lastIndex: number, hasKeys: boolean, producers: SourceProducers): string[] {
+  const warnings: string[] = []
+  if (hasKeys && lost.length > 0) {
+    warnings.push(
+      'Key versions may be reused if the newest entries of a key were lost. Replaying a key with missing versions fails unless skipGaps is set.',
+    )
+  }
+  if (producers.states === undefined) return warnings
+  if (lost.some(({ firstIndex }) => firstIndex < lastIndex)) {
+    warnings.push(
+      'Producers will not resend lost entries at or below their stored sequences. Recover those entries from their source.',
+    )
+  }
+  if (producers.isSnapshotLost || lost.some(({ firstIndex }) => firstIndex > lastIndex)) {
+    warnings.push('Producer sequences may be missing or out of date. Check producers() before restarting them.')
+  }
+  return warnings
 }
 
 /** Maps consumer checkpoints to the repaired log and, except in a dry run, stores them. */
@@ -316,8 +341,8 @@ async function copyAll(
   { fs, options, isPastEnd }: Repair,
   { survey, report }: LogExamination,
   { sources, firstIndex }: RepairPlan,
-  log: RepairedLog | undefined,
-): Promise<{ recovered: IndexRange[]; reachedEnd: boolean }> {
+  { log, producers }: { log: RepairedLog | undefined; producers: SourceProducers },
+): Promise<{ recovered: IndexRange[]; reachedEnd: boolean; hasKeys: boolean }> {
   const recovered: IndexRange[] = []
   const total = sources.reduce((sum, { offset, end }) => sum + end - offset, 0)
   let before = 0
@@ -331,6 +356,7 @@ async function copyAll(
   })
   let next = firstIndex
   let reachedEnd = false
+  let hasKeys = survey.files.some(({ header }) => header.hasKeys)
   for (const source of sources) {
     if (reachedEnd) break
     if (log !== undefined && current !== undefined && current.path !== source.path) await log.seal()
@@ -347,14 +373,17 @@ async function copyAll(
           const content = until(isPastEnd, found)
           reachedEnd = content !== found
           if (content.entries.length === 0) return
-          await log?.append(content)
+          await producers.enterSegment(source.path)
+          await log?.append(content, producers.states)
+          producers.apply(content.entries)
+          hasKeys ||= content.entries.some(({ key }) => key !== undefined)
           next = recordRecovered(recovered, content)
         }
       },
     )
     before += source.end - source.offset
   }
-  return { recovered, reachedEnd }
+  return { recovered, reachedEnd, hasKeys }
 }
 
 /** Drops the entries past the requested end. Returns the same object if there are none. */

@@ -1,6 +1,9 @@
 import { randomBytes } from 'node:crypto'
+import { isDeepStrictEqual } from 'node:util'
 import type { Manifest } from '../codec/metadata/manifest.js'
+import { withProducerSnapshot } from '../codec/metadata/producer-snapshot.js'
 import { type Epoch, type Format, type FormatName, LATEST_VERSION, type SegmentHeader } from '../codec/record/format.js'
+import { entryProducer, type ProducerState, type ProducerStates } from '../core/keys.js'
 import { writeFully } from '../file-system/transfer.js'
 import type { File, FileSystem } from '../file-system/types.js'
 import { closedManifest } from '../segments/backup/staging-directory.js'
@@ -46,6 +49,9 @@ export class RepairedLog {
   #id = 0
   #epochs: readonly Epoch[]
   #hasOwnEpoch = false
+  #hasKeys: true | undefined
+  /** The producer state that a reader computes from the current segment. Undefined if it has no snapshot. */
+  #producers: Map<string, ProducerState> | undefined
 
   constructor(config: RepairedLogConfig) {
     this.#config = config
@@ -69,12 +75,18 @@ export class RepairedLog {
     return this.#epochs
   }
 
-  /** Writes the entries as one commit, split at epoch boundaries. */
-  async append(content: CommitContent): Promise<void> {
+  /** Writes the entries as one commit, split at epoch boundaries. `producers` is the state before them. */
+  async append(content: CommitContent, producers: ProducerStates | undefined): Promise<void> {
     const firstIndex = content.entries[0]!.index
     const next = this.lastIndex + 1
     if (firstIndex !== next && !this.#isKnownGap(next, firstIndex - 1)) this.#beginOwnEpoch(next)
     if (this.#current !== undefined && firstIndex !== next) await this.seal()
+    // A producer's entry needs a segment with a snapshot, even if the source's headers were lost.
+    const needsSnapshot = this.#producers === undefined && content.entries.some(entryProducer)
+    if (needsSnapshot) await this.seal()
+    if (content.entries.some(({ key }) => key !== undefined)) this.#hasKeys = true
+    if (this.#file === undefined) await this.#begin(firstIndex, needsSnapshot ? new Map(producers) : producers)
+    for (const state of content.entries.map(entryProducer)) if (state) this.#producers!.set(state.id, state)
     let from = 0
     for (const { startIndex } of this.#epochs) {
       const at = startIndex - firstIndex
@@ -88,12 +100,12 @@ export class RepairedLog {
   async #write(content: CommitContent): Promise<void> {
     const { format } = this.#config
     const firstIndex = content.entries[0]!.index
-    this.#file ??= await this.#begin(firstIndex)
+    const file = this.#file!
     const current = this.#current!
     const epoch = epochAt(firstIndex, this.#epochs)
     if (epoch?.startIndex === firstIndex && epoch.counter > current.header.epoch.counter)
-      current.end = await this.#writeEpoch(this.#file, epoch)
-    const location = { file: this.#file, binding: format.bind(current.header), end: current.end }
+      current.end = await this.#writeEpoch(file, epoch)
+    const location = { file, binding: format.bind(current.header), end: current.end }
     current.end = await writeCommit(format, content, location)
   }
 
@@ -131,10 +143,12 @@ export class RepairedLog {
   }
 
   /** Syncs the last segment and returns the log's manifest. `nextIndex` is used only if the log is empty. */
-  async finish(firstIndex: number, nextIndex: number): Promise<Manifest> {
+  async finish(firstIndex: number, nextIndex: number, producers: ProducerStates | undefined): Promise<Manifest> {
     const { logId, formatName: format, encoding } = this.#config
     this.#beginOwnEpoch(this.lastIndex + 1)
-    if (this.#current === undefined) this.#file = await this.#begin(nextIndex)
+    await this.seal()
+    if (this.#current === undefined) await this.#begin(nextIndex, producers)
+    else if (!isDeepStrictEqual(producers, this.#producers)) await this.#begin(this.lastIndex + 1, producers)
     await this.seal()
     const log = { logId, format, encoding, epochs: [...this.#epochs], firstIndex, backup: false }
     return closedManifest(log, { id: this.#id, end: this.#current!.end })
@@ -146,12 +160,14 @@ export class RepairedLog {
     await file?.close()
   }
 
-  async #begin(firstIndex: number): Promise<File> {
+  async #begin(firstIndex: number, producers: ProducerStates | undefined): Promise<void> {
     const { fs, directory, format } = this.#config
-    const header = this.#headerFor(firstIndex, this.#current)
-    const file = await fs.open(`${directory}/${segmentName(header.id, firstIndex)}`, 'create')
-    this.#current = { header, end: emptyEnd(header, format.encodeHeader(header).length) }
-    return file
+    const { header, snapshot } = withProducerSnapshot(this.#headerFor(firstIndex, this.#current), producers)
+    const headerBytes = format.encodeHeader(header).length
+    this.#file = await fs.open(`${directory}/${segmentName(header.id, firstIndex)}`, 'create')
+    this.#current = { header, end: emptyEnd(header, headerBytes + snapshot.length) }
+    this.#producers = producers && new Map(producers)
+    await writeFully(this.#file, snapshot, headerBytes)
   }
 
   #headerFor(firstIndex: number, before: OutputSegment | undefined): SegmentHeader {
@@ -173,6 +189,7 @@ export class RepairedLog {
         createdAt: now,
       },
       salt: randomBytes(16).toString('hex'),
+      hasKeys: this.#hasKeys,
       publishedEnd: 0,
       publishedLastIndex: 0,
       begins: before === undefined,

@@ -3,6 +3,7 @@ import type { Format, SegmentHeader } from '../codec/record/format.js'
 import type { Finding, SegmentInfo } from '../core/types.js'
 import { emptyEnd, Segment } from '../segments/model/segment.js'
 import type { ContentReader } from '../segments/reading/direct-reader.js'
+import { walkProducerSnapshot } from '../segments/reading/producers.js'
 import type { Walk } from '../segments/reading/window.js'
 import { type Audit, auditContent, type Corruption } from './audit.js'
 
@@ -43,6 +44,7 @@ export async function verifySegment(reader: ContentReader, format: Format, targe
 
 interface SegmentScan {
   isHeaderIntact: boolean
+  isSnapshotIntact: boolean
   audit: Audit
 }
 
@@ -50,10 +52,11 @@ function* walkSegment(format: Format, { header, contentStart, limit }: Target): 
   const window = yield { offset: 0, length: format.headerBytes }
   const found = format.decodeHeader(window.bytes.subarray(0, window.length))
   const isHeaderIntact = found.kind === 'ok' && areSameHeaders(found.header, header)
-  return { isHeaderIntact, audit: yield* auditContent(format, header, { contentStart, limit }) }
+  const isSnapshotIntact = (yield* walkProducerSnapshot({ header, contentStart })) !== undefined
+  return { isHeaderIntact, isSnapshotIntact, audit: yield* auditContent(format, header, { contentStart, limit }) }
 }
 
-function classify(target: Target, { isHeaderIntact, audit }: SegmentScan): SegmentResult {
+function classify(target: Target, { isHeaderIntact, isSnapshotIntact, audit }: SegmentScan): SegmentResult {
   const result: SegmentResult = {
     target,
     torn: undefined,
@@ -66,6 +69,11 @@ function classify(target: Target, { isHeaderIntact, audit }: SegmentScan): Segme
   if (!isHeaderIntact) {
     const message = `The header of ${target.path} has changed or is unreadable.`
     result.findings.push({ kind: 'corrupt', segment: target.path, offset: 0, message })
+  }
+  if (!isSnapshotIntact) {
+    const offset = target.contentStart - target.header.producers!.bytes
+    const message = `The producer snapshot of ${target.path} is corrupt; no entry is missing.`
+    result.findings.push({ kind: 'corrupt', segment: target.path, offset, message })
   }
   if (target.knownEnd !== undefined) checkKnownEnd(target, target.knownEnd, result)
   else checkOpenEnd(target, result)

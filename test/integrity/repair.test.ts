@@ -71,6 +71,7 @@ describe.each(formats)('repairWal of a log in format %s', format => {
         findings: [],
         keptEntries: 12,
         lostRanges: [],
+        warnings: [],
         consumers: [],
         output,
       })

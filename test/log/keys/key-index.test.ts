@@ -1,0 +1,156 @@
+import { describe, expect, it } from 'vitest'
+import { followWal, text } from '../../../src/index.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { simulatedFixtures } from '../../contract/fixture.js'
+import { directory, openLog } from '../../helpers/open-log.js'
+import { walError } from '../../helpers/waiting.js'
+import { expectIndexMatchesScan, FORMATS, sequences, writeHistory } from './fixture.js'
+
+async function tablePaths(fs: SimulatedFileSystem): Promise<string[]> {
+  return (await fs.list(directory))
+    .filter(name => name.endsWith('.keys'))
+    .sort()
+    .map(name => `${directory}/${name}`)
+}
+
+async function closedLog(format?: 'binary' | 'ndjson') {
+  const fs = new SimulatedFileSystem()
+  await using wal = await openLog(fs, { format, reserveBytes: 0 })
+  await writeHistory(wal)
+  return { fs, segments: wal.segments() }
+}
+
+const follow = (fileSystem: SimulatedFileSystem) =>
+  followWal(directory, { fileSystem, encoding: text(), pollIntervalMs: 2 })
+
+describe('key table files', () => {
+  it('never give a wrong answer, whichever byte is corrupt', async () => {
+    const { fs } = await closedLog()
+    const path = (await tablePaths(fs)).at(-1)!
+    const intact = Buffer.from(fs.contents(path))
+    for (let offset = 0; offset < intact.length; offset++) {
+      fs.place(
+        path,
+        intact.map((byte, at) => (at === offset ? ~byte : byte)),
+      )
+      await using follower = await follow(fs)
+      await expectIndexMatchesScan(follower)
+    }
+  })
+
+  it.each(FORMATS)('are rewritten by a writer if missing, truncated or from another segment (%s)', async format => {
+    const { fs } = await closedLog(format)
+    const paths = await tablePaths(fs)
+    const contents = () => paths.map(path => fs.contents(path).toString('hex'))
+    const intact = contents()
+    fs.remove(paths[1]!)
+    fs.place(paths[2]!, fs.contents(paths[2]!).subarray(0, -1))
+    fs.place(paths[3]!, fs.contents(paths[0]!))
+    const wal = await openLog(fs)
+    await wal.append('x', { key: 'even', expectedVersion: 6 })
+    await expectIndexMatchesScan(wal)
+    await wal.close()
+    expect([contents(), fs.openFiles]).toEqual([intact, 0])
+  })
+
+  it('replace the scan of a segment, and lookups fail if neither is readable', async () => {
+    const { fs, segments } = await closedLog()
+    const { path } = segments[0]!
+    fs.place(path, Buffer.from(fs.contents(path)).fill(0, fs.contents(path).indexOf('<entry 2>')))
+    {
+      await using wal = await openLog(fs)
+      expect(await wal.version('new')).toBe(0)
+    }
+    fs.remove((await tablePaths(fs))[0]!)
+    await using wal = await openLog(fs)
+    await walError(wal.version('new'), 'WAL_CORRUPT')
+    await walError(wal.append('x', { key: 'new', expectedVersion: 0 }), 'WAL_CORRUPT')
+    await wal.append('x', { key: 'even', expectedVersion: 6 })
+  })
+
+  it('ignore the truncated entries of a sealed segment, before and after reopening', async () => {
+    const { fs } = await closedLog()
+    const wal = await openLog(fs)
+    await wal.truncateAfter(4)
+    await wal.append('x', { key: 'other' })
+    await wal.truncateBefore(4)
+    await expectIndexMatchesScan(wal)
+    await wal.close()
+    expect(await tablePaths(fs)).toHaveLength(1)
+    await using reopened = await openLog(fs)
+    await expectIndexMatchesScan(reopened)
+  })
+
+  it('hold many keys, and are rebuilt without blocking the event loop', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = await openLog(fs)
+    await wal.appendEntries(
+      Array.from({ length: 20_000 }, (_, i) => ({ data: 'x'.repeat(100), key: `key-${i % 5000}` })),
+    )
+    await wal.rotate()
+    await wal.close()
+    for (const isRebuilt of [false, true]) {
+      if (isRebuilt) fs.remove((await tablePaths(fs))[0]!)
+      await using follower = await follow(fs)
+      let hasYielded = false
+      setImmediate(() => (hasYielded = true))
+      expect([await follower.version('key-5000'), hasYielded]).toEqual([0, isRebuilt])
+      const keys = await follower.keys().toArray()
+      expect(await Promise.all(keys.map(key => follower.version(key)))).toEqual(Array(5000).fill(4))
+    }
+    expect(await tablePaths(fs)).toEqual([])
+  })
+
+  it('use a bounded number of file descriptors', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = await openLog(fs, { rotation: { maxEntries: 1 } })
+    await Promise.all(Array.from({ length: 80 }, (_, i) => wal.append('x', { key: `${i}` })))
+    await wal.close()
+    await using follower = await follow(fs)
+    expect(await follower.keys().toArray()).toHaveLength(80)
+    expect(fs.openFiles).toBeLessThan(40)
+  })
+
+  it('are not created for a log without keys', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = await openLog(fs)
+    await wal.append('x', { producer: { id: 'p', sequence: 1 } })
+    await wal.rotate()
+    await wal.close()
+    expect(await tablePaths(fs)).toEqual([])
+  })
+})
+
+it.each(FORMATS)('a follower tracks keys and producers through rotation, truncation and reset (%s)', async format => {
+  const fs = new SimulatedFileSystem()
+  await using wal = await openLog(fs, { format })
+  await using follower = await follow(fs)
+  const tailed = follower.tail({ key: 'odd', to: 12 }).toArray()
+  await writeHistory(wal)
+  expect((await tailed).map(({ version }) => version)).toEqual([1, 2, 3, 4, 5, 6])
+  const changes = [
+    () => wal.truncateAfter(8),
+    () => wal.append('x', { key: 'even', producer: { id: 'busy', sequence: 100 } }),
+    () => wal.truncateBefore(8),
+    () => wal.reset(1),
+  ]
+  for (const change of changes) {
+    await change()
+    await expect
+      .poll(() => [follower.firstIndex, follower.lastIndex], { interval: 5, timeout: 20_000 })
+      .toEqual([wal.firstIndex, wal.lastIndex])
+    await expectIndexMatchesScan(follower)
+    expect(await sequences(follower)).toEqual(await sequences(wal))
+  }
+})
+
+it('appendSync() does not use up a version if the disk is full', async () => {
+  const fixture = simulatedFixtures()()
+  const wal = await fixture.open()
+  wal.appendSync('a', { key: 'k' })
+  fixture.setDisk('full')
+  expect(() => wal.appendSync('b', { key: 'k' })).toThrow(expect.objectContaining({ code: 'WAL_NO_SPACE' }))
+  fixture.setDisk('ok')
+  await wal.resume()
+  await wal.append('c', { key: 'k', expectedVersion: 1 })
+})
