@@ -185,6 +185,7 @@ const ACTIONS: readonly Action[] = [
   harness => harness.append(2),
   harness => harness.batch(2),
   harness => harness.transaction(2),
+  harness => harness.keyedBatch(2, 'main'),
   harness => harness.rotate(),
   harness => harness.truncateAfter(harness.last - harness.random.below(Math.min(3, harness.last - harness.first + 2))),
   harness =>

@@ -21,6 +21,7 @@ import {
   nextIndexAfter,
   type Oracle,
 } from './oracle.js'
+import { KEYS, readState } from './read-state.js'
 import { Violation } from './violation.js'
 
 export const DIRECTORY = '/log'
@@ -190,6 +191,30 @@ export class Harness {
     const input = entries.map(({ data, term, timestamp }) => ({ data, term, timestamp }))
     const isValid = (range: IndexRange) => range.firstIndex === entries[0]!.index && range.count === count
     this.#accept(entries, () => this.wal.appendEntries(input, this.#signalOption), isValid)
+  }
+
+  /** Appends a batch with random keys, and with the next sequence of `producerId` if given. */
+  keyedBatch(count: number, producerId?: string): void {
+    const entries = this.oracle.withVersions(
+      this.#entries(count).map(entry => ({ ...entry, key: KEYS[this.random.below(3)] })),
+    )
+    const input = entries.map(({ data, term, timestamp, key }) => ({ data, term, timestamp, key }))
+    const producer =
+      producerId === undefined
+        ? undefined
+        : { id: producerId, sequence: BigInt(this.oracle.lastUpdate(producerId)?.sequence ?? 0) + 1n }
+    const call = () => this.wal.appendEntries(input, { producer, ...this.#signalOption })
+    this.#accept(
+      entries,
+      call,
+      range => range.count === count,
+      producer && { ...producer, sequence: String(producer.sequence) },
+    )
+  }
+
+  deleteProducer(id: string): void {
+    if (this.oracle.lastUpdate(id)?.sequence === undefined) return
+    this.#change({ kind: 'deleteProducer', id }, () => this.wal.deleteProducer(id))
   }
 
   transaction(count: number, size?: number): void {
@@ -482,14 +507,19 @@ export class Harness {
     return { index, term: this.random.below(3), timestamp: 1000 + this.random.below(1000), data, transactionId }
   }
 
-  #accept<R>(entries: readonly ModelEntry[], call: () => Promise<R>, isValid: (result: R) => boolean): void {
+  #accept<R>(
+    entries: readonly ModelEntry[],
+    call: () => Promise<R>,
+    isValid: (result: R) => boolean,
+    producer?: { id: string; sequence: string },
+  ): void {
     const { wal, oracle } = this
     if (wal.status !== 'open' || this.#signal?.aborted) {
       this.#expectRejection(call())
       return
     }
     const accepted = call()
-    const number = oracle.accept({ kind: 'append', entries })
+    const number = oracle.accept({ kind: 'append', entries, producer })
     const last = entries.at(-1)!.index
     this.#trace(`${number}: append of ${entries[0]!.index} to ${last}`)
     if (wal.lastIndex !== last) throw new Violation(`lastIndex is ${wal.lastIndex} after entry ${last} was accepted`)
@@ -592,18 +622,10 @@ export class Harness {
     this.oracle.foundBackup(path, found)
   }
 
-  async #read(wal = this.wal): Promise<LogState> {
-    const { firstIndex } = wal
-    const entries: ModelEntry[] = []
-    try {
-      for await (const chunk of wal.replay().chunks()) {
-        for (const { index, term, timestamp, data, transactionId } of chunk)
-          entries.push({ index, term, timestamp, data, transactionId })
-      }
-    } catch (error) {
-      throw asViolation(error, 'replay')
-    }
-    return { firstIndex, entries }
+  #read(wal = this.wal): Promise<LogState> {
+    return readState(wal).catch(error => {
+      throw asViolation(error, 'reading')
+    })
   }
 
   #checkWatermarks(all?: number): void {

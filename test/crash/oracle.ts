@@ -8,17 +8,32 @@ export interface ModelEntry {
   readonly transactionId: string | undefined
   /** Serialized as JSON. */
   readonly headers?: string | undefined
+  readonly key?: string | undefined
+  readonly version?: number | undefined
+}
+
+/** Matches any version. Used when retention may or may not have removed the key's earlier entries. */
+const UNKNOWN_VERSION = 0
+
+/** The sequence of a producer from `index` on, in decimal. Undefined records a deleteProducer(). */
+interface ProducerUpdate {
+  readonly index: number
+  readonly id: string
+  readonly sequence?: string
 }
 
 /** The contents of a log. `entries` is contiguous from `firstIndex`. */
 export interface LogState {
   readonly firstIndex: number
   readonly entries: readonly ModelEntry[]
+  /** Oldest first. The history is needed because truncateAfter() rolls sequences back. */
+  readonly producers?: readonly ProducerUpdate[]
 }
 
 /** An atomic change to the log. */
 export type Change =
-  | { kind: 'append'; entries: readonly ModelEntry[] }
+  | { kind: 'append'; entries: readonly ModelEntry[]; producer?: { id: string; sequence: string } | undefined }
+  | { kind: 'deleteProducer'; id: string }
   | { kind: 'truncateAfter'; index: number }
   | { kind: 'truncateBefore'; index: number }
   | { kind: 'reset'; nextIndex: number }
@@ -113,6 +128,21 @@ export class Oracle {
     return this.#states.at(-1)!
   }
 
+  /** Assigns the versions that these entries get if they are appended next. */
+  withVersions(entries: readonly ModelEntry[]): ModelEntry[] {
+    const versions = new Map(this.current.entries.map(({ key, version }) => [key, version]))
+    return entries.map(entry => {
+      if (entry.key === undefined) return entry
+      const version = this.headMayAdvance ? UNKNOWN_VERSION : (versions.get(entry.key) ?? 0) + 1
+      versions.set(entry.key, version)
+      return { ...entry, version }
+    })
+  }
+
+  lastUpdate(producerId: string): ProducerUpdate | undefined {
+    return this.current.producers?.findLast(({ id }) => id === producerId)
+  }
+
   /** Records an accepted change and returns its number. */
   accept(change: Change): number {
     const state = apply(this.current, change)
@@ -154,7 +184,11 @@ export class Oracle {
     const { firstIndex } = this.#states[count]!
     const kept = before.entries.slice(0, firstIndex - before.firstIndex)
     for (let k = count; k < this.#states.length && this.#states[k]!.firstIndex === firstIndex; k++)
-      this.#states[k] = { firstIndex: before.firstIndex, entries: [...kept, ...this.#states[k]!.entries] }
+      this.#states[k] = {
+        ...this.#states[k],
+        firstIndex: before.firstIndex,
+        entries: [...kept, ...this.#states[k]!.entries],
+      }
     this.headMayAdvance = true
   }
 
@@ -205,8 +239,9 @@ export class Oracle {
     const allowed = this.#states.slice(this.#committed)
     const isAllowed = (state: LogState) =>
       isSame(this.headMayAdvance ? advanceHead(state, found.firstIndex) : state, found)
-    if (!allowed.some(isAllowed)) throw new Violation(explain(found, allowed))
-    this.#states = [found]
+    const match = allowed.find(state => isAllowed(state) && describeProducers(state) === describeProducers(found))
+    if (match === undefined) throw new Violation(explain(found, allowed))
+    this.#states = [{ ...found, producers: match.producers ?? [] }]
     this.#changeByEntry.clear()
     this.#durable = this.#committed = 0
   }
@@ -227,16 +262,24 @@ function advanceHead(state: LogState, firstIndex: number): LogState {
 }
 
 function apply(state: LogState, change: Change): LogState {
-  const { firstIndex, entries } = state
+  const { firstIndex, entries, producers = [] } = state
   switch (change.kind) {
-    case 'append':
-      return { firstIndex, entries: [...entries, ...change.entries] }
+    case 'append': {
+      const updates = change.producer ? [{ ...change.producer, index: change.entries.at(-1)!.index }] : []
+      return { firstIndex, entries: [...entries, ...change.entries], producers: [...producers, ...updates] }
+    }
+    case 'deleteProducer':
+      return { ...state, producers: [...producers, { id: change.id, index: nextIndexAfter(state) - 1 }] }
     case 'truncateAfter':
       if (change.index === firstIndex + entries.length - 1) return state
-      return { firstIndex, entries: entries.slice(0, change.index - firstIndex + 1) }
+      return {
+        firstIndex,
+        entries: entries.slice(0, change.index - firstIndex + 1),
+        producers: producers.filter(({ index }) => index <= change.index),
+      }
     case 'truncateBefore':
       if (change.index <= firstIndex) return state
-      return { firstIndex: change.index, entries: entries.slice(change.index - firstIndex) }
+      return { firstIndex: change.index, entries: entries.slice(change.index - firstIndex), producers }
     case 'reset':
       return { firstIndex: change.nextIndex, entries: [] }
   }
@@ -247,15 +290,25 @@ export function isSame(a: LogState, b: LogState): boolean {
   return a.entries.every((entry, i) => difference(entry, b.entries[i]!) === undefined)
 }
 
-const FIELDS = ['index', 'data', 'term', 'timestamp', 'transactionId', 'headers'] as const
+const FIELDS = ['index', 'data', 'term', 'timestamp', 'transactionId', 'headers', 'key', 'version'] as const
 
 function difference(a: ModelEntry, b: ModelEntry): keyof ModelEntry | undefined {
-  return a === b ? undefined : FIELDS.find(field => a[field] !== b[field])
+  return a === b
+    ? undefined
+    : FIELDS.find(field => a[field] !== b[field] && !(field === 'version' && a.version === UNKNOWN_VERSION))
 }
 
 function explain(found: LogState, allowed: readonly LogState[]): string {
-  const lines = allowed.map(state => `  ${extent(state)}${firstDifference(found, state)}`)
-  return `the log contains ${extent(found)}, but the valid states after this crash are:\n${lines.join('\n')}`
+  const lines = allowed.map(state => `  ${extent(state)}${describeProducers(state)}${firstDifference(found, state)}`)
+  return `the log contains ${extent(found)}${describeProducers(found)}, but the valid states are:\n${lines.join('\n')}`
+}
+
+function describeProducers({ producers = [] }: LogState): string {
+  const latest = new Map(producers.map(({ id, sequence }) => [id, sequence]))
+  return [...latest]
+    .map(([id, sequence]) => (sequence === undefined ? '' : ` ${id}@${sequence}`))
+    .sort()
+    .join('')
 }
 
 function extent(state: LogState): string {

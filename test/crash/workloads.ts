@@ -5,6 +5,7 @@ import { backup } from './workloads/backup.js'
 import { batch } from './workloads/batch.js'
 import { boundaries } from './workloads/boundaries.js'
 import { consume } from './workloads/consume.js'
+import { keys } from './workloads/keys.js'
 import { mixed } from './workloads/mixed.js'
 import { reopen } from './workloads/reopen.js'
 import { restarts } from './workloads/restarts.js'
@@ -27,4 +28,5 @@ export const WORKLOADS: readonly Workload[] = [
   backup,
   boundaries,
   appendSync,
+  keys,
 ]

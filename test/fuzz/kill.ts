@@ -7,8 +7,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { followWal, openWal, text, verifyWal, WalError } from '../../src/index.js'
 import type { LogState } from '../crash/oracle.js'
+import { readState } from '../crash/read-state.js'
 import { replayLedger, serialize } from './ledger.js'
-import { readState } from './model.js'
 import { mountSmallDisk } from './mounts.js'
 import type { ProcessFaults, Program } from './program.js'
 import { EMPTY_LOG, HANG_MS } from './runner.js'
@@ -60,8 +60,8 @@ export async function runWithKills(root: string, programs: readonly Program[], d
         return open()
       })
       const oracle = replayLedger(ledger, state, options.retention !== undefined)
-      state = await readState(wal)
-      oracle.recover(state)
+      oracle.recover(await readState(wal))
+      state = oracle.current
     }
   } finally {
     disk?.unmount()

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict'
-import { WalError } from '../../src/core/errors.js'
 import type { Entry, WalReader } from '../../src/core/types.js'
 import { type Change, isSame, type LogState, type ModelEntry, nextIndexAfter, Oracle } from '../crash/oracle.js'
+import { readState, toModelEntry } from '../crash/read-state.js'
 import { payloadName } from './data.js'
 
 /** An appended entry and when it stopped being readable, in ticks of {@link Model.now}. */
@@ -62,6 +62,7 @@ export class Model {
   apply(change: Change, done?: Promise<unknown>): number {
     const before = this.entries
     const number = this.oracle.accept(change)
+    if (change.kind === 'deleteProducer') return number
     if (change.kind === 'append') {
       this.register(change.entries)
       return number
@@ -103,24 +104,6 @@ export class Model {
   }
 }
 
-function toModelEntry({ index, term, timestamp, data, transactionId, headers }: Entry<string>): ModelEntry {
-  return { index, term, timestamp, data, transactionId, headers: headers && JSON.stringify(headers) }
-}
-
 function describeEntry(entry: ModelEntry): string {
   return JSON.stringify({ ...entry, data: `${payloadName(entry.data)}${entry.data.length}` })
-}
-
-export async function readState(wal: WalReader<string>): Promise<LogState> {
-  const { firstIndex } = wal
-  const entries: ModelEntry[] = []
-  try {
-    for await (const entry of wal.replay()) entries.push(toModelEntry(entry))
-  } catch (error) {
-    // Retention overtook the replay.
-    if (error instanceof WalError && error.code === 'WAL_TRUNCATED' && wal.firstIndex > firstIndex)
-      return readState(wal)
-    throw error
-  }
-  return { firstIndex: entries[0]?.index ?? wal.firstIndex, entries }
 }

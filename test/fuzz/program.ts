@@ -11,6 +11,12 @@ const WEIGHTS = {
   writable: 2,
   transform: 1,
   wrongIndex: 1,
+  wrongVersion: 3,
+  duplicate: 3,
+  deleteProducer: 2,
+  readKey: 5,
+  tailKey: 3,
+  version: 3,
   sync: 2,
   wait: 2,
   rotate: 3,
@@ -71,6 +77,8 @@ export interface Program {
   largeEvery: number
   /** Enables the `diskFull` steps. Most programs do not, because ENOSPC makes the checks less strict. */
   fillsDisk: boolean
+  usesKeys: boolean
+  usesProducers: boolean
   faults: ProcessFaults
   steps: Step[]
 }
@@ -97,6 +105,8 @@ export function generatePrograms(seed: number): Program[] {
     smallBuffers: random.chance(0.5),
     largeEvery: random.chance(0.02) ? 11 + 2 * random.below(10) : 0,
     fillsDisk: random.chance(0.2),
+    usesKeys: random.chance(0.6),
+    usesProducers: random.chance(0.6),
     faults: {
       killAfterMs: random.chance(0.7) ? random.below(300) : undefined,
       suspend: random.chance(0.2),

@@ -19,11 +19,12 @@ import {
 import { observe } from '../../src/streams/rxjs/index.js'
 import { openMemoryWal, type SimulatedFileSystem } from '../../src/testing/index.js'
 import type { Change, LogState, ModelEntry } from '../crash/oracle.js'
+import { KEYS, readState } from '../crash/read-state.js'
 import { Violation } from '../crash/violation.js'
 import { SMALL } from '../helpers/tuning.js'
 import { buildPayload, payloadLength } from './data.js'
 import type { LedgerRecord } from './ledger.js'
-import { Model, readState } from './model.js'
+import { Model } from './model.js'
 import type { Op, Program, Step } from './program.js'
 
 /** The storage of one log. */
@@ -52,6 +53,7 @@ export const HANG_MS = Number(process.env['FUZZ_HANG_MS'] ?? 60_000)
 export const EMPTY_LOG: LogState = { firstIndex: 1, entries: [] }
 
 const RESOURCE_ERRORS = ['WAL_FAILED', 'WAL_NO_SPACE', 'WAL_IO', 'WAL_OUTCOME_UNKNOWN']
+const PRODUCERS = ['p', 'q"é']
 const encoding = text()
 
 /** Runs programs one after another on the same log. Throws a `Violation` with a trace if it deviates from the model. */
@@ -80,8 +82,8 @@ class Runner {
   readonly #trace: string[]
   /** Calls that must settle without further steps, with their descriptions. */
   readonly #pending = new Map<Promise<unknown>, string>()
-  /** Live readers, with the index that each must yield next. */
-  readonly #tails = new Set<{ nextIndex: number }>()
+  /** Live readers, with the entry that each must yield next. */
+  readonly #tails = new Set<{ nextIndex: number; expected(): ModelEntry | undefined }>()
   /** The last entry of each append that no tail truncation has removed. */
   readonly #batchEnds = new Set<ModelEntry>()
   /** Entries that were truncated before they committed, so their appends must reject. */
@@ -186,6 +188,19 @@ class Runner {
           wal.append('rejected', { expectedLastIndex: lastIndex + 1 }),
           'WAL_WRONG_EXPECTED_INDEX',
         )
+      case 'wrongVersion':
+      case 'duplicate':
+        return this.#conflict(op, a, b)
+      case 'deleteProducer':
+        return this.#deleteProducer(PRODUCERS[a % PRODUCERS.length]!)
+      case 'tailKey': {
+        const options = { key: KEYS[a % KEYS.length]!, from: 'start' } as const
+        this.#describe(options.key.slice(0, 2))
+        return this.#tail(b % 2 === 0 ? wal.tail(options) : wal.readable(options), 0, b % 3, options.key)
+      }
+      case 'readKey':
+      case 'version':
+        return this.#readKey(op, KEYS[a % KEYS.length]!, b)
       // The ranges include invalid indexes.
       case 'truncateAfter':
         return this.#truncate({ kind: op, index: lastIndex + 1 - (a % (b % 8 === 0 ? 30 : 7)) })
@@ -309,8 +324,8 @@ class Runner {
 
   async #open(): Promise<void> {
     this.#wal = await this.#backend.open(this.#program.options)
-    const state = await readState(this.#wal)
-    this.#model.oracle.recover(state)
+    this.#model.oracle.recover(await readState(this.#wal))
+    const state = this.#model.oracle.current
     this.#model = new Model(state, this.#program.options.retention !== undefined)
     this.#backend.record?.({ recovered: state })
   }
@@ -340,7 +355,7 @@ class Runner {
 
   /** Builds the next entries of the log. With `uniform`, they differ only in their payload. */
   #nextEntries(count: number, a: number, uniform = false, transactionId?: string): ModelEntry[] {
-    return Array.from({ length: count }, (_, i) => {
+    const entries = Array.from({ length: count }, (_, i) => {
       const n = uniform ? a : a + i
       return {
         index: this.#model.lastIndex + 1 + i,
@@ -351,9 +366,11 @@ class Runner {
         term: (n >> 3) % 3,
         timestamp: 1000 + (n % 977),
         headers: n % 3 === 0 ? undefined : JSON.stringify({ n: `${n}`, 'ä"}': '\\\n,"commit":' }),
+        key: this.#program.usesKeys ? KEYS[(n >> 1) % (KEYS.length + 1)] : undefined,
         transactionId,
       }
     })
+    return this.#model.oracle.withVersions(entries)
   }
 
   /**
@@ -392,11 +409,22 @@ class Runner {
     const transaction = op === 'transaction' && wal.status === 'open' ? wal.transaction() : undefined
     const entries = this.#nextEntries(isSingle ? 1 : 1 + (b % 7), a, op === 'batch', transaction?.id)
     const [first, last] = [entries[0]!, entries.at(-1)!]
-    const conditions = b % 3 === 0 ? { expectedLastIndex: first.index - 1 } : {}
-    const { term, ...withoutTerm } = { ...entryOptions(first), ...conditions }
+    const supportsConditions = op !== 'appendSync' && op !== 'submit'
+    const producer = supportsConditions ? this.#nextSequence(b >> 4) : undefined
+    const conditions = {
+      ...(b % 3 === 0 && { expectedLastIndex: first.index - 1 }),
+      ...(producer && { producer: { id: producer.id, sequence: BigInt(producer.sequence) } }),
+    }
+    const checked = (entry: ModelEntry) => ({
+      ...entryOptions(entry),
+      ...(supportsConditions && b % 2 === 0 && entry.version ? { expectedVersion: entry.version - 1 } : {}),
+    })
+    const { term, ...withoutTerm } = { ...checked(first), ...conditions }
     const usesDefaultTerm = this.#model.entries.at(-1)?.term === term && !this.#model.oracle.headMayAdvance
     const options = usesDefaultTerm ? withoutTerm : { ...withoutTerm, term }
     this.#describe(`${first.index}..${last.index}`)
+    for (const { key, version } of entries) if (key) this.#describe(`${key.slice(0, 2)}#${version}`)
+    if (producer) this.#describe(`${producer.id}@${producer.sequence}`)
 
     const write = () => {
       if (op === 'append' || op === 'appendSync') return wal[op](first.data, options)
@@ -406,8 +434,12 @@ class Runner {
           entries.map(entry => entry.data),
           options,
         )
-      if (transaction === undefined) return wal.appendEntries(entries.map(entryInput), conditions)
-      for (const entry of entries) transaction.append(entry.data, entryOptions(entry))
+      if (transaction === undefined)
+        return wal.appendEntries(
+          entries.map(entry => ({ data: entry.data, ...checked(entry) })),
+          conditions,
+        )
+      for (const entry of entries) transaction.append(entry.data, checked(entry))
       return transaction.commit(conditions)
     }
     const call = async () => {
@@ -422,13 +454,100 @@ class Runner {
     // waitForCommit() shares its promise with the later entries of the same commit.
     const isTruncated = () => this.#discarded.has(last) || (op === 'submit' && this.#model.truncatedSince(since))
     this.#change(
-      { kind: 'append', entries },
+      { kind: 'append', entries, producer },
       call,
       () => wal.lastIndex === last.index,
       error =>
         (hasCode(error, 'WAL_TRUNCATED') && isTruncated()) || (hasCode(error, 'WAL_BACKPRESSURE') && hasBackpressure),
     )
     this.#batchEnds.add(last)
+  }
+
+  #nextSequence(n: number): { id: string; sequence: string } | undefined {
+    const id = this.#program.usesProducers ? PRODUCERS[n % (2 * PRODUCERS.length)] : undefined
+    if (id === undefined) return undefined
+    // Sequences start at 0 or beyond the safe integers.
+    const previous = this.#model.oracle.lastUpdate(id)?.sequence ?? (n % 5 === 0 ? 2n ** 63n : -1)
+    return { id, sequence: String(BigInt(previous) + BigInt(1 + (n % 3))) }
+  }
+
+  /** Makes an append that conflicts with an earlier one. It must change nothing, and reject only after that commits. */
+  #conflict(op: 'wrongVersion' | 'duplicate', a: number, b: number): void {
+    const [wal, model, since] = [this.#wal, this.#model, this.#model.now()]
+    const [key, id] = [KEYS[a % KEYS.length]!, PRODUCERS[b % PRODUCERS.length]!]
+    const update = model.oracle.lastUpdate(id)
+    const isDuplicate = op === 'duplicate'
+    if (isDuplicate ? update?.sequence === undefined : model.oracle.headMayAdvance || !this.#program.usesKeys) return
+    const competitor = model.entries.findLast(entry =>
+      isDuplicate ? entry.index === update!.index : entry.key === key,
+    )
+    const actual = competitor?.version ?? 0
+    const expectedVersion = isDuplicate ? undefined : actual === 0 ? 1 : b % actual
+    const sequence = BigInt(update?.sequence ?? 0) + (isDuplicate ? 0n : 1n)
+    const entries = [
+      { data: 'rejected', key: KEYS[(a + 1) % KEYS.length] },
+      { data: 'rejected', key, expectedVersion },
+    ]
+    this.#describe(`with ${competitor?.index}`)
+    this.#track(
+      async () => {
+        const error = await wal.appendEntries(entries, { producer: { id, sequence } }).then(
+          () => assert.fail('a conflicting append resolved'),
+          error => error,
+        )
+        if (!hasCode(error, isDuplicate ? 'WAL_DUPLICATE' : 'WAL_WRONG_EXPECTED_VERSION')) throw error
+        if (!isDuplicate) assert.deepEqual([error.key, error.expected, error.actual], [key, expectedVersion, actual])
+        if (competitor === undefined) return
+        const wasCommitted =
+          !this.#discarded.has(competitor) && (wal.committedIndex >= competitor.index || model.truncatedSince(since))
+        assert(wasCommitted, `reported a conflict with uncommitted entry ${competitor.index}`)
+      },
+      error => hasCode(error, 'WAL_TRUNCATED') && model.truncatedSince(since),
+    )
+  }
+
+  #deleteProducer(id: string): void {
+    const call = () => this.#wal.deleteProducer(id)
+    this.#describe(id)
+    if (this.#model.oracle.lastUpdate(id)?.sequence === undefined) this.#track(call)
+    else
+      this.#change(
+        { kind: 'deleteProducer', id },
+        call,
+        () => this.#wal.status === 'open',
+        () => false,
+      )
+  }
+
+  #readKey(op: 'readKey' | 'version', key: string, b: number): void {
+    const [wal, model] = [this.#wal, this.#model]
+    const committed = () => model.entries.filter(entry => entry.key === key && entry.index <= wal.committedIndex)
+    const before = committed()
+    const expected = before.slice(b % Math.max(1, before.length))
+    const options = { key, fromVersion: expected[0]?.version || 1, reverse: b % 3 === 0, limit: 1 + (b % 11) }
+    this.#describe(op === 'version' ? key.slice(0, 2) : JSON.stringify({ ...options, key: key.slice(0, 2) }))
+    this.#trackRead(async since => {
+      if (op === 'version') {
+        const version = await wal.version(key)
+        const [min, max] = [before.at(-1)?.version ?? 0, committed().at(-1)?.version ?? 0]
+        assert(
+          (version >= min && version <= max) || model.truncatedSince(since),
+          `version is ${version}, expected ${min} to ${max}`,
+        )
+        return
+      }
+      const found = await wal.replay(options).toArray()
+      for (const [i, entry] of found.entries()) {
+        model.checkEntry(entry, since)
+        assert.deepEqual([entry.key, entry.version], [key, found[0]!.version! + (options.reverse ? -i : i)])
+      }
+      if (model.truncatedSince(since)) return
+      if (options.reverse) expected.reverse()
+      assert.deepEqual(
+        found.map(entry => entry.index),
+        expected.slice(0, options.limit).map(entry => entry.index),
+      )
+    })
   }
 
   /** Waits for each chunk to be accepted before writing the next, because the model must know the order of appends. */
@@ -528,9 +647,11 @@ class Runner {
   }
 
   /** Reads until the log closes, waiting `delay` event loop iterations after each entry. */
-  #tail(items: AsyncIterable<Entry<string> | CaughtUpMarker>, from: number, delay: number): void {
+  #tail(items: AsyncIterable<Entry<string> | CaughtUpMarker>, from: number, delay: number, key?: string): void {
     const [wal, model] = [this.#wal, this.#model]
-    const tail = { nextIndex: from }
+    const isUnread = (entry: ModelEntry): boolean =>
+      entry.index >= Math.max(tail.nextIndex, wal.firstIndex) && (key === undefined || entry.key === key)
+    const tail = { nextIndex: from, expected: () => model.entries.find(isUnread) }
     const read = async () => {
       const openedAt = model.now()
       let since = openedAt
@@ -540,7 +661,15 @@ class Runner {
           if (previous) assert.equal(item.index, previous.index, 'a marker does not follow its entry')
           continue
         }
-        assert.equal(item.index, tail.nextIndex++)
+        if (key === undefined) assert.equal(item.index, tail.nextIndex)
+        else if (model.lifetime(item).removedAt === Infinity) {
+          assert.equal(item.key, key)
+          assert(
+            item.index >= tail.nextIndex && item.index <= (tail.expected() ?? item).index,
+            `entry ${item.index} is out of order`,
+          )
+        }
+        tail.nextIndex = item.index + 1
         // Buffered entries may still be yielded after a head truncation, but not after a tail truncation.
         model.checkEntry(item, openedAt)
         assert(model.lifetime(item).replacedAt > since, 'a tail yielded a truncated entry')
@@ -562,7 +691,7 @@ class Runner {
     if (!(await this.#settle())) return
     const [wal, model, follower] = [this.#wal, this.#model, this.#follower]
     await model.checkLog(wal)
-    await this.#until(() => [...this.#tails].every(tail => tail.nextIndex > model.lastIndex))
+    await this.#until(() => [...this.#tails].every(tail => tail.expected() === undefined))
     await wal.sync()
     if (this.#backend.restore) {
       this.#describe('restore')
@@ -641,8 +770,13 @@ class Runner {
   }
 }
 
-function entryOptions({ term, timestamp, headers }: ModelEntry) {
-  return { term, timestamp, ...(headers !== undefined && { headers: JSON.parse(headers) as Record<string, string> }) }
+function entryOptions({ term, timestamp, headers, key }: ModelEntry) {
+  return {
+    term,
+    timestamp,
+    key,
+    ...(headers !== undefined && { headers: JSON.parse(headers) as Record<string, string> }),
+  }
 }
 
 function entryInput(entry: ModelEntry) {

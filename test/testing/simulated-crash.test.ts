@@ -385,9 +385,9 @@ describe('crash and kill', () => {
     await expect(file.sync()).rejects.toMatchObject({ code: 'SIM_CRASHED' })
     expect(sectorLetters(next.contents('/b'))).toBe('AB')
     expect(await next.lock('/lock', 'me')).toBeDefined()
-    const cut = next.crash({ seed: 0 })
-    expect(await cut.list('/')).toEqual(['a'])
-    expect(sectorLetters(cut.contents('/a'))).toBe('ab')
+    const rebooted = next.crash({ seed: 0 })
+    expect(await rebooted.list('/')).toEqual(['a'])
+    expect(sectorLetters(rebooted.contents('/a'))).toBe('ab')
   })
 
   test('kill -9 interrupts a write at a page boundary', async () => {

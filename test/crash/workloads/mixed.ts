@@ -12,6 +12,7 @@ export const mixed: Workload = {
     await harness.settle()
     harness.batch(3, 600)
     harness.append(1, 40)
+    harness.keyedBatch(1, 'main')
     await harness.yieldTurns(2)
     harness.append(2, 2000)
     await harness.settle()

@@ -10,7 +10,7 @@ export const retain: Workload = {
     await harness.open()
     for (let round = 0; round < 6; round++) {
       harness.append(2)
-      harness.batch(2)
+      harness.keyedBatch(2, round < 2 ? 'early' : undefined)
       await harness.yieldTurns(harness.random.below(4))
       if (round === 3) harness.truncateAfter(harness.last - 1)
       harness.append()
