@@ -39,8 +39,8 @@ const OPEN_SEGMENTS = 256
 
 /**
  * Copies the log in `directory` to the new directory `target` and verifies the copy. It takes no lock and never writes
- * to the source, so it works while a writer is running, after a crash and on a read-only mount. To restore, call it with
- * the backup as the source.
+ * to the source, so it works while a writer is running, after a crash and on a read-only mount. To restore, call it
+ * with the backup as the source.
  *
  * The copy holds what recovery would keep if the writer were killed during the call: every entry acknowledged before
  * the call, and possibly complete commits that were still in flight. It includes consumer checkpoints and keeps the
@@ -127,7 +127,7 @@ async function readSnapshot(
   openFiles: Map<string, File>,
 ): Promise<BackupSource | undefined> {
   // Read the watermark before the segments, so that it cannot point past them.
-  const mark = await readWatermark(fs, directory, manifest.logId)
+  const watermark = await readWatermark(fs, directory, manifest.logId)
   const format = createFormat(manifest.format, manifest.logId)
   const files = await readSegmentFiles(fs, directory, format, await readCatalog(fs, directory))
   const { linked, firstIndex } = buildChain(files, manifest)
@@ -136,7 +136,7 @@ async function readSnapshot(
     throw new WalError('WAL_NOT_FOUND', `The log in ${directory} has no segments yet. Open it for writing first.`)
   for (const { path } of new Set([...linked.slice(0, OPEN_SEGMENTS), newest])) openFiles.set(path, fs.openSync(path))
   const tail = openFiles.get(newest.path)!
-  const end = await findRecoverableEnd(tail, { format, manifest, linked, firstIndex, mark, strict: false })
+  const end = await findRecoverableEnd(tail, { format, manifest, linked, firstIndex, watermark, strict: false })
   // An epoch that starts with a new segment does not affect the snapshot. One that starts in the newest segment does.
   const epochs = mergeEpochs(
     linked.map(({ header }) => header.epoch),

@@ -9,12 +9,12 @@ import type { ConsumerInfo, SegmentInfo } from '../core/types.js'
 import { checkArgument, checkOptions, rules } from '../core/validate.js'
 import { isMissing } from '../file-system/errno.js'
 import { withIoErrors } from '../file-system/io-error.js'
-import { livingHolder } from '../file-system/lock-owner.js'
+import { currentLockOwner } from '../file-system/lock-owner.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import type { FileSystem } from '../file-system/types.js'
-import { boundBy, buildChain, type Claim } from '../segments/catalog/chain.js'
+import { buildChain, type Claim, claimBound } from '../segments/catalog/chain.js'
 import { assertIsLog, readCatalog, readManifest, readSegmentFiles, readWatermark } from '../segments/catalog/load.js'
-import { provenCommits } from '../segments/follower/unpublished.js'
+import { syncedCommits } from '../segments/follower/unpublished.js'
 import { inspectWriter } from '../segments/follower/writer-info.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
@@ -87,7 +87,7 @@ async function inspectWithRetry(fs: FileSystem, directory: string): Promise<WalI
 async function inspect(fs: FileSystem, directory: string): Promise<WalInspection> {
   const lock = `${directory}/${LOCK_NAME}`
   const isLocked = await fs.isLocked?.(lock)
-  const holder = isLocked === false ? undefined : await livingHolder(fs, lock)
+  const holder = isLocked === false ? undefined : await currentLockOwner(fs, lock)
   // Read the manifest and watermark before the segments, so that they cannot point past the files listed.
   const manifest = await readManifest(fs, directory)
   const watermark = await readWatermark(fs, directory, manifest.logId)
@@ -142,7 +142,7 @@ async function findEnd({ fs, format, manifest, watermark, linked, hasWriter }: N
     { ...recoveryPoint, epoch: manifest.epochs.at(-1)! },
     ...(watermark === undefined ? [] : [watermark]),
   ]
-  const bounds = claims.map(claim => boundBy(claim, linked))
+  const bounds = claims.map(claim => claimBound(claim, linked))
   const offset = Math.max(contentStart, header.publishedEnd, ...bounds.map(bound => bound.offset))
   const lastIndex = Math.max(empty.lastIndex, header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex))
   const file = await fs.open(path, 'read')
@@ -157,7 +157,7 @@ async function findEnd({ fs, format, manifest, watermark, linked, hasWriter }: N
         end: { ...(report.end.offset === offset ? report.end : empty), offset, lastIndex },
         durableIndex: lastIndex,
       }
-    return { end: report.end, durableIndex: Math.max(lastIndex, provenCommits(report)?.lastIndex ?? 0) }
+    return { end: report.end, durableIndex: Math.max(lastIndex, syncedCommits(report)?.lastIndex ?? 0) }
   } finally {
     await file.close()
   }

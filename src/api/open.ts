@@ -167,7 +167,7 @@ async function compose({
         history: store,
         clock,
         logger: options.logger,
-        store: new CheckpointDirectory(guarded(fs, store.own), consumers.directory, consumers.names),
+        store: new CheckpointDirectory(guarded(fs, store.ownership), consumers.directory, consumers.names),
         storeIn: own => new CheckpointDirectory(fs, own),
       })
       keyIndex = log.keyIndex
@@ -204,9 +204,9 @@ function tellOfOpening(wal: WalImpl<unknown, never>, { encoding, logger }: Resol
 }
 
 /** After ownership is lost, checkpoints cannot be written. Their callers already received that error. */
-async function end({ own }: SegmentStore, consumers: Consumers<unknown>): Promise<void> {
+async function end({ ownership }: SegmentStore, consumers: Consumers<unknown>): Promise<void> {
   await consumers.end().catch(error => {
-    if (own.lost === undefined) throw error
+    if (ownership.lost === undefined) throw error
   })
 }
 
@@ -225,9 +225,9 @@ async function fileSystemFor(
 }
 
 /** Fails the log when a custom lock reports that it was lost. */
-function watchLost({ own }: SegmentStore, lost: AbortSignal | undefined): void {
+function watchLost({ ownership }: SegmentStore, lost: AbortSignal | undefined): void {
   if (lost === undefined) return
-  const lose = () => void own.lose({ what: `The lock was lost (${String(lost.reason)})`, cause: lost.reason })
+  const lose = () => void ownership.lose({ problem: `The lock was lost (${String(lost.reason)})`, cause: lost.reason })
   if (lost.aborted) lose()
   else lost.addEventListener('abort', lose, { once: true })
 }

@@ -43,7 +43,11 @@ export async function run(
   }
 }
 
-function* segmentLines({ header, path }: SegmentFile, { commits, end, damage, provenEnd }: ScanReport, json: boolean) {
+function* segmentLines(
+  { header, path }: SegmentFile,
+  { commits, end, corruption: damage, provenEnd }: ScanReport,
+  json: boolean,
+) {
   yield json ? toJson({ path, header }) : fieldsText(path, header)
   for (const commit of commits) yield json ? toJson({ path, commit }) : fieldsText('  commit', commit)
   const last = { offset: end.offset, lastIndex: end.lastIndex, commitCrc: end.commitCrc, provenEnd, damage }

@@ -147,13 +147,13 @@ export interface WalOptions {
         /** Maximum time since a segment was sealed, in milliseconds. Wall-clock steps are not counted. */
         maxAgeMs?: number | undefined
         /**
-         * Keeps segments that a consumer has not processed, from its first checkpoint until `deleteConsumer()`, even while
-         * it is not running. An array limits this to the named consumers. Default: true.
+         * Keeps segments that a consumer has not processed, from its first checkpoint until `deleteConsumer()`, even
+         * while it is not running. An array limits this to the named consumers. Default: true.
          */
         holdForConsumers?: boolean | readonly string[] | undefined
         /**
-         * Maximum bytes kept for lagging consumers, further limited by free disk space. Above it, the log emits `'held'`,
-         * logs a warning and deletes unprocessed entries. Default: 8 GiB.
+         * Maximum bytes kept for lagging consumers, further limited by free disk space. Above it, the log emits
+         * `'held'`, logs a warning and deletes unprocessed entries. Default: 8 GiB.
          */
         maxHeldBytes?: number | undefined
         /** Called and awaited before a segment file is deleted. */
@@ -230,11 +230,11 @@ export interface WalOptions {
    */
   fileMode?: number | undefined
   /**
-   * Replaces the operating system's file lock. `acquire()` must reject if another writer holds the lock. Aborting `lost`
-   * fails the log.
+   * Replaces the operating system's file lock. `acquire()` must reject if another writer holds the lock. Aborting
+   * `lost` fails the log.
    *
-   * `kind` names the mechanism, in up to 64 characters. Default: `'custom'`. Use `'flock'` if `acquire()` calls flock(2)
-   * on `path`. Until a writer releases its lock, opening with a different kind fails with `WAL_LOCKED`.
+   * `kind` names the mechanism, in up to 64 characters. Default: `'custom'`. Use `'flock'` if `acquire()` calls
+   * flock(2) on `path`. Until a writer releases its lock, opening with a different kind fails with `WAL_LOCKED`.
    */
   lock?:
     | {
@@ -580,8 +580,8 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
    */
   version(key: string): Promise<number>
   /**
-   * Yields the keys that have committed, retained entries, sorted like `Array.prototype.sort()`. It reads the entire key
-   * index and holds the matching keys in memory. Fails like `version()`.
+   * Yields the keys that have committed, retained entries, sorted like `Array.prototype.sort()`. It reads the entire
+   * key index and holds the matching keys in memory. Fails like `version()`.
    */
   keys(options?: { prefix?: string | undefined }): KeyIterator
   /** Resolves with the last committed sequence of a producer, or undefined if it has none. Fails like `version()`. */
@@ -619,8 +619,8 @@ export interface BatchOptions {
   /**
    * Makes the append idempotent. `id` has 1 to 255 bytes of UTF-8. `sequence` is an unsigned 64-bit integer that is
    * committed atomically with the entries and survives retention. It must exceed the producer's previous sequence, or
-   * the call rejects with `WAL_DUPLICATE` once that one is committed. Gaps are allowed, so never continue past an append
-   * that failed for another reason. An empty batch stores no sequence.
+   * the call rejects with `WAL_DUPLICATE` once that one is committed. Gaps are allowed, so never continue past an
+   * append that failed for another reason. An empty batch stores no sequence.
    *
    * Also fails with `WAL_PRODUCER_ACTIVE` while a stream uses the id, `WAL_MISMATCH` if a stream numbered its chunks
    * under the id, and `WAL_TOO_MANY_PRODUCERS` beyond 1,024 ids.
@@ -731,8 +731,8 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
   reset(nextIndex: number): Promise<void>
   /**
    * Copies the log, up to `durableIndex` as of the call, to a new directory without blocking appends. The copy is
-   * independent, and uses reflinks where available. `hardLinks: true` shares the files of sealed segments where possible,
-   * which saves space but does not protect against their corruption. From another process, use `backupWal()`.
+   * independent, and uses reflinks where available. `hardLinks: true` shares the files of sealed segments where
+   * possible, which saves space but does not protect against their corruption. From another process, use `backupWal()`.
    * @throws `WAL_IO` (also if the directory exists), `WAL_NO_SPACE`, `WAL_CORRUPT`, `WAL_CLOSED`, `WAL_FAILED`, or
    * `WAL_TRUNCATED` if a truncation deleted a segment before it was copied.
    */

@@ -126,7 +126,7 @@ function lockWithKoffi(fd: number, operation: number): boolean {
 function loadKoffi(): NativeFlock {
   try {
     if ('Deno' in globalThis) throw new Error('Deno does not expose kernel file descriptors')
-    // Bundlers cannot inline a native addon, so hide this require() from them. A CommonJS bundle has no import.meta.url.
+    // Bundlers cannot inline a native addon, so hide this require(). A CommonJS bundle has no import.meta.url.
     const load = createRequire.call(undefined, import.meta.url ?? process.argv[1] ?? process.execPath)
     const koffi = load('koffi') as { load(path: null): { func(signature: string): NativeFlock }; errno(): number }
     // A null path searches the running process, which works with both glibc and musl.

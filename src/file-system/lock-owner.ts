@@ -4,7 +4,7 @@ import { bootId, hostName, isAlive, pidNamespace, processStart } from './node/th
 import type { FileSystem } from './types.js'
 
 /** The recorded owner of the lock at `path`, unless it is known not to hold it any more. */
-export async function livingHolder(fs: FileSystem, path: string): Promise<LockOwner | undefined> {
+export async function currentLockOwner(fs: FileSystem, path: string): Promise<LockOwner | undefined> {
   return (await fs.isLocked?.(path)) === false ? undefined : readLockOwner(fs, path)
 }
 
@@ -12,7 +12,7 @@ export async function livingHolder(fs: FileSystem, path: string): Promise<LockOw
  * True if a local process wrote the record in this directory, and false if the directory is a copy. Undefined on a
  * different device, which could be either a snapshot or another mount of the same files.
  */
-export async function isInPlace(
+export async function isOriginalDirectory(
   fs: FileSystem,
   path: string,
   { device, directory, inode }: LockOwner,
@@ -27,18 +27,18 @@ export async function isInPlace(
 }
 
 /** True if the owner's PID is meaningful here: same host and same PID namespace. */
-export function isWithinSight({ host, namespace }: Pick<LockOwner, 'host' | 'namespace'>): boolean {
+export function isSamePidNamespace({ host, namespace }: Pick<LockOwner, 'host' | 'namespace'>): boolean {
   return host === hostName() && (namespace === undefined || namespace === pidNamespace())
 }
 
 /** False only if the owner is known to have exited. */
-export function mayLive(owner: LockOwner): boolean {
+export function mayBeAlive(owner: LockOwner): boolean {
   const { host, pid, boot, process: recordedStart } = owner
   if (host !== hostName()) return true
   const now = bootId()
   // The host has rebooted since.
   if (boot !== undefined && now !== undefined && now !== boot) return false
-  if (!isWithinSight(owner)) return true
+  if (!isSamePidNamespace(owner)) return true
   if (!isAlive(pid)) return false
   const start = recordedStart === undefined ? undefined : processStart(pid)
   return start === undefined || start === recordedStart

@@ -213,7 +213,7 @@ async function writeRepairedLog(request: Repair, examined: LogExamination): Prom
   // Copy the mode and owner so that the service and its followers keep their access.
   const fs = await withAccessOf(request.fs, newest)
   const repair = { ...request, fs }
-  const staging = await StagingDirectory.begin(fs, output, { what: 'repair', refusal: 'WAL_INVALID_OPTION' })
+  const staging = await StagingDirectory.begin(fs, output, { operation: 'repair', errorCode: 'WAL_INVALID_OPTION' })
   try {
     return await repairTo(repair, examined, staging)
   } catch (error) {

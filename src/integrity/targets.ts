@@ -1,4 +1,4 @@
-import { boundBy, type Claim } from '../segments/catalog/chain.js'
+import { type Claim, claimBound } from '../segments/catalog/chain.js'
 import type { Link } from '../segments/catalog/links.js'
 import type { Lineage } from './lineage.js'
 import type { Survey } from './survey.js'
@@ -30,7 +30,7 @@ function lastTarget(
   const claims: Claim[] = isManifestRebuilt ? [] : [{ ...manifest.recoveryPoint, epoch: manifest.epochs.at(-1)! }]
   if (watermark !== undefined) claims.push(watermark)
   const linked = links.map(link => link.file)
-  const bounds = claims.map(claim => boundBy(claim, linked))
+  const bounds = claims.map(claim => claimBound(claim, linked))
   const proven = {
     offset: Math.max(header.publishedEnd, ...bounds.map(bound => bound.offset)),
     lastIndex: Math.max(firstIndex - 1, header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex)),

@@ -6,7 +6,7 @@ import { sizes } from '../core/tuning.js'
 import type { Finding, VerifyOptions, VerifyReport } from '../core/types.js'
 import { checkArgument, checkOptions, rules } from '../core/validate.js'
 import { withIoErrors } from '../file-system/io-error.js'
-import { livingHolder } from '../file-system/lock-owner.js'
+import { currentLockOwner } from '../file-system/lock-owner.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { readFully } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
@@ -102,7 +102,8 @@ async function withoutInFlightWrite(
 ): Promise<Finding[]> {
   const { findings } = report
   const torn = findings.find(({ kind }) => kind === 'torn')
-  if (torn === undefined || (await livingHolder(config.fs, `${directory}/${LOCK_NAME}`)) === undefined) return findings
+  if (torn === undefined || (await currentLockOwner(config.fs, `${directory}/${LOCK_NAME}`)) === undefined)
+    return findings
   const before = await fingerprint(survey, torn, config.fs)
   for (let poll = 0; poll < POLL_COUNT; poll++) {
     config.options.signal?.throwIfAborted()

@@ -97,7 +97,7 @@ export class Backups {
 async function takeSnapshot(writing: BackupHost['writing']): Promise<StoreSnapshot> {
   let snapshot: StoreSnapshot | undefined
   const take = async () => {
-    await writing.store.own.assert()
+    await writing.store.ownership.assert()
     snapshot = writing.store.snapshot(writing.syncedIndex)
   }
   await writing.betweenWrites(take)

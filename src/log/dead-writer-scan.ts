@@ -56,8 +56,8 @@ export class DeadWriterScan {
     this.#nextCheckAt = at + CHECK_MS
     if (await this.#mayBeAlive(at)) return undefined
     const { fs, format } = this.#config
-    const { shown, lastIndexSeen, reason } = await findUnpublished(fs, format, view)
-    if (shown !== undefined && shown.lastIndex > view.lastIndex) return shown
+    const { durableEnd, lastIndexSeen, reason } = await findUnpublished(fs, format, view)
+    if (durableEnd !== undefined && durableEnd.lastIndex > view.lastIndex) return durableEnd
     this.#scannedView = view
     this.#reportUnconfirmed(lastIndexSeen - view.lastIndex, reason)
     return undefined

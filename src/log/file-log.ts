@@ -213,12 +213,12 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
   }
 
   stats(): Omit<WalStats, 'openTransactions' | 'consumers'> {
-    const { segments, kernelIo } = this.#store
+    const { segments, effectiveIo } = this.#store
     return {
       ...this.writer.commitStats(),
       segments: segments.length,
       usedBytes: segments.reduce((sum, { bytes }) => sum + bytes, 0),
-      io: kernelIo,
+      io: effectiveIo,
       cursors: this.#reads.cursors.size,
       ...this.#retention.stats(),
     }

@@ -17,10 +17,10 @@ import {
   adoptSegments,
   commonIndex,
   type FollowView,
+  includeRecoveredCommits,
   isAdvance,
   loadFollowView,
   NewerMissing,
-  takePublished,
   toPermanentError,
 } from '../segments/follower/view.js'
 import { EpochHistory } from '../segments/model/epoch.js'
@@ -350,7 +350,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
         const { fs } = this.#config
         const manifest = await readManifest(fs, this.directory)
         const view = await loadFollowView(fs, this.directory, this.format, manifest)
-        await takePublished(fs, this.directory, this.#view, view)
+        await includeRecoveredCommits(fs, this.directory, this.#view, view)
         return !this.isClosed && this.#apply(view)
       } catch (error) {
         if (attempt === LOAD_ATTEMPTS || this.isClosed) throw error

@@ -13,7 +13,7 @@ import type { ReadSide } from './reading/read-side.js'
 
 export interface IndexWriterConfig {
   fs: FileSystem
-  store: Pick<SegmentStore, 'directory' | 'logId' | 'own' | 'segments'>
+  store: Pick<SegmentStore, 'directory' | 'logId' | 'ownership' | 'segments'>
   reads: Pick<ReadSide, 'tables' | 'seekIndex'>
   logger: Logger
   /** Id of the newest segment in the header cache, or 0. */
@@ -88,13 +88,13 @@ export class IndexWriter {
     const sealed = store.segments.slice(0, -1)
     // Set first, so that a failed write is not retried on every rotation.
     this.#lastCachedId = sealed.at(-1)!.id
-    const isRefuted = () => sealed.some(segment => segment instanceof LazySegment && segment.isRefuted)
-    if (isRefuted()) return
+    const hasStaleHeader = () => sealed.some(segment => segment instanceof LazySegment && segment.hasStaleHeader)
+    if (hasStaleHeader()) return
     try {
-      await store.own.assertIfDue()
+      await store.ownership.assertIfDue()
       await writeHeaderCache(fs, directory, logId, sealed)
       // A reader may have found a stale header during the write.
-      if (isRefuted()) await removeFile(fs, `${directory}/${HEADER_CACHE_NAME}`)
+      if (hasStaleHeader()) await removeFile(fs, `${directory}/${HEADER_CACHE_NAME}`)
     } catch (error) {
       const path = `${directory}/${HEADER_CACHE_NAME}`
       logger.warn({ path, error }, 'cannot write the segment header cache')
@@ -118,7 +118,7 @@ export class IndexWriter {
     try {
       const content = this.#exists(segment) ? await this.#buildContent(job) : undefined
       if (content === undefined) return
-      await store.own.assertIfDue()
+      await store.ownership.assertIfDue()
       if (!this.#exists(segment)) return
       await writeIndex(fs, store.directory, segment, content)
       reads.tables.indexWritten(segment)

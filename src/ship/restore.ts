@@ -101,7 +101,7 @@ async function restore(
   await assertVacant(fs, target)
   await archive.refresh()
   const { lastSequence } = archive
-  const staging = await StagingDirectory.begin(fs, target, { what: 'restore', refusal: 'WAL_IO' })
+  const staging = await StagingDirectory.begin(fs, target, { operation: 'restore', errorCode: 'WAL_IO' })
   try {
     const downloader = new SegmentDownloader(archive, fs, staging.path)
     const { plan, at, consumers, lost } = await archive.withRetry(async () => {
@@ -268,7 +268,7 @@ async function salvage(
     recoveryPoint: NO_RECOVERY_POINT,
   }
   // The repair stages its output in the directory that the download occupies now.
-  const source = await StagingDirectory.begin(fs, `${target}.salvage`, { what: 'restore', refusal: 'WAL_IO' })
+  const source = await StagingDirectory.begin(fs, `${target}.salvage`, { operation: 'restore', errorCode: 'WAL_IO' })
   try {
     for (const name of await fs.list(from))
       if (name !== STAGING_NAME) await fs.rename(`${from}/${name}`, `${source.path}/${name}`)

@@ -56,7 +56,7 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
             ...(headers && { headers }),
           })),
         )
-        expect([report.damage, report.end.offset]).toEqual([undefined, bytes.length])
+        expect([report.corruption, report.end.offset]).toEqual([undefined, bytes.length])
         expect(report.end.lastIndex).toBe(firstIndex + expected.length - 1)
         expect(report.provenEnd).toBe(ends.at(-2) ?? format.encodeHeader(headerFor(name)).length)
         expect(report.end.lastTerm).toBe(expected.at(-1)?.term)
@@ -74,7 +74,7 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
     const one = { payload: Buffer.from('1'), term: 1, timestamp: 1 }
     const { bytes } = write(format, name, [[{ entries: [one], transactionId: undefined }]], 1)
     const contentStart = format.encodeHeader(headerFor(name)).length
-    expect(scan(format, name, bytes)).toMatchObject({ provenEnd: 0, damage: { offset: contentStart } })
+    expect(scan(format, name, bytes)).toMatchObject({ provenEnd: 0, corruption: { offset: contentStart } })
   })
 
   test('the checksum of an entry is the same in every segment, commit and format', () => {
@@ -107,7 +107,7 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
         const report = scan(format, name, damaged)
         const keptEnd = ends.findLast(end => end <= position) ?? start
         expect(report.end.offset).toBe(keptEnd)
-        expect(report.damage).toMatchObject({ offset: keptEnd })
+        expect(report.corruption).toMatchObject({ offset: keptEnd })
         const kept = read(format, name, damaged, report)
         expect(kept).toEqual(whole.slice(0, kept.length))
       }),

@@ -145,8 +145,8 @@ export const CONTROLS: readonly Control[] = [
       { file: 'src/segments/recovery/tail.js', from: 'if (end > provenEnd)', to: 'if (end < 0)' },
       {
         file: 'src/segments/recovery/open-store.js',
-        from: 'const mark = readWatermarkSync(fs, directory, current.manifest.logId);',
-        to: "await fs.open(newest.path, 'write').then(file => file.sync().finally(() => file.close()));\n        const mark = readWatermarkSync(fs, directory, current.manifest.logId);",
+        from: 'const watermark = readWatermarkSync(fs, directory, current.manifest.logId);',
+        to: "await fs.open(newest.path, 'write').then(file => file.sync().finally(() => file.close()));\n        const watermark = readWatermarkSync(fs, directory, current.manifest.logId);",
       },
     ],
     args: crash('--policy', 'interval'),

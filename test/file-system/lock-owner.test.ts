@@ -2,7 +2,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import { livingHolder } from '../../src/file-system/lock-owner.js'
+import { currentLockOwner } from '../../src/file-system/lock-owner.js'
 import { lockOwnerText } from '../../src/file-system/lock-text.js'
 import { bootId, hostName, pidNamespace, processStart } from '../../src/file-system/node/this-machine.js'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
@@ -19,7 +19,7 @@ describe.runIf(process.platform === 'linux')('lock owner detection', () => {
   const me = { pid: process.pid, host: hostName(), startedAt: 1, boot: bootId()!, process: processStart(process.pid)! }
   const holder = (owner: object) => {
     writeFileSync(path, lockOwnerText({ ...me, ...owner }))
-    return livingHolder(fs, path)
+    return currentLockOwner(fs, path)
   }
 
   it('reports a live local process or any process on another host', async () => {

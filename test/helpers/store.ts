@@ -61,7 +61,7 @@ export function buildCommitBody({ format }: SegmentStore, firstIndex: number, co
 /** Writes and publishes `entries` single-entry commits. */
 export async function commit(store: SegmentStore, entries: number): Promise<void> {
   for (let i = 0; i < entries; i++) {
-    const [end] = await runAsync(store.writing([buildCommitBody(store, store.active.lastIndex + 1)]))
+    const [end] = await runAsync(store.writeTask([buildCommitBody(store, store.active.lastIndex + 1)]))
     store.advance(end!)
   }
 }

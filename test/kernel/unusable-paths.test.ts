@@ -20,7 +20,7 @@ afterEach(() => rmSync(directory, { recursive: true, force: true }))
 describe('an unusable log path', () => {
   it('fails with WAL_IO for a regular file', async () => {
     const path = join(directory, 'file')
-    writeFileSync(path, 'somebody else’s')
+    writeFileSync(path, 'unrelated')
     await expect(openBytes(path)).rejects.toMatchObject({
       code: 'WAL_IO',
       message: expect.stringContaining('not a directory'),

@@ -93,9 +93,9 @@ describe('an invariant violation', () => {
     let store: SegmentStore | undefined
     const restore = replace(
       SegmentStore.prototype,
-      'writing',
-      (original: SegmentStore['writing']) =>
-        function (this: SegmentStore, bodies: Parameters<SegmentStore['writing']>[0]) {
+      'writeTask',
+      (original: SegmentStore['writeTask']) =>
+        function (this: SegmentStore, bodies: Parameters<SegmentStore['writeTask']>[0]) {
           store = this
           return original.call(
             this,

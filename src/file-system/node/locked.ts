@@ -2,7 +2,7 @@ import { closeSync, constants, openSync, statSync } from 'node:fs'
 import { readFile, stat } from 'node:fs/promises'
 import { dirname } from 'node:path'
 import { flockShared } from '../flock.js'
-import { isInPlace, isWithinSight, mayLive } from '../lock-owner.js'
+import { isOriginalDirectory, isSamePidNamespace, mayBeAlive } from '../lock-owner.js'
 import { DEFAULT_LOCK_KIND, type LockOwner, readLockOwner } from '../lock-text.js'
 import type { FileSystem } from '../types.js'
 import { bootId } from './this-machine.js'
@@ -19,11 +19,11 @@ export async function isLocked(fs: FileSystem, path: string): Promise<boolean | 
   if (await isInLockTable(path)) return true
   const owner = await readLockOwner(fs, path)
   if (owner === undefined) return undefined
-  if (!mayLive(owner)) return false
+  if (!mayBeAlive(owner)) return false
   const isDefaultLock = owner.kind === DEFAULT_LOCK_KIND
   // Windows reuses PIDs quickly, and the record has no start time there to detect it.
   if (isDefaultLock && process.platform === 'win32') return probeShareMode(path)
-  if (isWithinSight(owner)) return isInPlace(fs, path, owner)
+  if (isSamePidNamespace(owner)) return isOriginalDirectory(fs, path, owner)
   return isDefaultLock && owner.boot !== undefined && owner.boot === bootId() ? probeFlock(path, owner) : undefined
 }
 

@@ -287,7 +287,7 @@ export class FileKeyIndex implements KeyIndex {
     const encoder = memtable.encode(tableIdentity(slot.segment))
     let step = encoder.next()
     for (; !step.done; step = encoder.next()) await nextTurn()
-    await store.own.assertIfDue()
+    await store.ownership.assertIfDue()
     if (!exists()) return
     await writeCache(fs, { path, temporary: `${store.directory}/${NEW_KEY_TABLE_NAME}` }, step.value)
     if (exists()) this.#tryLoad(slot)

@@ -10,7 +10,7 @@ import type { EntryRun } from '../../codec/record/format.js'
 import { invariantViolation } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import type { Segment } from '../../segments/model/segment.js'
-import { assertEndsAsNamed, ScanFailure, startSegmentScan } from '../../segments/reading/scan.js'
+import { assertEndMatchesLink, ScanFailure, startSegmentScan } from '../../segments/reading/scan.js'
 import { skipEntries } from './offset-tables.js'
 import type { ReadSide } from './read-side.js'
 import type { EntryBlock } from './tail-cache.js'
@@ -290,7 +290,7 @@ export class BlockSource {
     const { window, found, firstIndex, segment, lastIndex } = current
     const stop = this.#side.state.format.scan(window, scan, found)
     if (stop.kind === 'bad' || stop.kind === 'unsupported') throw new ScanFailure(segment, stop)
-    if (stop.kind === 'end') assertEndsAsNamed(segment, scan)
+    if (stop.kind === 'end') assertEndMatchesLink(segment, scan)
     // Leave a partial batch for the next window, unless it is the only batch in this one.
     const isPartial = stop.kind === 'more' && scan.remaining > 0 && scan.index <= lastIndex
     if (isPartial && scan.batch.found > 0) rewindToBatch(scan, found)

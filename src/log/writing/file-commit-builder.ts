@@ -47,12 +47,12 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
     this.#clock = config.clock
     this.#openedAfter = active.lastIndex
     this.#segment = {
-      bytes: active.end.offset - active.contentStart + store.openingBytes,
+      bytes: active.end.offset - active.contentStart + store.epochRecordBytes,
       entries: active.lastIndex - active.firstIndex + 1,
     }
     // Readers treat an entry that exceeds the limits in its segment's header as corruption.
     if (store.limitsGrew) this.requestRotation()
-    if (store.mustSucceed) this.startSegment()
+    if (store.needsNewSegment) this.startSegment()
   }
 
   /** Whether appendSync() has written to a segment that should have been sealed. */

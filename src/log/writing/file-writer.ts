@@ -10,7 +10,7 @@ import { runAsync, runSync } from '../../file-system/io-task.js'
 import type { Segment, SegmentEnd } from '../../segments/model/segment.js'
 import { BouncePoolExhausted } from '../../segments/writing/bounce.js'
 import { PublishDeclined } from '../../segments/writing/publish.js'
-import { wasRefusedSpace } from '../../segments/writing/reserve.js'
+import { isRetryableNoSpace } from '../../segments/writing/reserve.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
 import { setImmediate } from '../../util/timers.js'
 import type { Assignment } from '../keys/append-conditions.js'
@@ -77,7 +77,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
       isOpen: () => this.status === 'open' || this.status === 'paused',
       onFailure: error => this.failWhile('syncing', error),
     })
-    store.own.onLost = error => this.failWhile('writing', error)
+    store.ownership.onLost = error => this.failWhile('writing', error)
   }
 
   protected get storedFirstIndex(): number {
@@ -125,7 +125,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     let ends: SegmentEnd[]
     try {
       this.assertNextCommit(commits[0]!)
-      if (store.own.isDue) await store.own.assert()
+      if (store.ownership.isDue) await store.ownership.assert()
       ends = await this.#write(commits)
     } catch (error) {
       const cause = error instanceof PublishDeclined ? error.cause : error
@@ -136,7 +136,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     try {
       const syncing = this.#syncsEveryCommit ? this.#syncer.syncWrite(ends.at(-1)!.offset) : undefined
       if (syncing !== undefined) await syncing
-      if (store.own.isDue) await store.own.assert()
+      if (store.ownership.isDue) await store.ownership.assert()
       return ends
     } catch (error) {
       this.failWhile('syncing', error)
@@ -151,10 +151,10 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   async #write(commits: readonly PendingCommit[]): Promise<SegmentEnd[]> {
     const { store } = this
     if (this.#hasPartialWrite) await this.#discardPartialWrite()
-    if (store.mustSucceed || this.#exceedsHardLimits(commits)) await this.#prepareSegment(commits)
+    if (store.needsNewSegment || this.#exceedsHardLimits(commits)) await this.#prepareSegment(commits)
     else if (commits[0]!.rotateBefore) await this.#tryRotate()
     try {
-      return await runAsync(this.#syncer.measureWrite(store.writing(commits, this.#inlineIo)))
+      return await runAsync(this.#syncer.measureWrite(store.writeTask(commits, this.#inlineIo)))
     } catch (error) {
       this.#hasPartialWrite = true
       if (!isFileTooBig(error) || store.active.isEmpty) throw error
@@ -169,7 +169,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
 
   async #discardPartialWrite(): Promise<void> {
     if (!this.#hasPartialWrite) return
-    await this.store.cutUnfinished()
+    await this.store.discardPartialWrite()
     this.#hasPartialWrite = false
   }
 
@@ -184,7 +184,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
 
   protected publishCommit(commit: PendingCommit): void {
     const { sync } = this.#config.options
-    this.store.own.lookLater()
+    this.store.ownership.scheduleCheck()
     if (sync.kind === 'always') this.#syncer.advance(commit.lastIndex, this.queue.items.length > 1)
     else if (sync.kind === 'interval') this.#syncer.schedule(sync.intervalMs)
     this.#config.onCommitted(commit, this.store.active.end.commitOffset)
@@ -193,7 +193,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   protected async syncStorage(): Promise<void> {
     await this.#syncer.idle()
     if (this.watermarks.syncedIndex < this.watermarks.writtenIndex) await this.#syncer.sync({ checkOwnership: true })
-    else await this.store.own.assert()
+    else await this.store.ownership.assert()
   }
 
   protected async runTask(run: () => Promise<void>, isHead: boolean): Promise<'done' | 'paused'> {
@@ -252,7 +252,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   /** Throws WAL_BACKPRESSURE if asynchronous work must finish first. */
   #assertCanBlock(): void {
     const { queue } = this
-    const needsPreparation = this.#hasPartialWrite || this.store.mustSucceed
+    const needsPreparation = this.#hasPartialWrite || this.store.needsNewSegment
     const hasAsyncWork = queue.hasUrgent || queue.items.some(item => isTask(item) || item.rotateBefore)
     if (!needsPreparation && !this.isBusy && !hasAsyncWork) return
     if (needsPreparation && queue.isEmpty) this.#runDetached(() => this.#prepareSegment([]))
@@ -266,8 +266,8 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     const ends = this.#writeBlocking(commits, append)
     try {
       if (this.#syncsEveryCommit && store.io !== 'direct')
-        runSync(this.#syncer.measure(store.syncing(ends.at(-1)!.offset)))
-      runSync(store.own.assertingIfDue())
+        runSync(this.#syncer.measure(store.syncTask(ends.at(-1)!.offset)))
+      runSync(store.ownership.assertIfDueTask())
     } catch (error) {
       throw this.failWhile('syncing', error)
     }
@@ -287,8 +287,8 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     }
     try {
       this.assertNextCommit(commits[0]!)
-      runSync(this.store.own.assertingIfDue())
-      return runSync(this.#syncer.measureWrite(this.store.writing(commits)))
+      runSync(this.store.ownership.assertIfDueTask())
+      return runSync(this.#syncer.measureWrite(this.store.writeTask(commits)))
     } catch (error) {
       const isRetryable = isNoSpace(error) || error instanceof BouncePoolExhausted
       throw isRetryable ? this.#undoBlockingWrite(error, append) : this.failWhile('writing', error)
@@ -301,9 +301,9 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     const { firstIndex: index, bytes } = append.commit
     this.#hasPartialWrite = true
     try {
-      runSync(store.removingRefused())
+      runSync(store.rollBackTask())
     } catch (cause) {
-      if (!wasRefusedSpace(cause)) return this.failWhile('removing a partial commit', cause)
+      if (!isRetryableNoSpace(cause)) return this.failWhile('removing a partial commit', cause)
       this.pause(error)
       const message = `No space left to write entry ${index} or to roll it back. It will be written when space is available. Call waitForCommit(${index}) for the outcome.`
       return new WalError('WAL_OUTCOME_UNKNOWN', message, { cause: this.statusError(), index })
@@ -412,7 +412,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   /** Starts a new segment if the active one belongs to a backup, has lower entry limits, or cannot grow further. */
   async #prepareSegment(commits: readonly PendingCommit[]): Promise<void> {
     const { store } = this
-    const needsSuccessor = store.mustSucceed || (store.limitsGrew && store.active.isEmpty)
+    const needsSuccessor = store.needsNewSegment || (store.limitsGrew && store.active.isEmpty)
     if (needsSuccessor) await this.#syncer.measureAsync(() => store.beginSuccessor())
     else if (store.limitsGrew || this.#exceedsMaxOffset(commits)) await this.#rotate()
   }
@@ -457,7 +457,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
       this.#config.onHeadTruncated(await this.store.truncateBefore(index), reason)
     } catch (error) {
       // Nothing has changed if the manifest could not be written, so the caller can retry.
-      throw wasRefusedSpace(error) ? ioError('removing entries from', this.name, error) : error
+      throw isRetryableNoSpace(error) ? ioError('removing entries from', this.name, error) : error
     }
   }
 
@@ -471,7 +471,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   }
 
   protected async finishTailTruncation({ index }: TailTruncation): Promise<void> {
-    await this.store.publishMark(index, 'now')
+    await this.store.publishWatermark(index, 'now')
   }
 
   protected readTerm(keptIndex: number): number {
@@ -489,7 +489,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     }
     await this.#syncer.idle()
     const isClean = this.failure === undefined && !this.#hasPartialWrite
-    if (isClean) await this.store.publishMark(this.watermarks.syncedIndex, 'now')
+    if (isClean) await this.store.publishWatermark(this.watermarks.syncedIndex, 'now')
     const hadFailed = this.failure !== undefined
     try {
       await this.store.close(isClean)

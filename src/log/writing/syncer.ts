@@ -44,14 +44,14 @@ export class Syncer {
     const { watermarks, store } = this.#config
     if (index <= watermarks.syncedIndex) return
     watermarks.synced(index)
-    void store.publishMark(index, hasMoreCommits ? 'later' : 'soon')
+    void store.publishWatermark(index, hasMoreCommits ? 'later' : 'soon')
   }
 
   /** Syncs all completed commits. `checkOwnership` runs the ownership check even if it is not due. */
   async sync({ checkOwnership } = { checkOwnership: false }): Promise<void> {
     const index = this.#config.watermarks.writtenIndex
     await this.measureAsync(() => this.#config.store.sync())
-    if (checkOwnership || this.#config.store.own.isDue) await this.#config.store.own.assert()
+    if (checkOwnership || this.#config.store.ownership.isDue) await this.#config.store.ownership.assert()
     this.advance(index)
   }
 
@@ -71,7 +71,7 @@ export class Syncer {
   /** Syncs a write that ended at `writtenEnd`. Returns undefined with direct I/O, whose writes are already durable. */
   syncWrite(writtenEnd: number): Promise<void> | undefined {
     const { store } = this.#config
-    if (store.io !== 'direct') return runAsync(this.measure(store.syncing(writtenEnd)))
+    if (store.io !== 'direct') return runAsync(this.measure(store.syncTask(writtenEnd)))
     return undefined
   }
 

@@ -41,7 +41,7 @@ export type BackupContent = Omit<BackupReport, 'directory' | 'durationMs'>
 export async function writeBackup(job: BackupJob): Promise<BackupContent> {
   const { fs, target } = job
   await assertTargetAbsent(fs, target)
-  const staging = await StagingDirectory.begin(fs, target, { what: 'backup', refusal: 'WAL_IO' })
+  const staging = await StagingDirectory.begin(fs, target, { operation: 'backup', errorCode: 'WAL_IO' })
   try {
     await copyCheckpoints(job, staging.path)
     const snapshot = await job.takeSnapshot()

@@ -20,8 +20,8 @@ import type { Segment } from '../model/segment.js'
 
 /** The operation that builds the log, and the error code to use if the staging path is occupied. */
 export interface StagingPurpose {
-  what: 'backup' | 'repair' | 'restore'
-  refusal: WalErrorCode
+  operation: 'backup' | 'repair' | 'restore'
+  errorCode: WalErrorCode
 }
 
 /** Upper bound on the size of the marker file. */
@@ -113,7 +113,9 @@ export class StagingDirectory {
     if (foreign !== undefined) throw this.#occupiedError(`it contains the unrelated file ${foreign}`)
     const [line] = ((await this.#readMarker()) ?? '').split('\n')
     if (line !== firstLine(this.#purpose, this.#target))
-      throw this.#occupiedError(`it contains ${others[0]} and is not marked as an unfinished ${this.#purpose.what}`)
+      throw this.#occupiedError(
+        `it contains ${others[0]} and is not marked as an unfinished ${this.#purpose.operation}`,
+      )
     const isLinked = others.includes(CONSUMERS_NAME) && (await this.#kindOf(CONSUMERS_NAME)) !== 'directory'
     if (isLinked) throw this.#occupiedError(`its ${CONSUMERS_NAME} entry is not a directory`)
   }
@@ -163,9 +165,9 @@ export class StagingDirectory {
   }
 
   #occupiedError(found: string): WalError {
-    const { what, refusal } = this.#purpose
-    const message = `Cannot stage the ${what} to ${this.#target} in ${this.path}: ${found}. Move it or choose another target.`
-    return new WalError(refusal, message)
+    const { operation, errorCode } = this.#purpose
+    const message = `Cannot stage the ${operation} to ${this.#target} in ${this.path}: ${found}. Move it or choose another target.`
+    return new WalError(errorCode, message)
   }
 }
 
@@ -177,8 +179,8 @@ export function closedManifest(
   return { ...log, newestId: newest.id, recoveryPoint: recoveryPointAt(newest.id, newest.end), closed: true }
 }
 
-function firstLine({ what }: StagingPurpose, target: string): string {
-  return `walrus-wal: unfinished ${what} to ${basename(target)}`
+function firstLine({ operation }: StagingPurpose, target: string): string {
+  return `walrus-wal: unfinished ${operation} to ${basename(target)}`
 }
 
 /**

@@ -43,7 +43,7 @@ export interface Claim {
  * Returns the offset in the newest segment and the last index that `claim` proves durable. A later epoch may have
  * truncated the log, so a claim holds only for the entries before the start of every later epoch.
  */
-export function boundBy(
+export function claimBound(
   claim: Claim,
   linked: readonly SegmentFile[],
   older: readonly LazySegment[] = [],

@@ -9,7 +9,7 @@ import { withReadValidation } from '../../file-system/read-validation.js'
 import { removeFile } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { HEADER_CACHE_NAME } from '../model/name.js'
-import { endBy, type Segment, type SegmentEnd, segmentInfo } from '../model/segment.js'
+import { endFromLink, type Segment, type SegmentEnd, segmentInfo } from '../model/segment.js'
 import { drive, driveSync, type Walk } from '../reading/window.js'
 import { decodeHeader } from './load.js'
 
@@ -18,7 +18,7 @@ export class LazySegment implements Segment {
   readonly path: string
   readonly sealed = true
   /** Set when the file does not match the cached header, which must then not be written to a new cache. */
-  isRefuted = false
+  hasStaleHeader = false
   offsets: EntryPositions | undefined
   offsetsUse = 0
   readonly #cache: HeaderCache
@@ -43,7 +43,7 @@ export class LazySegment implements Segment {
   }
 
   get end(): SegmentEnd {
-    this.#end ??= endBy(this.#cache.headerAt(this.#slot + 1).predecessor!)
+    this.#end ??= endFromLink(this.#cache.headerAt(this.#slot + 1).predecessor!)
     return this.#end
   }
 
@@ -129,7 +129,7 @@ class HeaderValidator {
   /** Deletes the header cache after a mismatch, so that the next open validates all headers. */
   async #invalidateCache(cached: LazySegment, error: unknown): Promise<void> {
     if (!(error instanceof WalError)) return
-    cached.isRefuted = true
+    cached.hasStaleHeader = true
     // If this fails, the mismatch is detected again after the next open.
     await removeFile(this.#fs, `${dirname(cached.path)}/${HEADER_CACHE_NAME}`).catch(() => undefined)
   }

@@ -135,6 +135,6 @@ export async function readWatermark(
 
 function parseWatermark(found: SlotContent | { kind: 'missing' }, logId: string): DurableWatermark | undefined {
   if (found.kind !== 'ok') return undefined
-  const mark = decodeWatermark(Buffer.from(found.payload))
-  return mark?.logId === logId ? mark : undefined
+  const watermark = decodeWatermark(Buffer.from(found.payload))
+  return watermark?.logId === logId ? watermark : undefined
 }

@@ -9,7 +9,7 @@ import type { FollowView } from './view.js'
 /** The valid commits that a dead writer left after its last published watermark. */
 export interface Unpublished {
   /** End of the commits that are known to be durable. */
-  shown: CommitsEnd | undefined
+  durableEnd: CommitsEnd | undefined
   /** The last index found, whether or not it is durable. */
   lastIndexSeen: number
   /** The error that prevented confirming all commits as durable. */
@@ -37,21 +37,21 @@ export async function findUnpublished(fs: FileSystem, format: Format, view: Foll
   const { path } = view.segments.at(-1)!
   const cached = await readCached(fs, format, view)
   const lastIndexSeen = cached.end.lastIndex
-  if (lastIndexSeen <= view.lastIndex) return { shown: undefined, lastIndexSeen, reason: undefined }
+  if (lastIndexSeen <= view.lastIndex) return { durableEnd: undefined, lastIndexSeen, reason: undefined }
   try {
     await syncFileAndDirectory(fs, path)
     const reader = new ContentReader(fs)
     const { size } = (await fs.stat(path)) ?? { size: 0 }
     const { end } = await reader.drive(path, scanAfterWatermark(format, view, size))
     if (reader.throughPageCache) throw new Error('the file system does not support direct reads')
-    return { shown: end, lastIndexSeen, reason: undefined }
+    return { durableEnd: end, lastIndexSeen, reason: undefined }
   } catch (reason) {
-    return { shown: provenCommits(cached), lastIndexSeen, reason }
+    return { durableEnd: syncedCommits(cached), lastIndexSeen, reason }
   }
 }
 
 /** The end of the scanned commits that later commits record as synced. */
-export function provenCommits({ commits, end, provenEnd }: ScanReport): CommitsEnd | undefined {
+export function syncedCommits({ commits, end, provenEnd }: ScanReport): CommitsEnd | undefined {
   const firstUnsynced = commits.findIndex((_, i) => (commits[i + 1]?.offset ?? end.offset) > provenEnd)
   if (firstUnsynced === -1) return end
   const { offset, firstIndex } = commits[firstUnsynced]!

@@ -4,7 +4,7 @@ import { WalError } from '../../core/errors.js'
 import { isMissing } from '../../file-system/errno.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { maximum, minimum } from '../../util/arrays.js'
-import { boundBy, buildChain, type Chain, type Claim } from '../catalog/chain.js'
+import { buildChain, type Chain, type Claim, claimBound } from '../catalog/chain.js'
 import { readCatalog, readSegmentFiles, readWatermark } from '../catalog/load.js'
 import { type Catalog, segmentName } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
@@ -41,6 +41,19 @@ export class NewerMissing extends Inconsistent {}
 export class OlderState extends Inconsistent {}
 
 /**
+ * Converts an error that persisted through retries. A lasting inconsistency is corruption, not a race with the writer.
+ */
+export function toPermanentError(directory: string, error: unknown): unknown {
+  if (error instanceof NewerMissing || error instanceof OlderState) return error.cause
+  return error instanceof Inconsistent ? inconsistentFilesError(directory, error) : error
+}
+
+function inconsistentFilesError(directory: string, { message, cause }: Inconsistent): WalError {
+  const text = `Inconsistent log files in ${directory}: ${message}. They may come from different backups. Run "walrus verify" for details.`
+  return new WalError('WAL_CORRUPT', text, { kind: 'manifest', cause })
+}
+
+/**
  * Loads a view of a log without taking its lock. The manifest, segments and watermark are read in that order, which
  * makes concurrent changes detectable. Such a change throws Inconsistent or WAL_CORRUPT, so callers retry both.
  */
@@ -58,9 +71,10 @@ export async function loadFollowView(
   const newest = linked.at(-1)
   if (newest === undefined) throw new Inconsistent('the log is being created')
   // Read the watermark last. If it is ahead of the segments, they changed in the meantime.
-  const mark = await readWatermark(fs, directory, manifest.logId)
-  if (mark !== undefined && isAhead(mark, newest)) throw new Inconsistent('the watermark is ahead of the segments')
-  const { offset, lastIndex, epochOffset } = durableBound(manifest, mark, linked)
+  const watermark = await readWatermark(fs, directory, manifest.logId)
+  if (watermark !== undefined && isAhead(watermark, newest))
+    throw new Inconsistent('the watermark is ahead of the segments')
+  const { offset, lastIndex, epochOffset } = durableBound(manifest, watermark, linked)
   if (lastIndex >= newest.firstIndex && offset === 0) throw new Inconsistent('the end of the newest segment is unknown')
   const end = { ...emptyEnd(newest.header, newest.contentStart), minTimestamp: -Infinity, maxTimestamp: Infinity }
   if (lastIndex >= newest.firstIndex) Object.assign(end, { offset, lastIndex, epochOffset })
@@ -69,8 +83,8 @@ export async function loadFollowView(
     firstIndex,
     lastIndex: Math.max(lastIndex, firstIndex - 1),
     segments: chainSegments(linked, end),
-    epoch: laterEpoch(newest.header.epoch, mark),
-    epochs: knownEpochs(manifest, mark, linked),
+    epoch: laterEpoch(newest.header.epoch, watermark),
+    epochs: knownEpochs(manifest, watermark, linked),
   }
 }
 
@@ -109,37 +123,41 @@ async function readFiles(fs: FileSystem, directory: string, format: Format, cata
   }
 }
 
-function isAhead(mark: Claim, { id, header }: SegmentFile): boolean {
+function isAhead(watermark: Claim, { id, header }: SegmentFile): boolean {
   // An epoch can also start in the middle of a segment.
-  if (mark.segmentId === id && mark.epoch.counter > header.epoch.counter) return false
-  if (mark.epoch.counter !== header.epoch.counter) return mark.epoch.counter > header.epoch.counter
-  return mark.epoch.id !== header.epoch.id || mark.segmentId > id
+  if (watermark.segmentId === id && watermark.epoch.counter > header.epoch.counter) return false
+  if (watermark.epoch.counter !== header.epoch.counter) return watermark.epoch.counter > header.epoch.counter
+  return watermark.epoch.id !== header.epoch.id || watermark.segmentId > id
 }
 
 /** The higher of the watermark and the recovery point. Both are written only after the data is synced. */
 function durableBound(
   manifest: Manifest,
-  mark: DurableWatermark | undefined,
+  watermark: DurableWatermark | undefined,
   linked: readonly SegmentFile[],
 ): { offset: number; lastIndex: number; epochOffset: number } {
   const recoveryPoint = { ...manifest.recoveryPoint, epoch: manifest.epochs.at(-1)! }
-  const { offset, lastIndex } = boundBy(recoveryPoint, linked)
-  if (mark === undefined) return { offset, lastIndex, epochOffset: recoveryPoint.epochOffset }
-  const other = boundBy(mark, linked)
+  const { offset, lastIndex } = claimBound(recoveryPoint, linked)
+  if (watermark === undefined) return { offset, lastIndex, epochOffset: recoveryPoint.epochOffset }
+  const other = claimBound(watermark, linked)
   return {
     offset: Math.max(offset, other.offset),
     lastIndex: Math.max(lastIndex, other.lastIndex),
-    epochOffset: other.offset > offset ? mark.epochOffset : recoveryPoint.epochOffset,
+    epochOffset: other.offset > offset ? watermark.epochOffset : recoveryPoint.epochOffset,
   }
 }
 
-function laterEpoch(headerEpoch: Epoch, mark: DurableWatermark | undefined): Epoch {
-  return mark !== undefined && mark.epoch.counter > headerEpoch.counter ? mark.epoch : headerEpoch
+function laterEpoch(headerEpoch: Epoch, watermark: DurableWatermark | undefined): Epoch {
+  return watermark !== undefined && watermark.epoch.counter > headerEpoch.counter ? watermark.epoch : headerEpoch
 }
 
-function knownEpochs(manifest: Manifest, mark: DurableWatermark | undefined, linked: readonly SegmentFile[]): Epoch[] {
+function knownEpochs(
+  manifest: Manifest,
+  watermark: DurableWatermark | undefined,
+  linked: readonly SegmentFile[],
+): Epoch[] {
   const byCounter = new Map<number, Epoch>()
-  const watermarkEpochs = mark === undefined ? [] : [mark.epoch]
+  const watermarkEpochs = watermark === undefined ? [] : [watermark.epoch]
   for (const epoch of [...manifest.epochs, ...watermarkEpochs, ...linked.map(file => file.header.epoch)]) {
     const known = byCounter.get(epoch.counter)
     if (known !== undefined && known.id !== epoch.id) throw foreignLogError(linked.at(-1)!.path)
@@ -149,13 +167,13 @@ function knownEpochs(manifest: Manifest, mark: DurableWatermark | undefined, lin
 }
 
 /** True if the watermark is in the view's current epoch and newest segment, so the view need not be reloaded. */
-export function isAdvance(mark: DurableWatermark, view: FollowView): boolean {
+export function isAdvance(watermark: DurableWatermark, view: FollowView): boolean {
   const { epoch, segments, manifest } = view
   return (
-    mark.logId === manifest.logId &&
-    mark.epoch.counter === epoch.counter &&
-    mark.epoch.id === epoch.id &&
-    mark.segmentId === segments.at(-1)!.id
+    watermark.logId === manifest.logId &&
+    watermark.epoch.counter === epoch.counter &&
+    watermark.epoch.id === epoch.id &&
+    watermark.segmentId === segments.at(-1)!.id
   )
 }
 
@@ -181,7 +199,7 @@ export function commonIndex(before: FollowView, after: FollowView): number {
  * some of them. The manifest may not cover them yet, or at all if recovery was interrupted. They were synced before the
  * segment was renamed, so syncing the directory makes them durable.
  */
-export async function takePublished(
+export async function includeRecoveredCommits(
   fs: FileSystem,
   directory: string,
   before: FollowView,
@@ -252,17 +270,4 @@ export function adoptSegments(before: readonly Segment[], after: readonly Segmen
     old.sealedAt = fresh.sealedAt
     return old
   })
-}
-
-/**
- * Converts an error that persisted through retries. A lasting inconsistency is corruption, not a race with the writer.
- */
-export function toPermanentError(directory: string, error: unknown): unknown {
-  if (error instanceof NewerMissing || error instanceof OlderState) return error.cause
-  return error instanceof Inconsistent ? inconsistentFilesError(directory, error) : error
-}
-
-function inconsistentFilesError(directory: string, { message, cause }: Inconsistent): WalError {
-  const text = `Inconsistent log files in ${directory}: ${message}. They may come from different backups. Run "walrus verify" for details.`
-  return new WalError('WAL_CORRUPT', text, { kind: 'manifest', cause })
 }

@@ -3,6 +3,21 @@ import type { DurableWatermark, RecoveryPoint } from '../../codec/metadata/manif
 import type { Epoch, Predecessor, SealedCommit } from '../../codec/record/format.js'
 import type { Segment, SegmentEnd } from './segment.js'
 
+/** The serialized entries of a commit, before framing. */
+export interface CommitBody {
+  memory: Memory
+  /** Offset of the commit in `memory`. `end` is the offset after its last entry. */
+  start: number
+  end: number
+  firstIndex: number
+  count: number
+  minTimestamp: number
+  maxTimestamp: number
+  lastTerm: number
+  /** Offsets of the entries in `memory`. */
+  offsets: EntryPositions
+}
+
 /** The end of a segment after appending a commit at `before`. */
 export function endAfter(before: SegmentEnd, body: CommitBody, sealed: SealedCommit): SegmentEnd {
   return {
@@ -42,26 +57,11 @@ export const NO_RECOVERY_POINT: RecoveryPoint = {
 }
 
 /** The watermark for a log that is durable up to `index`, at `offset` in the active segment. */
-export function watermarkOf(
+export function buildWatermark(
   log: { logId: string; epoch: Epoch; active: Segment },
   offset: number,
   index: number,
 ): DurableWatermark {
   const { logId, epoch, active } = log
   return { logId, epoch, segmentId: active.id, offset, index, epochOffset: active.end.epochOffset }
-}
-
-/** The serialized entries of a commit, before framing. */
-export interface CommitBody {
-  memory: Memory
-  /** Offset of the commit in `memory`. `end` is the offset after its last entry. */
-  start: number
-  end: number
-  firstIndex: number
-  count: number
-  minTimestamp: number
-  maxTimestamp: number
-  lastTerm: number
-  /** Offsets of the entries in `memory`. */
-  offsets: EntryPositions
 }

@@ -3,6 +3,17 @@ import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { SegmentHeader } from '../../codec/record/format.js'
 import type { SegmentInfo } from '../../core/types.js'
 
+/** A segment file whose header was read. */
+export interface SegmentFile {
+  path: string
+  /** `id` and `firstIndex` come from the file name and may disagree with the header. */
+  id: number
+  firstIndex: number
+  header: SegmentHeader
+  contentStart: number
+  fileBytes: number
+}
+
 /** The end of a segment's content, with summary data up to that point. */
 export interface SegmentEnd {
   /** Offset after the last commit that is part of the log. */
@@ -82,7 +93,7 @@ export function segmentInfo({ id, path, firstIndex, end, isEmpty, sealed }: Omit
 }
 
 /** The end of a segment according to the link in its successor's header. */
-export function endBy(successor: NonNullable<SegmentHeader['predecessor']>): SegmentEnd {
+export function endFromLink(successor: NonNullable<SegmentHeader['predecessor']>): SegmentEnd {
   const { endOffset, lastIndex, commitCrc, minTimestamp, maxTimestamp, lastTerm, epochOffset } = successor
   const times = { minTimestamp, maxTimestamp }
   return { offset: endOffset, lastIndex, commitCrc, commitOffset: 0, ...times, lastTerm, epochOffset }
@@ -126,17 +137,6 @@ export function findSegment(segments: readonly Segment[], index: number): Segmen
   return candidate !== undefined && candidate.firstIndex <= index && index <= candidate.lastIndex
     ? candidate
     : undefined
-}
-
-/** A segment file whose header was read. */
-export interface SegmentFile {
-  path: string
-  /** `id` and `firstIndex` come from the file name and may disagree with the header. */
-  id: number
-  firstIndex: number
-  header: SegmentHeader
-  contentStart: number
-  fileBytes: number
 }
 
 /** An immutable point-in-time view of a log. */

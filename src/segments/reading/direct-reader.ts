@@ -5,6 +5,11 @@ import { BLOCK_BYTES, toBlockEnd } from '../../file-system/block.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import type { Walk, WindowRequest } from './window.js'
 
+interface Source {
+  file: File
+  direct: boolean
+}
+
 const EINVAL = 'EINVAL'
 
 /**
@@ -86,11 +91,6 @@ function memoryFor(bytes: number): Memory {
   } catch {
     return allocateMemory(bytes)
   }
-}
-
-interface Source {
-  file: File
-  direct: boolean
 }
 
 /** A slow, read-only File that uses direct I/O. Used to reread data whose cached copy failed validation. */

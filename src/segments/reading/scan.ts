@@ -21,7 +21,7 @@ export interface ScanReport {
   commits: ScanNotes['commits']
   /** The highest offset that any readable commit records as synced, including commits after the corruption. */
   provenEnd: number
-  damage: ScanCorruption | undefined
+  corruption: ScanCorruption | undefined
 }
 
 /** Nonzero bytes after the last valid commit, or zeros in a range that a later commit records as synced. */
@@ -56,7 +56,7 @@ export function* scanSegment(
     notes,
   })
   const { commits } = notes
-  const report: ScanReport = { end: emptyEnd(header, from.contentStart), commits, provenEnd: 0, damage: undefined }
+  const report: ScanReport = { end: emptyEnd(header, from.contentStart), commits, provenEnd: 0, corruption: undefined }
   const stop = yield* walkToEnd(format, state, report, from.scanBytes ?? sizes.openingScanBytes)
   while ((commits.at(-1)?.offset ?? -1) >= state.wholeEnd) commits.pop()
   report.end.minTimestamp = notes.minTimestamp
@@ -142,7 +142,7 @@ function* searchAfterCorruption(
     }
   }
   if (lastByte === from && report.provenEnd <= from) return
-  report.damage = {
+  report.corruption = {
     offset: from,
     reason: stop.kind === 'bad' ? stop.reason : 'an entry from a newer version',
     bytes: lastByte - from,
@@ -180,7 +180,7 @@ export function* walkSegment(format: Format, segment: Segment, state: ScanState,
     const window = yield { offset, length }
     found.clear()
     const stop = format.scan(window, state, found)
-    if (stop.kind === 'end') assertEndsAsNamed(segment, state)
+    if (stop.kind === 'end') assertEndMatchesLink(segment, state)
     if (visit(window, found) === 'stop' || stop.kind === 'end') return
     // No progress on a short read means that the file ends before its content does.
     const starved = stop.kind === 'more' && state.offset === offset && window.length < length
@@ -193,7 +193,7 @@ export function* walkSegment(format: Format, segment: Segment, state: ScanState,
  * Checks the CRC of a sealed segment's last commit against its successor's header. Nothing else detects a segment from
  * a diverged copy that is valid and has the same length and indexes.
  */
-export function assertEndsAsNamed(segment: Segment, { wholeEnd, previousCrc, lastCommitOffset }: ScanState): void {
+export function assertEndMatchesLink(segment: Segment, { wholeEnd, previousCrc, lastCommitOffset }: ScanState): void {
   const { sealed, end } = segment
   if (!sealed || wholeEnd !== end.offset || previousCrc === undefined || previousCrc === end.commitCrc) return
   const reason = 'its last commit does not match the checksum in the next segment header'

@@ -53,7 +53,7 @@ export function driveSync<Result>(file: File, walk: Walk<Result>): Result {
  * Like `driveSync`, but yields to the event loop periodically. For long scans, where a thread pool round trip and a new
  * buffer per window would cost as much as the verification.
  */
-export async function driveInTurns<Result>(file: File, walk: Walk<Result>): Promise<Result> {
+export async function driveYielding<Result>(file: File, walk: Walk<Result>): Promise<Result> {
   const read = blockingReader(file)
   let untilTurn = sizes.turnBytes
   let step = walk.next()

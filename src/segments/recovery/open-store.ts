@@ -24,12 +24,12 @@ import { predecessorOf, recoveryPointAt } from '../model/ends.js'
 import { epochAt, mergeEpochs, nextEpoch } from '../model/epoch.js'
 import { type Catalog, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
-import { emptyEnd, endBy, Segment, type SegmentEnd } from '../model/segment.js'
+import { emptyEnd, endFromLink, Segment, type SegmentEnd } from '../model/segment.js'
 import { ProducerReader } from '../reading/producers.js'
 import { type HeldLock, OwnershipCheck } from '../writing/ownership.js'
 import type { PreallocationPlan } from '../writing/preallocate.js'
 import { type Limits, maxLimits, PublishDeclined, publishSegment } from '../writing/publish.js'
-import { type Reserve, wasRefusedSpace } from '../writing/reserve.js'
+import { isRetryableNoSpace, type Reserve } from '../writing/reserve.js'
 import { SegmentStore } from '../writing/segment-store.js'
 import { type Io, isDirectIoUnsupported, SegmentWriter } from '../writing/segment-writer.js'
 import { WatermarkWriter } from '../writing/watermark-writer.js'
@@ -56,7 +56,7 @@ export interface OpenStoreOptions {
 }
 
 interface Context extends OpenStoreOptions {
-  own: OwnershipCheck | undefined
+  ownership: OwnershipCheck | undefined
 }
 
 export interface Opened {
@@ -78,8 +78,8 @@ export interface Opened {
  */
 export async function openStore(options: OpenStoreOptions): Promise<Opened> {
   const { fs, clock, directory, lock } = options
-  const own = lock && new OwnershipCheck({ fs, clock, directory, lock, held: () => [] })
-  const context = { ...options, own }
+  const ownership = lock && new OwnershipCheck({ fs, clock, directory, lock, held: () => [] })
+  const context = { ...options, ownership }
   const startedAt = clock.monotonic()
   await withIoErrors('opening', directory, () => fs.syncDirectory(directory))
   const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
@@ -105,9 +105,9 @@ interface OpenManifest {
 }
 
 async function openManifest(context: Context, catalog: Catalog): Promise<OpenManifest> {
-  const { fs, directory, own, reserve } = context
+  const { fs, directory, ownership, reserve } = context
   const path = `${directory}/${MANIFEST_NAME}`
-  const open = () => TwoSlotFile.openUnshared(fs, path, MANIFEST_MAGIC, async () => own?.assert())
+  const open = () => TwoSlotFile.openUnshared(fs, path, MANIFEST_MAGIC, async () => ownership?.assert())
   const opened = await withIoErrors('opening', path, () => reserve.use(open))
   if (opened.kind === 'missing') {
     if (catalog.segments.length > 0) interpretManifest(path, { kind: 'corrupt' })
@@ -172,7 +172,7 @@ async function createManifest(context: Context): Promise<OpenManifest> {
   }
   // Do this first: once the manifest exists, later opens assume that the directory entry is durable.
   await syncParentDirectory(fs, directory)
-  await context.own?.assert()
+  await context.ownership?.assert()
   const file = await TwoSlotFile.publish(fs, `${directory}/${MANIFEST_NAME}`, MANIFEST_MAGIC, encodeManifest(manifest))
   await closingOnError(file, fs.syncDirectory(directory))
   return { file, manifest, format }
@@ -202,9 +202,9 @@ async function openNewest(
   const { fs, directory } = context
   const source = fs.openSync(newest.path)
   try {
-    const mark = readWatermarkSync(fs, directory, current.manifest.logId)
+    const watermark = readWatermarkSync(fs, directory, current.manifest.logId)
     const { format, manifest } = current
-    const finding = await examineTail(source, { ...chain, format, manifest, mark, strict: context.strict })
+    const finding = await examineTail(source, { ...chain, format, manifest, watermark, strict: context.strict })
     const tail = { chain, source, finding }
     return await (finding.decision === 'continue'
       ? resume(context, catalog, current, tail)
@@ -306,7 +306,7 @@ async function recover(context: Context, catalog: Catalog, current: OpenManifest
     return { publishedEnd: end.offset, publishedLastIndex: end.lastIndex }
   }
   const published = await publish(context, { fs, directory, format, header, producers, writeContent }).catch(error => {
-    throw wasRefusedSpace(error) ? noSpaceToRecover(directory, split, error) : error
+    throw isRetryableNoSpace(error) ? noSpaceToRecover(directory, split, error) : error
   })
   const active = new Segment(published.header, published.path, published.contentStart, end!, false)
   const older = chainSegments(chain.linked, split.kept)
@@ -319,11 +319,41 @@ async function recover(context: Context, catalog: Catalog, current: OpenManifest
     epochs: [...epochs, epoch],
     recoveryPoint: recoveryPointAt(active.id, active.end),
   })
-  const isTorn = (finding.report.damage?.bytes ?? 0) > 0
+  const isTorn = (finding.report.corruption?.bytes ?? 0) > 0
   const obsolete = [...chain.below, ...chain.dead, ...(replaced !== undefined && !isTorn ? [newest] : [])]
   const removedFiles = await removeFiles(context, { temporary: orphanNames(catalog), segments: obsolete })
   const store = await createStore(context, { ...current, manifest: saved, hasStartedEpoch: true }, segments)
   return { store, report: recoveryReport(newest, finding, active.lastIndex - plan.firstIndex + 1, removedFiles) }
+}
+
+/** A segment header plus both manifest slots, which need new blocks on a copy-on-write file system. */
+const RECOVERY_BYTES = 3 * 4096
+
+function noSpaceToRecover(directory: string, { copied }: TailSplit, cause: unknown): WalError {
+  const bytes = copied.reduce((sum, { offset, end }) => sum + end - offset, RECOVERY_BYTES)
+  const message = `Not enough disk space to open the log in ${directory}: recovery needs ${bytes} bytes; nothing was changed. Free some space or delete old segments with trimWal, then try again.`
+  return new WalError('WAL_NO_SPACE', message, { cause })
+}
+
+function recoveryReport(
+  newest: SegmentFile,
+  finding: TailFinding,
+  copiedEntries: number,
+  removedFiles: string[],
+): RecoveryReport {
+  const { corruption } = finding.report
+  const report: RecoveryReport = {
+    clean: false,
+    discardedBytes: corruption?.bytes ?? 0,
+    copiedEntries,
+    removedFiles,
+    durationMs: 0,
+  }
+  if (corruption !== undefined && corruption.bytes > 0) {
+    report.discardedFromIndex = finding.report.end.lastIndex + 1
+    report.tornSegmentPath = newest.path
+  }
+  return report
 }
 
 function linkToPredecessor(
@@ -342,7 +372,7 @@ export function chainSegments(linked: readonly SegmentFile[], newestEnd: Segment
   return linked.map((file, i) => {
     const successor = linked[i + 1]?.header.predecessor
     if (successor === undefined) return new Segment(file.header, file.path, file.contentStart, newestEnd, false)
-    const segment = new Segment(file.header, file.path, file.contentStart, endBy(successor), true)
+    const segment = new Segment(file.header, file.path, file.contentStart, endFromLink(successor), true)
     segment.sealedAt = successor.sealedAt
     return segment
   })
@@ -387,10 +417,10 @@ function newHeader(
 }
 
 async function publish(
-  { reserve, own }: Context,
+  { reserve, ownership }: Context,
   publication: Parameters<typeof publishSegment>[0],
 ): ReturnType<typeof publishSegment> {
-  const beforeRename = async () => own?.assert()
+  const beforeRename = async () => ownership?.assert()
   try {
     return await reserve.use(() => publishSegment({ ...publication, beforeRename }))
   } catch (error) {
@@ -399,12 +429,12 @@ async function publish(
 }
 
 async function saveManifest(
-  { reserve, own }: Context,
+  { reserve, ownership }: Context,
   { file, manifest }: OpenManifest,
   patch: Partial<Manifest>,
 ): Promise<Manifest> {
   const saved = { ...manifest, closed: false, backup: false, ...patch }
-  await own?.assert()
+  await ownership?.assert()
   await reserve.use(() => file.write(encodeManifest(saved), { sync: true, both: true }))
   return saved
 }
@@ -433,11 +463,11 @@ async function createStore(
     writer,
     reserve.use(() => WatermarkWriter.open(fs, path, initial)),
   )
-  const mark = new WatermarkWriter(clock, watermarkFile, report)
-  mark.report({ status: 'open', io: writer.kernelIo })
-  await mark.update(initial, 'now')
+  const watermark = new WatermarkWriter(clock, watermarkFile, report)
+  watermark.report({ status: 'open', io: writer.effectiveIo })
+  await watermark.update(initial, 'now')
   await reserve.fill()
-  const files = { manifestFile, mark, segments, writer, reserve }
+  const files = { manifestFile, watermark, segments, writer, reserve }
   const plan = { limits, preallocation, hasStartedEpoch, lock }
   return new SegmentStore({ fs, clock, directory, format, manifest, ...files, ...plan })
 }
@@ -461,34 +491,4 @@ async function openWriter(
     const message = `Option 'io' of openWal() is 'direct', but the file system of ${path} does not support direct I/O. Use 'auto' or 'buffered'.`
     throw new WalError('WAL_INVALID_OPTION', message, { cause })
   }
-}
-
-/** A segment header plus both manifest slots, which need new blocks on a copy-on-write file system. */
-const RECOVERY_BYTES = 3 * 4096
-
-export function noSpaceToRecover(directory: string, { copied }: TailSplit, cause: unknown): WalError {
-  const bytes = copied.reduce((sum, { offset, end }) => sum + end - offset, RECOVERY_BYTES)
-  const message = `Not enough disk space to open the log in ${directory}: recovery needs ${bytes} bytes; nothing was changed. Free some space or delete old segments with trimWal, then try again.`
-  return new WalError('WAL_NO_SPACE', message, { cause })
-}
-
-export function recoveryReport(
-  newest: SegmentFile,
-  finding: TailFinding,
-  copiedEntries: number,
-  removedFiles: string[],
-): RecoveryReport {
-  const { damage } = finding.report
-  const report: RecoveryReport = {
-    clean: false,
-    discardedBytes: damage?.bytes ?? 0,
-    copiedEntries,
-    removedFiles,
-    durationMs: 0,
-  }
-  if (damage !== undefined && damage.bytes > 0) {
-    report.discardedFromIndex = finding.report.end.lastIndex + 1
-    report.tornSegmentPath = newest.path
-  }
-  return report
 }

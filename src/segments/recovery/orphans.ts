@@ -9,7 +9,7 @@ export interface OrphanContext {
   fs: FileSystem
   directory: string
   logger: Logger
-  own: OwnershipCheck | undefined
+  ownership: OwnershipCheck | undefined
 }
 
 /** Lists temporary files left by interrupted operations, and index files whose segment is gone. */
@@ -35,7 +35,7 @@ export async function removeFiles(
     paths.push(path)
     for (const cache of cacheNames(path)) if ((await fs.stat(cache)) !== undefined) paths.push(cache)
   }
-  if (paths.length > 0) await context.own?.assert()
+  if (paths.length > 0) await context.ownership?.assert()
   const removed: string[] = []
   for (const path of paths) {
     const kind = (await fs.stat(path))?.kind

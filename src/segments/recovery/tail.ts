@@ -13,12 +13,12 @@ import { WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import { readFullySync, writeFully } from '../../file-system/transfer.js'
 import type { File } from '../../file-system/types.js'
-import { boundBy, type Claim } from '../catalog/chain.js'
+import { type Claim, claimBound } from '../catalog/chain.js'
 import type { LazySegment } from '../catalog/lazy-segment.js'
 import type { SegmentFile } from '../model/segment.js'
 import { emptyEnd, Segment, type SegmentEnd } from '../model/segment.js'
 import { type ScanReport, scanSegment, termOf, walkSegment } from '../reading/scan.js'
-import { driveInTurns, type Walk } from '../reading/window.js'
+import { driveYielding, type Walk } from '../reading/window.js'
 import { decideTail, type TailDecision } from './rules.js'
 
 export interface TailContext {
@@ -27,7 +27,7 @@ export interface TailContext {
   linked: readonly SegmentFile[]
   firstIndex: number
   older?: readonly LazySegment[] | undefined
-  mark: Claim | undefined
+  watermark: Claim | undefined
   strict: boolean
 }
 
@@ -44,18 +44,18 @@ export interface TailFinding {
  */
 export async function examineTail(file: File, context: TailContext): Promise<TailFinding> {
   const newest = context.linked.at(-1)!
-  const quick = await driveInTurns(file, verifyClosedEnd(newest, context))
+  const quick = await driveYielding(file, verifyClosedEnd(newest, context))
   // A watermark past the end means that the manifest and segments were replaced by an older copy.
   if (quick !== undefined && reaches(quick, durableBound(quick, newest, context)))
     return { decision: 'continue', report: quick, provenEnd: quick.end.offset }
-  const report = await driveInTurns(file, scanSegment(context.format, newest.header, newest))
+  const report = await driveYielding(file, scanSegment(context.format, newest.header, newest))
   const durable = durableBound(report, newest, context)
   const decision = decideTail({
     closedAtEnd: isClosedAt(context.manifest, newest, report.end),
     durableIsIntact: reaches(report, durable),
     hasCommits: report.end.commitOffset > 0,
-    torn: report.damage !== undefined && report.damage.bytes > 0,
-    unsupported: report.damage?.unsupportedFlags !== undefined,
+    torn: report.corruption !== undefined && report.corruption.bytes > 0,
+    unsupported: report.corruption?.unsupportedFlags !== undefined,
     strict: context.strict,
   })
   throwIfUnrecoverable(decision, newest, report, durable.lastIndex)
@@ -71,11 +71,11 @@ export async function examineTail(file: File, context: TailContext): Promise<Tai
 export async function findRecoverableEnd(file: File, context: TailContext): Promise<SegmentEnd> {
   const newest = context.linked.at(-1)!
   const scan = () =>
-    driveInTurns(file, scanSegment(context.format, newest.header, { ...newest, fileBytes: file.sizeSync() }))
+    driveYielding(file, scanSegment(context.format, newest.header, { ...newest, fileBytes: file.sizeSync() }))
   let report = await scan()
   const durable = durableBound(report, newest, context)
   if (!reaches(report, durable)) report = await scan()
-  if (report.damage?.unsupportedFlags !== undefined)
+  if (report.corruption?.unsupportedFlags !== undefined)
     throwIfUnrecoverable('unsupported', newest, report, durable.lastIndex)
   if (!reaches(report, durable)) throwIfUnrecoverable('corrupt', newest, report, durable.lastIndex)
   return report.end
@@ -88,12 +88,12 @@ function reaches({ end }: ScanReport, durable: { offset: number; lastIndex: numb
 function durableBound(
   report: ScanReport,
   newest: SegmentFile,
-  { manifest, linked, firstIndex, older, mark }: TailContext,
+  { manifest, linked, firstIndex, older, watermark }: TailContext,
 ): { offset: number; lastIndex: number } {
   const { recoveryPoint } = manifest
   const claims: Claim[] = [{ ...recoveryPoint, epoch: manifest.epochs.at(-1)! }]
-  if (mark !== undefined) claims.push(mark)
-  const bounds = claims.map(claim => boundBy(claim, linked, older))
+  if (watermark !== undefined) claims.push(watermark)
+  const bounds = claims.map(claim => claimBound(claim, linked, older))
   return {
     offset: Math.max(report.provenEnd, newest.header.publishedEnd, ...bounds.map(bound => bound.offset)),
     // Entries before the first index were synced before it was advanced.
@@ -107,10 +107,10 @@ function throwIfUnrecoverable(
   report: ScanReport,
   durableIndex: number,
 ): void {
-  const { end, damage } = report
+  const { end, corruption } = report
   const where = { segment: newest.path, offset: end.offset, firstIndex: end.lastIndex + 1 }
-  const lastIndex = Math.max(durableIndex, damage?.lastIndexSeen ?? 0, end.lastIndex + 1)
-  const found = damage === undefined ? 'the content ends' : damage.reason
+  const lastIndex = Math.max(durableIndex, corruption?.lastIndexSeen ?? 0, end.lastIndex + 1)
+  const found = corruption === undefined ? 'the content ends' : corruption.reason
   if (decision === 'unsupported') {
     const message = `${newest.path} has an entry from a newer version of walrus-wal at offset ${end.offset}. Update the package.`
     throw new WalError('WAL_UNSUPPORTED_VERSION', message, where)
@@ -120,7 +120,7 @@ function throwIfUnrecoverable(
     throw new WalError('WAL_CORRUPT', message, { kind: 'corrupt', ...where, lastIndex })
   }
   if (decision === 'refuse-torn') {
-    const message = `${newest.path} ends with a torn write of ${damage!.bytes} bytes at offset ${end.offset}, and recovery is 'strict'. Open with recovery: 'tolerate-torn-tail' to discard it.`
+    const message = `${newest.path} ends with a torn write of ${corruption!.bytes} bytes at offset ${end.offset}, and recovery is 'strict'. Open with recovery: 'tolerate-torn-tail' to discard it.`
     throw new WalError('WAL_CORRUPT', message, { kind: 'torn', ...where, lastIndex })
   }
 }
@@ -154,7 +154,7 @@ function* verifyClosedEnd(newest: SegmentFile, context: TailContext): Walk<ScanR
     lastTerm: recoveryPoint.lastTerm,
     epochOffset: recoveryPoint.epochOffset,
   }
-  const report: ScanReport = { end, commits: [], provenEnd: recoveryPoint.offset, damage: undefined }
+  const report: ScanReport = { end, commits: [], provenEnd: recoveryPoint.offset, corruption: undefined }
   if (recoveryPoint.commitOffset === 0) return recoveryPoint.offset === contentStart ? report : undefined
   const length = recoveryPoint.offset - recoveryPoint.commitOffset
   if (length <= 0 || recoveryPoint.commitOffset < contentStart) return undefined
@@ -225,7 +225,7 @@ export async function splitTail(
   if (kept === undefined) split.kept.lastTerm = emptyEnd(newest.header, newest.contentStart).lastTerm
   kept ??= commits[0]!
   split.kept.commitOffset = kept.offset
-  Object.assign(split.kept, await driveInTurns(file, endOfLastCommit(format, segment, split.kept, kept.firstIndex)))
+  Object.assign(split.kept, await driveYielding(file, endOfLastCommit(format, segment, split.kept, kept.firstIndex)))
   return split
 }
 

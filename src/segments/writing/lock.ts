@@ -4,7 +4,7 @@ import { WalError } from '../../core/errors.js'
 import type { WalOptions } from '../../core/types.js'
 import { isNoSpace } from '../../file-system/errno.js'
 import { withIoErrors } from '../../file-system/io-error.js'
-import { isWithinSight, mayLive } from '../../file-system/lock-owner.js'
+import { isSamePidNamespace, mayBeAlive } from '../../file-system/lock-owner.js'
 import {
   DEFAULT_LOCK_KIND,
   type LockOwner,
@@ -67,8 +67,8 @@ const FENCE_MS = CHECK_INTERVAL_MS + 200
  *    same kind or `forceUnlock`.
  * 3. Repeat step 1. Default and custom locks keep their records in different files, so if two start concurrently, at
  *    least one sees the other.
- * 4. If we displaced the record of a writer that may be alive, wait until its OwnershipCheck is due. That fences it, and
- *    recovery then finds everything it acknowledged.
+ * 4. If we displaced the record of a writer that may be alive, wait until its OwnershipCheck is due. That fences it,
+ *    and recovery then finds everything it acknowledged.
  */
 export async function takeLock(request: LockRequest): Promise<WriterLock> {
   const { clock, timeoutMs, signal } = request
@@ -142,7 +142,7 @@ async function checkRecord(
   if (previous?.kind === undefined && path.endsWith(`/${LOCK_NAME}`)) return undefined
   // A full disk or a crash can leave the owner file empty. Any kind that uses that file may have created it.
   const isSameKind = previous === undefined ? request.lock !== undefined || kind !== 'flock' : previous.kind === kind
-  if (isSameKind || request.forceUnlock) return { mayBeAlive: previous === undefined || mayLive(previous) }
+  if (isSameKind || request.forceUnlock) return { mayBeAlive: previous === undefined || mayBeAlive(previous) }
   const message = `The log in ${request.directory} has an unreleased '${previous?.kind ?? 'custom'}' lock from ${describe(previous)}, which a '${kind}' lock cannot exclude. Open it with the same kind of lock. If that writer has stopped, override this with forceUnlock: true (CLI: --force-unlock).`
   throw new WalError('WAL_LOCKED', message)
 }
@@ -205,8 +205,8 @@ async function takeDefaultLock(request: LockRequest, path: string, owner: LockOw
 }
 
 /**
- * Calls `lock` until it succeeds, or throws WAL_LOCKED. A process other than a writer can hold the lock briefly: a child
- * between fork and exec has a copy of every descriptor, and `isLocked` may probe with a shared lock.
+ * Calls `lock` until it succeeds, or throws WAL_LOCKED. A process other than a writer can hold the lock briefly: a
+ * child between fork and exec has a copy of every descriptor, and `isLocked` may probe with a shared lock.
  */
 async function retryTransientHolder<T>(
   request: LockRequest,
@@ -218,7 +218,7 @@ async function retryTransientHolder<T>(
     if (held !== undefined) return held
     const holder = await readLockOwner(request.fs, path)
     const isRunning =
-      holder !== undefined && mayLive(holder) && (isWithinSight(holder) || (await request.fs.isLocked?.(path)))
+      holder !== undefined && mayBeAlive(holder) && (isSamePidNamespace(holder) || (await request.fs.isLocked?.(path)))
     if (isRunning || attempt === TRANSIENT_ATTEMPTS) throw lockedError(request, holder)
     await pauseOrAbort(request.clock, TRANSIENT_PAUSE_MS, request.signal)
   }
@@ -229,8 +229,8 @@ async function retryTransientHolder<T>(
  * lock file was deleted or replaced, or if it uses another mount of the same files, with separate locks.
  *
  * The lock is safe to use immediately if the file is empty (a clean release), or if its record comes from this boot,
- * device and inode (the owner is dead, or it would still hold the lock). Otherwise the log is watched for activity, both
- * before and after the record is replaced.
+ * device and inode (the owner is dead, or it would still hold the lock). Otherwise the log is watched for activity,
+ * both before and after the record is replaced.
  */
 class StaleLockCheck {
   readonly #request: LockRequest
@@ -281,7 +281,7 @@ class StaleLockCheck {
     const { boot, device, host } = this.#owner
     if (previous?.boot !== boot || previous?.device !== device) return false
     const isCopy = previous?.inode !== undefined && previous.inode !== inode
-    if (isCopy && mayLive(previous) && !this.#isCopiedDirectory(previous)) return false
+    if (isCopy && mayBeAlive(previous) && !this.#isCopiedDirectory(previous)) return false
     return boot !== undefined || (previous?.host === host && !isAlive(previous.pid))
   }
 
@@ -340,5 +340,5 @@ function describe(owner: LockOwner | undefined): string {
 }
 
 function isThisProcess(owner: LockOwner): boolean {
-  return owner.pid === process.pid && isWithinSight(owner) && mayLive(owner)
+  return owner.pid === process.pid && isSamePidNamespace(owner) && mayBeAlive(owner)
 }

@@ -35,6 +35,11 @@ export interface OwnershipCheckConfig {
   isManifestChanged?: () => boolean
 }
 
+interface Finding {
+  problem: string
+  cause?: unknown
+}
+
 /** Nothing is acknowledged if the last successful check is older than this. */
 export const CHECK_INTERVAL_MS = 500
 /**
@@ -89,7 +94,7 @@ export class OwnershipCheck {
   }
 
   /** Schedules a check after an acknowledgment, so that a writer that goes idle still detects a loss promptly. */
-  lookLater(): void {
+  scheduleCheck(): void {
     if (this.#timer !== undefined || this.#lost !== undefined) return
     const { clock } = this.#config
     const waitMs = Math.max(0, this.#checkedAt + CHECK_INTERVAL_MS - clock.monotonic())
@@ -97,7 +102,7 @@ export class OwnershipCheck {
       this.#timer = undefined
       // If another check ran in the meantime, later acknowledgments still need one. Failures reach `onLost`.
       if (this.isDue) this.assert().catch(() => undefined)
-      else this.lookLater()
+      else this.scheduleCheck()
     }, waitMs)
   }
 
@@ -108,11 +113,11 @@ export class OwnershipCheck {
 
   /** Runs the check. Once it has failed, every call throws the same WAL_FAILED error. */
   async assert(): Promise<void> {
-    await runAsync(this.asserting())
+    await runAsync(this.assertTask())
   }
 
   /** `assert` as an IoTask. When run synchronously, the error does not name the new owner. */
-  *asserting(): IoTask<void> {
+  *assertTask(): IoTask<void> {
     if (this.#lost !== undefined) throw this.#lost
     const startedAt = this.#config.clock.monotonic()
     const finding = yield* this.#find()
@@ -123,8 +128,8 @@ export class OwnershipCheck {
     this.#checkedAt = startedAt
   }
 
-  *assertingIfDue(): IoTask<void> {
-    if (this.isDue) yield* this.asserting()
+  *assertIfDueTask(): IoTask<void> {
+    if (this.isDue) yield* this.assertTask()
   }
 
   /**
@@ -137,7 +142,7 @@ export class OwnershipCheck {
   assertNotTruncated({ path, file, minBytes }: OwnedFile): void {
     if (this.#config.clock.monotonic() - this.#writtenAt < IDLE_MS) return
     const size = file.sizeSync()
-    if (size < minBytes) throw this.lose({ what: `${path} ${truncated(size, minBytes)}` })
+    if (size < minBytes) throw this.lose({ problem: `${path} ${truncated(size, minBytes)}` })
   }
 
   /** Call after each write to the active segment. */
@@ -165,13 +170,13 @@ export class OwnershipCheck {
   async assertPublished(path: string, published: Identity | undefined, file: File): Promise<void> {
     const opened = file.identify?.()
     if (published === undefined || opened === undefined || isSameFile(opened, published)) return
-    throw this.lose({ what: `${path} was replaced immediately after it was created` })
+    throw this.lose({ problem: `${path} was replaced immediately after it was created` })
   }
 
-  /** Records the loss of ownership and returns the error. `reason` is a sentence without a final period. */
-  lose({ what, cause }: Finding): WalError {
+  /** Records the loss of ownership and returns the error. `problem` is a sentence without a final period. */
+  lose({ problem, cause }: Finding): WalError {
     if (this.#lost !== undefined) return this.#lost
-    const message = `${what}. This happened while the log in ${this.#config.directory} was open for writing, so no more appends are acknowledged. Close the log, stop whatever changed its files, and reopen it.`
+    const message = `${problem}. This happened while the log in ${this.#config.directory} was open for writing, so no more appends are acknowledged. Close the log, stop whatever changed its files, and reopen it.`
     this.#lost = new WalError('WAL_FAILED', message, { cause })
     this.onLost?.(this.#lost)
     return this.#lost
@@ -194,7 +199,7 @@ export class OwnershipCheck {
       )
     } catch (cause) {
       const reason = reasonOf(cause)
-      return { what: `Cannot check the open log files: ${reason}`, cause }
+      return { problem: `Cannot check the open log files: ${reason}`, cause }
     }
   }
 
@@ -203,20 +208,21 @@ export class OwnershipCheck {
     for (const [i, file] of files.entries()) {
       // A rotation may have closed the file while the stat was in flight.
       if (!this.#isOpen(file)) continue
-      const what = this.#difference(file, names[i])
-      if (what === undefined) continue
-      return { what: this.#describeDirectoryChange(directory, file) ?? `${file.path} ${what}` }
+      const problem = this.#difference(file, names[i])
+      if (problem === undefined) continue
+      return { problem: this.#describeDirectoryChange(directory, file) ?? `${file.path} ${problem}` }
     }
     this.#directory = directory
     return undefined
   }
 
   /** Adds the new owner to the reason if the lock file names one. */
-  async #withHolder({ what, cause }: Finding): Promise<Finding> {
+  async #withHolder({ problem, cause }: Finding): Promise<Finding> {
     const { fs, directory, lock } = this.#config
     const holder = lock && (await readLockOwner(fs, `${directory}/${LOCK_NAME}`))
-    if (holder === undefined || holder.nonce === undefined || lock?.text?.includes(holder.nonce)) return { what, cause }
-    return { what: `${what}, and process ${holder.pid} on ${holder.host} now holds the lock`, cause }
+    if (holder === undefined || holder.nonce === undefined || lock?.text?.includes(holder.nonce))
+      return { problem, cause }
+    return { problem: `${problem}, and process ${holder.pid} on ${holder.host} now holds the lock`, cause }
   }
 
   #isOpen({ file }: OwnedFile): boolean {
@@ -260,7 +266,7 @@ export class OwnershipCheck {
 
   /** Does not rely on the lock, so it also detects a takeover when locking has failed. */
   #manifestFinding(): Finding | undefined {
-    return this.#config.isManifestChanged?.() ? { what: 'Another process recovered or modified the log' } : undefined
+    return this.#config.isManifestChanged?.() ? { problem: 'Another process recovered or modified the log' } : undefined
   }
 
   #lockFinding(): Finding | undefined {
@@ -270,21 +276,16 @@ export class OwnershipCheck {
     if (found === lock.text) return undefined
     const holder = parseLockOwner(found)
     const { path } = lock.file
-    if (holder === undefined) return { what: `${path} was overwritten and no longer names this writer` }
-    return { what: `${path} was taken by another writer` }
+    if (holder === undefined) return { problem: `${path} was overwritten and no longer names this writer` }
+    return { problem: `${path} was taken by another writer` }
   }
 
   /** Checks only for existence. On FUSE, the inode number of a directory that is not open can change. */
   #consumersFinding(path: string, seen: Identity | undefined): Finding | undefined {
-    if (this.#hasConsumers && seen?.kind !== 'directory') return { what: `${path} was removed` }
+    if (this.#hasConsumers && seen?.kind !== 'directory') return { problem: `${path} was removed` }
     this.#hasConsumers = seen?.kind === 'directory'
     return undefined
   }
-}
-
-interface Finding {
-  what: string
-  cause?: unknown
 }
 
 function truncated(size: number, minBytes: number): string {
@@ -322,7 +323,7 @@ export class TruncationProbe {
 }
 
 /** True if the file has zeros or no data at `offset`. False if it cannot be read. */
-export function isZeroAt(fs: FileSystem, path: string, offset: number): boolean {
+function isZeroAt(fs: FileSystem, path: string, offset: number): boolean {
   const bytes = Buffer.alloc(8)
   try {
     const file = fs.openSync(path)

@@ -11,6 +11,56 @@ import { predecessorOf } from '../model/ends.js'
 import { NEXT_SEGMENT_NAME, segmentName } from '../model/name.js'
 import type { Segment } from '../model/segment.js'
 
+/** Describes the next segment. `after` is its predecessor. */
+export interface Successor {
+  firstIndex: number
+  epoch: Epoch
+  now: number
+  after: Segment | 'nothing'
+  /** Entries immediately before this segment that a repair declared lost. */
+  gap?: SegmentHeader['gap']
+  /** Replaces the producer state that the segment would inherit. */
+  producers?: ProducerStates | undefined
+}
+
+export type Limits = Pick<SegmentHeader, 'maxEntryBytes' | 'maxBatchBytes'>
+
+interface HeaderContext {
+  /** Header of the current active segment. */
+  before: SegmentHeader
+  limits: Limits
+  epochBefore: Epoch | undefined
+}
+
+export function nextHeader({ firstIndex, epoch, now, after, gap }: Successor, context: HeaderContext): SegmentHeader {
+  const { before, limits, epochBefore } = context
+  return {
+    ...before,
+    ...limits,
+    id: before.id + 1,
+    firstIndex,
+    epoch,
+    epochBefore,
+    salt: randomBytes(16).toString('hex'),
+    createdAt: now,
+    publishedEnd: 0,
+    publishedLastIndex: 0,
+    gap,
+    begins: after === 'nothing',
+    predecessor: after === 'nothing' ? undefined : predecessorOf(after, now),
+  }
+}
+
+/**
+ * Readers enforce the limits in a segment's header, so a segment that receives copied entries needs the larger ones.
+ */
+export function maxLimits(one: Limits, other: Limits): Limits {
+  return {
+    maxEntryBytes: Math.max(one.maxEntryBytes, other.maxEntryBytes),
+    maxBatchBytes: Math.max(one.maxBatchBytes, other.maxBatchBytes),
+  }
+}
+
 /** A segment could not be created for lack of disk space or file descriptors. Nothing changed, so a retry is safe. */
 export class PublishDeclined extends Error {
   constructor(cause: unknown) {
@@ -96,54 +146,4 @@ async function discard(fs: FileSystem, file: File | undefined): Promise<void> {
   if (file === undefined) return
   await file.close()
   await fs.unlink(file.path).catch(() => undefined)
-}
-
-/** Describes the next segment. `after` is its predecessor. */
-export interface Successor {
-  firstIndex: number
-  epoch: Epoch
-  now: number
-  after: Segment | 'nothing'
-  /** Entries immediately before this segment that a repair declared lost. */
-  gap?: SegmentHeader['gap']
-  /** Replaces the producer state that the segment would inherit. */
-  producers?: ProducerStates | undefined
-}
-
-export type Limits = Pick<SegmentHeader, 'maxEntryBytes' | 'maxBatchBytes'>
-
-interface HeaderContext {
-  /** Header of the current active segment. */
-  before: SegmentHeader
-  limits: Limits
-  epochBefore: Epoch | undefined
-}
-
-export function nextHeader({ firstIndex, epoch, now, after, gap }: Successor, context: HeaderContext): SegmentHeader {
-  const { before, limits, epochBefore } = context
-  return {
-    ...before,
-    ...limits,
-    id: before.id + 1,
-    firstIndex,
-    epoch,
-    epochBefore,
-    salt: randomBytes(16).toString('hex'),
-    createdAt: now,
-    publishedEnd: 0,
-    publishedLastIndex: 0,
-    gap,
-    begins: after === 'nothing',
-    predecessor: after === 'nothing' ? undefined : predecessorOf(after, now),
-  }
-}
-
-/**
- * Readers enforce the limits in a segment's header, so a segment that receives copied entries needs the larger ones.
- */
-export function maxLimits(one: Limits, other: Limits): Limits {
-  return {
-    maxEntryBytes: Math.max(one.maxEntryBytes, other.maxEntryBytes),
-    maxBatchBytes: Math.max(one.maxBatchBytes, other.maxBatchBytes),
-  }
 }

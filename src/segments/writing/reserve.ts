@@ -71,7 +71,7 @@ export class Reserve {
       try {
         return await call()
       } catch (error) {
-        if (!wasRefusedSpace(error) || !(await this.#releaseOne())) throw error
+        if (!isRetryableNoSpace(error) || !(await this.#releaseOne())) throw error
       }
     }
   }
@@ -102,7 +102,7 @@ const SYNCS: ReadonlySet<string> = new Set(['fsync', 'fdatasync', 'sync', 'syncD
 /**
  * True if a call failed for lack of space and can be retried. A failed fsync cannot: dirty pages may have been lost.
  */
-export function wasRefusedSpace(error: unknown): boolean {
+export function isRetryableNoSpace(error: unknown): boolean {
   const cause = error instanceof PublishDeclined ? error.cause : error
   return isNoSpace(cause) && !SYNCS.has((cause as NodeJS.ErrnoException).syscall ?? '')
 }

@@ -20,7 +20,7 @@ import { pushAll } from '../../util/arrays.js'
 import type { Clock } from '../../util/clock.js'
 import { closeAll } from '../../util/close-all.js'
 import type { CommitBody } from '../model/ends.js'
-import { endAfter, recoveryPointAt, watermarkOf } from '../model/ends.js'
+import { buildWatermark, endAfter, recoveryPointAt } from '../model/ends.js'
 import { EpochHistory, nextEpoch } from '../model/epoch.js'
 import { cacheNames, WATERMARK_NAME } from '../model/name.js'
 import {
@@ -38,7 +38,7 @@ import { endAtIndex } from '../reading/scan.js'
 import { type HeldLock, type OwnedFile, OwnershipCheck, TruncationProbe } from './ownership.js'
 import type { PreallocationPlan } from './preallocate.js'
 import { nextHeader, PublishDeclined, publishSegment, type Successor } from './publish.js'
-import { type Reserve, wasRefusedSpace } from './reserve.js'
+import { isRetryableNoSpace, type Reserve } from './reserve.js'
 import { type ByteRun, type Io, SegmentWriter } from './segment-writer.js'
 import type { Urgency, WatermarkWriter } from './watermark-writer.js'
 
@@ -50,7 +50,7 @@ export interface StoreConfig {
   format: Format
   manifest: Manifest
   manifestFile: TwoSlotFile
-  mark: WatermarkWriter
+  watermark: WatermarkWriter
   segments: readonly Segment[]
   /** Writer for the active segment. */
   writer: SegmentWriter
@@ -72,7 +72,7 @@ export interface StoreConfig {
 export class SegmentStore {
   readonly directory: string
   readonly format: Format
-  readonly own: OwnershipCheck
+  readonly ownership: OwnershipCheck
   readonly producers: ProducerReader
   /** Set by the key index and recorded in later segment headers. See `SegmentHeader.hasKeys`. */
   hasKeys: true | undefined
@@ -99,7 +99,7 @@ export class SegmentStore {
     this.directory = config.directory
     this.format = config.format
     const { fs, clock, directory, lock } = config
-    this.own = new OwnershipCheck({
+    this.ownership = new OwnershipCheck({
       fs,
       clock,
       directory,
@@ -155,8 +155,8 @@ export class SegmentStore {
   }
 
   /** The effective I/O mode: 'buffered' if the file system accepts O_DIRECT but still uses the page cache. */
-  get kernelIo(): Io {
-    return this.#writer.kernelIo
+  get effectiveIo(): Io {
+    return this.#writer.effectiveIo
   }
 
   /** True if the configured entry or batch limit exceeds the one in the active segment's header. */
@@ -166,14 +166,14 @@ export class SegmentStore {
     return header.maxEntryBytes < limits.maxEntryBytes || header.maxBatchBytes < limits.maxBatchBytes
   }
 
-  /** Whether nothing may be written to the active segment: it is a backup's. */
-  get mustSucceed(): boolean {
+  /** True if the active segment must not be modified, because it comes from a backup or is hard-linked. */
+  get needsNewSegment(): boolean {
     return this.#manifest.backup
   }
 
   /** Size of the epoch record that the next write must add, or 0. */
-  get openingBytes(): number {
-    return this.#hasStartedEpoch || this.mustSucceed ? 0 : this.format.epochRecordBytes
+  get epochRecordBytes(): number {
+    return this.#hasStartedEpoch || this.needsNewSegment ? 0 : this.format.epochRecordBytes
   }
 
   /** Captures the current state for a backup. */
@@ -190,9 +190,9 @@ export class SegmentStore {
    * Frames the commits and appends them to the active segment in one write. Returns the end of each commit. They are
    * not visible to readers until `advance` is called.
    */
-  *writing(bodies: readonly CommitBody[], inlineIo?: InlineIo): IoTask<SegmentEnd[]> {
+  *writeTask(bodies: readonly CommitBody[], inlineIo?: InlineIo): IoTask<SegmentEnd[]> {
     const { end: before, path } = this.active
-    this.own.assertNotTruncated({ path, file: this.#writer.file, minBytes: before.offset })
+    this.ownership.assertNotTruncated({ path, file: this.#writer.file, minBytes: before.offset })
     const runs: ByteRun[] = []
     const ends: SegmentEnd[] = []
     let end = this.#hasStartedEpoch ? before : yield* this.#beginEpoch(runs)
@@ -207,7 +207,7 @@ export class SegmentStore {
     const write = this.#writer.writeTask(runs, before.offset)
     if (this.io === 'buffered' && inlineIo?.allows(end.offset - before.offset)) inlineIo.run(() => runSync(write))
     else yield* write
-    this.own.recordWrite()
+    this.ownership.recordWrite()
     this.#hasStartedEpoch = true
     if (this.io === 'direct') this.#syncedEnd = end.offset
     return ends
@@ -265,10 +265,10 @@ export class SegmentStore {
 
   /** Syncs the active segment up to its current end. */
   sync(): Promise<void> {
-    return runAsync(this.syncing(this.active.end.offset))
+    return runAsync(this.syncTask(this.active.end.offset))
   }
 
-  *syncing(writtenEnd: number): IoTask<void> {
+  *syncTask(writtenEnd: number): IoTask<void> {
     if (this.#syncedEnd >= writtenEnd) return
     const writer = this.#writer
     yield* writer.syncTask()
@@ -276,20 +276,20 @@ export class SegmentStore {
   }
 
   /** Publishes the durable watermark for readers in other processes. */
-  publishMark(index: number, when: Urgency): Promise<void> {
-    if (this.own.lost !== undefined) return Promise.resolve()
-    const mark = this.markAt(index)
-    return this.#config.mark.update(mark, when)
+  publishWatermark(index: number, when: Urgency): Promise<void> {
+    if (this.ownership.lost !== undefined) return Promise.resolve()
+    const watermark = this.watermarkAt(index)
+    return this.#config.watermark.update(watermark, when)
   }
 
   /** Publishes the log's status for tools in other processes. */
   publishStatus(status: WriterStatus['status']): void {
-    if (this.own.lost === undefined) this.#config.mark.report({ status, io: this.kernelIo })
+    if (this.ownership.lost === undefined) this.#config.watermark.report({ status, io: this.effectiveIo })
   }
 
   /** The watermark for a log that is durable up to `index`. */
-  markAt(index: number): DurableWatermark {
-    return watermarkOf(this, this.#syncedEnd, index)
+  watermarkAt(index: number): DurableWatermark {
+    return buildWatermark(this, this.#syncedEnd, index)
   }
 
   /** True if the file system supports the blocking calls that `appendSync` needs. */
@@ -309,13 +309,13 @@ export class SegmentStore {
   }
 
   /** Durably removes the bytes of a failed write, so that recovery cannot restore rejected entries. */
-  *removingRefused(): IoTask<void> {
+  *rollBackTask(): IoTask<void> {
     yield* this.#writer.truncateTask(this.active.end.offset)
     yield* this.#writer.syncTask()
   }
 
   /** Removes any partial write after the last commit, without syncing. */
-  async cutUnfinished(): Promise<void> {
+  async discardPartialWrite(): Promise<void> {
     await this.#config.reserve.use(() => this.#writer.truncate(this.active.end.offset))
   }
 
@@ -335,8 +335,8 @@ export class SegmentStore {
    * replaced instead of sealed.
    */
   async rotate(producers?: ProducerStates): Promise<{ sealed: Segment; opened: Segment } | undefined> {
-    await this.own.assertIfDue()
-    if (this.mustSucceed) {
+    await this.ownership.assertIfDue()
+    if (this.needsNewSegment) {
       await this.beginSuccessor(producers)
       return this.#segments.length > 1 ? { sealed: this.#segments.at(-2)!, opened: this.active } : undefined
     }
@@ -395,7 +395,7 @@ export class SegmentStore {
    *    and deletes them.
    */
   async truncateAfter(index: number, producers?: ProducerStates): Promise<Segment[]> {
-    await this.own.assert()
+    await this.ownership.assert()
     await this.#seal()
     const containing = index < this.firstIndex ? undefined : findSegment(this.#segments, index)
     const common = {
@@ -443,16 +443,16 @@ export class SegmentStore {
 
   /** Closes the files. If `clean`, first records a clean shutdown, for which all writes must have been synced. */
   async close(clean: boolean): Promise<void> {
-    const { manifestFile, mark, reserve } = this.#config
+    const { manifestFile, watermark, reserve } = this.#config
     try {
       if (clean) await this.#writer.trimPreallocation(this.active.end.offset)
       if (clean)
         await reserve.use(() => this.#saveManifest({ closed: true, recoveryPoint: this.#recoveryPoint() }, true))
     } finally {
       this.#isClosed = true
-      this.own.stop()
-      if (this.own.lost !== undefined) mark.drop()
-      await closeAll([mark, manifestFile, this.#writer])
+      this.ownership.stop()
+      if (this.ownership.lost !== undefined) watermark.drop()
+      await closeAll([watermark, manifestFile, this.#writer])
     }
   }
 
@@ -485,11 +485,11 @@ export class SegmentStore {
     let { producers } = successor
     if (this.active.header.producers) producers ??= await this.producers.read(this.#segments, successor.firstIndex - 1)
     const publication = { fs, directory, format, header: this.#headerFor(successor), producers }
-    await this.own.assert()
+    await this.ownership.assert()
     const { header, path, contentStart, identity } = await publishSegment(publication)
-    await this.own.assertAfterPublish(path, identity)
+    await this.ownership.assertAfterPublish(path, identity)
     const writer = await SegmentWriter.open(fs, path, this.io, { end: contentStart, preallocation, like: this.#writer })
-    await closingOnError(writer, this.own.assertPublished(path, identity, writer.file))
+    await closingOnError(writer, this.ownership.assertPublished(path, identity, writer.file))
     const segment = new Segment(header, path, contentStart, emptyEnd(header, contentStart), false)
     if (producers !== undefined) this.producers.begin(segment, producers)
     return { writer, segment }
@@ -510,7 +510,7 @@ export class SegmentStore {
       await this.#config.reserve.use(() => this.#saveManifest(saved, patch.epochs !== undefined))
     } catch (error) {
       // The segment is valid without the manifest update, which is retried before the next write.
-      if (!wasRefusedSpace(error)) throw error
+      if (!isRetryableNoSpace(error)) throw error
     }
   }
 
@@ -522,12 +522,12 @@ export class SegmentStore {
 
   #ownedFiles(): OwnedFile[] {
     if (this.#isClosed) return []
-    const { manifestFile, mark, directory } = this.#config
+    const { manifestFile, watermark, directory } = this.#config
     const { path, end } = this.active
     return [
       { path, file: this.#writer.file, minBytes: end.offset, probeOffset: this.#probe.offset },
       { path: manifestFile.path, file: manifestFile.file, minBytes: TWO_SLOT_FILE_BYTES },
-      { path: `${directory}/${WATERMARK_NAME}`, file: mark.file, minBytes: TWO_SLOT_FILE_BYTES },
+      { path: `${directory}/${WATERMARK_NAME}`, file: watermark.file, minBytes: TWO_SLOT_FILE_BYTES },
     ]
   }
 
@@ -540,7 +540,7 @@ export class SegmentStore {
   }
 
   *#saveManifestTask(patch: Partial<Manifest>, both = false): IoTask<void> {
-    yield* this.own.asserting()
+    yield* this.ownership.assertTask()
     this.#manifest = { ...this.#manifest, closed: false, ...patch }
     if (patch.epochs !== undefined) this.#history.add(this.epoch)
     this.#isManifestDirty = true
@@ -562,15 +562,15 @@ export class SegmentStore {
       for (let segment = this.#pendingDeletes[0]; segment !== undefined; segment = this.#pendingDeletes[0]) {
         const { path } = segment
         // If the directory was swapped, the same path could name a segment of another log.
-        await this.own.assert()
+        await this.ownership.assert()
         const isRemoved = await reserve.use(() => removeIfExists(fs, path))
         // The file was already gone, which may mean that the directory was just swapped.
-        if (!isRemoved) await this.own.assert()
+        if (!isRemoved) await this.ownership.assert()
         this.#pendingDeletes.shift()
         for (const cache of cacheNames(path)) await removeFile(fs, cache)
       }
     } catch (error) {
-      if (!wasRefusedSpace(error)) throw error
+      if (!isRetryableNoSpace(error)) throw error
     }
     await fs.syncDirectory(directory)
   }

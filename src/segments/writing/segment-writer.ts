@@ -60,7 +60,7 @@ export class SegmentWriter {
   }
 
   /** The effective I/O mode: 'buffered' if the file system accepts O_DIRECT but still uses the page cache. */
-  get kernelIo(): Io {
+  get effectiveIo(): Io {
     return this.directIo === 'direct' ? this.#io : 'buffered'
   }
 

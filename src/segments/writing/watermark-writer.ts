@@ -46,8 +46,8 @@ export class WatermarkWriter {
   }
 
   /** Sets the watermark. Updates are coalesced under load and written immediately at low rates. Never rejects. */
-  update(mark: DurableWatermark, when: Urgency): Promise<void> {
-    this.#latest = mark
+  update(watermark: DurableWatermark, when: Urgency): Promise<void> {
+    this.#latest = watermark
     if (when === 'now') return this.#write()
     if (this.#timer !== undefined) return Promise.resolve()
     const idleMs = this.#clock.monotonic() - this.#writtenAt
@@ -84,13 +84,13 @@ export class WatermarkWriter {
   #write(): Promise<void> {
     this.#timer?.()
     this.#timer = undefined
-    const mark = this.#latest
-    if (mark === undefined) return this.#writing
+    const watermark = this.#latest
+    if (watermark === undefined) return this.#writing
     this.#latest = undefined
-    this.#written = mark
+    this.#written = watermark
     this.#writtenAt = this.#clock.monotonic()
     this.#writing = this.#file
-      .write(encodeWatermark({ ...mark, writer: this.#writer }), { sync: false })
+      .write(encodeWatermark({ ...watermark, writer: this.#writer }), { sync: false })
       .catch(this.#onError)
     return this.#writing
   }

@@ -64,7 +64,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: 'a writer in another container is looked for here',
     file: 'src/file-system/lock-owner.ts',
-    from: 'if (!isWithinSight(owner)) return true',
+    from: 'if (!isSamePidNamespace(owner)) return true',
     to: '',
     suites: ['test/file-system/lock-owner.test.ts'],
   },

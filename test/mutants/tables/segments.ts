@@ -109,7 +109,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'a mark ahead of the segments is followed',
     file: 'src/segments/follower/view.ts',
-    from: 'if (mark !== undefined && isAhead(mark, newest))',
+    from: 'if (watermark !== undefined && isAhead(watermark, newest))',
     to: 'if (mark === null)',
     suites: ['test/log/follower/follow.test.ts', 'test/log/follower/errors.test.ts'],
   },
@@ -296,7 +296,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'reserve is given up whatever is refused',
     file: 'src/segments/writing/reserve.ts',
-    from: 'if (!wasRefusedSpace(error) || !(await this.#releaseOne())) throw error',
+    from: 'if (!isRetryableNoSpace(error) || !(await this.#releaseOne())) throw error',
     to: 'if (!(await this.#releaseOne())) throw error',
     suites: ['test/log/writing/disk-full.test.ts'],
   },

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest'
 import type { Manifest } from '../../../src/codec/metadata/manifest.js'
 import type { Epoch, SegmentHeader } from '../../../src/codec/record/format.js'
 import { WalError } from '../../../src/core/errors.js'
-import { boundBy, buildChain } from '../../../src/segments/catalog/chain.js'
+import { buildChain, claimBound } from '../../../src/segments/catalog/chain.js'
 import type { SegmentFile } from '../../../src/segments/model/segment.js'
 
 const makeEpoch = (counter: number, startIndex = 1): Epoch => ({ counter, id: `${counter}`.repeat(16), startIndex })
@@ -205,26 +205,26 @@ describe('the bound of a durability claim', () => {
   const makeChain = (...epochs: Epoch[]) => epochs.map((epoch, i) => segment(i + 1, 1 + i * 10, { epoch }))
 
   test('covers offset and index in the same segment and epoch', () => {
-    expect(boundBy(claim, makeChain(makeEpoch(1), makeEpoch(2), makeEpoch(2, 11)))).toEqual({
+    expect(claimBound(claim, makeChain(makeEpoch(1), makeEpoch(2), makeEpoch(2, 11)))).toEqual({
       offset: 5000,
       lastIndex: 30,
     })
   })
 
   test('has no offset in another segment', () => {
-    expect(boundBy(claim, makeChain(makeEpoch(2), makeEpoch(2, 11)))).toEqual({ offset: 0, lastIndex: 30 })
+    expect(claimBound(claim, makeChain(makeEpoch(2), makeEpoch(2, 11)))).toEqual({ offset: 0, lastIndex: 30 })
   })
 
   test('ends before the start of every later epoch', () => {
-    expect(boundBy(claim, makeChain(makeEpoch(2), makeEpoch(3, 26), makeEpoch(4, 22)))).toEqual({
+    expect(claimBound(claim, makeChain(makeEpoch(2), makeEpoch(3, 26), makeEpoch(4, 22)))).toEqual({
       offset: 0,
       lastIndex: 21,
     })
-    expect(boundBy(claim, makeChain(makeEpoch(2), makeEpoch(3, 99)))).toEqual({ offset: 0, lastIndex: 30 })
+    expect(claimBound(claim, makeChain(makeEpoch(2), makeEpoch(3, 99)))).toEqual({ offset: 0, lastIndex: 30 })
   })
 
   test('has no offset in a diverged epoch with the same counter', () => {
     const other = { ...makeEpoch(2, 11), id: 'f'.repeat(16) }
-    expect(boundBy(claim, makeChain(makeEpoch(1), makeEpoch(2), other)).offset).toBe(0)
+    expect(claimBound(claim, makeChain(makeEpoch(1), makeEpoch(2), other)).offset).toBe(0)
   })
 })

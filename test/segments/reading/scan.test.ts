@@ -25,7 +25,11 @@ describe.each(formats.map(name => [name] as const))("scanSegment() with format '
         const { bytes, ends } = write(format, name, input)
         const report = scan(bytes, windowBytes)
         expect(report).toEqual(scan(bytes))
-        expect([report.end.offset, report.damage, report.commits.length]).toEqual([ends.at(-1), undefined, ends.length])
+        expect([report.end.offset, report.corruption, report.commits.length]).toEqual([
+          ends.at(-1),
+          undefined,
+          ends.length,
+        ])
       }),
       { numRuns: 150 },
     )
@@ -60,8 +64,8 @@ describe.each(formats.map(name => [name] as const))("scanSegment() with format '
     const together = [[{ entries, transactionId: undefined }]]
     for (const input of [alone, together, [...together, ...alone]]) {
       const { bytes, ends } = write(format, name, input)
-      const { end, damage, commits } = scan(bytes)
-      expect([end.offset, damage, commits.length]).toEqual([bytes.length, undefined, ends.length])
+      const { end, corruption, commits } = scan(bytes)
+      expect([end.offset, corruption, commits.length]).toEqual([bytes.length, undefined, ends.length])
       expect(end.lastTerm).toBe(3)
     }
   })

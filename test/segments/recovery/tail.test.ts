@@ -39,7 +39,7 @@ describe.each(formats.map(name => [name] as const))("examineTail() with format '
     const nothing = { ...recoveryPointAt(0, scan(bytes).end), offset: 0, index: 0, commitOffset: 0 }
     const recoveryPoint = closed ? recoveryPointAt(id, scan(bytes).end) : nothing
     const manifest = { logId: header.logId, closed, epochs: [header.epoch], recoveryPoint } as unknown as Manifest
-    const context = { format, manifest, linked: [newest], firstIndex, mark: undefined, strict: false, ...more }
+    const context = { format, manifest, linked: [newest], firstIndex, watermark: undefined, strict: false, ...more }
     const file = fs.openSync(PATH)
     return { fs, file, newest, examine: () => examineTail(file, context) }
   }
@@ -55,7 +55,7 @@ describe.each(formats.map(name => [name] as const))("examineTail() with format '
     const { examine } = setUp(Buffer.concat([bytes, Buffer.from('{"x')]), { closed: true })
     const { decision, report } = await examine()
     expect([decision, report.end.offset]).toEqual(['succeed', bytes.length])
-    expect(report.damage?.bytes).toBe(3)
+    expect(report.corruption?.bytes).toBe(3)
   })
 
   it('keeps the durable commits and copies the rest unchanged', async () => {
@@ -76,7 +76,7 @@ describe.each(formats.map(name => [name] as const))("examineTail() with format '
       ({ length }) => length,
     )
     expect(report).toMatchObject({
-      damage: undefined,
+      corruption: undefined,
       end: { offset: end.offset, lastIndex, lastTerm: SIZES.length - 1 },
     })
     expect(copy.includes(bytes.subarray(durableEnd + 70, durableEnd + 120))).toBe(true)
@@ -98,14 +98,14 @@ describe.each(formats.map(name => [name] as const))("examineTail() with format '
   })
 
   it('rejects a segment that ends before the watermark of its epoch', async () => {
-    const mark = { epoch: header.epoch, segmentId: header.id, offset: bytes.length, index: lastIndex }
-    await expect(setUp(bytes, { mark }).examine()).resolves.toMatchObject({ provenEnd: bytes.length })
+    const watermark = { epoch: header.epoch, segmentId: header.id, offset: bytes.length, index: lastIndex }
+    await expect(setUp(bytes, { watermark }).examine()).resolves.toMatchObject({ provenEnd: bytes.length })
     const older = bytes.subarray(0, durableEnd)
-    await walError(setUp(older, { mark }).examine(), 'WAL_CORRUPT')
-    await walError(setUp(older, { mark: { ...mark, offset: 0 } }).examine(), 'WAL_CORRUPT')
+    await walError(setUp(older, { watermark }).examine(), 'WAL_CORRUPT')
+    await walError(setUp(older, { watermark: { ...watermark, offset: 0 } }).examine(), 'WAL_CORRUPT')
     // An offset in another segment and epoch does not apply.
-    const other = { ...mark, epoch: { counter: 9, id: 'f'.repeat(16), startIndex: 1 }, segmentId: 9 }
-    await expect(setUp(older, { mark: { ...other, index: 0 } }).examine()).resolves.toMatchObject({
+    const other = { ...watermark, epoch: { counter: 9, id: 'f'.repeat(16), startIndex: 1 }, segmentId: 9 }
+    await expect(setUp(older, { watermark: { ...other, index: 0 } }).examine()).resolves.toMatchObject({
       decision: 'succeed',
     })
   })

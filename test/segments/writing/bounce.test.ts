@@ -47,7 +47,7 @@ describe('the bounce buffer pool', () => {
   it('resumes a waiting write when a buffer is released', async () => {
     const release = await stallWrites(20)
     const wal = await reopened()
-    const waiting = wal.append('behind them')
+    const waiting = wal.append('queued')
     await release()
     expect(await waiting).toBe(1)
     await wal.close()

@@ -41,7 +41,7 @@ describe('SegmentStore', () => {
   it.each(['direct', 'buffered'] as const)('exposes a commit only after advance(), with %s I/O', async io => {
     const { store } = await opened(io)
     const bodies = [buildCommitBody(store, 1, 3), buildCommitBody(store, 4, 2)]
-    const ends = await runAsync(store.writing(bodies))
+    const ends = await runAsync(store.writeTask(bodies))
     expect([store.active.lastIndex, ends.map(({ lastIndex }) => lastIndex)]).toEqual([0, [3, 5]])
     expect(ends[1]!.commitOffset).toBe(ends[0]!.offset)
     for (const end of ends) store.advance(end)
@@ -54,9 +54,9 @@ describe('SegmentStore', () => {
     const { store } = await opened()
     const { offset } = store.active.end
     await commit(store, 2)
-    expect(store.markAt(0).offset).toBe(offset)
+    expect(store.watermarkAt(0).offset).toBe(offset)
     await store.sync()
-    expect(store.markAt(2)).toMatchObject({ offset: store.active.end.offset, index: 2 })
+    expect(store.watermarkAt(2)).toMatchObject({ offset: store.active.end.offset, index: 2 })
     await store.close(true)
   })
 
@@ -122,7 +122,7 @@ describe('SegmentStore', () => {
     await commit(store, 2)
     const bytes = fs.contents(store.active.path)
     for (const firstIndex of [2, 4]) {
-      const error = await rejection(runAsync(store.writing([buildCommitBody(store, firstIndex)])))
+      const error = await rejection(runAsync(store.writeTask([buildCommitBody(store, firstIndex)])))
       expect(error).toMatchObject({ code: 'WAL_INTERNAL', firstIndex })
     }
     expect(fs.contents(store.active.path)).toEqual(bytes)

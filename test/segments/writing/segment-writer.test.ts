@@ -109,7 +109,7 @@ describe('SegmentWriter', () => {
   it('uses buffered I/O for auto and fails for direct if direct I/O is unsupported', async () => {
     const fs = new SimulatedFileSystem({ supportsDirect: false })
     const { writer } = await setUp({ fs })
-    expect([writer.io, writer.kernelIo]).toEqual(['buffered', 'buffered'])
+    expect([writer.io, writer.effectiveIo]).toEqual(['buffered', 'buffered'])
     await writer.close()
     const opening = SegmentWriter.open(fs, PATH, 'direct', { end: BLOCK, preallocation })
     await expect(opening).rejects.toMatchObject({ code: 'EINVAL' })
