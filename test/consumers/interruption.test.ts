@@ -67,6 +67,25 @@ describe('seek() during a run', () => {
     await running.catch(() => undefined)
   })
 
+  it('ignores a checkpoint or an error from a call that started before it', async () => {
+    const { wal } = await open()
+    await fill(wal, 3)
+    const consumer = wal.consumer('view', { from: 3 })
+    const seen: number[] = []
+    const running = consumer.run(
+      async ({ firstIndex }) => {
+        if (seen.push(firstIndex) > 1) return
+        consumer.seek(1)
+        await consumer.checkpoint(3)
+        throw new Error('stale')
+      },
+      { chunkMaxEntries: 1 },
+    )
+    await consumer.waitForCaughtUp()
+    await Promise.all([wal.close(), running])
+    expect(seen).toEqual([3, 1, 2, 3])
+  })
+
   it('never runs two entries of one key at once', async () => {
     const { wal } = await open()
     await fill(wal, 3)

@@ -28,6 +28,7 @@ import { transformSuite } from './transform-suite.js'
 import { truncateSuite } from './truncate-suite.js'
 import { watermarkSuite } from './watermark-suite.js'
 import { writableSuite } from './writable-suite.js'
+import { consumerSuite } from './consumer-suite.js'
 
 /** The suites that need only a working log. */
 export function basicSuites(createFixture: FixtureFactory): void {
@@ -38,6 +39,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   readSuite(createFixture)
   reverseSuite(createFixture)
   markerSuite(createFixture)
+  consumerSuite(createFixture)
   concurrentReadersSuite(createFixture)
   concurrentTruncationSuite(createFixture)
   followSuite(createFixture)

@@ -1,0 +1,43 @@
+import { describe, expect, test } from 'vitest'
+import { json } from '../../src/index.js'
+import { walError } from '../helpers/waiting.js'
+import { type FixtureFactory, fill } from './fixture.js'
+
+/** The consumer behavior that depends on the backend. test/consumers covers the rest. */
+export function consumerSuite(createFixture: FixtureFactory): void {
+  describe('consumers', () => {
+    test('remember a decoding failure across a restart and can dead-letter the entry', async () => {
+      const fixture = createFixture()
+      const encoding = json<unknown>({ upcast: value => (value as number).toFixed() })
+      const wal = await fixture.openAs(encoding)
+      await wal.appendBatch([1, 'two', 3])
+      await walError(wal.consumer('view').run(() => {}), 'WAL_INVALID_ENTRY')
+      await wal.close()
+
+      const reopened = await fixture.openAs(encoding)
+      expect(reopened.consumers()).toMatchObject([{ state: 'stopped', checkpointIndex: 1, failedIndex: 2 }])
+      const consumer = reopened.consumer('view')
+      const seen: unknown[] = []
+      const running = consumer.run(entries => seen.push(...entries.map(({ data }) => data)), {
+        deadLetter: async ({ bytes }) => void seen.push(String(bytes)),
+      })
+      await consumer.waitForCaughtUp()
+      await Promise.all([consumer.drain(), running])
+      expect(seen).toEqual(['"two"', '3'])
+    })
+
+    test('entryId() survives truncation and restart, and changes if the index is reused', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
+      await fill(wal, 3)
+      const [surviving, truncated] = [wal.entryId(2), wal.entryId(3)]
+      await wal.truncateAfter(2)
+      await wal.truncateBefore(2)
+      const replacement = wal.entryId(await wal.append('new'))
+      expect(replacement).not.toBe(truncated)
+      await wal.close()
+      const reopened = await fixture.open()
+      expect([reopened.entryId(2), reopened.entryId(3)]).toEqual([surviving, replacement])
+    })
+  })
+}
