@@ -224,7 +224,7 @@ class LogCopier {
     const copied: string[] = []
     const lost: CopyReport['lostConsumers'] = []
     if (wanted === false) return { copied, lost }
-    for (const position of await this.#from.consumers.places()) {
+    for (const position of await this.#from.consumers.storedPositions()) {
       if (wanted !== true && !wanted.includes(position.name)) continue
       if (position.loss !== undefined) lost.push({ name: position.name, error: position.loss })
       else copied.push(await this.#setConsumer(position))

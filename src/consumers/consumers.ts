@@ -101,7 +101,7 @@ export class Consumers<T> {
   }
 
   /** The stored checkpoints, sorted by name. A follower returns those of its writer. */
-  async places(): Promise<ConsumerPosition[]> {
+  async storedPositions(): Promise<ConsumerPosition[]> {
     const { store, writersStore } = this.#config
     const from = store ?? (await writersStore?.())
     const known = [...this.#states.values()].filter(({ checkpoint }) => checkpoint.stored !== undefined)
@@ -126,7 +126,7 @@ export class Consumers<T> {
     return formatPosition(positionAt(index, this.#config.history.epochs))
   }
 
-  agrees(text: string): boolean {
+  isValidPosition(text: string): boolean {
     const { history, log } = this.#config
     const position = parsePosition(text)
     if (position === undefined || position.index > log.committedIndex) return false

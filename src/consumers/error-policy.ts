@@ -75,7 +75,9 @@ export class ErrorPolicy<T> {
     }
   }
 
-  /** Returns the delay before a retry, or undefined if the entry was skipped or dead-lettered. Throws to stop the run. */
+  /**
+   * Returns the delay before a retry, or undefined if the entry was skipped or dead-lettered. Throws to stop the run.
+   */
   async apply(failed: FailedAttempt): Promise<number | undefined> {
     const { state, emit } = this.#config
     const { error, attempt } = failed

@@ -147,7 +147,9 @@ export class Run<T> {
     return entry as Entry<T>
   }
 
-  /** An entry that cannot be decoded or filtered splits the chunk, so that the entries before it are delivered first. */
+  /**
+   * An entry that cannot be decoded or filtered splits the chunk, so that the entries before it are delivered first.
+   */
   async #processChunk(chunk: Chunk<Buffer>, context: ReadContext): Promise<void> {
     const { filter } = this.#config
     const texts = this.#decoder?.fromText && new TextRun(chunk)

@@ -6,11 +6,11 @@ export interface WalInternals {
   readonly log: ReadableLog<unknown>
   readonly consumers: {
     readonly history: Pick<LogHistory, 'epochs'>
-    places(): Promise<ConsumerPosition[]>
+    storedPositions(): Promise<ConsumerPosition[]>
     /** Returns the position string for resuming after the entry. */
     positionAt(index: number): string
     /** Whether the position is still part of the log's history. */
-    agrees(position: string): boolean
+    isValidPosition(position: string): boolean
   }
   /** The FileSystem that the log was opened with. Undefined for JetStream. */
   readonly fileSystem: unknown

@@ -138,7 +138,7 @@ class FileSnapshots<S> implements SnapshotStore<S> {
     const bytes = encodeOwned(this.#encoding, state)
     const { index } = parsePosition(position)!
     await log.waitForDurable(index)
-    if (!internals.consumers.agrees(position)) throw divergedError(log.directory, index)
+    if (!internals.consumers.isValidPosition(position)) throw divergedError(log.directory, index)
     return this.#enqueue(() =>
       this.#write({ position, encoding: this.#encoding.name, savedAt: systemClock.now() }, bytes),
     )
@@ -192,7 +192,7 @@ class FileSnapshots<S> implements SnapshotStore<S> {
   async #read(path: string, { consumers }: WalInternals): Promise<IntactSnapshot | undefined> {
     const read: ReadResult = await readSnapshot(this.#fs, path)
     if ('problem' in read) return this.#skip(path, read.problem)
-    if (consumers.agrees(read.metadata.position)) return read
+    if (consumers.isValidPosition(read.metadata.position)) return read
     return this.#skip(path, 'it includes entries that are not in the log')
   }
 

@@ -236,7 +236,9 @@ class CommitTracker {
   }
 }
 
-/** Adds the chunk's number to its error. Errors about the log itself are shared with other callers and stay unchanged. */
+/**
+ * Adds the chunk's number to its error. Errors about the log itself are shared with other callers and stay unchanged.
+ */
 function withChunkNumber(thrown: unknown, chunk: number): Error {
   if (thrown instanceof WalError && (thrown.code === 'WAL_FAILED' || thrown.code === 'WAL_CLOSED')) return thrown
   const error = isError(thrown) ? thrown : new Error(show(thrown), { cause: thrown })

@@ -10,8 +10,8 @@ export interface LinesOptions {
    * What each line becomes. Default: `'text'`.
    * - `'text'`: a string, without the `\n` or `\r\n`. Invalid UTF-8 is an error.
    * - `'bytes'`: a Buffer of everything before the `\n`, including any `\r`.
-   * - `'json'`: the parsed value, for piping NDJSON into a `json()` log. Blank lines are skipped. Invalid JSON, a number
-   *   that JavaScript would round, and a bare `null` (which would end the stream) are errors.
+   * - `'json'`: the parsed value, for piping NDJSON into a `json()` log. Blank lines are skipped. Invalid JSON, a
+   *   number that JavaScript would round, and a bare `null` (which would end the stream) are errors.
    */
   as?: 'text' | 'bytes' | 'json' | undefined
   /** Maximum line length in bytes, without the line ending. Default: 16 MiB, like `maxEntryBytes`. */

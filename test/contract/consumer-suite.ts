@@ -11,7 +11,10 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       const encoding = json<unknown>({ upcast: value => (value as number).toFixed() })
       const wal = await fixture.openAs(encoding)
       await wal.appendBatch([1, 'two', 3])
-      await walError(wal.consumer('view').run(() => {}), 'WAL_INVALID_ENTRY')
+      await walError(
+        wal.consumer('view').run(() => {}),
+        'WAL_INVALID_ENTRY',
+      )
       await wal.close()
 
       const reopened = await fixture.openAs(encoding)

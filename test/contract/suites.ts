@@ -8,6 +8,7 @@ import { busyWriterSuite } from './busy-writer-suite.js'
 import { closeSuite } from './close-suite.js'
 import { concurrentReadersSuite } from './concurrent-readers-suite.js'
 import { concurrentTruncationSuite } from './concurrent-truncation-suite.js'
+import { consumerSuite } from './consumer-suite.js'
 import type { ControlledLogOptions } from './controlled-log.js'
 import { cursorSuite } from './cursor-suite.js'
 import { eventSuite } from './event-suite.js'
@@ -28,7 +29,6 @@ import { transformSuite } from './transform-suite.js'
 import { truncateSuite } from './truncate-suite.js'
 import { watermarkSuite } from './watermark-suite.js'
 import { writableSuite } from './writable-suite.js'
-import { consumerSuite } from './consumer-suite.js'
 
 /** The suites that need only a working log. */
 export function basicSuites(createFixture: FixtureFactory): void {
