@@ -182,7 +182,7 @@ export const CONTROLS: readonly Control[] = [
       {
         file: 'src/segments/writing/segment-store.js',
         from: "if (this.io === 'direct')",
-        to: "const { offset, lastIndex: index } = end;\n        void this.#config.mark.update({ logId: this.logId, epoch: this.epoch, segmentId: this.active.id, offset, index }, 'now');\n        if (this.io === 'direct')",
+        to: "const { offset, lastIndex: index } = end;\n        void this.#config.watermark.update({ logId: this.logId, epoch: this.epoch, segmentId: this.active.id, offset, index }, 'now');\n        if (this.io === 'direct')",
       },
     ],
     args: crash('--policy', 'interval'),

@@ -110,7 +110,7 @@ export const SEGMENTS: readonly Mutant[] = [
     name: 'a mark ahead of the segments is followed',
     file: 'src/segments/follower/view.ts',
     from: 'if (watermark !== undefined && isAhead(watermark, newest))',
-    to: 'if (mark === null)',
+    to: 'if (watermark === null)',
     suites: ['test/log/follower/follow.test.ts', 'test/log/follower/errors.test.ts'],
   },
   {
