@@ -108,7 +108,7 @@ function batchingWritable(appendBatch) {
     objectMode: true,
     write(value, _, callback) {
       if (pending.push(value) < 4000) callback()
-      else flush(callback)
+      else void flush(callback)
     },
     final: callback => void flush(callback),
   })
