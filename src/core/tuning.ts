@@ -80,7 +80,7 @@ export interface Sizes {
   /** Sealed segments up to this size get no index file. */
   indexMinBytes: number
   /** The header cache is rewritten when more sealed segments than this are missing from it. */
-  inventoryMinSegments: number
+  headerCacheMinSegments: number
   /** Idle segment files kept open for later reads. */
   maxIdleFiles: number
 
@@ -146,7 +146,7 @@ export const defaultSizes: Readonly<Sizes> = {
   indexIntervalBytes: 2 * KIB,
   seekIntervalBytes: 64 * KIB,
   indexMinBytes: 4 * KIB,
-  inventoryMinSegments: 64,
+  headerCacheMinSegments: 64,
   maxIdleFiles: 128,
   maxDamages: 1000,
   maxLostEntries: 4096,

@@ -32,7 +32,7 @@ import { ReverseCursor } from './reading/reverse-cursor.js'
 import { startOf } from './reading/seek.js'
 import { RetentionManager } from './retention-manager.js'
 import { startRotation } from './rotation.js'
-import { openAges } from './segment-age.js'
+import { createAgeTracker } from './segment-age.js'
 import { FileWriter } from './writing/file-writer.js'
 import { WritableLog } from './writing/writable-log.js'
 
@@ -96,7 +96,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
     })
     this.#keySource = fileKeySource<Out>(this, this.#readSide)
     this.#reads = new DecodedReads(this.#readSide, options.encoding as Encoding<never, Out>)
-    const ages = openAges({ fs, clock, store, options, publisher: this.publisher, sealedByRecovery })
+    const ages = createAgeTracker({ fs, clock, store, options, publisher: this.publisher, sealedByRecovery })
     this.writer = new FileWriter<In>({
       name: this.name,
       store,

@@ -79,7 +79,7 @@ export class IndexWriter {
   #isHeaderCacheStale(share: number): boolean {
     const { segments } = this.#config.store
     const cached = segments.findLastIndex(({ id }) => id === this.#lastCachedId) + 1
-    return segments.length - 1 - cached >= Math.max(share, sizes.inventoryMinSegments)
+    return segments.length - 1 - cached >= Math.max(share, sizes.headerCacheMinSegments)
   }
 
   async #writeHeaderCache(): Promise<void> {

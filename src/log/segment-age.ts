@@ -7,7 +7,7 @@ import { type ClockState, ClockStateFile, type ClockStep } from './clock-state.j
 import type { EventPublisher } from './event-publisher.js'
 
 /** Returns undefined unless rotation or retention has an age limit. */
-export function openAges(parts: {
+export function createAgeTracker(parts: {
   fs: FileSystem
   clock: Clock
   store: { directory: string; segments: readonly Segment[] }
@@ -267,14 +267,14 @@ export class SegmentAgeTracker {
     return counted
   }
 
-  #isConfirmed({ openCount: opening, wall }: ClockStep, ms: number): boolean {
+  #isConfirmed({ openCount, wall }: ClockStep, ms: number): boolean {
     const agreed = this.#config.clock.monotonic() - this.#agreedSince
     if (agreed >= Math.max(CONFIRM_MS, ms / CONFIRM_DIVISOR)) return true
     const hasElapsed = this.#openedWall - wall >= Math.max(SPAN_MS, ms / CONFIRM_DIVISOR)
     const hasNoSteps = ![...this.#steps, ...this.#newSteps].some(
-      step => step.excludedMs !== 0 && step.openCount >= opening,
+      step => step.excludedMs !== 0 && step.openCount >= openCount,
     )
-    return this.#openCount - opening >= CONFIRM_RESTARTS && hasElapsed && hasNoSteps
+    return this.#openCount - openCount >= CONFIRM_RESTARTS && hasElapsed && hasNoSteps
   }
 
   /** Reports confirmed downtime and restarts the grace period, so that the report precedes any deletion. */

@@ -129,7 +129,7 @@ describe('a rotation', () => {
       await wal.append(entry)
       counting.clear()
       await wal.rotate()
-      costs.push(counting.calls(/^(?!identify|readSync manifest|.*mark)/))
+      costs.push(counting.calls(/^(?!identify|readSync manifest|.*watermark)/))
       // Ownership checks run before the link, before the manifest update and periodically.
       expect(counting.calls(/^identify/), counting.toString()).toBeLessThanOrEqual(14)
     }
@@ -148,7 +148,7 @@ describe('openWal()', () => {
     }
     await closed()
     await openCounted()
-    const cost = counting.calls(/^(?!.*mark)/)
+    const cost = counting.calls(/^(?!.*watermark)/)
     await closed()
     rmSync(directory, { recursive: true })
     return cost

@@ -30,7 +30,7 @@ export const SMALL: Readonly<Partial<Sizes>> = {
   indexIntervalBytes: 256,
   seekIntervalBytes: 256,
   indexMinBytes: 256,
-  inventoryMinSegments: 3,
+  headerCacheMinSegments: 3,
   maxIdleFiles: 2,
   chunksPerTurn: 7,
   emitsPerTurn: 3,
@@ -46,5 +46,5 @@ export const UNOPTIMIZED: Readonly<Partial<Sizes>> = {
   coalesceGapBytes: -Infinity,
   seekIntervalBytes: Infinity,
   indexMinBytes: Infinity,
-  inventoryMinSegments: Infinity,
+  headerCacheMinSegments: Infinity,
 }

@@ -33,7 +33,7 @@ export interface LoadedChain {
  */
 export async function readChain(source: ChainSource): Promise<LoadedChain> {
   const { fs, directory, format, manifest, catalog } = source
-  const useCache = catalog.hasHeaderCache && catalog.segments.length > sizes.inventoryMinSegments
+  const useCache = catalog.hasHeaderCache && catalog.segments.length > sizes.headerCacheMinSegments
   // Ignore errors here. Reading all headers reports any that matter.
   const known = useCache ? await chainFromCache(source).catch(() => undefined) : undefined
   if (known !== undefined) return known

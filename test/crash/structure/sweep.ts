@@ -18,7 +18,7 @@ export async function sweepStructure(seed: number, count: number, only?: number)
   const outcome: StructureOutcome = { directories: 0, failures: [] }
   const restore = seedRandomBytes(seed)
   // Lower the thresholds so that small logs have index files and a header cache to corrupt.
-  const restoreSizes = seed % 4 === 0 ? () => undefined : resize({ indexMinBytes: 256, inventoryMinSegments: 1 })
+  const restoreSizes = seed % 4 === 0 ? () => undefined : resize({ indexMinBytes: 256, headerCacheMinSegments: 1 })
   try {
     const { own, others, known } = await takeSnapshots(seed % 3 === 2 ? 'ndjson' : 'binary', seed)
     for (let i = 0; i < count && outcome.failures.length < MAX_FAILURES; i++) {

@@ -9,13 +9,13 @@ import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 
 type Entries = Map<number, string>
 
-/** Something the writer was asked to remove: entries from `from` on, or below `below`. */
+/** Removes the entries from `from` onward, or those below `below`. */
 interface Truncation {
   from: number
   below: number
 }
 
-/** What a follower showed, and how many of the cuts had been done by then. */
+/** The entries that a follower saw, and the number of truncations completed at that time. */
 interface Observation {
   entries: Entries
   truncationsDone: number
@@ -48,7 +48,7 @@ class Harness {
     this.truncationsDone++
   }
 
-  /** Holds what is there now against everything that was shown and not meant to go. */
+  /** Asserts that every observed entry still exists, unless it was truncated on purpose. */
   assertRetained(entries: Entries, observations: readonly Observation[], truncationsStarted: number): void {
     for (const observation of observations) {
       const truncations = this.truncations.slice(observation.truncationsDone, truncationsStarted)
@@ -72,7 +72,7 @@ const workloads: Record<string, { options: WalOptions; run: (harness: Harness) =
       await wal.append('last')
     },
   },
-  'a lazy sync, in lines of text': {
+  'explicit sync with NDJSON': {
     options: { sync: 'never', format: 'ndjson' },
     async run({ wal }) {
       await wal.append('one')
@@ -115,7 +115,7 @@ const workloads: Record<string, { options: WalOptions; run: (harness: Harness) =
 
 const names = Object.keys(workloads)
 const SEEDS = [0, 1, 5, 11]
-/** The writer is killed at every so many operations; 1 takes half a minute. */
+/** Kills the writer at every nth operation. */
 const STEP = Number(process.env['WALRUS_FOLLOWER_STEP'] ?? 4)
 
 async function contents(wal: { replay(): AsyncIterable<{ index: number; data: unknown }> }): Promise<Entries> {
@@ -124,7 +124,7 @@ async function contents(wal: { replay(): AsyncIterable<{ index: number; data: un
   return entries
 }
 
-/** The file system of a process that lives on while another one is killed: its descriptors stay good. */
+/** A file system whose descriptors stay valid when the simulated writer is killed. */
 function survivingFileSystem(current: () => SimulatedFileSystem): FileSystem {
   const open: FileSystem['open'] = async (path, _mode, options) => {
     const using = async <R>(work: (file: File) => Promise<R>) => {
@@ -146,7 +146,7 @@ function survivingFileSystem(current: () => SimulatedFileSystem): FileSystem {
   })
 }
 
-/** A follower that looks when it is told to, at whatever file system is there by then. */
+/** A follower that refreshes only on request. */
 class Watcher {
   readonly #fs: () => SimulatedFileSystem
   #follower: Awaited<ReturnType<typeof follow>> | undefined
@@ -185,8 +185,8 @@ function onEveryOperation(fs: SimulatedFileSystem, work: () => Promise<void>): v
   }
 }
 
-describe('what a follower shows', () => {
-  it.each(names)('no recovery takes back after a power cut: %s', async name => {
+describe('an entry that a follower has seen', () => {
+  it.each(names)('survives power loss: %s', async name => {
     const { options, run } = workloads[name] as (typeof workloads)[string]
     const harness = new Harness(options)
     const { fs, observations } = harness
@@ -211,12 +211,12 @@ describe('what a follower shows', () => {
       await wal?.close()
     }
     const most = Math.max(...observations.map(({ entries }) => entries.size))
-    console.log(`${name}: ${observations.length} looks, ${images.length} power cuts, up to ${most} entries seen`)
+    console.log(`${name}: ${observations.length} observations, ${images.length} crash states, up to ${most} entries seen`)
     expect(most).toBeGreaterThan(2)
     expect(images.length).toBeGreaterThan(50)
   })
 
-  it.each(names)('stays while the writer is killed and started again: %s', async name => {
+  it.each(names)('survives a kill and restart of the writer: %s', async name => {
     const { options, run } = workloads[name] as (typeof workloads)[string]
     let kills = 0
     for (let nth = 1, ended = false; !ended; nth += STEP) {
@@ -247,7 +247,7 @@ describe('what a follower shows', () => {
   })
 })
 
-/** What was shown after the kill is kept by whoever opens the log next, also when the power goes first. */
+/** Entries observed after the kill must also survive a subsequent power loss. */
 async function assertSurvivesPowerLoss(harness: Harness, fs: SimulatedFileSystem): Promise<void> {
   const observation = harness.observations.at(-1)!
   if (observation.entries.size === 0) return
@@ -258,7 +258,7 @@ async function assertSurvivesPowerLoss(harness: Harness, fs: SimulatedFileSystem
   }
 }
 
-/** The follower looks after the kill, and beside the next writer. */
+/** Checks the follower after the kill, after recovery and after another append. */
 async function checkRestart(harness: Harness, fs: SimulatedFileSystem, watcher: Watcher): Promise<void> {
   const check = async () => {
     const entries = await watcher.observe()

@@ -34,7 +34,7 @@ let counting: CountingFileSystem
 let wal: BytesWal | undefined
 let restore: () => void
 beforeEach(() => {
-  restore = resize({ inventoryMinSegments: 3 })
+  restore = resize({ headerCacheMinSegments: 3 })
   directory = join(mkdtempSync(join(tmpdir(), 'walrus-header-cache-')), 'log')
   counting = new CountingFileSystem()
 })
