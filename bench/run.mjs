@@ -50,7 +50,7 @@ async function main() {
 
   const directory = mkdtempSync(join(SCRATCH, 'run-'))
   process.on('exit', () => rmSync(directory, { recursive: true, force: true, maxRetries: 5 }))
-  process.on('SIGINT', () => process.exit(130))
+  for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1))
   const settings = { directory, rounds, scale, cpu: options.cpu }
   const results = []
   for (const workload of selected) {

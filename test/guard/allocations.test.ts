@@ -32,7 +32,12 @@ it('common calls stay within their allocation limits, and append() creates one p
   const directory = mkdtempSync(join(tmpdir(), 'walrus-allocations-'))
   try {
     // Compile synchronously, or a busy machine would measure unoptimized code.
-    const flags = ['--expose-gc', '--no-concurrent-recompilation', `--min-semi-space-size=${YOUNG}`, `--max-semi-space-size=${YOUNG}`]
+    const flags = [
+      '--expose-gc',
+      '--no-concurrent-recompilation',
+      `--min-semi-space-size=${YOUNG}`,
+      `--max-semi-space-size=${YOUNG}`,
+    ]
     const program = [fromRoot('test/guard/allocations.mjs'), fromRoot('dist/index.js'), join(directory, 'log')]
     const { ended, output } = await runNode([...flags, ...program], { cwd: directory, timeoutMs: 60_000 })
     expect(ended, output).toBe(0)

@@ -55,7 +55,7 @@ describe('system calls per append', () => {
     expect(of(/ pwrite64\(/, '.wal>'), calls.join('\n')).toBe(APPENDS)
     expect(of(/ fdatasync\(/, '.wal>'), calls.join('\n')).toBe(io === 'direct' ? 0 : APPENDS)
     if (io === 'direct') expect(opened).toMatch(/O_DIRECT.*O_DSYNC|O_DSYNC.*O_DIRECT/)
-    const watermarkWrites = of(/ pwrite64\(/, "watermark>")
+    const watermarkWrites = of(/ pwrite64\(/, 'watermark>')
     expect(
       calls.filter(line => !line.includes('resumed')),
       calls.join('\n'),

@@ -211,7 +211,9 @@ describe('an entry that a follower has seen', () => {
       await wal?.close()
     }
     const most = Math.max(...observations.map(({ entries }) => entries.size))
-    console.log(`${name}: ${observations.length} observations, ${images.length} crash states, up to ${most} entries seen`)
+    console.log(
+      `${name}: ${observations.length} observations, ${images.length} crash states, up to ${most} entries seen`,
+    )
     expect(most).toBeGreaterThan(2)
     expect(images.length).toBeGreaterThan(50)
   })
