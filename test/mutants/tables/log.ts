@@ -119,14 +119,14 @@ export const LOG: readonly Mutant[] = [
   {
     name: 'openings alone make time certain',
     file: 'src/log/segment-age.ts',
-    from: 'this.#openCount - opening >= CONFIRM_RESTARTS && hasElapsed && hasNoSteps',
+    from: 'this.#openCount - openCount >= CONFIRM_RESTARTS && hasElapsed && hasNoSteps',
     to: 'this.#openCount - openCount >= CONFIRM_RESTARTS',
     suites: ['test/log/segment-age.test.ts'],
   },
   {
     name: 'openings need not be many',
     file: 'src/log/segment-age.ts',
-    from: 'return this.#openCount - opening >= CONFIRM_RESTARTS && hasElapsed',
+    from: 'return this.#openCount - openCount >= CONFIRM_RESTARTS && hasElapsed',
     to: 'return hasElapsed',
     suites: ['test/log/segment-age.test.ts'],
   },
