@@ -13,7 +13,7 @@ const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
   --threshold N      slowdown in percent that counts as a regression (default 10)
   --publish          write bench/results and update the tables in the README and the docs
   --rounds N         measured rounds per contender (default 5)
-  --scale N          multiply data sizes and round lengths by N (default 1)
+  --scale N          multiply data sizes by N (default 1)
   --cpu              use CPU time for every timed workload, which is steadier on a busy machine
   --list             list the workloads`
 const ROOT = fileURLToPath(new URL('..', import.meta.url))

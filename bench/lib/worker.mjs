@@ -57,7 +57,7 @@ const commands = {
     const elapsedMs = startTimer()
     let operations = 0
     // A round lasts `durationMs` on the measured clock, so a busy machine does not shorten a CPU round.
-    while (operations === 0 || elapsedMs() < durationMs * scale) {
+    while (operations === 0 || elapsedMs() < durationMs) {
       const nextCheck = performance.now() + 10
       do operations += await step()
       while (performance.now() < nextCheck)
