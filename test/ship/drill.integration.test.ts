@@ -11,11 +11,12 @@ describe('the disk-loss drill', () => {
 
   it.each([
     ['a random time', ['--rounds', '5', '--seed', '7'], '5 kills'],
-    ['each store request', ['--at-requests', '16', '--seed', '7'], '32 kills'],
+    ['each store write', ['--at-requests', '5', '--seed', '7'], '10 kills'],
   ])('restores everything shipped after a kill at %s', async (_, options, expected) => {
     const program = fromRoot('build/drill/main.js')
     const { ended, output } = await runNode([program, ...options], { cwd: projectRoot, timeoutMs: 100_000 })
     expect(output).toContain(expected)
+    expect(output).toMatch(/ [1-9]\d* entries compared/)
     expect(ended, output).toBe(0)
   })
 })

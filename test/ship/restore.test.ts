@@ -26,33 +26,40 @@ describe('restoreWal', () => {
     await expect(fixture.restore({ index: 8 })).rejects.toMatchObject({ code: 'WAL_INDEX_OUT_OF_RANGE' })
   })
 
-  it.each(['binary', 'ndjson'] as const)('preserves entry ids, key versions and producers, as does a replica (%s)', async format => {
-    const fixture = new ArchiveFixture()
-    const first = await fixture.open({ format })
-    await first.append('a', { key: 'k', producer: { id: 'trimmed', sequence: 7 } })
-    await first.rotate()
-    await first.append('b', { key: 'k' })
-    await first.truncateBefore(2)
-    await first.close()
-    const wal = await fixture.open({ directory: first.directory })
-    const shipper = await fixture.ship(wal)
-    const replica = await fixture.replicate()
-    await wal.append('c', { key: 'k', producer: { id: 'live', sequence: 3 } })
-    const at = await fixture.timestamp()
-    await wal.append('d', { key: 'k', producer: { id: 'live', sequence: 4 } })
-    await shipper.flush()
-    expect(await fixture.fs.list((await fixture.restore()).directory)).not.toContain('lock')
-    for (const [copy, lastIndex] of [
-      [await fixture.restored(), 4],
-      [await fixture.restored({ at }), 3],
-      [await fixture.restored({ index: 3 }), 3],
-      [fixture.track(await replica.promote({ encoding: text() })), 4],
-    ] as const) {
-      expect([await copy.lastSequence('trimmed'), await copy.lastSequence('live')]).toEqual([7n, BigInt(lastIndex)])
-      await copy.append('next', { key: 'k', expectedVersion: lastIndex })
-      expect([2, 3, 4].map(index => copy.entryId(index) === wal.entryId(index))).toEqual([true, true, lastIndex === 4])
-    }
-  })
+  it.each(['binary', 'ndjson'] as const)(
+    'preserves entry ids, key versions and producers, as does a replica (%s)',
+    async format => {
+      const fixture = new ArchiveFixture()
+      const first = await fixture.open({ format })
+      await first.append('a', { key: 'k', producer: { id: 'trimmed', sequence: 7 } })
+      await first.rotate()
+      await first.append('b', { key: 'k' })
+      await first.truncateBefore(2)
+      await first.close()
+      const wal = await fixture.open({ directory: first.directory })
+      const shipper = await fixture.ship(wal)
+      const replica = await fixture.replicate()
+      await wal.append('c', { key: 'k', producer: { id: 'live', sequence: 3 } })
+      const at = await fixture.timestamp()
+      await wal.append('d', { key: 'k', producer: { id: 'live', sequence: 4 } })
+      await shipper.flush()
+      expect(await fixture.fs.list((await fixture.restore()).directory)).not.toContain('lock')
+      for (const [copy, lastIndex] of [
+        [await fixture.restored(), 4],
+        [await fixture.restored({ at }), 3],
+        [await fixture.restored({ index: 3 }), 3],
+        [fixture.track(await replica.promote({ encoding: text() })), 4],
+      ] as const) {
+        expect([await copy.lastSequence('trimmed'), await copy.lastSequence('live')]).toEqual([7n, BigInt(lastIndex)])
+        await copy.append('next', { key: 'k', expectedVersion: lastIndex })
+        expect([2, 3, 4].map(index => copy.entryId(index) === wal.entryId(index))).toEqual([
+          true,
+          true,
+          lastIndex === 4,
+        ])
+      }
+    },
+  )
 
   it('restores checkpoints, and fails consumers that are past the restored end', async () => {
     const { fixture, wal, shipper } = await shippedLog()

@@ -2,7 +2,7 @@
 // must be restored, including consumer checkpoints.
 //
 //   npm run drill -- --rounds 100 --seed 1
-//   --at-requests 150                         kill before and after each of the first 150 store requests instead
+//   --at-requests 150                         kill before and after each of the first 150 store writes instead
 //   --store http://host:port/bucket/prefix    use S3, with credentials from DRILL_ACCESS and DRILL_SECRET
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'

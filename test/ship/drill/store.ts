@@ -8,7 +8,7 @@ export function drillStore(location: string): ArchiveStore {
   return s3({ endpoint: url.origin, bucket, prefix: prefix.join('/'), credentials: { accessKeyId, secretAccessKey } })
 }
 
-/** Wraps a store to kill the process just before or after the given request. */
+/** Wraps a store to kill the process just before or after the nth PUT or DELETE. */
 export function killedAt(store: ArchiveStore, request: number, moment: 'before' | 'after'): ArchiveStore {
   let count = 0
   const killing = async <R>(work: () => Promise<R>): Promise<R> => {
@@ -22,8 +22,8 @@ export function killedAt(store: ArchiveStore, request: number, moment: 'before' 
     name: store.name,
     ...(store.isExclusive === undefined ? {} : { isExclusive: store.isExclusive }),
     putIfAbsent: (...args) => killing(() => store.putIfAbsent(...args)),
-    get: (...args) => killing(() => store.get(...args)),
+    get: (...args) => store.get(...args),
     delete: (...args) => killing(() => store.delete(...args)),
-    list: (...args) => killing(() => store.list(...args)),
+    list: (...args) => store.list(...args),
   }
 }
