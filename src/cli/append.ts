@@ -3,7 +3,7 @@ import { pipeline } from 'node:stream/promises'
 import { openWal } from '../api/open.js'
 import { BUILT_IN_NAMES } from '../codec/encodings/built-in.js'
 import { bytes, text } from '../codec/encodings/encoding.js'
-import { reasonOf } from '../core/errors.js'
+import { reasonOf, WalError } from '../core/errors.js'
 import { lines } from '../streams/lines.js'
 import { encodingNamed, logger, storedSettings } from './open.js'
 import { byteCount, oneOf, wholeNumber } from './parse.js'
@@ -14,6 +14,7 @@ import { countText, plural } from './text.js'
 interface Options {
   forceUnlock?: boolean
   lengthPrefixed?: boolean
+  producer?: string
   encoding?: string
   logFormat?: string
   lockTimeout?: string
@@ -38,38 +39,52 @@ export async function run([directory]: [string], options: Options, { signal }: C
     signal,
   })
   const before = wal.lastIndex
-  const toPayload = payloadConverter(name, options)
-  let failure: unknown
-  const fail = (error: unknown) => {
-    failure ??= error
-  }
-  let inputError: unknown
+  let writeError: unknown
+  let inputError: UsageError | undefined
   // Bad input ends the stream normally. Destroying it would discard the valid records that are still buffered.
   async function* payloads() {
+    const toPayload = payloadConverter(name, options)
+    let recordNumber = 1
     try {
       const input = addAbortSignal(signal, process.stdin)
-      for await (const record of options.lengthPrefixed
-        ? splitFrames(input)
-        : pipe(input, lines({ as: 'bytes' }), () => {}))
+      const records = options.lengthPrefixed ? splitFrames(input) : pipe(input, lines({ as: 'bytes' }), () => {})
+      for await (const record of records) {
         yield toPayload(record)
+        recordNumber++
+      }
     } catch (error) {
-      inputError = error
+      if (writeError === undefined) inputError = stoppedAt(recordNumber, error, options)
     }
   }
+  let skipped = 0
   try {
-    const output = wal.writable()
+    const output = wal.writable({ producer: options.producer === undefined ? undefined : { id: options.producer } })
     // Unblock the generator if it is waiting for input.
-    output.once('error', () => process.stdin.destroy())
-    await pipeline(payloads, output, { signal }).catch(fail)
+    output.once('error', error => {
+      writeError = error
+      process.stdin.destroy()
+    })
+    await pipeline(payloads, output, { signal }).catch(error => {
+      writeError ??= error
+    })
+    skipped = output.skippedChunks
   } finally {
-    await wal.close().catch(fail)
+    await wal.close().catch(error => {
+      writeError ??= error
+    })
   }
   const count = wal.durableIndex - before
   const range = count === 0 ? '' : `, ${countText(before + 1)} to ${countText(before + count)}`
   note(`${plural(count, 'entry', 'entries')} stored${range}`)
-  const cause = failure ?? inputError
-  if (cause === undefined) return
-  throw new UsageError(`stopped at ${options.lengthPrefixed ? 'record' : 'line'} ${count + 1}: ${reasonOf(cause)}`)
+  // A producer's checksum cannot locate the differing line. It also fails if bad input ended the stream early.
+  if (writeError instanceof WalError && writeError.code === 'WAL_MISMATCH') throw inputError ?? writeError
+  if (skipped > 0) note(`${countText(skipped)} skipped: already stored by producer ${options.producer}`)
+  if (writeError !== undefined) throw stoppedAt(skipped + count + 1, writeError, options)
+  if (inputError !== undefined) throw inputError
+}
+
+function stoppedAt(recordNumber: number, cause: unknown, { lengthPrefixed }: Options): UsageError {
+  return new UsageError(`stopped at ${lengthPrefixed ? 'record' : 'line'} ${recordNumber}: ${reasonOf(cause)}`)
 }
 
 /** Records are validated and stored unchanged. Only `structured` has to wrap them, as a string or a Buffer. */

@@ -1,4 +1,4 @@
-import type { Entry } from '../core/types.js'
+import type { Entry, WalReader } from '../core/types.js'
 import { ENTRY_FORMATS, noteGaps, printEntries } from './entry-format.js'
 import { encodingNamed, openReader, storedSettings } from './open.js'
 import { entryFilter, oneOf, time, wholeNumber } from './parse.js'
@@ -6,6 +6,7 @@ import { note } from './print.js'
 import { type Context, UsageError } from './run.js'
 
 interface Options {
+  key?: string
   from?: string
   to?: string
   since?: string
@@ -29,13 +30,20 @@ export async function run([directory]: [string], options: Options, context: Cont
     const { firstIndex, lastIndex } = reader
     if (from !== undefined && Math.max(from, 1) < firstIndex) note(`walrus: the log starts at index ${firstIndex}`)
     noteGaps(reader, from, to)
-    const byTime = since > 0 ? { timestamp: since } : undefined
+    const { key } = options
+    if (key !== undefined && from === undefined) await noteMissingVersions(reader, key)
+    const byTime = since > 0 ? { timestamp: since } : 'start'
     const start = from === undefined ? byTime : Math.min(Math.max(from, firstIndex), lastIndex + 1)
-    const entries = reader.replay({ from: start, to, filter, skipGaps: true, signal: context.signal })
+    const entries = reader.replay({ key, from: start, to, filter, skipGaps: true, signal: context.signal })
     await printEntries(entries.chunks(), { format, encoding, limit }, context)
   } finally {
     await reader.close()
   }
+}
+
+async function noteMissingVersions(reader: WalReader<Buffer>, key: string): Promise<void> {
+  for await (const { version } of reader.replay({ key, from: 'start', limit: 1, skipGaps: true }))
+    if (version !== 1) note(`walrus: the retained history of '${key}' starts at version ${version}`)
 }
 
 function parseRange(options: Options) {

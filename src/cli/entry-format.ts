@@ -70,9 +70,9 @@ function tableRow(index: string, time: string, data: string): string {
 }
 
 function preview(entry: Entry<Buffer>, encoding: PayloadEncoding): string {
-  const { data } = entry
+  const { data, key, version } = entry
   const text = payloadText(entry, encoding)?.text ?? `<${data.length} bytes> ${data.toString('hex', 0, 16)}`
-  return text
+  return key === undefined ? text : `[${key} v${version}] ${text}`
 }
 
 function hexDump({ index, data }: Entry<Buffer>): string {

@@ -6,6 +6,7 @@ const commands = {
   info: () => import('./info.js'),
   inspect: () => import('./inspect.js'),
   cat: () => import('./cat.js'),
+  keys: () => import('./keys.js'),
   tail: () => import('./tail.js'),
   dump: () => import('./dump.js'),
   append: () => import('./append.js'),
@@ -99,6 +100,7 @@ function readingCommands(program: Command): void {
   program
     .command('cat <directory>')
     .description('print the entries that match all of the options')
+    .option('--key <key>', 'only the entries of this key')
     .option('--from <index>', 'first index')
     .option('--to <index>', 'last index, inclusive')
     .option('--since <time>', 'earliest timestamp: an age such as 10m, ISO 8601, or Unix milliseconds')
@@ -107,6 +109,13 @@ function readingCommands(program: Command): void {
     .option('--limit <count>', 'maximum number of entries')
     .option(...FORMAT)
     .action(action('cat'))
+  program
+    .command('keys <directory>')
+    .description('list the keys in sorted order')
+    .option('--prefix <prefix>', 'only keys that start with this text')
+    .option('--limit <count>', 'maximum number of keys')
+    .option('--json', 'print one JSON object per line, with the key and its version')
+    .action(action('keys'))
   program
     .command('tail <directory>')
     .description('print the last entries')
@@ -133,6 +142,7 @@ function writingCommands(program: Command): void {
   program
     .command('append <directory>')
     .description('append each line of standard input, creating the log if needed')
+    .option('--producer <id>', 'skip the lines that an earlier run stored under this ID')
     .option('--length-prefixed', 'read records with a 32-bit big-endian length instead of lines')
     .option('--encoding <name>', 'text (default), json, bytes or structured; must match an existing log')
     .option('--log-format <format>', 'binary (default) or ndjson; must match an existing log')

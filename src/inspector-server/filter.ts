@@ -14,6 +14,8 @@ const VARIABLES = {
   index: 'int',
   term: 'int',
   timestamp: 'dyn',
+  key: 'string',
+  version: 'int',
   transactionId: 'string',
   headers: 'map<string, string>',
   text: 'string',
@@ -62,6 +64,8 @@ class Variables {
   readonly index: bigint
   readonly term: bigint
   readonly timestamp: number
+  readonly key: string
+  readonly version: bigint
   readonly transactionId: string
   readonly #entry: Entry<Buffer>
   readonly #encoding: PayloadEncoding
@@ -71,6 +75,8 @@ class Variables {
     this.index = BigInt(entry.index)
     this.term = BigInt(entry.term)
     this.timestamp = entry.timestamp
+    this.key = entry.key ?? ''
+    this.version = BigInt(entry.version ?? 0)
     this.transactionId = entry.transactionId ?? ''
     this.#entry = entry
     this.#encoding = encoding

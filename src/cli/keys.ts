@@ -1,0 +1,25 @@
+import { openReader } from './open.js'
+import { wholeNumber } from './parse.js'
+import { print } from './print.js'
+import type { Context } from './run.js'
+import { escapeControls } from './text.js'
+
+interface Options {
+  prefix?: string
+  limit?: string
+  json?: boolean
+}
+
+export async function run([directory]: [string], { prefix, limit, json }: Options, context: Context): Promise<void> {
+  let remaining = wholeNumber('--limit', limit) ?? Infinity
+  const reader = await openReader(directory)
+  try {
+    for await (const key of reader.keys({ prefix })) {
+      if (remaining-- === 0) break
+      const line = json ? JSON.stringify({ key, version: await reader.version(key) }) : escapeControls(key)
+      await print(`${line}\n`, context)
+    }
+  } finally {
+    await reader.close()
+  }
+}

@@ -1,0 +1,51 @@
+import { readFileSync, writeFileSync } from 'node:fs'
+import { expect, it } from 'vitest'
+import { inspectWal } from '../../src/index.js'
+import { openLog } from '../helpers/open-log.js'
+import { indexes, useWorkingDirectory, walrus } from './in-process.js'
+
+useWorkingDirectory()
+
+it('lists keys and reads one key while the writer is running', async () => {
+  await using wal = await openLog('log')
+  await wal.appendEntries(['order-2', 'order-1', 'user\n1', 'order-1', undefined].map(key => ({ data: 'x', key })))
+  expect((await walrus('keys log')).out).toBe('order-1\norder-2\nuser\\n1\n')
+  expect((await walrus('keys log --prefix user')).out).toBe('user\\n1\n')
+  expect(JSON.parse((await walrus('keys log --limit 1 --json')).out)).toEqual({ key: 'order-1', version: 2 })
+  expect(await indexes('cat log --key order-1 --since 1h')).toEqual([2, 4])
+  expect(await indexes('cat log --key order-1 --from 3')).toEqual([4])
+  expect(await indexes('cat log --key missing')).toEqual([])
+  expect(await indexes('cat log --filter key.startsWith("order")&&version==1')).toEqual([1, 2])
+  await wal.truncateBefore(3)
+  const { out, err } = await walrus('cat log --key order-1 --format ndjson')
+  expect(JSON.parse(out)).toMatchObject({ key: 'order-1', version: 2 })
+  expect(err).toContain('version 2')
+})
+
+it('stores each line once when append --producer is rerun', async () => {
+  const append = (input: string) => walrus('append log --encoding json --producer import', input)
+  expect((await append('1\n2\n')).status).toBe(0)
+  expect(await append('1\n2\n3\ninvalid\n')).toMatchObject({ status: 1, err: expect.stringContaining('line 4') })
+  expect(await append('1\ninvalid\n')).toMatchObject({ status: 1, err: expect.stringContaining('line 2') })
+  expect((await append('1\n2\n3\n4\n')).status).toBe(0)
+  expect(await append('9\n2\n3\n4\n5\n')).toMatchObject({ status: 1, err: expect.stringContaining('WAL_MISMATCH') })
+  expect((await walrus('cat log --format raw')).out).toBe('1\n2\n3\n4\n')
+  expect((await walrus('dump log --json')).status).toBe(0)
+})
+
+it('copies key versions and producer state, with and without gaps', async () => {
+  const wal = await openLog('log')
+  await wal.append('first', { key: 'a', producer: { id: 'early', sequence: 7 } })
+  for (const data of ['second', 'third', 'fourth']) await wal.append(data, { key: 'a' })
+  await wal.close()
+  await walrus('copy log plain --from 2')
+  const { path } = (await inspectWal('log')).segments.at(-1)!
+  writeFileSync(path, readFileSync(path, 'latin1').replace('third', 'THIRD'), 'latin1')
+  await walrus('repair log --strategy salvage --yes')
+  await walrus('copy log.repaired gapped --from 2 --log-format ndjson')
+  expect(await indexes('cat gapped --key a')).toEqual([2, 4])
+  for (const name of ['plain', 'gapped']) {
+    await using copy = await openLog(name)
+    expect([await copy.version('a'), await copy.lastSequence('early')], name).toEqual([4, 7n])
+  }
+})
