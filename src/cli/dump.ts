@@ -45,12 +45,12 @@ export async function run(
 
 function* segmentLines(
   { header, path }: SegmentFile,
-  { commits, end, corruption: damage, provenEnd }: ScanReport,
+  { commits, end, corruption, provenEnd }: ScanReport,
   json: boolean,
 ) {
   yield json ? toJson({ path, header }) : fieldsText(path, header)
   for (const commit of commits) yield json ? toJson({ path, commit }) : fieldsText('  commit', commit)
-  const last = { offset: end.offset, lastIndex: end.lastIndex, commitCrc: end.commitCrc, provenEnd, damage }
+  const last = { offset: end.offset, lastIndex: end.lastIndex, commitCrc: end.commitCrc, provenEnd, corruption }
   yield json ? toJson({ path, end: last }) : fieldsText('  end', last)
 }
 

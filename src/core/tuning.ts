@@ -87,7 +87,7 @@ export interface Sizes {
   // ---- verifying and repairing
 
   /** Corrupt ranges reported individually. Bounds memory for a thoroughly corrupt file. */
-  maxDamages: number
+  maxCorruptions: number
   /** Longest run of lost entries after which salvage can still identify the next entry. */
   maxLostEntries: number
   /** Bytes checksummed without a match before salvage considers only short entries. */
@@ -148,7 +148,7 @@ export const defaultSizes: Readonly<Sizes> = {
   indexMinBytes: 4 * KIB,
   headerCacheMinSegments: 64,
   maxIdleFiles: 128,
-  maxDamages: 1000,
+  maxCorruptions: 1000,
   maxLostEntries: 4096,
   identifyBytes: 64 * MIB,
   fingerprintBytes: 64 * KIB,

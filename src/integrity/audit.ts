@@ -165,7 +165,7 @@ function recordCorruption(
     entriesBefore: audit.entries,
   }
   audit.lastCorruption = corruption
-  if (audit.corruptions.length < sizes.maxDamages) audit.corruptions.push(corruption)
+  if (audit.corruptions.length < sizes.maxCorruptions) audit.corruptions.push(corruption)
   else audit.omittedCorruptions++
 }
 

@@ -75,7 +75,7 @@ describe.each(formats.map(name => [name] as const))('auditContent, format %s', n
   })
 
   it('counts corrupt ranges beyond the report limit', () => {
-    restore = resize({ maxDamages: 2 })
+    restore = resize({ maxCorruptions: 2 })
     const found = audit(broken(0, 2, 4, 6))
     expect([found.corruptions.length, found.omittedCorruptions, found.entries]).toEqual([2, 2, 2 * COMMITS - 8])
   })

@@ -2,14 +2,14 @@ import type { Mutant } from '../mutant.js'
 
 export const DAMAGE: readonly Mutant[] = [
   {
-    name: 'verify walks to whatever end a header names',
+    name: 'verify trusts the end offset in a header',
     file: 'src/integrity/targets.ts',
     from: 'Math.min(endOffset, fileBytes)',
     to: 'endOffset',
     suites: ['test/integrity/hostile.test.ts'],
   },
   {
-    name: 'damage is never torn',
+    name: 'a torn write is reported as corruption',
     file: 'src/integrity/verify-segment.ts',
     from: '!target.sealed && corruption.offset >= offset',
     to: 'target.sealed && corruption.offset >= offset',
@@ -30,7 +30,7 @@ export const DAMAGE: readonly Mutant[] = [
     suites: ['test/integrity/repair.test.ts', 'test/integrity/random.integration.test.ts'],
   },
   {
-    name: 'repair goes on behind a loss that is no gap',
+    name: 'repair continues past an undeclared gap',
     file: 'src/integrity/repair-plan.ts',
     from: 'if (source.firstIndex > next) break',
     to: '',
