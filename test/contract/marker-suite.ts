@@ -67,6 +67,15 @@ export function markerSuite(createFixture: FixtureFactory): void {
       await cursor.return?.()
     })
 
+    test('are not yielded for unread entries that reset() removed', async () => {
+      const wal = await createFixture().open()
+      await fill(wal, 4)
+      const cursor = wal.tail({ markers: true })
+      await cursor.next()
+      await wal.reset(10)
+      await expect(cursor.next()).rejects.toMatchObject({ code: 'WAL_TRUNCATED', lost: 'before' })
+    })
+
     test('are disabled by markers: false and rejected by replay()', async () => {
       const wal = await createFixture().open()
       await fill(wal, 2)

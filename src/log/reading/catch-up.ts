@@ -35,7 +35,7 @@ export class CatchUp<T> {
     this.#options.onFellBehind?.(lastIndex)
   }
 
-  /** Drops a pending marker beyond `index`, the new end of the log. A new one is created when the cursor gets there. */
+  /** Drops a pending marker beyond `index`, the last surviving entry. The cursor creates a new one at the end. */
   truncated(index: number): void {
     if (this.#marker === undefined || this.#marker <= index) return
     this.#marker = undefined

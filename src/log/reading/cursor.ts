@@ -133,7 +133,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
   truncated(index: number, kept: number): void {
     if (this.#closed) return
     this.invalidate()
-    this.#catchUp.truncated(index)
+    this.#catchUp.truncated(kept)
     if (this.#seek !== undefined) this.#seek.upTo = Math.min(this.#seek.upTo, index)
     if (this.#floating) {
       this.#next = Math.min(this.#next, index + 1)

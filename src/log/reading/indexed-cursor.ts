@@ -137,7 +137,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
   /** The log now ends at `index`, and `kept` is the last surviving entry (0 after a reset). */
   truncated(index: number, kept: number): void {
     this.invalidate()
-    this.#catchUp.truncated(index)
+    this.#catchUp.truncated(kept)
     if (this.#seek !== undefined) this.#seek.upTo = Math.min(this.#seek.upTo, index)
     if (this.#floating) this.#next = Math.min(this.#next, index + 1)
     else this.#rewind(index, kept)
