@@ -107,6 +107,14 @@ export class AppendConditions {
     this.#pendingProducers = this.#pendingProducers.filter(change => 'states' in change || change.index > lastIndex)
   }
 
+  /** Whether a queued entry restarts a key at version 1 that still has entries until a head truncation completes. */
+  dependsOnHeadTruncation(): boolean {
+    const { firstIndex, committedIndex: lastIndex } = this.#host.watermarks
+    return this.#pendingKeys.some(
+      ({ key, version }) => version === 1 && findLatest(this.#host.keyIndex, key, { firstIndex, lastIndex }).version > 0,
+    )
+  }
+
   /** Rolls back everything after entry `keptIndex`. */
   truncated(keptIndex: number): void {
     this.#pendingKeys = this.#pendingKeys.filter(({ index }) => index <= keptIndex)

@@ -517,9 +517,14 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   protected async truncateHead(index: number): Promise<void> {
     if (index <= this.storedFirstIndex) return
     await this.syncStorage()
-    await this.truncateStorageHead(index)
+    await this.truncateStorageHead(index).catch(error => this.#headTruncationFailed(error))
     const { firstIndex, lastIndex } = this.watermarks
     this.#config.publisher.publishEvent('truncate', { firstIndex, lastIndex, side: 'before' })
+  }
+
+  /** The log normally continues, but not if a queued entry would then repeat a version of its key. */
+  #headTruncationFailed(error: unknown): never {
+    throw isRecoverable(error) && this.conditions.dependsOnHeadTruncation() ? this.failWhile('truncating', error) : error
   }
 
   /**
@@ -538,7 +543,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
       if (index === undefined) return
       const truncation: HeadTruncation = { side: 'before', index }
       this.watermarks.planFirst(truncation)
-      await remove(index).finally(() => this.watermarks.finish(truncation))
+      await remove(index).catch(error => this.#headTruncationFailed(error)).finally(() => this.watermarks.finish(truncation))
       hasRemoved = true
     })
     return hasRemoved
