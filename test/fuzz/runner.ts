@@ -183,6 +183,8 @@ class Runner {
           a,
           b,
         )
+      case 'producerStream':
+        return this.#program.usesProducers ? this.#resumeProducerStream(a, b) : undefined
       case 'wrongIndex':
         return this.#expectRejection(
           wal.append('rejected', { expectedLastIndex: lastIndex + 1 }),
@@ -550,11 +552,32 @@ class Runner {
     })
   }
 
+  /** Resends the last stored sequence, which the stream must skip, and then continues with new entries. */
+  async #resumeProducerStream(a: number, b: number): Promise<void> {
+    const id = PRODUCERS[a % PRODUCERS.length]!
+    const stored = this.#model.oracle.lastUpdate(id)?.sequence
+    const first = BigInt(stored ?? 0)
+    let current = first
+    const sequence = ({ data }: { data: string }) => (data === 'skipped' ? first : current)
+    const stream = this.#wal.writable({ input: 'entry', producer: { id, sequence } })
+    this.#describe(`${id}@${stored}`)
+    if (stored !== undefined) stream.write({ data: 'skipped' })
+    await this.#writeToStream(stream, a, b, () => ({ id, sequence: String(++current) }))
+    // The stream has exclusive use of the id until it closes.
+    if (!(await this.#until(() => stream.closed))) stream.destroy()
+    else if (stream.writableFinished) assert.equal(stream.skippedChunks, stored === undefined ? 0 : 1)
+  }
+
   /** Waits for each chunk to be accepted before writing the next, because the model must know the order of appends. */
-  async #writeToStream(stream: Writable, a: number, b: number): Promise<void> {
+  async #writeToStream(
+    stream: Writable,
+    a: number,
+    b: number,
+    nextSequence?: () => { id: string; sequence: string },
+  ): Promise<void> {
     stream.on('error', this.#errorHandler(this.#readErrors()))
     for (let i = 0; i <= b % 5 && !stream.destroyed; i++) {
-      const change = { kind: 'append', entries: this.#nextEntries(1, a + i) } as const
+      const change = { kind: 'append', entries: this.#nextEntries(1, a + i), producer: nextSequence?.() } as const
       const [id, entry] = [++this.#changes, change.entries[0]!]
       this.#backend.record?.({ id, change })
       this.#model.register(change.entries)

@@ -111,7 +111,8 @@ export class AppendConditions {
   dependsOnHeadTruncation(): boolean {
     const { firstIndex, committedIndex: lastIndex } = this.#host.watermarks
     return this.#pendingKeys.some(
-      ({ key, version }) => version === 1 && findLatest(this.#host.keyIndex, key, { firstIndex, lastIndex }).version > 0,
+      ({ key, version }) =>
+        version === 1 && findLatest(this.#host.keyIndex, key, { firstIndex, lastIndex }).version > 0,
     )
   }
 

@@ -524,7 +524,9 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
 
   /** The log normally continues, but not if a queued entry would then repeat a version of its key. */
   #headTruncationFailed(error: unknown): never {
-    throw isRecoverable(error) && this.conditions.dependsOnHeadTruncation() ? this.failWhile('truncating', error) : error
+    throw isRecoverable(error) && this.conditions.dependsOnHeadTruncation()
+      ? this.failWhile('truncating', error)
+      : error
   }
 
   /**
@@ -543,7 +545,9 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
       if (index === undefined) return
       const truncation: HeadTruncation = { side: 'before', index }
       this.watermarks.planFirst(truncation)
-      await remove(index).catch(error => this.#headTruncationFailed(error)).finally(() => this.watermarks.finish(truncation))
+      await remove(index)
+        .catch(error => this.#headTruncationFailed(error))
+        .finally(() => this.watermarks.finish(truncation))
       hasRemoved = true
     })
     return hasRemoved

@@ -5,15 +5,22 @@ import { openLog } from '../../helpers/open-log.js'
 it.each([
   { key: 'removed', outcomes: ['WAL_FAILED', 'WAL_FAILED'], versions: [1, 2] },
   { key: 'new', outcomes: ['WAL_NO_SPACE', 3], versions: [1, 2, 1] },
-])('does not reuse versions if truncateBefore() fails before an append to a $key key', async ({ key, outcomes, versions }) => {
-  const fs = new SimulatedFileSystem()
-  const wal = await openLog(fs, { reserveBytes: 0 })
-  await wal.appendBatch(['a', 'b'], { key: 'removed' })
-  fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: ({ kind, path }) => kind === 'write' && path.includes('manifest') })
-  const calls = [wal.truncateBefore(3), wal.append('c', { key })]
-  expect(await Promise.all(calls.map(call => call.catch(error => error.code)))).toEqual(outcomes)
-  fs.clearFaults()
-  await wal.close()
-  await using reopened = await openLog(fs)
-  expect((await reopened.replay().toArray()).map(entry => entry.version)).toEqual(versions)
-})
+])(
+  'does not reuse versions if truncateBefore() fails before an append to a $key key',
+  async ({ key, outcomes, versions }) => {
+    const fs = new SimulatedFileSystem()
+    const wal = await openLog(fs, { reserveBytes: 0 })
+    await wal.appendBatch(['a', 'b'], { key: 'removed' })
+    fs.failNth(1, {
+      error: 'ENOSPC',
+      sticky: true,
+      filter: ({ kind, path }) => kind === 'write' && path.includes('manifest'),
+    })
+    const calls = [wal.truncateBefore(3), wal.append('c', { key })]
+    expect(await Promise.all(calls.map(call => call.catch(error => error.code)))).toEqual(outcomes)
+    fs.clearFaults()
+    await wal.close()
+    await using reopened = await openLog(fs)
+    expect((await reopened.replay().toArray()).map(entry => entry.version)).toEqual(versions)
+  },
+)
