@@ -10,14 +10,14 @@ function sealed(features = {}): Uint8Array {
   return block
 }
 
-test('a sealed block opens, its payload untouched', () => {
+test('round-trips a payload', () => {
   const block = sealed()
   expect(openBlock(block, MAGIC)).toEqual({ kind: 'ok', version: 1 })
   expect(block[BLOCK_PAYLOAD_OFFSET]).toBe(BLOCK_PAYLOAD_OFFSET)
   expect(BLOCK_PAYLOAD_OFFSET).toBe(32)
 })
 
-test('the drawing: magic, version, features, crc, zeros, payload', () => {
+test('writes magic, version, features and CRC at the documented offsets', () => {
   const head = Buffer.from(sealed({ compatible: 0x80000001 }).subarray(0, 32))
   expect(head.toString('latin1', 0, 8)).toBe(MAGIC)
   expect(head.readUInt32LE(8)).toBe(1)
@@ -26,7 +26,7 @@ test('the drawing: magic, version, features, crc, zeros, payload', () => {
   expect(head.readBigUInt64LE(24)).toBe(0n)
 })
 
-test('only zeros are blank, whatever the length', () => {
+test('reports only an all-zero block as blank', () => {
   expect(openBlock(new Uint8Array(4096), MAGIC)).toEqual({ kind: 'blank' })
   expect(openBlock(new Uint8Array(0), MAGIC)).toEqual({ kind: 'blank' })
   for (const at of [0, 8, 20, 31, 32, 4095]) {
@@ -36,7 +36,7 @@ test('only zeros are blank, whatever the length', () => {
   }
 })
 
-test('every flipped bit is corruption, in version and feature fields too', () => {
+test('reports any flipped bit as corruption', () => {
   const block = sealed({ version: 3, incompatible: 5 })
   for (let bit = 0; bit < 256 * 8; bit++) {
     block[bit >> 3]! ^= 1 << (bit & 7)
@@ -47,25 +47,25 @@ test('every flipped bit is corruption, in version and feature fields too', () =>
   expect(openBlock(block, MAGIC)).toEqual({ kind: 'corrupt' })
 })
 
-test('cut short, another magic, or version 0 is corruption', () => {
+test('reports a short block, a wrong magic or version 0 as corruption', () => {
   expect(openBlock(sealed().subarray(0, 4095), MAGIC)).toEqual({ kind: 'corrupt' })
   expect(openBlock(sealed().subarray(0, 20), MAGIC)).toEqual({ kind: 'corrupt' })
   expect(openBlock(sealed(), 'WALTEST2')).toEqual({ kind: 'corrupt' })
   expect(openBlock(sealed({ version: 0 }), MAGIC)).toEqual({ kind: 'corrupt' })
 })
 
-test('a whole block of a later version or with an unknown incompatible bit is unsupported', () => {
+test('reports a newer version or an unknown incompatible bit as unsupported', () => {
   const version = 2
   expect(openBlock(sealed({ version }), MAGIC)).toEqual({ kind: 'unsupported', version, incompatible: 0 })
   const incompatible = 0x80000000
   expect(openBlock(sealed({ incompatible }), MAGIC)).toEqual({ kind: 'unsupported', version: 1, incompatible })
 })
 
-test('compatible bits nobody knows are no reason to refuse', () => {
+test('ignores unknown compatible bits', () => {
   expect(openBlock(sealed({ compatible: 0xffffffff }), MAGIC)).toEqual({ kind: 'ok', version: 1 })
 })
 
-test('a block may be a view into a larger buffer', () => {
+test('accepts a view of a larger buffer', () => {
   const arena = new Uint8Array(9000).fill(7)
   const block = arena.subarray(100, 100 + 4096)
   sealBlock(block, MAGIC)
@@ -74,6 +74,6 @@ test('a block may be a view into a larger buffer', () => {
   expect(arena[100 + 4096]).toBe(7)
 })
 
-test('a magic of another length than eight is a programming error', () => {
+test('throws if the magic is not eight characters long', () => {
   expect(() => sealBlock(new Uint8Array(64), 'SHORT')).toThrow(TypeError)
 })

@@ -4,7 +4,7 @@ import { expect, test } from 'vitest'
 import { crc32, crc32Before } from '../../src/codec/bytes/crc32.js'
 import { indexSeed, valueOfSeed } from '../../src/codec/bytes/u64.js'
 
-test('the check value of CRC-32 (IEEE)', () => {
+test('computes the CRC-32 (IEEE) check value', () => {
   expect(crc32(Buffer.from('123456789'), 0, 9)).toBe(0xcbf43926)
 })
 
@@ -19,7 +19,7 @@ test('agrees with zlib for any range, length and seed, on both sides of the nati
         const start = Math.min(skip, bytes.length)
         const end = Math.max(start, bytes.length - cut)
         const seed = n >>> 0
-        // zlib's own function forgets its seed when there are no bytes at all.
+        // zlib.crc32() ignores its seed for empty input.
         const expected = start === end ? seed : reference(bytes.subarray(start, end), seed)
         expect(crc32(bytes, start, end, seed)).toBe(expected)
       },
@@ -28,7 +28,7 @@ test('agrees with zlib for any range, length and seed, on both sides of the nati
   )
 })
 
-test('the seed can be told from the bytes and their CRC', () => {
+test('recovers the seed from the bytes and their CRC', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 2000, size: 'max' }), fc.integer(), (bytes, n) => {
       const crc = crc32(bytes, 0, bytes.length, n >>> 0)
@@ -37,7 +37,7 @@ test('the seed can be told from the bytes and their CRC', () => {
   )
 })
 
-test('an index can be told from the seed that it makes, across a multiple of 2^32 too', () => {
+test('recovers an index from its seed, also across a multiple of 2^32', () => {
   const index = fc.oneof(fc.maxSafeNat(), fc.integer({ min: 2 ** 32 - 9, max: 2 ** 32 + 9 }))
   fc.assert(
     fc.property(index, fc.integer(), fc.nat(5000), (value, n, before) => {
@@ -47,7 +47,7 @@ test('an index can be told from the seed that it makes, across a multiple of 2^3
   )
 })
 
-test('can be taken in pieces', () => {
+test('can be computed incrementally', () => {
   const bytes = Uint8Array.from({ length: 1600 }, (_, i) => (i * 31) & 255)
   const whole = crc32(bytes, 0, bytes.length)
   for (const cut of [0, 1, 7, 8, 767, 768, 769, 1599, 1600]) {

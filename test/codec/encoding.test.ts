@@ -11,7 +11,7 @@ function roundTrip<In, Out>(encoding: Encoding<In, Out>, data: In): Out {
   return decodeData<Out>(encoding, Buffer.from(encodeData(encoding, data)), 1)
 }
 
-function errorOf(act: () => unknown): WalError {
+function captureError(act: () => unknown): WalError {
   try {
     act()
   } catch (error) {
@@ -21,7 +21,7 @@ function errorOf(act: () => unknown): WalError {
 }
 
 describe('bytes', () => {
-  test('takes any view and strings, gives Buffers', () => {
+  test('accepts views and strings, and decodes to Buffers', () => {
     const memory = new Uint8Array([9, 1, 2, 3, 9])
     expect(bytes().name).toBe('bytes')
     expect(roundTrip(bytes(), memory.subarray(1, 4))).toEqual(Buffer.from([1, 2, 3]))
@@ -30,22 +30,22 @@ describe('bytes', () => {
     expect(roundTrip(bytes(), new DataView(memory.buffer, 1, 2) as never)).toEqual(Buffer.from([1, 2]))
   })
 
-  test('a view is not copied: the log copies once', () => {
+  test('does not copy a view', () => {
     const data = new Uint8Array(8)
     expect(encodeData(bytes(), data)).toBe(data)
   })
 
   test.each([[42], [null], [undefined], [{}], [[1, 2]], [new ArrayBuffer(2)]])(
-    '%o is misuse: a plain TypeError',
+    'throws a TypeError for %o',
     data => {
-      const error = errorOf(() => encodeData(bytes(), data as never))
+      const error = captureError(() => encodeData(bytes(), data as never))
       expect(error).toBeInstanceOf(TypeError)
       expect(error).toMatchObject({ name: 'TypeError', code: 'ERR_INVALID_ARG_TYPE' })
       expect(error.message).toMatch(/Uint8Array or a string, got /)
     },
   )
 
-  test('bytes of another realm are bytes, as jest and vm hand them out', async () => {
+  test('accepts a Uint8Array from another realm', async () => {
     const { runInNewContext } = await import('node:vm')
     const foreign = runInNewContext('new Uint8Array([1, 2])') as Uint8Array
     expect(foreign).not.toBeInstanceOf(Uint8Array)
@@ -54,49 +54,49 @@ describe('bytes', () => {
 })
 
 describe('text', () => {
-  test.each(['', 'a', 'grün', '日本', '👍', '\ufeffbom', '\ufffd'])('%j comes back as it was', data => {
+  test.each(['', 'a', 'grün', '日本', '👍', '\ufeffbom', '\ufffd'])('round-trips %j', data => {
     expect(text().name).toBe('text')
     expect(roundTrip(text(), data)).toBe(data)
   })
 
-  test('a lone surrogate is refused rather than changed', () => {
-    expect(errorOf(() => encodeData(text(), 'a\ud83d')).code).toBe('WAL_INVALID_ENTRY')
-    expect(errorOf(() => encodeData(bytes(), '\udc4d')).code).toBe('WAL_INVALID_ENTRY')
+  test('rejects a lone surrogate', () => {
+    expect(captureError(() => encodeData(text(), 'a\ud83d')).code).toBe('WAL_INVALID_ENTRY')
+    expect(captureError(() => encodeData(bytes(), '\udc4d')).code).toBe('WAL_INVALID_ENTRY')
   })
 
-  test('bytes that are no UTF-8 cannot be decoded, with the index', () => {
-    const error = errorOf(() => decodeData(text(), Buffer.from([0x61, 0xff]), 17))
+  test('reports invalid UTF-8 with the entry index', () => {
+    const error = captureError(() => decodeData(text(), Buffer.from([0x61, 0xff]), 17))
     expect(error).toMatchObject({ code: 'WAL_INVALID_ENTRY', index: 17 })
     expect(error.message).toContain("Entry 17 (2 bytes) cannot be decoded as 'text'")
   })
 
-  test('anything but a string is a TypeError', () => {
-    expect(errorOf(() => encodeData(text(), Buffer.from('x') as never))).toBeInstanceOf(TypeError)
+  test('throws a TypeError for a non-string', () => {
+    expect(captureError(() => encodeData(text(), Buffer.from('x') as never))).toBeInstanceOf(TypeError)
   })
 })
 
 describe('json', () => {
-  test.each([[null], [0], [''], [false], [[1, { a: 'ü' }]], ['\ud800']])('%j comes back as it was', data => {
+  test.each([[null], [0], [''], [false], [[1, { a: 'ü' }]], ['\ud800']])('round-trips %j', data => {
     expect(json().name).toBe('json')
     expect(roundTrip(json(), data)).toEqual(data)
   })
 
-  test.each([[undefined], [() => 1], [Symbol('s')], [1n], [circular()]])('%o has no JSON form', data => {
-    expect(errorOf(() => encodeData(json(), data)).code).toBe('WAL_INVALID_ENTRY')
+  test.each([[undefined], [() => 1], [Symbol('s')], [1n], [circular()]])('rejects %o', data => {
+    expect(captureError(() => encodeData(json(), data)).code).toBe('WAL_INVALID_ENTRY')
   })
 
-  test('what is no JSON cannot be decoded', () => {
-    const error = errorOf(() => decodeData(json(), Buffer.from('{"a":'), 3))
+  test('fails to decode invalid JSON', () => {
+    const error = captureError(() => decodeData(json(), Buffer.from('{"a":'), 3))
     expect(error).toMatchObject({ code: 'WAL_INVALID_ENTRY', index: 3 })
     expect(error.cause).toBeInstanceOf(SyntaxError)
-    expect(errorOf(() => decodeData(json(), Buffer.from([0x22, 0xff, 0x22]), 3)).code).toBe('WAL_INVALID_ENTRY')
+    expect(captureError(() => decodeData(json(), Buffer.from([0x22, 0xff, 0x22]), 3)).code).toBe('WAL_INVALID_ENTRY')
   })
 
-  test('options are checked', () => {
-    expect(errorOf(() => json({ schemas: 1 } as never))).toMatchObject({ code: 'WAL_INVALID_OPTION' })
-    expect(errorOf(() => json({ schemas: 1 } as never)).message).toContain("'schemas'")
-    expect(errorOf(() => json({ schema: {} as never }))).toMatchObject({ code: 'WAL_INVALID_OPTION' })
-    expect(errorOf(() => json({ schema: null as never }))).toMatchObject({ code: 'WAL_INVALID_OPTION' })
+  test('validates its options', () => {
+    expect(captureError(() => json({ schemas: 1 } as never))).toMatchObject({ code: 'WAL_INVALID_OPTION' })
+    expect(captureError(() => json({ schemas: 1 } as never)).message).toContain("'schemas'")
+    expect(captureError(() => json({ schema: {} as never }))).toMatchObject({ code: 'WAL_INVALID_OPTION' })
+    expect(captureError(() => json({ schema: null as never }))).toMatchObject({ code: 'WAL_INVALID_OPTION' })
   })
 })
 
@@ -120,45 +120,45 @@ const schemas: [string, StandardSchema<Flight>][] = [
 describe.each(schemas)('json with a schema of %s', (_vendor, schema) => {
   const encoding: Encoding<Flight> = json({ schema })
 
-  test('accepts what fits and stores the value given', () => {
+  test('stores a valid value unchanged', () => {
     const flight = { origin: 'ABQ', delay: -3, extra: 'kept' }
     expect(roundTrip(encoding, flight)).toEqual(flight)
   })
 
-  test('refuses what does not, naming the issue and where it is', () => {
-    const error = errorOf(() => encodeData(encoding, { origin: 'ABQ', delay: 'late' } as never))
+  test('rejects an invalid value with the issue and its path', () => {
+    const error = captureError(() => encodeData(encoding, { origin: 'ABQ', delay: 'late' } as never))
     expect(error.code).toBe('WAL_INVALID_ENTRY')
     expect(error.message).toContain('delay: ')
   })
 
-  test('does not validate on the way out, so that older entries stay readable', () => {
+  test('does not validate on read by default', () => {
     expect(decodeData(encoding, Buffer.from('{"old":true}'), 1)).toEqual({ old: true })
   })
 })
 
-test('a schema that transforms only accepts or refuses: the value given is stored', () => {
+test('ignores the output of a transforming schema', () => {
   const trimmed = json({ schema: z.object({ name: z.string().trim() }) })
   expect(roundTrip(trimmed, { name: ' x ' })).toEqual({ name: ' x ' })
 })
 
-test('every issue is named', () => {
+test('lists every schema issue', () => {
   const encoding = json({ schema: z.object({ a: z.string(), b: z.array(z.number()) }) })
-  const { message } = errorOf(() => encodeData(encoding, { a: 1, b: ['x'] } as never))
+  const { message } = captureError(() => encodeData(encoding, { a: 1, b: ['x'] } as never))
   expect(message).toMatch(/a: .*; b\.0: /)
 })
 
-test('an asynchronous schema is refused, and its rejection does not end the process', async () => {
+test('rejects an asynchronous schema without an unhandled rejection', async () => {
   const validate = () => Promise.reject(new Error('late'))
   const rejecting = { '~standard': { version: 1, vendor: 'test', validate } } as StandardSchema<string>
   for (const schema of [rejecting, z.string().refine(async () => true)]) {
-    expect(errorOf(() => encodeData(json({ schema }), 'x'))).toMatchObject({ code: 'WAL_INVALID_ENTRY' })
+    expect(captureError(() => encodeData(json({ schema }), 'x'))).toMatchObject({ code: 'WAL_INVALID_ENTRY' })
   }
   await new Promise(resolve => setImmediate(resolve))
 })
 
-test('a schema that throws refuses', () => {
+test('rejects the value if the schema throws', () => {
   const schema = { '~standard': { version: 1, vendor: 'test', validate: () => boom() } } as StandardSchema<unknown>
-  const error = errorOf(() => encodeData(json({ schema }), 1))
+  const error = captureError(() => encodeData(json({ schema }), 1))
   expect(error.code).toBe('WAL_INVALID_ENTRY')
   expect(error.cause).toMatchObject({ message: 'boom' })
 })
@@ -167,8 +167,8 @@ function boom(): never {
   throw new Error('boom')
 }
 
-describe('an encoding of the user', () => {
-  test('gets the bytes to decode and nothing else: decoders that people name here take options, or a length', () => {
+describe('a custom encoding', () => {
+  test('receives only the bytes in decode()', () => {
     const given: unknown[][] = []
     const decode = (...all: unknown[]) => void given.push(all)
     const head = { index: 1, term: 0, timestamp: 0, checksum: 0 }
@@ -191,12 +191,12 @@ describe('an encoding of the user', () => {
 
   test.each([
     ['throws', boom],
-    ['throws a TypeError of its own', () => JSON.stringify(1n)],
+    ['throws a TypeError', () => JSON.stringify(1n)],
     ['returns no bytes', () => 'a string'],
     ['returns nothing', () => undefined],
-  ])('one that %s is WAL_INVALID_ENTRY and names itself', (_what, encode) => {
+  ])('is named in WAL_INVALID_ENTRY if it %s', (_what, encode) => {
     const broken = { name: 'broken', encode, decode: boom } as unknown as Encoding<unknown>
-    const error = errorOf(() => encodeData(broken, 1))
+    const error = captureError(() => encodeData(broken, 1))
     expect(error.code).toBe('WAL_INVALID_ENTRY')
     expect(error.message).toContain("'broken'")
   })
@@ -208,21 +208,21 @@ describe('encodeInto', () => {
   test.each([
     ['text', text() as Encoding<unknown>, 'grün', 'grün'],
     ['json', json() as Encoding<unknown>, { a: 'ü' }, '{"a":"ü"}'],
-  ])('of %s writes what encode gives, and declines what may not fit', (_name, encoding, data, stored) => {
+  ])('of %s matches encode(), and returns -1 if the target is too small', (_name, encoding, data, stored) => {
     const bytes = encoding.encodeInto!(data, target)
     expect(target.toString('utf8', 0, bytes)).toBe(stored)
     expect(Buffer.from(encoding.encode(data)).toString()).toBe(stored)
     expect(encoding.encodeInto!('x'.repeat(65), target)).toBe(-1)
   })
 
-  test('refuses what encode refuses', () => {
+  test('rejects the same values as encode()', () => {
     expect(() => text().encodeInto!('\ud800', target)).toThrow(/lone surrogate/)
     expect(() => json().encodeInto!(new Map(), target)).toThrow(/Map/)
     expect(() => json().encodeInto!(undefined, target)).toThrow(/as JSON/)
   })
 })
 
-test('an encoding that is spread, with an encode of its own, is asked for that', () => {
+test('uses the replaced encode() of a spread encoding', () => {
   expect({ ...json(), encode: () => Buffer.from('1') }).not.toHaveProperty('encodeInto')
   expect({ ...text(), encode: () => Buffer.from('1') }).not.toHaveProperty('encodeInto')
 })

@@ -24,7 +24,7 @@ import type { Walk } from '../../src/segments/reading/window.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { formats, headerFor, segmentBytes } from './segment-bytes.js'
 
-/** Random by a committed seed, so that CI sees what the author saw; other seeds and more runs by the environment. */
+/** The seed is fixed for reproducibility. Environment variables override it and the number of runs. */
 const seed = Number(process.env['WALRUS_FUZZ_SEED'] ?? 20261122)
 const numRuns = Number(process.env['WALRUS_FUZZ_RUNS'] ?? 300)
 const check = <Ts>(property: fc.IRawProperty<Ts>, runs = numRuns) => fc.assert(property, { seed, numRuns: runs })
@@ -37,7 +37,7 @@ interface Change {
   length: number
   value: number
 }
-/** Places as fractions, so that they fit bytes of any length. */
+/** Offsets are fractions, so that they apply to input of any length. */
 const change: fc.Arbitrary<Change> = fc.record({
   at: fc.double({ min: 0, max: 1, maxExcluded: true, noNaN: true }),
   kind: fc.constantFrom('set', 'insert', 'remove', 'repeat', 'zero'),
@@ -63,7 +63,7 @@ function mutate(bytes: Buffer, list: readonly Change[], from = 0): Buffer {
   }, bytes)
 }
 
-/** Drives a walk over bytes in memory; fails when it asks for more than the file has, or does not end. */
+/** Runs a walk over a buffer. Fails if it reads past the end or does not terminate. */
 function driveOver<R>(bytes: Buffer, walk: Walk<R>): R {
   let step = walk.next()
   for (let reads = 0; !step.done; reads++) {
@@ -100,7 +100,7 @@ function scanAll(format: Format, header: SegmentHeader, contentStart: number, by
 describe.each(formats)('decoders of format %s', name => {
   const format = createFormat(name, headerFor(name).logId)
 
-  it('take any bytes for a header, or refuse them', () => {
+  it('do not throw on an arbitrary header', () => {
     check(
       fc.property(anyBytes(5000), bytes => {
         expect(['corrupt', 'unsupported']).toContain(format.decodeHeader(bytes).kind)
@@ -108,19 +108,19 @@ describe.each(formats)('decoders of format %s', name => {
     )
   })
 
-  it('never take a changed header for the one it was', () => {
-    const whole = format.encodeHeader(headerFor(name))
+  it('never accept a modified header', () => {
+    const intact = format.encodeHeader(headerFor(name))
     check(
       fc.property(changes, list => {
-        const bytes = mutate(whole, list)
+        const bytes = mutate(intact, list)
         const found = format.decodeHeader(bytes)
-        // What was changed may lie behind the header's end, or have been changed back.
-        if (found.kind === 'ok') expect(format.encodeHeader(found.header).equals(whole)).toBe(true)
+        // The change may be after the end of the header, or have been undone.
+        if (found.kind === 'ok') expect(format.encodeHeader(found.header).equals(intact)).toBe(true)
       }),
     )
   })
 
-  it('end on any content, without reading beyond it', () => {
+  it('terminate within bounds on arbitrary content', () => {
     const header = headerFor(name)
     const contentStart = format.encodeHeader(header).length
     check(fc.property(anyBytes(3000), bytes => scanAll(format, header, 0, bytes)))
@@ -132,7 +132,7 @@ describe.each(formats)('decoders of format %s', name => {
     )
   })
 
-  it('end on changed content, and invent no entry', () => {
+  it('never return an unwritten entry from modified content', () => {
     const { bytes, header, contentStart, payloads } = segmentBytes(name)
     check(
       fc.property(changes, list => {
@@ -141,7 +141,7 @@ describe.each(formats)('decoders of format %s', name => {
         const { end } = driveOver(changed, scanSegment(format, header, { contentStart, fileBytes: changed.length }))
         const window = windowOver(changed, 0, changed.length)
         const found = new EntryPositions()
-        const state = startScan({ ...stateOf(format, header), offset: contentStart, limit: end.offset })
+        const state = startScan({ ...scanState(format, header), offset: contentStart, limit: end.offset })
         format.scan(window, state, found)
         const entries = format.materialize(window, found, {
           from: 0,
@@ -154,16 +154,16 @@ describe.each(formats)('decoders of format %s', name => {
   })
 })
 
-const stateOf = (format: Format, header: SegmentHeader) => ({
+const scanState = (format: Format, header: SegmentHeader) => ({
   binding: format.bind(header),
   maxEntryBytes: header.maxEntryBytes,
   index: header.firstIndex,
   previousCrc: 0,
 })
 
-describe('a commit header with a good checksum that lies', () => {
-  /** Any count and any length, sealed as the binary format seals. */
-  it('makes nobody read or allocate beyond the file', () => {
+describe('a forged commit header with a valid checksum', () => {
+  /** Builds a validly checksummed header with any count and length. */
+  it('causes no read or allocation beyond the file', () => {
     const { bytes, header, contentStart } = segmentBytes('binary')
     const format = createFormat('binary', header.logId)
     const u64 = fc.bigInt({ min: 0n, max: 0xffff_ffff_ffff_ffffn })
@@ -182,7 +182,7 @@ describe('a commit header with a good checksum that lies', () => {
     )
   })
 
-  it('nor does an entry of any length', () => {
+  it('causes no read or allocation beyond the file for any entry length', () => {
     const { bytes, header, contentStart } = segmentBytes('binary')
     const format = createFormat('binary', header.logId)
     check(
@@ -196,7 +196,7 @@ describe('a commit header with a good checksum that lies', () => {
   })
 })
 
-describe('manifest, mark and their slots', () => {
+describe('the manifest and watermark', () => {
   const epoch = { counter: 1, id: '00112233aabbccdd', startIndex: 1 }
   const recoveryPoint = {
     segmentId: 1,
@@ -213,22 +213,22 @@ describe('manifest, mark and their slots', () => {
     ...{ epochs: [epoch], closed: true, backup: false, recoveryPoint },
   }
 
-  it('decode to something or to nothing, also from bytes that a good checksum covers', () => {
-    const wholes = [
+  it('decode arbitrary payloads without throwing', () => {
+    const intactCommits = [
       encodeManifest({ ...manifest, epochs: [epoch] }),
       encodeWatermark({ logId: '0'.repeat(32), epoch, ...recoveryPoint }),
     ]
     const decode = (bytes: Buffer) => void [decodeManifest(bytes), decodeWatermark(bytes)]
     check(fc.property(anyBytes(4048), decode))
-    for (const whole of wholes) check(fc.property(changes, list => decode(mutate(whole, list))))
+    for (const intact of intactCommits) check(fc.property(changes, list => decode(mutate(intact, list))))
   })
 
-  it('are read from any file', async () => {
+  it('are read from an arbitrary file without throwing', async () => {
     await check(
       fc.asyncProperty(anyBytes(9000), fc.boolean(), async (bytes, sealed) => {
         const fs = new SimulatedFileSystem()
         const file = Buffer.from(bytes)
-        // With an envelope that is good the fields behind it are looked at.
+        // A valid envelope makes the reader parse the fields inside it.
         if (sealed)
           for (let at = 0; at + 4096 <= file.length; at += 4096) sealBlock(file.subarray(at, at + 4096), MANIFEST_MAGIC)
         fs.place('/manifest', file)
@@ -239,18 +239,18 @@ describe('manifest, mark and their slots', () => {
   })
 })
 
-describe('an ndjson header with a good checksum', () => {
-  it('is refused when its fields are of other types, whatever they are', () => {
+describe('an NDJSON header with a valid checksum', () => {
+  it('is rejected if a field has the wrong type', () => {
     const format = createFormat('ndjson', headerFor('ndjson').logId)
-    const whole = JSON.parse(format.encodeHeader(headerFor('ndjson')).toString())
+    const intact = JSON.parse(format.encodeHeader(headerFor('ndjson')).toString())
     const names = ['logId', 'id', 'firstIndex', 'epoch', 'format', 'encoding', 'maxEntryBytes', 'salt', 'begins']
     check(
       fc.property(fc.constantFrom(...names), fc.jsonValue(), (name, value) => {
-        const { crc: _, ...fields } = { ...whole, [name]: value }
+        const { crc: _, ...fields } = { ...intact, [name]: value }
         const body = Buffer.from(JSON.stringify(fields).slice(0, -1))
         const found = format.decodeHeader(Buffer.from(`${body},"crc":${crc32(body, 0, body.length)}}\n`))
         if (found.kind !== 'ok') return
-        expect(typeof value).toBe(typeof whole[name])
+        expect(typeof value).toBe(typeof intact[name])
         format.bind(found.header)
         format.encodeHeader(found.header)
       }),
@@ -259,7 +259,7 @@ describe('an ndjson header with a good checksum', () => {
 })
 
 describe('encodings', () => {
-  it('decode any bytes, or refuse them with WAL_INVALID_ENTRY', () => {
+  it('decode arbitrary bytes or fail with WAL_INVALID_ENTRY', () => {
     check(
       fc.property(anyBytes(200), bytes => {
         for (const encoding of [json(), text()]) {

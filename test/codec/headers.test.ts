@@ -7,10 +7,10 @@ import { encodeHeaders } from '../../src/core/entry.js'
 import { WalError } from '../../src/core/errors.js'
 import { headerFor } from './segment-bytes.js'
 
-const LENGTH_OF_MORE = Buffer.from([200, 0, 0, 0, 0x7b, 0x7d])
-const none = (text: string) => Buffer.from(storedPayload(Buffer.from('data'), { headers: Buffer.from(text) }))
+const OVERSIZED_LENGTH = Buffer.from([200, 0, 0, 0, 0x7b, 0x7d])
+const withHeaderText = (text: string) => Buffer.from(storedPayload(Buffer.from('data'), { headers: Buffer.from(text) }))
 
-/** A window with one commit of one entry that has flag 4 and stores this: whole by all its checksums. */
+/** Builds a validly checksummed commit of one entry with the headers flag and this payload. */
 function windowWith(name: FormatName, stored: Uint8Array): Window {
   const [format, header] = [createFormat(name, headerFor(name).logId), headerFor(name)]
   const memory = allocateMemory(4096)
@@ -22,7 +22,7 @@ function windowWith(name: FormatName, stored: Uint8Array): Window {
   return { ...memory, start: 0, length: sealed.end }
 }
 
-/** The headers that are read, the code of what is thrown, or why nothing is found. */
+/** Returns the decoded headers, the error code or the scan result. */
 function outcome(name: FormatName, stored: Uint8Array): unknown {
   const [format, header] = [createFormat(name, headerFor(name).logId), headerFor(name)]
   const window = windowWith(name, stored)
@@ -38,27 +38,27 @@ function outcome(name: FormatName, stored: Uint8Array): unknown {
   }
 }
 
-describe('an entry that says it has headers, and is whole by its checksum', () => {
-  it.each(['binary', 'ndjson'] as const)('has them, format %s', name => {
+describe('an entry with the headers flag and a valid checksum', () => {
+  it.each(['binary', 'ndjson'] as const)('decodes its headers (%s)', name => {
     expect(outcome(name, storedPayload(Buffer.from('data'), { headers: encodeHeaders({ a: 'b' }) }))).toEqual({
       a: 'b',
     })
   })
 
   it.each([
-    ['no room for their length', Buffer.from([1, 2])],
-    ['a length of more than there is', LENGTH_OF_MORE],
-    ['no JSON', none('{"a":')],
-    ['an array', none('["a"]')],
-    ['nothing', none('null')],
-    ['a number among them', none('{"a":1}')],
-    ['an object among them', none('{"a":{"b":"c"}}')],
-  ])('is damage of another program where it holds %s: no crash, no entry without them', (_what, stored) => {
+    ['a truncated length', Buffer.from([1, 2])],
+    ['a length beyond the payload', OVERSIZED_LENGTH],
+    ['no JSON', withHeaderText('{"a":')],
+    ['an array', withHeaderText('["a"]')],
+    ['nothing', withHeaderText('null')],
+    ['a numeric value', withHeaderText('{"a":1}')],
+    ['a nested object', withHeaderText('{"a":{"b":"c"}}')],
+  ])('is reported as corrupt if its headers have %s', (_what, stored) => {
     expect(outcome('binary', stored)).toBe('WAL_CORRUPT')
     expect(outcome('ndjson', stored)).toBe('bad')
   })
 })
 
-it('a header that is no string is refused by its name', () => {
+it('names the header whose value is not a string', () => {
   expect(() => encodeHeaders({ a: 'b', offset: 7 as never })).toThrow("Header 'offset' must be a string, got 7")
 })

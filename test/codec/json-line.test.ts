@@ -2,7 +2,7 @@ import fc from 'fast-check'
 import { expect, it } from 'vitest'
 import { isJsonLine } from '../../src/codec/ndjson/json-line.js'
 
-/** What JSON.parse says of these bytes, and whether they are one line. */
+/** Reference implementation based on JSON.parse. */
 function isParsed(bytes: Buffer): boolean {
   try {
     const text = new TextDecoder('utf8', { fatal: true, ignoreBOM: true }).decode(bytes)
@@ -15,7 +15,7 @@ function isParsed(bytes: Buffer): boolean {
 
 const agrees = (bytes: Buffer) => expect(isJsonLine(bytes), JSON.stringify(bytes.toString())).toBe(isParsed(bytes))
 
-it('says of each short text of the letters that mean something what JSON.parse says', () => {
+it('agrees with JSON.parse on all short strings of JSON syntax characters', () => {
   const letters = [...'{}[]",:0-1.e \\u']
   let texts = ['']
   for (let length = 0; length <= 4; length++) {
@@ -24,12 +24,12 @@ it('says of each short text of the letters that mean something what JSON.parse s
   }
 })
 
-/** Without a message for each of tens of thousands. */
+/** Avoids formatting an assertion message for each of many inputs. */
 function agreesFast(bytes: Buffer): void {
   if (isJsonLine(bytes) !== isParsed(bytes)) agrees(bytes)
 }
 
-it('says of any JSON, also where a byte of it is another, missing or doubled, what JSON.parse says', () => {
+it('agrees with JSON.parse on JSON with a changed, missing or repeated byte', () => {
   const byte = fc.oneof(
     fc.constantFrom(...Buffer.from('{}[]",:0-1.eE+ \t\n\r\\u\'truefalsn')),
     fc.integer({ min: 0, max: 255 }),
@@ -56,11 +56,11 @@ it.each([
   ['true', 'truE', 'nul', 'falsefalse', ' null\t', '"\\ud800"', '"\\u12g4"', '"\\u123"', '"\\x"', '"\\', '"\\"'],
   ['-', '-0', '01', '1.', '.1', '1e', '1e+', '1E-7', '-0.0e0', '1 2', '[1,]', '[,1]', '{"a":1,}', '{"a"}', '{a:1}'],
   ['[[]]', '[{}]', '{"a":{}}', '[}', '{]', '[]]', '{}}', '"\u2028é"', '\ufeff1', '"\u007f"', '"\t"', '{"a":1,"a":2}'],
-])('says the same of %s and what is like it', (...texts) => {
+])('agrees with JSON.parse on %s and its variants', (...texts) => {
   for (const text of texts) agrees(Buffer.from(text))
 })
 
-it('wants UTF-8, and minds no depth', () => {
+it('requires valid UTF-8 and accepts any nesting depth', () => {
   for (const bytes of [[0x22, 0xff, 0x22], [0x22, 0xed, 0xa0, 0x80, 0x22], [0x22, 0xc3, 0xa9, 0x22], [0xff]])
     agrees(Buffer.from(bytes))
   const deep = 100_000

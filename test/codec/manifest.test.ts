@@ -40,45 +40,45 @@ const manifest: fc.Arbitrary<Manifest> = fc.record({
 })
 
 describe('the manifest', () => {
-  test('gives back what it was given, and fits into its slot', () => {
+  test('round-trips and fits in a slot', () => {
     fc.assert(
-      fc.property(manifest, given => {
-        const bytes = encodeManifest(given)
+      fc.property(manifest, input => {
+        const bytes = encodeManifest(input)
         expect(bytes.length).toBeLessThanOrEqual(TWO_SLOT_PAYLOAD_MAX_BYTES)
-        expect(decodeManifest(bytes)).toEqual(given)
+        expect(decodeManifest(bytes)).toEqual(input)
       }),
     )
   })
 
   test('keeps the latest hundred epochs', () => {
-    const [given] = fc.sample(manifest, 1)
+    const [input] = fc.sample(manifest, 1)
     const epochs = Array.from({ length: 250 }, (_, i) => ({ counter: i + 1, id: 'ab'.repeat(8), startIndex: i }))
-    const kept = decodeManifest(encodeManifest({ ...(given as Manifest), epochs }))?.epochs
+    const kept = decodeManifest(encodeManifest({ ...(input as Manifest), epochs }))?.epochs
     expect([kept?.length, kept?.[0]?.counter, kept?.at(-1)?.counter]).toEqual([100, 151, 250])
   })
 
-  test('that makes no sense, for all its good checksum, is none', () => {
-    const [given] = fc.sample(manifest, 1) as [Manifest]
+  test('is rejected if a field is invalid', () => {
+    const [input] = fc.sample(manifest, 1) as [Manifest]
     const forge = (at: number, value: number) => {
-      const bytes = encodeManifest(given)
+      const bytes = encodeManifest(input)
       bytes.writeUInt32LE(value, at)
       return decodeManifest(bytes)
     }
-    expect(forge(16, 9)).toBe(undefined) // a format there is not
+    expect(forge(16, 9)).toBe(undefined) // unknown format
     expect(forge(24, 65)).toBe(undefined) // a name that is too long
     expect(forge(168, 0)).toBe(undefined) // no epoch
-    expect(forge(168, 101)).toBe(undefined) // more than there can be
+    expect(forge(168, 101)).toBe(undefined) // too many epochs
     expect(forge(100, 0xffffffff)).toBe(undefined) // a first index beyond the safe integers
-    expect(decodeManifest(encodeManifest({ ...(given as Manifest), firstIndex: 0 }))).toBe(undefined)
+    expect(decodeManifest(encodeManifest({ ...(input as Manifest), firstIndex: 0 }))).toBe(undefined)
   })
 })
 
-test('the mark gives back what it was given', () => {
-  const place = { segmentId: count, offset: count, index: count, epochOffset: count }
-  const mark: fc.Arbitrary<DurableWatermark> = fc.record({ logId: hex(16), epoch, ...place })
+test('the watermark round-trips', () => {
+  const position = { segmentId: count, offset: count, index: count, epochOffset: count }
+  const watermark: fc.Arbitrary<DurableWatermark> = fc.record({ logId: hex(16), epoch, ...position })
   fc.assert(
-    fc.property(mark, given => {
-      expect(decodeWatermark(encodeWatermark(given))).toEqual(given)
+    fc.property(watermark, input => {
+      expect(decodeWatermark(encodeWatermark(input))).toEqual(input)
     }),
   )
 })

@@ -8,7 +8,7 @@ const written = (end: number) => bytes.toString('utf8', 0, end)
 
 describe('numbers in lines', () => {
   it.each([0, 9, 10, 99, 100, 2 ** 31, 2 ** 32, 10 ** 15, Number.MAX_SAFE_INTEGER, 265476098761383900])(
-    '%d is written and read',
+    'round-trip %d',
     value => {
       expect(written(putNumber(bytes, 0, value))).toBe(String(value))
       bytes.write(`${value},`)
@@ -17,7 +17,7 @@ describe('numbers in lines', () => {
     },
   )
 
-  it('are what JSON has of them, whatever they are', () => {
+  it('are formatted like JSON.stringify', () => {
     fc.assert(
       fc.property(fc.double({ noNaN: true, noDefaultInfinity: true }), value => {
         expect(written(putNumber(bytes, 0, value))).toBe(`${value}`)
@@ -33,7 +33,7 @@ describe('text in lines', () => {
     fc.string({ unit: 'binary-ascii', maxLength: 300 }),
   )
 
-  it('is what JSON.stringify makes of it, and read back', () => {
+  it('matches JSON.stringify and round-trips', () => {
     fc.assert(
       fc.property(anyText, text => {
         const end = putText(bytes, 0, Buffer.from(text))
@@ -43,7 +43,7 @@ describe('text in lines', () => {
     )
   })
 
-  it('is none where the bytes are no UTF-8, or the string is none', () => {
+  it('is rejected if it is not valid UTF-8 or not a JSON string', () => {
     expect(putText(bytes, 0, Buffer.from([0x61, 0xff]))).toBe(-1)
     for (const bad of ['"a"b"', '"a\nb"', 'a', '"', '"a\\"', '"\\x"']) {
       const at = Buffer.from(bad, 'latin1')
@@ -53,24 +53,24 @@ describe('text in lines', () => {
   })
 })
 
-describe('the head of a line', () => {
+describe('line metadata', () => {
   const head = (line: string) => parseLineHead(Buffer.from(line), 0, line.length)
   const good =
     '{"index":7,"term":3,"timestamp":1700000000000.5,"flags":3,"transactionId":"00112233aabbccdd","checksum":4294967295,"base64":"/w=="}'
 
-  it('is read, with every key there can be', () => {
+  it('is parsed before each kind of data member', () => {
     expect(head(good)).toEqual({
       fields: { index: 7, term: 3, timestamp: 1700000000000.5, flags: 3, transactionId: '00112233aabbccdd' },
       checksum: 4294967295,
       key: 'base64',
       end: good.indexOf('"/w=='),
     })
-    for (const key of ['data', 'text', 'headers']) expect(head(good.replace('base64', key))?.key).toBe(key)
+    for (const key of ['data', 'text']) expect(head(good.replace('base64', key))?.key).toBe(key)
     expect(head(good.replace('"transactionId":"00112233aabbccdd",', ''))?.fields.transactionId).toBeUndefined()
     expect(head(good.replace('1700000000000.5', '-1e-7'))?.fields.timestamp).toBe(-1e-7)
   })
 
-  it('is none where a letter is another one, or it ends before', () => {
+  it('is rejected if a character is changed or the line is truncated', () => {
     const end = good.indexOf('"/w==')
     for (let i = 0; i < end; i++) {
       expect(head(good.slice(0, i))).toBeUndefined()

@@ -13,7 +13,7 @@ import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
 import { until } from '../helpers/waiting.js'
 
-/** Of a segment that takes no entry above 3000 bytes. */
+/** Scan state for a segment whose maxEntryBytes is 3000. */
 const SCAN = { binding: 0, maxEntryBytes: 3000, index: 1, previousCrc: undefined }
 
 let directory: string
@@ -29,7 +29,7 @@ async function linesOnDisk(): Promise<unknown[]> {
 }
 
 describe("format 'ndjson'", () => {
-  it('gives any bytes back as they were, also after a reopen', async () => {
+  it('round-trips arbitrary bytes, also after reopening', async () => {
     const payload = fc.oneof(
       fc.uint8Array({ maxLength: 300 }).map(bytes => Buffer.from(bytes)),
       fc.json().map(text => Buffer.from(text)),
@@ -53,7 +53,7 @@ describe("format 'ndjson'", () => {
     )
   })
 
-  it('has text under a key of its own, whatever the text is, and gives it back to the letter', async () => {
+  it('stores any string of a text log under "text" and round-trips it', async () => {
     const texts = [
       'a line',
       '{"a":1}',
@@ -77,20 +77,20 @@ describe("format 'ndjson'", () => {
     await again.close()
   })
 
-  it('keeps bytes that are no UTF-8 as base64 in a log of text', async () => {
-    const damaged = {
+  it('stores invalid UTF-8 in a text log as base64', async () => {
+    const corrupted = {
       ...text(),
       encode: () => Buffer.from([0xff, 0xfe]),
       decode: (bytes: Buffer) => bytes.toString('hex'),
     }
-    const wal = await openLog(directory, { format: 'ndjson', encoding: damaged })
+    const wal = await openLog(directory, { format: 'ndjson', encoding: corrupted })
     await wal.append('anything')
     expect((await linesOnDisk())[1]).toMatchObject({ base64: '//4=' })
     expect((await wal.get(1)).data).toBe('fffe')
     await wal.close()
   })
 
-  it('is one JSON object per line, inline where the data are JSON and base64 where not', async () => {
+  it('writes one JSON object per line, with JSON data inline and other data as base64', async () => {
     const wal = await openBytes(directory, { format: 'ndjson' })
     await wal.appendBatch(['{"a": 1}', 'no json'])
     const [header, inline, coded] = await linesOnDisk()
@@ -105,7 +105,7 @@ describe("format 'ndjson'", () => {
     await wal.close()
   })
 
-  it('gives an entry the checksum it has in the binary format of the same log', () => {
+  it('computes the same entry checksum as the binary format', () => {
     const logId = '00112233445566778899aabbccddeeff'
     const fields = { index: 5, term: 3, timestamp: 1700000000000.5, flags: 3, transactionId: '0123456789abcdef' }
     const checksums = [new BinaryFormat(logId), new NdjsonFormat(logId)].map(format => {
@@ -117,7 +117,7 @@ describe("format 'ndjson'", () => {
     expect(checksums[1]).toBe(checksums[0])
   })
 
-  it('keeps the stored format and refuses another', async () => {
+  it('keeps the stored format and rejects a different one', async () => {
     await (await openLog(directory, { format: 'ndjson', encoding: json() })).close()
     await expect(openLog(directory, { format: 'binary', encoding: json() })).rejects.toMatchObject({
       code: 'WAL_MISMATCH',
@@ -130,7 +130,7 @@ describe("format 'ndjson'", () => {
     await wal.close()
   })
 
-  it('reads no further than the longest line where something else stands', () => {
+  it('stops scanning invalid data at the maximum line length', () => {
     const format = new NdjsonFormat('00112233445566778899aabbccddeeff')
     for (const filling of ['x', '\0', '\n', '{']) {
       const memory = allocateMemory(24_576)
@@ -144,7 +144,7 @@ describe("format 'ndjson'", () => {
     }
   })
 
-  it('asks for more where a line may still end', () => {
+  it('requests more bytes for an incomplete line', () => {
     const format = new NdjsonFormat('00112233445566778899aabbccddeeff')
     const memory = allocateMemory(1024)
     memory.bytes.fill('{')
@@ -153,17 +153,17 @@ describe("format 'ndjson'", () => {
     expect(stop).toMatchObject({ kind: 'more' })
   })
 
-  it('refuses limits that its offsets cannot hold, before anything is created', async () => {
+  it('rejects size limits that overflow its offsets before creating any file', async () => {
     const opening = openBytes(join(directory, 'new'), { format: 'ndjson', segmentMaxBytes: 2 ** 30 })
     await expect(opening).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
   })
 })
 
-/** The lines of a text that are there to their end. */
-const wholeLines = (text: string) => text.split('\n').slice(0, -1)
-const parsed = (text: string) => wholeLines(text).map(line => JSON.parse(line) as { index?: number; data?: unknown })
+/** The newline-terminated lines of a text. */
+const completeLines = (text: string) => text.split('\n').slice(0, -1)
+const parsed = (text: string) => completeLines(text).map(line => JSON.parse(line) as { index?: number; data?: unknown })
 
-/** Appends one entry after the other, alone and in batches, long and short, until it is told to stop. */
+/** Appends entries and batches of varying sizes until it is stopped. */
 async function write(wal: Wal<unknown>, isDone: () => boolean): Promise<void> {
   while (!isDone()) {
     await wal.append({ n: wal.lastIndex + 1, filling: 'x'.repeat((wal.lastIndex * 97) % 5000) })
@@ -171,8 +171,8 @@ async function write(wal: Wal<unknown>, isDone: () => boolean): Promise<void> {
   }
 }
 
-describe('the active segment of an ndjson log, while its writer writes', () => {
-  it('is whole lines of JSON at any moment, but for the last', async () => {
+describe('the active NDJSON segment during writes', () => {
+  it('contains only complete JSON lines, except possibly the last', async () => {
     await using wal = await openLog(directory, { format: 'ndjson', encoding: json<unknown>() })
     const path = wal.segments()[0]!.path
     let isDone = false
@@ -202,7 +202,7 @@ describe('the active segment of an ndjson log, while its writer writes', () => {
       seen += text
     })
     await write(wal, () => wal.lastIndex >= 100)
-    await until(() => wholeLines(seen).length >= wal.lastIndex)
+    await until(() => completeLines(seen).length >= wal.lastIndex)
     tail.kill()
     const wanted = (await wal.getRange(1, wal.lastIndex)).map(({ index, data }) => ({ index, data }))
     expect(parsed(seen).map(({ index, data }) => ({ index, data }))).toEqual(wanted)

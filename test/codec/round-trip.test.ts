@@ -43,7 +43,7 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
   const format = createFormat(name, headerFor(name).logId)
   const { firstIndex } = headerFor(name)
 
-  test('what was written is read, entry for entry, with all its fields', () => {
+  test('round-trips every field of every entry', () => {
     fc.assert(
       fc.property(commits, given => {
         const { bytes, ends } = write(format, name, given)
@@ -70,7 +70,7 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
     )
   })
 
-  test('a commit that says to be durable what stands behind its own start is damage', () => {
+  test('rejects a commit whose proven end is past its own offset', () => {
     const one = { payload: Buffer.from('1'), term: 1, timestamp: 1 }
     const { bytes } = write(format, name, [[{ entries: [one], transactionId: undefined }]], 1)
     const contentStart = format.encodeHeader(headerFor(name)).length
@@ -91,44 +91,44 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
     )
   })
 
-  test('any flipped bit of the content is noticed: never other entries, only fewer', () => {
-    const place = fc.record({
+  test('detects any flipped bit and returns only a prefix of the entries', () => {
+    const location = fc.record({
       at: fc.double({ min: 0, max: 1, maxExcluded: true, noNaN: true }),
       bit: fc.nat({ max: 7 }),
     })
     fc.assert(
-      fc.property(commits, place, (given, { at, bit }) => {
+      fc.property(commits, location, (given, { at, bit }) => {
         const { bytes, ends } = write(format, name, given)
-        const whole = read(format, name, bytes, scan(format, name, bytes))
+        const intact = read(format, name, bytes, scan(format, name, bytes))
         const start = format.encodeHeader(headerFor(name)).length
-        const damaged = Buffer.from(bytes)
+        const corrupted = Buffer.from(bytes)
         const position = start + Math.floor(at * (bytes.length - start))
-        damaged[position] = (damaged[position] ?? 0) ^ (1 << bit)
-        const report = scan(format, name, damaged)
+        corrupted[position] = (corrupted[position] ?? 0) ^ (1 << bit)
+        const report = scan(format, name, corrupted)
         const keptEnd = ends.findLast(end => end <= position) ?? start
         expect(report.end.offset).toBe(keptEnd)
         expect(report.corruption).toMatchObject({ offset: keptEnd })
-        const kept = read(format, name, damaged, report)
-        expect(kept).toEqual(whole.slice(0, kept.length))
+        const kept = read(format, name, corrupted, report)
+        expect(kept).toEqual(intact.slice(0, kept.length))
       }),
       { numRuns: 150 },
     )
   })
 
-  test('cut anywhere, whole commits are left and no part of one', () => {
+  test('returns only complete commits from a file truncated at any offset', () => {
     fc.assert(
       fc.property(commits, fc.double({ min: 0, max: 1, noNaN: true }), (given, at) => {
         const { bytes, ends } = write(format, name, given)
         const start = format.encodeHeader(headerFor(name)).length
-        const cut = start + Math.floor(at * (bytes.length - start))
-        const report = scan(format, name, bytes.subarray(0, cut))
-        expect(report.end.offset).toBe(ends.findLast(end => end <= cut) ?? start)
+        const truncateAt = start + Math.floor(at * (bytes.length - start))
+        const report = scan(format, name, bytes.subarray(0, truncateAt))
+        expect(report.end.offset).toBe(ends.findLast(end => end <= truncateAt) ?? start)
       }),
       { numRuns: 100 },
     )
   })
 
-  test('commits exchanged, repeated or left out are no content', () => {
+  test('rejects swapped, repeated or missing commits', () => {
     const { bytes, ends } = write(
       format,
       name,
@@ -143,7 +143,7 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
       Buffer,
     ]
     const head = bytes.subarray(0, start)
-    for (const [parts, whole] of [
+    for (const [parts, intact] of [
       [[b, a, c], 0],
       [[a, a, b, c], 1],
       [[a, c], 1],
@@ -151,11 +151,11 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
       [[b], 0],
     ] as [Buffer[], number][]) {
       const report = scan(format, name, Buffer.concat([head, ...parts]))
-      expect(report.end.lastIndex).toBe(firstIndex + whole - 1)
+      expect(report.end.lastIndex).toBe(firstIndex + intact - 1)
     }
   })
 
-  test('a file that ends inside its content is a failure for whoever needs it whole', () => {
+  test('fails a read if the file ends before the segment does', () => {
     const { bytes } = write(format, name, [
       [{ entries: [{ payload: Buffer.alloc(500), term: 0, timestamp: 0 }], transactionId: undefined }],
     ])
@@ -163,7 +163,7 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
     expect(() => read(format, name, bytes.subarray(0, bytes.length - 100), report)).toThrow(ScanFailure)
   })
 
-  test('commits of another log, segment or salt are no content', () => {
+  test('rejects commits from another log, segment or salt', () => {
     const { bytes } = write(format, name, [
       [{ entries: [{ payload: Buffer.from('a'), term: 0, timestamp: 0 }], transactionId: undefined }],
     ])

@@ -16,7 +16,7 @@ export function headerFor(format: FormatName): SegmentHeader {
   }
 }
 
-/** A segment file with some commits of some entries; with the second and the fourth an epoch begins. */
+/** Builds a segment with several commits. The second and fourth start an epoch. */
 export function segmentBytes(name: FormatName) {
   const header = headerFor(name)
   const format = createFormat(name, header.logId)

@@ -20,9 +20,9 @@ const headerWith = (predecessor: Partial<Predecessor>): SegmentHeader => ({
   },
 })
 
-describe('a header of text', () => {
+describe('an NDJSON header', () => {
   it.each<Partial<Predecessor>>([{ lastTerm: -1 }, { id: -1 }, { commitCrc: 2 ** 32 }, { endOffset: 2 ** 53 }])(
-    'with a number that no block has room for is none: %j',
+    'is rejected if a number is out of range: %j',
     predecessor => {
       expect(decodeNdjsonHeader(encodeNdjsonHeader(headerWith({})))).toMatchObject({ kind: 'ok' })
       expect(decodeNdjsonHeader(encodeNdjsonHeader(headerWith(predecessor)))).toEqual({ kind: 'corrupt' })
@@ -30,7 +30,7 @@ describe('a header of text', () => {
   )
 })
 
-it('headers of either format are the same where all that they say is', () => {
+it('headers of either format compare equal if all their fields do', () => {
   expect(areSameHeaders(headerWith({}), { ...headerWith({}), format: 'binary' })).toBe(true)
   expect(areSameHeaders(headerWith({}), headerWith({ commitCrc: 8 }))).toBe(false)
 })

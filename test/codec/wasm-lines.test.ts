@@ -8,7 +8,7 @@ import { headerFor } from './segment-bytes.js'
 
 const header = headerFor('ndjson')
 const START = 4096
-/** A window longer than the kernel's stage is walked by the loops in JavaScript. */
+/** A window larger than the staging buffer forces the JavaScript scan. */
 const LONG = wasmCodec!.stage.bytes.length + 8
 
 interface Given {
@@ -18,8 +18,8 @@ interface Given {
   transactionId: string | undefined
 }
 
-/** One commit of these entries; `spoil` is called with its lines before it gets its checksum. */
-function commitOf(format: NdjsonFormat, given: readonly Given[], spoil: (lines: Buffer) => void): Buffer {
+/** Builds one commit. `corrupt` can modify its lines before the commit checksum is computed. */
+function buildCommit(format: NdjsonFormat, given: readonly Given[], corrupt: (lines: Buffer) => void): Buffer {
   const size = given.reduce((sum, { data }) => sum + format.entryBytes(data, 0), 0)
   const memory = allocateMemory(size + format.commitSuffixBytes)
   let end = 0
@@ -29,12 +29,12 @@ function commitOf(format: NdjsonFormat, given: readonly Given[], spoil: (lines: 
     const fields = { index: header.firstIndex + i, term, timestamp, flags, transactionId }
     end = format.writeEntry(memory, end, fields, data)
   }
-  spoil(memory.bytes.subarray(0, end))
+  corrupt(memory.bytes.subarray(0, end))
   const seal = { binding: format.bind(header), firstIndex: header.firstIndex, count: given.length, provenEnd: START }
   return memory.bytes.subarray(0, format.sealCommit(memory, 0, end, { ...seal, offset: START, previousCrc: 0 }).end)
 }
 
-/** What a scan of a window of `windowBytes` that begins with `bytes` says, and the entries that are then made of it. */
+/** Scans `bytes` in a window of `windowBytes`. Returns the result and the decoded entries. */
 function read(format: NdjsonFormat, bytes: Buffer, windowBytes: number) {
   const memory = allocateMemory(windowBytes)
   bytes.copy(memory.bytes)
@@ -78,20 +78,20 @@ describe.each([
 ] as const)('lines of %s', (_what, format, data) => {
   const commits = fc.array(entry(data), { minLength: 1, maxLength: 12 })
 
-  it('are the same entries to the kernel and to the loops in JavaScript, and those that were written', () => {
+  it('decode to the written entries in both WebAssembly and JavaScript', () => {
     fc.assert(
       fc.property(commits, given => {
-        const bytes = commitOf(format, given, () => undefined)
-        const byKernel = read(format, bytes, bytes.length)
-        expect(byKernel).toEqual(read(format, bytes, LONG))
+        const bytes = buildCommit(format, given, () => undefined)
+        const byWasm = read(format, bytes, bytes.length)
+        expect(byWasm).toEqual(read(format, bytes, LONG))
         if (given.some(({ data }) => data.length > 3000)) return
-        expect(byKernel.entries.map(({ data }) => data.toString())).toEqual(given.map(({ data }) => data.toString()))
+        expect(byWasm.entries.map(({ data }) => data.toString())).toEqual(given.map(({ data }) => data.toString()))
       }),
       { numRuns: 300 },
     )
   })
 
-  it('are written by the kernel as by the loops in JavaScript', () => {
+  it('are serialized identically by WebAssembly and JavaScript', () => {
     const [arena, alone] = [wasmCodec!.arenas[0]!, allocateMemory(1 << 16)]
     fc.assert(
       fc.property(entry(data), fc.maxSafeNat(), fc.nat(40), ({ data, transactionId, ...stamps }, index, position) => {
@@ -106,10 +106,10 @@ describe.each([
     )
   })
 
-  it('are refused by both where a byte of them is another, although their commit has the right checksum', () => {
+  it('are rejected by both scans if a byte changes, even with a valid commit checksum', () => {
     fc.assert(
-      fc.property(commits, fc.nat(), fc.integer({ min: 1, max: 255 }), (given, place, flip) => {
-        const bytes = commitOf(format, given, lines => void (lines[place % lines.length]! ^= flip))
+      fc.property(commits, fc.nat(), fc.integer({ min: 1, max: 255 }), (given, location, flip) => {
+        const bytes = buildCommit(format, given, lines => void (lines[location % lines.length]! ^= flip))
         expect(read(format, bytes, bytes.length)).toEqual(read(format, bytes, LONG))
       }),
       { numRuns: 1000 },

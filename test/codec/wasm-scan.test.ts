@@ -8,11 +8,11 @@ import { headerFor } from './segment-bytes.js'
 
 const header = headerFor('binary')
 const format = new BinaryFormat(header.logId)
-/** A window longer than the kernel's stage is walked by the loops in JavaScript. */
+/** A window larger than the staging buffer forces the JavaScript scan. */
 const LONG = wasmCodec!.stage.bytes.length + 8
 
-/** One commit of entries of these lengths; every third ends a batch, and the last. */
-function commitOf(lengths: readonly number[]): Buffer {
+/** Builds one commit with entries of these lengths. Every third entry and the last one end a batch. */
+function buildCommit(lengths: readonly number[]): Buffer {
   const size = lengths.reduce((sum, length) => sum + format.entryBytes(Buffer.alloc(length), 0), 0)
   const memory = allocateMemory(format.commitPrefixBytes + size)
   let end = format.commitPrefixBytes
@@ -26,7 +26,7 @@ function commitOf(lengths: readonly number[]): Buffer {
   return memory.bytes.subarray(0, sealed.end)
 }
 
-/** What a scan of a window of `length` bytes that begins with `bytes` says and leaves behind. */
+/** Scans `bytes` in a window of `length` bytes. Returns the result and the final state. */
 function scan(bytes: Buffer, windowBytes: number, limit = 4096 + bytes.length) {
   const memory = allocateMemory(windowBytes)
   bytes.copy(memory.bytes)
@@ -44,16 +44,16 @@ function scan(bytes: Buffer, windowBytes: number, limit = 4096 + bytes.length) {
   return { stop, state, found: [...found.slots.subarray(0, found.count)] }
 }
 
-/** Both ways of walking see the same, whatever the bytes are. */
+/** Asserts that the WebAssembly and JavaScript scans agree. */
 function expectSame(bytes: Buffer): void {
   expect(scan(bytes, bytes.length)).toEqual(scan(bytes, LONG))
 }
 
-describe('entries that are laid out in a row', () => {
+describe('entries serialized as a batch', () => {
   it.each([
-    ['by the kernel', wasmCodec!.arenas[0]!],
-    ['by the loops in JavaScript', allocateMemory(65536)],
-  ])('are those that are written one by one: %s', (_way, row) => {
+    ['in WebAssembly', wasmCodec!.arenas[0]!],
+    ['in JavaScript', allocateMemory(65536)],
+  ])('equal entries serialized individually %s', (_way, row) => {
     const alone = allocateMemory(65536)
     const transactionIds = fc.constantFrom(undefined, '0123456789abcdef')
     const entries = fc.array(fc.record({ length: fc.nat(700), term: fc.maxSafeNat(), transactionId: transactionIds }), {
@@ -67,9 +67,9 @@ describe('entries that are laid out in a row', () => {
           const flags = transactionId === undefined ? 0 : FLAG_IN_TRANSACTION
           const fields = { index: firstIndex + i, term, timestamp: i / 3, flags, transactionId }
           const payload = Buffer.alloc(length, i + 1)
-          const behind = format.writeEntry(alone, end, fields, payload)
-          expect(format.placeEntry(row, end, fields, payload)).toBe(behind)
-          end = behind
+          const after = format.writeEntry(alone, end, fields, payload)
+          expect(format.placeEntry(row, end, fields, payload)).toBe(after)
+          end = after
         }
         format.sealEntries(row, 48, end, firstIndex)
         expect(row.bytes.subarray(48, end).equals(alone.bytes.subarray(48, end))).toBe(true)
@@ -79,34 +79,34 @@ describe('entries that are laid out in a row', () => {
   })
 })
 
-describe('the scan of the kernel', () => {
-  it('sees what the loops in JavaScript see, in whole commits and damaged ones', () => {
+describe('the WebAssembly scan', () => {
+  it('agrees with the JavaScript scan on intact and corrupt commits', () => {
     const lengths = fc.array(fc.oneof(fc.nat(40), fc.integer({ min: 0, max: 700 })), { minLength: 1, maxLength: 12 })
     const flips = fc.array(fc.tuple(fc.nat(), fc.nat(7)), { maxLength: 2 })
     fc.assert(
       fc.property(lengths, flips, (given, at) => {
-        const bytes = commitOf(given)
-        for (const [place, bit] of at) bytes[place % bytes.length]! ^= 1 << bit
+        const bytes = buildCommit(given)
+        for (const [location, bit] of at) bytes[location % bytes.length]! ^= 1 << bit
         expectSame(bytes)
       }),
     )
   })
 
-  it('goes on where a commit has more entries than fit into one run', () => {
+  it('continues if a commit has more entries than one call can return', () => {
     const count = wasmCodec!.slots.length * 2 + 17
-    const bytes = commitOf(new Array<number>(count).fill(0))
+    const bytes = buildCommit(new Array<number>(count).fill(0))
     expect(scan(bytes, bytes.length)).toMatchObject({ stop: { kind: 'end' }, state: { remaining: 0 } })
     expect(scan(bytes, bytes.length).found).toHaveLength(count)
     expectSame(bytes)
   })
 
-  it('finds padding that is not zero, at any length', () => {
+  it('detects nonzero padding at any entry length', () => {
     for (let length = 0; length <= 24; length++) {
-      const whole = commitOf([length])
+      const intact = buildCommit([length])
       const dataEnd = format.commitPrefixBytes + 32 + length
-      expect(scan(whole, whole.length).stop.kind).toBe('end')
-      for (let at = dataEnd; at < whole.length; at++) {
-        const bytes = Buffer.from(whole)
+      expect(scan(intact, intact.length).stop.kind).toBe('end')
+      for (let at = dataEnd; at < intact.length; at++) {
+        const bytes = Buffer.from(intact)
         bytes[at] = 1
         expect(scan(bytes, bytes.length).stop.kind).toBe('bad')
       }

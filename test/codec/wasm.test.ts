@@ -6,12 +6,12 @@ import { HEADS_AT, wasmCodec } from '../../src/codec/bytes/wasm.js'
 import { WASM_BASE64 } from '../../src/codec/bytes/wasm-binary.js'
 import { compileCodec } from '../../wasm/build.mjs'
 
-describe('the checksum kernel', () => {
-  it('is what wasm/codec.assemblyscript compiles to', async () => {
+describe('the WebAssembly codec', () => {
+  it('is up to date with wasm/codec.assemblyscript', async () => {
     expect(Buffer.from(WASM_BASE64, 'base64').equals(await compileCodec())).toBe(true)
   })
 
-  it('gives the CRC-32 that zlib gives, at every length and alignment', () => {
+  it('matches the CRC-32 of zlib at every length and alignment', () => {
     const { stage, crc } = wasmCodec!
     randomFillSync(stage.bytes.subarray(0, 4096))
     fc.assert(
@@ -23,7 +23,7 @@ describe('the checksum kernel', () => {
     )
   })
 
-  it('counts an index in front as eight little-endian bytes', () => {
+  it('prefixes the input with the index as a little-endian u64', () => {
     const { stage, indexedCrc } = wasmCodec!
     randomFillSync(stage.bytes.subarray(0, 512))
     fc.assert(
@@ -37,7 +37,7 @@ describe('the checksum kernel', () => {
     )
   })
 
-  it('knows text that is ASCII, at every length and alignment, whatever stands around it', () => {
+  it('detects ASCII at every length and alignment, regardless of adjacent bytes', () => {
     const { scratch, isAscii } = wasmCodec!
     for (let from = 0; from < 17; from++)
       for (let length = 0; length < 50; length++) {
@@ -51,7 +51,7 @@ describe('the checksum kernel', () => {
       }
   })
 
-  it('hands out memory that begins at a page, for direct writes', () => {
+  it('provides page-aligned buffers for direct I/O', () => {
     for (const { address, bytes } of [...wasmCodec!.arenas, wasmCodec!.bounce]) {
       expect(address % 4096).toBe(0)
       expect(bytes.length % 4096).toBe(0)

@@ -35,7 +35,7 @@ export const entry: fc.Arbitrary<Given> = fc.record({
     )
     .map(bytes => Buffer.from(bytes)),
   term: fc.oneof(fc.nat(), fc.maxSafeNat()),
-  // Never minus zero: the admission sees to that.
+  // Admission normalizes -0.
   timestamp: fc.double({ noNaN: true, noDefaultInfinity: true }).map(timestamp => timestamp + 0),
   headers: fc.oneof(
     { weight: 2, arbitrary: fc.constant(undefined) },
@@ -51,7 +51,7 @@ const batch: fc.Arbitrary<GivenBatch> = fc.record({
 })
 export const commits = fc.array(fc.array(batch, { minLength: 1, maxLength: 4 }), { minLength: 1, maxLength: 5 })
 
-/** The bytes of a segment that holds these commits. `beyond`: each says so much more to be durable than stands before it. */
+/** Serializes a segment. `beyond` is added to the proven end of each commit. */
 export function write(
   format: Format,
   name: FormatName,
@@ -105,7 +105,7 @@ export function write(
   return { bytes: Buffer.concat(parts), ends }
 }
 
-/** Drives a walk over bytes in memory, never giving more than `windowBytes` unless more is asked for by need. */
+/** Runs a walk over a buffer, in windows of `windowBytes` unless it needs more. */
 export function driveOver<Result>(
   bytes: Buffer,
   walk: Walk<Result>,

@@ -3,8 +3,7 @@
 
     python3 reader.py <directory>
 
-Prints one JSON object for each entry, then one with the log's range and its consumers. A log that is damaged ends the program with
-exit code 1 and a line on standard error.
+Prints one JSON object per entry, then a summary. Exits with status 1 if the log is corrupt.
 """
 import base64
 import json
@@ -20,11 +19,11 @@ COMMIT_MAGIC = b"WLCM"
 ENTRY_HEADER = 32
 BEGINS, GAP = 1, 2
 BEGINS_EPOCH = 1
-ENDS_BATCH, IN_TRANSACTION, HAS_HEADERS = 1, 2, 4
+ENDS_BATCH, IN_TRANSACTION, HAS_HEADERS, HAS_KEY, HAS_PRODUCER = 1, 2, 4, 8, 16
 SEGMENT_NAME = re.compile(r"^(\d{16})-(\d{16})\.wal$")
 
 
-class Damaged(Exception):
+class Corrupt(Exception):
     pass
 
 
@@ -43,14 +42,14 @@ def f64(data, at):
 # ---- blocks and slots
 
 
-def open_block(block, magic, highest_version=1):
-    """The block's content if it is whole, None if it is not."""
+def open_block(block, magic, version=1):
+    """Returns the block, or None if its magic or CRC is wrong."""
     if len(block) < BLOCK or block[:8] != magic:
         return None
     if crc32(block[24:], crc32(block[:20])) != u32(block, 20):
         return None
-    if not 1 <= u32(block, 8) <= highest_version or u32(block, 16) != 0:
-        raise Damaged("a later version wrote this log")
+    if u32(block, 8) != version or u32(block, 16) != 0:
+        raise Corrupt("a later version wrote this log")
     return block
 
 
@@ -70,7 +69,7 @@ def read_slots(path, magic):
 
 
 class Epoch:
-    """Made from its 24 bytes."""
+    """Decoded from 24 bytes."""
 
     def __init__(self, data):
         self.counter = u64(data, 0)
@@ -78,8 +77,8 @@ class Epoch:
         self.start_index = u64(data, 16)
 
 
-class Claim:
-    """A position that is said to be durable, and the epoch in which it was reached."""
+class DurablePosition:
+    """A position recorded as durable, with its epoch."""
 
     def __init__(self, epoch, segment_id, offset, index):
         self.epoch = epoch
@@ -97,14 +96,14 @@ class Manifest:
         self.newest_id = u64(data, 104)
         count = u32(data, 168)
         self.epochs = [Epoch(data[at : at + 24]) for at in range(176, 176 + 24 * count, 24)]
-        self.floor = Claim(self.epochs[-1], u64(data, 112), u64(data, 120), u64(data, 128))
+        self.recovery_point = DurablePosition(self.epochs[-1], u64(data, 112), u64(data, 120), u64(data, 128))
 
 
-def read_mark(directory, log_id):
+def read_watermark(directory, log_id):
     data = read_slots(os.path.join(directory, "watermark"), b"WALRUSMK")
     if data is None or data[:16] != log_id:
         return None
-    return Claim(Epoch(data[16:40]), u64(data, 40), u64(data, 48), u64(data, 56))
+    return DurablePosition(Epoch(data[16:40]), u64(data, 40), u64(data, 48), u64(data, 56))
 
 
 def read_consumers(directory, log_id):
@@ -119,7 +118,7 @@ def read_consumers(directory, log_id):
 
 
 class Segment:
-    """What segments of both formats have: the header, and whole commits one after the other."""
+    """Logic shared by both formats."""
 
     def __init__(self, name, data):
         self.name = name
@@ -128,21 +127,29 @@ class Segment:
 
     @property
     def lowest_index(self):
-        """The first index it answers for: with entries that a repair declared lost."""
+        """The first index, including a declared gap."""
         return self.first_index if self.gap_first is None else self.gap_first
 
-    def walk(self, limit):
-        """Walks whole commits; the entries, where they end, and the CRC of the last one."""
-        walked = Walked(self.content_start, self.previous_crc)
-        while walked.end < limit:
-            commit = self.read_commit(walked.end, limit, self.first_index + len(walked.entries), walked.crc)
+    def producers(self):
+        """The sequence of each producer before the first entry."""
+        snapshot = self.data[self.content_start - self.snapshot_size : self.content_start]
+        if crc32(snapshot) != self.snapshot_crc:
+            raise Corrupt(f"{self.name} has a corrupt producer snapshot")
+        states = json.loads(snapshot.split(b"\n")[0])["producers"] if snapshot else []
+        return {state["id"]: state["sequence"] for state in states}
+
+    def scan(self, limit):
+        """Scans commits up to the limit or the first invalid one."""
+        scanned = ScanResult(self.content_start, self.previous_crc)
+        while scanned.end < limit:
+            commit = self.read_commit(scanned.end, limit, self.first_index + len(scanned.entries), scanned.crc)
             if commit is None:
                 break
-            walked.add(commit)
-        return walked
+            scanned.add(commit)
+        return scanned
 
     def epoch_record(self, epoch, index, end, crc, proven):
-        """A commit without entries that says where an epoch begins; None if that is not here."""
+        """Returns an empty commit, or None if the epoch does not start at this index."""
         return Commit([], end, crc, proven, epoch) if epoch.start_index == index else None
 
 
@@ -150,8 +157,9 @@ class BinarySegment(Segment):
     def read_header(self):
         header = open_block(self.data[:BLOCK], b"WALRUSSG", 2)
         if header is None:
-            raise Damaged(f"{self.name} has no readable header")
-        self.content_start = BLOCK
+            raise Corrupt(f"{self.name} has no readable header")
+        self.snapshot_size, self.snapshot_crc = u32(header, 164), u32(header, 268)
+        self.content_start = BLOCK + self.snapshot_size
         self.log_id = header[32:48]
         self.id = u64(header, 48)
         self.first_index = u64(header, 56)
@@ -167,7 +175,7 @@ class BinarySegment(Segment):
         self.previous_crc = 0 if self.begins else u32(header, 264)
 
     def proven_ends(self, offset):
-        """What every commit header from this offset on says was durable, whatever lies behind it."""
+        """The proven end of every valid commit header from this offset on."""
         found, limit = [], len(self.data)
         at = self.data.find(COMMIT_MAGIC, offset)
         while at >= 0:
@@ -190,15 +198,15 @@ class BinarySegment(Segment):
             return None
         flags = u32(data, offset + 44)
         if flags & ~BEGINS_EPOCH:
-            raise Damaged(f"{self.name}: a later version wrote the commit at {offset}")
+            raise Corrupt(f"{self.name}: a later version wrote the commit at {offset}")
         count, body = u32(data, offset + 12), u64(data, offset + 16)
         at = offset + COMMIT_HEADER
         end = at + body
         if u64(data, offset + 24) != index or u32(data, offset + 40) != previous_crc:
             return None
         if flags & BEGINS_EPOCH:
-            whole = count == 0 and body == 32 and end <= limit and crc32(data[at:end]) == u32(data, offset + 8)
-            epoch = Epoch(data[at : at + 24]) if whole else None
+            valid = count == 0 and body == 32 and end <= limit and crc32(data[at:end]) == u32(data, offset + 8)
+            epoch = Epoch(data[at : at + 24]) if valid else None
             return epoch and self.epoch_record(epoch, index, end, u32(data, offset + 4), u64(data, offset + 32))
         if count == 0 or body % 8 != 0 or end > limit:
             return None
@@ -212,8 +220,8 @@ class BinarySegment(Segment):
             body_crc = crc32(data[at : at + 8], body_crc)
             entries.append(self.entry(at, index + ordinal))
             at += size
-        whole = at == end and flags & ENDS_BATCH and body_crc == u32(data, offset + 8)
-        return Commit(entries, end, u32(data, offset + 4), u64(data, offset + 32)) if whole else None
+        valid = at == end and flags & ENDS_BATCH and body_crc == u32(data, offset + 8)
+        return Commit(entries, end, u32(data, offset + 4), u64(data, offset + 32)) if valid else None
 
     def entry_size(self, at, end, index):
         """Bytes of the entry with its padding; None if it is not valid."""
@@ -246,12 +254,14 @@ class BinarySegment(Segment):
 HEADER_CRC = re.compile(rb',"crc":(\d+) *}$')
 LINE = re.compile(
     rb'^{"index":(\d+),"term":(\d+),"timestamp":([^,]+),"flags":(\d+),(?:"transactionId":"([\da-f]{16})",)?'
-    rb'"checksum":(\d+),(?:"headers":({(?:[^"}]|"(?:[^"\\]|\\.)*")*}),)?"(data|base64|text)":(.*)}$',
+    rb'"checksum":(\d+),(?:"key":("(?:[^"\\]|\\.)+"),"version":(\d+),)?'
+    rb'(?:"producer":({(?:[^"}]|"(?:[^"\\]|\\.)*")*}),)?'
+    rb'(?:"headers":({(?:[^"}]|"(?:[^"\\]|\\.)*")*}),)?"(data|base64|text)":(.*)}$',
     re.DOTALL,
 )
 EPOCH = re.compile(rb'^{"epoch":{"counter":(\d+),"id":"([\da-f]{16})","first":(\d+),"previous":(\d+)}}$')
-SEAL_START = b',"commit":{"first":'
-SEAL = re.compile(
+TRAILER_START = b',"commit":{"first":'
+TRAILER = re.compile(
     rb'^,"commit":{"first":(\d+),"count":(\d+),"bytes":(\d+),"provenEnd":(\d+),"previous":(\d+),"crc":(\d+),"seal":(\d+)}}$'
 )
 
@@ -262,10 +272,13 @@ class NdjsonSegment(Segment):
         self.content_start = len(line) + 1
         crc = HEADER_CRC.search(line)
         if crc is None or crc32(line[: crc.start()]) != int(crc[1]) or self.content_start > BLOCK:
-            raise Damaged(f"{self.name} has no readable header")
+            raise Corrupt(f"{self.name} has no readable header")
         header = json.loads(line)
-        if header["version"] not in (1, 2) or header["incompatible"] != 0:
-            raise Damaged("a later version wrote this log")
+        if header["version"] != 2 or header["incompatible"] != 0:
+            raise Corrupt("a later version wrote this log")
+        snapshot = header.get("producers", {"bytes": 0, "crc": 0})
+        self.snapshot_size, self.snapshot_crc = snapshot["bytes"], snapshot["crc"]
+        self.content_start += self.snapshot_size
         self.log_id = bytes.fromhex(header["logId"])
         self.id = header["id"]
         self.first_index = header["firstIndex"]
@@ -283,17 +296,17 @@ class NdjsonSegment(Segment):
         self.previous_crc = predecessor.get("commitCrc", 0)
 
     def proven_ends(self, offset):
-        found, at = [], self.data.find(SEAL_START, offset)
+        found, at = [], self.data.find(TRAILER_START, offset)
         while at >= 0:
-            seal = self.seal_at(at, self.data.find(b"\n", at))
-            if seal is not None:
-                found.append(seal[3])
-            at = self.data.find(SEAL_START, at + 1)
+            trailer = self.trailer_at(at, self.data.find(b"\n", at))
+            if trailer is not None:
+                found.append(trailer[3])
+            at = self.data.find(TRAILER_START, at + 1)
         return found
 
-    def seal_at(self, at, line_end):
-        """The numbers of the seal that begins here; None if there is none that belongs here."""
-        match = SEAL.match(self.data[at:line_end]) if line_end > at else None
+    def trailer_at(self, at, line_end):
+        """The fields of the trailer at this offset, or None if it is invalid."""
+        match = TRAILER.match(self.data[at:line_end]) if line_end > at else None
         if match is None:
             return None
         numbers = [int(group) for group in match.groups()]
@@ -307,47 +320,56 @@ class NdjsonSegment(Segment):
             line_end = self.data.find(b"\n", at, limit)
             if line_end < 0:
                 return None
-            seal_start = self.data.rfind(SEAL_START, at, line_end)
-            seal = self.seal_at(seal_start, line_end) if seal_start >= 0 else None
-            lines.append(self.data[at:line_end] if seal is None else self.data[at:seal_start] + b"}")
+            trailer_start = self.data.rfind(TRAILER_START, at, line_end)
+            trailer = self.trailer_at(trailer_start, line_end) if trailer_start >= 0 else None
+            lines.append(self.data[at:line_end] if trailer is None else self.data[at:trailer_start] + b"}")
             at = line_end + 1
-            if seal is not None:
+            if trailer is not None:
                 break
-        first, count, size, proven, previous, crc, own = seal
-        if first != index or previous != previous_crc or size != seal_start - offset:
+        first, count, size, proven, previous, crc, trailer_crc = trailer
+        if first != index or previous != previous_crc or size != trailer_start - offset:
             return None
-        if crc32(self.data[offset:seal_start]) != crc:
+        if crc32(self.data[offset:trailer_start]) != crc:
             return None
         if count == 0:
             match = EPOCH.match(lines[0])
             if match is None or len(lines) != 1:
                 return None
             epoch = Epoch(struct.pack("<Q8sQ", int(match[1]), bytes.fromhex(match[2].decode()), int(match[3])))
-            return self.epoch_record(epoch, index, at, own, proven)
+            return self.epoch_record(epoch, index, at, trailer_crc, proven)
         if count != len(lines):
             return None
         entries = [self.entry(line, index + ordinal) for ordinal, line in enumerate(lines)]
-        return None if None in entries else Commit(entries, at, own, proven)
+        return None if None in entries else Commit(entries, at, trailer_crc, proven)
 
     def entry(self, line, index):
-        """The entry of a line; None if it is not the one expected there."""
+        """Decodes a line. Returns None if it is invalid or has another index."""
         match = LINE.match(line)
         if match is None or int(match[1]) != index:
             return None
-        headers, payload = match[7], match[9]
-        if match[8] == b"base64":
+        key, version, producer, headers, member, payload = match.groups()[6:]
+        if member == b"base64":
             payload = base64.b64decode(payload[1:-1])
-        elif match[8] == b"text":
+        elif member == b"text":
             payload = json.loads(payload).encode()
         if headers is not None:
             payload = struct.pack("<I", len(headers)) + headers + payload
+        if producer is not None:
+            state = json.loads(producer)
+            name = state["id"].encode()
+            fields = (int(state["sequence"]), state.get("checksum", 0), "checksum" in state, len(name))
+            payload = struct.pack("<QIBB", *fields) + name + payload
+        if key is not None:
+            name = json.loads(key).encode()
+            payload = struct.pack("<QB", int(version), len(name)) + name + payload
         term, timestamp, flags, checksum = int(match[2]), float(match[3]), int(match[4]), int(match[6])
         transaction = bytes.fromhex(match[5].decode()) if match[5] else b""
         head = struct.pack("<QIIIdQ", index, len(payload), flags, 0, timestamp, term)
         if crc32(self.log_id + head + transaction + payload) != checksum or len(payload) > self.max_entry:
             return None
         check_flags(self.name, index, flags)
-        if (headers is not None) != (flags & HAS_HEADERS != 0):
+        attributes = ((key, HAS_KEY), (producer, HAS_PRODUCER), (headers, HAS_HEADERS))
+        if any((value is not None) != (flags & flag != 0) for value, flag in attributes):
             return None
         entry = {"index": index, "term": term, "timestamp": timestamp, "checksum": checksum}
         if transaction:
@@ -356,7 +378,15 @@ class NdjsonSegment(Segment):
 
 
 def with_payload(entry, flags, payload):
-    """The entry with its data, and its headers where it has some."""
+    """Adds the attributes and data of a stored payload to the entry."""
+    if flags & HAS_KEY:
+        end = 9 + payload[8]
+        entry["key"], entry["version"] = payload[9:end].decode(), u64(payload, 0)
+        payload = payload[end:]
+    if flags & HAS_PRODUCER:
+        end = 14 + payload[13]
+        entry["producer"] = (payload[14:end].decode(), str(u64(payload, 0)))
+        payload = payload[end:]
     if flags & HAS_HEADERS:
         start = 4 + u32(payload, 0)
         entry["headers"] = json.loads(payload[4:start])
@@ -366,8 +396,8 @@ def with_payload(entry, flags, payload):
 
 
 def check_flags(name, index, flags):
-    if flags & 0xFFF8:
-        raise Damaged(f"{name}: a later version wrote entry {index}")
+    if flags & 0xFFE0:
+        raise Corrupt(f"{name}: a later version wrote entry {index}")
 
 
 class Commit:
@@ -379,8 +409,8 @@ class Commit:
         self.proven = proven
 
 
-class Walked:
-    """What a walk over a segment has seen."""
+class ScanResult:
+    """The valid commits of a segment."""
 
     def __init__(self, start, crc):
         self.entries = []
@@ -407,7 +437,7 @@ def follow_chain(segments, manifest):
     by_id = {segment.id: segment for segment in segments}
     newest_id = max(by_id, default=0)
     if newest_id < manifest.newest_id:
-        raise Damaged(f"segment {manifest.newest_id} is missing")
+        raise Corrupt(f"segment {manifest.newest_id} is missing")
     if newest_id == 0:
         return [], first_index
     chain = [by_id[newest_id]]
@@ -418,7 +448,7 @@ def follow_chain(segments, manifest):
             if segment.epoch.counter > known.counter and segment.epoch.start_index == segment.first_index:
                 first_index = segment.first_index
             elif segment.lowest_index > first_index:
-                raise Damaged(f"the segments from index {first_index} are missing")
+                raise Corrupt(f"the segments from index {first_index} are missing")
             return chain, first_index
         if segment.lowest_index <= first_index:
             return chain, first_index
@@ -428,50 +458,50 @@ def follow_chain(segments, manifest):
 def predecessor(segment, by_id):
     found = by_id.get(segment.previous_id)
     if found is None:
-        raise Damaged(f"segment {segment.previous_id}, the predecessor of {segment.name}, is missing")
+        raise Corrupt(f"segment {segment.previous_id}, the predecessor of {segment.name}, is missing")
     if segment.previous_last + 1 != segment.lowest_index or found.first_index > segment.first_index:
-        raise Damaged(f"{segment.name} does not continue {found.name}")
+        raise Corrupt(f"{segment.name} does not continue {found.name}")
     if len(found.data) < segment.previous_end:
-        raise Damaged(f"{found.name} is shorter than {segment.name} says")
+        raise Corrupt(f"{found.name} is shorter than {segment.name} says")
     older, newer = found.epoch, segment.epoch
     if older.counter > newer.counter or (older.counter == newer.counter and older.id != newer.id):
-        raise Damaged(f"{found.name} is of another history")
+        raise Corrupt(f"{found.name} belongs to a different history")
     return found
 
 
-def check_rest(segments, chain):
+def check_unlinked(segments, chain):
     for segment in segments:
         if segment in chain or segment.id < chain[0].id:
             continue
         if segment.epoch.counter >= chain[-1].epoch.counter:
-            raise Damaged(f"{segment.name} is not linked to the rest")
+            raise Corrupt(f"{segment.name} is not linked to the rest")
 
 
-def judge_end(walked, chain, claims):
-    """Raises if anything that is proven to have been durable lies behind the end."""
+def check_durable_end(scanned, chain, positions):
+    """Raises if the log ends before a position that is known to be durable."""
     newest = chain[-1]
-    offsets, indexes = [walked.proven, newest.published_end, *newest.proven_ends(walked.end)], []
-    for claim in claims:
-        same = claim.epoch.counter > newest.epoch.counter or (
-            claim.epoch.counter == newest.epoch.counter and claim.epoch.id == newest.epoch.id
+    offsets, indexes = [scanned.proven, newest.published_end, *newest.proven_ends(scanned.end)], []
+    for position in positions:
+        same = position.epoch.counter > newest.epoch.counter or (
+            position.epoch.counter == newest.epoch.counter and position.epoch.id == newest.epoch.id
         )
-        if same and claim.segment_id == newest.id:
-            offsets.append(claim.offset)
-        later = [s.epoch.start_index - 1 for s in chain if s.epoch.counter > claim.epoch.counter]
-        indexes.append(min([claim.index, *later]))
-    last_index = newest.first_index + len(walked.entries) - 1
-    if walked.end < max(offsets) or last_index < max(indexes):
-        raise Damaged(f"{newest.name} ends at {walked.end}, index {last_index}, and more of it was durable")
+        if same and position.segment_id == newest.id:
+            offsets.append(position.offset)
+        later = [s.epoch.start_index - 1 for s in chain if s.epoch.counter > position.epoch.counter]
+        indexes.append(min([position.index, *later]))
+    last_index = newest.first_index + len(scanned.entries) - 1
+    if scanned.end < max(offsets) or last_index < max(indexes):
+        raise Corrupt(f"{newest.name} ends at {scanned.end}, index {last_index}, before the known durable position")
 
 
 FORMATS = {1: BinarySegment, 2: NdjsonSegment}
 
 
 def read_log(directory):
-    """The entries of the log, its first index, and its consumers' positions."""
+    """Returns the entries, first index, consumer checkpoints and producer sequences."""
     payload = read_slots(os.path.join(directory, "manifest"), b"WALRUSMF")
     if payload is None:
-        raise Damaged("the manifest is missing or damaged")
+        raise Corrupt("the manifest is missing or corrupt")
     manifest = Manifest(payload)
     segments = []
     for name in sorted(os.listdir(directory)):
@@ -481,35 +511,41 @@ def read_log(directory):
         with open(os.path.join(directory, name), "rb") as file:
             segment = FORMATS[manifest.format](name, file.read())
         if segment.log_id != manifest.log_id or (segment.id, segment.first_index) != tuple(map(int, match.groups())):
-            raise Damaged(f"{name} is not what its name says")
+            raise Corrupt(f"{name} does not match its file name")
         segments.append(segment)
     chain, first_index = follow_chain(segments, manifest)
     consumers = read_consumers(directory, manifest.log_id)
     if not chain:
-        return [], first_index, consumers
-    check_rest(segments, chain)
+        return [], first_index, consumers, {}
+    check_unlinked(segments, chain)
     entries = []
     for segment, successor in zip(chain, chain[1:]):
-        walked = segment.walk(successor.previous_end)
-        if walked.end != successor.previous_end or walked.crc != successor.previous_crc:
-            raise Damaged(f"{segment.name} is damaged at {walked.end}")
-        entries += [entry for entry in walked.entries if entry["index"] <= successor.previous_last]
-    walked = chain[-1].walk(len(chain[-1].data))
-    mark = read_mark(directory, manifest.log_id)
-    judge_end(walked, chain, [manifest.floor] + ([mark] if mark else []))
-    entries += walked.entries
-    return [entry for entry in entries if entry["index"] >= first_index], first_index, consumers
+        scanned = segment.scan(successor.previous_end)
+        if scanned.end != successor.previous_end or scanned.crc != successor.previous_crc:
+            raise Corrupt(f"{segment.name} is corrupt at {scanned.end}")
+        entries += [entry for entry in scanned.entries if entry["index"] <= successor.previous_last]
+    scanned = chain[-1].scan(len(chain[-1].data))
+    watermark = read_watermark(directory, manifest.log_id)
+    check_durable_end(scanned, chain, [manifest.recovery_point] + ([watermark] if watermark else []))
+    entries += scanned.entries
+    producers = chain[-1].producers()
+    producers.update(entry["producer"] for entry in scanned.entries if "producer" in entry)
+    return [entry for entry in entries if entry["index"] >= first_index], first_index, consumers, producers
 
 
 def main():
     try:
-        entries, first_index, consumers = read_log(sys.argv[1])
-    except Damaged as error:
-        sys.exit(f"damaged: {error}")
+        entries, first_index, consumers, producers = read_log(sys.argv[1])
+    except Corrupt as error:
+        sys.exit(f"corrupt: {error}")
     for entry in entries:
+        entry.pop("producer", None)
         print(json.dumps(entry))
     last_index = entries[-1]["index"] if entries else first_index - 1
-    print(json.dumps({"firstIndex": first_index, "lastIndex": last_index, "consumers": consumers}))
+    summary = {"firstIndex": first_index, "lastIndex": last_index, "consumers": consumers}
+    if producers:
+        summary["producers"] = sorted(producers.items())
+    print(json.dumps(summary))
 
 
 if __name__ == "__main__":

@@ -8,9 +8,8 @@ import { fromRoot } from '../helpers/project.js'
 import { describeLog, type GoldenLog, goldenLogs } from './logs.js'
 
 /**
- * Logs as versions of this library wrote them: they have to stay readable. `WALRUS_GOLDEN=write npx vitest run test/golden` writes those
- * of the present version anew, which only a change of the format that was never released may ask for; later versions get a folder of
- * their own beside this one.
+ * Stored logs that every release must be able to read. To add one, run `WALRUS_GOLDEN=write npx vitest run test/golden
+ * -t NAME`. Never regenerate the logs of a released format.
  */
 const folder = fromRoot('test', 'golden', 'format-2')
 const WRITES = process.env['WALRUS_GOLDEN'] === 'write'
@@ -35,7 +34,7 @@ async function write({ name, encoding, write: make }: GoldenLog): Promise<void> 
 }
 
 describe('golden files', () => {
-  it.each(goldenLogs)('$name reads as it was written', async log => {
+  it.each(goldenLogs)('$name has the expected content', async log => {
     if (WRITES) await write(log)
     const expected: unknown = JSON.parse(readFileSync(join(folder, `${log.name}.json`), 'utf8'))
     const content = await describeLog(await load(log.name), log.encoding)
@@ -59,7 +58,7 @@ describe('golden files', () => {
     })
   })
 
-  it('has no log that nobody reads', () => {
+  it('are all listed in logs.ts', () => {
     const names = readdirSync(folder).filter(name => !name.endsWith('.json'))
     expect(names.sort()).toEqual(goldenLogs.map(({ name }) => name).sort())
   })

@@ -21,7 +21,7 @@ async function inTransaction(wal: AnyWal, ...data: unknown[]): Promise<void> {
   await transaction.commit()
 }
 
-/** All that a log can hold: batches, transactions, terms, an empty entry, fractions of a millisecond, two segments. */
+/** Writes batches, a transaction, terms, an empty entry and a fractional timestamp into two segments. */
 async function fill(wal: AnyWal, data: (n: number) => unknown): Promise<void> {
   await wal.append(data(1), { term: 1, timestamp: 1000.5 })
   await wal.appendBatch([data(2), data(3), data(4)], { term: 2, timestamp: 2000 })
@@ -36,7 +36,7 @@ async function fill(wal: AnyWal, data: (n: number) => unknown): Promise<void> {
 const textOf = (n: number) => (n === 6 ? '' : `Eintrag № ${n}\n${'x'.repeat(n)}`)
 const jsonOf = (n: number) => ({ n, nested: { list: [1, 'two', null], ratio: 0.1 }, text: 'ä\u2028"\\' })
 
-/** A log written in one session and closed. */
+/** A log that was written once and shut down cleanly. */
 function closed(name: string, encoding: unknown, data: (n: number) => unknown, options: WalOptions = {}): GoldenLog {
   const write = async (fs: SimulatedFileSystem) => {
     const wal = await open(fs, encoding, options)
@@ -47,7 +47,7 @@ function closed(name: string, encoding: unknown, data: (n: number) => unknown, o
   return { name, encoding: encoding as GoldenLog['encoding'], write }
 }
 
-/** One with a past: cut at both ends, emptied, killed and recovered, so that it has several epochs. */
+/** A log with several epochs: reset, truncated at both ends, killed and recovered. */
 const withHistory: GoldenLog = {
   name: 'binary-history',
   encoding: text(),
@@ -67,7 +67,7 @@ const withHistory: GoldenLog = {
   },
 }
 
-/** One whose writer was killed in the middle of its last commit. */
+/** A log with a torn last commit. */
 const killed: GoldenLog = {
   name: 'binary-killed',
   encoding: text(),
@@ -83,7 +83,7 @@ const killed: GoldenLog = {
   },
 }
 
-/** One that a repair has put together around a segment that was lost. */
+/** A log that was salvaged after losing a segment. */
 const salvaged: GoldenLog = {
   name: 'binary-gap',
   encoding: text(),
@@ -103,7 +103,7 @@ const salvaged: GoldenLog = {
   },
 }
 
-/** One that was opened, written and closed several times: epochs begin inside of its segments. */
+/** A log that was reopened several times, so that it has epoch records. */
 function reopened(name: string, options: WalOptions): GoldenLog {
   const write = async (fs: SimulatedFileSystem) => {
     for (let opening = 1; opening <= 4; opening++) {
@@ -131,11 +131,13 @@ export const goldenLogs: readonly GoldenLog[] = [
   reopened('binary-openings', {}),
   reopened('ndjson-openings', { format: 'ndjson' }),
   closed('ndjson-text', text(), textOf, { format: 'ndjson' }),
+  withKeys('binary-keys', {}),
+  withKeys('ndjson-keys', { format: 'ndjson' }),
   withHeaders('binary-headers', {}),
   withHeaders('ndjson-headers', { format: 'ndjson' }),
 ]
 
-/** One whose entries have headers, of every way in. */
+/** A log with headers from every write method. */
 function withHeaders(name: string, options: WalOptions): GoldenLog {
   const write = async (fs: SimulatedFileSystem) => {
     const wal = await open(fs, json(), options)
@@ -153,7 +155,20 @@ function withHeaders(name: string, options: WalOptions): GoldenLog {
   return { name, encoding: json() as GoldenLog['encoding'], write }
 }
 
-/** What a log says of itself, as JSON can hold it. */
+/** A log with keys, key tables, and a producer that exists only in the snapshots. */
+function withKeys(name: string, options: WalOptions): GoldenLog {
+  const write = async (fs: SimulatedFileSystem) => {
+    await using wal = await open(fs, json(), { ...options, rotation: { maxEntries: 2 } })
+    await wal.append(1, { key: 'a', producer: { id: 'idle', sequence: 2n ** 64n - 1n } })
+    await wal.appendBatch([2, 3], { key: 'ä"', headers: { h: '1' }, producer: { id: 'busy', sequence: 7 } })
+    await wal.append(4, { key: 'a', producer: { id: 'busy', sequence: 9 } })
+    await wal.truncateBefore(2)
+    return fs
+  }
+  return { name, encoding: json() as GoldenLog['encoding'], write }
+}
+
+/** Describes the content of a log as JSON. */
 export async function describeLog(fs: SimulatedFileSystem, encoding: GoldenLog['encoding']): Promise<unknown> {
   const wal = await open(fs, encoding)
   const entries: unknown[] = []
@@ -164,9 +179,12 @@ export async function describeLog(fs: SimulatedFileSystem, encoding: GoldenLog['
     await wal.get(index).catch((error: WalError) => unreadable.push(`${index}: ${error.code} ${error.kind}`))
   const segments = wal.segments().map(({ firstIndex, lastIndex, sealed }) => ({ firstIndex, lastIndex, sealed }))
   const { firstIndex, lastIndex } = wal
+  const producers = (await wal.producers()).map(({ id, sequence }) => `${id}: ${sequence}`)
+  const versions: string[] = []
+  for await (const key of wal.keys()) versions.push(`${key}: ${await wal.version(key)}`)
   await wal.close()
   const recovery = { clean, discardedFromIndex: discardedFromIndex ?? null, copiedEntries }
-  return { firstIndex, lastIndex, recovery, segments, unreadable, entries }
+  return { firstIndex, lastIndex, recovery, segments, unreadable, entries, ...(versions.length > 0 && { versions, producers }) }
 }
 
 function plain(data: unknown): unknown {

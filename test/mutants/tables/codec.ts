@@ -55,13 +55,13 @@ export const CODEC: readonly Mutant[] = [
     file: 'src/codec/encodings/json-loss.ts',
     from: 'types.isRegExp(data) ||',
     to: '',
-    suites: ['test/codec/encodings-kept.test.ts'],
+    suites: ['test/codec/lossless-encodings.test.ts'],
   },
   {
     name: 'an invalid date is stored as null',
     file: 'src/codec/encodings/json-loss.ts',
     from: 'Number.isNaN(data.getTime()) ?',
     to: 'false ?',
-    suites: ['test/codec/encodings-kept.test.ts'],
+    suites: ['test/codec/lossless-encodings.test.ts'],
   },
 ]

@@ -12,7 +12,7 @@ const open = <T>(encoding: ReturnType<typeof json<T>>, disk?: SimulatedFileSyste
 describe('json()', () => {
   const changed: [string, unknown][] = [
     ['a Map', new Map([['a', 1]])],
-    ['a Set deep within', { list: [{ tags: new Set(['a']) }] }],
+    ['a nested Set', { list: [{ tags: new Set(['a']) }] }],
     ['NaN', { ratio: Number.NaN }],
     ['Infinity', [1, Number.POSITIVE_INFINITY]],
     ['undefined in an array', [1, undefined]],
@@ -24,12 +24,12 @@ describe('json()', () => {
     ['a Buffer', Buffer.from('a')],
     ['an ArrayBuffer', { body: new ArrayBuffer(2) }],
     ['a RegExp', { pattern: /a/ }],
-    ['a RegExp with a member of its own', { pattern: Object.assign(/a/, { note: 1 }) }],
+    ['a RegExp with an own property', { pattern: Object.assign(/a/, { note: 1 }) }],
     ['an Error', { error: new Error('a') }],
     ['URLSearchParams', new URLSearchParams('a=1')],
     ['a Blob', new Blob(['a'])],
     [
-      'what has private members only',
+      'an object with only private fields',
       new (class Money {
         readonly #cents = 5
         get cents() {
@@ -38,7 +38,7 @@ describe('json()', () => {
       })(),
     ],
   ]
-  test.each(changed)('refuses %s, and stores it as JSON has it where that is wanted', async (_what, data) => {
+  test.each(changed)('rejects %s unless lossy is set', async (_what, data) => {
     const wal = await open(json())
     const error = await walError(wal.append(data), 'WAL_INVALID_ENTRY')
     expect(error.message).toMatch(/^data.*lossy: true/)
@@ -48,7 +48,7 @@ describe('json()', () => {
     expect((await lossy.get(1)).data).toEqual(JSON.parse(JSON.stringify(data)))
   })
 
-  test('takes what JSON keeps: undefined members are left out, a Date is a string, toJSON speaks for itself', async () => {
+  test('accepts undefined properties, Dates and toJSON()', async () => {
     class Point {
       x = 1
     }
@@ -65,12 +65,12 @@ describe('json()', () => {
     expect((await wal.get(1)).data).toEqual(kept)
     await wal.append(Object.assign(Object.create(null), { a: 1 }))
     expect((await wal.get(2)).data).toEqual({ a: 1 })
-    // What jest hands to a program under test is of another realm.
+    // Under Jest, objects come from another realm.
     await wal.append(runInNewContext('({ none: {}, some: { a: 1 } })'))
     expect((await wal.get(3)).data).toEqual({ none: {}, some: { a: 1 } })
   })
 
-  test('asks data once for what they are, however large', async () => {
+  test('serializes a value once, regardless of its size', async () => {
     const wal = await open(json())
     const queue = {
       held: ['x'.repeat(2 << 20)],
@@ -82,7 +82,7 @@ describe('json()', () => {
     expect((await wal.get(1)).data).toEqual(['x'.repeat(2 << 20)])
   })
 
-  test('upcast makes new of old, knowing the entry; validateOnRead asks the schema of what it made', async () => {
+  test('passes entry metadata to upcast, and validates its result with validateOnRead', async () => {
     const fileSystem = new SimulatedFileSystem()
     await using old = await open<unknown>(json(), fileSystem)
     await old.append({ name: 'ada' }, { timestamp: 7 })
@@ -120,7 +120,7 @@ describe('json()', () => {
 })
 
 describe('structured()', () => {
-  test('keeps what JSON does not, and refuses what has no clone', async () => {
+  test('round-trips non-JSON values and rejects values that cannot be cloned', async () => {
     const wal = await open(structured<unknown>())
     const ring: { self?: unknown } = {}
     ring.self = ring
@@ -136,14 +136,14 @@ describe('structured()', () => {
     )
   })
 
-  test('gives each reader typed arrays of its own: what one changes no other sees', async () => {
+  test('does not share typed arrays between readers', async () => {
     const wal = await open(structured<{ bytes: Buffer; floats: Float64Array }>())
     const waiting = [wal.tail(), wal.tail()].map(tail => tail.next())
     await new Promise(setImmediate)
-    await wal.append({ bytes: Buffer.from('as it was'), floats: new Float64Array([2, 1]) })
+    await wal.append({ bytes: Buffer.from('unmodified'), floats: new Float64Array([2, 1]) })
     const [mine, theirs] = (await Promise.all(waiting)).map(({ value }) => value!.data)
     mine!.bytes.fill(0)
     mine!.floats.sort()
-    expect([String(theirs!.bytes), ...theirs!.floats]).toEqual(['as it was', 2, 1])
+    expect([String(theirs!.bytes), ...theirs!.floats]).toEqual(['unmodified', 2, 1])
   })
 })

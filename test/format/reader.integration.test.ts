@@ -2,21 +2,18 @@ import { execFile, execFileSync } from 'node:child_process'
 import { appendFileSync, cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { pipeline } from 'node:stream/promises'
 import { promisify } from 'node:util'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { repairWal, type WalOptions } from '../../src/index.js'
-import { isInstalled } from '../helpers/machine.js'
+import { requireTools } from '../helpers/machine.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
 
 const run = promisify(execFile)
-/** The reader is another program in another language: it can only be right if docs/reference/format.md is. */
-const hasPython = isInstalled('python3')
-if (!hasPython && process.env['CI']) throw new Error('these tests have to run in CI; missing: python3')
-if (!hasPython)
-  console.log('python3 is not installed: the reader of docs/reference/format.md in Python is not compared')
-/** The program itself: what the PATH leads to may be a launcher that takes several times as long as the reader. */
-const python = hasPython ? `${execFileSync('python3', ['-c', 'import sys; print(sys.executable)'])}`.trim() : 'python3'
+requireTools('python3')
+/** Resolves the interpreter once, because python3 may be a slow launcher such as a pyenv shim. */
+const python = `${execFileSync('python3', ['-c', 'import sys; print(sys.executable)'])}`.trim()
 
 let root: string
 beforeEach(() => {
@@ -24,7 +21,7 @@ beforeEach(() => {
 })
 afterEach(() => rmSync(root, { recursive: true }))
 
-/** What the reader in Python prints, a line for each entry and one for the range. */
+/** The output of reader.py: one object per entry, then a summary. */
 async function readInPython(directory: string): Promise<unknown[]> {
   const { stdout } = await run(python, [fromRoot('test/format/reader.py'), directory], { maxBuffer: 1 << 28 })
   return stdout
@@ -33,36 +30,37 @@ async function readInPython(directory: string): Promise<unknown[]> {
     .map(line => JSON.parse(line) as unknown)
 }
 
-/** The same, read by the library. */
-async function readHere(directory: string): Promise<unknown[]> {
+/** The equivalent output from the library. */
+async function readWithLibrary(directory: string): Promise<unknown[]> {
   await using wal = await openBytes(directory)
   const lines: unknown[] = []
   for await (const entry of wal.replay({ skipGaps: true }))
     lines.push({ ...entry, data: entry.data.toString('base64') })
   const consumers = Object.fromEntries(wal.consumers().map(({ name, checkpointIndex }) => [name, checkpointIndex]))
-  return [...lines, { firstIndex: wal.firstIndex, lastIndex: wal.lastIndex, consumers }]
+  const producers = (await wal.producers()).map(({ id, sequence }) => [id, String(sequence)])
+  return [...lines, { firstIndex: wal.firstIndex, lastIndex: wal.lastIndex, consumers, ...(producers.length > 0 && { producers }) }]
 }
 
-/** Writes a log, compares while it is as a killed writer leaves it, and again once it is closed in order. */
+/** Writes a log and compares both readers after a simulated kill, after recovery and after a clean shutdown. */
 async function compare(options: WalOptions, write: (wal: BytesWal) => Promise<unknown>): Promise<unknown[]> {
   const directory = join(root, 'log')
   const wal = await openBytes(directory, options)
   await write(wal)
-  const killed = copyOf(directory, 'killed')
+  const killed = copyLog(directory, 'killed')
   await wal.close()
   const read = await readInPython(killed)
-  expect(read).toEqual(await readHere(killed))
+  expect(read).toEqual(await readWithLibrary(killed))
   expect(await readInPython(killed), 'recovered').toEqual(read)
   expect(await readInPython(directory), 'closed').toEqual(read)
   return read
 }
 
-function copyOf(directory: string, name: string): string {
+function copyLog(directory: string, name: string): string {
   cpSync(directory, join(root, name), { recursive: true })
   return join(root, name)
 }
 
-const segmentsOf = (directory: string) =>
+const segmentPaths = (directory: string) =>
   readdirSync(directory)
     .filter(name => name.endsWith('.wal'))
     .sort()
@@ -77,8 +75,8 @@ function flip(path: string, offset: number): void {
 const inFirstEntry = (segment: string, format: string) =>
   format === 'binary' ? 4096 + 48 + 40 : readFileSync(segment).indexOf('"checksum"') + 15
 
-/** JSON that looks like the end of a commit in the ndjson format. */
-const LIKE_A_SEAL = '{"a":1,"commit":{"first":1,"count":1,"bytes":1,"provenEnd":1,"previous":1,"crc":1,"seal":1}}'
+/** A payload that looks like an NDJSON commit trailer. */
+const FAKE_TRAILER = '{"a":1,"commit":{"first":1,"count":1,"bytes":1,"provenEnd":1,"previous":1,"crc":1,"seal":1}}'
 
 /** Entries of every kind, in six segments or more. */
 async function writeAllKinds(wal: BytesWal): Promise<void> {
@@ -94,34 +92,34 @@ async function writeAllKinds(wal: BytesWal): Promise<void> {
   for (let i = 0; i < 5; i++) transaction.append(`in a transaction: ${i}`)
   await transaction.commit()
   await Promise.all(
-    Array.from({ length: 30 }, (_, i) => wal.append(i === 7 ? LIKE_A_SEAL : JSON.stringify({ atOnce: i, text: 'ä' }))),
+    Array.from({ length: 30 }, (_, i) => wal.append(i === 7 ? FAKE_TRAILER : JSON.stringify({ atOnce: i, text: 'ä' }))),
   )
 }
 
 const formats = ['binary', 'ndjson'] as const
 
-describe.runIf(hasPython)('a reader in Python, written from docs/reference/format.md', () => {
-  describe.each(formats)('reads what the library reads, format %s', format => {
+describe('the Python reference reader', () => {
+  describe.each(formats)('agrees with the library (%s)', format => {
     it.each(['always', 'never'] as const)('entries of every kind, in many segments, sync: %s', async sync => {
       const read = await compare({ format, sync, rotation: { maxEntries: 10 } }, writeAllKinds)
       expect(read).toHaveLength(84)
-      expect(segmentsOf(join(root, 'log')).length).toBeGreaterThan(5)
+      expect(segmentPaths(join(root, 'log')).length).toBeGreaterThan(5)
       expect(read[50]).toHaveProperty('transactionId')
     })
 
-    it('a log without entries, also one that begins at another index', async () => {
+    it('an empty log with a startIndex', async () => {
       const read = await compare({ format, startIndex: 1_000 }, async () => undefined)
       expect(read).toEqual([{ firstIndex: 1_000, lastIndex: 999, consumers: {} }])
     })
 
-    it('a log that was cut at both ends, within batches, and written on', async () => {
+    it('a log truncated inside batches at both ends', async () => {
       const read = await compare({ format, rotation: { maxEntries: 10 } }, async wal => {
         await writeAllKinds(wal)
         await wal.truncateAfter(40)
-        await wal.append('behind the cut')
+        await wal.append('after truncation')
         await wal.truncateBefore(31)
         await wal.truncateAfter(38)
-        await wal.append('behind the second cut')
+        await wal.append('after the second truncation')
       })
       expect(read.at(-1)).toEqual({ firstIndex: 31, lastIndex: 39, consumers: {} })
     })
@@ -142,7 +140,7 @@ describe.runIf(hasPython)('a reader in Python, written from docs/reference/forma
       expect(reset.at(-1)).toEqual({ firstIndex: 500, lastIndex: 500, consumers: {} })
     })
 
-    it('a log that was opened again and again, in whose segments epochs begin', async () => {
+    it('a log with epoch records from reopening', async () => {
       const directory = join(root, 'log')
       for (let opening = 0; opening < 5; opening++) {
         const wal = await openBytes(directory, { format, rotation: { maxEntries: 10 } })
@@ -151,10 +149,10 @@ describe.runIf(hasPython)('a reader in Python, written from docs/reference/forma
       }
       const read = await compare({ format, rotation: { maxEntries: 10 } }, wal => wal.append('and once more'))
       expect(read).toHaveLength(22)
-      expect(segmentsOf(directory)).toHaveLength(3)
+      expect(segmentPaths(directory)).toHaveLength(3)
     })
 
-    it('headers, beside data of every kind and none', async () => {
+    it('headers with every kind of data', async () => {
       const read = await compare({ format, rotation: { maxEntries: 3 } }, async wal => {
         const odd = { 'ä"\\': '} ,"commit":{"first":1', '': '\n😀' }
         for (const data of ['', '{"a":1}', Buffer.from([0, 255]), 'text']) await wal.append(data, { headers: odd })
@@ -169,7 +167,21 @@ describe.runIf(hasPython)('a reader in Python, written from docs/reference/forma
       expect(read[7]).not.toHaveProperty('headers')
     })
 
-    it('the positions of consumers', async () => {
+    it('keys, and producers whose entries were removed', async () => {
+      const read = await compare({ format, rotation: { maxEntries: 2 } }, async wal => {
+        await wal.append('a', { key: 'k', producer: { id: 'idle', sequence: 2n ** 64n - 1n } })
+        await wal.append('b', { producer: { id: 'deleted', sequence: 1 } })
+        await wal.deleteProducer('deleted')
+        await wal.appendBatch(['c', '{}'], { key: 'ä"}\n', headers: { h: '1' }, producer: { id: 'ö"}', sequence: 5 } })
+        await wal.append('e', { key: 'k' })
+        await pipeline(['f'], wal.writable({ producer: { id: 'numbered' } }))
+        await wal.truncateBefore(3)
+      })
+      expect(read[2]).toMatchObject({ key: 'k', version: 2 })
+      expect(read.at(-1)).toMatchObject({ producers: [['idle', '18446744073709551615'], ['numbered', '1'], ['ö"}', '5']] })
+    })
+
+    it('consumer checkpoints', async () => {
       const read = await compare({ format }, async wal => {
         await wal.appendBatch(['a', 'b', 'c'])
         for (const [name, index] of [
@@ -185,31 +197,31 @@ describe.runIf(hasPython)('a reader in Python, written from docs/reference/forma
       expect(read.at(-1)).toEqual({ firstIndex: 1, lastIndex: 3, consumers: { all: 3, 'some.of-them': 2 } })
     })
 
-    it('a log from which a repair had to leave entries out', async () => {
+    it('a salvaged log with a gap', async () => {
       const directory = join(root, 'log')
       const wal = await openBytes(directory, { format, rotation: { maxEntries: 10 } })
       await writeAllKinds(wal)
       await wal.close()
-      flip(segmentsOf(directory)[1]!, inFirstEntry(segmentsOf(directory)[1]!, format))
+      flip(segmentPaths(directory)[1]!, inFirstEntry(segmentPaths(directory)[1]!, format))
       const { output, lostRanges } = await repairWal(directory, { strategy: 'salvage', dryRun: false })
       expect(lostRanges).not.toEqual([])
       const read = await readInPython(output)
-      expect(read).toEqual(await readHere(output))
+      expect(read).toEqual(await readWithLibrary(output))
       expect(read.length).toBeLessThan(84)
     })
 
-    it('a log whose last write was torn, before and after its recovery, crash upon crash', async () => {
+    it('repeated torn writes, before and after recovery', async () => {
       let directory = join(root, 'log')
       for (let crash = 1; crash <= 4; crash++) {
         const wal = await openBytes(directory, { format, sync: 'never' })
         for (let i = 0; i < 3; i++) await wal.append(`before crash ${crash}: ${i}`)
-        const killed = copyOf(directory, `killed-${crash}`)
+        const killed = copyLog(directory, `killed-${crash}`)
         await wal.close()
-        const newest = segmentsOf(killed).at(-1)!
+        const newest = segmentPaths(killed).at(-1)!
         if (crash % 2 === 0) appendFileSync(newest, 'torn bytes that no commit explains')
         else writeFileSync(newest, readFileSync(newest).subarray(0, -9))
         const read = await readInPython(killed)
-        expect(read).toEqual(await readHere(killed))
+        expect(read).toEqual(await readWithLibrary(killed))
         expect(read).toEqual(await readInPython(killed))
         directory = killed
       }
@@ -217,15 +229,15 @@ describe.runIf(hasPython)('a reader in Python, written from docs/reference/forma
     })
   })
 
-  describe.each(formats)('refuses what the library refuses, format %s', format => {
+  describe.each(formats)('rejects the same corruption as the library (%s)', format => {
     const flipEntry = (path: string) => flip(path, inFirstEntry(path, format))
 
     it.each<[string, (directory: string) => void]>([
-      ['a segment that is missing', directory => rmSync(segmentsOf(directory)[1]!)],
-      ['the newest segment missing', directory => rmSync(segmentsOf(directory).at(-1)!)],
-      ['a rotten header', directory => flip(segmentsOf(directory)[1]!, 50)],
-      ['a rotten entry in a sealed segment', directory => flipEntry(segmentsOf(directory)[0]!)],
-      ['a rotten entry that was proven durable', directory => flipEntry(segmentsOf(directory).at(-1)!)],
+      ['a missing segment', directory => rmSync(segmentPaths(directory)[1]!)],
+      ['the newest segment missing', directory => rmSync(segmentPaths(directory).at(-1)!)],
+      ['a corrupt header', directory => flip(segmentPaths(directory)[1]!, 50)],
+      ['a corrupt entry in a sealed segment', directory => flipEntry(segmentPaths(directory)[0]!)],
+      ['a corrupt entry that was proven durable', directory => flipEntry(segmentPaths(directory).at(-1)!)],
       [
         'a manifest without a valid slot',
         directory => {
@@ -235,18 +247,18 @@ describe.runIf(hasPython)('a reader in Python, written from docs/reference/forma
       ],
       [
         'a segment under another name',
-        directory => cpSync(segmentsOf(directory)[0]!, join(directory, `${'9'.repeat(16)}-${'9'.repeat(16)}.wal`)),
+        directory => cpSync(segmentPaths(directory)[0]!, join(directory, `${'9'.repeat(16)}-${'9'.repeat(16)}.wal`)),
       ],
-    ])('%s', async (_, damage) => {
+    ])('%s', async (_, corrupt) => {
       const directory = join(root, 'log')
       await using wal = await openBytes(directory, { format, rotation: { maxEntries: 10 } })
       await writeAllKinds(wal)
-      // Commits of their own, so that each proves that the ones before it were synced.
+      // Separate commits, so that each records the previous ones as synced.
       for (let i = 0; i < 5; i++) await wal.append(`one by one: ${i}`)
-      const damaged = copyOf(directory, 'damaged')
-      damage(damaged)
-      await expect(readInPython(damaged)).rejects.toThrow(/damaged: /)
-      await expect(readHere(damaged)).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+      const corrupted = copyLog(directory, 'corrupted')
+      corrupt(corrupted)
+      await expect(readInPython(corrupted)).rejects.toThrow(/corrupt: /)
+      await expect(readWithLibrary(corrupted)).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
     })
   })
 })
