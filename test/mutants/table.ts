@@ -1,3 +1,4 @@
+import { KEYS } from './tables/keys.js'
 import type { Mutant } from './mutant.js'
 import { CODEC } from './tables/codec.js'
 import { CONSUMERS } from './tables/consumers.js'
@@ -18,6 +19,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...FILE_SYSTEM,
   ...INVARIANTS,
   ...JETSTREAM,
+  ...KEYS,
   ...LOG,
   ...READING,
   ...SEGMENTS,

@@ -155,7 +155,7 @@ export class FileKeyIndex implements KeyIndex {
 
   /** Indexes a commit from memory. With direct I/O, reading it back would go to the disk. */
   committed(active: Segment, { memory, offsets, count, firstIndex }: PendingCommit): void {
-    const usesKeys = this.#segments !== undefined
+    const usesKeys = this.#segments !== undefined || this.#config.store?.hasKeys
     if (!usesKeys && active.header.producers === undefined) return
     offsets.checkedIn = memory.bytes
     const window = { ...memory, start: 0, length: memory.bytes.length }

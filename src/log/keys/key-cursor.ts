@@ -316,6 +316,7 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
 
   #subscribe(): void {
     const { feed, log } = this.#source
+    if (log.status === 'closing' || log.status === 'closed') throw logClosed(log.name)
     feed.subscribe(this.#key, this)
     this.#isSubscribed = true
     // The log can reach `to` without another entry of this key.

@@ -420,7 +420,8 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   // ---- Producers
 
   /** A producer's entries may only be written to a segment with a snapshot, so the first producer starts one. */
-  protected prepareFor({ producer }: Assignment): void {
+  protected prepareFor({ keys, producer }: Assignment): void {
+    if (!this.store.hasKeys && keys.some(Boolean)) this.store.hasKeys = true
     // A failure of the task fails the log, and with it the append.
     if (producer !== undefined && !this.#hasProducerSnapshot) this.replaceProducers(new Map()).catch(() => undefined)
   }

@@ -31,6 +31,9 @@ export function findProducerSegment(segments: readonly Segment[], index: number)
   return segments.findLast(({ firstIndex }) => firstIndex <= index + 1) ?? segments[0]!
 }
 
+/** More than one, so that concurrent scans for different indexes do not keep restarting each other. */
+const MAX_REPLAYS = 16
+
 /** A segment's snapshot with its entries up to `lastIndex` applied. */
 interface Replay {
   salt: string
@@ -42,15 +45,16 @@ interface Replay {
 }
 
 /**
- * Computes the producer state at any retained index from one segment: its snapshot plus its entries. Caches the last
- * result, so that following the end of the log is incremental.
+ * Computes the producer state at any retained index from one segment: its snapshot plus its entries. Caches recent
+ * results, so that following the end of the log is incremental.
  *
  * Invariant: a segment without a snapshot contains no entry of a producer. Logs without producers are never scanned.
  */
 export class ProducerReader {
   readonly #fs: FileSystem
   readonly #format: Format
-  #replay: Replay | undefined
+  /** Least recently used first. */
+  readonly #replays = new Set<Replay>()
 
   constructor(fs: FileSystem, format: Format) {
     this.#fs = fs
@@ -86,31 +90,45 @@ export class ProducerReader {
   }
 
   /** Starts following a new segment whose snapshot is `states`. */
-  begin(segment: Segment, states: ProducerStates): void {
+  begin(segment: Segment, states: ProducerStates): Replay {
     const unapplied: Replay['unapplied'] = []
     const scanner = new EntryScanner(this.#fs, this.#format, segment, entry => {
       const state = entryProducer(entry)
       if (state !== undefined) unapplied.push({ index: entry.index, state })
     })
-    this.#replay = { salt: segment.header.salt, states: new Map(states), lastIndex: 0, scanner, unapplied }
+    const replay = { salt: segment.header.salt, states: new Map(states), lastIndex: 0, scanner, unapplied }
+    if (this.#replays.size >= MAX_REPLAYS) this.#replays.delete(this.#replays.values().next().value!)
+    this.#replays.add(replay)
+    return replay
   }
 
   /** Applies a commit of the writer, which saves reading it back. */
   committed(active: Segment, entries: readonly Entry<Buffer>[]): void {
-    const replay = this.#replay
-    if (replay?.salt !== active.header.salt || replay.scanner.nextIndex !== entries[0]!.index) return
+    const replay = this.#closest(active, active.lastIndex)
+    if (replay?.scanner.nextIndex !== entries[0]!.index) return
     replay.scanner.committed(active, entries)
     applyUpTo(replay, active.lastIndex)
   }
 
+  /** The replay of `segment` that has read the most without applying anything after `lastIndex`. */
+  #closest(segment: Segment, lastIndex: number): Replay | undefined {
+    let closest: Replay | undefined
+    for (const replay of this.#replays) {
+      if (replay.salt !== segment.header.salt || replay.lastIndex > lastIndex) continue
+      if (replay.scanner.nextIndex > (closest?.scanner.nextIndex ?? 0)) closest = replay
+    }
+    if (closest !== undefined && this.#replays.delete(closest)) this.#replays.add(closest)
+    return closest
+  }
+
   #resume(segment: Segment, lastIndex: number): Replay {
-    if (this.#replay?.salt === segment.header.salt && this.#replay.lastIndex <= lastIndex) return this.#replay
+    const cached = this.#closest(segment, lastIndex)
+    if (cached !== undefined) return cached
     const file = this.#fs.openSync(segment.path)
     try {
       const states = driveSync(file, walkProducerSnapshot(segment))
       if (states === undefined) throw unreadableProducers(segment, 'the producer snapshot is corrupt')
-      this.begin(segment, states)
-      return this.#replay!
+      return this.begin(segment, states)
     } finally {
       file.closeSync()
     }

@@ -74,7 +74,7 @@ export class SegmentStore {
   readonly format: Format
   readonly ownership: OwnershipCheck
   readonly producers: ProducerReader
-  /** Set by the key index and recorded in later segment headers. See `SegmentHeader.hasKeys`. */
+  /** Set once the log uses keys, and recorded in later segment headers. See `SegmentHeader.hasKeys`. */
   hasKeys: true | undefined
   readonly #config: StoreConfig
   #segments: readonly Segment[]

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { followWal, text } from '../../../src/index.js'
+import { followWal, text, copyWal } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { simulatedFixtures } from '../../contract/fixture.js'
 import { directory, openLog } from '../../helpers/open-log.js'
@@ -153,4 +153,32 @@ it('appendSync() does not use up a version if the disk is full', async () => {
   fixture.setDisk('ok')
   await wal.resume()
   await wal.append('c', { key: 'k', expectedVersion: 1 })
+})
+
+it('completes concurrent producer lookups that scan different segments', async () => {
+  const fs = new SimulatedFileSystem()
+  await using wal = await openLog(fs, { rotation: { maxEntries: 40 } })
+  for (let sequence = 1; sequence <= 80; sequence++) await wal.append('x'.repeat(100_000), { producer: { id: 'p', sequence } })
+  await wal.close()
+  await using follower = await follow(fs)
+  await using copy = await openLog()
+  const [, sequence] = await Promise.all([copyWal(follower, copy, { from: 39, to: 39 }), follower.lastSequence('p')])
+  expect([sequence, await copy.lastSequence('p')]).toEqual([80n, 39n])
+})
+
+it('close() ends a bounded key tail while another key tail is waiting', async () => {
+  const wal = await openLog()
+  const tails = [wal.tail({ key: 'a', to: 100 }).toArray(), wal.tail({ key: 'b' }).toArray()]
+  await wal.append('x', { key: 'a' })
+  await wal.close()
+  expect((await Promise.all(tails)).map(({ length }) => length)).toEqual([1, 0])
+})
+
+it('copyWal() builds the key tables of the destination', async () => {
+  await using source = await openLog((await closedLog()).fs)
+  const fs = new SimulatedFileSystem()
+  const copy = await openLog(fs, { rotation: { maxEntries: 6 } })
+  await copyWal(source, copy)
+  await copy.close()
+  expect(await tablePaths(fs)).toHaveLength(2)
 })
