@@ -35,15 +35,12 @@ describe('bytes', () => {
     expect(encodeData(bytes(), data)).toBe(data)
   })
 
-  test.each([[42], [null], [undefined], [{}], [[1, 2]], [new ArrayBuffer(2)]])(
-    'throws a TypeError for %o',
-    data => {
-      const error = captureError(() => encodeData(bytes(), data as never))
-      expect(error).toBeInstanceOf(TypeError)
-      expect(error).toMatchObject({ name: 'TypeError', code: 'ERR_INVALID_ARG_TYPE' })
-      expect(error.message).toMatch(/Uint8Array or a string, got /)
-    },
-  )
+  test.each([[42], [null], [undefined], [{}], [[1, 2]], [new ArrayBuffer(2)]])('throws a TypeError for %o', data => {
+    const error = captureError(() => encodeData(bytes(), data as never))
+    expect(error).toBeInstanceOf(TypeError)
+    expect(error).toMatchObject({ name: 'TypeError', code: 'ERR_INVALID_ARG_TYPE' })
+    expect(error.message).toMatch(/Uint8Array or a string, got /)
+  })
 
   test('accepts a Uint8Array from another realm', async () => {
     const { runInNewContext } = await import('node:vm')

@@ -38,7 +38,10 @@ async function readWithLibrary(directory: string): Promise<unknown[]> {
     lines.push({ ...entry, data: entry.data.toString('base64') })
   const consumers = Object.fromEntries(wal.consumers().map(({ name, checkpointIndex }) => [name, checkpointIndex]))
   const producers = (await wal.producers()).map(({ id, sequence }) => [id, String(sequence)])
-  return [...lines, { firstIndex: wal.firstIndex, lastIndex: wal.lastIndex, consumers, ...(producers.length > 0 && { producers }) }]
+  return [
+    ...lines,
+    { firstIndex: wal.firstIndex, lastIndex: wal.lastIndex, consumers, ...(producers.length > 0 && { producers }) },
+  ]
 }
 
 /** Writes a log and compares both readers after a simulated kill, after recovery and after a clean shutdown. */
@@ -178,7 +181,13 @@ describe('the Python reference reader', () => {
         await wal.truncateBefore(3)
       })
       expect(read[2]).toMatchObject({ key: 'k', version: 2 })
-      expect(read.at(-1)).toMatchObject({ producers: [['idle', '18446744073709551615'], ['numbered', '1'], ['ö"}', '5']] })
+      expect(read.at(-1)).toMatchObject({
+        producers: [
+          ['idle', '18446744073709551615'],
+          ['numbered', '1'],
+          ['ö"}', '5'],
+        ],
+      })
     })
 
     it('consumer checkpoints', async () => {

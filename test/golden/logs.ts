@@ -184,7 +184,15 @@ export async function describeLog(fs: SimulatedFileSystem, encoding: GoldenLog['
   for await (const key of wal.keys()) versions.push(`${key}: ${await wal.version(key)}`)
   await wal.close()
   const recovery = { clean, discardedFromIndex: discardedFromIndex ?? null, copiedEntries }
-  return { firstIndex, lastIndex, recovery, segments, unreadable, entries, ...(versions.length > 0 && { versions, producers }) }
+  return {
+    firstIndex,
+    lastIndex,
+    recovery,
+    segments,
+    unreadable,
+    entries,
+    ...(versions.length > 0 && { versions, producers }),
+  }
 }
 
 function plain(data: unknown): unknown {

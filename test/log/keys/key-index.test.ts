@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { followWal, text, copyWal } from '../../../src/index.js'
+import { copyWal, followWal, text } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { simulatedFixtures } from '../../contract/fixture.js'
 import { directory, openLog } from '../../helpers/open-log.js'
@@ -158,7 +158,8 @@ it('appendSync() does not use up a version if the disk is full', async () => {
 it('completes concurrent producer lookups that scan different segments', async () => {
   const fs = new SimulatedFileSystem()
   await using wal = await openLog(fs, { rotation: { maxEntries: 40 } })
-  for (let sequence = 1; sequence <= 80; sequence++) await wal.append('x'.repeat(100_000), { producer: { id: 'p', sequence } })
+  for (let sequence = 1; sequence <= 80; sequence++)
+    await wal.append('x'.repeat(100_000), { producer: { id: 'p', sequence } })
   await wal.close()
   await using follower = await follow(fs)
   await using copy = await openLog()
