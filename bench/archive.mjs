@@ -10,9 +10,9 @@ import { join } from 'node:path'
 import { setTimeout } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import { crc32, deflateRawSync, inflateRawSync } from 'node:zlib'
-import { openWal } from 'walrus-wal'
-import { directoryStore, replicateWal, restoreWal, shipWal, verifyArchive } from 'walrus-wal/ship'
-import { SimulatedFileSystem } from 'walrus-wal/testing'
+import { openWal } from '../dist/index.js'
+import { directoryStore, replicateWal, restoreWal, shipWal, verifyArchive } from '../dist/ship.js'
+import { SimulatedFileSystem } from '../dist/testing.js'
 
 const { values, positionals } = parseArgs({
   allowPositionals: true,
