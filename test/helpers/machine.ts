@@ -19,13 +19,6 @@ export function findTool(tool: string): string | undefined {
   return directories.map(directory => join(directory, tool)).find(isExecutable)
 }
 
-export function rootWith(tools: readonly string[]): boolean {
-  requireRoot(...tools)
-  return true
-}
-
-export const isInstalled = (tool: string): boolean => findTool(tool) !== undefined
-
 function isExecutable(path: string): boolean {
   try {
     accessSync(path, constants.X_OK)
