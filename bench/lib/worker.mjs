@@ -51,7 +51,7 @@ const commands = {
   async setUp() {
     step = await workload.contenders[contender](context)
   },
-  warmUp: () => commands.round(WARM_UP_MS),
+  warmUp: () => commands.round(workload.warmUpMs ?? WARM_UP_MS),
   async round(durationMs = ROUND_MS) {
     if (unit !== 'entries/s' && !unit.startsWith('µs')) return step()
     const elapsedMs = startTimer()

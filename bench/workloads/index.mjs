@@ -12,6 +12,7 @@ import { peers } from './peers.mjs'
  * @property {Record<string, (context: object) => Promise<() => number | Promise<number>>>} contenders Each sets up and
  *   returns its step. The first must be 'walrus-wal'. See lib/worker.mjs for the context.
  * @property {number} [target] Maximum cost relative to the other contender, or maximum value if there is none.
+ * @property {number} [warmUpMs] For code paths that V8 takes longer to optimize.
  * @property {boolean} [singleRound] For counts that need no warm-up or repetition.
  * @property {(context: object) => unknown} [skip] Returns a reason if the workload cannot run.
  */

@@ -164,4 +164,4 @@ export const keys = [
       },
     },
   },
-].map(workload => ({ ...workload, skip }))
+].map(workload => ({ ...workload, skip, warmUpMs: 3000 }))
