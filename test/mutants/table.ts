@@ -1,7 +1,7 @@
 import type { Mutant } from './mutant.js'
 import { CODEC } from './tables/codec.js'
 import { CONSUMERS } from './tables/consumers.js'
-import { DAMAGE } from './tables/damage.js'
+import { INTEGRITY } from './tables/integrity.js'
 import { FILE_SYSTEM } from './tables/file-system.js'
 import { INVARIANTS } from './tables/invariants.js'
 import { JETSTREAM } from './tables/jetstream.js'
@@ -15,7 +15,7 @@ import { WRITING } from './tables/writing.js'
 export const MUTANTS: readonly Mutant[] = [
   ...CODEC,
   ...CONSUMERS,
-  ...DAMAGE,
+  ...INTEGRITY,
   ...FILE_SYSTEM,
   ...INVARIANTS,
   ...JETSTREAM,

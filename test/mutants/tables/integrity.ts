@@ -1,6 +1,6 @@
 import type { Mutant } from '../mutant.js'
 
-export const DAMAGE: readonly Mutant[] = [
+export const INTEGRITY: readonly Mutant[] = [
   {
     name: 'verify trusts the end offset in a header',
     file: 'src/integrity/targets.ts',
