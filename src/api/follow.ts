@@ -56,12 +56,12 @@ export function followWal(
 /** followWal() with an injectable clock. Also returns the backend. */
 export async function follow(
   directory: string,
-  given: FollowOptions & { encoding?: FollowEncoding },
+  userOptions: FollowOptions & { encoding?: FollowEncoding },
   clock: Clock,
 ): Promise<{ wal: WalReaderImpl<unknown>; log: FollowLog<unknown> }> {
   checkArgument('followWal()', 'directory', directory, rules.directory)
-  const options = resolveFollowOptions(given, bytes() as Encoding<never, unknown>)
-  const fs = (given.fileSystem as FileSystem | undefined) ?? nodeFileSystem
+  const options = resolveFollowOptions(userOptions, bytes() as Encoding<never, unknown>)
+  const fs = (userOptions.fileSystem as FileSystem | undefined) ?? nodeFileSystem
   const path = resolve(directory)
   const startedAt = clock.monotonic()
   const view = await awaitView(fs, clock, path, options)
@@ -82,13 +82,13 @@ export async function follow(
         clock,
         logger: options.logger,
         store: undefined,
-        writersStore: () => writersStore(fs, path),
+        writersStore: () => openWriterCheckpoints(fs, path),
         storeIn: own => new CheckpointDirectory(fs, own),
       })
       log = created
       return {
         log: created,
-        verify: asked => verifyOpened({ fs, clock, log: created, logId: created.logId }, asked),
+        verify: requested => verifyOpened({ fs, clock, log: created, logId: created.logId }, requested),
         consumers,
         fileSystem: fs,
         logger: options.logger,
@@ -102,7 +102,7 @@ export async function follow(
 }
 
 /** Opens the checkpoints of the writer's consumers. */
-async function writersStore(fs: FileSystem, directory: string): Promise<CheckpointDirectory> {
+async function openWriterCheckpoints(fs: FileSystem, directory: string): Promise<CheckpointDirectory> {
   const consumers = `${directory}/${CONSUMERS_NAME}`
   return new CheckpointDirectory(fs, consumers, await listConsumers(fs, consumers))
 }
@@ -110,7 +110,7 @@ async function writersStore(fs: FileSystem, directory: string): Promise<Checkpoi
 /** The watermark normally trails an acknowledgment by at most 10 ms, but longer on a busy writer. */
 const SETTLE_ATTEMPTS = 100
 /** Exceeds the inactivity period after which a writer of unknown liveness is presumed dead, as in a copied log. */
-const SILENCE_ATTEMPTS = 500
+const UNKNOWN_WRITER_ATTEMPTS = 500
 const SETTLE_PAUSE_MS = 5
 
 /**
@@ -121,8 +121,8 @@ async function settle(log: FollowLog<unknown>): Promise<void> {
   let isEarly = await log.settle()
   // The follower reports a persistent read error later.
   const written = await log.lastIndexWritten().catch(() => 0)
-  const isBehind = () => log.lastIndex < written && log.stats().unconfirmedEntries === 0
-  for (let attempt = 0; isBehind() && attempt < (isEarly ? SILENCE_ATTEMPTS : SETTLE_ATTEMPTS); attempt++) {
+  const isLagging = () => log.lastIndex < written && log.stats().unconfirmedEntries === 0
+  for (let attempt = 0; isLagging() && attempt < (isEarly ? UNKNOWN_WRITER_ATTEMPTS : SETTLE_ATTEMPTS); attempt++) {
     await sleep(SETTLE_PAUSE_MS)
     isEarly = await log.settle()
   }
@@ -165,8 +165,8 @@ async function firstView(
       encodingFor(directory, manifest, encoding)
       return await loadFollowView(fs, directory, createFormat(manifest.format, manifest.logId), manifest)
     } catch (error) {
-      const mayPass = error instanceof Inconsistent || (error instanceof WalError && error.code === 'WAL_CORRUPT')
-      if (!mayPass) throw error
+      const isTransient = error instanceof Inconsistent || (error instanceof WalError && error.code === 'WAL_CORRUPT')
+      if (!isTransient) throw error
       if (attempt === ATTEMPTS) throw toPermanentError(directory, error)
       await pauseOrAbort(clock, RETRY_MS)
     }
@@ -174,14 +174,14 @@ async function firstView(
 }
 
 /** Selects the encoding. Throws WAL_MISMATCH. */
-function encodingFor(directory: string, manifest: Manifest, asked: FollowEncoding): Encoding<never, unknown> {
-  if (asked === 'stored') return builtIn(manifest.encoding) ?? refuseForeign(directory, manifest)
-  if (asked.name === manifest.encoding || asked.name === bytes().name) return asked
-  const message = `The log in ${directory} was written with encoding '${manifest.encoding}', not '${asked.name}'. Pass the matching encoding or bytes().`
+function encodingFor(directory: string, manifest: Manifest, requested: FollowEncoding): Encoding<never, unknown> {
+  if (requested === 'stored') return builtIn(manifest.encoding) ?? throwUnknownEncoding(directory, manifest)
+  if (requested.name === manifest.encoding || requested.name === bytes().name) return requested
+  const message = `The log in ${directory} was written with encoding '${manifest.encoding}', not '${requested.name}'. Pass the matching encoding or bytes().`
   throw new WalError('WAL_MISMATCH', message)
 }
 
-function refuseForeign(directory: string, { encoding }: Manifest): never {
+function throwUnknownEncoding(directory: string, { encoding }: Manifest): never {
   const message = `The log in ${directory} was written with encoding '${encoding}', which is not built in (${BUILT_IN_NAMES.join(', ')}). Pass that encoding or bytes() to followWal().`
   throw new WalError('WAL_MISMATCH', message)
 }

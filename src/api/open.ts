@@ -58,22 +58,22 @@ export function openWal(
 /** openWal() with an injectable clock and sizes. */
 export async function openWith(
   directory: string,
-  given: WalOptions & { encoding?: Encoding<never, unknown> },
+  userOptions: WalOptions & { encoding?: Encoding<never, unknown> },
   clock: Clock,
   tuning: Tuning = sizes,
 ): Promise<Wal<unknown, never>> {
   checkArgument('openWal()', 'directory', directory, rules.directory)
-  const options = resolveOptions<never, unknown>(given, bytes() as Encoding<never, unknown>)
-  const fs = await fileSystemFor(resolve(directory), options, given.fileSystem as FileSystem | undefined)
+  const options = resolveOptions<never, unknown>(userOptions, bytes() as Encoding<never, unknown>)
+  const fs = await fileSystemFor(resolve(directory), options, userOptions.fileSystem as FileSystem | undefined)
   if (options.writerThread) assertHasThread(fs)
-  const path = await realPathOf(fs, resolve(directory), options.createIfMissing)
+  const path = await resolveDirectory(fs, resolve(directory), options.createIfMissing)
   const { lock, forceUnlock, lockTimeoutMs: timeoutMs, signal } = options
-  const taken = await takeLock({ fs, clock, directory: path, lock, forceUnlock, timeoutMs, signal })
+  const acquired = await takeLock({ fs, clock, directory: path, lock, forceUnlock, timeoutMs, signal })
   const thread = await joinThread(fs, options).catch(async error => {
-    await taken.release()
+    await acquired.release()
     throw error
   })
-  const release = () => thread.leave().finally(taken.release)
+  const release = () => thread.leave().finally(acquired.release)
   try {
     const consumers = `${path}/${CONSUMERS_NAME}`
     const names = await listConsumers(fs, consumers)
@@ -92,14 +92,14 @@ export async function openWith(
       preallocation: { ...tuning.preallocation, segmentMaxBytes: options.segmentMaxBytes },
       // Commits never wait for the reserve, so it does not use the writer thread.
       reserve: new Reserve({ fs, directory: path, bytes: options.reserveBytes, logger: options.logger }),
-      lock: taken.held,
+      lock: acquired.held,
       createFormat: (name, logId) => {
-        assertFits(name, options)
+        assertFormatLimits(name, options)
         return createFormat(name, logId, options.encoding.name === 'text')
       },
     })
-    watchLost(opened.store, taken.lost)
-    return await compose({ fs, clock, options, tuning, opened, release, consumers: { directory: consumers, names } })
+    watchLockLoss(opened.store, acquired.lost)
+    return await createWal({ fs, clock, options, tuning, opened, release, consumers: { directory: consumers, names } })
   } catch (error) {
     const explained = await explainCorruption(fs, path, error)
     await release()
@@ -111,7 +111,10 @@ export async function openWith(
 const NDJSON_SEGMENT_MAX_BYTES = 512 << 20
 const NDJSON_BATCH_MAX_BYTES = 256 << 20
 
-function assertFits(name: FormatName, { segmentMaxBytes, maxBatchBytes }: ResolvedOptions<never, unknown>): void {
+function assertFormatLimits(
+  name: FormatName,
+  { segmentMaxBytes, maxBatchBytes }: ResolvedOptions<never, unknown>,
+): void {
   const fits = segmentMaxBytes <= NDJSON_SEGMENT_MAX_BYTES && maxBatchBytes <= NDJSON_BATCH_MAX_BYTES
   if (name === 'binary' || fits) return
   const limits = `segmentMaxBytes at most ${NDJSON_SEGMENT_MAX_BYTES}, maxBatchBytes at most ${NDJSON_BATCH_MAX_BYTES}`
@@ -122,7 +125,7 @@ function assertFits(name: FormatName, { segmentMaxBytes, maxBatchBytes }: Resolv
 /** Sizes that a test can override per log. */
 export type Tuning = Pick<Sizes, 'commitMaxBytes' | 'preallocation'>
 
-interface Composition {
+interface WalComponents {
   fs: FileSystem
   clock: Clock
   options: ResolvedOptions<never, unknown>
@@ -132,7 +135,7 @@ interface Composition {
   consumers: { directory: string; names: string[] }
 }
 
-async function compose({
+async function createWal({
   fs,
   clock,
   options,
@@ -140,17 +143,17 @@ async function compose({
   opened,
   release,
   consumers,
-}: Composition): Promise<Wal<unknown, never>> {
+}: WalComponents): Promise<Wal<unknown, never>> {
   let keyIndex!: FileKeyIndex
   const { store, report, unread, lastCachedId } = opened
   const reading = withHeaderValidation(fs, store.format, unread)
-  tellOfRecovery(store.directory, report, options.logger)
+  logRecovery(store.directory, report, options.logger)
   const wal = new WalImpl<unknown, never>({
     recoveryReport: report,
     transaction: { ...options.transaction, maxBatchBytes: options.maxBatchBytes },
     createLog: events => {
       // Store checkpoints before another process can take the lock.
-      const releaseAll = (): Promise<void> => end(store, all).finally(release)
+      const releaseAll = (): Promise<void> => closeConsumers(store, registry).finally(release)
       const log = new FileLog({
         fs: reading,
         clock,
@@ -162,7 +165,7 @@ async function compose({
         sealedByRecovery: !report.clean,
         lastCachedId,
       })
-      const all = new Consumers({
+      const registry = new Consumers({
         log,
         history: store,
         clock,
@@ -174,19 +177,19 @@ async function compose({
       log.publisher.publish('recovery', report)
       return {
         log,
-        verify: asked => verifyOpened({ fs, clock, log, logId: store.logId }, asked),
-        consumers: all,
+        verify: verifyOptions => verifyOpened({ fs, clock, log, logId: store.logId }, verifyOptions),
+        consumers: registry,
         fileSystem: reading,
         logger: options.logger,
       }
     },
   })
-  tellOfOpening(wal, options)
+  logOpened(wal, options)
   await keyIndex.preload()
   return wal as unknown as Wal<unknown, never>
 }
 
-function tellOfRecovery(directory: string, report: RecoveryReport, logger: Logger): void {
+function logRecovery(directory: string, report: RecoveryReport, logger: Logger): void {
   if (report.clean) return
   logger.info({ directory, ...report }, 'recovered from unclean shutdown')
   const { discardedBytes, discardedFromIndex, tornSegmentPath } = report
@@ -197,14 +200,14 @@ function tellOfRecovery(directory: string, report: RecoveryReport, logger: Logge
     )
 }
 
-function tellOfOpening(wal: WalImpl<unknown, never>, { encoding, logger }: ResolvedOptions<never, unknown>): void {
+function logOpened(wal: WalImpl<unknown, never>, { encoding, logger }: ResolvedOptions<never, unknown>): void {
   const { directory, firstIndex, lastIndex } = wal
   const { segments, usedBytes: bytes, io } = wal.stats()
   logger.info({ directory, firstIndex, lastIndex, segments, bytes, io, encoding: encoding.name }, 'log opened')
 }
 
 /** After ownership is lost, checkpoints cannot be written. Their callers already received that error. */
-async function end({ ownership }: SegmentStore, consumers: Consumers<unknown>): Promise<void> {
+async function closeConsumers({ ownership }: SegmentStore, consumers: Consumers<unknown>): Promise<void> {
   await consumers.end().catch(error => {
     if (ownership.lost === undefined) throw error
   })
@@ -225,7 +228,7 @@ async function fileSystemFor(
 }
 
 /** Fails the log when a custom lock reports that it was lost. */
-function watchLost({ ownership }: SegmentStore, lost: AbortSignal | undefined): void {
+function watchLockLoss({ ownership }: SegmentStore, lost: AbortSignal | undefined): void {
   if (lost === undefined) return
   const lose = () => void ownership.lose({ problem: `The lock was lost (${String(lost.reason)})`, cause: lost.reason })
   if (lost.aborted) lose()
@@ -236,7 +239,7 @@ function watchLost({ ownership }: SegmentStore, lost: AbortSignal | undefined): 
  * Creates the directory if needed and resolves symbolic links, so that retargeting a link cannot redirect an open
  * writer.
  */
-function realPathOf(fs: FileSystem, path: string, create: boolean): Promise<string> {
+function resolveDirectory(fs: FileSystem, path: string, create: boolean): Promise<string> {
   return withIoErrors('opening', path, async () => {
     await prepareDirectory(fs, path, create)
     return (await fs.realPath?.(path)) ?? path
@@ -270,6 +273,6 @@ async function joinThread(
   { writerThread, sync }: ResolvedOptions<never, unknown>,
 ): Promise<{ fs: FileSystem; leave: () => Promise<void> }> {
   // Unless sync is 'always', appends continue during an fsync, which therefore needs its own thread.
-  const thread = writerThread ? await fs.writerThread?.({ syncsAside: sync.kind !== 'always' }) : undefined
+  const thread = writerThread ? await fs.writerThread?.({ hasSyncThread: sync.kind !== 'always' }) : undefined
   return thread ?? { fs, leave: async () => {} }
 }

@@ -45,7 +45,7 @@ const verifyRules = { signal: rules.signal, onProgress: rules.function }
 export type VerifyLog = (options: VerifyOptions) => Promise<VerifyReport>
 
 /** getRange() uses point reads up to this many entries. */
-const FEW_ENTRIES = 32
+const POINT_READ_LIMIT = 32
 
 /** The components that a reader delegates to. */
 export interface ReaderLog<Out, Log extends ReadableLog<Out> = ReadableLog<Out>> {
@@ -104,11 +104,11 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   }
 
   waitForCommit(index: number, options?: WaitOptions): Promise<void> {
-    return this.held('waitForCommit()', options, () => this.#log.committed(index))
+    return this.runKeepingAlive('waitForCommit()', options, () => this.#log.committed(index))
   }
 
   waitForDurable(index: number, options?: WaitOptions): Promise<void> {
-    return this.held('waitForDurable()', options, () => {
+    return this.runKeepingAlive('waitForDurable()', options, () => {
       assertSupports(this.#log, 'waitForDurable')
       // An entry cannot be synced before it has been appended.
       const isAhead = index > this.#log.lastIndex
@@ -120,7 +120,7 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
 
   get(index: number, options?: { signal?: AbortSignal }): Promise<Entry<Out>> {
     if (options === undefined) return this.#log.get(index)
-    return this.waiting('get()', options, () => this.#log.get(index))
+    return this.runAbortable('get()', options, () => this.#log.get(index))
   }
 
   getSync(index: number): Entry<Out> {
@@ -134,10 +134,10 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   }
 
   getRange(from: number, to: number, options?: { signal?: AbortSignal }): Promise<Entry<Out>[]> {
-    return this.waiting('getRange()', options, async () => {
+    return this.runAbortable('getRange()', options, async () => {
       checkArgument('getRange()', 'from', from, rules.number)
       checkArgument('getRange()', 'to', to, rules.number)
-      if (this.#isFew(from, to)) {
+      if (this.#isShortRange(from, to)) {
         const count = Math.max(0, Math.min(to, this.committedIndex) - from + 1)
         return this.#getAll(Array.from({ length: count }, (_, i) => from + i))
       }
@@ -149,9 +149,9 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   }
 
   /** For a short range, point reads cost less than a cursor's read window. */
-  #isFew(from: number, to: number): boolean {
+  #isShortRange(from: number, to: number): boolean {
     if (!Number.isSafeInteger(from) || !Number.isSafeInteger(to)) return false
-    return from >= this.firstIndex && from <= this.committedIndex && to - from < FEW_ENTRIES
+    return from >= this.firstIndex && from <= this.committedIndex && to - from < POINT_READ_LIMIT
   }
 
   #getAll(indexes: readonly number[]): Promise<Entry<Out>[]> {
@@ -159,7 +159,7 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   }
 
   getMany(indexes: readonly number[], options?: { signal?: AbortSignal }): Promise<Entry<Out>[]> {
-    return this.waiting('getMany()', options, () => {
+    return this.runAbortable('getMany()', options, () => {
       checkArgument('getMany()', 'indexes', indexes, rules.array)
       return this.#getAll(indexes)
     })
@@ -276,20 +276,20 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   }
 
   /** Validates the options and runs an abortable operation. */
-  protected waiting<R>(
+  protected runAbortable<R>(
     call: string,
     options: { signal?: AbortSignal } | undefined,
     wait: () => Promise<R>,
   ): Promise<R> {
-    return this.#checked({ call, options, known: signalRules }, wait)
+    return this.#runValidated({ call, options, known: signalRules }, wait)
   }
 
   /** Runs an abortable wait of unbounded length, keeping the process alive. */
-  protected held(call: string, options: WaitOptions | undefined, wait: () => Promise<void>): Promise<void> {
-    return whileAwaited(this.#checked({ call, options, known: waitRules }, wait), options?.ref ?? true)
+  protected runKeepingAlive(call: string, options: WaitOptions | undefined, wait: () => Promise<void>): Promise<void> {
+    return whileAwaited(this.#runValidated({ call, options, known: waitRules }, wait), options?.ref ?? true)
   }
 
-  #checked<R>(
+  #runValidated<R>(
     { call, options, known }: { call: string; options: { signal?: AbortSignal } | undefined; known: OptionRules },
     wait: () => Promise<R>,
   ): Promise<R> {

@@ -68,7 +68,7 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
 
   append(data: In, options?: AppendOptions): Promise<number> {
     if (options === undefined) return this.#log.append(data)
-    return this.#accepting('append()', options, appendRules, () => this.#log.append(data, options))
+    return this.#runAppend('append()', options, appendRules, () => this.#log.append(data, options))
   }
 
   submit(data: In, options?: EntryOptions & { expectedLastIndex?: number }): number {
@@ -88,7 +88,7 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   }
 
   appendBatch(data: readonly In[], options: AppendOptions = {}): Promise<IndexRange> {
-    return this.#accepting('appendBatch()', options, appendRules, () => {
+    return this.#runAppend('appendBatch()', options, appendRules, () => {
       const metadata = copyEntryOptions(options)
       const hasMetadata = Object.values(metadata).some(value => value !== undefined)
       const entries = asArray('appendBatch()', data).map(one =>
@@ -99,7 +99,7 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   }
 
   appendEntries(entries: readonly EntryInput<In>[], options: BatchOptions = {}): Promise<IndexRange> {
-    return this.#accepting('appendEntries()', options, batchRules, () =>
+    return this.#runAppend('appendEntries()', options, batchRules, () =>
       this.#log.appendBatch(asEntries('appendEntries()', entries), options),
     )
   }
@@ -109,11 +109,11 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   }
 
   drained(options?: WaitOptions): Promise<void> {
-    return this.held('drained()', options, () => this.#log.drained())
+    return this.runKeepingAlive('drained()', options, () => this.#log.drained())
   }
 
   sync(options?: { signal?: AbortSignal }): Promise<void> {
-    return this.waiting('sync()', options, () => {
+    return this.runAbortable('sync()', options, () => {
       assertSupports(this.#log, 'sync')
       return this.#log.sync()
     })
@@ -170,9 +170,9 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   }
 
   /** Validates the options and appends. A later abort cannot withdraw the entries, so it is WAL_OUTCOME_UNKNOWN. */
-  #accepting<R>(call: string, options: BatchOptions, known: OptionRules, accept: () => Promise<R>): Promise<R> {
+  #runAppend<R>(call: string, options: BatchOptions, ruleSet: OptionRules, accept: () => Promise<R>): Promise<R> {
     try {
-      checkOptions(call, options, known)
+      checkOptions(call, options, ruleSet)
       const { signal } = options
       if (signal?.aborted) return Promise.reject(signal.reason)
       const previousIndex = this.lastIndex
@@ -190,12 +190,12 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
 }
 
 /** Other iterables are rejected because a string would silently be split into characters. */
-function asArray<T>(call: string, given: readonly T[]): readonly T[] {
-  checkArgument(call, 'entries', given, rules.array)
-  return given
+function asArray<T>(call: string, values: readonly T[]): readonly T[] {
+  checkArgument(call, 'entries', values, rules.array)
+  return values
 }
 
-function asEntries<In>(call: string, given: readonly EntryInput<In>[]): readonly EntryInput<In>[] {
-  for (const entry of asArray(call, given)) checkEntryInput(call, entry)
-  return given
+function asEntries<In>(call: string, values: readonly EntryInput<In>[]): readonly EntryInput<In>[] {
+  for (const entry of asArray(call, values)) checkEntryInput(call, entry)
+  return values
 }

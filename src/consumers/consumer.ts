@@ -40,7 +40,7 @@ const positionRules = {
   position: {
     must: 'be a position obtained from a consumer',
     isType: (value: unknown) => typeof value === 'string',
-    holds: (value: unknown) => parsePosition(value as string) !== undefined,
+    isValid: (value: unknown) => parsePosition(value as string) !== undefined,
     required: true as const,
   },
 }

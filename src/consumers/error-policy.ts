@@ -17,7 +17,7 @@ export const errorPolicyRules = {
   onError: {
     must: "be 'stop', 'retry', 'skip', 'dead-letter' or a function",
     isType: (value: unknown) => typeof value === 'string' || typeof value === 'function',
-    holds: (value: unknown) => typeof value === 'function' || DECISIONS.includes(value),
+    isValid: (value: unknown) => typeof value === 'function' || DECISIONS.includes(value),
   },
   retry: optionsOf({
     attempts: rules.count,
@@ -26,7 +26,7 @@ export const errorPolicyRules = {
     jitter: {
       must: 'be true, false or a number from 0 to 1',
       isType: value => typeof value === 'boolean' || typeof value === 'number',
-      holds: value => Number(value) >= 0 && Number(value) <= 1,
+      isValid: value => Number(value) >= 0 && Number(value) <= 1,
     },
     then: oneOf('stop', 'skip', 'dead-letter'),
   }),

@@ -10,7 +10,7 @@ export function isConsumerName(name: string): boolean {
 const nameRule: OptionRule = {
   must: 'be 1 to 128 characters from A-Z a-z 0-9 . _ - and not start with a dot',
   isType: value => typeof value === 'string',
-  holds: value => isConsumerName(value as string),
+  isValid: value => isConsumerName(value as string),
 }
 
 export function checkName(call: string, name: string): void {

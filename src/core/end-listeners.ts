@@ -25,7 +25,7 @@ export class EndListeners {
   }
 
   /** Idempotent. */
-  tell(): void {
+  notify(): void {
     this.#isOver = true
     const listeners = [...this.#listeners]
     this.#listeners.clear()

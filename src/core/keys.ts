@@ -71,13 +71,13 @@ export function isValidKey(key: string): boolean {
 export const keyRule: OptionRule = {
   must: `be a string of 1 to ${MAX_KEY_BYTES} bytes of UTF-8`,
   isType: value => typeof value === 'string',
-  holds: value => isValidKey(value as string),
+  isValid: value => isValidKey(value as string),
 }
 
 export const sequenceRule: OptionRule = {
   must: 'be a non-negative safe integer or a bigint from 0 to 2^64 - 1',
   isType: value => typeof value === 'number' || typeof value === 'bigint',
-  holds: value =>
+  isValid: value =>
     typeof value === 'bigint'
       ? value >= 0n && value <= MAX_SEQUENCE
       : Number.isSafeInteger(value) && Number(value) >= 0,

@@ -88,13 +88,13 @@ const encodingRule: OptionRule = {
 const followEncodingRule: OptionRule = {
   must: `${encodingRule.must}, or 'stored'`,
   isType: value => typeof value === 'string' || encodingRule.isType(value),
-  holds: value => typeof value !== 'string' || value === 'stored',
+  isValid: value => typeof value !== 'string' || value === 'stored',
 }
 
 const syncRule: OptionRule = {
   must: "be 'always', 'never' or { intervalMs }",
   isType: value => typeof value === 'string' || (typeof value === 'object' && value !== null),
-  holds: value => typeof value !== 'string' || value === 'always' || value === 'never',
+  isValid: value => typeof value !== 'string' || value === 'always' || value === 'never',
   options: { intervalMs: { ...integerOf(1, LONGEST_INTERVAL_MS), required: true } },
 }
 
@@ -115,7 +115,7 @@ const holdRule: OptionRule = {
 export const fileModeRule: OptionRule = {
   must: 'be a mode from 0o600 to 0o777 that lets the owner read and write',
   isType: value => typeof value === 'number',
-  holds: value =>
+  isValid: value =>
     Number.isInteger(value) && Number(value) >= 0 && Number(value) <= 0o777 && (Number(value) & 0o600) === 0o600,
 }
 
@@ -157,7 +157,7 @@ export const walRules = {
   transaction: optionsOf({ timeoutMs: rules.timeout, maxEntries: integerOf(1, 0xffffffff) }),
   lock: rules.lock,
   forceUnlock: rules.boolean,
-  lockTimeoutMs: rules.patience,
+  lockTimeoutMs: rules.waitTimeout,
   fileMode: fileModeRule,
   signal: rules.signal,
   slowSyncMs: rules.timeout,

@@ -25,11 +25,11 @@ export interface Sizes {
    * Distinct offsets that a 30-bit offset table slot can address: bytes within a commit, or alignment units within a
    * segment.
    */
-  places: number
+  maxOffsets: number
   /** Larger commits skip preallocation, because extending the file is cheap relative to the write. */
   smallCommitBytes: number
   /** Memory shared with the writer thread, in 64 KiB pages. Holds two writes of `writeMaxBytes`. */
-  handOverPages: number
+  writerThreadPages: number
 
   // ---- reading segments
 
@@ -39,7 +39,7 @@ export interface Sizes {
    * Bytes scanned at a time during recovery. Smaller than `windowBytes` because V8 switches to optimized WebAssembly
    * only between calls.
    */
-  openingScanBytes: number
+  recoveryScanBytes: number
   /** Overlap between search windows. At least the longest header, so that none is missed at a boundary. */
   overlapBytes: number
   /** A synchronous scan yields to the event loop after this many bytes. */
@@ -123,11 +123,11 @@ export const defaultSizes: Readonly<Sizes> = {
   commitMaxBytes: MIB + 2 * BLOCK_BYTES,
   writeMaxBytes: 4 * MIB,
   preallocation: { afterBytes: 64 * KIB, maxBytes: MIB },
-  places: 1 << 30,
+  maxOffsets: 1 << 30,
   smallCommitBytes: 128 * KIB,
-  handOverPages: 132,
+  writerThreadPages: 132,
   windowBytes: MIB + 4 * BLOCK_BYTES,
-  openingScanBytes: 256 * KIB,
+  recoveryScanBytes: 256 * KIB,
   overlapBytes: 4 * KIB,
   turnBytes: 16 * MIB,
   liveWindowBytes: 256 * KIB,

@@ -1029,6 +1029,12 @@ export interface WalEvents {
   fail: [{ error: WalError }]
   /** Uncommitted bytes fell to half of `highWaterMark` after backpressure. */
   drain: []
+  /** Retention is keeping segments for a lagging consumer. */
+  held: [HeldInfo]
+  /** The wall clock stepped. Emitted only if an age limit is configured. */
+  clock: [ClockStepInfo]
+  /** JetStream only: a message had to be read from another replica. */
+  fallbackRead: [FallbackReadInfo]
   /** The log is closed. */
   close: []
 }

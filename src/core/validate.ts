@@ -8,7 +8,7 @@ export interface OptionRule {
   /** A false result raises TypeError. */
   readonly isType: (value: unknown) => boolean
   /** A false result raises WAL_INVALID_OPTION. */
-  readonly holds?: (value: unknown) => boolean
+  readonly isValid?: (value: unknown) => boolean
   readonly required?: true
   /** Rules for nested options. */
   readonly options?: OptionRules
@@ -31,12 +31,12 @@ export const rules = {
     must: 'be an AbortSignal',
     isType: value => isObject(value) && typeof (value as AbortSignal).aborted === 'boolean',
   },
-  path: { must: 'be a path', isType: value => typeof value === 'string', holds: value => value !== '' },
+  path: { must: 'be a path', isType: value => typeof value === 'string', isValid: value => value !== '' },
   directory: { must: 'be the path of a directory', isType: value => typeof value === 'string' && value !== '' },
   lock: {
     must: 'be an object with acquire() and an optional kind of 1 to 64 characters',
     isType: value => hasMethods(value, 'acquire'),
-    holds: value => {
+    isValid: value => {
       const { kind = 'custom' } = value as { kind?: unknown }
       return typeof kind === 'string' && /^.{1,64}$/.test(kind)
     },
@@ -48,27 +48,27 @@ export const rules = {
   // Wrapped in a function because a top-level property access would prevent tree shaking.
   array: { must: 'be an array', isType: value => Array.isArray(value) },
   number: { must: 'be a number', isType: isNumber },
-  index: { must: 'be an integer', isType: isNumber, holds: isInteger },
+  index: { must: 'be an integer', isType: isNumber, isValid: isInteger },
   count: {
     must: 'be an integer of 1 or more',
     isType: isNumber,
-    holds: value => isInteger(value) && Number(value) > 0,
+    isValid: value => isInteger(value) && Number(value) > 0,
   },
   duration: {
     must: 'be a number of milliseconds above 0',
     isType: isNumber,
-    holds: value => Number.isFinite(value) && Number(value) > 0,
+    isValid: value => Number.isFinite(value) && Number(value) > 0,
   },
   timeout: {
     must: 'be a number of milliseconds above 0 (Infinity: never)',
     isType: isNumber,
-    holds: value => Number(value) > 0,
+    isValid: value => Number(value) > 0,
   },
   /** A timeout for which 0 means "do not wait". */
-  patience: {
+  waitTimeout: {
     must: 'be an integer of 0 or more, or Infinity',
     isType: isNumber,
-    holds: value => value === Infinity || (isInteger(value) && Number(value) >= 0),
+    isValid: value => value === Infinity || (isInteger(value) && Number(value) >= 0),
   },
   /** The range is checked on append, which reports WAL_INVALID_ENTRY. */
   term: { must: 'be a number', isType: isNumber },
@@ -80,7 +80,7 @@ export const rules = {
   from: {
     must: "be 'start', 'end', an index (an integer) or { timestamp }",
     isType: value => ['string', 'number'].includes(typeof value) || isTime(value),
-    holds: value => value === 'start' || value === 'end' || isInteger(value) || isTime(value, 'finite'),
+    isValid: value => value === 'start' || value === 'end' || isInteger(value) || isTime(value, 'finite'),
   },
 } satisfies Record<string, OptionRule>
 
@@ -88,7 +88,7 @@ export function oneOf(...values: string[]): OptionRule {
   return {
     must: `be ${values.map(value => `'${value}'`).join(' or ')}`,
     isType: value => typeof value === 'string',
-    holds: value => values.includes(value as string),
+    isValid: value => values.includes(value as string),
   }
 }
 
@@ -96,7 +96,7 @@ export function integerOf(min: number, max: number = Number.MAX_SAFE_INTEGER): O
   return {
     must: max === Number.MAX_SAFE_INTEGER ? `be an integer of ${min} or more` : `be an integer from ${min} to ${max}`,
     isType: isNumber,
-    holds: value => isInteger(value) && Number(value) >= min && Number(value) <= max,
+    isValid: value => isInteger(value) && Number(value) >= min && Number(value) <= max,
   }
 }
 
@@ -140,7 +140,7 @@ function hasRequired(ruleSet: OptionRules): boolean {
 export function checkArgument(call: string, name: string, value: unknown, rule: OptionRule): void {
   const message = () => `Argument '${name}' of ${call} must ${rule.must}, got ${show(value)}`
   if (!rule.isType(value)) throw wrongType(message())
-  if (rule.holds && !rule.holds(value)) throw invalidOption(message())
+  if (rule.isValid && !rule.isValid(value)) throw invalidOption(message())
 }
 
 export function invalidOption(message: string): WalError {
@@ -173,7 +173,7 @@ function checkAll(
 function checkOption(call: string, name: string, value: unknown, rule: OptionRule): void {
   const message = () => `Option '${name}' of ${call} must ${rule.must}, got ${show(value)}`
   if (!rule.isType(value)) throw wrongType(message())
-  if (rule.holds && !rule.holds(value)) throw invalidOption(message())
+  if (rule.isValid && !rule.isValid(value)) throw invalidOption(message())
   if (rule.options && isObject(value)) checkAll(call, value as object, { ruleSet: rule.options, parent: name })
 }
 

@@ -51,7 +51,7 @@ const UNKNOWN_OWNER = '{}\n'
 export async function kernelLock(
   path: string,
   owner: string,
-  { mayTake, permissions = FILE_MODE, user }: LockOptions = {},
+  { canAcquire, permissions = FILE_MODE, user }: LockOptions = {},
 ): Promise<{ fd: number; empty(): Promise<void> } | undefined> {
   const taken = await lockCurrentFile(path, permissions)
   if (taken === undefined) return undefined
@@ -61,7 +61,8 @@ export async function kernelLock(
     // Restore bits that the umask cleared.
     if (isNew && permissions !== FILE_MODE) setMode(fd, permissions)
     if (isNew) setOwner(fd, user)
-    text = (await mayTake?.({ text: readText(fd), isNew, inode: String(fstatSync(fd, { bigint: true }).ino) })) ?? owner
+    text =
+      (await canAcquire?.({ text: readText(fd), isNew, inode: String(fstatSync(fd, { bigint: true }).ino) })) ?? owner
     ftruncateSync(fd, 0)
     writeSync(fd, text, 0)
     // A FUSE mount may buffer the record until fsync, which would hide the owner from other mounts.

@@ -174,7 +174,7 @@ function toPromise<T = void>(start: (done: Callback<T>) => void): Promise<T> {
  */
 class NodeFile implements File {
   readonly path: string
-  readonly sizeAtOpening: number
+  readonly initialSize: number
   readonly #calls: FileCalls
   readonly #fd: number
   #pending = 0
@@ -183,7 +183,7 @@ class NodeFile implements File {
 
   constructor(calls: FileCalls, { path, fd, size }: { path: string; fd: number; size: number }) {
     this.path = path
-    this.sizeAtOpening = size
+    this.initialSize = size
     this.#calls = calls
     this.#fd = fd
   }

@@ -307,7 +307,7 @@ function bothSlots(magic: string, payload: Uint8Array): Uint8Array {
 
 /** Pads a shortened file with zeros. Reads already treat missing bytes as zeros, so its value does not change. */
 async function restoreLength(file: File): Promise<void> {
-  const size = file.sizeAtOpening ?? file.sizeSync()
+  const size = file.initialSize ?? file.sizeSync()
   if (size < TWO_SLOT_FILE_BYTES) await writeFully(file, new Uint8Array(TWO_SLOT_FILE_BYTES - size), size)
 }
 

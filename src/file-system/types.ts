@@ -60,12 +60,12 @@ export interface FileSystem {
   isLocked?(path: string): Promise<boolean | undefined>
   /**
    * Returns a view of this file system whose calls run in order on a dedicated thread instead of the libuv pool. With
-   * `syncsAside`, fsync runs on a second thread so that writes can continue. Call `leave` after closing all files
+   * `hasSyncThread`, fsync runs on a second thread so that writes can continue. Call `leave` after closing all files
    * opened through `fs`.
    *
    * @throws `WAL_IO` if the thread cannot be started.
    */
-  writerThread?(options: { syncsAside: boolean }): Promise<{ fs: FileSystem; leave(): Promise<void> }>
+  writerThread?(options: { hasSyncThread: boolean }): Promise<{ fs: FileSystem; leave(): Promise<void> }>
 }
 
 /**
@@ -95,7 +95,7 @@ export interface LockOptions extends FileAccess {
    * Called after the lock is acquired and before the file is written. Resolve to the text to write instead of `owner`,
    * or reject to release the lock.
    */
-  mayTake?: (found: FoundLock) => Promise<string>
+  canAcquire?: (found: FoundLock) => Promise<string>
 }
 
 /** The state of the lock file before the new owner writes to it. */
@@ -135,7 +135,7 @@ export type OpenMode = 'read' | 'write' | 'create'
 export interface File {
   readonly path: string
   /** Size in bytes when the file was opened, if known. */
-  readonly sizeAtOpening?: number
+  readonly initialSize?: number
   /** Reads up to `length` bytes into `buffer` at `offset`. Resolves to the count, which is 0 at the end of the file. */
   read(buffer: Uint8Array, offset: number, length: number, position: number): Promise<number>
   readSync(buffer: Uint8Array, offset: number, length: number, position: number): number

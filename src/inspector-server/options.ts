@@ -31,19 +31,19 @@ const MIN_TOKEN_LENGTH = 16
 const tokenRule: OptionRule = {
   must: `be a string of ${MIN_TOKEN_LENGTH} or more of A-Z a-z 0-9 . _ ~ -, or false`,
   isType: value => typeof value === 'string' || value === false,
-  holds: value => value === false || new RegExp(`^[\\w.~-]{${MIN_TOKEN_LENGTH},}$`).test(String(value)),
+  isValid: value => value === false || new RegExp(`^[\\w.~-]{${MIN_TOKEN_LENGTH},}$`).test(String(value)),
 }
 
 const hostsRule: OptionRule = {
   must: 'be an array of host names without port',
   isType: value => Array.isArray(value) && value.every(name => typeof name === 'string'),
-  holds: value => (value as string[]).every(name => /^(\[[\da-f:.]+\]|[\w.-]+)$/i.test(name)),
+  isValid: value => (value as string[]).every(name => /^(\[[\da-f:.]+\]|[\w.-]+)$/i.test(name)),
 }
 
 const pathRule: OptionRule = {
   must: "be a path that begins with '/'",
   isType: value => typeof value === 'string',
-  holds: value => String(value).startsWith('/'),
+  isValid: value => String(value).startsWith('/'),
 }
 
 const optionRules = {

@@ -252,7 +252,7 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
     this.status = status
     this.#cancelTimer?.()
     this.#commitWaiters.rejectAll(reason)
-    this.#endListeners.tell()
+    this.#endListeners.notify()
     this.reader.wakeCursors()
   }
 

@@ -193,7 +193,7 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
     if (this.failure !== undefined) this.#config.presence.unsubscribe()
     if (this.failure !== undefined || this.isClosed) {
       this.#retention?.stop()
-      this.#endListeners.tell()
+      this.#endListeners.notify()
     }
     this.#retention?.checkSize()
     this.reader.wakeCursors()

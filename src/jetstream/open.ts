@@ -76,7 +76,7 @@ const openRules = {
   replicas: {
     must: 'be 1, 3 or 5',
     isType: (value: unknown) => typeof value === 'number',
-    holds: (value: unknown) => [1, 3, 5].includes(Number(value)),
+    isValid: (value: unknown) => [1, 3, 5].includes(Number(value)),
   },
   maxBytes: integerOf(1),
   monitorUrl: {

@@ -41,7 +41,7 @@ const isString = (value: unknown) => typeof value === 'string'
 const matching = (pattern: RegExp, must: string) => ({
   must,
   isType: isString,
-  holds: (value: unknown) => pattern.test(String(value)),
+  isValid: (value: unknown) => pattern.test(String(value)),
 })
 
 export const sessionRules = {

@@ -1,13 +1,7 @@
 import { type Channel, channel } from 'node:diagnostics_channel'
-import type { ClockStepInfo, FallbackReadInfo, HeldInfo, WalEvents } from '../core/types.js'
+import type { WalEvents } from '../core/types.js'
 
-/** The public events, plus those published only on diagnostics channels. */
-export interface LogEvents extends WalEvents {
-  clock: [ClockStepInfo]
-  held: [HeldInfo]
-  fallbackRead: [FallbackReadInfo]
-}
-export type ChannelName = keyof LogEvents | 'sync' | 'recovery'
+export type ChannelName = keyof WalEvents | 'sync' | 'recovery'
 
 /**
  * Strong references to all diagnostics channels, because runtimes hold channels weakly. When Node.js 20.20 collects one

@@ -2,7 +2,7 @@ import type { EventEmitter } from 'node:events'
 import type { Logger, SegmentInfo, WalEvents } from '../core/types.js'
 import { emitIsolated } from '../util/emit.js'
 import { nextTick } from '../util/timers.js'
-import { type ChannelName, channels, type LogEvents } from './channels.js'
+import { type ChannelName, channels } from './channels.js'
 
 /**
  * Publishes events to the logger, event listeners and diagnostics channels. Listeners run asynchronously, after the
@@ -21,7 +21,7 @@ export class EventPublisher {
     this.#logger = logger
   }
 
-  publishEvent<K extends keyof LogEvents>(name: K, ...payload: LogEvents[K]): void {
+  publishEvent<K extends keyof WalEvents>(name: K, ...payload: WalEvents[K]): void {
     if (this.#logger !== undefined) logEvent(this.#logger, this.#directory, name, payload[0])
     const listening = this.#events.listenerCount(name) > 0
     const diagnostics = channels[name]

@@ -301,6 +301,6 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
     if (this.#ended) return
     this.#ended = true
     this.#retention.stop()
-    this.#endListeners.tell()
+    this.#endListeners.notify()
   }
 }

@@ -276,7 +276,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   async #close(): Promise<void> {
     this.#status = 'closing'
     for (const stop of this.#watches.values()) stop()
-    this.#endListeners.tell()
+    this.#endListeners.notify()
     await this.#watcher.stop()
     this.#side.close()
     await this.keyIndex.close()
@@ -414,7 +414,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#status = 'failed'
     logger.error({ directory: this.directory, error }, 'follower failed')
     this.#publisher.publishEvent('fail', { error: this.#failure })
-    this.#endListeners.tell()
+    this.#endListeners.notify()
     this.#side.changed()
     void this.#watcher.stop()
   }

@@ -44,10 +44,10 @@ export interface S3Options {
   logger?: Logger | undefined
 }
 
-const stringRule = (must: string, holds: (value: string) => boolean): OptionRule => ({
+const stringRule = (must: string, isValid: (value: string) => boolean): OptionRule => ({
   must,
   isType: value => typeof value === 'string',
-  holds: value => holds(value as string),
+  isValid: value => isValid(value as string),
 })
 const optionRules = {
   bucket: {

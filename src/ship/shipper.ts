@@ -36,14 +36,14 @@ const optionRules = {
   retentionGraceMs: {
     ...rules.number,
     must: 'be 0 or more milliseconds',
-    holds: (value: unknown) => Number(value) >= 0,
+    isValid: (value: unknown) => Number(value) >= 0,
   },
   compression: oneOf('none', 'auto', 'zstd', 'brotli'),
   encryption: optionsOf({
     keyId: {
       must: `be 1 to ${KEY_ID_MAX_BYTES} bytes of UTF-8`,
       isType: (value: unknown) => typeof value === 'string',
-      holds: (value: unknown) => value !== '' && Buffer.byteLength(value as string) <= KEY_ID_MAX_BYTES,
+      isValid: (value: unknown) => value !== '' && Buffer.byteLength(value as string) <= KEY_ID_MAX_BYTES,
       required: true as const,
     },
     key: { ...rules.function, required: true as const },

@@ -201,13 +201,13 @@ describe('locking within one process', () => {
   })
 })
 
-test('releases the lock if mayTake rejects on a full disk', async () => {
+test('releases the lock if canAcquire rejects on a full disk', async () => {
   const disk = Mount.memory('64k')
   try {
     writeFileSync(join(disk.path, 'all'), Buffer.alloc(64 << 10))
     const lock = join(disk.path, 'lock')
-    const mayTake = () => Promise.reject(new Error('not now'))
-    await expect(fs.lock(lock, 'me', { mayTake })).rejects.toThrow('not now')
+    const canAcquire = () => Promise.reject(new Error('not now'))
+    await expect(fs.lock(lock, 'me', { canAcquire })).rejects.toThrow('not now')
     const held = await fs.lock(lock, 'me')
     expect(held).toBeDefined()
     await held!.release()

@@ -17,7 +17,7 @@ fileSystemConformance(
   { direct: process.platform === 'linux', aligns: true },
   async () => {
     const directory = mkdtempSync(join(tmpdir(), 'walrus-thread-'))
-    const { fs, leave } = await nodeFileSystem.writerThread!({ syncsAside: false })
+    const { fs, leave } = await nodeFileSystem.writerThread!({ hasSyncThread: false })
     return {
       fs,
       directory,
@@ -33,7 +33,7 @@ fileSystemConformance(
 describe('the writer thread', () => {
   test('returns the same errors as node:fs', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'walrus-thread-'))
-    const { fs, leave } = await nodeFileSystem.writerThread!({ syncsAside: true })
+    const { fs, leave } = await nodeFileSystem.writerThread!({ hasSyncThread: true })
     const at = (name: string) => join(directory, name)
     const describeError = async (call: Promise<unknown>) => {
       const error = await call.then(

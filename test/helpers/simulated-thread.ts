@@ -171,11 +171,11 @@ interface ThreadOptions {
 
 /** Adds simulated writer thread support to `fs`. */
 export function withThread(fs: SimulatedFileSystem, options: Partial<ThreadOptions> = {}): FileSystem {
-  const writerThread: FileSystem['writerThread'] = async ({ syncsAside }) => {
+  const writerThread: FileSystem['writerThread'] = async ({ hasSyncThread }) => {
     const files: OpenFiles = new Map()
     const { seed, memoryBytes } = { seed: 0, memoryBytes: 1 << 20, ...options }
     const writer = new SimulatedThread(fs, files, { seed, memoryBytes })
-    const syncer = syncsAside ? new SimulatedThread(fs, files, { seed: seed + 1, memoryBytes }) : writer
+    const syncer = hasSyncThread ? new SimulatedThread(fs, files, { seed: seed + 1, memoryBytes }) : writer
     const written: FileSystem = {
       ...writerMethods(threadCalls(writer.handOver, syncer.handOver, writer.ownCalls, { closesFdsOnExit: false })),
       openSync: path => fs.openSync(path),

@@ -94,7 +94,7 @@ class Player {
 
 const real: [string, () => Promise<{ fs: FileSystem; leave(): Promise<void> }>][] = [
   ['the real file system', async () => ({ fs: nodeFileSystem, leave: async () => {} })],
-  ['the writer thread', async () => nodeFileSystem.writerThread!({ syncsAside: true })],
+  ['the writer thread', async () => nodeFileSystem.writerThread!({ hasSyncThread: true })],
 ]
 
 test.skipIf(process.platform === 'win32').each(real)(

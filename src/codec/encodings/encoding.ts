@@ -86,7 +86,7 @@ function withEncodeInto<In, Out>(encoding: Encoding<In, Out>, toText: ToText<In>
 const schemaRule: OptionRule = {
   must: "be a Standard Schema (an object with '~standard')",
   isType: () => true,
-  holds: value => typeof (value as StandardSchema<unknown> | null)?.['~standard']?.validate === 'function',
+  isValid: value => typeof (value as StandardSchema<unknown> | null)?.['~standard']?.validate === 'function',
 }
 
 /** The pure annotation lets bundlers drop the option rules if `json` is unused. */

@@ -56,13 +56,13 @@ class SharedThread {
 const writer = new SharedThread()
 const syncer = new SharedThread()
 
-/** Takes a reference to the shared writer thread and, with `syncsAside`, to the shared fsync thread. */
-export async function joinWriterThread({ syncsAside }: { syncsAside: boolean }): Promise<{
+/** Takes a reference to the shared writer thread and, with `hasSyncThread`, to the shared fsync thread. */
+export async function joinWriterThread({ hasSyncThread }: { hasSyncThread: boolean }): Promise<{
   writing: ThreadChannel
   syncing: ThreadChannel
   leave: () => Promise<void>
 }> {
-  const joined = await Promise.allSettled(syncsAside ? [writer.join(), syncer.join()] : [writer.join()])
+  const joined = await Promise.allSettled(hasSyncThread ? [writer.join(), syncer.join()] : [writer.join()])
   const threads = joined.flatMap(result => (result.status === 'fulfilled' ? [result.value] : []))
   const leave = async () => {
     await Promise.all(threads.map(thread => thread.leave()))
@@ -97,7 +97,7 @@ class WriterThread implements Thread {
   }
 
   static async start(): Promise<WriterThread> {
-    const size = { initial: sizes.handOverPages, maximum: sizes.handOverPages }
+    const size = { initial: sizes.writerThreadPages, maximum: sizes.writerThreadPages }
     const { buffer } = new WebAssembly.Memory({ ...size, shared: true })
     const worker = new Worker(PROGRAM, { ...WORKER_OPTIONS, workerData: buffer })
     const thread = new WriterThread(worker, buffer)

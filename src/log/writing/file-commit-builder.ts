@@ -170,7 +170,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
     let bytes = 0
     for (let i = 0; i < payloads.length; i++) bytes += this.#format.entryBytes(payloads[i]!, flags[i]!)
     // Two blocks leave room for the segment header and the commit header.
-    const maxBytes = sizes.places - 2 * BLOCK_BYTES
+    const maxBytes = sizes.maxOffsets - 2 * BLOCK_BYTES
     if (bytes <= maxBytes || payloads.length === 1) return bytes
     const message = `Batch needs ${bytes} bytes on disk, but a commit is limited to ${maxBytes}. Split the batch.`
     throw new WalError('WAL_BATCH_TOO_LARGE', message)

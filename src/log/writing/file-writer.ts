@@ -406,7 +406,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   #exceedsMaxOffset(commits: readonly PendingCommit[]): boolean {
     const { active, format } = this.store
     const end = commits.reduce((offset, { bytes }) => offset + bytes, active.end.offset)
-    return !active.isEmpty && end > sizes.places * format.alignment
+    return !active.isEmpty && end > sizes.maxOffsets * format.alignment
   }
 
   /** Starts a new segment if the active one belongs to a backup, has lower entry limits, or cannot grow further. */

@@ -35,7 +35,7 @@ export async function readHeaderCache(
 ): Promise<HeaderCache | undefined> {
   const file = await fs.open(`${directory}/${HEADER_CACHE_NAME}`, 'read')
   try {
-    const memory = allocateMemory(file.sizeAtOpening ?? (await file.size()))
+    const memory = allocateMemory(file.initialSize ?? (await file.size()))
     const read = await readFully(file, memory.bytes, memory.bytes.length, 0)
     return read === memory.bytes.length ? HeaderCache.open(memory, logId, format) : undefined
   } finally {

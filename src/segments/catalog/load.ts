@@ -100,7 +100,7 @@ export function readSegmentFile(
   try {
     const read = readFullySync(file, buffer, buffer.length, 0)
     const { header, contentStart } = decodeHeader(path, format, buffer.subarray(0, read))
-    return { path, header, contentStart, fileBytes: file.sizeAtOpening ?? file.sizeSync() }
+    return { path, header, contentStart, fileBytes: file.initialSize ?? file.sizeSync() }
   } finally {
     file.closeSync()
   }

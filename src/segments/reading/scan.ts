@@ -57,7 +57,7 @@ export function* scanSegment(
   })
   const { commits } = notes
   const report: ScanReport = { end: emptyEnd(header, from.contentStart), commits, provenEnd: 0, corruption: undefined }
-  const stop = yield* walkToEnd(format, state, report, from.scanBytes ?? sizes.openingScanBytes)
+  const stop = yield* walkToEnd(format, state, report, from.scanBytes ?? sizes.recoveryScanBytes)
   while ((commits.at(-1)?.offset ?? -1) >= state.wholeEnd) commits.pop()
   report.end.minTimestamp = notes.minTimestamp
   report.end.maxTimestamp = notes.maxTimestamp

@@ -186,9 +186,9 @@ async function emptyFile(fs: FileSystem, path: string): Promise<void> {
 
 async function takeDefaultLock(request: LockRequest, path: string, owner: LockOwner): Promise<WriterLock> {
   const staleCheck = new StaleLockCheck(request, path, owner)
-  const mayTake = (found: FoundLock) => staleCheck.beforeWrite(found)
+  const canAcquire = (found: FoundLock) => staleCheck.beforeWrite(found)
   const lock = await retryTransientHolder(request, path, () =>
-    withIoErrors('locking', path, () => request.fs.lock(path, lockOwnerText(owner), { mayTake })),
+    withIoErrors('locking', path, () => request.fs.lock(path, lockOwnerText(owner), { canAcquire })),
   )
   try {
     await staleCheck.afterWrite()

@@ -11,7 +11,7 @@ const BOUNDARIES = [
     SMALL.liveWindowBytes,
     SMALL.smallCommitBytes,
   ],
-  ...[SMALL.openingScanBytes, SMALL.stageBytes, SMALL.windowBytes, SMALL.commitMaxBytes],
+  ...[SMALL.recoveryScanBytes, SMALL.stageBytes, SMALL.windowBytes, SMALL.commitMaxBytes],
 ].map(Number)
 /** Entry and commit overheads, subtracted so that the serialized size hits the boundary. */
 const FRAMES = [0, 32, 48, 80]

@@ -8,7 +8,7 @@ import { useTuning } from '../../helpers/use-tuning.js'
 const payload = (i: number) => `${i}:`.padEnd(900, 'x')
 
 describe.each(['binary', 'ndjson'] as const)('the maximum offset of an offset table, %s', format => {
-  useTuning({ places: format === 'binary' ? 4096 : 32_768 })
+  useTuning({ maxOffsets: format === 'binary' ? 4096 : 32_768 })
 
   it('forces a rotation during an appendSync() loop', async () => {
     const fs = new SimulatedFileSystem()
@@ -35,7 +35,7 @@ describe.each(['binary', 'ndjson'] as const)('the maximum offset of an offset ta
 describe('a batch that exceeds the maximum offset only with its entry headers', () => {
   it('is rejected without appending anything', async () => {
     const wal = await openLog()
-    const restore = resize({ places: 20_000 })
+    const restore = resize({ maxOffsets: 20_000 })
     try {
       const rejected = wal.appendBatch(Array.from({ length: 400 }, () => 'x'))
       await expect(rejected).rejects.toMatchObject({ code: 'WAL_BATCH_TOO_LARGE' })

@@ -2,21 +2,21 @@ import type { Mutant } from '../mutant.js'
 
 export const FILE_SYSTEM: readonly Mutant[] = [
   {
-    name: "the ring buffer reuses unreleased memory",
+    name: 'the ring buffer reuses unreleased memory',
     file: 'src/file-system/writer-thread/ring.ts',
     from: 'if (isWrapped) return this.#end + size <= oldest ? this.#end : undefined',
     to: 'if (isWrapped) return this.#end',
     suites: ['test/file-system/writer-thread.test.ts'],
   },
   {
-    name: "the writer thread channel settles calls in reverse order",
+    name: 'the writer thread channel settles calls in reverse order',
     file: 'src/file-system/writer-thread/channel.ts',
     from: 'this.#inFlight.shift()!',
     to: 'this.#inFlight.pop()!',
     suites: ['test/file-system/writer-thread.test.ts'],
   },
   {
-    name: "a replaced lock file is accepted",
+    name: 'a replaced lock file is accepted',
     file: 'src/file-system/lock.ts',
     from: 'if (isAtPath(path, outcome.fd)) return',
     to: 'if (true) return',
@@ -39,7 +39,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     ],
   },
   {
-    name: "the lock may be a special file",
+    name: 'the lock may be a special file',
     file: 'src/file-system/lock.ts',
     from: "if (!fstatSync(fd).isFile()) throw lockError(path, 'it is not a regular file')",
     to: '',
@@ -51,7 +51,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     ],
   },
   {
-    name: "a reused pid counts as the writer",
+    name: 'a reused pid counts as the writer',
     file: 'src/file-system/lock-owner.ts',
     from: 'return start === undefined || start === recordedStart',
     to: 'return true',
@@ -62,14 +62,14 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     ],
   },
   {
-    name: "a pid from another namespace is checked locally",
+    name: 'a pid from another namespace is checked locally',
     file: 'src/file-system/lock-owner.ts',
     from: 'if (!isSamePidNamespace(owner)) return true',
     to: '',
     suites: ['test/file-system/lock-owner.test.ts'],
   },
   {
-    name: "a writer from an earlier boot counts as alive",
+    name: 'a writer from an earlier boot counts as alive',
     file: 'src/file-system/lock-owner.ts',
     from: 'if (boot !== undefined && now !== undefined && now !== boot) return false',
     to: '',
@@ -80,7 +80,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     ],
   },
   {
-    name: "a writer on another host counts as dead",
+    name: 'a writer on another host counts as dead',
     file: 'src/file-system/lock-owner.ts',
     from: 'if (host !== hostName()) return true',
     to: 'if (host !== hostName()) return false',
@@ -91,7 +91,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     ],
   },
   {
-    name: "a dead process counts as the lock holder",
+    name: 'a dead process counts as the lock holder',
     file: 'src/file-system/lock-owner.ts',
     from: 'if (!isAlive(pid)) return false',
     to: '',
@@ -102,14 +102,14 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     ],
   },
   {
-    name: "an existing file is replaced",
+    name: 'an existing file is replaced',
     file: 'src/file-system/rename-no-replace.ts',
     from: 'if ((await fs.stat(path)) !== undefined) throw existsError(path)',
     to: '',
     suites: ['test/file-system/rename-no-replace.test.ts'],
   },
   {
-    name: "any link() error falls back to rename()",
+    name: 'any link() error falls back to rename()',
     file: 'src/file-system/rename-no-replace.ts',
     from: 'if (!NO_LINKS.has(errnoOf(error))) throw error',
     to: '',
@@ -130,21 +130,21 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     suites: ['test/file-system/two-slot-file.test.ts'],
   },
   {
-    name: "the only synced slot is overwritten",
+    name: 'the only synced slot is overwritten',
     file: 'src/file-system/two-slot-file.ts',
     from: 'if (!this.#initialValue) return',
     to: 'return',
     suites: ['test/file-system/two-slot-file.test.ts'],
   },
   {
-    name: "slot length is not validated",
+    name: 'slot length is not validated',
     file: 'src/file-system/two-slot-file.ts',
     from: "if (view.getUint32(LENGTH_OFFSET, true) > TWO_SLOT_PAYLOAD_MAX_BYTES) return { kind: 'corrupt', hasCorruptSlot: true }",
     to: '',
     suites: ['test/file-system/two-slot-file.test.ts', 'test/codec/manifest.test.ts'],
   },
   {
-    name: "a short write is not continued",
+    name: 'a short write is not continued',
     file: 'src/file-system/transfer.ts',
     from: 'if (done < buffer.length) yield* writeTask(',
     to: 'if (false) yield* writeTask(',
@@ -157,14 +157,14 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     ],
   },
   {
-    name: "fileMode grants extra permissions",
+    name: 'fileMode grants extra permissions',
     file: 'src/file-system/file-mode.ts',
     from: '((fileMode & 0o444) >> 2)',
     to: '((fileMode & 0o444) >> 1)',
     suites: ['test/file-system/file-mode.test.ts'],
   },
   {
-    name: "fileMode is not applied to later files",
+    name: 'fileMode is not applied to later files',
     file: 'src/file-system/file-mode.ts',
     from: "if (mode !== 'create') return inner.open(path, mode, options)",
     to: 'return inner.open(path, mode, options)',

@@ -43,7 +43,7 @@ const otherMount: FileSystem = {
     return seen.map(identity => identity && { ...identity, device: identity.device + 1n })
   },
   async lock(path, owner, options) {
-    writeFileSync(path, (await options?.mayTake?.({ text: readFileSync(path, 'utf8'), isNew: false })) ?? owner)
+    writeFileSync(path, (await options?.canAcquire?.({ text: readFileSync(path, 'utf8'), isNew: false })) ?? owner)
     return { release: async () => undefined }
   },
   async open(...args) {
