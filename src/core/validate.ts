@@ -158,12 +158,14 @@ function checkAll(
   { ruleSet, parent }: { ruleSet: OptionRules; parent: string | undefined },
 ): void {
   const named = (name: string) => (parent === undefined ? name : `${parent}.${name}`)
-  for (const [name, value] of Object.entries(options)) {
+  for (const name of Object.keys(options)) {
+    const value = (options as Record<string, unknown>)[name]
     const rule = Object.hasOwn(ruleSet, name) ? ruleSet[name] : undefined
     if (!rule)
       throw invalidOption(`${call} has no option '${named(name)}'. Valid options: ${Object.keys(ruleSet).join(', ')}`)
     if (value !== undefined) checkOption(call, named(name), value, rule)
   }
+  if (!hasRequired(ruleSet)) return
   for (const [name, { required, must }] of Object.entries(ruleSet)) {
     if (required && (options as Record<string, unknown>)[name] === undefined)
       throw invalidOption(`${call} needs the option '${named(name)}', which must ${must}`)

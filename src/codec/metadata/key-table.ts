@@ -292,10 +292,20 @@ type ReadTable = (target: Buffer, length: number, offset: number) => number
 /** Lookups are synchronous, so all tables share one read buffer. */
 const scratch = Buffer.allocUnsafeSlow(16 << 10)
 
+/**
+ * A direct-mapped cache of verified buckets, shared by all tables. Callers typically read a key and then append to it,
+ * which looks up the same bucket twice. Tables are immutable, so nothing needs invalidation.
+ */
+const BUCKET_CACHE_SLOTS = 256
+const CACHED_BUCKET_BYTES = 4096
+const bucketCache = new Array<{ tableId: number; bucket: number; bytes: Buffer } | undefined>(BUCKET_CACHE_SLOTS)
+let lastTableId = 0
+
 /** A serialized key table. The constructor and every method throw if they read stale or corrupt bytes. */
 export class StoredKeyTable implements KeyTable {
   readonly #firstIndex: number
   readonly #lastIndex: number
+  readonly #id = ++lastTableId
   readonly #read: ReadTable
   readonly #directory: Directory
 
@@ -351,7 +361,17 @@ export class StoredKeyTable implements KeyTable {
   #readBucket(bucket: number): { bytes: Buffer; length: number } {
     const { offsets, crcs } = this.#directory
     const length = offsets[bucket + 1]! - offsets[bucket]!
-    return { bytes: this.#readVerified(offsets[bucket]!, length, crcs[bucket]!), length }
+    if (length > CACHED_BUCKET_BYTES) return { bytes: this.#readVerified(offsets[bucket]!, length, crcs[bucket]!), length }
+    const slot = (this.#id + bucket) % BUCKET_CACHE_SLOTS
+    bucketCache[slot] ??= { tableId: 0, bucket, bytes: Buffer.allocUnsafeSlow(CACHED_BUCKET_BYTES) }
+    const cached = bucketCache[slot]
+    if (cached.tableId !== this.#id || cached.bucket !== bucket) {
+      cached.tableId = 0 // A failed read leaves the slot empty.
+      this.#readVerified(offsets[bucket]!, length, crcs[bucket]!, cached.bytes)
+      cached.tableId = this.#id
+      cached.bucket = bucket
+    }
+    return { bytes: cached.bytes, length }
   }
 
   #readVerified(offset: number, length: number, crc: number, target?: Buffer): Buffer {
