@@ -70,9 +70,9 @@ export function* auditContent(format: Format, header: SegmentHeader, range: Audi
     const stop = yield* scanIntactCommits(format, state, audit)
     recordIntactRun(audit, state, { offset, index })
     if (stop.kind === 'end') return audit
-    const next = yield* findCommit(format, state, Math.max(searchFrom, state.wholeEnd), audit)
-    const end = next?.offset ?? (yield* lastNonZero(state.wholeEnd, limit))
-    if (next !== undefined || end > state.wholeEnd)
+    const next = yield* findCommit(format, state, Math.max(searchFrom, state.verifiedEnd), audit)
+    const end = next?.offset ?? (yield* lastNonZero(state.verifiedEnd, limit))
+    if (next !== undefined || end > state.verifiedEnd)
       recordCorruption(audit, state, stop, { end, nextIndex: next?.firstIndex })
     if (next === undefined) return audit
     state = stateAt(format, header, { offset: next.offset, index: next.firstIndex, limit })
@@ -119,7 +119,7 @@ function* scanIntactCommits(format: Format, state: ScanState, audit: Audit): Wal
     const window = yield { offset, length }
     found.clear()
     const stop = format.scan(window, state, found)
-    format.eachStamp(window, found, timestamp => {
+    format.forEachTimeAndTerm(window, found, timestamp => {
       audit.minTimestamp = Math.min(audit.minTimestamp, timestamp)
       audit.maxTimestamp = Math.max(audit.maxTimestamp, timestamp)
     })
@@ -134,11 +134,11 @@ function recordIntactRun(audit: Audit, state: ScanState, from: { offset: number;
   audit.provenEnd = Math.max(audit.provenEnd, state.provenEnd)
   if (audit.corruptions.length === 0) audit.epochOffset = state.epochOffset
   if (state.lastCommitOffset === 0) return
-  audit.entries += state.wholeIndex - from.index
-  const { wholeEnd: end, wholeIndex } = state
-  audit.intactRuns.push({ offset: from.offset, end, firstIndex: from.index, lastIndex: wholeIndex - 1 })
-  audit.endOffset = state.wholeEnd
-  audit.lastIndex = state.wholeIndex - 1
+  audit.entries += state.verifiedIndex - from.index
+  const { verifiedEnd: end, verifiedIndex } = state
+  audit.intactRuns.push({ offset: from.offset, end, firstIndex: from.index, lastIndex: verifiedIndex - 1 })
+  audit.endOffset = state.verifiedEnd
+  audit.lastIndex = state.verifiedIndex - 1
   audit.commitCrc = state.previousCrc
 }
 
@@ -151,15 +151,15 @@ function recordCorruption(
 ): void {
   const lastIndex = nextIndex === undefined ? undefined : nextIndex - 1
   const before = audit.lastCorruption
-  if (before !== undefined && before.entriesBefore === audit.entries && before.end >= state.wholeEnd) {
+  if (before !== undefined && before.entriesBefore === audit.entries && before.end >= state.verifiedEnd) {
     Object.assign(before, { end, lastIndex })
     return
   }
   const corruption: Corruption = {
-    offset: state.wholeEnd,
+    offset: state.verifiedEnd,
     end,
     reason: stop.kind === 'bad' ? stop.reason : 'entry from a newer format version',
-    firstIndex: state.wholeIndex,
+    firstIndex: state.verifiedIndex,
     lastIndex,
     unsupportedFlags: stop.kind === 'unsupported' ? stop.flags : undefined,
     entriesBefore: audit.entries,
@@ -189,7 +189,7 @@ function* findCommit(
       const { firstIndex, count, provenEnd } = probe
       if (probe.offset < from) continue
       audit.provenEnd = Math.max(audit.provenEnd, provenEnd)
-      if (!Number.isSafeInteger(firstIndex) || firstIndex < state.wholeIndex) continue
+      if (!Number.isSafeInteger(firstIndex) || firstIndex < state.verifiedIndex) continue
       audit.lastIndexSeen = Math.max(audit.lastIndexSeen, firstIndex + count - 1)
       return { offset: probe.offset, firstIndex }
     }

@@ -36,15 +36,15 @@ export function* walkCommits(
     })
     found.clear()
     const stop = format.scan(window, state, found)
-    if (state.wholeEnd === offset) {
+    if (state.verifiedEnd === offset) {
       if (stop.kind !== 'more')
         throw new Error(`${source.path} changed during the repair: the commit at offset ${offset} is no longer intact.`)
       length = Math.max(2 * length, stop.need, state.commitEnd - offset)
       continue
     }
-    emitSlots(format, { window, found, firstIndex: index, lastIndex: state.wholeIndex - 1 }, wanted, emit)
-    offset = state.wholeEnd
-    index = state.wholeIndex
+    emitSlots(format, { window, found, firstIndex: index, lastIndex: state.verifiedIndex - 1 }, wanted, emit)
+    offset = state.verifiedEnd
+    index = state.verifiedIndex
     length = sizes.windowBytes
   }
 }

@@ -162,10 +162,10 @@ export class LocalLog {
         slice(window.start, window.start + window.length).set(window.bytes.subarray(0, window.length))
         entries.clear()
         const stop = format.scan(window, state, entries)
-        format.eachStamp(window, entries, (timestamp, lastTerm) => {
+        format.forEachTimeAndTerm(window, entries, (timestamp, lastTerm) => {
           minTimestamp = Math.min(minTimestamp, timestamp)
           maxTimestamp = Math.max(maxTimestamp, timestamp)
-          if (++lastIndex === state.wholeIndex - 1)
+          if (++lastIndex === state.verifiedIndex - 1)
             Object.assign(end, { lastIndex, minTimestamp, maxTimestamp, lastTerm })
         })
         if (stop.kind === 'end') break
@@ -173,7 +173,7 @@ export class LocalLog {
         if (window.length < length || offset + length === state.limit) throw unexpectedEnd(segment, state.offset)
         need = stop.need
         if (offset + length < limit) continue
-        if (state.wholeEnd > before.offset) break
+        if (state.verifiedEnd > before.offset) break
         // The first commit alone exceeds the limit.
         limit = state.offset + Math.max(need, maxBytes, MIN_READ_BYTES)
       }
@@ -182,7 +182,7 @@ export class LocalLog {
     }
     return {
       ...end,
-      offset: state.wholeEnd,
+      offset: state.verifiedEnd,
       commitCrc: state.previousCrc!,
       commitOffset: state.lastCommitOffset || before.commitOffset,
       epochOffset: state.epochOffset || before.epochOffset,

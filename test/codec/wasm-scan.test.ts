@@ -68,7 +68,7 @@ describe('entries serialized as a batch', () => {
           const fields = { index: firstIndex + i, term, timestamp: i / 3, flags, transactionId }
           const payload = Buffer.alloc(length, i + 1)
           const after = format.writeEntry(alone, end, fields, payload)
-          expect(format.placeEntry(row, end, fields, payload)).toBe(after)
+          expect(format.writeUnsealedEntry(row, end, fields, payload)).toBe(after)
           end = after
         }
         format.sealEntries(row, 48, end, firstIndex)

@@ -38,7 +38,7 @@ import {
 } from '../record/format.js'
 import {
   bodyCrcAt,
-  bodyCrcByWalking,
+  bodyCrcFromLengths,
   COMMIT_FLAG_EPOCH,
   COMMIT_HEADER_BYTES,
   dataEndAt,
@@ -109,13 +109,13 @@ export class BinaryFormat implements Format {
   }
 
   writeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
-    const end = this.placeEntry(memory, position, fields, payload)
+    const end = this.writeUnsealedEntry(memory, position, fields, payload)
     const dataAt = position + ENTRY_HEADER_BYTES + (fields.transactionId === undefined ? 0 : TRANSACTION_ID_BYTES)
     memory.words[position >> 2] = this.#checksum(memory, position, dataAt + payload.length, fields.index)
     return end
   }
 
-  placeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
+  writeUnsealedEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
     const { bytes, words } = memory
     const word = position >> 2
     let dataAt = position + ENTRY_HEADER_BYTES
@@ -235,7 +235,7 @@ export class BinaryFormat implements Format {
     return valueOfSeed(seed, this.#logSeed, least)
   }
 
-  eachStamp(window: Window, found: EntryPositions, visit: (timestamp: number, term: number) => void): void {
+  forEachTimeAndTerm(window: Window, found: EntryPositions, visit: (timestamp: number, term: number) => void): void {
     for (let i = 0; i < found.count; i++) {
       const position = found.slots[i]! & POSITION_MASK
       visit(window.doubles[(position + 16) >> 3]!, readU64(window.words, (position >> 2) + 6))
@@ -301,7 +301,7 @@ export class BinaryFormat implements Format {
     batch.index = state.index
     batch.remaining = state.remaining
     batch.bodyCrc = 0
-    state.notes?.commits.push({ offset, firstIndex: state.index })
+    state.details?.commits.push({ offset, firstIndex: state.index })
     return undefined
   }
 
@@ -334,7 +334,7 @@ export class BinaryFormat implements Format {
       if (size <= 0) return this.#entryFailure(window, state, available, -size)
       const flags = words[(position >> 2) + 2]!
       if ((flags & UNKNOWN_INCOMPATIBLE_FLAGS) !== 0) return { kind: 'unsupported', offset: state.offset, flags }
-      if (state.notes !== undefined) trackTimestamp(state.notes, window.doubles[(position + 16) >> 3]!)
+      if (state.details !== undefined) trackTimestamp(state.details, window.doubles[(position + 16) >> 3]!)
       state.bodyCrc = crc32(bytes, position, position + 8, state.bodyCrc)
       state.offset += size
       state.index++
@@ -375,7 +375,7 @@ export class BinaryFormat implements Format {
       )
       const before = found.count
       found.pushAll(slots.subarray(0, count))
-      if (state.notes !== undefined) trackTimestamps(state.notes, base, count)
+      if (state.details !== undefined) trackTimestamps(state.details, base, count)
       if (first && count > 0) found.slots[before]! |= FIRST_OF_COMMIT
       applyScanResult(state, result, { base, start: window.start, count, before })
       const status = result[1]
@@ -401,9 +401,9 @@ export class BinaryFormat implements Format {
     state.previousCrc = state.commitCrc
     state.provenEnd = Math.max(state.provenEnd, state.commitProvenEnd)
     state.lastCommitOffset = state.commitOffset
-    state.wholeEnd = state.offset
-    state.wholeIndex = state.index
-    state.notes?.onCommitEnd?.(state)
+    state.verifiedEnd = state.offset
+    state.verifiedIndex = state.index
+    state.details?.onCommitEnd?.(state)
     return undefined
   }
 
@@ -449,7 +449,7 @@ export class BinaryFormat implements Format {
 }
 
 function computeBodyCrc(memory: Memory, from: number, end: number, positions: EntryPositions | undefined): number {
-  if (memory.address < 0) return bodyCrcByWalking(memory, from, end)
+  if (memory.address < 0) return bodyCrcFromLengths(memory, from, end)
   if (positions === undefined) return wasmCodec!.bodyCrc(memory.address + from, memory.address + end)
   return bodyCrcAt(memory, positions)
 }

@@ -118,7 +118,7 @@ export function bodyCrcAt({ words }: Memory, { slots, count }: EntryPositions): 
 }
 
 /** JavaScript fallback for `bodyCrcAt` that follows the length fields. */
-export function bodyCrcByWalking(memory: Memory, from: number, end: number): number {
+export function bodyCrcFromLengths(memory: Memory, from: number, end: number): number {
   const { bytes } = memory
   let crc = 0
   for (let position = from; position < end; ) {

@@ -170,15 +170,15 @@ export interface ScanState {
   /** Offset of the last fully verified commit, or 0. */
   lastCommitOffset: number
   /** End of the last fully verified commit, or the start of the scan. */
-  wholeEnd: number
+  verifiedEnd: number
   /** Index that follows the last fully verified commit. */
-  wholeIndex: number
+  verifiedIndex: number
   /** Start of the last epoch record seen; 0 when there was none. */
   epochOffset: number
   /** Offset of the current commit. */
   commitOffset: number
   /** If set, collects commit offsets and timestamps, including those of a commit that later fails verification. */
-  notes: ScanNotes | undefined
+  details: ScanDetails | undefined
   /**
    * State after the last complete batch of the current commit, for `rewindToBatch`. `found` is the number of positions
    * at that point, or 0 if no batch ended in this window.
@@ -187,7 +187,7 @@ export interface ScanState {
 }
 
 /** Details that recovery collects during a scan. Ordinary reads skip this work. */
-export interface ScanNotes {
+export interface ScanDetails {
   /** File offset and first index of each commit. `isEpoch` identifies epoch records. */
   commits: { offset: number; firstIndex: number; isEpoch?: true }[]
   /** Infinity and -Infinity before the first entry. */
@@ -197,7 +197,7 @@ export interface ScanNotes {
   onCommitEnd?: (state: ScanState) => void
 }
 
-export function noNotes(): ScanNotes {
+export function emptyScanDetails(): ScanDetails {
   return { commits: [], minTimestamp: Infinity, maxTimestamp: -Infinity }
 }
 
@@ -205,7 +205,7 @@ export function noNotes(): ScanNotes {
 export function startScan(at: ScanStart): ScanState {
   return {
     ...at,
-    notes: at.notes,
+    details: at.details,
     remaining: 0,
     commitEnd: 0,
     bodyCrc: 0,
@@ -214,8 +214,8 @@ export function startScan(at: ScanStart): ScanState {
     provenEnd: 0,
     commitProvenEnd: 0,
     lastCommitOffset: 0,
-    wholeEnd: at.offset,
-    wholeIndex: at.index,
+    verifiedEnd: at.offset,
+    verifiedIndex: at.index,
     epochOffset: 0,
     commitOffset: at.offset,
     batch: { offset: at.offset, index: at.index, remaining: 0, bodyCrc: 0, found: 0 },
@@ -223,12 +223,12 @@ export function startScan(at: ScanStart): ScanState {
 }
 
 export type ScanStart = Pick<ScanState, 'binding' | 'maxEntryBytes' | 'offset' | 'limit' | 'index' | 'previousCrc'> &
-  Partial<Pick<ScanState, 'notes'>>
+  Partial<Pick<ScanState, 'details'>>
 
 /** Extends the timestamp range to include `timestamp`. */
-export function trackTimestamp(notes: ScanNotes, timestamp: number): void {
-  if (timestamp < notes.minTimestamp) notes.minTimestamp = timestamp
-  if (timestamp > notes.maxTimestamp) notes.maxTimestamp = timestamp
+export function trackTimestamp(details: ScanDetails, timestamp: number): void {
+  if (timestamp < details.minTimestamp) details.minTimestamp = timestamp
+  if (timestamp > details.maxTimestamp) details.maxTimestamp = timestamp
 }
 
 /** Rewinds to the end of the last complete batch, so that readers never receive part of a batch. */
@@ -255,10 +255,10 @@ export function assertChecked(
 /** Advances past a verified epoch record. */
 export function skipEpochRecord(state: ScanState, { end, crc }: { end: number; crc: number }, provenEnd: number): void {
   const { offset, index, batch } = state
-  state.notes?.commits.push({ offset, firstIndex: index, isEpoch: true })
+  state.details?.commits.push({ offset, firstIndex: index, isEpoch: true })
   state.commitOffset = state.lastCommitOffset = state.epochOffset = offset
-  state.commitEnd = state.offset = state.wholeEnd = end
-  state.wholeIndex = index
+  state.commitEnd = state.offset = state.verifiedEnd = end
+  state.verifiedIndex = index
   state.commitCrc = state.previousCrc = crc
   state.commitProvenEnd = provenEnd
   state.provenEnd = Math.max(state.provenEnd, provenEnd)

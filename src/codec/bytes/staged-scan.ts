@@ -1,5 +1,5 @@
 import { sizes } from '../../core/tuning.js'
-import { type ScanNotes, type ScanState, trackTimestamp, type Window } from './memory.js'
+import { type ScanDetails, type ScanState, trackTimestamp, type Window } from './memory.js'
 import { wasmCodec } from './wasm.js'
 
 /* Moves input and results between JavaScript and the WebAssembly scan loop. */
@@ -23,12 +23,12 @@ interface WasmScan {
 }
 
 /** Extends the timestamp range by the entries of the last WebAssembly scan. */
-export function trackTimestamps(notes: ScanNotes, base: number, count: number): void {
+export function trackTimestamps(details: ScanDetails, base: number, count: number): void {
   const { slots, times } = wasmCodec!
   if (count === 0) return
   wasmCodec!.timeRange(base, count, slots.byteOffset)
-  trackTimestamp(notes, times[0]!)
-  trackTimestamp(notes, times[1]!)
+  trackTimestamp(details, times[0]!)
+  trackTimestamp(details, times[1]!)
 }
 
 /** Advances `state` to where the WebAssembly scan stopped. */

@@ -361,7 +361,8 @@ export class StoredKeyTable implements KeyTable {
   #readBucket(bucket: number): { bytes: Buffer; length: number } {
     const { offsets, crcs } = this.#directory
     const length = offsets[bucket + 1]! - offsets[bucket]!
-    if (length > CACHED_BUCKET_BYTES) return { bytes: this.#readVerified(offsets[bucket]!, length, crcs[bucket]!), length }
+    if (length > CACHED_BUCKET_BYTES)
+      return { bytes: this.#readVerified(offsets[bucket]!, length, crcs[bucket]!), length }
     const slot = (this.#id + bucket) % BUCKET_CACHE_SLOTS
     bucketCache[slot] ??= { tableId: 0, bucket, bytes: Buffer.allocUnsafeSlow(CACHED_BUCKET_BYTES) }
     const cached = bucketCache[slot]

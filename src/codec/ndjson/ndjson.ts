@@ -160,7 +160,7 @@ export class NdjsonFormat implements Format {
   }
 
   /** The checksum has a variable width, so it cannot be filled in later. */
-  placeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
+  writeUnsealedEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
     return this.writeEntry(memory, position, fields, payload)
   }
 
@@ -287,7 +287,7 @@ export class NdjsonFormat implements Format {
     return parseLine(window, position, window.length)?.fields.index
   }
 
-  eachStamp(window: Window, found: EntryPositions, visit: (timestamp: number, term: number) => void): void {
+  forEachTimeAndTerm(window: Window, found: EntryPositions, visit: (timestamp: number, term: number) => void): void {
     for (let i = 0; i < found.count; i++) {
       const { timestamp, term } = parseLine(window, found.slots[i]! & POSITION_MASK, window.length)!.fields
       visit(timestamp, term)
@@ -358,7 +358,7 @@ export class NdjsonFormat implements Format {
       return bad('a commit does not link to the previous commit')
     const before = found.count
     // WebAssembly handles neither the last line, which has the trailer, nor the timestamps that recovery collects.
-    const end = ends.length < 3 || state.notes !== undefined ? start : ends.at(-2)! + 1
+    const end = ends.length < 3 || state.details !== undefined ? start : ends.at(-2)! + 1
     const isStaged = end > start && stage(window, state.offset, window.start + end)
     let at = start
     for (let i = 0; i < ends.length; i++) {
@@ -381,14 +381,14 @@ export class NdjsonFormat implements Format {
         found.keep(before)
         return { kind: 'unsupported', offset: state.offset, flags }
       }
-      if (state.notes !== undefined) trackTimestamp(state.notes, timestamp)
+      if (state.details !== undefined) trackTimestamp(state.details, timestamp)
       const slot = at | (i === 0 ? FIRST_OF_COMMIT : 0) | ((flags & FLAG_ENDS_BATCH) === 0 ? 0 : ENDS_BATCH)
       found.pushText(slot, dataSpan(line!, at, dataBytes))
       at = ends[i]! + 1
     }
-    state.notes?.commits.push({ offset: state.offset, firstIndex: state.index })
+    state.details?.commits.push({ offset: state.offset, firstIndex: state.index })
     leaveCommit(state, seal, { end: window.start + at, found: found.count })
-    state.notes?.onCommitEnd?.(state)
+    state.details?.onCommitEnd?.(state)
     return undefined
   }
 
@@ -456,9 +456,9 @@ function unfinished(window: Window, state: ScanState, available: number): ScanSt
 
 function leaveCommit(state: ScanState, seal: CommitTrailer, at: { end: number; found: number }): void {
   state.commitOffset = state.lastCommitOffset = state.offset
-  state.commitEnd = state.offset = state.wholeEnd = at.end
+  state.commitEnd = state.offset = state.verifiedEnd = at.end
   state.index += seal.count
-  state.wholeIndex = state.index
+  state.verifiedIndex = state.index
   state.commitCrc = state.previousCrc = seal.seal
   state.commitProvenEnd = seal.provenEnd
   state.provenEnd = Math.max(state.provenEnd, seal.provenEnd)

@@ -25,7 +25,7 @@ export interface Format {
   /** Serializes one entry at `position` and returns its end. `payload` is the stored payload (stored-payload.ts). */
   writeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number
   /** Like `writeEntry`, but may leave the checksum to `sealEntries`. */
-  placeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number
+  writeUnsealedEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number
   /** Writes the checksums of the entries at [from, end) in one pass. The first entry has `firstIndex`. */
   sealEntries(memory: Memory, from: number, end: number, firstIndex: number): void
   /** Writes the header or trailer of the commit at [start, end), once its file offset is known. */
@@ -61,7 +61,7 @@ export interface Format {
   /** The index, at least `least`, that the candidate entry of `span` bytes at `position` would have. */
   claimedIndex(window: Window, position: number, span: number, least: number): number | undefined
   /** Calls `visit` with the timestamp and term of each entry in `found`. */
-  eachStamp(window: Window, found: EntryPositions, visit: (timestamp: number, term: number) => void): void
+  forEachTimeAndTerm(window: Window, found: EntryPositions, visit: (timestamp: number, term: number) => void): void
   /**
    * Undoes `sealCommit` for the commit at [0, end), so that it can be sealed for another offset. Returns the end of its
    * entries, which start at `commitPrefixBytes`.

@@ -1,4 +1,4 @@
-import { EntryPositions, noNotes, type ScanState, startScan } from '../../codec/bytes/memory.js'
+import { EntryPositions, emptyScanDetails, type ScanState, startScan } from '../../codec/bytes/memory.js'
 import type { SeekPoint } from '../../codec/metadata/segment-index.js'
 import type { Format } from '../../codec/record/format.js'
 import { sizes } from '../../core/tuning.js'
@@ -184,20 +184,20 @@ export class SeekIndex {
   async #scan(segment: Segment, state: SegmentPoints, start: Point, limit: number): Promise<void> {
     const { files, format } = this.#config
     const points = [start]
-    const notes = { ...noNotes(), maxTimestamp: start.maxTimestamp }
-    notes.onCommitEnd = ({ offset, index, commitOffset: previousOffset, commitCrc: previousCrc }) => {
+    const details = { ...emptyScanDetails(), maxTimestamp: start.maxTimestamp }
+    details.onCommitEnd = ({ offset, index, commitOffset: previousOffset, commitCrc: previousCrc }) => {
       addPoint(points, {
         offset,
         index,
         previousOffset,
         previousCrc,
-        maxTimestamp: notes.maxTimestamp,
+        maxTimestamp: details.maxTimestamp,
         isVerified: true,
       })
-      notes.commits.length = 0
+      details.commits.length = 0
     }
     const scan = this.#startScan(segment, start)
-    scan.notes = notes
+    scan.details = details
     // `limit` may come from an unverified point, so it cannot serve as the scan's own limit.
     const walk = walkSegment(format, segment, scan, () => (scan.offset >= limit ? 'stop' : undefined))
     await files.using(segment, file => driveSharing(file, walk))

@@ -143,7 +143,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
       fields.term = terms[i]!
       fields.timestamp = timestamp
       fields.flags = flags[i]!
-      const end = format.placeEntry(memory, offset, fields, payloads[i]!)
+      const end = format.writeUnsealedEntry(memory, offset, fields, payloads[i]!)
       if (end <= offset || end > memory.bytes.length) {
         commit.end = end
         this.#misplaced(commit, fields.index)

@@ -45,7 +45,7 @@ export class PendingCommit extends QueuedCommit {
     const positions = new EntryPositions()
     positions.push(this.offsets.slots[index - this.firstIndex]!)
     let found = 0
-    format.eachStamp({ ...this.memory, start: 0, length: this.end }, positions, (_, term) => {
+    format.forEachTimeAndTerm({ ...this.memory, start: 0, length: this.end }, positions, (_, term) => {
       found = term
     })
     return found

@@ -1,8 +1,8 @@
 import {
   EntryPositions,
-  noNotes,
+  emptyScanDetails,
   POSITION_MASK,
-  type ScanNotes,
+  type ScanDetails,
   type ScanState,
   startScan,
   type Window,
@@ -18,7 +18,7 @@ export interface ScanReport {
   /** End of the last valid commit. */
   end: SegmentEnd
   /** The valid commits, in order. Empty if only the last commit was verified. */
-  commits: ScanNotes['commits']
+  commits: ScanDetails['commits']
   /** The highest offset that any readable commit records as synced, including commits after the corruption. */
   provenEnd: number
   corruption: ScanCorruption | undefined
@@ -45,7 +45,7 @@ export function* scanSegment(
   header: SegmentHeader,
   from: { contentStart: number; fileBytes: number; scanBytes?: number; index?: number },
 ): Walk<ScanReport> {
-  const notes = noNotes()
+  const details = emptyScanDetails()
   const state = startScan({
     binding: format.bind(header),
     maxEntryBytes: header.maxEntryBytes,
@@ -53,16 +53,16 @@ export function* scanSegment(
     limit: from.fileBytes,
     index: from.index ?? header.firstIndex,
     previousCrc: from.index === undefined ? (header.predecessor?.commitCrc ?? 0) : undefined,
-    notes,
+    details,
   })
-  const { commits } = notes
+  const { commits } = details
   const report: ScanReport = { end: emptyEnd(header, from.contentStart), commits, provenEnd: 0, corruption: undefined }
   const stop = yield* walkToEnd(format, state, report, from.scanBytes ?? sizes.recoveryScanBytes)
-  while ((commits.at(-1)?.offset ?? -1) >= state.wholeEnd) commits.pop()
-  report.end.minTimestamp = notes.minTimestamp
-  report.end.maxTimestamp = notes.maxTimestamp
-  report.end.offset = state.wholeEnd
-  report.end.lastIndex = state.wholeIndex - 1
+  while ((commits.at(-1)?.offset ?? -1) >= state.verifiedEnd) commits.pop()
+  report.end.minTimestamp = details.minTimestamp
+  report.end.maxTimestamp = details.maxTimestamp
+  report.end.offset = state.verifiedEnd
+  report.end.lastIndex = state.verifiedIndex - 1
   report.end.commitCrc = state.previousCrc ?? 0
   report.end.commitOffset = state.lastCommitOffset
   report.end.epochOffset = state.epochOffset
@@ -86,7 +86,7 @@ function* walkToEnd(
     const window = yield { offset, length }
     found.clear()
     const stop = format.scan(window, state, found)
-    const validCount = state.wholeIndex - index
+    const validCount = state.verifiedIndex - index
     if (validCount > 0) report.end.lastTerm = termOf(format, window, found, validCount)
     if (stop.kind !== 'more') return stop
     if (window.length < length && state.offset === offset) {
@@ -101,7 +101,7 @@ export function termOf(format: Format, window: Window, found: EntryPositions, co
   const last = new EntryPositions(1)
   last.push(found.slots[count - 1]! & POSITION_MASK)
   let term = 0
-  format.eachStamp(window, last, (_, found) => {
+  format.forEachTimeAndTerm(window, last, (_, found) => {
     term = found
   })
   return term
@@ -193,9 +193,12 @@ export function* walkSegment(format: Format, segment: Segment, state: ScanState,
  * Checks the CRC of a sealed segment's last commit against its successor's header. Nothing else detects a segment from
  * a diverged copy that is valid and has the same length and indexes.
  */
-export function assertEndMatchesLink(segment: Segment, { wholeEnd, previousCrc, lastCommitOffset }: ScanState): void {
+export function assertEndMatchesLink(
+  segment: Segment,
+  { verifiedEnd, previousCrc, lastCommitOffset }: ScanState,
+): void {
   const { sealed, end } = segment
-  if (!sealed || wholeEnd !== end.offset || previousCrc === undefined || previousCrc === end.commitCrc) return
+  if (!sealed || verifiedEnd !== end.offset || previousCrc === undefined || previousCrc === end.commitCrc) return
   const reason = 'its last commit does not match the checksum in the next segment header'
   throw new ScanFailure(segment, { kind: 'bad', offset: lastCommitOffset, reason, blank: false })
 }
@@ -252,7 +255,7 @@ export function* walkToIndex(
   const state = { ...(isShort ? startScanAt(format, segment, slots, at) : startSegmentScan(format, segment)), limit }
   yield* walkSegment(format, segment, state, () => undefined)
   const lastTerm = yield* termAt(format, offsetOf(format, slots[at]!), limit)
-  const { wholeEnd: offset, commitCrc, lastCommitOffset: commitOffset, epochOffset } = state
+  const { verifiedEnd: offset, commitCrc, lastCommitOffset: commitOffset, epochOffset } = state
   return { offset, commitCrc, commitOffset, lastTerm, epochOffset: isShort ? last : epochOffset }
 }
 

@@ -1,9 +1,9 @@
 import {
   allocateMemory,
   EntryPositions,
+  emptyScanDetails,
   type Memory,
-  noNotes,
-  type ScanNotes,
+  type ScanDetails,
   startScan,
 } from '../../codec/bytes/memory.js'
 import { wasmCodec } from '../../codec/bytes/wasm.js'
@@ -171,7 +171,7 @@ function* verifyClosedEnd(newest: SegmentFile, context: TailContext): Walk<ScanR
     previousCrc: undefined,
   })
   const stop = format.scan(window, state, new EntryPositions())
-  if (stop.kind !== 'end' || state.wholeIndex - 1 !== recoveryPoint.index) return undefined
+  if (stop.kind !== 'end' || state.verifiedIndex - 1 !== recoveryPoint.index) return undefined
   Object.assign(end, { commitCrc: state.commitCrc, commitOffset: recoveryPoint.commitOffset })
   return report
 }
@@ -272,10 +272,10 @@ export async function copyCommits(
       await copyEpoch(source, format, { from: newest, commit, binding, end, file: target.file })
       continue
     }
-    const { memory, found, notes } = readCommit(source, format, newest, commit)
+    const { memory, found, details } = readCommit(source, format, newest, commit)
     const length = commit.end - commit.offset
-    end.minTimestamp = Math.min(end.minTimestamp, notes.minTimestamp)
-    end.maxTimestamp = Math.max(end.maxTimestamp, notes.maxTimestamp)
+    end.minTimestamp = Math.min(end.minTimestamp, details.minTimestamp)
+    end.maxTimestamp = Math.max(end.maxTimestamp, details.maxTimestamp)
     end.lastTerm = termOf(format, { ...memory, start: commit.offset, length }, found)
     const sealed = format.sealCommit(memory, 0, format.unsealCommit(memory, length), {
       binding,
@@ -324,16 +324,16 @@ function readCommit(
   format: Format,
   newest: SegmentFile,
   { offset, end, firstIndex }: TailSplit['copied'][number],
-): { memory: Memory; found: EntryPositions; notes: ScanNotes } {
+): { memory: Memory; found: EntryPositions; details: ScanDetails } {
   const room = end - offset + format.commitSuffixBytes
   const memory = wasmCodec !== undefined && room <= sizes.stageBytes ? wasmCodec.stage : allocateMemory(room)
   const length = readFullySync(file, memory.bytes, end - offset, offset)
   const found = new EntryPositions()
   const { header } = newest
-  const notes = noNotes()
-  const at = { offset, limit: end, index: firstIndex, previousCrc: undefined, notes }
+  const details = emptyScanDetails()
+  const at = { offset, limit: end, index: firstIndex, previousCrc: undefined, details }
   const state = startScan({ ...at, binding: format.bind(header), maxEntryBytes: header.maxEntryBytes })
   const stop = format.scan({ ...memory, start: offset, length }, state, found)
   if (stop.kind !== 'end') throw new Error(`The commit at offset ${offset} of ${newest.path} changed during recovery`)
-  return { memory, found, notes }
+  return { memory, found, details }
 }
