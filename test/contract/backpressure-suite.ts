@@ -183,8 +183,8 @@ export function backpressureSuite(createFixture: SimulatedFixtureFactory): void 
       expect(produced).toBeLessThanOrEqual(1024 * KIB + 24 * chunk)
       expect(process.memoryUsage().arrayBuffers - before).toBeLessThan(16 * 1024 * KIB)
       source.destroy()
-      await running
       fixture.setDisk('ok')
+      await running
     })
 
     fileTest("emits 'finish' once the entries are durable, unless sync is 'never'", async () => {

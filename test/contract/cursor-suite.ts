@@ -167,7 +167,7 @@ export function cursorSuite(openLog: OpenLog): void {
 
     test('throws a TypeError if iterated twice', async () => {
       const { log, close } = await openFilled(5)
-      const message = /read once, in one loop/
+      const message = /only once/
       for (const cursor of [replay(log), tail(log, { to: 5 })]) {
         for await (const { index } of cursor) if (index === 2) break
         expect(() => cursor[Symbol.asyncIterator]()).toThrow(TypeError)

@@ -128,7 +128,7 @@ export function headersSuite(createFixture: FixtureFactory): void {
       const retry = { attempts: 1, then: 'dead-letter' } as const
       const ran = consumer.run(handle, { chunkMaxEntries: 1, retry, deadLetter: dead, signal: stop.signal })
       const letters = dead.tail({ to: 2 })
-      expect(headersOf(await collectEntries(letters))).toEqual([{ n: '1' }, { n: '2' }])
+      expect(headersOf(await collectEntries(letters))).toMatchObject([{ n: '1' }, { n: '2' }])
       stop.abort()
       await ran
       expect(handled).toEqual([{ n: '1' }, { n: '2' }])

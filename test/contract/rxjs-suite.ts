@@ -368,6 +368,7 @@ export function rxjsSuite(openWal: OpenWal): void {
       source.next('a')
       subscription.unsubscribe()
       expect(source.observed).toBe(false)
+      await log.settled()
       await turns()
       expect([seen.length, log.committedIndex]).toEqual([0, 1])
       await close()

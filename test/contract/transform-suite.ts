@@ -125,8 +125,12 @@ export function transformSuite(openLog: OpenLog): void {
         })(),
       )
       source.pipe(stream)
-      await turns(50)
-      const stalledAt = log.lastIndex
+      let stalledAt: number
+      do {
+        stalledAt = log.lastIndex
+        await log.committed(stalledAt)
+        await turns(50)
+      } while (log.lastIndex !== stalledAt)
       expect(taken).toBeLessThan(1000)
       expect(stream.readableLength).toBeGreaterThan(0)
       await turns(50)
