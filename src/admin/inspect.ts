@@ -20,7 +20,7 @@ import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
 import { scanSegment } from '../segments/reading/scan.js'
-import { drive } from '../segments/reading/window.js'
+import { runWalk } from '../segments/reading/window.js'
 import { chainSegments } from '../segments/recovery/open-store.js'
 
 /** Result of `inspectWal`. */
@@ -147,7 +147,7 @@ async function findEnd({ fs, format, manifest, watermark, linked, hasWriter }: N
   const lastIndex = Math.max(empty.lastIndex, header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex))
   const file = await fs.open(path, 'read')
   try {
-    const report = await drive(
+    const report = await runWalk(
       file,
       scanSegment(format, header, hasWriter ? { contentStart, fileBytes: offset } : newest),
     )

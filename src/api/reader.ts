@@ -34,7 +34,7 @@ import { iterate } from '../streams/iterator.js'
 import { readableRequest, replayRequest, tailRequest } from '../streams/read-options.js'
 import { readable } from '../streams/readable.js'
 import { abortable } from '../util/abort.js'
-import { whileAwaited } from '../util/keep-alive.js'
+import { keepAliveUntil } from '../util/keep-alive.js'
 
 const signalRules = { signal: rules.signal }
 const waitRules = { signal: rules.signal, ref: rules.boolean }
@@ -286,7 +286,7 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
 
   /** Runs an abortable wait of unbounded length, keeping the process alive. */
   protected runKeepingAlive(call: string, options: WaitOptions | undefined, wait: () => Promise<void>): Promise<void> {
-    return whileAwaited(this.#runValidated({ call, options, known: waitRules }, wait), options?.ref ?? true)
+    return keepAliveUntil(this.#runValidated({ call, options, known: waitRules }, wait), options?.ref ?? true)
   }
 
   #runValidated<R>(

@@ -22,7 +22,7 @@ interface Finding {
 
 const MIN_FREE_BYTES = 64 << 10
 const LOW_FREE_BYTES = 256 << 20
-const FEW_DESCRIPTORS = 256
+const MIN_DESCRIPTORS = 256
 const CLOCK_TOLERANCE_MS = 60_000
 
 const FILE_SYSTEMS: Readonly<Record<number, [Finding['verdict'], string]>> = {
@@ -171,11 +171,11 @@ async function checkDescriptors(): Promise<Finding[]> {
   const limits = await readFile('/proc/self/limits', 'utf8').catch(() => '')
   const soft = /^Max open files\s+(\S+)/m.exec(limits)?.[1]
   if (soft === undefined) return []
-  const few = Number(soft) < FEW_DESCRIPTORS
+  const isLow = Number(soft) < MIN_DESCRIPTORS
   return [
     {
       check: 'descriptors',
-      verdict: few ? 'note' : 'good',
+      verdict: isLow ? 'note' : 'good',
       text: `limit ${soft} per process`,
     },
   ]

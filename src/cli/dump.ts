@@ -4,7 +4,7 @@ import { nodeFileSystem } from '../file-system/node.js'
 import { surveyLog } from '../integrity/survey.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { type ScanReport, scanSegment } from '../segments/reading/scan.js'
-import { drive } from '../segments/reading/window.js'
+import { runWalk } from '../segments/reading/window.js'
 import { wholeNumber } from './parse.js'
 import { note, print } from './print.js'
 import { type Context, UsageError } from './run.js'
@@ -35,7 +35,7 @@ export async function run(
     if (left <= 0) break
     const opened = await nodeFileSystem.open(file.path, 'read')
     try {
-      const report = await drive(opened, scanSegment(format, file.header, file))
+      const report = await runWalk(opened, scanSegment(format, file.header, file))
       for (const line of segmentLines(file, report, json)) if (left-- > 0) await print(`${line}\n`, context)
     } finally {
       await opened.close()

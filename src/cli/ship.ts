@@ -4,7 +4,7 @@ import { startShipper } from '../ship/shipper.js'
 import type { ArchiveStore } from '../ship/store.js'
 import { abortable } from '../util/abort.js'
 import { systemClock } from '../util/clock.js'
-import { whileAwaited } from '../util/keep-alive.js'
+import { keepAliveUntil } from '../util/keep-alive.js'
 import { logger, openReader } from './open.js'
 import { byteCount, duration, oneOf, wholeNumber } from './parse.js'
 import { note } from './print.js'
@@ -56,7 +56,7 @@ export async function run(
       await abortable(shipper.close({ timeoutMs: Infinity }), signal)
     } else {
       note(`Shipping ${directory} to ${store.name} (shipped index ${shipper.shippedIndex})`)
-      if (!signal.aborted) await whileAwaited(Promise.race([once(signal, 'abort'), once(shipper, 'fail')]))
+      if (!signal.aborted) await keepAliveUntil(Promise.race([once(signal, 'abort'), once(shipper, 'fail')]))
       await shipper.close()
     }
     if (shipper.failure !== undefined) throw shipper.failure

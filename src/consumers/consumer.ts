@@ -15,7 +15,7 @@ import type {
 import { checkArgument, checkOptions, rules } from '../core/validate.js'
 import { onAbort } from '../util/abort.js'
 import { emitIsolated } from '../util/emit.js'
-import { whileAwaited } from '../util/keep-alive.js'
+import { keepAliveUntil } from '../util/keep-alive.js'
 import { nextTick } from '../util/timers.js'
 import type { WriteSchedule } from './checkpoint.js'
 import { errorPolicyRules } from './error-policy.js'
@@ -340,7 +340,7 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
       if (timeoutMs !== undefined) cleanups.push(state.clock.setTimer(onTimeout, timeoutMs))
     })
     try {
-      await whileAwaited(processed, ref)
+      await keepAliveUntil(processed, ref)
     } finally {
       for (const cleanup of cleanups) cleanup()
     }

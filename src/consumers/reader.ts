@@ -1,6 +1,6 @@
 import type { CursorOptions, LogCursor, LogEpoch } from '../core/backend.js'
 import type { Chunk, Entry } from '../core/types.js'
-import { whileAwaited } from '../util/keep-alive.js'
+import { keepAliveUntil } from '../util/keep-alive.js'
 import type { WriteSchedule } from './checkpoint.js'
 import type { ActiveReader, ConsumerState, Start } from './state.js'
 
@@ -58,7 +58,7 @@ export class ConsumerReader<T> implements ActiveReader {
         await this.#openCursor()
         continue
       }
-      const chunk = await whileAwaited(this.#cursor!.next(), ref)
+      const chunk = await keepAliveUntil(this.#cursor!.next(), ref)
       if (this.#closed || this.isStale) continue
       if (chunk === undefined) return undefined
       state.pinStart(chunk.firstIndex, schedule)

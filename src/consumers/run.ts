@@ -1,4 +1,4 @@
-import { type Decoder, decoderOf } from '../codec/encodings/encoding.js'
+import { createDecoder, type Decoder } from '../codec/encodings/encoding.js'
 import { TextRun } from '../codec/encodings/text-run.js'
 import type { Position } from '../core/backend.js'
 import { copyEntry } from '../core/entry.js'
@@ -61,7 +61,7 @@ export class Run<T> {
   constructor(config: RunConfig<T>) {
     this.#config = config
     this.reader = config.reader
-    this.#decoder = decoderOf(config.state.log.encoding)
+    this.#decoder = createDecoder(config.state.log.encoding)
     this.#policy = new ErrorPolicy({ ...config, decode: stored => this.#decode(stored) })
   }
 

@@ -1,7 +1,7 @@
 import type { ConsumableLog, CursorOptions, LogCursor, LogHistory, Position } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import type { ConsumerInfo, From, Logger, WalConsumer } from '../core/types.js'
-import { millisecondsOf } from '../core/validate.js'
+import { toEpochMs } from '../core/validate.js'
 import type { Clock } from '../util/clock.js'
 import { emitIsolated } from '../util/emit.js'
 import { nextTick } from '../util/timers.js'
@@ -27,7 +27,7 @@ export function resolveStart(log: ConsumableLog<unknown>, from: From): Start {
   if (from === 'start') return { kind: 'start' }
   if (from === 'end') return { kind: 'index', index: Math.max(log.firstIndex, log.committedIndex + 1) }
   if (typeof from === 'number') return { kind: 'index', index: from }
-  const timestamp = millisecondsOf(from.timestamp)
+  const timestamp = toEpochMs(from.timestamp)
   return { kind: 'timestamp', timestamp, upTo: log.committedIndex }
 }
 

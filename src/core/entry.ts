@@ -7,7 +7,7 @@
 import { WalError } from './errors.js'
 import { isValidKey, keyRule, sequenceRule } from './keys.js'
 import type { ConditionalEntryOptions, Entry, EntryInput, EntryMetadata, EntryOptions, Timestamp } from './types.js'
-import { checkArgument, invalidOption, millisecondsOf, type OptionRule, rules, show, wrongType } from './validate.js'
+import { checkArgument, invalidOption, type OptionRule, rules, show, toEpochMs, wrongType } from './validate.js'
 
 /** Requires every property of `T` to be listed, even if its value is undefined. */
 export type AllFields<T> = { [K in keyof Required<T>]: T[K] }
@@ -156,7 +156,7 @@ export function checkTerm(term: number): number {
 
 /** Returns the timestamp to store. Throws WAL_INVALID_ENTRY, or a TypeError for a wrong type. */
 export function checkTimestamp(timestamp: Timestamp): number {
-  const value = millisecondsOf(timestamp)
+  const value = toEpochMs(timestamp)
   if (typeof value !== 'number')
     throw wrongType(`The timestamp must be a number of milliseconds, a Date or a Temporal.Instant, got ${show(value)}`)
   if (Number.isFinite(value)) return value + 0 // Normalizes -0, which JSON cannot represent.

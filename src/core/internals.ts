@@ -41,7 +41,7 @@ export interface ShipperInternals {
 const SHIPPERS: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.shippers')
 
 /** Returns the shippers attached to a log. A failed shipper stays listed until it is closed. */
-export function shippersOf(wal: object): Set<ShipperInternals> {
+export function attachedShippers(wal: object): Set<ShipperInternals> {
   const existing = (wal as { [SHIPPERS]?: Set<ShipperInternals> })[SHIPPERS]
   if (existing !== undefined) return existing
   const shippers = new Set<ShipperInternals>()

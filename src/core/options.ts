@@ -280,7 +280,7 @@ function resolveRetention(value: WalOptions['retention']): ResolvedRetention | u
 }
 
 /** Returns the user's logger, or undefined so that callers can skip building log records. */
-export function loggerOf({ logger }: { logger: Logger }): Logger | undefined {
+export function userLogger({ logger }: { logger: Logger }): Logger | undefined {
   return logger === SILENT ? undefined : logger
 }
 

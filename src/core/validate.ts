@@ -74,7 +74,7 @@ export const rules = {
   term: { must: 'be a number', isType: isNumber },
   timestamp: {
     must: 'be a number, a Date or a Temporal.Instant',
-    isType: value => isNumber(millisecondsOf(value as Timestamp)),
+    isType: value => isNumber(toEpochMs(value as Timestamp)),
   },
   headers: { must: 'be a plain object of strings', isType: value => isObject(value) && !Array.isArray(value) },
   from: {
@@ -183,8 +183,7 @@ function isTime(value: unknown, finite?: 'finite'): boolean {
   if (!isObject(value) || Object.keys(value as object).join() !== 'timestamp') return false
   const { timestamp } = value as { timestamp: unknown }
   return (
-    rules.timestamp.isType(timestamp) &&
-    (finite === undefined || Number.isFinite(millisecondsOf(timestamp as Timestamp)))
+    rules.timestamp.isType(timestamp) && (finite === undefined || Number.isFinite(toEpochMs(timestamp as Timestamp)))
   )
 }
 
@@ -198,7 +197,7 @@ export function show(value: unknown): string {
 }
 
 /** Converts to milliseconds since the Unix epoch. Returns other values unchanged for the caller to reject. */
-export function millisecondsOf(time: Timestamp): number {
+export function toEpochMs(time: Timestamp): number {
   if (typeof time !== 'object' || time === null) return time
   // instanceof would fail for Dates from another realm (Jest) and for Temporal polyfills.
   if ('getTime' in time) return time.getTime()

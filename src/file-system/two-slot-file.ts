@@ -1,5 +1,5 @@
 import { dirname } from 'node:path'
-import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from '../codec/metadata/block.js'
+import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from '../codec/metadata/block.js'
 import { type IoTask, runAsync, runSync } from './io-task.js'
 import { renameNoReplace } from './rename-no-replace.js'
 import { createTempFile } from './temp-file.js'
@@ -325,7 +325,7 @@ function encodeSlot(magic: string, sequence: bigint, payload: Uint8Array): Uint8
   view.setBigUint64(SEQUENCE_OFFSET, sequence, true)
   view.setUint32(LENGTH_OFFSET, payload.length, true)
   block.set(payload, PAYLOAD_OFFSET)
-  sealBlock(block, magic)
+  finishBlock(block, magic)
   return block
 }
 

@@ -1,7 +1,7 @@
 import type { Epoch, Format } from '../codec/record/format.js'
 import type { FileSystem } from '../file-system/types.js'
 import { mergeEpochs } from '../segments/model/epoch.js'
-import { readEpochs } from '../segments/reading/epoch-trail.js'
+import { readEpochs } from '../segments/reading/epoch-records.js'
 import { maximum, minimum } from '../util/arrays.js'
 import type { LogExamination } from './examine.js'
 import type { RepairPlan } from './repair-plan.js'

@@ -46,13 +46,13 @@ export async function writeCommit(
   })
   const firstIndex = entries[0]!.index
   const { offset, commitCrc: previousCrc } = end
-  const seal = { binding, offset, firstIndex, count: entries.length, provenEnd: offset, previousCrc }
-  const sealed = format.sealCommit(memory, 0, position, seal)
-  await writeFully(file, memory.bytes.subarray(0, sealed.end), offset)
+  const framing = { binding, offset, firstIndex, count: entries.length, provenEnd: offset, previousCrc }
+  const framed = format.frameCommit(memory, 0, position, framing)
+  await writeFully(file, memory.bytes.subarray(0, framed.end), offset)
   return {
-    offset: offset + sealed.end,
+    offset: offset + framed.end,
     lastIndex: firstIndex + entries.length - 1,
-    commitCrc: sealed.crc,
+    commitCrc: framed.crc,
     commitOffset: offset,
     minTimestamp,
     maxTimestamp,

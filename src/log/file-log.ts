@@ -12,7 +12,7 @@ import { SUPPORTS_ALL } from '../core/capabilities.js'
 import { EndListeners } from '../core/end-listeners.js'
 import type { WalError } from '../core/errors.js'
 import { logClosed } from '../core/errors.js'
-import { loggerOf, type ResolvedOptions } from '../core/options.js'
+import { type ResolvedOptions, userLogger } from '../core/options.js'
 import type { Sizes } from '../core/tuning.js'
 import type { BackupReport, Encoding, Entry, Logger, SegmentInfo, WalEvents, WalStats } from '../core/types.js'
 import { isNoSpace } from '../file-system/errno.js'
@@ -85,7 +85,7 @@ export class FileLog<In, Out> extends WritableLog<In> implements LogBackend<Out,
     this.#release = release
     this.#logger = options.logger
     this.#neverSyncs = options.sync.kind === 'never'
-    this.publisher = new EventPublisher(events, store.directory, loggerOf(options))
+    this.publisher = new EventPublisher(events, store.directory, userLogger(options))
     this.#readSide = new ReadSide(fs, clock, this, options)
     this.keyIndex = new FileKeyIndex({
       fs,

@@ -5,7 +5,7 @@ import type { CursorOptions, LogCursor, LogHistory, LogStatus, ReadableLog } fro
 import { SUPPORTS_ALL } from '../core/capabilities.js'
 import { EndListeners } from '../core/end-listeners.js'
 import { logClosed, WalError } from '../core/errors.js'
-import { loggerOf } from '../core/options.js'
+import { userLogger } from '../core/options.js'
 import type { Encoding, Entry, Logger, SegmentInfo, WalEvents, WalStats } from '../core/types.js'
 import { isMissing } from '../file-system/errno.js'
 import { ioError } from '../file-system/io-error.js'
@@ -26,7 +26,7 @@ import {
 import { EpochHistory } from '../segments/model/epoch.js'
 import { MANIFEST_NAME, WATERMARK_NAME } from '../segments/model/name.js'
 import type { Segment } from '../segments/model/segment.js'
-import { readEpochs } from '../segments/reading/epoch-trail.js'
+import { readEpochs } from '../segments/reading/epoch-records.js'
 import { ScanFailure } from '../segments/reading/scan.js'
 import type { Clock } from '../util/clock.js'
 import { ChangeWatcher, WatermarkPoller } from './change-watcher.js'
@@ -104,7 +104,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.format = format
     this.#view = view
     this.#history = this.#createHistory(view)
-    this.#publisher = new EventPublisher(events, directory, loggerOf(config))
+    this.#publisher = new EventPublisher(events, directory, userLogger(config))
     this.#deadWriterScan = new DeadWriterScan(config)
     this.#poller = new WatermarkPoller(fs, this.#path(WATERMARK_NAME))
     this.#side = new ReadSide(fs, clock, this, config)

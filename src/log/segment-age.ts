@@ -77,7 +77,7 @@ export class SegmentAgeTracker {
   #offset: number
   /** Sum of the clock differences that were each too small to be a step. */
   #drift = 0
-  #agreedSince: number
+  #stableSince: number
   #steps: ClockStep[] = []
   /** Steps since startup. They affect ages only after the next restart. */
   #newSteps: ClockStep[] = []
@@ -96,7 +96,7 @@ export class SegmentAgeTracker {
     this.#config = config
     this.#file = new ClockStateFile(config.fs, config.directory)
     this.#openedWall = clock.now()
-    this.#openedAt = this.#agreedSince = clock.monotonic()
+    this.#openedAt = this.#stableSince = clock.monotonic()
     this.#offset = this.#openedWall - this.#openedAt
     this.#waitUntil = this.#openedAt + GRACE_MS
     const [before, active] = segments().slice(-2)
@@ -199,7 +199,7 @@ export class SegmentAgeTracker {
     this.#drift = 0
     this.#newSteps.push(step)
     excludeDowntime(this.#steps, step.ms)
-    this.#agreedSince = clock.monotonic()
+    this.#stableSince = clock.monotonic()
     if (Math.abs(step.ms) >= MIN_REPORTED_STEP_MS) this.#reportStep(step.ms, true)
     if (this.#isLoaded) this.#save()
   }
@@ -268,8 +268,8 @@ export class SegmentAgeTracker {
   }
 
   #isConfirmed({ openCount, wall }: ClockStep, ms: number): boolean {
-    const agreed = this.#config.clock.monotonic() - this.#agreedSince
-    if (agreed >= Math.max(CONFIRM_MS, ms / CONFIRM_DIVISOR)) return true
+    const stableMs = this.#config.clock.monotonic() - this.#stableSince
+    if (stableMs >= Math.max(CONFIRM_MS, ms / CONFIRM_DIVISOR)) return true
     const hasElapsed = this.#openedWall - wall >= Math.max(SPAN_MS, ms / CONFIRM_DIVISOR)
     const hasNoSteps = ![...this.#steps, ...this.#newSteps].some(
       step => step.excludedMs !== 0 && step.openCount >= openCount,

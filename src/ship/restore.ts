@@ -4,7 +4,7 @@ import { createFormat } from '../codec/create-format.js'
 import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
 import { WalError } from '../core/errors.js'
 import type { IndexRange } from '../core/types.js'
-import { checkArgument, checkOptions, integerOf, invalidOption, millisecondsOf, rules } from '../core/validate.js'
+import { checkArgument, checkOptions, integerOf, invalidOption, rules, toEpochMs } from '../core/validate.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
@@ -16,10 +16,10 @@ import { NO_RECOVERY_POINT, recoveryPointAt } from '../segments/model/ends.js'
 import { epochAt, mergeEpochs, nextEpoch } from '../segments/model/epoch.js'
 import { MANIFEST_NAME, STAGING_NAME } from '../segments/model/name.js'
 import { emptyEnd, Segment } from '../segments/model/segment.js'
-import { readEpochs } from '../segments/reading/epoch-trail.js'
+import { readEpochs } from '../segments/reading/epoch-records.js'
 import { ProducerReader } from '../segments/reading/producers.js'
 import { endAtIndex, scanSegment } from '../segments/reading/scan.js'
-import { driveSharing } from '../segments/reading/window.js'
+import { runWalkReusingBuffer } from '../segments/reading/window.js'
 import { nextHeader, publishSegment } from '../segments/writing/publish.js'
 import { systemClock } from '../util/clock.js'
 import { Archive, type EntryRange, hasEntries, storeRule } from './archive.js'
@@ -62,7 +62,7 @@ export async function restoreWal(
   checkArgument('restoreWal()', 'store', store, storeRule)
   checkArgument('restoreWal()', 'directory', directory, rules.directory)
   checkOptions('restoreWal()', options, optionRules)
-  const at = options.at === undefined ? undefined : Number(millisecondsOf(options.at))
+  const at = options.at === undefined ? undefined : Number(toEpochMs(options.at))
   if (at !== undefined && options.index !== undefined)
     throw invalidOption("Options 'at' and 'index' of restoreWal() cannot be combined")
   if (at !== undefined && Number.isNaN(new Date(at).getTime()))
@@ -98,7 +98,7 @@ async function restore(
   request: Request,
 ): Promise<Omit<RestoreReport, 'directory' | 'durationMs'>> {
   const fs = targetFileSystem(request)
-  await assertVacant(fs, target)
+  await assertTargetAvailable(fs, target)
   await archive.refresh()
   const { lastSequence } = archive
   const staging = await StagingDirectory.begin(fs, target, { operation: 'restore', errorCode: 'WAL_IO' })
@@ -118,7 +118,7 @@ async function restore(
     })
     await downloader.removeExcess(plan)
     await writeCheckpoints(fs, staging.path, archive.logId, consumers)
-    await assertVacant(fs, target)
+    await assertTargetAvailable(fs, target)
     const report = { at, bytes: planBytes(plan), objects: downloader.objects }
     let manifest = createManifest(archive.logId, newCopyId(), plan)
     if (plan.missing.length > 0) {
@@ -228,7 +228,9 @@ async function truncateAfter(fs: FileSystem, path: string, lastIndex: number, ma
   if (lastIndex >= segment.firstIndex) {
     const file = await fs.open(path, 'read')
     segment.end = (
-      await driveSharing(file, scanSegment(format, header, { contentStart, fileBytes })).finally(() => file.close())
+      await runWalkReusingBuffer(file, scanSegment(format, header, { contentStart, fileBytes })).finally(() =>
+        file.close(),
+      )
     ).end
     if (segment.lastIndex < lastIndex) {
       const message = `The archived segment ${segment.id} is corrupt after entry ${segment.lastIndex}. Restore to that index or earlier.`
@@ -290,7 +292,7 @@ async function salvage(
   }
 }
 
-async function assertVacant(fs: FileSystem, target: string): Promise<void> {
+async function assertTargetAvailable(fs: FileSystem, target: string): Promise<void> {
   const error = (problem: string) => new WalError('WAL_IO', `Cannot restore to ${target}: ${problem}`)
   const parent = dirname(target)
   if ((await fs.stat(parent)) === undefined) throw error(`${parent} does not exist. Create it first.`)

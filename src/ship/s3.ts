@@ -295,8 +295,8 @@ function classify(status: number, code: string): StoreErrorKind {
 
 /** Servers disagree on how to normalize these forms. */
 function isPrefix(value: string): boolean {
-  const isPart = (part: string) => part !== '' && part !== '.' && part !== '..' && Buffer.byteLength(part) < 200
-  return value === '' || (!value.includes('\\') && value.split('/').every(isPart))
+  const isValidPart = (part: string) => part !== '' && part !== '.' && part !== '..' && Buffer.byteLength(part) < 200
+  return value === '' || (!value.includes('\\') && value.split('/').every(isValidPart))
 }
 
 function isCredentials(value: unknown): boolean {

@@ -1,7 +1,7 @@
 import { channel } from 'node:diagnostics_channel'
 import { EventEmitter } from 'node:events'
 import { reasonOf, WalError } from '../core/errors.js'
-import { internalsOf, shippersOf, type WalInternals } from '../core/internals.js'
+import { attachedShippers, internalsOf, type WalInternals } from '../core/internals.js'
 import type { SegmentInfo, WaitOptions, Wal, WalReader } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, objectWith, oneOf, optionsOf, rules } from '../core/validate.js'
 import { isMissing } from '../file-system/errno.js'
@@ -12,7 +12,7 @@ import { abortable } from '../util/abort.js'
 import { backoffDelay } from '../util/backoff.js'
 import { type Clock, pauseOrAbort, systemClock } from '../util/clock.js'
 import { emitIsolated } from '../util/emit.js'
-import { whileAwaited } from '../util/keep-alive.js'
+import { keepAliveUntil } from '../util/keep-alive.js'
 import { nextTick } from '../util/timers.js'
 import { type Deferred, deferred, IndexWaiters } from '../util/waiters.js'
 import { Archive, storeRule } from './archive.js'
@@ -94,7 +94,7 @@ export async function startShipper(
   signal?.throwIfAborted()
   const shipper = new Shipper(internals, store, options, clock)
   await shipper.start(signal)
-  const shippers = shippersOf(wal)
+  const shippers = attachedShippers(wal)
   for (const other of shippers)
     if (other.archive === store.name && other.stats().status === 'failed') shippers.delete(other)
   const registration = { archive: store.name, stats: () => shipper.stats(), problems: () => shipper.problems() }
@@ -211,7 +211,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   async waitForShipped(index: number, { signal, ref = true }: WaitOptions = {}): Promise<void> {
     checkArgument('waitForShipped()', 'index', index, rules.index)
     signal?.throwIfAborted()
-    await whileAwaited(abortable(abortable(this.#waitForShipped(index), this.#stop.signal), signal), ref)
+    await keepAliveUntil(abortable(abortable(this.#waitForShipped(index), this.#stop.signal), signal), ref)
   }
 
   async #waitForShipped(index: number): Promise<void> {
@@ -225,7 +225,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
 
   async flush({ signal }: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     signal?.throwIfAborted()
-    await whileAwaited(abortable(abortable(this.#flush(), this.#stop.signal), signal))
+    await keepAliveUntil(abortable(abortable(this.#flush(), this.#stop.signal), signal))
   }
 
   async #flush(): Promise<void> {

@@ -6,7 +6,7 @@ import { keyRule } from '../core/keys.js'
 import { sizes } from '../core/tuning.js'
 import type { EntryInput, StreamInputOptions, StreamReport } from '../core/types.js'
 import { checkOptions, oneOf, optionsOf, rules, show, wrongType } from '../core/validate.js'
-import { whileAwaited } from '../util/keep-alive.js'
+import { keepAliveUntil } from '../util/keep-alive.js'
 import { nextTurn } from '../util/timers.js'
 import { IndexRuns } from './index-runs.js'
 import { destroyedError, settle, waitForSettled } from './lifecycle.js'
@@ -59,7 +59,7 @@ export class StreamAppender<In> {
   }
 
   async settled(): Promise<StreamReport> {
-    await whileAwaited(this.#commits.settled)
+    await keepAliveUntil(this.#commits.settled)
     return this.report
   }
 
@@ -178,7 +178,7 @@ export class StreamAppender<In> {
     }
     this.#cancelWait = error => end(error, true)
     // A paused source no longer keeps the process alive, but the caller is still awaiting the pipeline.
-    settle(whileAwaited(event), error => end(error, false))
+    settle(keepAliveUntil(event), error => end(error, false))
   }
 }
 

@@ -2,7 +2,7 @@ import type { LogCursor, LogReader } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
 import type { Chunk, Cursor, Entry } from '../core/types.js'
 import { onAbort } from '../util/abort.js'
-import { holdProcess, releaseProcess } from '../util/keep-alive.js'
+import { refProcess, unrefProcess } from '../util/keep-alive.js'
 import { closedError } from './lifecycle.js'
 import type { ReadRequest } from './read-options.js'
 
@@ -175,13 +175,13 @@ class EntryCursor<T> implements Cursor<T> {
       if (this.#ended || this.#cursor === undefined) return done
       this.#readingFrom = this.#cursor.nextIndex
       let chunk: Chunk<T> | undefined
-      if (this.#ref) holdProcess()
+      if (this.#ref) refProcess()
       try {
         chunk = await this.#cursor.next()
       } catch (error) {
         throw this.#fail(error)
       } finally {
-        if (this.#ref) releaseProcess()
+        if (this.#ref) unrefProcess()
       }
       const isStale = this.#dropNext
       this.#dropNext = false

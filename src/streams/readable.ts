@@ -4,7 +4,7 @@ import { metadataOf } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import type { Chunk, Entry, EntryStream } from '../core/types.js'
 import { onAbort } from '../util/abort.js'
-import { whileAwaited } from '../util/keep-alive.js'
+import { keepAliveUntil } from '../util/keep-alive.js'
 import { nextTick } from '../util/timers.js'
 import { abortError, disposeStream, rejectByteStream } from './lifecycle.js'
 import { Readable } from './node-stream.js'
@@ -128,7 +128,7 @@ class LogReadable<T> extends Readable implements EntryStream<T> {
   }
 
   async #nextChunk(): Promise<Chunk<T> | undefined> {
-    if (this.#cursor) return whileAwaited(this.#cursor.next(), this.#ref)
+    if (this.#cursor) return keepAliveUntil(this.#cursor.next(), this.#ref)
     throw this.#failure
   }
 

@@ -1,5 +1,5 @@
 import { isError } from '../core/errors.js'
-import { shippersOf } from '../core/internals.js'
+import { attachedShippers } from '../core/internals.js'
 import type { HealthReport, WalReader } from '../core/types.js'
 
 /**
@@ -10,7 +10,7 @@ import type { HealthReport, WalReader } from '../core/types.js'
 export function health(wal: WalReader<unknown>): HealthReport {
   const { status } = wal
   const reasons = status === 'open' ? consumerReasons(wal) : [REASONS[status]]
-  for (const shipper of shippersOf(wal)) reasons.push(...shipper.problems())
+  for (const shipper of attachedShippers(wal)) reasons.push(...shipper.problems())
   return { ok: reasons.length === 0, status, reasons }
 }
 

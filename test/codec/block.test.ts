@@ -1,12 +1,12 @@
 import { expect, test } from 'vitest'
-import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from '../../src/codec/metadata/block.js'
+import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from '../../src/codec/metadata/block.js'
 
 const MAGIC = 'WALTEST1'
 
 function sealed(features = {}): Uint8Array {
   const block = new Uint8Array(4096)
   for (let i = BLOCK_PAYLOAD_OFFSET; i < 200; i++) block[i] = i & 255
-  sealBlock(block, MAGIC, features)
+  finishBlock(block, MAGIC, features)
   return block
 }
 
@@ -68,12 +68,12 @@ test('ignores unknown compatible bits', () => {
 test('accepts a view of a larger buffer', () => {
   const arena = new Uint8Array(9000).fill(7)
   const block = arena.subarray(100, 100 + 4096)
-  sealBlock(block, MAGIC)
+  finishBlock(block, MAGIC)
   expect(openBlock(block, MAGIC)).toEqual({ kind: 'ok', version: 1 })
   expect(arena[99]).toBe(7)
   expect(arena[100 + 4096]).toBe(7)
 })
 
 test('throws if the magic is not eight characters long', () => {
-  expect(() => sealBlock(new Uint8Array(64), 'SHORT')).toThrow(TypeError)
+  expect(() => finishBlock(new Uint8Array(64), 'SHORT')).toThrow(TypeError)
 })

@@ -2,7 +2,7 @@ import { crc32 as reference } from 'node:zlib'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { crc32, crc32Before } from '../../src/codec/bytes/crc32.js'
-import { indexSeed, valueOfSeed } from '../../src/codec/bytes/u64.js'
+import { indexSeed, invertIndexSeed } from '../../src/codec/bytes/u64.js'
 
 test('computes the CRC-32 (IEEE) check value', () => {
   expect(crc32(Buffer.from('123456789'), 0, 9)).toBe(0xcbf43926)
@@ -15,9 +15,9 @@ test('agrees with zlib for any range, length and seed, on both sides of the nati
       fc.nat(40),
       fc.nat(40),
       fc.integer(),
-      (bytes, skip, cut, n) => {
+      (bytes, skip, splitAt, n) => {
         const start = Math.min(skip, bytes.length)
-        const end = Math.max(start, bytes.length - cut)
+        const end = Math.max(start, bytes.length - splitAt)
         const seed = n >>> 0
         // zlib.crc32() ignores its seed for empty input.
         const expected = start === end ? seed : reference(bytes.subarray(start, end), seed)
@@ -42,15 +42,15 @@ test('recovers an index from its seed, also across a multiple of 2^32', () => {
   fc.assert(
     fc.property(index, fc.integer(), fc.nat(5000), (value, n, before) => {
       const least = Math.max(0, value - before)
-      expect(valueOfSeed(indexSeed(value, n >>> 0), n >>> 0, least)).toBe(value)
+      expect(invertIndexSeed(indexSeed(value, n >>> 0), n >>> 0, least)).toBe(value)
     }),
   )
 })
 
 test('can be computed incrementally', () => {
   const bytes = Uint8Array.from({ length: 1600 }, (_, i) => (i * 31) & 255)
-  const whole = crc32(bytes, 0, bytes.length)
-  for (const cut of [0, 1, 7, 8, 767, 768, 769, 1599, 1600]) {
-    expect(crc32(bytes, cut, bytes.length, crc32(bytes, 0, cut))).toBe(whole)
+  const expectedCrc = crc32(bytes, 0, bytes.length)
+  for (const splitAt of [0, 1, 7, 8, 767, 768, 769, 1599, 1600]) {
+    expect(crc32(bytes, splitAt, bytes.length, crc32(bytes, 0, splitAt))).toBe(expectedCrc)
   }
 })

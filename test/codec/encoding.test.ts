@@ -166,12 +166,12 @@ function boom(): never {
 
 describe('a custom encoding', () => {
   test('receives only the bytes in decode()', () => {
-    const given: unknown[][] = []
-    const decode = (...all: unknown[]) => void given.push(all)
+    const inputs: unknown[][] = []
+    const decode = (...all: unknown[]) => void inputs.push(all)
     const head = { index: 1, term: 0, timestamp: 0, checksum: 0 }
     const stored = Buffer.from('a')
     decodeData({ name: 'own', encode: () => stored, decode }, stored, 1, head)
-    expect(given).toEqual([[stored]])
+    expect(inputs).toEqual([[stored]])
   })
 
   const packr = new Packr()

@@ -5,7 +5,7 @@ import { allocateMemory, EntryPositions, startScan, type Window } from '../../sr
 import { indexSeed } from '../../src/codec/bytes/u64.js'
 import { createFormat } from '../../src/codec/create-format.js'
 import { decodeData, json, text } from '../../src/codec/encodings/encoding.js'
-import { sealBlock } from '../../src/codec/metadata/block.js'
+import { finishBlock } from '../../src/codec/metadata/block.js'
 import {
   decodeManifest,
   decodeWatermark,
@@ -64,7 +64,7 @@ function mutate(bytes: Buffer, list: readonly Change[], from = 0): Buffer {
 }
 
 /** Runs a walk over a buffer. Fails if it reads past the end or does not terminate. */
-function driveOver<R>(bytes: Buffer, walk: Walk<R>): R {
+function runWalkInMemory<R>(bytes: Buffer, walk: Walk<R>): R {
   let step = walk.next()
   for (let reads = 0; !step.done; reads++) {
     const { offset, length } = step.value
@@ -83,15 +83,15 @@ function windowOver(bytes: Buffer, start: number, wanted: number): Window {
 
 function scanAll(format: Format, header: SegmentHeader, contentStart: number, bytes: Buffer): void {
   const file = { contentStart, fileBytes: bytes.length }
-  const { end } = driveOver(bytes, scanSegment(format, header, file))
+  const { end } = runWalkInMemory(bytes, scanSegment(format, header, file))
   expect(end.offset).toBeLessThanOrEqual(Math.max(bytes.length, contentStart))
-  const audit = driveOver(bytes, auditContent(format, header, { contentStart, limit: bytes.length }))
+  const audit = runWalkInMemory(bytes, auditContent(format, header, { contentStart, limit: bytes.length }))
   expect(audit.endOffset).toBeGreaterThanOrEqual(end.offset)
   expect(audit.entries).toBeLessThan(bytes.length / 32 + 1)
   const { firstIndex, maxEntryBytes } = header
   const source = { kind: 'entries', path: '', header, maxEntryBytes, offset: 0, end: bytes.length, firstIndex } as const
   const wanted = { firstIndex, lastIndex: firstIndex + 100 }
-  driveOver(
+  runWalkInMemory(
     bytes,
     walkEntries(format, { ...source, lastIndex: wanted.lastIndex }, wanted, () => undefined),
   )
@@ -138,7 +138,10 @@ describe.each(formats)('decoders of format %s', name => {
       fc.property(changes, list => {
         const changed = mutate(bytes, list, contentStart)
         scanAll(format, header, contentStart, changed)
-        const { end } = driveOver(changed, scanSegment(format, header, { contentStart, fileBytes: changed.length }))
+        const { end } = runWalkInMemory(
+          changed,
+          scanSegment(format, header, { contentStart, fileBytes: changed.length }),
+        )
         const window = windowOver(changed, 0, changed.length)
         const found = new EntryPositions()
         const state = startScan({ ...scanState(format, header), offset: contentStart, limit: end.offset })
@@ -175,8 +178,13 @@ describe('a forged commit header with a valid checksum', () => {
         forged.writeBigUInt64LE(first % 2n === 0n ? BigInt(header.firstIndex) : first, contentStart + 24)
         forged.writeBigUInt64LE(proven, contentStart + 32)
         forged.writeUInt32LE(flags, contentStart + 44)
-        const seal = crc32(forged, contentStart + 8, contentStart + 48, indexSeed(contentStart, format.bind(header)))
-        forged.writeUInt32LE(seal, contentStart + 4)
+        const headerCrc = crc32(
+          forged,
+          contentStart + 8,
+          contentStart + 48,
+          indexSeed(contentStart, format.bind(header)),
+        )
+        forged.writeUInt32LE(headerCrc, contentStart + 4)
         scanAll(format, header, contentStart, forged)
       }),
     )
@@ -230,7 +238,8 @@ describe('the manifest and watermark', () => {
         const file = Buffer.from(bytes)
         // A valid envelope makes the reader parse the fields inside it.
         if (sealed)
-          for (let at = 0; at + 4096 <= file.length; at += 4096) sealBlock(file.subarray(at, at + 4096), MANIFEST_MAGIC)
+          for (let at = 0; at + 4096 <= file.length; at += 4096)
+            finishBlock(file.subarray(at, at + 4096), MANIFEST_MAGIC)
         fs.place('/manifest', file)
         const { kind } = await TwoSlotFile.inspect(fs, '/manifest', MANIFEST_MAGIC)
         expect(['ok', 'corrupt']).toContain(kind)

@@ -17,8 +17,8 @@ function windowWith(name: FormatName, stored: Uint8Array): Window {
   const flags = FLAG_ENDS_BATCH | FLAG_HAS_HEADERS
   const fields = { index: header.firstIndex, term: 0, timestamp: 0, flags, transactionId: undefined }
   const end = format.writeEntry(memory, format.commitPrefixBytes, fields, stored)
-  const place = { binding: format.bind(header), offset: 0, firstIndex: header.firstIndex }
-  const sealed = format.sealCommit(memory, 0, end, { ...place, count: 1, provenEnd: 0, previousCrc: 0 })
+  const location = { binding: format.bind(header), offset: 0, firstIndex: header.firstIndex }
+  const sealed = format.frameCommit(memory, 0, end, { ...location, count: 1, provenEnd: 0, previousCrc: 0 })
   return { ...memory, start: 0, length: sealed.end }
 }
 
@@ -27,8 +27,8 @@ function outcome(name: FormatName, stored: Uint8Array): unknown {
   const [format, header] = [createFormat(name, headerFor(name).logId), headerFor(name)]
   const window = windowWith(name, stored)
   const found = new EntryPositions()
-  const place = { binding: format.bind(header), offset: 0, limit: window.length, index: header.firstIndex }
-  const state = startScan({ ...place, maxEntryBytes: 1000, previousCrc: undefined })
+  const location = { binding: format.bind(header), offset: 0, limit: window.length, index: header.firstIndex }
+  const state = startScan({ ...location, maxEntryBytes: 1000, previousCrc: undefined })
   const stop = format.scan(window, state, found)
   if (stop.kind !== 'end') return stop.kind
   try {

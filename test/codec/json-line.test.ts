@@ -19,13 +19,13 @@ it('agrees with JSON.parse on all short strings of JSON syntax characters', () =
   const letters = [...'{}[]",:0-1.e \\u']
   let texts = ['']
   for (let length = 0; length <= 4; length++) {
-    for (const text of texts) agreesFast(Buffer.from(text))
+    for (const text of texts) assertAgrees(Buffer.from(text))
     texts = texts.flatMap(text => letters.map(letter => text + letter))
   }
 })
 
 /** Avoids formatting an assertion message for each of many inputs. */
-function agreesFast(bytes: Buffer): void {
+function assertAgrees(bytes: Buffer): void {
   if (isJsonLine(bytes) !== isParsed(bytes)) agrees(bytes)
 }
 
@@ -36,16 +36,16 @@ it('agrees with JSON.parse on JSON with a changed, missing or repeated byte', ()
   )
   const space = fc.constantFrom(0, 1, '\t')
   fc.assert(
-    fc.property(fc.json({ maxDepth: 4 }), space, byte, fc.nat(), (json, indent, other, place) => {
+    fc.property(fc.json({ maxDepth: 4 }), space, byte, fc.nat(), (json, indent, other, location) => {
       const bytes = Buffer.from(
         indent === 0 ? json : JSON.stringify(JSON.parse(json), null, indent).replaceAll('\n', ' '),
       )
       agrees(bytes)
-      const at = place % (bytes.length + 1)
-      const [before, behind] = [bytes.subarray(0, at), bytes.subarray(at)]
-      agrees(Buffer.concat([before, Buffer.from([other]), behind]))
-      agrees(Buffer.concat([before, Buffer.from([other]), behind.subarray(1)]))
-      agrees(Buffer.concat([before, behind.subarray(1)]))
+      const at = location % (bytes.length + 1)
+      const [before, after] = [bytes.subarray(0, at), bytes.subarray(at)]
+      agrees(Buffer.concat([before, Buffer.from([other]), after]))
+      agrees(Buffer.concat([before, Buffer.from([other]), after.subarray(1)]))
+      agrees(Buffer.concat([before, after.subarray(1)]))
       agrees(before)
     }),
     { numRuns: 2000 },

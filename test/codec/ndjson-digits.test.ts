@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { endOfDigits, integerAt, putNumber, putText, textPayload } from '../../src/codec/ndjson/data.js'
-import { parseLineHead } from '../../src/codec/ndjson/line.js'
+import { parseLineMetadata } from '../../src/codec/ndjson/line.js'
 
 const bytes = Buffer.alloc(4096)
 const written = (end: number) => bytes.toString('utf8', 0, end)
@@ -54,7 +54,7 @@ describe('text in lines', () => {
 })
 
 describe('line metadata', () => {
-  const head = (line: string) => parseLineHead(Buffer.from(line), 0, line.length)
+  const head = (line: string) => parseLineMetadata(Buffer.from(line), 0, line.length)
   const good =
     '{"index":7,"term":3,"timestamp":1700000000000.5,"flags":3,"transactionId":"00112233aabbccdd","checksum":4294967295,"base64":"/w=="}'
 

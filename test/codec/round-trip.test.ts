@@ -12,12 +12,12 @@ import {
   walkSegment,
 } from '../../src/segments/reading/scan.js'
 import { formats, headerFor } from './segment-bytes.js'
-import { commits, driveOver, entry, write } from './written-segment.js'
+import { commits, entry, runWalkInMemory, write } from './written-segment.js'
 
 function scan(format: Format, name: FormatName, bytes: Buffer): ScanReport {
   const header = headerFor(name)
   const contentStart = format.encodeHeader(header).length
-  return driveOver(
+  return runWalkInMemory(
     bytes,
     scanSegment(format, header, { contentStart, fileBytes: bytes.length }),
     ({ length }) => length,
@@ -35,7 +35,7 @@ function read(format: Format, name: FormatName, bytes: Buffer, report: ScanRepor
     next += found.count
     return undefined
   })
-  driveOver(bytes, walk, ({ length }) => length)
+  runWalkInMemory(bytes, walk, ({ length }) => length)
   return entries
 }
 
@@ -45,10 +45,10 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
 
   test('round-trips every field of every entry', () => {
     fc.assert(
-      fc.property(commits, given => {
-        const { bytes, ends } = write(format, name, given)
+      fc.property(commits, inputs => {
+        const { bytes, ends } = write(format, name, inputs)
         const report = scan(format, name, bytes)
-        const expected = given.flat().flatMap(({ entries, transactionId }) =>
+        const expected = inputs.flat().flatMap(({ entries, transactionId }) =>
           entries.map(({ payload, headers, ...stamps }) => ({
             ...stamps,
             data: payload,
@@ -97,8 +97,8 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
       bit: fc.nat({ max: 7 }),
     })
     fc.assert(
-      fc.property(commits, location, (given, { at, bit }) => {
-        const { bytes, ends } = write(format, name, given)
+      fc.property(commits, location, (inputs, { at, bit }) => {
+        const { bytes, ends } = write(format, name, inputs)
         const intact = read(format, name, bytes, scan(format, name, bytes))
         const start = format.encodeHeader(headerFor(name)).length
         const corrupted = Buffer.from(bytes)
@@ -117,8 +117,8 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
 
   test('returns only complete commits from a file truncated at any offset', () => {
     fc.assert(
-      fc.property(commits, fc.double({ min: 0, max: 1, noNaN: true }), (given, at) => {
-        const { bytes, ends } = write(format, name, given)
+      fc.property(commits, fc.double({ min: 0, max: 1, noNaN: true }), (inputs, at) => {
+        const { bytes, ends } = write(format, name, inputs)
         const start = format.encodeHeader(headerFor(name)).length
         const truncateAt = start + Math.floor(at * (bytes.length - start))
         const report = scan(format, name, bytes.subarray(0, truncateAt))
@@ -176,7 +176,7 @@ describe.each(formats.map(name => [name] as const))("format '%s'", name => {
       [format, { ...header, firstIndex: firstIndex + 1 }],
     ] as const
     for (const [other, as] of foreign) {
-      const report = driveOver(
+      const report = runWalkInMemory(
         bytes,
         scanSegment(other, as, { contentStart, fileBytes: bytes.length }),
         ({ length }) => length,

@@ -30,8 +30,8 @@ export function segmentBytes(name: FormatName) {
     if (commit % 2 === 1) {
       const epoch = { counter: 3 + commit, id: '00112233aabbccdd', startIndex: at.index }
       const record = { epoch, previous }
-      const seal = { binding: format.bind(header), offset: at.offset, provenEnd: at.offset, previousCrc: at.crc }
-      const { bytes, crc } = format.encodeEpoch(record, seal)
+      const framing = { binding: format.bind(header), offset: at.offset, provenEnd: at.offset, previousCrc: at.crc }
+      const { bytes, crc } = format.encodeEpoch(record, framing)
       parts.push(bytes)
       epochs.push(record)
       previous = at.offset
@@ -47,10 +47,10 @@ export function segmentBytes(name: FormatName) {
       const fields = { index: at.index + i, term: 1, timestamp: 1e12, flags, transactionId: undefined }
       end = format.writeEntry(memory, end, fields, Buffer.from(payload))
     }
-    const seal = { binding: format.bind(header), firstIndex: at.index, count, provenEnd: at.offset }
-    const sealed = format.sealCommit(memory, 0, end, { ...seal, offset: at.offset, previousCrc: at.crc })
-    parts.push(Buffer.from(memory.bytes.subarray(0, sealed.end)))
-    Object.assign(at, { offset: at.offset + sealed.end, index: at.index + count, crc: sealed.crc })
+    const framing = { binding: format.bind(header), firstIndex: at.index, count, provenEnd: at.offset }
+    const framed = format.frameCommit(memory, 0, end, { ...framing, offset: at.offset, previousCrc: at.crc })
+    parts.push(Buffer.from(memory.bytes.subarray(0, framed.end)))
+    Object.assign(at, { offset: at.offset + framed.end, index: at.index + count, crc: framed.crc })
   }
   return { header, contentStart: head.length, bytes: Buffer.concat(parts), payloads, epochs, lastEpochAt: previous }
 }

@@ -11,7 +11,7 @@ const START = 4096
 /** A window larger than the staging buffer forces the JavaScript scan. */
 const LONG = wasmCodec!.stage.bytes.length + 8
 
-interface Given {
+interface EntrySpec {
   data: Buffer
   term: number
   timestamp: number
@@ -19,19 +19,24 @@ interface Given {
 }
 
 /** Builds one commit. `corrupt` can modify its lines before the commit checksum is computed. */
-function buildCommit(format: NdjsonFormat, given: readonly Given[], corrupt: (lines: Buffer) => void): Buffer {
-  const size = given.reduce((sum, { data }) => sum + format.entryBytes(data, 0), 0)
+function buildCommit(format: NdjsonFormat, inputs: readonly EntrySpec[], corrupt: (lines: Buffer) => void): Buffer {
+  const size = inputs.reduce((sum, { data }) => sum + format.entryBytes(data, 0), 0)
   const memory = allocateMemory(size + format.commitSuffixBytes)
   let end = 0
-  for (const [i, { data, term, timestamp, transactionId }] of given.entries()) {
-    const endsBatch = i % 3 === 2 || i === given.length - 1 ? FLAG_ENDS_BATCH : 0
+  for (const [i, { data, term, timestamp, transactionId }] of inputs.entries()) {
+    const endsBatch = i % 3 === 2 || i === inputs.length - 1 ? FLAG_ENDS_BATCH : 0
     const flags = endsBatch | (transactionId === undefined ? 0 : FLAG_IN_TRANSACTION)
     const fields = { index: header.firstIndex + i, term, timestamp, flags, transactionId }
     end = format.writeEntry(memory, end, fields, data)
   }
   corrupt(memory.bytes.subarray(0, end))
-  const seal = { binding: format.bind(header), firstIndex: header.firstIndex, count: given.length, provenEnd: START }
-  return memory.bytes.subarray(0, format.sealCommit(memory, 0, end, { ...seal, offset: START, previousCrc: 0 }).end)
+  const framing = {
+    binding: format.bind(header),
+    firstIndex: header.firstIndex,
+    count: inputs.length,
+    provenEnd: START,
+  }
+  return memory.bytes.subarray(0, format.frameCommit(memory, 0, end, { ...framing, offset: START, previousCrc: 0 }).end)
 }
 
 /** Scans `bytes` in a window of `windowBytes`. Returns the result and the decoded entries. */
@@ -80,12 +85,12 @@ describe.each([
 
   it('decode to the written entries in both WebAssembly and JavaScript', () => {
     fc.assert(
-      fc.property(commits, given => {
-        const bytes = buildCommit(format, given, () => undefined)
+      fc.property(commits, inputs => {
+        const bytes = buildCommit(format, inputs, () => undefined)
         const byWasm = read(format, bytes, bytes.length)
         expect(byWasm).toEqual(read(format, bytes, LONG))
-        if (given.some(({ data }) => data.length > 3000)) return
-        expect(byWasm.entries.map(({ data }) => data.toString())).toEqual(given.map(({ data }) => data.toString()))
+        if (inputs.some(({ data }) => data.length > 3000)) return
+        expect(byWasm.entries.map(({ data }) => data.toString())).toEqual(inputs.map(({ data }) => data.toString()))
       }),
       { numRuns: 300 },
     )
@@ -108,8 +113,8 @@ describe.each([
 
   it('are rejected by both scans if a byte changes, even with a valid commit checksum', () => {
     fc.assert(
-      fc.property(commits, fc.nat(), fc.integer({ min: 1, max: 255 }), (given, location, flip) => {
-        const bytes = buildCommit(format, given, lines => void (lines[location % lines.length]! ^= flip))
+      fc.property(commits, fc.nat(), fc.integer({ min: 1, max: 255 }), (inputs, location, flip) => {
+        const bytes = buildCommit(format, inputs, lines => void (lines[location % lines.length]! ^= flip))
         expect(read(format, bytes, bytes.length)).toEqual(read(format, bytes, LONG))
       }),
       { numRuns: 1000 },

@@ -21,9 +21,14 @@ function buildCommit(lengths: readonly number[]): Buffer {
     const fields = { index: header.firstIndex + i, term: i, timestamp: i / 3, flags, transactionId: undefined }
     end = format.writeEntry(memory, end, fields, Buffer.alloc(length, i + 1))
   }
-  const seal = { binding: format.bind(header), firstIndex: header.firstIndex, count: lengths.length, provenEnd: 4096 }
-  const sealed = format.sealCommit(memory, 0, end, { ...seal, offset: 4096, previousCrc: 0 })
-  return memory.bytes.subarray(0, sealed.end)
+  const framing = {
+    binding: format.bind(header),
+    firstIndex: header.firstIndex,
+    count: lengths.length,
+    provenEnd: 4096,
+  }
+  const framed = format.frameCommit(memory, 0, end, { ...framing, offset: 4096, previousCrc: 0 })
+  return memory.bytes.subarray(0, framed.end)
 }
 
 /** Scans `bytes` in a window of `length` bytes. Returns the result and the final state. */
@@ -61,17 +66,17 @@ describe('entries serialized as a batch', () => {
       maxLength: 12,
     })
     fc.assert(
-      fc.property(entries, fc.integer({ min: 1, max: 2 ** 52 }), (given, firstIndex) => {
+      fc.property(entries, fc.integer({ min: 1, max: 2 ** 52 }), (inputs, firstIndex) => {
         let end = 48
-        for (const [i, { length, term, transactionId }] of given.entries()) {
+        for (const [i, { length, term, transactionId }] of inputs.entries()) {
           const flags = transactionId === undefined ? 0 : FLAG_IN_TRANSACTION
           const fields = { index: firstIndex + i, term, timestamp: i / 3, flags, transactionId }
           const payload = Buffer.alloc(length, i + 1)
           const after = format.writeEntry(alone, end, fields, payload)
-          expect(format.writeUnsealedEntry(row, end, fields, payload)).toBe(after)
+          expect(format.writeEntryDeferringChecksum(row, end, fields, payload)).toBe(after)
           end = after
         }
-        format.sealEntries(row, 48, end, firstIndex)
+        format.checksumEntries(row, 48, end, firstIndex)
         expect(row.bytes.subarray(48, end).equals(alone.bytes.subarray(48, end))).toBe(true)
       }),
       { seed: 20261223 },
@@ -84,8 +89,8 @@ describe('the WebAssembly scan', () => {
     const lengths = fc.array(fc.oneof(fc.nat(40), fc.integer({ min: 0, max: 700 })), { minLength: 1, maxLength: 12 })
     const flips = fc.array(fc.tuple(fc.nat(), fc.nat(7)), { maxLength: 2 })
     fc.assert(
-      fc.property(lengths, flips, (given, at) => {
-        const bytes = buildCommit(given)
+      fc.property(lengths, flips, (inputs, at) => {
+        const bytes = buildCommit(inputs)
         for (const [location, bit] of at) bytes[location % bytes.length]! ^= 1 << bit
         expectSame(bytes)
       }),

@@ -13,20 +13,20 @@ import { encodeHeaders } from '../../src/core/entry.js'
 import type { Walk, WindowRequest } from '../../src/segments/reading/window.js'
 import { headerFor } from './segment-bytes.js'
 
-export interface Given {
+export interface EntrySpec {
   payload: Buffer
   term: number
   timestamp: number
   headers?: Record<string, string> | undefined
 }
 /** Batches of one commit; a batch may be a transaction. */
-export interface GivenBatch {
-  entries: Given[]
+export interface BatchInput {
+  entries: EntrySpec[]
   transactionId: string | undefined
 }
 
 const name = fc.string({ unit: 'binary' })
-export const entry: fc.Arbitrary<Given> = fc.record({
+export const entry: fc.Arbitrary<EntrySpec> = fc.record({
   payload: fc
     .oneof(
       { weight: 4, arbitrary: fc.uint8Array({ maxLength: 80 }) },
@@ -42,7 +42,7 @@ export const entry: fc.Arbitrary<Given> = fc.record({
     { weight: 1, arbitrary: fc.dictionary(name, name, { minKeys: 1, noNullPrototype: true }) },
   ),
 })
-const batch: fc.Arbitrary<GivenBatch> = fc.record({
+const batch: fc.Arbitrary<BatchInput> = fc.record({
   entries: fc.array(entry, { minLength: 1, maxLength: 5 }),
   transactionId: fc.option(
     fc.uint8Array({ minLength: 8, maxLength: 8 }).map(id => Buffer.from(id).toString('hex')),
@@ -55,7 +55,7 @@ export const commits = fc.array(fc.array(batch, { minLength: 1, maxLength: 4 }),
 export function write(
   format: Format,
   name: FormatName,
-  given: GivenBatch[][],
+  inputs: BatchInput[][],
   beyond = 0,
 ): { bytes: Buffer; ends: number[] } {
   const header = headerFor(name)
@@ -63,7 +63,7 @@ export function write(
   let offset = parts[0]?.length ?? 0
   const ends: number[] = []
   let [index, previousCrc] = [header.firstIndex, 0]
-  for (const batches of given) {
+  for (const batches of inputs) {
     const entries = batches.flatMap(({ entries, transactionId }) =>
       entries.map(({ payload, headers, ...one }, i) => ({
         ...one,
@@ -87,7 +87,7 @@ export function write(
       end = format.writeEntry(memory, end, { ...fields, index: index + i, flags }, payload)
       expect(end).toBeLessThanOrEqual(bound)
     }
-    const seal = {
+    const framing = {
       binding: format.bind(header),
       offset,
       firstIndex: index,
@@ -95,18 +95,18 @@ export function write(
       provenEnd: offset + beyond,
       previousCrc,
     }
-    const sealed = format.sealCommit(memory, 0, end, seal)
-    parts.push(Buffer.from(memory.bytes.subarray(0, sealed.end)))
-    offset += sealed.end
+    const framed = format.frameCommit(memory, 0, end, framing)
+    parts.push(Buffer.from(memory.bytes.subarray(0, framed.end)))
+    offset += framed.end
     ends.push(offset)
     index += entries.length
-    previousCrc = sealed.crc
+    previousCrc = framed.crc
   }
   return { bytes: Buffer.concat(parts), ends }
 }
 
 /** Runs a walk over a buffer, in windows of `windowBytes` unless it needs more. */
-export function driveOver<Result>(
+export function runWalkInMemory<Result>(
   bytes: Buffer,
   walk: Walk<Result>,
   clamp: (request: WindowRequest) => number,

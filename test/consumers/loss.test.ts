@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { sealBlock } from '../../src/codec/metadata/block.js'
+import { finishBlock } from '../../src/codec/metadata/block.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { turns, walError } from '../helpers/waiting.js'
 import { fill, indexes, open, range, readUntil, runUntil } from './helpers.js'
@@ -278,6 +278,6 @@ describe('a checkpoint file', () => {
 
 function forgeVersion(file: Buffer): Buffer {
   const bytes = Buffer.from(file)
-  for (const slot of [0, 4096]) sealBlock(bytes.subarray(slot, slot + 4096), 'WALRUSCP', { version: 2 })
+  for (const slot of [0, 4096]) finishBlock(bytes.subarray(slot, slot + 4096), 'WALRUSCP', { version: 2 })
   return bytes
 }

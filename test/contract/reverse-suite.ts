@@ -114,17 +114,17 @@ export function reverseSuite(createFixture: FixtureFactory): void {
       const wal = await createFixture().openAs(encoding)
       await fill(wal as Wal<string>, 100)
       decoded.length = 0
-      const asked: number[] = []
+      const filteredIndexes: number[] = []
       const cursor = wal.replay({
         reverse,
         filterMetadata: ({ index }: EntryMetadata) => index % 10 === 0,
         filter: ({ index }) => {
-          asked.push(index)
+          filteredIndexes.push(index)
           return index !== 50
         },
       })
       expect(await collectIndexes(cursor)).toEqual([100, 90, 80, 70, 60, 40, 30, 20, 10])
-      expect(asked).toEqual([100, 90, 80, 70, 60, 50, 40, 30, 20, 10])
+      expect(filteredIndexes).toEqual([100, 90, 80, 70, 60, 50, 40, 30, 20, 10])
       expect(new Set(decoded).size).toBe(10)
     })
 

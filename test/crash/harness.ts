@@ -526,8 +526,8 @@ export class Harness {
     this.#track(accepted, result => {
       if (!isValid(result)) throw new Violation(`the append of entry ${last} resolved with ${JSON.stringify(result)}`)
       this.#trace(`${number} resolved`)
-      const isStillThere = oracle.current.entries.at(-1) === entries.at(-1)
-      if (isStillThere && wal.committedIndex < last)
+      const isRetained = oracle.current.entries.at(-1) === entries.at(-1)
+      if (isRetained && wal.committedIndex < last)
         throw new Violation(`an append resolved before entry ${last} was committed`)
       oracle.settle(number, { durable: !this.defersSync })
     })

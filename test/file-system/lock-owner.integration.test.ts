@@ -32,9 +32,9 @@ describe('running out of descriptors while locking', () => {
         console.log(error.code, error.cause?.code, error.message)
       })`
     const command = ['--nofile=64', process.execPath, '--input-type=module', '-e', program]
-    const said = execFileSync('prlimit', command, { encoding: 'utf8' })
-    expect(said).toMatch(/^WAL_IO EMFILE .*ulimit -n/)
-    expect(said).not.toMatch(/cannot be run/)
+    const stdout = execFileSync('prlimit', command, { encoding: 'utf8' })
+    expect(stdout).toMatch(/^WAL_IO EMFILE .*ulimit -n/)
+    expect(stdout).not.toMatch(/cannot be run/)
   })
 })
 
@@ -50,8 +50,8 @@ describe('a writer in another PID namespace', () => {
       const { inspectWal } = await import(${JSON.stringify(library)})
       console.log(JSON.stringify((await inspectWal(${JSON.stringify(join(directory, 'log'))})).lockedBy))`
     const command = ['--fork', '--pid', '--mount-proc', process.execPath, '--input-type=module', '-e', program]
-    const said = execFileSync('unshare', command, { encoding: 'utf8' })
+    const stdout = execFileSync('unshare', command, { encoding: 'utf8' })
     await wal.close()
-    expect(JSON.parse(said)).toEqual({ pid: process.pid, host: hostName() })
+    expect(JSON.parse(stdout)).toEqual({ pid: process.pid, host: hostName() })
   })
 })

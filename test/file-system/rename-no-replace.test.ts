@@ -4,7 +4,7 @@ import type { FileSystem, Identity } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 
 /** Simulates a FUSE mount that gives each hard link its own inode number, which a rename preserves. */
-function withMadeUpInodes(inner: SimulatedFileSystem): FileSystem {
+function withSyntheticInodes(inner: SimulatedFileSystem): FileSystem {
   const inodes = new Map<string, bigint>()
   let next = 1n
   const inodeOf = (path: string) => {
@@ -33,7 +33,7 @@ function withMadeUpInodes(inner: SimulatedFileSystem): FileSystem {
 test('preserves the inode number on a mount that renumbers hard links', async () => {
   const inner = new SimulatedFileSystem()
   await inner.createDirectory('/log')
-  const fs = withMadeUpInodes(inner)
+  const fs = withSyntheticInodes(inner)
   inner.place('/log/a.tmp', Buffer.from('content'))
   const [open] = await fs.identify!(['/log/a.tmp'])
   await renameNoReplace(fs, '/log/a.tmp', '/log/a')
@@ -48,7 +48,7 @@ test('does not overwrite the target on a mount that renumbers hard links', async
   await inner.createDirectory('/log')
   inner.place('/log/a.tmp', Buffer.from('content'))
   inner.place('/log/a', Buffer.from('of another log'))
-  await expect(renameNoReplace(withMadeUpInodes(inner), '/log/a.tmp', '/log/a')).rejects.toMatchObject({
+  await expect(renameNoReplace(withSyntheticInodes(inner), '/log/a.tmp', '/log/a')).rejects.toMatchObject({
     code: 'EEXIST',
   })
   expect(inner.contents('/log/a').toString()).toBe('of another log')

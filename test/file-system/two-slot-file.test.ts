@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { BLOCK_PAYLOAD_OFFSET, sealBlock } from '../../src/codec/metadata/block.js'
+import { BLOCK_PAYLOAD_OFFSET, finishBlock } from '../../src/codec/metadata/block.js'
 import {
   readSlots,
   TWO_SLOT_FILE_BYTES,
@@ -157,7 +157,7 @@ describe('TwoSlotFile', () => {
     const bytes = fs.contents(PATH)
     for (const slot of [0, 4096]) {
       bytes.writeUInt32LE(TWO_SLOT_PAYLOAD_MAX_BYTES + 1, slot + BLOCK_PAYLOAD_OFFSET + 8)
-      sealBlock(bytes.subarray(slot, slot + 4096), MAGIC)
+      finishBlock(bytes.subarray(slot, slot + 4096), MAGIC)
     }
     fs.place(PATH, bytes)
     expect(await TwoSlotFile.read(fs, PATH, MAGIC)).toEqual({ kind: 'corrupt' })
@@ -167,10 +167,10 @@ describe('TwoSlotFile', () => {
     const { fs, file } = await published('old')
     await file.write(payload('new'), { sync: true })
     const bytes = fs.contents(PATH)
-    sealBlock(bytes.subarray(4096), MAGIC, { version: 2 })
+    finishBlock(bytes.subarray(4096), MAGIC, { version: 2 })
     fs.place(PATH, bytes)
     expect(await valueIn(fs)).toBe('new')
-    sealBlock(bytes.subarray(0, 4096), MAGIC, { version: 1, incompatible: 4 })
+    finishBlock(bytes.subarray(0, 4096), MAGIC, { version: 1, incompatible: 4 })
     fs.place(PATH, bytes)
     expect(await TwoSlotFile.open(fs, PATH, MAGIC)).toEqual({ kind: 'unsupported', version: 1, incompatible: 4 })
     // With the newest slot corrupt, the unsupported older one becomes current.

@@ -12,7 +12,7 @@ interface Allocation {
 }
 
 /** Young generation size in MB. Exceeds what one run allocates. */
-const YOUNG = 256
+const SEMI_SPACE_MIB = 256
 
 /** Bytes that may be allocated per entry: about 1.5 times the values measured on Node.js 20. */
 const LIMITS: Record<string, { heap: number; buffers: number }> = {
@@ -35,8 +35,8 @@ it('common calls stay within their allocation limits, and append() creates one p
     const flags = [
       '--expose-gc',
       '--no-concurrent-recompilation',
-      `--min-semi-space-size=${YOUNG}`,
-      `--max-semi-space-size=${YOUNG}`,
+      `--min-semi-space-size=${SEMI_SPACE_MIB}`,
+      `--max-semi-space-size=${SEMI_SPACE_MIB}`,
     ]
     const program = [fromRoot('test/guard/allocations.mjs'), fromRoot('dist/index.js'), join(directory, 'log')]
     const { ended, output } = await runNode([...flags, ...program], { cwd: directory, timeoutMs: 60_000 })

@@ -30,7 +30,7 @@ export function snippetsOf(path: string, markdown: string): Snippet[] {
   }
   return programs.map(blocks => ({
     name: `${path}:${blocks[0]?.line}`,
-    code: layOut(blocks),
+    code: joinBlocks(blocks),
     run: !blocks.some(block => block.flags.includes('no-run')),
   }))
 }
@@ -62,7 +62,7 @@ function startBlock(path: string, line: number, [language = '', ...flags]: strin
   return { line, flags, code: [] }
 }
 
-function layOut(blocks: readonly Block[]): string {
+function joinBlocks(blocks: readonly Block[]): string {
   const lines: string[] = []
   for (const { line, code } of blocks) {
     while (lines.length < line) lines.push('')

@@ -3,7 +3,7 @@ import { createFormat } from '../../src/codec/create-format.js'
 import { resize } from '../../src/core/tuning.js'
 import { auditContent } from '../../src/integrity/audit.js'
 import { formats, headerFor } from '../codec/segment-bytes.js'
-import { driveOver, write } from '../codec/written-segment.js'
+import { runWalkInMemory, write } from '../codec/written-segment.js'
 
 const COMMITS = 8
 
@@ -25,7 +25,11 @@ describe.each(formats.map(name => [name] as const))('auditContent, format %s', n
   )
   const starts = [contentStart, ...ends]
   const audit = (content: Buffer) =>
-    driveOver(content, auditContent(format, header, { contentStart, limit: content.length }), ({ length }) => length)
+    runWalkInMemory(
+      content,
+      auditContent(format, header, { contentStart, limit: content.length }),
+      ({ length }) => length,
+    )
   const broken = (...commits: number[]) => {
     const copy = Buffer.from(bytes)
     for (const commit of commits) copy[Math.floor((starts[commit]! + ends[commit]!) / 2)]! ^= 4

@@ -5,7 +5,7 @@ import { describe, expect, it } from 'vitest'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { inspectWal, repairWal, verifyWal } from '../../src/index.js'
-import { resealBlock } from '../crash/structure/reseal.js'
+import { rechecksumBlock } from '../crash/structure/rechecksum.js'
 import { directory, openBytes } from '../helpers/open-log.js'
 import { segmentsIn, threeSegments } from '../helpers/small-log.js'
 import { rejection } from '../helpers/waiting.js'
@@ -29,7 +29,7 @@ describe('invalid metadata with a valid checksum', () => {
     const path = (await segmentsIn(fs)).at(-1)!
     const bytes = fs.contents(path)
     bytes.writeBigUInt64LE(value, at)
-    resealBlock(bytes, 0)
+    rechecksumBlock(bytes, 0)
     fs.place(path, bytes)
     let reads = 0
     fs.onOperation = ({ kind }) => {
@@ -54,7 +54,7 @@ describe('invalid metadata with a valid checksum', () => {
     const bytes = fs.contents(path)
     for (const slot of [0, 4096]) {
       bytes.writeBigUInt64LE(14n, slot + FIRST_INDEX)
-      resealBlock(bytes, slot)
+      rechecksumBlock(bytes, slot)
     }
     fs.place(path, bytes)
     const { findings } = await verifyWal(directory, { fileSystem: fs })
@@ -82,7 +82,7 @@ describe('invalid metadata with a valid checksum', () => {
     const [first, second] = await segmentsIn(fs)
     const bytes = fs.contents(second!)
     bytes.writeBigUInt64LE(6n, 56)
-    resealBlock(bytes, 0)
+    rechecksumBlock(bytes, 0)
     fs.place(`${directory}/0000000000000002-0000000000000006.wal`, bytes)
     const { findings } = await verifyWal(directory, { fileSystem: fs })
     expect(findings).toMatchObject([{ kind: 'duplicate' }])

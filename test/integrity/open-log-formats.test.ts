@@ -4,7 +4,7 @@ import { openBytes } from '../helpers/open-log.js'
 import { flipBit, readAll, segmentsIn } from '../helpers/small-log.js'
 
 describe.each(['binary', 'ndjson'] as const)('corruption while the log is open, format %s', format => {
-  async function rotten() {
+  async function openCorruptLog() {
     const fs = new SimulatedFileSystem()
     const wal = await openBytes(fs, { format })
     for (let n = 1; n <= 3; n++) await wal.append(`"entry ${n}"`)
@@ -18,7 +18,7 @@ describe.each(['binary', 'ndjson'] as const)('corruption while the log is open, 
   }
 
   it('fails every read method with its location and leaves other segments readable', async () => {
-    const { wal, path } = await rotten()
+    const { wal, path } = await openCorruptLog()
     const corruption = {
       code: 'WAL_CORRUPT',
       segment: path,
@@ -35,7 +35,7 @@ describe.each(['binary', 'ndjson'] as const)('corruption while the log is open, 
   })
 
   it('fails a tail without delivering later entries', async () => {
-    const { wal, path } = await rotten()
+    const { wal, path } = await openCorruptLog()
     const seen: number[] = []
     const reading = (async () => {
       for await (const { index } of wal.tail()) seen.push(index)

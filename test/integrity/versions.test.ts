@@ -2,7 +2,7 @@ import { mkdtemp, readFile, rename, rm, symlink, writeFile } from 'node:fs/promi
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { type BlockFeatures, sealBlock } from '../../src/codec/metadata/block.js'
+import { type BlockFeatures, finishBlock } from '../../src/codec/metadata/block.js'
 import { inspectWal, verifyWal } from '../../src/index.js'
 import { directory, openBytes } from '../helpers/open-log.js'
 import { closedImage, type Files, filesIn, restore, withFile } from './image.js'
@@ -11,11 +11,11 @@ const BLOCK_BYTES = 4096
 const MAGIC_BYTES = 8
 
 /** Rewrites a file's blocks with other feature flags and valid checksums. */
-function resealed(files: Files, path: string, blocks: number, features: BlockFeatures): Files {
+function rechecksummed(files: Files, path: string, blocks: number, features: BlockFeatures): Files {
   const bytes = Buffer.from(files.get(path)!)
   for (let i = 0; i < blocks; i++) {
     const block = bytes.subarray(i * BLOCK_BYTES, (i + 1) * BLOCK_BYTES)
-    sealBlock(block, block.toString('latin1', 0, MAGIC_BYTES), features)
+    finishBlock(block, block.toString('latin1', 0, MAGIC_BYTES), features)
   }
   return withFile(files, path, bytes)
 }
@@ -32,7 +32,11 @@ describe('a file from a newer version', () => {
         [`${directory}/manifest`, 2],
       ] as const) {
         // A successful open would delete this orphan file.
-        const files = withFile(resealed(image.files, path, blocks, features), `${directory}/next.tmp`, Buffer.alloc(10))
+        const files = withFile(
+          rechecksummed(image.files, path, blocks, features),
+          `${directory}/next.tmp`,
+          Buffer.alloc(10),
+        )
         const fs = await restore(files)
         const code = 'WAL_UNSUPPORTED_VERSION'
         await expect(openBytes(fs)).rejects.toMatchObject({ code })
@@ -44,7 +48,7 @@ describe('a file from a newer version', () => {
 
   it('is accepted if it uses only compatible features', async () => {
     const image = await closedImage()
-    const fs = await restore(resealed(image.files, image.segments[1]!, 1, { version: 2, compatible: 4 }))
+    const fs = await restore(rechecksummed(image.files, image.segments[1]!, 1, { version: 2, compatible: 4 }))
     const wal = await openBytes(fs)
     expect(wal.lastIndex).toBe(image.entries.length)
     await wal.close()

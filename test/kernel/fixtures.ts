@@ -156,7 +156,7 @@ export class Mount {
   }
 
   /** Simulates power loss: discards unflushed data and fails all further I/O. */
-  cutPower(): void {
+  losePower(): void {
     run('xfs_io', '-x', '-c', 'shutdown', this.path)
   }
 

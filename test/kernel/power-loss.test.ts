@@ -16,7 +16,7 @@ describe('power loss on a real file system', () => {
       const writer = new Writer(directory, { options: { sync: 'never' } })
       await writer.until(() => writer.acknowledged > 50)
       const { acknowledged } = writer
-      disk.cutPower()
+      disk.losePower()
       await writer.kill()
       await disk.unmount()
       disk.mount()
@@ -51,7 +51,7 @@ describe('power loss on a real file system', () => {
         // Count only acknowledgments from before the shutdown. On ext4 an fdatasync in flight can still report success,
         // which no process would observe after real power loss.
         acknowledged = Math.max(acknowledged, writer.acknowledged)
-        disk.cutPower()
+        disk.losePower()
         await writer.kill()
         await disk.unmount()
         disk.mount()

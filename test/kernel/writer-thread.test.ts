@@ -85,7 +85,7 @@ async function useAll(wal: BytesWal): Promise<void> {
   await wal.append('another end')
   await wal.truncateBefore(30)
   await wal.reset(wal.lastIndex + 10)
-  await wal.append('anew')
+  await wal.append('next')
   await wal.sync()
 }
 
@@ -110,7 +110,7 @@ describe.skipIf(isWindows)('a saturated libuv thread pool', () => {
     await wal.close()
     await using again = await openHere('log', {})
     expect(again.recoveryReport.clean).toBe(true)
-    expect(String((await again.get(again.lastIndex)).data)).toBe('anew')
+    expect(String((await again.get(again.lastIndex)).data)).toBe('next')
   })
 
   test('stalls a log without a writer thread (negative control)', async () => {
@@ -142,7 +142,7 @@ describe('the writer thread', () => {
     expect(ended.size).toBe(1)
     const again = await openHere('a')
     expect(workers).toHaveLength(2)
-    expect(String((await again.get(again.lastIndex)).data)).toBe('anew')
+    expect(String((await again.get(again.lastIndex)).data)).toBe('next')
     await again.close()
     await plain.close()
     expect(ended.size).toBe(2)
@@ -214,7 +214,7 @@ describe('the writer thread', () => {
     expect(workers).toHaveLength(2)
     expect(again.lastIndex).toBe(1)
     expect(String((await again.get(1)).data)).toBe('acknowledged')
-    expect(await again.append('goes on')).toBe(2)
+    expect(await again.append('resumed')).toBe(2)
     await again.close()
     expect(ended.size).toBe(2)
   })

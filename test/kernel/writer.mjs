@@ -14,7 +14,7 @@ function takeAllDescriptors() {
   }
 }
 
-const say = message => writeSync(1, `${JSON.stringify(message)}\n`)
+const printJson = message => writeSync(1, `${JSON.stringify(message)}\n`)
 const describe = error => ({ code: error.code, cause: error.cause?.code ?? error.cause?.errno, message: error.message })
 
 /** The payload depends only on the index, so the test can verify it. */
@@ -22,23 +22,23 @@ export const dataOf = index => `${index}:${'x'.repeat((index * 7919) % bytes)}`
 
 try {
   const wal = await openWal(directory, options)
-  wal.on('pause', ({ error }) => say({ paused: describe(error) }))
-  wal.on('resume', () => say({ resumed: true }))
-  say({ opened: wal.lastIndex, io: wal.stats().io })
-  process.on('SIGUSR2', () => void wal.resume().catch(error => say({ resume: describe(error) })))
+  wal.on('pause', ({ error }) => printJson({ paused: describe(error) }))
+  wal.on('resume', () => printJson({ resumed: true }))
+  printJson({ opened: wal.lastIndex, io: wal.stats().io })
+  process.on('SIGUSR2', () => void wal.resume().catch(error => printJson({ resume: describe(error) })))
   if (hoard) takeAllDescriptors()
   // A paused log does not keep the process alive, but this writer must wait for SIGUSR2.
   const waiting = setInterval(() => undefined, 1000)
   let left = entries
   const write = async () => {
-    while (left-- > 0) say({ acknowledged: await wal.append(dataOf(wal.lastIndex + 1)) })
+    while (left-- > 0) printJson({ acknowledged: await wal.append(dataOf(wal.lastIndex + 1)) })
   }
   await Promise.all(Array.from({ length: concurrency }, write))
   clearInterval(waiting)
-  say({ segments: wal.segments().length })
+  printJson({ segments: wal.segments().length })
   await wal.close()
-  say({ closed: true })
+  printJson({ closed: true })
 } catch (error) {
-  say({ failed: describe(error) })
+  printJson({ failed: describe(error) })
   process.exit()
 }

@@ -14,8 +14,8 @@ import { appendTo, observe } from 'walrus-wal/rxjs'
 const base = mkdtempSync(join(tmpdir(), 'walrus-clients-'))
 const path = name => join(base, name)
 
-function assert(holds, what) {
-  if (!holds) throw new Error(`expected ${what}`)
+function assert(condition, what) {
+  if (!condition) throw new Error(`expected ${what}`)
 }
 
 function assertEqual(found, expected) {
@@ -49,7 +49,7 @@ async function pinoDestination() {
   await withLog('pino', text(), async wal => {
     const into = wal.writable()
     const logger = pino(into)
-    for (const i of numbers(1000)) logger.info({ i }, 'said')
+    for (const i of numbers(1000)) logger.info({ i }, 'hello')
     into.end()
     await finished(into)
     const found = (await readData(wal)).map(line => JSON.parse(line))
@@ -58,7 +58,7 @@ async function pinoDestination() {
       numbers(1000),
     )
     assert(
-      found.every(({ msg, level }) => msg === 'said' && level === 30),
+      found.every(({ msg, level }) => msg === 'hello' && level === 30),
       'the messages',
     )
   })
@@ -86,7 +86,7 @@ async function pinoTransport() {
     `import pino from 'pino'
     const target = new URL('./pino-transport.mjs', import.meta.url).href
     const logger = pino(pino.transport({ target, options: { directory: ${JSON.stringify(directory)} } }))
-    for (let i = 0; i < 1000; i++) logger.info({ i }, 'said')`,
+    for (let i = 0; i < 1000; i++) logger.info({ i }, 'hello')`,
   )
   const { status, stderr } = spawnSync(process.execPath, ['pino-main.mjs'], { encoding: 'utf8', timeout: 30_000 })
   assert(status === 0, `exit code 0, not ${status}: ${stderr}`)
@@ -106,7 +106,7 @@ async function winston() {
       format: winston.format.json(),
       transports: [new winston.transports.Stream({ stream: into })],
     })
-    for (const i of numbers(500)) logger.info('said', { i })
+    for (const i of numbers(500)) logger.info('hello', { i })
     logger.on('finish', () => into.end())
     logger.end()
     await stored

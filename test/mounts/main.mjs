@@ -51,11 +51,11 @@ async function testFileSystem(kind, root) {
   }
   const cells = Object.keys(STEPS).map(step => cell(kind, step, runStep(step, join(mount.path, step))))
   cells.push(cell(kind, 'other view', await throughOtherView(mount)))
-  const cut = await simulatePowerLoss(mount, `${root}/copy`)
+  const powerLoss = await simulatePowerLoss(mount, `${root}/copy`)
   // Runs last because a failure may leave the disk full.
   cells.push(cell(kind, 'full', runStep('full', join(mount.path, 'full'))))
   undoAll(mount)
-  return [...cells, cell(kind, 'power cut', await afterPowerCut(kind, `${root}/copy`, cut))]
+  return [...cells, cell(kind, 'power cut', await afterPowerLoss(kind, `${root}/copy`, powerLoss))]
 }
 
 function cell(kind, step, { fault, word }) {
@@ -95,7 +95,7 @@ async function throughOtherView({ path, otherView }) {
 /** Stops a writer and returns its acknowledged index with a copy of the device. */
 async function simulatePowerLoss(mount, root) {
   if (mount.image === undefined) return { word: 'volatile' }
-  const { child, until } = writer(join(mount.path, 'cut'))
+  const { child, until } = writer(join(mount.path, 'power-loss'))
   try {
     const acknowledged = await until(300)
     child.kill('SIGSTOP')
@@ -107,12 +107,12 @@ async function simulatePowerLoss(mount, root) {
   }
 }
 
-async function afterPowerCut(kind, root, { acknowledged, image, ...output }) {
+async function afterPowerLoss(kind, root, { acknowledged, image, ...output }) {
   if (image === undefined) return output
   let copy
   try {
     copy = await mountCopy(kind, root, image)
-    const found = await lastIndexIn(join(copy.path, 'cut'))
+    const found = await lastIndexIn(join(copy.path, 'power-loss'))
     return found < acknowledged ? { fault: `${acknowledged} acknowledged, ${found} found` } : {}
   } catch (error) {
     return { fault: `${error.stderr || error.message}`.trim().split('\n')[0] }

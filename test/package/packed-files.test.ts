@@ -36,8 +36,8 @@ describe('the packed files', () => {
 
   it('include every source that a map refers to', () => {
     const maps = paths.filter(path => path.endsWith('.map'))
-    const ofDeclarations = maps.filter(path => path.endsWith('.d.ts.map'))
-    expect(Math.min(ofDeclarations.length, maps.length - ofDeclarations.length)).toBeGreaterThan(4)
+    const declarationMaps = maps.filter(path => path.endsWith('.d.ts.map'))
+    expect(Math.min(declarationMaps.length, maps.length - declarationMaps.length)).toBeGreaterThan(4)
     for (const path of maps) {
       const { sources, sourcesContent } = JSON.parse(textOf(path))
       const missing = sources.filter((source: string) => !paths.includes(join(dirname(path), source)))

@@ -160,8 +160,8 @@ describe('signal and highWaterMark', () => {
   test.each(factories)('highWaterMark is applied to %s', async (name, make) => {
     await openJson()
     const stream = make({ highWaterMark: 7 })
-    const mark = name === 'readable' ? stream.readableHighWaterMark : stream.writableHighWaterMark
-    expect(mark).toBe(7)
+    const actual = name === 'readable' ? stream.readableHighWaterMark : stream.writableHighWaterMark
+    expect(actual).toBe(7)
     stream.destroy()
     expect(() => make({ highWaterMark: 0 })).toThrow('highWaterMark')
   })

@@ -24,7 +24,7 @@ const step = fc.oneof(
 type Step = typeof step extends fc.Arbitrary<infer T> ? T : never
 
 /** A file system under comparison, with up to three open files. */
-class Player {
+class OperationRunner {
   readonly #fs: FileSystem
   readonly #directory: string
   readonly #open: File[] = []
@@ -105,9 +105,9 @@ test.skipIf(process.platform === 'win32').each(real)(
       fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 40 }), async steps => {
         const directory = mkdtempSync(join(tmpdir(), 'walrus-diff-'))
         const simulation = new SimulatedFileSystem()
-        await simulation.createDirectory('/scene')
-        const real = new Player(fs, directory)
-        const simulated = new Player(simulation, '/scene')
+        await simulation.createDirectory('/work')
+        const real = new OperationRunner(fs, directory)
+        const simulated = new OperationRunner(simulation, '/work')
         try {
           for (const step of steps) expect([step, await simulated.play(step)]).toEqual([step, await real.play(step)])
         } finally {

@@ -3,10 +3,10 @@ import { fileSystemConformance } from '../file-system/conformance.js'
 
 fileSystemConformance('SimulatedFileSystem', { direct: true }, async () => {
   const fs = new SimulatedFileSystem()
-  await fs.createDirectory('/scene')
+  await fs.createDirectory('/work')
   return {
     fs,
-    directory: '/scene',
+    directory: '/work',
     placeOther: async path => fs.placeOther(path),
     tearDown: async () => {},
   }

@@ -8,22 +8,22 @@ await wal.append('a')
 const consumer = wal.consumer('a')
 const follower = await followWal(directory)
 const elsewhere = follower.consumer('a', { directory: `${directory}/elsewhere` })
-const forEver = async iterable => {
+const consumeForever = async iterable => {
   for await (const _ of iterable);
 }
 const waits = {
-  tail: () => forEver(wal.tail(options)),
-  tailChunks: () => forEver(wal.tail(options).chunks()),
-  readable: () => forEver(wal.readable(options)),
-  chunks: () => forEver(consumer.chunks(options)),
-  entries: () => forEver(consumer.entries(options)),
+  tail: () => consumeForever(wal.tail(options)),
+  tailChunks: () => consumeForever(wal.tail(options).chunks()),
+  readable: () => consumeForever(wal.readable(options)),
+  chunks: () => consumeForever(consumer.chunks(options)),
+  entries: () => consumeForever(consumer.entries(options)),
   run: () => consumer.run(() => {}, options),
   concurrent: () => consumer.run(() => {}, { ...options, concurrency: 2 }),
   waitForProcessed: () => consumer.waitForProcessed(1, options),
   waitForCaughtUp: () => consumer.waitForCaughtUp(options),
   waitForCommit: () => wal.waitForCommit(2, options),
-  tailOfFollower: () => forEver(follower.tail(options)),
-  readableOfFollower: () => forEver(follower.readable(options)),
+  tailOfFollower: () => consumeForever(follower.tail(options)),
+  readableOfFollower: () => consumeForever(follower.readable(options)),
   runOfFollower: () => elsewhere.run(() => {}, options),
   waitForCommitOfFollower: () => follower.waitForCommit(2, options),
   waitThatWasAborted: async () => {

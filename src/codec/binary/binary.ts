@@ -15,24 +15,24 @@ import {
   type Window,
 } from '../bytes/memory.js'
 import { applyScanResult, stage, trackTimestamps } from '../bytes/staged-scan.js'
-import { indexSeed, readU64, valueOfSeed, writeU64 } from '../bytes/u64.js'
+import { indexSeed, invertIndexSeed, readU64, writeU64 } from '../bytes/u64.js'
 import { SCAN_BAD, SCAN_DONE, SCAN_MORE, wasmCodec } from '../bytes/wasm.js'
 import { decodeSegmentHeader, encodeSegmentHeader, SEGMENT_HEADER_BYTES } from '../metadata/segment-header.js'
 import { logSeed, segmentBinding } from '../record/checksum.js'
 import {
+  type CommitFraming,
   type CommitProbe,
-  type CommitSeal,
   type EntryFields,
   type EntryRun,
   type EntrySlice,
+  type EpochFraming,
   type EpochRecord,
-  type EpochSeal,
   FLAG_ENDS_BATCH,
   FLAG_IN_TRANSACTION,
   type Format,
+  type FramedCommit,
   type HeaderOutcome,
   type ScanStop,
-  type SealedCommit,
   type SegmentHeader,
   UNKNOWN_INCOMPATIBLE_FLAGS,
 } from '../record/format.js'
@@ -46,8 +46,8 @@ import {
   encodeEpoch,
   probeCommit,
   readEpoch,
-  sealHeader,
   skipFrames,
+  writeCommitHeader,
 } from './commit.js'
 import { ENTRY_HEADER_BYTES, entryAt, TRANSACTION_ID_BYTES } from './entry.js'
 
@@ -109,13 +109,13 @@ export class BinaryFormat implements Format {
   }
 
   writeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
-    const end = this.writeUnsealedEntry(memory, position, fields, payload)
+    const end = this.writeEntryDeferringChecksum(memory, position, fields, payload)
     const dataAt = position + ENTRY_HEADER_BYTES + (fields.transactionId === undefined ? 0 : TRANSACTION_ID_BYTES)
     memory.words[position >> 2] = this.#checksum(memory, position, dataAt + payload.length, fields.index)
     return end
   }
 
-  writeUnsealedEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
+  writeEntryDeferringChecksum(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
     const { bytes, words } = memory
     const word = position >> 2
     let dataAt = position + ENTRY_HEADER_BYTES
@@ -135,7 +135,7 @@ export class BinaryFormat implements Format {
     return end
   }
 
-  sealEntries(memory: Memory, from: number, end: number, firstIndex: number): void {
+  checksumEntries(memory: Memory, from: number, end: number, firstIndex: number): void {
     const { address, words } = memory
     if (address >= 0) wasmCodec!.seal(address + from, address + end, this.#logSeed, firstIndex)
     let index = firstIndex
@@ -146,13 +146,13 @@ export class BinaryFormat implements Format {
     }
   }
 
-  sealCommit(memory: Memory, start: number, end: number, seal: CommitSeal): SealedCommit {
-    const crc = computeBodyCrc(memory, start + COMMIT_HEADER_BYTES, end, seal.positions)
-    return { end, crc: sealHeader(memory, { start, end }, seal, { crc, flags: 0 }) }
+  frameCommit(memory: Memory, start: number, end: number, framing: CommitFraming): FramedCommit {
+    const crc = computeBodyCrc(memory, start + COMMIT_HEADER_BYTES, end, framing.positions)
+    return { end, crc: writeCommitHeader(memory, { start, end }, framing, { crc, flags: 0 }) }
   }
 
-  encodeEpoch(record: EpochRecord, seal: EpochSeal): { bytes: Buffer; crc: number } {
-    return encodeEpoch(record, seal)
+  encodeEpoch(record: EpochRecord, framing: EpochFraming): { bytes: Buffer; crc: number } {
+    return encodeEpoch(record, framing)
   }
 
   readEpoch(window: Window, position: number, binding: number): EpochRecord | undefined {
@@ -232,7 +232,7 @@ export class BinaryFormat implements Format {
     const word = position >> 2
     const padding = -(words[word + 1]! >>> 0) & 7
     const seed = crc32Before(bytes, position + ENTRY_CHECKED_FROM, position + span - padding, words[word]! >>> 0)
-    return valueOfSeed(seed, this.#logSeed, least)
+    return invertIndexSeed(seed, this.#logSeed, least)
   }
 
   forEachTimeAndTerm(window: Window, found: EntryPositions, visit: (timestamp: number, term: number) => void): void {
@@ -242,8 +242,8 @@ export class BinaryFormat implements Format {
     }
   }
 
-  /** Nothing to remove: `sealCommit` overwrites the header in place. */
-  unsealCommit(_memory: Memory, end: number): number {
+  /** Nothing to remove: `frameCommit` overwrites the header in place. */
+  unframeCommit(_memory: Memory, end: number): number {
     return end
   }
 

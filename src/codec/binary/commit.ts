@@ -3,10 +3,10 @@ import { allocateMemory, type EntryPositions, type Memory, POSITION_MASK, type W
 import { indexSeed, readU64, writeU64 } from '../bytes/u64.js'
 import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'
 import {
+  type CommitFraming,
   type CommitProbe,
-  type CommitSeal,
+  type EpochFraming,
   type EpochRecord,
-  type EpochSeal,
   FLAG_IN_TRANSACTION,
 } from '../record/format.js'
 import { ENTRY_HEADER_BYTES, TRANSACTION_ID_BYTES } from './entry.js'
@@ -20,23 +20,23 @@ const EPOCH_BODY_BYTES = 8 + 8 + 8 + 8
 export const EPOCH_RECORD_BYTES = COMMIT_HEADER_BYTES + EPOCH_BODY_BYTES
 
 /** Writes the header of the commit at [start, end) and returns its CRC. */
-export function sealHeader(
+export function writeCommitHeader(
   { bytes, words }: Memory,
   { start, end }: { start: number; end: number },
-  seal: CommitSeal,
+  framing: CommitFraming,
   body: { crc: number; flags: number },
 ): number {
   const word = start >> 2
   const bodyStart = start + COMMIT_HEADER_BYTES
   words[word] = COMMIT_MAGIC
   words[word + 2] = body.crc
-  words[word + 3] = seal.count
+  words[word + 3] = framing.count
   writeU64(words, word + 4, end - bodyStart)
-  writeU64(words, word + 6, seal.firstIndex)
-  writeU64(words, word + 8, seal.provenEnd)
-  words[word + 10] = seal.previousCrc
+  writeU64(words, word + 6, framing.firstIndex)
+  writeU64(words, word + 8, framing.provenEnd)
+  words[word + 10] = framing.previousCrc
   words[word + 11] = body.flags
-  const crc = crc32(bytes, start + 8, bodyStart, indexSeed(seal.offset, seal.binding))
+  const crc = crc32(bytes, start + 8, bodyStart, indexSeed(framing.offset, framing.binding))
   words[word + 1] = crc
   return crc
 }
@@ -54,7 +54,7 @@ export function probeCommit(window: Window, position: number, binding: number): 
   return { offset, firstIndex: readU64(words, word + 6), count: words[word + 3]! >>> 0, provenEnd }
 }
 
-export function encodeEpoch({ epoch, previous }: EpochRecord, seal: EpochSeal): { bytes: Buffer; crc: number } {
+export function encodeEpoch({ epoch, previous }: EpochRecord, framing: EpochFraming): { bytes: Buffer; crc: number } {
   const memory = allocateMemory(EPOCH_RECORD_BYTES)
   const { bytes, words } = memory
   const word = COMMIT_HEADER_BYTES >> 2
@@ -62,9 +62,9 @@ export function encodeEpoch({ epoch, previous }: EpochRecord, seal: EpochSeal): 
   bytes.write(epoch.id, COMMIT_HEADER_BYTES + 8, 8, 'hex')
   writeU64(words, word + 4, epoch.startIndex)
   writeU64(words, word + 6, previous)
-  const frame = { ...seal, firstIndex: epoch.startIndex, count: 0 }
+  const frame = { ...framing, firstIndex: epoch.startIndex, count: 0 }
   const body = { crc: crc32(bytes, COMMIT_HEADER_BYTES, bytes.length), flags: COMMIT_FLAG_EPOCH }
-  return { bytes, crc: sealHeader(memory, { start: 0, end: bytes.length }, frame, body) }
+  return { bytes, crc: writeCommitHeader(memory, { start: 0, end: bytes.length }, frame, body) }
 }
 
 export function readEpoch(window: Window, position: number, binding: number): EpochRecord | undefined {

@@ -23,13 +23,13 @@ export function indexSeed(value: number, seed: number): number {
 }
 
 /** Inverts `indexSeed`: the lowest value >= `least` that yields `result`. It is unique for each high word. */
-export function valueOfSeed(result: number, seed: number, least: number): number {
+export function invertIndexSeed(result: number, seed: number, least: number): number {
   const high = Math.floor(least / HIGH)
-  const value = valueWithHigh(high, result, seed)
-  return value < least ? valueWithHigh(high + 1, result, seed) : value
+  const value = invertForHighWord(high, result, seed)
+  return value < least ? invertForHighWord(high + 1, result, seed) : value
 }
 
-function valueWithHigh(high: number, result: number, seed: number): number {
+function invertForHighWord(high: number, result: number, seed: number): number {
   putHalves(0, high)
   // CRC is linear: feeding four bytes equals feeding zeros with those bytes XORed into the seed.
   return high * HIGH + ((crc32Before(scratch, 0, 8, result) ^ seed) >>> 0)

@@ -186,7 +186,7 @@ export interface Decoder<Out> {
 }
 
 /** Creates the decoder for a cursor. Returns undefined if the stored bytes need no decoding. */
-export function decoderOf<Out>(encoding: Encoding<never, Out>): Decoder<Out> | undefined {
+export function createDecoder<Out>(encoding: Encoding<never, Out>): Decoder<Out> | undefined {
   if ((encoding.decode as (stored: Buffer) => unknown) === keepBytes) return undefined
   const decoder: Decoder<Out> = (stored, index, entry) => decodeData(encoding, stored, index, entry)
   const { [FROM_TEXT]: fromText } = encoding.decode as { [FROM_TEXT]?: FromText<Out> }

@@ -45,7 +45,7 @@ export interface BlockFeatures {
 }
 
 /** Writes the envelope around the payload at BLOCK_PAYLOAD_OFFSET. `magic` is eight ASCII characters. */
-export function sealBlock(block: Uint8Array, magic: string, features: BlockFeatures = {}): void {
+export function finishBlock(block: Uint8Array, magic: string, features: BlockFeatures = {}): void {
   if (magic.length !== MAGIC_BYTES)
     throw new TypeError(`A block magic must have ${MAGIC_BYTES} characters, got '${magic}'`)
   for (let i = 0; i < MAGIC_BYTES; i++) block[i] = magic.charCodeAt(i)

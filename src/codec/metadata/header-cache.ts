@@ -2,7 +2,7 @@ import { crc32OfAll } from '../bytes/crc32.js'
 import type { Memory } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
 import { type Epoch, type FormatName, LATEST_VERSION, type SegmentHeader } from '../record/format.js'
-import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
+import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from './block.js'
 import { getHeaderFields, HEADER_FIELDS, putHeaderFields } from './segment-header.js'
 
 /*
@@ -63,7 +63,7 @@ export class HeaderCacheEncoder {
     head.writeUInt32LE(this.#count, AT.count)
     head.writeUInt32LE(RECORD_BYTES, AT.recordBytes)
     head.writeUInt32LE(crc32OfAll(this.#bytes.subarray(HEAD_BYTES)), AT.crc)
-    sealBlock(head, MAGIC)
+    finishBlock(head, MAGIC)
     return this.#bytes
   }
 }

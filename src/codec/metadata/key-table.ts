@@ -1,6 +1,6 @@
 import { type IndexBounds, type KeyVisitor, MAX_KEY_BYTES } from '../../core/keys.js'
 import { crc32 } from '../bytes/crc32.js'
-import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
+import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from './block.js'
 
 /*
  * A key table maps the keys of one segment to their postings: the index and version of each entry. It is built in a
@@ -246,7 +246,7 @@ export class KeyMemtable implements KeyTable {
     bytes.writeUInt32LE(directory.filterBlocks, AT.filterBlocks)
     bytes.writeUInt32LE(crc32(bytes, HEADER_BYTES, offsets[0]), AT.crc)
     bytes.writeUInt32LE(this.#lastOrdinal, AT.lastOrdinal)
-    sealBlock(bytes.subarray(0, HEADER_BYTES), MAGIC)
+    finishBlock(bytes.subarray(0, HEADER_BYTES), MAGIC)
     return bytes
   }
 }

@@ -7,7 +7,7 @@ import {
   type Predecessor,
   type SegmentHeader,
 } from '../record/format.js'
-import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
+import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from './block.js'
 
 /** The segment header fills the first page of the file. */
 export const SEGMENT_HEADER_BYTES = 4096
@@ -65,7 +65,7 @@ const FORMAT_BINARY = 1
 export function encodeSegmentHeader(header: SegmentHeader): Buffer {
   const block = Buffer.alloc(SEGMENT_HEADER_BYTES)
   putHeaderFields(block, header)
-  sealBlock(block, SEGMENT_MAGIC, { version: header.version })
+  finishBlock(block, SEGMENT_MAGIC, { version: header.version })
   return block
 }
 

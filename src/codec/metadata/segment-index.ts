@@ -1,5 +1,5 @@
 import { crc32OfAll } from '../bytes/crc32.js'
-import { BLOCK_PAYLOAD_OFFSET, openBlock, sealBlock } from './block.js'
+import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from './block.js'
 
 /*
  * The index file of a segment: a header block (see block.ts) followed by sections. It is a rebuildable cache.
@@ -108,7 +108,7 @@ export function encodeIndex(segment: IndexedSegment, { sparseIndex, seekPoints }
     putU64(header, at + 24, parameter)
     offset += bytes.length
   }
-  sealBlock(header, INDEX_MAGIC)
+  finishBlock(header, INDEX_MAGIC)
   return Buffer.concat([header, ...sections.map(({ bytes }) => bytes)])
 }
 

@@ -32,20 +32,20 @@ const WORDS: readonly string[] = ['true', 'false', 'null']
 const ESCAPES = '"\\/bfnrt'
 
 /** Stack of expected closing brackets, reused between calls. */
-const closings: number[] = []
+const closingBrackets: number[] = []
 /** Bitwise OR of all string bytes, to detect non-ASCII input. */
 let bits = 0
 
 /** Whether the bytes are valid UTF-8 JSON without line breaks. */
 export function isJsonLine(bytes: Uint8Array): boolean {
-  closings.length = bits = 0
+  closingBrackets.length = bits = 0
   for (let at = 0; ; ) {
     at = skipSpace(bytes, at)
     const closing = bytes[at]! + TO_CLOSING
     if (bytes[at] === OPENING_BRACE || bytes[at] === OPENING_BRACKET) {
       at = skipSpace(bytes, at + 1)
       if (bytes[at] !== closing) {
-        closings.push(closing)
+        closingBrackets.push(closing)
         if (closing === CLOSING_BRACE) at = skipKey(bytes, at)
         if (at < 0) return false
         continue
@@ -54,7 +54,7 @@ export function isJsonLine(bytes: Uint8Array): boolean {
     } else at = skipScalar(bytes, at)
     if (at >= 0) at = skipClosings(bytes, at)
     if (at < 0) return false
-    if (closings.length === 0) return at === bytes.length && (bits < NOT_ASCII || isUtf8(bytes))
+    if (closingBrackets.length === 0) return at === bytes.length && (bits < NOT_ASCII || isUtf8(bytes))
   }
 }
 
@@ -67,12 +67,12 @@ function skipSpace(bytes: Uint8Array, position: number): number {
 /** Skips the closing brackets after a value, then the comma and key that precede the next value. */
 function skipClosings(bytes: Uint8Array, position: number): number {
   let at = skipSpace(bytes, position)
-  while (closings.length > 0) {
-    const closing = closings[closings.length - 1]
+  while (closingBrackets.length > 0) {
+    const closing = closingBrackets[closingBrackets.length - 1]
     const byte = bytes[at]
     if (byte === COMMA) return closing === CLOSING_BRACE ? skipKey(bytes, skipSpace(bytes, at + 1)) : at + 1
     if (byte !== closing) return -1
-    closings.pop()
+    closingBrackets.pop()
     at = skipSpace(bytes, at + 1)
   }
   return at

@@ -32,7 +32,7 @@ export function parseLine({ bytes }: Window, position: number, limit: number): L
 /** Like `parseLine`, for a line whose newline is at `end`. */
 export function parseLineTo(bytes: Buffer, position: number, end: number): Line | undefined {
   if (end <= position || bytes[end - 1] !== BRACE) return undefined
-  const head = parseLineHead(bytes, position, end)
+  const head = parseLineMetadata(bytes, position, end)
   if (head === undefined) return undefined
   const { fields, checksum, attributes, key, end: dataAt } = head
   const dataEnd = findTrailer(bytes, dataAt, end)?.position ?? end - 1
@@ -125,7 +125,7 @@ const ID_DIGITS = 16
 const KEYS = ['data', 'base64', 'text'] as const
 const QUOTED = KEYS.map(key => `"${key}":`)
 
-export interface LineHead {
+export interface LineMetadata {
   fields: EntryFields
   checksum: number
   attributes: Attributes | undefined
@@ -138,7 +138,7 @@ export interface LineHead {
 const reading = { at: 0 }
 
 /** Parses the metadata fields of the line at [position, end). Returns undefined if they are malformed. */
-export function parseLineHead(bytes: Buffer, position: number, end: number): LineHead | undefined {
+export function parseLineMetadata(bytes: Buffer, position: number, end: number): LineMetadata | undefined {
   reading.at = position
   const index = integer(bytes, end, '{"index":')
   const term = integer(bytes, end, ',"term":')

@@ -21,19 +21,19 @@ import { wasmCodec } from '../bytes/wasm.js'
 import { entryChecksum, logSeed, segmentBinding } from '../record/checksum.js'
 import {
   ATTRIBUTE_FLAGS,
+  type CommitFraming,
   type CommitProbe,
-  type CommitSeal,
   type EntryFields,
   type EntryRun,
   type EntrySlice,
+  type EpochFraming,
   type EpochRecord,
-  type EpochSeal,
   FLAG_ENDS_BATCH,
   FLAG_HAS_HEADERS,
   type Format,
+  type FramedCommit,
   type HeaderOutcome,
   type ScanStop,
-  type SealedCommit,
   type SegmentHeader,
   UNKNOWN_INCOMPATIBLE_FLAGS,
 } from '../record/format.js'
@@ -160,11 +160,11 @@ export class NdjsonFormat implements Format {
   }
 
   /** The checksum has a variable width, so it cannot be filled in later. */
-  writeUnsealedEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
+  writeEntryDeferringChecksum(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number {
     return this.writeEntry(memory, position, fields, payload)
   }
 
-  sealEntries(): void {}
+  checksumEntries(): void {}
 
   #writeData(bytes: Buffer, at: number, data: Uint8Array): number {
     const end = this.#isText ? putText(bytes, at, data) : -1
@@ -178,34 +178,35 @@ export class NdjsonFormat implements Format {
     return dataAt + data.length
   }
 
-  sealCommit({ bytes }: Memory, start: number, end: number, seal: CommitSeal): SealedCommit {
+  frameCommit({ bytes }: Memory, start: number, end: number, framing: CommitFraming): FramedCommit {
     // The trailer goes before the closing brace and newline of the last line.
     const at = end - 2
-    const { firstIndex, count, provenEnd, previousCrc } = seal
+    const { firstIndex, count, provenEnd, previousCrc } = framing
     const crc = crc32(bytes, start, at)
     const text = `,"commit":{"first":${firstIndex},"count":${count},"bytes":${at - start},"provenEnd":${provenEnd},"previous":${previousCrc},"crc":${crc}`
-    const sealEnd = at + bytes.write(text, at, 'latin1')
-    const sealCrc = crc32(bytes, at, sealEnd, indexSeed(seal.offset, seal.binding))
-    return { end: sealEnd + bytes.write(`,"seal":${sealCrc}}}\n`, sealEnd, 'latin1'), crc: sealCrc }
+    const trailerEnd = at + bytes.write(text, at, 'latin1')
+    const trailerCrc = crc32(bytes, at, trailerEnd, indexSeed(framing.offset, framing.binding))
+    return { end: trailerEnd + bytes.write(`,"seal":${trailerCrc}}}\n`, trailerEnd, 'latin1'), crc: trailerCrc }
   }
 
-  encodeEpoch({ epoch, previous }: EpochRecord, seal: EpochSeal): { bytes: Buffer; crc: number } {
+  encodeEpoch({ epoch, previous }: EpochRecord, framing: EpochFraming): { bytes: Buffer; crc: number } {
     const { counter, id, startIndex: firstIndex } = epoch
     const text = `{"epoch":{"counter":${counter},"id":"${id}","first":${firstIndex},"previous":${previous}}}\n`
     const memory = viewMemory(Buffer.alloc(toWord(text.length + COMMIT_MAX_BYTES)))
     const end = memory.bytes.write(text, 'latin1')
-    const sealed = this.sealCommit(memory, 0, end, { ...seal, firstIndex, count: 0 })
-    return { bytes: memory.bytes.subarray(0, sealed.end), crc: sealed.crc }
+    const framed = this.frameCommit(memory, 0, end, { ...framing, firstIndex, count: 0 })
+    return { bytes: memory.bytes.subarray(0, framed.end), crc: framed.crc }
   }
 
   readEpoch(window: Window, position: number, binding: number): EpochRecord | undefined {
     const { bytes, length } = window
     if (!startsWith(bytes, position, EPOCH_START)) return undefined
     const end = bytes.indexOf(NEWLINE, position)
-    const seal = end < 0 || end >= length ? undefined : findTrailer(bytes, position, end)
-    if (seal === undefined || seal.count !== 0 || seal.bytes !== seal.position - position) return undefined
-    if (!isValidTrailer(window, seal, binding) || crc32(bytes, position, seal.position) !== seal.crc) return undefined
-    return parseEpoch(bytes.toString('latin1', position, seal.position), seal.first)
+    const trailer = end < 0 || end >= length ? undefined : findTrailer(bytes, position, end)
+    if (trailer === undefined || trailer.count !== 0 || trailer.bytes !== trailer.position - position) return undefined
+    if (!isValidTrailer(window, trailer, binding) || crc32(bytes, position, trailer.position) !== trailer.crc)
+      return undefined
+    return parseEpoch(bytes.toString('latin1', position, trailer.position), trailer.first)
   }
 
   skipFrames({ bytes, length }: Window, position: number): number {
@@ -238,13 +239,13 @@ export class NdjsonFormat implements Format {
     const { bytes } = window
     if (!startsWith(bytes, position, COMMIT_START)) return undefined
     const end = bytes.indexOf(NEWLINE, position)
-    const seal = end < 0 || end >= window.length ? undefined : parseTrailer(window, position, end)
-    if (seal === undefined || !isValidTrailer(window, seal, binding)) return undefined
+    const trailer = end < 0 || end >= window.length ? undefined : parseTrailer(window, position, end)
+    if (trailer === undefined || !isValidTrailer(window, trailer, binding)) return undefined
     return {
-      offset: window.start + seal.position - seal.bytes,
-      firstIndex: seal.first,
-      count: seal.count,
-      provenEnd: seal.provenEnd,
+      offset: window.start + trailer.position - trailer.bytes,
+      firstIndex: trailer.first,
+      count: trailer.count,
+      provenEnd: trailer.provenEnd,
     }
   }
 
@@ -294,9 +295,9 @@ export class NdjsonFormat implements Format {
     }
   }
 
-  unsealCommit({ bytes }: Memory, end: number): number {
-    const seal = findTrailer(bytes, 0, end - 1)!
-    return seal.position + bytes.write('}\n', seal.position, 'latin1')
+  unframeCommit({ bytes }: Memory, end: number): number {
+    const trailer = findTrailer(bytes, 0, end - 1)!
+    return trailer.position + bytes.write('}\n', trailer.position, 'latin1')
   }
 
   materialize(window: Window, found: EntryPositions, range: EntrySlice): Entry<Buffer>[] {
@@ -332,8 +333,8 @@ export class NdjsonFormat implements Format {
       if (bytes[at] !== OPENING_BRACE || (isPartial ? available : end) - at > maxLineBytes) return 'no entry'
       if (isPartial) return undefined
       ends.push(end)
-      const seal = findTrailer(bytes, at, end)
-      if (seal !== undefined) return { ends, seal }
+      const trailer = findTrailer(bytes, at, end)
+      if (trailer !== undefined) return { ends, trailer }
       at = end + 1
     }
     return undefined
@@ -343,18 +344,18 @@ export class NdjsonFormat implements Format {
     window: Window,
     state: ScanState,
     found: EntryPositions,
-    { ends, seal }: CommitLines,
+    { ends, trailer }: CommitLines,
   ): ScanStop | undefined {
     const { bytes } = window
     const start = state.offset - window.start
     const bad = (reason: string): ScanStop => ({ kind: 'bad', offset: state.offset, reason, blank: false })
-    if (seal.bytes !== seal.position - start || !isValidTrailer(window, seal, state.binding))
+    if (trailer.bytes !== trailer.position - start || !isValidTrailer(window, trailer, state.binding))
       return bad('no valid commit')
-    if (crc32(bytes, start, seal.position) !== seal.crc) return bad('commit checksum mismatch')
-    if (seal.count === 0) return this.#skipEpoch(window, state, seal)
-    if (seal.first !== state.index || seal.count !== ends.length)
-      return bad(`a commit starts at index ${seal.first}, expected ${state.index}`)
-    if (state.previousCrc !== undefined && seal.previous !== state.previousCrc)
+    if (crc32(bytes, start, trailer.position) !== trailer.crc) return bad('commit checksum mismatch')
+    if (trailer.count === 0) return this.#skipEpoch(window, state, trailer)
+    if (trailer.first !== state.index || trailer.count !== ends.length)
+      return bad(`a commit starts at index ${trailer.first}, expected ${state.index}`)
+    if (state.previousCrc !== undefined && trailer.previous !== state.previousCrc)
       return bad('a commit does not link to the previous commit')
     const before = found.count
     // WebAssembly handles neither the last line, which has the trailer, nor the timestamps that recovery collects.
@@ -387,19 +388,19 @@ export class NdjsonFormat implements Format {
       at = ends[i]! + 1
     }
     state.details?.commits.push({ offset: state.offset, firstIndex: state.index })
-    leaveCommit(state, seal, { end: window.start + at, found: found.count })
+    leaveCommit(state, trailer, { end: window.start + at, found: found.count })
     state.details?.onCommitEnd?.(state)
     return undefined
   }
 
   /** Advances past the epoch record at `state.offset`, whose checksum is already verified. */
-  #skipEpoch(window: Window, state: ScanState, seal: CommitTrailer): ScanStop | undefined {
+  #skipEpoch(window: Window, state: ScanState, trailer: CommitTrailer): ScanStop | undefined {
     const record = this.readEpoch(window, state.offset - window.start, state.binding)
-    const follows = state.previousCrc === undefined || seal.previous === state.previousCrc
+    const follows = state.previousCrc === undefined || trailer.previous === state.previousCrc
     if (record === undefined || record.epoch.startIndex !== state.index || !follows)
       return { kind: 'bad', offset: state.offset, reason: 'invalid epoch record', blank: false }
-    const end = window.bytes.indexOf(NEWLINE, seal.position) + 1
-    skipEpochRecord(state, { end: window.start + end, crc: seal.seal }, seal.provenEnd)
+    const end = window.bytes.indexOf(NEWLINE, trailer.position) + 1
+    skipEpochRecord(state, { end: window.start + end, crc: trailer.seal }, trailer.provenEnd)
     return undefined
   }
 
@@ -438,7 +439,7 @@ export class NdjsonFormat implements Format {
 
 interface CommitLines {
   ends: number[]
-  seal: CommitTrailer
+  trailer: CommitTrailer
 }
 
 function maxLineBytes({ maxEntryBytes }: ScanState): number {
@@ -454,14 +455,14 @@ function unfinished(window: Window, state: ScanState, available: number): ScanSt
   return { kind: 'bad', offset, reason: 'the file ends inside a commit', blank }
 }
 
-function leaveCommit(state: ScanState, seal: CommitTrailer, at: { end: number; found: number }): void {
+function leaveCommit(state: ScanState, trailer: CommitTrailer, at: { end: number; found: number }): void {
   state.commitOffset = state.lastCommitOffset = state.offset
   state.commitEnd = state.offset = state.verifiedEnd = at.end
-  state.index += seal.count
+  state.index += trailer.count
   state.verifiedIndex = state.index
-  state.commitCrc = state.previousCrc = seal.seal
-  state.commitProvenEnd = seal.provenEnd
-  state.provenEnd = Math.max(state.provenEnd, seal.provenEnd)
+  state.commitCrc = state.previousCrc = trailer.seal
+  state.commitProvenEnd = trailer.provenEnd
+  state.provenEnd = Math.max(state.provenEnd, trailer.provenEnd)
   state.batch = { offset: at.end, index: state.index, remaining: 0, bodyCrc: 0, found: at.found }
 }
 

@@ -51,9 +51,9 @@ export function parseTrailer({ bytes }: { bytes: Buffer }, position: number, end
 }
 
 /** Whether the trailer was written for this offset of this segment, and claims no synced bytes past that offset. */
-export function isValidTrailer({ bytes, start }: Window, seal: CommitTrailer, binding: number): boolean {
-  const offset = start + seal.position - seal.bytes
-  if (offset < 0 || seal.provenEnd > offset) return false
-  const textEnd = bytes.indexOf(',"seal":', seal.position, 'latin1')
-  return crc32(bytes, seal.position, textEnd, indexSeed(offset, binding)) === seal.seal
+export function isValidTrailer({ bytes, start }: Window, trailer: CommitTrailer, binding: number): boolean {
+  const offset = start + trailer.position - trailer.bytes
+  if (offset < 0 || trailer.provenEnd > offset) return false
+  const textEnd = bytes.indexOf(',"seal":', trailer.position, 'latin1')
+  return crc32(bytes, trailer.position, textEnd, indexSeed(offset, binding)) === trailer.seal
 }

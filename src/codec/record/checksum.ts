@@ -9,12 +9,12 @@ const TRANSACTION_ID_BYTES = 8
 /** Aligns the timestamp, 12 bytes further on, to 8 bytes. */
 const HEAD_AT = 4
 const DATA_AT = HEAD_AT + HEAD_BYTES
-const ROOM_BYTES = DATA_AT + TRANSACTION_ID_BYTES + NATIVE_MIN_BYTES
+const SCRATCH_BYTES = DATA_AT + TRANSACTION_ID_BYTES + NATIVE_MIN_BYTES
 
 /** Uses the WebAssembly scratch buffer, so that the fields and a short payload are checksummed in one call. */
-const buffer = wasmCodec?.heads.buffer ?? new ArrayBuffer(ROOM_BYTES)
+const buffer = wasmCodec?.heads.buffer ?? new ArrayBuffer(SCRATCH_BYTES)
 const address = wasmCodec === undefined ? 0 : HEADS_AT
-const bytes = Buffer.from(buffer as ArrayBuffer, address, ROOM_BYTES)
+const bytes = Buffer.from(buffer as ArrayBuffer, address, SCRATCH_BYTES)
 const words = new Int32Array(buffer, address, DATA_AT / 4)
 const doubles = new Float64Array(buffer, address, DATA_AT / 8)
 

@@ -12,7 +12,7 @@ export interface Format {
   readonly commitPrefixBytes: number
   /** Maximum size of an epoch record. */
   readonly epochRecordBytes: number
-  /** Maximum number of bytes that `sealCommit` adds after the last entry. */
+  /** Maximum number of bytes that `frameCommit` adds after the last entry. */
   readonly commitSuffixBytes: number
   encodeHeader(header: SegmentHeader): Buffer
   decodeHeader(bytes: Buffer): HeaderOutcome
@@ -24,19 +24,19 @@ export interface Format {
   entryBytes(payload: Uint8Array, flags: number): number
   /** Serializes one entry at `position` and returns its end. `payload` is the stored payload (stored-payload.ts). */
   writeEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number
-  /** Like `writeEntry`, but may leave the checksum to `sealEntries`. */
-  writeUnsealedEntry(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number
+  /** Like `writeEntry`, but may leave the checksum to `checksumEntries`. */
+  writeEntryDeferringChecksum(memory: Memory, position: number, fields: EntryFields, payload: Uint8Array): number
   /** Writes the checksums of the entries at [from, end) in one pass. The first entry has `firstIndex`. */
-  sealEntries(memory: Memory, from: number, end: number, firstIndex: number): void
+  checksumEntries(memory: Memory, from: number, end: number, firstIndex: number): void
   /** Writes the header or trailer of the commit at [start, end), once its file offset is known. */
-  sealCommit(memory: Memory, start: number, end: number, seal: CommitSeal): SealedCommit
+  frameCommit(memory: Memory, start: number, end: number, framing: CommitFraming): FramedCommit
   /** Verifies commits and entries from `state` until the window ends or a check fails. */
   scan(window: Window, state: ScanState, found: EntryPositions): ScanStop
   /**
    * Serializes the record that starts an epoch within a segment. It is framed as a commit without entries, so it is
    * checksummed and linked like any other commit.
    */
-  encodeEpoch(record: EpochRecord, seal: EpochSeal): { bytes: Buffer; crc: number }
+  encodeEpoch(record: EpochRecord, framing: EpochFraming): { bytes: Buffer; crc: number }
   /** Verifies and decodes the epoch record at `position`, if there is one. */
   readEpoch(window: Window, position: number, binding: number): EpochRecord | undefined
   /** Skips commit headers and epoch records, and returns the position of the next entry. */
@@ -63,10 +63,10 @@ export interface Format {
   /** Calls `visit` with the timestamp and term of each entry in `found`. */
   forEachTimeAndTerm(window: Window, found: EntryPositions, visit: (timestamp: number, term: number) => void): void
   /**
-   * Undoes `sealCommit` for the commit at [0, end), so that it can be sealed for another offset. Returns the end of its
+   * Undoes `frameCommit` for the commit at [0, end), so that it can be framed for another offset. Returns the end of its
    * entries, which start at `commitPrefixBytes`.
    */
-  unsealCommit(memory: Memory, end: number): number
+  unframeCommit(memory: Memory, end: number): number
   /** Decodes entries [from, to) of a verified window. Their data may be views of the window. */
   materialize(window: Window, found: EntryPositions, range: EntrySlice): Entry<Buffer>[]
 }
@@ -114,7 +114,7 @@ export const ATTRIBUTE_FLAGS = FLAG_HAS_HEADERS | FLAG_HAS_KEY | FLAG_HAS_PRODUC
 export const UNKNOWN_INCOMPATIBLE_FLAGS = 0xffff & ~(FLAG_ENDS_BATCH | FLAG_IN_TRANSACTION | ATTRIBUTE_FLAGS)
 
 /** Commit fields that are known only once the commit has a file offset. */
-export interface CommitSeal {
+export interface CommitFraming {
   binding: number
   /** Byte offset of the commit in its segment. */
   offset: number
@@ -128,7 +128,7 @@ export interface CommitSeal {
   positions?: EntryPositions
 }
 
-export interface SealedCommit {
+export interface FramedCommit {
   /** End position of the commit in memory. */
   end: number
   /** The next commit stores this as its `previousCrc`. */
@@ -163,7 +163,7 @@ export interface EpochRecord {
 }
 
 /** Commit fields of an epoch record. Its first index is the epoch's start index. */
-export type EpochSeal = Pick<CommitSeal, 'binding' | 'offset' | 'provenEnd' | 'previousCrc'>
+export type EpochFraming = Pick<CommitFraming, 'binding' | 'offset' | 'provenEnd' | 'previousCrc'>
 
 export interface Epoch {
   counter: number

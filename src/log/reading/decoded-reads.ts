@@ -1,4 +1,4 @@
-import { decodeData, decoderOf } from '../../codec/encodings/encoding.js'
+import { createDecoder, decodeData } from '../../codec/encodings/encoding.js'
 import type { CursorOptions, LogCursor } from '../../core/backend.js'
 import type { Encoding, Entry } from '../../core/types.js'
 import { FileCursor } from './cursor.js'
@@ -33,7 +33,7 @@ export class DecodedReads<Out> {
     const cursor = new FileCursor<Out>(this.#side, options, {
       ...start,
       committedIndex: this.#side.state.committedIndex,
-      decode: options.raw ? undefined : decoderOf(this.encoding),
+      decode: options.raw ? undefined : createDecoder(this.encoding),
       onClose: closed => this.cursors.delete(closed),
     })
     this.cursors.add(cursor)

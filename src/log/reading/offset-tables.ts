@@ -12,7 +12,7 @@ import {
 } from '../../segments/catalog/index-file.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { offsetOf, ScanFailure, startScanAt, startSegmentScan, walkOffsets } from '../../segments/reading/scan.js'
-import { driveSharing, driveSync, type Walk, type WindowRequest } from '../../segments/reading/window.js'
+import { runWalkReusingBuffer, runWalkSync, type Walk, type WindowRequest } from '../../segments/reading/window.js'
 import type { SegmentFiles } from './segment-files.js'
 
 export interface OffsetTablesConfig {
@@ -79,7 +79,7 @@ export class OffsetTables {
     const { files, format } = this.#config
     const table = new EntryPositions(1024)
     const walk = walkOffsets(format, segment, startSegmentScan(format, segment), table)
-    await files.using(segment, file => driveSharing(file, walk))
+    await files.using(segment, file => runWalkReusingBuffer(file, walk))
     return toSparseIndex(segment, table, sizes.indexIntervalBytes)
   }
 
@@ -149,7 +149,7 @@ export class OffsetTables {
 
   rebuildSync(file: File, segment: Segment, index: number): EntryLocation {
     if (!denseCovers(segment, index)) {
-      driveSync(file, this.#scan(segment))
+      runWalkSync(file, this.#scan(segment))
       this.#config.onScanned(segment)
     }
     return this.locate(segment, index)!
@@ -194,7 +194,7 @@ export class OffsetTables {
     let building = this.#building.get(segment)
     if (building === undefined) {
       building = this.#config.files
-        .using(segment, file => driveSharing(file, this.#scan(segment)))
+        .using(segment, file => runWalkReusingBuffer(file, this.#scan(segment)))
         .then(() => this.#config.onScanned(segment))
         .finally(() => this.#building.delete(segment))
       this.#building.set(segment, building)

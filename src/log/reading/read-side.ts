@@ -1,6 +1,6 @@
 import { allocateMemory, type Memory, POSITION_MASK, type Window } from '../../codec/bytes/memory.js'
 import { wasmCodec } from '../../codec/bytes/wasm.js'
-import { decoderOf } from '../../codec/encodings/encoding.js'
+import { createDecoder } from '../../codec/encodings/encoding.js'
 import type { Format } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
@@ -101,7 +101,7 @@ export class ReadSide {
     this.tables = new OffsetTables({ ...config, maxBytes: readCacheBytes - tailBytes })
     this.seekIndex = new SeekIndex(config)
     this.#inlineIo = inlineIo ? new InlineIo(clock) : undefined
-    this.#decodesText = decoderOf(encoding)?.fromText !== undefined
+    this.#decodesText = createDecoder(encoding)?.fromText !== undefined
   }
 
   /** Calls `callback` once, on the next change of the log. Returns a function that unsubscribes. */
@@ -209,7 +209,7 @@ export class ReadSide {
       else entries[at] = entry
     }
     if (remaining.length === 0) return entries
-    const { alone, groups } = coalesceReads(remaining, index => this.#locate(index))
+    const { uncoalesced, groups } = coalesceReads(remaining, index => this.#locate(index))
     const getInto = async ({ index, at }: RequestedEntry) => {
       entries[at] = await this.get(index)
     }
@@ -217,7 +217,7 @@ export class ReadSide {
       const found = await this.#readCoalesced(group)
       for (const [i, { index, at }] of group.requests.entries()) entries[at] = found[i] ?? (await this.get(index))
     }
-    await Promise.all([...groups.map(readInto), ...alone.map(getInto)])
+    await Promise.all([...groups.map(readInto), ...uncoalesced.map(getInto)])
     return entries
   }
 
@@ -442,16 +442,16 @@ interface CoalescedRead {
 function coalesceReads(
   requests: readonly RequestedEntry[],
   locate: (index: number) => { segment: Segment; location: EntryLocation } | undefined,
-): { alone: RequestedEntry[]; groups: CoalescedRead[] } {
-  const alone: RequestedEntry[] = []
+): { uncoalesced: RequestedEntry[]; groups: CoalescedRead[] } {
+  const uncoalesced: RequestedEntry[] = []
   const groups: CoalescedRead[] = []
   for (const request of requests.toSorted((a, b) => a.index - b.index)) {
     const found = locate(request.index)
-    if (found === undefined) alone.push(request)
+    if (found === undefined) uncoalesced.push(request)
     else addToGroup(groups, { ...request, location: found.location }, found.segment)
   }
   const singles = groups.filter(({ requests }) => requests.length === 1).flatMap(group => group.requests)
-  return { alone: [...alone, ...singles], groups: groups.filter(group => group.requests.length > 1) }
+  return { uncoalesced: [...uncoalesced, ...singles], groups: groups.filter(group => group.requests.length > 1) }
 }
 
 function addToGroup(groups: CoalescedRead[], request: CoalescedRead['requests'][number], segment: Segment): void {

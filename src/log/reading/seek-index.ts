@@ -6,7 +6,7 @@ import type { FileSystem } from '../../file-system/types.js'
 import { readIndex, readSeekPoints } from '../../segments/catalog/index-file.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { walkSegment } from '../../segments/reading/scan.js'
-import { driveSharing, type Walk } from '../../segments/reading/window.js'
+import { runWalkReusingBuffer, type Walk } from '../../segments/reading/window.js'
 import type { SegmentFiles } from './segment-files.js'
 
 export interface SeekIndexConfig {
@@ -171,7 +171,7 @@ export class SeekIndex {
     if (point.isVerified) return true
     const { files, format } = this.#config
     const check = startsAtCommit(format, this.#startScan(segment, point))
-    if (await files.using(segment, file => driveSharing(file, check))) {
+    if (await files.using(segment, file => runWalkReusingBuffer(file, check))) {
       point.isVerified = true
       return true
     }
@@ -200,7 +200,7 @@ export class SeekIndex {
     scan.details = details
     // `limit` may come from an unverified point, so it cannot serve as the scan's own limit.
     const walk = walkSegment(format, segment, scan, () => (scan.offset >= limit ? 'stop' : undefined))
-    await files.using(segment, file => driveSharing(file, walk))
+    await files.using(segment, file => runWalkReusingBuffer(file, walk))
     state.points = mergePoints(points, state.points)
   }
 

@@ -1,6 +1,6 @@
 import type { LogCursor } from '../../core/backend.js'
 import type { From } from '../../core/types.js'
-import { millisecondsOf } from '../../core/validate.js'
+import { toEpochMs } from '../../core/validate.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { type LogBounds, startOutOfRange, truncatedBefore } from './errors.js'
 import type { ReadSide } from './read-side.js'
@@ -21,7 +21,7 @@ export function startOf(
   // During a reset to a higher index, committedIndex is still below firstIndex.
   if (from === 'end') return { index: Math.max(firstIndex, committedIndex + 1), floating: false, seek: undefined }
   if (typeof from === 'object') {
-    const timestamp = millisecondsOf(from.timestamp)
+    const timestamp = toEpochMs(from.timestamp)
     return { index: firstIndex, floating: true, seek: { timestamp, upTo: committedIndex } }
   }
   if (from >= 1 && from < firstIndex) throw truncatedBefore(from, firstIndex)

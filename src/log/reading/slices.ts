@@ -102,9 +102,9 @@ function sliceEnd(block: EntryBlock, { from, available, ...limits }: SliceRange)
   while (batchEnd > from && (slots[batchEnd - 1]! & ENDS_BATCH) === 0) batchEnd--
   for (let to = near + 1; to <= available; to++) {
     const bytes = (to < count ? slots[to]! & POSITION_MASK : block.window.length) - start
-    const isOver = to - from > maxEntries || bytes > maxBytes
-    if (batchEnd > from && (isOver || bytes > targetBytes)) return batchEnd
-    if (isOver) return Math.max(from + 1, to - 1)
+    const exceedsLimit = to - from > maxEntries || bytes > maxBytes
+    if (batchEnd > from && (exceedsLimit || bytes > targetBytes)) return batchEnd
+    if (exceedsLimit) return Math.max(from + 1, to - 1)
     if ((slots[to - 1]! & ENDS_BATCH) !== 0) batchEnd = to
   }
   return available

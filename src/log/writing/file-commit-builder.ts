@@ -143,7 +143,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
       fields.term = terms[i]!
       fields.timestamp = timestamp
       fields.flags = flags[i]!
-      const end = format.writeUnsealedEntry(memory, offset, fields, payloads[i]!)
+      const end = format.writeEntryDeferringChecksum(memory, offset, fields, payloads[i]!)
       if (end <= offset || end > memory.bytes.length) {
         commit.end = end
         this.#misplaced(commit, fields.index)
@@ -155,7 +155,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
       offset = end
     }
     fields.transactionId = undefined
-    format.sealEntries(memory, start, offset, firstIndex)
+    format.checksumEntries(memory, start, offset, firstIndex)
     commit.end = offset
     commit.count += payloads.length
     commit.minTimestamp = minTimestamp

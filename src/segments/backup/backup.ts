@@ -9,7 +9,7 @@ import type { File, FileSystem } from '../../file-system/types.js'
 import { CONSUMERS_NAME } from '../model/name.js'
 import { emptyEnd, Segment, type StoreSnapshot } from '../model/segment.js'
 import { walkToIndex } from '../reading/scan.js'
-import { drive } from '../reading/window.js'
+import { runWalk } from '../reading/window.js'
 import { closedManifest, newCopyId, StagingDirectory } from './staging-directory.js'
 
 /** What to copy. Each segment is copied up to its `end`. */
@@ -69,7 +69,7 @@ export async function durablePrefix(fs: FileSystem, format: Format, snapshot: St
   let end = emptyEnd(header, contentStart)
   if (durableIndex >= active.firstIndex) {
     const file = await openSegment(fs, active)
-    const found = await drive(file, walkToIndex(format, active, durableIndex)).finally(() => file.close())
+    const found = await runWalk(file, walkToIndex(format, active, durableIndex)).finally(() => file.close())
     end = { ...active.end, ...found, lastIndex: durableIndex }
   }
   return { manifest, segments: segments.with(-1, new Segment(header, path, contentStart, end, false)) }

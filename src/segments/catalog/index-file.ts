@@ -17,7 +17,7 @@ import { sizes } from '../../core/tuning.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { indexName, NEW_INDEX_NAME } from '../model/name.js'
 import type { Segment } from '../model/segment.js'
-import { drive, driveSync, type Walk } from '../reading/window.js'
+import { runWalk, runWalkSync, type Walk } from '../reading/window.js'
 import { writeCache } from './cache-file.js'
 
 /** Samples a complete offset table at intervals of about `intervalBytes`. */
@@ -60,7 +60,7 @@ type SectionReader<T> = (segment: Segment) => Walk<T | undefined>
 export async function readIndex<T>(fs: FileSystem, segment: Segment, read: SectionReader<T>): Promise<T | undefined> {
   try {
     const file = await fs.open(indexName(segment.path), 'read')
-    return await drive(file, read(segment)).finally(() => file.close())
+    return await runWalk(file, read(segment)).finally(() => file.close())
   } catch {
     return undefined
   }
@@ -70,7 +70,7 @@ export function readIndexSync<T>(fs: FileSystem, segment: Segment, read: Section
   try {
     const file = fs.openSync(indexName(segment.path))
     try {
-      return driveSync(file, read(segment))
+      return runWalkSync(file, read(segment))
     } finally {
       file.closeSync()
     }

@@ -10,7 +10,7 @@ import { removeFile } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { HEADER_CACHE_NAME } from '../model/name.js'
 import { endFromLink, type Segment, type SegmentEnd, segmentInfo } from '../model/segment.js'
-import { drive, driveSync, type Walk } from '../reading/window.js'
+import { runWalk, runWalkSync, type Walk } from '../reading/window.js'
 import { decodeHeader } from './load.js'
 
 /** A sealed segment backed by the header cache. Fields are decoded on demand, since most segments are never read. */
@@ -96,7 +96,7 @@ class HeaderValidator {
     if (cached === undefined) return
     const file = await this.#fs.open(path, 'read')
     try {
-      await drive(file, this.#compare(cached))
+      await runWalk(file, this.#compare(cached))
     } catch (error) {
       await this.#invalidateCache(cached, error)
       throw error
@@ -110,7 +110,7 @@ class HeaderValidator {
     if (cached === undefined) return
     const file = this.#fs.openSync(path)
     try {
-      driveSync(file, this.#compare(cached))
+      runWalkSync(file, this.#compare(cached))
     } catch (error) {
       void this.#invalidateCache(cached, error)
       throw error

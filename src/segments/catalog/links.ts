@@ -98,8 +98,8 @@ function* missingNewest(newest: SegmentFile | undefined, manifest: Manifest): Ge
   if (manifest.newestId === 0) return
   const { recoveryPoint, firstIndex } = manifest
   const message = `Segment ${manifest.newestId}, which the manifest names as the newest, is missing.`
-  const isAllGone = newest === undefined && recoveryPoint.index >= firstIndex
-  const range = isAllGone ? { firstIndex, lastIndex: recoveryPoint.index } : {}
+  const areAllSegmentsMissing = newest === undefined && recoveryPoint.index >= firstIndex
+  const range = areAllSegmentsMissing ? { firstIndex, lastIndex: recoveryPoint.index } : {}
   const finding: Finding = { kind: 'missing', ...(newest && { segment: newest.path }), ...range, message }
   yield { finding, missingId: manifest.newestId, ...(newest && { follows: newest }) }
 }

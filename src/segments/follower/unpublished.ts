@@ -3,7 +3,7 @@ import type { FileSystem } from '../../file-system/types.js'
 import type { Segment } from '../model/segment.js'
 import { ContentReader } from '../reading/direct-reader.js'
 import { type ScanReport, scanSegment } from '../reading/scan.js'
-import { drive, type Walk } from '../reading/window.js'
+import { runWalk, type Walk } from '../reading/window.js'
 import type { FollowView } from './view.js'
 
 /** The valid commits that a dead writer left after its last published watermark. */
@@ -61,7 +61,7 @@ export function syncedCommits({ commits, end, provenEnd }: ScanReport): CommitsE
 async function readCached(fs: FileSystem, format: Format, view: FollowView): Promise<ScanReport> {
   const file = await fs.open(view.segments.at(-1)!.path, 'read')
   try {
-    return await drive(file, scanAfterWatermark(format, view, await file.size()))
+    return await runWalk(file, scanAfterWatermark(format, view, await file.size()))
   } finally {
     await file.close()
   }

@@ -187,7 +187,7 @@ export function commonIndex(before: FollowView, after: FollowView): number {
   const last = before.epochs.at(-1)!
   const same = after.epochs.find(epoch => epoch.counter === last.counter)
   if (same !== undefined && same.id !== last.id) return commonWithDiverged(before, after)
-  if (after.epochs.at(-1)!.counter < last.counter) return commonWithOlder(before, after)
+  if (after.epochs.at(-1)!.counter < last.counter) return commonIndexAfterRollback(before, after)
   // The epoch is too old to appear in the new view, so assume that nothing is shared.
   if (same === undefined) return 0
   const since = after.epochs.filter(epoch => epoch.counter > last.counter)
@@ -214,7 +214,7 @@ export async function includeRecoveredCommits(
 }
 
 /** Handles a log that was replaced by a copy from an earlier epoch. */
-function commonWithOlder(before: FollowView, after: FollowView): number {
+function commonIndexAfterRollback(before: FollowView, after: FollowView): number {
   if (divergedEpochs(before, after).length > 0) return commonWithDiverged(before, after)
   const newest = after.epochs.at(-1)!.counter
   const later = before.epochs.filter(({ counter }) => counter > newest)

@@ -1,6 +1,6 @@
 import type { EntryPositions, Memory } from '../../codec/bytes/memory.js'
 import type { DurableWatermark, RecoveryPoint } from '../../codec/metadata/manifest.js'
-import type { Epoch, Predecessor, SealedCommit } from '../../codec/record/format.js'
+import type { Epoch, FramedCommit, Predecessor } from '../../codec/record/format.js'
 import type { Segment, SegmentEnd } from './segment.js'
 
 /** The serialized entries of a commit, before framing. */
@@ -19,7 +19,7 @@ export interface CommitBody {
 }
 
 /** The end of a segment after appending a commit at `before`. */
-export function endAfter(before: SegmentEnd, body: CommitBody, sealed: SealedCommit): SegmentEnd {
+export function endAfter(before: SegmentEnd, body: CommitBody, sealed: FramedCommit): SegmentEnd {
   return {
     offset: before.offset + sealed.end - body.start,
     lastIndex: body.firstIndex + body.count - 1,

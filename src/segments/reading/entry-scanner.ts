@@ -4,7 +4,7 @@ import type { Entry } from '../../core/types.js'
 import type { FileSystem } from '../../file-system/types.js'
 import type { Segment } from '../model/segment.js'
 import { ScanFailure, startSegmentScan, walkSegment } from './scan.js'
-import { driveSync } from './window.js'
+import { runWalkSync } from './window.js'
 
 /**
  * Passes each entry of one segment to a callback, exactly once and in order. Entries come from the file, one window at
@@ -42,7 +42,7 @@ export class EntryScanner {
     })
     const file = this.#fs.openSync(segment.path)
     try {
-      driveSync(file, scan)
+      runWalkSync(file, scan)
     } finally {
       file.closeSync()
     }

@@ -9,7 +9,7 @@ import { nextTurn } from '../../util/timers.js'
 import type { Segment } from '../model/segment.js'
 import { EntryScanner } from './entry-scanner.js'
 import { ScanFailure } from './scan.js'
-import { driveSync, type Walk } from './window.js'
+import { runWalkSync, type Walk } from './window.js'
 
 /** Reads a segment's producer snapshot. The result is empty if it has none, and undefined if it is corrupt. */
 export function* walkProducerSnapshot({
@@ -126,7 +126,7 @@ export class ProducerReader {
     if (cached !== undefined) return cached
     const file = this.#fs.openSync(segment.path)
     try {
-      const states = driveSync(file, walkProducerSnapshot(segment))
+      const states = runWalkSync(file, walkProducerSnapshot(segment))
       if (states === undefined) throw unreadableProducers(segment, 'the producer snapshot is corrupt')
       return this.begin(segment, states)
     } finally {

@@ -11,7 +11,7 @@ import type { Format, ScanStop, SegmentHeader } from '../../codec/record/format.
 import { sizes } from '../../core/tuning.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { emptyEnd, type Segment, type SegmentEnd } from '../model/segment.js'
-import { drive, type Walk } from './window.js'
+import { runWalk, type Walk } from './window.js'
 
 /** The result of scanning a segment. Recovery, verification and repair each decide what it means. */
 export interface ScanReport {
@@ -289,7 +289,7 @@ export async function endAtIndex(
   if (index === segment.lastIndex) return { end: segment.end, offsets: segment.offsets }
   const file = await fs.open(segment.path, 'read')
   try {
-    const { end, offsets } = await drive(file, walkTruncated(format, segment, index))
+    const { end, offsets } = await runWalk(file, walkTruncated(format, segment, index))
     return { end: { ...segment.end, ...end, lastIndex: index }, offsets }
   } finally {
     await file.close()

@@ -13,7 +13,7 @@ export interface WindowRequest {
 
 /**
  * A file traversal that does no I/O itself. It yields byte ranges and receives each as a Window, which is short at the
- * end of the file. The `drive` functions perform the reads.
+ * end of the file. The `runWalk` functions perform the reads.
  */
 export type Walk<Result> = Generator<WindowRequest, Result, Window>
 
@@ -23,14 +23,14 @@ export async function readWindow(file: File, { offset, length }: WindowRequest):
   return toWindow(memory, offset, await readFully(file, memory.bytes, length, offset))
 }
 
-export async function drive<Result>(file: File, walk: Walk<Result>): Promise<Result> {
+export async function runWalk<Result>(file: File, walk: Walk<Result>): Promise<Result> {
   let step = walk.next()
   while (!step.done) step = walk.next(await readWindow(file, step.value))
   return step.value
 }
 
-/** Like `drive`, but reuses one buffer. The walk must not keep a window. */
-export async function driveSharing<Result>(file: File, walk: Walk<Result>): Promise<Result> {
+/** Like `runWalk`, but reuses one buffer. The walk must not keep a window. */
+export async function runWalkReusingBuffer<Result>(file: File, walk: Walk<Result>): Promise<Result> {
   let memory = allocateMemory(0)
   let step = walk.next()
   while (!step.done) {
@@ -41,8 +41,8 @@ export async function driveSharing<Result>(file: File, walk: Walk<Result>): Prom
   return step.value
 }
 
-/** Like `driveSharing`, but blocking. */
-export function driveSync<Result>(file: File, walk: Walk<Result>): Result {
+/** Like `runWalkReusingBuffer`, but blocking. */
+export function runWalkSync<Result>(file: File, walk: Walk<Result>): Result {
   const read = blockingReader(file)
   let step = walk.next()
   while (!step.done) step = walk.next(read(step.value))
@@ -50,7 +50,7 @@ export function driveSync<Result>(file: File, walk: Walk<Result>): Result {
 }
 
 /**
- * Like `driveSync`, but yields to the event loop periodically. For long scans, where a thread pool round trip and a new
+ * Like `runWalkSync`, but yields to the event loop periodically. For long scans, where a thread pool round trip and a new
  * buffer per window would cost as much as the verification.
  */
 export async function driveYielding<Result>(file: File, walk: Walk<Result>): Promise<Result> {

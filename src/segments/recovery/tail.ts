@@ -277,7 +277,7 @@ export async function copyCommits(
     end.minTimestamp = Math.min(end.minTimestamp, details.minTimestamp)
     end.maxTimestamp = Math.max(end.maxTimestamp, details.maxTimestamp)
     end.lastTerm = termOf(format, { ...memory, start: commit.offset, length }, found)
-    const sealed = format.sealCommit(memory, 0, format.unsealCommit(memory, length), {
+    const sealed = format.frameCommit(memory, 0, format.unframeCommit(memory, length), {
       binding,
       offset: end.offset,
       firstIndex: commit.firstIndex,
@@ -312,8 +312,8 @@ async function copyEpoch(source: File, format: Format, copy: EpochCopy): Promise
   if (record === undefined)
     throw new Error(`The epoch record at offset ${commit.offset} of ${from.path} changed during recovery`)
   const { offset, commitCrc: previousCrc, epochOffset: previous } = end
-  const seal = { binding, offset, provenEnd: offset, previousCrc }
-  const { bytes, crc } = format.encodeEpoch({ epoch: record.epoch, previous }, seal)
+  const framing = { binding, offset, provenEnd: offset, previousCrc }
+  const { bytes, crc } = format.encodeEpoch({ epoch: record.epoch, previous }, framing)
   await writeFully(file, bytes, offset)
   Object.assign(end, { offset: offset + bytes.length, commitCrc: crc, commitOffset: offset, epochOffset: offset })
 }

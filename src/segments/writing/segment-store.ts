@@ -7,7 +7,7 @@ import {
   type RecoveryPoint,
   type WriterStatus,
 } from '../../codec/metadata/manifest.js'
-import type { Epoch, Format, SealedCommit, SegmentHeader } from '../../codec/record/format.js'
+import type { Epoch, Format, FramedCommit, SegmentHeader } from '../../codec/record/format.js'
 import { invariantViolation } from '../../core/errors.js'
 import type { ProducerStates } from '../../core/keys.js'
 import { isNoSpace } from '../../file-system/errno.js'
@@ -32,7 +32,7 @@ import {
   type SegmentEnd,
   type StoreSnapshot,
 } from '../model/segment.js'
-import { readEpochs } from '../reading/epoch-trail.js'
+import { readEpochs } from '../reading/epoch-records.js'
 import { ProducerReader } from '../reading/producers.js'
 import { endAtIndex } from '../reading/scan.js'
 import { type HeldLock, type OwnedFile, OwnershipCheck, TruncationProbe } from './ownership.js'
@@ -218,13 +218,13 @@ export class SegmentStore {
     const { end } = this.active
     const epoch = this.#firstEpoch()
     if (this.epoch !== epoch) yield* this.#saveManifestTask({ epochs: [...this.#manifest.epochs, epoch] })
-    const seal = {
+    const framing = {
       binding: this.#binding,
       offset: end.offset,
       provenEnd: this.#syncedEnd,
       previousCrc: end.commitCrc,
     }
-    const { bytes, crc } = this.format.encodeEpoch({ epoch, previous: end.epochOffset }, seal)
+    const { bytes, crc } = this.format.encodeEpoch({ epoch, previous: end.epochOffset }, framing)
     runs.push({ memory: viewMemory(bytes), start: 0, end: bytes.length })
     return { ...end, offset: end.offset + bytes.length, commitCrc: crc, epochOffset: end.offset }
   }
@@ -234,8 +234,8 @@ export class SegmentStore {
     return this.#pendingEpoch
   }
 
-  #frame(body: CommitBody, { offset, commitCrc }: SegmentEnd): SealedCommit {
-    return this.format.sealCommit(body.memory, body.start, body.end, {
+  #frame(body: CommitBody, { offset, commitCrc }: SegmentEnd): FramedCommit {
+    return this.format.frameCommit(body.memory, body.start, body.end, {
       binding: this.#binding,
       offset,
       firstIndex: body.firstIndex,

@@ -1,4 +1,4 @@
-import { shippersOf } from '../../core/internals.js'
+import { attachedShippers } from '../../core/internals.js'
 import type { Wal, WalReader } from '../../core/types.js'
 import type { MetricName } from './list.js'
 
@@ -57,7 +57,7 @@ function consumerGauges(wal: WalReader<unknown>): GaugeSample[] {
 }
 
 function shipperGauges(wal: WalReader<unknown>): GaugeSample[] {
-  return [...shippersOf(wal)].flatMap(({ archive, stats }) => {
+  return [...attachedShippers(wal)].flatMap(({ archive, stats }) => {
     const { status, shippedIndex, lagEntries, lagMs, heldBytes } = stats()
     return [
       ...SHIPPER_STATES.map(each => ({

@@ -1,5 +1,5 @@
 import type { Random } from '../../../src/testing/simulation/random.js'
-import { commitsIn, headerOf, resealBlock, resealCommit, resealLine } from './reseal.js'
+import { commitsIn, headerOf, rechecksumBlock, rechecksumCommit, rechecksumLine } from './rechecksum.js'
 
 export type Files = Map<string, Buffer>
 
@@ -74,10 +74,10 @@ const header: Mutation = input => {
   if (path === undefined || files.get(path)!.length < BLOCK) return undefined
   if (isText(files.get(path)!)) return textHeader(input, path)
   const bytes = edit(input, path)
-  const did =
+  const description =
     random.below(8) === 0 ? flipFlag(bytes, random) : writeEdgeValue(bytes, pick(random, HEADER_FIELDS)!, random)
-  resealBlock(bytes, 0)
-  return `header of ${path}: ${did}`
+  rechecksumBlock(bytes, 0)
+  return `header of ${path}: ${description}`
 }
 
 function flipFlag(bytes: Buffer, random: Random): string {
@@ -99,7 +99,7 @@ const textHeader = (input: MutationInput, path: string): string | undefined => {
     random.below(6) === 0
       ? pick(random, ['null', '-1', '1e300', '"x"', '{}', '[]'])!
       : `${edgeValue(random, BigInt(number[1]!))}`
-  const changed = resealLine(`${line.slice(0, at)}${value}${line.slice(at + number[1]!.length)}`)
+  const changed = rechecksumLine(`${line.slice(0, at)}${value}${line.slice(at + number[1]!.length)}`)
   input.files.set(path, Buffer.concat([Buffer.from(changed), bytes.subarray(end)]))
   return `header of ${path}: ${line.slice(at - 20, at)} is ${value}`
 }
@@ -115,7 +115,7 @@ const commit: Mutation = input => {
   const field = pick(random, COMMIT_FIELDS)!
   if (field === 12) bytes.writeUInt32LE(pick(random, [0, 1, 2, 5000, 2 ** 31, 2 ** 32 - 1])!, at + 12)
   else writeEdgeValue(bytes, at + field, random)
-  resealCommit(bytes, at, segment)
+  rechecksumCommit(bytes, at, segment)
   return `commit at ${at} of ${path}: field ${field}`
 }
 
@@ -132,7 +132,7 @@ function slots(name: string, fields: readonly number[]): Mutation {
     for (const slot of [0, 1]) {
       if (which !== 2 && which !== slot) continue
       bytes.writeBigUInt64LE(value, slot * BLOCK + field)
-      resealBlock(bytes, slot * BLOCK)
+      rechecksumBlock(bytes, slot * BLOCK)
     }
     return `${path}, slot ${which === 2 ? 'both' : which}: u64 at ${field} is ${value}`
   }

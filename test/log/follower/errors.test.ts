@@ -192,8 +192,8 @@ describe('a follower that cannot read the log', () => {
     await log.refresh()
     clock.advance(11 * 60_000)
     await until(() => wal.status === 'failed')
-    const atOpening = await walError(follow('/log', { fileSystem: fs }, systemClock), 'WAL_CORRUPT')
-    expect(log.failure).toMatchObject({ code: 'WAL_CORRUPT', kind: 'manifest', message: atOpening.message })
+    const openError = await walError(follow('/log', { fileSystem: fs }, systemClock), 'WAL_CORRUPT')
+    expect(log.failure).toMatchObject({ code: 'WAL_CORRUPT', kind: 'manifest', message: openError.message })
   })
 })
 

@@ -198,8 +198,8 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', tested
     await follower.waitForCommit(8)
     const ahead = collect(follower)
     await until(() => ahead.seen.length === 8)
-    const behind = follower.tail({ chunkMaxBytes: 1 })
-    for (let i = 1; i <= 4; i++) expect((await behind.next()).value?.index).toBe(i)
+    const lagging = follower.tail({ chunkMaxBytes: 1 })
+    for (let i = 1; i <= 4; i++) expect((await lagging.next()).value?.index).toBe(i)
     const waiting = collect(follower, { from: 12 })
     const truncated: object[] = []
     follower.on('truncate', event => truncated.push(event))
@@ -207,7 +207,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', tested
     for (let i = 6; i <= 12; i++) await wal.append(`new ${i}`)
     expect(await walError(ahead.ended, 'WAL_TRUNCATED')).toMatchObject({ lost: 'after', firstIndex: 6 })
     const rest: (string | undefined)[] = []
-    for (let i = 5; i <= 12; i++) rest.push((await behind.next()).value?.data)
+    for (let i = 5; i <= 12; i++) rest.push((await lagging.next()).value?.data)
     expect(rest).toEqual(['entry 5', 'new 6', 'new 7', 'new 8', 'new 9', 'new 10', 'new 11', 'new 12'])
     await until(() => waiting.seen.length === 1)
     expect(waiting.seen).toEqual(['new 12'])

@@ -132,9 +132,9 @@ test('waiting cursors read a large write group from the tail cache', async () =>
   const options = { encoding: bytes(), segmentMaxBytes: 64 << 20 }
   const { log, close } = await openFileLog(options)
   const ENTRIES = 12
-  const behind: number[] = []
+  const lagIndexes: number[] = []
   const follow = async () => {
-    const cursor = log.cursor({ live: true, to: ENTRIES, onFellBehind: index => behind.push(index) })
+    const cursor = log.cursor({ live: true, to: ENTRIES, onFellBehind: index => lagIndexes.push(index) })
     while ((await cursor.next()) !== undefined);
   }
   const following = [follow(), follow()]
@@ -142,6 +142,6 @@ test('waiting cursors read a large write group from the tail cache', async () =>
   for (let n = 1; n <= ENTRIES; n++) log.accept(Buffer.alloc(1_055_000, n))
   await log.committed(ENTRIES)
   await Promise.all(following)
-  expect(behind).toEqual([])
+  expect(lagIndexes).toEqual([])
   await close()
 })

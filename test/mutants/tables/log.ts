@@ -112,7 +112,7 @@ export const LOG: readonly Mutant[] = [
   {
     name: 'downtime counts immediately',
     file: 'src/log/segment-age.ts',
-    from: 'if (agreed >= Math.max(CONFIRM_MS, ms / CONFIRM_DIVISOR)) return true',
+    from: 'if (stableMs >= Math.max(CONFIRM_MS, ms / CONFIRM_DIVISOR)) return true',
     to: 'return true',
     suites: ['test/log/segment-age.test.ts'],
   },

@@ -227,10 +227,10 @@ export const SEGMENTS: readonly Mutant[] = [
   },
   {
     name: 'epoch records may form a cycle',
-    file: 'src/segments/reading/epoch-trail.ts',
+    file: 'src/segments/reading/epoch-records.ts',
     from: 'record === undefined || record.previous >= offset',
     to: 'record === undefined',
-    suites: ['test/segments/reading/epoch-trail.test.ts'],
+    suites: ['test/segments/reading/epoch-records.test.ts'],
   },
   {
     name: 'preallocation is unbounded',

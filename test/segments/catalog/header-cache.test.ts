@@ -18,7 +18,7 @@ import { HeaderCache, HeaderCacheEncoder } from '../../../src/codec/metadata/hea
 import { resize } from '../../../src/core/tuning.js'
 import type { WalOptions } from '../../../src/core/types.js'
 import { followWal, inspectWal, verifyWal } from '../../../src/index.js'
-import { resealBlock } from '../../crash/structure/reseal.js'
+import { rechecksumBlock } from '../../crash/structure/rechecksum.js'
 import { CountingFileSystem } from '../../guard/counting-file-system.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 
@@ -235,7 +235,7 @@ describe('an unusable header cache', () => {
     const manifest = readFileSync(path)
     for (const slot of [0, 4096]) {
       manifest.writeBigUInt64LE(1n, slot + OLDEST_EPOCH_ID)
-      resealBlock(manifest, slot)
+      rechecksumBlock(manifest, slot)
     }
     writeFileSync(path, manifest)
     await expect(open()).rejects.toMatchObject({ code: 'WAL_CORRUPT', kind: 'foreign' })

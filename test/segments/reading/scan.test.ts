@@ -4,13 +4,13 @@ import { viewMemory } from '../../../src/codec/bytes/memory.js'
 import { createFormat } from '../../../src/codec/create-format.js'
 import { scanSegment } from '../../../src/segments/reading/scan.js'
 import { formats, headerFor } from '../../codec/segment-bytes.js'
-import { commits, driveOver, type Given, write } from '../../codec/written-segment.js'
+import { commits, type EntrySpec, runWalkInMemory, write } from '../../codec/written-segment.js'
 
 describe.each(formats.map(name => [name] as const))("scanSegment() with format '%s'", name => {
   const format = createFormat(name, headerFor(name).logId)
   const contentStart = format.encodeHeader(headerFor(name)).length
   const scan = (bytes: Buffer, scanBytes?: number) =>
-    driveOver(
+    runWalkInMemory(
       bytes,
       scanSegment(format, headerFor(name), { contentStart, fileBytes: bytes.length, ...(scanBytes && { scanBytes }) }),
       ({ length }) => length,
@@ -55,7 +55,7 @@ describe.each(formats.map(name => [name] as const))("scanSegment() with format '
 
   test.each([-1, 0, 1, 7, 8, 9, 300_000, 900_000])('reads entries that are %i bytes longer than the window', more => {
     const size = Math.max(1, (1 << 18) + more)
-    const entries: Given[] = [10, size, 10, size].map((length, i) => ({
+    const entries: EntrySpec[] = [10, size, 10, size].map((length, i) => ({
       payload: Buffer.alloc(Math.min(length, 1 << 20), i + 1),
       term: i,
       timestamp: i,

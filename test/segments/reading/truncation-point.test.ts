@@ -7,7 +7,7 @@ import { decodeSegmentHeader } from '../../../src/codec/metadata/segment-header.
 import { decodeNdjsonHeader } from '../../../src/codec/ndjson/header.js'
 import { Segment } from '../../../src/segments/model/segment.js'
 import { scanSegment, walkToIndex, walkTruncated } from '../../../src/segments/reading/scan.js'
-import { driveOver } from '../../codec/written-segment.js'
+import { runWalkInMemory } from '../../codec/written-segment.js'
 import { openLog } from '../../helpers/open-log.js'
 
 it.each(['binary', 'ndjson'] as const)(
@@ -30,16 +30,16 @@ it.each(['binary', 'ndjson'] as const)(
     const layout = createFormat(format, header.logId)
     const contentStart = layout.encodeHeader(header).length
     const all = ({ length }: { length: number }) => length
-    const { end } = driveOver(bytes, scanSegment(layout, header, { contentStart, fileBytes: bytes.length }), all)
+    const { end } = runWalkInMemory(bytes, scanSegment(layout, header, { contentStart, fileBytes: bytes.length }), all)
     expect([end.lastIndex, end.epochOffset > 0]).toEqual([18, true])
     const segment = new Segment(header, path, contentStart, end, false)
     for (let index = 1; index <= 18; index++) {
-      const expected = driveOver(bytes, walkToIndex(layout, segment, index), all)
+      const expected = runWalkInMemory(bytes, walkToIndex(layout, segment, index), all)
       segment.offsets = undefined
-      const { end: found, offsets } = driveOver(bytes, walkTruncated(layout, segment, index), all)
+      const { end: found, offsets } = runWalkInMemory(bytes, walkTruncated(layout, segment, index), all)
       expect([found, offsets.count]).toEqual([expected, index])
-      segment.offsets = driveOver(bytes, walkTruncated(layout, segment, 18), all).offsets
-      expect(driveOver(bytes, walkTruncated(layout, segment, index), all).end).toEqual(expected)
+      segment.offsets = runWalkInMemory(bytes, walkTruncated(layout, segment, 18), all).offsets
+      expect(runWalkInMemory(bytes, walkTruncated(layout, segment, index), all).end).toEqual(expected)
       expect(segment.offsets.count).toBe(18)
     }
   },

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
-import { resealBlock } from '../../crash/structure/reseal.js'
+import { rechecksumBlock } from '../../crash/structure/rechecksum.js'
 import { directory, openBytes } from '../../helpers/open-log.js'
 import { readAll, segmentsIn, threeSegments } from '../../helpers/small-log.js'
 
@@ -14,7 +14,7 @@ function forge(fs: SimulatedFileSystem, path: string, offset: number, value: big
   for (let i = 0; i < blocks; i++) {
     const block = bytes.subarray(i * BLOCK_BYTES, (i + 1) * BLOCK_BYTES)
     block.writeBigUInt64LE(value, offset)
-    resealBlock(block, 0)
+    rechecksumBlock(block, 0)
   }
   fs.place(path, bytes)
 }

@@ -7,7 +7,7 @@ import { scanSegment } from '../../../src/segments/reading/scan.js'
 import { copyCommits, examineTail, splitTail, type TailContext } from '../../../src/segments/recovery/tail.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { formats, headerFor } from '../../codec/segment-bytes.js'
-import { driveOver, write } from '../../codec/written-segment.js'
+import { runWalkInMemory, write } from '../../codec/written-segment.js'
 import { walError } from '../../helpers/waiting.js'
 
 const PATH = '/newest'
@@ -28,7 +28,11 @@ describe.each(formats.map(name => [name] as const))("examineTail() with format '
   const durableEnd = ends.at(-2)!
   const lastIndex = header.firstIndex + SIZES.length - 1
   const scan = (content: Buffer) =>
-    driveOver(content, scanSegment(format, header, { contentStart, fileBytes: content.length }), ({ length }) => length)
+    runWalkInMemory(
+      content,
+      scanSegment(format, header, { contentStart, fileBytes: content.length }),
+      ({ length }) => length,
+    )
 
   /** With `closed`, the manifest records a clean shutdown at the end of `bytes`. */
   function setUp(content: Buffer, { closed = false, ...more }: { closed?: boolean } & Partial<TailContext> = {}) {
@@ -70,7 +74,7 @@ describe.each(formats.map(name => [name] as const))("examineTail() with format '
     const target = await fs.open('/next', 'write')
     const end = await copyCommits(file, format, newest, split, { file: target, header: next, contentStart })
     const copy = fs.contents('/next')
-    const report = driveOver(
+    const report = runWalkInMemory(
       copy,
       scanSegment(format, next, { contentStart, fileBytes: copy.length }),
       ({ length }) => length,

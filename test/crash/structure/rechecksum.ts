@@ -1,6 +1,6 @@
 import { crc32 } from '../../../src/codec/bytes/crc32.js'
 import { indexSeed } from '../../../src/codec/bytes/u64.js'
-import { sealBlock } from '../../../src/codec/metadata/block.js'
+import { finishBlock } from '../../../src/codec/metadata/block.js'
 import { decodeSegmentHeader } from '../../../src/codec/metadata/segment-header.js'
 import { segmentBinding } from '../../../src/codec/record/checksum.js'
 import type { SegmentHeader } from '../../../src/codec/record/format.js'
@@ -10,9 +10,9 @@ const COMMIT_MAGIC = 0x4d434c57
 const COMMIT_HEADER_BYTES = 48
 
 /** Recomputes the checksum of a modified metadata block. */
-export function resealBlock(bytes: Buffer, at: number): void {
+export function rechecksumBlock(bytes: Buffer, at: number): void {
   const block = bytes.subarray(at, at + BLOCK)
-  sealBlock(block, block.toString('latin1', 0, 8), {
+  finishBlock(block, block.toString('latin1', 0, 8), {
     version: block.readUInt32LE(8),
     compatible: block.readUInt32LE(12),
     incompatible: block.readUInt32LE(16),
@@ -20,7 +20,7 @@ export function resealBlock(bytes: Buffer, at: number): void {
 }
 
 /** Recomputes the checksum of a modified NDJSON header line. */
-export function resealLine(line: string): string {
+export function rechecksumLine(line: string): string {
   const body = line.slice(0, line.lastIndexOf(',"crc":'))
   const bytes = Buffer.from(body)
   return `${body},"crc":${String(crc32(bytes, 0, bytes.length)).padEnd(10)}}`
@@ -40,7 +40,7 @@ export function headerOf(bytes: Buffer): SegmentHeader | undefined {
 }
 
 /** Recomputes the checksum of a modified commit header. */
-export function resealCommit(bytes: Buffer, at: number, header: SegmentHeader): void {
+export function rechecksumCommit(bytes: Buffer, at: number, header: SegmentHeader): void {
   bytes.writeUInt32LE(
     crc32(bytes, at + 8, at + COMMIT_HEADER_BYTES, indexSeed(at, segmentBinding(header))) >>> 0,
     at + 4,

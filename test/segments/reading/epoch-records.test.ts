@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { createFormat } from '../../../src/codec/create-format.js'
-import { readEpochs } from '../../../src/segments/reading/epoch-trail.js'
+import { readEpochs } from '../../../src/segments/reading/epoch-records.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { formats, headerFor } from '../../codec/segment-bytes.js'
 

@@ -8,13 +8,13 @@ import { pushAll } from '../../util/arrays.js'
 import type { Segment, SegmentEnd } from '../model/segment.js'
 
 /** Read size. After many short epochs, one read covers many records. */
-const TRAIL_BYTES = 64 << 10
+const EPOCH_WINDOW_BYTES = 64 << 10
 /** Upper bound on the size of an epoch record. */
 const RECORD_BYTES = 1024
 /** Windows must start at a multiple of this, although NDJSON records can start at any offset. */
 const ALIGNMENT = 8
 
-interface Trail extends Pick<Segment, 'path' | 'header'> {
+interface SegmentRef extends Pick<Segment, 'path' | 'header'> {
   readonly end: Pick<SegmentEnd, 'offset' | 'epochOffset'>
 }
 
@@ -22,7 +22,7 @@ interface Trail extends Pick<Segment, 'path' | 'header'> {
  * Collects the epochs in segment headers and epoch records, with blocking reads. The records of a segment form a
  * backward linked list. Deleted segments are skipped. Throws WAL_CORRUPT for an invalid record.
  */
-export function readEpochs(fs: FileSystem, format: Format, segments: readonly Trail[]): Epoch[] {
+export function readEpochs(fs: FileSystem, format: Format, segments: readonly SegmentRef[]): Epoch[] {
   const epochs: Epoch[] = []
   for (const segment of segments) {
     const { epoch, epochBefore } = segment.header
@@ -33,7 +33,7 @@ export function readEpochs(fs: FileSystem, format: Format, segments: readonly Tr
   return epochs
 }
 
-function readEpochRecords(fs: FileSystem, format: Format, segment: Trail): Epoch[] {
+function readEpochRecords(fs: FileSystem, format: Format, segment: SegmentRef): Epoch[] {
   let file: File
   try {
     file = fs.openSync(segment.path)
@@ -42,20 +42,20 @@ function readEpochRecords(fs: FileSystem, format: Format, segment: Trail): Epoch
     throw error
   }
   try {
-    return followBack(file, format, segment)
+    return followEpochLinks(file, format, segment)
   } finally {
     file.closeSync()
   }
 }
 
-function followBack(file: File, format: Format, { header, path, end }: Trail): Epoch[] {
+function followEpochLinks(file: File, format: Format, { header, path, end }: SegmentRef): Epoch[] {
   const epochs: Epoch[] = []
   const binding = format.bind(header)
-  const memory = allocateMemory(TRAIL_BYTES + RECORD_BYTES + ALIGNMENT)
+  const memory = allocateMemory(EPOCH_WINDOW_BYTES + RECORD_BYTES + ALIGNMENT)
   let window: Window = { ...memory, start: Infinity, length: 0 }
   for (let offset = end.epochOffset; offset !== 0; ) {
     if (offset < window.start) {
-      const start = Math.max(0, offset - TRAIL_BYTES)
+      const start = Math.max(0, offset - EPOCH_WINDOW_BYTES)
       const from = start - (start % ALIGNMENT)
       const length = readFullySync(file, memory.bytes, Math.min(offset + RECORD_BYTES, end.offset) - from, from)
       window = { ...memory, start: from, length }
