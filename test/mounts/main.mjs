@@ -18,7 +18,7 @@ const { values, positionals } = parseArgs({ options: { write: { type: 'boolean' 
 const page = fileURLToPath(new URL('../../docs/operations/file-systems.md', import.meta.url))
 const steps = fileURLToPath(new URL('steps.mjs', import.meta.url))
 const [BEGIN, END] = ['<!-- made by npm run mounts -->', '<!-- end -->']
-const COLUMNS = [...Object.keys(STEPS), 'other view', 'full', 'power cut']
+const COLUMNS = [...Object.keys(STEPS), 'other mount', 'full', 'power loss']
 
 const kinds = FILE_SYSTEMS.filter(({ name }) => positionals.length === 0 || positionals.includes(name))
 const rows = []
@@ -50,12 +50,12 @@ async function testFileSystem(kind, root) {
     return COLUMNS.map(() => 'not run')
   }
   const cells = Object.keys(STEPS).map(step => cell(kind, step, runStep(step, join(mount.path, step))))
-  cells.push(cell(kind, 'other view', await throughOtherView(mount)))
+  cells.push(cell(kind, 'other mount', await throughOtherView(mount)))
   const powerLoss = await simulatePowerLoss(mount, `${root}/copy`)
   // Runs last because a failure may leave the disk full.
   cells.push(cell(kind, 'full', runStep('full', join(mount.path, 'full'))))
   undoAll(mount)
-  return [...cells, cell(kind, 'power cut', await afterPowerLoss(kind, `${root}/copy`, powerLoss))]
+  return [...cells, cell(kind, 'power loss', await afterPowerLoss(kind, `${root}/copy`, powerLoss))]
 }
 
 function cell(kind, step, { fault, word }) {
