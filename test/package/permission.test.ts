@@ -41,14 +41,14 @@ const open = (options: string) =>
 describe(`a process under node ${flag}`, () => {
   it.each(['{}', `{ io: 'buffered' }`])('rejects openWal() because fsync is unavailable: %s', async options => {
     const output = await run(everything, open(options))
-    expect(output).toMatch(/^WAL_IO Node\.js runs with --permission .* while opening .*sync/)
+    expect(output).toMatch(/^WAL_IO Node\.js --permission denied a call.* while opening .*sync/)
     expect(output).toContain(directory)
-    expect(output).toContain('in a process without the flag. followWal, inspectWal and verifyWal work there.')
+    expect(output).toContain('run the writer without --permission')
   })
 
   it('names the missing permission flag', async () => {
     const output = await run(reading, open('{}'))
-    expect(output).toMatch(/^WAL_IO Node\.js runs with --permission .*--allow-fs-write/)
+    expect(output).toMatch(/^WAL_IO Node\.js --permission denied a call.*--allow-fs-write/)
   })
 
   it('can follow, inspect and verify a log', async () => {
