@@ -159,7 +159,7 @@ class Transaction<In> implements WalTransaction<In> {
   #checkPending(): void {
     if (this.state === 'pending') return
     if (this.#failure) throw this.#failure
-    if (this.#state !== 'expired') throw this.#closed(`has ended: it is ${this.#state}`)
+    if (this.#state !== 'expired') throw this.#closed(`is no longer pending (state '${this.#state}')`)
     const message = `Transaction ${this.id} was not committed within ${this.#limits.timeoutMs} ms (option 'timeoutMs'). Its entries were discarded.`
     throw new WalError('WAL_TRANSACTION_EXPIRED', message)
   }

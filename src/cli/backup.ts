@@ -4,7 +4,9 @@ import { withProgress } from './progress.js'
 import type { Context } from './run.js'
 import { bytesText } from './text.js'
 
-/** `walrus backup`, and `walrus restore` from a backup directory. Both make a verified copy and only read the source. */
+/**
+ * `walrus backup`, and `walrus restore` from a backup directory. Both make a verified copy and only read the source.
+ */
 export async function run(
   [verb, from, to]: ['backup' | 'restore', string, string],
   { progress }: { progress?: boolean },

@@ -162,7 +162,7 @@ export function checkTimestamp(timestamp: Timestamp): number {
   if (Number.isFinite(value)) return value + 0 // Normalizes -0, which JSON cannot represent.
   throw new WalError(
     'WAL_INVALID_ENTRY',
-    `The timestamp must be a finite number of milliseconds since 1970, got ${value}.`,
+    `The timestamp must be a finite number of milliseconds since the Unix epoch, got ${value}.`,
   )
 }
 

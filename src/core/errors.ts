@@ -97,7 +97,7 @@ export class WalError extends Error {
    * @internal
    */
   static override [Symbol.hasInstance](value: unknown): boolean {
-    // biome-ignore lint/complexity/noThisInStatic: a class that extends this one inherits the method, and asks for itself.
+    // biome-ignore lint/complexity/noThisInStatic: subclasses inherit this method, and `this` is then the subclass.
     if (this === WalError) return typeof value === 'object' && value !== null && BRAND in value
     // biome-ignore lint/complexity/noThisInStatic: as above.
     return Function.prototype[Symbol.hasInstance].call(this, value)

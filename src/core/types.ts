@@ -175,7 +175,7 @@ export interface WalOptions {
    * Appends never use it. Set to 0 to disable. Default: 256 KiB.
    */
   reserveBytes?: number | undefined
-  /** Maximum encoded entry size in bytes, including headers (`WAL_ENTRY_TOO_LARGE`). Default: 16 MiB. */
+  /** Maximum entry size in bytes, with headers, key and producer (`WAL_ENTRY_TOO_LARGE`). Default: 16 MiB. */
   maxEntryBytes?: number | undefined
   /** Maximum batch size in bytes (`WAL_BATCH_TOO_LARGE`). Default: 64 MiB. */
   maxBatchBytes?: number | undefined
@@ -590,7 +590,10 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
   producers(): Promise<{ id: string; sequence: bigint }[]>
   /** Lists the consumers that are active or have a checkpoint. */
   consumers(): ConsumerInfo[]
-  /** Deletes a consumer's checkpoint and releases its retention hold. */
+  /**
+   * Deletes a consumer's checkpoint and releases its retention hold.
+   * @throws `WAL_CONSUMER_ACTIVE` while it has an active reader, `WAL_IO`, `WAL_CLOSED`.
+   */
   deleteConsumer(name: string): Promise<void>
   /**
    * Resolves when `committedIndex` reaches `index`, which need not be assigned yet. Callers waiting on the same commit
@@ -650,8 +653,10 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    * With the default `sync: 'always'`, the entry is on stable storage when the promise resolves, and survives a crash
    * or power loss. With other policies it survives a process crash, and power loss after the next fsync. Concurrent
    * appends share one fsync (group commit). Await the result to apply backpressure.
-   * @throws `WAL_INVALID_ENTRY`, `WAL_ENTRY_TOO_LARGE`, `WAL_WRONG_EXPECTED_INDEX`, `WAL_NO_SPACE` or `WAL_CLOSED` if
-   * the entry was not appended. After `WAL_FAILED` or `WAL_OUTCOME_UNKNOWN` it may or may not be stored.
+   * @throws `WAL_INVALID_ENTRY`, `WAL_ENTRY_TOO_LARGE`, `WAL_WRONG_EXPECTED_INDEX`, `WAL_WRONG_EXPECTED_VERSION`,
+   * `WAL_DUPLICATE` and the other errors of `producer`, `WAL_NO_SPACE` or `WAL_CLOSED` if the entry was not appended.
+   * `WAL_TRUNCATED` if it was truncated before its commit. After `WAL_FAILED` or `WAL_OUTCOME_UNKNOWN`, the entry
+   * may or may not be stored.
    * @example
    * ```ts
    * const index = await wal.append({ type: 'order-placed', id: 7 })
@@ -693,7 +698,11 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    * it waits for the commit or rotation in progress.
    */
   drained(options?: WaitOptions): Promise<void>
-  /** Resolves when every entry accepted before the call is on stable storage. */
+  /**
+   * Resolves when every entry accepted before the call is on stable storage.
+   * @throws `WAL_FAILED`, `WAL_CLOSED`, the signal's reason, or `WAL_UNSUPPORTED` on JetStream with
+   * `durability: 'quorum'`.
+   */
   sync(options?: { signal?: AbortSignal | undefined }): Promise<void>
   /**
    * Returns an object-mode `Writable` that appends each chunk. The `write()` callback means that the entry was
@@ -707,7 +716,10 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
   writable(options?: StreamInputOptions<In>): WalWritable
   /** Like `writable()`, but emits each entry, decoded from its stored bytes, once it is committed. */
   transform(options?: StreamInputOptions<In>): WalTransform
-  /** Seals the active segment and starts a new one. Resolves with the sealed segment, or undefined if it was empty. */
+  /**
+   * Seals the active segment and starts a new one. Resolves with the sealed segment, or undefined if it was empty.
+   * @throws `WAL_NO_SPACE`, `WAL_IO`, `WAL_FAILED`, `WAL_CLOSED`, or `WAL_UNSUPPORTED` on JetStream.
+   */
   rotate(): Promise<SegmentInfo | undefined>
   /**
    * Deletes the entries before `index`, whether or not consumers have processed them. Does nothing if `index <=
@@ -727,7 +739,10 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    * @throws `WAL_PRODUCER_ACTIVE` while a stream uses the id, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`.
    */
   deleteProducer(producerId: string): Promise<void>
-  /** Deletes all entries, key versions and producers. The next entry is assigned `nextIndex`. */
+  /**
+   * Deletes all entries, key versions and producers. The next entry is assigned `nextIndex`.
+   * @throws `WAL_INDEX_OUT_OF_RANGE` unless `nextIndex` is a positive integer, `WAL_FAILED`, `WAL_CLOSED`.
+   */
   reset(nextIndex: number): Promise<void>
   /**
    * Copies the log, up to `durableIndex` as of the call, to a new directory without blocking appends. The copy is
@@ -757,9 +772,16 @@ export interface WalTransaction<In> extends AsyncDisposable {
    * @throws `WAL_TRANSACTION_CLOSED`, `WAL_TRANSACTION_EXPIRED`, `WAL_BATCH_TOO_LARGE`, or a validation error.
    */
   append(data: In, options?: ConditionalEntryOptions): void
-  /** Appends the entries as one batch and resolves when it is committed. */
+  /**
+   * Appends the entries as one batch and resolves when it is committed.
+   * @throws `WAL_TRANSACTION_CLOSED`, `WAL_TRANSACTION_EXPIRED`, or the errors of `appendBatch()`. If the batch was not
+   * accepted, the transaction stays pending and `commit()` can be retried.
+   */
   commit(options?: BatchOptions): Promise<IndexRange>
-  /** Discards the buffered entries. */
+  /**
+   * Discards the buffered entries.
+   * @throws `WAL_TRANSACTION_CLOSED` after `commit()`.
+   */
   rollback(): void
 }
 
@@ -790,9 +812,9 @@ export interface ConsumerOptions<T = unknown> {
 }
 /** Options for `WalConsumer.chunks()` and `WalConsumer.entries()`. */
 export interface ConsumerReadOptions {
-  /** Maximum entries per chunk. */
+  /** See {@link ReadOptions.chunkMaxEntries}. */
   chunkMaxEntries?: number | undefined
-  /** Maximum chunk size in bytes. */
+  /** See {@link ReadOptions.chunkMaxBytes}. */
   chunkMaxBytes?: number | undefined
   signal?: AbortSignal | undefined
   /** Whether waiting for new entries keeps the process alive. Default: true. */
@@ -837,9 +859,9 @@ export interface DeadLetterLog<T> {
 }
 /** Options for `WalConsumer.run()`. */
 export interface RunOptions<T> {
-  /** Maximum entries per chunk. */
+  /** See {@link ReadOptions.chunkMaxEntries}. */
   chunkMaxEntries?: number | undefined
-  /** Maximum chunk size in bytes. */
+  /** See {@link ReadOptions.chunkMaxBytes}. */
   chunkMaxBytes?: number | undefined
   /** Stops the run and aborts `context.signal`, so the current chunk is redelivered later. See also `drain()`. */
   signal?: AbortSignal | undefined

@@ -60,7 +60,7 @@ export const rules = {
     isValid: value => Number.isFinite(value) && Number(value) > 0,
   },
   timeout: {
-    must: 'be a number of milliseconds above 0 (Infinity: never)',
+    must: 'be a number of milliseconds above 0, or Infinity to disable it',
     isType: isNumber,
     isValid: value => Number(value) > 0,
   },
@@ -102,7 +102,7 @@ export function integerOf(min: number, max: number = Number.MAX_SAFE_INTEGER): O
 
 /** A rule for a nested options object. */
 export function optionsOf(options: OptionRules): OptionRule {
-  return { must: 'be an object of options', isType: value => isObject(value) && !Array.isArray(value), options }
+  return { must: 'be an options object', isType: value => isObject(value) && !Array.isArray(value), options }
 }
 
 export function objectWith(...methods: string[]): OptionRule {
@@ -118,7 +118,7 @@ export function objectWith(...methods: string[]): OptionRule {
  */
 export function checkOptions(call: string, options: unknown, ruleSet: OptionRules): void {
   if (options !== undefined && (!isObject(options) || Array.isArray(options)))
-    throw wrongType(`${call} takes an object of options, got ${show(options)}`)
+    throw wrongType(`${call} takes an options object, got ${show(options)}`)
   // Fast path for appends without options.
   if (options === undefined && !hasRequired(ruleSet)) return
   checkAll(call, options ?? {}, { ruleSet, parent: undefined })
@@ -168,7 +168,7 @@ function checkAll(
   if (!hasRequired(ruleSet)) return
   for (const [name, { required, must }] of Object.entries(ruleSet)) {
     if (required && (options as Record<string, unknown>)[name] === undefined)
-      throw invalidOption(`${call} needs the option '${named(name)}', which must ${must}`)
+      throw invalidOption(`${call} requires the option '${named(name)}', which must ${must}`)
   }
 }
 

@@ -116,7 +116,9 @@ export class DeleteDenied extends Error {
   }
 }
 
-/** The listing of an archive and access to its objects. Methods that read objects must be called within `withRetry()`. */
+/**
+ * The listing of an archive and access to its objects. Methods that read objects must be called within `withRetry()`.
+ */
 export class Archive {
   readonly name: string
   readonly client: StoreClient
@@ -412,8 +414,8 @@ export class Archive {
   }
 
   /**
-   * The newest readable restore point. Passing the same `lastSequence` on every retry keeps a slow reader from chasing a
-   * busy shipper. It is ignored once its point has been pruned.
+   * The newest readable restore point. Passing the same `lastSequence` on every retry keeps a slow reader from chasing
+   * a busy shipper. It is ignored once its point has been pruned.
    */
   async newestPoint(lastSequence = this.lastSequence): Promise<RestorePoint> {
     let point = await this.findPoint(lastSequence, 'backward')

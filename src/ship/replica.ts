@@ -62,10 +62,11 @@ const optionRules = {
 
 /**
  * Keeps `directory` up to date from an archive, and resolves once it has caught up. The directory must be new, empty or
- * an earlier replica of the same log. It stays locked against writers; read it with `followWal()`. An open replica keeps
- * the process alive.
+ * an earlier replica of the same log. It stays locked against writers; read it with `followWal()`. An open replica
+ * keeps the process alive.
  *
- * Replication is asynchronous: the replica lags by up to the shipping interval plus the poll interval plus request time.
+ * Replication is asynchronous: the replica lags by up to the shipping interval plus the poll interval plus request
+ * time.
  *
  * @example
  * const replica = await replicateWal(store, './data/replica')

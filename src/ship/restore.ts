@@ -41,8 +41,9 @@ import type { RestoreOptions, RestoreReport } from './types.js'
 const optionRules = { ...downloadRules, at: rules.timestamp, index: integerOf(0), salvage: rules.boolean }
 
 /**
- * Restores a log from an archive into a new or empty directory: the newest state, or the one selected by `at` or `index`.
- * Entry ids, key versions, producer state and consumer checkpoints are preserved. Ownership of the archive is not.
+ * Restores a log from an archive into a new or empty directory: the newest state, or the one selected by `at` or
+ * `index`. Entry ids, key versions, producer state and consumer checkpoints are preserved. Ownership of the archive is
+ * not.
  *
  * All downloads are checksummed. The directory appears only when it is complete and durable, so an interrupted restore
  * can be run again. Safe to run beside a shipper.

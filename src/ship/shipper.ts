@@ -57,19 +57,19 @@ const optionRules = {
 type AnyLog = Wal<any, any> | WalReader<any>
 
 /**
- * Continuously uploads the durable entries and consumer checkpoints of a log or follower to an archive, which is created
- * if needed. Appends never wait for the archive.
+ * Continuously uploads the durable entries and consumer checkpoints of a log or follower to an archive, which is
+ * created if needed. Appends never wait for the archive.
  *
- * Resolves once the current state is shipped. If the store is unreachable, resolves early and retries in the background,
- * except with `takeOver`. Later problems appear in `health()` and the logger.
+ * Resolves once the current state is shipped. If the store is unreachable, resolves early and retries in the
+ * background, except with `takeOver`. Later problems appear in `health()` and the logger.
  *
  * @example
  * const shipper = await shipWal(wal, s3({ bucket: 'backups', prefix: 'orders' }))
  * await shipper.waitForShipped(await wal.append(order))
  *
- * @throws `WAL_FENCED` if another copy of the log owns the archive, `WAL_MISMATCH` if the archive belongs to another log
- * or needs another key, `WAL_UNSUPPORTED` if the store lacks atomic conditional writes or the log has no files, `WAL_IO`
- * if the credentials or location are wrong, `WAL_CORRUPT`, `WAL_INVALID_OPTION`
+ * @throws `WAL_FENCED` if another copy of the log owns the archive, `WAL_MISMATCH` if the archive belongs to another
+ * log or needs another key, `WAL_UNSUPPORTED` if the store lacks atomic conditional writes or the log has no files,
+ * `WAL_IO` if the credentials or location are wrong, `WAL_CORRUPT`, `WAL_INVALID_OPTION`
  */
 export function shipWal(wal: AnyLog, store: ArchiveStore, options: ShipOptions = {}): Promise<WalShipper> {
   return startShipper(wal, store, options)

@@ -37,7 +37,7 @@ export function busyWriterSuite(createFixture: () => Fixture): void {
     })
   }
 
-  describe('beside a continuous writer', () => {
+  describe('during continuous appends', () => {
     testWhileBusy('truncateBefore(committedIndex + 1) keeps later entries', wal =>
       wal.truncateBefore(wal.committedIndex + 1),
     )

@@ -102,7 +102,7 @@ export function keysSuite(createFixture: FixtureFactory): void {
       expect(wal.lastIndex).toBe(0)
     })
 
-    test('are assigned anew when an entry that was read is appended again', async () => {
+    test('are reassigned when an entry that was read is appended again', async () => {
       const wal = await createFixture().open()
       await wal.append('x', { key: 'a', producer: { id: 'p', sequence: 1 } })
       await wal.appendEntries([await wal.get(1)])

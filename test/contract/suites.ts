@@ -62,7 +62,9 @@ export function faultSuites(createFixture: SimulatedFixtureFactory): void {
   openSuite(createFixture)
 }
 
-/** The suites for streams, iterators and transactions. test/streams and test/api run them in the default configuration. */
+/**
+ * The suites for streams, iterators and transactions. test/streams and test/api run them in the default configuration.
+ */
 export function streamSuites(createFixture: SimulatedFixtureFactory): void {
   async function open<T, In>({ encoding, ...options }: ControlledLogOptions<T, In>) {
     const fixture = createFixture()

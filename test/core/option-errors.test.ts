@@ -62,7 +62,7 @@ describe('unknown and non-object options', () => {
       const error = await caughtError(() => call(wal, noObject as never))
       expect(error).toBeInstanceOf(TypeError)
       expect(error).toMatchObject({ code: 'ERR_INVALID_ARG_TYPE' })
-      expect(error.message).toMatch(`${name} takes an object of options, got `)
+      expect(error.message).toMatch(`${name} takes an options object, got `)
     }
     await wal.close()
   })

@@ -59,7 +59,7 @@ describe('power loss on a real file system', () => {
         // Unacknowledged entries that were recovered must survive from now on.
         acknowledged = await check(directory, acknowledged, DATA_BYTES)
       }
-      console.log(`power cuts survived: ${CYCLES} (${kind}, ${io}, ${by}), ${acknowledged} entries`)
+      console.log(`power losses survived: ${CYCLES} (${kind}, ${io}, ${by}), ${acknowledged} entries`)
     } finally {
       await disk.remove()
     }

@@ -5,7 +5,9 @@ export const NATIVE_MIN_BYTES = 768
 
 const POLYNOMIAL = 0xedb88320
 
-/** Eight tables of 256: table k holds the CRC of a byte followed by k zero bytes, so that eight bytes fold in one step. */
+/**
+ * Eight tables of 256: table k holds the CRC of a byte followed by k zero bytes, so that eight bytes fold in one step.
+ */
 const TABLES = makeTables()
 
 function makeTables(): Int32Array {

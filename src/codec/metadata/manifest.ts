@@ -168,7 +168,10 @@ const WRITER_STATUSES = ['open', 'paused', 'failed'] as const
 
 export const WATERMARK_MAGIC = 'WALRUSMK'
 
-/** Payload of a watermark slot: log id (16), epoch (24), segment id, offset, index, offset of the last epoch record. */
+/**
+ * Payload of a watermark slot: log id (16), epoch (24), segment id, offset, index, offset of the last epoch record.
+ * An open writer adds one byte each for its status and I/O mode.
+ */
 const WATERMARK_BYTES = 16 + EPOCH_BYTES + 4 * 8
 
 export function encodeWatermark(watermark: DurableWatermark): Buffer {

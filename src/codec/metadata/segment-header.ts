@@ -23,7 +23,7 @@ const ENCODING_NAME_MAX_BYTES = 64
  *   184 salt (16)             200 created at f64     208 published end       216 published last index
  *   224 gap first index       232 gap last index
  *   240 predecessor: id       248 end offset         256 last index          264 CRC of last commit u32
- *   272 least timestamp f64   280 largest timestamp f64   288 sealed at f64     296 last term
+ *   272 min timestamp f64     280 max timestamp f64   288 sealed at f64     296 last term
  *   304 predecessor: offset of its last epoch record
  *   312 epoch of the entry before the first index: counter   320 id (8)   328 start index (all zero for none)
  *

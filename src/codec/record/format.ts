@@ -63,8 +63,8 @@ export interface Format {
   /** Calls `visit` with the timestamp and term of each entry in `found`. */
   forEachTimeAndTerm(window: Window, found: EntryPositions, visit: (timestamp: number, term: number) => void): void
   /**
-   * Undoes `frameCommit` for the commit at [0, end), so that it can be framed for another offset. Returns the end of its
-   * entries, which start at `commitPrefixBytes`.
+   * Undoes `frameCommit` for the commit at [0, end), so that it can be framed for another offset. Returns the end of
+   * its entries, which start at `commitPrefixBytes`.
    */
   unframeCommit(memory: Memory, end: number): number
   /** Decodes entries [from, to) of a verified window. Their data may be views of the window. */

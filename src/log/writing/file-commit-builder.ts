@@ -17,8 +17,8 @@ interface SegmentLimits {
 }
 
 /**
- * Serializes entries into commits for segment files. Each entry is assigned to a segment when it is accepted, so segment
- * boundaries depend only on the limits and not on the timing of group commits.
+ * Serializes entries into commits for segment files. Each entry is assigned to a segment when it is accepted, so
+ * segment boundaries depend only on the limits and not on the timing of group commits.
  */
 export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
   readonly #format: Format

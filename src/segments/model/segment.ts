@@ -32,7 +32,7 @@ export interface SegmentEnd {
 }
 
 /**
- * A segment in the chain. The committer advances `end` of the active segment; a sealed segment's content is immutable.
+ * A segment in the chain. The writer advances `end` of the active segment; a sealed segment's content is immutable.
  */
 export class Segment {
   readonly header: SegmentHeader

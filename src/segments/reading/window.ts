@@ -50,8 +50,8 @@ export function runWalkSync<Result>(file: File, walk: Walk<Result>): Result {
 }
 
 /**
- * Like `runWalkSync`, but yields to the event loop periodically. For long scans, where a thread pool round trip and a new
- * buffer per window would cost as much as the verification.
+ * Like `runWalkSync`, but yields to the event loop periodically. For long scans, where a thread pool round trip and a
+ * new buffer per window would cost as much as the verification.
  */
 export async function driveYielding<Result>(file: File, walk: Walk<Result>): Promise<Result> {
   const read = blockingReader(file)

@@ -66,7 +66,7 @@ export interface StoreConfig {
 /**
  * Manages the files of a log that is open for writing: segments, manifest and watermark.
  *
- * The committer calls the modifying methods one at a time. File system errors pass through, and the committer decides
+ * FileWriter calls the modifying methods one at a time. File system errors pass through, and FileWriter decides
  * whether they pause or fail the log.
  */
 export class SegmentStore {

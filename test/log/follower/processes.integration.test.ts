@@ -28,7 +28,7 @@ afterEach(async () => {
   await rm(root, { recursive: true, force: true })
 })
 
-/** Starts the writer; `onLine` gets what it prints. */
+/** Starts the writer; `onLine` receives each line of its output. */
 function startWriter(onLine: (line: string) => void = () => undefined) {
   const child = spawn(process.execPath, [writerFile, log], { stdio: ['ignore', 'pipe', 'inherit'] })
   children.push(child)
