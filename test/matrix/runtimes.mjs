@@ -11,7 +11,7 @@ const SUITES_ON = ['node22', 'node24', 'node26']
 /** These count allocations and calls, which depend on the Node.js version. */
 const EXCLUDED = ['guard']
 /** Documented limitations, with the expected error. */
-const UNSUPPORTED = { deno: { 'writer thread': /threads do not share open files/ } }
+const UNSUPPORTED = { deno: { 'writer thread': /threads do not share file descriptors/ } }
 
 const words = process.argv.slice(2)
 const names = words.filter(word => !word.startsWith('--'))

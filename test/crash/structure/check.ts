@@ -107,7 +107,7 @@ async function verify(fs: SimulatedFileSystem): Promise<readonly Finding[] | und
 
 /** Whether a finding is worse than a torn write, a declared gap or one corrupt manifest slot. */
 function isCorruption({ kind, message }: Finding): boolean {
-  return kind !== 'gap' && kind !== 'torn' && !(kind === 'manifest' && message.includes('the other one counts'))
+  return kind !== 'gap' && kind !== 'torn' && !(kind === 'manifest' && message.includes('the other slot is used'))
 }
 
 /** Checks that opening and replaying fails exactly if verifyWal() finds corruption. */
