@@ -1,4 +1,4 @@
-import { setTimeout as sleep } from 'node:timers/promises'
+import { sleep } from '../util/timers.js'
 import { isMissing } from './errno.js'
 import { readFully } from './transfer.js'
 import type { File, FileSystem } from './types.js'

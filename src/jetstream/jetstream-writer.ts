@@ -4,7 +4,8 @@ import type { ProducerStates } from '../core/keys.js'
 import { LogWriter, type LogWriterConfig } from '../log/writing/log-writer.js'
 import type { TailTruncation } from '../log/writing/watermarks.js'
 import { isTask, type Task } from '../log/writing/work-queue.js'
-import { clearTimeout, nextTurn, setImmediate, setTimeout } from '../util/timers.js'
+import { systemClock } from '../util/clock.js'
+import { nextTurn, setImmediate } from '../util/timers.js'
 import { type Deferred, deferred } from '../util/waiters.js'
 import { type ControlRecord, NO_PRODUCERS, startEpoch } from './control.js'
 import { describeCause, isOutOfSpace } from './errors.js'
@@ -185,10 +186,14 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   yieldFor(durationMs: number): void {
     if (this.#yielding !== undefined) return
     const yielding = deferred<void>()
-    const timer = setTimeout(() => yielding.resolve(), Math.min(durationMs, this.#store.stream.session.timeoutMs))
+    const cancelTimer = systemClock.setTimer(
+      () => yielding.resolve(),
+      Math.min(durationMs, this.#store.stream.session.timeoutMs),
+      { keepAlive: true },
+    )
     this.#yielding = yielding
     void yielding.promise.then(() => {
-      clearTimeout(timer)
+      cancelTimer()
       this.#yielding = undefined
     })
   }

@@ -8,7 +8,7 @@ import {
   type StreamInfo,
 } from '@nats-io/jetstream'
 import { createInbox, headers, type Msg } from '@nats-io/nats-core'
-import { clearTimeout, setTimeout } from '../util/timers.js'
+import { systemClock } from '../util/clock.js'
 import { deferred } from '../util/waiters.js'
 import { type Announcement, parseAnnouncement } from './control.js'
 import { isRejection } from './errors.js'
@@ -76,11 +76,11 @@ export class LogStream {
         else messages.push({ seq: Number(message.headers.last('Nats-Sequence')), data: message.data })
       },
     })
-    const timer = setTimeout(() => done.resolve(), requestTimeoutMs)
+    const cancelTimer = systemClock.setTimer(() => done.resolve(), requestTimeoutMs, { keepAlive: true })
     const query = { seq, next_by_subj: this.subjects.entries, batch: BATCH_READ_MESSAGES, max_bytes: BATCH_READ_BYTES }
     connection.publish(`${apiPrefix}.DIRECT.GET.${this.#name}`, JSON.stringify(query), { reply: inbox })
     await done.promise
-    clearTimeout(timer)
+    cancelTimer()
     subscription.unsubscribe()
     return messages
   }

@@ -4,7 +4,8 @@ import { logClosed, WalError } from '../core/errors.js'
 import { checkArgument, integerOf, invalidOption, oneOf, rules } from '../core/validate.js'
 import { abortable, onAbort } from '../util/abort.js'
 import { backoffDelay } from '../util/backoff.js'
-import { clearTimeout, monotonic, setTimeout, sleep } from '../util/timers.js'
+import { systemClock } from '../util/clock.js'
+import { monotonic, sleep } from '../util/timers.js'
 import { isPermissionDenied, isRetryable, STREAM_NOT_FOUND, serverCode, toWalError } from './errors.js'
 
 /** Options shared by `openJetStreamWal()` and `followJetStreamWal()`. */
@@ -127,7 +128,7 @@ export class Session {
     const stop = new AbortController()
     let lastError: unknown
     const expire = () => stop.abort(lastError ?? new Error(`No response within ${this.timeoutMs} ms`))
-    const timer = setTimeout(expire, Math.max(0, limit.deadline - monotonic()))
+    const cancelTimer = systemClock.setTimer(expire, Math.max(0, limit.deadline - monotonic()), { keepAlive: true })
     const cleanups = signals.map(signal => onAbort(signal, reason => stop.abort(reason)))
     try {
       for (let attempts = 0, notFound = 0; ; attempts++) {
@@ -144,7 +145,7 @@ export class Session {
         await sleep(backoffDelay(attempts, 20, 1000), undefined, { signal: stop.signal }).catch(() => undefined)
       }
     } finally {
-      clearTimeout(timer)
+      cancelTimer()
       for (const cleanup of cleanups) cleanup()
     }
   }

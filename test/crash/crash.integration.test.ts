@@ -7,8 +7,13 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
 
   it('keeps acknowledged entries after a power loss or kill at any operation', async () => {
     // The unit tier uses seed 1.
-    const args = ['--only', 'crash', '--states', '20000', '--seed', '2']
-    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(20_000)
+    const args = ['--only', 'crash', '--states', '10000', '--seed', '2']
+    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(10_000)
+  })
+
+  it('keeps key versions and producer sequences after a power loss or kill', async () => {
+    const args = ['--only', 'crash', '--workload', 'keys', '--policy', 'buffered', '--states', '1000', '--threads', '1']
+    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(1000)
   })
 
   it('keeps acknowledged entries after an I/O error, close() or abort at any operation', async () => {

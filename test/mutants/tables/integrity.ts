@@ -27,13 +27,13 @@ export const INTEGRITY: readonly Mutant[] = [
     file: 'src/integrity/repaired-log.ts',
     from: '    await file.sync()\n',
     to: '',
-    suites: ['test/integrity/repair.test.ts', 'test/integrity/random.integration.test.ts'],
+    suites: ['test/integrity/repair.integration.test.ts', 'test/integrity/random.integration.test.ts'],
   },
   {
     name: 'repair continues past an undeclared gap',
     file: 'src/integrity/repair-plan.ts',
     from: 'if (source.firstIndex > next) break',
     to: '',
-    suites: ['test/integrity/repair.test.ts'],
+    suites: ['test/integrity/repair.integration.test.ts'],
   },
 ]

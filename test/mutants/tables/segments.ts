@@ -90,7 +90,7 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/catalog/read-chain.ts',
     from: ' || epochs.contradict(id, cache.epochAt(first + i))',
     to: '',
-    suites: ['test/segments/catalog/header-cache.test.ts'],
+    suites: ['test/segments/catalog/header-cache.integration.test.ts'],
   },
   {
     name: 'an unlinked segment of the same epoch counts as an orphan',
@@ -347,13 +347,13 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/catalog/read-chain.ts',
     from: 'if (!areSameHeaders(header, last)) return undefined',
     to: '',
-    suites: ['test/segments/catalog/header-cache.test.ts'],
+    suites: ['test/segments/catalog/header-cache.integration.test.ts'],
   },
   {
     name: 'cached headers are never verified',
     file: 'src/segments/catalog/lazy-segment.ts',
     from: 'if (!areSameHeaders(header, cached.header)) throw headerChangedError(cached.path)',
     to: '',
-    suites: ['test/segments/catalog/header-cache.test.ts'],
+    suites: ['test/segments/catalog/header-cache.integration.test.ts'],
   },
 ]
