@@ -1,3 +1,4 @@
+import { types } from 'node:util'
 import { crc32 } from '../codec/bytes/crc32.js'
 import type { Log } from '../core/backend.js'
 import { checkSequence } from '../core/entry.js'
@@ -44,7 +45,7 @@ export class StreamProducer<In> {
   append(chunk: unknown, entries: readonly EntryInput<In>[]): IndexRange | undefined {
     const [log, lease, stored] = [this.#log, this.#lease, this.#stored]
     const encoded = this.#getSequence ? undefined : entries.map(entry => ({ ...entry, data: log.encode(entry.data) }))
-    const producer = encoded ? this.#nextNumbered(encoded) : this.#nextExplicit(chunk)
+    const producer = encoded ? this.#nextNumbered(entries, encoded) : this.#nextExplicit(chunk)
     this.#last = producer
     if (stored === undefined || producer.sequence > stored.sequence)
       return encoded ? log.acceptEncoded(encoded, { producer, lease }) : log.acceptBatch(entries, { producer, lease })
@@ -73,7 +74,9 @@ export class StreamProducer<In> {
     this.#lease.release()
   }
 
-  #nextNumbered(entries: readonly EntryInput<Uint8Array>[]): ProducerState {
+  #nextNumbered(inputs: readonly EntryInput<In>[], encoded: readonly EntryInput<Uint8Array>[]): ProducerState {
+    const isStructured = this.#log.encoding.name === 'structured'
+    const entries = isStructured ? inputs.map(entry => ({ ...entry, data: canonicalBytes(entry.data) })) : encoded
     const sequence = (this.#last?.sequence ?? 0n) + 1n
     return { id: this.#id, sequence, checksum: checksumChunk(entries, this.#last?.checksum ?? 0) }
   }
@@ -118,4 +121,34 @@ function serializeMetadata({ key, term, timestamp, headers }: EntryInput<unknown
   if ((key ?? term ?? timestamp ?? headers) === undefined) return NO_METADATA
   const sortedHeaders = Object.entries(headers ?? {}).sort(([a], [b]) => (a < b ? -1 : 1))
   return Buffer.from(JSON.stringify([key, term, timestamp, sortedHeaders]))
+}
+
+/**
+ * Replaces the payload of `structured()` in the checksum. V8 serializes equal values differently depending on their
+ * representation in memory: once a property has held 2.5, it writes 1 as a double instead of an integer.
+ */
+function canonicalBytes(root: unknown): Uint8Array {
+  const tokens: (string | number)[] = []
+  const ids = new Map<object, number>()
+  const queue = [root]
+  for (const value of queue) {
+    if (typeof value !== 'object' || value === null) tokens.push(typeof value, Object.is(value, -0) ? '-0' : `${value}`)
+    else if (ids.has(value)) tokens.push(ids.get(value)!)
+    else {
+      ids.set(value, ids.size)
+      const members = listMembers(value)
+      tokens.push(Object.prototype.toString.call(value), members.length)
+      for (const member of members) queue.push(member)
+    }
+  }
+  return Buffer.from(JSON.stringify(tokens))
+}
+
+function listMembers(value: object): unknown[] {
+  if (ArrayBuffer.isView(value)) return [Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString('base64')]
+  if (types.isAnyArrayBuffer(value)) return [new Uint8Array(value)]
+  if (types.isMap(value) || types.isSet(value)) return [...value]
+  if (types.isDate(value) || types.isBoxedPrimitive(value)) return [value.valueOf()]
+  if (types.isRegExp(value) || types.isNativeError(value)) return [String(value)]
+  return [Array.isArray(value) && value.length, ...Object.entries(value).flat()]
 }

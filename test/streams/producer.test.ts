@@ -1,0 +1,46 @@
+import { pipeline } from 'node:stream/promises'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { openWal, structured } from '../../src/index.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { walError } from '../helpers/waiting.js'
+
+describe('a numbered producer on a structured() log', () => {
+  async function setUp() {
+    const wal = await openWal('/log', { encoding: structured<unknown>(), fileSystem: new SimulatedFileSystem() })
+    onTestFinished(() => wal.close())
+    return { wal, run: (chunks: Iterable<unknown>, id = 'p') => pipeline(chunks, wal.writable({ producer: { id } })) }
+  }
+
+  test('resumes although V8 serializes the same input differently', async () => {
+    const { wal, run } = await setUp()
+    function* rows() {
+      for (const price of ['1', '2.5']) yield JSON.parse(`{"unitPrice":${price}}`)
+    }
+    await run(rows())
+    await run(rows())
+    expect(wal.lastIndex).toBe(2)
+  })
+
+  test('detects a change in each type of value', async () => {
+    const { run } = await setUp()
+    const factories: ((n: number) => unknown)[] = [
+      n => (n === 1 ? 1 : 1n),
+      n => ({ [n]: [[true]] }),
+      n => Array(n),
+      n => new Map([['a', new Set([n])]]),
+      n => new Date(n),
+      n => new RegExp(`${n}`),
+      n => Uint8Array.of(n).buffer,
+      n => {
+        const cycle: unknown[] = [n]
+        cycle.push(cycle)
+        return cycle
+      },
+    ]
+    for (const [i, create] of factories.entries()) {
+      await run([create(1)], `p${i}`)
+      await run([create(1)], `p${i}`)
+      await walError(run([create(2)], `p${i}`), 'WAL_MISMATCH')
+    }
+  })
+})
