@@ -190,6 +190,16 @@ export function keysSuite(createFixture: FixtureFactory): void {
       expect(await versions(wal, { key: 'a', reverse: true, limit: 2 })).toEqual([4, 3])
     })
 
+    test.each([false, true])('fails if all versions in its range were removed (reverse: %s)', async reverse => {
+      const wal = await createFixture().open()
+      await appendKeys(wal, 'ab')
+      const [removed, createdLater] = [wal.replay({ key: 'a', reverse }), wal.replay({ key: 'c', reverse })]
+      await appendKeys(wal, 'ac')
+      await wal.truncateBefore(2)
+      expect(await walError(removed.toArray(), 'WAL_TRUNCATED')).toMatchObject({ key: 'a', actual: 2 })
+      expect(await createdLater.toArray()).toEqual([])
+    })
+
     test('a tail delivers history, a marker and new entries, and ends when the log closes', async () => {
       const wal = await createFixture().open()
       await appendKeys(wal, 'ab')

@@ -183,8 +183,24 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
       if (version >= fromVersion) indexes.push(index)
       return version > fromVersion
     })
+    if (indexes.length === 0 && this.#highestDelivered === 0) this.#assertEmptyRangeIsComplete()
     this.#unread = indexes
     this.#resolvedIndex = lastIndex
+  }
+
+  /**
+   * An empty result would suggest that the key did not exist at `#to`. If retention removed all of its entries up to
+   * there, the version of its next entry shows it.
+   */
+  #assertEmptyRangeIsComplete(): void {
+    const { keyIndex, firstIndex, committedIndex: lastIndex } = this.#source.log
+    if (this.#to >= lastIndex || firstIndex === 1 || this.#options.from !== undefined) return
+    let oldest = { index: 0, version: 0 }
+    keyIndex.visit(this.#key, { firstIndex, lastIndex }, (index, version) => {
+      oldest = { index, version }
+      return version > this.#fromVersion
+    })
+    this.#assertNoneMissingBefore(oldest.version, oldest.index)
   }
 
   #resolveBackward(): void {
@@ -202,6 +218,7 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
     })
     const isRemoved = !this.#isFloating && this.#from < log.firstIndex && this.#from <= this.#to
     if (indexes.length === 0 && isRemoved) throw truncatedBefore(this.#from, log.firstIndex)
+    if (indexes.length === 0 && this.#highestDelivered === 0) this.#assertEmptyRangeIsComplete()
     this.#unread = indexes.reverse()
     this.#lookupEntries *= 2
   }
