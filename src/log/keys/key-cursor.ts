@@ -314,11 +314,12 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
     if (newer > older + 1) throw this.#gapError(older + 1, newer - 1, index)
   }
 
-  /** `version` is the oldest that was found. With `from` or `skipGaps`, the caller has accepted a partial history. */
+  /** `version` is the oldest that was found. `from: 'start'` accepts removed versions, but not corrupt ones. */
   #assertNoneMissingBefore(version: number, index: number): void {
     const { from, skipGaps } = this.#options
-    if (version <= this.#fromVersion || from !== undefined || skipGaps) return
+    if (version <= this.#fromVersion || (from ?? 'start') !== 'start' || skipGaps) return
     if (this.#source.hasGapBefore?.(index)) throw this.#gapError(this.#fromVersion, version - 1, index)
+    if (from === 'start') return
     const message = `Versions before ${version} of key '${this.#key}' were removed by retention or truncation. To read the rest, pass fromVersion: ${version} or from: 'start'.`
     const details = { key: this.#key, expected: this.#fromVersion, actual: version }
     throw new WalError('WAL_TRUNCATED', message, { lost: 'before', ...details })

@@ -149,6 +149,7 @@ describe.each(FORMATS)('key versions and producers (%s)', format => {
     for (const options of [{ key: 'even' }, { key: 'odd' }, { key: 'odd', reverse: true }]) {
       expect(await walError(repaired.replay(options).toArray(), 'WAL_CORRUPT')).toMatchObject({ kind: 'gap' })
     }
+    await walError(repaired.replay({ key: 'even', from: 'start' }).toArray(), 'WAL_CORRUPT')
     expect(await repaired.replay({ key: 'even', fromVersion: 2 }).toArray()).toHaveLength(5)
     expect(await sequences(repaired)).toEqual(FINAL)
     await expectIndexMatchesScan(repaired)
