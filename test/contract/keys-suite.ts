@@ -102,6 +102,14 @@ export function keysSuite(createFixture: FixtureFactory): void {
       expect(wal.lastIndex).toBe(0)
     })
 
+    test("reject with errors that include the caller's stack frame", async () => {
+      const wal = await createFixture().open({ maxEntryBytes: 1024 })
+      for (const options of [{ key: '' }, { key: 'a' }, { key: 'a', expectedVersion: 3 }, { headers: { a: '\ud800' } }]) {
+        const saveOrder = () => wal.append('x'.repeat(1024), options)
+        expect(await rejection(saveOrder())).toHaveProperty('stack', expect.stringContaining('saveOrder'))
+      }
+    })
+
     test('are reassigned when an entry that was read is appended again', async () => {
       const wal = await createFixture().open()
       await wal.append('x', { key: 'a', producer: { id: 'p', sequence: 1 } })

@@ -180,7 +180,11 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   }
 
   accept(data: In, options?: AcceptOptions): number {
-    this.#encodeAndAdmit(data, options)
+    try {
+      this.#encodeAndAdmit(data, options)
+    } catch (error) {
+      throw this.#withCallerStack(error)
+    }
     return this.watermarks.lastIndex
   }
 
@@ -188,7 +192,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     try {
       return this.#encodeAndAdmit(data, options).wait(this.watermarks.lastIndex)
     } catch (error) {
-      return this.conditions.confirmRejection(error)
+      return this.conditions.confirmRejection(this.#withCallerStack(error))
     }
   }
 
@@ -206,8 +210,14 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
       const { commit, range } = this.#admitBatch(this.#encodeBatch(entries), entries, options)
       return commit === undefined ? Promise.resolve(range) : commit.wait(range)
     } catch (error) {
-      return this.conditions.confirmRejection(error)
+      return this.conditions.confirmRejection(this.#withCallerStack(error))
     }
+  }
+
+  /** V8 records ten frames, too few to reach the caller from admission. Errors that callers share stay unchanged. */
+  #withCallerStack(error: unknown): unknown {
+    if (this.status === 'open' && error instanceof Error) Error.captureStackTrace(error, this.#withCallerStack)
+    return error
   }
 
   #encodeAndAdmit(data: In, options: AcceptOptions | undefined): Commit {
