@@ -167,6 +167,11 @@ export class Run<T> {
         entry = this.#decode(stored, texts?.at(i))
       } catch (error) {
         if (!(await deliverUpTo(stored.index - 1))) return
+        if (this.isConcurrent && this.#config.options.key === undefined && filter === undefined) {
+          // Ordering does not need the payload, so other keys can proceed while the task retries the decoding.
+          if (!(await this.#submit({ stored: [stored], entries: [], lastIndex: stored.index }, context))) return
+          continue
+        }
         const decodeAgain = () => {
           entry = this.#decode(stored)
           return 'done' as const
@@ -212,12 +217,12 @@ export class Run<T> {
   }
 
   /** Concurrent delivery. Resolves once every entry is queued, or to false if the batch was abandoned. */
-  async #submit(batch: Batch<T>, context: ReadContext): Promise<boolean> {
+  async #submit(batch: Omit<Batch<T>, 'firstIndex'>, context: ReadContext): Promise<boolean> {
     const executor = await this.#getExecutor(context)
     for (const [i, stored] of batch.stored.entries()) {
       if (!(await executor.waitForCapacity()) || this.reader.isClosed || this.#isAbandoned(context)) return false
       executor.skipTo(positionAt(stored.index - 1, context.epochs))
-      executor.add(this.#createTask(stored, batch.entries[i]!, context))
+      executor.add(this.#createTask(stored, batch.entries[i], context))
     }
     executor.skipTo(positionAt(batch.lastIndex, context.epochs))
     return true
@@ -236,16 +241,17 @@ export class Run<T> {
     return this.#executor
   }
 
-  #createTask(stored: Entry<Buffer>, entry: Entry<T>, context: ReadContext): Task {
+  /** `entry` is undefined if decoding failed. */
+  #createTask(stored: Entry<Buffer>, entry: Entry<T> | undefined, context: ReadContext): Task {
     const { index } = stored
     let calls = 0
     const call = () => {
-      const entries = [calls++ === 0 ? entry : this.#decode(stored)]
+      const entries = [calls++ === 0 && entry !== undefined ? entry : this.#decode(stored)]
       return this.#callHandler({ entries, firstIndex: index, lastIndex: index }, context)
     }
     return {
       position: positionAt(index, context.epochs),
-      key: this.#orderingKey(entry),
+      key: entry === undefined ? stored.key : this.#orderingKey(entry),
       bytes: stored.data.length,
       attempt: this.#withPolicy(stored, context, call),
     }

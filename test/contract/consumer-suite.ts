@@ -29,6 +29,22 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       expect(seen).toEqual(['"two"', '3'])
     })
 
+    test('process other keys while an undecodable entry is in backoff', async () => {
+      const wal = await createFixture().openAs(json<unknown>({ upcast: value => (value as number).toFixed() }))
+      await wal.appendBatch(['one', 2], { key: 'a' })
+      await wal.append(3, { key: 'b' })
+      const consumer = wal.consumer('view')
+      const seen: number[] = []
+      await consumer.run(
+        ({ lastIndex }) => {
+          seen.push(lastIndex)
+          void consumer.drain()
+        },
+        { concurrency: 2, retry: { minDelayMs: 600_000, maxDelayMs: 600_000 } },
+      )
+      expect([seen, consumer.checkpointIndex]).toEqual([[3], 0])
+    })
+
     test('entryId() survives truncation and restart, and changes if the index is reused', async () => {
       const fixture = createFixture()
       const wal = await fixture.open()
