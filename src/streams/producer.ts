@@ -145,7 +145,8 @@ function canonicalBytes(root: unknown): Uint8Array {
 }
 
 function listMembers(value: object): unknown[] {
-  if (ArrayBuffer.isView(value)) return [Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString('base64')]
+  if (ArrayBuffer.isView(value))
+    return [Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString('base64')]
   if (types.isAnyArrayBuffer(value)) return [new Uint8Array(value)]
   if (types.isMap(value) || types.isSet(value)) return [...value]
   if (types.isDate(value) || types.isBoxedPrimitive(value)) return [value.valueOf()]

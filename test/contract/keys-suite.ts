@@ -104,7 +104,12 @@ export function keysSuite(createFixture: FixtureFactory): void {
 
     test("reject with errors that include the caller's stack frame", async () => {
       const wal = await createFixture().open({ maxEntryBytes: 1024 })
-      for (const options of [{ key: '' }, { key: 'a' }, { key: 'a', expectedVersion: 3 }, { headers: { a: '\ud800' } }]) {
+      for (const options of [
+        { key: '' },
+        { key: 'a' },
+        { key: 'a', expectedVersion: 3 },
+        { headers: { a: '\ud800' } },
+      ]) {
         const saveOrder = () => wal.append('x'.repeat(1024), options)
         expect(await rejection(saveOrder())).toHaveProperty('stack', expect.stringContaining('saveOrder'))
       }

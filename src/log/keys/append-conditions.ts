@@ -143,9 +143,13 @@ export class AppendConditions {
   }
 
   /** Returns the current version. `versionInBatch` is the one assigned to an earlier entry of the same batch. */
-  #checkVersion(given: string | undefined, expected: number | undefined, versionInBatch: number | undefined): number {
-    if (expected !== undefined) checkExpectedVersion(expected, given)
-    const key = checkKey(given!)
+  #checkVersion(
+    uncheckedKey: string | undefined,
+    expected: number | undefined,
+    versionInBatch: number | undefined,
+  ): number {
+    if (expected !== undefined) checkExpectedVersion(expected, uncheckedKey)
+    const key = checkKey(uncheckedKey!)
     const actual = versionInBatch ?? this.#latest(key).version
     if (expected === undefined || expected === actual) return actual
     const message = `Expected key '${key}' at version ${expected}, but it is at version ${actual}. Nothing was appended. Reload the key and retry.`
@@ -214,9 +218,9 @@ export class AppendConditions {
     throw new WalError('WAL_PRODUCER_ACTIVE', message, { producer: id })
   }
 
-  #checkProducer(given: NonNullable<AcceptBatchOptions['producer']>, options: AcceptBatchOptions): ProducerState {
-    const { id, checksum } = given
-    const next = { id, sequence: checkSequence(given.sequence), checksum }
+  #checkProducer(producer: NonNullable<AcceptBatchOptions['producer']>, options: AcceptBatchOptions): ProducerState {
+    const { id, checksum } = producer
+    const next = { id, sequence: checkSequence(producer.sequence), checksum }
     if (options.verbatim) return next
     const lease = this.#leases.get(id)
     if (lease !== options.lease) this.assertNotLeased(id)
