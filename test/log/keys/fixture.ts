@@ -25,7 +25,7 @@ export async function sequences(wal: WalReader<unknown>): Promise<Record<string,
 export async function expectIndexMatchesScan(wal: WalReader<string>): Promise<void> {
   const entries = await wal.replay({ skipGaps: true }).toArray()
   const keys = [...new Set(entries.flatMap(({ key }) => key ?? []))].sort()
-  for (const key of [...keys, 'absent']) {
+  for (const key of new Set([...keys, 'odd', 'even', 'absent'])) {
     const expected = entries.filter(entry => entry.key === key)
     expect(await wal.replay({ key, skipGaps: true }).toArray()).toEqual(expected)
     expect(await wal.version(key)).toBe(expected.at(-1)?.version ?? 0)
