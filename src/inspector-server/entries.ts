@@ -5,12 +5,17 @@ import { internalsOf } from '../core/internals.js'
 import type { Chunk, Entry, EntryMetadata, WalReader } from '../core/types.js'
 import { systemClock } from '../util/clock.js'
 import { compileFilter, FilterError } from './filter.js'
-import { type PayloadEncoding, payloadText } from './payload.js'
+import { entryJson, type PayloadEncoding, payloadText } from './payload.js'
 
 const PREVIEW_CHARACTERS = 300
+/** The page extracts payload columns from this prefix. */
+const ROW_CHARACTERS = 65_536
 const DETAIL_CHARACTERS = 1_000_000
-const MAX_PAGE_ENTRIES = 500
+export const MAX_PAGE_ENTRIES = 500
+const MAX_PAGE_BYTES = 4 << 20
 const CHUNK_BYTES = 1 << 18
+/** A filter runs synchronously over one chunk. */
+const CHUNK_ENTRIES = 1000
 /** A search returns after this long, so that the client can show progress or cancel. */
 const SEARCH_MS = 200
 /** The inspector shares the application's event loop, and a regular expression can backtrack for hours. */
@@ -24,24 +29,73 @@ export interface EntryView extends EntryMetadata {
   omitted: number
 }
 
-export interface EntryPage {
-  entries: EntryView[]
+export interface EntryPage<T = EntryView> {
+  entries: T[]
   /** The index at which to continue. */
   next: number
   /** Set if the page ends at unreadable entries. `next` is then the index after them. */
   error?: string
 }
 
-export function listEntries(reader: WalReader<unknown>, from: number, count: number): Promise<EntryPage> {
-  const to = Math.max(from, reader.firstIndex) + Math.min(count, MAX_PAGE_ENTRIES) - 1
-  return readPage(reader, { from, to, limit: count, deadline: Infinity }, chunk => chunk)
+/** Conditions that an entry must all meet. An empty string matches every entry. */
+export interface EntryQuery {
+  /** A CEL expression. */
+  filter: string
+  /** Text in the payload, ignoring case. */
+  search: string
+  key: string
 }
 
-/** Finds entries that match the CEL `filter` and contain `search`, ignoring case. Either can be empty. */
-export async function searchEntries(
+export type EntryRow = EntryView | { index: number; error: string }
+
+interface PageRange {
+  from: number
+  to: number
+  limit: number
+}
+
+export function listEntries(reader: WalReader<unknown>, from: number, count: number): Promise<EntryPage> {
+  const to = Math.max(from, reader.firstIndex) + Math.min(count, MAX_PAGE_ENTRIES) - 1
+  return readPage(reader, { from, to, limit: count }, toView)
+}
+
+/** Reads the table rows for ascending `indexes`. An unreadable entry becomes a row with an error. */
+export async function readRows(reader: WalReader<unknown>, indexes: readonly number[]): Promise<EntryRow[]> {
+  const rows: EntryRow[] = []
+  let page: EntryPage = { entries: [], next: 0 }
+  for (const [position, index] of indexes.entries()) {
+    if (index >= page.next) {
+      let count = 1
+      while (indexes[position + count] === index + count) count++
+      const range = { from: index, to: index + count - 1, limit: count }
+      page = await readPage(reader, range, (entry, encoding) => toView(entry, encoding, ROW_CHARACTERS))
+    }
+    const error = page.error ?? `Entry ${index} is not in the log.`
+    rows.push(page.entries.find(entry => entry.index === index) ?? { index, error })
+  }
+  return rows
+}
+
+export function searchEntries(reader: WalReader<unknown>, query: EntryQuery & PageRange): Promise<EntryPage> {
+  return scan(reader, { ...query, limit: Math.min(query.limit, MAX_PAGE_ENTRIES) }, toView)
+}
+
+/** Returns the matches as complete NDJSON lines. `from: 0` starts at the first retained entry. */
+export async function exportEntries(
   reader: WalReader<unknown>,
-  { from, limit, filter, search }: { from: number; limit: number; filter: string; search: string },
-): Promise<EntryPage> {
+  query: EntryQuery & PageRange,
+): Promise<EntryPage<string>> {
+  const { firstIndex } = reader
+  if (query.from > 0 && query.from < firstIndex)
+    return { entries: [], next: firstIndex, error: `Entries ${query.from} to ${firstIndex - 1} were deleted.` }
+  return scan(reader, query, entryJson)
+}
+
+async function scan<T>(
+  reader: WalReader<unknown>,
+  { filter, search, ...range }: EntryQuery & PageRange,
+  render: (entry: Entry<Buffer>, encoding: PayloadEncoding) => T,
+): Promise<EntryPage<T>> {
   const encoding = logEncoding(reader)
   const matches = filter.trim() === '' ? () => true : await compileFilter(filter, encoding)
   const needle = search.toLowerCase()
@@ -49,7 +103,7 @@ export async function searchEntries(
     needle === '' || (payloadText(entry, encoding)?.text ?? entry.data.toString()).toLowerCase().includes(needle)
   const context = createContext()
   const deadline = systemClock.monotonic() + SEARCH_MS
-  return readPage(reader, { from, to: Infinity, limit, deadline }, chunk => {
+  return readPage(reader, { ...range, deadline }, render, chunk => {
     context['select'] = () => chunk.filter(entry => contains(entry) && matches(entry))
     try {
       return runInContext('select()', context, { timeout: FILTER_TIMEOUT_MS })
@@ -60,28 +114,36 @@ export async function searchEntries(
   })
 }
 
-async function readPage(
+async function readPage<T>(
   reader: WalReader<unknown>,
-  range: { from: number; to: number; limit: number; deadline: number },
-  select: (chunk: Chunk<Buffer>) => readonly Entry<Buffer>[],
-): Promise<EntryPage> {
-  const page: EntryPage = { entries: [], next: Math.max(range.from, reader.firstIndex) }
+  { key, deadline = Infinity, ...range }: PageRange & { key?: string; deadline?: number },
+  render: (entry: Entry<Buffer>, encoding: PayloadEncoding) => T,
+  select: (chunk: Chunk<Buffer>) => readonly Entry<Buffer>[] = chunk => chunk,
+): Promise<EntryPage<T>> {
+  const page: EntryPage<T> = { entries: [], next: Math.max(range.from, reader.firstIndex) }
   const to = Math.min(range.to, reader.committedIndex)
   if (page.next > to) return page
+  let bytes = 0
   try {
-    for await (const chunk of storedChunks(reader, { from: page.next, to })) {
+    const options = { from: page.next, to, key: key || undefined, chunkMaxEntries: CHUNK_ENTRIES }
+    for await (const chunk of storedChunks(reader, options)) {
       for (const entry of select(chunk)) {
-        page.entries.push(toView(entry, logEncoding(reader), PREVIEW_CHARACTERS))
+        page.entries.push(render(entry, logEncoding(reader)))
         page.next = entry.index + 1
-        if (page.entries.length >= Math.min(range.limit, MAX_PAGE_ENTRIES)) return page
+        bytes += entry.data.length
+        if (page.entries.length >= range.limit || bytes >= MAX_PAGE_BYTES) return page
       }
       page.next = chunk.lastIndex + 1
-      if (systemClock.monotonic() > range.deadline) break
+      if (systemClock.monotonic() > deadline) return page
     }
-    return page
+    // A key's last chunk ends at its last entry, but the entire range has been covered.
+    return { ...page, next: to + 1 }
   } catch (error) {
     if (!(error instanceof WalError) || error.code === 'WAL_CLOSED') throw error
-    return { ...page, next: (error.lastIndex ?? error.index ?? page.next) + 1, error: error.message }
+    const index = error.lastIndex ?? error.index ?? page.next
+    // A gap in a key's versions is reported at the intact entry that follows it.
+    const next = error.kind === 'gap' && error.key !== undefined ? index : index + 1
+    return { ...page, next: Math.max(next, page.next + 1), error: error.message }
   }
 }
 
@@ -119,7 +181,7 @@ async function* storedChunks(
   }
 }
 
-function toView(entry: Entry<Buffer>, encoding: PayloadEncoding, maxCharacters: number): EntryView {
+function toView(entry: Entry<Buffer>, encoding: PayloadEncoding, maxCharacters = PREVIEW_CHARACTERS): EntryView {
   const { data, ...metadata } = entry
   const payload = payloadText(entry, encoding)
   if (payload === undefined) {

@@ -1,7 +1,7 @@
 import { brotliDecompressSync } from 'node:zlib'
 import { WalError } from '../core/errors.js'
 import { findAsset } from './assets.js'
-import { indexAt, listEntries, readEntry, searchEntries } from './entries.js'
+import { exportEntries, indexAt, listEntries, MAX_PAGE_ENTRIES, readEntry, readRows, searchEntries } from './entries.js'
 import { FilterError } from './filter.js'
 import { HttpError, type HttpRequest, type HttpResponse, jsonResponse, textResponse } from './http.js'
 import { readState, type StateConfig } from './state.js'
@@ -14,16 +14,9 @@ const routes: Readonly<Record<string, Route>> = {
     jsonResponse(await listEntries(log.reader, numberParam(query, 'from', 1), numberParam(query, 'count', 100))),
   'GET api/entry': async ({ log }, query) => jsonResponse(await readEntry(log.reader, numberParam(query, 'index'))),
   'GET api/at': async ({ log }, query) => jsonResponse({ index: await indexAt(log.reader, timeParam(query)) }),
-  'GET api/find': async ({ log }, query) => {
-    const range = { from: numberParam(query, 'from', 1), limit: numberParam(query, 'limit', 100) }
-    return jsonResponse(
-      await searchEntries(log.reader, {
-        ...range,
-        filter: query.get('filter') ?? '',
-        search: query.get('search') ?? '',
-      }),
-    )
-  },
+  'GET api/rows': async ({ log }, query) => jsonResponse(await readRows(log.reader, indexesParam(query))),
+  'GET api/find': async ({ log }, query) => jsonResponse(await searchEntries(log.reader, scanParams(query, 100))),
+  'GET api/export': async ({ log }, query) => jsonResponse(await exportEntries(log.reader, scanParams(query, 10_000))),
   'POST api/verify': ({ verification }) => {
     verification.start()
     return jsonResponse({}, 202)
@@ -71,6 +64,24 @@ async function seek({ log, options }: StateConfig, query: URLSearchParams): Prom
   if (!consumers.some(consumer => consumer.name === name)) throw new HttpError(404, `There is no consumer '${name}'.`)
   await log.seek(name, to === 'start' || to === 'end' ? to : numberParam(query, 'to'))
   return jsonResponse({})
+}
+
+function scanParams(query: URLSearchParams, defaultLimit: number) {
+  return {
+    from: numberParam(query, 'from', 0),
+    to: numberParam(query, 'to', Infinity),
+    limit: numberParam(query, 'limit', defaultLimit),
+    filter: query.get('filter') ?? '',
+    search: query.get('search') ?? '',
+    key: query.get('key') ?? '',
+  }
+}
+
+function indexesParam(query: URLSearchParams): number[] {
+  const indexes = (query.get('indexes') ?? '').split(',').map(Number)
+  const isAscending = indexes.every((index, i) => Number.isSafeInteger(index) && index > (indexes[i - 1] ?? 0))
+  if (isAscending && indexes.length <= MAX_PAGE_ENTRIES) return indexes
+  throw new HttpError(400, `'indexes' must list 1 to ${MAX_PAGE_ENTRIES} ascending indexes, separated by commas.`)
 }
 
 function numberParam(query: URLSearchParams, name: string, fallback?: number): number {

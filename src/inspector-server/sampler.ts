@@ -1,3 +1,4 @@
+import { randomUUID } from 'node:crypto'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { WalEvents } from '../core/types.js'
 import type { Clock } from '../util/clock.js'
@@ -30,6 +31,8 @@ const MAX_DURATIONS = 10_000
 
 /** Samples the log once per second while the inspector is in use, so that charts survive a page reload. */
 export class Sampler {
+  /** Changes whenever indexes may have been reused, so that the page discards its cached entries. */
+  generation = ''
   readonly #log: InspectedLog
   readonly #clock: Clock
   readonly #samples: Sample[] = []
@@ -58,12 +61,15 @@ export class Sampler {
     this.#cancelTimer?.()
     this.#cancelTimer = undefined
     this.#log.reader.off('commit', this.#onCommit)
+    this.#log.reader.off('truncate', this.#onTruncate)
     unsubscribe('walrus:sync', this.#onSync)
   }
 
   #begin(): void {
     this.#lastAt = this.#clock.monotonic()
     this.#log.reader.on('commit', this.#onCommit)
+    this.#log.reader.on('truncate', this.#onTruncate)
+    this.generation = randomUUID()
     if (this.#log.isWriter) subscribe('walrus:sync', this.#onSync)
     this.#wait()
   }
@@ -77,6 +83,10 @@ export class Sampler {
     this.#entries += lastIndex - firstIndex + 1
     this.#bytes += bytes
     if (durationMs !== undefined && this.#commitMs.length < MAX_DURATIONS) this.#commitMs.push(durationMs)
+  }
+
+  readonly #onTruncate = ({ side }: WalEvents['truncate'][0]) => {
+    if (side !== 'before') this.generation = randomUUID()
   }
 
   readonly #onSync = (message: unknown) => {

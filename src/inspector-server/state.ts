@@ -43,6 +43,7 @@ export async function readState(config: StateConfig, since: number): Promise<obj
     directory: reader.directory,
     isWriter,
     samples: sampler.since(since),
+    generation: sampler.generation,
     allowChanges: options.allowChanges === true && log.seek !== undefined,
     retention: { maxSegments, maxBytes, maxAgeMs },
     verification: verification.state,

@@ -1,16 +1,17 @@
 import type { Finding, Progress, VerifyReport, WalReader } from '../core/types.js'
 
-/** `'none'` means that the log has not been verified. */
+/** `'none'` means that the log has not been verified. Entries after `lastIndex` were committed after the run began. */
 export type VerificationState =
   | { kind: 'none' }
   | { kind: 'running'; progress: Progress | undefined }
-  | { kind: 'done'; report: Omit<VerifyReport, 'segments'>; at: number }
+  | { kind: 'done'; report: Omit<VerifyReport, 'segments'>; at: number; lastIndex: number }
   | { kind: 'stopped'; message: string }
 
 /** Runs one background verification at a time. */
 export class Verification {
   readonly #reader: WalReader<unknown>
   readonly #now: () => number
+  #findings: readonly Finding[] = []
   #stop: AbortController | undefined
   #state: VerificationState = { kind: 'none' }
 
@@ -23,8 +24,9 @@ export class Verification {
     return this.#state
   }
 
+  /** From the last completed run, so that starting or canceling another does not hide corruption. */
   get findings(): readonly Finding[] {
-    return this.#state.kind === 'done' ? this.#state.report.findings : []
+    return this.#findings
   }
 
   /** Does nothing while one is running. */
@@ -44,8 +46,10 @@ export class Verification {
       this.#state = { kind: 'running', progress }
     }
     try {
+      const lastIndex = this.#reader.committedIndex
       const { segments: _, ...report } = await this.#reader.verify({ signal, onProgress })
-      this.#state = { kind: 'done', report, at: this.#now() }
+      this.#findings = report.findings
+      this.#state = { kind: 'done', report, at: this.#now(), lastIndex }
     } catch (error) {
       this.#state = { kind: 'stopped', message: error instanceof Error ? error.message : String(error) }
     } finally {

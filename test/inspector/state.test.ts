@@ -1,5 +1,5 @@
 import { once } from 'node:events'
-import { expect, it, onTestFinished } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
 import { followWal, inspectWal, json, text, type WalReader } from '../../src/index.js'
 import { inspectorFor } from '../../src/inspector-server/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
@@ -79,4 +79,35 @@ it('reports a stopped consumer and its failing index, also after a seek', async 
   const embedded = client(wal)
   expect(await embedded('seek?consumer=mailer&to=end', 'POST')).toEqual({})
   for (const api of [embedded, external]) expect(await api()).toMatchObject(stopped)
+})
+
+it('reports entries that were deleted while the page was listing or exporting them', async () => {
+  const { wal } = await writerAndFollower()
+  await wal.truncateBefore(2)
+  const api = client(wal)
+  const error = expect.any(String)
+  expect(await api('rows?indexes=1,2,9')).toMatchObject([{ index: 1, error }, { text: 'new' }, { index: 9, error }])
+  expect(await api('rows?indexes=2,1')).toEqual({ error })
+  expect(await api('export?from=1')).toEqual({ entries: [], next: 2, error })
+  expect(await api('export')).toEqual({ entries: [expect.stringContaining('"data":"new"')], next: 3 })
+})
+
+it('stays unhealthy if a verification finds corruption and the next one does not finish', async () => {
+  const { wal } = await writerAndFollower()
+  const report = { ...(await wal.verify()), ok: false, findings: [{ kind: 'corrupt' as const, message: 'bad CRC' }] }
+  vi.spyOn(wal, 'verify').mockResolvedValueOnce(report).mockRejectedValueOnce(new Error('canceled'))
+  const api = client(wal)
+  for (const kind of ['done', 'stopped']) {
+    await api('verify', 'POST')
+    await expect.poll(api, POLL).toMatchObject({ ok: false, verification: { kind } })
+  }
+})
+
+it('changes the generation when another process truncates the tail', async () => {
+  const { wal, external } = await writerAndFollower()
+  const { generation } = (await external()) as { generation: string }
+  expect(await external()).toMatchObject({ generation })
+  await wal.truncateAfter(1)
+  await wal.append('replacement')
+  await expect.poll(external, POLL).not.toMatchObject({ generation })
 })
