@@ -1,7 +1,9 @@
-import { useEffect, useState } from 'preact/hooks'
-import { chooseTheme, chosenTheme, THEMES, type Theme } from './theme.js'
+import { useEffect, useReducer } from 'preact/hooks'
+import { Alert } from './components.jsx'
+import { CHOICES, type Preference, preferences, setPreference } from './preferences.js'
+import { entriesUrl, useRoute } from './route.js'
 import type { State } from './types.js'
-import { useStateOfLog } from './use-state-of-log.js'
+import { useLogState } from './use-log-state.js'
 import { Consumers } from './views/consumers.jsx'
 import { Disk } from './views/disk.jsx'
 import { Entries } from './views/entries.jsx'
@@ -9,101 +11,101 @@ import { Overview } from './views/overview.jsx'
 import { Segments } from './views/segments.jsx'
 import { Verify } from './views/verify.jsx'
 
-const views = {
-  overview: Overview,
-  segments: Segments,
-  entries: Entries,
-  consumers: Consumers,
-  disk: Disk,
-  verify: Verify,
-}
-type ViewName = keyof typeof views
-const NAMES = Object.keys(views) as ViewName[]
-
-/** `#entries/17` is the view of entries, at entry 17. */
-function placeNow(): { name: ViewName; at: string } {
-  const [name = '', at = ''] = location.hash.slice(1).split('/')
-  return { name: NAMES.find(each => each === name) ?? 'overview', at }
-}
+const VIEWS = Object.entries({ Overview, Entries, Consumers, Segments, Disk, Verify }).map(([label, View]) => ({
+  id: label.toLowerCase(),
+  label,
+  View,
+}))
 
 export function App() {
-  const { state, samples, error } = useStateOfLog()
-  const [place, setPlace] = useState(placeNow)
+  const { state, samples, error } = useLogState()
+  const { view, params } = useRoute()
+  const [, rerender] = useReducer<number, void>(count => count + 1, 0)
   useEffect(() => {
-    const moved = () => setPlace(placeNow())
-    addEventListener('hashchange', moved)
-    addEventListener('keydown', onKey)
-    return () => {
-      removeEventListener('hashchange', moved)
-      removeEventListener('keydown', onKey)
-    }
+    addEventListener('keydown', handleShortcut)
+    return () => removeEventListener('keydown', handleShortcut)
   }, [])
-  const View = views[place.name]
+  const current = VIEWS.find(({ id }) => id === view) ?? VIEWS[0]!
+  const select = (name: Preference, label: string) => (
+    <select
+      aria-label={label}
+      value={preferences[name]}
+      onChange={event => {
+        setPreference(name, event.currentTarget.value)
+        rerender()
+      }}
+    >
+      {CHOICES[name].map(choice => (
+        <option key={choice} value={choice}>
+          {choice}
+        </option>
+      ))}
+    </select>
+  )
   return (
     <>
-      <Header state={state} />
-      <nav aria-label="Views">
-        {NAMES.map((name, i) => (
-          <a
-            key={name}
-            href={`#${name}`}
-            aria-current={name === place.name ? 'page' : undefined}
-            title={`Key ${i + 1}`}
-          >
-            {name}
-          </a>
-        ))}
-      </nav>
-      {error !== undefined && (
-        <p class="bad" role="alert">
-          {error}
-        </p>
-      )}
-      <main>
+      <header>
+        <div class="controls">
+          <img src="./icon.svg" alt="" width="22" height="22" />
+          <h1>walrus</h1>
+          <code class="dim">{state?.directory}</code>
+          <Status state={error === undefined ? state : undefined} />
+          <span class="spacer" />
+          {select('zone', 'Time zone')}
+          {select('theme', 'Theme')}
+        </div>
+        <nav aria-label="Views">
+          {VIEWS.map(({ id, label }, i) => (
+            <a
+              key={id}
+              href={`#${id}`}
+              aria-current={id === current.id ? 'page' : undefined}
+              title={`Shortcut: ${i + 1}`}
+            >
+              {label}
+            </a>
+          ))}
+        </nav>
+      </header>
+      <main class={current.id}>
+        <Alert>{error && `Cannot refresh, so this page may be out of date. ${error}`}</Alert>
         {state === undefined ? (
-          <p class="dim">Asking the log …</p>
+          <p class="empty">Loading…</p>
+        ) : state.committedIndex === undefined ? (
+          <Alert>The log is closed.</Alert>
         ) : (
-          <View state={state} samples={samples} at={place.at} />
+          <current.View state={state} samples={samples} params={params} />
         )}
       </main>
-      <footer class="dim">Keys: 1 to {NAMES.length} views · / filter · g jump · ↑ ↓ PgUp PgDn Home End in lists</footer>
     </>
   )
 }
 
-function Header({ state }: { state: State | undefined }) {
-  const [theme, setTheme] = useState<Theme>(chosenTheme)
-  const next = THEMES[(THEMES.indexOf(theme) + 1) % THEMES.length]!
-  const turn = () => {
-    chooseTheme(next)
-    setTheme(next)
-  }
+function Status({ state }: { state: State | undefined }) {
+  const writer = state?.writer?.state ?? 'unknown'
+  const [tone, health] =
+    state?.ok === false ? ['bad', 'Unhealthy'] : writer === 'unknown' ? ['warn', 'Health unknown'] : ['good', 'Healthy']
   return (
-    <header>
-      <h1>walrus</h1>
-      <code class="path">{state?.directory}</code>
-      {state && (
-        <span class={`badge ${state.ok ? 'good' : 'bad'}`} data-testid="status">
-          {state.status}
-        </span>
-      )}
-      {state && <span class="badge">{state.isWriter ? 'writer' : 'follower'}</span>}
-      <button type="button" class="theme" onClick={turn} aria-label={`Theme: ${theme}. Change to ${next}.`}>
-        {theme}
-      </button>
-    </header>
+    <>
+      <a href="#overview" class={`badge ${tone}`} title={state?.reasons.join('\n')} data-testid="health">
+        {health}
+      </a>
+      <span class="badge" data-testid="writer">
+        Writer: {writer}
+      </span>
+    </>
   )
 }
 
-/** Keys of the whole page, where nobody is typing. */
-function onKey(event: KeyboardEvent): void {
-  const typing = event.target instanceof HTMLElement && /^(INPUT|SELECT|TEXTAREA)$/.test(event.target.tagName)
-  if (typing || event.ctrlKey || event.metaKey || event.altKey) return
-  const view = NAMES[Number(event.key) - 1]
-  if (view !== undefined) location.hash = view
-  const field = { '/': 'filter', g: 'jump' }[event.key]
+function handleShortcut(event: KeyboardEvent): void {
+  const isTyping = event.target instanceof Element && event.target.closest('input, select, dialog') !== null
+  if (isTyping || event.ctrlKey || event.metaKey || event.altKey) return
+  const view = VIEWS[Number(event.key) - 1]
+  if (view !== undefined) location.hash = view.id
+  const field = { '/': 'search', f: 'filter', g: 'jump' }[event.key]
   if (field === undefined) return
   event.preventDefault()
-  if (placeNow().name !== 'entries') location.hash = 'entries'
+  location.assign(entriesUrl({}))
+  // The field does not exist until the view has rendered.
   setTimeout(() => document.getElementById(field)?.focus(), 50)
 }

@@ -1,6 +1,7 @@
 import { useEffect, useRef } from 'preact/hooks'
 import uPlot from 'uplot'
-import { useTheme } from './theme.js'
+import { formatBytes, formatCount, formatTime } from './format.js'
+import { preferences, systemDark } from './preferences.js'
 
 export interface Line {
   label: string
@@ -12,61 +13,97 @@ interface PlotProps {
   /** Milliseconds since the Unix epoch. */
   times: number[]
   lines: Line[]
-  format: (value: number) => string
+  unit: keyof typeof UNITS
+  /** Shown while every sample is zero or missing. */
+  idleLabel?: string
 }
 
-const HEIGHT = 190
+const HEIGHT = 170
+const MIN_SECONDS = 30
 
-/** Lines over time. What they show is said in words beside them, so the picture has no more than its title for those who hear it. */
-export function Plot({ title, times, lines, format }: PlotProps) {
-  const holder = useRef<HTMLDivElement>(null)
+/** `minRange` and `incrs` keep an idle chart from showing fractional or repeated labels. */
+const UNITS = {
+  count: { format: formatCount, minRange: 10, incrs: powers(10, 16).flatMap(step => [step, 2 * step, 5 * step]) },
+  bytes: { format: formatBytes, minRange: 1024, incrs: powers(2, 53) },
+  ms: { format: (ms: number) => `${Number(ms.toPrecision(3))} ms`, minRange: 1, incrs: undefined },
+}
+
+function powers(base: number, length: number): number[] {
+  return Array.from({ length }, (_, exponent) => base ** exponent)
+}
+
+export function Plot({ title, times, lines, unit, idleLabel = 'No activity' }: PlotProps) {
+  const container = useRef<HTMLDivElement>(null)
   const plot = useRef<uPlot>(undefined)
-  const theme = useTheme()
-  const names = lines.map(({ label }) => label).join('\n')
-  // Made anew for other lines and colours only: new values are set below.
+  const labels = lines.map(({ label }) => label).join('\n')
+  const data: uPlot.AlignedData = [times.map(time => time / 1000), ...lines.map(({ values }) => values)]
   useEffect(() => {
-    const element = holder.current!
-    plot.current = new uPlot(optionsOf({ title, lines, format }, element), dataOf(times, lines), element)
-    const watch = new ResizeObserver(() => plot.current?.setSize({ width: element.clientWidth, height: HEIGHT }))
-    watch.observe(element)
+    const element = container.current!
+    plot.current = new uPlot(plotOptions(lines, unit, element), data, element)
+    const observer = new ResizeObserver(() => plot.current?.setSize({ width: element.clientWidth, height: HEIGHT }))
+    observer.observe(element)
     return () => {
-      watch.disconnect()
+      observer.disconnect()
       plot.current?.destroy()
     }
-  }, [names, theme])
-  useEffect(() => plot.current?.setData(dataOf(times, lines)), [times, lines])
+  }, [labels, preferences.theme, preferences.zone, systemDark.matches])
+  useEffect(() => plot.current?.setData(data), [times, lines])
   return (
-    <figure class="plot">
-      <figcaption>{title}</figcaption>
-      <div ref={holder} role="img" aria-label={title} />
+    <figure class="card plot">
+      <figcaption>
+        <h2>{title}</h2>
+        <span class="dim">
+          {times.length > 0 && !lines.some(({ values }) => values.some(Boolean)) && `${idleLabel} · `}
+          {preferences.zone}
+        </span>
+      </figcaption>
+      <div ref={container} role="img" aria-label={title} />
     </figure>
   )
 }
 
-function dataOf(times: number[], lines: Line[]): uPlot.AlignedData {
-  return [times.map(time => time / 1000), ...lines.map(({ values }) => values)]
-}
-
-function optionsOf({ lines, format }: Omit<PlotProps, 'times'>, element: HTMLElement): uPlot.Options {
-  const style = getComputedStyle(element)
-  const color = (name: string) => style.getPropertyValue(name).trim()
-  const axis = { stroke: color('--dim'), grid: { stroke: color('--line'), width: 1 }, ticks: { show: false } }
-  const colors = ['--a', '--b', '--c', '--d', '--e', '--f'].map(color)
+function plotOptions(lines: Line[], unit: PlotProps['unit'], element: HTMLElement): uPlot.Options {
+  const { format, minRange, incrs } = UNITS[unit]
+  // A canvas cannot resolve light-dark(), so read the computed color from an element.
+  const color = (name: string) => {
+    element.style.outlineColor = `var(--${name})`
+    return getComputedStyle(element).outlineColor
+  }
+  const clock = (seconds: number) => formatTime(seconds * 1000).slice(11, 19)
+  // The legend shows the latest sample unless the pointer is over the chart.
+  const legend =
+    (text: (value: number) => string): uPlot.Series.Value =>
+    ({ data }, hovered, series, index) => {
+      const value = index == null ? data[series]?.at(-1) : hovered
+      return value == null ? '–' : text(value)
+    }
+  const axis = { stroke: color('dim'), grid: { stroke: color('line'), width: 1 }, ticks: { show: false } }
   return {
     width: element.clientWidth,
     height: HEIGHT,
-    cursor: { points: { size: 6 } },
-    legend: { show: lines.length > 0 },
-    scales: { y: { range: (_, __, max) => [0, max > 0 ? max * 1.1 : 1] } },
-    axes: [axis, { ...axis, size: 74, values: (_, ticks) => ticks.map(format) }],
+    cursor: { y: false, drag: { x: false }, points: { size: 6 } },
+    hooks: { draw: [plot => plot.setLegend({})] },
+    scales: {
+      x: {
+        range: ({ data: [times] }) => {
+          const end = times?.at(-1) ?? Date.now() / 1000
+          return [Math.min(times?.[0] ?? end, end - MIN_SECONDS), end]
+        },
+      },
+      y: { range: (_plot, _min, max) => [0, Math.max(minRange, (max ?? 0) * 1.1)] },
+    },
+    axes: [
+      { ...axis, size: 28, space: 90, values: (_, ticks) => ticks.map(clock) },
+      { ...axis, size: 74, space: 24, ...(incrs && { incrs }), values: (_, ticks) => ticks.map(format) },
+    ],
     series: [
-      {},
+      { value: legend(clock) },
       ...lines.map(({ label }, i) => ({
         label,
-        stroke: colors[i % colors.length]!,
-        width: 1.5,
-        spanGaps: true,
-        value: (_: uPlot, value: number | null) => (value === null || value === undefined ? '–' : format(value)),
+        stroke: color(`series-${i % 6}`),
+        width: 1.75,
+        points: { show: unit === 'ms', size: 3 },
+        value: legend(format),
       })),
     ],
   }

@@ -1,13 +1,16 @@
-import type { ConsumerInfo, RecoveryReport, WalStats } from '../src/core/types.js'
-import type { EntryView as ShownEntry, EntryPage as Window } from '../src/inspector-server/entries.js'
+import type { WriterInfo } from '../src/core/report-types.js'
+import type { RecoveryReport, WalStats } from '../src/core/types.js'
 import type { Forecast } from '../src/inspector-server/forecast.js'
 import type { Sample } from '../src/inspector-server/sampler.js'
-import type { SegmentView as ShownSegment } from '../src/inspector-server/state.js'
+import type { consumerView } from '../src/inspector-server/source.js'
+import type { SegmentView } from '../src/inspector-server/state.js'
 import type { VerificationState } from '../src/inspector-server/verification.js'
 
-export type { ConsumerInfo, Forecast, Sample, ShownEntry, ShownSegment, VerificationState, Window }
+export type { EntryPage, EntryQuery, EntryRow, EntryView } from '../src/inspector-server/entries.js'
+export type { Sample, SegmentView, VerificationState }
+export type Consumer = ReturnType<typeof consumerView>
 
-/** What `api/state` answers; what a closed log cannot tell is missing. */
+/** The response of `api/state`. Unknown facts are omitted. */
 export interface State {
   now: number
   directory: string
@@ -16,6 +19,7 @@ export interface State {
   status: string
   reasons: string[]
   samples: Sample[]
+  generation: string
   allowChanges: boolean
   retention: { maxSegments?: number; maxBytes?: number; maxAgeMs?: number }
   verification: VerificationState
@@ -25,14 +29,17 @@ export interface State {
   durableIndex?: number
   recovery?: RecoveryReport
   freeBytes?: number
-  stats?: WalStats
+  stats?: Partial<WalStats>
+  writer?: WriterInfo
+  lastEntryTime?: number
   forecast?: Forecast
-  consumers?: (Omit<ConsumerInfo, 'error'> & { error?: string })[]
-  segments?: ShownSegment[]
+  consumers?: Consumer[]
+  segments?: SegmentView[]
 }
 
 export interface ViewProps {
   state: State
-  /** The last quarter of an hour, oldest first. */
+  params: URLSearchParams
+  /** The last 15 minutes, oldest first. */
   samples: Sample[]
 }

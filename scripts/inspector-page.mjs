@@ -9,7 +9,7 @@ const TYPES = {
   '.css': 'text/css; charset=utf-8',
   '.svg': 'image/svg+xml',
 }
-const LIBRARIES = ['vite', 'preact', 'uplot']
+const LIBRARIES = ['vite', 'preact', 'uplot', '@tanstack/virtual-core', 'jsonc-parser']
 
 /**
  * Builds the inspector page with Vite into build/inspector-page.json, unless its inputs are unchanged. `files` maps

@@ -1,72 +1,73 @@
 import { useState } from 'preact/hooks'
+import { formatBytes, formatCount, formatDuration, formatTime } from '../format.js'
 import { Plot } from '../plot.jsx'
-import { bytesText, countText } from '../text.js'
-import type { Sample, State, ViewProps } from '../types.js'
+import { entriesUrl } from '../route.js'
+import type { ViewProps } from '../types.js'
 import { SeekDialog } from './seek-dialog.jsx'
 
-type Consumer = NonNullable<State['consumers']>[number]
+const TONES = { running: 'good', retrying: 'warn', stopped: 'bad', idle: '', unknown: '' }
 
 export function Consumers({ state, samples }: ViewProps) {
-  const consumers = state.consumers ?? []
-  const [seeking, setSeeking] = useState<string>()
-  const sought = consumers.find(({ name }) => name === seeking)
-  if (consumers.length === 0) return <p>No consumer has a stored place.</p>
+  const { consumers = [], allowChanges } = state
+  const [seekName, setSeekName] = useState<string>()
+  const seeking = consumers.find(({ name }) => name === seekName)
+  if (consumers.length === 0) return <p class="card empty">This log has no consumers.</p>
   return (
     <>
-      <table class="wide">
-        <thead>
-          <tr>
-            <th scope="col">consumer</th>
-            <th scope="col">processed</th>
-            <th scope="col">lag</th>
-            <th scope="col">held</th>
-            <th scope="col">state</th>
-            {state.allowChanges && <th scope="col">place</th>}
-          </tr>
-        </thead>
-        <tbody>
-          {consumers.map(consumer => (
-            <ConsumerRow key={consumer.name} consumer={consumer} onSeek={state.allowChanges ? setSeeking : undefined} />
-          ))}
-        </tbody>
-      </table>
-      {!state.allowChanges && (
-        <p class="dim">Places can be changed where the inspector was started with --allow-changes.</p>
-      )}
-      {sought && <SeekDialog consumer={sought} state={state} onDone={() => setSeeking(undefined)} />}
+      <div class="card scroll">
+        <table>
+          <thead>
+            <tr>
+              <th>Consumer</th>
+              <th>State</th>
+              <th class="numeric">Checkpoint</th>
+              <th class="numeric">Lag</th>
+              <th class="numeric">Retention hold</th>
+              <th>Last error</th>
+              {allowChanges && <th class="numeric">Actions</th>}
+            </tr>
+          </thead>
+          <tbody>
+            {consumers.map(({ name, failedIndex, stalledMs, since, ...consumer }) => (
+              <tr key={name}>
+                <th scope="row">{name}</th>
+                <td>
+                  <span class={`badge ${TONES[consumer.state]}`} data-testid={`state-${name}`}>
+                    {consumer.state}
+                  </span>
+                  {stalledMs !== undefined && <div class="warn">stalled for {formatDuration(stalledMs / 1000)}</div>}
+                </td>
+                <td class="numeric">{formatCount(consumer.checkpointIndex)}</td>
+                <td class="numeric">{formatCount(consumer.lagEntries)}</td>
+                <td class="numeric">{formatBytes(consumer.heldBytes)}</td>
+                <td>
+                  <div class="bad">{consumer.error}</div>
+                  {failedIndex !== undefined && (
+                    <a href={entriesUrl({ index: failedIndex })}>Entry {formatCount(failedIndex)}</a>
+                  )}
+                  {since !== undefined && <span class="dim"> since {formatTime(since)}</span>}
+                </td>
+                {allowChanges && (
+                  <td class="numeric">
+                    <button type="button" aria-label={`Seek ${name}`} onClick={() => setSeekName(name)}>
+                      Seek…
+                    </button>
+                  </td>
+                )}
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      </div>
+      {seeking && <SeekDialog consumer={seeking} state={state} onDone={() => setSeekName(undefined)} />}
       <Plot
-        title="Entries yet to be processed"
+        title="Lag in entries"
         times={samples.map(({ t }) => t)}
-        format={value => countText(Math.round(value))}
-        lines={consumers.map(({ name }) => ({ label: name, values: lagsOf(samples, name) }))}
+        unit="count"
+        idleLabel="No lag"
+        lines={consumers.map(({ name }) => ({ label: name, values: samples.map(({ lags }) => lags[name] ?? null) }))}
       />
+      {!allowChanges && <p class="dim">The inspector is read-only. Start it with --allow-changes to seek consumers.</p>}
     </>
-  )
-}
-
-function lagsOf(samples: Sample[], name: string): (number | null)[] {
-  return samples.map(({ lags }) => lags[name] ?? null)
-}
-
-function ConsumerRow({ consumer, onSeek }: { consumer: Consumer; onSeek: ((name: string) => void) | undefined }) {
-  const { name, checkpointIndex, lagEntries, heldBytes, state, error } = consumer
-  return (
-    <tr>
-      <th scope="row">{name}</th>
-      <td>{countText(checkpointIndex)}</td>
-      <td data-testid={`lag-${name}`}>{countText(lagEntries)}</td>
-      <td>{bytesText(heldBytes)}</td>
-      <td class={state === 'stopped' ? 'bad' : ''}>
-        {state}
-        {error && `: ${error}`}
-      </td>
-      {onSeek && (
-        <td>
-          <button type="button" onClick={() => onSeek(name)}>
-            Seek {name} …
-          </button>
-        </td>
-      )}
-    </tr>
   )
 }

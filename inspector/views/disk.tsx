@@ -1,38 +1,40 @@
+import { Facts } from '../components.jsx'
+import { formatBytes, formatCount, formatDuration, formatTime } from '../format.js'
 import { Plot } from '../plot.jsx'
-import { bytesText, countText, spanText, timeText } from '../text.js'
 import type { State, ViewProps } from '../types.js'
-import { Facts } from './facts.jsx'
 
 export function Disk({ state, samples }: ViewProps) {
   const { forecast, retention, segments = [], consumers = [] } = state
   const rate = (value: number | undefined) =>
-    value === undefined ? 'not known yet' : `${bytesText(value * 86_400)} a day`
+    value === undefined ? 'unknown' : `${formatBytes(value * 86_400)} per day`
   const oldest = segments.find(({ firstTimestamp }) => firstTimestamp !== undefined)?.firstTimestamp
   const facts: [string, string][] = [
-    ['size of the log', bytesText(state.stats?.usedBytes)],
-    ['left on the disk', bytesText(state.freeBytes)],
-    ['oldest entry', oldest === undefined ? '–' : `${timeText(oldest)}, ${spanText((state.now - oldest) / 1000)} ago`],
-    ['grows, as seen now', rate(forecast?.recentRate)],
-    ['grew, by its entries', rate(forecast?.longRate)],
-    ['retention', limitsText(retention)],
-    [
-      'it lets the log have',
-      forecast?.limitBytes === undefined ? 'no limit that is known here' : bytesText(forecast.limitBytes),
-    ],
-    ['held for consumers', heldText(consumers)],
+    ['Log size', formatBytes(state.stats?.usedBytes)],
+    ['Free disk space', formatBytes(state.freeBytes)],
+    ['Oldest segment starts', formatTime(oldest)],
+    ['Recent write rate', rate(forecast?.recentRate)],
+    ['Average write rate', rate(forecast?.longRate)],
+    ['Retention', describeRetention(retention)],
+    ['Estimated size limit', formatBytes(forecast?.limitBytes)],
+    ['Held for consumers', describeHolds(consumers)],
   ]
   return (
     <>
-      <p class={`forecast ${isSoon(forecast?.fullInSeconds) ? 'bad' : ''}`} data-testid="forecast">
-        {forecastText(state)}
+      <p class={`notice ${isSoon(forecast?.fullInSeconds) ? 'bad' : ''}`} data-testid="forecast">
+        {describeForecast(state)}
       </p>
-      <Facts rows={facts} />
-      <Plot
-        title="Size of the log"
-        times={samples.map(({ t }) => t)}
-        format={bytesText}
-        lines={[{ label: 'size', values: samples.map(({ usedBytes }) => usedBytes) }]}
-      />
+      <div class="grid">
+        <section class="card">
+          <h2>Disk usage</h2>
+          <Facts rows={facts} />
+        </section>
+        <Plot
+          title="Log size"
+          times={samples.map(({ t }) => t)}
+          unit="bytes"
+          lines={[{ label: 'Size', values: samples.map(({ usedBytes }) => usedBytes) }]}
+        />
+      </div>
     </>
   )
 }
@@ -43,25 +45,27 @@ function isSoon(seconds: number | undefined): boolean {
   return seconds !== undefined && seconds < SOON_SECONDS
 }
 
-function forecastText({ forecast, freeBytes }: State): string {
+function describeForecast({ forecast, freeBytes }: State): string {
+  if (freeBytes === 0) return 'The disk is full.'
   if (forecast?.fullInSeconds !== undefined)
-    return `The disk is full in ${spanText(forecast.fullInSeconds)}, if the log grows on as it does.`
-  if (freeBytes === undefined) return 'What the disk has left cannot be told here.'
-  if (forecast?.limitBytes !== undefined) return 'Retention keeps the log within what the disk has.'
-  return 'Too little is known of how the log grows to say when the disk is full.'
+    return `At the current write rate, the disk will be full in ${formatDuration(forecast.fullInSeconds)}.`
+  if (freeBytes === undefined) return 'Free disk space is unknown.'
+  if (forecast?.limitBytes !== undefined)
+    return 'Retention limits the log size, unless a consumer or archive holds segments.'
+  return 'Not enough writes to forecast disk usage.'
 }
 
-function limitsText({ maxBytes, maxSegments, maxAgeMs }: State['retention']): string {
+function describeRetention({ maxBytes, maxSegments, maxAgeMs }: State['retention']): string {
   const limits = [
-    ...(maxBytes === undefined ? [] : [`at most ${bytesText(maxBytes)}`]),
-    ...(maxSegments === undefined ? [] : [`at most ${countText(maxSegments)} segments`]),
-    ...(maxAgeMs === undefined ? [] : [`${spanText(maxAgeMs / 1000)} back`]),
+    ...(maxBytes === undefined ? [] : [`at most ${formatBytes(maxBytes)}`]),
+    ...(maxSegments === undefined ? [] : [`at most ${formatCount(maxSegments)} segments`]),
+    ...(maxAgeMs === undefined ? [] : [`${formatDuration(maxAgeMs / 1000)} of history`]),
   ]
-  return limits.length === 0 ? 'not told to the inspector' : limits.join(', ')
+  return limits.length === 0 ? 'unknown' : limits.join(', ')
 }
 
-function heldText(consumers: NonNullable<State['consumers']>): string {
+function describeHolds(consumers: NonNullable<State['consumers']>): string {
   const holding = consumers.filter(({ heldBytes }) => heldBytes > 0)
-  if (holding.length === 0) return 'nothing'
-  return holding.map(({ name, heldBytes }) => `${bytesText(heldBytes)} for ${name}`).join(', ')
+  if (holding.length === 0) return 'none'
+  return holding.map(({ name, heldBytes }) => `${formatBytes(heldBytes)} for ${name}`).join(', ')
 }

@@ -1,202 +1,195 @@
-import { useEffect, useState } from 'preact/hooks'
-import { get, messageOf } from '../api.js'
-import { countText, timeText } from '../text.js'
-import type { ShownEntry, ViewProps } from '../types.js'
+import { useLayoutEffect, useRef, useState } from 'preact/hooks'
+import { errorMessage, get } from '../api.js'
+import { Alert } from '../components.jsx'
+import { formatCount, parseTime, plural } from '../format.js'
+import { entryFields } from '../json.js'
+import { entriesUrl, NO_QUERY } from '../route.js'
+import type { EntryQuery, EntryView, ViewProps } from '../types.js'
 import { EntryDetails } from './entry-details.jsx'
+import { EntryTable, useRows } from './entry-table.jsx'
+import { ExportButton } from './export-button.jsx'
 import { useSearch } from './search.js'
-import { VirtualList } from './virtual-list.jsx'
-import { useWindows } from './windows.js'
 
-/** How far back a search begins that looks for what is new. */
-const LIVE_BEFORE = 1000
+/** Browsers limit element heights, so the table scrolls through the selected block and its two neighbors. */
+const BLOCK_ENTRIES = 50_000
+const MAX_COLUMN_CHOICES = 500
 
-export function Entries({ state, at }: ViewProps & { at: string }) {
-  const first = state.firstIndex ?? 1
-  const committed = state.committedIndex ?? 0
-  const [live, setLive] = useState(at === '')
-  const [filter, setFilter] = useState('')
-  const [searchFrom, setSearchFrom] = useState(first)
-  const [index, setIndex] = useState(() => Number(at) || committed)
-  const [message, setMessage] = useState<string>()
-  useEffect(() => {
-    if (at !== '') choose(Number(at))
-  }, [at])
-  const choose = (to: number) => {
-    setLive(false)
-    setIndex(Math.min(Math.max(to, first), committed))
+export function Entries({ state, params }: ViewProps) {
+  const { firstIndex = 1, committedIndex: lastIndex = 0, generation } = state
+  const query = { filter: params.get('filter') ?? '', search: params.get('search') ?? '', key: params.get('key') ?? '' }
+  const columns = params.getAll('column')
+  const [error, setError] = useState<string>()
+  const { search, isRunning, cancel, resume } = useSearch(query, lastIndex, generation)
+  const rows = useRows(generation)
+  const total = Math.max(0, lastIndex - firstIndex + 1)
+  const pinned = Math.trunc(Number(params.get('index'))) || undefined
+  const newest = search ? search.matches.at(-1) : total > 0 ? lastIndex : undefined
+  const selected = pinned ?? newest
+  const block = Math.floor(Math.max(firstIndex, Math.min(selected ?? 0, lastIndex)) / BLOCK_ENTRIES)
+  const from = Math.max(firstIndex, (block - 1) * BLOCK_ENTRIES)
+  const to = Math.min(lastIndex, (block + 2) * BLOCK_ENTRIES)
+  const searched = Math.min(total, Math.max(0, (search?.next ?? 0) - firstIndex))
+  const select = (index: number | undefined) => location.replace(entriesUrl({ index: index ?? '' }))
+  const step = (distance: number) => {
+    if (!search) return select(Math.max(firstIndex, Math.min((selected ?? 0) + distance, lastIndex)))
+    const { matches } = search
+    select(matches[Math.max(0, Math.min(matches.indexOf(selected ?? 0) + distance, matches.length - 1))])
   }
-  const jump = (to: string) => {
-    setMessage(undefined)
-    jumpTo(to).then(choose, error => setMessage(messageOf(error)))
-  }
-  const search = (text: string) => {
-    setSearchFrom(live ? Math.max(first, committed - LIVE_BEFORE + 1) : first)
-    setFilter(text)
+  const jump = (text: string) => {
+    setError(undefined)
+    resolveIndex(text.trim(), lastIndex).then(
+      index => location.assign(entriesUrl({ ...NO_QUERY, index })),
+      cause => setError(errorMessage(cause)),
+    )
   }
   return (
     <>
-      <Controls live={live} onLive={setLive} onJump={jump} onFilter={search} />
-      {message && <p class="bad">{message}</p>}
-      <div class="split">
-        {filter === '' ? (
-          <AllEntries
-            first={first}
-            committed={committed}
-            index={live ? committed : index}
-            live={live}
-            onChoose={choose}
-          />
-        ) : (
-          <FoundEntries
-            filter={filter}
-            from={searchFrom}
-            committed={committed}
-            live={live}
-            index={index}
-            onChoose={choose}
-          />
+      <QueryForm query={query} />
+      <div class="controls">
+        <span class="dim" data-testid="range">
+          {search ? `${plural(search.matches.length, 'match', 'matches')}, searched ${formatCount(searched)} of ` : ''}
+          {plural(total, 'entry', 'entries')}
+          {search?.stopped && ` (${search.stopped})`}
+          {!search && to - from + 1 < total && `, showing ${formatCount(from)} to ${formatCount(to)}`}
+        </span>
+        {isRunning && (
+          <span class="controls progress">
+            <progress aria-label="Search progress" value={searched} max={total} />
+            <button type="button" onClick={cancel}>
+              Cancel
+            </button>
+          </span>
         )}
-        <EntryDetails index={live && filter === '' ? committed : index} exists={committed >= first} />
+        {search?.stopped && search.stopped !== 'limit reached' && (
+          <button type="button" onClick={resume}>
+            Resume
+          </button>
+        )}
+        {!search && from > firstIndex && (
+          <button type="button" onClick={() => select(from - 1)}>
+            Older
+          </button>
+        )}
+        {!search && to < lastIndex && (
+          <button type="button" onClick={() => select(to + 1)}>
+            Newer
+          </button>
+        )}
+        <span class="spacer" />
+        <label>
+          <input
+            type="checkbox"
+            checked={pinned === undefined}
+            onChange={() => select(pinned === undefined ? selected : undefined)}
+          />{' '}
+          Follow
+        </label>
+        <input
+          id="jump"
+          aria-label="Go to index or time"
+          placeholder="Go to index or time"
+          onKeyDown={event => event.key === 'Enter' && jump(event.currentTarget.value)}
+        />
+        <ColumnPicker columns={columns} entries={rows.entries} />
+        <ExportButton {...{ query, firstIndex, lastIndex, generation }} onError={setError} />
+      </div>
+      <Alert>{search?.error ?? error ?? rows.error}</Alert>
+      <Alert>{search?.skipped && `Some entries could not be searched. ${search.skipped}`}</Alert>
+      <div class="split">
+        <EntryTable
+          key={JSON.stringify(query)}
+          {...{ rows, columns, selected, from, to }}
+          matches={search?.matches}
+          follow={pinned === undefined}
+          onSelect={select}
+          onStep={step}
+        />
+        <EntryDetails key={generation} index={selected} />
       </div>
     </>
   )
 }
 
-async function jumpTo(given: string): Promise<number> {
-  if (/^\d{1,10}$/.test(given.trim())) return Number(given)
-  if (Number.isNaN(/^\d+$/.test(given.trim()) ? 0 : Date.parse(given)))
-    throw new Error(`'${given}' has to be an index, or a time such as 2026-03-01T12:00Z`)
-  return (await get<{ index: number }>('at', { time: given })).index
+async function resolveIndex(text: string, lastIndex: number): Promise<number> {
+  if (/^\d[\d,]*$/.test(text)) return Number(text.replaceAll(',', ''))
+  const time = parseTime(text)
+  if (Number.isNaN(time)) throw new Error(`Cannot go to '${text}'. Enter an index, or a time such as 2026-03-01 12:00.`)
+  return Math.min(lastIndex, (await get<{ index: number }>('at', { time: new Date(time).toISOString() })).index)
 }
 
-interface ControlsProps {
-  live: boolean
-  onLive: (live: boolean) => void
-  onJump: (to: string) => void
-  onFilter: (text: string) => void
-}
-
-function Controls({ live, onLive, onJump, onFilter }: ControlsProps) {
-  const [to, setTo] = useState('')
-  const [filter, setFilter] = useState('')
+function QueryForm({ query }: { query: EntryQuery }) {
+  const [draft, setDraft] = useState(query)
+  useLayoutEffect(() => setDraft(query), [query.filter, query.search, query.key])
+  const field = (name: keyof EntryQuery, label: string, placeholder = label) => (
+    <input
+      id={name}
+      aria-label={label}
+      placeholder={placeholder}
+      spellcheck={false}
+      autocomplete="off"
+      value={draft[name]}
+      onInput={event => setDraft({ ...draft, [name]: event.currentTarget.value })}
+    />
+  )
+  const submit = (event: Event) => {
+    event.preventDefault()
+    location.assign(entriesUrl({ ...draft, index: '' }))
+  }
+  const clear = () => {
+    setDraft(NO_QUERY)
+    location.assign(entriesUrl(NO_QUERY))
+  }
   return (
-    <div class="controls">
-      <label>
-        <input type="checkbox" checked={live} onChange={event => onLive(event.currentTarget.checked)} /> live
-      </label>
-      <form
-        onSubmit={event => {
-          event.preventDefault()
-          onFilter(filter.trim())
-        }}
-      >
-        <input
-          id="filter"
-          type="search"
-          aria-label="Filter"
-          placeholder='filter: data.total > 100 && text.contains("word")'
-          value={filter}
-          onInput={event => setFilter(event.currentTarget.value)}
-        />
-        <button type="submit">Filter</button>
-        <button
-          type="button"
-          onClick={() => {
-            setFilter('')
-            onFilter('')
-          }}
-        >
-          Clear
-        </button>
-      </form>
-      <form
-        onSubmit={event => {
-          event.preventDefault()
-          onJump(to)
-        }}
-      >
-        <input
-          id="jump"
-          aria-label="Jump to an index or a time"
-          placeholder="index or 2026-03-01T12:00Z"
-          value={to}
-          onInput={event => setTo(event.currentTarget.value)}
-        />
-        <button type="submit">Jump</button>
-      </form>
-    </div>
+    <form class="controls query" onSubmit={submit}>
+      {field('search', 'Search payloads')}
+      {field('filter', 'Filter', 'Filter, such as data.total > 100')}
+      {field('key', 'Key')}
+      <button type="submit" class="primary">
+        Search
+      </button>
+      <button type="button" onClick={clear}>
+        Clear
+      </button>
+    </form>
   )
 }
 
-interface ListProps {
-  committed: number
-  index: number
-  live: boolean
-  onChoose: (index: number) => void
-}
-
-function AllEntries({ first, committed, index, live, onChoose }: ListProps & { first: number }) {
-  const [shown, setShown] = useState<[number, number]>([0, 0])
-  const windows = useWindows(first + shown[0], first + shown[1], committed)
-  return (
-    <section aria-label="Entries">
-      <p class="dim" data-testid="range">
-        {committed < first
-          ? 'no entries'
-          : `${countText(committed - first + 1)} entries, ${countText(first)} to ${countText(committed)}`}
-        {windows.error && <span class="bad"> {windows.error}</span>}
-      </p>
-      <VirtualList
-        label="Entries"
-        count={Math.max(0, committed - first + 1)}
-        chosen={index - first}
-        follow={live}
-        onChoose={row => onChoose(first + row)}
-        onShown={(from, to) => setShown([from, to])}
-      >
-        {row => <Row index={first + row} entry={windows.at(first + row)} />}
-      </VirtualList>
-    </section>
-  )
-}
-
-function FoundEntries({
-  filter,
-  from,
-  committed,
-  index,
-  live,
-  onChoose,
-}: ListProps & { filter: string; from: number }) {
-  const { found, next, running, error } = useSearch(filter, from, committed)
-  const chosen = found.findIndex(entry => entry.index === index)
-  return (
-    <section aria-label="Entries">
-      <p class="dim" data-testid="range">
-        {countText(found.length)} found; looked at {countText(from)} to {countText(next - 1)}
-        {running && ' …'}
-        {error && <span class="bad"> {error}</span>}
-      </p>
-      <VirtualList
-        label="Entries found"
-        count={found.length}
-        chosen={chosen}
-        follow={live}
-        onChoose={row => onChoose(found[row]!.index)}
-        onShown={() => undefined}
-      >
-        {row => <Row index={found[row]!.index} entry={found[row]} />}
-      </VirtualList>
-    </section>
-  )
-}
-
-function Row({ index, entry }: { index: number; entry: ShownEntry | undefined }) {
+function ColumnPicker({ columns, entries }: { columns: string[]; entries: EntryView[] }) {
+  const dialog = useRef<HTMLDialogElement>(null)
+  const [choices, setChoices] = useState<string[]>([])
+  const open = () => {
+    const paths = new Set([...columns, ...entries.flatMap(entry => [...entryFields(entry).keys()])])
+    setChoices([...paths].slice(0, MAX_COLUMN_CHOICES).sort())
+    dialog.current!.showModal()
+  }
+  const toggle = (path: string) =>
+    location.replace(
+      entriesUrl({ column: columns.includes(path) ? columns.filter(other => other !== path) : [...columns, path] }),
+    )
   return (
     <>
-      <span class="index">{countText(index)}</span>
-      <span class="time">{entry ? timeText(entry.timestamp) : ''}</span>
-      <span class="data">{entry?.text ?? '…'}</span>
+      <button type="button" onClick={open}>
+        Columns{columns.length > 0 && ` (${columns.length})`}
+      </button>
+      <dialog ref={dialog} aria-label="Columns">
+        <h2>Columns</h2>
+        <p class="dim">
+          {choices.length > 0
+            ? 'Selected fields replace the payload column.'
+            : 'The loaded entries have no JSON fields or headers.'}
+        </p>
+        <div class="choices">
+          {choices.map(path => (
+            <label key={path}>
+              <input type="checkbox" checked={columns.includes(path)} onChange={() => toggle(path)} />{' '}
+              <code>{path}</code>
+            </label>
+          ))}
+        </div>
+        <button type="button" class="primary" onClick={() => dialog.current!.close()}>
+          Done
+        </button>
+      </dialog>
     </>
   )
 }

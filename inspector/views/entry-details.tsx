@@ -1,95 +1,136 @@
-import { useEffect, useState } from 'preact/hooks'
-import { get, messageOf } from '../api.js'
-import { countText, timeText } from '../text.js'
-import type { ShownEntry } from '../types.js'
-import { Facts } from './facts.jsx'
+import type { Node } from 'jsonc-parser'
+import { useEffect, useMemo, useState } from 'preact/hooks'
+import { errorMessage, get } from '../api.js'
+import { Alert, Facts, KeyLink } from '../components.jsx'
+import { formatCount, formatTime } from '../format.js'
+import { members, parsePayload, sourceText } from '../json.js'
+import { entriesUrl } from '../route.js'
+import type { EntryPage, EntryView } from '../types.js'
 
-/** One entry, in full; JSON as a tree that can be folded. */
-export function EntryDetails({ index, exists }: { index: number; exists: boolean }) {
-  const [entry, setEntry] = useState<ShownEntry>()
-  const [error, setError] = useState<string>()
-  const [raw, setRaw] = useState(false)
+const OPEN_DEPTH = 2
+const MAX_MEMBERS = 200
+
+export function EntryDetails({ index }: { index: number | undefined }) {
+  const [{ entry, error }, setResult] = useState<{ entry?: EntryView; error?: string }>({})
+  const [isRaw, setRaw] = useState(false)
+  const [copyStatus, setCopyStatus] = useState('')
+  const tree = useMemo(() => (entry?.omitted === 0 ? parsePayload(entry) : undefined), [entry])
   useEffect(() => {
-    if (!exists) return
-    const stop = new AbortController()
-    get<ShownEntry>('entry', { index }, stop.signal).then(
-      found => {
-        setEntry(found)
-        setError(undefined)
-      },
-      reason => stop.signal.aborted || setError(messageOf(reason)),
+    setCopyStatus('')
+    if (index === undefined) return setResult({})
+    const controller = new AbortController()
+    get<EntryView>('entry', { index }, controller.signal).then(
+      entry => setResult({ entry }),
+      cause => controller.signal.aborted || setResult({ error: errorMessage(cause) }),
     )
-    return () => stop.abort()
-  }, [index, exists])
+    return () => controller.abort()
+  }, [index])
+  if (entry === undefined)
+    return (
+      <section class="card details">{error ? <Alert>{error}</Alert> : <p class="empty">No entry selected.</p>}</section>
+    )
+  const copy = async (label: string, source: string | Promise<string>) => {
+    try {
+      const text = await source
+      if (!isSecureContext) throw new Error('The clipboard requires HTTPS or localhost.')
+      await navigator.clipboard.writeText(text)
+      setCopyStatus(`Copied ${label}`)
+    } catch (cause) {
+      setCopyStatus(`Cannot copy. ${errorMessage(cause)}`)
+    }
+  }
   return (
-    <section class="details" aria-label="Entry">
-      {error && <p class="bad">{error}</p>}
-      {entry && (
-        <>
-          <Head entry={entry} />
-          {entry.kind === 'json' && (
-            <button type="button" aria-pressed={raw} onClick={() => setRaw(!raw)}>
-              {raw ? 'Show as a tree' : 'Show as text'}
-            </button>
-          )}
-          {entry.kind === 'json' && entry.omitted === 0 && !raw ? (
-            <Tree value={JSON.parse(entry.text)} />
-          ) : (
-            <Text entry={entry} />
-          )}
-        </>
+    <section class="card details" aria-label="Selected entry">
+      <div class="controls">
+        <h2 data-testid="selected">Entry {formatCount(entry.index)}</h2>
+        <span class="dim" role="status">
+          {copyStatus}
+        </span>
+      </div>
+      <Facts
+        rows={[
+          ['Time', formatTime(entry.timestamp)],
+          ['Key', entry.key && <KeyLink key="key" entry={entry} />],
+          ['Version', entry.version],
+          ['Term', entry.term],
+          ['Checksum', entry.checksum.toString(16).padStart(8, '0')],
+          ['Transaction', entry.transactionId],
+          ...Object.entries(entry.headers ?? {}).map(([name, value]) => [`headers.${name}`, value] as const),
+        ]}
+      />
+      <div class="controls">
+        <button type="button" disabled={entry.omitted > 0} onClick={() => copy('payload', entry.text)}>
+          Copy {entry.kind === 'hex' ? 'hex' : 'payload'}
+        </button>
+        <button type="button" onClick={() => copy('entry', exportLine(entry.index))}>
+          Copy entry
+        </button>
+        <button
+          type="button"
+          onClick={() => copy('link', new URL(entriesUrl({ index: entry.index }), location.href).href)}
+        >
+          Copy link
+        </button>
+      </div>
+      <div class="controls">
+        <h2 class="spacer">Payload</h2>
+        {tree && (
+          <label>
+            <input type="checkbox" checked={isRaw} onChange={() => setRaw(!isRaw)} /> Raw
+          </label>
+        )}
+      </div>
+      <div class="payload" data-testid="payload">
+        {tree && !isRaw ? (
+          <Tree text={entry.text} node={tree} depth={0} />
+        ) : entry.kind === 'hex' ? (
+          entry.text.replace(/../g, '$& ')
+        ) : (
+          entry.text
+        )}
+      </div>
+      {entry.omitted > 0 && (
+        <p class="warn">
+          {formatCount(entry.omitted)} more {entry.kind === 'hex' ? 'bytes' : 'characters'}. Copy or export the entry to
+          get all of it.
+        </p>
       )}
     </section>
   )
 }
 
-function Head({ entry }: { entry: ShownEntry }) {
-  const { index, term, timestamp, checksum, transactionId, headers = {} } = entry
-  const rows: [string, string][] = [
-    ['index', countText(index)],
-    ['time', timeText(timestamp)],
-    ['term', String(term)],
-    ['checksum', checksum.toString(16).padStart(8, '0')],
-    ...(transactionId === undefined ? [] : [['transaction', transactionId] as [string, string]]),
-    ...Object.entries(headers),
-  ]
-  return <Facts rows={rows} testId="entry" />
+async function exportLine(index: number): Promise<string> {
+  const { entries, error } = await get<EntryPage<string>>('export', { from: index, to: index })
+  if (entries[0] === undefined) throw new Error(error ?? `Entry ${index} is not in the log.`)
+  return entries[0]
 }
 
-function Text({ entry: { kind, text, omitted } }: { entry: ShownEntry }) {
-  const shown =
-    kind === 'hex' ? (text.match(/.{1,32}/g) ?? []).map(line => line.replace(/../g, '$& ')).join('\n') : text
-  return (
-    <pre data-testid="text">
-      {shown}
-      {omitted > 0 && `\n… ${countText(omitted)} more`}
-    </pre>
-  )
-}
-
-const OPEN_DEPTH = 2
-const MOST_MEMBERS = 200
-
-function Tree({ value, name, depth = 0 }: { value: unknown; name?: string; depth?: number }) {
-  const label = name === undefined ? null : <span class="key">{name}: </span>
-  if (typeof value !== 'object' || value === null)
+function Tree({ text, node, name, depth }: { text: string; node: Node; name?: string | number; depth: number }) {
+  const [isOpen, setOpen] = useState(depth < OPEN_DEPTH)
+  const label = name !== undefined && `${name}: `
+  const children = members(node)
+  if (children.length === 0)
     return (
-      <div class="leaf">
+      <div class="node">
         {label}
-        <span class={value === null ? 'null' : typeof value}>{JSON.stringify(value)}</span>
+        <span class={node.type}>{sourceText(text, node)}</span>
       </div>
     )
-  const members = Object.entries(value)
   return (
-    <details open={depth < OPEN_DEPTH}>
+    <details class="node" open={isOpen} onToggle={event => setOpen(event.currentTarget.open)}>
       <summary>
         {label}
-        <span class="dim">{Array.isArray(value) ? `[${members.length}]` : `{${members.length}}`}</span>
+        <span class="dim">{node.type === 'array' ? `[${children.length}]` : `{${children.length}}`}</span>
       </summary>
-      {members.slice(0, MOST_MEMBERS).map(([key, member]) => (
-        <Tree key={key} name={key} value={member} depth={depth + 1} />
-      ))}
-      {members.length > MOST_MEMBERS && <div class="dim">… {countText(members.length - MOST_MEMBERS)} more</div>}
+      {isOpen &&
+        children
+          .slice(0, MAX_MEMBERS)
+          .map(([member, child], position) => (
+            <Tree key={position} text={text} node={child} name={member} depth={depth + 1} />
+          ))}
+      {children.length > MAX_MEMBERS && (
+        <div class="node dim">{formatCount(children.length - MAX_MEMBERS)} more in the raw view</div>
+      )}
     </details>
   )
 }

@@ -1,94 +1,90 @@
+import { Alert, Facts } from '../components.jsx'
+import { formatBytes, formatCount, formatTime, plural } from '../format.js'
 import { Plot } from '../plot.jsx'
-import { bytesText, countText, timeText } from '../text.js'
-import type { Sample, ViewProps } from '../types.js'
-
-const perSecond = (value: number, { seconds }: Sample) => value / Math.max(seconds, 0.001)
-const msText = (ms: number) => (ms >= 1000 ? `${(ms / 1000).toFixed(1)} s` : `${Number(ms.toPrecision(3))} ms`)
+import type { State, ViewProps } from '../types.js'
 
 export function Overview({ state, samples }: ViewProps) {
+  const { stats, writer, verification } = state
   const times = samples.map(({ t }) => t)
-  const last = samples.at(-1)
+  const rates = (name: 'entries' | 'commits' | 'bytes' | 'syncs') =>
+    samples.map(sample => sample[name] / Math.max(sample.seconds, 0.001))
+  const latencies = (name: 'commitMs' | 'syncMs') =>
+    (['p50', 'p99'] as const).map(label => ({ label, values: samples.map(sample => sample[name]?.[label] ?? null) }))
+  // A follower may observe several commits as one, so it cannot count them.
+  const commits = state.isWriter ? [{ label: 'Commits', values: rates('commits') }] : []
   return (
     <>
       {state.reasons.map(reason => (
-        <p class="bad" key={reason}>
-          {reason}
-        </p>
+        <Alert key={reason}>{reason}</Alert>
       ))}
-      <Figures state={state} last={last} />
-      <div class="plots">
+      <Facts
+        layout="tiles"
+        rows={[
+          ['First index', formatCount(state.firstIndex)],
+          ['Last index', formatCount(state.lastIndex)],
+          ['Committed index', formatCount(state.committedIndex)],
+          ['Durable index', formatCount(state.durableIndex)],
+          ['Size', formatBytes(stats?.usedBytes)],
+          ['Pending writes', formatBytes(stats?.pendingBytes)],
+          ['Entries/s', formatCount(rates('entries').at(-1))],
+          ['Syncs/s', formatCount(state.isWriter ? rates('syncs').at(-1) : undefined)],
+        ]}
+      />
+      <div class="grid">
         <Plot
-          title="Entries a second"
+          title="Entries per second"
           times={times}
-          format={value => countText(Math.round(value))}
-          lines={[
-            { label: 'entries', values: samples.map(each => perSecond(each.entries, each)) },
-            { label: 'commits', values: samples.map(each => perSecond(each.commits, each)) },
-          ]}
+          unit="count"
+          lines={[{ label: 'Entries', values: rates('entries') }, ...commits]}
         />
         <Plot
-          title="Bytes a second"
+          title="Bytes per second"
           times={times}
-          format={bytesText}
-          lines={[{ label: 'bytes', values: samples.map(each => perSecond(each.bytes, each)) }]}
+          unit="bytes"
+          lines={[{ label: 'Written', values: rates('bytes') }]}
         />
-        {state.isWriter ? (
-          <>
-            <Plot title="Commit latency" times={times} format={msText} lines={latencyLines(samples, 'commitMs')} />
-            <Plot title="Sync latency" times={times} format={msText} lines={latencyLines(samples, 'syncMs')} />
-          </>
-        ) : (
-          <p class="dim">
-            How long commits and syncs take only the writing process knows: mount <code>inspectorFor(wal)</code> there
-            to see it.
-          </p>
-        )}
+        {state.isWriter && <Plot title="Commit latency" times={times} unit="ms" lines={latencies('commitMs')} />}
+        {state.isWriter && <Plot title="Sync latency" times={times} unit="ms" lines={latencies('syncMs')} />}
+        <section class="card">
+          <h2>Writer</h2>
+          <Facts
+            rows={[
+              [
+                'Process',
+                writer?.state === 'closed'
+                  ? 'none'
+                  : `${writer?.pid ?? 'unknown'}${writer?.host ? ` on ${writer.host}` : ''}`,
+              ],
+              ['I/O mode', stats?.io ?? 'unknown'],
+              ['Startup', describeRecovery(state)],
+              ['Latency', state.isWriter ? undefined : 'unknown (requires inspectorFor() in the writer process)'],
+            ]}
+          />
+        </section>
+        <section class="card">
+          <h2>Log</h2>
+          <Facts
+            rows={[
+              [
+                'Last entry',
+                (state.committedIndex ?? 0) < (state.firstIndex ?? 1) ? 'none' : formatTime(state.lastEntryTime),
+              ],
+              ['Segments', formatCount(stats?.segments)],
+              [
+                'Integrity',
+                verification.kind === 'done'
+                  ? `${plural(verification.report.findings.length, 'finding')} at ${formatTime(verification.at)}`
+                  : 'not verified',
+              ],
+            ]}
+          />
+        </section>
       </div>
-      <Recovery state={state} />
     </>
   )
 }
 
-function latencyLines(samples: Sample[], what: 'commitMs' | 'syncMs') {
-  return [
-    { label: 'middle', values: samples.map(sample => sample[what]?.p50 ?? null) },
-    { label: 'slowest', values: samples.map(sample => sample[what]?.max ?? null) },
-  ]
-}
-
-function Figures({ state, last }: { state: ViewProps['state']; last: Sample | undefined }) {
-  const figures: [string, string][] = [
-    ['first', countText(state.firstIndex)],
-    ['last', countText(state.lastIndex)],
-    ['committed', countText(state.committedIndex)],
-    ['durable', countText(state.durableIndex)],
-    ['segments', countText(state.stats?.segments)],
-    ['size', bytesText(state.stats?.usedBytes)],
-    ['waiting', bytesText(state.stats?.pendingBytes)],
-    ['entries / s', countText(last && Math.round(perSecond(last.entries, last)))],
-    ['syncs / s', countText(last && Math.round(perSecond(last.syncs, last)))],
-    ['written', state.stats?.io ?? '–'],
-  ]
-  return (
-    <dl class="figures">
-      {figures.map(([name, value]) => (
-        <div key={name}>
-          <dt>{name}</dt>
-          <dd data-testid={`figure-${name}`}>{value}</dd>
-        </div>
-      ))}
-    </dl>
-  )
-}
-
-function Recovery({ state: { recovery, segments } }: { state: ViewProps['state'] }) {
-  const newest = segments?.findLast(({ lastTimestamp }) => lastTimestamp !== undefined)
-  return (
-    <p class="dim">
-      Last entry at {timeText(newest?.lastTimestamp)}.{' '}
-      {recovery &&
-        !recovery.clean &&
-        `The opening recovered the log: ${bytesText(recovery.discardedBytes)} left out as torn.`}
-    </p>
-  )
+function describeRecovery({ recovery }: State): string {
+  if (recovery === undefined) return 'unknown'
+  return recovery.clean ? 'clean' : `recovered from unclean shutdown, ${formatBytes(recovery.discardedBytes)} discarded`
 }

@@ -1,29 +1,29 @@
 import { useEffect, useRef, useState } from 'preact/hooks'
-import { ask, messageOf } from '../api.js'
-import { countText } from '../text.js'
-import type { State } from '../types.js'
+import { errorMessage, request } from '../api.js'
+import { formatCount, plural } from '../format.js'
+import type { Consumer, State } from '../types.js'
 
 interface SeekDialogProps {
-  consumer: NonNullable<State['consumers']>[number]
+  consumer: Consumer
   state: State
   onDone: () => void
 }
 
-/** Asks where to, and then, with what it means said, once more. */
+/** Shows which entries a seek would skip or redeliver before applying it. */
 export function SeekDialog({ consumer, state, onDone }: SeekDialogProps) {
   const dialog = useRef<HTMLDialogElement>(null)
   const [to, setTo] = useState(String(consumer.checkpointIndex + 1))
-  const [sure, setSure] = useState(false)
+  const [isConfirming, setConfirming] = useState(false)
   const [error, setError] = useState<string>()
   useEffect(() => dialog.current?.showModal(), [])
   const submit = async (event: Event) => {
     event.preventDefault()
-    if (!sure) return setSure(true)
+    if (!isConfirming) return setConfirming(true)
     try {
-      await ask('POST', 'seek', { consumer: consumer.name, to: to.trim() })
+      await request('POST', 'seek', { consumer: consumer.name, to: to.trim() })
       onDone()
     } catch (reason) {
-      setError(messageOf(reason))
+      setError(errorMessage(reason))
     }
   }
   return (
@@ -31,15 +31,21 @@ export function SeekDialog({ consumer, state, onDone }: SeekDialogProps) {
       <form onSubmit={submit}>
         <h2>Seek {consumer.name}</h2>
         <label>
-          The next entry it gets (an index, start or end):{' '}
-          <input value={to} disabled={sure} onInput={event => setTo(event.currentTarget.value)} />
+          Next entry (an index, start or end){' '}
+          <input
+            required
+            pattern="[1-9][0-9]*|start|end"
+            value={to}
+            disabled={isConfirming}
+            onInput={event => setTo(event.currentTarget.value)}
+          />
         </label>
-        {sure && (
-          <p class="warn">{consequence(consumer.checkpointIndex + 1, to.trim(), state)} Is that what you want?</p>
-        )}
+        {isConfirming && <p class="warn">{describeSeek(consumer.checkpointIndex + 1, to.trim(), state)}</p>}
         {error && <p class="bad">{error}</p>}
         <div class="controls">
-          <button type="submit">{sure ? 'Yes, seek now' : 'Go on'}</button>
+          <button type="submit" class="primary">
+            {isConfirming ? 'Confirm seek' : 'Continue'}
+          </button>
           <button type="button" onClick={onDone}>
             Cancel
           </button>
@@ -49,9 +55,9 @@ export function SeekDialog({ consumer, state, onDone }: SeekDialogProps) {
   )
 }
 
-function consequence(next: number, given: string, { firstIndex = 1, committedIndex = 0 }: State): string {
-  const to = given === 'start' ? firstIndex : given === 'end' ? committedIndex + 1 : Number(given)
-  if (to < next) return `It gets ${countText(next - to)} entries again, ${countText(to)} to ${countText(next - 1)}.`
-  if (to > next) return `It never gets ${countText(to - next)} entries, ${countText(next)} to ${countText(to - 1)}.`
-  return 'It stays where it is.'
+function describeSeek(next: number, target: string, { firstIndex = 1, committedIndex = 0 }: State): string {
+  const to = target === 'start' ? firstIndex : target === 'end' ? committedIndex + 1 : Number(target)
+  if (to === next) return 'The checkpoint will not change.'
+  const range = `${formatCount(Math.min(to, next))} to ${formatCount(Math.max(to, next) - 1)}`
+  return `${plural(Math.abs(to - next), 'entry', 'entries')} (${range}) will be ${to < next ? 'redelivered' : 'skipped'}.`
 }

@@ -1,112 +1,87 @@
 import { useState } from 'preact/hooks'
-import { bytesText, countText, timeText } from '../text.js'
-import type { ShownSegment, ViewProps } from '../types.js'
-import { Facts } from './facts.jsx'
+import { Facts } from '../components.jsx'
+import { formatBytes, formatCount, formatTime, plural } from '../format.js'
+import { entriesUrl } from '../route.js'
+import type { SegmentView, VerificationState, ViewProps } from '../types.js'
 
-/** More than that are drawn together, so that a log of many thousands stays quick. */
-const MOST_CELLS = 600
+/** Beyond this, each bar represents several segments. */
+const MAX_BARS = 600
 
-interface Cell {
-  segments: ShownSegment[]
-  bytes: number
-  damaged: boolean
-}
-
-function cellsOf(segments: ShownSegment[]): Cell[] {
-  const size = Math.ceil(segments.length / MOST_CELLS)
-  const cells: Cell[] = []
-  for (let i = 0; i < segments.length; i += size) {
-    const group = segments.slice(i, i + size)
-    const bytes = group.reduce((sum, segment) => sum + segment.bytes, 0)
-    cells.push({ segments: group, bytes, damaged: group.some(({ findings }) => findings.length > 0) })
-  }
-  return cells
-}
-
-export function Segments({ state }: ViewProps) {
-  const segments = state.segments ?? []
-  const [chosen, setChosen] = useState<number>()
-  const cells = cellsOf(segments)
-  const most = Math.max(1, ...cells.map(({ bytes }) => bytes))
-  const shown = segments.find(({ id }) => id === chosen) ?? segments.at(-1)
-  const moved = (event: KeyboardEvent) => {
-    const step = { ArrowRight: 1, ArrowLeft: -1 }[event.key]
-    const sibling = step === 1 ? 'nextElementSibling' : 'previousElementSibling'
-    if (step !== undefined) ((event.target as HTMLElement)[sibling] as HTMLElement | null)?.focus()
-  }
+export function Segments({ state: { segments = [], stats, verification, firstIndex = 1 } }: ViewProps) {
+  const [selectedId, setSelectedId] = useState<number>()
+  const selected = segments.find(({ id }) => id === selectedId) ?? segments.at(-1)
+  if (selected === undefined) return <p class="card empty">This log has no segment files.</p>
+  const groupSize = Math.ceil(segments.length / MAX_BARS)
+  const bars = Array.from({ length: Math.ceil(segments.length / groupSize) }, (_, i) => {
+    const group = segments.slice(i * groupSize, (i + 1) * groupSize)
+    // Selecting a bar opens its first segment with findings, if any.
+    const segment = group.find(({ findings }) => findings.length > 0) ?? group[0]!
+    return { group, segment, bytes: group.reduce((sum, { bytes }) => sum + bytes, 0) }
+  })
+  const maxBytes = Math.max(1, ...bars.map(({ bytes }) => bytes))
+  const range = `${formatCount(selected.firstIndex)} to ${formatCount(selected.lastIndex)}`
   return (
     <>
-      <p>
-        {countText(segments.length)} segments, {bytesText(state.stats?.usedBytes)}. Height is size, colour is the epoch;
-        a red frame is damage that the last <a href="#verify">verification</a> has found.
-      </p>
-      <fieldset class="map" aria-label="Segments, oldest first" onKeyDown={moved}>
-        {cells.map(cell => (
-          <CellButton
-            key={cell.segments[0]!.id}
-            cell={cell}
-            most={most}
-            isChosen={cell.segments.some(({ id }) => id === shown?.id)}
-            onChoose={setChosen}
-          />
-        ))}
-      </fieldset>
-      {shown && <Details segment={shown} />}
+      <section class="card">
+        <h2>
+          {plural(segments.length, 'segment')}, {formatBytes(stats?.usedBytes)}
+        </h2>
+        <p class="dim">
+          Height shows size and color shows the epoch. Segments with <a href="#verify">verification</a> findings are
+          red.
+        </p>
+        <fieldset class="bars" aria-label="Segments, oldest first" onKeyDown={moveFocus}>
+          {bars.map(({ group, segment, bytes }) => (
+            <button
+              key={segment.id}
+              type="button"
+              class={segment.sealed ? 'bar' : 'bar active'}
+              style={{
+                height: `${12 + Math.round((bytes / maxBytes) * 68)}px`,
+                background:
+                  segment.findings.length > 0 ? 'var(--bad)' : `var(--series-${((segment.epoch ?? 1) + 5) % 6})`,
+              }}
+              aria-pressed={group.includes(selected)}
+              title={`Segment ${group[0]!.id}${group.length > 1 ? ` to ${group.at(-1)!.id}` : ''}: ${[formatBytes(bytes), ...segment.findings].join(', ')}`}
+              onClick={() => setSelectedId(segment.id)}
+            />
+          ))}
+        </fieldset>
+      </section>
+      <section class="card" data-testid="segment">
+        <h2>
+          Segment {selected.id} <span class="badge">{selected.sealed ? 'sealed' : 'active'}</span>
+        </h2>
+        <Facts
+          rows={[
+            ['File', selected.path],
+            ['Entries', selected.entries === 0 ? 'none' : `${formatCount(selected.entries)} (${range})`],
+            ['Size', formatBytes(selected.bytes)],
+            ['First epoch', formatCount(selected.epoch)],
+            ['First entry', selected.entries === 0 ? 'none' : formatTime(selected.firstTimestamp)],
+            ['Last entry', selected.entries === 0 ? 'none' : formatTime(selected.lastTimestamp)],
+            ['Integrity', describeIntegrity(selected, verification)],
+          ]}
+        />
+        {selected.entries > 0 && (
+          <a class="button" href={entriesUrl({ index: Math.max(firstIndex, selected.firstIndex) })}>
+            Browse entries
+          </a>
+        )}
+      </section>
     </>
   )
 }
 
-function CellButton({
-  cell,
-  most,
-  isChosen,
-  onChoose,
-}: {
-  cell: Cell
-  most: number
-  isChosen: boolean
-  onChoose: (id: number) => void
-}) {
-  const [first] = cell.segments
-  const last = cell.segments.at(-1)!
-  const name = cell.segments.length === 1 ? `Segment ${first!.id}` : `Segments ${first!.id} to ${last.id}`
-  const told = `${name}: entries ${countText(first!.firstIndex)} to ${countText(last.lastIndex)}, ${bytesText(cell.bytes)}${cell.damaged ? ', damaged' : ''}`
-  const epoch = first!.epoch ?? 0
-  return (
-    <button
-      type="button"
-      class={`cell e${epoch % 6} ${cell.damaged ? 'damaged' : ''} ${last.sealed ? '' : 'active'}`}
-      style={{ height: `${12 + Math.round((cell.bytes / most) * 68)}px` }}
-      aria-pressed={isChosen}
-      aria-label={told}
-      title={told}
-      onClick={() => onChoose(first!.id)}
-    />
-  )
+function moveFocus({ key, target }: KeyboardEvent): void {
+  const { nextElementSibling, previousElementSibling } = target as HTMLElement
+  const sibling = { ArrowRight: nextElementSibling, ArrowLeft: previousElementSibling }[key]
+  if (sibling instanceof HTMLElement) sibling.focus()
 }
 
-function Details({ segment }: { segment: ShownSegment }) {
-  const rows: [string, string][] = [
-    ['segment', `${segment.id}, ${segment.sealed ? 'sealed' : 'active'}`],
-    ['file', segment.path],
-    [
-      'entries',
-      segment.entries === 0
-        ? 'none'
-        : `${countText(segment.entries)}, ${countText(segment.firstIndex)} to ${countText(segment.lastIndex)}`,
-    ],
-    ['size', bytesText(segment.bytes)],
-    ['epoch', segment.epoch === undefined ? 'not known' : `begins in ${segment.epoch}`],
-    ['first entry at', timeText(segment.firstTimestamp)],
-    ['last entry at', timeText(segment.lastTimestamp)],
-    ['damage', segment.findings.length === 0 ? 'none found' : segment.findings.join(', ')],
-  ]
-  return (
-    <section aria-label="Segment">
-      <Facts rows={rows} testId="segment" />
-      <a class="button" href={`#entries/${segment.firstIndex}`}>
-        Show its entries
-      </a>
-    </section>
-  )
+function describeIntegrity(segment: SegmentView, verification: VerificationState): string {
+  if (segment.findings.length > 0) return segment.findings.join(', ')
+  if (verification.kind !== 'done' || segment.firstIndex > verification.lastIndex) return 'not verified'
+  const extent = segment.lastIndex > verification.lastIndex ? ` up to entry ${formatCount(verification.lastIndex)}` : ''
+  return `verified${extent} at ${formatTime(verification.at)}`
 }

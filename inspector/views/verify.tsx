@@ -1,6 +1,6 @@
 import { useState } from 'preact/hooks'
-import { ask, messageOf } from '../api.js'
-import { bytesText, countText, timeText } from '../text.js'
+import { errorMessage, request } from '../api.js'
+import { formatBytes, formatTime, plural } from '../format.js'
 import type { VerificationState, ViewProps } from '../types.js'
 
 export function Verify({ state }: ViewProps) {
@@ -8,40 +8,44 @@ export function Verify({ state }: ViewProps) {
   const { verification } = state
   const isRunning = verification.kind === 'running'
   const send = (method: string) =>
-    ask(method, 'verify').then(
+    request(method, 'verify').then(
       () => setError(undefined),
-      reason => setError(messageOf(reason)),
+      reason => setError(errorMessage(reason)),
     )
   return (
-    <>
-      <p>Reads every byte of the log and checks it, beside whoever writes. It costs what reading the disk costs.</p>
+    <section class="card">
+      <h2>Verify checksums</h2>
+      <p class="dim">
+        Reads the entire log from disk. Writes can continue, and verification keeps running if you close this page.
+      </p>
       <div class="controls">
-        <button type="button" disabled={isRunning} onClick={() => send('POST')}>
+        <button type="button" class="primary" disabled={isRunning} onClick={() => send('POST')}>
           Verify
         </button>
         <button type="button" disabled={!isRunning} onClick={() => send('DELETE')}>
-          Stop
+          Cancel
         </button>
       </div>
       {error && <p class="bad">{error}</p>}
       <div aria-live="polite" data-testid="verification">
-        <Told verification={verification} />
+        <Result verification={verification} />
       </div>
-    </>
+    </section>
   )
 }
 
-function Told({ verification }: { verification: VerificationState }) {
+function Result({ verification }: { verification: VerificationState }) {
   switch (verification.kind) {
     case 'none':
-      return <p class="dim">Nothing was verified yet.</p>
+      return <p class="notice">Not verified since the inspector started.</p>
     case 'stopped':
-      return <p class="warn">It ended early: {verification.message}</p>
+      return <p class="notice warn">Not verified. {verification.message}</p>
     case 'running': {
-      const { done, total } = verification.progress ?? { done: 0, total: 1 }
+      const { done, total } = verification.progress ?? { done: 0, total: undefined }
       return (
         <p>
-          <progress value={done} max={total} aria-label="Verified" /> {bytesText(done)} of {bytesText(total)}
+          <progress value={done} max={total} aria-label="Verification progress" /> {formatBytes(done)} of{' '}
+          {formatBytes(total)}
         </p>
       )
     }
@@ -54,11 +58,11 @@ function Report({ report, at }: Extract<VerificationState, { kind: 'done' }>) {
   const { entries, bytes, findings, throughPageCache } = report
   return (
     <>
-      <p class={findings.length === 0 ? 'good' : 'bad'}>
-        {findings.length === 0 ? 'Whole' : `${countText(findings.length)} findings`}: {countText(entries)} entries,{' '}
-        {bytesText(bytes)}, at {timeText(at)}.
+      <p class={findings.length === 0 ? 'notice good' : 'notice bad'}>
+        {findings.length === 0 ? 'No corruption found' : plural(findings.length, 'finding')}:{' '}
+        {plural(entries, 'intact entry', 'intact entries')}, {formatBytes(bytes)} read. Finished at {formatTime(at)}.
       </p>
-      {throughPageCache && <p class="dim">Read through the page cache: damage below it would not be seen.</p>}
+      {throughPageCache && <p class="dim">Reads used the page cache, which can hide corruption on the device.</p>}
       <ul>
         {findings.map(({ kind, message, segment, offset }) => (
           <li key={`${kind}${segment}${offset}${message}`}>

@@ -1,0 +1,55 @@
+import { preferences } from './preferences.js'
+
+const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB']
+
+export function formatBytes(bytes: number | undefined): string {
+  if (bytes === undefined) return 'unknown'
+  let value = bytes
+  let unit = 0
+  while (value >= 1024 && unit < UNITS.length - 1) {
+    value /= 1024
+    unit++
+  }
+  return `${unit === 0 ? Math.round(value) : value.toFixed(1)} ${UNITS[unit]}`
+}
+
+export function formatCount(count: number | undefined): string {
+  return count === undefined ? 'unknown' : Math.round(count).toLocaleString('en')
+}
+
+export function plural(count: number, one: string, many = `${one}s`): string {
+  return `${formatCount(count)} ${count === 1 ? one : many}`
+}
+
+/** Formats Unix milliseconds in the selected time zone, such as `2026-03-01 13:00:00.000+01:00`. */
+export function formatTime(time: number | undefined): string {
+  if (time === undefined) return 'unknown'
+  const offsetMs = preferences.zone === 'UTC' ? 0 : new Date(time).getTimezoneOffset() * -60_000
+  const shifted = new Date(time + offsetMs)
+  if (Number.isNaN(shifted.getTime())) return `${time} ms`
+  const offset = `${offsetMs < 0 ? '-' : '+'}${new Date(Math.abs(offsetMs)).toISOString().slice(11, 16)}`
+  return shifted
+    .toISOString()
+    .replace('T', ' ')
+    .replace('Z', offsetMs === 0 ? 'Z' : offset)
+}
+
+/** Parses an ISO 8601 date or time, in the selected time zone unless it has an offset. Returns NaN if invalid. */
+export function parseTime(text: string): number {
+  const [, date, time = '00:00', offset] = /^(\d{4}-\d\d-\d\d)(?:[T ]([\d:.]+)(Z|[+-][\d:]+)?)?$/.exec(text) ?? []
+  if (date === undefined) return Number.NaN
+  return Date.parse(`${date}T${time}${offset ?? (preferences.zone === 'UTC' ? 'Z' : '')}`)
+}
+
+const DURATION_UNITS: [number, string][] = [
+  [86_400 * 365, 'year'],
+  [86_400, 'day'],
+  [3600, 'hour'],
+  [60, 'minute'],
+  [1, 'second'],
+]
+
+export function formatDuration(seconds: number): string {
+  const [size, name] = DURATION_UNITS.find(([unit]) => seconds >= unit) ?? [1, 'second']
+  return plural(Math.round(seconds / size), name)
+}

@@ -1,0 +1,32 @@
+// The URL fragment holds the view and its state, such as `#entries?key=order-7&index=17`.
+import { useLayoutEffect, useState } from 'preact/hooks'
+
+/** An empty string or array removes the parameter. */
+type Changes = Record<string, string | number | string[]>
+
+function currentRoute(): { view: string; params: URLSearchParams } {
+  const [view = '', ...query] = location.hash.slice(1).split('?')
+  return { view, params: new URLSearchParams(query.join('?')) }
+}
+
+export function useRoute() {
+  const [route, setRoute] = useState(currentRoute)
+  useLayoutEffect(() => {
+    const update = () => setRoute(currentRoute())
+    addEventListener('hashchange', update)
+    return () => removeEventListener('hashchange', update)
+  }, [])
+  return route
+}
+
+/** Links to the entries view, keeping the current parameters that `changes` does not mention. */
+export function entriesUrl(changes: Changes): string {
+  const { params } = currentRoute()
+  for (const [name, values] of Object.entries(changes)) {
+    params.delete(name)
+    for (const value of [values].flat()) if (value !== '') params.append(name, String(value))
+  }
+  return params.size === 0 ? '#entries' : `#entries?${params}`
+}
+
+export const NO_QUERY = { filter: '', search: '', key: '' }

@@ -1,0 +1,201 @@
+import { elementScroll, observeElementOffset, observeElementRect, Virtualizer } from '@tanstack/virtual-core'
+import { useEffect, useLayoutEffect, useMemo, useReducer, useRef, useState } from 'preact/hooks'
+import { errorMessage, get } from '../api.js'
+import { KeyLink } from '../components.jsx'
+import { formatCount, formatTime } from '../format.js'
+import { entryFields } from '../json.js'
+import { preferences } from '../preferences.js'
+import type { EntryRow, EntryView } from '../types.js'
+
+/** Must match the row height in style.css. */
+const ROW_PX = 30
+const CELL_CHARACTERS = 300
+const CACHED_ROWS = 500
+const RETRY_MS = 1000
+
+/** Caches recently displayed rows. One request runs at a time, so fast scrolling skips the rows in between. */
+export function useRows(generation: string) {
+  const cache = useMemo(() => new Map<number, EntryRow>(), [generation])
+  const isLoading = useRef(false)
+  const [{ error }, setResult] = useState<{ error?: string }>({})
+  const load = async (indexes: number[]) => {
+    const missing = indexes.filter(index => !cache.has(index))
+    if (isLoading.current || missing.length === 0) return
+    isLoading.current = true
+    try {
+      for (const row of await get<EntryRow[]>('rows', { indexes: missing.join() })) cache.set(row.index, row)
+      for (const index of cache.keys()) if (cache.size > CACHED_ROWS && !indexes.includes(index)) cache.delete(index)
+      setResult({})
+    } catch (cause) {
+      setResult({ error: errorMessage(cause) })
+      await new Promise(resolve => setTimeout(resolve, RETRY_MS))
+    }
+    isLoading.current = false
+  }
+  return { cache, load, error, entries: [...cache.values()].filter(row => 'text' in row) }
+}
+
+interface TableProps {
+  rows: ReturnType<typeof useRows>
+  /** The indexes to list. If undefined, the table lists `from` to `to`. */
+  matches: number[] | undefined
+  from: number
+  to: number
+  columns: string[]
+  selected: number | undefined
+  follow: boolean
+  onSelect: (index: number) => void
+  onStep: (rows: number) => void
+}
+
+export function EntryTable({ rows, matches, from, to, columns, selected = 0, follow, onSelect, onStep }: TableProps) {
+  const count = matches?.length ?? Math.max(0, to - from + 1)
+  const { scroller, virtualizer } = useVirtualizer(count)
+  const items = virtualizer.getVirtualItems()
+  const indexes = items.map(({ index: row }) => matches?.[row] ?? from + row)
+  const selectedRow = matches?.indexOf(selected) ?? selected - from
+  const isListed = selectedRow >= 0 && selectedRow < count
+  useEffect(() => void rows.load(indexes))
+
+  // Keep the same entries in view when retention or paging changes the first row.
+  const previousFrom = useRef(from)
+  useLayoutEffect(() => {
+    if (!matches) scroller.current!.scrollTop += (previousFrom.current - from) * ROW_PX
+    previousFrom.current = from
+  }, [from])
+  useLayoutEffect(() => {
+    const isNear = indexes.includes(selected)
+    if (isListed) virtualizer.scrollToIndex(selectedRow, { align: follow ? 'end' : isNear ? 'auto' : 'center' })
+  }, [selected, isListed])
+  useLayoutEffect(() => {
+    if (follow) virtualizer.scrollToEnd()
+  }, [follow, virtualizer.scrollRect?.height])
+
+  const onKeyDown = (event: KeyboardEvent) => {
+    const page = Math.floor(scroller.current!.clientHeight / ROW_PX) - 1
+    const step = { ArrowDown: 1, ArrowUp: -1, PageDown: page, PageUp: -page, Home: -Infinity, End: Infinity }[event.key]
+    if (step === undefined) return
+    event.preventDefault()
+    onStep(step)
+  }
+  // Otherwise each new entry would undo the user's scrolling.
+  const stopFollowing = () => follow && isListed && onSelect(selected)
+  const hasKeys = rows.entries.some(({ key }) => key !== undefined)
+  const valueColumns = Math.max(1, columns.length)
+  return (
+    <div
+      ref={scroller}
+      class="card scroll list"
+      onWheel={event => event.deltaY < 0 && stopFollowing()}
+      onTouchMove={stopFollowing}
+    >
+      <table
+        // biome-ignore lint/a11y/noNoninteractiveElementToInteractiveRole: ARIA allows a table to be a grid.
+        role="grid"
+        tabIndex={0}
+        aria-label="Entries"
+        aria-rowcount={count + 1}
+        aria-activedescendant={`entry-${selected}`}
+        onKeyDown={onKeyDown}
+        style={{ minWidth: `${(hasKeys ? 500 : 330) + valueColumns * 110}px` }}
+      >
+        <thead>
+          <tr>
+            <th class="numeric" style={{ width: `${Math.max(5, formatCount(to).length) + 3}ch` }}>
+              Index
+            </th>
+            <th style={{ width: preferences.zone === 'UTC' ? '200px' : '238px' }}>Time ({preferences.zone})</th>
+            {hasKeys && <th class="key-column">Key</th>}
+            {hasKeys && <th class="numeric version-column">Version</th>}
+            {columns.length === 0 && <th>Payload</th>}
+            {columns.map(path => (
+              <th key={path} title={path}>
+                {path.replace(/^data\./, '')}
+              </th>
+            ))}
+          </tr>
+        </thead>
+        <tbody>
+          <tr style={{ height: `${(items[0]?.index ?? 0) * ROW_PX}px` }} />
+          {indexes.map((index, i) => {
+            const row = rows.cache.get(index)
+            return (
+              <tr
+                key={index}
+                id={`entry-${index}`}
+                class="row"
+                aria-rowindex={items[i]!.index + 2}
+                aria-selected={index === selected}
+                onClick={() => onSelect(index)}
+              >
+                <td class="numeric">{formatCount(index)}</td>
+                {row && 'text' in row ? (
+                  <Cells entry={row} columns={columns} hasKeys={hasKeys} />
+                ) : (
+                  <td colSpan={(hasKeys ? 3 : 1) + valueColumns} class={row ? 'bad' : 'dim'}>
+                    {row?.error ?? '…'}
+                  </td>
+                )}
+              </tr>
+            )
+          })}
+          <tr style={{ height: `${(count - 1 - (items.at(-1)?.index ?? -1)) * ROW_PX}px` }} />
+        </tbody>
+      </table>
+      {count === 0 && <p class="empty">{matches ? 'No matches so far.' : 'The log is empty.'}</p>}
+    </div>
+  )
+}
+
+function Cells({ entry, columns, hasKeys }: { entry: EntryView; columns: string[]; hasKeys: boolean }) {
+  const shorten = (text: string) => (text.length > CELL_CHARACTERS ? `${text.slice(0, CELL_CHARACTERS)}…` : text)
+  return (
+    <>
+      <td class="dim">{formatTime(entry.timestamp)}</td>
+      {hasKeys && (
+        <td>
+          <KeyLink entry={entry} />
+        </td>
+      )}
+      {hasKeys && <td class="numeric">{entry.version}</td>}
+      {columns.length === 0 && (
+        <td>
+          {entry.kind === 'hex' && <span class="dim">hex </span>}
+          {shorten(entry.text)}
+        </td>
+      )}
+      {columns.map(path => {
+        const text = shorten(entryFields(entry).get(path) ?? (entry.omitted > 0 ? '…' : ''))
+        return (
+          <td key={path} title={text}>
+            {text}
+          </td>
+        )
+      })}
+    </>
+  )
+}
+
+/** Connects TanStack Virtual to Preact through the lifecycle methods that it provides for framework adapters. */
+function useVirtualizer(count: number) {
+  const scroller = useRef<HTMLDivElement>(null)
+  const [, rerender] = useReducer<number, void>(renders => renders + 1, 0)
+  const options = {
+    count,
+    getScrollElement: () => scroller.current,
+    estimateSize: () => ROW_PX,
+    // The sticky header takes one row.
+    paddingStart: ROW_PX,
+    scrollPaddingStart: ROW_PX,
+    overscan: 12,
+    observeElementRect,
+    observeElementOffset,
+    scrollToFn: elementScroll,
+    onChange: () => rerender(),
+  }
+  const [virtualizer] = useState(() => new Virtualizer<HTMLDivElement, Element>(options))
+  virtualizer.setOptions(options)
+  useLayoutEffect(() => virtualizer._didMount(), [])
+  useLayoutEffect(() => virtualizer._willUpdate())
+  return { scroller, virtualizer }
+}

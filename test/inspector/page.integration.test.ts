@@ -1,0 +1,251 @@
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { type Browser, chromium, type Locator, type Page } from 'playwright-core'
+import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
+import { openWal, text, type Wal } from '../../src/index.js'
+import { inspectorFor } from '../../src/inspector-server/index.js'
+import { program } from '../cli/shell.js'
+import { assertBuildIsFresh } from '../helpers/project.js'
+import { scratch, serve } from './fixture.js'
+
+const TIMEOUT = { timeout: 20_000 }
+let browser: Browser
+let page: Page
+
+beforeAll(async () => {
+  const candidates = ['/usr/bin/chromium', '/usr/bin/chromium-browser', '/usr/bin/google-chrome']
+  const executablePath = process.env['CHROMIUM'] ?? candidates.find(existsSync)
+  if (executablePath === undefined) throw new Error('Chromium was not found. Install it, or set CHROMIUM to its path.')
+  browser = await chromium.launch({ executablePath, args: ['--no-sandbox', '--disable-gpu'] })
+})
+afterAll(() => browser?.close())
+
+/** Creates 300 entries in three segments, one per day. The encoding stores JSON text verbatim. */
+async function createLog(): Promise<Wal<string>> {
+  const { directory, remove } = scratch()
+  const wal = await openWal(directory, { encoding: { ...text(), name: 'json' }, sync: 'never' })
+  onTestFinished(() => wal.close().finally(remove))
+  for (let n = 0; n < 300; n++) {
+    if (n > 0 && n % 100 === 0) await wal.rotate()
+    const data = JSON.stringify({ order: n + 1, customer: { name: n % 2 ? 'Ann' : 'Ben' } })
+    await wal.append(data, { key: `cart/${n % 50}`, timestamp: Date.UTC(2026, 0, 1 + Math.floor(n / 100)) })
+  }
+  await wal.sync()
+  return wal
+}
+
+/** Opens `page`. Uncaught exceptions and Content Security Policy violations fail the test. */
+async function visit(url: string): Promise<void> {
+  page = await browser.newPage({ timezoneId: 'America/St_Johns', permissions: ['clipboard-read', 'clipboard-write'] })
+  const errors: string[] = []
+  page.on('pageerror', error => errors.push(String(error)))
+  page.on('console', message => message.text().includes('Content Security Policy') && errors.push(message.text()))
+  onTestFinished(async ({ task }) => {
+    if (task.result?.state === 'fail') console.log(page.url(), await page.innerText('body'))
+    await page.close()
+    expect(errors).toEqual([])
+  })
+  await page.goto(url)
+}
+
+async function inspect(wal: Wal<string>, route: string): Promise<void> {
+  const inspector = inspectorFor(wal, { allowChanges: true })
+  const { url, server } = await serve(inspector)
+  onTestFinished(() => {
+    inspector.close()
+    server.close()
+  })
+  await visit(`${url}?token=${inspector.token}#${route}`)
+}
+
+const click = (name: string) => page.getByRole('button', { name, exact: true }).click()
+const openView = (id: string) => page.click(`nav a[href="#${id}"]`)
+const row = (index: number) => page.locator(`#entry-${index}`)
+const expectText = (target: string | Locator) =>
+  expect.poll(() => (typeof target === 'string' ? page.getByTestId(target) : target).innerText(), TIMEOUT)
+
+async function enter(id: string, value: string): Promise<void> {
+  await page.fill(`#${id}`, value)
+  await page.keyboard.press('Enter')
+}
+
+async function download(): Promise<{ name: string; lines: string[] }> {
+  const [file] = await Promise.all([page.waitForEvent('download'), click('Export NDJSON')])
+  return {
+    name: file.suggestedFilename(),
+    lines: readFileSync(await file.path(), 'utf8')
+      .split('\n')
+      .slice(0, -1),
+  }
+}
+
+it('restores the search, columns and selection from the URL, and opens a key history', async () => {
+  const wal = await createLog()
+  await inspect(wal, 'entries')
+  await enter('filter', 'data.order = 1')
+  await page.getByRole('alert').waitFor()
+  await page.fill('#search', 'ANN')
+  await enter('filter', 'data.order <= 10')
+  await row(4).locator('.dim:not([colspan])').click()
+  await click('Columns')
+  await page.getByLabel('data.customer.name').click()
+  await click('Done')
+  expect(page.url()).not.toContain('token')
+  await page.reload()
+  await expectText('range').toMatch(/^5 /)
+  await expectText('selected').toMatch(/ 4$/)
+  await expectText(row(4).locator('td').last()).toBe('Ann')
+
+  await row(6).getByRole('link').click()
+  await expectText('range').toMatch(/^6 .* 300 of 300/)
+  await wal.append('{}', { key: 'cart/5' })
+  await row(301).waitFor()
+  expect((await download()).lines.map(line => JSON.parse(line).version)).toEqual([1, 2, 3, 4, 5, 6, 7])
+  await page.goBack()
+  await expectText('range').toMatch(/^5 /)
+})
+
+it('shows, copies and exports JSON exactly as stored', async () => {
+  const wal = await createLog()
+  const stored = `{"pad":"${'x'.repeat(400)}","id":9223372036854775807,"2":1.10,"1":1e400,"1":"<b>"}`
+  await wal.append(stored)
+  await inspect(wal, 'entries?column=data.id')
+  await expectText(row(301).locator('td').last()).toBe('9223372036854775807')
+  await expectText('payload').toContain('id: 9223372036854775807\n2: 1.10\n1: 1e400\n1: "<b>"')
+  const { lines } = await download()
+  expect(lines).toHaveLength(301)
+  expect(lines[300]).toContain(`"data":${stored}}`)
+  const copies = { payload: stored, entry: lines[300], link: `${page.url()}&index=301` }
+  for (const [name, expected] of Object.entries(copies)) {
+    await click(`Copy ${name}`)
+    await expect.poll(() => page.evaluate(() => navigator.clipboard.readText()), TIMEOUT).toBe(expected)
+  }
+})
+
+it('follows new entries and discards cached ones after truncation', async () => {
+  const wal = await createLog()
+  await inspect(wal, 'entries')
+  await expectText(row(300)).toContain('Ann')
+  for (const payload of ['"original"', '"replacement"']) {
+    await wal.truncateAfter(300)
+    await wal.append(payload)
+    await expectText(row(301)).toContain(payload)
+    await expectText('payload').toBe(payload)
+  }
+})
+
+it('cancels and resumes a search, and exports across several requests', async () => {
+  const wal = await createLog()
+  await wal.appendBatch(Array(10_000).fill('{}'))
+  await inspect(wal, 'entries')
+  await expectText('range').toMatch(/^10,300 /)
+  // Leave the second request pending.
+  await page.route(/api\/find.*from=501/, () => {})
+  await Promise.all([page.waitForRequest(/api\/find.*from=501/), enter('filter', 'index <= 700')])
+  expect(await page.getByRole('progressbar').getAttribute('value')).toBe('500')
+  await Promise.all([page.waitForEvent('requestfailed', request => request.url().includes('find')), click('Cancel')])
+  await page.unrouteAll()
+  await click('Resume')
+  await expectText('range').toMatch(/^700 .* 10,300 of 10,300/)
+  await click('Clear')
+  await expectText('range').toMatch(/^10,300 /)
+  const indexes = (await download()).lines.map(line => JSON.parse(line).index)
+  expect(indexes).toEqual(Array.from({ length: 10_300 }, (_, n) => n + 1))
+})
+
+it('navigates a large log by index, keyboard, scrolling and time', async () => {
+  const wal = await createLog()
+  for (let batch = 0; batch < 4; batch++) await wal.appendBatch(Array(50_000).fill('{}'))
+  await inspect(wal, 'entries?index=100000')
+  await expectText(row(100_000)).toContain('{}')
+  await page.locator('.list').evaluate(list => list.scrollTo(0, 0))
+  await expectText(row(50_000)).toContain('{}')
+  await click('Older')
+  await expectText(row(49_999)).toContain('{}')
+  for (const [key, index] of Object.entries({ End: 200_300, Home: 1, ArrowDown: 2 })) {
+    await page.getByRole('grid').press(key)
+    await expectText(row(index).and(page.locator('[aria-selected=true]'))).toContain('{')
+    expect(await page.locator('.row').count()).toBeLessThan(60)
+  }
+  await enter('jump', '2026-01-02 00:00')
+  await expectText('Time').toBe('2026-01-02 00:00:00.000Z')
+  await page.getByLabel('Time zone').selectOption('America/St_Johns')
+  await expectText('Time').toBe('2026-01-01 20:30:00.000-03:30')
+  await enter('jump', '2026-01-02 00:00')
+  await expectText('selected').toMatch(/ 201$/)
+})
+
+it('links a failed consumer to its entry, and seeks only after confirmation', async () => {
+  const wal = await createLog()
+  await inspect(wal, 'consumers')
+  await expectText('health').toBe('Healthy')
+  const mailer = wal.consumer('mailer')
+  await mailer.checkpoint(41)
+  await expect(mailer.run(() => Promise.reject(new Error('poison')), { chunkMaxEntries: 1 })).rejects.toThrow()
+  await expectText('health').toBe('Unhealthy')
+  await page.getByRole('row', { name: 'poison' }).getByRole('link').click()
+  await expectText('selected').toMatch(/ 42$/)
+  await page.goBack()
+  await click('Seek mailer')
+  await page.fill('dialog input', '45')
+  await click('Continue')
+  await expectText(page.getByRole('dialog')).toContain('42 to 44')
+  expect(wal.consumers()[0]!.checkpointIndex).toBe(41)
+  await click('Confirm seek')
+  await expect.poll(() => wal.consumers()[0]!.checkpointIndex, TIMEOUT).toBe(44)
+})
+
+it('fits every view into 360 pixels and switches themes', async () => {
+  const wal = await createLog()
+  await wal.consumer('mailer').checkpoint(1)
+  await inspect(wal, 'overview')
+  await page.setViewportSize({ width: 360, height: 640 })
+  await expectText('Last index').toBe('300')
+  for (const view of ['overview', 'entries', 'consumers', 'segments', 'disk', 'verify']) {
+    await openView(view)
+    await page.locator(`main.${view}`).waitFor()
+    expect(await page.evaluate(() => document.documentElement.scrollWidth), view).toBe(360)
+  }
+  const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor)
+  const light = await background()
+  await page.getByLabel('Theme').selectOption('Dark')
+  expect(await background()).not.toBe(light)
+})
+
+it('reports unknown facts, corruption and a lost connection with walrus inspect', async () => {
+  assertBuildIsFresh()
+  const wal = await createLog()
+  await wal.consumer('mailer').checkpoint(1)
+  const { path } = wal.segments()[1]!
+  const bytes = readFileSync(path)
+  bytes[bytes.indexOf('"order":150')]! ^= 1
+  writeFileSync(path, bytes)
+  const child = spawn(process.execPath, [program, 'inspect', wal.directory])
+  onTestFinished(() => void child.kill())
+  await visit(String(await once(child.stdout, 'data')).trim())
+  await expectText('writer').toContain('open')
+  for (const fact of ['Pending writes', 'Syncs/s']) await expectText(fact).toBe('unknown')
+  await openView('consumers')
+  await expectText('state-mailer').toBe('unknown')
+  await openView('segments')
+  await expectText('Integrity').toBe('not verified')
+
+  await openView('verify')
+  await click('Verify')
+  await expectText('health').toBe('Unhealthy')
+  await openView('segments')
+  await expectText('Integrity').toMatch(/^verified/)
+  await page.locator('.bar').nth(1).click()
+  await expectText('Integrity').toBe('corrupt')
+  await page.getByRole('link', { name: 'Browse entries' }).click()
+  await enter('jump', '150')
+  await row(150).locator('.bad').waitFor()
+  const { name, lines } = await download()
+  expect(name).toBe('entries-incomplete.ndjson')
+  expect(lines.map(line => JSON.parse(line).index)).toEqual(expect.arrayContaining([1, 149, 300]))
+
+  child.kill('SIGINT')
+  expect(await once(child, 'exit')).toEqual([130, null])
+  await expectText('health').toContain('unknown')
+})
