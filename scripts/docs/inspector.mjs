@@ -1,5 +1,5 @@
-// Takes the pictures of docs/operations/inspector.md: a log that is written meanwhile, looked at in Chromium.
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+// Regenerates the screenshots in docs/pictures. With a directory argument, it also saves every other view there.
+import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -10,106 +10,99 @@ import { json, openWal } from 'walrus-wal'
 import { inspectorFor } from 'walrus-wal/inspector'
 
 const pictures = fileURLToPath(new URL('../../docs/pictures', import.meta.url))
-const VIEWS = ['overview', 'segments', 'entries', 'consumers', 'disk', 'verify']
-const WIDE = { width: 1100, height: 720 }
-const NARROW = { width: 360, height: 640 }
-/** So that the plots have something to show. */
-const SECONDS = Number(process.env.SECONDS ?? 45)
+const reviewDirectory = process.argv[2]
+const PUBLISHED = ['overview', 'entries', 'consumers']
+const CHART_SECONDS = 30
+const EVENTS = ['OrderPlaced', 'PaymentCaptured', 'OrderPacked', 'OrderShipped']
+const CUSTOMERS = ['Ann Bell', 'Ben Lee', 'Cleo Marsh', 'Dov Katz', 'Eva Novak', 'Femi Ade', 'Gus Ortiz']
 
 const scratch = mkdtempSync(join(tmpdir(), 'walrus-pictures-'))
 const directory = join(scratch, 'orders')
 const retention = { maxBytes: 64 << 20 }
-await fill()
 const wal = await openWal(directory, { encoding: json(), segmentMaxBytes: 128 << 10, retention })
-const stopWork = work()
+for (let batch = 0; batch < 40; batch++) await appendOrders(300)
 const inspector = inspectorFor(wal, { allowChanges: true, retention })
 const server = createServer(inspector)
 await new Promise(resolve => server.listen(0, '127.0.0.1', resolve))
-const url = `http://127.0.0.1:${server.address().port}/?token=${inspector.token}`
+const origin = `http://127.0.0.1:${server.address().port}`
 const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium',
-  args: ['--no-sandbox'],
+  args: ['--no-sandbox', '--disable-gpu'],
 })
-mkdirSync(pictures, { recursive: true })
 try {
-  await take()
+  const page = await browser.newPage({ viewport: { width: 1320, height: 760 } })
+  // Show a realistic path instead of the temporary directory.
+  await page.route('**/api/state*', async route => {
+    const response = await route.fetch()
+    await route.fulfill({ response, body: (await response.text()).replaceAll(directory, '/srv/orders') })
+  })
+  await page.goto(`${origin}/?token=${inspector.token}`)
+  await capture(page, 'idle', 'overview')
+  await runWorkload()
+  await capture(page, 'overview')
+  const columns = 'column=data.type&column=data.customer.name&column=data.total'
+  await capture(page, 'entries', `entries?filter=data.total > 100&${columns}&index=11000`)
+  await failConsumer()
+  for (const view of ['consumers', 'segments', 'disk', 'verify']) await capture(page, view)
+  await page.emulateMedia({ colorScheme: 'dark' })
+  await capture(page, 'dark', 'entries')
+  await page.setViewportSize({ width: 360, height: 760 })
+  await capture(page, 'narrow', 'entries')
+  await page.unrouteAll({ behavior: 'ignoreErrors' })
 } finally {
   await browser.close()
-  server.closeAllConnections()
   server.close()
   inspector.close()
-  stopWork()
   await wal.close()
   rmSync(scratch, { recursive: true })
 }
 
-async function take() {
-  const page = await browser.newPage({ viewport: WIDE })
-  await page.goto(url)
-  await sleep(SECONDS * 1000)
-  for (const view of VIEWS) await picture(page, view)
-  await page.emulateMedia({ colorScheme: 'dark' })
-  await picture(page, 'overview', 'dark')
-  const small = await browser.newPage({ viewport: NARROW })
-  await small.goto(url)
-  await picture(small, 'entries', 'narrow')
+async function capture(page, name, route = name) {
+  const target = PUBLISHED.includes(name) ? pictures : reviewDirectory
+  if (target === undefined) return
+  await page.goto(`${origin}/#${route}`)
+  await sleep(name === 'overview' ? 0 : 1500)
+  await page.locator('progress, .row td[colspan], .empty').first().waitFor({ state: 'detached' })
+  await page.screenshot({ path: join(target, `inspector-${name}.png`), fullPage: true })
 }
 
-async function picture(page, view, name = view) {
-  await page.click(`nav a[href="#${view}"]`)
-  await page.evaluate(text => {
-    document.querySelector('.path').textContent = text
-  }, '/srv/orders')
-  if (view === 'verify') {
-    await page.getByRole('button', { name: 'Verify' }).click()
-    await page.getByText('Whole').waitFor()
-  }
-  await sleep(900)
-  await page.evaluate(from => {
-    for (const cell of document.querySelectorAll('td, .path'))
-      cell.textContent = cell.textContent.replace(from, '/srv/orders')
-  }, directory)
-  await page.screenshot({ path: join(pictures, `inspector-${name}.png`) })
-}
-
-/** Three openings, so that the map has three epochs. */
-async function fill() {
-  for (let opening = 0; opening < 3; opening++) {
-    const wal = await openWal(directory, { encoding: json(), segmentMaxBytes: 128 << 10 })
-    const from = wal.lastIndex
-    await wal.appendEntries(
-      Array.from({ length: 6000 }, (_, n) => ({ data: order(from + n + 1), headers: { type: 'order' } })),
-    )
-    for (let n = 0; n < 30; n++) {
-      await wal.appendEntries(Array.from({ length: 200 }, (_, i) => ({ data: order(from + 6001 + n * 200 + i) })))
-      await wal.rotate()
+/** Interleaves the events of three orders at a time. */
+function appendOrders(count) {
+  const first = wal.lastIndex
+  const appends = Array.from({ length: count }, (_, i) => {
+    const n = first + i
+    const id = 1000 + Math.floor(n / 12) * 3 + (n % 3)
+    const data = {
+      type: EVENTS[Math.floor(n / 3) % 4],
+      customer: { name: CUSTOMERS[id % 7], city: 'Bern' },
+      total: (1500 + ((id * 7919) % 30_000)) / 100,
+      currency: 'CHF',
+      items: [{ sku: `SKU-${id % 97}`, quantity: 1 + (id % 3) }],
     }
-    await wal.consumer('mailer').checkpoint(wal.lastIndex - 300)
-    await wal.consumer('projector').checkpoint(wal.lastIndex)
-    await wal.close()
-  }
+    const timestamp = Date.now() - Math.max(0, 12_000 - n) * 1371
+    return wal.append(data, { key: `order-${id}`, timestamp, headers: { source: 'checkout' } })
+  })
+  return Promise.all(appends)
 }
 
-function order(number) {
-  const names = ['Ann Bell', 'Ben Lee', 'Cleo Marsh', 'Dov Katz']
-  return {
-    order: number,
-    customer: { name: names[number % 4], city: 'Bern' },
-    lines: [{ item: number % 17, count: 1 + (number % 3) }],
+/** Appends at a varying rate, with one slow and one fast consumer. */
+async function runWorkload() {
+  for (const [name, delayMs] of [
+    ['billing', 800],
+    ['projector', 60],
+  ]) {
+    const consumer = wal.consumer(name)
+    await consumer.checkpoint(wal.lastIndex)
+    consumer.run(() => sleep(delayMs), { chunkMaxEntries: 150 }).catch(console.error)
   }
+  for (let tick = 0; tick < CHART_SECONDS * 10; tick++)
+    await Promise.all([appendOrders(20 + Math.round(12 * Math.sin(tick / 25))), sleep(100)])
 }
 
-/** Writes in waves, and processes by fits and starts. */
-function work() {
-  let tick = 0
-  const timer = setInterval(() => {
-    tick++
-    const count = 20 + Math.round(18 * Math.sin(tick / 15))
-    for (let n = 0; n < count; n++) void wal.append(order(wal.lastIndex + 1), { headers: { type: 'order' } })
-  }, 100)
+async function failConsumer() {
   const mailer = wal.consumer('mailer')
-  void mailer.run(() => sleep(900), { chunkMaxEntries: 150 }).catch(error => console.error(error))
-  const projector = wal.consumer('projector')
-  void projector.run(() => sleep(60), { chunkMaxEntries: 200 }).catch(error => console.error(error))
-  return () => clearInterval(timer)
+  await mailer.checkpoint(wal.lastIndex - 214)
+  await Promise.allSettled([
+    mailer.run(() => Promise.reject(new Error('550 mailbox unavailable')), { chunkMaxEntries: 1 }),
+  ])
 }
