@@ -42,7 +42,7 @@ async function visit(url: string): Promise<void> {
   page.on('pageerror', error => errors.push(String(error)))
   page.on('console', message => message.text().includes('Content Security Policy') && errors.push(message.text()))
   onTestFinished(async ({ task }) => {
-    if (task.result?.state === 'fail') console.log(page.url(), await page.innerText('body'))
+    if (task.result?.state === 'fail') console.log(page.url(), await page.getByRole('alert').allInnerTexts())
     await page.close()
     expect(errors).toEqual([])
   })
@@ -243,7 +243,7 @@ it('reports unknown facts, corruption and a lost connection with walrus inspect'
   await row(150).locator('.bad').waitFor()
   const { name, lines } = await download()
   expect(name).toBe('entries-incomplete.ndjson')
-  expect(lines.map(line => JSON.parse(line).index)).toEqual(expect.arrayContaining([1, 149, 300]))
+  expect(lines.map(line => JSON.parse(line).index)).toEqual(expect.arrayContaining([1, 100, 201, 300]))
 
   child.kill('SIGINT')
   expect(await once(child, 'exit')).toEqual([130, null])
