@@ -32,7 +32,7 @@ export const CONSUMERS: readonly Mutant[] = [
   {
     name: 'a retry reuses the mutated entry',
     file: 'src/consumers/run.ts',
-    from: 'calls++ === 0 ? entry : this.#decode(stored)',
+    from: 'calls++ === 0 && entry !== undefined ? entry : this.#decode(stored)',
     to: 'entry',
     suites: ['test/consumers/dead-letters.test.ts'],
   },
