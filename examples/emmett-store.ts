@@ -1,28 +1,37 @@
-// An event store for emmett over one log: each stream is the entries whose headers name it.
+// An Emmett event store on one log. A stream is a key, and a stream position is a version.
+// Read ranges follow Emmett's in-memory store: `from` is exclusive and `to` is inclusive. Hooks are not implemented.
 import {
   assertExpectedVersionMatchesCurrent,
   downcastRecordedMessages,
   type Event,
   type EventStore,
+  ExpectedVersionConflictError,
   type ReadEvent,
   type ReadEventMetadataWithGlobalPosition,
   upcastRecordedMessages,
 } from '@event-driven-io/emmett'
-import { type Entry, openWal, structured, type Wal } from 'walrus-wal'
+import { type Entry, openWal, structured, type Wal, WalError } from 'walrus-wal'
 
 type Metadata = ReadEventMetadataWithGlobalPosition
-type Stored = ReadEvent<Event, Metadata>
-type Expected = Parameters<typeof assertExpectedVersionMatchesCurrent<bigint>>[1]
-type Schema<Casting> = { versioning?: Casting }
-type Reading = {
+type RecordedEvent = ReadEvent<Event, Metadata>
+type ExpectedVersion = Parameters<typeof assertExpectedVersionMatchesCurrent<bigint>>[1]
+type Schema<Versioning> = { versioning?: Versioning }
+type ReadOptions = {
   from?: bigint
   to?: bigint
   maxCount?: bigint
-  expectedStreamVersion?: Expected
+  expectedStreamVersion?: ExpectedVersion
   schema?: Schema<{ upcast?: (event: Event) => Event }>
 }
-type Appending = { expectedStreamVersion?: Expected; schema?: Schema<{ downcast?: (event: Event) => Event }> }
-type Aggregation = { evolve: (state: unknown, event: Stored) => unknown; initialState: () => unknown; read?: Reading }
+type AppendOptions = {
+  expectedStreamVersion?: ExpectedVersion
+  schema?: Schema<{ downcast?: (event: Event) => Event }>
+}
+type AggregateOptions = {
+  evolve: (state: unknown, event: RecordedEvent) => unknown
+  initialState: () => unknown
+  read?: ReadOptions
+}
 type StoredEvent = { type: string; data: Record<string, unknown>; metadata?: Record<string, unknown> }
 
 export interface WalrusEventStore extends EventStore<Metadata> {
@@ -30,75 +39,68 @@ export interface WalrusEventStore extends EventStore<Metadata> {
   close(): Promise<void>
 }
 
-/** Opens the log and learns from the headers of its entries, without decoding any, which belong to which stream. */
 export async function openEventStore(directory: string): Promise<WalrusEventStore> {
-  // Events have Dates and BigInts, which JSON would not give back.
-  const wal = await openWal(directory, { encoding: structured<StoredEvent>(), lockTimeoutMs: 10_000 })
-  /** The indexes of each stream's entries. */
-  const streams = new Map<string, number[]>()
-  const note = (name: string, index: number) => {
-    const known = streams.get(name)
-    if (known === undefined) streams.set(name, [index])
-    else known.push(index)
+  // structured() preserves Dates and BigInts. No retention: version checks need the complete history.
+  const wal = await openWal(directory, { encoding: structured<StoredEvent>() })
+
+  async function checkVersion(key: string, expected: ExpectedVersion): Promise<bigint> {
+    const version = BigInt(await wal.version(key))
+    assertExpectedVersionMatchesCurrent(version, expected, 0n)
+    return version
   }
-  const learn = wal.replay({
-    filterMetadata: ({ index, headers }) => {
-      note(headers?.stream ?? '', index)
-      return false
-    },
-  })
-  for await (const _ of learn);
 
-  const versionOf = (name: string) => BigInt(streams.get(name)?.length ?? 0)
-
-  async function read(name: string, options: Reading = {}) {
-    const currentStreamVersion = versionOf(name)
-    assertExpectedVersionMatchesCurrent(currentStreamVersion, options.expectedStreamVersion, 0n)
-    const { from = 0n, maxCount, schema } = options
-    const to = options.to ?? (maxCount === undefined ? currentStreamVersion : from + maxCount)
-    const indexes = (streams.get(name) ?? []).slice(Number(from), Number(to))
-    // What was accepted a moment ago is waited for.
-    await wal.waitForCommit(indexes.at(-1) ?? 0)
-    const entries = await wal.getMany(indexes)
-    const stored = entries.map((entry, i) => eventOf(name, entry, from + BigInt(i) + 1n))
-    const events = upcastRecordedMessages(stored, schema?.versioning)
+  async function readStream(key: string, options: ReadOptions = {}) {
+    const currentStreamVersion = await checkVersion(key, options.expectedStreamVersion)
+    const { from = 0n, maxCount = currentStreamVersion, to = from + maxCount, schema } = options
+    // Stop at the version that is returned, even if the stream has grown since.
+    const limit = Math.min(Number(to), Number(currentStreamVersion)) - Number(from)
+    const entries = limit > 0 ? await wal.replay({ key, fromVersion: Number(from) + 1, limit }).toArray() : []
+    const events = upcastRecordedMessages(entries.map(toRecordedEvent), schema?.versioning)
     return { currentStreamVersion, events, streamExists: currentStreamVersion > 0n }
   }
 
-  /**
-   * The version is compared, the entries are accepted and the stream's indexes noted in one go, before anything is awaited: appends are
-   * accepted at the call. So of two who expect the same version one gets it, however many streams there are, and without a lock.
-   */
-  async function append(name: string, events: Event[], { expectedStreamVersion, schema }: Appending = {}) {
-    const before = versionOf(name)
-    assertExpectedVersionMatchesCurrent(before, expectedStreamVersion, 0n)
-    const stored = downcastRecordedMessages(events, schema?.versioning) as StoredEvent[]
-    const first = wal.lastIndex + 1
-    const headers = { stream: name }
-    const committed = wal.appendEntries(stored.map(data => ({ data, headers })))
-    for (let index = first; index <= wal.lastIndex; index++) note(name, index)
-    await committed
-    return { nextExpectedStreamVersion: before + BigInt(events.length), createdNewStream: before === 0n }
+  function toRecordedEvent({ index, key, version, data }: Entry<StoredEvent>): RecordedEvent {
+    const metadata = {
+      ...data.metadata,
+      messageId: wal.entryId(index),
+      streamName: key!,
+      streamPosition: BigInt(version!),
+      globalPosition: BigInt(index),
+    }
+    return { ...data, kind: 'Event', metadata }
   }
 
-  const store = {
-    wal,
-    readStream: read,
-    appendToStream: append,
-    async aggregateStream(name: string, options: Aggregation) {
-      const { events, streamExists } = await read(name, options.read)
-      // That of the state, which `to` may have taken from the past.
-      const currentStreamVersion = events.at(-1)?.metadata.streamPosition ?? options.read?.from ?? 0n
-      return { currentStreamVersion, state: events.reduce(options.evolve, options.initialState()), streamExists }
-    },
-    streamExists: async (name: string) => versionOf(name) > 0n,
-    close: () => wal.close(),
+  async function appendToStream(key: string, events: Event[], options: AppendOptions = {}) {
+    const expected = options.expectedStreamVersion
+    if (events.length === 0) {
+      return { nextExpectedStreamVersion: await checkVersion(key, expected), createdNewStream: false }
+    }
+    // Streams are never deleted, so this check need not be atomic with the append.
+    if (expected === 'STREAM_EXISTS') await checkVersion(key, expected)
+    const exact = expected === 'STREAM_DOES_NOT_EXIST' ? 0n : expected
+    const expectedVersion = typeof exact === 'bigint' ? Number(exact) : undefined
+    try {
+      const stored = downcastRecordedMessages(events, options.schema?.versioning) as StoredEvent[]
+      const { lastIndex } = await wal.appendBatch(stored, { key, expectedVersion })
+      // wal.version() could already include a later append.
+      const { version } = await wal.get(lastIndex)
+      return { nextExpectedStreamVersion: BigInt(version!), createdNewStream: version === events.length }
+    } catch (error) {
+      if (!(error instanceof WalError && error.code === 'WAL_WRONG_EXPECTED_VERSION')) throw error
+      throw new ExpectedVersionConflictError(BigInt(error.actual!), expected!)
+    }
   }
-  // emmett's own types follow what the events are; the store hands on what it has stored.
+
+  async function aggregateStream(key: string, { evolve, initialState, read }: AggregateOptions) {
+    const { events, streamExists, currentStreamVersion: latest } = await readStream(key, read)
+    const from = read?.from ?? 0n
+    // Return the version of the state, so that an append based on a partial read conflicts.
+    const currentStreamVersion = events.at(-1)?.metadata.streamPosition ?? (from < latest ? from : latest)
+    return { currentStreamVersion, state: events.reduce(evolve, initialState()), streamExists }
+  }
+
+  const streamExists = async (key: string) => (await wal.version(key)) > 0
+  const store = { wal, readStream, appendToStream, aggregateStream, streamExists, close: () => wal.close() }
+  // Emmett lets each caller choose the event type, which a store cannot verify.
   return store as unknown as WalrusEventStore
-}
-
-function eventOf(streamName: string, { index, data }: Entry<StoredEvent>, streamPosition: bigint): Stored {
-  const own = { streamName, messageId: String(index), streamPosition, globalPosition: BigInt(index) }
-  return { ...data, kind: 'Event', metadata: { ...data.metadata, ...own } }
 }

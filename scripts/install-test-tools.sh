@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 tools=$PWD/build/tools
 mkdir -p "$tools"
 
-packages=(btrfs-progs chromium e2fsprogs iproute2 mount python3 strace util-linux xfsprogs)
+packages=(btrfs-progs chromium e2fsprogs iproute2 mount postgresql python3 strace util-linux xfsprogs)
 if ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
   apt-get update -qq
   DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}"

@@ -13,23 +13,22 @@ import { afterEach, beforeAll, beforeEach, expect, it } from 'vitest'
 import { openEventStore, type WalrusEventStore } from '../../examples/emmett-store.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
 
-// emmett's specifications are not in its package. What they ask of a store, emmett's own store in memory answers: the two are given the
-// same calls, and have to agree in all but the ids that they make.
+// Emmett does not publish its store test suite, so most of these tests compare the adapter with its in-memory store.
 
 type Store = EventStore<ReadEventMetadataWithGlobalPosition>
 type Booked = Event<'Booked', { cents: bigint; at: Date }, { by: string }>
 
 let directory: string
-let ours: WalrusEventStore
-let theirs: Store
+let adapter: WalrusEventStore
+let reference: Store
 beforeAll(assertBuildIsFresh)
 beforeEach(async () => {
   directory = mkdtempSync(join(tmpdir(), 'walrus-emmett-'))
-  ours = await openEventStore(join(directory, 'log'))
-  theirs = getInMemoryEventStore()
+  adapter = await openEventStore(join(directory, 'log'))
+  reference = getInMemoryEventStore()
 })
 afterEach(async () => {
-  await ours.close()
+  await adapter.close()
   rmSync(directory, { recursive: true, force: true })
 })
 
@@ -39,7 +38,7 @@ const booked = (n: number): Booked => ({
   metadata: { by: `teller ${n % 3}` },
 })
 
-/** What a call came to, without what each store makes up by itself. */
+/** Returns the result without generated message ids, or the message of a version conflict. */
 async function outcome(call: () => Promise<unknown>): Promise<unknown> {
   try {
     return withoutIds(await call())
@@ -55,9 +54,9 @@ function withoutIds(result: unknown): unknown {
   return { ...rest, events: events.map(event => ({ ...event, metadata: { ...event.metadata, messageId: '' } })) }
 }
 
-async function expectAgreement(call: (store: Store) => Promise<unknown>): Promise<unknown> {
-  const expected = await outcome(() => call(theirs))
-  expect(await outcome(() => call(ours))).toEqual(expected)
+async function expectSameResult(call: (store: Store) => Promise<unknown>): Promise<unknown> {
+  const expected = await outcome(() => call(reference))
+  expect(await outcome(() => call(adapter))).toEqual(expected)
   return expected
 }
 
@@ -66,7 +65,7 @@ const sum = {
   initialState: () => 0n,
 }
 
-it('appends with every kind of expected version, as the store in memory does, also after it was opened again', async () => {
+it('checks every kind of expected version, also after reopening', async () => {
   const versions = [
     undefined,
     0n,
@@ -82,59 +81,80 @@ it('appends with every kind of expected version, as the store in memory does, al
     const events = Array.from({ length: 1 + (n % 3) }, (_, i) => booked(n + i))
     const expectedStreamVersion = versions[(n * 5) % versions.length]
     const options = expectedStreamVersion === undefined ? {} : { expectedStreamVersion }
-    const result = await expectAgreement(store => store.appendToStream(`stream ${(n * 7) % 11}`, events, options))
+    const result = await expectSameResult(store => store.appendToStream(`stream ${(n * 7) % 11}`, events, options))
     if (typeof result === 'string') conflicts++
     if (n % 40 !== 39) continue
-    await ours.close()
-    ours = await openEventStore(join(directory, 'log'))
+    await adapter.close()
+    adapter = await openEventStore(join(directory, 'log'))
   }
   expect(conflicts).toBeGreaterThan(20)
   expect(conflicts).toBeLessThan(100)
   for (let n = 0; n < 12; n++) {
-    await expectAgreement(store => store.readStream(`stream ${n}`))
-    await expectAgreement(store => store.streamExists(`stream ${n}`))
+    await expectSameResult(store => store.readStream(`stream ${n}`))
+    await expectSameResult(store => store.streamExists(`stream ${n}`))
   }
 })
 
-it('reads parts of a stream, and refuses another version than the expected', async () => {
-  await expectAgreement(store => store.appendToStream('a', [1, 2, 3, 4, 5].map(booked)))
-  const [none, one, two, four, nine] = [0n, 1n, 2n, 4n, 9n]
+it('reads version ranges and checks the expected version of a read', async () => {
+  await expectSameResult(store => store.appendToStream('a', [1, 2, 3, 4, 5].map(booked)))
   for (const range of [
-    ...[{}, { from: one }, { from: four }, { from: nine }, { to: none }, { to: two }, { to: nine }],
-    ...[{ from: one, to: four }, { from: two, maxCount: two }, { maxCount: one }, { maxCount: nine }],
+    ...[{}, { from: 1n }, { from: 4n }, { from: 9n }, { to: 0n }, { to: 2n }, { to: 9n }],
+    ...[{ from: 1n, to: 4n }, { from: 2n, maxCount: 2n }, { maxCount: 1n }, { maxCount: 9n }],
     ...[{ expectedStreamVersion: 5n }, { expectedStreamVersion: 4n }],
   ])
-    await expectAgreement(store => store.readStream('a', range))
-  await expectAgreement(store => store.readStream('nobody'))
+    await expectSameResult(store => store.readStream('a', range))
+  await expectSameResult(store => store.readStream('missing'))
 })
 
-it('gives the state and the version that a stream had at an earlier event', async () => {
-  for (const n of [1, 2, 3]) await expectAgreement(store => store.appendToStream('a', [booked(n)]))
+it('aggregates a stream up to an earlier version', async () => {
+  for (const n of [1, 2, 3]) await expectSameResult(store => store.appendToStream('a', [booked(n)]))
   for (const to of [undefined, 0n, 1n, 2n, 3n])
-    await expectAgreement(store =>
+    await expectSameResult(store =>
       store.aggregateStream<bigint, Booked>('a', { ...sum, read: to === undefined ? {} : { to } }),
     )
-  await expectAgreement(store => store.aggregateStream<bigint, Booked>('nobody', sum))
+  await expectSameResult(store => store.aggregateStream<bigint, Booked>('missing', sum))
 })
 
-it('casts events up and down as the options of a call say', async () => {
+it('applies the upcast and downcast options', async () => {
   type Old = Event<'Booked', { euros: number }>
   type New = Event<'Booked', { cents: number }>
   const downcast = ({ type, data }: New): Old => ({ type, data: { euros: data.cents / 100 } })
   const upcast = ({ type, data }: Old): New => ({ type, data: { cents: data.euros * 100 } })
   const event: New = { type: 'Booked', data: { cents: 500 } }
-  await expectAgreement(store => store.appendToStream<New, Old>('a', [event], { schema: { versioning: { downcast } } }))
-  await expectAgreement(store => store.readStream('a'))
-  await expectAgreement(store => store.readStream<New, Old>('a', { schema: { versioning: { upcast } } }))
+  await expectSameResult(store =>
+    store.appendToStream<New, Old>('a', [event], { schema: { versioning: { downcast } } }),
+  )
+  await expectSameResult(store => store.readStream('a'))
+  await expectSameResult(store => store.readStream<New, Old>('a', { schema: { versioning: { upcast } } }))
 })
 
-it('lets many command handlers decide on one stream at the same time, each on its newest state', async () => {
+it('keeps an invariant with concurrent command handlers on one stream', async () => {
   const handle = CommandHandler<bigint, Booked>({
     ...sum,
     retry: { onVersionConflict: { retries: 100, minTimeout: 1 } },
   })
-  const most = 10n
-  await Promise.all(Array.from({ length: 20 }, () => handle(ours, 'a', cents => (cents < most ? [booked(1)] : []))))
-  const { state, currentStreamVersion } = await ours.aggregateStream<bigint, Booked>('a', sum)
-  expect([state, currentStreamVersion]).toEqual([most, most])
+  const limit = 10n
+  await Promise.all(Array.from({ length: 20 }, () => handle(adapter, 'a', cents => (cents < limit ? [booked(1)] : []))))
+  const { state, currentStreamVersion } = await adapter.aggregateStream<bigint, Booked>('a', sum)
+  expect([state, currentStreamVersion]).toEqual([limit, limit])
+})
+
+it('keeps stream versions and rejects a stale writer after old entries are removed', async () => {
+  for (const n of [1, 2, 3]) await adapter.appendToStream('a', [booked(n)])
+  await adapter.wal.truncateBefore(3)
+  await adapter.close()
+  adapter = await openEventStore(join(directory, 'log'))
+
+  const stale = adapter.appendToStream('a', [booked(4)], { expectedStreamVersion: 1n })
+  await expect(stale).rejects.toSatisfy(isExpectedVersionConflictError)
+  await expect(adapter.readStream('a')).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+  const { events } = await adapter.readStream('a', { from: 2n })
+  expect(events.map(event => event.metadata.streamPosition)).toEqual([3n])
+})
+
+it('returns a distinct version for each concurrent unconditional append', async () => {
+  expect(await Promise.all([1, 2].map(n => adapter.appendToStream('a', [booked(n)])))).toEqual([
+    { nextExpectedStreamVersion: 1n, createdNewStream: true },
+    { nextExpectedStreamVersion: 2n, createdNewStream: false },
+  ])
 })

@@ -1,33 +1,25 @@
-import { readdirSync } from 'node:fs'
-import { beforeAll, describe, expect, it } from 'vitest'
-import { runNode, runNodeInTempDir } from '../helpers/process.js'
-import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
+import { readdirSync, readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { beforeAll, expect, it } from 'vitest'
+import { runNodeInTempDir } from '../helpers/process.js'
+import { fromRoot } from '../helpers/project.js'
+import { compileExamples } from './compile.js'
 
-/** `NN-name.ts` is an example; a file without a number is a part of one. */
-const sources = readdirSync(fromRoot('examples')).filter(name => name.endsWith('.ts'))
-const examples = sources.filter(name => /^\d/.test(name))
+const examples = readdirSync(fromRoot('examples')).filter(name => /^\d.*\.ts$/.test(name))
+/** These run in the integration tier. */
+const needServer = ['08-postgres-capture.ts', '09-jetstream-failover.ts']
 
-describe('the examples', () => {
-  beforeAll(async () => {
-    assertBuildIsFresh()
-    if (sources.length === 0) return
-    const compiler = tsc('-p', fromRoot('examples/tsconfig.json'))
-    expect(await runNode(compiler, { cwd: projectRoot, timeoutMs: 50_000 })).toEqual({ ended: 0, output: '' })
-  })
+let compiled: string
+beforeAll(async () => {
+  compiled = await compileExamples('unit')
+})
 
-  it('have a number each and a name', () => {
-    expect(examples.filter(name => !/^\d\d-[a-z\d-]+\.ts$/.test(name))).toEqual([])
-    expect(new Set(examples.map(name => name.slice(0, 2))).size).toBe(examples.length)
-  })
+it('lists every example in the README', () => {
+  const readme = readFileSync(fromRoot('examples/README.md'), 'utf8')
+  expect(examples.filter(name => !readme.includes(`(${name})`))).toEqual([])
+})
 
-  it.each(examples)(
-    '%s runs',
-    async name => {
-      const program = fromRoot('build/examples', name.replace(/\.ts$/, '.js'))
-      const { ended, output } = await runNodeInTempDir([program], 60_000)
-      expect(ended, output).toBe(0)
-      // Above the program's own minute, so that what it printed is told.
-    },
-    75_000,
-  )
+it.each(examples.filter(name => !needServer.includes(name)))('%s passes its own assertions', async name => {
+  const { ended, output } = await runNodeInTempDir([join(compiled, name.replace(/\.ts$/, '.js'))], 100_000)
+  expect(ended, output).toBe(0)
 })

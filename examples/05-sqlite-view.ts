@@ -1,0 +1,86 @@
+// A read model in SQLite that applies each entry exactly once, because it stores the consumer's position in the same
+// transaction as the data.
+import assert from 'node:assert/strict'
+import { rmSync } from 'node:fs'
+import { join } from 'node:path'
+import sqlite from 'node-sqlite3-wasm'
+import { json, openWal } from 'walrus-wal'
+import { isChild, report, runUntilKilled, tempDirectory } from './demo.js'
+
+type Sale = { product: string; quantity: number }
+
+const openSales = (directory: string) => openWal(join(directory, 'log'), { encoding: json<Sale>() })
+
+function openDatabase(path: string): sqlite.Database {
+  // This SQLite build leaves its lock directory after a crash. Removing it is safe while we hold the log's lock.
+  rmSync(`${path}.lock`, { recursive: true, force: true })
+  const db = new sqlite.Database(path)
+  // It also needs WAL mode to roll back after a crash. See findings/sqlite-wasm-half-a-transaction.sh.
+  db.exec(`
+    PRAGMA locking_mode = EXCLUSIVE;
+    PRAGMA journal_mode = WAL;
+    CREATE TABLE IF NOT EXISTS sold (product TEXT PRIMARY KEY, quantity INTEGER NOT NULL);
+    CREATE TABLE IF NOT EXISTS progress (id INTEGER PRIMARY KEY, position TEXT NOT NULL)`)
+  return db
+}
+
+/** Brings the view up to date and returns its rows. */
+async function updateView(directory: string): Promise<Sale[]> {
+  await using wal = await openSales(directory)
+  const db = openDatabase(join(directory, 'view.db'))
+  try {
+    // Always seek: the consumer's own checkpoint can lag the database, or be ahead of a recreated one.
+    const consumer = wal.consumer('sold')
+    const progress = db.get('SELECT position FROM progress') as { position: string } | null
+    consumer.seek(progress ?? 1)
+
+    const upsert = 'INSERT INTO sold VALUES (?, ?) ON CONFLICT DO UPDATE SET quantity = quantity + excluded.quantity'
+    const running = consumer.run(
+      entries => {
+        db.exec('BEGIN')
+        try {
+          for (const { data } of entries) db.run(upsert, [data.product, data.quantity])
+          db.run('REPLACE INTO progress VALUES (1, ?)', [entries.position])
+          db.exec('COMMIT')
+        } finally {
+          if (db.inTransaction) db.exec('ROLLBACK')
+        }
+        report(entries.lastIndex)
+      },
+      { chunkMaxEntries: 50 },
+    )
+    await Promise.race([consumer.waitForCaughtUp(), running])
+    await consumer.drain()
+    return db.all('SELECT * FROM sold ORDER BY product') as Sale[]
+  } finally {
+    db.close()
+  }
+}
+
+if (isChild) {
+  await updateView(process.argv[2]!)
+} else {
+  const directory = tempDirectory()
+  const products = ['apples', 'bread', 'coffee']
+  const sales = Array.from({ length: 600 }, (_, n) => ({ product: products[n % 3]!, quantity: 1 + (n % 9) }))
+  const wal = await openSales(directory)
+  await Promise.all(sales.map(sale => wal.append(sale)))
+  await wal.close()
+
+  const expected = products.map(product => ({
+    product,
+    quantity: sales.reduce((sum, sale) => sum + (sale.product === product ? sale.quantity : 0), 0),
+  }))
+
+  const applied = await runUntilKilled<number>(import.meta.url, [directory], 5)
+  console.log(`The projection was killed after applying ${applied.at(-1)} of ${sales.length} sales.`)
+
+  const rows = await updateView(directory)
+  assert.deepEqual(rows, expected)
+  console.log('After a restart, the view counts each sale once:')
+  for (const { product, quantity } of rows) console.log(`  ${product}: ${quantity}`)
+
+  rmSync(join(directory, 'view.db'))
+  assert.deepEqual(await updateView(directory), expected)
+  console.log('After the database was deleted, the same view was rebuilt from the log.')
+}

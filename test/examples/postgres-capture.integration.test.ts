@@ -1,0 +1,180 @@
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { createInterface } from 'node:readline'
+import pg from 'pg'
+import { afterAll, afterEach, beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
+import { json, openWal } from 'walrus-wal'
+import type { Change } from '../../examples/08-postgres-capture.js'
+import { compileExamples } from './compile.js'
+import { type PostgresServer, startPostgres } from './postgres-server.js'
+
+let server: PostgresServer
+let pool: pg.Pool
+let program: string
+let directory: string
+
+beforeAll(async () => {
+  program = join(await compileExamples('postgres'), '08-postgres-capture.js')
+  server = await startPostgres()
+  pool = new pg.Pool({ connectionString: server.url, max: 12 })
+})
+afterAll(async () => {
+  // end() resolves before the connections have closed, so stopping the server can still reset them.
+  await pool?.on('error', () => {}).end()
+  await server?.stop()
+})
+beforeEach(async () => {
+  directory = mkdtempSync(join(tmpdir(), 'walrus-capture-'))
+  await waitForIdleSlot()
+  await pool.query('SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots')
+  await pool.query(`
+    DROP PUBLICATION IF EXISTS walrus;
+    DROP TABLE IF EXISTS orders;
+    CREATE TABLE orders (id serial PRIMARY KEY, note text, xid bigint DEFAULT txid_current(), at timestamp);
+    CREATE PUBLICATION walrus FOR TABLE orders`)
+  await pool.query("SELECT pg_create_logical_replication_slot('walrus', 'pgoutput')")
+})
+afterEach(() => rmSync(directory, { recursive: true }))
+
+const insert = (note: string, client: pg.Pool | pg.PoolClient = pool) =>
+  client.query('INSERT INTO orders (note) VALUES ($1)', [note])
+
+function waitUntil(condition: string, values: string[] = []) {
+  return vi.waitUntil(async () => (await pool.query(`SELECT WHERE ${condition}`, values)).rowCount, { timeout: 60_000 })
+}
+
+const waitForIdleSlot = () => waitUntil('NOT EXISTS (SELECT FROM pg_replication_slots WHERE active)')
+
+async function startCapture() {
+  await waitForIdleSlot()
+  const child = spawn(process.execPath, [program, server.url, directory])
+  onTestFinished(() => void child.kill('SIGKILL'))
+  let stderr = ''
+  child.stderr.on('data', chunk => {
+    stderr += chunk
+  })
+  const exited = once(child, 'close').then(([code, signal]) => ({ status: code ?? signal, stderr }))
+  return { child, exited, lines: createInterface(child.stdout) }
+}
+
+/** Commits a marker row, and runs the capture until it has acknowledged that row. Returns its output. */
+async function catchUp(): Promise<string[]> {
+  const { rows } = await pool.query(
+    "INSERT INTO orders (note) VALUES ('marker') RETURNING pg_current_wal_insert_lsn() AS lsn",
+  )
+  const { child, exited, lines } = await startCapture()
+  const output: string[] = []
+  lines.on('line', line => output.push(line))
+  const acknowledged = "(SELECT confirmed_flush_lsn > $1 FROM pg_replication_slots WHERE slot_name = 'walrus')"
+  await Promise.race([waitUntil(acknowledged, [rows[0].lsn]), exited])
+  child.kill('SIGTERM')
+  expect(await exited).toEqual({ status: 0, stderr: '' })
+  return output
+}
+
+async function readChanges(): Promise<Change[]> {
+  await using wal = await openWal(directory, { encoding: json<Change>() })
+  return (await wal.replay().toArray()).map(entry => entry.data)
+}
+
+async function expectLogToMatchTable(): Promise<number> {
+  const captured = (await readChanges()).map(change => change.after!)
+  const { rows } = await pool.query('SELECT id::text, note, xid, at FROM orders ORDER BY orders.id')
+  expect(captured.toSorted((a, b) => Number(a['id']) - Number(b['id']))).toEqual(rows)
+  const transactions = captured.map(row => row['xid']).filter((xid, n, all) => xid !== all[n - 1])
+  expect(transactions, 'each transaction is contiguous').toEqual([...new Set(transactions)])
+  return rows.length
+}
+
+/** Commits three transactions of three rows each, and rolls one back. */
+async function writeTransactions(): Promise<void> {
+  const client = await pool.connect()
+  for (const outcome of ['COMMIT', 'ROLLBACK', 'COMMIT', 'COMMIT']) {
+    await client.query('BEGIN')
+    for (let row = 0; row < 3; row++) await insert(outcome, client)
+    await client.query(outcome)
+  }
+  client.release()
+}
+
+it('stores each row of concurrent transactions and a COPY once across 20 kills', async () => {
+  // This row has the lowest LSN but commits after many others.
+  const longTransaction = await pool.connect()
+  onTestFinished(() => longTransaction.release(true))
+  await longTransaction.query('BEGIN')
+  await insert('long transaction', longTransaction)
+
+  for (let kill = 1; kill <= 20; kill++) {
+    const { child, exited, lines } = await startCapture()
+    // Each round commits at least 24 transactions, so the kill is triggered with some still to capture.
+    let remaining = 4 + ((kill * 7) % 20)
+    lines.on('line', line => {
+      if (line.includes('stored') && --remaining === 0) child.kill('SIGKILL')
+    })
+    await Promise.race([once(lines, 'line'), exited])
+    await Promise.all([
+      ...Array.from({ length: 8 }, writeTransactions),
+      kill === 5 && pool.query("COPY orders (note) FROM PROGRAM 'seq 3000'"),
+      kill === 8 && longTransaction.query('COMMIT'),
+    ])
+    expect(await exited).toEqual({ status: 'SIGKILL', stderr: '' })
+  }
+
+  await catchUp()
+  expect(await expectLogToMatchTable()).toBe(20 * 8 * 9 + 3000 + 2)
+}, 300_000)
+
+it('skips acknowledged transactions that the server sends again', async () => {
+  await pool.query("SELECT pg_copy_logical_replication_slot('walrus', 'earlier')")
+  await writeTransactions()
+  await catchUp()
+
+  // A server crash can move a slot back in the same way.
+  await waitForIdleSlot()
+  await pool.query("SELECT pg_drop_replication_slot('walrus')")
+  await pool.query("SELECT pg_copy_logical_replication_slot('earlier', 'walrus')")
+
+  expect((await catchUp()).filter(line => line.includes('skipped'))).toHaveLength(4)
+  await expectLogToMatchTable()
+})
+
+it('stores updates, deletes and truncations with exact values', async () => {
+  const at = '2001-02-03 04:05:06.123456'
+  await pool.query(`
+    INSERT INTO orders VALUES (1, repeat('a', 500000), NULL, NULL);
+    UPDATE orders SET id = 2, at = '${at}';
+    DELETE FROM orders;
+    TRUNCATE orders`)
+  await catchUp()
+  const table = 'public.orders'
+  expect((await readChanges()).slice(1, 4)).toEqual([
+    { operation: 'update', table, before: { id: '1' }, after: { id: '2', xid: null, at } },
+    { operation: 'delete', table, before: { id: '2' } },
+    { operation: 'truncate', table },
+  ])
+})
+
+it('stops at a rejected transaction, also after a restart', async () => {
+  await insert('before')
+  await pool.query("INSERT INTO orders (note) VALUES (repeat('a', 17 * 1024 * 1024))")
+  await insert('after')
+  for (let run = 1; run <= 2; run++) {
+    const { exited } = await startCapture()
+    expect(await exited).toEqual({ status: 1, stderr: expect.stringContaining('TOO_LARGE') })
+  }
+  expect((await readChanges()).map(change => change.after?.['note'])).toEqual(['before'])
+})
+
+it('does not start if the log has lost acknowledged transactions', async () => {
+  await insert('first')
+  await catchUp()
+  const wal = await openWal(directory, { encoding: json<Change>() })
+  await wal.truncateAfter(1)
+  await wal.close()
+
+  const { exited } = await startCapture()
+  expect(await exited).toEqual({ status: 1, stderr: expect.stringContaining('LSN') })
+})
