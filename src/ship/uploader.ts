@@ -149,7 +149,8 @@ export class Uploader {
     const time = this.timeline.now()
     const epoch = view.epochs.at(-1)!
     const archived = new Map(this.#segments)
-    const shippedIndex = this.shippedIndex(view.epochs)
+    // After a takeover, a partial point must not hide entries that the previous owner shipped.
+    const shippedIndex = this.#point === undefined ? claim.lastIndex : this.shippedIndex(view.epochs)
     const target = new ReusableBuffer()
     const outputs = [new ReusableBuffer(), new ReusableBuffer()]
     const { retried } = archive.client.requests

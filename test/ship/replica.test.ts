@@ -123,6 +123,18 @@ describe('replicateWal', () => {
       await expect(fixture.replicate(directory)).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
   })
 
+  it('keeps every shipped entry restorable while a promoted log uploads its segment again', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    for (let i = 0; i < 3; i++) await fill(wal, 1, 40_000)
+    await shipper.flush()
+    const promoted = fixture.track(await (await fixture.replicate()).promote({ encoding: text() }))
+    const connection = fixture.connect()
+    const restorable: number[] = []
+    connection.after = async ({ kind }) => kind === 'put' && restorable.push((await fixture.restore()).lastIndex)
+    await fixture.ship(promoted, { objectMaxBytes: 64 << 10 }, connection)
+    expect(restorable).toEqual([3, 3, 3, 3])
+  })
+
   it('promotes with everything that was shipped before the fence', async () => {
     const { fixture, wal, shipper } = await shippedLog()
     const connection = fixture.connect()
