@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { MAX_EPOCHS } from '../codec/metadata/manifest.js'
 import type { Epoch } from '../codec/record/format.js'
-import { lossAt } from '../consumers/position.js'
+import { lossAt, positionAt } from '../consumers/position.js'
 import { lowestIndexOf } from '../segments/catalog/links.js'
 import type { FollowView } from '../segments/follower/view.js'
 import type { Segment, SegmentEnd } from '../segments/model/segment.js'
@@ -241,10 +241,9 @@ export class Uploader {
     const previous = new Map(this.#point?.consumers)
     const consumers: RestorePoint['consumers'] = []
     for (const [name, current] of await local.checkpoints(claim.logId)) {
-      // A checkpoint is archived only with its entries, unless they were truncated: that consumer must fail on resume.
-      const isReady =
-        current !== undefined && (current.index <= lastIndex || lossAt(current, view.epochs) !== undefined)
-      const position = isReady ? current : previous.get(name)
+      // A busy consumer is usually past the point's end, and resumes there. One whose entries were truncated must fail.
+      const isAhead = current !== undefined && current.index > lastIndex && lossAt(current, view.epochs) === undefined
+      const position = isAhead ? positionAt(lastIndex, view.epochs) : (current ?? previous.get(name))
       if (position !== undefined) consumers.push([name, position])
     }
     return {

@@ -233,3 +233,17 @@ describe('the retention hold', () => {
     await expectSameLog(await fixture.restored(), wal)
   })
 })
+
+it('archives the checkpoint of a consumer that advances past the upload in progress', async () => {
+  const { fixture, wal, shipper, store } = await shippedLog({}, { objectMaxBytes })
+  for (let i = 0; i < 4; i++) await fill(wal, 1, 40_000)
+  const consumer = wal.consumer('mailer')
+  await consumer.checkpoint(4)
+  store.before = async ({ kind }) => kind === 'put' && consumer.checkpoint(await wal.append('later'))
+  await shipper.flush()
+  const restored = await fixture.restored()
+  expect(restored.consumers()).toMatchObject([{ name: 'mailer', checkpointIndex: 4 }])
+  await restored.append('new')
+  const { value } = await restored.consumer('mailer').chunks()[Symbol.asyncIterator]().next()
+  expect(value).toMatchObject({ firstIndex: 5 })
+})
