@@ -200,9 +200,10 @@ async function selectByTime(archive: Archive, newest: RestorePoint, at: number):
   }
   const skipped = at > point.time ? await holesAfter(archive, point, next) : []
   const later = next ?? newest
+  const hasNewEpoch = later.epochs.at(-1)!.id !== point.epochs.at(-1)!.id
   const mayHaveChanged =
     later.sequence > point.sequence &&
-    later.end.lastIndex !== point.end.lastIndex &&
+    (later.end.lastIndex !== point.end.lastIndex || hasNewEpoch) &&
     at > point.time &&
     at >= later.changedAt
   if (point.end.lastIndex < point.firstIndex && mayHaveChanged && skipped.length === 0) {

@@ -187,6 +187,17 @@ describe('point-in-time restore', () => {
     await expect(fixture.restore({ at })).rejects.toMatchObject({ code: 'WAL_NOT_FOUND' })
   })
 
+  it('fails instead of returning an empty log for entries that were truncated before shipping', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    const emptyAt = await fixture.timestamp()
+    await fill(wal, 3)
+    const at = await fixture.timestamp()
+    await wal.truncateAfter(0)
+    await shipper.flush()
+    await expect(fixture.restore({ at })).rejects.toMatchObject({ code: 'WAL_NOT_FOUND' })
+    expect(await fixture.restore({ at: emptyAt })).toMatchObject({ lastIndex: 0 })
+  })
+
   it('keeps times non-decreasing when the clock is set back across a restart', async () => {
     const { fixture, wal, shipper } = await shippedLog()
     const at = fixture.clock.now()
