@@ -147,6 +147,9 @@ export class StreamStore {
   #displacement({ control, lastSeq }: StoredState): WalError | undefined {
     const { name } = this.stream.session
     if (control.logId !== this.state.control.logId) return streamNotFound(name)
+    // The previous writer can park a truncation during a claim without changing the last sequence.
+    const isClaiming = this.state.control.writer.id === this.#previousWriterId
+    if (isClaiming && control.revision > this.state.control.revision) return fencedError(name)
     const isOutdated = lastSeq < this.state.lastSeq && control.writer.id === this.#previousWriterId
     return isOutdated || control.writer.id === this.state.control.writer.id ? undefined : fencedError(name)
   }
@@ -220,7 +223,7 @@ export class StreamStore {
       }
       signal.throwIfAborted()
       isSent = true
-      await stream.park(info.config, stream.subjects.parked(control.writer.id), record)
+      await stream.park(info.config, stream.subjects.parked(control.writer.id, control.revision), record)
       throw new Error('The stream update is not confirmed yet')
     }
     this.state = await session.retry('updating the full stream of', attempt, limit).catch((error: WalError) => {

@@ -239,3 +239,25 @@ describe('a paused log', () => {
     await Promise.all([wal.close(), ...calls])
   })
 })
+
+it.each([0, 1])('keeps a parked truncation that races with a takeover, after %i earlier ones', async earlier => {
+  const { nc } = await startServer()
+  const isWrite = (subject: string) => /^wal\.full\.(log|ctl|parked)/.test(subject)
+  let isFull = false
+  const old = await openWriter(
+    intercept(nc, async (subject, send) => (isFull && isWrite(subject) ? STREAM_FULL : send())),
+    'full',
+  )
+  for (const n of range(1, 4)) await old.append(`${n}`)
+  isFull = true
+  if (earlier > 0) await old.truncateBefore(2)
+  let truncated: Promise<unknown> | undefined
+  const connection = intercept(nc, async (subject, send) => {
+    if (isWrite(subject)) truncated ??= old.truncateBefore(4)
+    await truncated
+    return send()
+  })
+  const wal = await openWriter(connection, 'full', { timeoutMs: 10_000 })
+  expect([wal.firstIndex, await wal.append('5')]).toEqual([4, 5])
+  expect(await storedData(nc, 'full')).toEqual(['4', '5'])
+})
