@@ -27,6 +27,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
   #kv!: KV
   /** Undefined while the bucket does not exist. */
   #bucketConfig: StreamConfig | undefined
+  #bucketCreated: string | undefined
   #creating: Promise<void> | undefined
   readonly #cache = new Map<string, { revision: number; checkpoint: StoredCheckpoint }>()
   /** The revision that the next store() of each name expects. */
@@ -71,22 +72,27 @@ export class JetStreamCheckpoints implements CheckpointStore {
       if (state === this.#refreshedState) return
       const listed = Object.keys(info.state.subjects ?? {}).map(subject => this.#nameFromSubject(subject))
       const names = [...new Set([...listed, ...this.#cache.keys()])]
+      // Revisions start again in a bucket that was re-created or restored.
+      const maxRevision = info.created === this.#bucketCreated ? info.state.last_seq : 0
       while (names.length > 0) {
         signal.throwIfAborted()
-        await Promise.all(names.splice(-CONCURRENT_READS).map(name => this.#read(name)))
+        await Promise.all(names.splice(-CONCURRENT_READS).map(name => this.#read(name, maxRevision)))
       }
+      this.#bucketCreated = info.created
       this.#refreshedState = state
     }
     return this.#session.retry('reading the checkpoints of', attempt, limit)
   }
 
-  async #read(name: string): Promise<KvEntry | null> {
+  /** Ignores a response that is older than the cached checkpoint, unless that has a revision above `maxRevision`. */
+  async #read(name: string, maxRevision = Infinity): Promise<KvEntry | null> {
     const before = this.#cache.get(name)
     const entry = await this.#kv.get(toKey(name))
     const cached = this.#cache.get(name)
+    const knownRevision = (cached ?? before)?.revision ?? 0
     if (entry === null) {
       if (cached === before) this.#cache.delete(name)
-    } else if (entry.revision > ((cached ?? before)?.revision ?? 0)) {
+    } else if (entry.revision > knownRevision || (cached === before && knownRevision > maxRevision)) {
       this.#cache.set(name, { revision: entry.revision, checkpoint: this.#parse(name, entry) })
     }
     return entry

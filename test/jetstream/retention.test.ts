@@ -61,6 +61,17 @@ it("waits for a follower's consumer, up to maxHeldBytes", async () => {
   expect(wal.firstIndex).toBeLessThanOrEqual(18)
 })
 
+it('waits for a consumer that started again in a re-created bucket', async () => {
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name, { retention: { maxBytes: 50_000 } })
+  for (const n of range(1, 5)) await wal.consumer('views').checkpoint(await wal.append(`${n}`))
+  await (await jetstreamManager(nats.nc)).streams.delete(`KV_WALC_${name}`)
+  await (await openFollower(nats.nc, name)).consumer('views').checkpoint(1)
+  await wal.append('x'.repeat(60_000))
+  await eventually(() => wal.firstIndex > 1)
+  expect(wal.firstIndex).toBe(2)
+})
+
 it('removes nothing while the checkpoints cannot be read', async () => {
   let isOffline = false
   let errors = 0
