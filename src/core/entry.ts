@@ -123,12 +123,12 @@ export function encodeHeaders(headers: Readonly<Record<string, string>> | undefi
 }
 
 /** Parses the result of `encodeHeaders`. */
-export function copyOfHeaders(text: Buffer | undefined): Record<string, string> | undefined {
+function copyOfHeaders(text: Buffer | undefined): Record<string, string> | undefined {
   return text === undefined ? undefined : (JSON.parse(text.toString()) as Record<string, string>)
 }
 
 /** Stored size of the result of `encodeHeaders`. */
-export function headersBytes(text: Buffer | undefined): number {
+function headersBytes(text: Buffer | undefined): number {
   return text === undefined ? 0 : HEADERS_PREFIX_BYTES + text.length
 }
 

@@ -67,7 +67,7 @@ export interface ResolvedOptions<In, Out> {
 
 const MIB = 1 << 20
 /** Offset tables for eight million entries, plus 4 MiB of recent commits. */
-export const DEFAULT_READ_CACHE_BYTES = 36 * MIB
+const DEFAULT_READ_CACHE_BYTES = 36 * MIB
 /** Lengths are 32 bits on disk, and a commit must fit in one buffer. */
 const BATCH_BYTES_LIMIT = 1 << 30
 const SEGMENT_BYTES_LIMIT = 8 * 1024 * MIB

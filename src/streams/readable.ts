@@ -186,7 +186,7 @@ class LogReadable<T> extends Readable implements EntryStream<T> {
 }
 
 /** Serializes an entry as one NDJSON line. A binary payload is written as `base64` instead of `data`. */
-export function entryLine<T>(entry: Entry<T>): string {
+function entryLine<T>(entry: Entry<T>): string {
   const { index, data } = entry
   const head = JSON.stringify(metadataOf(entry)).slice(0, -1)
   if (types.isUint8Array(data)) {

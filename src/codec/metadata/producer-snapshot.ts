@@ -26,7 +26,7 @@ export function producerFromJson(value: unknown): ProducerState {
   throw new RangeError('Invalid producer state')
 }
 
-export function encodeProducers(states: ProducerStates): Buffer {
+function encodeProducers(states: ProducerStates): Buffer {
   return Buffer.from(`${JSON.stringify({ producers: Array.from(states.values(), producerToJson) })}\n`)
 }
 

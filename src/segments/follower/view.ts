@@ -38,7 +38,7 @@ export class NewerMissing extends Inconsistent {}
  * The log is older than what the follower has already seen, because of a stale cache or a restored copy. `cause` is the
  * error to report if this persists.
  */
-export class OlderState extends Inconsistent {}
+class OlderState extends Inconsistent {}
 
 /**
  * Converts an error that persisted through retries. A lasting inconsistency is corruption, not a race with the writer.
