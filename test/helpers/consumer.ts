@@ -11,16 +11,7 @@ export class Consumer {
   constructor() {
     assertBuildIsFresh()
     this.write('package.json', JSON.stringify({ name: 'consumer', private: true, type: 'module' }))
-    // npm can install offline if the declared dependencies are already present. It removes undeclared ones.
-    for (const name of closureOf(Object.keys(manifestOf('.').dependencies ?? {}))) this.addPackage(name)
-    this.#npm(
-      'install',
-      '--offline',
-      '--ignore-scripts',
-      '--cache',
-      join(this.directory, 'cache'),
-      pack(this.directory),
-    )
+    this.#npm('install', '--engine-strict', '--ignore-scripts', '--prefer-offline', '--no-audit', pack(this.directory))
   }
 
   /** Copies a package from this repository's node_modules. */

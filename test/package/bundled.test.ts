@@ -2,8 +2,6 @@ import { rolldown } from 'rolldown'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 
-const LIMIT_BYTES = 3000
-
 /** Returns the minified bundle of a program that imports the given exports. */
 async function bundleWith(names: string): Promise<string> {
   const program = {
@@ -25,10 +23,11 @@ async function bundleWith(names: string): Promise<string> {
 beforeAll(() => assertBuildIsFresh())
 
 describe('tree shaking', () => {
-  it.each(['text', 'bytes', 'lines'])(`bundles %s() in less than ${LIMIT_BYTES} bytes`, async name => {
+  // lines() also needs WalError and option validation.
+  it.each([['text', 3000], ['bytes', 3000], ['lines', 10_000]])('bundles %s() in less than %i bytes', async (name, maxBytes) => {
     const { length } = await bundleWith(name)
     expect(length).toBeGreaterThan(300)
-    expect(length).toBeLessThan(LIMIT_BYTES)
+    expect(length).toBeLessThan(maxBytes)
   })
 
   it('includes the engine for openWal()', async () => {
