@@ -24,7 +24,11 @@ beforeAll(() => assertBuildIsFresh())
 
 describe('tree shaking', () => {
   // lines() also needs WalError and option validation.
-  it.each([['text', 3000], ['bytes', 3000], ['lines', 10_000]])('bundles %s() in less than %i bytes', async (name, maxBytes) => {
+  it.each([
+    ['text', 3000],
+    ['bytes', 3000],
+    ['lines', 10_000],
+  ])('bundles %s() in less than %i bytes', async (name, maxBytes) => {
     const { length } = await bundleWith(name)
     expect(length).toBeGreaterThan(300)
     expect(length).toBeLessThan(maxBytes)

@@ -13,8 +13,17 @@ const NUMBER_WIDTH = 16
  * version. `crc` comes last and covers the bytes before `,"crc":`.
  */
 export function encodeNdjsonHeader(header: SegmentHeader): Buffer {
-  const { version, publishedEnd, publishedLastIndex, producers, hasKeys, ...rest } = header
-  const fixed = { kind: KIND, version, compatible: 0, incompatible: 0, ...storable(rest), producers, hasKeys }
+  const { version, publishedEnd, publishedLastIndex, producers, hasKeys, replacesProducers, ...rest } = header
+  const fixed = {
+    kind: KIND,
+    version,
+    compatible: 0,
+    incompatible: 0,
+    ...storable(rest),
+    producers,
+    hasKeys,
+    replacesProducers,
+  }
   const published = `,"publishedEnd":${padNumber(publishedEnd)},"publishedLastIndex":${padNumber(publishedLastIndex)}`
   const body = `${JSON.stringify(fixed).slice(0, -1)}${published}`
   const bytes = Buffer.from(body, 'utf8')
@@ -98,6 +107,7 @@ function toHeader(parsed: Parsed): SegmentHeader {
     publishedLastIndex,
     predecessor: predecessor === undefined ? undefined : { ...predecessor, ...times },
     producers: parsed.producers,
+    replacesProducers: parsed.replacesProducers,
     hasKeys: parsed.hasKeys,
   }
 }

@@ -219,6 +219,8 @@ export interface SegmentHeader {
   producers?: { bytes: number; crc: number } | undefined
   /** A hint that the log uses keys, so that the writer loads the key index at startup. */
   hasKeys?: true | undefined
+  /** The segment was started only to store a new producer snapshot. Retention does not count it separately. */
+  replacesProducers?: true | undefined
 }
 
 export type HeaderOutcome =

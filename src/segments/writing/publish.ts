@@ -46,6 +46,7 @@ export function nextHeader({ firstIndex, epoch, now, after, gap }: Successor, co
     publishedEnd: 0,
     publishedLastIndex: 0,
     gap,
+    replacesProducers: undefined,
     begins: after === 'nothing',
     predecessor: after === 'nothing' ? undefined : predecessorOf(after, now),
   }

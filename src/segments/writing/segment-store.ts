@@ -517,7 +517,8 @@ export class SegmentStore {
   #headerFor(successor: Successor): SegmentHeader {
     const { limits } = this.#config
     const epochBefore = this.#history.at(successor.firstIndex - 1)
-    return { ...nextHeader(successor, { before: this.active.header, limits, epochBefore }), hasKeys: this.hasKeys }
+    const header = nextHeader(successor, { before: this.active.header, limits, epochBefore })
+    return { ...header, hasKeys: this.hasKeys, replacesProducers: successor.producers && true }
   }
 
   #ownedFiles(): OwnedFile[] {

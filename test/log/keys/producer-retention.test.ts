@@ -1,0 +1,23 @@
+import { expect, it, vi } from 'vitest'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { openLog } from '../../helpers/open-log.js'
+
+it.each(['binary', 'ndjson'] as const)(
+  'deleteProducer() does not evict history under maxSegments (%s)',
+  async format => {
+    const fs = new SimulatedFileSystem()
+    const wal = await openLog(fs, { format })
+    await wal.append('expired')
+    await wal.rotate()
+    await wal.append('kept')
+    for (let i = 0; i < 4; i++) {
+      await wal.append('imported', { producer: { id: 'import', sequence: 1 } })
+      await wal.deleteProducer('import')
+    }
+    await wal.close()
+
+    await using reopened = await openLog(fs, { retention: { maxSegments: 1 } })
+    await vi.waitUntil(() => reopened.firstIndex > 1, 60_000)
+    expect(reopened.firstIndex).toBe(2)
+  },
+)
