@@ -7,6 +7,7 @@ const TYPES = {
   '.html': 'text/html; charset=utf-8',
   '.js': 'text/javascript; charset=utf-8',
   '.css': 'text/css; charset=utf-8',
+  '.txt': 'text/plain; charset=utf-8',
   '.svg': 'image/svg+xml',
 }
 const LIBRARIES = ['vite', 'preact', 'uplot', '@tanstack/virtual-core', 'jsonc-parser']
@@ -45,6 +46,7 @@ async function build(root) {
     oxc: { jsx: { runtime: 'automatic', importSource: 'preact' } },
     build: {
       write: false,
+      license: { fileName: 'licenses.txt' },
       target: 'es2022',
       modulePreload: false,
       cssCodeSplit: false,

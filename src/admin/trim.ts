@@ -32,7 +32,7 @@ export interface TrimOptions {
   /** Report the outcome without changing anything. Takes no lock. Default: false. */
   dryRun?: boolean | undefined
   /** As in `WalOptions`. */
-  lock?: WalOptions['lock']
+  lock?: WalOptions['lock'] | undefined
   /** As in `WalOptions`. */
   forceUnlock?: boolean | undefined
   /** A file system from walrus-wal/testing. Default: the real file system. */

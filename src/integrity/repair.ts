@@ -49,7 +49,7 @@ export interface RepairOptions {
   signal?: AbortSignal | undefined
   onProgress?: ((progress: Progress) => void) | undefined
   /** As in `WalOptions`. */
-  lock?: WalOptions['lock']
+  lock?: WalOptions['lock'] | undefined
   /** As in `WalOptions`. */
   forceUnlock?: boolean | undefined
   /** A file system from walrus-wal/testing. Default: the real file system. */
