@@ -200,10 +200,11 @@ async function selectByTime(archive: Archive, newest: RestorePoint, at: number):
   }
   const skipped = at > point.time ? await holesAfter(archive, point, next) : []
   const later = next ?? newest
-  const hasNewEpoch = later.epochs.at(-1)!.id !== point.epochs.at(-1)!.id
+  // A restart can also begin an epoch, but then `changedAt` is unknown.
+  const wasTruncated = later.changedAt > 0 && later.epochs.at(-1)!.id !== point.epochs.at(-1)!.id
   const mayHaveChanged =
     later.sequence > point.sequence &&
-    (later.end.lastIndex !== point.end.lastIndex || hasNewEpoch) &&
+    (later.end.lastIndex !== point.end.lastIndex || wasTruncated) &&
     at > point.time &&
     at >= later.changedAt
   if (point.end.lastIndex < point.firstIndex && mayHaveChanged && skipped.length === 0) {
