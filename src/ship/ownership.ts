@@ -30,7 +30,15 @@
 import { randomBytes } from 'node:crypto'
 import { WalError } from '../core/errors.js'
 import { type Archive, objectName, objectRef } from './archive.js'
-import { encodeClaim, HEADER_BYTES, isClaim, type ObjectInfo, type RestorePoint } from './object.js'
+import {
+  CorruptObject,
+  decodeHeader,
+  encodeClaim,
+  HEADER_BYTES,
+  isClaim,
+  type ObjectInfo,
+  type RestorePoint,
+} from './object.js'
 import { probeConditionalWrites } from './probe.js'
 import { prefetch } from './store-client.js'
 
@@ -50,9 +58,10 @@ export async function claimArchive(archive: Archive, claimant: Claimant): Promis
   await archive.refresh()
   if (archive.objects.length === 0 && !client.store.isExclusive) await probeConditionalWrites(client)
   for (;;) {
-    const claim = await archive.withRetry(() => prepareClaim(archive, claimant, checkedClaims))
+    const prepared = await archive.withRetry(() => prepareClaim(archive, claimant, checkedClaims))
+    const { claim, isStored } = await storeClaim(archive, prepared)
     const name = objectName(claim.last)
-    if (await client.create(name, encodeClaim(claim))) {
+    if (isStored) {
       await archive.refresh()
       if (archive.lastSequence < claim.last) archive.add(objectRef(claim.last, claim.last, HEADER_BYTES))
       if (archive.find(claim.last)?.name !== name) continue
@@ -64,6 +73,31 @@ export async function claimArchive(archive: Archive, claimant: Claimant): Promis
       const message = `The store ${archive.name} rejects the creation of ${name} but does not return it. If the bucket is versioned, remove the delete marker.`
       throw new WalError('WAL_IO', message)
     }
+  }
+}
+
+/**
+ * Step 3. While a takeover conflicts with uploads of the owner that it replaces, the result of step 2 still applies, so
+ * it moves on to the next number. That takes one round trip and an upload takes two, so it overtakes a busy shipper.
+ */
+async function storeClaim({ client }: Archive, first: ObjectInfo): Promise<{ claim: ObjectInfo; isStored: boolean }> {
+  for (let claim = first; ; ) {
+    const name = objectName(claim.last)
+    const bytes = encodeClaim(claim)
+    const read = () => client.getPrefix(name, HEADER_BYTES)
+    const [result, prefetched] = await Promise.all([client.put(name, bytes), claim === first ? undefined : read()])
+    const stored = result === 'created' ? bytes : (prefetched ?? (await read()))
+    if (stored?.equals(bytes)) return { claim, isStored: true }
+    let header: ObjectInfo | undefined
+    try {
+      header = stored && decodeHeader(stored)
+    } catch (error) {
+      if (!(error instanceof CorruptObject)) throw error
+    }
+    if (header?.ownerId !== claim.replacedId || header.generation !== claim.generation - 1)
+      return { claim, isStored: false }
+    const { time, lastIndex } = header
+    claim = { ...claim, first: claim.last + 1, last: claim.last + 1, time, firstIndex: lastIndex + 1, lastIndex }
   }
 }
 

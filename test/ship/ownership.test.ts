@@ -1,7 +1,7 @@
 import { once } from 'node:events'
 import { setImmediate } from 'node:timers/promises'
 import { describe, expect, it } from 'vitest'
-import { health } from '../../src/index.js'
+import { health, text } from '../../src/index.js'
 import { pruneArchive, verifyArchive } from '../../src/ship/index.js'
 import { deferred } from '../../src/util/waiters.js'
 import { ArchiveFixture, expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
@@ -136,6 +136,22 @@ describe('archive ownership', () => {
     await shipEach(recovered, await fixture.ship(recovered), 1)
     await expect(shipper.flush()).rejects.toMatchObject(FENCED)
     await expectSameLog(await fixture.restored(), recovered)
+  })
+
+  it('takes over from a shipper that uploads once per three requests of the new owner', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    const connection = fixture.connect()
+    const replica = await fixture.replicate('/replica', connection)
+    let requests = 0
+    let upload = Promise.resolve()
+    connection.before = () => {
+      if (++requests % 3 === 0 && requests < 300) upload = upload.then(() => shipEach(wal, shipper, 1)).catch(() => {})
+      return upload
+    }
+    const promoted = fixture.track(await replica.promote({ encoding: text() }))
+    expect(requests).toBeLessThan(300)
+    expect(shipper.failure).toMatchObject(FENCED)
+    expect(promoted.lastIndex).toBeGreaterThanOrEqual(shipper.shippedIndex)
   })
 
   it('rejects another log, even with takeOver', async () => {
