@@ -40,7 +40,9 @@ describe('the packed files', () => {
     expect(Math.min(declarationMaps.length, maps.length - declarationMaps.length)).toBeGreaterThan(4)
     for (const path of maps) {
       const { sources, sourcesContent } = JSON.parse(textOf(path))
-      const missing = sources.filter((source: string) => !paths.includes(join(dirname(path), source)))
+      // The generated inspector page is data, which no stack trace refers to.
+      const code = sources.filter((source: string) => !source.endsWith('inspector-page.json'))
+      const missing = code.filter((source: string) => !paths.includes(join(dirname(path), source)))
       expect({ path, missing, sourcesContent }).toEqual({ path, missing: [], sourcesContent: undefined })
     }
   })
