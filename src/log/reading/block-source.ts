@@ -80,15 +80,18 @@ export class BlockSource {
     return this.#generation
   }
 
-  /** Returns a block that starts at or before the requested index, or undefined if the read was invalidated. */
+  /** Returns the block that contains the requested index, or undefined if the read was invalidated. */
   async next(request: ReadRequest): Promise<EntryBlock | undefined> {
     const generation = this.#generation
     const at = this.#scan ?? this.#run
     if (this.#segment !== request.segment || at === undefined || at.index > request.index) await this.#seek(request)
     let block: EntryBlock | undefined
     if (this.#run !== undefined && generation === this.#generation) block = await this.#readByRun(this.#run, request)
-    if (block === undefined && this.#scan !== undefined && generation === this.#generation)
+    // A scan can start several blocks early. Returning those would reset the caller's retry count without progress.
+    const isFound = () => block !== undefined && block.firstIndex + block.found.count > request.index
+    while (!isFound() && this.#scan !== undefined && generation === this.#generation && !this.#isClosed) {
       block = await this.#readByScan(request)
+    }
     return generation === this.#generation ? block : undefined
   }
 
