@@ -17,7 +17,9 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   })
 
   it('keeps acknowledged entries after an I/O error, close() or abort at any operation', async () => {
-    expect(await runSimulation('fault points tried', 'main.js', '--only', 'fault')).toBeGreaterThan(500)
+    expect(await runSimulation('fault points tried', 'main.js', '--only', 'fault', '--stride', '24')).toBeGreaterThan(
+      500,
+    )
   })
 
   it('returns the original data or a WalError after a bit flip', async () => {

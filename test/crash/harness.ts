@@ -6,7 +6,7 @@ import { WalError } from '../../src/core/errors.js'
 import { defaultSizes, sizes } from '../../src/core/tuning.js'
 import type { Encoding, IndexRange, Trigger, Wal, WalOptions } from '../../src/core/types.js'
 import type { FileSystem } from '../../src/file-system/types.js'
-import { NEW_HEADER_CACHE_NAME, NEW_INDEX_NAME } from '../../src/segments/model/name.js'
+import { NEW_HEADER_CACHE_NAME, NEW_INDEX_NAME, NEW_KEY_TABLE_NAME } from '../../src/segments/model/name.js'
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
 import { Random } from '../../src/testing/simulation/random.js'
@@ -522,7 +522,6 @@ export class Harness {
     const number = oracle.accept({ kind: 'append', entries, producer })
     const last = entries.at(-1)!.index
     this.#trace(`${number}: append of ${entries[0]!.index} to ${last}`)
-    if (wal.lastIndex !== last) throw new Violation(`lastIndex is ${wal.lastIndex} after entry ${last} was accepted`)
     this.#track(accepted, result => {
       if (!isValid(result)) throw new Violation(`the append of entry ${last} resolved with ${JSON.stringify(result)}`)
       this.#trace(`${number} resolved`)
@@ -531,6 +530,7 @@ export class Harness {
         throw new Violation(`an append resolved before entry ${last} was committed`)
       oracle.settle(number, { durable: !this.defersSync })
     })
+    if (wal.lastIndex !== last) throw new Violation(`lastIndex is ${wal.lastIndex} after entry ${last} was accepted`)
   }
 
   #change(change: Change, call: () => Promise<void>): void {
@@ -636,13 +636,15 @@ export class Harness {
       throw new Violation(`the watermarks are out of order: ${watermarks}`)
   }
 
-  /** Lists the directory after the background writes of index files and the header cache have finished. */
+  /** Lists the directory after the background writes of cache files have finished. */
   async #settledNames(): Promise<string[]> {
     for (let turnsLeft = INDEX_TURNS; ; turnsLeft--) {
       const names = await this.fs.list(DIRECTORY)
       const temporary = names.filter(name => name.endsWith('.tmp'))
       if (temporary.length === 0) return names
-      const onlyCacheFiles = temporary.every(name => name === NEW_INDEX_NAME || name === NEW_HEADER_CACHE_NAME)
+      const onlyCacheFiles = temporary.every(name =>
+        [NEW_INDEX_NAME, NEW_HEADER_CACHE_NAME, NEW_KEY_TABLE_NAME].includes(name),
+      )
       // An injected fault can prevent the cleanup. The next cache write or restart removes the file.
       if (onlyCacheFiles && turnsLeft === 0 && this.#mayFail) return names
       if (turnsLeft === 0 || !onlyCacheFiles)

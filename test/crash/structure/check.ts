@@ -21,7 +21,7 @@ const EXPECTED_CODES: ReadonlySet<string> = new Set([
 ])
 
 /** Part of the error for a segment header that differs from the header cache. */
-const ANOTHER_HEADER = 'its header is another one'
+const HEADER_CHANGED = 'has changed since the segment was sealed'
 
 /** The number of entries that a tool read, or its error. */
 type Outcome = { entries: number } | { code: string; message: string }
@@ -34,7 +34,7 @@ export async function checkDirectory(files: Files, known: ReadonlySet<string>): 
   const open = async () => readAll(await openAt(DIRECTORY, own), known)
   let opened = await attempt('openWal', open)
   // A stale header cache fails the read and is discarded, so the next open uses the real headers.
-  if ('code' in opened && opened.message.includes(ANOTHER_HEADER)) opened = await attempt('openWal', open)
+  if ('code' in opened && opened.message.includes(HEADER_CHANGED)) opened = await attempt('openWal', open)
   await attempt('followWal', async () => readFollower(await disk(), known))
   await attempt('inspectWal', async () => void (await inspectWal(DIRECTORY, { fileSystem: await disk() })))
   const findings = await verify(await disk())
