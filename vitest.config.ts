@@ -1,9 +1,18 @@
 import { delimiter, resolve } from 'node:path'
 import { defineConfig } from 'vitest/config'
+import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { mutantPlugin } from './test/mutants/plugin.js'
 
 /** Tests that need root, a server, a browser or the network, or that are slow. See docs/internals/testing.md. */
 const integration = ['test/**/*.integration.test.ts', 'test/{jetstream,kernel,matrix,mounts,package}/**/*.test.ts']
+
+/** Vitest starts the largest files first. These are small but run longest, and would leave a core idle at the end. */
+class LongestFirst extends BaseSequencer {
+  override async sort(files: TestSpecification[]): Promise<TestSpecification[]> {
+    const rank = ({ moduleId }: TestSpecification) => (/test\/(matrix|crash|contract|fuzz)\//.test(moduleId) ? 0 : 1)
+    return (await super.sort(files)).sort((a, b) => rank(a) - rank(b))
+  }
+}
 
 export default defineConfig({
   plugins: [mutantPlugin(process.env['WALRUS_MUTANT'])],
@@ -12,6 +21,7 @@ export default defineConfig({
     // These only turn a hang into a failure, so they leave room for a loaded machine.
     testTimeout: 120_000,
     hookTimeout: 120_000,
+    sequence: { sequencer: LongestFirst },
     pool: 'forks',
     // Workers are reused to avoid reloading the sources for each file. Tests must restore any process-wide state.
     isolate: false,
