@@ -290,7 +290,7 @@ async function intoFile() {
   await withLog('file', text(), async wal => {
     await wal.append('a')
     const reason = await pipeline(wal.readable({ live: false }), createWriteStream(path('wrong'))).catch(error => error)
-    assert(/bytes/.test(reason?.message), `an explanatory message, got ${reason?.message}`)
+    assert(/ndjson/.test(reason?.message), `an explanatory message, got ${reason?.message}`)
     await pipeline(wal.readable({ live: false, as: 'ndjson' }), createWriteStream(path('right')))
     assertEqual(JSON.parse(readFileSync(path('right'), 'utf8')).data, 'a')
   })
