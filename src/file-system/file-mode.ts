@@ -66,9 +66,17 @@ export async function inheritedAccess(fs: FileSystem, path: string): Promise<Fil
   // An inaccessible file is reported when it is read.
   const [file] = (await fs.identify?.([path]).catch(() => undefined)) ?? []
   if (file?.kind !== 'file' || file.permissions === undefined) return {}
-  const isForeign = process.geteuid?.() === 0 && (file.user?.uid !== 0 || file.user.gid !== process.getegid?.())
   // The owner must be able to write the new files even if the original is read-only.
-  return { permissions: file.permissions | 0o600, user: isForeign ? file.user : undefined }
+  return { permissions: file.permissions | 0o600, user: isRootActingFor(file.user) ? file.user : undefined }
+}
+
+function isRootActingFor(owner: FileAccess['user']): boolean {
+  try {
+    return process.geteuid?.() === 0 && (owner?.uid !== 0 || owner.gid !== process.getegid?.())
+  } catch {
+    // Deno reveals the user id only with --allow-sys.
+    return false
+  }
 }
 
 /** Adds search permission wherever `fileMode` grants read permission. */
