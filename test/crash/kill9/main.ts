@@ -35,7 +35,7 @@ const ledger = join(root, 'ledger')
 const counts = { writing: 0, opening: 0, idle: 0, recoveries: 0, compared: 0 }
 
 /** The last stage that the writer reported. */
-type Stage = 'starting' | 'opening' | 'open' | 'done'
+type Stage = 'starting' | 'opening' | 'open' | 'acknowledged' | 'done'
 
 /** Kills a writer `delayMs` after it reports `stage`, and returns the stage that it had reached. */
 async function writeAndKill(round: number, stage: Stage, delayMs: number): Promise<Stage> {
@@ -62,8 +62,10 @@ async function writeAndKill(round: number, stage: Stage, delayMs: number): Promi
 
 async function oneRound(round: number): Promise<void> {
   const early = random() < 0.25
-  const reached = await writeAndKill(round, early ? 'opening' : 'open', random() * random() * (early ? 40 : 150))
-  counts[reached === 'open' ? 'writing' : reached === 'done' ? 'idle' : 'opening']++
+  // On a slow machine, every random kill could precede the first commit and leave nothing to check.
+  const stage = round % 3 === 0 ? 'acknowledged' : early ? 'opening' : 'open'
+  const reached = await writeAndKill(round, stage, random() * random() * (early ? 40 : 150))
+  counts[reached === 'open' || reached === 'acknowledged' ? 'writing' : reached === 'done' ? 'idle' : 'opening']++
   // Sometimes skip verification, so that the next writer runs recovery and may be killed during it.
   if (random() < 0.25 && round < roundsWanted) return
   const verified = await verifyLog(directory, seed, readLedger(ledger), format)

@@ -98,6 +98,8 @@ const wal = await openWal(directory, {
 ledger.record('opened', wal.lastIndex)
 writeSync(1, 'open\n')
 const limit = wal.lastIndex + MAX_ENTRIES
+await write(wal)
+writeSync(1, 'acknowledged\n')
 while (wal.lastIndex < limit) {
   await write(wal)
   if (truncates && random() < 0.1) await truncateHead(wal)
