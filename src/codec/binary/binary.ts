@@ -423,22 +423,23 @@ export class BinaryFormat implements Format {
       length
     const size = ((dataEnd + 7) & ~7) - position
     if (position + size > end) return -size
-    if (this.#checksum(window, position, dataEnd, index) !== words[word]! >>> 0) return 0
+    if (this.#checksum(window, position, dataEnd, index) !== words[word]!) return 0
     for (let at = dataEnd; at < position + size; at++) if (window.bytes[at] !== 0) return 0
     return size
   }
 
+  /** Returns a signed integer, like `memory.words`. V8 would allocate an unsigned one on the heap. */
   #checksum(memory: Memory, position: number, dataEnd: number, index: number): number {
     const from = position + ENTRY_CHECKED_FROM
     const length = dataEnd - from
-    if (memory.address >= 0) return wasmCodec!.indexedCrc(memory.address + from, length, this.#logSeed, index) >>> 0
+    if (memory.address >= 0) return wasmCodec!.indexedCrc(memory.address + from, length, this.#logSeed, index)
     if (wasmCodec === undefined || length >= NATIVE_MIN_BYTES) {
-      return crc32(memory.bytes, from, dataEnd, indexSeed(index, this.#logSeed))
+      return crc32(memory.bytes, from, dataEnd, indexSeed(index, this.#logSeed)) | 0
     }
     // WebAssembly is faster even with the copy. The staging buffer is free, because staged scans never get here.
     const { stage } = wasmCodec
     stage.bytes.set(memory.bytes.subarray(from, dataEnd))
-    return wasmCodec.indexedCrc(stage.address, length, this.#logSeed, index) >>> 0
+    return wasmCodec.indexedCrc(stage.address, length, this.#logSeed, index)
   }
 
   /** Distinguishes a window that is too short (`need` bytes, within the commit) from a corrupt entry. */

@@ -43,10 +43,10 @@ export abstract class CommitBuilder<Commit extends QueuedCommit> {
   readonly #config: CommitBuilderConfig<Commit>
   /** A function after a tail truncation, so that the new last entry is read only if its term is needed. */
   protected lastTerm: number | (() => number)
-  /** Wall clock time, cached for one event loop iteration. NaN if not cached. */
-  #time = Number.NaN
+  /** Wall clock time, cached for one event loop iteration. A number-only field would be boxed on each read. */
+  #time: number | undefined
   readonly #expireTime = (): void => {
-    this.#time = Number.NaN
+    this.#time = undefined
   }
 
   constructor(config: CommitBuilderConfig<Commit>, lastTerm: number) {
@@ -179,7 +179,7 @@ export abstract class CommitBuilder<Commit extends QueuedCommit> {
   }
 
   #now(): number {
-    if (Number.isNaN(this.#time)) {
+    if (this.#time === undefined) {
       this.#time = this.#config.clock.now()
       setImmediate(this.#expireTime)
     }
@@ -187,6 +187,6 @@ export abstract class CommitBuilder<Commit extends QueuedCommit> {
   }
 
   protected refreshTime(): void {
-    if (!Number.isNaN(this.#time)) this.#time = this.#config.clock.now()
+    if (this.#time !== undefined) this.#time = this.#config.clock.now()
   }
 }

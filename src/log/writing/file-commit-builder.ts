@@ -120,8 +120,8 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
     commit.offsets.push(offset | (commit.count === 0 ? FIRST_OF_COMMIT : 0) | ENDS_BATCH)
     commit.count++
     // Assigned unconditionally: V8 deoptimizes the function when a rarely executed store runs for the first time.
-    commit.minTimestamp = timestamp < commit.minTimestamp ? timestamp : commit.minTimestamp
-    commit.maxTimestamp = timestamp > commit.maxTimestamp ? timestamp : commit.maxTimestamp
+    commit.minTimestamp = Math.min(commit.minTimestamp, timestamp)
+    commit.maxTimestamp = Math.max(commit.maxTimestamp, timestamp)
     commit.lastTerm = term
     return commit
   }

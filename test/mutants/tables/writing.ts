@@ -74,7 +74,7 @@ export const WRITING: readonly Mutant[] = [
   {
     name: 'commit timestamps are not tracked',
     file: 'src/log/writing/file-commit-builder.ts',
-    from: 'commit.minTimestamp = timestamp < commit.minTimestamp ? timestamp : commit.minTimestamp',
+    from: 'commit.minTimestamp = Math.min(commit.minTimestamp, timestamp)',
     to: '',
     suites: ['test/contract/wal.test.ts', 'test/contract/wal.integration.test.ts'],
   },
