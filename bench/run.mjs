@@ -10,6 +10,7 @@ import { workloads } from './workloads/index.mjs'
 const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
 
   --base COMMIT|DIR  compare with another commit or a built checkout; exit 1 on a regression
+  --processes N      fresh processes per side of a --base comparison (default 5)
   --threshold N      slowdown in percent that counts as a regression (default 10)
   --publish          write bench/results and update the tables in the README and the docs
   --rounds N         measured rounds per contender (default 5)
@@ -24,6 +25,7 @@ const { values: options, positionals: names } = parseArgs({
   allowPositionals: true,
   options: {
     base: { type: 'string' },
+    processes: { type: 'string', default: '5' },
     threshold: { type: 'string', default: '10' },
     publish: { type: 'boolean' },
     rounds: { type: 'string', default: '5' },
@@ -41,7 +43,7 @@ else await main()
 
 async function main() {
   const selected = selectWorkloads()
-  const [rounds, scale, threshold] = ['rounds', 'scale', 'threshold'].map(positiveNumber)
+  const [rounds, scale, threshold, processes] = ['rounds', 'scale', 'threshold', 'processes'].map(positiveNumber)
   if (options.publish && (options.base || options.cpu)) fail('--publish cannot be combined with --base or --cpu.')
   mkdirSync(SCRATCH, { recursive: true })
   if (statfsSync(SCRATCH).type === TMPFS_MAGIC) fail(`${SCRATCH} is on tmpfs, where fsync does nothing. Use a disk.`)
@@ -56,7 +58,7 @@ async function main() {
   for (const workload of selected) {
     try {
       const result = base
-        ? await compareWithBase(workload, base, threshold, settings)
+        ? await compareWithBase(workload, base, { threshold, processes }, settings)
         : await compareContenders(workload, settings)
       console.log(formatResult(result))
       results.push(result)
@@ -85,16 +87,19 @@ function compareContenders(workload, settings) {
   return measure(workload, entrants, settings)
 }
 
-async function compareWithBase(workload, base, threshold, settings) {
+async function compareWithBase(workload, base, { threshold, processes }, settings) {
   const entrants = [
     { label: 'walrus-wal', contender: 'walrus-wal', root: ROOT },
     { label: 'base', contender: 'walrus-wal', root: base },
   ]
-  const isSlower = result => !result.skipped && costRatio(result) > 1 + threshold / 100
-  let result = await measure(workload, entrants, settings)
-  // JIT and GC decisions vary between processes, so a regression must also show in a second pair.
-  if (isSlower(result)) result = await measure(workload, entrants, settings)
-  return { ...result, target: undefined, isRegression: isSlower(result) }
+  const result = await measure(workload, entrants, settings)
+  if (result.skipped) return result
+  // JIT and GC decisions last for the life of a process, so more rounds in one pair of processes cannot average them out.
+  for (let pair = 1; pair < processes; pair++) {
+    const { samples } = await measure(workload, pair % 2 === 0 ? entrants : entrants.toReversed(), settings)
+    for (const { label } of entrants) result.samples[label].push(...samples[label])
+  }
+  return { ...result, target: undefined, isRegression: costRatio(result) > 1 + threshold / 100 }
 }
 
 /** Returns a built checkout. A commit is built once, with its own dependencies. */
