@@ -14,13 +14,16 @@ class LongestFirst extends BaseSequencer {
   }
 }
 
+const mutant = process.env['WALRUS_MUTANT']
+/** Only turns a hang into a failure, so it leaves room for a loaded machine. Many mutants are expected to hang. */
+const timeout = mutant === undefined ? 120_000 : 30_000
+
 export default defineConfig({
-  plugins: [mutantPlugin(process.env['WALRUS_MUTANT'])],
+  plugins: [mutantPlugin(mutant)],
   test: {
     setupFiles: ['test/helpers/fast-check.ts', 'test/helpers/expect.ts'],
-    // These only turn a hang into a failure, so they leave room for a loaded machine.
-    testTimeout: 120_000,
-    hookTimeout: 120_000,
+    testTimeout: timeout,
+    hookTimeout: timeout,
     sequence: { sequencer: LongestFirst },
     pool: 'forks',
     // Workers are reused to avoid reloading the sources for each file. Tests must restore any process-wide state.

@@ -1,6 +1,7 @@
 import { readFileSync } from 'node:fs'
 import { stripVTControlCharacters } from 'node:util'
 import { runNode } from '../helpers/process.js'
+import type { Mutant } from './mutant.js'
 import { MUTANTS } from './table.js'
 
 /**
@@ -12,29 +13,31 @@ const sample = args[0] === '--sample' ? Number(args.splice(0, 2)[1]) : 1
 const selected = MUTANTS.filter(
   ({ name }, i) => i % sample === 0 && (args.length === 0 || args.some(part => name.includes(part))),
 )
-const survivors: string[] = []
-for (const { name, file, from, suites } of selected) {
-  if (readFileSync(file, 'utf8').split(from).length !== 2)
-    throw new Error(`${file}: the source text of mutant '${name}' no longer matches`)
-  process.env['WALRUS_MUTANT'] = name
-  const started = Date.now()
-  const { ended, output } = await runNode(['node_modules/vitest/vitest.mjs', 'run', '--bail', '1', ...suites], {
-    cwd: process.cwd(),
-    timeoutMs: 600_000,
-  })
-  const isKilled = ended !== 0
-  if (!isKilled) survivors.push(name)
-  const seconds = ((Date.now() - started) / 1000).toFixed(1)
-  console.log(`${isKilled ? 'killed' : 'SURVIVED'} in ${seconds} s: ${name}`)
-  const end = ended === 'SIGKILL' ? 'timeout' : firstFailure(stripVTControlCharacters(output))
-  if (isKilled) console.log(`  by ${end}`)
-}
-console.log(`mutants killed: ${selected.length - survivors.length} of ${selected.length}`)
-process.exitCode = survivors.length === 0 ? 0 : 1
+const VITEST = ['node_modules/vitest/vitest.mjs', 'run', '--bail=1', '--experimental.fsModuleCache']
 
-/** Returns the first failure, so that a reader can distinguish a real detection from a timeout. */
-function firstFailure(output: string): string {
-  const test = /^ *FAIL +(.*)$/m.exec(output)?.[1] ?? 'a suite that did not load'
-  const reason = /^\w*Error: .*$/m.exec(output)?.[0] ?? ''
-  return `${test}: ${reason.slice(0, 160)}`
+let killed = 0
+for (const mutant of selected) {
+  const started = Date.now()
+  const { outcome, detail } = await run(mutant)
+  if (outcome === 'killed') killed++
+  console.log(`${outcome} in ${((Date.now() - started) / 1000).toFixed(1)} s: ${mutant.name}\n  ${detail}`)
+}
+console.log(`mutants killed: ${killed} of ${selected.length}`)
+process.exitCode = killed > 0 && killed === selected.length ? 0 : 1
+
+/** Runs the suites in order until a test fails. A mutant that fails only because it is not valid code proves nothing. */
+async function run({ name, file, from, suites }: Mutant) {
+  if (readFileSync(file, 'utf8').split(from).length !== 2)
+    return { outcome: 'INVALID', detail: `its source text does not occur exactly once in ${file}` }
+  process.env['WALRUS_MUTANT'] = name
+  for (const suite of suites) {
+    const result = await runNode([...VITEST, suite], { cwd: process.cwd(), timeoutMs: 600_000 })
+    if (result.ended === 0) continue
+    const output = stripVTControlCharacters(result.output)
+    const test = /^ *FAIL +(.* > .*)$/m.exec(output)?.[1]
+    const reason = /^\w*Error: .*$/m.exec(output)?.[0] ?? `ended with ${result.ended}`
+    const isValid = test !== undefined && !/is not defined|is not a function/.test(reason)
+    return { outcome: isValid ? 'killed' : 'INVALID', detail: `${test ?? suite}: ${reason.slice(0, 160)}` }
+  }
+  return { outcome: 'SURVIVED', detail: suites.join(', ') }
 }
