@@ -8,12 +8,16 @@ export const NOT_CLUSTERED = 10074
 export const STORE_FAILED = 10077
 export const MAX_BYTES_REQUIRED = 10113
 const WRONG_LAST_SEQUENCE = [10071, 10164]
+const CONSUMER_EXISTS = [10013, 10148]
 /** Account quota, server store, memory reservation, storage reservation, per-stream cap. */
 const LIMIT_EXCEEDED = [10002, 10023, 10028, 10047, 10122]
 /** Permanent despite a 5xx status: no account, JetStream disabled (two codes), invalid config, purge denied. */
 const PERMANENT = [10035, 10039, 10076, 10052, 10110, NOT_CLUSTERED]
 /** Transient despite a 4xx status: an atomic batch was interrupted, or too many are in progress. */
 const TRANSIENT = [10176, 10210]
+
+/** A replica answered because its stream has no leader. Retryable. */
+export class NoLeaderError extends Error {}
 
 /** Searches the cause chain. Compares names, because the application may use another copy of the NATS client. */
 function findCause(error: unknown, ...names: string[]): Error | undefined {
@@ -41,6 +45,10 @@ export function isOutOfSpace(error: unknown): boolean {
 
 export function isConflict(error: unknown): boolean {
   return WRONG_LAST_SEQUENCE.includes(serverCode(error))
+}
+
+export function isConsumerConflict(error: unknown): boolean {
+  return CONSUMER_EXISTS.includes(serverCode(error))
 }
 
 export function isNoResponders(error: unknown): boolean {

@@ -8,7 +8,7 @@ import { systemClock } from '../util/clock.js'
 import { nextTurn, setImmediate } from '../util/timers.js'
 import { type Deferred, deferred } from '../util/waiters.js'
 import { type ControlRecord, NO_PRODUCERS, startEpoch } from './control.js'
-import { describeCause, isOutOfSpace } from './errors.js'
+import { describeCause, isOutOfSpace, isRetryable } from './errors.js'
 import { Frame, INHERITED_TERM, type LogEnd } from './frame.js'
 import { FrameBuilder, type PendingFrames } from './frame-builder.js'
 import type { FrameSource } from './frame-source.js'
@@ -42,6 +42,7 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   #yielding: Deferred<void> | undefined
   /** Set once a takeover is known. The log fails with it when no write is left whose outcome is open. */
   #displacement: WalError | undefined
+  #pauseCause: unknown
   #ownershipCheck: Promise<void> | undefined
 
   constructor(config: JetStreamWriterConfig<In>) {
@@ -68,7 +69,8 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     const store = this.#store
     try {
       await this.#waitUntilWritable()
-      if (store.needsControl) await this.#prepareStream()
+      if (this.status === 'paused' && !(await this.#isLeaderReachable())) return void this.pause(this.#pauseCause)
+      if (!store.acceptsEntries) await store.prepareForEntries()
       this.#isPipelineOpen = true
       for (this.#send(); this.#inFlight.length > 0; this.#send()) {
         const { commit, write, end } = this.#inFlight[0]!
@@ -88,7 +90,8 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
       if (!(error instanceof WalError)) throw error
       if (!isOutOfSpace(error)) return void this.fail(error)
       await Promise.all(this.#inFlight.map(({ write }) => write.response))
-      this.pause(error.cause ?? error)
+      this.#pauseCause = error.cause ?? error
+      this.pause(this.#pauseCause)
     } finally {
       this.#isPipelineOpen = false
       this.#inFlight.length = 0
@@ -96,12 +99,15 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     }
   }
 
-  /** Invalidates a torn batch and unparks the stream. */
-  async #prepareStream(): Promise<void> {
-    const store = this.#store
-    if (store.state.isTorn) await store.storeControl({})
-    await store.purge()
-    if (store.needsControl) await store.publishControl({})
+  /**
+   * A full cluster has no leader, and servers restart when their limit is raised. An unanswered retry would fail the log
+   * with WAL_OUTCOME_UNKNOWN, so a paused log does not send one.
+   */
+  #isLeaderReachable(): Promise<boolean> {
+    return this.#store.stream.info().then(
+      () => true,
+      error => !isRetryable(error),
+    )
   }
 
   protected override enqueue(item: PendingFrames | Task): void {
@@ -288,6 +294,8 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   async #storeControl(change: Partial<ControlRecord>): Promise<void> {
     try {
       await this.#waitUntilWritable()
+      const { stream } = this.#store
+      if (this.status === 'paused') await stream.session.retry('truncating', () => stream.info())
       await this.#store.storeControl(change)
     } catch (error) {
       const isFatal = error instanceof WalError && error.code !== 'WAL_IO' && error.code !== 'WAL_NO_SPACE'

@@ -13,7 +13,7 @@ import { deferred } from '../util/waiters.js'
 import { type Announcement, parseAnnouncement } from './control.js'
 import { isRejection } from './errors.js'
 import type { Session } from './session.js'
-import { existingSubjects, PARKED_KEY, type Subjects } from './settings.js'
+import { existingSubjects, type Subjects } from './settings.js'
 
 export type StoredMessage = Pick<StoredMsg, 'seq' | 'data'>
 
@@ -29,16 +29,16 @@ const BATCH_READ_MESSAGES = 1000
 export class LogStream {
   readonly session: Session
   readonly subjects: Subjects
-  readonly #name: string
+  readonly name: string
 
   constructor(session: Session, config: StreamConfig) {
     this.session = session
     this.subjects = existingSubjects(session.logName, config)
-    this.#name = config.name
+    this.name = config.name
   }
 
   info(): Promise<StreamInfo> {
-    return this.session.streamInfo(this.#name)
+    return this.session.streamInfo(this.name)
   }
 
   async onAnnouncement(listener: (announcement: Announcement) => void): Promise<void> {
@@ -49,14 +49,14 @@ export class LogStream {
   }
 
   async getFromLeader(query: MsgRequest): Promise<StoredMsg | undefined> {
-    return (await this.session.manager.streams.getMessage(this.#name, query)) ?? undefined
+    return (await this.session.manager.streams.getMessage(this.name, query)) ?? undefined
   }
 
   /** Returns the first message with entries at or after `seq`. */
   async getNext(seq: number, source: 'direct' | 'leader'): Promise<StoredMessage | undefined> {
     const query = { seq, next_by_subj: this.subjects.entries }
     if (source === 'leader') return this.getFromLeader(query)
-    return (await this.session.manager.direct.getMessage(this.#name, query)) ?? undefined
+    return (await this.session.manager.direct.getMessage(this.name, query)) ?? undefined
   }
 
   /**
@@ -78,7 +78,7 @@ export class LogStream {
     })
     const cancelTimer = systemClock.setTimer(() => done.resolve(), requestTimeoutMs, { keepAlive: true })
     const query = { seq, next_by_subj: this.subjects.entries, batch: BATCH_READ_MESSAGES, max_bytes: BATCH_READ_BYTES }
-    connection.publish(`${apiPrefix}.DIRECT.GET.${this.#name}`, JSON.stringify(query), { reply: inbox })
+    connection.publish(`${apiPrefix}.DIRECT.GET.${this.name}`, JSON.stringify(query), { reply: inbox })
     await done.promise
     cancelTimer()
     subscription.unsubscribe()
@@ -114,22 +114,7 @@ export class LogStream {
   /** Deletes the messages before `seq`, or only those with the subject `filter`. */
   async purge(seq: number, filter?: string): Promise<void> {
     // The server treats sequence 0 as "everything".
-    if (seq > 1) await this.session.manager.streams.purge(this.#name, filter === undefined ? { seq } : { seq, filter })
-  }
-
-  /** Stores a control record in the stream's metadata and makes `subject` the only way to publish. */
-  async park({ metadata }: StreamConfig, subject: string, record: string): Promise<void> {
-    await this.session.manager.streams.update(this.#name, {
-      subjects: [subject],
-      subject_transform: { src: subject, dest: this.subjects.control },
-      metadata: { ...metadata, [PARKED_KEY]: record },
-    })
-  }
-
-  async unpark(config: StreamConfig): Promise<void> {
-    const { [PARKED_KEY]: _, ...metadata } = config.metadata ?? {}
-    const subjects = [this.subjects.entries, this.subjects.control]
-    await this.session.manager.streams.update(this.#name, { subjects, metadata, subject_transform: undefined as never })
+    if (seq > 1) await this.session.manager.streams.purge(this.name, filter === undefined ? { seq } : { seq, filter })
   }
 }
 

@@ -6,7 +6,7 @@ import { abortable, onAbort } from '../util/abort.js'
 import { backoffDelay } from '../util/backoff.js'
 import { systemClock } from '../util/clock.js'
 import { monotonic, sleep } from '../util/timers.js'
-import { isPermissionDenied, isRetryable, STREAM_NOT_FOUND, serverCode, toWalError } from './errors.js'
+import { isPermissionDenied, isRetryable, NoLeaderError, STREAM_NOT_FOUND, serverCode, toWalError } from './errors.js'
 
 /** Options shared by `openJetStreamWal()` and `followJetStreamWal()`. */
 export interface JetStreamOptions {
@@ -165,7 +165,7 @@ export class Session {
   async streamInfo(stream: string, subjectFilter?: string): Promise<StreamInfo> {
     const request = subjectFilter === undefined ? undefined : { subjects_filter: subjectFilter }
     const info = await this.manager.streams.info(stream, request)
-    if (info.config.num_replicas > 1 && !info.cluster?.leader) throw new Error(`Stream ${stream} has no leader`)
+    if (info.config.num_replicas > 1 && !info.cluster?.leader) throw new NoLeaderError(`Stream ${stream} has no leader`)
     return info
   }
 

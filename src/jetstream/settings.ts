@@ -57,6 +57,21 @@ export function newStreamConfig(logName: string, subjects: Subjects, replicas: n
 /** The stream metadata key that holds the control record of a parked stream. */
 export const PARKED_KEY = 'walrus-control'
 
+/** The update that stores a control record in the stream's metadata and makes `subject` the only way to publish. */
+export function parkedConfig({ metadata }: StreamConfig, { control }: Subjects, subject: string, record: string) {
+  return {
+    subjects: [subject],
+    subject_transform: { src: subject, dest: control },
+    metadata: { ...metadata, [PARKED_KEY]: record },
+  }
+}
+
+/** The update that reverts parkedConfig(). */
+export function unparkedConfig(config: StreamConfig, { entries, control }: Subjects) {
+  const { [PARKED_KEY]: _, ...metadata } = config.metadata ?? {}
+  return { subjects: [entries, control], metadata, subject_transform: undefined as never }
+}
+
 const UNSET = [undefined, null, false, 0, -1, '']
 const REMOVES_DATA = 'the server would delete data that is still needed'
 

@@ -7,6 +7,7 @@ import {
   isConflict,
   isOutOfSpace,
   isRejection,
+  NoLeaderError,
   outcomeUnknown,
   streamNotFound,
   toWalError,
@@ -14,7 +15,9 @@ import {
 import { FRAME_HEADER_BYTES, type LogEnd, MESSAGE_OVERHEAD_BYTES } from './frame.js'
 import type { LogStream } from './log-stream.js'
 import type { RetryLimit } from './session.js'
+import { parkedConfig, unparkedConfig } from './settings.js'
 import { type ParkedRecord, readState, type StoredState } from './stored-state.js'
+import { type UpdateStream, withUpdateLock } from './update-lock.js'
 
 /** Messages that have been sent. */
 export interface Write {
@@ -22,6 +25,8 @@ export interface Write {
   readonly messages: readonly Buffer[]
   /** The sequence that the first message must follow. */
   readonly afterSeq: number
+  /** False if an earlier attempt to send these messages may still arrive. */
+  readonly isOnlyCopy: boolean
   /** Resolves with the error, or with undefined once the server has acknowledged the messages. */
   readonly response: Promise<unknown>
 }
@@ -42,7 +47,9 @@ export interface Write {
  *    all other writers. Updates are unconditional, so the writer then verifies that no write preceded the update.
  * 2. Truncated entries are purged. After a crash, readers and the next writer use the parked record.
  * 3. When there is space, the record is published on the private subject. This supersedes the parked copy.
- * 4. A second update restores the subjects. After a crash, the next writer does this.
+ * 4. Before the next entry is written, by this writer or a later one, a second update restores the subjects.
+ *
+ * Both updates hold withUpdateLock(). Otherwise one based on an outdated read could erase another writer's record.
  */
 export class StreamStore {
   state: StoredState
@@ -71,7 +78,7 @@ export class StreamStore {
       if (!isRejection(error)) this.#uncertainSeq = Math.max(this.#uncertainSeq, afterSeq + 1)
       return error
     })
-    return { subject, messages, afterSeq, response }
+    return { subject, messages, afterSeq, isOnlyCopy: afterSeq >= this.#uncertainSeq, response }
   }
 
   /** Records that the oldest write in flight is stored. */
@@ -97,11 +104,18 @@ export class StreamStore {
     if (!isRejection(error))
       this.#logger.warn({ log: session.name, error }, 'write not acknowledged, checking the stream')
     const attempt = async (signal: AbortSignal): Promise<WalError | undefined> => {
-      const outcome = await this.#findOutcome(write, error)
+      const outcome = await this.#findOutcome(write, error).catch(cause => {
+        // Clustered servers with a full store elect no leader until there is space, so the rejection has to suffice.
+        if (cause instanceof NoLeaderError && write.isOnlyCopy && isOutOfSpace(firstError)) return 'absent' as const
+        throw cause
+      })
       if (outcome !== 'absent') return outcome === 'stored' ? undefined : outcome
       if (isRejection(error) && !isConflict(error)) return toWalError(session.name, 'writing to', error)
+      // Another process may have changed the stream's subjects without displacing this writer.
+      const isEntries = write.subject === this.stream.subjects.entries
+      if (isEntries && this.state.parkedSubject !== undefined) await this.#unpark(signal)
       signal.throwIfAborted()
-      error = await this.send(write.subject, write.messages, write.afterSeq).response
+      error = await this.send(isEntries ? write.subject : this.#controlSubject, write.messages, write.afterSeq).response
       if (error !== undefined) throw new Error(describeCause(error))
       return undefined
     }
@@ -123,6 +137,7 @@ export class StreamStore {
     if (displacement?.code === 'WAL_NOT_FOUND' && afterSeq > 0) return displacement
     if (current.lastSeq < afterSeq)
       throw new Error(`The stream ends at sequence ${current.lastSeq}, but ${afterSeq} was acknowledged`)
+    if (displacement === undefined) this.state = { ...this.state, parkedSubject: current.parkedSubject }
     if (current.lastSeq === afterSeq) return displacement ?? 'absent'
     const isUncertain = afterSeq < this.#uncertainSeq
     const count = Math.min(messages.length, current.lastSeq - afterSeq)
@@ -160,9 +175,21 @@ export class StreamStore {
     return current === undefined ? streamNotFound(stream.session.name) : this.#displacement(current)
   }
 
-  /** Whether publishControl() must succeed before frames can be written. */
-  get needsControl(): boolean {
-    return this.state.isTorn || this.state.parkedSubject !== undefined
+  /** If false, prepareForEntries() must succeed before frames can be written. */
+  get acceptsEntries(): boolean {
+    return !this.state.isTorn && this.state.parkedSubject === undefined
+  }
+
+  /** Invalidates a torn batch and unparks the stream. Throws like recover(). */
+  async prepareForEntries(): Promise<void> {
+    if (this.state.isTorn) await this.storeControl({})
+    await this.purge()
+    if (this.state.isTorn || this.state.isParked) await this.publishControl({})
+    if (!this.acceptsEntries) await this.stream.session.retry('updating the stream of', signal => this.#unpark(signal))
+  }
+
+  get #controlSubject(): string {
+    return this.state.parkedSubject ?? this.stream.subjects.control
   }
 
   /** Builds the next record. A change that sets `end` is a tail truncation. */
@@ -179,18 +206,17 @@ export class StreamStore {
 
   /** Appends a control record to the stream. No other write may be in flight. Throws like recover(). */
   async publishControl(change: Partial<ControlRecord>, limit?: RetryLimit): Promise<void> {
-    const { lastSeq, controlRange: previous, parkedSubject } = this.state
+    const { lastSeq, controlRange: previous } = this.state
     const control = this.#nextRecord(change)
     const { messageBytes } = this
     const minMessages = control.fenceSeq - lastSeq
     const messages = encodeControl(control, { messageBytes, minMessages, previousSeq: previous.lastSeq })
-    const write = this.send(parkedSubject ?? this.stream.subjects.control, messages, lastSeq)
+    const write = this.send(this.#controlSubject, messages, lastSeq)
     const error = await write.response
     if (error !== undefined) await this.recover(write, error, limit)
     this.advance(write, control.end)
     const controlRange = { firstSeq: lastSeq + 1, lastSeq: this.state.lastSeq }
     this.state = { ...this.state, control, controlRange, isTorn: false, isParked: false }
-    if (parkedSubject !== undefined) await this.#unpark(limit)
   }
 
   /** Publishes a control record, or parks it if there is no space. */
@@ -209,39 +235,44 @@ export class StreamStore {
     const { lastSeq } = this.state
     const control = this.#nextRecord(change)
     const record = JSON.stringify({ lastSeq, control } satisfies ParkedRecord)
+    const subject = stream.subjects.parked(control.writer.id, control.revision)
+    const isStored = ({ control: { writer, revision } }: StoredState) =>
+      writer.id === control.writer.id && revision === control.revision
+    const isOvertaken = (current: StoredState) => current.lastSeq > lastSeq || this.#displacement(current) !== undefined
     let isSent = false
-    const attempt = async (signal: AbortSignal): Promise<StoredState> => {
-      const info = await stream.info()
-      const current = await readState(stream, info)
-      if (current === undefined) throw streamNotFound(session.name)
-      const { writer, revision } = current.control
-      if (writer.id === control.writer.id && revision === control.revision) return current
-      if (current.lastSeq > lastSeq || this.#displacement(current) !== undefined) {
-        // Another writer was first and must not stay locked out.
-        if (isSent) await this.#unpark(limit)
-        throw fencedError(session.name)
-      }
-      signal.throwIfAborted()
+    const park = async (update: UpdateStream): Promise<StoredState> => {
+      const before = await this.#read()
+      if (isStored(before.current)) return before.current
+      // The next writer may have built on an earlier attempt whose response was lost.
+      if (isOvertaken(before.current))
+        throw isSent ? this.#outcomeUnknown(new Error('Another writer has taken over')) : fencedError(session.name)
       isSent = true
-      await stream.park(info.config, stream.subjects.parked(control.writer.id, control.revision), record)
+      await update(parkedConfig(before.config, stream.subjects, subject, record))
+      const { current } = await this.#read()
+      if (isStored(current)) return current
       throw new Error('The stream update is not confirmed yet')
     }
+    const attempt = (signal: AbortSignal) => withUpdateLock(stream, signal, park)
     this.state = await session.retry('updating the full stream of', attempt, limit).catch((error: WalError) => {
       throw isSent && error.code === 'WAL_IO' && !isRejection(error) ? this.#outcomeUnknown(error.cause) : error
     })
   }
 
   /** Restores the stream's subjects, unless another writer has parked a record that is still current. */
-  async #unpark(limit?: RetryLimit): Promise<void> {
-    const { stream } = this
-    const attempt = async (signal: AbortSignal) => {
-      const info = await stream.info()
-      const current = await readState(stream, info)
-      signal.throwIfAborted()
-      if (current?.parkedSubject !== undefined && !current.isParked) await stream.unpark(info.config)
-    }
-    await stream.session.retry('updating the stream of', attempt, limit)
+  async #unpark(signal: AbortSignal): Promise<void> {
+    await withUpdateLock(this.stream, signal, async update => {
+      const { config, current } = await this.#read()
+      if (current.parkedSubject !== undefined && !current.isParked)
+        await update(unparkedConfig(config, this.stream.subjects))
+    })
     this.state = { ...this.state, parkedSubject: undefined }
+  }
+
+  async #read() {
+    const info = await this.stream.info()
+    const current = await readState(this.stream, info)
+    if (current === undefined) throw streamNotFound(this.stream.session.name)
+    return { config: info.config, current }
   }
 
   /** Deletes the messages that the stored control record declares dead. The stream always keeps a control record. */

@@ -3,7 +3,7 @@ import { Kvm } from '@nats-io/kv'
 import { describe, expect, it } from 'vitest'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
-import { eventually, openFollower, openWriter, startServer, storedData } from './helpers.js'
+import { eventually, openFollower, openWriter, startNodes, startServer, storedData } from './helpers.js'
 import { freePort } from './server.js'
 
 describe('a hub with a leaf node', () => {
@@ -52,11 +52,38 @@ describe('a hub with a leaf node', () => {
   )
 })
 
+it('uses a log in another account through apiPrefix and the documented imports', async () => {
+  const service = (subject: string, to = subject) => ({ service: { account: 'OWNER', subject }, to })
+  const accounts = {
+    OWNER: {
+      jetstream: true,
+      users: [{ user: 'owner', password: 'x' }],
+      exports: [{ service: '$JS.API.>', response_type: 'stream' }, { service: '$KV.>' }, { service: 'wal.>' }],
+    },
+    APP: {
+      users: [{ user: 'app', password: 'x' }],
+      imports: [service('$JS.API.>', 'logs.>'), service('$KV.>', 'logs.$KV.>'), service('wal.>')],
+    },
+  }
+  const { server, nc: owner } = await startServer({
+    config: `accounts ${JSON.stringify(accounts)}\nno_auth_user: owner`,
+  })
+  const app = await server.connect({ user: 'app', pass: 'x' })
+  const options = { apiPrefix: 'logs', timeoutMs: 10_000 }
+  const wal = await openWriter(app, 'orders', options)
+  for (const n of range(1, 10)) await wal.append(`${n}`)
+  await wal.consumer('view').checkpoint(2)
+  await wal.truncateBefore(2)
+  expect(await storedData(app, 'orders', options)).toEqual(range(2, 10).map(String))
+  await walError(openWriter(app, 'orders', { ...options, takeOver: false }), 'WAL_LOCKED')
+  const next = await openWriter(app, 'orders', options)
+  expect(await rejection(wal.append('late'))).toMatchObject({ fenced: true })
+  expect([await next.append('11'), next.consumer('view').checkpointIndex]).toEqual([11, 2])
+  expect(await storedData(owner, 'orders')).toEqual(range(2, 11).map(String))
+})
+
 it('three nodes: takes over and truncates a full log, and does not mistake an offline bucket for an empty one', async () => {
-  const routes = [await freePort(), await freePort(), await freePort()].map(port => `127.0.0.1:${port}`)
-  const config = (route: string, i: number) =>
-    `server_tags: [n${i}]\ncluster { name: c, listen: ${route}, routes: [${routes.map(other => `nats://${other}`)}] }`
-  const nodes = await Promise.all(routes.map((route, i) => startServer({ config: config(route, i) })))
+  const nodes = await startNodes(3)
   const { nc } = nodes[0]!
   const options = { maxBytes: 50_000, resumeRetryMs: 0, requestTimeoutMs: 1500, frameMaxBytes: 1 }
   const old = await openWriter(nc, 'orders', options)

@@ -8,7 +8,7 @@ import {
   openJetStreamWal,
 } from '../../src/jetstream/index.js'
 import { collectData } from '../contract/fixture.js'
-import { NatsServer, type ServerOptions } from './server.js'
+import { freePort, NatsServer, type ServerOptions } from './server.js'
 
 let logCount = 0
 export const uniqueName = () => `log-${logCount++}`
@@ -18,6 +18,17 @@ export async function startServer(options?: ServerOptions) {
   const server = await NatsServer.start(options)
   onTestFinished(() => server.remove())
   return { server, nc: await server.connect() }
+}
+
+/** Starts a cluster whose servers are tagged n0, n1 and so on, or a single server if `count` is 1. */
+export async function startNodes(count: number, options: ServerOptions = {}) {
+  if (count === 1) return [await startServer(options)]
+  const routes = await Promise.all(Array.from({ length: count }, async () => `127.0.0.1:${await freePort()}`))
+  const start = (route: string, i: number) => {
+    const cluster = `cluster { name: c, listen: ${route}, routes: [${routes.map(other => `nats://${other}`)}] }`
+    return startServer({ ...options, config: `server_tags: [n${i}]\n${cluster}\n${options.config ?? ''}` })
+  }
+  return Promise.all(routes.map(start))
 }
 
 export async function openWriter(connection: NatsConnection, name: string, options: JetStreamWalOptions = {}) {

@@ -1,3 +1,5 @@
+import { readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { jetstream, jetstreamManager } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
 import { describe, expect, it } from 'vitest'
@@ -5,7 +7,7 @@ import type { Wal } from '../../src/core/types.js'
 import { fill, range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
 import { Gate, intercept, STREAM_FULL, withoutAnnouncements } from './connections.js'
-import { eventually, logStreamConfig, openWriter, startServer, storedData, uniqueName } from './helpers.js'
+import { eventually, logStreamConfig, openWriter, startNodes, startServer, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const account = (limits: string) => ({
@@ -90,6 +92,45 @@ describe.each([
       expect((await storedData(nc, 'full')).map(data => data[0]).join('')).toBe(next === 'takeover' ? 'xn' : '123456n')
     },
   )
+})
+
+it('three nodes: a log that fills the server stores stays paused until their limit is raised', async () => {
+  const nodes = await startNodes(3, { jetstream: 'max_file_store: 1MB' })
+  const { nc } = nodes[0]!
+  const wal = await openWriter(nc, 'full', { resumeRetryMs: 0, requestTimeoutMs: 1500, timeoutMs: 1e9 })
+  const { pending } = await fillUp(wal, 100_000)
+  const { committedIndex } = wal
+  expect((await walError(wal.resume(), 'WAL_NO_SPACE')).message).toContain('10023')
+  for (const { server } of nodes) await server.kill()
+  await walError(wal.resume(), 'WAL_NO_SPACE')
+  for (const { server } of nodes) {
+    const path = join(server.directory, 'server.conf')
+    writeFileSync(path, readFileSync(path, 'utf8').replace('max_file_store: 1MB', 'max_file_store: 10MB'))
+    await server.start()
+  }
+  await eventually(() =>
+    wal.resume().then(
+      () => true,
+      () => false,
+    ),
+  )
+  expect(await pending).toBe(committedIndex + 1)
+  expect(await storedData(nc, 'full')).toHaveLength(committedIndex + 1)
+})
+
+it('three nodes: a log that fills the account quota pauses, and can be taken over and truncated', async () => {
+  const [first, second] = (await startNodes(3, account('max_file: 3MB'))).map(({ nc }) => nc)
+  const options = { resumeRetryMs: 0, requestTimeoutMs: 1500 }
+  const old = await openWriter(first!, 'full', options)
+  for (const _ of range(1, 4)) await old.append('x'.repeat(260_000))
+  const { pending } = await fillUp(old, 200)
+  const { committedIndex } = old
+  const wal = await openWriter(second!, 'full', { ...options, resumeRetryMs: 100 })
+  expect(await pending).toMatchObject({ fenced: true })
+  expect(await storedData(first!, 'full')).toHaveLength(committedIndex)
+  await wal.truncateBefore(committedIndex + 1)
+  expect(await wal.append('new')).toBe(committedIndex + 1)
+  expect(await storedData(first!, 'full')).toEqual(['new'])
 })
 
 it('rejects a writer but serves followers if another stream fills the quota', async () => {

@@ -1,3 +1,4 @@
+import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it } from 'vitest'
 import { collectData } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
@@ -69,6 +70,7 @@ it('a writer needs only the documented permissions', async () => {
     ...followerPermissions.publish,
     ...api(['STREAM.CREATE', 'STREAM.PURGE', 'STREAM.UPDATE'], 'WAL_orders'),
     ...api(['STREAM.CREATE', 'STREAM.PURGE'], 'KV_WALC_orders'),
+    ...api(['CONSUMER.CREATE', 'CONSUMER.DELETE'], 'WAL_orders.walrus-lock'),
     'wal.orders.*',
     '$KV.WALC_orders.>',
   ]
@@ -76,4 +78,9 @@ it('a writer needs only the documented permissions', async () => {
   await useEveryFeature(app)
   await walError(openWriter(app, 'orders', { takeOver: false }), 'WAL_LOCKED')
   expect(await storedData(admin, 'orders')).toEqual(['b', 'c'])
+
+  const { streams } = await jetstreamManager(admin)
+  await streams.update('WAL_orders', { max_bytes: (await streams.info('WAL_orders')).state.bytes + 1 })
+  await (await openWriter(app, 'orders', { timeoutMs: 10_000 })).truncateBefore(3)
+  expect(await storedData(admin, 'orders')).toEqual(['c'])
 })

@@ -1,0 +1,142 @@
+import { jetstreamManager } from '@nats-io/jetstream'
+import type { NatsConnection } from '@nats-io/nats-core'
+import { describe, expect, it } from 'vitest'
+import type { Wal } from '../../src/core/types.js'
+import { deferred } from '../../src/util/waiters.js'
+import { appendEach, range } from '../contract/fixture.js'
+import { walError } from '../helpers/waiting.js'
+import { intercept, jsonResponse, STREAM_FULL } from './connections.js'
+import { openFollower, openWriter, startNodes, storedData, uniqueName } from './helpers.js'
+import { oneServer } from './one-server.js'
+
+const isWrite = (subject: string) => /^wal\..*\.(log|ctl|parked)/.test(subject)
+const isUpdate = (subject: string) => subject.includes('.STREAM.UPDATE.')
+
+describe('a full stream', () => {
+  const nats = oneServer()
+
+  /** Creates a log with the entries '1' to '4'. The returned connection rejects writes while `stream.isFull` is set. */
+  async function createFullLog() {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name)
+    await appendEach(wal, '1', '2', '3', '4')
+    await wal.close()
+    const stream = { isFull: true }
+    const full = intercept(nats.nc, async (subject, send) => (stream.isFull && isWrite(subject) ? STREAM_FULL : send()))
+    return { name, stream, full }
+  }
+
+  /** Delays one stream update on `slow` until a rival has opened the log and changed it, or has had to wait. */
+  function raceWithUpdate(full: NatsConnection, name: string, change: (wal: Wal<string>) => Promise<void>) {
+    const refused = deferred<void>()
+    const rivalConnection = intercept(full, async (subject, send) => {
+      const response = await send()
+      if (subject.includes('.CONSUMER.CREATE.') && 'error' in response.json<object>()) refused.resolve()
+      return response
+    })
+    const race = { isArmed: false, rival: undefined as Promise<void> | undefined }
+    const slow = intercept(full, async (subject, send) => {
+      if (race.isArmed && isUpdate(subject) && race.rival === undefined) {
+        race.rival = openWriter(rivalConnection, name).then(change)
+        await Promise.race([race.rival, refused.promise])
+      }
+      return send()
+    })
+    return { slow, race }
+  }
+
+  describe.each([
+    ['truncateBefore()', (wal: Wal<string>) => wal.truncateBefore(4), ['4']],
+    ['truncateAfter()', (wal: Wal<string>) => wal.truncateAfter(1), ['1']],
+    ['reset()', (wal: Wal<string>) => wal.reset(10), []],
+  ])('keeps the %s of a new writer', (_, change, expected) => {
+    it('if an earlier takeover is delayed', async () => {
+      const { name, full } = await createFullLog()
+      const { slow, race } = raceWithUpdate(full, name, change)
+      race.isArmed = true
+      await openWriter(slow, name)
+      await race.rival
+      expect(await storedData(nats.nc, name)).toEqual(expected)
+    })
+
+    it('if a truncation by the old writer is delayed', async () => {
+      const { name, full } = await createFullLog()
+      const { slow, race } = raceWithUpdate(full, name, change)
+      const old = await openWriter(slow, name)
+      race.isArmed = true
+      await old.truncateBefore(2)
+      await race.rival
+      expect(await storedData(nats.nc, name)).toEqual(expected.filter(data => data !== '1'))
+    })
+  })
+
+  it('keeps the truncation of a new writer if the old one is delayed while it resumes', async () => {
+    const { name, stream, full } = await createFullLog()
+    const { slow, race } = raceWithUpdate(full, name, wal => wal.truncateBefore(4))
+    const refilling = intercept(slow, (subject, send) => {
+      stream.isFull ||= isUpdate(subject)
+      return send()
+    })
+    const old = await openWriter(refilling, name)
+    stream.isFull = false
+    race.isArmed = true
+    await walError(old.append('5'), 'WAL_FAILED')
+    await race.rival
+    expect(await storedData(nats.nc, name)).toEqual(['4'])
+  })
+
+  it('accepts appends again after a takeover has lost the race and crashed', async () => {
+    const { name, full } = await createFullLog()
+    const wal = await openWriter(nats.nc, name, { timeoutMs: 40_000 })
+    const crash = new AbortController()
+    const crashing = intercept(full, async (subject, send) => {
+      if (!isUpdate(subject)) return send()
+      await wal.append('5')
+      await send()
+      crash.abort()
+      return new Promise(() => {})
+    })
+    await expect(openWriter(crashing, name, { signal: crash.signal })).rejects.toThrow('aborted')
+    expect(await wal.append('6')).toBe(6)
+    expect(await storedData(nats.nc, name)).toEqual(range(1, 6).map(String))
+  })
+
+  it('does not reject a stored truncation because the subjects cannot be restored', async () => {
+    const { name, stream, full } = await createFullLog()
+    const refusal = jsonResponse({ error: { code: 400, err_code: 10003, description: 'bad request' } })
+    const connection = intercept(full, async (subject, send) =>
+      !stream.isFull && isUpdate(subject) ? refusal : send(),
+    )
+    const wal = await openWriter(connection, name)
+    stream.isFull = false
+    await wal.truncateAfter(2)
+    expect(await storedData(nats.nc, name)).toEqual(['1', '2'])
+  })
+})
+
+it.each([1, 3])('keeps every acknowledged truncation when writers compete for a full log on %i nodes', async count => {
+  const connections = (await startNodes(count)).map(({ nc }) => nc)
+  const nc = connections[0]!
+  const first = await openWriter(nc, 'log', { requestTimeoutMs: 1500 })
+  await first.appendBatch(range(1, 100).map(String))
+  const { streams } = await jetstreamManager(nc)
+  await streams.update('WAL_log', { max_bytes: (await streams.info('WAL_log')).state.bytes + 1 })
+  let firstIndex = 1
+  let lastIndex = 100
+  const compete = async (connection: NatsConnection) => {
+    const wal = await openWriter(connection, 'log')
+    await wal.truncateAfter(wal.lastIndex - 1)
+    lastIndex--
+    await wal.truncateBefore(wal.firstIndex + 1)
+    firstIndex++
+  }
+  for (const round of range(1, 3)) {
+    const results = await Promise.allSettled(range(1, 4).map(n => compete(connections[n % count]!)))
+    for (const result of results)
+      if (result.status === 'rejected') expect(result.reason).toMatchObject({ fenced: true })
+    expect(firstIndex).toBeGreaterThan(round)
+    expect(await openFollower(nc, 'log')).toMatchObject({ firstIndex, lastIndex })
+  }
+  expect(await storedData(nc, 'log')).toEqual(range(firstIndex, lastIndex).map(String))
+  expect((await streams.info('WAL_log')).state.consumer_count).toBe(0)
+})
