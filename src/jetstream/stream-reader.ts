@@ -19,6 +19,7 @@ import { FrameScanner, FrameSource, type FrameSourceConfig } from './frame-sourc
 import { StreamKeyIndex } from './stream-key-index.js'
 
 export const DEFAULT_READ_CACHE_BYTES = 8 << 20
+const CONCURRENT_READS = 16
 
 type Host<T> = ReadableLog<T> & IndexedLog<T>
 
@@ -74,8 +75,18 @@ export class StreamReader<T> {
     return this.#decode(frame.entry(index), true)
   }
 
-  /** Sequential, so that entries in the same frame share one read. */
+  /** Reads in concurrent runs. At one round trip per entry, a key tail would never catch up with a busy writer. */
   async #readRaw(indexes: readonly number[]): Promise<Entry<Buffer>[]> {
+    // The first frame is read alone because it may contain all of the entries.
+    const first = await this.#readRun(indexes.slice(0, 1))
+    const length = Math.ceil(indexes.length / CONCURRENT_READS)
+    const runs: Promise<Entry<Buffer>[]>[] = []
+    for (let i = 1; i < indexes.length; i += length) runs.push(this.#readRun(indexes.slice(i, i + length)))
+    return first.concat(...(await Promise.all(runs)))
+  }
+
+  /** Sequential, so that entries in the same frame share one read. */
+  async #readRun(indexes: readonly number[]): Promise<Entry<Buffer>[]> {
     const entries: Entry<Buffer>[] = []
     for (const index of indexes) {
       const entry = (await this.frames.find(index)).entry(index)

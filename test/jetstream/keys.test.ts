@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it } from 'vitest'
-import { range } from '../contract/fixture.js'
+import { collectData, range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
 import { intercept } from './connections.js'
 import { eventually, logStreamConfig, openFollower, openWriter, uniqueName } from './helpers.js'
@@ -71,4 +71,24 @@ it('rejects keyed operations instead of guessing if a message is lost', async ()
   expect(await wal.append('plain')).toBe(2)
   await walError(wal.version('k'), 'WAL_CORRUPT')
   await walError(wal.append('b', { key: 'k', expectedVersion: 0 }), 'WAL_CORRUPT')
+})
+
+it('reads the entries of a key concurrently, and entries of one frame with one request', async () => {
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name)
+  for (const n of range(1, 100)) await wal.append(`${n}`, { key: 'scattered' })
+  await wal.appendBatch(range(1, 30).map(String), { key: 'together' })
+  const reads = { total: 0, active: 0, maxActive: 0 }
+  const connection = intercept(nats.nc, (subject, send) => {
+    if (!subject.includes('.DIRECT.GET.')) return send()
+    reads.total++
+    reads.maxActive = Math.max(reads.maxActive, ++reads.active)
+    return send().finally(() => reads.active--)
+  })
+  const follower = await openFollower(connection, name)
+  expect(await collectData(follower.replay({ key: 'scattered' }))).toEqual(range(1, 100).map(String))
+  expect(reads.maxActive).toBeGreaterThan(8)
+  reads.total = 0
+  expect(await collectData(follower.replay({ key: 'together' }))).toHaveLength(30)
+  expect(reads.total).toBe(1)
 })
