@@ -3,7 +3,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { onTestFinished, test } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
-import type { Chunk, Cursor, Encoding, Entry, Wal, WalOptions } from '../../src/core/types.js'
+import type { Chunk, Cursor, Encoding, Entry, Wal, WalOptions, WalReader } from '../../src/core/types.js'
+import { followWal } from '../../src/index.js'
 import { DiskSwitch } from '../../src/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { type Clock, systemClock } from '../../src/util/clock.js'
@@ -29,6 +30,8 @@ export interface SimulatedFixture extends Fixture {
   readonly fs: SimulatedFileSystem
   /** Sets the outcome of subsequent segment writes. */
   setDisk(state: 'ok' | 'held' | 'full' | 'broken'): void
+  /** Opens a follower with the system clock. The caller closes it. */
+  follow(): Promise<WalReader<string>>
 }
 
 /** Creates empty storage for each test. `hasFiles` is false for a backend without segment files, such as JetStream. */
@@ -76,6 +79,7 @@ export function simulatedFixtures(base: WalOptions = {}): SimulatedFixtureFactor
       clock,
       fs,
       setDisk: state => disk.set(state),
+      follow: () => followWal(directory, { fileSystem: fs, encoding: text(), pollIntervalMs: 1 }),
       open: options => open(text(), options),
       openAs: open,
       names: async () => (await fs.list(directory)).sort(),

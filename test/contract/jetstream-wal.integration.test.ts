@@ -1,6 +1,9 @@
-import { describe } from 'vitest'
+import type { NatsConnection } from '@nats-io/nats-core'
+import { beforeAll, describe } from 'vitest'
+import { NatsCluster } from '../jetstream/cluster.js'
 import { jetStreamFixture } from '../jetstream/fixture.js'
 import { oneServer } from '../jetstream/one-server.js'
+import { busyWriterSuite } from './busy-writer-suite.js'
 import { truncationOrderSuite } from './concurrent-truncation-suite.js'
 import { idleCursorSuite } from './follow-suite.js'
 import { basicSuites, faultSuites, streamSuites } from './suites.js'
@@ -13,4 +16,15 @@ describe('JetStream', () => {
   faultSuites(createFixture)
   streamSuites(createFixture)
   truncationOrderSuite(createFixture)
+})
+
+// Replicas lag a busy leader, and any of them may answer a read.
+describe('JetStream on three nodes', () => {
+  let connection: NatsConnection
+  beforeAll(async () => {
+    const cluster = await NatsCluster.start()
+    connection = await cluster.connect()
+    return () => cluster.remove()
+  })
+  busyWriterSuite(() => jetStreamFixture(connection))
 })

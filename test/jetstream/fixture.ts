@@ -8,7 +8,7 @@ import { systemClock } from '../../src/util/clock.js'
 import type { SimulatedFixture } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { Gate, intercept, STREAM_FULL } from './connections.js'
-import { uniqueName } from './helpers.js'
+import { openFollower, uniqueName } from './helpers.js'
 
 /**
  * Runs the contract suites on a new stream. setDisk() is emulated on the connection: 'held' delays writes, 'full'
@@ -28,11 +28,11 @@ export function jetStreamFixture(nc: NatsConnection): SimulatedFixture {
     else gate.open()
   }
   const connection = intercept(nc, async (subject, send) => {
-    if (!/^wal\..*\.(log|ctl)$/.test(subject)) return send()
+    if (!/^wal\.[^.]+\.(log|ctl)\b/.test(subject)) return send()
     if (state === 'broken') takeover ??= openJetStream(nc, name, { encoding }, systemClock).then(wal => wal.close())
     await takeover
     await gate.pass()
-    return state === 'full' && subject.endsWith('.log') ? STREAM_FULL : send()
+    return state === 'full' && /\.log(@|$)/.test(subject) ? STREAM_FULL : send()
   })
   const openAs = async <Out, In>(requested: Encoding<In, Out>, walOptions: WalOptions = {}): Promise<Wal<Out, In>> => {
     // Tests that set file options usually test something else, so the options are dropped.
@@ -64,6 +64,7 @@ export function jetStreamFixture(nc: NatsConnection): SimulatedFixture {
       return noFiles()
     },
     setDisk,
+    follow: () => openFollower(nc, name),
     open: options => openAs(text(), options),
     openAs,
     names: noFiles,
