@@ -32,10 +32,11 @@ describe('invalid metadata with a valid checksum', () => {
     rechecksumBlock(bytes, 0)
     fs.place(path, bytes)
     let reads = 0
-    fs.onOperation = ({ kind }) => {
+    const image = fs.crashImage({ seed: 1 })
+    fs.onOperation = image.onOperation = ({ kind }) => {
       if (kind === 'read' && reads++ > 10_000) throw new Error('too many reads')
     }
-    expect(await rejection(openBytes(fs.crashImage({ seed: 1 })))).toMatchObject({
+    expect(await rejection(openBytes(image))).toMatchObject({
       code: 'WAL_CORRUPT',
     })
     expect(await rejection(inspectWal(directory, { fileSystem: fs }))).toMatchObject({ code: 'WAL_CORRUPT' })
