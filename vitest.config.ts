@@ -1,6 +1,7 @@
 import { delimiter, resolve } from 'node:path'
 import { defineConfig } from 'vitest/config'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
+import { IS_SOAK } from './test/helpers/tier.js'
 import { mutantPlugin } from './test/mutants/plugin.js'
 
 /** Tests that need root, a server, a browser or the network, or that are slow. See docs/internals/testing.md. */
@@ -16,7 +17,7 @@ class LongestFirst extends BaseSequencer {
 
 const mutant = process.env['WALRUS_MUTANT']
 /** Only turns a hang into a failure, so it leaves room for a loaded machine. Many mutants are expected to hang. */
-const timeout = mutant === undefined ? 120_000 : 30_000
+const timeout = IS_SOAK ? 1_800_000 : mutant === undefined ? 120_000 : 30_000
 
 export default defineConfig({
   plugins: [mutantPlugin(mutant)],

@@ -5,10 +5,11 @@ cd "$(dirname "$0")/.."
 export PATH=$PWD/build/tools:$PATH
 
 npm run build
-for script in soak:crash soak:corruption soak:consumers fuzz kill9 powercuts drill failover mutants; do
+WALRUS_SOAK=1 npx vitest run
+npm run soak:crash -- --minutes 30
+for script in soak:corruption soak:consumers fuzz kill9 drill mutants; do
   npm run "$script"
 done
-node test/matrix/types.mjs
 node test/matrix/runtimes.mjs --suites
 for seed in {2..20}; do
   SEED=$seed npx vitest run test/ship/simulation.integration.test.ts -t 'restores every'

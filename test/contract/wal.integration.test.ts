@@ -1,4 +1,5 @@
 import { describe } from 'vitest'
+import { IS_SOAK } from '../helpers/tier.js'
 import { SMALL, UNOPTIMIZED } from '../helpers/tuning.js'
 import { useTuning } from '../helpers/use-tuning.js'
 import { truncationOrderSuite } from './concurrent-truncation-suite.js'
@@ -6,10 +7,12 @@ import { realFixtures, simulatedFixtures } from './fixture.js'
 import { idleCursorSuite } from './follow-suite.js'
 import { basicSuites, faultSuites, streamSuites } from './suites.js'
 
-describe('real file system with a writer thread', () => {
-  basicSuites(realFixtures({ writerThread: true }))
-  idleCursorSuite(realFixtures({ writerThread: true }))
-})
+// Starts a thread for each test. The simulated thread below, test/kernel and the fuzzer cover this mode in CI.
+if (IS_SOAK)
+  describe('real file system with a writer thread', () => {
+    basicSuites(realFixtures({ writerThread: true }))
+    idleCursorSuite(realFixtures({ writerThread: true }))
+  })
 
 describe('simulated disk', () => {
   truncationOrderSuite(simulatedFixtures({ reserveBytes: 0 }))

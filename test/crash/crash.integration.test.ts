@@ -1,4 +1,5 @@
 import { beforeAll, describe, expect, it } from 'vitest'
+import { IS_SOAK } from '../helpers/tier.js'
 import { CONTROLS } from './controls.js'
 import { compileSimulation, runSimulation, TIMEOUT_MS } from './run.js'
 
@@ -6,9 +7,10 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   beforeAll(compileSimulation)
 
   it('keeps acknowledged entries after a power loss or kill at any operation', async () => {
+    const states = IS_SOAK ? 100_000 : 3000
     // The unit tier uses seed 1.
-    const args = ['--only', 'crash', '--states', '10000', '--seed', '2']
-    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(10_000)
+    const args = ['--only', 'crash', '--states', `${states}`, '--seed', '2']
+    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(states)
   })
 
   it('keeps key versions and producer sequences after a power loss or kill', async () => {
@@ -27,7 +29,8 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   })
 
   it('returns no phantom entries from structurally corrupt files, and open agrees with verify', async () => {
-    expect(await runSimulation('corrupt directories tried', 'structure/main.js', '--count', '1000')).toBe(1000)
+    // `npm run soak:corruption` tries 100,000.
+    expect(await runSimulation('corrupt directories tried', 'structure/main.js', '--count', '300')).toBe(300)
   })
 
   it('detects every injected bug', async () => {

@@ -5,6 +5,7 @@ import { beforeAll, describe, expect, it } from 'vitest'
 import { openWal } from '../../src/index.js'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import type { Progress } from './kill9/ledger.js'
 import { buildPayload } from './kill9/payload.js'
 import { verifyLog } from './kill9/verify.js'
@@ -19,7 +20,7 @@ describe('a writer killed with SIGKILL', () => {
   })
 
   it.each([
-    [50, 'binary'],
+    [IS_SOAK ? 50 : 20, 'binary'],
     [10, 'ndjson'],
   ])(
     'loses no acknowledged entry and gains no phantom entry in %i rounds, format %s',

@@ -2,6 +2,7 @@ import { beforeAll, expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
 import { runNode } from '../helpers/process.js'
 import { fromRoot, projectRoot, tsc } from '../helpers/project.js'
+import { IS_SOAK } from '../helpers/tier.js'
 
 const options = { cwd: projectRoot, timeoutMs: 15 * 60_000 }
 
@@ -11,8 +12,8 @@ beforeAll(async () => {
 })
 
 it.each([
-  ['memory,file,archive,jetstream', 20, []],
-  ['kill', 10, ['--mounts', '--full']],
+  ['memory,file,archive,jetstream', IS_SOAK ? 20 : 10, []],
+  ['kill', IS_SOAK ? 20 : 6, ['--mounts', '--full']],
 ])('random programs match the model on %s', { timeout: options.timeoutMs }, async (backends, logs, flags) => {
   const args = ['--backends', backends, '--logs', `${logs}`, '--seed', '100', ...flags]
   const { ended, output } = await runNode([fromRoot('build/fuzz/test/fuzz/main.js'), ...args], options)

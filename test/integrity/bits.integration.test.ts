@@ -3,14 +3,13 @@ import { openBlock } from '../../src/codec/metadata/block.js'
 import { MANIFEST_MAGIC, WATERMARK_MAGIC } from '../../src/codec/metadata/manifest.js'
 import { decodeSegmentHeader } from '../../src/codec/metadata/segment-header.js'
 import { directory } from '../helpers/open-log.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { closedImage, type Files, type Image, killedImage, withBitFlipped } from './image.js'
 import { type Outcome, sweep } from './outcome.js'
 
-/** Opening the log for every bit takes minutes. By default, bits covered by the codec tests are only sampled. */
-const ALL = process.env['WALRUS_CORRUPTION'] === 'all'
 const HEADER_BYTES = 4096
-/** Odd, so that every bit position is covered. */
-const STRIDE = ALL ? 1 : 131
+/** Samples the bits that the codec tests also cover. Odd, so that every bit position occurs. */
+const STRIDE = IS_SOAK ? 1 : 131
 
 function* flips(files: Files, path: string, from: number, to: number, step = 1) {
   for (let bit = from * 8; bit < to * 8; bit += step)
@@ -83,7 +82,7 @@ describe('a bit flip after a crash', () => {
     const image = await killedImage()
     const last = image.segments.at(-1)!
     const counts = await sweep(
-      flips(image.files, last, HEADER_BYTES, image.files.get(last)!.length, ALL ? 1 : 3),
+      flips(image.files, last, HEADER_BYTES, image.files.get(last)!.length, IS_SOAK ? 1 : 3),
       image,
       outcome => {
         if (outcome.kind !== 'torn') return
@@ -103,7 +102,7 @@ describe('a bit flip after a crash', () => {
   it('always gives WAL_CORRUPT with strict recovery', async () => {
     const image = await killedImage()
     const last = image.segments.at(-1)!
-    const corruptions = flips(image.files, last, HEADER_BYTES, image.files.get(last)!.length, ALL ? 1 : 17)
+    const corruptions = flips(image.files, last, HEADER_BYTES, image.files.get(last)!.length, IS_SOAK ? 1 : 17)
     await sweep(corruptions, image, assertRejected, { recovery: 'strict' })
   })
 })

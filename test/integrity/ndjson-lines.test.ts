@@ -1,10 +1,11 @@
 import { describe, expect, it } from 'vitest'
+import { IS_SOAK } from '../helpers/tier.js'
 import { closedImage, fillThreeSegments, type Image, killedImage, withBitFlipped, withFile } from './image.js'
 import { checkOutcome, type Outcome, sweep } from './outcome.js'
 
 const NEWLINE = 10
 /** Odd, so that every bit position is covered. */
-const STRIDE = process.env['WALRUS_CORRUPTION'] === 'all' ? 1 : 53
+const STRIDE = IS_SOAK ? 1 : 53
 
 const closed = () => closedImage(fillThreeSegments, 'ndjson')
 const killed = (withWatermark = false) => killedImage(fillThreeSegments, { format: 'ndjson', withWatermark })

@@ -1,12 +1,12 @@
 import { describe, expect, it } from 'vitest'
 import { verifyWal } from '../../src/index.js'
 import { type BytesWal, directory } from '../helpers/open-log.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { closedImage, type Files, fillThreeSegments, killedImage, restore, withBitFlipped, withFile } from './image.js'
 import { checkOutcome, type Outcome, sweep } from './outcome.js'
 
-const ALL = process.env['WALRUS_CORRUPTION'] === 'all'
 /** Odd, so that every bit position is covered. */
-const STRIDE = ALL ? 1 : 5
+const STRIDE = IS_SOAK ? 1 : 5
 
 const NEWLINE = 10
 

@@ -2,11 +2,12 @@ import { describe, expect, it } from 'vitest'
 import type { WalError } from '../../src/index.js'
 import { openBytes } from '../helpers/open-log.js'
 import { flipBit, readAll } from '../helpers/small-log.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { closedImage, restore } from './image.js'
 
 const HEADER_BYTES = 4096
 /** Odd, so that every bit position is covered. */
-const STRIDE = process.env['WALRUS_CORRUPTION'] === 'all' ? 1 : 29
+const STRIDE = IS_SOAK ? 1 : 29
 
 /** Whether the error's index range, if any, includes `index`. */
 function covers(error: WalError, index: number): boolean {

@@ -3,13 +3,12 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/transport-node'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { range } from '../contract/fixture.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { walError } from '../helpers/waiting.js'
 import { NatsCluster } from './cluster.js'
 import { eventually, openWriter, storedData } from './helpers.js'
 import { Load } from './load.js'
 
-/** Set by `npm run failover`. The integration tier kills the leader only once. */
-const IS_SOAK = process.env['WALRUS_FAILOVER'] === 'full'
 const ROUNDS = IS_SOAK ? { leader: 10, all: 3, freeze: 1 } : { leader: 1, all: 0, freeze: 0 }
 // Without a cache, consumers read from the servers and notice an entry that was purged too early.
 const options = {

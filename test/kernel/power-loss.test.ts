@@ -1,10 +1,11 @@
 import { describe, expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { check, Mount, pause, Writer } from './fixtures.js'
 
 requireRoot('mkfs.ext4', 'mkfs.xfs', 'mount', 'xfs_io')
 
-const CYCLES = Number(process.env['WALRUS_POWER_CUTS'] ?? 8)
+const CYCLES = IS_SOAK ? 100 : 4
 /** Maximum payload size. Large enough to trigger rotation and preallocation within a hundred entries. */
 const DATA_BYTES = 2000
 
@@ -44,7 +45,7 @@ describe('power loss on a real file system', () => {
         // Alternate between many small segments and one that is large enough for preallocation.
         const rotates = cycle % 2 === 0
         const options = { io, segmentMaxBytes: rotates ? 20_000 : 4_000_000, writerThread: by === 'thread' }
-        const writer = new Writer(directory, { options, concurrency: 1 + (cycle % 8), bytes: DATA_BYTES })
+        const writer = new Writer(directory, { options, concurrency: 1 + ((5 * cycle) % 8), bytes: DATA_BYTES })
         const from = acknowledged
         await writer.until(() => writer.acknowledged > from + (rotates ? 20 : 100))
         await pause((cycle * 37) % 100)

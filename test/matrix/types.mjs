@@ -1,11 +1,18 @@
 // Compiles the packed declarations with each TypeScript version since 5.0 and each module resolution mode.
 import { Project, report } from './lib.mjs'
 
-const compilers = ['5.0', '5.1', '5.2', '5.3', '5.4', '5.5', '5.6', '5.7', '5.8', '5.9', '6.0', '7.0']
-const installed = compilers.map(version => `ts-${version}@npm:typescript@${version}`)
+const VERSIONS = ['5.0', '5.1', '5.2', '5.3', '5.4', '5.5', '5.6', '5.7', '5.8', '5.9', '6.0', '7.0']
+const requested = VERSIONS.filter(version => process.argv.includes(version))
+const compilers = requested.length > 0 ? requested : VERSIONS
 /** Old compilers cannot parse the latest @types/node. */
-const old = new Project(['rxjs@7.8.2', '@types/node@20.19', ...installed])
-const current = new Project(['rxjs@7.8.2', '@types/node@26', ...installed])
+const isOld = version => Number(version) < 5.9
+const install = (nodeTypes, versions) =>
+  new Project(['rxjs@7.8.2', `@types/node@${nodeTypes}`, ...versions.map(v => `ts-${v}@npm:typescript@${v}`)])
+const old = install('20.19', compilers.filter(isOld))
+const current = install(
+  '26',
+  compilers.filter(version => !isOld(version)),
+)
 for (const project of [old, current]) {
   project.copy('use.ts', 'use-rxjs.ts')
   project.write(
@@ -37,6 +44,7 @@ const common = {
   target: 'es2022',
   lib: ['es2023', 'dom'],
   skipLibCheck: false,
+  skipDefaultLibCheck: true,
 }
 /** `until` is the last major version that supports the mode. */
 const modes = [
@@ -48,7 +56,7 @@ const modes = [
 
 /** Compiles with an @types/node version that suits the compiler. */
 function compile(version, mode, files, more = {}) {
-  const project = Number(version) >= 5.9 ? current : old
+  const project = isOld(version) ? old : current
   const deprecated = mode.name === 'node10' && Number(version) >= 6 ? { ignoreDeprecations: '6.0' } : {}
   const compilerOptions = { ...common, types: ['node'], ...mode.options, ...deprecated, ...more }
   project.write('tsconfig.json', JSON.stringify({ compilerOptions, files }))

@@ -6,6 +6,7 @@ import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { isModifying } from '../../../src/testing/simulation/operation.js'
 import { systemClock } from '../../../src/util/clock.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
+import { IS_SOAK } from '../../helpers/tier.js'
 
 type Entries = Map<number, string>
 
@@ -116,7 +117,7 @@ const workloads: Record<string, { options: WalOptions; run: (harness: Harness) =
 const names = Object.keys(workloads)
 const SEEDS = [0, 1, 5, 11]
 /** Kills the writer at every nth operation. */
-const STEP = Number(process.env['WALRUS_FOLLOWER_STEP'] ?? 4)
+const STEP = IS_SOAK ? 1 : 4
 
 async function contents(wal: { replay(): AsyncIterable<{ index: number; data: unknown }> }): Promise<Entries> {
   const entries: Entries = new Map()
