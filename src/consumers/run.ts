@@ -32,7 +32,8 @@ interface Batch<T> {
   lastIndex: number
 }
 
-type CallResult = 'done' | 'abandoned' | { readonly error: unknown }
+type Failure = { readonly error: unknown }
+type CallResult = 'done' | 'abandoned' | Failure
 
 /**
  * One call of `consumer.run()`: reads chunks, calls the handler, applies the error policy and advances the checkpoint.
@@ -56,7 +57,7 @@ export class Run<T> {
   /** Replaced after each seek(). */
   #executor: KeyedExecutor | undefined
   #executorGeneration = -1
-  #failure: { readonly error: unknown } | undefined
+  #failure: Failure | undefined
 
   constructor(config: RunConfig<T>) {
     this.#config = config
@@ -201,15 +202,24 @@ export class Run<T> {
     return true
   }
 
-  /** Redelivers a failed batch one entry at a time, so that the policy applies only to the entries that fail. */
-  async #deliverIndividually(batch: Batch<T>, context: ReadContext, failure: CallResult): Promise<boolean> {
-    const checkpointIndex = this.#config.state.checkpoint.current?.index ?? 0
+  /**
+   * Redelivers a failed batch one entry at a time, so that the policy applies only to the entries that fail. If the
+   * handler checkpointed the entire batch, no redelivery would reproduce the error, so it counts for the last entry.
+   */
+  async #deliverIndividually(batch: Batch<T>, context: ReadContext, failure: Failure): Promise<boolean> {
+    const { state } = this.#config
+    const last = batch.stored.at(-1)!
+    const checkpointIndex = state.checkpoint.current?.index ?? 0
+    const firstResult = batch.stored.length === 1 || last.index <= checkpointIndex ? failure : undefined
+    if (firstResult === undefined) {
+      const { firstIndex, lastIndex } = batch
+      state.warn({ err: failure.error, firstIndex, lastIndex }, 'chunk failed, redelivering entries individually')
+    }
     for (const [i, stored] of batch.stored.entries()) {
-      if (stored.index <= checkpointIndex) continue
+      if (stored.index <= checkpointIndex && stored !== last) continue
       const lastIndex = (batch.stored[i + 1]?.index ?? batch.lastIndex + 1) - 1
       const call = () =>
         this.#callHandler({ entries: [this.#decode(stored)], firstIndex: stored.index, lastIndex }, context)
-      const firstResult = batch.stored.length === 1 ? failure : undefined
       if (!(await retryUntilDone(this.#withPolicy(stored, context, call, firstResult)))) return false
       this.#advance(positionAt(lastIndex, context.epochs), context)
     }

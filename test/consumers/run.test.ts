@@ -1,6 +1,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Chunk, RunOptions } from '../../src/core/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { fill, indexes, open, range, runUntil } from './helpers.js'
@@ -38,6 +39,38 @@ describe('a handler that fails', () => {
     await consumer.waitForProcessed(5)
     expect(calls).toEqual([range(1, 5), [1], [2], [3], [4], [5]])
     await wal.close()
+  })
+
+  it.each([1, 3])('is subject to the policy after it checkpointed its entire chunk of %i', async count => {
+    const { wal } = await open()
+    await fill(wal, count)
+    const consumer = wal.consumer('view')
+    const handler = vi.fn(async () => {
+      await consumer.checkpoint()
+      void consumer.drain()
+      throw new Error('after the checkpoint')
+    })
+    await expect(consumer.run(handler)).rejects.toThrow('after the checkpoint')
+    expect(wal.consumers()).toMatchObject([{ state: 'stopped', checkpointIndex: count, failedIndex: count }])
+    await fill(wal, count)
+    const skipped: number[] = []
+    await consumer.on('skip', ({ index }) => skipped.push(index)).run(handler, { onError: 'skip' })
+    await turns(1)
+    expect(skipped).toEqual([2 * count])
+    expect(handler).toHaveBeenCalledTimes(2)
+    await wal.close()
+  })
+
+  it('logs the error of a chunk whose entries then succeed individually', async () => {
+    const { logger, lines } = fakeLogger()
+    const { wal } = await open({ logger })
+    await fill(wal, 2)
+    const err = new Error('too many rows')
+    const consumer = wal.consumer('view')
+    const running = consumer.run(({ length }) => length > 1 && Promise.reject(err))
+    await consumer.waitForCaughtUp()
+    await Promise.all([wal.close(), running])
+    expect(lines).toContainEqual(expect.objectContaining({ level: 'warn', err, firstIndex: 1, lastIndex: 2 }))
   })
 
   it('skips only the entries that fail, and reports them', async () => {

@@ -39,7 +39,7 @@ export const CONSUMERS: readonly Mutant[] = [
   {
     name: 'checkpointed entries of a failed chunk are redelivered',
     file: 'src/consumers/run.ts',
-    from: 'if (stored.index <= checkpointIndex) continue',
+    from: 'if (stored.index <= checkpointIndex && stored !== last) continue',
     to: '',
     suites: ['test/consumers/outbox.test.ts'],
   },
