@@ -92,7 +92,7 @@ export class ConsumerReader<T> implements ActiveReader {
     const { state, start, cursor, schedule } = this.#config
     this.#cursor?.close()
     this.#generation = state.generation
-    this.#cursor = await state.openCursor(start, { ...cursor, live: true }, schedule)
+    this.#cursor = await state.openCursor(start, { ...cursor, live: true, mergeCommits: true }, schedule)
     if (this.#closed) this.#cursor.close()
   }
 }

@@ -166,6 +166,11 @@ export interface CursorOptions<T> {
   live: boolean
   chunkMaxBytes?: number
   chunkMaxEntries?: number
+  /**
+   * If true, a lagging cursor combines commits into one chunk even if they are cached or stored separately. Otherwise a
+   * reader with a fixed cost per chunk cannot catch up with a writer that commits more often.
+   */
+  mergeCommits?: boolean
   /** If true, each entry's data is a copy instead of a view of the chunk's buffer. */
   copy?: boolean
   /**

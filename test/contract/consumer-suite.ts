@@ -29,6 +29,35 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       expect(seen).toEqual(['"two"', '3'])
     })
 
+    test.each([
+      [{}, [1, 7]],
+      [{ chunkMaxEntries: 3 }, [1, 3, 6, 7]],
+      [{ chunkMaxBytes: 2750 }, [1, 3, 6, 7]],
+    ])('receive the commits made during a handler call together, within the limits %j', async (limits, expected) => {
+      const wal = await createFixture().openAs(json<string>())
+      const data = 'x'.repeat(700)
+      await wal.append(data)
+      const consumer = wal.consumer('view')
+      const chunks: number[][] = []
+      await consumer.run(async entries => {
+        chunks.push(entries.map(({ index }) => index))
+        if (entries.lastIndex === 1) for (const size of [1, 1, 2, 1, 1]) await wal.appendBatch(Array(size).fill(data))
+        if (entries.lastIndex === 7) void consumer.drain()
+      }, limits)
+      expect(chunks.flat()).toEqual([1, 2, 3, 4, 5, 6, 7])
+      expect(chunks.map(chunk => chunk.at(-1))).toEqual(expected)
+    })
+
+    test('receive the commits before an undecodable one, and then its error', async () => {
+      const wal = await createFixture().openAs(json<unknown>({ upcast: value => (value as number).toFixed() }))
+      await wal.append(1)
+      const chunks = wal.consumer('view').chunks()
+      await chunks.next()
+      for (const data of [2, 3, 'four', 5]) await wal.append(data)
+      expect((await chunks.next()).value?.map(({ data }) => data)).toEqual(['2', '3'])
+      expect(await walError(chunks.next(), 'WAL_INVALID_ENTRY')).toMatchObject({ index: 4 })
+    })
+
     test('process other keys while an undecodable entry is in backoff', async () => {
       const wal = await createFixture().openAs(json<unknown>({ upcast: value => (value as number).toFixed() }))
       await wal.appendBatch(['one', 2], { key: 'a' })

@@ -164,7 +164,7 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
       if (this.#seek !== undefined) return this.#resumeAfter(this.#seekTimestamp(this.#seek))
       if (this.#side.state.isClosed && !this.#options.live && this.#next <= this.#to) this.#throwClosed()
       const ready = this.#nextChunk()
-      if (ready !== undefined) return ready
+      if (ready !== undefined) return this.#options.mergeCommits ? this.#withCachedCommits(ready) : ready
       if (this.#next > this.#to) return this.#end()
       this.#checkFirstIndex()
       const { state } = this.#side
@@ -246,6 +246,27 @@ export class FileCursor<T> implements LogCursor<T>, ScheduledReader {
     this.#readAhead(block)
     if (this.#next > this.#side.state.committedIndex) this.#catchUp.reached(this.#next - 1)
     return chunk
+  }
+
+  /** Extends a chunk that ends its block with the entire commits that follow it in the tail cache and fit. */
+  #withCachedCommits(chunk: Chunk<T>): Chunk<T> {
+    const { maxBytes = sizes.chunkBytes, maxEntries = Infinity } = this.#limits
+    const { firstIndex } = chunk
+    const lastIndex = Math.min(this.#to, this.#side.state.committedIndex, firstIndex + maxEntries - 1)
+    const chunks = [chunk]
+    let bytes = 0
+    while (this.#block !== undefined && this.#next <= lastIndex && this.#next >= this.#side.state.firstIndex) {
+      bytes += this.#block.window.length
+      const block = this.#side.tailCache.find(this.#next)
+      if (block?.firstIndex !== this.#next || lastIndexOf(block) > lastIndex) break
+      if (bytes + block.window.length > maxBytes || !this.#loadFromTailCache()) break
+      try {
+        chunks.push(this.#nextChunk()!)
+      } catch {
+        break // The position has not moved, so the next read reports the error.
+      }
+    }
+    return chunks.length === 1 ? chunk : asChunk(chunks.flat(), firstIndex, chunks.at(-1)!.lastIndex)
   }
 
   /** A chunk must start at the cursor position, cover at least one entry and contain only committed entries. */

@@ -45,6 +45,9 @@ export interface EntrySource<T> {
   readonly chunkMaxBytes: number
 }
 
+/** Bounds the memory and latency of a chunk of very small commits. */
+const MAX_MERGED_LOADS = 4096
+
 type State = { kind: 'open' } | { kind: 'ended' } | { kind: 'failed'; error: unknown }
 
 /**
@@ -211,6 +214,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
     let loaded: LoadedEntries<T>
     try {
       loaded = await this.#source.load(from)
+      if (this.#options.mergeCommits) loaded = await this.#loadFollowing(loaded, from, generation)
     } catch (error) {
       // If a concurrent truncation or close caused the error, the next step reports that instead.
       if (generation !== this.#generation || this.#state.kind !== 'open' || from < this.#log.firstIndex) return 'again'
@@ -219,6 +223,36 @@ export class IndexedCursor<T> implements LogCursor<T> {
     const isStale = generation !== this.#generation || this.#state.kind !== 'open' || this.nextIndex !== from
     if (isStale || from < this.#log.firstIndex || (!this.#options.live && this.#log.isClosed)) return 'again'
     return this.#deliver(loaded, from)
+  }
+
+  /** Extends `first` with the committed entries that follow it, until there are enough for a chunk. */
+  async #loadFollowing(first: LoadedEntries<T>, from: number, generation: number): Promise<LoadedEntries<T>> {
+    const { chunkMaxEntries = this.#source.chunkMaxEntries, chunkMaxBytes = this.#source.chunkMaxBytes } = this.#options
+    const last = Math.min(this.#log.committedIndex, this.#to, from + chunkMaxEntries - 1)
+    if (first.lastIndex >= last) return first
+    const owners: LoadedEntries<T>[] = []
+    let current = first
+    for (let index = from, bytes = 0, loads = 0; index <= last && bytes < chunkMaxBytes; index++) {
+      if (index > current.lastIndex) {
+        if (++loads === MAX_MERGED_LOADS || generation !== this.#generation || this.#state.kind !== 'open') break
+        try {
+          current = await this.#source.load(index)
+        } catch {
+          break // Deliver the preceding entries. The next read starts here and reports the error.
+        }
+      }
+      if (index < current.firstIndex || index > current.lastIndex) throw wrongRange(index, current)
+      owners.push(current)
+      bytes += current.bytesOf(index)
+    }
+    const ownerOf = (index: number) => owners[index - from] ?? current
+    return {
+      firstIndex: from,
+      lastIndex: current.lastIndex,
+      bytesOf: index => ownerOf(index).bytesOf(index),
+      endsBatch: index => ownerOf(index).endsBatch(index),
+      read: index => ownerOf(index).read(index),
+    }
   }
 
   #deliver(loaded: LoadedEntries<T>, from: number): Chunk<T> {
