@@ -115,6 +115,13 @@ export class Checkpoint {
     this.#schedule(schedule)
   }
 
+  /** Forgets the errors of an earlier reader, whose cause may be gone, and retries a failed write. */
+  clearErrors(schedule: WriteSchedule): void {
+    if (this.#writeError !== undefined) this.#schedule(schedule)
+    this.#writeError = undefined
+    this.setFailure(undefined, schedule)
+  }
+
   /** Stores the current position now, syncing the log first if necessary. Does nothing once the log is closed. */
   flush(): Promise<void> {
     this.#stopTimer()

@@ -81,7 +81,8 @@ export class Consumers<T> {
     checkOptions('consumer()', options, consumerRules)
     const { log } = this.#config
     if (log.status === 'closed' || log.status === 'closing') throw logClosed(log.name)
-    const consumer = new Consumer<T>(this.#state(name, options.directory), options, () => this.#defaultIntervalMs())
+    const state = this.#state(name, options.directory, { retryLoad: true })
+    const consumer = new Consumer<T>(state, options, () => this.#defaultIntervalMs())
     for (const known of this.#consumers) if (known.isClosed) this.#consumers.delete(known)
     this.#consumers.add(consumer)
     return consumer
@@ -154,24 +155,26 @@ export class Consumers<T> {
       throw new WalError('WAL_CONSUMER_ACTIVE', message)
     }
     for (const [path, state] of states) {
-      if (!state.isOpen) this.#states.delete(path)
+      // The state stays registered until then, or infos() and retention would load the checkpoint again.
       await state.remove()
+      if (!this.#states.get(path)?.isOpen) this.#states.delete(path)
     }
     this.#storedHolds.get(name)?.()
     this.#names.delete(name)
   }
 
-  #state(name: string, ownDirectory: string | undefined): ConsumerState<T> {
+  /** `retryLoad` rereads an unusable checkpoint: the error may have been transient, or the file restored since. */
+  #state(name: string, ownDirectory: string | undefined, { retryLoad = false } = {}): ConsumerState<T> {
     const { log, history, clock, logger } = this.#config
     const store = this.#storeFor(name, ownDirectory)
     const location = store.locate(name)
     const known = this.#states.get(location)
     // Another process may have advanced the checkpoint.
-    const isStale = known !== undefined && !known.isOpen && store.hasChanged?.(name) === true
-    if (known !== undefined && !isStale) return known
-    known?.releaseHold()
+    const isStale = store.hasChanged?.(name) || (retryLoad && known?.checkpoint.loadError !== undefined)
+    if (known !== undefined && (known.isOpen || !isStale)) return known
     const holdsWhenClosed = ownDirectory === undefined
     const created = new ConsumerState<T>({ name, log, history, store, clock, logger, holdsWhenClosed })
+    known?.releaseHold()
     this.#states.set(location, created)
     return created
   }

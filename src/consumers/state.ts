@@ -155,7 +155,7 @@ export class ConsumerState<T> {
     }
     this.#reader = reader
     this.#runFailure = undefined
-    this.checkpoint.setFailure(undefined, schedule)
+    this.checkpoint.clearErrors(schedule)
     this.hold()
   }
 

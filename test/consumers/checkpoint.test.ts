@@ -106,6 +106,42 @@ describe('a checkpoint', () => {
     await wal.close()
   })
 
+  it('does not stop the next run with the error of an earlier write', async () => {
+    const { wal, fs } = await open({}, { clock: new ManualClock() })
+    await fill(wal, 1)
+    const consumer = wal.consumer('view')
+    fs.capacityBytes = fs.usedBytes
+    await walError(runUntil(consumer, 1), 'WAL_NO_SPACE')
+    fs.capacityBytes = Number.POSITIVE_INFINITY
+    await fill(wal, 1)
+    expect(await runUntil(consumer, 2)).toEqual([2])
+    await wal.close()
+  })
+
+  it('is read again after a failed read when the consumer is reopened', async () => {
+    const { wal, fs } = await open()
+    await fill(wal, 2)
+    await wal.consumer('view').checkpoint(1)
+    await wal.close()
+    const { wal: reopened } = await open({}, { fs })
+    fs.failNth(1, { filter: isCheckpoint, sticky: true })
+    expect(reopened.consumers()).toMatchObject([{ error: { code: 'WAL_IO' } }])
+    fs.clearFaults()
+    expect(await runUntil(reopened.consumer('view'), 2)).toEqual([2])
+    await reopened.close()
+  })
+
+  it('stays deleted if the consumers are listed during deleteConsumer()', async () => {
+    const { wal, fs } = await open()
+    await fill(wal, 2)
+    await wal.consumer('view').checkpoint(1)
+    await wal.close()
+    const { wal: reopened } = await open({}, { fs })
+    await Promise.all([reopened.deleteConsumer('view'), reopened.consumers()])
+    expect(await runUntil(reopened.consumer('view'), 2)).toEqual([1, 2])
+    await reopened.close()
+  })
+
   it('can be updated on a full disk', async () => {
     const { wal, fs } = await open()
     await fill(wal, 5)
