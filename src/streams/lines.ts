@@ -34,37 +34,40 @@ export function lines(options: LinesOptions = {}): NodeTransform {
 
 const LF = 0x0a
 const CR = 0x0d
+const LONE_SURROGATE = 'contains a lone surrogate, which UTF-8 cannot encode'
 
 class LineSplitter extends Transform {
   readonly #as: NonNullable<LinesOptions['as']>
   readonly #maxLineBytes: number
   /** The start of the current line, as bytes, because a chunk can end inside a character. */
-  #partial: Buffer[] = []
+  #partial = Buffer.alloc(0)
   #partialBytes = 0
+  /** The first half of a surrogate pair, if the last chunk was a string that ended with one. */
+  #highSurrogate = ''
   #lineNumber = 1
   /** Fails the stream. Deferred until the buffered lines have been read, because an error discards them. */
   #fail: (() => void) | undefined
 
   constructor({ as = 'text', maxLineBytes = 16 << 20 }: LinesOptions) {
-    super({ readableObjectMode: true })
+    // The default conversion of strings replaces each half of a split surrogate pair with U+FFFD.
+    super({ readableObjectMode: true, decodeStrings: false })
     this.#as = as
     this.#maxLineBytes = maxLineBytes
   }
 
-  override _transform(chunk: Buffer, _encoding: BufferEncoding, callback: TransformCallback): void {
+  override _transform(chunk: Buffer | string, encoding: BufferEncoding, callback: TransformCallback): void {
     this.#emitLines(callback, values => {
-      const end = chunk.lastIndexOf(LF) + 1
-      if (end > 0) this.#split(this.#takePartial(chunk.subarray(0, end)), values)
-      if (end === chunk.length) return
-      this.#partialBytes += chunk.length - end
-      // A trailing CR may turn out to be part of the line ending.
-      this.#checkLength(this.#partialBytes - (chunk.at(-1) === CR ? 1 : 0))
-      this.#partial.push(Buffer.from(chunk.subarray(end)))
+      if (typeof chunk === 'string' && /^utf-?8$/i.test(encoding)) this.#writeString(chunk, values)
+      else if (this.#highSurrogate !== '') throw this.#invalid(LONE_SURROGATE)
+      else this.#writeBytes(typeof chunk === 'string' ? Buffer.from(chunk, encoding) : chunk, values)
     })
   }
 
   override _flush(callback: TransformCallback): void {
-    this.#emitLines(callback, values => this.#split(this.#takePartial(Buffer.alloc(0)), values))
+    this.#emitLines(callback, values => {
+      if (this.#highSurrogate !== '') throw this.#invalid(LONE_SURROGATE)
+      this.#split(this.#takePartial(Buffer.alloc(0)), values)
+    })
   }
 
   override read(size?: number): unknown {
@@ -94,10 +97,32 @@ class LineSplitter extends Transform {
     fail()
   }
 
+  #writeString(chunk: string, values: unknown[]): void {
+    const text = this.#highSurrogate + chunk
+    const end = text.isWellFormed() ? text.length : text.search(/[\ud800-\udfff]/u)
+    this.#writeBytes(Buffer.from(text.slice(0, end)), values)
+    this.#highSurrogate = text.slice(end)
+    if (!/^[\ud800-\udbff]?$/.test(this.#highSurrogate)) throw this.#invalid(LONE_SURROGATE)
+  }
+
+  #writeBytes(chunk: Buffer, values: unknown[]): void {
+    const end = chunk.lastIndexOf(LF) + 1
+    if (end > 0) this.#split(this.#takePartial(chunk.subarray(0, end)), values)
+    if (end === chunk.length) return
+    const length = this.#partialBytes + chunk.length - end
+    // A trailing CR may turn out to be part of the line ending.
+    this.#checkLength(length - (chunk.at(-1) === CR ? 1 : 0))
+    // A list of chunks would take a hundred times maxLineBytes if the source sent one byte at a time.
+    if (length > this.#partial.length) this.#partial = Buffer.concat([this.#partial], 2 * length)
+    chunk.copy(this.#partial, this.#partialBytes, end)
+    this.#partialBytes = length
+  }
+
   #takePartial(rest: Buffer): Buffer {
     // Emitted Buffers must not alias the input, which the source may reuse.
-    const bytes = this.#partial.length === 0 && this.#as !== 'bytes' ? rest : Buffer.concat([...this.#partial, rest])
-    this.#partial = []
+    if (this.#partialBytes === 0 && this.#as !== 'bytes') return rest
+    const bytes = Buffer.concat([this.#partial.subarray(0, this.#partialBytes), rest])
+    this.#partial = Buffer.alloc(0)
     this.#partialBytes = 0
     return bytes
   }

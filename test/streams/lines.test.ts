@@ -4,6 +4,7 @@ import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import type { WalError } from '../../src/core/errors.js'
 import { type LinesOptions, lines } from '../../src/streams/lines.js'
+import { collectGarbage } from '../helpers/garbage.js'
 
 async function readLines(chunks: (string | Uint8Array)[]): Promise<string[]> {
   const found: string[] = []
@@ -56,6 +57,37 @@ describe('lines', () => {
     const splitter = lines()
     splitter.end('ü\nb')
     expect(await splitter.toArray()).toEqual(['ü', 'b'])
+  })
+
+  test('joins a surrogate pair that is split across string chunks', async () => {
+    const source = Readable.from(['👍\na\ud83d', '', '\udc4d\ud83d', '\udc4d'])
+    expect(await source.pipe(lines()).toArray()).toEqual(['👍', 'a👍👍'])
+  })
+
+  test.each([['\ud83d'], ['\udc4d\n'], ['\ud83d', 'b\n'], ['\ud83d', Buffer.from('\n'), '\udc4d']])(
+    'rejects a lone surrogate with its line number (case %#)',
+    async (first, ...rest) => {
+      const found: string[] = []
+      const splitter = lines().on('data', line => found.push(line))
+      const piping = pipeline([`👍\n${first}`, ...rest], splitter)
+      await expect(piping).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY', line: 2 })
+      expect(found).toEqual(['👍'])
+    },
+  )
+
+  test('honors the encoding argument of write()', async () => {
+    expect(await lines().end('610a62', 'hex').toArray()).toEqual(['a', 'b'])
+  })
+
+  test('retains no object per chunk of an unfinished line', async () => {
+    const splitter = lines()
+    const count = 100_000
+    collectGarbage()
+    const before = process.memoryUsage().heapUsed
+    for (let i = 0; i < count; i++) splitter.write(Buffer.of(0x61))
+    collectGarbage()
+    expect((process.memoryUsage().heapUsed - before) / count).toBeLessThan(30)
+    expect(await splitter.end().toArray()).toEqual(['a'.repeat(count)])
   })
 
   test('joins a line that spans thousands of chunks', async () => {
