@@ -110,10 +110,10 @@ class LogTransform<T, In> extends Duplex {
   }
 
   #onAppend(firstIndex: number, lastIndex: number): void {
+    // Reopen the cursor instead of reading through entries from other writers, which retention may have deleted.
+    if (this.#unemitted.isEmpty && this.#cursor?.nextIndex !== firstIndex) this.#dropCursor()
     this.#unemitted.add(firstIndex, lastIndex)
     if (this.#pumping) return
-    // Reopen the cursor instead of reading through entries from other writers.
-    if (this.#cursor?.nextIndex !== firstIndex) this.#dropCursor()
     this.#pumping = true
     this.#pump().catch(error => this.destroy(error))
   }

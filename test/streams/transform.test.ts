@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import { transform } from '../../src/streams/transform.js'
 import { transformSuite } from '../contract/transform-suite.js'
 import { openFileLog, openTrackedLog } from '../helpers/open-file-log.js'
-import { turns } from '../helpers/waiting.js'
+import { turns, until } from '../helpers/waiting.js'
 
 transformSuite(openFileLog)
 
@@ -22,6 +22,16 @@ test("emits 'finish' only once its entries are durable, even while the log close
   expect(await entries).toHaveLength(1)
   expect(stream.writableFinished).toBe(true)
   await closed
+})
+
+test("continues if other writers' entries are deleted while its output is unread", async () => {
+  const { wal, log } = await openTrackedLog()
+  const stream = transform(log)
+  stream.write('a')
+  await until(() => stream.readableLength === 1)
+  await wal.appendBatch(['other', 'other'])
+  await wal.truncateBefore(3)
+  expect(await stream.end('b').toArray()).toMatchObject([{ index: 1 }, { index: 4 }])
 })
 
 test('releases its cursor and listeners when ended or destroyed', async () => {
