@@ -2,7 +2,7 @@ import { channel } from 'node:diagnostics_channel'
 import { EventEmitter } from 'node:events'
 import { reasonOf, WalError } from '../core/errors.js'
 import { attachedShippers, internalsOf, type WalInternals } from '../core/internals.js'
-import type { SegmentInfo, WaitOptions, Wal, WalReader } from '../core/types.js'
+import type { SegmentInfo, WaitOptions, Wal, WalEvents, WalReader } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, objectWith, oneOf, optionsOf, rules } from '../core/validate.js'
 import { isMissing } from '../file-system/errno.js'
 import { ioError } from '../file-system/io-error.js'
@@ -142,6 +142,8 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   #localRetry: ShipEvents['retry'][0] | undefined
   #upToDateAt: number
   #heldBytes = 0
+  /** The last entry that the log had before it last became empty. Indexes that reset() skips never had entries. */
+  #emptiedIndex = 0
   /** Uploads within `retentionGraceMs`, preceded by at most one older upload. */
   readonly #recentUploads: { at: number; index: number; counter: number }[] = []
 
@@ -174,13 +176,23 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       onHeld: held => this.#onHeld(held),
     })
     const record = () => this.#uploader?.timeline.record(log.firstIndex, log.committedIndex, this.#epochs.at(-1)!)
+    let lastEntry = log.committedIndex
+    const onCommit = ({ lastIndex }: WalEvents['commit'][0]) => {
+      lastEntry = lastIndex
+      record()
+    }
+    const onTruncate = ({ firstIndex, lastIndex }: WalEvents['truncate'][0]) => {
+      lastEntry = Math.min(lastEntry, lastIndex)
+      if (lastIndex < firstIndex) this.#emptiedIndex = lastEntry
+      record()
+    }
     const close = () => void this.close().catch(() => {}) // Already logged.
     const abort = () => this.#halt(signal!.reason)
-    log.events.on('commit', record).on('truncate', record).once('close', close)
+    log.events.on('commit', onCommit).on('truncate', onTruncate).once('close', close)
     signal?.addEventListener('abort', abort)
     this.#cleanups.push(() => {
       release?.()
-      log.events.off('commit', record).off('truncate', record).off('close', close)
+      log.events.off('commit', onCommit).off('truncate', onTruncate).off('close', close)
       signal?.removeEventListener('abort', abort)
     })
     this.#loop = this.#run().catch(error => this.#fail(error))
@@ -212,16 +224,22 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     checkArgument('waitForShipped()', 'index', index, rules.index)
     signal?.throwIfAborted()
     await keepAliveUntil(abortable(abortable(this.#waitForShipped(index), this.#stop.signal), signal), ref)
+    const gap = this.#uploader?.gapAt(index)
+    if (gap === undefined) return
+    const message = `Entry ${index} was deleted from ${this.#wal.log.name} before it was shipped to ${this.#archive.name}. Await waitForShipped() before deleting entries.`
+    throw new WalError('WAL_TRUNCATED', message, { lost: 'before', index, firstIndex: gap.lastIndex + 1 })
   }
 
   async #waitForShipped(index: number): Promise<void> {
     const { log } = this.#wal
-    // During a truncation, the archive may hold an earlier entry with this index.
-    if (index <= this.shippedIndex && index > log.committedIndex) await log.committed(index)
+    // During a truncation, the archive may hold or receive an earlier entry with this index.
+    if (index > log.committedIndex) await log.committed(index)
     if (index > this.shippedIndex) await this.#waiters.wait(index)
   }
 
-  readonly archive = ({ lastIndex }: SegmentInfo): Promise<void> => this.waitForShipped(lastIndex, { ref: false })
+  // Ignores gaps: an empty segment can end in one, and a rejection would block retention for good.
+  readonly archive = ({ lastIndex }: SegmentInfo): Promise<void> =>
+    abortable(this.#waitForShipped(lastIndex), this.#stop.signal)
 
   async flush({ signal }: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     signal?.throwIfAborted()
@@ -344,6 +362,8 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       clock,
       claim,
       objectMaxBytes,
+      firstIndex,
+      emptiedIndex: () => this.#emptiedIndex,
       onUpload: upload => this.#onUpload(upload),
       onGap: gap => {
         this.#log('warn', gap, 'entries were deleted before they were shipped')

@@ -109,7 +109,11 @@ export interface WalShipper extends EventEmitter<ShipEvents> {
   readonly shippedIndex: number
   /** The error that stopped the shipper. */
   readonly failure: WalError | undefined
-  /** Resolves once `shippedIndex >= index`. @throws `failure`, or `WAL_CLOSED` */
+  /**
+   * Resolves once `shippedIndex >= index`. If `truncateAfter()` removes a committed entry, waits for its replacement.
+   * @throws `WAL_TRUNCATED` if this shipper reported the entry in a `'gap'`, `failure`, or the errors of
+   * `waitForCommit()`
+   */
   waitForShipped(index: number, options?: WaitOptions): Promise<void>
   /** Uploads the entries and checkpoints committed before the call. @throws `failure`, or `WAL_CLOSED` */
   flush(options?: { signal?: AbortSignal | undefined }): Promise<void>

@@ -6,7 +6,7 @@ import { lowestIndexOf } from '../segments/catalog/links.js'
 import type { FollowView } from '../segments/follower/view.js'
 import type { Segment, SegmentEnd } from '../segments/model/segment.js'
 import type { Clock } from '../util/clock.js'
-import { type Archive, type EntryRange, type ObjectRef, objectRef } from './archive.js'
+import { type Archive, type EntryRange, hasEntries, type ObjectRef, objectRef } from './archive.js'
 import { type LocalLog, ReusableBuffer } from './local-log.js'
 import type { Extent, ObjectInfo, RestorePoint, SegmentRef } from './object.js'
 import { assertNotFenced, fencedError } from './ownership.js'
@@ -19,6 +19,10 @@ export interface UploaderConfig {
   clock: Clock
   claim: ObjectInfo
   objectMaxBytes: number
+  /** The log's first index when the shipper started. */
+  firstIndex: number
+  /** The last entry that the log had before it last became empty, or 0 if unknown. */
+  emptiedIndex: () => number
   onUpload: (upload: EntryRange & { object: ObjectRef; segmentBytes: number }) => void
   onGap: (gap: EntryRange) => void
 }
@@ -36,6 +40,8 @@ interface PendingObject {
   bytes: Buffer
 }
 
+const MAX_GAPS = 1024
+
 /** Uploads the difference between a log and an archive that this process has claimed. */
 export class Uploader {
   readonly timeline: Timeline
@@ -47,7 +53,8 @@ export class Uploader {
   /** The newest point of this generation. */
   #point: RestorePoint | undefined
   #needsPoint = true
-  #gapEnd = 0
+  /** Entries that were deleted before they were shipped, oldest first. */
+  #gaps: EntryRange[] = []
 
   private constructor(config: UploaderConfig) {
     this.#config = config
@@ -79,6 +86,10 @@ export class Uploader {
   shippedIndex(epochs: readonly Epoch[]): number {
     const point = this.#point
     return point === undefined ? 0 : Math.min(point.end.lastIndex, survivingIndex(point.epochs.at(-1)!, epochs))
+  }
+
+  gapAt(index: number): EntryRange | undefined {
+    return this.#gaps.find(({ firstIndex, lastIndex }) => firstIndex <= index && index <= lastIndex)
   }
 
   /** Lists the archive and schedules the segments that it has lost for another upload. Resolves to their number. */
@@ -263,10 +274,20 @@ export class Uploader {
 
   #reportGap({ segments, epochs }: FollowView): void {
     const { salt, predecessor } = segments[0]!.header
-    if (this.#point === undefined || predecessor === undefined || this.#segments.has(salt)) return
-    const gap = { firstIndex: this.shippedIndex(epochs) + 1, lastIndex: predecessor.lastIndex }
-    if (gap.lastIndex < gap.firstIndex || gap.lastIndex === this.#gapEnd) return
-    this.#gapEnd = gap.lastIndex
+    if (this.#segments.has(salt)) return
+    const lastDeleted = lowestIndexOf(segments[0]!) - 1
+    // reset() can move the log back into an earlier gap.
+    this.#gaps = this.#gaps.map(gap => ({ ...gap, lastIndex: Math.min(gap.lastIndex, lastDeleted) })).filter(hasEntries)
+    const gap = {
+      firstIndex: this.#point === undefined ? this.#config.firstIndex : this.shippedIndex(epochs) + 1,
+      lastIndex: predecessor?.lastIndex ?? Math.min(this.#config.emptiedIndex(), lastDeleted),
+    }
+    if (gap.lastIndex < gap.firstIndex || isDeepStrictEqual(gap, this.#gaps.at(-1))) return
+    if (this.#gaps.push({ ...gap }) > MAX_GAPS) {
+      // Merging can make a shipped entry count as lost, but never the reverse.
+      const { firstIndex } = this.#gaps.shift()!
+      this.#gaps[0]!.firstIndex = Math.min(firstIndex, this.#gaps[0]!.firstIndex)
+    }
     this.#config.onGap(gap)
   }
 }

@@ -8,6 +8,7 @@ import { resize } from '../../src/core/tuning.js'
 import { health } from '../../src/index.js'
 import { StoreError, verifyArchive } from '../../src/ship/index.js'
 import { exportTo } from '../../src/telemetry/prometheus.js'
+import { deferred } from '../../src/util/waiters.js'
 import { ArchiveFixture, expectSameLog, fill, readAll, shipEach, shippedLog, unreachable } from './fixture.js'
 
 const objectMaxBytes = 64 << 10
@@ -117,6 +118,65 @@ describe('shipWal', () => {
     const [gap] = await Promise.all([once(shipper, 'gap'), shipper.flush()])
     expect(gap).toEqual([{ firstIndex: 3, lastIndex: 7 }])
     await expectSameLog(await fixture.restored(), wal)
+  })
+
+  it.each(['truncateBefore', 'reset'] as const)(
+    'rejects waits for unshipped entries that %s() deleted',
+    async method => {
+      const { wal, shipper } = await shippedLog()
+      const outcome = (index: number) => shipper.waitForShipped(index).catch(error => error)
+      await shipEach(wal, shipper, 2)
+      await fill(wal, 5)
+      const early = outcome(3)
+      await wal.rotate()
+      await wal[method](method === 'reset' ? 100 : 8)
+      await shipEach(wal, shipper, 2)
+      const lost = { code: 'WAL_TRUNCATED', lost: 'before' }
+      expect(await Promise.all([outcome(2), early, outcome(7), outcome(8)])).toMatchObject([
+        undefined,
+        lost,
+        lost,
+        undefined,
+      ])
+      // The indexes of a gap can be used again.
+      await wal.reset(7)
+      await shipEach(wal, shipper, 1)
+      expect(await Promise.all([outcome(6), outcome(7)])).toMatchObject([lost, undefined])
+    },
+  )
+
+  it('rejects waits for entries deleted before the first upload', async () => {
+    const fixture = new ArchiveFixture()
+    const wal = await fixture.open()
+    fixture.store.before = unreachable
+    const shipper = await fixture.ship(wal)
+    await fill(wal, 3)
+    await wal.rotate()
+    await wal.truncateBefore(4)
+    fixture.store.before = undefined
+    await expect(fixture.drive(shipper.waitForShipped(1))).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+  })
+
+  it('does not resolve a wait with the upload of the entry that is being replaced', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog()
+    const [sent, response, disk] = [deferred<void>(), deferred<void>(), deferred<void>()]
+    store.after = () => {
+      sent.resolve()
+      return response.promise
+    }
+    await wal.append('old')
+    const flushed = shipper.flush()
+    await sent.promise
+    fixture.fs.slow = () => disk.promise
+    const replaced = Promise.all([wal.truncateAfter(0), wal.append('new')])
+    const shipped = vi.fn()
+    const waiting = shipper.waitForShipped(1).then(shipped)
+    response.resolve()
+    await once(shipper, 'ship')
+    disk.resolve()
+    await Promise.all([replaced, flushed])
+    expect(shipped).not.toHaveBeenCalled()
+    await Promise.all([shipper.flush(), waiting])
   })
 
   it('publishes diagnostics and metrics until it is closed', async () => {
