@@ -64,10 +64,19 @@ export async function planRestore(archive: Archive, point: RestorePoint, firstIn
   return repaired.missing.length === 0 ? repaired : plan
 }
 
-/** Plans the state of `point` preceded by all archived entries that the log has deleted since. */
-export async function planFullHistory(archive: Archive, point: RestorePoint): Promise<Plan> {
+/**
+ * Plans the state of `point` preceded by the archived entries that the log has deleted since. If entries up to `index`
+ * were never shipped, starts after them.
+ */
+export async function planFullHistory(archive: Archive, point: RestorePoint, index: number): Promise<Plan> {
   const plan = buildPlan(point, 0, await archive.extents(archive.firstSequence, point.sequence))
-  const segments = plan.segments.slice(plan.segments.findIndex(({ extents }) => extents.length > 0))
+  // A range that precedes every hole was not lost by the store.
+  const firstHole = archive.holes()[0]?.first ?? Infinity
+  const gap = plan.missing.findLast(({ firstIndex, before }) => firstIndex <= index && before < firstHole)
+  const start = plan.segments.findIndex(
+    ({ segment, extents }) => extents.length > 0 && segment.lowestIndex > (gap?.lastIndex ?? -1),
+  )
+  const segments = plan.segments.slice(start)
   const firstIndex = segments[0]!.segment.lowestIndex
   return { ...plan, firstIndex, segments, missing: plan.missing.filter(({ lastIndex }) => lastIndex >= firstIndex) }
 }

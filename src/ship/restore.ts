@@ -2,6 +2,7 @@ import { dirname, resolve } from 'node:path'
 import { inspectWal } from '../admin/inspect.js'
 import { createFormat } from '../codec/create-format.js'
 import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
+import { lossAt, positionAt } from '../consumers/position.js'
 import { WalError } from '../core/errors.js'
 import type { IndexRange } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, invalidOption, rules, toEpochMs } from '../core/validate.js'
@@ -165,7 +166,7 @@ async function selectByIndex(archive: Archive, point: RestorePoint, index: numbe
     const message = `${problem}: the last archived index is ${end.lastIndex}. Use 'at' to restore entries that were truncated.`
     throw new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index, lastIndex: end.lastIndex })
   }
-  const full = await (index < point.firstIndex ? planFullHistory(archive, point) : planRestore(archive, point))
+  const full = await (index < point.firstIndex ? planFullHistory(archive, point, index) : planRestore(archive, point))
   const { firstIndex } = full
   if (index < firstIndex - 1) {
     const message = `${problem}: the archive retains entries ${firstIndex} to ${end.lastIndex}.`
@@ -194,14 +195,14 @@ async function selectByTime(archive: Archive, newest: RestorePoint, at: number):
     return {
       plan: truncatePlan(await planRestore(archive, next, firstIndex), lastIndex),
       at: time,
-      consumers,
+      consumers: advanceCheckpoints(consumers, next, firstIndex - 1),
       skipped: [],
     }
   }
   const skipped = at > point.time ? await holesAfter(archive, point, next) : []
   const later = next ?? newest
-  // A restart can also begin an epoch, but then `changedAt` is unknown.
-  const wasTruncated = later.changedAt > 0 && later.epochs.at(-1)!.id !== point.epochs.at(-1)!.id
+  // Crash recovery also begins an epoch, but the archive cannot distinguish that from a truncation.
+  const wasTruncated = later.epochs.at(-1)!.id !== point.epochs.at(-1)!.id
   const mayHaveChanged =
     later.sequence > point.sequence &&
     (later.end.lastIndex !== point.end.lastIndex || wasTruncated) &&
@@ -212,6 +213,23 @@ async function selectByTime(archive: Archive, newest: RestorePoint, at: number):
     throw new WalError('WAL_NOT_FOUND', message)
   }
   return { plan: await planRestore(archive, point), at: point.time, consumers, skipped }
+}
+
+/**
+ * A sample has no checkpoints, and those of the previous point can refer to entries that were consumed and deleted
+ * since. Moves a checkpoint to `lastDeleted` if the next point shows that its consumer got that far.
+ */
+function advanceCheckpoints(
+  consumers: RestorePoint['consumers'],
+  next: RestorePoint,
+  lastDeleted: number,
+): RestorePoint['consumers'] {
+  const later = new Map(next.consumers)
+  return consumers.map(([name, position]) => {
+    const hasPassed = position.index < lastDeleted && (later.get(name)?.index ?? 0) >= lastDeleted
+    const advances = hasPassed && lossAt(position, next.epochs) === undefined
+    return [name, advances ? positionAt(lastDeleted, next.epochs) : position]
+  })
 }
 
 /** If only the end is lost, the rest is an intact log that can keep its id. */

@@ -61,6 +61,20 @@ describe('restoreWal', () => {
     },
   )
 
+  it('restores to a deleted index on either side of entries that were never shipped', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    for (let segment = 0; segment < 3; segment++) {
+      await fill(wal, 3)
+      await wal.rotate()
+      if (segment !== 1) await shipper.flush()
+      await wal.truncateBefore(wal.lastIndex + 1)
+    }
+    await shipper.flush()
+    expect(await fixture.restore({ index: 2 })).toMatchObject({ firstIndex: 1, lastIndex: 2 })
+    expect(await fixture.restore({ index: 8 })).toMatchObject({ firstIndex: 7, lastIndex: 8 })
+    await expect(fixture.restore({ index: 5 })).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+  })
+
   it('restores checkpoints, and fails consumers that are past the restored end', async () => {
     const { fixture, wal, shipper } = await shippedLog()
     await fill(wal, 25)
@@ -196,6 +210,33 @@ describe('point-in-time restore', () => {
     await shipper.flush()
     await expect(fixture.restore({ at })).rejects.toMatchObject({ code: 'WAL_NOT_FOUND' })
     expect(await fixture.restore({ at: emptyAt })).toMatchObject({ lastIndex: 0 })
+  })
+
+  it('fails instead of returning an empty log for entries appended and truncated while no shipper ran', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipper.close()
+    await fill(wal, 3)
+    const at = await fixture.timestamp()
+    await wal.truncateAfter(0)
+    await fixture.ship(wal)
+    await expect(fixture.restore({ at })).rejects.toMatchObject({ code: 'WAL_NOT_FOUND' })
+  })
+
+  it('advances a checkpoint past entries that were consumed and deleted between two uploads', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await fill(wal, 10)
+    const fast = wal.consumer('fast')
+    await fast.checkpoint(2)
+    await wal.consumer('overrun').checkpoint(2)
+    await shipper.flush()
+    await fast.checkpoint(5)
+    await wal.truncateBefore(6)
+    const at = await fixture.timestamp()
+    await fast.checkpoint(9)
+    await shipper.flush()
+    const restored = await fixture.restored({ at })
+    expect(restored.firstIndex).toBe(6)
+    expect(restored.consumers()).toMatchObject([{ checkpointIndex: 5 }, { checkpointIndex: 2 }])
   })
 
   it('keeps times non-decreasing when the clock is set back across a restart', async () => {
