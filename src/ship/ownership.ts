@@ -51,15 +51,24 @@ export interface Claimant {
   continues(point: RestorePoint): Promise<boolean>
 }
 
+/** A claim cannot skip numbers, so it never overtakes a shipper that uploads more than once per round trip. */
+const MAX_CLAIM_ATTEMPTS = 256
+
 /** Fences every earlier shipper and returns the header of the new claim. */
 export async function claimArchive(archive: Archive, claimant: Claimant): Promise<ObjectInfo> {
   const { client } = archive
   const checkedClaims = new Set<string>()
+  let attempts = 0
+  const countAttempt = () => {
+    if (++attempts <= MAX_CLAIM_ATTEMPTS) return
+    const message = `Cannot claim the archive ${archive.name}: another shipper uploaded first in each of ${MAX_CLAIM_ATTEMPTS} attempts. Stop that shipper or revoke its credentials, then try again.`
+    throw new WalError('WAL_TIMEOUT', message)
+  }
   await archive.refresh()
   if (archive.objects.length === 0 && !client.store.isExclusive) await probeConditionalWrites(client)
   for (;;) {
     const prepared = await archive.withRetry(() => prepareClaim(archive, claimant, checkedClaims))
-    const { claim, isStored } = await storeClaim(archive, prepared)
+    const { claim, isStored } = await storeClaim(archive, prepared, countAttempt)
     const name = objectName(claim.last)
     if (isStored) {
       await archive.refresh()
@@ -80,8 +89,13 @@ export async function claimArchive(archive: Archive, claimant: Claimant): Promis
  * Step 3. While a takeover conflicts with uploads of the owner that it replaces, the result of step 2 still applies, so
  * it moves on to the next number. That takes one round trip and an upload takes two, so it overtakes a busy shipper.
  */
-async function storeClaim({ client }: Archive, first: ObjectInfo): Promise<{ claim: ObjectInfo; isStored: boolean }> {
+async function storeClaim(
+  { client }: Archive,
+  first: ObjectInfo,
+  countAttempt: () => void,
+): Promise<{ claim: ObjectInfo; isStored: boolean }> {
   for (let claim = first; ; ) {
+    countAttempt()
     const name = objectName(claim.last)
     const bytes = encodeClaim(claim)
     const read = () => client.getPrefix(name, HEADER_BYTES)

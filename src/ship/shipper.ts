@@ -69,7 +69,8 @@ type AnyLog = Wal<any, any> | WalReader<any>
  *
  * @throws `WAL_FENCED` if another copy of the log owns the archive, `WAL_MISMATCH` if the archive belongs to another
  * log or needs another key, `WAL_UNSUPPORTED` if the store lacks atomic conditional writes or the log has no files,
- * `WAL_IO` if the credentials or location are wrong, `WAL_CORRUPT`, `WAL_INVALID_OPTION`
+ * `WAL_IO` if the credentials or location are wrong, `WAL_TIMEOUT` if another shipper is too busy to be fenced,
+ * `WAL_CORRUPT`, `WAL_INVALID_OPTION`
  */
 export function shipWal(wal: AnyLog, store: ArchiveStore, options: ShipOptions = {}): Promise<WalShipper> {
   return startShipper(wal, store, options)

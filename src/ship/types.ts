@@ -280,7 +280,8 @@ export interface WalReplica extends EventEmitter<ReplicaEvents> {
    * Fences the archive's owner, applies everything it shipped, closes the replica and opens the directory with
    * `openWal(directory, options)`. The returned log owns the archive: pass it to `shipWal()`. Entries that the previous
    * owner had not shipped are lost.
-   * @throws the errors of `sync()`, after which the call can be repeated, and those of `openWal()`
+   * @throws `WAL_TIMEOUT` if the owner is too busy to be fenced and the errors of `sync()`, after which the call can be
+   * repeated, and those of `openWal()`
    */
   promote<In, Out>(options: WalOptions & { encoding: Encoding<In, Out> }): Promise<Wal<Out, In>>
   promote(options?: WalOptions & { encoding?: undefined }): Promise<Wal<Buffer, Uint8Array | string>>

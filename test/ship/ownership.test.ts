@@ -154,6 +154,17 @@ describe('archive ownership', () => {
     expect(promoted.lastIndex).toBeGreaterThanOrEqual(shipper.shippedIndex)
   })
 
+  it('fails a takeover that loses every race, and leaves the owner shipping', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    const connection = fixture.connect()
+    const replica = await fixture.replicate('/replica', connection)
+    connection.before = ({ kind }) => kind === 'put' && wal.lastIndex < 300 && shipEach(wal, shipper, 1)
+    await expect(replica.promote({ encoding: text() })).rejects.toMatchObject({ code: 'WAL_TIMEOUT' })
+    connection.before = undefined
+    await shipEach(wal, shipper, 1)
+    await expectSameLog(fixture.track(await replica.promote({ encoding: text() })), wal)
+  })
+
   it('rejects another log, even with takeOver', async () => {
     const { fixture } = await shippedLog()
     await expect(fixture.ship(await fixture.open(), { takeOver: true })).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
