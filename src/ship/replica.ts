@@ -28,6 +28,7 @@ import { checkArgument, checkOptions, objectWith, rules } from '../core/validate
 import { ioError } from '../file-system/io-error.js'
 import { removeIfExists } from '../file-system/remove-file.js'
 import { syncParentDirectory } from '../file-system/sync-parent.js'
+import { readFully, writeFully } from '../file-system/transfer.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { newCopyId } from '../segments/backup/staging-directory.js'
@@ -53,6 +54,8 @@ import { type Plan, planRestore } from './plan.js'
 import type { ArchiveStore } from './store.js'
 import { wrapStoreError } from './store-client.js'
 import type { ReplicaEvents, ReplicaOptions, ReplicaStats, WalReplica } from './types.js'
+
+const GENERATION_DIGITS = 16
 
 const optionRules = {
   ...downloadRules,
@@ -120,6 +123,8 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
   #manifest: Manifest | undefined
   #applied: RestorePoint | undefined
   #appliedSequence = 0
+  /** The archive generation recorded in the marker file. */
+  #generation = 1
   #archivedIndex = 0
   #upToDateAt = 0
   #lastError: unknown
@@ -284,6 +289,10 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
     if (this.#manifest.logId !== this.#archive.logId)
       throw mismatch(`it is a replica of log ${this.#manifest.logId}, not ${this.#archive.logId}`)
     if (!this.#manifest.backup) throw mismatch('it has been written to since it was a replica')
+    const marker = await fs.open(`${directory}/${REPLICA_NAME}`, 'read')
+    const digits = Buffer.alloc(GENERATION_DIGITS)
+    await readFully(marker, digits, digits.length, 0).finally(() => marker.close())
+    this.#generation = Number(digits.toString()) || 1
   }
 
   async #update(): Promise<void> {
@@ -325,7 +334,7 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
     const isPrefix =
       local.epochs.some(({ id }) => id === epochs.at(-1)!.id) && end.lastIndex < local.recoveryPoint.index
     // A takeover by an older copy also shortens the log, legitimately.
-    if (applied === undefined ? isPrefix && generation === 1 : sequence < applied.sequence) {
+    if (applied === undefined ? isPrefix && generation <= this.#generation : sequence < applied.sequence) {
       const message = `The archive ${this.#archive.name} (last index ${end.lastIndex}) is older than the replica in ${this.directory} (last index ${local.recoveryPoint.index}). Check whether the store has lost objects.`
       throw new WalError('WAL_CORRUPT', message, { kind: 'missing' })
     }
@@ -361,11 +370,24 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
       WATERMARK_MAGIC,
       encodeWatermark({ ...manifest.recoveryPoint, logId, epoch: point.epochs.at(-1)! }),
     )
+    if (point.generation !== this.#generation) await this.#writeGeneration(point.generation)
     await this.#downloader.removeExcess(plan)
     await writeCheckpoints(this.#fs, this.directory, logId, point.consumers)
     const isNew = point.sequence !== this.#applied?.sequence
     this.#applied = point
     if (isNew) emitIsolated(this, 'update', [{ firstIndex, lastIndex, at: point.time }])
+  }
+
+  /** Must follow the manifest. Otherwise, after a crash, a takeover by an older copy would look like lost objects. */
+  async #writeGeneration(generation: number): Promise<void> {
+    const marker = await this.#fs.open(`${this.directory}/${REPLICA_NAME}`, 'write')
+    try {
+      await writeFully(marker, Buffer.from(String(generation).padStart(GENERATION_DIGITS, '0')), 0)
+      await marker.sync()
+    } finally {
+      await marker.close()
+    }
+    this.#generation = generation
   }
 
   async #writeSlots(name: string, magic: string, payload: Buffer): Promise<void> {

@@ -123,6 +123,34 @@ describe('replicateWal', () => {
       await expect(fixture.replicate(directory)).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
   })
 
+  it.each(['a checkpoint', 'hard-linked entries'])('does not overwrite %s that a writer added', async change => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 1)
+    await (await fixture.replicate('/replica')).close()
+    const written = await fixture.open({ directory: '/replica' })
+    await (change === 'a checkpoint' ? written.consumer('mailer').checkpoint(1) : fill(written, 1))
+    const { path } = written.segments().at(-1)!
+    await written.close()
+    if (change === 'hard-linked entries') {
+      await fixture.fs.link(path, '/snapshot')
+      await (await fixture.open({ directory: '/replica' })).close()
+    }
+    await shipEach(wal, shipper, 2)
+    await expect(fixture.replicate('/replica')).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
+  })
+
+  it('keeps entries that the archive lost after a takeover, but follows a takeover by an older copy', async () => {
+    const { fixture, store } = await shippedLog()
+    const owner = await fixture.restored()
+    await shipEach(owner, await fixture.ship(owner, { takeOver: true }), 2)
+    await (await fixture.replicate('/replica')).close()
+    store.objects.delete(store.names.at(-1)!)
+    await expect(fixture.replicate('/replica')).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+    await expectSameLog(await follow(fixture, '/replica'), owner)
+    await fixture.ship(await fixture.restored(), { takeOver: true })
+    expect((await fixture.replicate('/replica')).lastIndex).toBe(1)
+  })
+
   it('keeps every shipped entry restorable while a promoted log uploads its segment again', async () => {
     const { fixture, wal, shipper } = await shippedLog()
     for (let i = 0; i < 3; i++) await fill(wal, 1, 40_000)

@@ -38,6 +38,7 @@ export interface Catalog {
   segments: { name: string; id: number; firstIndex: number }[]
   hasManifest: boolean
   hasWatermark: boolean
+  isReplica: boolean
   /** Temporary files, deleted when the log is next opened for writing. */
   temporary: string[]
   indexes: string[]
@@ -88,6 +89,7 @@ export function classifyNames(names: readonly string[]): Catalog {
     segments: [],
     hasManifest: names.includes(MANIFEST_NAME),
     hasWatermark: names.includes(WATERMARK_NAME),
+    isReplica: names.includes(REPLICA_NAME),
     temporary: [],
     indexes: [],
     hasHeaderCache: names.includes(HEADER_CACHE_NAME),

@@ -22,7 +22,7 @@ import { interpretManifest, readCatalog, readWatermarkSync } from '../catalog/lo
 import { readChain } from '../catalog/read-chain.js'
 import { predecessorOf, recoveryPointAt } from '../model/ends.js'
 import { epochAt, mergeEpochs, nextEpoch } from '../model/epoch.js'
-import { type Catalog, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
+import { type Catalog, MANIFEST_NAME, REPLICA_NAME, WATERMARK_NAME } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
 import { emptyEnd, endFromLink, Segment, type SegmentEnd } from '../model/segment.js'
 import { ProducerReader } from '../reading/producers.js'
@@ -205,6 +205,13 @@ async function openNewest(
     const watermark = readWatermarkSync(fs, directory, current.manifest.logId)
     const { format, manifest } = current
     const finding = await examineTail(source, { ...chain, format, manifest, watermark, strict: context.strict })
+    if (catalog.isReplica) {
+      // The marker would allow replicateWal() to overwrite what this writer stores.
+      await context.ownership?.assert()
+      await fs.unlink(`${directory}/${REPLICA_NAME}`)
+      await fs.syncDirectory(directory)
+      context.logger.warn({ directory }, 'opened a replica for writing; it can no longer follow its archive')
+    }
     const tail = { chain, source, finding }
     return await (finding.decision === 'continue'
       ? resume(context, catalog, current, tail)
