@@ -1,7 +1,8 @@
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { appendFileSync, readdirSync, writeFileSync } from 'node:fs'
+import { appendFileSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { nodeFileSystem } from '../../src/file-system/node.js'
 import { openWal, text } from '../../src/index.js'
 import { fileContents, indexes, useWorkingDirectory, walrus } from '../cli/in-process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
@@ -57,6 +58,27 @@ describe('archive commands', () => {
     spawnSync(process.execPath, ['-e', writer])
     await succeeds('ship log archive --once')
     expect(JSON.parse(await succeeds('verify-archive archive --json'))).toMatchObject({ lastIndex: 200 })
+  })
+
+  it('ship --once fails if the last entry cannot be proven durable, and ships it after recovery', async () => {
+    const archivedIndex = async () => JSON.parse(await succeeds('verify-archive archive --json')).lastIndex
+    const wal = await openWal('log', { encoding: text() })
+    // A writer that is killed before it publishes its watermark leaves these files unchanged.
+    const stale = ['log/manifest', 'log/watermark'].map(path => [path, readFileSync(path)] as const)
+    for (const entry of ['a', 'b', 'c']) await wal.append(entry)
+    await wal.close()
+    for (const [path, bytes] of stale) writeFileSync(path, bytes)
+    const { open } = nodeFileSystem
+    const withoutDirectIo = vi.spyOn(nodeFileSystem, 'open').mockImplementation(async (path, mode, options) => {
+      if (options?.direct) throw Object.assign(new Error('invalid argument'), { code: 'EINVAL', errno: -22 })
+      return open(path, mode, options)
+    })
+    onTestFinished(() => withoutDirectIo.mockRestore())
+    await fails('ship log archive --once', 'The last 1 entry of the crashed writer')
+    expect(await archivedIndex()).toBe(2)
+    await (await openWal('log', { encoding: text() })).close()
+    await succeeds('ship log archive --once')
+    expect(await archivedIndex()).toBe(3)
   })
 
   it('ship --once times out if the endpoint is down', async () => {
