@@ -7,7 +7,7 @@
  * 4. Delete the segments that the log no longer has, and update the checkpoints.
  *
  * Invariant: the manifest refers only to verified, durable bytes. After a crash in any step, the next run keeps the
- * segments older than the manifest's newest one, downloads the others again and repeats steps 2 to 4.
+ * segments whose successor is present, downloads the others again and repeats steps 2 to 4.
  */
 import { EventEmitter } from 'node:events'
 import { resolve } from 'node:path'
@@ -32,7 +32,7 @@ import { readFully, writeFully } from '../file-system/transfer.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { newCopyId } from '../segments/backup/staging-directory.js'
-import { readCatalog, readManifest, readSegmentFile } from '../segments/catalog/load.js'
+import { readManifest, readSegmentFile } from '../segments/catalog/load.js'
 import { LOCK_NAME, MANIFEST_NAME, REPLICA_NAME, WATERMARK_NAME } from '../segments/model/name.js'
 import { assertMatches } from '../segments/recovery/open-store.js'
 import { takeLock } from '../segments/writing/lock.js'
@@ -343,15 +343,17 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
   /** Keeps the segment files of an earlier run. */
   async #adoptSegments({ point, segments }: Plan): Promise<void> {
     const format = createFormat(point.format, this.#archive.logId)
-    // The initial download fsyncs each file before it creates the next.
-    const newestId = this.#manifest?.newestId ?? (await readCatalog(this.#fs, this.directory)).segments.at(-1)?.id ?? 0
-    for (const planned of segments) {
+    let adoptedSlot: number | undefined
+    for (const [slot, planned] of [...segments.entries()].reverse()) {
       const path = this.#downloader.path(planned)
       if ((await this.#fs.stat(path)) === undefined) continue
       try {
         const { header, fileBytes } = readSegmentFile(this.#fs, path, format)
-        const isComplete = header.id < newestId && fileBytes >= planned.offset
-        if (header.salt === planned.segment.salt) this.#downloader.adopt(planned, isComplete ? planned.offset : 0)
+        if (header.salt !== planned.segment.salt) continue
+        // A file is fsynced before its successor appears. Its size alone proves nothing after a power loss.
+        const isComplete = adoptedSlot === slot + 1 && fileBytes >= planned.offset
+        this.#downloader.adopt(planned, isComplete ? planned.offset : 0)
+        adoptedSlot = slot
       } catch (error) {
         // A file with a torn header is replaced.
         if (!(error instanceof WalError)) throw error

@@ -69,6 +69,35 @@ describe('replicateWal', () => {
     }
   })
 
+  it('resumes after a power loss while a takeover extends a truncated segment', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await fill(wal, 1)
+    await shipEach(wal, shipper, 2)
+    const owner = await fixture.restored()
+    const { bytes } = owner.segments()[0]!
+    await wal.truncateAfter(1)
+    await shipper.flush()
+    await (await fixture.replicate('/replica')).close()
+    await shipEach(owner, await fixture.ship(owner, { takeOver: true }), 1)
+    // The new size reached the disk, but the data did not.
+    const path = wal.segments()[0]!.path.replace(wal.directory, '/replica')
+    fixture.fs.place(path, Buffer.concat([fixture.fs.contents(path)], bytes))
+    await fixture.replicate('/replica')
+    await expectSameLog(await follow(fixture, '/replica'), owner)
+  })
+
+  it('rejects a writer until an interrupted update is complete', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    const replica = await fixture.replicate('/replica')
+    await shipEach(wal, shipper, 1)
+    fixture.fs.failNth(1, { error: 'EIO', filter: ({ path }) => path === '/replica/manifest' })
+    await expect(replica.sync()).rejects.toMatchObject({ code: 'WAL_IO' })
+    await replica.close()
+    await expect(fixture.open({ directory: '/replica' })).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
+    await (await fixture.replicate('/replica')).close()
+    await expectSameLog(await fixture.open({ directory: '/replica' }), wal)
+  })
+
   it('does not mistake a delayed duplicate of a compacted object for the newest', async () => {
     const { fixture, wal, shipper, store } = await shippedLog()
     const replica = await fixture.replicate()

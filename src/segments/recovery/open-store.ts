@@ -205,13 +205,7 @@ async function openNewest(
     const watermark = readWatermarkSync(fs, directory, current.manifest.logId)
     const { format, manifest } = current
     const finding = await examineTail(source, { ...chain, format, manifest, watermark, strict: context.strict })
-    if (catalog.isReplica) {
-      // The marker would allow replicateWal() to overwrite what this writer stores.
-      await context.ownership?.assert()
-      await fs.unlink(`${directory}/${REPLICA_NAME}`)
-      await fs.syncDirectory(directory)
-      context.logger.warn({ directory }, 'opened a replica for writing; it can no longer follow its archive')
-    }
+    if (catalog.isReplica) await detachReplica(context, finding)
     const tail = { chain, source, finding }
     return await (finding.decision === 'continue'
       ? resume(context, catalog, current, tail)
@@ -219,6 +213,20 @@ async function openNewest(
   } finally {
     source.closeSync()
   }
+}
+
+/** Deletes the marker that would allow replicateWal() to overwrite what this writer stores. */
+async function detachReplica({ fs, directory, ownership, logger }: Context, { decision }: TailFinding): Promise<void> {
+  const marker = `${directory}/${REPLICA_NAME}`
+  // Recovery assumes that the manifest lists an epoch before its commits are written. A replica does the reverse.
+  if (decision !== 'continue') {
+    const message = `The replica in ${directory} stopped during an update. Resume or promote it. If its archive is lost, delete ${marker} and open it again; the newest entries may then get different entry ids.`
+    throw new WalError('WAL_MISMATCH', message)
+  }
+  await ownership?.assert()
+  await fs.unlink(marker)
+  await fs.syncDirectory(directory)
+  logger.warn({ directory }, 'opened a replica for writing; it can no longer follow its archive')
 }
 
 interface Tail {
