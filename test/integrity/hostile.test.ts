@@ -31,11 +31,10 @@ describe('invalid metadata with a valid checksum', () => {
     bytes.writeBigUInt64LE(value, at)
     rechecksumBlock(bytes, 0)
     fs.place(path, bytes)
-    let reads = 0
     const image = fs.crashImage({ seed: 1 })
-    fs.onOperation = image.onOperation = ({ kind }) => {
-      if (kind === 'read' && reads++ > 10_000) throw new Error('too many reads')
-    }
+    // Not EIO, which would be reported as the expected corruption.
+    for (const disk of [fs, image])
+      disk.failNth(10_000, { error: 'EACCES', sticky: true, filter: ({ kind }) => kind === 'read' })
     expect(await rejection(openBytes(image))).toMatchObject({
       code: 'WAL_CORRUPT',
     })
