@@ -18,13 +18,14 @@ export class FrameCache {
   }
 
   add(frame: Frame): void {
-    if (!this.#frames.delete(frame.seq)) this.#bytes += frame.length
+    this.#bytes += frame.retainedBytes - (this.#frames.get(frame.seq)?.retainedBytes ?? 0)
+    this.#frames.delete(frame.seq)
     this.#frames.set(frame.seq, frame)
     this.#addLocation(frame)
     for (const [seq, oldest] of this.#frames) {
       if (this.#bytes <= this.#maxBytes || this.#frames.size === 1) break
       this.#frames.delete(seq)
-      this.#bytes -= oldest.length
+      this.#bytes -= oldest.retainedBytes
     }
   }
 

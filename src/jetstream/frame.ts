@@ -193,6 +193,11 @@ export class Frame implements FrameHeader {
     return this.#bytes.length
   }
 
+  /** The size of the buffer that the frame keeps alive. For a small commit, this is many times its length. */
+  get retainedBytes(): number {
+    return this.#bytes.buffer.byteLength
+  }
+
   get body(): Buffer {
     return this.#bytes.subarray(FRAME_HEADER_BYTES)
   }
