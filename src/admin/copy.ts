@@ -76,6 +76,20 @@ export async function copyWal<T>(
   checkArgument('copyWal()', 'from', from, objectWith('replay'))
   checkArgument('copyWal()', 'to', to, objectWith('replay', 'append'))
   checkOptions('copyWal()', options, copyRules)
+  return copyLog(from, to, options)
+}
+
+interface CopyLogOptions extends CopyOptions {
+  /** Passes the stored bytes to the destination without decoding them. The destination must be empty. */
+  raw?: boolean
+}
+
+/** copyWal() for internal callers. */
+export async function copyLog<T>(
+  from: WalReader<T>,
+  to: Wal<unknown, T>,
+  options: CopyLogOptions,
+): Promise<CopyReport> {
   options.signal?.throwIfAborted()
   const startedAt = systemClock.monotonic()
   const copier = new LogCopier(requireInternals('from', from), to as unknown as Wal<unknown, unknown>, options)
@@ -103,12 +117,12 @@ class LogCopier {
   readonly #from: WalInternals
   readonly #to: Wal<unknown, unknown>
   readonly #target: LogBackend<unknown, unknown>
-  readonly #options: CopyOptions
+  readonly #options: CopyLogOptions
   /** Entries of the current, incomplete batch. */
   #batch: Entry<unknown>[] = []
   readonly #ends = new Set<number>()
 
-  constructor(from: WalInternals, to: Wal<unknown, unknown>, options: CopyOptions) {
+  constructor(from: WalInternals, to: Wal<unknown, unknown>, options: CopyLogOptions) {
     this.#from = from
     this.#to = to
     this.#target = requireInternals('to', to).log as LogBackend<unknown, unknown>
@@ -131,7 +145,8 @@ class LogCopier {
         this.#ends.add(epochStart - 1)
       }
       const onBatchEnd = (index: number) => this.#ends.add(index)
-      await this.#pump(log.cursor({ from: firstIndex, to: lastIndex, live: false, onBatchEnd }), {
+      const { raw = false } = this.#options
+      await this.#pump(log.cursor({ from: firstIndex, to: lastIndex, live: false, raw, onBatchEnd }), {
         firstIndex,
         lastIndex,
       })

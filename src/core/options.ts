@@ -69,7 +69,7 @@ const MIB = 1 << 20
 /** Offset tables for eight million entries, plus 4 MiB of recent commits. */
 const DEFAULT_READ_CACHE_BYTES = 36 * MIB
 /** Lengths are 32 bits on disk, and a commit must fit in one buffer. */
-const BATCH_BYTES_LIMIT = 1 << 30
+export const BATCH_BYTES_LIMIT = 1 << 30
 const SEGMENT_BYTES_LIMIT = 8 * 1024 * MIB
 const ENCODING_NAME_MAX_BYTES = 64
 const LONGEST_INTERVAL_MS = 0x7fffffff

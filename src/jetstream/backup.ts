@@ -1,10 +1,13 @@
 import { lstat, rename, rm } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
-import { copyWal } from '../admin/copy.js'
+import { copyLog } from '../admin/copy.js'
 import { openWal } from '../api/open.js'
+import { bytes } from '../codec/encodings/encoding.js'
 import type { BackupOptions } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
-import type { BackupReport, Encoding, Wal } from '../core/types.js'
+import { BATCH_BYTES_LIMIT } from '../core/options.js'
+import type { BackupReport, Wal } from '../core/types.js'
+import { ioError } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { monotonic } from '../util/timers.js'
 import { randomId } from './control.js'
@@ -12,38 +15,44 @@ import { randomId } from './control.js'
 /** Copies a log and its checkpoints into a new file log. The directory appears only once the copy is durable. */
 export async function backupToDirectory(
   wal: Wal<unknown, never>,
-  encoding: Encoding<never, unknown>,
+  encodingName: string,
   directory: string,
   options: BackupOptions = {},
 ): Promise<BackupReport> {
   const path = resolve(directory)
-  await assertAbsent(path)
   const staging = `${path}.${randomId()}.tmp`
   const startedAt = monotonic()
   try {
-    const report = await copyInto(staging, wal, encoding, options)
+    await assertAbsent(path)
+    const report = await copyInto(staging, wal, encodingName, options)
     await rename(staging, path)
     await nodeFileSystem.syncDirectory(dirname(path))
     return { directory: path, ...report, durationMs: monotonic() - startedAt }
   } catch (error) {
-    await rm(staging, { recursive: true, force: true })
-    throw error
+    await rm(staging, { recursive: true, force: true }).catch(() => undefined)
+    throw options.signal?.aborted && error === options.signal.reason
+      ? error
+      : ioError('writing the backup', path, error)
   }
 }
 
 async function copyInto(
   staging: string,
   wal: Wal<unknown, never>,
-  encoding: Encoding<never, unknown>,
+  encodingName: string,
   { signal, onProgress }: BackupOptions,
 ): Promise<Omit<BackupReport, 'directory' | 'durationMs'>> {
-  const { firstIndex } = wal
-  const target = await openWal(staging, { encoding, startIndex: firstIndex, sync: 'never' })
+  const target = await openWal(staging, {
+    // Decoding and encoding again could change the data, for example by applying `upcast`.
+    encoding: { ...bytes(), name: encodingName },
+    startIndex: wal.firstIndex,
+    // Earlier writers may have had higher limits than this one.
+    maxEntryBytes: BATCH_BYTES_LIMIT,
+    sync: 'never',
+  })
   try {
-    const { lastIndex } = await copyWal(wal, target as unknown as Wal<unknown, unknown>, {
-      ...(signal && { signal }),
-      ...(onProgress && { onProgress }),
-    })
+    const options = { signal, onProgress, raw: true }
+    const { firstIndex, lastIndex } = await copyLog(wal, target as unknown as Wal<unknown, unknown>, options)
     const { usedBytes, segments } = target.stats()
     return { firstIndex, lastIndex, bytes: usedBytes, linkedSegments: 0, copiedSegments: segments }
   } finally {

@@ -173,7 +173,8 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
   }
 
   backup(directory: string, options?: BackupOptions): Promise<BackupReport> {
-    return this.#config.backup(directory, options)
+    const run = () => this.#config.backup(directory, options)
+    return this.#retention?.suspendDuring(run, options?.signal) ?? run()
   }
 
   readonly holdRetention = (hold: RetentionHold): (() => void) => this.#retention?.hold(hold) ?? (() => {})

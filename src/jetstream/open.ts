@@ -43,7 +43,7 @@ export interface JetStreamWalOptions extends JetStreamOptions, Pick<WalOptions, 
   replicas?: 1 | 3 | 5 | undefined
   /** `max_bytes` of a new stream. At this size the log pauses with WAL_NO_SPACE. Unlimited by default. */
   maxBytes?: number | undefined
-  /** Monitoring URLs such as `http://host:8222`. With `durability: 'disk'`, opening verifies that these servers fsync. */
+  /** Monitoring URLs such as `http://host:8222`. With `durability: 'disk'`, opening verifies that the servers fsync. */
   monitorUrl?: string | readonly string[] | undefined
   /**
    * Whether to fence a connected writer. If false, opening fails with WAL_LOCKED instead.
@@ -199,7 +199,7 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
         frameBytes: Math.min(frameMaxBytes, messageBytes, orUnlimited(config.max_bytes) / 4),
         retention: input.retention,
         closeConsumers: (): Promise<void> => closeConsumers(consumers),
-        backup: (directory, backupOptions) => backupToDirectory(wal, encoding, directory, backupOptions),
+        backup: (directory, backupOptions) => backupToDirectory(wal, encoding.name, directory, backupOptions),
       })
       const { reader } = log
       const consumers = new Consumers({ log, history: log, clock, store: checkpoints, storeIn: undefined, logger })

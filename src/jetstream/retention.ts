@@ -2,6 +2,7 @@ import type { RetentionHold } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
 import type { Logger } from '../core/types.js'
 import type { EventPublisher } from '../log/event-publisher.js'
+import { abortable } from '../util/abort.js'
 import type { Clock } from '../util/clock.js'
 import type { JetStreamCheckpoints } from './checkpoints.js'
 import { type FrameSource, interpolate } from './frame-source.js'
@@ -49,6 +50,8 @@ export class JetStreamRetention {
   #held = { firstIndex: 0, expiredIndex: 0, bytes: 0 }
   #timer: { delayMs: number; cancel: () => void } | undefined
   #isStopped = false
+  #suspensions = 0
+  #lastRemoval: Promise<boolean> | undefined
 
   constructor(options: JetStreamRetentionOptions, config: RetentionConfig) {
     this.#options = options
@@ -62,6 +65,17 @@ export class JetStreamRetention {
   hold(hold: RetentionHold): () => void {
     this.#holds.add(hold)
     return () => this.#holds.delete(hold)
+  }
+
+  /** Calls `run` once no removal is in progress, and starts none until it has finished. */
+  async suspendDuring<R>(run: () => Promise<R>, signal: AbortSignal | undefined): Promise<R> {
+    this.#suspensions++
+    try {
+      await abortable(Promise.allSettled([this.#lastRemoval]), signal)
+      return await run()
+    } finally {
+      this.#suspensions--
+    }
   }
 
   /** An estimate based on the last pass. */
@@ -113,7 +127,9 @@ export class JetStreamRetention {
     const expiredIndex = Math.max(await this.#firstWithinSize(), await this.#firstWithinAge())
     if (expiredIndex <= firstIndex) return false
     const index = await this.#applyHolds(expiredIndex)
-    return index > firstIndex && !this.#isStopped && remove(index, epochs.at(-1)!.id)
+    if (index <= firstIndex || this.#isStopped || this.#suspensions > 0) return false
+    this.#lastRemoval = remove(index, epochs.at(-1)!.id)
+    return this.#lastRemoval
   }
 
   async #firstWithinSize(): Promise<number> {
