@@ -48,7 +48,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
   /** Loads all checkpoints and watches for changes. */
   async open(limit: RetryLimit): Promise<void> {
     const session = this.#session
-    // A plain subscription instead of kv.watch(), which needs a JetStream consumer and the permissions and quota for it.
+    // Unlike a plain subscription, kv.watch() needs a JetStream consumer and the permissions and quota for it.
     const subscribe = async () => {
       this.#kv = await this.#buckets.open(this.#bucketName, { allow_direct: false })
       await session.subscribe(`${this.#prefix}>`, ({ subject }) => {

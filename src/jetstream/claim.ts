@@ -101,7 +101,9 @@ async function canFreeSpace({ session }: LogStream, { state, config }: StreamInf
   if (state.last_seq === 0) return false
   if (serverCode(error) === STORE_FAILED) return true
   const account = await session.manager.getAccountInfo().catch(() => undefined)
-  return account === undefined || 2 * state.bytes * config.num_replicas >= account.storage / account.streams
+  // With tiered limits, only streams with the same replica count share a quota.
+  const usage = account?.tiers?.[`R${config.num_replicas}` as keyof typeof account.tiers] ?? account
+  return usage === undefined || 2 * state.bytes * config.num_replicas >= usage.storage / usage.streams
 }
 
 async function assertNoLiveWriter({ session, subjects }: LogStream, { writer }: ControlRecord): Promise<void> {
@@ -136,5 +138,14 @@ function emptyState({ encoding, startIndex, writer }: ClaimConfig): StoredState 
     isClosed: true,
   }
   const controlRange = { firstSeq: 0, lastSeq: 0 }
-  return { control, controlRange, lastSeq: 0, end, isTorn: false, isParked: false, parkedSubject: undefined }
+  return {
+    control,
+    published: control,
+    controlRange,
+    lastSeq: 0,
+    end,
+    isTorn: false,
+    isParked: false,
+    parkedSubject: undefined,
+  }
 }

@@ -18,8 +18,8 @@ export interface ControlRecord {
   readonly firstOffset: number
   readonly end: LogEnd
   /**
-   * JetStream cannot remove a suffix of a stream, so tail truncations are logical: in messages before `seq`, the entries
-   * from `nextIndex` are dead. Both fields increase along the array.
+   * JetStream cannot remove a suffix of a stream, so tail truncations are logical: in messages before `seq`, the
+   * entries from `nextIndex` are dead. Both fields increase along the array.
    */
   readonly truncations: readonly { readonly seq: number; readonly nextIndex: number }[]
   readonly resetCount: number

@@ -181,7 +181,7 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
     if (this.failure !== undefined) throw this.failure
   }
 
-  /** Reads the leader's state in a poll that starts after this call. Polls do not overlap. The result may be ignored. */
+  /** Reads the leader's state, starting after this call. Polls do not overlap. The result may be ignored. */
   #poll(): Promise<void> {
     if (this.#queuedPoll !== undefined) return this.#queuedPoll
     const { stream } = this.#config

@@ -32,7 +32,7 @@ interface SearchRange {
   highIndex: number
 }
 
-/** Finds frames by entry index. JetStream skips missing messages silently, so loss is detected as a gap in the indexes. */
+/** Finds frames by entry index. JetStream skips missing messages silently, so loss shows as a gap in the indexes. */
 export class FrameSource {
   readonly cache: FrameCache
   readonly #config: FrameSourceConfig

@@ -81,6 +81,7 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
         }
         if (this.failure !== undefined) return
         this.assertNextCommit(commit)
+        this.#pauseCause = undefined
         store.advance(write, end)
         this.completeCommit(commit)
         this.#inFlight.shift()
@@ -100,8 +101,8 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   }
 
   /**
-   * A full cluster has no leader, and servers restart when their limit is raised. An unanswered retry would fail the log
-   * with WAL_OUTCOME_UNKNOWN, so a paused log does not send one.
+   * A full cluster has no leader, and servers restart when their limit is raised. An unanswered retry would fail the
+   * log with WAL_OUTCOME_UNKNOWN, so a paused log does not send one.
    */
   #isLeaderReachable(): Promise<boolean> {
     return this.#store.stream.info().then(
@@ -309,7 +310,8 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     this.#yielding?.resolve()
     const error = await this.#config.beforeClose().catch((cause: WalError) => cause)
     // Without this record, the next writer only has to fence this one and reports an unclean shutdown.
-    if (this.failure === undefined && this.#displacement === undefined)
+    const isOwner = this.failure === undefined && this.#displacement === undefined
+    if (isOwner && (this.#pauseCause === undefined || (await this.#isLeaderReachable())))
       await this.#store.publishControl({ isClosed: true }).catch(() => undefined)
     return error ?? undefined
   }

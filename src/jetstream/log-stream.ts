@@ -62,7 +62,8 @@ export class LogStream {
   /**
    * Reads messages with entries from `seq` by direct get. After an error or a timeout, returns those received so far.
    *
-   * A raw request, because getBatch() of @nats-io/jetstream 3.4.0 has a fixed timeout that covers only the first message.
+   * A raw request, because getBatch() of @nats-io/jetstream 3.4.0 has a fixed timeout that covers only the first
+   * message.
    */
   async getBatch(seq: number): Promise<StoredMessage[]> {
     const { connection, manager, apiPrefix, requestTimeoutMs } = this.session

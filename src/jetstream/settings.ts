@@ -72,6 +72,9 @@ export function unparkedConfig(config: StreamConfig, { entries, control }: Subje
   return { subjects: [entries, control], metadata, subject_transform: undefined as never }
 }
 
+/** The server deletes the update lock after this time. */
+export const LOCK_LEASE_MS = 20_000
+
 const UNSET = [undefined, null, false, 0, -1, '']
 const REMOVES_DATA = 'the server would delete data that is still needed'
 
@@ -108,6 +111,11 @@ const NO_TRANSFORM: Requirement = ['subject_transform', UNSET, 'messages would b
 /** @throws WAL_INVALID_OPTION naming a setting under which the server could lose, duplicate or reorder entries. */
 export function validateLogStream(config: StreamConfig, { entries, control }: Subjects): void {
   validate(config, LOG_REQUIREMENTS)
+  const maxLeaseNs = config.consumer_limits?.inactive_threshold ?? 0
+  if (maxLeaseNs > 0 && maxLeaseNs < LOCK_LEASE_MS * 1e6) {
+    const expected = `unset or have an inactive_threshold of at least ${LOCK_LEASE_MS / 1000} seconds`
+    throw invalidSetting(config, 'consumer_limits', expected, 'a full log could not be opened or truncated')
+  }
   if (config.metadata?.[PARKED_KEY] !== undefined) return
   validate(config, [NO_TRANSFORM])
   if (config.subjects?.toSorted().join() === [control, entries].join()) return

@@ -4,12 +4,15 @@ import { WalError } from '../core/errors.js'
 import type { ControlRecord } from './control.js'
 import { type Frame, type LogEnd, parseFrame } from './frame.js'
 import type { LogStream } from './log-stream.js'
+import { fromParkedRecord, type ParkedRecord } from './parked-record.js'
 import { PARKED_KEY } from './settings.js'
 
 /** The state of a log according to the stream's leader. */
 export interface StoredState {
   readonly control: ControlRecord
-  /** The messages of the latest control record in the stream. `control` is newer if it is parked. */
+  /** The latest control record in the stream. `control` is newer if it is parked. */
+  readonly published: ControlRecord
+  /** The messages of `published`. */
   readonly controlRange: { readonly firstSeq: number; readonly lastSeq: number }
   readonly lastSeq: number
   readonly end: LogEnd
@@ -19,12 +22,6 @@ export interface StoredState {
   readonly isParked: boolean
   /** Set while the stream accepts messages only on this subject. */
   readonly parkedSubject: string | undefined
-}
-
-/** The JSON value of PARKED_KEY. It is superseded by any complete write after `lastSeq`. */
-export interface ParkedRecord {
-  lastSeq: number
-  control: ControlRecord
 }
 
 /** Each direct get reaches a random replica, so this many attempts almost certainly reach all of them. */
@@ -63,9 +60,10 @@ async function readStateAt(stream: LogStream, { state, config }: StreamInfo): Pr
     else lastFrame = frame
   }
   const isParked = parked !== undefined && lastFrame === undefined && parked.lastSeq >= controlRange.lastSeq
-  const current = isParked ? parked.control : control
+  const current = isParked ? fromParkedRecord(parked, control) : control
   return {
     control: current,
+    published: control,
     controlRange,
     lastSeq,
     end: lastFrame?.end ?? current.end,

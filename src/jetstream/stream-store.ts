@@ -14,9 +14,10 @@ import {
 } from './errors.js'
 import { FRAME_HEADER_BYTES, type LogEnd, MESSAGE_OVERHEAD_BYTES } from './frame.js'
 import type { LogStream } from './log-stream.js'
+import { toParkedRecord } from './parked-record.js'
 import type { RetryLimit } from './session.js'
 import { parkedConfig, unparkedConfig } from './settings.js'
-import { type ParkedRecord, readState, type StoredState } from './stored-state.js'
+import { readState, type StoredState } from './stored-state.js'
 import { type UpdateStream, withUpdateLock } from './update-lock.js'
 
 /** Messages that have been sent. */
@@ -57,7 +58,8 @@ export class StreamStore {
   /** The largest payload that the server accepts. */
   readonly messageBytes: number
   readonly #logger: Logger
-  readonly #previousWriterId: string
+  /** The record before the claim. It names this writer if the log is new or the claim is a retry. */
+  readonly #previous: ControlRecord
   /** Writes up to this sequence got no definite response and may still arrive. */
   #uncertainSeq = 0
 
@@ -66,7 +68,7 @@ export class StreamStore {
     this.state = state
     this.messageBytes = messageBytes
     this.#logger = logger
-    this.#previousWriterId = state.control.writer.id
+    this.#previous = state.control
   }
 
   get usedBytes(): number {
@@ -163,9 +165,9 @@ export class StreamStore {
     const { name } = this.stream.session
     if (control.logId !== this.state.control.logId) return streamNotFound(name)
     // The previous writer can park a truncation during a claim without changing the last sequence.
-    const isClaiming = this.state.control.writer.id === this.#previousWriterId
+    const isClaiming = this.state.control === this.#previous
     if (isClaiming && control.revision > this.state.control.revision) return fencedError(name)
-    const isOutdated = lastSeq < this.state.lastSeq && control.writer.id === this.#previousWriterId
+    const isOutdated = lastSeq < this.state.lastSeq && control.writer.id === this.#previous.writer.id
     return isOutdated || control.writer.id === this.state.control.writer.id ? undefined : fencedError(name)
   }
 
@@ -216,7 +218,7 @@ export class StreamStore {
     if (error !== undefined) await this.recover(write, error, limit)
     this.advance(write, control.end)
     const controlRange = { firstSeq: lastSeq + 1, lastSeq: this.state.lastSeq }
-    this.state = { ...this.state, control, controlRange, isTorn: false, isParked: false }
+    this.state = { ...this.state, control, published: control, controlRange, isTorn: false, isParked: false }
   }
 
   /** Publishes a control record, or parks it if there is no space. */
@@ -232,29 +234,34 @@ export class StreamStore {
   async parkControl(change: Partial<ControlRecord>, limit?: RetryLimit): Promise<void> {
     const { stream } = this
     const { session } = stream
-    const { lastSeq } = this.state
+    const { lastSeq, published } = this.state
     const control = this.#nextRecord(change)
-    const record = JSON.stringify({ lastSeq, control } satisfies ParkedRecord)
+    const record = JSON.stringify(toParkedRecord(control, published, lastSeq))
     const subject = stream.subjects.parked(control.writer.id, control.revision)
     const isStored = ({ control: { writer, revision } }: StoredState) =>
       writer.id === control.writer.id && revision === control.revision
     const isOvertaken = (current: StoredState) => current.lastSeq > lastSeq || this.#displacement(current) !== undefined
-    let isSent = false
+    /** The updates that may have been applied. */
+    let updates = 0
     const park = async (update: UpdateStream): Promise<StoredState> => {
       const before = await this.#read()
       if (isStored(before.current)) return before.current
       // The next writer may have built on an earlier attempt whose response was lost.
       if (isOvertaken(before.current))
-        throw isSent ? this.#outcomeUnknown(new Error('Another writer has taken over')) : fencedError(session.name)
-      isSent = true
-      await update(parkedConfig(before.config, stream.subjects, subject, record))
+        throw updates > 0 ? this.#outcomeUnknown(new Error('Another writer has taken over')) : fencedError(session.name)
+      updates++
+      await update(parkedConfig(before.config, stream.subjects, subject, record)).catch(error => {
+        if (isRejection(error)) updates--
+        throw error
+      })
       const { current } = await this.#read()
       if (isStored(current)) return current
       throw new Error('The stream update is not confirmed yet')
     }
     const attempt = (signal: AbortSignal) => withUpdateLock(stream, signal, park)
     this.state = await session.retry('updating the full stream of', attempt, limit).catch((error: WalError) => {
-      throw isSent && error.code === 'WAL_IO' && !isRejection(error) ? this.#outcomeUnknown(error.cause) : error
+      const isUnknown = updates > 0 && (error.code === 'WAL_IO' || error.code === 'WAL_NO_SPACE')
+      throw isUnknown ? this.#outcomeUnknown(error.cause) : error
     })
   }
 

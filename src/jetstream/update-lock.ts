@@ -1,14 +1,15 @@
 import type { StreamUpdateConfig } from '@nats-io/jetstream'
-import { monotonic } from '../util/timers.js'
+import { monotonic, sleep } from '../util/timers.js'
 import { randomId } from './control.js'
-import { isConsumerConflict, isRejection } from './errors.js'
+import { isConsumerConflict, isRejection, isRetryable } from './errors.js'
 import type { LogStream } from './log-stream.js'
+import { LOCK_LEASE_MS } from './settings.js'
 
-export type UpdateStream = (config: Partial<StreamUpdateConfig>) => Promise<void>
+/** `subjects` must differ from the current ones, because they show whether an unanswered update was applied. */
+export type UpdateStream = (config: Partial<StreamUpdateConfig> & { subjects: string[] }) => Promise<void>
 
 const LOCK_NAME = 'walrus-lock'
-/** The server deletes the lock after this time. Its holder uses only the first half, leaving the rest for delivery. */
-const LEASE_MS = 20_000
+const RETRY_DELAY_MS = 100
 
 /**
  * Runs a read-modify-write of the stream's configuration while no other writer does.
@@ -19,38 +20,55 @@ const LEASE_MS = 20_000
  * @throws A retryable error if another writer holds the lock.
  */
 export async function withUpdateLock<R>(
-  { session, name }: LogStream,
+  stream: LogStream,
   signal: AbortSignal,
   run: (update: UpdateStream) => Promise<R>,
 ): Promise<R> {
+  const { session, name } = stream
   const { consumers, streams } = session.manager
-  const usableUntil = monotonic() + LEASE_MS / 2
-  try {
-    await consumers.add(name, {
-      // A durable consumer is replicated like its stream, so it also expires if a server is down.
-      durable_name: LOCK_NAME,
-      // The server treats an identical configuration as success.
-      description: `Held by walrus-wal during a stream update (${randomId()})`,
-      ack_policy: 'explicit',
-      deliver_policy: 'new',
-      mem_storage: true,
-      inactive_threshold: LEASE_MS * 1e6,
-    })
-  } catch (error) {
-    throw isConsumerConflict(error) ? new Error('Another writer is updating the stream') : error
-  }
+  // The second half of the lease is left for the delivery of the update.
+  const usableUntil = monotonic() + LOCK_LEASE_MS / 2
+  await acquire(stream, signal, usableUntil)
   let isUpdatePending = false
   try {
     return await run(async config => {
       signal.throwIfAborted()
       if (monotonic() > usableUntil) throw new Error('The lock for the stream update has expired')
-      await streams.update(name, config).catch(error => {
-        isUpdatePending = !isRejection(error)
-        throw error
+      await streams.update(name, config).catch(async error => {
+        if (isRejection(error)) throw error
+        const info = await stream.info().catch(() => undefined)
+        isUpdatePending = info?.config.subjects.join() !== config.subjects.join()
+        if (isUpdatePending) throw error
       })
     })
   } finally {
     // An unanswered update may still arrive, and an expired lock may belong to another writer.
     if (!isUpdatePending && monotonic() <= usableUntil) await consumers.delete(name, LOCK_NAME).catch(() => undefined)
+  }
+}
+
+/**
+ * Repeats an unanswered request unchanged, because it may have created the lock. That is common while a server is down:
+ * the response has to wait for the election of the consumer's leader.
+ */
+async function acquire({ session, name }: LogStream, signal: AbortSignal, deadline: number): Promise<void> {
+  const config = {
+    // A durable consumer is replicated like its stream, so it also expires if a server is down.
+    durable_name: LOCK_NAME,
+    // The server treats an identical configuration as success.
+    description: `Held by walrus-wal during a stream update (${randomId()})`,
+    ack_policy: 'explicit',
+    deliver_policy: 'new',
+    mem_storage: true,
+    inactive_threshold: LOCK_LEASE_MS * 1e6,
+  } as const
+  for (;;) {
+    try {
+      return void (await session.manager.consumers.add(name, config))
+    } catch (error) {
+      if (isConsumerConflict(error)) throw new Error('Another writer is updating the stream')
+      if (!isRetryable(error) || monotonic() > deadline) throw error
+    }
+    await sleep(RETRY_DELAY_MS, undefined, { signal })
   }
 }

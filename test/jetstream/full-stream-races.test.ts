@@ -5,7 +5,7 @@ import type { Wal } from '../../src/core/types.js'
 import { deferred } from '../../src/util/waiters.js'
 import { appendEach, range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
-import { intercept, jsonResponse, STREAM_FULL } from './connections.js'
+import { Gate, intercept, jsonResponse, STREAM_FULL } from './connections.js'
 import { openFollower, openWriter, startNodes, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
@@ -99,6 +99,61 @@ describe('a full stream', () => {
     await expect(openWriter(crashing, name, { signal: crash.signal })).rejects.toThrow('aborted')
     expect(await wal.append('6')).toBe(6)
     expect(await storedData(nats.nc, name)).toEqual(range(1, 6).map(String))
+  })
+
+  it.each(['.CONSUMER.CREATE.', '.STREAM.UPDATE.'])(
+    'does not wait for its own lock if a %s response is lost',
+    async call => {
+      const { name, full } = await createFullLog()
+      let calls = 0
+      let refusals = 0
+      const lossy = intercept(full, async (subject, send) => {
+        const response = await send()
+        if (subject.includes('.CONSUMER.CREATE.') && 'error' in response.json<object>()) refusals++
+        if (subject.includes(call) && calls++ === 0) throw new Error('timeout')
+        return response
+      })
+      await (await openWriter(lossy, name)).truncateBefore(4)
+      expect([refusals, await storedData(nats.nc, name)]).toEqual([0, ['4']])
+    },
+  )
+
+  it('reports an unconfirmed truncation as unknown even if the retry is refused', async () => {
+    const { name, full } = await createFullLog()
+    let updates = 0
+    const failing = intercept(full, async (subject, send) => {
+      if (isUpdate(subject)) updates++
+      if (updates < 2) return send()
+      if (subject.includes('.STREAM.INFO.')) throw new Error('timeout')
+      const error = { code: 400, err_code: 10026, description: 'maximum consumers limit reached' }
+      return subject.includes('.CONSUMER.CREATE.') ? jsonResponse({ error }) : send()
+    })
+    await walError((await openWriter(failing, name)).truncateBefore(4), 'WAL_OUTCOME_UNKNOWN')
+    expect(await storedData(nats.nc, name)).toEqual(['4'])
+  })
+
+  it('does not mistake a truncation in progress for a takeover of a new log', async () => {
+    const name = uniqueName()
+    const reads = new Gate()
+    let read: Promise<unknown> | undefined
+    const connection = intercept(nats.nc, async (subject, send) => {
+      if (subject.includes('.DIRECT.GET.')) await reads.pass()
+      if (subject.includes('.CONSUMER.DELETE.') && wal.firstIndex > 1) {
+        // The read finds its entry purged and checks who owns the log.
+        reads.open()
+        await read
+      }
+      return read !== undefined && isWrite(subject) ? STREAM_FULL : send()
+    })
+    const wal = await openWriter(connection, name, { readCacheBytes: 1 })
+    await appendEach(wal, '1', '2', '3')
+    reads.isClosed = true
+    read = wal.get(1).catch(error => error)
+    await wal.truncateBefore(2)
+    await wal.truncateBefore(3)
+    expect(await read).toMatchObject({ code: 'WAL_TRUNCATED' })
+    read = undefined
+    expect(await wal.append('4')).toBe(4)
   })
 
   it('does not reject a stored truncation because the subjects cannot be restored', async () => {

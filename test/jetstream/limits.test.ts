@@ -6,7 +6,7 @@ import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
 import { fill, range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
-import { Gate, intercept, STREAM_FULL, withoutAnnouncements } from './connections.js'
+import { Gate, intercept, jsonResponse, STREAM_FULL, withoutAnnouncements } from './connections.js'
 import { eventually, logStreamConfig, openWriter, startNodes, startServer, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
@@ -175,6 +175,43 @@ it.each(['max_payload', 'max_msg_size'])(
   },
 )
 
+it('opens and truncates a full log whose control record exceeds max_payload', async () => {
+  const { nc } = await startServer({ maxPayload: '4KB' })
+  const old = await openWriter(nc, 'log')
+  await Promise.all(range(1, 60).map(n => old.append('old', { producer: { id: `producer-${n}`, sequence: n } })))
+  await old.truncateBefore(60)
+  for (const index of range(61, 110))
+    await Promise.all([old.appendBatch([`${index}`, 'dead']).catch(() => {}), old.truncateAfter(index)])
+  const { streams } = await jetstreamManager(nc)
+  await streams.update('WAL_log', { max_bytes: (await streams.info('WAL_log')).state.bytes + 1 })
+  await (await openWriter(nc, 'log')).truncateAfter(100)
+  await (await openWriter(nc, 'log')).truncateBefore(70)
+  expect(await storedData(nc, 'log')).toEqual(range(70, 100).map(String))
+  const wal = await openWriter(nc, 'log')
+  expect(await Promise.all(range(1, 60).map(n => wal.lastSequence(`producer-${n}`)))).toEqual(range(1, 60).map(BigInt))
+  expect(await wal.append('new')).toBe(101)
+})
+
+it('rejects consumer_limits under which a full log could not be truncated', async () => {
+  const { nc } = await startServer()
+  const { streams } = await jetstreamManager(nc)
+  await streams.add({ ...logStreamConfig('log'), consumer_limits: { inactive_threshold: 19e9 } })
+  expect((await walError(openWriter(nc, 'log'), 'WAL_INVALID_OPTION')).message).toContain('inactive_threshold')
+  await streams.update('WAL_log', { consumer_limits: { inactive_threshold: 20e9 } })
+  await openWriter(nc, 'log')
+})
+
+it('opens a log that fills its tier of the quota, whatever other tiers store', async () => {
+  const { nc } = await startServer(account('max_file: 10KB'))
+  await fillUp(await openWriter(nc, 'full'), 500)
+  // Only accounts that are defined by a JWT have tiers.
+  const tiered = intercept(nc, async (subject, send) => {
+    if (subject !== '$JS.API.INFO') return send()
+    return jsonResponse({ storage: 1e9, streams: 2, tiers: { R1: (await send()).json() } })
+  })
+  await (await openWriter(tiered, 'full')).reset(1)
+})
+
 describe('the checkpoint bucket', () => {
   const nats = oneServer()
 
@@ -209,14 +246,15 @@ describe('a paused log', () => {
   /** Opens a log with five entries whose stream then rejects further entries. `gate` delays their responses. */
   async function openFull() {
     const name = uniqueName()
-    const stream = { isFull: false, gate: new Gate() }
+    const stream = { isFull: false, isDown: false, gate: new Gate() }
     const connection = intercept(nats.nc, async (subject, send) => {
+      if (stream.isDown) throw new Error('timeout')
       if (!subject.endsWith('.log')) return send()
       const response = stream.isFull ? STREAM_FULL : await send()
       await stream.gate.pass()
       return response
     })
-    const wal = await openWriter(connection, name, { resumeRetryMs: 0 })
+    const wal = await openWriter(connection, name, { resumeRetryMs: 0, timeoutMs: 1e9 })
     await wal.appendBatch(['1', '2', '3', '4', '5'])
     stream.isFull = true
     return { wal, name, stream, paused: () => eventually(() => wal.status === 'paused') }
@@ -267,6 +305,14 @@ describe('a paused log', () => {
     stream.gate.open()
     await Promise.all([resumed, closed])
     expect([await pending, (await storedData(nats.nc, name)).at(-1)]).toEqual([6, '6'])
+  })
+
+  it('does not wait for a stream leader on close()', async () => {
+    const { wal, stream, paused } = await openFull()
+    const pending = walError(wal.append('6'), 'WAL_NO_SPACE')
+    await paused()
+    stream.isDown = true
+    await Promise.all([wal.close(), pending])
   })
 
   it('rejects queued operations on close()', async () => {
