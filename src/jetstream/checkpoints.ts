@@ -1,4 +1,4 @@
-import type { StreamConfig } from '@nats-io/jetstream'
+import type { StreamConfig, StreamState } from '@nats-io/jetstream'
 import { type KV, type KvEntry, Kvm } from '@nats-io/kv'
 import type { CheckpointRecord, CheckpointStore, Position, StoredCheckpoint } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
@@ -64,24 +64,72 @@ export class JetStreamCheckpoints implements CheckpointStore {
   /** Reloads all checkpoints. Rejects unless the result is complete. */
   refresh(limit?: RetryLimit): Promise<void> {
     const attempt = async (signal: AbortSignal) => {
-      const info = await this.#session.findStream(this.#stream, `${this.#prefix}>`)
+      const known = [...this.#cache.keys()]
+      const info = await this.#session.findStream(this.#stream)
       if (info === undefined) return
       validateBucket(info.config)
       this.#bucketConfig = info.config
       const state = `${info.created} ${info.state.last_seq} ${info.state.messages}`
       if (state === this.#refreshedState) return
-      const listed = Object.keys(info.state.subjects ?? {}).map(subject => this.#nameFromSubject(subject))
-      const names = [...new Set([...listed, ...this.#cache.keys()])]
+      // A larger response would not cross a leaf node connection. The bucket's size bounds that of its listing.
+      const canList = info.state.bytes <= (await this.#session.maxResponseBytes()) / 2
+      const subjects = await (canList ? this.#listSubjects() : this.#scanSubjects(info.state, signal))
+      const names = [...new Set([...subjects.map(subject => this.#nameFromSubject(subject)), ...known])]
       // Revisions start again in a bucket that was re-created or restored.
       const maxRevision = info.created === this.#bucketCreated ? info.state.last_seq : 0
+      let found = 0
       while (names.length > 0) {
         signal.throwIfAborted()
-        await Promise.all(names.splice(-CONCURRENT_READS).map(name => this.#read(name, maxRevision)))
+        const entries = await Promise.all(names.splice(-CONCURRENT_READS).map(name => this.#read(name, maxRevision)))
+        found += entries.filter(entry => entry !== null).length
+      }
+      if (!canList && found < (info.state.num_subjects ?? 0)) {
+        await this.#cacheWrittenAfter(info.state, signal)
+        throw new Error('The checkpoints changed while they were read')
       }
       this.#bucketCreated = info.created
       this.#refreshedState = state
     }
     return this.#session.retry('reading the checkpoints of', attempt, limit)
+  }
+
+  async #listSubjects(): Promise<string[]> {
+    const { state } = await this.#session.streamInfo(this.#stream, `${this.#prefix}>`)
+    return Object.keys(state.subjects ?? {})
+  }
+
+  /** Reads one message per request. Misses a checkpoint that is overwritten before the scan reaches it. */
+  async #scanSubjects({ first_seq, last_seq }: StreamState, signal: AbortSignal): Promise<string[]> {
+    const subjects: string[] = []
+    const ranges = [{ seq: first_seq, lastSeq: last_seq }]
+    const readFirst = async ({ seq, lastSeq }: (typeof ranges)[number]) => {
+      const message = seq > lastSeq ? null : await this.#readNext(seq)
+      if (message === null || message.seq > lastSeq) return
+      subjects.push(message.subject)
+      const middle = Math.floor((message.seq + lastSeq) / 2)
+      ranges.push({ seq: message.seq + 1, lastSeq: middle }, { seq: middle + 1, lastSeq })
+    }
+    while (ranges.length > 0) {
+      signal.throwIfAborted()
+      await Promise.all(ranges.splice(-CONCURRENT_READS).map(readFirst))
+    }
+    return subjects
+  }
+
+  /** Finds the checkpoints that a scan missed, for the next attempt. A busy consumer could evade every scan. */
+  async #cacheWrittenAfter({ last_seq: seq, messages }: StreamState, signal: AbortSignal): Promise<void> {
+    for (let count = 0; count < messages && !signal.aborted; count++) {
+      const message = await this.#readNext(seq + 1)
+      if (message === null) return
+      const name = this.#nameFromSubject(message.subject)
+      if (!this.#cache.has(name)) await this.#read(name)
+      seq = message.seq
+    }
+  }
+
+  #readNext(seq: number) {
+    const query = { seq, next_by_subj: `${this.#prefix}>` }
+    return this.#session.manager.streams.getMessage(this.#stream, query)
   }
 
   /** Ignores a response that is older than the cached checkpoint, unless that has a revision above `maxRevision`. */

@@ -158,9 +158,8 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
   const { config, state } = await retry(() => findOrCreateStream(session, input))
   const stream = new LogStream(session, config)
   validateLogStream(config, stream.subjects)
-  // Leader reads return base64, and a leaf node connection does not carry responses larger than max_payload.
-  const mayCrossLeaf = server.domain !== undefined || session.apiPrefix !== '$JS.API'
-  const maxPayload = mayCrossLeaf ? Math.floor(0.75 * server.max_payload) : server.max_payload
+  // Leader reads return base64.
+  const maxPayload = Math.min(server.max_payload, Math.floor(0.75 * (await retry(() => session.maxResponseBytes()))))
   const messageBytes = usableMessageBytes(Math.min(maxPayload, orUnlimited(config.max_msg_size)))
   const options = resolveCommonOptions(input, messageBytes)
   const { encoding, logger, startIndex } = options

@@ -151,7 +151,7 @@ export class Session {
   }
 
   /** Describes the connected server. Throws a retryable error while the client is reconnecting. */
-  async serverInfo(): Promise<{ max_payload: number; cluster?: string; domain?: string }> {
+  async serverInfo(): Promise<{ max_payload: number; jetstream?: boolean; cluster?: string; domain?: string }> {
     if (this.connection.info === undefined) await this.connection.flush()
     const { info } = this.connection
     if (info === undefined) throw new Error('Not connected to a NATS server')
@@ -159,6 +159,13 @@ export class Session {
     // Atomic batch publishing was added in 2.12.
     if (major > 2 || (major === 2 && minor >= 12)) return info
     throw new WalError('WAL_UNSUPPORTED_VERSION', `nats-server ${info.version} is too old. Upgrade to 2.12 or later.`)
+  }
+
+  /** A leaf node connection does not carry responses larger than max_payload. Other connections have no limit. */
+  async maxResponseBytes(): Promise<number> {
+    const { jetstream, domain, max_payload } = await this.serverInfo()
+    const mayCrossLeaf = !jetstream || domain !== undefined || this.apiPrefix !== '$JS.API'
+    return mayCrossLeaf ? max_payload : Infinity
   }
 
   /** Returns the leader's view of a stream. Replicas answer if there is no leader, but their state may be stale. */
@@ -170,8 +177,8 @@ export class Session {
   }
 
   /** Like streamInfo(), but resolves with undefined if, and only if, the server says that the stream does not exist. */
-  findStream(stream: string, subjectFilter?: string): Promise<StreamInfo | undefined> {
-    return this.streamInfo(stream, subjectFilter).catch(error => {
+  findStream(stream: string): Promise<StreamInfo | undefined> {
+    return this.streamInfo(stream).catch(error => {
       if (serverCode(error) !== STREAM_NOT_FOUND) throw error
       return undefined
     })

@@ -28,6 +28,13 @@ export function withoutAnnouncements(connection: NatsConnection): NatsConnection
   })
 }
 
+/** A connection that is not notified of checkpoints, as in another account. */
+export function withoutCheckpointUpdates(connection: NatsConnection): NatsConnection {
+  return override(connection, {
+    subscribe: (subject, options) => connection.subscribe(subject.replace('$KV.', 'unused.'), options),
+  })
+}
+
 export function jsonResponse(body: object): Msg {
   return { data: Buffer.from(JSON.stringify(body)), json: () => body } as unknown as Msg
 }

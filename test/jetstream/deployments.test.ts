@@ -3,17 +3,18 @@ import { Kvm } from '@nats-io/kv'
 import { describe, expect, it } from 'vitest'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
+import { intercept, withoutCheckpointUpdates } from './connections.js'
 import { eventually, openFollower, openWriter, startNodes, startServer, storedData } from './helpers.js'
 import { freePort } from './server.js'
 
 describe('a hub with a leaf node', () => {
-  async function startLinked(useDomains: boolean) {
+  async function startLinked(useDomains: boolean, maxPayload = '1MB') {
     const link = `127.0.0.1:${await freePort()}`
     const start = (domain: string, leafnodes: string) =>
       startServer({
         jetstream: useDomains ? `domain: ${domain}` : '',
         config: `leafnodes { ${leafnodes} }`,
-        maxPayload: '1MB',
+        maxPayload,
       })
     const { nc: hub } = await start('hub', `listen: ${link}`)
     const { nc: leaf } = await start('leaf', `remotes: [{ url: "nats://${link}" }]`)
@@ -33,6 +34,23 @@ describe('a hub with a leaf node', () => {
       expect(await storedData(connection, 'orders')).toEqual(range(0, 5 * i).map(() => side))
       expect((await openWriter(connection, 'orders')).consumer('view').checkpointIndex).toBe(i + 1)
     }
+  })
+
+  it('loads more checkpoints than one message can list, while some of them keep changing', async () => {
+    const { hub, leaf } = await startLinked(true, '8KB')
+    const wal = await openWriter(hub, 'orders')
+    await wal.append('a')
+    const consumers = range(1, 300).map(n => wal.consumer(`projection-of-tenant-${n}`))
+    await Promise.all(consumers.map(consumer => consumer.checkpoint(1)))
+    const connection = intercept(withoutCheckpointUpdates(leaf), async (subject, send) => {
+      const response = await send()
+      if (subject.endsWith('.INFO.KV_WALC_orders')) {
+        const index = await wal.append('b')
+        for (const consumer of consumers.slice(100, 105)) await consumer.checkpoint(index)
+      }
+      return response
+    })
+    expect((await openFollower(connection, 'orders', { domain: 'hub' })).consumers()).toHaveLength(300)
   })
 
   it.each([{ domain: 'hub' }, { apiPrefix: '$JS.hub.API' }])(
