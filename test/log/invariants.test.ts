@@ -202,7 +202,11 @@ describe('a reader', () => {
 
   it('rejects a chunk that does not advance its position', async () => {
     const { wal, cursor } = await reading()
-    const restore = replace(Slices.prototype, 'own', () => () => [])
+    const restore = replace(Slices.prototype, 'own', () => () => {
+      // Only once, so that a cursor without the check fails this test instead of looping.
+      restore()
+      return []
+    })
     const error = await walError(cursor.next(), 'WAL_INTERNAL').finally(restore)
     expect(error).toMatchObject({ index: 2, firstIndex: 2, lastIndex: 1 })
     await wal.close()

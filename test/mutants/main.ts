@@ -36,7 +36,9 @@ async function run({ name, file, from, suites }: Mutant) {
     const output = stripVTControlCharacters(result.output)
     const test = /^ *FAIL +(.* > .*)$/m.exec(output)?.[1]
     const reason = /^\w*Error: .*$/m.exec(output)?.[0] ?? `ended with ${result.ended}`
-    const isValid = test !== undefined && !/is not defined|is not a function/.test(reason)
+    // An endless loop fails no test, but eventually exhausts the worker's heap.
+    const hasFailed = test !== undefined || output.includes('heap out of memory')
+    const isValid = hasFailed && !/is not defined|^TypeError: .* is not a function/.test(reason)
     return { outcome: isValid ? 'killed' : 'INVALID', detail: `${test ?? suite}: ${reason.slice(0, 160)}` }
   }
   return { outcome: 'SURVIVED', detail: suites.join(', ') }

@@ -257,6 +257,15 @@ describe('an invalid index file', () => {
     }
   })
 
+  it('with valid checksums cannot cause a read that is larger than the segment', async () => {
+    const { fs, sealed, open, bytesRead } = await createLog()
+    const offsets = (slots: Int32Array) => slots.map((slot, i) => (i === 0 ? slot : 2 ** 22))
+    fs.place(indexName(sealed), forge(Buffer.from(fs.contents(indexName(sealed))), { offsets }))
+    const wal = await open()
+    const bytes = await bytesRead(() => expect(wal.getSync(1).data).toBe(payload(1)))
+    expect(bytes).toBeLessThan(2 * fs.contents(sealed).length)
+  })
+
   it.each(['offset', 'index', 'previousOffset', 'previousCrc'] as const)(
     'with valid checksums and a wrong %s does not affect seeks',
     async field => {
