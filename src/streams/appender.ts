@@ -63,21 +63,34 @@ export class StreamAppender<In> {
     return this.report
   }
 
-  /** Implements `_write` and `_writev`. */
-  write(chunks: readonly { chunk: unknown }[], callback: Callback, first = 0): void {
+  /** Implements `_write`. Equivalent to writev() with one chunk, but allocates nothing unless it has to wait. */
+  write(chunk: unknown, callback: Callback): void {
+    let isAppended: boolean
+    try {
+      isAppended = this.#producer?.isLoaded !== false && this.#tryAppend(chunk)
+    } catch (error) {
+      this.#reject(error, callback)
+      return
+    }
+    if (isAppended) this.#acknowledge(callback)
+    else this.writev([{ chunk }], callback)
+  }
+
+  /** Implements `_writev`. */
+  writev(chunks: readonly { chunk: unknown }[], callback: Callback, first = 0): void {
     if (this.#producer?.isLoaded === false) {
-      this.#after(this.#producer.load(), callback, () => this.write(chunks, callback))
+      this.#after(this.#producer.load(), callback, () => this.writev(chunks, callback))
       return
     }
     let next = first
     try {
       while (next < chunks.length && this.#tryAppend(chunks[next]!.chunk)) next++
     } catch (error) {
-      this.#reject(withChunkNumber(error, this.#chunks + 1), callback)
+      this.#reject(error, callback)
       return
     }
     if (next === chunks.length) this.#acknowledge(callback)
-    else this.#after(this.#log.drained(), callback, () => this.write(chunks, callback, next))
+    else this.#after(this.#log.drained(), callback, () => this.writev(chunks, callback, next))
   }
 
   /** Implements `_final`. */
@@ -113,18 +126,16 @@ export class StreamAppender<In> {
   /** Returns false if the log cannot accept the chunk yet. */
   #tryAppend(chunk: unknown): boolean {
     if (this.#log.writableNeedDrain || this.#log.status === 'paused') return false
-    this.#append(chunk)
+    if (this.#input === 'data' && this.#producer === undefined) {
+      const index = this.#log.accept(chunk as In)
+      this.#appended(index, index)
+    } else this.#appendAsBatch(chunk)
     this.#chunks++
     this.#chunksThisTurn++
     return true
   }
 
-  #append(chunk: unknown): void {
-    if (this.#input === 'data' && this.#producer === undefined) {
-      const index = this.#log.accept(chunk as In)
-      this.#appended(index, index)
-      return
-    }
+  #appendAsBatch(chunk: unknown): void {
     const entries = this.#toEntries(chunk)
     // An empty batch has no entry that could store a sequence, so producers do not count it.
     if (entries.length === 0) return
@@ -144,7 +155,8 @@ export class StreamAppender<In> {
   }
 
   /** A version conflict is reported only once the competing entry is committed. */
-  #reject(error: Error, callback: Callback): void {
+  #reject(thrown: unknown, callback: Callback): void {
+    const error = withChunkNumber(thrown, this.#chunks + 1)
     if ((error as WalError).code !== 'WAL_WRONG_EXPECTED_VERSION') callback(error)
     else this.#after(this.#log.confirmRejection(error), callback, () => callback(error))
   }
@@ -157,9 +169,14 @@ export class StreamAppender<In> {
 
   /** The chunks are accepted, so the callback succeeds. If the log fails during the wait, that destroys the stream. */
   #acknowledge(callback: Callback): void {
-    if (this.#log.writableNeedDrain) this.#wait(this.#log.drained(), () => callback())
+    if (this.#log.writableNeedDrain) this.#acknowledgeAfter(this.#log.drained(), callback)
     else if (this.#chunksThisTurn < sizes.chunksPerTurn) callback()
-    else this.#wait(nextTurn(), () => callback())
+    else this.#acknowledgeAfter(nextTurn(), callback)
+  }
+
+  /** A separate method, because a closure in #acknowledge() would make V8 allocate a context for every chunk. */
+  #acknowledgeAfter(event: Promise<void>, callback: Callback): void {
+    this.#wait(event, () => callback())
   }
 
   /** Continues a write after `event`, or fails it if `event` rejects or the stream is destroyed. */

@@ -78,11 +78,11 @@ class LogTransform<T, In> extends Duplex {
   }
 
   override _write(chunk: unknown, _encoding: BufferEncoding, callback: Callback): void {
-    this.#appender.write([{ chunk }], error => this.#written(callback, error))
+    this.#appender.write(chunk, error => this.#written(callback, error))
   }
 
   override _writev(chunks: { chunk: unknown }[], callback: Callback): void {
-    this.#appender.write(chunks, error => this.#written(callback, error))
+    this.#appender.writev(chunks, error => this.#written(callback, error))
   }
 
   override _read(): void {

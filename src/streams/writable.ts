@@ -57,11 +57,11 @@ class LogWritable<In> extends Writable {
   }
 
   override _write(chunk: unknown, _encoding: BufferEncoding, callback: Callback): void {
-    this.#appender.write([{ chunk }], callback)
+    this.#appender.write(chunk, callback)
   }
 
   override _writev(chunks: { chunk: unknown }[], callback: Callback): void {
-    this.#appender.write(chunks, callback)
+    this.#appender.writev(chunks, callback)
   }
 
   override _final(callback: Callback): void {
