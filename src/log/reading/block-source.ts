@@ -273,7 +273,8 @@ export class BlockSource {
       const length = Math.min(bytes, Math.max(bound, offset + 1) - offset, limit - offset)
       const { window, requestedBytes } = await this.#reader.read(segment, { offset, length })
       if (generation !== this.#generation) return undefined
-      const current = { ...request, window, found: new EntryPositions(), firstIndex: scan.index }
+      const found = new EntryPositions(estimateEntries(segment, window.length))
+      const current = { ...request, window, found, firstIndex: scan.index }
       const before = { ...scan, batch: { ...scan.batch } }
       const stop = this.#scanWindow(scan, current)
       if (current.found.count > 0 && !this.#needsLargerWindow(scan, bytes, current)) return current
@@ -340,6 +341,12 @@ export class BlockSource {
 function estimateBytes({ end, contentStart, firstIndex }: Segment, count: number): number {
   const entryBytes = (end.offset - contentStart) / (end.lastIndex - firstIndex + 1)
   return sizes.overlapBytes + Math.ceil(count * entryBytes * ESTIMATE_MARGIN)
+}
+
+/** The inverse of estimateBytes(). Capped, because the segment's range comes from a header that may be wrong. */
+function estimateEntries({ end, contentStart, firstIndex }: Segment, bytes: number): number {
+  const entryBytes = (end.offset - contentStart) / (end.lastIndex - firstIndex + 1)
+  return Math.ceil((bytes * ESTIMATE_MARGIN) / Math.max(16, entryBytes))
 }
 
 /** Number of leading entries that belong to complete batches. */
