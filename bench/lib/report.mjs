@@ -19,6 +19,9 @@ const best = ({ unit }, values) => (unit === 'entries/s' ? Math.max(...values) :
 
 /** Our cost relative to the best other contender, if there is one. Below 1, walrus-wal is faster. */
 export function costRatio(result) {
+  const { base, 'walrus-wal': current } = result.samples
+  // Adjacent rounds see the same machine load, so their ratio varies much less than either value.
+  if (base) return median(current.map((value, i) => (result.unit === 'entries/s' ? base[i] / value : value / base[i])))
   const [ours, ...others] = medians(result)
   if (others.length === 0) return undefined
   return result.unit === 'entries/s' ? best(result, others) / ours : ours / best(result, others)
