@@ -272,14 +272,7 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/writing/segment-store.ts',
     from: 'if (this.#isManifestDirty || this.#pendingDeletes.length === 0) return',
     to: 'if (this.#pendingDeletes.length === 0) return',
-    suites: [
-      'test/log/writing/truncation.test.ts',
-      'test/contract/wal.test.ts',
-      'test/contract/wal.integration.test.ts',
-      'test/log/retention-decision.test.ts',
-      'test/segments/recovery/after-crash.test.ts',
-      'test/log/writing/disk-full.test.ts',
-    ],
+    suites: ['test/log/writing/disk-full.test.ts'],
   },
   {
     name: 'bytes after a clean shutdown are not checked',
