@@ -3,7 +3,7 @@ import type { ControlRecord } from './control.js'
 /** The JSON value of PARKED_KEY. It is superseded by any complete write after `lastSeq`. */
 export interface ParkedRecord {
   lastSeq: number
-  /** The revision of the last record in the stream, which is never purged. */
+  /** The revision of the last published control record, which purge() keeps. */
   baseRevision: number
   /**
    * Stream metadata must fit in 128 KiB and in one message, but the lists of a control record grow with the log. So

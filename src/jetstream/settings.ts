@@ -10,8 +10,8 @@ export interface Subjects {
   tip: string
   /** Not stored: liveness checks and takeover requests for the writer. */
   writer: string
-  /** The stream's only subject while that record is parked, so that a write based on an older one fails. */
-  parked: (writerId: string, revision: number) => string
+  /** The stream's only subject while a record is parked, so that a write based on an older one fails. */
+  parked: (id: string) => string
 }
 
 /**
@@ -26,7 +26,7 @@ export function createSubjects(logName: string, scope: string | undefined): Subj
     control: subject('ctl'),
     tip: subject('tip'),
     writer: subject('writer'),
-    parked: (writerId, revision) => subject(`parked-${writerId}-${revision}`),
+    parked: id => subject(`parked-${id}`),
   }
 }
 

@@ -1,6 +1,13 @@
 import { WalError } from '../core/errors.js'
 import type { Logger } from '../core/types.js'
-import { type Announcement, addTruncation, type ControlRecord, encodeControl, pruneHistory } from './control.js'
+import {
+  type Announcement,
+  addTruncation,
+  type ControlRecord,
+  encodeControl,
+  pruneHistory,
+  randomId,
+} from './control.js'
 import {
   describeCause,
   fencedError,
@@ -237,7 +244,8 @@ export class StreamStore {
     const { lastSeq, published } = this.state
     const control = this.#nextRecord(change)
     const record = JSON.stringify(toParkedRecord(control, published, lastSeq))
-    const subject = stream.subjects.parked(control.writer.id, control.revision)
+    // A retried claim repeats its writer id and revision, so those would not make the subject unique.
+    const subject = stream.subjects.parked(randomId())
     const isStored = ({ control: { writer, revision } }: StoredState) =>
       writer.id === control.writer.id && revision === control.revision
     const isOvertaken = (current: StoredState) => current.lastSeq > lastSeq || this.#displacement(current) !== undefined

@@ -97,7 +97,7 @@ describe.each([
 it('three nodes: a log that fills the server stores stays paused until their limit is raised', async () => {
   const nodes = await startNodes(3, { jetstream: 'max_file_store: 1MB' })
   const { nc } = nodes[0]!
-  const wal = await openWriter(nc, 'full', { resumeRetryMs: 0, requestTimeoutMs: 1500, timeoutMs: 1e9 })
+  const wal = await openWriter(nc, 'full', { resumeRetryMs: 0, timeoutMs: 1e9 })
   const { pending } = await fillUp(wal, 100_000)
   const { committedIndex } = wal
   expect((await walError(wal.resume(), 'WAL_NO_SPACE')).message).toContain('10023')
