@@ -155,7 +155,7 @@ export class Consumers<T> {
       throw new WalError('WAL_CONSUMER_ACTIVE', message)
     }
     for (const [path, state] of states) {
-      // The state stays registered until then, or infos() and retention would load the checkpoint again.
+      // Keep the state registered until remove() finishes, or infos() and retention would load the checkpoint again.
       await state.remove()
       if (!this.#states.get(path)?.isOpen) this.#states.delete(path)
     }

@@ -87,7 +87,8 @@ export async function claimArchive(archive: Archive, claimant: Claimant): Promis
 
 /**
  * Step 3. While a takeover conflicts with uploads of the owner that it replaces, the result of step 2 still applies, so
- * it moves on to the next number. That takes one round trip and an upload takes two, so it overtakes a busy shipper.
+ * it moves on to the next number. That takes one round trip and an upload takes two, so it overtakes a busy shipper
+ * with similar latency.
  */
 async function storeClaim(
   { client }: Archive,
