@@ -337,16 +337,18 @@ export class BlockSource {
   }
 }
 
+function averageEntryBytes({ end, contentStart, firstIndex }: Segment): number {
+  return (end.offset - contentStart) / (end.lastIndex - firstIndex + 1)
+}
+
 /** Estimates the size of `count` entries from the segment's average entry size. */
-function estimateBytes({ end, contentStart, firstIndex }: Segment, count: number): number {
-  const entryBytes = (end.offset - contentStart) / (end.lastIndex - firstIndex + 1)
-  return sizes.overlapBytes + Math.ceil(count * entryBytes * ESTIMATE_MARGIN)
+function estimateBytes(segment: Segment, count: number): number {
+  return sizes.overlapBytes + Math.ceil(count * averageEntryBytes(segment) * ESTIMATE_MARGIN)
 }
 
 /** The inverse of estimateBytes(). Capped, because the segment's range comes from a header that may be wrong. */
-function estimateEntries({ end, contentStart, firstIndex }: Segment, bytes: number): number {
-  const entryBytes = (end.offset - contentStart) / (end.lastIndex - firstIndex + 1)
-  return Math.ceil((bytes * ESTIMATE_MARGIN) / Math.max(16, entryBytes))
+function estimateEntries(segment: Segment, bytes: number): number {
+  return Math.ceil((bytes * ESTIMATE_MARGIN) / Math.max(16, averageEntryBytes(segment)))
 }
 
 /** Number of leading entries that belong to complete batches. */
