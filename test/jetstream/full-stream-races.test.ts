@@ -6,7 +6,7 @@ import { deferred } from '../../src/util/waiters.js'
 import { appendEach, range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
 import { Gate, intercept, jsonResponse, STREAM_FULL } from './connections.js'
-import { openFollower, openWriter, startNodes, storedData, uniqueName } from './helpers.js'
+import { makeFull, openFollower, openWriter, startNodes, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const isWrite = (subject: string) => /^wal\..*\.(log|ctl|parked)/.test(subject)
@@ -174,8 +174,7 @@ it.each([1, 3])('keeps every acknowledged truncation when writers compete for a 
   const nc = connections[0]!
   const first = await openWriter(nc, 'log', { requestTimeoutMs: 1500 })
   await first.appendBatch(range(1, 100).map(String))
-  const { streams } = await jetstreamManager(nc)
-  await streams.update('WAL_log', { max_bytes: (await streams.info('WAL_log')).state.bytes + 1 })
+  await makeFull(nc, 'log')
   let firstIndex = 1
   let lastIndex = 100
   const compete = async (connection: NatsConnection) => {
@@ -193,5 +192,6 @@ it.each([1, 3])('keeps every acknowledged truncation when writers compete for a 
     expect(await openFollower(nc, 'log')).toMatchObject({ firstIndex, lastIndex })
   }
   expect(await storedData(nc, 'log')).toEqual(range(firstIndex, lastIndex).map(String))
+  const { streams } = await jetstreamManager(nc)
   expect((await streams.info('WAL_log')).state.consumer_count).toBe(0)
 })

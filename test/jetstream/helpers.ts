@@ -1,3 +1,4 @@
+import { jetstreamManager } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/nats-core'
 import { onTestFinished, vi } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
@@ -47,6 +48,12 @@ export async function openFollower(connection: NatsConnection, name: string, opt
 export async function storedData(connection: NatsConnection, name: string, options?: FollowJetStreamOptions) {
   const follower = await openFollower(connection, name, options)
   return collectData(follower.replay()).finally(() => follower.close())
+}
+
+/** Lowers `max_bytes` so that the log's stream has no room for another message. */
+export async function makeFull(connection: NatsConnection, name: string): Promise<void> {
+  const { streams } = await jetstreamManager(connection)
+  await streams.update(`WAL_${name}`, { max_bytes: (await streams.info(`WAL_${name}`)).state.bytes + 1 })
 }
 
 /** Polls without spinning, which would take CPU from the servers. */

@@ -7,7 +7,16 @@ import type { Wal } from '../../src/core/types.js'
 import { fill, range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
 import { Gate, intercept, jsonResponse, STREAM_FULL, withoutAnnouncements } from './connections.js'
-import { eventually, logStreamConfig, openWriter, startNodes, startServer, storedData, uniqueName } from './helpers.js'
+import {
+  eventually,
+  logStreamConfig,
+  makeFull,
+  openWriter,
+  startNodes,
+  startServer,
+  storedData,
+  uniqueName,
+} from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const account = (limits: string) => ({
@@ -182,8 +191,7 @@ it('opens and truncates a full log whose control record exceeds max_payload', as
   await old.truncateBefore(60)
   for (const index of range(61, 110))
     await Promise.all([old.appendBatch([`${index}`, 'dead']).catch(() => {}), old.truncateAfter(index)])
-  const { streams } = await jetstreamManager(nc)
-  await streams.update('WAL_log', { max_bytes: (await streams.info('WAL_log')).state.bytes + 1 })
+  await makeFull(nc, 'log')
   await (await openWriter(nc, 'log')).truncateAfter(100)
   await (await openWriter(nc, 'log')).truncateBefore(70)
   expect(await storedData(nc, 'log')).toEqual(range(70, 100).map(String))

@@ -1,8 +1,7 @@
-import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it } from 'vitest'
 import { collectData } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
-import { openFollower, openWriter, startServer, storedData } from './helpers.js'
+import { makeFull, openFollower, openWriter, startServer, storedData } from './helpers.js'
 
 /** Creates a log with two entries, and returns an unrestricted and a restricted connection. */
 async function startRestricted(permissions: object) {
@@ -79,8 +78,7 @@ it('a writer needs only the documented permissions', async () => {
   await walError(openWriter(app, 'orders', { takeOver: false }), 'WAL_LOCKED')
   expect(await storedData(admin, 'orders')).toEqual(['b', 'c'])
 
-  const { streams } = await jetstreamManager(admin)
-  await streams.update('WAL_orders', { max_bytes: (await streams.info('WAL_orders')).state.bytes + 1 })
+  await makeFull(admin, 'orders')
   await (await openWriter(app, 'orders', { timeoutMs: 10_000 })).truncateBefore(3)
   expect(await storedData(admin, 'orders')).toEqual(['c'])
 })
