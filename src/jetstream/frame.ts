@@ -162,12 +162,17 @@ export class Frame implements FrameHeader {
   readonly maxTimestamp: number
   readonly lastTerm: number
   readonly #bytes: Buffer
+  // Per-entry reads use these, because Buffer's read methods and its `buffer` getter are slower.
+  readonly #view: DataView
+  readonly #buffer: ArrayBufferLike
   /** The offset of each entry, computed on first use. */
   #offsets: Uint32Array | undefined
 
   constructor(seq: number, bytes: Buffer, lastIndex?: number) {
     this.seq = seq
     this.#bytes = bytes
+    this.#buffer = bytes.buffer
+    this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length)
     this.kind = bytes[5]!
     this.part = bytes.readUInt16LE(6) >> 1
     this.hasMore = (bytes[6]! & 1) === 1
@@ -195,7 +200,7 @@ export class Frame implements FrameHeader {
 
   /** The size of the buffer that the frame keeps alive. For a small commit, this is many times its length. */
   get retainedBytes(): number {
-    return this.#bytes.buffer.byteLength
+    return this.#buffer.byteLength
   }
 
   get body(): Buffer {
@@ -212,15 +217,15 @@ export class Frame implements FrameHeader {
   }
 
   timestampOf(index: number): number {
-    return this.#bytes.readDoubleLE(this.#entryOffset(index) + 12)
+    return this.#view.getFloat64(this.#entryOffset(index) + 12, true)
   }
 
   termOf(index: number): number {
-    return this.#bytes.readDoubleLE(this.#entryOffset(index) + 20)
+    return this.#view.getFloat64(this.#entryOffset(index) + 20, true)
   }
 
   endsBatch(index: number): boolean {
-    return (this.#bytes.readUInt32LE(this.#entryOffset(index) + 4) & FLAG_ENDS_BATCH) !== 0
+    return (this.#view.getUint32(this.#entryOffset(index) + 4, true) & FLAG_ENDS_BATCH) !== 0
   }
 
   bytesOf(index: number): number {
@@ -231,19 +236,19 @@ export class Frame implements FrameHeader {
 
   /** The entry's data is a view of the message. */
   entry(index: number): Entry<Buffer> {
-    const bytes = this.#bytes
+    const view = this.#view
     const offset = this.#entryOffset(index)
-    const flags = bytes.readUInt32LE(offset + 4)
+    const flags = view.getUint32(offset + 4, true)
     const inTransaction = (flags & FLAG_IN_TRANSACTION) !== 0
     const start = offset + ENTRY_BYTES + (inTransaction ? TRANSACTION_ID_BYTES : 0)
     const entry: Entry<Buffer> = {
       index,
-      term: bytes.readDoubleLE(offset + 20),
-      timestamp: bytes.readDoubleLE(offset + 12),
-      data: new BufferView(bytes.buffer, bytes.byteOffset + start, bytes.readUInt32LE(offset)),
-      checksum: bytes.readUInt32LE(offset + 8),
+      term: view.getFloat64(offset + 20, true),
+      timestamp: view.getFloat64(offset + 12, true),
+      data: new BufferView(this.#buffer, view.byteOffset + start, view.getUint32(offset, true)),
+      checksum: view.getUint32(offset + 8, true),
     }
-    if (inTransaction) entry.transactionId = bytes.toString('hex', offset + ENTRY_BYTES, start)
+    if (inTransaction) entry.transactionId = this.#bytes.toString('hex', offset + ENTRY_BYTES, start)
     if ((flags & ATTRIBUTE_FLAGS) !== 0) unpackAttributes(entry, flags)
     return entry
   }
@@ -255,12 +260,12 @@ export class Frame implements FrameHeader {
   #offsetTable(): Uint32Array {
     if (this.#offsets !== undefined) return this.#offsets
     const offsets = new Uint32Array(this.count)
-    const bytes = this.#bytes
+    const view = this.#view
     let offset = FRAME_HEADER_BYTES
     for (let slot = 0; slot < offsets.length; slot++) {
       offsets[slot] = offset
-      const inTransaction = (bytes[offset + 4]! & FLAG_IN_TRANSACTION) !== 0
-      offset += ENTRY_BYTES + (inTransaction ? TRANSACTION_ID_BYTES : 0) + bytes.readUInt32LE(offset)
+      const inTransaction = (view.getUint32(offset + 4, true) & FLAG_IN_TRANSACTION) !== 0
+      offset += ENTRY_BYTES + (inTransaction ? TRANSACTION_ID_BYTES : 0) + view.getUint32(offset, true)
     }
     this.#offsets = offsets
     return offsets
