@@ -206,7 +206,16 @@ export function busyWriterSuite(createFixture: () => SimulatedFixture): void {
         await wal.append('x'.repeat(3000))
         const index = await wal.append('x'.repeat(3000))
         await wal.consumer('view').checkpoint(index)
-        while (wal.firstIndex <= expired) await wal.waitForCommit(wal.lastIndex + 1).then(() => clock.advance(200))
+        const advanceUntil = async (isDone: () => boolean) => {
+          while (!isDone()) await wal.waitForCommit(wal.lastIndex + 1).then(() => clock.advance(200))
+        }
+        await advanceUntil(() => wal.firstIndex > expired)
+        let heldBytes = 0
+        wal.on('held', event => {
+          heldBytes = event.heldBytes
+        })
+        for (const _ of range(1, 10)) await wal.append('x'.repeat(3000))
+        await advanceUntil(() => heldBytes > 15_000 || wal.firstIndex > index + 1)
         expect(wal.firstIndex).toBeLessThanOrEqual(index + 1)
       },
       { segmentMaxBytes: 4096, retention: { maxBytes: 5000 } },

@@ -2,6 +2,8 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/nats-core'
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
+import { LOCK_LEASE_MS } from '../../src/jetstream/settings.js'
+import { sleep } from '../../src/util/timers.js'
 import { deferred } from '../../src/util/waiters.js'
 import { appendEach, range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
@@ -117,6 +119,37 @@ describe('a full stream', () => {
       expect([refusals, await storedData(nats.nc, name)]).toEqual([0, ['4']])
     },
   )
+
+  it('keeps the lock while the update of a retried takeover may still arrive', async () => {
+    const { name, full } = await createFullLog()
+    const wal = await openWriter(nats.nc, name)
+    const stop = new AbortController()
+    let updates = 0
+    const lossy = intercept(full, async (subject, send) => {
+      if (updates === 2 && subject.includes('.CONSUMER.')) stop.abort(new Error(subject))
+      if (!isUpdate(subject)) return send()
+      if (++updates === 2) throw new Error('timeout')
+      // Makes the first takeover lose the race.
+      await wal.append('5')
+      return send()
+    })
+    await expect(openWriter(lossy, name, { signal: stop.signal })).rejects.toThrow('.CONSUMER.CREATE.')
+  })
+
+  it('neither uses nor deletes a lock that is about to expire', async () => {
+    const { name, full } = await createFullLog()
+    const stop = new AbortController()
+    let isLocked = false
+    const stalled = intercept(full, async (subject, send) => {
+      if (!isUpdate(subject) && !subject.includes('.CONSUMER.')) return send()
+      if (isLocked) stop.abort(new Error(subject))
+      stop.signal.throwIfAborted()
+      isLocked = true
+      return sleep(LOCK_LEASE_MS / 2 + 100, await send())
+    })
+    const opening = openWriter(stalled, name, { signal: stop.signal, timeoutMs: 60_000 })
+    await expect(opening).rejects.toThrow('.CONSUMER.CREATE.')
+  })
 
   it('reports an unconfirmed truncation as unknown even if the retry is refused', async () => {
     const { name, full } = await createFullLog()
