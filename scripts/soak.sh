@@ -4,8 +4,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 export PATH=$PWD/build/tools:$PATH
 
-npm run build
-WALRUS_SOAK=1 npx vitest run
+# The tiers cannot run together, because both compile the crash simulation into build/crash.
+WALRUS_SOAK=1 npm test
+WALRUS_SOAK=1 npm run test:integration
 npm run soak:crash -- --minutes 30
 for script in soak:corruption soak:consumers fuzz kill9 drill mutants; do
   npm run "$script"

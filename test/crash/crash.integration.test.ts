@@ -1,5 +1,4 @@
 import { beforeAll, describe, expect, it } from 'vitest'
-import { IS_SOAK } from '../helpers/tier.js'
 import { CONTROLS } from './controls.js'
 import { compileSimulation, runSimulation, TIMEOUT_MS } from './run.js'
 
@@ -7,7 +6,8 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   beforeAll(compileSimulation)
 
   it('keeps acknowledged entries after a power loss or kill at any operation', async () => {
-    const states = IS_SOAK ? 100_000 : 3000
+    // `npm run soak:crash` explores more.
+    const states = 3000
     // The unit tier uses seed 1.
     const args = ['--only', 'crash', '--states', `${states}`, '--seed', '2']
     expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(states)

@@ -3,7 +3,7 @@ import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, projectRoot } from '../helpers/project.js'
 import { IS_SOAK } from '../helpers/tier.js'
 
-const TIMEOUT_MS = 15 * 60_000
+const TIMEOUT_MS = (IS_SOAK ? 60 : 15) * 60_000
 
 beforeAll(assertBuildIsFresh)
 
