@@ -26,6 +26,8 @@ const HOUR_MS = 3_600_000
 export class Maintenance {
   readonly #config: MaintenanceConfig
   readonly #uploaded: ObjectRef[] = []
+  /** Wall clock minus monotonic clock at startup and at each prune, back to the start of the retention window. */
+  readonly #clockOffsets: { at: number; offset: number }[] = []
   #running: Promise<void> | undefined
   #prunedAt: number | undefined
   #nextBlockEnd: number
@@ -36,6 +38,7 @@ export class Maintenance {
 
   constructor(config: MaintenanceConfig) {
     this.#config = config
+    this.#recordClockOffset()
     this.#nextBlockEnd = Math.max(1, Math.ceil(config.archive.lastSequence / BLOCK_WIDTH) - 1) * BLOCK_WIDTH
   }
 
@@ -80,7 +83,7 @@ export class Maintenance {
   async #auditAndPrune(): Promise<void> {
     const { archive, uploader, clock, maxAgeMs, log } = this.#config
     // Taken before the audit checks the fence, so that a fenced shipper cannot advance the window afterward.
-    const windowStart = maxAgeMs === undefined ? undefined : clock.now() - maxAgeMs
+    const windowStart = maxAgeMs === undefined ? undefined : this.#windowStart(maxAgeMs)
     const isFirstRun = this.#prunedAt === undefined
     this.#prunedAt = clock.monotonic()
     // Startup has just done the equivalent of an audit.
@@ -93,6 +96,25 @@ export class Maintenance {
     }
     this.#failure = undefined
     this.#isCompactionPaused = false
+  }
+
+  /**
+   * A forward clock step makes earlier restore points look older than they are. It therefore counts only after
+   * `maxAgeMs`, when all of them have expired. Ignoring it for good would keep the later points too long.
+   */
+  #windowStart(maxAgeMs: number): number {
+    this.#recordClockOffset()
+    const offsets = this.#clockOffsets
+    const start = offsets.at(-1)!.at - maxAgeMs
+    while (offsets.length > 1 && offsets[1]!.at <= start) offsets.shift()
+    return start + offsets.reduce((min, { offset }) => Math.min(min, offset), Infinity)
+  }
+
+  #recordClockOffset(): void {
+    const { clock } = this.#config
+    const now = clock.now()
+    const at = clock.monotonic()
+    this.#clockOffsets.push({ at, offset: now - at })
   }
 
   /** Records the entries that the archive has lost and the log cannot upload again. */

@@ -34,6 +34,22 @@ describe('pruning', () => {
     expect(health(wal).ok).toBe(true)
   })
 
+  it('keeps the window after a forward clock step, and continues to prune', async () => {
+    const { fixture, wal, shipper, days } = await tenDays({ retention: { maxAgeMs: 2.5 * DAY_MS } })
+    const nextDay = async () => {
+      fixture.clock.advance(DAY_MS)
+      await wal.reset(wal.lastIndex + 1)
+      await shipEach(wal, shipper, 2)
+      return fixture.timestamp()
+    }
+    fixture.clock.set(100 * DAY_MS)
+    const afterStep = await nextDay()
+    for (const { at, entries } of days.slice(7)) expect(await readAll(await fixture.restored({ at }))).toEqual(entries)
+    await expect(fixture.restore({ at: days[6]!.at })).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+    for (let day = 0; day < 4; day++) await nextDay()
+    await expect(fixture.restore({ at: afterStep })).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+  })
+
   it('predicts its effect in a dry run, and keeps the newest state however old it is', async () => {
     const { fixture, wal, store } = await tenDays()
     const before = new Map(store.objects)
