@@ -55,6 +55,8 @@ export interface RestorePoint {
   tailCrc: number
   epochs: readonly Epoch[]
   consumers: [name: string, position: Position][]
+  /** Entries that the log deleted before they were shipped, oldest first. */
+  gaps?: { firstIndex: number; lastIndex: number }[]
   /** States since the previous point that are prefixes of this one. */
   samples: CommitSample[]
   /** The previous point was current until this time. 0 if unknown. */

@@ -145,6 +145,8 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   #heldBytes = 0
   /** The last entry that the log had before it last became empty. Indexes that reset() skips never had entries. */
   #emptiedIndex = 0
+  /** The log's first index and last entry according to its events, which lag its files. */
+  readonly #observed: { firstIndex: number; lastEntry: number }
   /** Uploads within `retentionGraceMs`, preceded by at most one older upload. */
   readonly #recentUploads: { at: number; index: number; counter: number }[] = []
 
@@ -157,6 +159,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     this.#intervalMs = options.intervalMs ?? 1000
     this.#maxLagMs = options.maxLagMs ?? Math.max(60_000, 3 * this.#intervalMs)
     this.#upToDateAt = clock.monotonic()
+    this.#observed = { firstIndex: wal.log.firstIndex, lastEntry: wal.log.committedIndex }
     this.#archive = new Archive(store, {
       ...encryption,
       compression,
@@ -177,14 +180,16 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       onHeld: held => this.#onHeld(held),
     })
     const record = () => this.#uploader?.timeline.record(log.firstIndex, log.committedIndex, this.#epochs.at(-1)!)
-    let lastEntry = log.committedIndex
+    const observed = this.#observed
     const onCommit = ({ lastIndex }: WalEvents['commit'][0]) => {
-      lastEntry = lastIndex
+      observed.lastEntry = lastIndex
       record()
     }
     const onTruncate = ({ firstIndex, lastIndex }: WalEvents['truncate'][0]) => {
-      lastEntry = Math.min(lastEntry, lastIndex)
-      if (lastIndex < firstIndex) this.#emptiedIndex = lastEntry
+      observed.firstIndex = firstIndex
+      observed.lastEntry = Math.min(observed.lastEntry, lastIndex)
+      // A follower's `lastIndex` can already include entries appended after a reset().
+      if (observed.lastEntry < firstIndex) this.#emptiedIndex = observed.lastEntry
       record()
     }
     const close = () => void this.close().catch(() => {}) // Already logged.
@@ -364,7 +369,8 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       claim,
       objectMaxBytes,
       firstIndex,
-      emptiedIndex: () => this.#emptiedIndex,
+      // An upload can find a reset() in the files before its 'truncate' event is emitted.
+      emptiedIndex: next => (next > this.#observed.firstIndex ? this.#observed.lastEntry : this.#emptiedIndex),
       onUpload: upload => this.#onUpload(upload),
       onGap: gap => {
         this.#log('warn', gap, 'entries were deleted before they were shipped')

@@ -111,7 +111,7 @@ export interface WalShipper extends EventEmitter<ShipEvents> {
   readonly failure: WalError | undefined
   /**
    * Resolves once `shippedIndex >= index`. If `truncateAfter()` removes a committed entry, waits for its replacement.
-   * @throws `WAL_TRUNCATED` if this shipper reported the entry in a `'gap'`, `failure`, or the errors of
+   * @throws `WAL_TRUNCATED` if this or an earlier shipper reported the entry in a `'gap'`, `failure`, or the errors of
    * `waitForCommit()`
    */
   waitForShipped(index: number, options?: WaitOptions): Promise<void>

@@ -21,8 +21,8 @@ export interface UploaderConfig {
   objectMaxBytes: number
   /** The log's first index when the shipper started. */
   firstIndex: number
-  /** The last entry that the log had before it last became empty, or 0 if unknown. */
-  emptiedIndex: () => number
+  /** The last entry that the log is known to have had before it started over at `nextIndex`, or 0. */
+  emptiedIndex: (nextIndex: number) => number
   onUpload: (upload: EntryRange & { object: ObjectRef; segmentBytes: number }) => void
   onGap: (gap: EntryRange) => void
 }
@@ -40,7 +40,8 @@ interface PendingObject {
   bytes: Buffer
 }
 
-const MAX_GAPS = 1024
+/** Every restore point repeats the list, so it must stay short. */
+const MAX_GAPS = 64
 
 /** Uploads the difference between a log and an archive that this process has claimed. */
 export class Uploader {
@@ -52,6 +53,8 @@ export class Uploader {
   #head: ObjectInfo
   /** The newest point of this generation. */
   #point: RestorePoint | undefined
+  /** The newest point at startup, if an earlier generation stored it. */
+  #inheritedPoint: RestorePoint | undefined
   #needsPoint = true
   /** Entries that were deleted before they were shipped, oldest first. */
   #gaps: EntryRange[] = []
@@ -70,6 +73,8 @@ export class Uploader {
     // Older extents must not be reused, because a delayed prune may still delete them.
     const groups = groupBySegment(await archive.withRetry(() => archive.extents(point?.base ?? 0, claim.last)))
     if (point?.generation === claim.generation) uploader.#point = point
+    else uploader.#inheritedPoint = point
+    uploader.#gaps = point?.gaps ?? []
     for (const segment of (await local.view()).segments) {
       const extents = groups.get(segment.header.salt)
       if (extents === undefined || !isContiguous(extents)) continue
@@ -267,20 +272,20 @@ export class Uploader {
       tailCrc: await local.tailCrc(view.segments[slot]!, offset),
       epochs: view.epochs.slice(-MAX_EPOCHS),
       consumers,
+      gaps: this.#gaps,
       samples: [],
       changedAt: 0,
     }
   }
 
   #reportGap({ segments, epochs }: FollowView): void {
-    const { salt, predecessor } = segments[0]!.header
-    if (this.#segments.has(salt)) return
+    const { predecessor } = segments[0]!.header
     const lastDeleted = lowestIndexOf(segments[0]!) - 1
-    // reset() can move the log back into an earlier gap.
+    // reset() or a takeover can move the log back into an earlier gap.
     this.#gaps = this.#gaps.map(gap => ({ ...gap, lastIndex: Math.min(gap.lastIndex, lastDeleted) })).filter(hasEntries)
     const gap = {
-      firstIndex: this.#point === undefined ? this.#config.firstIndex : this.shippedIndex(epochs) + 1,
-      lastIndex: predecessor?.lastIndex ?? Math.min(this.#config.emptiedIndex(), lastDeleted),
+      firstIndex: this.#firstUnshippedIndex(epochs),
+      lastIndex: predecessor?.lastIndex ?? Math.min(this.#config.emptiedIndex(lastDeleted + 1), lastDeleted),
     }
     if (gap.lastIndex < gap.firstIndex || isDeepStrictEqual(gap, this.#gaps.at(-1))) return
     if (this.#gaps.push({ ...gap }) > MAX_GAPS) {
@@ -289,6 +294,17 @@ export class Uploader {
       this.#gaps[0]!.firstIndex = Math.min(firstIndex, this.#gaps[0]!.firstIndex)
     }
     this.#config.onGap(gap)
+  }
+
+  /** Unlike `shippedIndex()`, counts the entries that an earlier owner shipped and this log shares. */
+  #firstUnshippedIndex(epochs: readonly Epoch[]): number {
+    if (this.#point !== undefined) return this.shippedIndex(epochs) + 1
+    const point = this.#inheritedPoint
+    const shared = point?.epochs.findLast(({ id }) => epochs.some(epoch => epoch.id === id))
+    if (point === undefined || shared === undefined) return this.#config.firstIndex
+    const index = Math.min(point.end.lastIndex, survivingIndex(shared, epochs), survivingIndex(shared, point.epochs))
+    // If that owner started another epoch, it may have shipped more and truncated it, which the point does not show.
+    return shared === point.epochs.at(-1) ? index + 1 : Math.max(index + 1, this.#config.firstIndex)
   }
 }
 

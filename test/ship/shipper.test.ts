@@ -5,8 +5,8 @@ import { setImmediate, setTimeout } from 'node:timers/promises'
 import promClient from 'prom-client'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { resize } from '../../src/core/tuning.js'
-import { health } from '../../src/index.js'
-import { StoreError, verifyArchive } from '../../src/ship/index.js'
+import { followWal, health, text, type Wal } from '../../src/index.js'
+import { StoreError, verifyArchive, type WalShipper } from '../../src/ship/index.js'
 import { exportTo } from '../../src/telemetry/prometheus.js'
 import { deferred } from '../../src/util/waiters.js'
 import { ArchiveFixture, expectSameLog, fill, readAll, shipEach, shippedLog, unreachable } from './fixture.js'
@@ -193,6 +193,121 @@ describe('shipWal', () => {
     expect(await registry.metrics()).toMatch(/walrus_shipper_shipped_index{.*} 1\n/)
     await Promise.all([once(shipper, 'close'), shipper.close()])
     expect(await registry.metrics()).not.toContain('walrus_shipper_shipped_index{')
+  })
+})
+
+describe('gaps', () => {
+  async function deleteAll(wal: Wal<string>): Promise<void> {
+    await wal.rotate()
+    await wal.truncateBefore(wal.lastIndex + 1)
+  }
+
+  /** The indexes for which waitForShipped() rejects. */
+  async function lostIndexes(shipper: WalShipper): Promise<number[]> {
+    const lost: number[] = []
+    for (let index = 1; index <= shipper.shippedIndex; index++) {
+      await shipper.waitForShipped(index).catch(error => {
+        expect(error).toMatchObject({ code: 'WAL_TRUNCATED' })
+        lost.push(index)
+      })
+    }
+    return lost
+  }
+
+  it.each(['before', 'after'])('exclude what the previous owner shipped (truncated %s startup)', async when => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 3)
+    const promoted = fixture.track(await (await fixture.replicate()).promote({ encoding: text() }))
+    await fill(promoted, 1)
+    if (when === 'before') await deleteAll(promoted)
+    fixture.store.before = unreachable
+    const next = await fixture.ship(promoted)
+    if (when === 'after') await deleteAll(promoted)
+    fixture.store.before = undefined
+    await fixture.drive(next.flush())
+    expect(await lostIndexes(next)).toEqual([4])
+  })
+
+  it('include entries whose indexes the previous owner shipped with other content', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 2)
+    const copy = await fixture.restored()
+    await fill(wal, 2)
+    await wal.truncateAfter(3)
+    await shipEach(wal, shipper, 2)
+    await fill(copy, 2)
+    const connection = fixture.connect()
+    connection.before = ({ kind }) => kind === 'put' && copy.firstIndex === 1 && deleteAll(copy)
+    expect(await lostIndexes(await fixture.ship(copy, { takeOver: true }, connection))).toEqual([3, 4])
+  })
+
+  it('are not caused by a takeover that undoes a reset()', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 2)
+    await deleteAll(wal)
+    await shipEach(wal, shipper, 1)
+    const copy = await fixture.restored()
+    await wal.reset(1)
+    await shipper.flush()
+    expect(await lostIndexes(await fixture.ship(copy, { takeOver: true }))).toEqual([])
+  })
+
+  it('survive restarts and takeovers, until a copy that has the entries ships them', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 2)
+    await fill(wal, 2)
+    await wal.backup('/backup')
+    await deleteAll(wal)
+    await shipEach(wal, shipper, 1)
+    await shipper.close()
+    expect(await lostIndexes(await fixture.ship(wal))).toEqual([3, 4])
+    expect(await lostIndexes(await fixture.ship(await fixture.restored(), { takeOver: true }))).toEqual([3, 4])
+    const backup = await fixture.open({ directory: '/backup' })
+    expect(await lostIndexes(await fixture.ship(backup, { takeOver: true }))).toEqual([])
+  })
+
+  it('survive a restart before the next restore point is stored', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog({}, { objectMaxBytes })
+    await fill(wal, 2)
+    await wal.rotate()
+    for (let i = 0; i < 2; i++) await fill(wal, 1, 40_000)
+    await wal.truncateBefore(4)
+    store.after = ({ kind }) => kind === 'put' && fixture.kill(shipper)
+    await expect(shipper.flush()).rejects.toThrow()
+    expect(await lostIndexes(await fixture.ship(wal, {}, fixture.connect()))).toEqual([1, 2])
+  })
+
+  it('are detected by an upload that overlaps reset()', async () => {
+    const { fixture, wal, shipper } = await shippedLog({}, { intervalMs: 1000 })
+    await fill(wal, 2)
+    const oldest = wal.segments()[0]!.path
+    const [unlinking, disk] = [deferred<void>(), deferred<void>()]
+    fixture.fs.slow = ({ kind, path }) => {
+      if (kind !== 'unlink' || path !== oldest) return undefined
+      unlinking.resolve()
+      return disk.promise
+    }
+    const reset = wal.reset(10)
+    await unlinking.promise
+    await fixture.drive(once(shipper, 'ship'))
+    disk.resolve()
+    await reset
+    expect(await lostIndexes(shipper)).toEqual([1, 2])
+  })
+
+  it.each(['before', 'after'])('include what a follower saw before reset() (upload %s its next poll)', async when => {
+    const fixture = new ArchiveFixture()
+    const wal = await fixture.open()
+    const follower = fixture.track(await followWal(wal.directory, { fileSystem: fixture.fs, encoding: text() }))
+    const shipper = await fixture.ship(follower)
+    await fill(wal, 2)
+    await follower.waitForCommit(2)
+    await wal.reset(10)
+    await fill(wal, 1)
+    await wal.close()
+    if (when === 'after') await follower.waitForCommit(10)
+    await shipper.flush()
+    expect(await lostIndexes(shipper)).toEqual([1, 2])
   })
 })
 
