@@ -98,6 +98,48 @@ describe('replicateWal', () => {
     await expectSameLog(await fixture.open({ directory: '/replica' }), wal)
   })
 
+  it('rejects a writer with WAL_MISMATCH wherever the first download or a takeover was interrupted', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 1)
+    const owner = await fixture.restored()
+    await fill(wal, 1)
+    await wal.rotate()
+    await shipEach(wal, shipper, 1)
+    const fs = new SimulatedFileSystem()
+    const images: SimulatedFileSystem[] = []
+    fs.onOperation = () => images.push(fs.killImage({ seed: images.length }))
+    const replica = await fixture.replicate('/replica', fixture.connect(), fs)
+    await shipEach(owner, await fixture.ship(owner, { takeOver: true }), 1)
+    await replica.sync()
+    fs.onOperation = undefined
+    let rejected = 0
+    for (const image of images) {
+      if ((await image.stat('/replica/replica')) === undefined) continue
+      const open = () => fixture.open({ directory: '/replica' }, image)
+      const opened = await open().catch(async error => {
+        expect(error).toMatchObject({ code: 'WAL_MISMATCH', message: expect.stringContaining('Resume or promote') })
+        rejected++
+        await (await fixture.replicate('/replica', fixture.connect(), image)).close()
+        return open()
+      })
+      await expectSameLog(opened, opened.lastIndex === wal.lastIndex ? wal : owner)
+    }
+    expect(rejected).toBeGreaterThan(0)
+  })
+
+  it.each(['watermark', 'replica'])('stays a replica if openWal() fails on the file %s', async name => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await (await fixture.replicate('/replica')).close()
+    fixture.fs.failNth(name === 'watermark' ? 2 : 1, {
+      error: 'EIO',
+      filter: ({ kind, path }) => path === `/replica/${name}` && (kind === 'open' || kind === 'unlink'),
+    })
+    await expect(fixture.open({ directory: '/replica' })).rejects.toMatchObject({ code: 'WAL_IO' })
+    await shipEach(wal, shipper, 1)
+    await fixture.replicate('/replica')
+    await expectSameLog(await follow(fixture, '/replica'), wal)
+  })
+
   it('does not mistake a delayed duplicate of a compacted object for the newest', async () => {
     const { fixture, wal, shipper, store } = await shippedLog()
     const replica = await fixture.replicate()

@@ -92,6 +92,9 @@ export async function openStore(options: OpenStoreOptions): Promise<Opened> {
     return opened
   } catch (error) {
     await current.file.close()
+    // While a replica applies a takeover, it holds the segments of two histories, which looks like corruption.
+    if (catalog.isReplica && error instanceof WalError && error.code === 'WAL_CORRUPT')
+      throw interruptedReplicaError(directory, error)
     throw error
   }
 }
@@ -110,6 +113,7 @@ async function openManifest(context: Context, catalog: Catalog): Promise<OpenMan
   const open = () => TwoSlotFile.openUnshared(fs, path, MANIFEST_MAGIC, async () => ownership?.assert())
   const opened = await withIoErrors('opening', path, () => reserve.use(open))
   if (opened.kind === 'missing') {
+    if (catalog.isReplica) throw interruptedReplicaError(directory)
     if (catalog.segments.length > 0) interpretManifest(path, { kind: 'corrupt' })
     return withIoErrors('creating', path, () => createManifest(context))
   }
@@ -205,8 +209,8 @@ async function openNewest(
     const watermark = readWatermarkSync(fs, directory, current.manifest.logId)
     const { format, manifest } = current
     const finding = await examineTail(source, { ...chain, format, manifest, watermark, strict: context.strict })
-    if (catalog.isReplica) await detachReplica(context, finding)
     const tail = { chain, source, finding }
+    if (catalog.isReplica) return await resumeReplica(context, catalog, current, tail)
     return await (finding.decision === 'continue'
       ? resume(context, catalog, current, tail)
       : recover(context, catalog, current, tail))
@@ -215,16 +219,33 @@ async function openNewest(
   }
 }
 
-/** Deletes the marker that would allow replicateWal() to overwrite what this writer stores. */
-async function detachReplica({ fs, directory, ownership, logger }: Context, { decision }: TailFinding): Promise<void> {
-  const marker = `${directory}/${REPLICA_NAME}`
+/**
+ * Detaches last, so that a failed open leaves a replica. That is safe because `resume` changes neither the manifest nor
+ * the segments that it refers to, and nothing can write to the store before it is returned.
+ */
+async function resumeReplica(
+  context: Context,
+  catalog: Catalog,
+  current: OpenManifest,
+  tail: Tail,
+): Promise<Recovered> {
   // Recovery assumes that the manifest lists an epoch before its commits are written. A replica does the reverse.
-  if (decision !== 'continue') {
-    const message = `The replica in ${directory} stopped during an update. Resume or promote it. If its archive is lost, delete ${marker} and open it again; the newest entries may then get different entry ids.`
-    throw new WalError('WAL_MISMATCH', message)
-  }
+  if (tail.finding.decision !== 'continue') throw interruptedReplicaError(context.directory)
+  const resumed = await resume(context, catalog, current, tail)
+  await closingOnError({ close: () => resumed.store.close(false) }, detachReplica(context))
+  return resumed
+}
+
+function interruptedReplicaError(directory: string, cause?: WalError): WalError {
+  const problem = cause === undefined ? 'stopped during an update' : 'stopped during an update or is corrupt'
+  const message = `The replica in ${directory} ${problem}. Resume or promote it. If its archive is lost, delete ${directory}/${REPLICA_NAME} and open it again; it may then need "walrus repair", and the newest entries may get different entry ids.`
+  return new WalError('WAL_MISMATCH', message, cause && { cause })
+}
+
+/** Deletes the marker that would allow replicateWal() to overwrite what this writer stores. */
+async function detachReplica({ fs, directory, ownership, logger }: Context): Promise<void> {
   await ownership?.assert()
-  await fs.unlink(marker)
+  await fs.unlink(`${directory}/${REPLICA_NAME}`)
   await fs.syncDirectory(directory)
   logger.warn({ directory }, 'opened a replica for writing; it can no longer follow its archive')
 }
