@@ -7,10 +7,11 @@ export const STREAM_NOT_FOUND = 10059
 export const NOT_CLUSTERED = 10074
 export const STORE_FAILED = 10077
 export const MAX_BYTES_REQUIRED = 10113
+const STREAM_CAP_EXCEEDED = 10122
 const WRONG_LAST_SEQUENCE = [10071, 10164]
 const CONSUMER_EXISTS = [10013, 10148]
 /** Account quota, server store, memory reservation, storage reservation, per-stream cap. */
-const LIMIT_EXCEEDED = [10002, 10023, 10028, 10047, 10122]
+const LIMIT_EXCEEDED = [10002, 10023, 10028, 10047, STREAM_CAP_EXCEEDED]
 /** Permanent despite a 5xx status: no account, JetStream disabled (two codes), invalid config, purge denied. */
 const PERMANENT = [10035, 10039, 10076, 10052, 10110, NOT_CLUSTERED]
 /** Transient despite a 4xx status: an atomic batch was interrupted, or too many are in progress. */
@@ -82,10 +83,16 @@ export function describeCause(cause: unknown): string {
 export function toWalError(name: string, operation: string, cause: unknown): WalError {
   if (cause instanceof WalError) return cause
   if (serverCode(cause) === STREAM_NOT_FOUND) return streamNotFound(name, cause)
-  const problem = `${describeCause(cause)} while ${operation} ${name}.`
-  if (isOutOfSpace(cause)) return new WalError('WAL_NO_SPACE', `${problem} Free storage or raise the limit.`, { cause })
-  const hint = isPermissionDenied(cause) ? ' See docs/guides/jetstream.md for the required permissions.' : ''
-  return new WalError('WAL_IO', problem + hint, { cause })
+  const message = `${describeCause(cause)} while ${operation} ${name}. ${nextStep(cause)}`.trimEnd()
+  return new WalError(isOutOfSpace(cause) ? 'WAL_NO_SPACE' : 'WAL_IO', message, { cause })
+}
+
+function nextStep(cause: unknown): string {
+  if ([MAX_BYTES_REQUIRED, STREAM_CAP_EXCEEDED].includes(serverCode(cause)))
+    return "Set the maxBytes option to a size within the account's limits."
+  if (isOutOfSpace(cause)) return 'Free storage or raise the limit.'
+  if (isNoResponders(cause)) return 'Check that JetStream is running, and the domain or apiPrefix option.'
+  return isPermissionDenied(cause) ? 'See docs/guides/jetstream.md for the required permissions.' : ''
 }
 
 export function streamNotFound(name: string, cause?: unknown): WalError {

@@ -221,7 +221,8 @@ async function findOrCreateStream(session: Session, options: OpenOptions): Promi
   if (options.createIfMissing === false) throw streamNotFound(session.name)
   const server = await session.serverInfo()
   const domain = /^\$JS\.([^.]+)\.API$/.exec(apiPrefix)?.[1] ?? server.domain
-  const subjects = createSubjects(logName, domain ?? server.cluster)
+  // A standalone server may become a hub or a leaf later. Its name need not be unique, but its id is random.
+  const subjects = createSubjects(logName, domain ?? server.cluster ?? server.server_id.slice(-10))
   const create = (replicas: number) =>
     manager.streams.add(newStreamConfig(logName, subjects, replicas, options.maxBytes))
   const mayBeClustered = server.cluster !== undefined || apiPrefix !== '$JS.API'

@@ -1,11 +1,12 @@
 import { type JetStreamManager, jetstreamManager, type StreamInfo } from '@nats-io/jetstream'
-import type { Msg, NatsConnection, Subscription } from '@nats-io/nats-core'
+import type { Msg, NatsConnection, ServerInfo, Subscription } from '@nats-io/nats-core'
 import { logClosed, WalError } from '../core/errors.js'
 import { checkArgument, integerOf, invalidOption, oneOf, rules } from '../core/validate.js'
 import { abortable, onAbort } from '../util/abort.js'
 import { backoffDelay } from '../util/backoff.js'
 import { systemClock } from '../util/clock.js'
 import { monotonic, sleep } from '../util/timers.js'
+import { withDomainDenials } from './denials.js'
 import { isPermissionDenied, isRetryable, NoLeaderError, STREAM_NOT_FOUND, serverCode, toWalError } from './errors.js'
 
 /** Options shared by `openJetStreamWal()` and `followJetStreamWal()`. */
@@ -94,7 +95,8 @@ export class Session {
       throw invalidOption(`Options 'domain' and 'apiPrefix' of ${call} cannot be combined`)
     const apiPrefix = options.apiPrefix ?? (domain === undefined ? '$JS.API' : `$JS.${domain}.API`)
     const timeout = Math.min(timeoutMs, requestTimeoutMs)
-    const manager = await jetstreamManager(connection, { apiPrefix, timeout, checkAPI: false })
+    const apiConnection = apiPrefix === '$JS.API' ? connection : withDomainDenials(connection)
+    const manager = await jetstreamManager(apiConnection, { apiPrefix, timeout, checkAPI: false })
     return new Session(connection, manager, name, timeoutMs)
   }
 
@@ -151,7 +153,7 @@ export class Session {
   }
 
   /** Describes the connected server. Throws a retryable error while the client is reconnecting. */
-  async serverInfo(): Promise<{ max_payload: number; jetstream?: boolean; cluster?: string; domain?: string }> {
+  async serverInfo(): Promise<ServerInfo & { domain?: string }> {
     if (this.connection.info === undefined) await this.connection.flush()
     const { info } = this.connection
     if (info === undefined) throw new Error('Not connected to a NATS server')

@@ -15,8 +15,8 @@ export interface Subjects {
 }
 
 /**
- * Subjects cross leaf node connections, although streams do not. `scope`, the domain or cluster in which the stream was
- * created, keeps logs with the same name from storing each other's messages.
+ * Subjects cross leaf node connections, although streams do not. `scope`, the domain, cluster or server on which the
+ * stream was created, keeps logs with the same name from storing each other's messages.
  */
 export function createSubjects(logName: string, scope: string | undefined): Subjects {
   const suffix = scope ? `@${scope.replace(/[\s.*>@]/g, '_')}` : ''
@@ -81,13 +81,13 @@ const REMOVES_DATA = 'the server would delete data that is still needed'
 type Requirement = [setting: keyof StreamConfig, allowed: readonly unknown[], consequence: string]
 
 const COMMON_REQUIREMENTS: Requirement[] = [
+  ['mirror', UNSET, 'the stream cannot be written'],
   ['max_age', UNSET, REMOVES_DATA],
   ['max_msgs', UNSET, REMOVES_DATA],
   ['discard', ['new'], REMOVES_DATA],
   ['retention', ['limits'], REMOVES_DATA],
   ['storage', ['file'], 'a server restart would lose data'],
   ['persist_mode', [...UNSET, 'default'], 'the server would acknowledge data before writing it'],
-  ['mirror', UNSET, 'the stream cannot be written'],
   ['sources', UNSET, 'other streams would add messages'],
   ['no_ack', UNSET, 'writes would not be acknowledged'],
 ]
@@ -136,7 +136,8 @@ function validate(config: StreamConfig, requirements: readonly Requirement[]): v
 
 function invalidSetting(config: StreamConfig, setting: keyof StreamConfig, expected: string, consequence: string) {
   const label = setting === 'max_age' ? 'max_age (TTL)' : setting
+  const value = setting === 'max_age' ? `${config.max_age / 1e9} seconds` : JSON.stringify(config[setting])
   return invalidOption(
-    `Setting ${label} of stream ${config.name} must be ${expected}, got ${JSON.stringify(config[setting])}; otherwise ${consequence}. Change it with "nats stream edit", or use another log name`,
+    `Setting ${label} of stream ${config.name} must be ${expected}, got ${value}; otherwise ${consequence}. Change it with "nats stream edit", or use another log name`,
   )
 }

@@ -2,10 +2,11 @@ import type { StreamInfo } from '@nats-io/jetstream'
 import { logSeed } from '../codec/record/checksum.js'
 import { WalError } from '../core/errors.js'
 import type { ControlRecord } from './control.js'
+import { streamNotFound } from './errors.js'
 import { type Frame, type LogEnd, parseFrame } from './frame.js'
 import type { LogStream } from './log-stream.js'
 import { fromParkedRecord, type ParkedRecord } from './parked-record.js'
-import { PARKED_KEY } from './settings.js'
+import { existingSubjects, PARKED_KEY } from './settings.js'
 
 /** The state of a log according to the stream's leader. */
 export interface StoredState {
@@ -40,6 +41,9 @@ export async function readState(stream: LogStream, info: StreamInfo): Promise<St
   } catch (error) {
     if ((error as WalError).code !== 'WAL_CORRUPT') throw error
     const { state, config } = await stream.info()
+    // A stream that was deleted and created again can have other subjects.
+    const { session, subjects } = stream
+    if (existingSubjects(session.logName, config).control !== subjects.control) throw streamNotFound(session.name)
     const isSameRange = state.last_seq === info.state.last_seq && state.messages === info.state.messages
     if (isSameRange && config.metadata?.[PARKED_KEY] === info.config.metadata?.[PARKED_KEY]) throw error
     throw new Error('The stream was purged during the read')

@@ -1,7 +1,7 @@
 import type { StreamUpdateConfig } from '@nats-io/jetstream'
 import { monotonic, sleep } from '../util/timers.js'
 import { randomId } from './control.js'
-import { isConsumerConflict, isRejection, isRetryable } from './errors.js'
+import { isConsumerConflict, isPermissionDenied, isRejection, isRetryable } from './errors.js'
 import type { LogStream } from './log-stream.js'
 import { LOCK_LEASE_MS } from './settings.js'
 
@@ -10,6 +10,9 @@ export type UpdateStream = (config: Partial<StreamUpdateConfig> & { subjects: st
 
 const LOCK_NAME = 'walrus-lock'
 const RETRY_DELAY_MS = 100
+
+/** Why the last release failed. The update had already been applied, so this is reported when it blocks the next one. */
+const releaseErrors = new WeakMap<LogStream, unknown>()
 
 /**
  * Runs a read-modify-write of the stream's configuration while no other writer does.
@@ -29,6 +32,7 @@ export async function withUpdateLock<R>(
   // The second half of the lease is left for the delivery of the update.
   const usableUntil = monotonic() + LOCK_LEASE_MS / 2
   await acquire(stream, signal, usableUntil)
+  releaseErrors.delete(stream)
   let isUpdatePending = false
   try {
     return await run(async config => {
@@ -43,7 +47,8 @@ export async function withUpdateLock<R>(
     })
   } finally {
     // An unanswered update may still arrive, and an expired lock may belong to another writer.
-    if (!isUpdatePending && monotonic() <= usableUntil) await consumers.delete(name, LOCK_NAME).catch(() => undefined)
+    if (!isUpdatePending && monotonic() <= usableUntil)
+      await consumers.delete(name, LOCK_NAME).catch(error => releaseErrors.set(stream, error))
   }
 }
 
@@ -51,7 +56,9 @@ export async function withUpdateLock<R>(
  * Repeats an unanswered request unchanged, because it may have created the lock. That is common while a server is down:
  * the response has to wait for the election of the consumer's leader.
  */
-async function acquire({ session, name }: LogStream, signal: AbortSignal, deadline: number): Promise<void> {
+async function acquire(stream: LogStream, signal: AbortSignal, deadline: number): Promise<void> {
+  const { session, name } = stream
+  const releaseError = releaseErrors.get(stream)
   const config = {
     // A durable consumer is replicated like its stream, so it also expires if a server is down.
     durable_name: LOCK_NAME,
@@ -66,7 +73,8 @@ async function acquire({ session, name }: LogStream, signal: AbortSignal, deadli
     try {
       return void (await session.manager.consumers.add(name, config))
     } catch (error) {
-      if (isConsumerConflict(error)) throw new Error('Another writer is updating the stream')
+      if (isConsumerConflict(error))
+        throw isPermissionDenied(releaseError) ? releaseError : new Error(`The lock ${LOCK_NAME} was held`)
       if (!isRetryable(error) || monotonic() > deadline) throw error
     }
     await sleep(RETRY_DELAY_MS, undefined, { signal })

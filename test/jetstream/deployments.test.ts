@@ -1,3 +1,5 @@
+import { appendFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
 import { describe, expect, it } from 'vitest'
@@ -36,6 +38,22 @@ describe('a hub with a leaf node', () => {
     }
   })
 
+  it('keeps logs with the same name apart if they were created before the servers were linked', async () => {
+    const link = `127.0.0.1:${await freePort()}`
+    const { nc: hub } = await startServer({ config: `leafnodes { listen: ${link} }` })
+    const { nc: leaf, server } = await startServer()
+    const [onHub, onLeaf] = await Promise.all([openWriter(hub, 'orders'), openWriter(leaf, 'orders')])
+    await server.kill()
+    appendFileSync(join(server.directory, 'server.conf'), `leafnodes { remotes: [{ url: "nats://${link}" }] }`)
+    await server.start()
+    hub.subscribe('ping', { callback: (_, message) => void message.respond() })
+    await eventually(() => leaf.request('ping').catch(() => false))
+    await onLeaf.append('leaf')
+    await leaf.request('ping', '', { timeout: 60_000 })
+    await onHub.append('hub')
+    expect([await storedData(hub, 'orders'), await storedData(leaf, 'orders')]).toEqual([['hub'], ['leaf']])
+  })
+
   it('loads more checkpoints than one message can list, while some of them keep changing', async () => {
     const { hub, leaf } = await startLinked(true, '8KB')
     const wal = await openWriter(hub, 'orders')
@@ -68,6 +86,21 @@ describe('a hub with a leaf node', () => {
       expect(await rejection(wal.append('late'))).toMatchObject({ fenced: true })
     },
   )
+})
+
+it('reports WAL_NOT_FOUND if the stream is created again with other subjects', async () => {
+  const { server, nc } = await startServer()
+  const old = await openWriter(nc, 'orders')
+  await old.append('old')
+  const follower = await openFollower(nc, 'orders', { pollIntervalMs: 600_000 })
+  await server.kill()
+  await server.start()
+  const other = await server.connect()
+  await (await jetstreamManager(other)).streams.delete('WAL_orders')
+  await (await openWriter(other, 'orders')).append('new')
+  await walError(old.append('late'), 'WAL_NOT_FOUND')
+  await walError(follower.get(1), 'WAL_NOT_FOUND')
+  expect(await storedData(other, 'orders')).toEqual(['new'])
 })
 
 it('uses a log in another account through apiPrefix and the documented imports', async () => {

@@ -58,7 +58,8 @@ describe.each([
     expect([await pending, wal.status]).toEqual([wal.lastIndex, 'open'])
     expect(await storedData(nc, 'full')).toHaveLength(wal.lastIndex - 2)
     const { config } = await (await jetstreamManager(nc)).streams.info('WAL_full')
-    expect([config.subjects, config.subject_transform]).toEqual([logStreamConfig('full').subjects, undefined])
+    expect(config.subjects.join()).toMatch(/^wal\.full\.log(@\w+),wal\.full\.ctl\1$/)
+    expect(config.subject_transform).toBeUndefined()
   })
 
   it('can be opened repeatedly, and the old writer stays fenced when space is freed', async () => {
@@ -257,7 +258,7 @@ describe('a paused log', () => {
     const stream = { isFull: false, isDown: false, gate: new Gate() }
     const connection = intercept(nats.nc, async (subject, send) => {
       if (stream.isDown) throw new Error('timeout')
-      if (!subject.endsWith('.log')) return send()
+      if (!subject.includes('.log@')) return send()
       const response = stream.isFull ? STREAM_FULL : await send()
       await stream.gate.pass()
       return response

@@ -1,26 +1,30 @@
+import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it } from 'vitest'
 import { collectData } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
-import { makeFull, openFollower, openWriter, startServer, storedData } from './helpers.js'
+import { logStreamConfig, makeFull, openFollower, openWriter, startServer, storedData } from './helpers.js'
 
 /** Creates a log with two entries, and returns an unrestricted and a restricted connection. */
-async function startRestricted(permissions: object) {
+async function startRestricted(permissions: object, jetstream = '') {
   const users = [
     { user: 'admin', password: 'x' },
     { user: 'app', password: 'x', permissions },
   ]
   const { server, nc } = await startServer({
+    jetstream,
     config: `authorization { users: ${JSON.stringify(users)} }\nno_auth_user: admin`,
   })
+  // Gives the log predictable subjects.
+  await (await jetstreamManager(nc)).streams.add(logStreamConfig('orders'))
   const wal = await openWriter(nc, 'orders')
   await wal.appendBatch(['a', 'b'])
   await wal.close()
   return { admin: nc, app: await server.connect({ user: 'app', pass: 'x' }) }
 }
 
-async function useEveryFeature(connection: Parameters<typeof openWriter>[0]): Promise<void> {
+async function useEveryFeature(connection: Parameters<typeof openWriter>[0], domain?: string): Promise<void> {
   // With this timeout the test hangs if a denied request is retried.
-  const wal = await openWriter(connection, 'orders', { timeoutMs: 1e9 })
+  const wal = await openWriter(connection, 'orders', { timeoutMs: 1e9, domain })
   await collectData(wal.replay())
   await wal.append('c')
   await wal.consumer('view').checkpoint(1)
@@ -48,6 +52,26 @@ it.each([
   const { admin, app } = await startRestricted({ [operation]: { deny: subject } })
   expect((await walError(useEveryFeature(app), 'WAL_IO')).message).toContain(subject.replace('>', ''))
   expect(await storedData(admin, 'orders')).toContain('b')
+})
+
+it.each(['$JS.API.STREAM.INFO.WAL_orders', '$JS.API.DIRECT.GET.WAL_orders', '$KV.WALC_orders.view'])(
+  'names the denied subject %s if the server has removed its own domain from it',
+  async subject => {
+    const { app } = await startRestricted({ publish: { deny: subject } }, 'domain: hub')
+    expect((await walError(useEveryFeature(app, 'hub'), 'WAL_IO')).message).toContain(subject)
+  },
+)
+
+it.each([
+  '$JS.API.STREAM.UPDATE.WAL_orders',
+  '$JS.API.CONSUMER.CREATE.WAL_orders.walrus-lock',
+  '$JS.API.CONSUMER.DELETE.WAL_orders.walrus-lock',
+])('names the denied subject %s when the log is full', async subject => {
+  const { admin, app } = await startRestricted({ publish: { deny: subject } })
+  await makeFull(admin, 'orders')
+  const truncating = openWriter(app, 'orders').then(wal => wal.truncateBefore(2))
+  expect((await walError(truncating, 'WAL_IO')).message).toContain(subject)
+  expect(await storedData(admin, 'orders')).toEqual(['a', 'b'])
 })
 
 const api = (calls: string[], stream: string) => calls.map(call => `$JS.API.${call}.${stream}`)

@@ -37,7 +37,7 @@ it('opens with takeOver: false if earlier writers are fenced or disconnected', a
 it('stores none of the pipelined writes that arrive after a takeover', async () => {
   const name = uniqueName()
   const gate = new Gate()
-  const delayed = intercept(nats.nc, (subject, send) => (subject.endsWith('.log') ? gate.pass().then(send) : send()))
+  const delayed = intercept(nats.nc, (subject, send) => (subject.includes('.log@') ? gate.pass().then(send) : send()))
   const old = await openWriter(delayed, name, { frameMaxBytes: 1 })
   gate.isClosed = true
   const errors = Promise.all(range(1, 20).map(n => rejection(old.append(`old ${n}`))))
@@ -56,7 +56,7 @@ it.each([
   const name = uniqueName()
   const lossy = intercept(nats.nc, async (subject, send) => {
     const response = await send()
-    if (!subject.endsWith('.log')) return response
+    if (!subject.includes('.log@')) return response
     const next = await openWriter(nats.nc, name)
     await next.append('next')
     await next.truncateBefore(firstIndex)
