@@ -6,7 +6,7 @@ import { internalsOf, type WalInternals } from '../core/internals.js'
 import { entryProducer, type ProducerStates } from '../core/keys.js'
 import type { Chunk, Entry, Progress, Wal, WalReader } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, objectWith, rules, show, wrongType } from '../core/validate.js'
-import { onAbort } from '../util/abort.js'
+import { abortable, onAbort } from '../util/abort.js'
 import { systemClock } from '../util/clock.js'
 
 /** Options of `copyWal`. */
@@ -134,8 +134,8 @@ class LogCopier {
     const lastIndex = Math.min(this.#options.to ?? Number.POSITIVE_INFINITY, log.committedIndex)
     const firstIndex = await this.#begin(lastIndex)
     // Read before the copy, during which retention could remove their segments.
-    const producersBefore = await producersAt(log, firstIndex - 1)
-    const producersAfter = await producersAt(log, Math.max(lastIndex, firstIndex - 1))
+    const producersBefore = await this.#abortable(producersAt(log, firstIndex - 1))
+    const producersAfter = await this.#abortable(producersAt(log, Math.max(lastIndex, firstIndex - 1)))
     await this.#setProducers(producersBefore)
     if (firstIndex <= lastIndex) {
       // truncateAfter() inside a batch removes the entry that marks its end. It also starts an epoch at the next index.
@@ -151,16 +151,21 @@ class LogCopier {
         lastIndex,
       })
     }
-    await this.#target.settled()
+    await this.#abortable(this.#target.settled())
     await this.#setProducers(producersAfter)
     return { firstIndex, lastIndex: Math.max(lastIndex, firstIndex - 1) }
+  }
+
+  /** Applied to each step, because racing the whole copy would let it keep writing after the abort. */
+  #abortable<R>(step: Promise<R>): Promise<R> {
+    return abortable(step, this.#options.signal)
   }
 
   /** Copies what the entries do not carry: sequences from before the first entry, and deleteProducer() calls. */
   async #setProducers(states: ProducerStates | undefined): Promise<void> {
     if (states === undefined) return
-    const current = await producersAt(this.#target, this.#target.committedIndex)
-    if (!isDeepStrictEqual(current, states)) await this.#target.replaceProducers(states)
+    const current = await this.#abortable(producersAt(this.#target, this.#target.committedIndex))
+    if (!isDeepStrictEqual(current, states)) await this.#abortable(this.#target.replaceProducers(states))
   }
 
   /** Validates the destination and returns the first index to copy. */
@@ -168,12 +173,12 @@ class LogCopier {
     const { firstIndex, lastIndex: end } = this.#target
     if (end >= firstIndex) {
       if (end > lastIndex) throw this.#mismatch(`ends at index ${end}, after the last index to copy (${lastIndex})`)
-      await this.#target.committed(end)
-      await this.#assertSame(end)
+      await this.#abortable(this.#target.committed(end))
+      await this.#abortable(this.#assertSame(end))
       return end + 1
     }
     const first = this.#options.from ?? this.#from.log.firstIndex
-    if (first !== firstIndex) await this.#target.reset(first)
+    if (first !== firstIndex) await this.#abortable(this.#target.reset(first))
     return first
   }
 
@@ -216,7 +221,7 @@ class LogCopier {
       this.#batch.push(entry)
       // The requested range may end in the middle of a batch.
       if (!this.#ends.delete(entry.index) && entry.index !== lastIndex) continue
-      if (this.#target.writableNeedDrain) await this.#target.drained()
+      if (this.#target.writableNeedDrain) await this.#abortable(this.#target.drained())
       this.#appendBatch()
     }
     const done = this.#target.lastIndex - firstIndex + 1
@@ -239,10 +244,10 @@ class LogCopier {
     const copied: string[] = []
     const lost: CopyReport['lostConsumers'] = []
     if (wanted === false) return { copied, lost }
-    for (const position of await this.#from.consumers.storedPositions()) {
+    for (const position of await this.#abortable(this.#from.consumers.storedPositions())) {
       if (wanted !== true && !wanted.includes(position.name)) continue
       if (position.loss !== undefined) lost.push({ name: position.name, error: position.loss })
-      else copied.push(await this.#setConsumer(position))
+      else copied.push(await this.#abortable(this.#setConsumer(position)))
     }
     return { copied, lost }
   }

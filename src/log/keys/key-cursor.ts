@@ -60,6 +60,7 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
   /** Incremented by truncation and close(). Work that started in an earlier generation is discarded. */
   #generation = 0
   #wake: (() => void) | undefined
+  #interrupt: (() => void) | undefined
   #failure: { readonly error: unknown } | undefined
   #isClosed = false
 
@@ -113,6 +114,16 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
     this.#discardResolved()
     this.#truncationListener.close()
     this.#seeker?.close()
+    this.#interrupt?.()
+  }
+
+  /** Resolves early on close(), because a remote log may be waiting for its server. */
+  #untilClosed<R>(promise: Promise<R>): Promise<R | undefined> {
+    return new Promise((resolve, reject) => {
+      this.#interrupt = () => resolve(undefined)
+      promise.then(resolve, reject)
+      if (this.#isClosed) this.#interrupt()
+    })
   }
 
   #fail(error: unknown): void {
@@ -133,11 +144,11 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
     const { log } = this.#source
     const { live, reverse } = this.#options
     if (this.#seeker !== undefined) return this.#seek(this.#seeker)
-    if (this.#unread.length > 0) return this.#read()
+    if (this.#unread.length > 0) return this.#untilClosed(this.#read())
     if (this.#resolvedIndex >= this.#to) return this.#end()
     if (this.#isSubscribed) return this.#waitForFeed()
     const generation = this.#generation
-    const isComplete = await log.keyIndex.query(() => {
+    const isComplete = log.keyIndex.query(() => {
       if (generation !== this.#generation) return false
       if (reverse) this.#resolveBackward()
       else this.#resolveForward()
@@ -147,7 +158,7 @@ export class KeyCursor<T> implements LogCursor<T>, KeySubscriber {
       if (live) this.#subscribe()
       return !live
     })
-    if (isComplete) this.#end()
+    if (await this.#untilClosed(isComplete)) this.#end()
   }
 
   #end(): void {

@@ -1,6 +1,7 @@
 import type { CursorOptions, LogCursor, LogStatus } from '../../core/backend.js'
 import { invariantViolation, logClosed, type WalError } from '../../core/errors.js'
 import type { Chunk, Entry } from '../../core/types.js'
+import { type Deferred, deferred } from '../../util/waiters.js'
 import { asChunk } from './as-chunk.js'
 import { CatchUp } from './catch-up.js'
 import { deliveredEntriesTruncated, truncatedBefore } from './errors.js'
@@ -68,7 +69,8 @@ export class IndexedCursor<T> implements LogCursor<T> {
   #floating: boolean
   /** Set until a `{ timestamp }` start is resolved to an index. */
   #seek: TimeSeek | undefined
-  #isReading = false
+  /** The result of the pending `next()`. `close()` settles it, because a load may be waiting for a server. */
+  #pending: Deferred<Chunk<T> | undefined> | undefined
   #wake: (() => void) | undefined
   /** Incremented by `invalidate()`. A read that started in an earlier generation is stale. */
   #generation = 0
@@ -96,17 +98,24 @@ export class IndexedCursor<T> implements LogCursor<T> {
     return this.#floating ? Math.max(this.#next, this.#log.firstIndex) : this.#next
   }
 
-  async next(): Promise<Chunk<T> | undefined> {
-    if (this.#isReading) throw new Error('next() was called while a previous call was pending')
-    this.#isReading = true
+  next(): Promise<Chunk<T> | undefined> {
+    if (this.#pending) return Promise.reject(new Error('next() was called while a previous call was pending'))
     this.reads++
+    const pending = deferred<Chunk<T> | undefined>()
+    this.#pending = pending
+    void this.#settle(pending)
+    return pending.promise
+  }
+
+  async #settle({ resolve, reject }: Deferred<Chunk<T> | undefined>): Promise<void> {
     try {
       // Never run filters or callbacks synchronously inside next().
       await undefined
-      return await this.#nextChunk()
-    } finally {
-      this.#isReading = false
+      resolve(await this.#nextChunk())
+    } catch (error) {
+      reject(error)
     }
+    this.#pending = undefined
   }
 
   async #nextChunk(): Promise<Chunk<T> | undefined> {
@@ -131,6 +140,9 @@ export class IndexedCursor<T> implements LogCursor<T> {
   close(reason?: unknown): void {
     if (this.#state.kind !== 'open') return
     this.#finish(reason === undefined ? { kind: 'ended' } : { kind: 'failed', error: reason })
+    if (reason === undefined) this.#pending?.resolve(undefined)
+    else this.#pending?.reject(reason)
+    this.#pending = undefined
   }
 
   wake(): void {
@@ -302,7 +314,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
   }
 
   #fail(error: unknown): never {
-    this.#finish({ kind: 'failed', error })
+    if (this.#state.kind === 'open') this.#finish({ kind: 'failed', error })
     throw error
   }
 

@@ -123,8 +123,11 @@ export class ReverseCursor<T> implements LogCursor<T> {
       this.#next = first - 1
     } catch (error) {
       if (this.#closed || generation !== this.#generation || (this.#from === undefined && isRemoved(error))) return
-      if (first === last || (error as WalError).code === 'WAL_CLOSED') this.#fail(error)
-      this.#halve(first, last)
+      const { code } = error as WalError
+      if (first === last || code === 'WAL_CLOSED') this.#fail(error)
+      // On a remote log, each halving would wait for another timeout.
+      if (code === 'WAL_IO') this.#blockEntries = 1
+      else this.#halve(first, last)
     }
   }
 
