@@ -82,7 +82,7 @@ export async function follow(
         clock,
         logger: options.logger,
         store: undefined,
-        writersStore: () => openWriterCheckpoints(fs, path),
+        readCheckpoints: () => openWriterCheckpoints(fs, path),
         storeIn: own => new CheckpointDirectory(fs, own),
       })
       log = created

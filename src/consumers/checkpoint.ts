@@ -2,6 +2,7 @@ import type { CheckpointStore, LogHistory, LogReader, Position, StoredFailure } 
 import { invariantViolation, isError, logClosed, WalError } from '../core/errors.js'
 import type { ConsumerInfo } from '../core/types.js'
 import { show } from '../core/validate.js'
+import { abortable } from '../util/abort.js'
 import type { Clock } from '../util/clock.js'
 import { lossAt, positionAt } from './position.js'
 
@@ -41,7 +42,8 @@ export class Checkpoint {
   readonly location: string
   readonly #config: CheckpointConfig
   /** The stored record is unusable, so the first write replaces it. */
-  readonly #replace: boolean
+  #replace = false
+  #mayBeOutdated = false
   #current: Position | undefined
   #stored: Position | undefined
   /** A start or seek position that is not stored yet. Resuming from anything earlier would undo the user's choice. */
@@ -62,9 +64,14 @@ export class Checkpoint {
 
   constructor(config: CheckpointConfig) {
     this.#config = config
-    const { store, name, history } = config
-    this.location = store.locate(name)
+    this.location = config.store.locate(config.name)
+    this.#load()
+  }
+
+  #load(): void {
+    const { store, name, history } = this.#config
     const found = store.load(name)
+    this.#current = this.#stored = this.#failure = this.#storedFailure = this.#loadError = undefined
     if (found.kind === 'unusable') this.#loadError = found.error
     else if (found.kind === 'ok' && found.logId !== history.logId)
       this.#loadError = foreignCheckpointError(this.location)
@@ -73,6 +80,30 @@ export class Checkpoint {
       this.#failure = this.#storedFailure = found.failure
     }
     this.#replace = this.#loadError !== undefined
+  }
+
+  /** Whether reload() must precede the next read. */
+  get mayBeOutdated(): boolean {
+    return this.#mayBeOutdated
+  }
+
+  /** Called when the consumer is opened. A shared store may have missed a change by another process. */
+  invalidate(): void {
+    this.#mayBeOutdated = this.#config.store.reload !== undefined
+  }
+
+  /** Adopts the stored position, unless this process has set one. Its write then detects the conflict. */
+  reload(schedule: WriteSchedule, signal: AbortSignal): Promise<void> {
+    const { store, name } = this.#config
+    const reloaded = this.#enqueue(async () => {
+      await abortable(store.reload!(name), signal)
+      if (this.#mayBeOutdated && this.#current === this.#stored && store.hasChanged!(name)) {
+        this.#load()
+        this.clearErrors(schedule)
+      }
+      this.#mayBeOutdated = false
+    })
+    return abortable(reloaded, signal)
   }
 
   get current(): Position | undefined {
@@ -177,6 +208,7 @@ export class Checkpoint {
   #set(position: Position, schedule: WriteSchedule): void {
     // Never overwrite a checkpoint written by a newer version.
     if (this.#loadError?.code === 'WAL_UNSUPPORTED_VERSION') throw this.#loadError
+    this.#mayBeOutdated = false
     this.#current = position
     this.#loadError = undefined
     this.#schedule(schedule)

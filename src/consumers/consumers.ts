@@ -1,5 +1,5 @@
 import { resolve } from 'node:path'
-import type { CheckpointStore, ConsumableLog, ConsumerPosition, LogHistory } from '../core/backend.js'
+import type { CheckpointReader, CheckpointStore, ConsumableLog, ConsumerPosition, LogHistory } from '../core/backend.js'
 import { logClosed, WalError } from '../core/errors.js'
 import type { ConsumerInfo, ConsumerOptions, Logger, WalConsumer } from '../core/types.js'
 import { checkOptions, invalidOption, rules } from '../core/validate.js'
@@ -32,8 +32,8 @@ export interface ConsumersConfig<T> {
   clock: Clock
   /** The log's checkpoint store. Undefined for a follower, whose consumers each specify a directory. */
   store: CheckpointStore | undefined
-  /** For a follower: opens the writer's checkpoints, read-only. */
-  writersStore?: (() => Promise<CheckpointStore>) | undefined
+  /** Reads the log's current checkpoints, if other processes write them. */
+  readCheckpoints?: (() => Promise<CheckpointReader>) | undefined
   /** Opens the store for the `directory` option. Undefined if the backend has no file system. */
   storeIn: ((directory: string) => CheckpointStore) | undefined
   logger?: Logger
@@ -54,7 +54,8 @@ export class Consumers<T> {
   constructor(config: ConsumersConfig<T>) {
     this.#config = config
     this.#names = new Set(config.store?.list())
-    for (const name of this.#names) this.#holdStored(name)
+    // Retention reads a shared store itself, because other processes add and delete consumers.
+    if (config.store?.reload === undefined) for (const name of this.#names) this.#holdStored(name)
   }
 
   /** Like a PostgreSQL replication slot, a stored checkpoint holds retention from startup. It is loaded on demand. */
@@ -103,8 +104,8 @@ export class Consumers<T> {
 
   /** The stored checkpoints, sorted by name. A follower returns those of its writer. */
   async storedPositions(): Promise<ConsumerPosition[]> {
-    const { store, writersStore } = this.#config
-    const from = store ?? (await writersStore?.())
+    const { store, readCheckpoints } = this.#config
+    const from = readCheckpoints === undefined ? store : await readCheckpoints()
     const known = [...this.#states.values()].filter(({ checkpoint }) => checkpoint.stored !== undefined)
     const names = new Set([...(from?.list() ?? []), ...(store === undefined ? [] : known.map(state => state.name))])
     return [...names].sort().flatMap(name => this.#loadPosition(name, from!) ?? [])
@@ -134,7 +135,7 @@ export class Consumers<T> {
     return lossAt(position, history.epochs) === undefined
   }
 
-  #loadPosition(name: string, store: CheckpointStore): ConsumerPosition | undefined {
+  #loadPosition(name: string, store: CheckpointReader): ConsumerPosition | undefined {
     const found = store.load(name)
     const { logId, epochs } = this.#config.history
     if (found.kind === 'missing') return undefined

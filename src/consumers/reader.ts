@@ -28,6 +28,8 @@ export class ConsumerReader<T> implements ActiveReader {
   #cursor: LogCursor<T> | undefined
   /** The generation in which the cursor was opened. */
   #generation = -1
+  /** Interrupts the opening of a cursor. */
+  readonly #closing = new AbortController()
   #closed = false
   #reason: unknown
 
@@ -74,6 +76,7 @@ export class ConsumerReader<T> implements ActiveReader {
     if (this.#closed) return
     this.#closed = true
     this.#reason = reason
+    this.#closing.abort()
     this.#cursor?.close()
   }
 
@@ -91,9 +94,18 @@ export class ConsumerReader<T> implements ActiveReader {
   async #openCursor(): Promise<void> {
     const { state, start, cursor, schedule } = this.#config
     this.#cursor?.close()
-    this.#generation = state.generation
-    this.#cursor = await state.openCursor(start, { ...cursor, live: true, mergeCommits: true }, schedule)
-    if (this.#closed) this.#cursor.close()
+    const { signal } = this.#closing
+    try {
+      // A new consumer records a start such as 'end' without waiting, or closing it early would skip entries.
+      const setsStart = state.checkpoint.current === undefined && start.kind === 'index'
+      if (state.checkpoint.mayBeOutdated && !setsStart) await state.reload(schedule, signal)
+      signal.throwIfAborted()
+      this.#generation = state.generation
+      this.#cursor = await state.openCursor(start, { ...cursor, live: true, mergeCommits: true }, schedule, signal)
+      if (this.#closed) this.#cursor.close()
+    } catch (error) {
+      if (!signal.aborted || error !== signal.reason) throw error
+    }
   }
 }
 

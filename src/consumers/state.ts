@@ -2,6 +2,7 @@ import type { ConsumableLog, CursorOptions, LogCursor, LogHistory, Position } fr
 import { WalError } from '../core/errors.js'
 import type { ConsumerInfo, From, Logger, WalConsumer } from '../core/types.js'
 import { toEpochMs } from '../core/validate.js'
+import { abortable } from '../util/abort.js'
 import type { Clock } from '../util/clock.js'
 import { emitIsolated } from '../util/emit.js'
 import { nextTick } from '../util/timers.js'
@@ -102,7 +103,10 @@ export class ConsumerState<T> {
 
   addHandle(consumer: WalConsumer<T>, options: HandleOptions): void {
     this.#handles.set(consumer, options)
-    if (this.#handles.size === 1) this.recordProgress()
+    if (this.#handles.size === 1) {
+      this.recordProgress()
+      this.checkpoint.invalidate()
+    }
     this.hold()
   }
 
@@ -256,15 +260,28 @@ export class ConsumerState<T> {
     return loadError ?? (current && this.#checkHistory(current))
   }
 
+  /** Continues from where the consumer stopped in another process. */
+  async reload(schedule: WriteSchedule, signal: AbortSignal): Promise<void> {
+    await this.checkpoint.reload(schedule, signal)
+    // The checkpoint may be from an epoch that this follower has not seen yet.
+    if (this.positionError !== undefined && this.log.refresh) await abortable(this.log.refresh(), signal)
+    this.#notify()
+  }
+
   /** Opens a cursor at the pending seek, else after the checkpoint, else at `start`. */
-  async openCursor(start: Start, options: CursorOptions<T>, schedule: WriteSchedule): Promise<LogCursor<T>> {
+  async openCursor(
+    start: Start,
+    options: CursorOptions<T>,
+    schedule: WriteSchedule,
+    signal: AbortSignal,
+  ): Promise<LogCursor<T>> {
     const { generation } = this
     const { current, loadError } = this.checkpoint
     if (this.#pendingSeek === undefined && loadError !== undefined) throw loadError
     const chosen = this.#pendingSeek ?? (current ? ({ kind: 'position', position: current } as const) : start)
     if (chosen.kind === 'start') return this.log.cursor({ ...options, from: 'start' })
     if (chosen.kind === 'position') return this.#openAfter(chosen.position, options, schedule)
-    const index = chosen.kind === 'index' ? chosen.index : await this.#findTimestamp(chosen)
+    const index = chosen.kind === 'index' ? chosen.index : await this.#findTimestamp(chosen, signal)
     const cursor = this.log.cursor({ ...options, from: index })
     // A seek() during the timestamp search takes precedence.
     if (generation === this.generation) this.#completeSeek(positionAt(index - 1, this.history.epochs), schedule)
@@ -334,10 +351,10 @@ export class ConsumerState<T> {
     return loss && divergedError(this.name, loss)
   }
 
-  async #findTimestamp({ timestamp, upTo }: { timestamp: number; upTo: number }): Promise<number> {
+  async #findTimestamp({ timestamp, upTo }: { timestamp: number; upTo: number }, signal: AbortSignal): Promise<number> {
     const cursor = this.log.cursor({ from: { timestamp }, to: upTo, live: false, chunkMaxEntries: 1, raw: true })
     try {
-      return (await cursor.next())?.firstIndex ?? upTo + 1
+      return (await abortable(cursor.next(), signal))?.firstIndex ?? upTo + 1
     } finally {
       cursor.close()
     }

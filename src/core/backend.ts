@@ -143,13 +143,19 @@ export interface CheckpointStore {
   remove(name: string): Promise<void>
   /** Whether another process has stored this checkpoint since load(). Only shared stores implement it. */
   hasChanged?(name: string): boolean
+  /** Brings hasChanged() and load() up to date for a name. Only shared stores implement it. */
+  reload?(name: string): Promise<void>
   /** Closes the resources for a name. The next store() reopens them. */
   release(name: string): Promise<void>
 }
 
+export type CheckpointReader = Pick<CheckpointStore, 'list' | 'locate' | 'load'>
+
 /** A log that supports durable consumers. */
 export interface ConsumableLog<T> extends LogReader<T> {
   segmentInfos(): SegmentInfo[]
+  /** Followers only. Resolves once the follower has seen everything that was committed before the call. */
+  refresh?(): Promise<void>
 }
 
 export interface CursorOptions<T> {

@@ -1,8 +1,25 @@
 import type { StreamConfig, StreamState } from '@nats-io/jetstream'
 import { type KV, type KvEntry, Kvm } from '@nats-io/kv'
-import type { CheckpointRecord, CheckpointStore, Position, StoredCheckpoint } from '../core/backend.js'
+import type { Msg } from '@nats-io/nats-core'
+import type {
+  CheckpointReader,
+  CheckpointRecord,
+  CheckpointStore,
+  Position,
+  StoredCheckpoint,
+} from '../core/backend.js'
 import { WalError } from '../core/errors.js'
-import { isConflict, isNoResponders, isOutOfSpace, MAX_BYTES_REQUIRED, STREAM_EXISTS, serverCode } from './errors.js'
+import { monotonic } from '../util/timers.js'
+import {
+  conflictingSequence,
+  isConflict,
+  isOutOfSpace,
+  isRejection,
+  isRetryable,
+  MAX_BYTES_REQUIRED,
+  STREAM_EXISTS,
+  serverCode,
+} from './errors.js'
 import type { RetryLimit, Session } from './session.js'
 import { validateBucket } from './settings.js'
 
@@ -27,12 +44,13 @@ export class JetStreamCheckpoints implements CheckpointStore {
   #kv!: KV
   /** Undefined while the bucket does not exist. */
   #bucketConfig: StreamConfig | undefined
-  #bucketCreated: string | undefined
   #creating: Promise<void> | undefined
   readonly #cache = new Map<string, { revision: number; checkpoint: StoredCheckpoint }>()
   /** The revision that the next store() of each name expects. */
   readonly #expected = new Map<string, number>()
   readonly #storing = new Set<string>()
+  /** Values whose store() failed without a response since the last one that succeeded. One of them may be stored. */
+  readonly #unconfirmed = new Map<string, Set<string>>()
   /** The state of the bucket at the last complete refresh. */
   #refreshedState = ''
 
@@ -51,14 +69,38 @@ export class JetStreamCheckpoints implements CheckpointStore {
     // Unlike a plain subscription, kv.watch() needs a JetStream consumer and the permissions and quota for it.
     const subscribe = async () => {
       this.#kv = await this.#buckets.open(this.#bucketName, { allow_direct: false })
-      await session.subscribe(`${this.#prefix}>`, ({ subject }) => {
-        const name = this.#nameFromSubject(subject)
-        // If this misses an update, the next conditional write detects it.
-        if (!this.#storing.has(name)) this.#read(name).catch(() => undefined)
-      })
+      await session.subscribe(`${this.#prefix}>`, message => this.#onWrite(message))
     }
     await session.retry('opening', subscribe, limit)
     await this.refresh(limit)
+  }
+
+  /** Subscribers receive a write before the bucket has stored it, and also if the bucket rejects it. */
+  #onWrite({ subject, headers }: Msg): void {
+    const session = this.#session
+    const name = this.#nameFromSubject(subject)
+    if (this.#storing.has(name)) return
+    const previous = headers?.get('Nats-Expected-Last-Subject-Sequence')
+    const attempt = async () => {
+      const entry = await this.#read(name)
+      if (String(entry?.revision ?? 0) === previous) throw new Error('The checkpoint is not stored yet')
+    }
+    const limit = { deadline: monotonic() + session.requestTimeoutMs }
+    // If this misses an update, reload() or the next conditional write detects it.
+    session.retry('reading the checkpoints of', attempt, limit).catch(() => undefined)
+  }
+
+  reload(name: string): Promise<void> {
+    return this.#session.retry(`reading checkpoint '${name}' of`, async () => {
+      if ((await this.#session.findStream(this.#stream)) === undefined) return
+      await this.#read(name)
+    })
+  }
+
+  /** Reads all checkpoints. Unlike load(), the result does not affect the revision that store() expects. */
+  async readAll(): Promise<CheckpointReader> {
+    await this.refresh()
+    return { list: () => this.list(), locate: name => this.locate(name), load: name => this.#cached(name) }
   }
 
   /** Reloads all checkpoints. Rejects unless the result is complete. */
@@ -69,25 +111,22 @@ export class JetStreamCheckpoints implements CheckpointStore {
       if (info === undefined) return
       validateBucket(info.config)
       this.#bucketConfig = info.config
-      const state = `${info.created} ${info.state.last_seq} ${info.state.messages}`
+      const state = `${info.created} ${info.state.last_seq} ${info.state.last_ts} ${info.state.messages}`
       if (state === this.#refreshedState) return
       // A larger response would not cross a leaf node connection. The bucket's size bounds that of its listing.
       const canList = info.state.bytes <= (await this.#session.maxResponseBytes()) / 2
       const subjects = await (canList ? this.#listSubjects() : this.#scanSubjects(info.state, signal))
       const names = [...new Set([...subjects.map(subject => this.#nameFromSubject(subject)), ...known])]
-      // Revisions start again in a bucket that was re-created or restored.
-      const maxRevision = info.created === this.#bucketCreated ? info.state.last_seq : 0
       let found = 0
       while (names.length > 0) {
         signal.throwIfAborted()
-        const entries = await Promise.all(names.splice(-CONCURRENT_READS).map(name => this.#read(name, maxRevision)))
+        const entries = await Promise.all(names.splice(-CONCURRENT_READS).map(name => this.#read(name)))
         found += entries.filter(entry => entry !== null).length
       }
       if (!canList && found < (info.state.num_subjects ?? 0)) {
         await this.#cacheWrittenAfter(info.state, signal)
         throw new Error('The checkpoints changed while they were read')
       }
-      this.#bucketCreated = info.created
       this.#refreshedState = state
     }
     return this.#session.retry('reading the checkpoints of', attempt, limit)
@@ -132,18 +171,25 @@ export class JetStreamCheckpoints implements CheckpointStore {
     return this.#session.manager.streams.getMessage(this.#stream, query)
   }
 
-  /** Ignores a response that is older than the cached checkpoint, unless that has a revision above `maxRevision`. */
-  async #read(name: string, maxRevision = Infinity): Promise<KvEntry | null> {
+  /** Compares revisions only if the cache changed during the request, because restoring the bucket rewinds them. */
+  async #read(name: string): Promise<KvEntry | null> {
     const before = this.#cache.get(name)
     const entry = await this.#kv.get(toKey(name))
+    if (entry === null) await this.#assertAbsent(name)
     const cached = this.#cache.get(name)
     const knownRevision = (cached ?? before)?.revision ?? 0
     if (entry === null) {
       if (cached === before) this.#cache.delete(name)
-    } else if (entry.revision > knownRevision || (cached === before && knownRevision > maxRevision)) {
+    } else if (cached === before || entry.revision > knownRevision) {
       this.#cache.set(name, { revision: entry.revision, checkpoint: this.#parse(name, entry) })
     }
     return entry
+  }
+
+  /** The server responds with "no message found" to any failed read, for example while it closes the store. */
+  async #assertAbsent(name: string): Promise<void> {
+    const { state } = await this.#session.streamInfo(this.#stream, this.locate(name))
+    if (state.subjects?.[this.locate(name)]) throw new Error(`The server lists ${this.locate(name)} but cannot read it`)
   }
 
   #parse(name: string, entry: KvEntry): StoredCheckpoint {
@@ -161,15 +207,18 @@ export class JetStreamCheckpoints implements CheckpointStore {
   }
 
   list(): readonly string[] {
-    return [...this.processedIndexes().keys()]
+    return [...this.#cache.keys()].filter(name => this.#cached(name).kind !== 'missing')
   }
 
-  /** The last processed index of each consumer. It is 0 if the checkpoint is unreadable. */
-  processedIndexes(): Map<string, number> {
-    const indexes = new Map<string, number>()
-    for (const [name, { checkpoint }] of this.#cache)
-      if (checkpoint.kind !== 'missing') indexes.set(name, checkpoint.kind === 'ok' ? checkpoint.position.index : 0)
-    return indexes
+  /** The last processed index of each consumer. It is 0 if the checkpoint is unreadable or belongs to another log. */
+  processedIndexes(logId: string): Map<string, number> {
+    const indexOf = (found: StoredCheckpoint) =>
+      found.kind === 'ok' && found.logId === logId ? found.position.index : 0
+    return new Map(this.list().map(name => [name, indexOf(this.#cached(name))]))
+  }
+
+  #cached(name: string): StoredCheckpoint {
+    return this.#cache.get(name)?.checkpoint ?? { kind: 'missing' }
   }
 
   locate(name: string): string {
@@ -181,13 +230,14 @@ export class JetStreamCheckpoints implements CheckpointStore {
   }
 
   load(name: string): StoredCheckpoint {
-    const cached = this.#cache.get(name)
-    this.#expected.set(name, cached?.revision ?? 0)
-    return cached?.checkpoint ?? { kind: 'missing' }
+    this.#expected.set(name, this.#cache.get(name)?.revision ?? 0)
+    this.#unconfirmed.delete(name)
+    return this.#cached(name)
   }
 
   hasChanged(name: string): boolean {
-    return (this.#cache.get(name)?.revision ?? 0) !== (this.#expected.get(name) ?? 0)
+    // A read can return this process's own write before its acknowledgment arrives.
+    return !this.#storing.has(name) && (this.#cache.get(name)?.revision ?? 0) !== (this.#expected.get(name) ?? 0)
   }
 
   async store(name: string, record: CheckpointRecord): Promise<void> {
@@ -197,6 +247,13 @@ export class JetStreamCheckpoints implements CheckpointStore {
       const revision = await this.#session.retry(`storing checkpoint '${name}' of`, () => this.#put(name, value))
       this.#expected.set(name, revision)
       this.#cache.set(name, { revision, checkpoint: { kind: 'ok', ...record } })
+      this.#unconfirmed.delete(name)
+    } catch (cause) {
+      if ((cause as WalError).code === 'WAL_IO' && !isRejection(cause))
+        this.#unconfirmed.set(name, (this.#unconfirmed.get(name) ?? new Set<string>()).add(value))
+      if ((cause as WalError).code !== 'WAL_NOT_FOUND') throw cause
+      const message = `Bucket ${this.#bucketName} with the checkpoints of ${this.#session.name} was deleted. Restore it, or reopen the log to start without checkpoints.`
+      throw new WalError('WAL_NOT_FOUND', message, { cause })
     } finally {
       this.#storing.delete(name)
     }
@@ -222,15 +279,20 @@ export class JetStreamCheckpoints implements CheckpointStore {
     try {
       return await this.#kv.put(toKey(name), value, { previousSeq })
     } catch (cause) {
-      // Fails with "stream not found" if the bucket was deleted.
-      if (isNoResponders(cause)) await this.#session.streamInfo(this.#stream)
+      // Fails with "stream not found" if the bucket was deleted. The write only times out, because it has subscribers.
+      if (isRetryable(cause)) await this.#session.streamInfo(this.#stream)
       if (!isConflict(cause)) throw cause
       const current = await this.#read(name)
       // An earlier attempt may have been stored although its acknowledgment was lost.
       if (current?.string() === value) return current.revision
+      if (current !== null && current.revision > previousSeq && this.#unconfirmed.get(name)?.has(current.string())) {
+        this.#expected.set(name, current.revision)
+        throw new Error('An earlier checkpoint was stored without an acknowledgment')
+      }
       const isOutdated = current === null ? previousSeq === 0 : current.revision <= previousSeq
-      if (isOutdated) throw new Error('The bucket leader returned an outdated checkpoint')
-      const message = `Another process has changed the checkpoint of consumer '${name}' of ${this.#session.name}. Stop that consumer or use another name.`
+      const isRestored = current?.revision === conflictingSequence(cause) && current.revision < previousSeq
+      if (isOutdated && !isRestored) throw new Error('The bucket leader returned an outdated checkpoint')
+      const message = `Another process has changed the checkpoint of consumer '${name}' of ${this.#session.name}, or its bucket was restored. Stop any other consumer with this name, then reopen this one.`
       throw new WalError('WAL_CONSUMER_ACTIVE', message, { cause })
     }
   }

@@ -48,6 +48,11 @@ export function isConflict(error: unknown): boolean {
   return WRONG_LAST_SEQUENCE.includes(serverCode(error))
 }
 
+/** The last sequence according to the server that rejected a conditional write, or NaN if it does not say. */
+export function conflictingSequence(error: unknown): number {
+  return Number(/wrong last sequence: (\d+)/.exec(describeCause(error))?.[1])
+}
+
 export function isConsumerConflict(error: unknown): boolean {
   return CONSUMER_EXISTS.includes(serverCode(error))
 }

@@ -110,6 +110,7 @@ async function followInSession(session: Session, options: Options): Promise<WalR
         history: log,
         clock: systemClock,
         store: checkpoints,
+        readCheckpoints: () => checkpoints.readAll(),
         storeIn: undefined,
         logger,
       })

@@ -201,7 +201,15 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
         backup: (directory, backupOptions) => backupToDirectory(wal, encoding.name, directory, backupOptions),
       })
       const { reader } = log
-      const consumers = new Consumers({ log, history: log, clock, store: checkpoints, storeIn: undefined, logger })
+      const consumers = new Consumers({
+        log,
+        history: log,
+        clock,
+        store: checkpoints,
+        readCheckpoints: () => checkpoints.readAll(),
+        storeIn: undefined,
+        logger,
+      })
       return { log, consumers, verify: verifyOptions => reader.verify(verifyOptions) }
     },
   }) as unknown as Wal<unknown, never>

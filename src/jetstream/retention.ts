@@ -36,6 +36,13 @@ export interface RetentionConfig {
   remove: (index: number, epochId: string) => Promise<boolean>
 }
 
+interface Reader {
+  name: string
+  /** The first index that it needs. */
+  from: number
+  hold?: RetentionHold
+}
+
 const IDLE_INTERVAL_MS = 5000
 /** Delays while the log exceeds maxBytes: after a pass that removed entries, and after one that could not. */
 const BUSY_INTERVAL_MS = 50
@@ -201,15 +208,25 @@ export class JetStreamRetention {
       : Math.min(expiredIndex, await this.#indexAtOffset(offset - maxHeldBytes))
   }
 
-  /** A stored checkpoint overrides the local hold of the same name, because the consumer may now run elsewhere. */
-  #readers(): { name: string; from: number; hold: RetentionHold | undefined }[] {
-    const stored = this.#config.checkpoints.processedIndexes()
-    const holds = new Map([...this.#holds].map(hold => [hold.name, hold]))
-    const remote = [...stored].map(([name, index]) => ({ name, from: index + 1, hold: holds.get(name) }))
-    const local = [...this.#holds]
-      .filter(({ name = '' }) => !stored.has(name))
-      .map(hold => ({ name: hold.name ?? '', from: hold.heldFrom() ?? Infinity, hold }))
-    return [...remote, ...local].filter(({ name, hold }) => hold?.always || this.#holdsFor(name))
+  /**
+   * A local consumer can need earlier entries than its stored checkpoint does, after a seek. Its hold is ignored once
+   * another process has moved or deleted the checkpoint.
+   */
+  #readers(): Reader[] {
+    const { checkpoints, store } = this.#config
+    const stored = checkpoints.processedIndexes(store.state.control.logId)
+    const readers: Reader[] = []
+    for (const hold of this.#holds) {
+      const { name = '', always } = hold
+      let from = hold.heldFrom() ?? Infinity
+      if (!always) {
+        from = Math.min(checkpoints.hasChanged(name) ? Infinity : from, (stored.get(name) ?? Infinity) + 1)
+        stored.delete(name)
+      }
+      readers.push({ name, from, hold })
+    }
+    for (const [name, index] of stored) readers.push({ name, from: index + 1 })
+    return readers.filter(({ name, hold }) => hold?.always || this.#holdsFor(name))
   }
 
   #holdsFor(name: string): boolean {

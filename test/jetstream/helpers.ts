@@ -66,3 +66,25 @@ export function logStreamConfig(name: string) {
   const subjects = [`wal.${name}.log`, `wal.${name}.ctl`]
   return { name: `WAL_${name}`, subjects, discard: 'new' as const, allow_direct: true, allow_atomic: true }
 }
+
+/** Takes a snapshot of a stream. The result deletes the stream and restores the snapshot. */
+export async function snapshotStream(connection: NatsConnection, stream: string): Promise<() => Promise<void>> {
+  const options = { timeout: 10_000 }
+  const api = async (call: string, body = {}) => {
+    const response = await connection.request(`$JS.API.STREAM.${call}.${stream}`, JSON.stringify(body), options)
+    return response.json<{ config: object; state: object; deliver_subject: string }>()
+  }
+  const chunks: Uint8Array[] = []
+  const subscription = connection.subscribe(`snapshot.${stream}`)
+  const { config, state } = await api('SNAPSHOT', { deliver_subject: `snapshot.${stream}` })
+  for await (const message of subscription) {
+    chunks.push(Buffer.from(message.data))
+    if (message.data.length === 0) break
+    message.respond()
+  }
+  return async () => {
+    await api('DELETE')
+    const { deliver_subject } = await api('RESTORE', { config, state })
+    for (const chunk of chunks) await connection.request(deliver_subject, chunk, options)
+  }
+}

@@ -1,8 +1,9 @@
+import { jetstreamManager } from '@nats-io/jetstream'
 import { describe, expect, it } from 'vitest'
 import { collectData, fill, range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { Gate, intercept, jsonResponse, withoutAnnouncements } from './connections.js'
-import { eventually, openFollower, openWriter, storedData, uniqueName } from './helpers.js'
+import { eventually, openFollower, openWriter, snapshotStream, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -71,20 +72,13 @@ describe.each([
   ['announcements', () => nats.nc],
   ['polling', pollingOnly],
 ])('with %s', (_, connection) => {
-  const api = async (call: string, name: string, body = {}) => {
-    const response = await nats.nc.request(`$JS.API.STREAM.${call}.WAL_${name}`, JSON.stringify(body), {
-      timeout: 10_000,
-    })
-    return response.json<{ config: object; state: object; deliver_subject: string }>()
-  }
-
   it('the writer and followers of a deleted log fail if a new log takes its name', async () => {
     const name = uniqueName()
     const old = await openWriter(connection(), name)
     await old.append('old')
     const follower = await openFollower(connection(), name, { pollIntervalMs: 200 })
     const next = walError(follower.tail({ from: 2 }).next(), 'WAL_NOT_FOUND')
-    await api('DELETE', name)
+    await (await jetstreamManager(nats.nc)).streams.delete(`WAL_${name}`)
     const wal = await openWriter(nats.nc, name)
     for (const data of ['a', 'b']) await wal.append(data)
     await next
@@ -98,21 +92,12 @@ describe.each([
       const name = uniqueName()
       const old = await openWriter(nats.nc, name)
       await fill(old, 5)
-      const chunks: Uint8Array[] = []
-      const subscription = nats.nc.subscribe(`snapshot.${name}`)
-      const { config, state } = await api('SNAPSHOT', name, { deliver_subject: `snapshot.${name}` })
-      for await (const message of subscription) {
-        chunks.push(Buffer.from(message.data))
-        if (message.data.length === 0) break
-        message.respond()
-      }
+      const restore = await snapshotStream(nats.nc, `WAL_${name}`)
       for (const n of range(6, 20)) await old.append(`old ${n}`)
       for (const index of [2, 3]) await old.truncateBefore(index)
       const follower = await openFollower(connection(), name)
       const ended = rejection(follower.tail({ from: 21 }).next())
-      await api('DELETE', name)
-      const { deliver_subject } = await api('RESTORE', name, { config, state })
-      for (const chunk of chunks) await nats.nc.request(deliver_subject, chunk, { timeout: 10_000 })
+      await restore()
       const wal = await openWriter(nats.nc, name)
       for (const n of range(1, count)) await wal.append(`new ${n}`)
       expect(await ended).toMatchObject({ code: 'WAL_TRUNCATED', firstIndex: 6 })

@@ -1,0 +1,208 @@
+import { join } from 'node:path'
+import { jetstreamManager } from '@nats-io/jetstream'
+import type { Msg } from '@nats-io/nats-core'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { openWal } from '../../src/api/open.js'
+import { text } from '../../src/codec/encodings/encoding.js'
+import type { Wal, WalReader } from '../../src/core/types.js'
+import { openJetStream } from '../../src/jetstream/open.js'
+import { fill, range } from '../contract/fixture.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { walError } from '../helpers/waiting.js'
+import { intercept, jsonResponse, withoutAnnouncements, withoutCheckpointUpdates } from './connections.js'
+import { eventually, openFollower, openWriter, snapshotStream, uniqueName } from './helpers.js'
+import { oneServer } from './one-server.js'
+
+const nats = oneServer()
+const unnotified = () => withoutCheckpointUpdates(nats.nc)
+const deleteStream = async (stream: string) => (await jetstreamManager(nats.nc)).streams.delete(stream)
+
+/** Creates a log with ten entries, of which consumer 'view' has processed two. `remote` follows it. */
+async function createLog() {
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name)
+  await fill(wal, 10)
+  const remote = await openFollower(nats.nc, name)
+  await remote.consumer('view').checkpoint(2)
+  return { name, wal, remote }
+}
+
+/** Processes one entry with consumer 'view' and returns its index. */
+async function processNext(log: WalReader<string>) {
+  const consumer = log.consumer('view')
+  const { value } = await consumer.entries().next()
+  await consumer.checkpoint()
+  await consumer.close()
+  return value!.index
+}
+
+describe('a consumer that moves between processes', () => {
+  it('resumes from the stored checkpoint although notifications are lost', async () => {
+    const { name } = await createLog()
+    const logs = [await openWriter(unnotified(), name), await openFollower(unnotified(), name)]
+    for (const index of range(3, 6)) expect(await processNext(logs[index % 2]!)).toBe(index)
+  })
+
+  it('starts again after another process has deleted it', async () => {
+    const { wal, remote } = await createLog()
+    expect(await processNext(wal)).toBe(3)
+    await remote.deleteConsumer('view')
+    expect(await processNext(wal)).toBe(1)
+  })
+
+  it('resumes on a follower that has not seen the latest takeover', async () => {
+    const { name } = await createLog()
+    const follower = await openFollower(withoutAnnouncements(nats.nc), name, { pollIntervalMs: 600_000 })
+    const wal = await openWriter(nats.nc, name)
+    await fill(wal, 2)
+    await wal.consumer('view').checkpoint(11)
+    await eventually(() => follower.consumers()[0]!.checkpointIndex === 11)
+    expect(await processNext(follower)).toBe(12)
+  })
+
+  it('does not skip to the position of a competing process between two reads', async () => {
+    const { name, remote } = await createLog()
+    const consumer = (await openFollower(nats.nc, name)).consumer('view')
+    for await (const _ of consumer) break
+    await remote.consumer('view').checkpoint(8)
+    expect((await consumer.entries().next()).value).toMatchObject({ index: 3 })
+    await walError(consumer.checkpoint(), 'WAL_CONSUMER_ACTIVE')
+  })
+
+  it('is reported correctly if the notification arrives before the checkpoint is stored', async () => {
+    const { name, remote } = await createLog()
+    const responses: Msg[] = []
+    const connection = intercept(nats.nc, async (subject, send) => {
+      const response = await send()
+      return subject.includes('MSG.GET.KV_') && responses.push(response) === 2 ? responses[0]! : response
+    })
+    const follower = await openFollower(connection, name)
+    await remote.consumer('view').checkpoint(5)
+    await eventually(() => follower.consumers()[0]!.checkpointIndex === 5)
+    expect(responses).toHaveLength(3)
+  })
+
+  it.each([
+    ['with', () => nats.nc],
+    ['without', unnotified],
+  ])('is backed up at its stored position and still detects a conflict, %s notifications', async (_, connection) => {
+    const { name, remote } = await createLog()
+    const wal = await openWriter(connection(), name)
+    const outdated = wal.consumer('view')
+    await remote.consumer('view').checkpoint(8)
+    const { directory } = await wal.backup(join(nats.server.directory, name))
+    await walError(outdated.checkpoint(3), 'WAL_CONSUMER_ACTIVE')
+    const backup = await openWal(directory, { encoding: text() })
+    onTestFinished(() => backup.close())
+    expect(backup.consumers()).toMatchObject([{ checkpointIndex: 8 }])
+  })
+})
+
+describe('storing a checkpoint', () => {
+  it('keeps the start of a new consumer that is closed at once', async () => {
+    const { name, wal } = await createLog()
+    const consumer = wal.consumer('new', { from: 'end' })
+    await Promise.all([consumer.run(() => {}), consumer.close()])
+    expect((await openFollower(nats.nc, name)).consumer('new').checkpointIndex).toBe(10)
+  })
+
+  it('succeeds after an earlier write failed but was stored', async () => {
+    const { name } = await createLog()
+    let puts = 0
+    const connection = intercept(nats.nc, (subject, send) =>
+      subject.startsWith('$KV.') && ++puts === 1 ? send().then(() => new Promise(() => {})) : send(),
+    )
+    const consumer = (await openFollower(connection, name, { timeoutMs: 2000 })).consumer('view')
+    await walError(consumer.checkpoint(3), 'WAL_IO')
+    await consumer.checkpoint(4)
+    expect((await openFollower(nats.nc, name)).consumer('view').checkpointIndex).toBe(4)
+  })
+
+  it('fails once the bucket is restored, until the consumer is reopened', async () => {
+    const { name } = await createLog()
+    const restore = await snapshotStream(nats.nc, `KV_WALC_${name}`)
+    const wal = await openWriter(nats.nc, name)
+    const consumer = wal.consumer('view')
+    await consumer.checkpoint(5)
+    await restore()
+    await walError(consumer.checkpoint(6), 'WAL_CONSUMER_ACTIVE')
+    await walError(consumer.close(), 'WAL_CONSUMER_ACTIVE')
+    expect(await processNext(wal)).toBe(3)
+  })
+
+  it('names the bucket if it was deleted', async () => {
+    const { name } = await createLog()
+    const wal = await openWriter(nats.nc, name, { requestTimeoutMs: 500 })
+    await deleteStream(`KV_WALC_${name}`)
+    expect((await walError(wal.consumer('view').checkpoint(3), 'WAL_NOT_FOUND')).message).toContain(`WALC_${name}`)
+  })
+})
+
+describe('retention', () => {
+  /** expire() appends an entry, runs one pass that keeps only that and the held entries, and returns `firstIndex`. */
+  async function openWithRetention(name: string, connection = nats.nc) {
+    const clock = new ManualClock()
+    const options = { retention: { maxBytes: 1 }, encoding: text() }
+    const wal = (await openJetStream(connection, name, options, clock)) as Wal<string, string>
+    onTestFinished(() => wal.close())
+    const expire = async () => {
+      await wal.append('last')
+      let isHeld = false
+      wal.once('held', () => {
+        isHeld = true
+      })
+      clock.advance(50)
+      await eventually(() => isHeld || wal.firstIndex > 1)
+      await wal.append('after the pass')
+      return wal.firstIndex
+    }
+    return { wal, expire }
+  }
+
+  it('stops waiting for a consumer that another process has deleted', async () => {
+    const { name, remote } = await createLog()
+    await remote.consumer('used').checkpoint(3)
+    const { wal, expire } = await openWithRetention(name)
+    await wal.consumer('used').close()
+    for (const consumer of ['view', 'used']) await remote.deleteConsumer(consumer)
+    expect(await expire()).toBe(11)
+  })
+
+  it('waits for a seek that is not stored yet', async () => {
+    const { wal, expire } = await openWithRetention((await createLog()).name)
+    wal.consumer('view').seek({ timestamp: 0 })
+    expect(await expire()).toBe(1)
+  })
+
+  it('waits for a checkpoint that a bucket restore has moved back', async () => {
+    const { name, remote } = await createLog()
+    const restore = await snapshotStream(nats.nc, `KV_WALC_${name}`)
+    await remote.consumer('view').checkpoint(8)
+    const { expire } = await openWithRetention(name)
+    await restore()
+    await remote.consumer('other').checkpoint(10)
+    expect(await expire()).toBe(3)
+  })
+
+  it('does not count the progress that a consumer made in a deleted log of the same name', async () => {
+    const { name } = await createLog()
+    await deleteStream(`WAL_${name}`)
+    const { wal, expire } = await openWithRetention(name)
+    await fill(wal, 10)
+    expect(await expire()).toBe(1)
+  })
+
+  it('waits for a checkpoint that the server lists but fails to read', async () => {
+    const { name, remote } = await createLog()
+    let failures = 0
+    const noMessage = jsonResponse({ error: { code: 404, err_code: 10037, description: 'no message found' } })
+    const connection = intercept(unnotified(), async (subject, send) =>
+      subject.includes('MSG.GET.KV_') && failures-- > 0 ? noMessage : send(),
+    )
+    await remote.deleteConsumer('view')
+    const { expire } = await openWithRetention(name, connection)
+    await remote.consumer('view').checkpoint(4)
+    failures = 1
+    expect(await expire()).toBe(5)
+  })
+})
