@@ -96,10 +96,22 @@ export class Consumers<T> {
 
   /** Describes every consumer that has a checkpoint or was opened, sorted by name. */
   infos(): ConsumerInfo[] {
-    if (this.#config.store !== undefined) for (const name of this.#names) this.#state(name, undefined)
+    const { store } = this.#config
+    const isShared = store?.reload !== undefined
+    if (isShared) this.#dropOutdatedStates(store)
+    for (const name of isShared ? store.list() : this.#names) this.#state(name, undefined)
     return [...this.#states.values()]
       .map(state => state.info())
       .sort((a, b) => (a.name < b.name ? -1 : a.name > b.name ? 1 : 0))
+  }
+
+  /** Forgets the closed consumers that another process has moved or deleted. */
+  #dropOutdatedStates(store: CheckpointStore): void {
+    for (const [location, state] of this.#states) {
+      if (state.isOpen || !store.hasChanged?.(state.name)) continue
+      state.releaseHold()
+      this.#states.delete(location)
+    }
   }
 
   /** The stored checkpoints, sorted by name. A follower returns those of its writer. */

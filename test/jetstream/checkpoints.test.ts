@@ -43,6 +43,16 @@ describe('a consumer that moves between processes', () => {
     for (const index of range(3, 6)) expect(await processNext(logs[index % 2]!)).toBe(index)
   })
 
+  it('is listed by the writer from its creation until its deletion', async () => {
+    const { wal, remote } = await createLog()
+    const listed = () => wal.consumers().map(({ name, checkpointIndex }) => [name, checkpointIndex])
+    await wal.backup(join(nats.server.directory, uniqueName())) // Reads all checkpoints, as retention does.
+    expect(listed()).toEqual([['view', 2]])
+    await remote.deleteConsumer('view')
+    await wal.backup(join(nats.server.directory, uniqueName()))
+    expect(listed()).toEqual([])
+  })
+
   it('starts again after another process has deleted it', async () => {
     const { wal, remote } = await createLog()
     expect(await processNext(wal)).toBe(3)
