@@ -92,7 +92,11 @@ export class Checkpoint {
     this.#mayBeOutdated = this.#config.store.reload !== undefined
   }
 
-  /** Adopts the stored position, unless this process has set one. Its write then detects the conflict. */
+  markUpToDate(): void {
+    this.#mayBeOutdated = false
+  }
+
+  /** Adopts the stored position. A position set by this process is kept, and storing it detects any conflict. */
   reload(schedule: WriteSchedule, signal: AbortSignal): Promise<void> {
     const { store, name } = this.#config
     const reloaded = this.#enqueue(async () => {
@@ -101,7 +105,6 @@ export class Checkpoint {
         this.#load()
         this.clearErrors(schedule)
       }
-      this.#mayBeOutdated = false
     })
     return abortable(reloaded, signal)
   }

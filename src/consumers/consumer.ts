@@ -318,12 +318,16 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
     const { timeoutMs, signal, ref = true } = options
     const state = this.#state
     signal?.throwIfAborted()
-    if (state.positionError !== undefined) throw state.positionError
+    let isFirstCheck = true
     const cleanups: (() => void)[] = []
     const processed = new Promise<void>((resolve, reject) => {
       const check = () => {
-        if (state.processedIndex(this.#start) >= index && state.positionError === undefined) resolve()
-        else if (state.runFailure !== undefined) reject(state.runFailure.error)
+        if (!state.isReloading) {
+          if (isFirstCheck && state.positionError !== undefined) reject(state.positionError)
+          isFirstCheck = false
+          if (state.processedIndex(this.#start) >= index && state.positionError === undefined) resolve()
+        }
+        if (state.runFailure !== undefined) reject(state.runFailure.error)
       }
       const onEnd = (error?: WalError) =>
         reject(

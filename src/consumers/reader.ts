@@ -1,4 +1,5 @@
 import type { CursorOptions, LogCursor, LogEpoch } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
 import type { Chunk, Entry } from '../core/types.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
 import type { WriteSchedule } from './checkpoint.js'
@@ -95,6 +96,7 @@ export class ConsumerReader<T> implements ActiveReader {
     const { state, start, cursor, schedule } = this.#config
     this.#cursor?.close()
     const { signal } = this.#closing
+    const wasClosed = state.log.status === 'closing' || state.log.status === 'closed'
     try {
       // A new consumer records a start such as 'end' without waiting, or closing it early would skip entries.
       const setsStart = state.checkpoint.current === undefined && start.kind === 'index'
@@ -104,7 +106,9 @@ export class ConsumerReader<T> implements ActiveReader {
       this.#cursor = await state.openCursor(start, { ...cursor, live: true, mergeCommits: true }, schedule, signal)
       if (this.#closed) this.#cursor.close()
     } catch (error) {
-      if (!signal.aborted || error !== signal.reason) throw error
+      // Closing the log ends a read without an error, even if its cursor is not open yet.
+      if (!wasClosed && error instanceof WalError && error.code === 'WAL_CLOSED') this.close()
+      else if (!signal.aborted || error !== signal.reason) throw error
     }
   }
 }

@@ -167,6 +167,7 @@ export class ConsumerState<T> {
     if (this.#reader !== reader) return
     this.#reader = undefined
     this.retrying.clear()
+    if (this.checkpoint.mayBeOutdated) this.#notify()
   }
 
   // ---- status
@@ -260,11 +261,17 @@ export class ConsumerState<T> {
     return loadError ?? (current && this.#checkHistory(current))
   }
 
+  /** Whether the active reader may still replace the position with the stored one. */
+  get isReloading(): boolean {
+    return this.isActive && this.checkpoint.mayBeOutdated
+  }
+
   /** Continues from where the consumer stopped in another process. */
   async reload(schedule: WriteSchedule, signal: AbortSignal): Promise<void> {
     await this.checkpoint.reload(schedule, signal)
     // The checkpoint may be from an epoch that this follower has not seen yet.
     if (this.positionError !== undefined && this.log.refresh) await abortable(this.log.refresh(), signal)
+    this.checkpoint.markUpToDate()
     this.#notify()
   }
 
@@ -362,7 +369,7 @@ export class ConsumerState<T> {
 
   // ---- notifications
 
-  /** Calls `listener` when the position changes or a run fails. Returns a function that unsubscribes. */
+  /** Calls `listener` when the position changes, a reload ends or a run fails. Returns a function that unsubscribes. */
   onChange(listener: () => void): () => void {
     this.#changeListeners.add(listener)
     return () => this.#changeListeners.delete(listener)

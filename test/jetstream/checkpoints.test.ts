@@ -9,13 +9,20 @@ import { openJetStream } from '../../src/jetstream/open.js'
 import { fill, range } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { walError } from '../helpers/waiting.js'
-import { intercept, jsonResponse, withoutAnnouncements, withoutCheckpointUpdates } from './connections.js'
+import { Gate, intercept, jsonResponse, withoutAnnouncements, withoutCheckpointUpdates } from './connections.js'
 import { eventually, openFollower, openWriter, snapshotStream, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 const unnotified = () => withoutCheckpointUpdates(nats.nc)
 const deleteStream = async (stream: string) => (await jetstreamManager(nats.nc)).streams.delete(stream)
+
+/** A connection whose requests to matching subjects wait while the gate is closed. */
+function gated(part: string) {
+  const gate = new Gate()
+  const connection = intercept(nats.nc, (subject, send) => (subject.includes(part) ? gate.pass().then(send) : send()))
+  return { gate, connection }
+}
 
 /** Creates a log with ten entries, of which consumer 'view' has processed two. `remote` follows it. */
 async function createLog() {
@@ -68,6 +75,45 @@ describe('a consumer that moves between processes', () => {
     await wal.consumer('view').checkpoint(11)
     await eventually(() => follower.consumers()[0]!.checkpointIndex === 11)
     expect(await processNext(follower)).toBe(12)
+  })
+
+  it('resumes on a lagging follower after its first read was interrupted', async () => {
+    const { name } = await createLog()
+    const { gate, connection } = gated('STREAM.INFO.WAL_')
+    const follower = await openFollower(withoutAnnouncements(connection), name, { pollIntervalMs: 600_000 })
+    const wal = await openWriter(nats.nc, name)
+    await fill(wal, 2)
+    await wal.consumer('view').checkpoint(11)
+    gate.isClosed = true
+    const consumer = follower.consumer('view')
+    const first = consumer.run(() => {})
+    await eventually(() => gate.waiting)
+    await Promise.all([first, consumer.drain()])
+    gate.open()
+    await Promise.all([consumer.run(() => {}), consumer.waitForProcessed(12).then(() => consumer.close())])
+  })
+
+  it('is not caught up because of a checkpoint that another process has deleted', async () => {
+    const { name, remote } = await createLog()
+    await remote.consumer('view').checkpoint(10)
+    const wal = await openWriter(nats.nc, name)
+    await remote.deleteConsumer('view')
+    const consumer = wal.consumer('view')
+    const indexes: number[] = []
+    const run = consumer.run(entries => indexes.push(...entries.map(entry => entry.index)))
+    await consumer.waitForCaughtUp()
+    expect(indexes).toEqual(range(1, 10))
+    await Promise.all([run, consumer.close()])
+  })
+
+  it('stops without an error if the log starts closing while the checkpoint is fetched', async () => {
+    const { name } = await createLog()
+    const { gate, connection } = gated('.log@')
+    const wal = await openWriter(connection, name)
+    gate.isClosed = true
+    const run = wal.consumer('view').run(() => {})
+    await Promise.all([wal.append('delays close()'), wal.close(), run.finally(() => gate.open())])
+    expect((await openFollower(nats.nc, name)).consumers()).toMatchObject([{ state: 'idle' }])
   })
 
   it('does not skip to the position of a competing process between two reads', async () => {

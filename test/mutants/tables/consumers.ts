@@ -186,7 +186,7 @@ export const CONSUMERS: readonly Mutant[] = [
   {
     name: 'waitForProcessed() ignores a failed run',
     file: 'src/consumers/consumer.ts',
-    from: 'else if (state.runFailure !== undefined) reject(state.runFailure.error)',
+    from: 'if (state.runFailure !== undefined) reject(state.runFailure.error)',
     to: '',
     suites: ['test/consumers/outbox.test.ts'],
   },
