@@ -20,7 +20,10 @@ export interface CopyOptions {
   to?: number | undefined
   /** Whether to copy consumer checkpoints, or the names of the consumers to copy. Default: true. */
   consumers?: boolean | readonly string[] | undefined
-  /** Aborts the copy. Entries already copied remain, and the next call resumes after them. */
+  /**
+   * Aborts the copy without waiting for writes in flight, which may still complete. Entries already copied remain, and
+   * the next call resumes after them.
+   */
   signal?: AbortSignal | undefined
   /** Called after each chunk with entry counts for this call. An exception aborts the copy. */
   onProgress?: ((progress: Progress) => void) | undefined

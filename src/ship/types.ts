@@ -111,8 +111,8 @@ export interface WalShipper extends EventEmitter<ShipEvents> {
   readonly failure: WalError | undefined
   /**
    * Resolves once `shippedIndex >= index`. If `truncateAfter()` removes a committed entry, waits for its replacement.
-   * @throws `WAL_TRUNCATED` if this or an earlier shipper reported the entry in a `'gap'`, `failure`, or the errors of
-   * `waitForCommit()`
+   * @throws `WAL_TRUNCATED` if this or an earlier shipper reported the entry in a `'gap'` event. Also `failure`, and
+   * the errors of `waitForCommit()`.
    */
   waitForShipped(index: number, options?: WaitOptions): Promise<void>
   /** Uploads the entries and checkpoints committed before the call. @throws `failure`, or `WAL_CLOSED` */
