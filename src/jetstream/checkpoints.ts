@@ -183,7 +183,13 @@ export class JetStreamCheckpoints implements CheckpointStore {
     } else if (cached === before || entry.revision > knownRevision) {
       this.#cache.set(name, { revision: entry.revision, checkpoint: this.#parse(name, entry) })
     }
+    if (entry !== null && this.#isOwnWrite(name, entry))
+      this.#expected.set(name, Math.max(entry.revision, this.#expected.get(name) ?? 0))
     return entry
+  }
+
+  #isOwnWrite(name: string, entry: KvEntry): boolean {
+    return this.#unconfirmed.get(name)?.has(entry.string()) ?? false
   }
 
   /** The server responds with "no message found" to any failed read, for example while it closes the store. */
@@ -249,8 +255,11 @@ export class JetStreamCheckpoints implements CheckpointStore {
       this.#cache.set(name, { revision, checkpoint: { kind: 'ok', ...record } })
       this.#unconfirmed.delete(name)
     } catch (cause) {
-      if ((cause as WalError).code === 'WAL_IO' && !isRejection(cause))
+      if ((cause as WalError).code === 'WAL_IO' && !isRejection(cause)) {
         this.#unconfirmed.set(name, (this.#unconfirmed.get(name) ?? new Set<string>()).add(value))
+        // A refresh during the write may have cached it as another process's.
+        this.#refreshedState = ''
+      }
       if ((cause as WalError).code !== 'WAL_NOT_FOUND') throw cause
       const message = `Bucket ${this.#bucketName} with the checkpoints of ${this.#session.name} was deleted. Restore it, or reopen the log to start without checkpoints.`
       throw new WalError('WAL_NOT_FOUND', message, { cause })
@@ -285,10 +294,8 @@ export class JetStreamCheckpoints implements CheckpointStore {
       const current = await this.#read(name)
       // An earlier attempt may have been stored although its acknowledgment was lost.
       if (current?.string() === value) return current.revision
-      if (current !== null && current.revision > previousSeq && this.#unconfirmed.get(name)?.has(current.string())) {
-        this.#expected.set(name, current.revision)
+      if (current !== null && current.revision > previousSeq && this.#isOwnWrite(name, current))
         throw new Error('An earlier checkpoint was stored without an acknowledgment')
-      }
       const isOutdated = current === null ? previousSeq === 0 : current.revision <= previousSeq
       const isRestored = current?.revision === conflictingSequence(cause) && current.revision < previousSeq
       if (isOutdated && !isRestored) throw new Error('The bucket leader returned an outdated checkpoint')

@@ -196,9 +196,9 @@ describe('storing a checkpoint', () => {
 
 describe('retention', () => {
   /** expire() appends an entry, runs one pass that keeps only that and the held entries, and returns `firstIndex`. */
-  async function openWithRetention(name: string, connection = nats.nc) {
+  async function openWithRetention(name: string, connection = nats.nc, timeoutMs?: number) {
     const clock = new ManualClock()
-    const options = { retention: { maxBytes: 1 }, encoding: text() }
+    const options = { retention: { maxBytes: 1 }, encoding: text(), timeoutMs }
     const wal = (await openJetStream(connection, name, options, clock)) as Wal<string, string>
     onTestFinished(() => wal.close())
     const expire = async () => {
@@ -227,6 +227,18 @@ describe('retention', () => {
   it('waits for a seek that is not stored yet', async () => {
     const { wal, expire } = await openWithRetention((await createLog()).name)
     wal.consumer('view').seek({ timestamp: 0 })
+    expect(await expire()).toBe(1)
+  })
+
+  it('waits for a seek after a checkpoint was stored without an acknowledgment', async () => {
+    let puts = 0
+    const connection = intercept(nats.nc, (subject, send) =>
+      subject.startsWith('$KV.') && ++puts === 1 ? send().then(() => new Promise(() => {})) : send(),
+    )
+    const { wal, expire } = await openWithRetention((await createLog()).name, connection, 3000)
+    const consumer = wal.consumer('view', { checkpointIntervalMs: 600_000 })
+    await walError(consumer.checkpoint(8), 'WAL_IO')
+    consumer.seek({ timestamp: 0 })
     expect(await expire()).toBe(1)
   })
 
