@@ -65,7 +65,13 @@ export function isPermissionDenied(error: unknown): boolean {
   return findCause(error, 'PermissionViolationError') !== undefined
 }
 
-/** Whether the request certainly had no effect, and repeating it would not help. */
+/** The request was sent, but the client may not receive responses. */
+export function isResponseDenied(error: unknown): boolean {
+  const denial = findCause(error, 'PermissionViolationError') as { operation?: string } | undefined
+  return denial?.operation === 'subscription'
+}
+
+/** Whether repeating the request would not help. Unless isResponseDenied(), it also had no effect. */
 export function isRejection(error: unknown): boolean {
   const response = apiError(error)
   if (response === undefined) return isPermissionDenied(error) || findCause(error, 'InvalidArgumentError') !== undefined

@@ -8,7 +8,7 @@ import { systemClock } from '../util/clock.js'
 import { nextTurn, setImmediate } from '../util/timers.js'
 import { type Deferred, deferred } from '../util/waiters.js'
 import { type ControlRecord, NO_PRODUCERS, startEpoch } from './control.js'
-import { describeCause, isOutOfSpace, isRetryable } from './errors.js'
+import { describeCause, isOutOfSpace, isPermissionDenied, isRetryable } from './errors.js'
 import { Frame, INHERITED_TERM, type LogEnd } from './frame.js'
 import { FrameBuilder, type PendingFrames } from './frame-builder.js'
 import type { FrameSource } from './frame-source.js'
@@ -77,6 +77,9 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
         const error = await write.response
         if (error !== undefined && this.failure === undefined) {
           this.#isPipelineOpen = false
+          // The client assigns a denial to the oldest request for its subject. If it was meant for a later write, that
+          // one times out, which marks this one as uncertain.
+          if (isPermissionDenied(error)) await Promise.all(this.#inFlight.map(({ write }) => write.response))
           await store.recover(write, error)
         }
         if (this.failure !== undefined) return

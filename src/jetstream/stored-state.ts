@@ -34,7 +34,11 @@ export const REPLICA_ATTEMPTS = 16
  * @returns Undefined if the stream has never been written.
  * @throws WAL_CORRUPT if either is missing.
  */
-export async function readState(stream: LogStream, info: StreamInfo): Promise<StoredState | undefined> {
+export async function readState(
+  stream: LogStream,
+  info: StreamInfo,
+  isRetry = false,
+): Promise<StoredState | undefined> {
   if (info.state.last_seq === 0) return undefined
   try {
     return await readStateAt(stream, info)
@@ -45,8 +49,11 @@ export async function readState(stream: LogStream, info: StreamInfo): Promise<St
     const { session, subjects } = stream
     if (existingSubjects(session.logName, config).control !== subjects.control) throw streamNotFound(session.name)
     const isSameRange = state.last_seq === info.state.last_seq && state.messages === info.state.messages
-    if (isSameRange && config.metadata?.[PARKED_KEY] === info.config.metadata?.[PARKED_KEY]) throw error
-    throw new Error('The stream was purged during the read')
+    if (!isSameRange || config.metadata?.[PARKED_KEY] !== info.config.metadata?.[PARKED_KEY])
+      throw new Error('The stream was purged during the read')
+    if (isRetry) throw error
+    // The server also reports a failed read as "no message found", so one such response does not prove a loss.
+    return readState(stream, info, true)
   }
 }
 

@@ -14,6 +14,7 @@ import {
   isConflict,
   isOutOfSpace,
   isRejection,
+  isResponseDenied,
   NoLeaderError,
   outcomeUnknown,
   streamNotFound,
@@ -84,7 +85,8 @@ export class StreamStore {
 
   send(subject: string, messages: readonly Buffer[], afterSeq: number): Write {
     const response = this.stream.publish(subject, messages, afterSeq).catch(error => {
-      if (!isRejection(error)) this.#uncertainSeq = Math.max(this.#uncertainSeq, afterSeq + 1)
+      if (!isRejection(error) || isResponseDenied(error))
+        this.#uncertainSeq = Math.max(this.#uncertainSeq, afterSeq + 1)
       return error
     })
     return { subject, messages, afterSeq, isOnlyCopy: afterSeq >= this.#uncertainSeq, response }
@@ -119,7 +121,11 @@ export class StreamStore {
         throw cause
       })
       if (outcome !== 'absent') return outcome === 'stored' ? undefined : outcome
-      if (isRejection(error) && !isConflict(error)) return toWalError(session.name, 'writing to', error)
+      if (isRejection(error) && !isConflict(error)) {
+        // An unanswered copy may still be stored. A log that pauses detects that when it retries.
+        const isUnknown = write.afterSeq < this.#uncertainSeq && !isOutOfSpace(error)
+        return isUnknown ? this.#outcomeUnknown(error) : toWalError(session.name, 'writing to', error)
+      }
       // Another process may have changed the stream's subjects without displacing this writer.
       const isEntries = write.subject === this.stream.subjects.entries
       if (isEntries && this.state.parkedSubject !== undefined) await this.#unpark(signal)
@@ -151,6 +157,8 @@ export class StreamStore {
     const isUncertain = afterSeq < this.#uncertainSeq
     const count = Math.min(messages.length, current.lastSeq - afterSeq)
     const stored = await stream.getFromLeader({ seq: afterSeq + count })
+    // Only a new writer can have purged the message, but the server also reports a failed read as "no message found".
+    if (stored === undefined && displacement === undefined) throw new Error(`Cannot read message ${afterSeq + count}`)
     if (stored === undefined) return isUncertain ? this.#outcomeUnknown(error) : fencedError(name)
     // Without a new writer, a different message may be a delayed copy of one of this writer's earlier attempts.
     if (!messages[count - 1]!.equals(stored.data))
@@ -259,7 +267,7 @@ export class StreamStore {
         throw updates > 0 ? this.#outcomeUnknown(new Error('Another writer has taken over')) : fencedError(session.name)
       updates++
       await update(parkedConfig(before.config, stream.subjects, subject, record)).catch(error => {
-        if (isRejection(error)) updates--
+        if (isRejection(error) && !isResponseDenied(error)) updates--
         throw error
       })
       const { current } = await this.#read()

@@ -16,9 +16,9 @@ function override(connection: NatsConnection, methods: Partial<NatsConnection>):
 /** Routes every request through `handler`, which can delay, drop or replace it. */
 export function intercept(
   connection: NatsConnection,
-  handler: (subject: string, send: () => Promise<Msg>) => Promise<Msg>,
+  handler: (subject: string, send: () => Promise<Msg>, payload: unknown) => Promise<Msg>,
 ): NatsConnection {
-  return override(connection, { request: (...args) => handler(args[0], () => connection.request(...args)) })
+  return override(connection, { request: (...args) => handler(args[0], () => connection.request(...args), args[1]) })
 }
 
 /** A connection that never receives the writer's announcements. */
@@ -42,6 +42,9 @@ export function jsonResponse(body: object): Msg {
 export const STREAM_FULL = jsonResponse({
   error: { code: 503, err_code: 10077, description: 'maximum bytes exceeded' },
 })
+
+/** The leader's response to any read that fails, whether or not the message exists. */
+export const NO_MESSAGE = jsonResponse({ error: { code: 404, err_code: 10037, description: 'no message found' } })
 
 /** Blocks callers of pass() while it is closed. */
 export class Gate {
