@@ -300,6 +300,7 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
       await this.#waitUntilWritable()
       const { stream } = this.#store
       if (this.status === 'paused') await stream.session.retry('truncating', () => stream.info())
+      await this.#store.assertSameHistory()
       await this.#store.storeControl(change)
     } catch (error) {
       const isFatal = error instanceof WalError && error.code !== 'WAL_IO' && error.code !== 'WAL_NO_SPACE'
@@ -315,7 +316,10 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     // Without this record, the next writer only has to fence this one and reports an unclean shutdown.
     const isOwner = this.failure === undefined && this.#displacement === undefined
     if (isOwner && (this.#pauseCause === undefined || (await this.#isLeaderReachable())))
-      await this.#store.publishControl({ isClosed: true }).catch(() => undefined)
+      await this.#store
+        .assertSameHistory()
+        .then(() => this.#store.publishControl({ isClosed: true }))
+        .catch(() => undefined)
     return error ?? undefined
   }
 }

@@ -65,7 +65,7 @@ async function readStateAt(stream: LogStream, { state, config }: StreamInfo): Pr
   let seq = lastSeq
   let lastFrame: Frame | undefined
   while (lastFrame === undefined && seq > Math.max(controlRange.lastSeq, parked?.lastSeq ?? 0)) {
-    const frame = await readFrameAt(stream, seq, logSeed(control.logId))
+    const frame = await readFrameAt(stream, seq, logSeed(control.logId), control.epochs.at(-1)!.id)
     if (frame.hasMore) seq -= frame.part + 1
     else if (frame.isControl) throw new Error('The stream leader returned an outdated control record')
     else lastFrame = frame
@@ -98,12 +98,15 @@ async function readControl(stream: LogStream): Promise<Pick<StoredState, 'contro
   return { control, controlRange: { firstSeq, lastSeq: last.seq } }
 }
 
-/** Reads from the leader, and from the other replicas if the leader has lost the message. */
-async function readFrameAt(stream: LogStream, seq: number, seed: number): Promise<Frame> {
+/**
+ * Reads from the leader, and from the other replicas if the leader has lost the message. Their frame must be of the
+ * epoch `epochId`, because a mirror keeps the old history after a restore.
+ */
+async function readFrameAt(stream: LogStream, seq: number, seed: number, epochId?: string): Promise<Frame> {
   for (let attempt = 0; attempt <= REPLICA_ATTEMPTS; attempt++) {
     const message = await (attempt === 0 ? stream.getFromLeader({ seq }) : stream.getNext(seq, 'direct'))
     const frame = message?.seq === seq ? parseFrame(message, seed) : undefined
-    if (frame !== undefined) return frame
+    if (frame !== undefined && (attempt === 0 || frame.epochId === epochId)) return frame
     if (attempt === 0 && seq < (await stream.info()).state.first_seq) break
   }
   throw corruptStream(stream, `message ${seq} is missing or fails its checksum`)

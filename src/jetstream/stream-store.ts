@@ -20,7 +20,7 @@ import {
   streamNotFound,
   toWalError,
 } from './errors.js'
-import { FRAME_HEADER_BYTES, type LogEnd, MESSAGE_OVERHEAD_BYTES } from './frame.js'
+import { FRAME_HEADER_BYTES, type LogEnd, MESSAGE_OVERHEAD_BYTES, parseFrame } from './frame.js'
 import type { LogStream } from './log-stream.js'
 import { toParkedRecord } from './parked-record.js'
 import type { RetryLimit } from './session.js'
@@ -192,6 +192,22 @@ export class StreamStore {
     return current === undefined ? streamNotFound(stream.session.name) : this.#displacement(current)
   }
 
+  /**
+   * A restore rewinds sequences, so another writer's history can end at the sequence that this writer expects.
+   * A control record would replace that history. Takes one request unless the latest record is another writer's.
+   */
+  async assertSameHistory(): Promise<void> {
+    const { stream } = this
+    const query = { last_by_subj: stream.subjects.control }
+    const message = await stream.session.retry('reading', () => stream.getFromLeader(query))
+    if (message !== undefined && parseFrame(message, 0)?.epochId === this.state.published.writer.id) return
+    const displacement = await this.checkOwnership().catch((error: WalError) => {
+      // If the last record is lost, the next one repairs the log.
+      if (error.code !== 'WAL_CORRUPT') throw error
+    })
+    if (displacement) throw displacement
+  }
+
   /** If false, prepareForEntries() must succeed before frames can be written. */
   get acceptsEntries(): boolean {
     return !this.state.isTorn && this.state.parkedSubject === undefined
@@ -199,6 +215,7 @@ export class StreamStore {
 
   /** Invalidates a torn batch and unparks the stream. Throws like recover(). */
   async prepareForEntries(): Promise<void> {
+    await this.assertSameHistory()
     if (this.state.isTorn) await this.storeControl({})
     await this.purge()
     if (this.state.isTorn || this.state.isParked) await this.publishControl({})
@@ -301,8 +318,12 @@ export class StreamStore {
   /** Deletes the messages that the stored control record declares dead. The stream always keeps a control record. */
   async purge(limit?: RetryLimit): Promise<void> {
     const { stream } = this
-    const { control, controlRange } = this.state
-    const attempt = async () => {
+    const attempt = async (signal: AbortSignal) => {
+      // A purge is unconditional, and after a restore the sequences in this writer's state can belong to live entries.
+      const { control, controlRange } = (await this.#read()).current
+      // A new writer completes the purge when it opens.
+      if (control.writer.id !== this.state.control.writer.id) return
+      signal.throwIfAborted()
       await stream.purge(Math.min(control.firstSeq, controlRange.firstSeq))
       if (control.firstSeq > controlRange.firstSeq) await stream.purge(control.firstSeq, stream.subjects.entries)
     }
