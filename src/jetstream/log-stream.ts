@@ -8,6 +8,7 @@ import {
   type StreamInfo,
 } from '@nats-io/jetstream'
 import { createInbox, headers, type Msg } from '@nats-io/nats-core'
+import { onAbort } from '../util/abort.js'
 import { systemClock } from '../util/clock.js'
 import { deferred } from '../util/waiters.js'
 import { type Announcement, parseAnnouncement } from './control.js'
@@ -66,8 +67,8 @@ export class LogStream {
    * message.
    */
   async getBatch(seq: number): Promise<StoredMessage[]> {
-    const { connection, manager, apiPrefix, requestTimeoutMs } = this.session
-    if (connection.isClosed() || connection.isDraining()) return []
+    const { connection, manager, apiPrefix, requestTimeoutMs, signal } = this.session
+    if (signal.aborted || connection.isClosed() || connection.isDraining()) return []
     const messages: StoredMessage[] = []
     const done = deferred<void>()
     const inbox = createInbox(manager.getOptions().watcherPrefix)
@@ -80,7 +81,9 @@ export class LogStream {
     const cancelTimer = systemClock.setTimer(() => done.resolve(), requestTimeoutMs, { keepAlive: true })
     const query = { seq, next_by_subj: this.subjects.entries, batch: BATCH_READ_MESSAGES, max_bytes: BATCH_READ_BYTES }
     connection.publish(`${apiPrefix}.DIRECT.GET.${this.name}`, JSON.stringify(query), { reply: inbox })
+    const removeListener = onAbort(signal, () => done.resolve())
     await done.promise
+    removeListener()
     cancelTimer()
     subscription.unsubscribe()
     return messages

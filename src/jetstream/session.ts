@@ -230,6 +230,11 @@ export class Session {
     onAbort(this.#closed.signal, () => listeners.delete(listener))
   }
 
+  /** Aborted by close(). */
+  get signal(): AbortSignal {
+    return this.#closed.signal
+  }
+
   /** Ends all retries and subscriptions. The connection stays open. */
   close(): void {
     this.#closed.abort(logClosed(this.name))

@@ -2,6 +2,8 @@ import { ClosedConnectionError } from '@nats-io/nats-core'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { copyWal } from '../../src/admin/copy.js'
 import type { WalReader } from '../../src/core/types.js'
+import { LogStream } from '../../src/jetstream/log-stream.js'
+import { Session } from '../../src/jetstream/session.js'
 import { fill } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { Gate, intercept } from './connections.js'
@@ -77,4 +79,15 @@ it('a reverse replay repeats a failed read only once', async () => {
   })
   await walError((await openFollower(connection, name)).replay({ reverse: true }).next(), 'WAL_IO')
   expect(reads).toBe(2)
+})
+
+it('ends an unanswered prefetch when the log closes, so that its timer does not keep the process alive', async () => {
+  const name = uniqueName()
+  await openWriter(nats.nc, name)
+  const session = await Session.create('test', nats.nc, name, { timeoutMs: 1e9, requestTimeoutMs: 1e9 })
+  const { config } = await session.streamInfo(`WAL_${name}`)
+  nats.nc.subscribe('$JS.API.DIRECT.GET.SILENT', { max: 1 })
+  const batch = new LogStream(session, { ...config, name: 'SILENT' }).getBatch(1)
+  session.close()
+  expect(await batch).toEqual([])
 })
