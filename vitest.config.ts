@@ -17,7 +17,7 @@ class LongestFirst extends BaseSequencer {
 
 const mutant = process.env['WALRUS_MUTANT']
 /** Only turns a hang into a failure, so it leaves room for a loaded machine. Many mutants are expected to hang. */
-const timeout = IS_SOAK ? 1_800_000 : mutant === undefined ? 120_000 : 30_000
+const timeout = IS_SOAK ? 7_200_000 : mutant === undefined ? 120_000 : 30_000
 
 export default defineConfig({
   plugins: [mutantPlugin(mutant)],
