@@ -97,6 +97,8 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
       const message = `The NATS connection of ${name} was closed. The most recent entries may or may not be stored. Reopen the log with a new connection.`
       if (!this.isClosed) this.writer.fail(new WalError('WAL_FAILED', message, { cause }))
     })
+    // A takeover may have been announced in the meantime. After a restore, the next write might not detect it.
+    stream.session.onReconnect(() => void this.writer.assertOwnership().catch(() => undefined))
     store.announce()
   }
 

@@ -69,8 +69,13 @@ export interface RetryLimit {
   signal?: AbortSignal | undefined
 }
 
-/** Callbacks for `connection.closed()`. A promise handler per log could not be removed and would leak closed logs. */
-const closeListeners = new WeakMap<NatsConnection, Set<(cause: unknown) => void>>()
+interface ConnectionListener {
+  onClosed?: (cause: unknown) => void
+  onReconnect?: () => void
+}
+
+/** A promise handler or status iterator per log could not be removed and would leak closed logs. */
+const connectionListeners = new WeakMap<NatsConnection, Set<ConnectionListener>>()
 
 /** One log's use of the application's NATS connection: timeouts, retries and subscriptions. */
 export class Session {
@@ -224,8 +229,16 @@ export class Session {
     if (!connection.isClosed() && !connection.isDraining()) connection.publish(subject, JSON.stringify(payload))
   }
 
-  onConnectionClosed(listener: (cause: unknown) => void): void {
-    const listeners = connectionCloseListeners(this.connection)
+  onConnectionClosed(onClosed: (cause: unknown) => void): void {
+    this.#listen({ onClosed })
+  }
+
+  onReconnect(onReconnect: () => void): void {
+    this.#listen({ onReconnect })
+  }
+
+  #listen(listener: ConnectionListener): void {
+    const listeners = listenersOf(this.connection)
     listeners.add(listener)
     onAbort(this.#closed.signal, () => listeners.delete(listener))
   }
@@ -241,13 +254,18 @@ export class Session {
   }
 }
 
-function connectionCloseListeners(connection: NatsConnection): Set<(cause: unknown) => void> {
-  const existing = closeListeners.get(connection)
+function listenersOf(connection: NatsConnection): Set<ConnectionListener> {
+  const existing = connectionListeners.get(connection)
   if (existing !== undefined) return existing
-  const listeners = new Set<(cause: unknown) => void>()
-  closeListeners.set(connection, listeners)
+  const listeners = new Set<ConnectionListener>()
+  connectionListeners.set(connection, listeners)
   void connection.closed().then(cause => {
-    for (const listener of listeners) listener(cause)
+    for (const { onClosed } of listeners) onClosed?.(cause)
   })
+  const watchStatus = async () => {
+    for await (const { type } of connection.status())
+      if (type === 'reconnect') for (const { onReconnect } of listeners) onReconnect?.()
+  }
+  void watchStatus()
   return listeners
 }

@@ -41,6 +41,16 @@ describe('a writer that stays open during a restore', () => {
     expect(await storedData(nats.nc, name)).toEqual(expected)
   })
 
+  it('is fenced when it reconnects, even if the new history has the same length', async () => {
+    const connection = await nats.server.connect()
+    const { name, old, restore } = await writePastSnapshot(connection)
+    const expected = await replaceHistory(name, restore)
+    await connection.reconnect()
+    await eventually(() => old.status === 'failed')
+    expect(await rejection(old.append('late'))).toMatchObject({ fenced: true })
+    expect(await storedData(nats.nc, name)).toEqual(expected)
+  })
+
   it('does not retry a purge on the restored stream', async () => {
     let purges = 0
     const connection = intercept(nats.nc, async (subject, send) => {
