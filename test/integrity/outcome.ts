@@ -42,12 +42,16 @@ function endsAtCommitBoundary({ clean, discardedBytes }: RecoveryReport): boolea
   return !clean && discardedBytes === 0
 }
 
-/** Leaves the log open, because closing it would dominate the run time. */
 async function readInto(fs: SimulatedFileSystem, read: Written[], options: WalOptions): Promise<RecoveryReport> {
   const wal = await openBytes(fs, { io: 'buffered', ...options })
-  for await (const { index, data, checksum } of wal.replay()) read.push({ index, data: String(data), checksum })
-  if (read.length > 0 && wal.lastIndex !== read.at(-1)!.index) throw new Violation(`lastIndex is ${wal.lastIndex}`)
-  return wal.recoveryReport
+  try {
+    for await (const { index, data, checksum } of wal.replay()) read.push({ index, data: String(data), checksum })
+    if (read.length > 0 && wal.lastIndex !== read.at(-1)!.index) throw new Violation(`lastIndex is ${wal.lastIndex}`)
+    return wal.recoveryReport
+  } finally {
+    // An error here would hide the outcome.
+    await wal.close().catch(() => undefined)
+  }
 }
 
 function assertPrefix(read: readonly Written[], entries: readonly Written[]): void {
