@@ -5,7 +5,7 @@ import { type ControlRecord, liveEntries } from './control.js'
 import { isRetryable } from './errors.js'
 import { Frame, parseFrame } from './frame.js'
 import { FrameCache } from './frame-cache.js'
-import type { LogStream } from './log-stream.js'
+import type { LogStream, StoredMessage } from './log-stream.js'
 import { REPLICA_ATTEMPTS } from './stored-state.js'
 
 /** What is known to be stored. Excludes the writer's pending operations. */
@@ -158,12 +158,18 @@ export class FrameSource {
     return undefined
   }
 
-  /** Reads a batch of frames after `seq`. It may have gaps and dead frames. Never rejects. */
-  async readAfter(seq: number): Promise<Frame[]> {
+  /** Returns the live entries of a message, or undefined if it has none or is corrupt. */
+  parseLive(message: StoredMessage): Frame | undefined {
+    const frame = parseFrame(message, this.#seed)
+    return frame && liveEntries(this.view.control, frame)
+  }
+
+  /** Reads a batch of messages after `seq`. It may have gaps and dead frames. Never rejects. */
+  async readAfter(seq: number): Promise<StoredMessage[]> {
     const { lastSeq } = this.view
     try {
       const messages = seq < lastSeq ? await this.#config.stream.getBatch(seq + 1) : []
-      return messages.flatMap(message => (message.seq <= lastSeq && parseFrame(message, this.#seed)) || [])
+      return messages.filter(message => message.seq <= lastSeq)
     } catch {
       return [] // The caller falls back to find(), which reports the error.
     }
@@ -180,8 +186,9 @@ export function interpolate(low: number, high: number, fraction: number, step: n
 export class FrameScanner {
   readonly #source: FrameSource
   #current: Frame | undefined
-  #buffered: Frame[] = []
-  #prefetch: Promise<Frame[]> | undefined
+  /** Verified on use, so that the server sends the next batch while checksums are computed. */
+  #buffered: StoredMessage[] = []
+  #prefetch: Promise<StoredMessage[]> | undefined
 
   constructor(source: FrameSource) {
     this.#source = source
@@ -204,7 +211,7 @@ export class FrameScanner {
       this.#buffered = await batch
       const last = this.#buffered.at(-1)
       frame = this.#takeBuffered(index)
-      if (frame && last!.lastIndex + 1 < source.view.end.nextIndex) this.#prefetch = source.readAfter(last!.seq)
+      if (frame && last!.seq < source.view.lastSeq) this.#prefetch = source.readAfter(last!.seq)
     }
     this.#current = frame ?? (await source.find(index))
     return this.#current
@@ -212,8 +219,11 @@ export class FrameScanner {
 
   #takeBuffered(index: number): Frame | undefined {
     for (; this.#buffered.length > 0; this.#buffered.shift()) {
-      const frame = liveEntries(this.#source.view.control, this.#buffered[0]!)
-      if (frame !== undefined && index <= frame.lastIndex) return index >= frame.firstIndex ? frame : undefined
+      const frame = this.#source.parseLive(this.#buffered[0]!)
+      if (frame === undefined || index > frame.lastIndex) continue
+      if (index < frame.firstIndex) return undefined
+      this.#buffered.shift()
+      return frame
     }
     return undefined
   }
