@@ -8,14 +8,15 @@ export const NOT_CLUSTERED = 10074
 export const STORE_FAILED = 10077
 export const MAX_BYTES_REQUIRED = 10113
 const STREAM_CAP_EXCEEDED = 10122
+const BATCH_TOO_LARGE = 10199
 const WRONG_LAST_SEQUENCE = [10071, 10164]
 const CONSUMER_EXISTS = [10013, 10148]
 /** Account quota, server store, memory reservation, storage reservation, per-stream cap. */
 const LIMIT_EXCEEDED = [10002, 10023, 10028, 10047, STREAM_CAP_EXCEEDED]
 /** Permanent despite a 5xx status: no account, JetStream disabled (two codes), invalid config, purge denied. */
 const PERMANENT = [10035, 10039, 10076, 10052, 10110, NOT_CLUSTERED]
-/** Transient despite a 4xx status: an atomic batch was interrupted, or too many are in progress. */
-const TRANSIENT = [10176, 10210]
+/** Transient despite a 4xx status: the stream's ingest buffer is full, a batch was interrupted, too many batches. */
+const TRANSIENT = [10167, 10176, 10210]
 
 /** A replica answered because its stream has no leader. Retryable. */
 export class NoLeaderError extends Error {}
@@ -101,6 +102,7 @@ export function toWalError(name: string, operation: string, cause: unknown): Wal
 function nextStep(cause: unknown): string {
   if ([MAX_BYTES_REQUIRED, STREAM_CAP_EXCEEDED].includes(serverCode(cause)))
     return "Set the maxBytes option to a size within the account's limits."
+  if (serverCode(cause) === BATCH_TOO_LARGE) return "Raise limits.batch.max_msgs in the server's jetstream block."
   if (isOutOfSpace(cause)) return 'Free storage or raise the limit.'
   if (isNoResponders(cause)) return 'Check that JetStream is running, and the domain or apiPrefix option.'
   return isPermissionDenied(cause) ? 'See docs/guides/jetstream.md for the required permissions.' : ''

@@ -105,7 +105,9 @@ export class LogStream {
         fields.set('Nats-Batch-Sequence', String(i + 1))
         if (i === messages.length - 1) fields.set('Nats-Batch-Commit', '1')
       }
-      return connection.request(subject, data, { timeout, headers: fields }).then(parseAck)
+      return connection
+        .request(subject, data, { timeout, headers: fields })
+        .then(response => parseAck(response, this.name))
     })
     const result = deferred<number | undefined>()
     // If the server rejects an earlier message, it answers the commit only with "batch is incomplete".
@@ -123,9 +125,11 @@ export class LogStream {
 }
 
 /** Returns the assigned sequence. All but the last message of a batch get an empty response. */
-function parseAck(response: Msg): number | undefined {
+function parseAck(response: Msg, expectedStream: string): number | undefined {
   if (response.data.length === 0) return undefined
-  const { error, seq } = response.json<{ error?: ApiError; seq: number }>()
+  const { error, seq, stream } = response.json<{ error?: ApiError; seq: number; stream?: string }>()
+  // A stream across a leaf node connection can capture the same subject. Its response says nothing about the log.
+  if (stream && stream !== expectedStream) throw new Error(`Stream ${stream} also captures the subjects of the log`)
   if (error !== undefined) throw new JetStreamApiError(error)
   return seq
 }

@@ -357,3 +357,9 @@ it.each([0, 1])('keeps a parked truncation that races with a takeover, after %i 
   expect([wal.firstIndex, await wal.append('5')]).toEqual([4, 5])
   expect(await storedData(nc, 'full')).toEqual(['4', '5'])
 })
+
+it("names the server's batch limit if it prevents a takeover", async () => {
+  const { nc } = await startServer({ jetstream: 'limits { batch { max_msgs: 5 } }' })
+  await openWriter(nc, 'log')
+  expect((await walError(openWriter(nc, 'log'), 'WAL_IO')).message).toContain('limits.batch.max_msgs')
+})

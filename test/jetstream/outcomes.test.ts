@@ -1,7 +1,7 @@
 import { PermissionViolationError } from '@nats-io/nats-core'
 import { expect, it } from 'vitest'
 import { walError } from '../helpers/waiting.js'
-import { intercept, NO_MESSAGE } from './connections.js'
+import { intercept, jsonResponse, NO_MESSAGE } from './connections.js'
 import { openWriter, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
@@ -55,5 +55,29 @@ it('reports an unknown outcome if a retry is denied while the first attempt can 
   })
   await walError((await openWriter(connection, name)).append('a'), 'WAL_OUTCOME_UNKNOWN')
   await deliver!()
+  expect(await storedData(nats.nc, name)).toEqual(['a'])
+})
+
+it('resends an append that the server dropped because its ingest buffer was full', async () => {
+  const name = uniqueName()
+  let writes = 0
+  const overloaded = jsonResponse({ error: { code: 429, err_code: 10167, description: 'too many requests' } })
+  const connection = intercept(nats.nc, async (subject, send) =>
+    subject.includes('.log@') && ++writes <= 2 ? overloaded : send(),
+  )
+  expect(await (await openWriter(connection, name)).append('a')).toBe(1)
+  expect(await storedData(nats.nc, name)).toEqual(['a'])
+})
+
+it.each([
+  ['a rejection', { error: { code: 400, err_code: 10174, description: 'atomic publish is disabled' } }],
+  ['an acknowledgment', { seq: 2 }],
+])('does not take %s from another stream for the outcome of an append', async (_, response) => {
+  const name = uniqueName()
+  let writes = 0
+  const connection = intercept(nats.nc, async (subject, send) =>
+    subject.includes('.log@') && ++writes === 1 ? jsonResponse({ stream: 'AUDIT', ...response }) : send(),
+  )
+  expect(await (await openWriter(connection, name)).append('a')).toBe(1)
   expect(await storedData(nats.nc, name)).toEqual(['a'])
 })
