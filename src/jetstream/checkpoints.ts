@@ -114,7 +114,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
       const state = `${info.created} ${info.state.last_seq} ${info.state.last_ts} ${info.state.messages}`
       if (state === this.#refreshedState) return
       // A larger response would not cross a leaf node connection. The bucket's size bounds that of its listing.
-      const canList = info.state.bytes <= (await this.#session.maxResponseBytes()) / 2
+      const canList = info.state.bytes <= (await this.#session.serverInfo()).max_payload / 2
       const subjects = await (canList ? this.#listSubjects() : this.#scanSubjects(info.state, signal))
       const names = [...new Set([...subjects.map(subject => this.#nameFromSubject(subject)), ...known])]
       let found = 0

@@ -20,7 +20,7 @@ export interface FrameLimits {
   logSeed: number
   /** A commit accepts further entries up to this size. */
   frameBytes: number
-  /** A batch that exceeds this size is split into several frames. */
+  /** A batch that exceeds this size is split into several frames. A larger entry gets a frame of its own. */
   messageBytes: number
 }
 
@@ -117,7 +117,8 @@ export class FrameBuilder extends CommitBuilder<PendingFrames> {
     const { messageBytes, logSeed } = this.#limits
     const { frames } = commit
     const bytes = frameEntryBytes(payload, fields.transactionId !== undefined)
-    if (frames.at(-1)!.length + bytes > messageBytes) frames.push(new FrameWriter(messageBytes, logSeed))
+    const { count, length } = frames.at(-1)!
+    if (count > 0 && length + bytes > messageBytes) frames.push(new FrameWriter(messageBytes, logSeed))
     frames.at(-1)!.addEntry(fields, payload)
     commit.count++
   }

@@ -1,6 +1,6 @@
 import process from 'node:process'
-import type { StreamInfo } from '@nats-io/jetstream'
-import type { NatsConnection } from '@nats-io/nats-core'
+import type { StreamConfig, StreamInfo } from '@nats-io/jetstream'
+import type { NatsConnection, ServerInfo } from '@nats-io/nats-core'
 import { WalImpl } from '../api/wal.js'
 import { bytes } from '../codec/encodings/encoding.js'
 import { Consumers } from '../consumers/consumers.js'
@@ -68,6 +68,8 @@ type OpenOptions = JetStreamWalOptions & { encoding?: Encoding<never, unknown> |
 
 /** Covers the frame header and the entry header. */
 const ENTRY_OVERHEAD_BYTES = 128
+/** The server's file store rejects messages of 32 MiB, whatever its max_payload. */
+const MAX_STORED_BYTES = 31 << 20
 
 const openRules = {
   ...Object.fromEntries(COMMON_OPTIONS.map(name => [name, walRules[name]])),
@@ -158,10 +160,8 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
   const { config, state } = await retry(() => findOrCreateStream(session, input))
   const stream = new LogStream(session, config)
   validateLogStream(config, stream.subjects)
-  // Leader reads return base64.
-  const maxPayload = Math.min(server.max_payload, Math.floor(0.75 * (await retry(() => session.maxResponseBytes()))))
-  const messageBytes = usableMessageBytes(Math.min(maxPayload, orUnlimited(config.max_msg_size)))
-  const options = resolveCommonOptions(input, messageBytes)
+  const { messageBytes, maxEntryBytes } = sizeLimits(session, server, config)
+  const options = resolveCommonOptions(input, maxEntryBytes)
   const { encoding, logger, startIndex } = options
 
   // Anything that is likely to fail comes before the claim, so that a failed open does not fence a working writer.
@@ -251,6 +251,20 @@ function orUnlimited(limit: number): number {
   return limit > 0 ? limit : Infinity
 }
 
+/**
+ * Leader reads return base64, and a response above max_payload closes a leaf node connection. Any later reader may be
+ * on a leaf, so batches and control records are always split at 75% of max_payload. A single entry cannot be split, so
+ * it may use the remainder unless the writer's own connection suggests a leaf.
+ */
+function sizeLimits({ apiPrefix }: Session, server: ServerInfo & { domain?: string }, config: StreamConfig) {
+  const usable = (share: number) =>
+    usableMessageBytes(
+      Math.min(Math.floor(share * server.max_payload), orUnlimited(config.max_msg_size), MAX_STORED_BYTES),
+    )
+  const mayCrossLeaf = !server.jetstream || server.domain !== undefined || apiPrefix !== '$JS.API'
+  return { messageBytes: usable(0.75), maxEntryBytes: usable(mayCrossLeaf ? 0.75 : 1) - ENTRY_OVERHEAD_BYTES }
+}
+
 /** Subtracts room for NATS headers, which count toward the server's limits. */
 function usableMessageBytes(limit: number): number {
   const usable = limit - Math.min(1024, Math.max(160, limit >> 2))
@@ -260,8 +274,7 @@ function usableMessageBytes(limit: number): number {
   )
 }
 
-function resolveCommonOptions(input: OpenOptions, messageBytes: number): ResolvedOptions<never, unknown> {
-  const maxEntryBytes = messageBytes - ENTRY_OVERHEAD_BYTES
+function resolveCommonOptions(input: OpenOptions, maxEntryBytes: number): ResolvedOptions<never, unknown> {
   if (input.maxEntryBytes !== undefined && input.maxEntryBytes > maxEntryBytes)
     throw invalidOption(
       `Option 'maxEntryBytes' of openJetStreamWal() must be at most ${maxEntryBytes} to fit max_payload and max_msg_size, got ${input.maxEntryBytes}`,

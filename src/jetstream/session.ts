@@ -168,13 +168,6 @@ export class Session {
     throw new WalError('WAL_UNSUPPORTED_VERSION', `nats-server ${info.version} is too old. Upgrade to 2.12 or later.`)
   }
 
-  /** A leaf node connection does not carry responses larger than max_payload. Other connections have no limit. */
-  async maxResponseBytes(): Promise<number> {
-    const { jetstream, domain, max_payload } = await this.serverInfo()
-    const mayCrossLeaf = !jetstream || domain !== undefined || this.apiPrefix !== '$JS.API'
-    return mayCrossLeaf ? max_payload : Infinity
-  }
-
   /** Returns the leader's view of a stream. Replicas answer if there is no leader, but their state may be stale. */
   async streamInfo(stream: string, subjectFilter?: string): Promise<StreamInfo> {
     const request = subjectFilter === undefined ? undefined : { subjects_filter: subjectFilter }

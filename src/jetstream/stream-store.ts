@@ -63,7 +63,7 @@ export interface Write {
 export class StreamStore {
   state: StoredState
   readonly stream: LogStream
-  /** The largest payload that the server accepts. */
+  /** The size at which batches and control records are split. */
   readonly messageBytes: number
   readonly #logger: Logger
   /** The record before the claim. It names this writer if the log is new or the claim is a retry. */

@@ -71,6 +71,21 @@ describe('a hub with a leaf node', () => {
     expect((await openFollower(connection, 'orders', { domain: 'hub' })).consumers()).toHaveLength(300)
   })
 
+  it("reads a large batch from a leaf that the hub's writer cannot detect", async () => {
+    const link = `127.0.0.1:${await freePort()}`
+    const start = (leafnodes: string, jetstream = '') =>
+      startServer({
+        jetstream,
+        maxPayload: '1MB',
+        config: `leafnodes { ${leafnodes} }\ndefault_js_domain: { "$G": "" }`,
+      })
+    const { nc: hub } = await start(`listen: ${link}`)
+    const { nc: leaf } = await start(`remotes: [{ url: "nats://${link}" }]`, 'enabled: false')
+    const batch = range(1, 900).map(() => 'x'.repeat(1000))
+    await (await openWriter(hub, 'orders')).appendBatch(batch)
+    expect(await storedData(leaf, 'orders')).toEqual(batch)
+  })
+
   it.each([{ domain: 'hub' }, { apiPrefix: '$JS.hub.API' }])(
     "uses the hub's log from the leaf with %o",
     async options => {

@@ -363,3 +363,17 @@ it("names the server's batch limit if it prevents a takeover", async () => {
   await openWriter(nc, 'log')
   expect((await walError(openWriter(nc, 'log'), 'WAL_IO')).message).toContain('limits.batch.max_msgs')
 })
+
+it('stores entries of almost max_payload alone and in a batch', async () => {
+  const { nc } = await startServer({ maxPayload: '16KB' })
+  const large = 'x'.repeat(16_384 - 1152)
+  const wal = await openWriter(nc, 'log')
+  await Promise.all([wal.append(large), wal.appendBatch([large, 'a', large, large, 'b'])])
+  expect(await storedData(nc, 'log')).toEqual([large, large, 'a', large, large, 'b'])
+})
+
+it('splits a batch that fits max_payload but exceeds the message size of the file store', async () => {
+  const { nc } = await startServer({ maxPayload: '64MB', config: 'max_pending: 256MB' })
+  const wal = await openWriter(nc, 'log', { requestTimeoutMs: 60_000 })
+  expect(await wal.appendBatch(Array(34).fill('x'.repeat(1 << 20)))).toMatchObject({ count: 34 })
+})
