@@ -1,7 +1,8 @@
 import type { StreamInfo } from '@nats-io/jetstream'
-import type { Msg, Subscription } from '@nats-io/nats-core'
+import type { Msg, NatsConnection, Subscription } from '@nats-io/nats-core'
 import { WalError } from '../core/errors.js'
 import type { Logger } from '../core/types.js'
+import { onAbort } from '../util/abort.js'
 import { monotonic } from '../util/timers.js'
 import { type ControlRecord, randomId, startEpoch } from './control.js'
 import { isNoResponders, isOutOfSpace, isRetryable, STORE_FAILED, serverCode } from './errors.js'
@@ -32,6 +33,9 @@ export interface Claim {
 
 const LIVENESS_TIMEOUT_MS = 2000
 
+/** The writers on each connection. With `noEcho`, they do not receive liveness checks from their own connection. */
+const localWriters = new WeakMap<NatsConnection, Map<string, Subscription>>()
+
 /**
  * Makes this process the log's writer.
  *
@@ -55,7 +59,14 @@ export function claimLog(config: ClaimConfig, limit: RetryLimit): Promise<Claim>
       throw hasLostRace ? new Error('Another writer keeps changing the stream') : error
     }
   }
-  return session.retry('opening', attempt, limit)
+  return session.retry('opening', attempt, limit).catch(cause => {
+    const subject = config.stream.unansweredSubject
+    if (subject === undefined || limit.signal?.aborted || cause.code !== 'WAL_IO' || !isRetryable(cause.cause))
+      throw cause
+    // A leaf node connection or an account import drops a denied message without an error.
+    const message = `No response to a write on ${subject} while opening ${session.name}. Check that the stream has a leader, and that leaf node permissions and account imports allow this subject.`
+    throw new WalError('WAL_IO', message, { cause: cause.cause })
+  })
 }
 
 async function tryClaim(config: ClaimConfig, limit: RetryLimit): Promise<Claim> {
@@ -84,6 +95,9 @@ async function tryClaim(config: ClaimConfig, limit: RetryLimit): Promise<Claim> 
       if (!isOutOfSpace(error) || !(state.isParked || (await canFreeSpace(stream, info, error)))) throw error
       await store.parkControl(change, limit)
     })
+    const writers = localWriters.get(session.connection) ?? new Map<string, Subscription>()
+    localWriters.set(session.connection, writers.set(writer.id, presence))
+    onAbort(session.signal, () => writers.delete(writer.id))
     return { store, presence, wasClean: previous.isClosed }
   } catch (error) {
     presence.unsubscribe()
@@ -107,16 +121,19 @@ async function canFreeSpace({ session }: LogStream, { state, config }: StreamInf
 }
 
 async function assertNoLiveWriter({ session, subjects }: LogStream, { writer }: ControlRecord): Promise<void> {
+  const { connection, timeoutMs } = session
+  const isLocal = localWriters.get(connection)?.get(writer.id)?.isClosed() === false
+  let finding = 'is still alive'
   try {
-    await session.connection.request(subjects.writer, '', {
-      timeout: Math.min(LIVENESS_TIMEOUT_MS, session.timeoutMs / 2),
-    })
+    if (!isLocal)
+      await connection.request(subjects.writer, '', { timeout: Math.min(LIVENESS_TIMEOUT_MS, timeoutMs / 2) })
   } catch (error) {
     if (isNoResponders(error)) return
-    // A writer that is subscribed but too busy to respond is alive.
     if (!isRetryable(error)) throw error
+    // A writer that is too busy to respond cannot be told apart from a wildcard subscriber.
+    finding = `may still be alive: a client subscribes to ${subjects.writer} but did not respond`
   }
-  const message = `The writer of ${session.name} (${writer.description}) is still alive. Close it first, or set takeOver: true.`
+  const message = `The writer of ${session.name} (${writer.description}) ${finding}. Close it first, or set takeOver: true.`
   throw new WalError('WAL_LOCKED', message)
 }
 

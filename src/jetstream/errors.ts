@@ -66,6 +66,11 @@ export function isPermissionDenied(error: unknown): boolean {
   return findCause(error, 'PermissionViolationError') !== undefined
 }
 
+/** The connection has reached `max_subscriptions`. */
+export function isSubscriptionLimit(error: unknown): boolean {
+  return /maximum subscriptions/i.test(findCause(error, 'ProtocolError')?.message ?? '')
+}
+
 /** The request was sent, but the client may not receive responses. */
 export function isResponseDenied(error: unknown): boolean {
   const denial = findCause(error, 'PermissionViolationError') as { operation?: string } | undefined
@@ -75,7 +80,10 @@ export function isResponseDenied(error: unknown): boolean {
 /** Whether repeating the request would not help. Unless isResponseDenied(), it also had no effect. */
 export function isRejection(error: unknown): boolean {
   const response = apiError(error)
-  if (response === undefined) return isPermissionDenied(error) || findCause(error, 'InvalidArgumentError') !== undefined
+  if (response === undefined)
+    return (
+      isPermissionDenied(error) || isSubscriptionLimit(error) || findCause(error, 'InvalidArgumentError') !== undefined
+    )
   if (TRANSIENT.includes(response.code)) return false
   return response.status < 500 || PERMANENT.includes(response.code) || isOutOfSpace(response)
 }
@@ -104,6 +112,7 @@ function nextStep(cause: unknown): string {
     return "Set the maxBytes option to a size within the account's limits."
   if (serverCode(cause) === BATCH_TOO_LARGE) return "Raise limits.batch.max_msgs in the server's jetstream block."
   if (isOutOfSpace(cause)) return 'Free storage or raise the limit.'
+  if (isSubscriptionLimit(cause)) return 'Raise max_subscriptions or use another connection.'
   if (isNoResponders(cause)) return 'Check that JetStream is running, and the domain or apiPrefix option.'
   return isPermissionDenied(cause) ? 'See docs/guides/jetstream.md for the required permissions.' : ''
 }

@@ -124,7 +124,8 @@ async function waitForStream(session: Session, { waitForLog, signal }: Options, 
   for (;;) {
     const limit = session.startLimit(signal)
     await session.retry('following', () => session.serverInfo(), limit)
-    const info = await session.retry('following', () => session.findStream(streamName(session.logName)), limit)
+    const find = () => session.watchSubscriptionLimit(session.findStream(streamName(session.logName)))
+    const info = await session.retry('following', find, limit)
     if (info !== undefined && info.state.last_seq > 0) return { config: info.config, limit }
     if (!waitForLog) throw streamNotFound(session.name)
     await pauseOrAbort(systemClock, pollIntervalMs, signal)

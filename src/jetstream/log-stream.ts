@@ -31,6 +31,8 @@ export class LogStream {
   readonly session: Session
   readonly subjects: Subjects
   readonly name: string
+  /** The subject of the last write, until the server responds to it. */
+  unansweredSubject: string | undefined
 
   constructor(session: Session, config: StreamConfig) {
     this.session = session
@@ -82,7 +84,7 @@ export class LogStream {
     const query = { seq, next_by_subj: this.subjects.entries, batch: BATCH_READ_MESSAGES, max_bytes: BATCH_READ_BYTES }
     connection.publish(`${apiPrefix}.DIRECT.GET.${this.name}`, JSON.stringify(query), { reply: inbox })
     const removeListener = onAbort(signal, () => done.resolve())
-    await done.promise
+    await this.session.watchSubscriptionLimit(done.promise).catch(() => undefined)
     removeListener()
     cancelTimer()
     subscription.unsubscribe()
@@ -113,7 +115,12 @@ export class LogStream {
     // If the server rejects an earlier message, it answers the commit only with "batch is incomplete".
     for (const response of responses.slice(0, -1)) response.catch(error => isRejection(error) && result.reject(error))
     responses.at(-1)!.then(result.resolve, result.reject)
-    const seq = await result.promise
+    this.unansweredSubject = subject
+    const seq = await result.promise.catch(error => {
+      if (isRejection(error)) this.unansweredSubject = undefined
+      throw error
+    })
+    this.unansweredSubject = undefined
     if (seq !== lastSeq + messages.length) throw new Error(`Unexpected acknowledgment for sequence ${seq}`)
   }
 

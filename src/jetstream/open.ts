@@ -224,7 +224,7 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
 
 async function findOrCreateStream(session: Session, options: OpenOptions): Promise<StreamInfo> {
   const { logName, manager, apiPrefix } = session
-  const existing = await session.findStream(streamName(logName))
+  const existing = await session.watchSubscriptionLimit(session.findStream(streamName(logName)))
   if (existing !== undefined) return existing
   if (options.createIfMissing === false) throw streamNotFound(session.name)
   const server = await session.serverInfo()

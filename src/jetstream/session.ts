@@ -5,9 +5,17 @@ import { checkArgument, integerOf, invalidOption, oneOf, rules } from '../core/v
 import { abortable, onAbort } from '../util/abort.js'
 import { backoffDelay } from '../util/backoff.js'
 import { systemClock } from '../util/clock.js'
-import { monotonic, sleep } from '../util/timers.js'
+import { monotonic, nextTurn, sleep } from '../util/timers.js'
 import { withDomainDenials } from './denials.js'
-import { isPermissionDenied, isRetryable, NoLeaderError, STREAM_NOT_FOUND, serverCode, toWalError } from './errors.js'
+import {
+  isPermissionDenied,
+  isRetryable,
+  isSubscriptionLimit,
+  NoLeaderError,
+  STREAM_NOT_FOUND,
+  serverCode,
+  toWalError,
+} from './errors.js'
 
 /** Options shared by `openJetStreamWal()` and `followJetStreamWal()`. */
 export interface JetStreamOptions {
@@ -72,6 +80,7 @@ export interface RetryLimit {
 interface ConnectionListener {
   onClosed?: (cause: unknown) => void
   onReconnect?: () => void
+  onSubscriptionLimit?: (error: Error) => void
 }
 
 /** A promise handler or status iterator per log could not be removed and would leak closed logs. */
@@ -196,7 +205,7 @@ export class Session {
     })
     onAbort(this.#closed.signal, () => subscription.unsubscribe())
     try {
-      await this.connection.flush()
+      await this.watchSubscriptionLimit(this.#roundTrip())
       if (denial !== undefined) throw denial
       return subscription
     } catch (error) {
@@ -205,14 +214,32 @@ export class Session {
     }
   }
 
+  /**
+   * Rejects if the server refuses a subscription before `pending` settles. The server does not say which one, so
+   * @nats-io/nats-core 3.4.0 reports that only as a connection status. A connection's first request also subscribes.
+   */
+  watchSubscriptionLimit<R>(pending: Promise<R>): Promise<R> {
+    return new Promise((resolve, reject) => {
+      const listeners = listenersOf(this.connection)
+      const listener = { onSubscriptionLimit: reject }
+      listeners.add(listener)
+      pending.then(resolve, reject).finally(() => listeners.delete(listener))
+    })
+  }
+
+  /** Resolves once the server's errors for everything sent so far have reached their handlers. */
+  async #roundTrip(): Promise<void> {
+    await this.connection.flush()
+    await nextTurn()
+  }
+
   /** Sends an empty request. The client reports a denied publish only for requests. */
   async assertCanPublish(subject: string): Promise<void> {
     let denial: unknown
     this.connection.request(subject, '', { timeout: this.requestTimeoutMs }).catch(error => {
       if (isPermissionDenied(error)) denial = error
     })
-    await this.connection.flush()
-    await sleep(0) // Lets the rejection reach its handler.
+    await this.#roundTrip()
     if (denial !== undefined) throw denial
   }
 
@@ -256,8 +283,11 @@ function listenersOf(connection: NatsConnection): Set<ConnectionListener> {
     for (const { onClosed } of listeners) onClosed?.(cause)
   })
   const watchStatus = async () => {
-    for await (const { type } of connection.status())
-      if (type === 'reconnect') for (const { onReconnect } of listeners) onReconnect?.()
+    for await (const status of connection.status()) {
+      if (status.type === 'reconnect') for (const { onReconnect } of listeners) onReconnect?.()
+      if (status.type === 'error' && isSubscriptionLimit(status.error))
+        for (const { onSubscriptionLimit } of listeners) onSubscriptionLimit?.(status.error)
+    }
   }
   void watchStatus()
   return listeners

@@ -113,7 +113,10 @@ export class StreamStore {
     const { session } = this.stream
     let error = firstError
     if (!isRejection(error))
-      this.#logger.warn({ log: session.name, error }, 'write not acknowledged, checking the stream')
+      this.#logger.warn(
+        { log: session.name, subject: write.subject, error },
+        'write not acknowledged, checking the stream',
+      )
     const attempt = async (signal: AbortSignal): Promise<WalError | undefined> => {
       const outcome = await this.#findOutcome(write, error).catch(cause => {
         // Clustered servers with a full store elect no leader until there is space, so the rejection has to suffice.

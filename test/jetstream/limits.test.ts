@@ -377,3 +377,27 @@ it('splits a batch that fits max_payload but exceeds the message size of the fil
   const wal = await openWriter(nc, 'log', { requestTimeoutMs: 60_000 })
   expect(await wal.appendBatch(Array(34).fill('x'.repeat(1 << 20)))).toMatchObject({ count: 34 })
 })
+
+describe('max_subscriptions', () => {
+  /** With these timeouts, a test hangs if it waits for a subscription that the server has refused. */
+  const patient = { timeoutMs: 1e9, requestTimeoutMs: 1e9 }
+
+  async function connectWithFree(count: number) {
+    const { server, nc: unlimited } = await startServer({ config: 'max_subscriptions: 10' })
+    const nc = await server.connect()
+    for (let i = count; i < 10; i++) nc.subscribe(`app.${i}`)
+    return { nc, unlimited }
+  }
+
+  it.each([0, 1, 2, 3])("fails to open a writer with the server's reason if %i are free", async count => {
+    const { nc } = await connectWithFree(count)
+    expect((await walError(openWriter(nc, 'log', patient), 'WAL_IO')).message).toContain('maximum subscriptions')
+  })
+
+  it('lets a follower read if none is left for a batch read', async () => {
+    const { nc, unlimited } = await connectWithFree(3)
+    const wal = await openWriter(unlimited, 'log')
+    for (const data of 'abcd') await wal.append(data)
+    expect(await storedData(nc, 'log', patient)).toEqual([...'abcd'])
+  })
+})

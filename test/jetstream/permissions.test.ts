@@ -2,6 +2,7 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it } from 'vitest'
 import { collectData } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
+import { intercept } from './connections.js'
 import { logStreamConfig, makeFull, openFollower, openWriter, startServer, storedData } from './helpers.js'
 
 /** Creates a log with two entries, and returns an unrestricted and a restricted connection. */
@@ -105,4 +106,11 @@ it('a writer needs only the documented permissions', async () => {
   await makeFull(admin, 'orders')
   await (await openWriter(app, 'orders', { timeoutMs: 10_000 })).truncateBefore(3)
   expect(await storedData(admin, 'orders')).toEqual(['c'])
+})
+
+it('names the subject of a write that is dropped without an error, as on a leaf node connection', async () => {
+  const { app } = await startRestricted({})
+  const connection = intercept(app, (subject, send) => (subject === 'wal.orders.ctl' ? new Promise(() => {}) : send()))
+  const { message } = await walError(openWriter(connection, 'orders', { timeoutMs: 3000 }), 'WAL_IO')
+  expect(message).toContain('wal.orders.ctl')
 })

@@ -113,3 +113,21 @@ it('stores exactly the acknowledged entries while writers compete and connection
   const stored = (await storedData(nats.nc, name)).map((data, i) => [i + 1, data])
   expect(stored).toEqual(acknowledged.sort(([a], [b]) => a - b))
 })
+
+it('detects a writer on the same connection with takeOver: false and noEcho', async () => {
+  const name = uniqueName()
+  const connection = await nats.server.connect({ noEcho: true })
+  const first = await openWriter(connection, name)
+  await walError(openWriter(connection, name, { takeOver: false }), 'WAL_LOCKED')
+  expect(await first.append('a')).toBe(1)
+})
+
+it('reports that a writer only may be alive if a subscriber does not respond', async () => {
+  const name = uniqueName()
+  const [crashed, observer] = [await nats.server.connect(), await nats.server.connect()]
+  await openWriter(crashed, name)
+  observer.subscribe(`wal.${name}.>`)
+  await Promise.all([crashed.drain(), observer.flush()])
+  const { message } = await walError(openWriter(nats.nc, name, { takeOver: false }), 'WAL_LOCKED')
+  expect(message).toContain('did not respond')
+})
