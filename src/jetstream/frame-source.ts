@@ -1,8 +1,12 @@
+import type { NatsConnection } from '@nats-io/nats-core'
 import { logSeed } from '../codec/record/checksum.js'
 import { WalError } from '../core/errors.js'
 import { truncatedAfter, truncatedBefore } from '../log/reading/errors.js'
+import { abortable } from '../util/abort.js'
+import { Semaphore } from '../util/semaphore.js'
+import { monotonic } from '../util/timers.js'
 import { type ControlRecord, liveEntries } from './control.js'
-import { isRetryable } from './errors.js'
+import { isNoResponders, isRetryable } from './errors.js'
 import { Frame, parseFrame } from './frame.js'
 import { FrameCache } from './frame-cache.js'
 import type { LogStream, StoredMessage } from './log-stream.js'
@@ -32,16 +36,38 @@ interface SearchRange {
   highIndex: number
 }
 
+type Source = 'direct' | 'leader'
+
+const LEADER_FIRST: readonly Source[] = ['leader', ...Array(REPLICA_ATTEMPTS).fill('direct')]
+const DIRECT_FIRST: readonly Source[] = ['direct', ...LEADER_FIRST]
+
+/**
+ * Limits on reads in flight. The server disconnects a client whose undelivered responses exceed max_pending (64 MiB by
+ * default), and a response can have 2 MiB. The limit per log is lower, so that a stalled log does not block the others.
+ */
+const READS_PER_LOG = 16
+const READS_PER_CONNECTION = 24
+const connectionReads = new WeakMap<NatsConnection, Semaphore>()
+
+/** The servers keep routing direct gets to a frozen replica. After one times out, reads use the leader for this long. */
+const DIRECT_GET_PAUSE_MS = 30_000
+
 /** Finds frames by entry index. JetStream skips missing messages silently, so loss shows as a gap in the indexes. */
 export class FrameSource {
   readonly cache: FrameCache
   readonly #config: FrameSourceConfig
   readonly #seed: number
+  readonly #logReads = new Semaphore(READS_PER_LOG)
+  readonly #connectionReads: Semaphore
+  #directGetsPausedUntil = 0
 
   constructor(config: FrameSourceConfig) {
     this.#config = config
     this.#seed = logSeed(config.view().control.logId)
     this.cache = new FrameCache(config.cacheBytes)
+    const { connection } = config.stream.session
+    this.#connectionReads = connectionReads.get(connection) ?? new Semaphore(READS_PER_CONNECTION)
+    connectionReads.set(connection, this.#connectionReads)
   }
 
   get view(): StreamView {
@@ -54,7 +80,7 @@ export class FrameSource {
    * @throws WAL_TRUNCATED, WAL_IO, or WAL_CORRUPT if no replica has it.
    */
   async find(index: number): Promise<Frame> {
-    return this.cache.get(index) ?? this.#load(index, ['direct', 'leader', ...Array(REPLICA_ATTEMPTS).fill('direct')])
+    return this.cache.get(index) ?? this.#load(index, this.#prefersLeader ? LEADER_FIRST : DIRECT_FIRST)
   }
 
   /** Like find(), for decisions that delete data. */
@@ -62,7 +88,21 @@ export class FrameSource {
     return this.#load(index, ['leader'])
   }
 
-  async #load(index: number, sources: readonly ('direct' | 'leader')[]): Promise<Frame> {
+  get #prefersLeader(): boolean {
+    return monotonic() < this.#directGetsPausedUntil
+  }
+
+  #pauseDirectGets(): void {
+    this.#directGetsPausedUntil = monotonic() + DIRECT_GET_PAUSE_MS
+  }
+
+  /** Sends a read when the limits allow it, unless `signal` has aborted by then. */
+  #throttle<R>(read: () => Promise<R>, signal: AbortSignal): Promise<R> {
+    const start = () => (signal.aborted ? Promise.reject(signal.reason) : abortable(read(), signal))
+    return this.#logReads.run(() => this.#connectionReads.run(start))
+  }
+
+  async #load(index: number, sources: readonly Source[]): Promise<Frame> {
     const { stream, refresh, onFallbackRead } = this.#config
     const { control, end } = this.view
     if (index < control.firstIndex) throw truncatedBefore(index, control.firstIndex)
@@ -112,7 +152,7 @@ export class FrameSource {
   }
 
   /** Returns the frame, or the range at which the search ended. */
-  async #search(index: number, source: 'direct' | 'leader', initial: SearchRange): Promise<Frame | SearchRange> {
+  async #search(index: number, source: Source, initial: SearchRange): Promise<Frame | SearchRange> {
     const range = { ...initial }
     for (let step = 0; range.low <= range.high; step++) {
       const seq = interpolate(
@@ -140,15 +180,20 @@ export class FrameSource {
   }
 
   /** Returns the first intact frame in a range of sequences. Only leader reads are retried. */
-  async #readNext(from: number, to: number, source: 'direct' | 'leader'): Promise<Frame | 'unavailable' | undefined> {
+  async #readNext(from: number, to: number, source: Source): Promise<Frame | 'unavailable' | undefined> {
     const { stream } = this.#config
+    const { session } = stream
+    // A direct get that times out must not fail the read, because the leader has not been asked yet.
+    const timeoutMs = session.timeoutMs + (source === 'direct' ? session.requestTimeoutMs : 0)
     for (let seq = from; seq <= to; ) {
-      const message = await stream.session.retry('reading', () =>
+      const read = () =>
         stream.getNext(seq, source).catch(error => {
           if (source === 'leader' || !isRetryable(error)) throw error
+          if (!isNoResponders(error)) this.#pauseDirectGets()
           return 'unavailable' as const
-        }),
-      )
+        })
+      const limit = { deadline: monotonic() + timeoutMs }
+      const message = await session.retry('reading', signal => this.#throttle(read, signal), limit)
       if (message === 'unavailable') return message
       if (message === undefined || message.seq > to) break
       const frame = parseFrame(message, this.#seed)
@@ -168,11 +213,25 @@ export class FrameSource {
   async readAfter(seq: number): Promise<StoredMessage[]> {
     const { lastSeq } = this.view
     try {
-      const messages = seq < lastSeq ? await this.#config.stream.getBatch(seq + 1) : []
+      const messages = seq < lastSeq ? await this.#readBatch(seq + 1, lastSeq) : []
       return messages.filter(message => message.seq <= lastSeq)
     } catch {
       return [] // The caller falls back to find(), which reports the error.
     }
+  }
+
+  async #readBatch(seq: number, lastSeq: number): Promise<StoredMessage[]> {
+    const { stream } = this.#config
+    const { signal } = stream.session
+    if (this.#prefersLeader) {
+      // The leader returns one message per request.
+      const length = Math.min(READS_PER_LOG, lastSeq - seq + 1)
+      const reads = Array.from({ length }, (_, i) => this.#throttle(() => stream.getNext(seq + i, 'leader'), signal))
+      return (await Promise.all(reads)).filter(message => message !== undefined)
+    }
+    const messages = await this.#throttle(() => stream.getBatch(seq), signal)
+    if (messages === undefined) this.#pauseDirectGets()
+    return messages ?? []
   }
 }
 

@@ -63,16 +63,17 @@ export class LogStream {
   }
 
   /**
-   * Reads messages with entries from `seq` by direct get. After an error or a timeout, returns those received so far.
+   * Reads messages with entries from `seq` by direct get. After an error or a timeout, returns those received so far,
+   * or undefined if there was no response at all.
    *
    * A raw request, because getBatch() of @nats-io/jetstream 3.4.0 has a fixed timeout that covers only the first
    * message.
    */
-  async getBatch(seq: number): Promise<StoredMessage[]> {
+  async getBatch(seq: number): Promise<StoredMessage[] | undefined> {
     const { connection, manager, apiPrefix, requestTimeoutMs, signal } = this.session
     if (signal.aborted || connection.isClosed() || connection.isDraining()) return []
     const messages: StoredMessage[] = []
-    const done = deferred<void>()
+    const done = deferred<'timeout' | void>()
     const inbox = createInbox(manager.getOptions().watcherPrefix)
     const subscription = connection.subscribe(inbox, {
       callback: (error, message) => {
@@ -80,15 +81,15 @@ export class LogStream {
         else messages.push({ seq: Number(message.headers.last('Nats-Sequence')), data: message.data })
       },
     })
-    const cancelTimer = systemClock.setTimer(() => done.resolve(), requestTimeoutMs, { keepAlive: true })
+    const cancelTimer = systemClock.setTimer(() => done.resolve('timeout'), requestTimeoutMs, { keepAlive: true })
     const query = { seq, next_by_subj: this.subjects.entries, batch: BATCH_READ_MESSAGES, max_bytes: BATCH_READ_BYTES }
     connection.publish(`${apiPrefix}.DIRECT.GET.${this.name}`, JSON.stringify(query), { reply: inbox })
     const removeListener = onAbort(signal, () => done.resolve())
-    await this.session.watchSubscriptionLimit(done.promise).catch(() => undefined)
+    const end = await this.session.watchSubscriptionLimit(done.promise).catch(() => undefined)
     removeListener()
     cancelTimer()
     subscription.unsubscribe()
-    return messages
+    return end === 'timeout' && messages.length === 0 ? undefined : messages
   }
 
   /**

@@ -1,6 +1,7 @@
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
-import type { Msg, NatsConnection } from '@nats-io/nats-core'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { type Msg, type NatsConnection, TimeoutError } from '@nats-io/nats-core'
 import { onTestFinished } from 'vitest'
 import type { NatsServer } from './server.js'
 
@@ -19,6 +20,20 @@ export function intercept(
   handler: (subject: string, send: () => Promise<Msg>, payload: unknown) => Promise<Msg>,
 ): NatsConnection {
   return override(connection, { request: (...args) => handler(args[0], () => connection.request(...args), args[1]) })
+}
+
+/** Drops all direct gets, like a frozen replica, and counts them. */
+export function withoutDirectGets(connection: NatsConnection) {
+  const dropped = { count: 0 }
+  const drop = (subject: string) => subject.includes('.DIRECT.GET.') && ++dropped.count > 0
+  const overridden = override(connection, {
+    publish: (...args) => void (drop(args[0]) || connection.publish(...args)),
+    request: (...args) =>
+      drop(args[0])
+        ? sleep(args[2]?.timeout).then(() => Promise.reject(new TimeoutError()))
+        : connection.request(...args),
+  })
+  return { connection: overridden, dropped }
 }
 
 /** A connection that never receives the writer's announcements. */
