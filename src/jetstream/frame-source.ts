@@ -60,6 +60,8 @@ export class FrameSource {
   readonly #logReads = new Semaphore(READS_PER_LOG)
   readonly #connectionReads: Semaphore
   #directGetsPausedUntil = 0
+  /** The last result of findCommitStart(), because retention asks again on every pass. */
+  #commitStart: { seq: number; index: number } | undefined
 
   constructor(config: FrameSourceConfig) {
     this.#config = config
@@ -86,6 +88,16 @@ export class FrameSource {
   /** Like find(), for decisions that delete data. */
   findOnLeader(index: number): Promise<Frame> {
     return this.#load(index, ['leader'])
+  }
+
+  /** The first index of the commit that `frame` belongs to. The result can precede the log's first index. */
+  async findCommitStart({ seq, part, firstIndex }: Frame): Promise<number> {
+    if (part === 0) return firstIndex
+    if (this.#commitStart?.seq === seq - part) return this.#commitStart.index
+    // If the first frames are purged or lost, the next one starts what is left of the commit.
+    const first = await this.#readNext(seq - part, seq, 'leader')
+    this.#commitStart = { seq: seq - part, index: first instanceof Frame ? first.firstIndex : firstIndex }
+    return this.#commitStart.index
   }
 
   get #prefersLeader(): boolean {

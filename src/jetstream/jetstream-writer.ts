@@ -8,7 +8,7 @@ import { systemClock } from '../util/clock.js'
 import { nextTurn, setImmediate } from '../util/timers.js'
 import { type Deferred, deferred } from '../util/waiters.js'
 import { type ControlRecord, NO_PRODUCERS, startEpoch } from './control.js'
-import { describeCause, isOutOfSpace, isPermissionDenied, isRetryable } from './errors.js'
+import { describeCause, isOutOfSpace, isPermissionDenied, isRejection, isRetryable } from './errors.js'
 import { Frame, INHERITED_TERM, type LogEnd } from './frame.js'
 import { FrameBuilder, type PendingFrames } from './frame-builder.js'
 import type { FrameSource } from './frame-source.js'
@@ -70,6 +70,7 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     try {
       await this.#waitUntilWritable()
       if (this.status === 'paused' && !(await this.#isLeaderReachable())) return void this.pause(this.#pauseCause)
+      if (this.status === 'paused' && store.isPurgePending) await store.purgeOrWarn()
       if (!store.acceptsEntries) await store.prepareForEntries()
       this.#isPipelineOpen = true
       for (this.#send(); this.#inFlight.length > 0; this.#send()) {
@@ -259,7 +260,11 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     })
     this.#config.onChange()
     this.#store.announce()
-    await this.#store.purge()
+    await this.#store.purge().catch(error => {
+      // The truncation is stored, so an outage does not fail it. A refusal does, or space would never be freed.
+      if (isRejection(error)) throw error
+      this.#store.warnPurgeFailed(error)
+    })
   }
 
   /** Undefined if that entry is lost. The purge is then left to a later truncation. */

@@ -10,7 +10,7 @@ import type { StreamStore } from './stream-store.js'
 
 /** Limits beyond which the oldest entries are removed. */
 export interface JetStreamRetentionOptions {
-  /** Approximate size of the stream to keep, in bytes. The last commit is always kept. */
+  /** Approximate size of the stream to keep, in bytes. Whole commits are removed, and the last one is always kept. */
   maxBytes?: number | undefined
   /** Milliseconds to keep an entry after the server stored it. The writer's and servers' clocks should agree. */
   maxAgeMs?: number | undefined
@@ -47,6 +47,11 @@ const IDLE_INTERVAL_MS = 5000
 /** Delays while the log exceeds maxBytes: after a pass that removed entries, and after one that could not. */
 const BUSY_INTERVAL_MS = 50
 const BLOCKED_INTERVAL_MS = 1000
+/**
+ * An excess of up to this size, and an eighth of maxBytes, waits for the idle interval. Each removal writes a control
+ * record, so removing after every small commit would fill the log with those records.
+ */
+const TOLERATED_EXCESS_BYTES = 64 << 10
 
 /** Removes the oldest entries in the background. A pass removes nothing unless all of its reads succeed. */
 export class JetStreamRetention {
@@ -103,7 +108,8 @@ export class JetStreamRetention {
   }
 
   get #isTooLarge(): boolean {
-    return this.#config.store.usedBytes > (this.#options.maxBytes ?? Infinity)
+    const { maxBytes = Infinity } = this.#options
+    return this.#config.store.usedBytes > maxBytes + Math.min(TOLERATED_EXCESS_BYTES, maxBytes / 8)
   }
 
   #schedule(delayMs: number): void {
@@ -131,7 +137,7 @@ export class JetStreamRetention {
     const { store, remove } = this.#config
     const { firstIndex, epochs } = store.state.control
     if (firstIndex === store.state.end.nextIndex) return false
-    const expiredIndex = Math.max(await this.#firstWithinSize(), await this.#firstWithinAge())
+    const expiredIndex = await this.#commitStart(Math.max(await this.#firstWithinSize(), await this.#firstWithinAge()))
     if (expiredIndex <= firstIndex) return false
     const index = await this.#applyHolds(expiredIndex)
     if (index <= firstIndex || this.#isStopped || this.#suspensions > 0) return false
@@ -140,11 +146,21 @@ export class JetStreamRetention {
   }
 
   async #firstWithinSize(): Promise<number> {
-    if (!this.#isTooLarge) return 0
     const { store, frames } = this.#config
-    const { offset, nextIndex } = store.state.end
-    const index = await this.#indexAtOffset(offset - this.#options.maxBytes!)
-    return index < nextIndex ? index : (await frames.find(nextIndex - 1)).firstIndex
+    const { maxBytes = Infinity } = this.#options
+    if (store.usedBytes <= maxBytes) return 0
+    // Control records after the last commit do not count. Otherwise each removal would cause the next one.
+    const last = await frames.find(store.state.end.nextIndex - 1)
+    return Math.min(last.firstIndex, await this.#indexAtOffset(last.offset - maxBytes))
+  }
+
+  /** Lowers the first index of a frame to that of its commit, because a large batch spans several frames. */
+  async #commitStart(index: number): Promise<number> {
+    const { store, frames } = this.#config
+    const { control, end } = store.state
+    return index > control.firstIndex && index < end.nextIndex
+      ? frames.findCommitStart(await frames.find(index))
+      : index
   }
 
   async #firstWithinAge(): Promise<number> {
@@ -205,7 +221,7 @@ export class JetStreamRetention {
     }
     return heldBytes <= maxHeldBytes
       ? firstIndex
-      : Math.min(expiredIndex, await this.#indexAtOffset(offset - maxHeldBytes))
+      : Math.min(expiredIndex, await this.#commitStart(await this.#indexAtOffset(offset - maxHeldBytes)))
   }
 
   /**

@@ -65,6 +65,8 @@ export class StreamStore {
   readonly stream: LogStream
   /** The size at which batches and control records are split. */
   readonly messageBytes: number
+  /** Whether the last purge failed, so that truncated entries may still take space. */
+  isPurgePending = false
   readonly #logger: Logger
   /** The record before the claim. It names this writer if the log is new or the claim is a retry. */
   readonly #previous: ControlRecord
@@ -330,12 +332,17 @@ export class StreamStore {
       await stream.purge(Math.min(control.firstSeq, controlRange.firstSeq))
       if (control.firstSeq > controlRange.firstSeq) await stream.purge(control.firstSeq, stream.subjects.entries)
     }
+    this.isPurgePending = true
     await stream.session.retry('purging', attempt, limit)
+    this.isPurgePending = false
   }
 
-  /** A failed purge only wastes space, and the next truncation or open repeats it. */
+  /** A failed purge only wastes space. The next truncation, open or retry of a paused log repeats it. */
   async purgeOrWarn(limit?: RetryLimit): Promise<void> {
-    const log = this.stream.session.name
-    await this.purge(limit).catch(error => this.#logger.warn({ log, error }, 'cannot purge truncated entries'))
+    await this.purge(limit).catch(error => this.warnPurgeFailed(error))
+  }
+
+  warnPurgeFailed(error: unknown): void {
+    this.#logger.warn({ log: this.stream.session.name, error }, 'cannot purge truncated entries')
   }
 }

@@ -1,14 +1,15 @@
 import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
-import { expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
+import type { Wal } from '../../src/core/types.js'
 import { openJetStream } from '../../src/jetstream/open.js'
 import { systemClock } from '../../src/util/clock.js'
 import { range } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { intercept } from './connections.js'
-import { eventually, openFollower, openWriter, storedData, uniqueName } from './helpers.js'
+import { eventually, logStreamConfig, openFollower, openWriter, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -109,4 +110,71 @@ it('expires and reads entries correctly although a short mirror answers direct g
     await wal.close()
     expect(await storedData(nats.nc, name)).toEqual(range(4 * i + 5, 40).map(String))
   }
+})
+
+describe('maxBytes', () => {
+  /** pass() runs the pass that is due within the idle interval, and waits until the next one is scheduled. */
+  async function openWithClock(name: string, maxBytes: number) {
+    const clock = new ManualClock()
+    const setTimer = vi.spyOn(clock, 'setTimer')
+    const wal = (await openJetStream(
+      nats.nc,
+      name,
+      { retention: { maxBytes }, encoding: text() },
+      clock,
+    )) as Wal<string>
+    onTestFinished(() => wal.close())
+    const pass = async () => {
+      setTimer.mockClear()
+      clock.advance(5000)
+      await eventually(() => setTimer.mock.calls.length > 0)
+    }
+    return { wal, pass, setTimer }
+  }
+
+  it('removes nothing more from an idle log, although removals and opens add control records', async () => {
+    const name = uniqueName()
+    const { wal, pass } = await openWithClock(name, 5000)
+    for (const n of range(1, 50)) await wal.append(`${n}`)
+    await pass()
+    const { firstIndex } = wal
+    expect(firstIndex).toBeGreaterThan(1)
+    await pass()
+    const reopened = await openWithClock(name, 5000)
+    await reopened.pass()
+    expect(reopened.wal.firstIndex).toBe(firstIndex)
+  })
+
+  it('leaves a small excess to the next periodic pass', async () => {
+    const { wal, pass, setTimer } = await openWithClock(uniqueName(), 20_000)
+    await pass()
+    setTimer.mockClear()
+    while (wal.stats().usedBytes < 21_000) await wal.append('x'.repeat(500))
+    expect(setTimer).not.toHaveBeenCalled()
+    await pass()
+    expect(wal.firstIndex).toBeGreaterThan(1)
+  })
+
+  it('does not split a commit that spans several messages', async () => {
+    const name = uniqueName()
+    await (await jetstreamManager(nats.nc)).streams.add({ ...logStreamConfig(name), max_msg_size: 4096 })
+    const { wal, pass } = await openWithClock(name, 15_000)
+    for (const firstIndex of [1, 1, 11]) {
+      await wal.appendBatch(range(1, 10).map(() => 'x'.repeat(1000)))
+      await pass()
+      expect(wal.firstIndex).toBe(firstIndex)
+    }
+  })
+})
+
+it('completes a truncation whose purge gets no response, and repeats the purge when the log is full', async () => {
+  let isOffline = true
+  const connection = intercept(nats.nc, (subject, send) =>
+    isOffline && subject.includes('.PURGE.') ? Promise.reject(new Error('timeout')) : send(),
+  )
+  const wal = await openWriter(connection, uniqueName(), { maxBytes: 100_000, timeoutMs: 2000 })
+  for (const _ of range(1, 9)) await wal.append('x'.repeat(10_000))
+  await Promise.all([wal.truncateBefore(10), once(wal, 'truncate')])
+  isOffline = false
+  expect(await wal.append('x'.repeat(20_000))).toBe(10)
 })
