@@ -24,6 +24,8 @@ import type { RetryLimit, Session } from './session.js'
 import { validateBucket } from './settings.js'
 
 const CONCURRENT_READS = 64
+/** The age of the cache at which list() starts a refresh. */
+const MAX_CACHE_AGE_MS = 5000
 /** Sizes to try for a new bucket in an account with `max_bytes_required`. */
 const BUCKET_SIZES = [1 << 20, 128 << 10, 16 << 10]
 /** An upper bound for a stored checkpoint without a failure, excluding its subject. */
@@ -35,6 +37,11 @@ const CHECKPOINT_BYTES = 240
  * bucket's leader, because retention deletes entries based on them.
  */
 export class JetStreamCheckpoints implements CheckpointStore {
+  /**
+   * For a writer, the revision of the control record with which it took over. Stored with each checkpoint, because a
+   * fenced writer's consumers store their last checkpoint just as those of its successor start.
+   */
+  claim: number | undefined
   readonly #session: Session
   readonly #logConfig: StreamConfig
   readonly #buckets: Kvm
@@ -53,6 +60,8 @@ export class JetStreamCheckpoints implements CheckpointStore {
   readonly #unconfirmed = new Map<string, Set<string>>()
   /** The state of the bucket at the last complete refresh. */
   #refreshedState = ''
+  /** Monotonic time at which the last refresh ended. Infinity during one. */
+  #refreshedAt = Infinity
 
   constructor(session: Session, logConfig: StreamConfig) {
     this.#session = session
@@ -129,7 +138,10 @@ export class JetStreamCheckpoints implements CheckpointStore {
       }
       this.#refreshedState = state
     }
-    return this.#session.retry('reading the checkpoints of', attempt, limit)
+    this.#refreshedAt = Infinity
+    return this.#session.retry('reading the checkpoints of', attempt, limit).finally(() => {
+      this.#refreshedAt = monotonic()
+    })
   }
 
   async #listSubjects(): Promise<string[]> {
@@ -212,7 +224,9 @@ export class JetStreamCheckpoints implements CheckpointStore {
     return { kind: 'unusable', error: new WalError('WAL_CORRUPT', message, { kind: 'corrupt' }) }
   }
 
+  /** Deletions send no notification, and neither do writes through a domain or another account. */
   list(): readonly string[] {
+    if (monotonic() - this.#refreshedAt > MAX_CACHE_AGE_MS) this.refresh().catch(() => undefined)
     return [...this.#cache.keys()].filter(name => this.#cached(name).kind !== 'missing')
   }
 
@@ -270,10 +284,11 @@ export class JetStreamCheckpoints implements CheckpointStore {
 
   /** Omits the failure if it would exceed a message size limit, because the position matters more. */
   #serialize({ logId, position, failure }: CheckpointRecord): string {
-    const value = JSON.stringify({ logId, ...position, failure })
+    const required = { logId, ...position, claim: this.claim }
+    const value = JSON.stringify({ ...required, failure })
     const limits = [this.#session.connection.info?.max_payload, this.#bucketConfig?.max_msg_size]
     const fits = limits.every((limit = 0) => limit <= 0 || Buffer.byteLength(value) + CHECKPOINT_BYTES <= limit)
-    return fits ? value : JSON.stringify({ logId, ...position })
+    return fits ? value : JSON.stringify(required)
   }
 
   async #put(name: string, value: string): Promise<number> {
@@ -296,11 +311,23 @@ export class JetStreamCheckpoints implements CheckpointStore {
       if (current?.string() === value) return current.revision
       if (current !== null && current.revision > previousSeq && this.#isOwnWrite(name, current))
         throw new Error('An earlier checkpoint was stored without an acknowledgment')
+      if (current !== null && current.revision > previousSeq && this.#isFromFencedWriter(current)) {
+        this.#expected.set(name, current.revision)
+        throw new Error('A fenced writer has stored a checkpoint')
+      }
       const isOutdated = current === null ? previousSeq === 0 : current.revision <= previousSeq
       const isRestored = current?.revision === conflictingSequence(cause) && current.revision < previousSeq
       if (isOutdated && !isRestored) throw new Error('The bucket leader returned an outdated checkpoint')
       const message = `Another process has changed the checkpoint of consumer '${name}' of ${this.#session.name}, or its bucket was restored. Stop any other consumer with this name, then reopen this one.`
       throw new WalError('WAL_CONSUMER_ACTIVE', message, { cause })
+    }
+  }
+
+  #isFromFencedWriter(entry: KvEntry): boolean {
+    try {
+      return (entry.json<{ claim?: number }>().claim ?? Infinity) < (this.claim ?? 0)
+    } catch {
+      return false // A deletion marker or an invalid value.
     }
   }
 

@@ -60,6 +60,33 @@ describe('a consumer that moves between processes', () => {
     expect(listed()).toEqual([])
   })
 
+  it('is eventually listed correctly without notifications or retention', async () => {
+    const { name, remote } = await createLog()
+    const wal = await openWriter(unnotified(), name)
+    await remote.deleteConsumer('view')
+    await remote.consumer('other').checkpoint(4)
+    await eventually(
+      () =>
+        wal
+          .consumers()
+          .map(info => `${info.name}@${info.checkpointIndex}`)
+          .join() === 'other@4',
+    )
+  })
+
+  it('continues on a new writer although the fenced one stores a last checkpoint', async () => {
+    const { name, wal: old } = await createLog()
+    const fenced = old.consumer('view')
+    await fenced.entries().next()
+    await fenced.checkpoint()
+    const consumer = (await openWriter(nats.nc, name)).consumer('view')
+    await consumer.entries().next()
+    await fenced.checkpoint(8)
+    await consumer.checkpoint()
+    await walError(fenced.checkpoint(9), 'WAL_CONSUMER_ACTIVE')
+    expect((await openFollower(nats.nc, name)).consumer('view').checkpointIndex).toBe(4)
+  })
+
   it('starts again after another process has deleted it', async () => {
     const { wal, remote } = await createLog()
     expect(await processNext(wal)).toBe(3)
