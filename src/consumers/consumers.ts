@@ -7,7 +7,15 @@ import type { Clock } from '../util/clock.js'
 import { foreignCheckpointError } from './checkpoint.js'
 import { Consumer } from './consumer.js'
 import { checkName } from './name.js'
-import { divergedError, entryIdAt, formatPosition, lossAt, parsePosition, positionAt } from './position.js'
+import {
+  divergedError,
+  divergenceAt,
+  entryIdAt,
+  formatPosition,
+  lossAt,
+  parsePosition,
+  positionAt,
+} from './position.js'
 import { ConsumerState } from './state.js'
 
 /**
@@ -154,7 +162,7 @@ export class Consumers<T> {
     if (found.kind === 'unusable') return { name, index: 0, loss: found.error }
     const { index } = found.position
     if (found.logId !== logId) return { name, index, loss: foreignCheckpointError(store.locate(name)) }
-    const loss = lossAt(found.position, epochs)
+    const loss = divergenceAt(found.position, epochs, this.#config.log.firstIndex)
     return loss === undefined ? { name, index } : { name, index, loss: divergedError(name, loss) }
   }
 

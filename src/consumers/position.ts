@@ -28,6 +28,20 @@ export function lossAt({ index, epochCounter, epochId }: Position, epochs: reado
   return { firstIndex: Math.min(end + 1, index), lastIndex: index }
 }
 
+/**
+ * Like lossAt(), but for a log that starts at `firstIndex`. A position whose entries and epoch have both been removed
+ * from the head has not diverged as far as the log can tell, and reading from it fails with `lost: 'before'`.
+ */
+export function divergenceAt(position: Position, epochs: readonly LogEpoch[], firstIndex: number): Loss | undefined {
+  const precedesLog = position.index < firstIndex - 1 && position.epochCounter < epochs[0]!.counter
+  return precedesLog ? undefined : lossAt(position, epochs)
+}
+
+/** The first index that a consumer has yet to process. After a divergence, that includes the replacement entries. */
+export function firstUnprocessed(position: Position, epochs: readonly LogEpoch[]): number {
+  return lossAt(position, epochs)?.firstIndex ?? position.index + 1
+}
+
 export function divergedError(name: string, { firstIndex, lastIndex }: Loss): WalError {
   const message =
     `Consumer '${name}' has read up to index ${lastIndex}, but the entries it read from index ${firstIndex} do not match the log. ` +

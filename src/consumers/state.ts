@@ -14,7 +14,7 @@ import {
   summarizeError,
   type WriteSchedule,
 } from './checkpoint.js'
-import { divergedError, lossAt, positionAt } from './position.js'
+import { divergedError, divergenceAt, firstUnprocessed, lossAt, positionAt } from './position.js'
 
 /** Where reading starts. A timestamp is searched for among the entries up to index `upTo`. */
 export type Start =
@@ -65,6 +65,8 @@ export class ConsumerState<T> {
   readonly retrying = new Map<number, { error: unknown; since: number }>()
   readonly #handles = new Map<WalConsumer<T>, HandleOptions>()
   readonly #holdsWhenClosed: boolean
+  /** Whether the writer is another process, which sees this consumer only through its stored checkpoint. */
+  readonly #isRemote: boolean
   readonly #logger: Logger | undefined
   readonly #changeListeners = new Set<() => void>()
   #releaseHold: (() => void) | undefined
@@ -81,6 +83,7 @@ export class ConsumerState<T> {
     this.history = config.history
     this.clock = config.clock
     this.#holdsWhenClosed = config.holdsWhenClosed
+    this.#isRemote = config.store.reload !== undefined && config.log.holdRetention === undefined
     this.#logger = config.logger
     this.checkpoint = new Checkpoint({
       ...config,
@@ -139,9 +142,9 @@ export class ConsumerState<T> {
 
   /** The first index that may be delivered, now or after a crash. */
   heldFrom(): number {
-    const { stored } = this.checkpoint
-    const processed = this.processedIndex()
-    return Math.min(processed, stored?.index ?? processed) + 1
+    const { current, stored } = this.checkpoint
+    const from = (position?: Position) => (position ? firstUnprocessed(position, this.history.epochs) : Infinity)
+    return Math.min(this.processedIndex() + 1, from(current), from(stored))
   }
 
   // ---- the active reader
@@ -286,8 +289,16 @@ export class ConsumerState<T> {
     const { current, loadError } = this.checkpoint
     if (this.#pendingSeek === undefined && loadError !== undefined) throw loadError
     const chosen = this.#pendingSeek ?? (current ? ({ kind: 'position', position: current } as const) : start)
-    if (chosen.kind === 'start') return this.log.cursor({ ...options, from: 'start' })
-    if (chosen.kind === 'position') return this.#openAfter(chosen.position, options, schedule)
+    if (chosen.kind === 'start') return this.#openAtStart(options, schedule)
+    if (chosen.kind === 'position') {
+      const { position } = chosen
+      // A follower may lag. If it still ends before the position afterward, the log was restored.
+      if (this.#isRemote && (position.index > this.log.lastIndex || this.#checkHistory(position))) {
+        await abortable(this.log.refresh!(), signal)
+        if (generation !== this.generation) return this.openCursor(start, options, schedule, signal)
+      }
+      return this.#openAfter(position, options, schedule)
+    }
     const index = chosen.kind === 'index' ? chosen.index : await this.#findTimestamp(chosen, signal)
     const cursor = this.log.cursor({ ...options, from: index })
     // A seek() during the timestamp search takes precedence.
@@ -321,17 +332,30 @@ export class ConsumerState<T> {
     if (!this.isActive) this.releaseHold()
   }
 
+  #openAtStart(options: CursorOptions<T>, schedule: WriteSchedule): LogCursor<T> {
+    const { firstIndex, committedIndex } = this.log
+    const cursor = this.log.cursor({ ...options, from: 'start' })
+    // In an empty log, the first read can be far off. Until then, only a stored position holds retention.
+    if (this.#isRemote && this.checkpoint.current === undefined && firstIndex > committedIndex) {
+      this.#pendingSeek = { kind: 'start' }
+      this.checkpoint.seek(positionAt(firstIndex - 1, this.history.epochs), schedule)
+    }
+    return cursor
+  }
+
   #openAfter(position: Position, options: CursorOptions<T>, schedule: WriteSchedule): LogCursor<T> {
     const diverged = this.#checkHistory(position)
     if (diverged !== undefined) throw diverged
+    // Same history, but shorter: the log was restored from a backup that predates the position.
+    const restored = () => divergedError(this.name, { firstIndex: this.log.lastIndex + 1, lastIndex: position.index })
+    // A follower's cursor would wait for the index instead of rejecting it.
+    if (this.#isRemote && position.index > this.log.lastIndex) throw restored()
     try {
       const cursor = this.log.cursor({ ...options, from: position.index + 1 })
       if (this.#pendingSeek !== undefined) this.#completeSeek(position, schedule)
       return cursor
     } catch (error) {
-      // Same history, but shorter: the log was restored from a backup that predates the position.
-      if ((error as WalError).code !== 'WAL_INDEX_OUT_OF_RANGE') throw error
-      throw divergedError(this.name, { firstIndex: this.log.lastIndex + 1, lastIndex: position.index })
+      throw (error as WalError).code === 'WAL_INDEX_OUT_OF_RANGE' ? restored() : error
     }
   }
 
@@ -354,7 +378,7 @@ export class ConsumerState<T> {
   }
 
   #checkHistory(position: Position): WalError | undefined {
-    const loss = lossAt(position, this.history.epochs)
+    const loss = divergenceAt(position, this.history.epochs, this.log.firstIndex)
     return loss && divergedError(this.name, loss)
   }
 

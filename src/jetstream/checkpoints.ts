@@ -1,10 +1,12 @@
 import type { StreamConfig, StreamState } from '@nats-io/jetstream'
 import { type KV, type KvEntry, Kvm } from '@nats-io/kv'
 import type { Msg } from '@nats-io/nats-core'
+import { firstUnprocessed } from '../consumers/position.js'
 import type {
   CheckpointReader,
   CheckpointRecord,
   CheckpointStore,
+  LogHistory,
   Position,
   StoredCheckpoint,
 } from '../core/backend.js'
@@ -230,10 +232,10 @@ export class JetStreamCheckpoints implements CheckpointStore {
     return [...this.#cache.keys()].filter(name => this.#cached(name).kind !== 'missing')
   }
 
-  /** The last processed index of each consumer. It is 0 if the checkpoint is unreadable or belongs to another log. */
-  processedIndexes(logId: string): Map<string, number> {
+  /** The first index that each consumer needs. It is 1 if the checkpoint is unreadable or belongs to another log. */
+  neededIndexes({ logId, epochs }: LogHistory): Map<string, number> {
     const indexOf = (found: StoredCheckpoint) =>
-      found.kind === 'ok' && found.logId === logId ? found.position.index : 0
+      found.kind === 'ok' && found.logId === logId ? firstUnprocessed(found.position, epochs) : 1
     return new Map(this.list().map(name => [name, indexOf(this.#cached(name))]))
   }
 

@@ -51,8 +51,12 @@ export interface Announcement {
   nextIndex: number
 }
 
-/** Bounds the size of a record. A checkpoint from an older epoch can no longer be validated and is reported as lost. */
+/**
+ * Bounds the size of a record. Older epochs are merged into one with MERGED_COUNTER, which gives their entries stable
+ * positions. A position from before its epoch was merged can no longer be validated and is reported as lost.
+ */
 const MAX_EPOCHS = 1000
+const MERGED_COUNTER = 0
 
 export function randomId(): string {
   return randomBytes(8).toString('hex')
@@ -65,7 +69,11 @@ export function startEpoch(epochs: readonly LogEpoch[], startIndex: number): rea
   const kept = epochs.filter(
     (epoch, i) => epoch.startIndex < startIndex || (i === 0 && epoch.startIndex === startIndex),
   )
-  return [...kept.slice(1 - MAX_EPOCHS), { counter, id: randomId(), startIndex }]
+  const all = [...kept, { counter, id: randomId(), startIndex }]
+  if (all.length <= MAX_EPOCHS) return all
+  const oldest = all[0]!
+  const merged = oldest.counter === MERGED_COUNTER ? oldest : { ...oldest, counter: MERGED_COUNTER, id: randomId() }
+  return [merged, ...all.slice(1 - MAX_EPOCHS)]
 }
 
 /** The last index up to which two histories are known to agree. They diverge after a tail truncation or a restore. */
@@ -102,7 +110,8 @@ export function liveEntries(record: ControlRecord, frame: Frame): Frame | undefi
   if (frame.seq < record.firstSeq || lastIndex < Math.max(frame.firstIndex, record.firstIndex)) return undefined
   // After a stream restore, the same sequence can hold a frame of another history.
   const epoch = record.epochs.findLast(({ startIndex }) => startIndex <= lastIndex)
-  return epoch === undefined || epoch.id === frame.epochId ? frame.upTo(lastIndex) : undefined
+  const isUnknown = epoch === undefined || epoch.counter === MERGED_COUNTER
+  return isUnknown || epoch.id === frame.epochId ? frame.upTo(lastIndex) : undefined
 }
 
 /** Splits a record into messages of at most `messageBytes`. Empty messages are prepended to reach `minMessages`. */

@@ -220,8 +220,11 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
     const previous = this.#view.control
     const { control } = view
     if (control.logId !== previous.logId) return void this.#fail(streamNotFound(this.name))
-    if (control.writer.id !== previous.writer.id)
+    if (control.writer.id !== previous.writer.id) {
       this.#formerWriters = [...this.#formerWriters.slice(1 - MAX_FORMER_WRITERS), previous.writer.id]
+      // The stream may have been restored to before a tail truncation, which the cached frames reflect.
+      this.reader.invalidate()
+    }
     let knownIndex = this.committedIndex
     this.#view = view
     const { firstIndex, lastIndex } = this

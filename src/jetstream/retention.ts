@@ -230,18 +230,18 @@ export class JetStreamRetention {
    */
   #readers(): Reader[] {
     const { checkpoints, store } = this.#config
-    const stored = checkpoints.processedIndexes(store.state.control.logId)
+    const stored = checkpoints.neededIndexes(store.state.control)
     const readers: Reader[] = []
     for (const hold of this.#holds) {
       const { name = '', always } = hold
       let from = hold.heldFrom() ?? Infinity
       if (!always) {
-        from = Math.min(checkpoints.hasChanged(name) ? Infinity : from, (stored.get(name) ?? Infinity) + 1)
+        from = Math.min(checkpoints.hasChanged(name) ? Infinity : from, stored.get(name) ?? Infinity)
         stored.delete(name)
       }
       readers.push({ name, from, hold })
     }
-    for (const [name, index] of stored) readers.push({ name, from: index + 1 })
+    for (const [name, from] of stored) readers.push({ name, from })
     return readers.filter(({ name, hold }) => hold?.always || this.#holdsFor(name))
   }
 

@@ -31,6 +31,18 @@ function segmentBytes(wal: Wal<string>, from: number, to: number): number {
 }
 
 describe('retention', () => {
+  it('keeps the entries that replace those which a consumer has processed', async () => {
+    const { wal } = await open({ ...small, retention })
+    const consumer = wal.consumer('diverged')
+    await fill(wal, 10)
+    await consumer.checkpoint(1)
+    await runRetention(wal)
+    await Promise.all([consumer.checkpoint(10), wal.truncateAfter(5)])
+    await fill(wal, 10)
+    await runRetention(wal)
+    expect(wal.firstIndex).toBeLessThanOrEqual(6)
+  })
+
   it("keeps entries that a consumer has not checkpointed and emits 'held'", async () => {
     const { wal } = await open({ ...small, retention })
     const consumer = wal.consumer('slow')

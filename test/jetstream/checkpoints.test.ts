@@ -181,6 +181,42 @@ describe('a consumer that moves between processes', () => {
   })
 })
 
+describe('a checkpoint', () => {
+  it("fails with lost: 'before' if the head is truncated past its epoch, also in a backup", async () => {
+    const { name } = await createLog()
+    const wal = await openWriter(nats.nc, name)
+    await fill(wal, 5)
+    await wal.truncateBefore(13)
+    const backup = await openWal((await wal.backup(join(nats.server.directory, name))).directory, { encoding: text() })
+    onTestFinished(() => backup.close())
+    for (const log of [wal, backup])
+      expect(await walError(processNext(log), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+  })
+
+  it('stays valid at an entry whose epoch is older than the last 1,000', async () => {
+    const name = uniqueName()
+    const first = await openWriter(nats.nc, name)
+    for (const index of range(1, 1005)) {
+      await first.appendBatch(['kept', 'dead'])
+      await first.truncateAfter(index)
+    }
+    expect(await processNext(first)).toBe(1)
+    await first.append('last')
+    const wal = await openWriter(nats.nc, name)
+    expect([await processNext(wal), wal.entryId(1)]).toEqual([2, first.entryId(1)])
+  })
+
+  it('fails on a follower if the stream was restored to before it and no writer has opened it yet', async () => {
+    const { name, wal, remote } = await createLog()
+    const restore = await snapshotStream(nats.nc, `WAL_${name}`)
+    await remote.waitForCommit(await wal.append('undone'))
+    await remote.consumer('view').checkpoint(11)
+    await restore()
+    const error = await walError(processNext(await openFollower(nats.nc, name)), 'WAL_TRUNCATED')
+    expect(error).toMatchObject({ lost: 'after', firstIndex: 11 })
+  })
+})
+
 describe('storing a checkpoint', () => {
   it('keeps the start of a new consumer that is closed at once', async () => {
     const { name, wal } = await createLog()
@@ -249,6 +285,24 @@ describe('retention', () => {
     await wal.consumer('used').close()
     for (const consumer of ['view', 'used']) await remote.deleteConsumer(consumer)
     expect(await expire()).toBe(11)
+  })
+
+  it('waits for the entries that replace those which a consumer has processed', async () => {
+    const { name, wal: first, remote } = await createLog()
+    await remote.consumer('view').checkpoint(10)
+    await first.truncateAfter(5)
+    await fill(first, 10)
+    expect(await (await openWithRetention(name)).expire()).toBe(6)
+  })
+
+  it("waits for a follower's consumer that started on an empty log and has not read yet", async () => {
+    const name = uniqueName()
+    const { wal, expire } = await openWithRetention(name)
+    const follower = await openFollower(withoutAnnouncements(nats.nc), name, { pollIntervalMs: 600_000 })
+    void follower.consumer('view').run(() => {})
+    await eventually(() => wal.consumers().length)
+    await wal.append('unread')
+    expect(await expire()).toBe(1)
   })
 
   it('waits for a seek that is not stored yet', async () => {

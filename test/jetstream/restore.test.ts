@@ -3,7 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { intercept, NO_MESSAGE, withoutAnnouncements } from './connections.js'
-import { eventually, makeFull, openWriter, snapshotStream, storedData, uniqueName } from './helpers.js'
+import { eventually, makeFull, openFollower, openWriter, snapshotStream, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -89,4 +89,18 @@ it('does not take the end of a restored log from a mirror of the old history', a
   })
   await walError(openWriter(connection, name), 'WAL_CORRUPT')
   expect(await storedData(nats.nc, name)).toEqual(expected)
+})
+
+it('a follower reads the entries that a restore has brought back after truncateAfter()', async () => {
+  const name = uniqueName()
+  const old = await openWriter(nats.nc, name)
+  await old.appendBatch(['a', 'b'])
+  const restore = await snapshotStream(nats.nc, `WAL_${name}`)
+  await old.truncateAfter(1)
+  const follower = await openFollower(nats.nc, name, { pollIntervalMs: 600_000 })
+  await follower.get(1)
+  await restore()
+  await openWriter(nats.nc, name)
+  await follower.waitForCommit(2)
+  expect((await follower.get(2)).data).toBe('b')
 })
