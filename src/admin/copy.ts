@@ -68,8 +68,11 @@ const copyRules = {
  * An interrupted copy can be rerun: it checks that the destination's last entry matches the source, then resumes. An
  * empty destination is reset to the first copied index. Do not write to the destination during the copy.
  *
- * @throws WAL_MISMATCH if the destination is not a prefix of the source; any read error of the source or write error of
- * the destination; the signal's reason. Entries already copied remain.
+ * The destination's retention waits for the copied consumers during the copy.
+ *
+ * @throws WAL_MISMATCH if the destination is not a prefix of the source; WAL_TRUNCATED if the source is truncated within
+ * the range during the copy; any read error of the source or write error of the destination; the signal's reason.
+ * Entries already copied remain.
  */
 export async function copyWal<T>(
   from: WalReader<T>,
@@ -96,12 +99,16 @@ export async function copyLog<T>(
   options.signal?.throwIfAborted()
   const startedAt = systemClock.monotonic()
   const copier = new LogCopier(requireInternals('from', from), to as unknown as Wal<unknown, unknown>, options)
-  const { firstIndex, lastIndex } = await copier.entries()
-  const { copied, lost } = await copier.consumers(options.consumers ?? true)
-  return {
-    ...{ firstIndex, lastIndex, entries: lastIndex - firstIndex + 1 },
-    ...{ consumers: copied, lostConsumers: lost },
-    durationMs: systemClock.monotonic() - startedAt,
+  try {
+    const { firstIndex, lastIndex } = await copier.entries()
+    const { copied, lost } = await copier.consumers()
+    return {
+      ...{ firstIndex, lastIndex, entries: lastIndex - firstIndex + 1 },
+      ...{ consumers: copied, lostConsumers: lost },
+      durationMs: systemClock.monotonic() - startedAt,
+    }
+  } finally {
+    copier.releaseHolds()
   }
 }
 
@@ -124,6 +131,7 @@ class LogCopier {
   /** Entries of the current, incomplete batch. */
   #batch: Entry<unknown>[] = []
   readonly #ends = new Set<number>()
+  readonly #holdReleases: ((() => void) | undefined)[] = []
 
   constructor(from: WalInternals, to: Wal<unknown, unknown>, options: CopyLogOptions) {
     this.#from = from
@@ -135,6 +143,8 @@ class LogCopier {
   async entries(): Promise<{ firstIndex: number; lastIndex: number }> {
     const { log } = this.#from
     const lastIndex = Math.min(this.#options.to ?? Number.POSITIVE_INFINITY, log.committedIndex)
+    const end = this.#from.consumers.positionAt(lastIndex)
+    await this.#holdForConsumers()
     const firstIndex = await this.#begin(lastIndex)
     // Read before the copy, during which retention could remove their segments.
     const producersBefore = await this.#abortable(producersAt(log, firstIndex - 1))
@@ -153,10 +163,32 @@ class LogCopier {
         firstIndex,
         lastIndex,
       })
+      // A cursor follows a truncation of entries that it has not read yet, but `producersAfter` would not match them.
+      if (!this.#from.consumers.isValidPosition(end)) {
+        const message = `${log.name} was truncated before index ${lastIndex} during the copy. Run the copy again.`
+        throw new WalError('WAL_TRUNCATED', message, { lost: 'after', index: lastIndex })
+      }
     }
     await this.#abortable(this.#target.settled())
     await this.#setProducers(producersAfter)
     return { firstIndex, lastIndex: Math.max(lastIndex, firstIndex - 1) }
+  }
+
+  /** Checkpoints are copied last, so until then they do not hold the destination's retention. */
+  async #holdForConsumers(): Promise<void> {
+    for (const { name, index, loss } of await this.#positions())
+      if (loss === undefined) this.#holdReleases.push(this.#target.holdRetention?.({ name, heldFrom: () => index + 1 }))
+  }
+
+  releaseHolds(): void {
+    for (const release of this.#holdReleases) release?.()
+  }
+
+  async #positions(): Promise<ConsumerPosition[]> {
+    const { consumers: wanted = true } = this.#options
+    if (wanted === false) return []
+    const positions = await this.#abortable(this.#from.consumers.storedPositions())
+    return positions.filter(({ name }) => wanted === true || wanted.includes(name))
   }
 
   /** Applied to each step, because racing the whole copy would let it keep writing after the abort. */
@@ -241,14 +273,10 @@ class LogCopier {
     this.#target.acceptBatch(inputs, { expectedLastIndex, transactionId, producer, verbatim: true })
   }
 
-  async consumers(
-    wanted: boolean | readonly string[],
-  ): Promise<{ copied: string[]; lost: CopyReport['lostConsumers'] }> {
+  async consumers(): Promise<{ copied: string[]; lost: CopyReport['lostConsumers'] }> {
     const copied: string[] = []
     const lost: CopyReport['lostConsumers'] = []
-    if (wanted === false) return { copied, lost }
-    for (const position of await this.#abortable(this.#from.consumers.storedPositions())) {
-      if (wanted !== true && !wanted.includes(position.name)) continue
+    for (const position of await this.#positions()) {
       if (position.loss !== undefined) lost.push({ name: position.name, error: position.loss })
       else copied.push(await this.#abortable(this.#setConsumer(position)))
     }

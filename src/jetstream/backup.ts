@@ -6,16 +6,22 @@ import { bytes } from '../codec/encodings/encoding.js'
 import type { BackupOptions } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import { BATCH_BYTES_LIMIT } from '../core/options.js'
-import type { BackupReport, Wal } from '../core/types.js'
+import type { BackupReport, Logger, Wal } from '../core/types.js'
 import { ioError } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { monotonic } from '../util/timers.js'
 import { randomId } from './control.js'
 
+interface BackupSource {
+  logName: string
+  encodingName: string
+  logger: Logger
+}
+
 /** Copies a log and its checkpoints into a new file log. The directory appears only once the copy is durable. */
 export async function backupToDirectory(
   wal: Wal<unknown, never>,
-  encodingName: string,
+  source: BackupSource,
   directory: string,
   options: BackupOptions = {},
 ): Promise<BackupReport> {
@@ -24,7 +30,7 @@ export async function backupToDirectory(
   const startedAt = monotonic()
   try {
     await assertAbsent(path)
-    const report = await copyInto(staging, wal, encodingName, options)
+    const report = await copyInto(staging, wal, source, options)
     await rename(staging, path)
     await nodeFileSystem.syncDirectory(dirname(path))
     return { directory: path, ...report, durationMs: monotonic() - startedAt }
@@ -39,7 +45,7 @@ export async function backupToDirectory(
 async function copyInto(
   staging: string,
   wal: Wal<unknown, never>,
-  encodingName: string,
+  { encodingName, logName, logger }: BackupSource,
   { signal, onProgress }: BackupOptions,
 ): Promise<Omit<BackupReport, 'directory' | 'durationMs'>> {
   const target = await openWal(staging, {
@@ -52,7 +58,13 @@ async function copyInto(
   })
   try {
     const options = { signal, onProgress, raw: true }
-    const { firstIndex, lastIndex } = await copyLog(wal, target as unknown as Wal<unknown, unknown>, options)
+    const { firstIndex, lastIndex, lostConsumers } = await copyLog(
+      wal,
+      target as unknown as Wal<unknown, unknown>,
+      options,
+    )
+    for (const { name: consumer, error } of lostConsumers)
+      logger.warn({ log: logName, consumer, error }, 'backup omits an invalid checkpoint')
     const { usedBytes, segments } = target.stats()
     return { firstIndex, lastIndex, bytes: usedBytes, linkedSegments: 0, copiedSegments: segments }
   } finally {

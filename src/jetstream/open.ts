@@ -199,7 +199,13 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
         frameBytes: Math.min(frameMaxBytes, messageBytes, orUnlimited(config.max_bytes) / 4),
         retention: input.retention,
         closeConsumers: (): Promise<void> => closeConsumers(consumers),
-        backup: (directory, backupOptions) => backupToDirectory(wal, encoding.name, directory, backupOptions),
+        backup: (directory, backupOptions) =>
+          backupToDirectory(
+            wal,
+            { logName: session.name, encodingName: encoding.name, logger },
+            directory,
+            backupOptions,
+          ),
       })
       const { reader } = log
       const consumers = new Consumers({

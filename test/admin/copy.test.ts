@@ -177,6 +177,31 @@ describe('copyWal', () => {
     await Promise.all([from.close(), follower.close()])
   })
 
+  it.each([0, 100])('fails if the tail is truncated during the copy and %i entries replace it', async count => {
+    const [source, target] = [await inMemory(), await inMemory()]
+    for (const n of range(1, 100)) await source.append('x'.repeat(20_000), { producer: { id: 'p', sequence: n } })
+    let replacing: Promise<unknown> | undefined
+    const onProgress = () => {
+      replacing ??= Promise.all([source.truncateAfter(90), source.appendBatch(Array(count).fill('new'))])
+    }
+    await walError(copyWal(source, target, { onProgress }), 'WAL_TRUNCATED')
+    await replacing
+    await copyWal(source, target)
+    expect([await readEntries(target), await target.lastSequence('p')]).toEqual([await readEntries(source), 90n])
+  })
+
+  it("holds the destination's retention for the copied consumers, and only until they are deleted", async () => {
+    const source = await inMemory()
+    for (const _ of range(1, 100)) await source.append('x'.repeat(20_000))
+    await source.consumer('view').checkpoint(10)
+    const target = await onDisk({ segmentMaxBytes: 65_536, highWaterMark: 1, retention: { maxSegments: 2 } })
+    await copyWal(source, target)
+    expect(target.firstIndex).toBeLessThanOrEqual(11)
+    await target.deleteConsumer('view')
+    await target.rotate()
+    await until(() => target.firstIndex > 90)
+  })
+
   it('copies a checkpoint that was rewound since the last copy', async () => {
     const [from, to] = [await inMemory(), await inMemory()]
     await from.appendBatch(['1', '2', '3', '4'])

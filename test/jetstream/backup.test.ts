@@ -1,7 +1,7 @@
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterAll, expect, it, onTestFinished } from 'vitest'
+import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { json, text } from '../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../src/core/types.js'
 import { openJetStream, openJetStreamWal } from '../../src/jetstream/open.js'
@@ -56,4 +56,16 @@ it('reports a file system error as WAL_IO', async () => {
   const wal = await openWriter(nats.nc, uniqueName())
   writeFileSync(join(root, 'file'), '')
   await walError(wal.backup(join(root, 'file', 'backup')), 'WAL_IO')
+})
+
+it('logs a warning for a checkpoint that it omits', async () => {
+  const logger = { debug() {}, info() {}, warn: vi.fn(), error() {} }
+  const wal = await openWriter(nats.nc, uniqueName(), { logger })
+  await wal.consumer('view').checkpoint(await wal.append('undone'))
+  await wal.truncateAfter(0)
+  await wal.backup(join(root, 'diverged'))
+  expect(logger.warn).toHaveBeenCalledWith(
+    expect.objectContaining({ consumer: 'view' }),
+    expect.stringMatching(/omits/),
+  )
 })
