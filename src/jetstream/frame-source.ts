@@ -61,7 +61,7 @@ export class FrameSource {
   readonly #connectionReads: Semaphore
   #directGetsPausedUntil = 0
   /** The last result of findCommitStart(), because retention asks again on every pass. */
-  #commitStart: { seq: number; index: number } | undefined
+  #lastCommitStart: { seq: number; index: number } | undefined
 
   constructor(config: FrameSourceConfig) {
     this.#config = config
@@ -93,11 +93,11 @@ export class FrameSource {
   /** The first index of the commit that `frame` belongs to. The result can precede the log's first index. */
   async findCommitStart({ seq, part, firstIndex }: Frame): Promise<number> {
     if (part === 0) return firstIndex
-    if (this.#commitStart?.seq === seq - part) return this.#commitStart.index
+    if (this.#lastCommitStart?.seq === seq - part) return this.#lastCommitStart.index
     // If the first frames are purged or lost, the next one starts what is left of the commit.
     const first = await this.#readNext(seq - part, seq, 'leader')
-    this.#commitStart = { seq: seq - part, index: first instanceof Frame ? first.firstIndex : firstIndex }
-    return this.#commitStart.index
+    this.#lastCommitStart = { seq: seq - part, index: first instanceof Frame ? first.firstIndex : firstIndex }
+    return this.#lastCommitStart.index
   }
 
   get #prefersLeader(): boolean {

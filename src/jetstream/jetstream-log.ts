@@ -91,8 +91,10 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
       },
     })
     const remove = (index: number, epochId: string) => this.writer.removeExpired(index, epochId)
+    const isPaused = () => this.status === 'paused'
     this.#retention =
-      retention && new JetStreamRetention(retention, { store, frames, checkpoints, clock, logger, publisher, remove })
+      retention &&
+      new JetStreamRetention(retention, { store, frames, checkpoints, clock, logger, publisher, isPaused, remove })
     stream.session.onConnectionClosed(cause => {
       const message = `The NATS connection of ${name} was closed. The most recent entries may or may not be stored. Reopen the log with a new connection.`
       if (!this.isClosed) this.writer.fail(new WalError('WAL_FAILED', message, { cause }))

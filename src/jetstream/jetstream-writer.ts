@@ -69,8 +69,10 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     const store = this.#store
     try {
       await this.#waitUntilWritable()
-      if (this.status === 'paused' && !(await this.#isLeaderReachable())) return void this.pause(this.#pauseCause)
-      if (this.status === 'paused' && store.isPurgePending) await store.purgeOrWarn()
+      if (this.status === 'paused') {
+        if (store.isPurgePending && (await this.#isLeaderReachable())) await store.purgeOrWarn()
+        if (!(await this.#isLeaderReachable())) return void this.pause(this.#pauseCause)
+      }
       if (!store.acceptsEntries) await store.prepareForEntries()
       this.#isPipelineOpen = true
       for (this.#send(); this.#inFlight.length > 0; this.#send()) {

@@ -10,7 +10,7 @@ import type { StreamStore } from './stream-store.js'
 
 /** Limits beyond which the oldest entries are removed. */
 export interface JetStreamRetentionOptions {
-  /** Approximate size of the stream to keep, in bytes. Whole commits are removed, and the last one is always kept. */
+  /** Approximate size of the stream to keep, in bytes. The last commit is kept whole, but older batches may be split. */
   maxBytes?: number | undefined
   /** Milliseconds to keep an entry after the server stored it. The writer's and servers' clocks should agree. */
   maxAgeMs?: number | undefined
@@ -33,6 +33,7 @@ export interface RetentionConfig {
   clock: Clock
   logger: Logger
   publisher: EventPublisher
+  isPaused: () => boolean
   remove: (index: number, epochId: string) => Promise<boolean>
 }
 
@@ -48,8 +49,8 @@ const IDLE_INTERVAL_MS = 5000
 const BUSY_INTERVAL_MS = 50
 const BLOCKED_INTERVAL_MS = 1000
 /**
- * An excess of up to this size, and an eighth of maxBytes, waits for the idle interval. Each removal writes a control
- * record, so removing after every small commit would fill the log with those records.
+ * An excess below both this size and maxBytes / 8 waits for the idle pass. Each removal writes a control record, so
+ * removing after every small commit would fill the log with those records.
  */
 const TOLERATED_EXCESS_BYTES = 64 << 10
 
@@ -97,7 +98,7 @@ export class JetStreamRetention {
     return Math.round(bytes * Math.min(1, (expiredIndex - heldFrom) / (expiredIndex - firstIndex)))
   }
 
-  /** Called after each commit. Only replaces the idle timer, so frequent commits cannot keep postponing the pass. */
+  /** Called after each commit or pause. Only replaces the idle timer, so frequent commits cannot keep postponing the pass. */
   checkSize(): void {
     if (this.#timer?.delayMs === IDLE_INTERVAL_MS && this.#isTooLarge) this.#schedule(BUSY_INTERVAL_MS)
   }
@@ -109,7 +110,8 @@ export class JetStreamRetention {
 
   get #isTooLarge(): boolean {
     const { maxBytes = Infinity } = this.#options
-    return this.#config.store.usedBytes > maxBytes + Math.min(TOLERATED_EXCESS_BYTES, maxBytes / 8)
+    const { store, isPaused } = this.#config
+    return store.usedBytes > maxBytes + (isPaused() ? 0 : Math.min(TOLERATED_EXCESS_BYTES, maxBytes / 8))
   }
 
   #schedule(delayMs: number): void {
@@ -137,7 +139,7 @@ export class JetStreamRetention {
     const { store, remove } = this.#config
     const { firstIndex, epochs } = store.state.control
     if (firstIndex === store.state.end.nextIndex) return false
-    const expiredIndex = await this.#commitStart(Math.max(await this.#firstWithinSize(), await this.#firstWithinAge()))
+    const expiredIndex = Math.max(await this.#firstWithinSize(), await this.#firstWithinAge())
     if (expiredIndex <= firstIndex) return false
     const index = await this.#applyHolds(expiredIndex)
     if (index <= firstIndex || this.#isStopped || this.#suspensions > 0) return false
@@ -151,16 +153,7 @@ export class JetStreamRetention {
     if (store.usedBytes <= maxBytes) return 0
     // Control records after the last commit do not count. Otherwise each removal would cause the next one.
     const last = await frames.find(store.state.end.nextIndex - 1)
-    return Math.min(last.firstIndex, await this.#indexAtOffset(last.offset - maxBytes))
-  }
-
-  /** Lowers the first index of a frame to that of its commit, because a large batch spans several frames. */
-  async #commitStart(index: number): Promise<number> {
-    const { store, frames } = this.#config
-    const { control, end } = store.state
-    return index > control.firstIndex && index < end.nextIndex
-      ? frames.findCommitStart(await frames.find(index))
-      : index
+    return Math.min(await frames.findCommitStart(last), await this.#indexAtOffset(last.offset - maxBytes))
   }
 
   async #firstWithinAge(): Promise<number> {
@@ -221,7 +214,7 @@ export class JetStreamRetention {
     }
     return heldBytes <= maxHeldBytes
       ? firstIndex
-      : Math.min(expiredIndex, await this.#commitStart(await this.#indexAtOffset(offset - maxHeldBytes)))
+      : Math.min(expiredIndex, await this.#indexAtOffset(offset - maxHeldBytes))
   }
 
   /**

@@ -129,7 +129,7 @@ describe('maxBytes', () => {
       clock.advance(5000)
       await eventually(() => setTimer.mock.calls.length > 0)
     }
-    return { wal, pass, setTimer }
+    return { wal, pass, setTimer, clock }
   }
 
   it('removes nothing more from an idle log, although removals and opens add control records', async () => {
@@ -155,11 +155,24 @@ describe('maxBytes', () => {
     expect(wal.firstIndex).toBeGreaterThan(1)
   })
 
-  it('does not split a commit that spans several messages', async () => {
+  it('removes a small excess at once if the stream is full', async () => {
+    const name = uniqueName()
+    await (await jetstreamManager(nats.nc)).streams.add({ ...logStreamConfig(name), max_bytes: 100_000 })
+    const { wal, pass, clock } = await openWithClock(name, 95_000)
+    await pass()
+    while (wal.stats().usedBytes < 96_000) await wal.append('x'.repeat(1000))
+    const append = wal.append('x'.repeat(4000)).catch(() => undefined)
+    await once(wal, 'pause')
+    clock.advance(50)
+    await eventually(() => wal.firstIndex > 1)
+    await Promise.all([wal.truncateBefore(wal.committedIndex), append])
+  })
+
+  it('keeps all of the last commit if it spans several messages', async () => {
     const name = uniqueName()
     await (await jetstreamManager(nats.nc)).streams.add({ ...logStreamConfig(name), max_msg_size: 4096 })
-    const { wal, pass } = await openWithClock(name, 15_000)
-    for (const firstIndex of [1, 1, 11]) {
+    const { wal, pass } = await openWithClock(name, 5000)
+    for (const firstIndex of [1, 11]) {
       await wal.appendBatch(range(1, 10).map(() => 'x'.repeat(1000)))
       await pass()
       expect(wal.firstIndex).toBe(firstIndex)
