@@ -106,6 +106,7 @@ export class Consumers<T> {
   infos(): ConsumerInfo[] {
     const { store } = this.#config
     const isShared = store?.reload !== undefined
+    store?.refreshIfStale?.()
     if (isShared) this.#dropOutdatedStates(store)
     for (const name of isShared ? store.list() : this.#names) this.#state(name, undefined)
     return [...this.#states.values()]

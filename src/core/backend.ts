@@ -145,6 +145,8 @@ export interface CheckpointStore {
   hasChanged?(name: string): boolean
   /** Brings hasChanged() and load() up to date for a name. Only shared stores implement it. */
   reload?(name: string): Promise<void>
+  /** Starts updating list() and load() in the background if they may be outdated. Only shared stores implement it. */
+  refreshIfStale?(): void
   /** Closes the resources for a name. The next store() reopens them. */
   release(name: string): Promise<void>
 }

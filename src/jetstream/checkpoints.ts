@@ -26,7 +26,6 @@ import type { RetryLimit, Session } from './session.js'
 import { validateBucket } from './settings.js'
 
 const CONCURRENT_READS = 64
-/** The age of the cache at which list() starts a refresh. */
 const MAX_CACHE_AGE_MS = 5000
 /** Sizes to try for a new bucket in an account with `max_bytes_required`. */
 const BUCKET_SIZES = [1 << 20, 128 << 10, 16 << 10]
@@ -43,7 +42,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
    * For a writer, the revision of the control record with which it took over. Stored with each checkpoint, because a
    * fenced writer's consumers store their last checkpoint just as those of its successor start.
    */
-  claim: number | undefined
+  writerRevision: number | undefined
   readonly #session: Session
   readonly #logConfig: StreamConfig
   readonly #buckets: Kvm
@@ -54,7 +53,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
   /** Undefined while the bucket does not exist. */
   #bucketConfig: StreamConfig | undefined
   #creating: Promise<void> | undefined
-  readonly #cache = new Map<string, { revision: number; checkpoint: StoredCheckpoint }>()
+  readonly #cache = new Map<string, { revision: number; checkpoint: StoredCheckpoint; writer?: number }>()
   /** The revision that the next store() of each name expects. */
   readonly #expected = new Map<string, number>()
   readonly #storing = new Set<string>()
@@ -195,7 +194,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
     if (entry === null) {
       if (cached === before) this.#cache.delete(name)
     } else if (cached === before || entry.revision > knownRevision) {
-      this.#cache.set(name, { revision: entry.revision, checkpoint: this.#parse(name, entry) })
+      this.#cache.set(name, { revision: entry.revision, checkpoint: this.#parse(name, entry), writer: writerOf(entry) })
     }
     if (entry !== null && this.#isOwnWrite(name, entry))
       this.#expected.set(name, Math.max(entry.revision, this.#expected.get(name) ?? 0))
@@ -227,8 +226,11 @@ export class JetStreamCheckpoints implements CheckpointStore {
   }
 
   /** Deletions send no notification, and neither do writes through a domain or another account. */
-  list(): readonly string[] {
+  refreshIfStale(): void {
     if (monotonic() - this.#refreshedAt > MAX_CACHE_AGE_MS) this.refresh().catch(() => undefined)
+  }
+
+  list(): readonly string[] {
     return [...this.#cache.keys()].filter(name => this.#cached(name).kind !== 'missing')
   }
 
@@ -262,6 +264,11 @@ export class JetStreamCheckpoints implements CheckpointStore {
     return !this.#storing.has(name) && (this.#cache.get(name)?.revision ?? 0) !== (this.#expected.get(name) ?? 0)
   }
 
+  /** Whether another process has changed the checkpoint so that store() would fail. */
+  hasMoved(name: string): boolean {
+    return this.hasChanged(name) && !this.#isFenced(this.#cache.get(name)?.writer)
+  }
+
   async store(name: string, record: CheckpointRecord): Promise<void> {
     const value = this.#serialize(record)
     this.#storing.add(name)
@@ -286,7 +293,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
 
   /** Omits the failure if it would exceed a message size limit, because the position matters more. */
   #serialize({ logId, position, failure }: CheckpointRecord): string {
-    const required = { logId, ...position, claim: this.claim }
+    const required = { logId, ...position, writer: this.writerRevision }
     const value = JSON.stringify({ ...required, failure })
     const limits = [this.#session.connection.info?.max_payload, this.#bucketConfig?.max_msg_size]
     const fits = limits.every((limit = 0) => limit <= 0 || Buffer.byteLength(value) + CHECKPOINT_BYTES <= limit)
@@ -313,7 +320,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
       if (current?.string() === value) return current.revision
       if (current !== null && current.revision > previousSeq && this.#isOwnWrite(name, current))
         throw new Error('An earlier checkpoint was stored without an acknowledgment')
-      if (current !== null && current.revision > previousSeq && this.#isFromFencedWriter(current)) {
+      if (current !== null && current.revision > previousSeq && this.#isFenced(writerOf(current))) {
         this.#expected.set(name, current.revision)
         throw new Error('A fenced writer has stored a checkpoint')
       }
@@ -325,12 +332,8 @@ export class JetStreamCheckpoints implements CheckpointStore {
     }
   }
 
-  #isFromFencedWriter(entry: KvEntry): boolean {
-    try {
-      return (entry.json<{ claim?: number }>().claim ?? Infinity) < (this.claim ?? 0)
-    } catch {
-      return false // A deletion marker or an invalid value.
-    }
+  #isFenced(writerRevision = Infinity): boolean {
+    return writerRevision < (this.writerRevision ?? 0)
   }
 
   /** A full bucket can reject even overwrites, which would stop every consumer, so half of it is kept free. */
@@ -381,6 +384,15 @@ export async function closeConsumers(consumers: { end(): Promise<void> }): Promi
   await consumers.end().catch((error: WalError) => {
     if (error.code !== 'WAL_CONSUMER_ACTIVE') throw error
   })
+}
+
+/** The `writerRevision` of the process that stored the entry, or Infinity if that was not a writer. */
+function writerOf(entry: KvEntry): number {
+  try {
+    return entry.json<{ writer?: number }>().writer ?? Infinity
+  } catch {
+    return Infinity // A deletion marker or an invalid value.
+  }
 }
 
 /** Consumer names may contain dots anywhere, but keys may not. */

@@ -33,8 +33,8 @@ export interface Claim {
 
 const LIVENESS_TIMEOUT_MS = 2000
 
-/** The writers on each connection. With `noEcho`, they do not receive liveness checks from their own connection. */
-const localWriters = new WeakMap<NatsConnection, Map<string, Subscription>>()
+/** The writers on each connection. With `noEcho`, they do not receive its liveness checks and yield requests. */
+const localWriters = new WeakMap<NatsConnection, Map<Subscription, ClaimConfig>>()
 
 /**
  * Makes this process the log's writer.
@@ -46,7 +46,7 @@ const localWriters = new WeakMap<NatsConnection, Map<string, Subscription>>()
  *    otherwise win every race. Only progress depends on its cooperation, not safety.
  */
 export function claimLog(config: ClaimConfig, limit: RetryLimit): Promise<Claim> {
-  const { session, subjects } = config.stream
+  const { session } = config.stream
   const attempt = async (signal: AbortSignal) => {
     const startedAt = monotonic()
     try {
@@ -55,7 +55,7 @@ export function claimLog(config: ClaimConfig, limit: RetryLimit): Promise<Claim>
       const hasLostRace = error instanceof WalError && (error.fenced || error.code === 'WAL_OUTCOME_UNKNOWN')
       if (signal.aborted || !(hasLostRace || isRetryable(error))) throw error
       // Covers the backoff and the next attempt.
-      if (config.takeOver) session.notify(subjects.writer, Math.ceil(1000 + 2 * (monotonic() - startedAt)))
+      if (config.takeOver) requestYield(config.stream, Math.ceil(1000 + 2 * (monotonic() - startedAt)))
       throw hasLostRace ? new Error('Another writer keeps changing the stream') : error
     }
   }
@@ -95,14 +95,26 @@ async function tryClaim(config: ClaimConfig, limit: RetryLimit): Promise<Claim> 
       if (!isOutOfSpace(error) || !(state.isParked || (await canFreeSpace(stream, info, error)))) throw error
       await store.parkControl(change, limit)
     })
-    const writers = localWriters.get(session.connection) ?? new Map<string, Subscription>()
-    localWriters.set(session.connection, writers.set(writer.id, presence))
-    onAbort(session.signal, () => writers.delete(writer.id))
+    const writers = localWriters.get(session.connection) ?? new Map<Subscription, ClaimConfig>()
+    localWriters.set(session.connection, writers.set(presence, config))
+    onAbort(session.signal, () => writers.delete(presence))
     return { store, presence, wasClean: previous.isClosed }
   } catch (error) {
     presence.unsubscribe()
     throw error
   }
+}
+
+/** The writers of the stream that share its connection and have not failed. */
+function findLocalWriters({ session, subjects }: LogStream): ClaimConfig[] {
+  return [...(localWriters.get(session.connection) ?? [])]
+    .filter(([presence]) => presence.getSubject() === subjects.writer && !presence.isClosed())
+    .map(([, config]) => config)
+}
+
+function requestYield(stream: LogStream, durationMs: number): void {
+  stream.session.notify(stream.subjects.writer, durationMs)
+  for (const { onYieldRequest } of findLocalWriters(stream)) onYieldRequest(durationMs)
 }
 
 function handleWriterMessage(message: Msg, { writer, onYieldRequest }: ClaimConfig): void {
@@ -120,9 +132,10 @@ async function canFreeSpace({ session }: LogStream, { state, config }: StreamInf
   return usage === undefined || 2 * state.bytes * config.num_replicas >= usage.storage / usage.streams
 }
 
-async function assertNoLiveWriter({ session, subjects }: LogStream, { writer }: ControlRecord): Promise<void> {
+async function assertNoLiveWriter(stream: LogStream, { writer }: ControlRecord): Promise<void> {
+  const { session, subjects } = stream
   const { connection, timeoutMs } = session
-  const isLocal = localWriters.get(connection)?.get(writer.id)?.isClosed() === false
+  const isLocal = findLocalWriters(stream).length > 0
   let finding = 'is still alive'
   try {
     if (!isLocal)

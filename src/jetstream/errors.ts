@@ -62,6 +62,10 @@ export function isNoResponders(error: unknown): boolean {
   return findCause(error, 'NoResponders', 'NoRespondersError') !== undefined
 }
 
+export function isTimeout(error: unknown): boolean {
+  return findCause(error, 'TimeoutError') !== undefined
+}
+
 export function isPermissionDenied(error: unknown): boolean {
   return findCause(error, 'PermissionViolationError') !== undefined
 }

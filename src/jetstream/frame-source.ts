@@ -43,7 +43,7 @@ const DIRECT_FIRST: readonly Source[] = ['direct', ...LEADER_FIRST]
 
 /**
  * Limits on reads in flight. The server disconnects a client whose undelivered responses exceed max_pending (64 MiB by
- * default), and a response can have 2 MiB. The limit per log is lower, so that a stalled log does not block the others.
+ * default), and a response can have 2 MiB. The limit per log is lower, so that one stalled log leaves room for others.
  */
 const READS_PER_LOG = 16
 const READS_PER_CONNECTION = 24

@@ -12,7 +12,7 @@ import { onAbort } from '../util/abort.js'
 import { systemClock } from '../util/clock.js'
 import { deferred } from '../util/waiters.js'
 import { type Announcement, parseAnnouncement } from './control.js'
-import { isRejection } from './errors.js'
+import { isNoResponders, isRejection, isTimeout } from './errors.js'
 import type { Session } from './session.js'
 import { existingSubjects, type Subjects } from './settings.js'
 
@@ -118,7 +118,7 @@ export class LogStream {
     responses.at(-1)!.then(result.resolve, result.reject)
     this.unansweredSubject = subject
     const seq = await result.promise.catch(error => {
-      if (isRejection(error)) this.unansweredSubject = undefined
+      if (!isTimeout(error) && !isNoResponders(error)) this.unansweredSubject = undefined
       throw error
     })
     this.unansweredSubject = undefined

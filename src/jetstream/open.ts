@@ -179,7 +179,7 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
     { stream, encoding: encoding.name, startIndex, takeOver, writer, messageBytes, logger, onYieldRequest },
     limit,
   )
-  checkpoints.claim = claim.store.state.control.revision
+  checkpoints.writerRevision = claim.store.state.control.revision
   // Completes a purge that a crash interrupted.
   if (Math.max(1, state.first_seq) < claim.store.state.control.firstSeq) await claim.store.purgeOrWarn(limit)
 

@@ -229,7 +229,7 @@ export class JetStreamRetention {
       const { name = '', always } = hold
       let from = hold.heldFrom() ?? Infinity
       if (!always) {
-        from = Math.min(checkpoints.hasChanged(name) ? Infinity : from, stored.get(name) ?? Infinity)
+        from = Math.min(checkpoints.hasMoved(name) ? Infinity : from, stored.get(name) ?? Infinity)
         stored.delete(name)
       }
       readers.push({ name, from, hold })

@@ -305,6 +305,16 @@ describe('retention', () => {
     expect(await expire()).toBe(1)
   })
 
+  it('waits for a consumer although a fenced writer has stored a later checkpoint', async () => {
+    const { name, wal: old } = await createLog()
+    const fenced = old.consumer('view')
+    await fenced.entries().next()
+    const { wal, expire } = await openWithRetention(name)
+    await wal.consumer('view').entries().next()
+    await fenced.checkpoint(8)
+    expect(await expire()).toBe(3)
+  })
+
   it('waits for a seek that is not stored yet', async () => {
     const { wal, expire } = await openWithRetention((await createLog()).name)
     wal.consumer('view').seek({ timestamp: 0 })

@@ -131,3 +131,16 @@ it('reports that a writer only may be alive if a subscriber does not respond', a
   const { message } = await walError(openWriter(nats.nc, name, { takeOver: false }), 'WAL_LOCKED')
   expect(message).toContain('did not respond')
 })
+
+it('takes over from a busy writer on the same connection with noEcho', async () => {
+  const name = uniqueName()
+  let old: Wal<string> | undefined
+  // The old writer wins every race unless it yields.
+  const connection = intercept(await nats.server.connect({ noEcho: true }), async (subject, send) => {
+    if (subject.includes('.ctl@') && old !== undefined)
+      await Promise.race([old.append('a').catch(() => {}), sleep(200)])
+    return send()
+  })
+  old = await openWriter(connection, name)
+  expect((await openWriter(connection, name, { timeoutMs: 20_000 })).status).toBe('open')
+})
