@@ -68,7 +68,8 @@ const copyRules = {
  * An interrupted copy can be rerun: it checks that the destination's last entry matches the source, then resumes. An
  * empty destination is reset to the first copied index. Do not write to the destination during the copy.
  *
- * The destination's retention waits for the copied consumers during the copy.
+ * The destination's retention waits for the copied consumers while the call runs, but not after an interruption. To
+ * resume safely, open the destination without retention until the copy is complete.
  *
  * @throws WAL_MISMATCH if the destination is not a prefix of the source; WAL_TRUNCATED if the source is truncated within
  * the range during the copy; any read error of the source or write error of the destination; the signal's reason.
@@ -165,7 +166,7 @@ class LogCopier {
       })
       // A cursor follows a truncation of entries that it has not read yet, but `producersAfter` would not match them.
       if (!this.#from.consumers.isValidPosition(end)) {
-        const message = `${log.name} was truncated before index ${lastIndex} during the copy. Run the copy again.`
+        const message = `Entry ${lastIndex} of ${log.name} was removed or replaced during the copy. Run the copy again.`
         throw new WalError('WAL_TRUNCATED', message, { lost: 'after', index: lastIndex })
       }
     }

@@ -64,7 +64,7 @@ export class ConsumerReader<T> implements ActiveReader {
       const chunk = await keepAliveUntil(this.#cursor!.next(), ref)
       if (this.#closed || this.isStale) continue
       if (chunk === undefined) return undefined
-      state.pinStart(chunk.firstIndex, schedule)
+      state.confirmStart(chunk.firstIndex, schedule)
       state.observeLag()
       return { chunk, context: { epochs: state.history.epochs, generation: this.#generation } }
     }

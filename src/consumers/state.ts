@@ -73,6 +73,11 @@ export class ConsumerState<T> {
   #reader: ActiveReader | undefined
   /** A seek target that only the next read can resolve or reject. */
   #pendingSeek: Start | undefined
+  /** Stored for `'start'` before the first read. */
+  #provisionalStart: Position | undefined
+  /** A position beyond the end of a follower. The follower may lag, or its log may have been restored. */
+  #awaitedPosition: Position | undefined
+  #isHistoryReadable = true
   #runFailure: { error: unknown; generation: number } | undefined
   /** Monotonic time since which entries have been pending without progress. */
   #pendingSince: number | undefined
@@ -143,8 +148,18 @@ export class ConsumerState<T> {
   /** The first index that may be delivered, now or after a crash. */
   heldFrom(): number {
     const { current, stored } = this.checkpoint
-    const from = (position?: Position) => (position ? firstUnprocessed(position, this.history.epochs) : Infinity)
-    return Math.min(this.processedIndex() + 1, from(current), from(stored))
+    return Math.min(this.processedIndex() + 1, this.#firstUnprocessed(current), this.#firstUnprocessed(stored))
+  }
+
+  #firstUnprocessed(position: Position | undefined): number {
+    if (position === undefined) return Infinity
+    try {
+      if (this.#isHistoryReadable) return firstUnprocessed(position, this.history.epochs)
+    } catch {
+      // Old epochs are read from segments. A corrupt one must not stop retention, and the next read reports it.
+      this.#isHistoryReadable = false
+    }
+    return position.index + 1
   }
 
   // ---- the active reader
@@ -290,15 +305,7 @@ export class ConsumerState<T> {
     if (this.#pendingSeek === undefined && loadError !== undefined) throw loadError
     const chosen = this.#pendingSeek ?? (current ? ({ kind: 'position', position: current } as const) : start)
     if (chosen.kind === 'start') return this.#openAtStart(options, schedule)
-    if (chosen.kind === 'position') {
-      const { position } = chosen
-      // A follower may lag. If it still ends before the position afterward, the log was restored.
-      if (this.#isRemote && (position.index > this.log.lastIndex || this.#checkHistory(position))) {
-        await abortable(this.log.refresh!(), signal)
-        if (generation !== this.generation) return this.openCursor(start, options, schedule, signal)
-      }
-      return this.#openAfter(position, options, schedule)
-    }
+    if (chosen.kind === 'position') return this.#openAfter(chosen.position, options, schedule)
     const index = chosen.kind === 'index' ? chosen.index : await this.#findTimestamp(chosen, signal)
     const cursor = this.log.cursor({ ...options, from: index })
     // A seek() during the timestamp search takes precedence.
@@ -306,9 +313,16 @@ export class ConsumerState<T> {
     return cursor
   }
 
-  /** `'start'` follows retention until the first read, which fixes it to an index. */
-  pinStart(firstIndex: number, schedule: WriteSchedule): void {
-    if (this.#pendingSeek?.kind === 'start' || this.checkpoint.current === undefined)
+  /**
+   * Called before a chunk is delivered. `'start'` follows retention until the first read, which fixes it to an index.
+   *
+   * @throws WAL_TRUNCATED if a follower has reached the consumer's position with other entries than it had read.
+   */
+  confirmStart(firstIndex: number, schedule: WriteSchedule): void {
+    const { current } = this.checkpoint
+    const diverged = current !== undefined && current === this.#awaitedPosition && this.#checkHistory(current)
+    if (diverged) throw diverged
+    if (this.#pendingSeek?.kind === 'start' || current === undefined || current === this.#provisionalStart)
       this.#completeSeek(positionAt(firstIndex - 1, this.history.epochs), schedule)
   }
 
@@ -335,10 +349,10 @@ export class ConsumerState<T> {
   #openAtStart(options: CursorOptions<T>, schedule: WriteSchedule): LogCursor<T> {
     const { firstIndex, committedIndex } = this.log
     const cursor = this.log.cursor({ ...options, from: 'start' })
-    // In an empty log, the first read can be far off. Until then, only a stored position holds retention.
+    // On an empty log, the first read may wait indefinitely. Only a stored position holds the writer's retention.
     if (this.#isRemote && this.checkpoint.current === undefined && firstIndex > committedIndex) {
-      this.#pendingSeek = { kind: 'start' }
-      this.checkpoint.seek(positionAt(firstIndex - 1, this.history.epochs), schedule)
+      this.#provisionalStart = positionAt(firstIndex - 1, this.history.epochs)
+      this.checkpoint.seek(this.#provisionalStart, schedule)
     }
     return cursor
   }
@@ -346,16 +360,15 @@ export class ConsumerState<T> {
   #openAfter(position: Position, options: CursorOptions<T>, schedule: WriteSchedule): LogCursor<T> {
     const diverged = this.#checkHistory(position)
     if (diverged !== undefined) throw diverged
-    // Same history, but shorter: the log was restored from a backup that predates the position.
-    const restored = () => divergedError(this.name, { firstIndex: this.log.lastIndex + 1, lastIndex: position.index })
-    // A follower's cursor would wait for the index instead of rejecting it.
-    if (this.#isRemote && position.index > this.log.lastIndex) throw restored()
     try {
       const cursor = this.log.cursor({ ...options, from: position.index + 1 })
+      if (position.index > this.log.lastIndex) this.#awaitedPosition = position
       if (this.#pendingSeek !== undefined) this.#completeSeek(position, schedule)
       return cursor
     } catch (error) {
-      throw (error as WalError).code === 'WAL_INDEX_OUT_OF_RANGE' ? restored() : error
+      // Same history, but shorter: the log was restored from a backup that predates the position.
+      if ((error as WalError).code !== 'WAL_INDEX_OUT_OF_RANGE') throw error
+      throw divergedError(this.name, { firstIndex: this.log.lastIndex + 1, lastIndex: position.index })
     }
   }
 

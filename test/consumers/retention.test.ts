@@ -202,3 +202,21 @@ describe('retention', () => {
     await wal.close()
   })
 })
+
+it('lists consumers and applies retention if an old epoch record is corrupt', async () => {
+  const { fs, wal: first } = await open()
+  let wal = first
+  for (const _ of range(1, 130)) {
+    await fill(wal, 1)
+    await wal.close()
+    wal = (await open({}, { fs })).wal
+  }
+  await wal.rotate()
+  await wal.consumer('view').checkpoint(await wal.append('last'))
+  const { path, bytes } = wal.segments()[0]!
+  await wal.close()
+  fs.place(path, fs.contents(path).fill(7, bytes >> 1, (bytes >> 1) + 1000))
+  wal = (await open({ retention: { maxBytes: 1 } }, { fs })).wal
+  expect(wal.consumers()).toMatchObject([{ checkpointIndex: 131 }])
+  await until(() => wal.firstIndex > 1)
+})

@@ -206,14 +206,40 @@ describe('a checkpoint', () => {
     expect([await processNext(wal), wal.entryId(1)]).toEqual([2, first.entryId(1)])
   })
 
-  it('fails on a follower if the stream was restored to before it and no writer has opened it yet', async () => {
+  it('fails on a follower if the stream was restored to before it, and is written again after the read began', async () => {
     const { name, wal, remote } = await createLog()
     const restore = await snapshotStream(nats.nc, `WAL_${name}`)
     await remote.waitForCommit(await wal.append('undone'))
     await remote.consumer('view').checkpoint(11)
     await restore()
-    const error = await walError(processNext(await openFollower(nats.nc, name)), 'WAL_TRUNCATED')
-    expect(error).toMatchObject({ lost: 'after', firstIndex: 11 })
+    const follower = await openFollower(nats.nc, name)
+    const error = walError(processNext(follower), 'WAL_TRUNCATED')
+    await eventually(() => follower.stats().cursors)
+    await fill(await openWriter(nats.nc, name), 2)
+    expect(await error).toMatchObject({ lost: 'after', firstIndex: 11 })
+  })
+
+  it("fails with lost: 'after' if it has diverged and the head is then truncated past it", async () => {
+    const { wal, remote } = await createLog()
+    await remote.consumer('view').checkpoint(8)
+    await wal.truncateAfter(5)
+    await fill(wal, 10)
+    await wal.truncateBefore(12)
+    expect(await walError(processNext(wal), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after', firstIndex: 6 })
+  })
+
+  it('is not rewound because its follower once read an empty log', async () => {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name)
+    const follower = await openFollower(nats.nc, name)
+    const consumer = follower.consumer('view')
+    const run = consumer.run(() => {})
+    await eventually(() => follower.stats().cursors)
+    await Promise.all([run, consumer.drain()])
+    await fill(wal, 10)
+    await follower.waitForCommit(10)
+    await consumer.checkpoint(8)
+    expect(await processNext(follower)).toBe(9)
   })
 })
 
