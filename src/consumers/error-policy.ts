@@ -11,7 +11,16 @@ import type { ConsumerState } from './state.js'
 const DECISIONS: readonly unknown[] = ['stop', 'retry', 'skip', 'dead-letter']
 
 /** These errors describe the storage, not the entry. They may be retried, but never cause an entry to be dropped. */
-const STORAGE_ERRORS: readonly string[] = ['WAL_CORRUPT', 'WAL_IO', 'WAL_TRUNCATED', 'WAL_NO_SPACE', 'WAL_FAILED']
+const STORAGE_ERRORS: readonly string[] = [
+  'WAL_CORRUPT',
+  'WAL_IO',
+  'WAL_TRUNCATED',
+  'WAL_NO_SPACE',
+  'WAL_FAILED',
+  'WAL_CLOSED',
+  'WAL_NOT_FOUND',
+  'WAL_OUTCOME_UNKNOWN',
+]
 
 export const errorPolicyRules = {
   onError: {

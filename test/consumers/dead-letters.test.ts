@@ -166,11 +166,12 @@ describe.each([{}, { concurrency: 2 }])('run(handler, %j)', mode => {
     expect(wal.consumer('worker').checkpointIndex).toBe(0)
   })
 
-  it('does not skip an entry because its handler hit a storage error', async () => {
+  const codes = ['WAL_NO_SPACE', 'WAL_CLOSED', 'WAL_NOT_FOUND', 'WAL_OUTCOME_UNKNOWN'] as const
+  it.each(codes)('does not skip an entry because its handler hit the storage error %s', async code => {
     const wal = await open(bytes())
     await wal.append('a')
-    const handler = () => Promise.reject(new WalError('WAL_NO_SPACE', 'The output log is full'))
-    await walError(consume(wal, handler, { ...mode, retry: { ...retry, then: 'skip' } }), 'WAL_NO_SPACE')
+    const handler = () => Promise.reject(new WalError(code, 'The output log is unavailable'))
+    await walError(consume(wal, handler, { ...mode, retry: { ...retry, then: 'skip' } }), code)
     expect(wal.consumer('worker').checkpointIndex).toBe(0)
   })
 })
