@@ -7,15 +7,7 @@ import type { Clock } from '../util/clock.js'
 import { foreignCheckpointError } from './checkpoint.js'
 import { Consumer } from './consumer.js'
 import { checkName } from './name.js'
-import {
-  divergedError,
-  divergenceAt,
-  entryIdAt,
-  formatPosition,
-  lossAt,
-  parsePosition,
-  positionAt,
-} from './position.js'
+import { divergedError, divergenceAt, entryIdAt, formatPosition, parsePosition, positionAt } from './position.js'
 import { ConsumerState } from './state.js'
 
 /**
@@ -153,7 +145,7 @@ export class Consumers<T> {
     const { history, log } = this.#config
     const position = parsePosition(text)
     if (position === undefined || position.index > log.committedIndex) return false
-    return lossAt(position, history.epochs) === undefined
+    return divergenceAt(position, history.epochs, log.firstIndex) === undefined
   }
 
   #loadPosition(name: string, store: CheckpointReader): ConsumerPosition | undefined {

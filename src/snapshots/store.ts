@@ -137,7 +137,8 @@ class FileSnapshots<S> implements SnapshotStore<S> {
     const position = resolvePosition(internals, at)
     const bytes = encodeOwned(this.#encoding, state)
     const { index } = parsePosition(position)!
-    await log.waitForDurable(index)
+    // A JetStream log may offer no guarantee beyond the commit.
+    await (internals.log.supports.waitForDurable ? log.waitForDurable(index) : log.waitForCommit(index))
     if (!internals.consumers.isValidPosition(position)) throw divergedError(log.directory, index)
     return this.#enqueue(() =>
       this.#write({ position, encoding: this.#encoding.name, savedAt: systemClock.now() }, bytes),
