@@ -53,6 +53,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
   /** Undefined while the bucket does not exist. */
   #bucketConfig: StreamConfig | undefined
   #creating: Promise<void> | undefined
+  #mayBeDeleted = false
   readonly #cache = new Map<string, { revision: number; checkpoint: StoredCheckpoint; writer?: number }>()
   /** The revision that the next store() of each name expects. */
   readonly #expected = new Map<string, number>()
@@ -307,13 +308,13 @@ export class JetStreamCheckpoints implements CheckpointStore {
       })
       await this.#creating
     }
+    if (this.#mayBeDeleted) await this.#assertBucketExists()
     if (!this.#cache.has(name)) await this.#assertRoomForNewKey(name)
     const previousSeq = this.#expected.get(name) ?? 0
     try {
       return await this.#kv.put(toKey(name), value, { previousSeq })
     } catch (cause) {
-      // Fails with "stream not found" if the bucket was deleted. The write only times out, because it has subscribers.
-      if (isRetryable(cause)) await this.#session.streamInfo(this.#stream)
+      if (isRetryable(cause)) await this.#assertBucketExists()
       if (!isConflict(cause)) throw cause
       const current = await this.#read(name)
       // An earlier attempt may have been stored although its acknowledgment was lost.
@@ -330,6 +331,13 @@ export class JetStreamCheckpoints implements CheckpointStore {
       const message = `Another process has changed the checkpoint of consumer '${name}' of ${this.#session.name}, or its bucket was restored. Stop any other consumer with this name, then reopen this one.`
       throw new WalError('WAL_CONSUMER_ACTIVE', message, { cause })
     }
+  }
+
+  /** A write to a deleted bucket only times out, because its subject has subscribers. This fails at once. */
+  async #assertBucketExists(): Promise<void> {
+    this.#mayBeDeleted = true
+    await this.#session.streamInfo(this.#stream)
+    this.#mayBeDeleted = false
   }
 
   #isFenced(writerRevision = Infinity): boolean {

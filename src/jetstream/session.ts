@@ -1,5 +1,11 @@
 import { type JetStreamManager, jetstreamManager, type StreamInfo } from '@nats-io/jetstream'
-import type { Msg, NatsConnection, ServerInfo, Subscription } from '@nats-io/nats-core'
+import {
+  ClosedConnectionError,
+  type Msg,
+  type NatsConnection,
+  type ServerInfo,
+  type Subscription,
+} from '@nats-io/nats-core'
 import { logClosed, WalError } from '../core/errors.js'
 import { checkArgument, integerOf, invalidOption, oneOf, rules } from '../core/validate.js'
 import { abortable, onAbort } from '../util/abort.js'
@@ -168,7 +174,7 @@ export class Session {
 
   /** Describes the connected server. Throws a retryable error while the client is reconnecting. */
   async serverInfo(): Promise<ServerInfo & { domain?: string }> {
-    if (this.connection.info === undefined) await this.connection.flush()
+    if (this.connection.info === undefined) await this.#roundTrip()
     const { info } = this.connection
     if (info === undefined) throw new Error('Not connected to a NATS server')
     const [major = 0, minor = 0] = info.version.split('.').map(Number)
@@ -219,9 +225,13 @@ export class Session {
    * @nats-io/nats-core 3.4.0 reports that only as a connection status. A connection's first request also subscribes.
    */
   watchSubscriptionLimit<R>(pending: Promise<R>): Promise<R> {
+    return this.#race(pending, reject => ({ onSubscriptionLimit: reject }))
+  }
+
+  #race<R>(pending: Promise<R>, createListener: (reject: (error: Error) => void) => ConnectionListener): Promise<R> {
     return new Promise((resolve, reject) => {
       const listeners = listenersOf(this.connection)
-      const listener = { onSubscriptionLimit: reject }
+      const listener = createListener(reject)
       listeners.add(listener)
       pending.then(resolve, reject).finally(() => listeners.delete(listener))
     })
@@ -229,7 +239,8 @@ export class Session {
 
   /** Resolves once the server's errors for everything sent so far have reached their handlers. */
   async #roundTrip(): Promise<void> {
-    await this.connection.flush()
+    // @nats-io/nats-core 3.4.0 does not settle a pending flush() when the connection closes.
+    await this.#race(this.connection.flush(), reject => ({ onClosed: () => reject(new ClosedConnectionError()) }))
     await nextTurn()
   }
 

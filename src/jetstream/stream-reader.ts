@@ -119,7 +119,6 @@ export class StreamReader<T> {
     const source = {
       load: async (index: number) => this.#toEntries(await scanner.find(index), options),
       invalidate: () => scanner.invalidate(),
-      outlivesLog: false,
       chunkMaxEntries: Infinity,
       chunkMaxBytes: 1 << 18,
     }

@@ -91,3 +91,24 @@ it('ends an unanswered prefetch when the log closes, so that its timer does not 
   session.close()
   expect(await batch).toEqual([])
 })
+
+it.each([{}, { from: { timestamp: 1 } }, { key: 'k' }])(
+  'close() ends a tail normally and fails a replay while they wait for the server (%j)',
+  async options => {
+    const name = uniqueName()
+    await (await openWriter(nats.nc, name)).append('a', { key: 'k' })
+    const gate = new Gate()
+    gate.isClosed = true
+    const connection = intercept(nats.nc, (subject, send) =>
+      subject.includes('.DIRECT.GET.') ? gate.pass().then(send) : send(),
+    )
+    const follower = await openFollower(connection, name)
+    const results = Promise.all([
+      follower.tail(options).next(),
+      walError(follower.replay(options).next(), 'WAL_CLOSED'),
+    ])
+    await eventually(() => gate.waiting)
+    await follower.close()
+    expect((await results)[0].done).toBe(true)
+  },
+)

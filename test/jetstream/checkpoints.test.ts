@@ -275,6 +275,19 @@ describe('storing a checkpoint', () => {
     expect(await processNext(wal)).toBe(3)
   })
 
+  it('does not repeat a write that can only time out because the bucket was deleted', async () => {
+    const { name } = await createLog()
+    let puts = 0
+    const connection = intercept(nats.nc, (subject, send) => {
+      if (subject.startsWith('$KV.')) puts++
+      return send()
+    })
+    const wal = await openWriter(connection, name, { requestTimeoutMs: 500 })
+    await deleteStream(`KV_WALC_${name}`)
+    await walError(wal.consumer('view').checkpoint(3), 'WAL_NOT_FOUND')
+    expect(puts).toBe(1)
+  })
+
   it('names the bucket if it was deleted', async () => {
     const { name } = await createLog()
     const wal = await openWriter(nats.nc, name, { requestTimeoutMs: 500 })

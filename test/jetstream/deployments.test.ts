@@ -2,7 +2,7 @@ import { appendFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { intercept, withoutCheckpointUpdates } from './connections.js'
@@ -178,6 +178,16 @@ it('three nodes: takes over and truncates a full log, and does not mistake an of
 })
 
 describe('opening', () => {
+  it('fails at once if the connection is closed during a reconnect', async () => {
+    const { server, nc } = await startServer()
+    await server.kill()
+    await eventually(() => nc.info === undefined)
+    const flush = vi.spyOn(nc, 'flush')
+    const errors = [openWriter, openFollower].map(open => walError(open(nc, 'orders', { timeoutMs: 1e9 }), 'WAL_IO'))
+    await eventually(() => flush.mock.calls.length >= 2)
+    await Promise.all([nc.close(), ...errors])
+  })
+
   it('waits while the client is reconnecting', async () => {
     const { server, nc } = await startServer()
     await server.kill()

@@ -215,7 +215,7 @@ describe('a reader', () => {
   it('based on IndexedCursor rejects a range that excludes its position', async () => {
     const log = { name: 'log', status: 'open', isClosed: false, failure: undefined, firstIndex: 1, committedIndex: 9 }
     const run = { firstIndex: 5, lastIndex: 6, bytesOf: () => 1, endsBatch: () => true, read: () => undefined }
-    const source = { load: () => run, invalidate: () => {}, outlivesLog: true, chunkMaxEntries: 9, chunkMaxBytes: 9 }
+    const source = { load: () => run, invalidate: () => {}, chunkMaxEntries: 9, chunkMaxBytes: 9 }
     const host = { ...log, status: 'open', openCursors: new Set<never>(), indexAtTime: () => 1 } as const
     const cursor = new IndexedCursor<string>(
       host,

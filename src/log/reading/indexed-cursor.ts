@@ -39,8 +39,6 @@ export interface EntrySource<T> {
   load(index: number): LoadedEntries<T> | Promise<LoadedEntries<T>>
   /** Discards buffered entries. */
   invalidate(): void
-  /** Whether a live cursor can finish reading after the log is closed. */
-  readonly outlivesLog: boolean
   /** Default chunk limits. */
   readonly chunkMaxEntries: number
   readonly chunkMaxBytes: number
@@ -181,13 +179,16 @@ export class IndexedCursor<T> implements LogCursor<T> {
     if (this.#state.kind === 'ended') return undefined
     const marker = this.#catchUp.takeMarker()
     if (marker !== undefined) return marker
-    if (this.#seek !== undefined) return this.#findStart(this.#seek)
     const { firstIndex, committedIndex, failure, status, isClosed, name } = this.#log
+    if (this.#seek !== undefined) {
+      if (status !== 'closed') return this.#findStart(this.#seek)
+      return this.#options.live ? this.#end() : this.#fail(logClosed(name))
+    }
     const next = this.nextIndex
     if (!this.#options.live && next <= this.#to && isClosed) return this.#fail(logClosed(name))
     if (next < firstIndex) return this.#fail(truncatedBefore(next, firstIndex))
     if (next > this.#to) return this.#end()
-    if (next <= committedIndex && (status !== 'closed' || this.#source.outlivesLog)) return this.#read(next)
+    if (next <= committedIndex && status !== 'closed') return this.#read(next)
     if (failure) return this.#fail(failure)
     if (!this.#options.live) return this.#refreshOrEnd()
     return status === 'closed' ? this.#end() : 'wait'
@@ -216,7 +217,7 @@ export class IndexedCursor<T> implements LogCursor<T> {
       this.#floating = false
       this.#next = Math.min(index, seek.upTo + 1)
     } catch (error) {
-      if (generation === this.#generation) this.#fail(error)
+      if (generation === this.#generation && this.#log.status !== 'closed') this.#fail(error)
     }
     return 'again'
   }
@@ -229,7 +230,8 @@ export class IndexedCursor<T> implements LogCursor<T> {
       if (this.#options.mergeCommits) loaded = await this.#loadFollowing(loaded, from, generation)
     } catch (error) {
       // If a concurrent truncation or close caused the error, the next step reports that instead.
-      if (generation !== this.#generation || this.#state.kind !== 'open' || from < this.#log.firstIndex) return 'again'
+      const isClosed = this.#state.kind !== 'open' || this.#log.status === 'closed'
+      if (generation !== this.#generation || isClosed || from < this.#log.firstIndex) return 'again'
       return this.#fail(error)
     }
     const isStale = generation !== this.#generation || this.#state.kind !== 'open' || this.nextIndex !== from
