@@ -13,7 +13,6 @@ import { monotonic } from '../util/timers.js'
 import { randomId } from './control.js'
 
 interface BackupSource {
-  logName: string
   encodingName: string
   logger: Logger
 }
@@ -45,7 +44,7 @@ export async function backupToDirectory(
 async function copyInto(
   staging: string,
   wal: Wal<unknown, never>,
-  { encodingName, logName, logger }: BackupSource,
+  { encodingName, logger }: BackupSource,
   { signal, onProgress }: BackupOptions,
 ): Promise<Omit<BackupReport, 'directory' | 'durationMs'>> {
   const target = await openWal(staging, {
@@ -64,7 +63,7 @@ async function copyInto(
       options,
     )
     for (const { name: consumer, error } of lostConsumers)
-      logger.warn({ log: logName, consumer, error }, 'backup omits an invalid checkpoint')
+      logger.warn({ log: wal.directory, consumer, error }, 'backup omits an invalid checkpoint')
     const { usedBytes, segments } = target.stats()
     return { firstIndex, lastIndex, bytes: usedBytes, linkedSegments: 0, copiedSegments: segments }
   } finally {

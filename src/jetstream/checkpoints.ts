@@ -266,7 +266,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
   }
 
   /** Whether another process has changed the checkpoint so that store() would fail. */
-  hasMoved(name: string): boolean {
+  hasConflict(name: string): boolean {
     return this.hasChanged(name) && !this.#isFenced(this.#cache.get(name)?.writer)
   }
 
@@ -319,13 +319,14 @@ export class JetStreamCheckpoints implements CheckpointStore {
       const current = await this.#read(name)
       // An earlier attempt may have been stored although its acknowledgment was lost.
       if (current?.string() === value) return current.revision
-      if (current !== null && current.revision > previousSeq && this.#isOwnWrite(name, current))
+      const isNewer = current !== null && current.revision > previousSeq
+      if (isNewer && this.#isOwnWrite(name, current))
         throw new Error('An earlier checkpoint was stored without an acknowledgment')
-      if (current !== null && current.revision > previousSeq && this.#isFenced(writerOf(current))) {
+      if (isNewer && this.#isFenced(writerOf(current))) {
         this.#expected.set(name, current.revision)
         throw new Error('A fenced writer has stored a checkpoint')
       }
-      const isOutdated = current === null ? previousSeq === 0 : current.revision <= previousSeq
+      const isOutdated = current === null ? previousSeq === 0 : !isNewer
       const isRestored = current?.revision === conflictingSequence(cause) && current.revision < previousSeq
       if (isOutdated && !isRestored) throw new Error('The bucket leader returned an outdated checkpoint')
       const message = `Another process has changed the checkpoint of consumer '${name}' of ${this.#session.name}, or its bucket was restored. Stop any other consumer with this name, then reopen this one.`

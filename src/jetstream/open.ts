@@ -200,12 +200,7 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
         retention: input.retention,
         closeConsumers: (): Promise<void> => closeConsumers(consumers),
         backup: (directory, backupOptions) =>
-          backupToDirectory(
-            wal,
-            { logName: session.name, encodingName: encoding.name, logger },
-            directory,
-            backupOptions,
-          ),
+          backupToDirectory(wal, { encodingName: encoding.name, logger }, directory, backupOptions),
       })
       const { reader } = log
       const consumers = new Consumers({

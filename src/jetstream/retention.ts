@@ -98,7 +98,7 @@ export class JetStreamRetention {
     return Math.round(bytes * Math.min(1, (expiredIndex - heldFrom) / (expiredIndex - firstIndex)))
   }
 
-  /** Called after each commit or pause. Only replaces the idle timer, so frequent commits cannot keep postponing the pass. */
+  /** Called after each commit or pause. Replaces only the idle timer, so frequent commits cannot postpone the pass. */
   checkSize(): void {
     if (this.#timer?.delayMs === IDLE_INTERVAL_MS && this.#isTooLarge) this.#schedule(BUSY_INTERVAL_MS)
   }
@@ -229,7 +229,7 @@ export class JetStreamRetention {
       const { name = '', always } = hold
       let from = hold.heldFrom() ?? Infinity
       if (!always) {
-        from = Math.min(checkpoints.hasMoved(name) ? Infinity : from, stored.get(name) ?? Infinity)
+        from = Math.min(checkpoints.hasConflict(name) ? Infinity : from, stored.get(name) ?? Infinity)
         stored.delete(name)
       }
       readers.push({ name, from, hold })
