@@ -1,7 +1,7 @@
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { type AddressInfo, createServer } from 'node:net'
+import { createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -83,10 +83,22 @@ export async function killProcess(child: ChildProcess | undefined): Promise<void
   if (child?.kill('SIGKILL')) await once(child, 'close')
 }
 
+const PORTS_PER_WORKER = 1000
+const FIRST_PORT = 10_000 + (Number(process.env['VITEST_POOL_ID'] ?? process.pid) % 20) * PORTS_PER_WORKER
+/** Varies between processes, so that concurrent test runs do not try the same ports. */
+let portOffset = process.pid
+
+/**
+ * Each test worker has its own range below the ephemeral ports. An outgoing connection could take an ephemeral port
+ * before the server binds it, or while the server is down.
+ */
 export async function freePort(): Promise<number> {
-  const probe = createServer().listen(0, '127.0.0.1')
-  await once(probe, 'listening')
-  const { port } = probe.address() as AddressInfo
-  await once(probe.close(), 'close')
-  return port
+  for (let attempt = 0; attempt < PORTS_PER_WORKER; attempt++) {
+    const port = FIRST_PORT + (portOffset++ % PORTS_PER_WORKER)
+    const probe = createServer().listen(port, '127.0.0.1')
+    if (!(await once(probe, 'listening').catch(() => false))) continue
+    await once(probe.close(), 'close')
+    return port
+  }
+  throw new Error(`No free port from ${FIRST_PORT}`)
 }
