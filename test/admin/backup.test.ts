@@ -1,11 +1,11 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { backupWal, type Progress, repairWal, verifyWal, type WalOptions } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection, turns, walError } from '../helpers/waiting.js'
 
 const entries = (from: number, to: number) => Array.from({ length: to - from + 1 }, (_, i) => `entry ${from + i}`)
@@ -112,7 +112,7 @@ describe.each(['binary', 'ndjson'] as const)('backupWal() with format %s', forma
   })
 
   it('works on a real disk while the writer appends, rotates and applies retention', async () => {
-    const base = mkdtempSync(join(tmpdir(), 'walrus-backup-'))
+    const base = tempDirectory('backup')
     onTestFinished(() => rmSync(base, { recursive: true }))
     const options = { format, rotation: { maxEntries: 10 }, retention: { maxSegments: 3 } }
     await using wal = await openLog(join(base, 'log'), options)

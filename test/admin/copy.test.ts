@@ -1,6 +1,5 @@
 import { spawnSync } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
 import { copyWal } from '../../src/admin/copy.js'
@@ -11,9 +10,10 @@ import type { Entry, Progress, Wal, WalOptions, WalReader } from '../../src/core
 import { openMemoryWal } from '../../src/testing/index.js'
 import { collectEntries, range } from '../contract/fixture.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
 
-const root = mkdtempSync(join(tmpdir(), 'walrus-copy-'))
+const root = tempDirectory('copy')
 afterAll(() => rmSync(root, { recursive: true }))
 let directoryCount = 0
 const newDirectory = () => join(root, `log-${directoryCount++}`)

@@ -1,5 +1,4 @@
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
@@ -7,12 +6,13 @@ import { followWal, openWal, text } from '../../src/index.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
 import { runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection, walError } from '../helpers/waiting.js'
 
 let base: string
 let directory: string
 beforeEach(() => {
-  base = mkdtempSync(join(tmpdir(), 'walrus-waiting-'))
+  base = tempDirectory('waiting')
   directory = join(base, 'log')
 })
 afterEach(() => rmSync(base, { recursive: true, force: true }))

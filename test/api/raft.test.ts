@@ -1,10 +1,10 @@
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/index.js'
 import { fromRoot } from '../helpers/project.js'
 import { snippetsOf } from '../helpers/snippets.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 interface Message {
   term: number
@@ -18,7 +18,7 @@ interface Follower {
   close(): Promise<unknown>
 }
 
-const directory = mkdtempSync(join(tmpdir(), 'walrus-raft-'))
+const directory = tempDirectory('raft')
 afterAll(() => rmSync(directory, { recursive: true }))
 
 let openFollower: (directory: string) => Promise<Follower>

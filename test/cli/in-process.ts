@@ -1,16 +1,15 @@
-import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { afterEach, beforeEach, vi } from 'vitest'
 import { createProgram } from '../../src/cli/main.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 /** Runs each test in an empty working directory. */
 export function useWorkingDirectory(): void {
   const original = process.cwd()
   let directory: string
   beforeEach(() => {
-    directory = mkdtempSync(join(tmpdir(), 'walrus-cli-'))
+    directory = tempDirectory('cli')
     process.chdir(directory)
   })
   afterEach(() => {

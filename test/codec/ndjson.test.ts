@@ -1,6 +1,5 @@
 import { spawn } from 'node:child_process'
-import { mkdtemp, readdir, readFile, rm } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
+import { readdir, readFile, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import fc from 'fast-check'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
@@ -11,14 +10,15 @@ import type { Wal } from '../../src/core/types.js'
 import { json, text } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { until } from '../helpers/waiting.js'
 
 /** Scan state for a segment whose maxEntryBytes is 3000. */
 const SCAN = { binding: 0, maxEntryBytes: 3000, index: 1, previousCrc: undefined }
 
 let directory: string
-beforeEach(async () => {
-  directory = await mkdtemp(join(tmpdir(), 'walrus-ndjson-'))
+beforeEach(() => {
+  directory = tempDirectory('ndjson')
 })
 afterEach(() => rm(directory, { recursive: true, force: true }))
 

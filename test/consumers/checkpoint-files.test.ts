@@ -1,5 +1,4 @@
-import { copyFileSync, cpSync, mkdtempSync, readdirSync, renameSync, rmSync, unlinkSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { copyFileSync, cpSync, readdirSync, renameSync, rmSync, unlinkSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { Wal, WalOptions } from '../../src/core/types.js'
@@ -8,12 +7,13 @@ import type { FileSystem } from '../../src/file-system/types.js'
 import { followWal, inspectWal, text } from '../../src/index.js'
 import { expectToolsAgree } from '../helpers/agreement.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { walError } from '../helpers/waiting.js'
 
 let base: string
 let directory: string
 beforeEach(() => {
-  base = mkdtempSync(join(tmpdir(), 'walrus-checkpoints-'))
+  base = tempDirectory('checkpoints')
   directory = join(base, 'log')
 })
 afterEach(async () => {

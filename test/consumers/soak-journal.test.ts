@@ -1,10 +1,10 @@
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, describe, expect, it } from 'vitest'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { checkJournal } from './soak/journal.js'
 
-const directory = mkdtempSync(join(tmpdir(), 'walrus-journal-'))
+const directory = tempDirectory('journal')
 const path = join(directory, 'journal')
 
 function check(lines: string[], matches: (index: number) => boolean = () => true) {

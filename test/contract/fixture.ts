@@ -1,5 +1,4 @@
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { onTestFinished, test } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
@@ -11,6 +10,7 @@ import { type Clock, systemClock } from '../../src/util/clock.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
 import { withThread } from '../helpers/simulated-thread.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 /** The storage for one log under test, with access to its files. */
 export interface Fixture {
@@ -46,7 +46,7 @@ export function fileLogTest({ hasFiles = true }: FixtureFactory): (title: string
 /** Fixtures on the real file system, with the system clock. */
 export function realFixtures(base: WalOptions = {}): FixtureFactory {
   return () => {
-    const root = mkdtempSync(join(tmpdir(), 'walrus-contract-'))
+    const root = tempDirectory('contract')
     const directory = join(root, 'log')
     onTestFinished(() => rmSync(root, { recursive: true }))
     const open = opener(directory, base, systemClock)

@@ -1,10 +1,9 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { rmSync } from 'node:fs'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { openWal } from '../../src/index.js'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import type { Progress } from './kill9/ledger.js'
 import { buildPayload } from './kill9/payload.js'
@@ -44,7 +43,7 @@ const inBatch = (index: number, batchFirst: number, batchCount: number) =>
   buildPayload({ seed: SEED, round: 1, index, batchFirst, batchCount })
 
 async function verify(payloads: readonly (Buffer | string)[], rounds: Record<number, Progress> = { 1: complete }) {
-  const directory = mkdtempSync(join(tmpdir(), 'walrus-kill9-'))
+  const directory = tempDirectory('kill9')
   try {
     const wal = await openWal(directory)
     await wal.appendBatch(payloads)

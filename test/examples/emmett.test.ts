@@ -1,5 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import {
   CommandHandler,
@@ -12,6 +11,7 @@ import {
 import { afterEach, beforeAll, beforeEach, expect, it } from 'vitest'
 import { openEventStore, type WalrusEventStore } from '../../examples/emmett-store.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 // Emmett does not publish its store test suite, so most of these tests compare the adapter with its in-memory store.
 
@@ -23,7 +23,7 @@ let adapter: WalrusEventStore
 let reference: Store
 beforeAll(assertBuildIsFresh)
 beforeEach(async () => {
-  directory = mkdtempSync(join(tmpdir(), 'walrus-emmett-'))
+  directory = tempDirectory('emmett')
   adapter = await openEventStore(join(directory, 'log'))
   reference = getInMemoryEventStore()
 })

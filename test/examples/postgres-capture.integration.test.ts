@@ -1,13 +1,13 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import type { Change } from '../../examples/08-postgres-capture.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { compileExamples } from './compile.js'
 import { type PostgresServer, startPostgres } from './postgres-server.js'
 
@@ -27,7 +27,7 @@ afterAll(async () => {
   await server?.stop()
 })
 beforeEach(async () => {
-  directory = mkdtempSync(join(tmpdir(), 'walrus-capture-'))
+  directory = tempDirectory('capture')
   await waitForIdleSlot()
   await pool.query('SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots')
   await pool.query(`

@@ -1,8 +1,8 @@
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { chownSync, existsSync, mkdtempSync, readdirSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chownSync, existsSync, readdirSync, rmSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 export interface PostgresServer {
   url: string
@@ -21,7 +21,7 @@ function findBinDirectory(): string {
 /** Starts a temporary server with logical replication enabled. It listens only on a Unix socket. */
 export async function startPostgres(): Promise<PostgresServer> {
   const bin = findBinDirectory()
-  const directory = mkdtempSync(join(tmpdir(), 'walrus-postgres-'))
+  const directory = tempDirectory('postgres')
   // PostgreSQL does not run as root.
   const user = process.getuid?.() === 0 ? { uid: 65534, gid: 65534 } : undefined
   if (user) chownSync(directory, user.uid, user.gid)

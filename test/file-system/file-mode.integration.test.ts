@@ -1,12 +1,12 @@
 import { spawn } from 'node:child_process'
-import { chmodSync, mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
 import { openLog } from '../helpers/open-log.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 requireRoot()
 
@@ -14,7 +14,7 @@ const library = new URL('../../dist/index.js', import.meta.url).href
 
 let base: string
 beforeEach(() => {
-  base = mkdtempSync(join(tmpdir(), 'walrus-mode-'))
+  base = tempDirectory('mode')
 })
 afterEach(() => {
   rmSync(base, { recursive: true, force: true })

@@ -1,5 +1,4 @@
-import { chmodSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, mkdirSync, readdirSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { Wal, WalOptions } from '../../src/core/types.js'
@@ -9,12 +8,13 @@ import type { FileSystem } from '../../src/file-system/types.js'
 import { repairWal } from '../../src/index.js'
 import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
 import { openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection } from '../helpers/waiting.js'
 
 let base: string
 let umask: number
 beforeEach(() => {
-  base = mkdtempSync(join(tmpdir(), 'walrus-mode-'))
+  base = tempDirectory('mode')
   umask = process.umask()
 })
 afterEach(() => {

@@ -1,17 +1,17 @@
 import { spawnSync } from 'node:child_process'
-import { mkdtempSync, rmSync, statSync, symlinkSync } from 'node:fs'
+import { rmSync, statSync, symlinkSync } from 'node:fs'
 import { createServer } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { fileSystemConformance } from './conformance.js'
 
 const isLinux = process.platform === 'linux'
 const isWindows = process.platform === 'win32'
 
 function emptyDirectory(): string {
-  return mkdtempSync(join(tmpdir(), 'walrus-fs-'))
+  return tempDirectory('fs')
 }
 
 fileSystemConformance('nodeFileSystem', { direct: isLinux }, async () => {

@@ -1,5 +1,4 @@
-import { mkdtempSync, rmSync, symlinkSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
@@ -8,6 +7,7 @@ import type { FileSystem } from '../../src/file-system/types.js'
 import { type Reply, type Request, type Thread, ThreadChannel } from '../../src/file-system/writer-thread/channel.js'
 import { Ring } from '../../src/file-system/writer-thread/ring.js'
 import { threadCalls } from '../../src/file-system/writer-thread/thread-calls.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { fileSystemConformance } from './conformance.js'
 
 const PAGE = 4096
@@ -16,7 +16,7 @@ fileSystemConformance(
   'nodeFileSystem with a writer thread',
   { direct: process.platform === 'linux', aligns: true },
   async () => {
-    const directory = mkdtempSync(join(tmpdir(), 'walrus-thread-'))
+    const directory = tempDirectory('thread')
     const { fs, leave } = await nodeFileSystem.writerThread!({ hasSyncThread: false })
     return {
       fs,
@@ -32,7 +32,7 @@ fileSystemConformance(
 
 describe('the writer thread', () => {
   test('returns the same errors as node:fs', async () => {
-    const directory = mkdtempSync(join(tmpdir(), 'walrus-thread-'))
+    const directory = tempDirectory('thread')
     const { fs, leave } = await nodeFileSystem.writerThread!({ hasSyncThread: true })
     const at = (name: string) => join(directory, name)
     const describeError = async (call: Promise<unknown>) => {

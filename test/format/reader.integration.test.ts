@@ -1,6 +1,5 @@
 import { execFile, execFileSync } from 'node:child_process'
-import { appendFileSync, cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { appendFileSync, cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { promisify } from 'node:util'
@@ -9,6 +8,7 @@ import { repairWal, type WalOptions } from '../../src/index.js'
 import { requireTools } from '../helpers/machine.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const run = promisify(execFile)
 requireTools('python3')
@@ -17,7 +17,7 @@ const python = `${execFileSync('python3', ['-c', 'import sys; print(sys.executab
 
 let root: string
 beforeEach(() => {
-  root = mkdtempSync(join(tmpdir(), 'walrus-format-'))
+  root = tempDirectory('format')
 })
 afterEach(() => rmSync(root, { recursive: true }))
 

@@ -1,9 +1,8 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { rmSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import type { Wal } from '../../src/index.js'
 import { range } from '../contract/fixture.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { archiveBackend, fileBackend, memoryBackend } from './backends.js'
 import { generatePrograms } from './program.js'
 import { runPrograms } from './runner.js'
@@ -14,7 +13,7 @@ describe.each([
   ['archive', 4, archiveBackend],
 ])('%s backend', (_name, seeds, createBackend) => {
   it.each(range(1, seeds))('matches the model under random overlapping calls (seed %i)', async seed => {
-    const root = mkdtempSync(join(tmpdir(), 'walrus-fuzz-'))
+    const root = tempDirectory('fuzz')
     onTestFinished(() => rmSync(root, { recursive: true, maxRetries: 3 }))
     await runPrograms(createBackend(root), generatePrograms(seed))
   })

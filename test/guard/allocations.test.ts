@@ -1,9 +1,9 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, expect, it } from 'vitest'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 interface Allocation {
   heap: number
@@ -29,7 +29,7 @@ const LIMITS: Record<string, { heap: number; buffers: number }> = {
 beforeAll(assertBuildIsFresh)
 
 it('common calls stay within their allocation limits, and append() creates one promise', async () => {
-  const directory = mkdtempSync(join(tmpdir(), 'walrus-allocations-'))
+  const directory = tempDirectory('allocations')
   try {
     // Compile synchronously, or a busy machine would measure unoptimized code.
     const flags = [

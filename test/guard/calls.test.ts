@@ -1,5 +1,4 @@
-import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import type { WalOptions } from '../../src/core/types.js'
@@ -7,6 +6,7 @@ import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { SimulatedFile } from '../../src/testing/simulation/file.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { until } from '../helpers/waiting.js'
 import { CountingFileSystem } from './counting-file-system.js'
 
@@ -16,7 +16,7 @@ let directory: string
 let counting: CountingFileSystem
 let open: BytesWal | undefined
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'walrus-calls-'))
+  directory = tempDirectory('calls')
   counting = new CountingFileSystem()
 })
 afterEach(async () => {
@@ -306,7 +306,7 @@ describe('reading', () => {
 /** Copies the directory as a killed process would leave it. */
 async function crashCopy(of: string): Promise<string> {
   const { cp } = await import('node:fs/promises')
-  const copy = mkdtempSync(join(tmpdir(), 'walrus-calls-'))
+  const copy = tempDirectory('calls')
   for (const name of readdirSync(of))
     if (name !== 'lock' && name !== 'index.tmp') await cp(join(of, name), join(copy, name))
   return copy

@@ -1,14 +1,14 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, expect, it } from 'vitest'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 beforeAll(assertBuildIsFresh)
 
 it('memory stays bounded as the log and the number of tails grow', async () => {
-  const directory = mkdtempSync(join(tmpdir(), 'walrus-memory-'))
+  const directory = tempDirectory('memory')
   try {
     const program = [fromRoot('test/guard/memory.mjs'), fromRoot('dist/index.js'), join(directory, 'log')]
     const { ended, output } = await runNode(['--expose-gc', ...program], { cwd: directory, timeoutMs: 110_000 })

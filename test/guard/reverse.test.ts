@@ -1,13 +1,13 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { bytes } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { CountingFileSystem } from './counting-file-system.js'
 
 it('reverse replay reads less than 1.6 times the size of the log', async () => {
-  const root = mkdtempSync(join(tmpdir(), 'walrus-reverse-'))
+  const root = tempDirectory('reverse')
   onTestFinished(() => rmSync(root, { recursive: true }))
   const counting = new CountingFileSystem()
   const { fileSystem } = counting

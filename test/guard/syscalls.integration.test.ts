@@ -1,10 +1,10 @@
 import { execFileSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const APPENDS = 20
 const STRACE = 'strace'
@@ -14,7 +14,7 @@ function traced(
   wanted: 'auto' | 'buffered',
   how: 'awaited' | 'blocking',
 ): { io: string; opened: string; calls: string[] } {
-  const directory = mkdtempSync(join(tmpdir(), 'walrus-syscalls-'))
+  const directory = tempDirectory('syscalls')
   try {
     const trace = join(directory, 'trace')
     const watched =

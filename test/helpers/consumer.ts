@@ -1,12 +1,12 @@
 import { execFileSync, spawnSync } from 'node:child_process'
-import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { assertBuildIsFresh, fromRoot, projectRoot } from './project.js'
+import { tempDirectory } from './temp-directory.js'
 
 /** A temporary project that has installed the package from its tarball. */
 export class Consumer {
-  readonly directory = mkdtempSync(join(tmpdir(), 'walrus-consumer-'))
+  readonly directory = tempDirectory('consumer')
 
   constructor() {
     assertBuildIsFresh()

@@ -1,7 +1,6 @@
 import { spawn } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { rmSync } from 'node:fs'
+import { tempDirectory } from './temp-directory.js'
 
 export interface Outcome {
   /** Exit code, or the signal that ended the process. */
@@ -33,7 +32,7 @@ export function runNode(args: readonly string[], options: { cwd: string; timeout
 
 /** Like `runNode`, in a temporary working directory. */
 export async function runNodeInTempDir(args: readonly string[], timeoutMs: number): Promise<Outcome> {
-  const cwd = mkdtempSync(join(tmpdir(), 'walrus-run-'))
+  const cwd = tempDirectory('run')
   try {
     return await runNode(args, { cwd, timeoutMs })
   } finally {

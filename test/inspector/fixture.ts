@@ -1,13 +1,12 @@
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { rmSync } from 'node:fs'
 import { createServer, type RequestListener, type Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 /** Creates a temporary directory. */
 export function scratch(): { directory: string; remove: () => void } {
-  const directory = mkdtempSync(join(tmpdir(), 'walrus-inspector-'))
+  const directory = tempDirectory('inspector')
   return { directory, remove: () => rmSync(directory, { recursive: true }) }
 }
 

@@ -1,5 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
 import { nodeFileSystem } from '../../src/file-system/node.js'
@@ -8,6 +7,7 @@ import { inspectWal, repairWal, verifyWal } from '../../src/index.js'
 import { rechecksumBlock } from '../crash/structure/rechecksum.js'
 import { directory, openBytes } from '../helpers/open-log.js'
 import { segmentsIn, threeSegments } from '../helpers/small-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection } from '../helpers/waiting.js'
 
 const [PREDECESSOR_ID, PREDECESSOR_END, PREDECESSOR_LAST, LARGEST_ENTRY, LAST_TERM] = [240, 248, 256, 168, 296]
@@ -93,7 +93,7 @@ describe('invalid metadata with a valid checksum', () => {
 
 describe('verify of an open log', () => {
   it('reports EMFILE as WAL_IO', async () => {
-    const root = mkdtempSync(join(tmpdir(), 'walrus-hostile-'))
+    const root = tempDirectory('hostile')
     let isOut = false
     const rejected = () =>
       Promise.reject(Object.assign(new Error('EMFILE: too many open files'), { code: 'EMFILE', errno: -24 }))

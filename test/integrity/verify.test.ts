@@ -1,6 +1,5 @@
 import { existsSync, readdirSync } from 'node:fs'
-import { mkdtemp, readdir, readFile, rm, stat, writeFile } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
+import { readdir, readFile, rm, stat, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { afterEach, describe, expect, it } from 'vitest'
 import type { VerifyReport } from '../../src/core/types.js'
@@ -10,6 +9,7 @@ import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { directory, openBytes } from '../helpers/open-log.js'
 import { flipBit, readUsedBytes, segmentsIn, threeSegments } from '../helpers/small-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const FIRST_COMMIT = 4096
 const COMMIT_HEADER_BYTES = 48
@@ -25,7 +25,7 @@ afterEach(async () => {
 })
 
 async function realDirectory(): Promise<string> {
-  const path = await mkdtemp(join(tmpdir(), 'walrus-verify-'))
+  const path = tempDirectory('verify')
   directories.push(path)
   return path
 }

@@ -1,10 +1,10 @@
-import { mkdtemp, readFile, rename, rm, symlink, writeFile } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
+import { readFile, rename, rm, symlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
 import { type BlockFeatures, finishBlock } from '../../src/codec/metadata/block.js'
 import { inspectWal, verifyWal } from '../../src/index.js'
 import { directory, openBytes } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { closedImage, type Files, filesIn, restore, withFile } from './image.js'
 
 const BLOCK_BYTES = 4096
@@ -67,7 +67,7 @@ describe('a file from a newer version', () => {
 
 describe('a log file that is a symbolic link', () => {
   it('is never followed', async () => {
-    const root = await mkdtemp(join(tmpdir(), 'walrus-links-'))
+    const root = tempDirectory('links')
     try {
       for (const name of ['manifest', 'watermark', '0000000000000001-0000000000000001.wal', 'lock']) {
         const path = join(root, name)

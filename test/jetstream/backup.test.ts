@@ -1,5 +1,4 @@
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { json, text } from '../../src/codec/encodings/encoding.js'
@@ -8,12 +7,13 @@ import { openJetStream, openJetStreamWal } from '../../src/jetstream/open.js'
 import { appendEach, collectData } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { walError } from '../helpers/waiting.js'
 import { eventually, openWriter, startServer, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
-const root = mkdtempSync(join(tmpdir(), 'walrus-jetstream-'))
+const root = tempDirectory('jetstream')
 afterAll(() => rmSync(root, { recursive: true }))
 
 it('copies the stored bytes without decoding them', async () => {

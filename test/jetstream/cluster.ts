@@ -1,9 +1,9 @@
 import { type ChildProcess, spawn } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import { fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { Networks } from './networks.js'
 import { freePort, killProcess, serverCommand } from './server.js'
 
@@ -30,7 +30,7 @@ export class NatsCluster {
     const ports = new Map<string, number>()
     for (const port of PORTS) ports.set(port, await freePort())
     const networks = isolated ? new Networks(NAMES) : undefined
-    const cluster = new NatsCluster(mkdtempSync(join(tmpdir(), 'walrus-cluster-')), ports, networks)
+    const cluster = new NatsCluster(tempDirectory('cluster'), ports, networks)
     if (running) for (const name of NAMES) cluster.startNode(name)
     return cluster
   }

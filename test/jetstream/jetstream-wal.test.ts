@@ -1,5 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
@@ -10,13 +9,14 @@ import { type JetStreamWalOptions, openJetStreamWal } from '../../src/jetstream/
 import { JETSTREAM_UNSUPPORTED } from '../../src/jetstream/support.js'
 import { collectData, collectIndexes, range } from '../contract/fixture.js'
 import { openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { walError } from '../helpers/waiting.js'
 import { eventually, logStreamConfig, openWriter, startServer, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 describe('openJetStreamWal()', () => {
   const nats = oneServer()
-  const root = mkdtempSync(join(tmpdir(), 'walrus-jetstream-'))
+  const root = tempDirectory('jetstream')
   afterAll(() => rmSync(root, { recursive: true }))
 
   const open = (name: string, options?: JetStreamWalOptions) => openWriter(nats.nc, name, options)

@@ -1,12 +1,12 @@
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import { requireTools } from '../helpers/machine.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 /** The server's executable. Set NATS_SERVER to test another version than the one on PATH. */
 export function serverCommand(): string {
@@ -26,7 +26,7 @@ export interface ServerOptions {
 /** A nats-server process with a temporary store. */
 export class NatsServer {
   readonly port: number
-  readonly directory = mkdtempSync(join(tmpdir(), 'walrus-nats-'))
+  readonly directory = tempDirectory('nats')
   readonly #connections: NatsConnection[] = []
   #process: ChildProcess | undefined
 

@@ -1,12 +1,12 @@
 import { execFileSync } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
-import { mkdtempSync, readdirSync, rmSync, statfsSync, statSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readdirSync, rmSync, statfsSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { backupWal, repairWal, trimWal, verifyWal } from '../../src/index.js'
 import { requireRoot } from '../helpers/machine.js'
 import { openBytes } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { Mount } from './fixtures.js'
 
 beforeAll(() => requireRoot('mount', 'mkfs.xfs'))
@@ -28,7 +28,7 @@ it('uses reflinks on XFS, and the backup survives corruption of the source', asy
 it.each([false, true])(
   "keeps the owner and mode when root writes to another user's log (writerThread: %s)",
   async writerThread => {
-    const base = mkdtempSync(join(tmpdir(), 'walrus-owner-'))
+    const base = tempDirectory('owner')
     onTestFinished(() => rmSync(base, { recursive: true }))
     const directory = join(base, 'log')
     await (await openBytes(directory, { fileMode: 0o640, reserveBytes: 0 })).close()

@@ -1,7 +1,6 @@
 import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { cpSync, mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { cpSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterEach, beforeAll, beforeEach, expect, it } from 'vitest'
@@ -9,6 +8,7 @@ import { inspectWal } from '../../src/index.js'
 import { requireRoot } from '../helpers/machine.js'
 import { openBytes } from '../helpers/open-log.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { walError } from '../helpers/waiting.js'
 
 let root: string
@@ -17,7 +17,7 @@ beforeAll(() => {
   assertBuildIsFresh()
 })
 beforeEach(() => {
-  root = mkdtempSync(join(tmpdir(), 'walrus-container-'))
+  root = tempDirectory('container')
 })
 afterEach(() => rmSync(root, { recursive: true }))
 

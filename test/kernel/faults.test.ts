@@ -1,15 +1,14 @@
-import { mkdtempSync, rmSync, unlinkSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { rmSync, unlinkSync, writeFileSync } from 'node:fs'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { check, Mount, Writer } from './fixtures.js'
 
 requireRoot('mount', 'prlimit', 'strace')
 
 let directory: string
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'walrus-faults-'))
+  directory = tempDirectory('faults')
 })
 afterEach(() => rmSync(directory, { recursive: true, force: true }))
 

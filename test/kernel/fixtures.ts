@@ -1,10 +1,10 @@
 import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
-import { existsSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { existsSync, mkdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import type { WalOptions } from '../../src/core/types.js'
 import { openBytes } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const writer = fileURLToPath(new URL('writer.mjs', import.meta.url))
 
@@ -127,7 +127,7 @@ export class Mount {
 
   /** An image on a loop device. */
   static image(kind: 'ext4' | 'xfs' | 'btrfs'): Mount {
-    const scratch = mkdtempSync(join(tmpdir(), 'walrus-disk-'))
+    const scratch = tempDirectory('disk')
     const image = join(scratch, 'image')
     // mkfs.xfs rejects much smaller images.
     run('truncate', '-s', '320M', image)
@@ -137,7 +137,7 @@ export class Mount {
 
   /** A tmpfs with a size limit. */
   static memory(size: string): Mount {
-    const scratch = mkdtempSync(join(tmpdir(), 'walrus-disk-'))
+    const scratch = tempDirectory('disk')
     return new Mount(scratch, ['-t', 'tmpfs', '-o', `size=${size}`, 'tmpfs'])
   }
 

@@ -1,9 +1,9 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { check, Writer } from './fixtures.js'
 
 requireRoot('strace')
@@ -12,7 +12,7 @@ describe('an interrupted system call', () => {
   beforeAll(assertBuildIsFresh)
 
   it.each(['pwrite64', 'fdatasync', 'fsync'])('retries %s after EINTR', async call => {
-    const directory = mkdtempSync(join(tmpdir(), 'walrus-eintr-'))
+    const directory = tempDirectory('eintr')
     try {
       const inject = ['-e', `trace=${call}`, '-e', `inject=${call}:error=EINTR:when=1+3`]
       const strace = ['strace', '-f', '-qq', '-o', join(directory, 'trace'), ...inject]

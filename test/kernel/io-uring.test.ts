@@ -1,8 +1,7 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { rmSync } from 'node:fs'
 import { beforeAll, describe, it } from 'vitest'
 import { assertBuildIsFresh } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { check, Writer } from './fixtures.js'
 
 // libuv can use io_uring for file I/O, which bypasses the system calls that the other tests trace.
@@ -14,7 +13,7 @@ describe.runIf(process.platform === 'linux')('with UV_USE_IO_URING=1', () => {
     ['buffered', { io: 'buffered' }],
     ['ndjson', { format: 'ndjson' }],
   ] as const)('loses no acknowledged entries on SIGKILL: %s', async (_, options) => {
-    const directory = mkdtempSync(join(tmpdir(), 'walrus-uring-'))
+    const directory = tempDirectory('uring')
     try {
       let acknowledged = 0
       for (let round = 0; round < 3; round++) {

@@ -1,12 +1,12 @@
-import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
+import { readdirSync, rmSync } from 'node:fs'
 import { createRequire } from 'node:module'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { WalOptions } from '../../src/core/types.js'
 import { collectGarbage, countRetained } from '../helpers/garbage.js'
 import { openBytes } from '../helpers/open-log.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const CYCLES = Number(process.env['WALRUS_LEAK_CYCLES'] ?? 20)
 const WARM_UP = 10
@@ -14,7 +14,7 @@ const MAX_GROWTH_BYTES = 4_000_000
 
 let root: string
 beforeEach(() => {
-  root = mkdtempSync(join(tmpdir(), 'walrus-leaks-'))
+  root = tempDirectory('leaks')
 })
 afterEach(() => rmSync(root, { recursive: true }))
 

@@ -1,11 +1,11 @@
 import { once } from 'node:events'
-import { closeSync, fstatSync, mkdtempSync, openSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { closeSync, fstatSync, openSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { Worker } from 'node:worker_threads'
 import { describe, expect, it } from 'vitest'
 import { openBytes } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const library = JSON.stringify(new URL('../../dist/index.js', import.meta.url).href)
 
@@ -27,7 +27,7 @@ function inThread(directory: string): Promise<number | string> {
 
 it('runs logs in several threads, with one writer per directory', async () => {
   expect(fileURLToPath(JSON.parse(library) as string)).toContain('dist')
-  const directory = mkdtempSync(join(tmpdir(), 'walrus-threads-'))
+  const directory = tempDirectory('threads')
   try {
     const own = await openBytes(join(directory, 'main'))
     const [a, b, refused] = await Promise.all([
@@ -50,7 +50,7 @@ it('runs logs in several threads, with one writer per directory', async () => {
 })
 
 it('releases the lock if a worker is terminated during close()', async () => {
-  const directory = mkdtempSync(join(tmpdir(), 'walrus-threads-'))
+  const directory = tempDirectory('threads')
   // Emptying the lock file is the last step before the release. Saturate the libuv pool at that point.
   const program = `
     const fs = require('node:fs')
@@ -76,7 +76,7 @@ it('releases the lock if a worker is terminated during close()', async () => {
 })
 
 it('creates no zlib stream while opening, which is unsafe if the worker is terminated', async () => {
-  const directory = mkdtempSync(join(tmpdir(), 'walrus-threads-'))
+  const directory = tempDirectory('threads')
   const program = `
     const { parentPort, workerData } = require('node:worker_threads')
     const { prototype } = require('node:stream').Transform
@@ -125,7 +125,7 @@ describe('a writer thread nested in a worker', () => {
     ['terminated', {}],
     ['terminated', { sync: { intervalMs: 5 } }],
   ] as const)('closes only its own descriptors when the log is %s, %o', async (how, options) => {
-    const directory = mkdtempSync(join(tmpdir(), 'walrus-threads-'))
+    const directory = tempDirectory('threads')
     const { worker, nextMessage } = nestedLog(join(directory, 'log'), options)
     try {
       expect(await nextMessage()).toBe('open')

@@ -1,19 +1,19 @@
 import { execFileSync } from 'node:child_process'
-import { chmodSync, mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
 import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
 import { requireRoot } from '../helpers/machine.js'
 import { openBytes } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { Mount, Writer } from './fixtures.js'
 
 requireRoot('mount')
 
 let directory: string
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'walrus-places-'))
+  directory = tempDirectory('places')
 })
 afterEach(() => rmSync(directory, { recursive: true, force: true }))
 

@@ -1,13 +1,13 @@
 import { execFileSync } from 'node:child_process'
-import { closeSync, constants, mkdtempSync, open, openSync, rmSync } from 'node:fs'
+import { closeSync, constants, open, openSync, rmSync } from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import threads, { type Worker as Thread, type WorkerOptions } from 'node:worker_threads'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import type { WalOptions } from '../../src/core/types.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { until, walError } from '../helpers/waiting.js'
 
 /** Size of the libuv thread pool. */
@@ -39,7 +39,7 @@ afterAll(() => installWorker(Worker))
 
 let root: string
 beforeEach(() => {
-  root = mkdtempSync(join(tmpdir(), 'walrus-thread-'))
+  root = tempDirectory('thread')
   workers.length = 0
   ended.clear()
 })

@@ -1,5 +1,4 @@
-import { access, mkdir, mkdtemp, readdir, rm, stat, symlink, writeFile } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
+import { access, mkdir, readdir, rm, stat, symlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { nodeFileSystem } from '../../src/file-system/node.js'
@@ -7,6 +6,7 @@ import type { FileSystem } from '../../src/file-system/types.js'
 import type { Progress, WalOptions, WalReader } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { type BytesWal, closeAfterEach, openBytes } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection, until, walError } from '../helpers/waiting.js'
 
 const track = closeAfterEach()
@@ -463,8 +463,8 @@ describe('a running backup rejects', () => {
 
 describe('a backup on a real file system', () => {
   let directory = ''
-  beforeEach(async () => {
-    directory = await mkdtemp(join(tmpdir(), 'walrus-backup-'))
+  beforeEach(() => {
+    directory = tempDirectory('backup')
   })
   afterEach(async () => {
     await track.closeAll()

@@ -1,14 +1,13 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { rmSync } from 'node:fs'
 import { beforeAll, expect, it } from 'vitest'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 beforeAll(assertBuildIsFresh)
 
 it('diagnostics channel subscriptions survive garbage collection', async () => {
-  const directory = mkdtempSync(join(tmpdir(), 'walrus-diagnostics-'))
+  const directory = tempDirectory('diagnostics')
   try {
     const program = [fromRoot('test/log/diagnostics.mjs'), fromRoot('dist/index.js'), directory]
     const { ended, output } = await runNode(['--expose-gc', ...program], { cwd: directory, timeoutMs: 30_000 })

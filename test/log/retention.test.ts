@@ -1,7 +1,5 @@
 import type { EventEmitter } from 'node:events'
-import { access, mkdtemp, rm } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { access, rm } from 'node:fs/promises'
 import { describe, expect, it } from 'vitest'
 import type { SegmentInfo, WalOptions } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
@@ -10,6 +8,7 @@ import { deferred } from '../../src/util/waiters.js'
 import { expectToolsAgreeAfterEach } from '../helpers/agreement.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { type BytesWal, closeAfterEach, openBytes } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 
 type Line = { level: string; message: string; [field: string]: unknown }
@@ -180,7 +179,7 @@ describe('retention', () => {
   })
 
   it('deletes files on a real file system', async () => {
-    const directory = await mkdtemp(join(tmpdir(), 'walrus-retention-'))
+    const directory = tempDirectory('retention')
     try {
       const wal = track(await openBytes(directory, { retention: { maxSegments: 2 } }))
       const first = wal.segments()[0]?.path ?? ''

@@ -1,11 +1,11 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { openBytes } from '../helpers/open-log.js'
 import { runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const flag = process.allowedNodeEnvironmentFlags.has('--permission') ? '--permission' : '--experimental-permission'
 const reading = ['--allow-fs-read=*']
@@ -15,7 +15,7 @@ let base: string
 let directory: string
 beforeAll(async () => {
   assertBuildIsFresh()
-  base = mkdtempSync(join(tmpdir(), 'walrus-permission-'))
+  base = tempDirectory('permission')
   directory = join(base, 'log')
   const wal = await openBytes(directory)
   await wal.append('kept')

@@ -1,12 +1,11 @@
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { rmSync } from 'node:fs'
 import { type AddressInfo, createServer } from 'node:net'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
 import { CreateBucketCommand, HeadBucketCommand, S3Client } from '@aws-sdk/client-s3'
 import { vi } from 'vitest'
 import { requireTools } from '../helpers/machine.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 export const bucket = 'backups'
 export const credentials = { accessKeyId: 'test-access', secretAccessKey: 'test-secret' }
@@ -41,7 +40,7 @@ export class S3Server {
 
   async start(): Promise<void> {
     requireTools(this.#program)
-    this.#directory ??= mkdtempSync(join(tmpdir(), 'walrus-s3-'))
+    this.#directory ??= tempDirectory('s3')
     this.port ||= await freePort()
     const args = [...ARGUMENTS[this.#program](`127.0.0.1:${this.port}`), this.#directory]
     this.#process = spawn(this.#program, args, { env: { ...process.env, ...MINIO_ENV }, stdio: 'ignore' })

@@ -1,11 +1,11 @@
-import { mkdtempSync, rmSync, statSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { followWal, json, snapshotStore, text, type Wal } from '../../src/index.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { directory, openLog, openLogWithDefaults } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection, walError } from '../helpers/waiting.js'
 
 const open = openLogWithDefaults({ io: 'buffered' })
@@ -184,7 +184,7 @@ describe('snapshotStore', () => {
   })
 
   it('applies fileMode regardless of the umask', async () => {
-    const root = mkdtempSync(join(tmpdir(), 'walrus-snapshots-'))
+    const root = tempDirectory('snapshots')
     onTestFinished(() => rmSync(root, { recursive: true }))
     await using wal = await openLog(join(root, 'log'))
     await wal.append('a')

@@ -1,7 +1,6 @@
-import { createWriteStream, mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { createWriteStream, readFileSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { PassThrough, type Readable, type Transform } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
@@ -9,6 +8,7 @@ import { createGzip } from 'node:zlib'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { bytes, json, type Wal } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 let directory: string
 let wal: Wal<unknown>
@@ -23,7 +23,7 @@ const openJson = async () => {
 const untyped = (stream: object) => stream as Readable
 
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'walrus-edges-'))
+  directory = tempDirectory('edges')
 })
 afterEach(async () => {
   await wal.close()

@@ -1,13 +1,13 @@
 import { spawnSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { requireTools } from '../helpers/machine.js'
 import { fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const RULES = fromRoot('docs/operations/alerts.yml')
-const directory = mkdtempSync(join(tmpdir(), 'walrus-alerts-'))
+const directory = tempDirectory('alerts')
 beforeAll(() => requireTools('promtool'))
 afterAll(() => rmSync(directory, { recursive: true }))
 

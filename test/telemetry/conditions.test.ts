@@ -1,8 +1,6 @@
 // Causes each monitored condition, and checks that metrics and health() report it and then recover.
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { rmSync } from 'node:fs'
 import promClient from 'prom-client'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { followWal, health, type WalReader } from '../../src/index.js'
@@ -11,6 +9,7 @@ import { exportTo } from '../../src/telemetry/prometheus.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const track = closeAfterEach(() => {})
 const isSegmentWrite = ({ kind, path }: { kind: string; path: string }) => kind === 'write' && path.endsWith('.wal')
@@ -144,7 +143,7 @@ it('reports unconfirmed entries on a follower until the writer restarts', async 
 })
 
 it('reports archive lag and a failed shipper until shipping resumes', async () => {
-  const path = mkdtempSync(join(tmpdir(), 'walrus-archive-'))
+  const path = tempDirectory('archive')
   onTestFinished(() => rmSync(path, { recursive: true }))
   const { wal, reports } = await monitoredLog({ retention: { maxSegments: 1 } })
   const store = directoryStore(path)

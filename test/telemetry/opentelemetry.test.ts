@@ -1,6 +1,4 @@
-import { mkdtemp, rm } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { rm } from 'node:fs/promises'
 import {
   AggregationTemporality,
   InMemoryMetricExporter,
@@ -12,10 +10,11 @@ import { followWal, text } from '../../src/index.js'
 import { METRICS } from '../../src/telemetry/metrics/list.js'
 import { exportTo } from '../../src/telemetry/opentelemetry.js'
 import { openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 let directory: string
-beforeEach(async () => {
-  directory = await mkdtemp(join(tmpdir(), 'walrus-otel-'))
+beforeEach(() => {
+  directory = tempDirectory('otel')
 })
 afterEach(() => rm(directory, { recursive: true }))
 

@@ -1,6 +1,5 @@
 import { readFileSync } from 'node:fs'
-import { mkdtemp, rm } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
+import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import promClient from 'prom-client'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
@@ -8,10 +7,11 @@ import { METRICS } from '../../src/telemetry/metrics/list.js'
 import { exportTo } from '../../src/telemetry/prometheus.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 let directory: string
-beforeEach(async () => {
-  directory = await mkdtemp(join(tmpdir(), 'walrus-metrics-'))
+beforeEach(() => {
+  directory = tempDirectory('metrics')
 })
 afterEach(() => rm(directory, { recursive: true }))
 

@@ -1,5 +1,4 @@
-import { mkdtemp, rm } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
+import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { context, SpanKind, SpanStatusCode, trace } from '@opentelemetry/api'
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
@@ -13,6 +12,7 @@ import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from
 import { followWal, json, type Wal } from '../../src/index.js'
 import { traced } from '../../src/telemetry/opentelemetry.js'
 import { openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const exporter = new InMemorySpanExporter()
 const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] })
@@ -24,7 +24,7 @@ afterAll(() => context.disable())
 let directory: string
 let wal: Wal<unknown>
 beforeEach(async () => {
-  directory = await mkdtemp(join(tmpdir(), 'walrus-traced-'))
+  directory = tempDirectory('traced')
   wal = await openLog(directory, { encoding: json() })
   exporter.reset()
 })

@@ -1,11 +1,11 @@
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { File, FileSystem, OpenMode } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 /** Few names, so that operations often conflict. */
 const name = fc.constantFrom('a', 'b', 'd', 'd/a', 'd/e', 'a/x', 'no/x')
@@ -103,7 +103,7 @@ test.skipIf(process.platform === 'win32').each(real)(
     const { fs, leave } = await begin()
     await fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 40 }), async steps => {
-        const directory = mkdtempSync(join(tmpdir(), 'walrus-diff-'))
+        const directory = tempDirectory('diff')
         const simulation = new SimulatedFileSystem()
         await simulation.createDirectory('/work')
         const real = new OperationRunner(fs, directory)

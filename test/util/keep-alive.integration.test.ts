@@ -1,10 +1,9 @@
 import { spawn } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { rmSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import { assertBuildIsFresh } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const program = fileURLToPath(new URL('waiter.mjs', import.meta.url))
 /** A process that survives this long is considered kept alive. */
@@ -14,7 +13,7 @@ const ENDED_MS = 20_000
 
 let directory: string
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'walrus-alive-'))
+  directory = tempDirectory('alive')
 })
 afterEach(() => rmSync(directory, { recursive: true }))
 

@@ -1,16 +1,16 @@
 import { spawnSync } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { json } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 
 const library = JSON.stringify(new URL('../../dist/index.js', import.meta.url).href)
 let directory: string
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'walrus-timers-'))
+  directory = tempDirectory('timers')
 })
 afterEach(() => {
   vi.useRealTimers()

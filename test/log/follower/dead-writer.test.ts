@@ -1,5 +1,4 @@
-import { cp, link, mkdtemp, readFile, rm, stat, symlink, writeFile } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
+import { cp, link, readFile, rm, stat, symlink, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { setTimeout as pause } from 'node:timers/promises'
 import { afterEach, describe, expect, it, onTestFinished } from 'vitest'
@@ -13,6 +12,7 @@ import { systemClock } from '../../../src/util/clock.js'
 import { expectToolsAgreeAfterEach } from '../../helpers/agreement.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { closeAfterEach, openBytes } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { until } from '../../helpers/waiting.js'
 
 const track = closeAfterEach()
@@ -152,7 +152,7 @@ describe('a follower of a log whose writer was killed', () => {
 
 describe('a follower of a file copy of an open log', () => {
   it('finds all entries although the original writer is alive', async () => {
-    const base = await mkdtemp(join(tmpdir(), 'walrus-copied-'))
+    const base = tempDirectory('copied')
     onTestFinished(() => rm(base, { recursive: true }))
     const writer = track(await openBytes(join(base, 'log'), { sync: 'never' })) // No watermark updates.
     for (let count = 1; count <= 20; count++) await writer.append('written')
@@ -197,7 +197,7 @@ describe('isLocked()', () => {
     for (const directory of directories.splice(0)) await rm(directory, { recursive: true })
   })
   const lockPath = async () => {
-    const directory = await mkdtemp(join(tmpdir(), 'walrus-locked-'))
+    const directory = tempDirectory('locked')
     directories.push(directory)
     return join(directory, 'lock')
   }

@@ -1,6 +1,5 @@
 import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
-import { chmod, mkdir, mkdtemp, readdir, rm, stat } from 'node:fs/promises'
-import { tmpdir } from 'node:os'
+import { chmod, mkdir, readdir, rm, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
@@ -9,6 +8,7 @@ import { requireRoot } from '../../helpers/machine.js'
 import { openLog } from '../../helpers/open-log.js'
 import { runNode } from '../../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { until } from '../../helpers/waiting.js'
 
 const writerFile = fromRoot('test/log/follower/writer.mjs')
@@ -20,7 +20,7 @@ let log = ''
 const children: ChildProcess[] = []
 beforeAll(assertBuildIsFresh)
 beforeEach(async () => {
-  root = await mkdtemp(join(tmpdir(), 'walrus-follow-'))
+  root = tempDirectory('follow')
   log = join(root, 'log')
 })
 afterEach(async () => {

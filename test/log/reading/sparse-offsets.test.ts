@@ -1,9 +1,8 @@
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { beforeEach, describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 
 const SEGMENTS = 8
 const ENTRIES_PER_SEGMENT = 400
@@ -82,7 +81,7 @@ describe.each(['binary', 'ndjson'] as const)('get() with sparse offset tables, f
 
   it('returns the correct entry or WAL_CORRUPT near a corrupt entry', async () => {
     await wal.close()
-    const directory = mkdtempSync(join(tmpdir(), 'walrus-thin-'))
+    const directory = tempDirectory('thin')
     wal = await openBytes(directory, { format, readCacheBytes: READ_CACHE_BYTES })
     for (let segment = 0; segment < SEGMENTS; segment++) {
       await fill(wal, segment)

@@ -1,14 +1,14 @@
-import { linkSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statSync, unlinkSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { linkSync, mkdirSync, readdirSync, rmSync, statSync, unlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { Wal } from '../../../src/core/types.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'
 import { closeAfterEach, openLogWithDefaults } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 
 let base: string
 beforeEach(() => {
-  base = mkdtempSync(join(tmpdir(), 'walrus-linked-'))
+  base = tempDirectory('linked')
 })
 afterEach(async () => {
   await expectToolsAgree(original())

@@ -3,14 +3,12 @@ import {
   cpSync,
   existsSync,
   mkdirSync,
-  mkdtempSync,
   readdirSync,
   readFileSync,
   rmSync,
   truncateSync,
   writeFileSync,
 } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { allocateMemory } from '../../../src/codec/bytes/memory.js'
@@ -21,6 +19,7 @@ import { followWal, inspectWal, verifyWal } from '../../../src/index.js'
 import { rechecksumBlock } from '../../crash/structure/rechecksum.js'
 import { CountingFileSystem } from '../../guard/counting-file-system.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 
 const SEGMENTS = 12
 const PER_SEGMENT = 5
@@ -35,7 +34,7 @@ let wal: BytesWal | undefined
 let restore: () => void
 beforeEach(() => {
   restore = resize({ headerCacheMinSegments: 3 })
-  directory = join(mkdtempSync(join(tmpdir(), 'walrus-header-cache-')), 'log')
+  directory = join(tempDirectory('header-cache'), 'log')
   counting = new CountingFileSystem()
 })
 afterEach(async () => {

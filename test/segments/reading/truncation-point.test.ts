@@ -1,5 +1,4 @@
-import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readdirSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { createFormat } from '../../../src/codec/create-format.js'
@@ -9,11 +8,12 @@ import { Segment } from '../../../src/segments/model/segment.js'
 import { scanSegment, walkToIndex, walkTruncated } from '../../../src/segments/reading/scan.js'
 import { runWalkInMemory } from '../../codec/written-segment.js'
 import { openLog } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 
 it.each(['binary', 'ndjson'] as const)(
   'finds the same truncation point with an offset table as with a full scan in format %s',
   async format => {
-    const directory = mkdtempSync(join(tmpdir(), 'walrus-cut-'))
+    const directory = tempDirectory('cut')
     onTestFinished(() => rmSync(directory, { recursive: true }))
     for (let run = 1; run <= 3; run++) {
       const wal = await openLog(directory, { format })

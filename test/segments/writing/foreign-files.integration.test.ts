@@ -1,6 +1,5 @@
 import { execFileSync } from 'node:child_process'
-import { cpSync, lstatSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { cpSync, lstatSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { SegmentInfo, Wal } from '../../../src/core/types.js'
@@ -8,12 +7,13 @@ import { trimWal } from '../../../src/index.js'
 import { snapshotStore } from '../../../src/snapshots/store.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 
 let base: string
 let directory: string
 beforeEach(() => {
-  base = mkdtempSync(join(tmpdir(), 'walrus-foreign-'))
+  base = tempDirectory('foreign')
   directory = join(base, 'log')
 })
 afterEach(() => rmSync(base, { recursive: true, force: true }))

@@ -1,5 +1,4 @@
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
@@ -7,12 +6,13 @@ import { backupWal, inspectWal, repairWal, trimWal, type WalOptions } from '../.
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 
 let base: string
 let directory: string
 beforeEach(() => {
-  base = mkdtempSync(join(tmpdir(), 'walrus-lock-kinds-'))
+  base = tempDirectory('lock-kinds')
   directory = join(base, 'log')
 })
 afterEach(() => rmSync(base, { recursive: true }))

@@ -5,7 +5,6 @@ import {
   fstatSync,
   linkSync,
   mkdirSync,
-  mkdtempSync,
   openSync,
   readdirSync,
   readFileSync,
@@ -18,7 +17,6 @@ import {
   writeFileSync,
   writeSync,
 } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { WalOptions } from '../../../src/core/types.js'
@@ -28,12 +26,13 @@ import { verifyWal } from '../../../src/index.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 
 let base: string
 let directory: string
 beforeEach(() => {
-  base = mkdtempSync(join(tmpdir(), 'walrus-own-'))
+  base = tempDirectory('own')
   directory = join(base, 'log')
 })
 afterEach(async () => {

@@ -2,7 +2,6 @@ import {
   appendFileSync,
   copyFileSync,
   cpSync,
-  mkdtempSync,
   readdirSync,
   readFileSync,
   renameSync,
@@ -10,7 +9,6 @@ import {
   unlinkSync,
   writeFileSync,
 } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { trimWal } from '../../../src/admin/trim.js'
@@ -21,11 +19,12 @@ import { repairWal } from '../../../src/integrity/repair.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 
 let directory: string
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'walrus-other-'))
+  directory = tempDirectory('other')
 })
 afterEach(async () => {
   await expectToolsAgree(directory)
@@ -155,7 +154,7 @@ describe('a deleted or replaced lock file', () => {
   it('aborts a recovery in progress before it publishes a segment', async () => {
     const running = await openHere()
     await running.append('one')
-    const copy = mkdtempSync(join(tmpdir(), 'walrus-copy-'))
+    const copy = tempDirectory('copy')
     cpSync(directory, copy, { recursive: true, filter: path => !path.endsWith('lock') })
     const segments = () => readdirSync(copy).filter(name => name.endsWith('.wal'))
     const before = segments()
@@ -175,7 +174,7 @@ describe('a deleted or replaced lock file', () => {
   it('does not delay opening a copy of the entire log', async () => {
     const running = await openHere()
     await running.append('one')
-    const copy = mkdtempSync(join(tmpdir(), 'walrus-copy-'))
+    const copy = tempDirectory('copy')
     cpSync(directory, copy, { recursive: true })
     // With a stopped clock, any wait would hang the test.
     const opened = await openLog(copy, { clock: new ManualClock() })
