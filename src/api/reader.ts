@@ -15,7 +15,6 @@ import type {
   EntryStream,
   KeyIterator,
   Logger,
-  MarkedCursor,
   ReadableOptions,
   RecoveryReport,
   ReplayOptions,
@@ -169,10 +168,7 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
     return iterate(this.#log, replayRequest(options))
   }
 
-  tail(from: number): Cursor<Out>
-  tail(options: TailOptions<Out> & { markers: true }): MarkedCursor<Out>
-  tail(options?: TailOptions<Out> & { markers?: false }): Cursor<Out>
-  tail(options?: number | (TailOptions<Out> & { markers?: boolean })): Cursor<Out> | MarkedCursor<Out> {
+  tail(options?: number | TailOptions<Out>): Cursor<Out> {
     return iterate(this.#log, tailRequest(options))
   }
 

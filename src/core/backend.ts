@@ -191,8 +191,6 @@ export interface CursorOptions<T> {
   filterMetadata?: (head: EntryMetadata) => boolean
   /** If true, skips entries that a repair recorded as lost, instead of failing with WAL_CORRUPT. */
   skipGaps?: boolean
-  /** If true, each `onCaughtUp` call is followed by a chunk that contains only a CaughtUpMarker and covers no index. */
-  markers?: boolean
   /** If true, reads from `to` down to `from`. Cannot be combined with `live`. */
   reverse?: boolean
   onCaughtUp?: (index: number) => void

@@ -362,12 +362,6 @@ export interface TailOptions<T = unknown> extends ReadOptions<T> {
   /** Whether waiting for new entries keeps the process alive. Default: true. */
   ref?: boolean | undefined
 }
-/** Yielded by `tail({ markers: true })` after the entry at which the cursor caught up. */
-export interface CaughtUpMarker {
-  readonly marker: 'caughtUp'
-  /** `committedIndex` at that time. */
-  readonly index: number
-}
 /**
  * A group of entries from one read. `firstIndex` and `lastIndex` give the range scanned, including any entries that a
  * filter skipped.
@@ -470,20 +464,6 @@ export interface KeyIterator extends WalIterator<string> {
   /** Reads the remaining keys into an array. */
   toArray(): Promise<string[]>
 }
-/**
- * A tail that also yields a `CaughtUpMarker` each time it catches up. Test for one with `'marker' in item`. In
- * `chunks()`, a marker is a separate one-item chunk with an empty index range.
- */
-export interface MarkedCursor<T> extends WalIterator<Entry<T> | CaughtUpMarker>, AsyncDisposable {
-  /** Index of the next entry to be delivered. */
-  readonly nextIndex: number
-  /** Whether the last read reached `committedIndex`. */
-  readonly caughtUp: boolean
-  /** Yields arrays of entries or markers. */
-  chunks(): WalIterator<
-    readonly (Entry<T> | CaughtUpMarker)[] & { readonly firstIndex: number; readonly lastIndex: number }
-  >
-}
 /** An object-mode `Readable` of entries. */
 export interface EntryStream<T> extends Readable {
   read(size?: number): Entry<T> | null
@@ -550,8 +530,6 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
    * ```
    */
   tail(from: number): Cursor<T>
-  /** With `markers: true`, also yields a marker each time the cursor catches up. */
-  tail(options: TailOptions<T> & { markers: true }): MarkedCursor<T>
   tail(options?: TailOptions<T>): Cursor<T>
   /** Returns a tail as a `Readable`, or a replay with `live: false`. */
   readable(options: ReadableOptions<T> & { as: 'ndjson' }): Readable

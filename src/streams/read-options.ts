@@ -33,7 +33,6 @@ const readRules = {
 export const readableRules = { ...readRules, live: rules.boolean }
 
 const replayRules = { ...readRules, reverse: rules.boolean, limit: integerOf(0) }
-const tailRules = { ...readRules, markers: rules.boolean }
 
 /** `replay(42)` is short for `replay({ from: 42 })`. */
 export function replayRequest<T>(options: number | ReplayOptions<T> | undefined): ReadRequest<T> {
@@ -43,9 +42,9 @@ export function replayRequest<T>(options: number | ReplayOptions<T> | undefined)
 }
 
 /** `tail(42)` is short for `tail({ from: 42 })`. */
-export function tailRequest<T>(options: number | (TailOptions<T> & { markers?: boolean }) | undefined): ReadRequest<T> {
+export function tailRequest<T>(options: number | TailOptions<T> | undefined): ReadRequest<T> {
   const normalized = typeof options === 'number' ? { from: options } : options
-  checkOptions('tail()', normalized, tailRules)
+  checkOptions('tail()', normalized, readRules)
   return request(normalized, true)
 }
 
@@ -66,10 +65,7 @@ export function readableRequest<T>(options: ReadableOptions<T> | undefined): Rea
   return { ...request(rest, live), as, highWaterMark }
 }
 
-function request<T>(
-  options: (TailOptions<T> & ReplayOptions<T> & { markers?: boolean }) | undefined,
-  live: boolean,
-): ReadRequest<T> {
+function request<T>(options: (TailOptions<T> & ReplayOptions<T>) | undefined, live: boolean): ReadRequest<T> {
   const { signal, ref = true, limit, ...cursor } = options ?? {}
   if (cursor.fromVersion !== undefined && cursor.key === undefined) throw invalidOption('fromVersion requires a key')
   // Avoids decoding entries beyond the limit.

@@ -229,11 +229,12 @@ export function busyWriterSuite(createFixture: () => SimulatedFixture): void {
       expect(indexesOf(await log.getRange(index - 5, index))).toEqual(range(index - 5, index))
     })
 
-    testReaders('a tail reaches its marker', async log => {
+    testReaders('a tail catches up', async log => {
       const indexes: number[] = []
-      for await (const item of log.tail({ markers: true })) {
-        if ('marker' in item) return expect(indexes).toEqual(range(1, item.index))
-        indexes.push(item.index)
+      let end = Infinity
+      for await (const { index } of log.tail({ onCaughtUp: last => (end = Math.min(end, last)) })) {
+        indexes.push(index)
+        if (index >= end) return expect(indexes).toEqual(range(1, index))
       }
       expect.unreachable()
     })

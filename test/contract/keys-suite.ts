@@ -2,7 +2,7 @@ import { firstValueFrom, toArray } from 'rxjs'
 import { describe, expect, test } from 'vitest'
 import type { Entry, ReplayOptions, Wal } from '../../src/core/types.js'
 import { observe } from '../../src/streams/rxjs/index.js'
-import { rejection, walError } from '../helpers/waiting.js'
+import { rejection, until, walError } from '../helpers/waiting.js'
 import {
   collectChunks,
   collectData,
@@ -213,13 +213,15 @@ export function keysSuite(createFixture: FixtureFactory): void {
       expect(await createdLater.toArray()).toEqual([])
     })
 
-    test('a tail delivers history, a marker and new entries, and ends when the log closes', async () => {
+    test('a tail delivers history and new entries, and ends when the log closes', async () => {
       const wal = await createFixture().open()
       await appendKeys(wal, 'ab')
-      const tail = wal.tail({ key: 'a', markers: true })
+      const caughtUp: number[] = []
+      const tail = wal.tail({ key: 'a', onCaughtUp: index => caughtUp.push(index) })
       expect((await tail.next()).value).toMatchObject({ version: 1 })
-      expect((await tail.next()).value).toEqual({ marker: 'caughtUp', index: 2 })
       const next = tail.next()
+      await until(() => caughtUp.length > 0)
+      expect(caughtUp).toEqual([2])
       await appendKeys(wal, 'ba')
       expect((await next).value).toMatchObject({ index: 4, version: 2, data: '4' })
       await wal.close()
@@ -241,10 +243,10 @@ export function keysSuite(createFixture: FixtureFactory): void {
     test('a tail survives the truncation of other keys, and fails if a delivered entry is removed', async () => {
       const wal = await createFixture().open()
       await appendKeys(wal, 'a')
-      const tail = wal.tail({ key: 'a', markers: true })
-      await tail.next()
+      const tail = wal.tail({ key: 'a' })
       await tail.next()
       const next = tail.next()
+      await until(() => tail.caughtUp)
       await appendKeys(wal, 'bbbb')
       await wal.truncateBefore(4)
       await wal.truncateAfter(4)

@@ -16,7 +16,6 @@ import type { FixtureFactory, SimulatedFixtureFactory } from './fixture.js'
 import { followSuite } from './follow-suite.js'
 import { headersSuite } from './headers-suite.js'
 import { conflictFaultSuite, keysSuite, producersSuite } from './keys-suite.js'
-import { markerSuite } from './marker-suite.js'
 import { openSuite } from './open-suite.js'
 import { readSuite } from './read-suite.js'
 import { readableSuite } from './readable-suite.js'
@@ -38,7 +37,6 @@ export function basicSuites(createFixture: FixtureFactory): void {
   producersSuite(createFixture)
   readSuite(createFixture)
   reverseSuite(createFixture)
-  markerSuite(createFixture)
   consumerSuite(createFixture)
   concurrentReadersSuite(createFixture)
   concurrentTruncationSuite(createFixture)

@@ -6,7 +6,6 @@ import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promi
 import { lastValueFrom, toArray } from 'rxjs'
 import { resize } from '../../src/core/tuning.js'
 import {
-  type CaughtUpMarker,
   copyWal,
   type Entry,
   openWal,
@@ -663,14 +662,13 @@ class Runner {
     else if (op === 'getMany') {
       const indexes = Array.from({ length: b % 12 }, (_, i) => pickIndex(a + i * b))
       expect(indexes, () => wal.getMany(indexes))
-    } else if (op === 'markers') this.#tail(wal.tail({ from, markers: true }), from, b % 3)
-    else if (op === 'tail') this.#tail(wal.tail({ from, copy: b % 2 === 0 }), from, b % 3)
+    } else if (op === 'tail') this.#tail(wal.tail({ from, copy: b % 2 === 0 }), from, b % 3)
     else if (b % 2 === 0) this.#tail(wal.readable({ from }), from, b % 3)
     else expect(range, () => wal.readable({ ...options, live: false }))
   }
 
   /** Reads until the log closes, waiting `delay` event loop iterations after each entry. */
-  #tail(items: AsyncIterable<Entry<string> | CaughtUpMarker>, from: number, delay: number, key?: string): void {
+  #tail(items: AsyncIterable<Entry<string>>, from: number, delay: number, key?: string): void {
     const [wal, model] = [this.#wal, this.#model]
     const isUnread = (entry: ModelEntry): boolean =>
       entry.index >= Math.max(tail.nextIndex, wal.firstIndex) && (key === undefined || entry.key === key)
@@ -680,10 +678,6 @@ class Runner {
       let since = openedAt
       let previous: Entry<string> | undefined
       for await (const item of items) {
-        if ('marker' in item) {
-          if (previous) assert.equal(item.index, previous.index, 'a marker does not follow its entry')
-          continue
-        }
         if (key === undefined) assert.equal(item.index, tail.nextIndex)
         else if (model.lifetime(item).removedAt === Infinity) {
           assert.equal(item.key, key)
