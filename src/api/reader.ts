@@ -123,7 +123,6 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   }
 
   getSync(index: number): Entry<Out> {
-    assertSupports(this.#log, 'getSync')
     return this.#log.getSync(index)
   }
 
@@ -250,7 +249,6 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   }
 
   async verify(options: VerifyOptions = {}): Promise<VerifyReport> {
-    assertSupports(this.#log, 'verify')
     checkOptions('verify()', options, verifyRules)
     options.signal?.throwIfAborted()
     return abortable(this.#verify(options), options.signal)

@@ -135,7 +135,6 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   }
 
   async truncateBefore(index: number): Promise<void> {
-    assertSupports(this.#log, 'truncateBefore')
     return this.#log.truncateBefore(index)
   }
 
@@ -155,7 +154,6 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   }
 
   async backup(directory: string, options?: BackupOptions): Promise<BackupReport> {
-    assertSupports(this.#log, 'backup')
     checkOptions('backup()', options, backupRules)
     checkArgument('backup()', 'directory', directory, rules.directory)
     return this.#log.backup(directory, options)

@@ -288,14 +288,10 @@ export interface BackupOptions {
 
 /** The optional methods that a backend supports. The others fail with WAL_UNSUPPORTED. */
 export interface LogSupport {
-  readonly getSync: boolean
   readonly appendSync: boolean
   readonly rotate: boolean
-  readonly truncateBefore: boolean
   readonly truncateAfter: boolean
   readonly reset: boolean
-  readonly backup: boolean
-  readonly verify: boolean
   readonly segments: boolean
   readonly sync: boolean
   readonly waitForDurable: boolean
@@ -317,7 +313,8 @@ export interface ReadableLog<T> extends LogReader<T> {
   close(): Promise<void>
 }
 
-export interface AppendableLog<T, In = T> extends Log<T, In> {
+/** The backend of a Wal. Methods that `supports` excludes are never called. */
+export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T>, ConsumableLog<T> {
   /** Like accept(), but resolves when the entry is committed. Never throws synchronously. */
   append(data: In, options?: AcceptOptions): Promise<number>
   /**
@@ -333,15 +330,9 @@ export interface AppendableLog<T, In = T> extends Log<T, In> {
   deleteProducer(id: string): Promise<void>
   /** Durably replaces all producers, after the entries accepted so far. */
   replaceProducers(states: ProducerStates): Promise<void>
-}
-
-export interface TruncatableLog {
   truncateBefore(index: number): Promise<void>
   truncateAfter(index: number): Promise<void>
   reset(nextIndex: number): Promise<void>
-}
-
-export interface SegmentedLog {
   /** Seals the active segment. Resolves with undefined if it was empty. */
   rotate(): Promise<SegmentInfo | undefined>
   /**
@@ -350,11 +341,3 @@ export interface SegmentedLog {
    */
   backup(directory: string, options?: BackupOptions): Promise<BackupReport>
 }
-
-/** The backend of a Wal. Methods that `supports` excludes are never called. */
-export interface LogBackend<T, In = T>
-  extends AppendableLog<T, In>,
-    ReadableLog<T>,
-    ConsumableLog<T>,
-    TruncatableLog,
-    SegmentedLog {}

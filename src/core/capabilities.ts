@@ -2,14 +2,10 @@ import type { LogSupport } from './backend.js'
 import { WalError } from './errors.js'
 
 export const SUPPORTS_ALL: LogSupport = Object.freeze({
-  getSync: true,
   appendSync: true,
   rotate: true,
-  truncateBefore: true,
   truncateAfter: true,
   reset: true,
-  backup: true,
-  verify: true,
   segments: true,
   sync: true,
   waitForDurable: true,
@@ -20,10 +16,6 @@ export function assertSupports(log: { name: string; supports: LogSupport }, call
   if (!log.supports[call]) throw unsupported(log, call)
 }
 
-export function unsupported(
-  { name }: { name: string },
-  call: keyof LogSupport,
-  reason = 'The log is unchanged.',
-): WalError {
+export function unsupported({ name }: { name: string }, call: string, reason = 'The log is unchanged.'): WalError {
   return new WalError('WAL_UNSUPPORTED', `The backend of ${name} does not support ${call}(). ${reason}`)
 }
