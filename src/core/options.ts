@@ -18,7 +18,7 @@ export interface ResolvedRetention {
   readonly limits: RetentionLimits
   readonly holdForConsumers: boolean | readonly string[]
   readonly maxHeldBytes: number
-  readonly archive: NonNullable<WalOptions['retention']>['archive']
+  readonly beforeDelete: NonNullable<WalOptions['retention']>['beforeDelete']
 }
 
 /** Unset limits are Infinity. */
@@ -125,7 +125,7 @@ const retentionRules = {
   maxAgeMs: integerOf(1),
   holdForConsumers: holdRule,
   maxHeldBytes: integerOf(0),
-  archive: rules.function,
+  beforeDelete: rules.function,
 }
 
 /** Options common to writers and followers. */
@@ -275,8 +275,8 @@ function resolveIo({ io = 'auto', sync, format }: WalOptions): NonNullable<WalOp
 function resolveRetention(value: WalOptions['retention']): ResolvedRetention | undefined {
   if (value === undefined) return undefined
   const { maxSegments = Infinity, maxBytes = Infinity, maxAgeMs = Infinity } = value
-  const { holdForConsumers = true, maxHeldBytes = MAX_HELD_BYTES, archive } = value
-  return { limits: { maxSegments, maxBytes, maxAgeMs }, holdForConsumers, maxHeldBytes, archive }
+  const { holdForConsumers = true, maxHeldBytes = MAX_HELD_BYTES, beforeDelete } = value
+  return { limits: { maxSegments, maxBytes, maxAgeMs }, holdForConsumers, maxHeldBytes, beforeDelete }
 }
 
 /** Returns the user's logger, or undefined so that callers can skip building log records. */

@@ -157,7 +157,7 @@ export interface WalOptions {
          */
         maxHeldBytes?: number | undefined
         /** Called and awaited before a segment file is deleted. */
-        archive?: ((segment: SegmentInfo) => Promise<void>) | undefined
+        beforeDelete?: ((segment: SegmentInfo) => Promise<void>) | undefined
       }
     | undefined
   /**

@@ -117,7 +117,7 @@ export interface WalShipper extends EventEmitter<ShipEvents> {
   waitForShipped(index: number, options?: WaitOptions): Promise<void>
   /** Uploads the entries and checkpoints committed before the call. @throws `failure`, or `WAL_CLOSED` */
   flush(options?: { signal?: AbortSignal | undefined }): Promise<void>
-  /** Resolves once the segment is shipped. Suitable for the log's `retention.archive` option. */
+  /** Resolves once the segment is shipped. Suitable for the log's `retention.beforeDelete` option. */
   readonly archive: (segment: SegmentInfo) => Promise<void>
   stats(): ShipStats
   /**

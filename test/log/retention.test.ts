@@ -194,16 +194,16 @@ describe('retention', () => {
   })
 })
 
-describe('the archive hook', () => {
+describe('the beforeDelete hook', () => {
   it('causes no I/O after close(), whenever it resolves', async () => {
     for (let moment = 1, isOver = false; !isOver; moment++) {
       const archived = deferred<void>()
       let wasCalled = false
-      const archive = () => {
+      const beforeDelete = () => {
         wasCalled = true
         return archived.promise
       }
-      const { wal, fs } = await setUp({ retention: { maxSegments: 1, archive } })
+      const { wal, fs } = await setUp({ retention: { maxSegments: 1, beforeDelete } })
       await fill(wal, 2)
       await until(() => wasCalled)
       fs.slow = () => turns(3)
@@ -223,11 +223,11 @@ describe('the archive hook', () => {
   it('is awaited before each deletion, oldest segment first', async () => {
     const { promise, resolve } = deferred<void>()
     const archived: number[] = []
-    const archive = async (segment: SegmentInfo) => {
+    const beforeDelete = async (segment: SegmentInfo) => {
       archived.push(segment.id)
       if (segment.id === 1) await promise
     }
-    const { wal, fs, removed } = await setUp({ retention: { maxSegments: 1, archive } })
+    const { wal, fs, removed } = await setUp({ retention: { maxSegments: 1, beforeDelete } })
     await fill(wal, 2)
     await until(() => archived.length === 1)
     await turns(50)
@@ -242,11 +242,11 @@ describe('the archive hook', () => {
     const clock = new ManualClock()
     let works = false
     const calls: number[] = []
-    const archive = (segment: SegmentInfo) => {
+    const beforeDelete = (segment: SegmentInfo) => {
       calls.push(segment.id)
       return works ? Promise.resolve() : Promise.reject(new Error('bucket unavailable'))
     }
-    const { wal, removed, lines } = await setUp({ retention: { maxSegments: 1, archive } }, clock)
+    const { wal, removed, lines } = await setUp({ retention: { maxSegments: 1, beforeDelete } }, clock)
     await fill(wal, 2)
     await until(() => lines.some(line => line.level === 'error'))
     expect(lines.find(line => line.level === 'error')?.['error']).toMatchObject({ message: 'bucket unavailable' })
@@ -260,11 +260,11 @@ describe('the archive hook', () => {
   it('does not lead to deletion if the log closes while it runs', async () => {
     const { promise, resolve } = deferred<void>()
     let started = false
-    const archive = () => {
+    const beforeDelete = () => {
       started = true
       return promise
     }
-    const { wal, fs, lines } = await setUp({ retention: { maxSegments: 1, archive } })
+    const { wal, fs, lines } = await setUp({ retention: { maxSegments: 1, beforeDelete } })
     await fill(wal, 1)
     await until(() => started)
     const path = wal.segments()[0]?.path ?? ''
@@ -305,7 +305,7 @@ describe('retention options', () => {
     expect((await walError(rejected(retention), 'WAL_INVALID_OPTION')).message).toContain(name)
   })
 
-  it.each([[7], [{ archive: true }], [{ holdForConsumers: 'yes' }], [{ maxSegments: '3' }]])(
+  it.each([[7], [{ beforeDelete: true }], [{ holdForConsumers: 'yes' }], [{ maxSegments: '3' }]])(
     '%j is a type error',
     async retention => {
       await expect(rejected(retention)).rejects.toBeInstanceOf(TypeError)

@@ -39,7 +39,7 @@ export const options: WalOptions = {
   sync: undefined,
   segmentMaxBytes: undefined,
   rotation: { maxEntries: undefined, maxAgeMs: undefined, trigger: undefined },
-  retention: { maxSegments: undefined, archive: undefined },
+  retention: { maxSegments: undefined, beforeDelete: undefined },
   transaction: { timeoutMs: undefined },
   logger: undefined,
 }

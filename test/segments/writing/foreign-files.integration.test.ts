@@ -148,8 +148,8 @@ describe('a sealed segment that another process has deleted', () => {
     },
   )
 
-  it('does not fail retention if the archive hook moved it', async () => {
-    const retention = { maxSegments: 2, archive: async ({ path }: SegmentInfo) => rmSync(path) }
+  it('does not fail retention if the beforeDelete hook moved it', async () => {
+    const retention = { maxSegments: 2, beforeDelete: async ({ path }: SegmentInfo) => rmSync(path) }
     const wal = keep(await openLog(directory, { rotation: { maxEntries: 3 }, retention }))
     for (let n = 1; n <= 10; n++) await wal.append(`${n}`)
     await expect.poll(() => wal.firstIndex).toBe(7)
