@@ -10,6 +10,7 @@ import type { Entry, Progress, Wal, WalOptions, WalReader } from '../../src/core
 import { openMemoryWal } from '../../src/testing/index.js'
 import { collectEntries, range } from '../contract/fixture.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
+import { IS_WINDOWS } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
 
@@ -116,8 +117,11 @@ describe('copyWal', () => {
       const [from, to] = ${JSON.stringify(directories)}
       const onProgress = ({ done }) => done > 1000 && process.kill(process.pid, 'SIGKILL')
       await copyWal(await followWal(from), await openWal(to), { onProgress })`
-    const { signal, stderr } = spawnSync(process.execPath, ['--input-type=module', '-e', script], { encoding: 'utf8' })
-    expect([signal, stderr]).toEqual(['SIGKILL', ''])
+    const { signal, status, stderr } = spawnSync(process.execPath, ['--input-type=module', '-e', script], {
+      encoding: 'utf8',
+    })
+    // On Windows, a process that kills itself exits with 1.
+    expect([signal ?? status, stderr]).toEqual([IS_WINDOWS ? 1 : 'SIGKILL', ''])
     const reader = await followWal(directories[0]!)
     const to = await openBytes(directories[1]!)
     expect(to.lastIndex % 2).toBe(0)

@@ -2,6 +2,7 @@ import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { beforeAll, expect, it } from 'vitest'
 import { openLog } from '../helpers/open-log.js'
+import { IS_WINDOWS } from '../helpers/platform.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
 import { useWorkingDirectory, walrus } from './in-process.js'
 import { program, walrusIn } from './shell.js'
@@ -13,7 +14,7 @@ const run = walrusIn('.')
 const start = (command: string) => spawn(process.execPath, [program, ...command.split(' ')])
 const info = async () => JSON.parse((await walrus('info log --json')).out)
 
-it('follows new entries and exits with 130 on SIGINT', async () => {
+it('follows new entries until SIGINT', async () => {
   const wal = await openLog('log')
   await wal.append('before')
   const tail = start('tail -f log --format raw --filter data!="skip"')
@@ -22,7 +23,8 @@ it('follows new entries and exits with 130 on SIGINT', async () => {
   await wal.appendBatch(['skip', 'after'])
   expect(String(await output)).toBe('after\n')
   tail.kill('SIGINT')
-  expect(await once(tail, 'exit')).toEqual([130, null])
+  // On Windows, kill() terminates the process without running its signal handler.
+  expect(await once(tail, 'exit')).toEqual(IS_WINDOWS ? [null, 'SIGINT'] : [130, null])
   await wal.close()
 })
 
@@ -35,7 +37,7 @@ it('exits with 0 when the reader closes the pipe', async () => {
 })
 
 it.each([
-  ['SIGINT', 'closed'],
+  ['SIGINT', IS_WINDOWS ? 'crashed' : 'closed'],
   ['SIGKILL', 'crashed'],
 ] as const)('reports a writer that was stopped by %s as %s', async (signal, state) => {
   const append = start('append log')
@@ -61,8 +63,11 @@ it('colors piped output only with FORCE_COLOR and without NO_COLOR', async () =>
   expect([isColored('1'), isColored(''), isColored('0'), isColored('1', '1')]).toEqual([true, false, false, false])
 })
 
-it('prints shell completion scripts', async () => {
+it('prints a completion script for fish', async () => {
   expect((await walrus('completion fish')).out).toContain('-a verify')
+})
+
+it.skipIf(IS_WINDOWS)('prints a completion script that works in bash', async () => {
   const input = `${(await walrus('completion bash')).out} COMP_WORDS=(walrus cat --si) COMP_CWORD=2; _walrus; echo $COMPREPLY`
   expect(spawnSync('bash', { input, encoding: 'utf8' }).stdout).toBe('--since\n')
 })

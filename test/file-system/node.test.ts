@@ -4,22 +4,16 @@ import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
+import { canLinkFiles, IS_LINUX, IS_WINDOWS, linkDirectory, posixError } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { fileSystemConformance } from './conformance.js'
 
-const isLinux = process.platform === 'linux'
-const isWindows = process.platform === 'win32'
-
-function emptyDirectory(): string {
-  return tempDirectory('fs')
-}
-
-fileSystemConformance('nodeFileSystem', { direct: isLinux }, async () => {
-  const directory = emptyDirectory()
+fileSystemConformance('nodeFileSystem', { direct: IS_LINUX }, async () => {
+  const directory = tempDirectory('fs')
   return {
     fs,
     directory,
-    placeOther: async path => symlinkSync('/etc/passwd', path),
+    placeOther: async path => linkDirectory(directory, path),
     tearDown: async () => rmSync(directory, { recursive: true }),
   }
 })
@@ -29,7 +23,7 @@ describe('nodeFileSystem', () => {
   const at = (name: string) => join(directory, name)
 
   beforeEach(() => {
-    directory = emptyDirectory()
+    directory = tempDirectory('fs')
   })
   afterEach(() => rmSync(directory, { recursive: true }))
 
@@ -40,7 +34,7 @@ describe('nodeFileSystem', () => {
   }
 
   // Hardened services often run with umask 0177.
-  test.skipIf(isWindows).each([0, 0o177])('creates owner-only files and directories with umask %i', async mask => {
+  test.skipIf(IS_WINDOWS).each([0, 0o177])('creates owner-only files and directories with umask %i', async mask => {
     const umask = process.umask(mask)
     try {
       await (await fs.open(at('file'), 'create')).close()
@@ -54,31 +48,33 @@ describe('nodeFileSystem', () => {
     expect(statSync(at('lock')).mode & 0o777).toBe(0o600)
   })
 
-  test('does not create a file through a dangling symbolic link', async () => {
+  test.runIf(canLinkFiles())('does not create a file through a dangling symbolic link', async () => {
     symlinkSync(at('target'), at('link'))
-    await expect(fs.open(at('link'), 'create')).rejects.toMatchObject({ code: 'EEXIST' })
+    await expect(fs.open(at('link'), 'create')).rejects.toMatchObject(posixError('EEXIST'))
     await expect(fs.lock(at('link'), 'me')).rejects.toMatchObject({ code: 'ELOOP' })
     expect(await fs.list(directory)).toEqual(['link'])
   })
 
-  test.skipIf(isWindows)('rejects a FIFO, socket or device without blocking', async () => {
+  test.skipIf(IS_WINDOWS)('rejects a FIFO, socket or device without blocking', async () => {
     run('mkfifo', at('pipe'))
     const server = createServer().listen(at('socket'))
     try {
       for (const mode of ['read', 'write'] as const) {
         await expect(fs.open(at('pipe'), mode)).rejects.toMatchObject({ code: 'EINVAL' })
         await expect(fs.open('/dev/null', mode)).rejects.toMatchObject({ code: 'EINVAL' })
-        await expect(fs.open(at('socket'), mode)).rejects.toMatchObject({ code: 'ENXIO' })
+        await expect(fs.open(at('socket'), mode)).rejects.toMatchObject({
+          code: IS_LINUX ? 'ENXIO' : expect.any(String),
+        })
       }
       expect(() => fs.openSync(at('pipe'))).toThrow(expect.objectContaining({ code: 'EINVAL' }))
       expect(await fs.stat(at('pipe'))).toMatchObject({ kind: 'other' })
-      if (isLinux) await expect(fs.lock(at('pipe'), 'me')).rejects.toMatchObject({ code: 'WAL_IO' })
+      if (IS_LINUX) await expect(fs.lock(at('pipe'), 'me')).rejects.toMatchObject({ code: 'WAL_IO' })
     } finally {
       server.close()
     }
   })
 
-  test.runIf(isLinux)('leaks no descriptors after successful or failed calls', async () => {
+  test.runIf(IS_LINUX)('leaks no descriptors after successful or failed calls', async () => {
     run('mkfifo', at('pipe'))
     const before = (await fs.list('/proc/self/fd')).length
     for (let i = 0; i < 20; i++) {
@@ -92,7 +88,7 @@ describe('nodeFileSystem', () => {
     expect((await fs.list('/proc/self/fd')).length).toBe(before)
   })
 
-  test.runIf(isLinux)('reports EINVAL if fsync is unsupported', async () => {
+  test.runIf(IS_LINUX)('reports EINVAL if fsync is unsupported', async () => {
     await expect(fs.syncDirectory('/proc')).rejects.toMatchObject({ code: 'EINVAL' })
     const file = await fs.open('/proc/self/status', 'read')
     await expect(file.sync()).rejects.toMatchObject({ code: 'EINVAL', path: '/proc/self/status' })

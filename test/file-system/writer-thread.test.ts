@@ -1,4 +1,4 @@
-import { rmSync, symlinkSync } from 'node:fs'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
@@ -7,28 +7,25 @@ import type { FileSystem } from '../../src/file-system/types.js'
 import { type Reply, type Request, type Thread, ThreadChannel } from '../../src/file-system/writer-thread/channel.js'
 import { Ring } from '../../src/file-system/writer-thread/ring.js'
 import { threadCalls } from '../../src/file-system/writer-thread/thread-calls.js'
+import { IS_LINUX, linkDirectory } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { fileSystemConformance } from './conformance.js'
 
 const PAGE = 4096
 
-fileSystemConformance(
-  'nodeFileSystem with a writer thread',
-  { direct: process.platform === 'linux', aligns: true },
-  async () => {
-    const directory = tempDirectory('thread')
-    const { fs, leave } = await nodeFileSystem.writerThread!({ hasSyncThread: false })
-    return {
-      fs,
-      directory,
-      placeOther: async path => symlinkSync('/etc/passwd', path),
-      async tearDown() {
-        await leave()
-        rmSync(directory, { recursive: true })
-      },
-    }
-  },
-)
+fileSystemConformance('nodeFileSystem with a writer thread', { direct: IS_LINUX, aligns: true }, async () => {
+  const directory = tempDirectory('thread')
+  const { fs, leave } = await nodeFileSystem.writerThread!({ hasSyncThread: false })
+  return {
+    fs,
+    directory,
+    placeOther: async path => linkDirectory(directory, path),
+    async tearDown() {
+      await leave()
+      rmSync(directory, { recursive: true })
+    },
+  }
+})
 
 describe('the writer thread', () => {
   test('returns the same errors as node:fs', async () => {
@@ -47,6 +44,8 @@ describe('the writer thread', () => {
       fs => fs.open(at('nowhere/file'), 'create'),
       fs => fs.rename(at('missing'), at('other')),
       fs => fs.unlink(directory),
+    ]
+    const failingOnLinux: typeof failing = [
       fs => fs.syncDirectory(at('missing')),
       fs => fs.stat(`${directory}/${'x'.repeat(300)}`),
       async fs => {
@@ -58,6 +57,7 @@ describe('the writer thread', () => {
         await file.write(Buffer.alloc(1), 0, 1, 0).finally(() => file.close())
       },
     ]
+    if (IS_LINUX) failing.push(...failingOnLinux)
     for (const call of failing) expect(await describeError(call(fs))).toEqual(await describeError(call(nodeFileSystem)))
     await leave()
     rmSync(directory, { recursive: true })

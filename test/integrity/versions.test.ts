@@ -4,6 +4,7 @@ import { describe, expect, it } from 'vitest'
 import { type BlockFeatures, finishBlock } from '../../src/codec/metadata/block.js'
 import { inspectWal, verifyWal } from '../../src/index.js'
 import { directory, openBytes } from '../helpers/open-log.js'
+import { canLinkFiles } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { closedImage, type Files, filesIn, restore, withFile } from './image.js'
 
@@ -65,7 +66,7 @@ describe('a file from a newer version', () => {
   })
 })
 
-describe('a log file that is a symbolic link', () => {
+describe.runIf(canLinkFiles())('a log file that is a symbolic link', () => {
   it('is never followed', async () => {
     const root = tempDirectory('links')
     try {

@@ -1,4 +1,4 @@
-import { access, mkdir, readdir, rm, stat, symlink, writeFile } from 'node:fs/promises'
+import { access, mkdir, readdir, rm, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { nodeFileSystem } from '../../src/file-system/node.js'
@@ -6,6 +6,7 @@ import type { FileSystem } from '../../src/file-system/types.js'
 import type { Progress, WalOptions, WalReader } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { type BytesWal, closeAfterEach, openBytes } from '../helpers/open-log.js'
+import { linkDirectory } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection, until, walError } from '../helpers/waiting.js'
 
@@ -520,17 +521,17 @@ describe('a backup on a real file system', () => {
     expect(await readdir(complete)).toEqual(before)
     expect(await contents(await openIn(complete))).toEqual(expected(1, 4))
     await wal.backup(linked)
-    await symlink(linked, join(directory, 'b.tmp'))
+    linkDirectory(linked, join(directory, 'b.tmp'))
     await walError(wal.backup(join(directory, 'b')), 'WAL_IO')
     expect(await readdir(linked)).toEqual(before)
     const empty = join(directory, 'empty')
     await mkdir(empty)
     await rm(join(directory, 'b.tmp'))
-    await symlink(empty, join(directory, 'b.tmp'))
+    linkDirectory(empty, join(directory, 'b.tmp'))
     await walError(wal.backup(join(directory, 'b')), 'WAL_IO')
     expect(await readdir(empty)).toEqual([])
     await mkdir(join(directory, 'c.tmp'))
-    await symlink(linked, join(directory, 'c.tmp', 'consumers'))
+    linkDirectory(linked, join(directory, 'c.tmp', 'consumers'))
     await writeFile(join(directory, 'c.tmp', 'draft.tmp'), 'walrus-wal: unfinished backup to c\n')
     await walError(wal.backup(join(directory, 'c')), 'WAL_IO')
     expect(await readdir(linked)).toEqual(before)

@@ -5,6 +5,7 @@ import { followWal, json, snapshotStore, text, type Wal } from '../../src/index.
 import { openMemoryWal, SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { directory, openLog, openLogWithDefaults } from '../helpers/open-log.js'
+import { IS_WINDOWS } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection, walError } from '../helpers/waiting.js'
 
@@ -183,7 +184,7 @@ describe('snapshotStore', () => {
     await wal.close()
   })
 
-  it('applies fileMode regardless of the umask', async () => {
+  it.skipIf(IS_WINDOWS)('applies fileMode regardless of the umask', async () => {
     const root = tempDirectory('snapshots')
     onTestFinished(() => rmSync(root, { recursive: true }))
     await using wal = await openLog(join(root, 'log'))

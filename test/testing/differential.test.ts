@@ -5,6 +5,7 @@ import { expect, test } from 'vitest'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { File, FileSystem, OpenMode } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { IS_LINUX, IS_WINDOWS } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 /** Few names, so that operations often conflict. */
@@ -40,7 +41,8 @@ class OperationRunner {
     try {
       return await this.#do(step)
     } catch (error) {
-      return (error as NodeJS.ErrnoException).code
+      // The simulation uses the codes of Linux. POSIX allows others, such as EPERM for unlinking a directory on macOS.
+      return IS_LINUX ? (error as NodeJS.ErrnoException).code : 'failed'
     }
   }
 
@@ -97,26 +99,24 @@ const real: [string, () => Promise<{ fs: FileSystem; leave(): Promise<void> }>][
   ['the writer thread', async () => nodeFileSystem.writerThread!({ hasSyncThread: true })],
 ]
 
-test.skipIf(process.platform === 'win32').each(real)(
-  'the simulation returns the same results as %s',
-  async (_whom, begin) => {
-    const { fs, leave } = await begin()
-    await fc.assert(
-      fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 40 }), async steps => {
-        const directory = tempDirectory('diff')
-        const simulation = new SimulatedFileSystem()
-        await simulation.createDirectory('/work')
-        const real = new OperationRunner(fs, directory)
-        const simulated = new OperationRunner(simulation, '/work')
-        try {
-          for (const step of steps) expect([step, await simulated.play(step)]).toEqual([step, await real.play(step)])
-        } finally {
-          await real.end()
-          rmSync(directory, { recursive: true })
-        }
-      }),
-      { numRuns: 300 },
-    )
-    await leave()
-  },
-)
+// The simulation models POSIX semantics, which Windows does not have.
+test.skipIf(IS_WINDOWS).each(real)('the simulation returns the same results as %s', async (_whom, begin) => {
+  const { fs, leave } = await begin()
+  await fc.assert(
+    fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 40 }), async steps => {
+      const directory = tempDirectory('diff')
+      const simulation = new SimulatedFileSystem()
+      await simulation.createDirectory('/work')
+      const real = new OperationRunner(fs, directory)
+      const simulated = new OperationRunner(simulation, '/work')
+      try {
+        for (const step of steps) expect([step, await simulated.play(step)]).toEqual([step, await real.play(step)])
+      } finally {
+        await real.end()
+        rmSync(directory, { recursive: true })
+      }
+    }),
+    { numRuns: 300 },
+  )
+  await leave()
+})

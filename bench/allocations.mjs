@@ -1,17 +1,29 @@
-// Prints the bytes allocated per call as JSON. Run with --expose-gc and a young generation large enough to avoid any
-// collection, so that heap growth equals allocation.
-import { createHook } from 'node:async_hooks'
+// Usage: npm run bench:allocations
+// Prints the bytes allocated per entry by common calls, and exits with 1 if a call exceeds its limit. The script's V8
+// flags make the young generation large enough to avoid any collection, so that heap growth equals allocation.
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { PerformanceObserver } from 'node:perf_hooks'
+import { openWal } from '../dist/index.js'
 
-const [library, directory] = process.argv.slice(2)
-const { openWal } = await import(library)
+/** Bytes per entry, with headroom above the highest value measured on Node.js 20 to 26. */
+const LIMITS = {
+  submit: { heap: 90, buffers: 20 },
+  append: { heap: 660, buffers: 20 },
+  appendAlone: { heap: 14_500, buffers: 400 },
+  appendBatch: { heap: 250, buffers: 55 },
+  chunks: { heap: 320, buffers: 530 },
+  replay: { heap: 760, buffers: 530 },
+  getSync: { heap: 650, buffers: 390 },
+}
 
 const CALLS = 20_000
 const entry = Buffer.alloc(256, 'x')
-const results = {}
 let collections = 0
 new PerformanceObserver(list => (collections += list.getEntries().length)).observe({ entryTypes: ['gc'] })
 
+const directory = mkdtempSync(join(tmpdir(), 'walrus-allocations-'))
 const wal = await openWal(directory, { sync: 'never', highWaterMark: 64 << 20 })
 
 const RUNS = 5
@@ -25,7 +37,12 @@ async function measure(name, calls, run) {
     minimum.buffers = Math.min(minimum.buffers, buffers)
     minimum.collections = Math.max(minimum.collections, collections)
   }
-  results[name] = minimum
+  const limit = LIMITS[name]
+  const problems = ['heap', 'buffers'].filter(kind => minimum[kind] > limit[kind]).map(kind => `${kind} OVER LIMIT`)
+  if (minimum.collections > 0) problems.push('INVALID: a garbage collection hid allocations')
+  if (problems.length > 0) process.exitCode = 1
+  const column = kind => `${kind} ${minimum[kind].toFixed(0)} (limit ${limit[kind]})`.padEnd(26)
+  console.log(name.padEnd(12), column('heap'), column('buffers'), problems.join(', '))
 }
 
 async function measureOnce(calls, run) {
@@ -71,14 +88,5 @@ await measure('getSync', CALLS, async () => {
   for (let i = 0; i < CALLS; i++) wal.getSync(first + i)
 })
 
-let promises = 0
-const hook = createHook({ init: (_id, type) => void (type === 'PROMISE' && promises++) })
-const pending = new Array(CALLS)
-hook.enable()
-for (let i = 0; i < CALLS; i++) pending[i] = wal.append(entry)
-hook.disable()
-await Promise.all(pending)
-results.promises = promises / CALLS
-
 await wal.close()
-console.log(JSON.stringify(results))
+rmSync(directory, { recursive: true })

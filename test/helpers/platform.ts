@@ -1,0 +1,31 @@
+import { rmSync, symlinkSync } from 'node:fs'
+import { join } from 'node:path'
+import { expect } from 'vitest'
+import { tempDirectory } from './temp-directory.js'
+
+export const IS_LINUX = process.platform === 'linux'
+export const IS_WINDOWS = process.platform === 'win32'
+
+/** Matches an error with this code. Windows reports the same failures with other codes, so any code matches there. */
+export function posixError(code: string): { code: string } {
+  return { code: IS_WINDOWS ? expect.any(String) : code }
+}
+
+/** Creates a symbolic link to a directory. On Windows it is a junction, which needs no privilege. */
+export function linkDirectory(target: string, path: string): void {
+  symlinkSync(target, path, 'junction')
+}
+
+/** On Windows, a symbolic link to a file needs a privilege or Developer Mode. */
+export function canLinkFiles(): boolean {
+  if (!IS_WINDOWS) return true
+  const directory = tempDirectory('link')
+  try {
+    symlinkSync('target', join(directory, 'link'), 'file')
+    return true
+  } catch {
+    return false
+  } finally {
+    rmSync(directory, { recursive: true })
+  }
+}
