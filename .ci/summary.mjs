@@ -1,9 +1,11 @@
-// Repeats the failures of both tiers at the end of the CI log and prints the totals. Arguments: the steps that failed.
+// Repeats the failures of both tiers at the end of the CI log and prints the totals.
+// Arguments: the Vitest JSON reports. Standard input: the steps that failed, one per line.
 import { existsSync, readFileSync } from 'node:fs'
 
-const failures = process.argv.slice(2).map(step => `step "${step}"`)
+const failedSteps = readFileSync(0, 'utf8').split('\n').filter(Boolean)
+const failures = failedSteps.map(step => `step "${step}"`)
 let passed = 0
-for (const path of ['build/unit-report.json', 'build/test-report.json']) {
+for (const path of process.argv.slice(2)) {
   if (!existsSync(path)) {
     failures.push(`${path} is missing`)
     continue

@@ -1,4 +1,4 @@
-# Linux runs every tier. Other platforms run the portable part of the unit tier.
+# Linux runs every tier. Other platforms run the unit tier.
 name: ci
 on:
   push:
@@ -9,18 +9,14 @@ permissions:
 
 jobs:
   linux:
-    strategy:
-      fail-fast: false
-      matrix:
-        os: [ubuntu-24.04]
-        node: [22, 24]
-    runs-on: ${{ matrix.os }}
+    runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+      # .ci/run installs the Node.js versions that it tests.
       - uses: actions/setup-node@v4
         with:
-          node-version: ${{ matrix.node }}
+          node-version: 26
       - uses: actions/setup-go@v5
         with:
           go-version: stable
@@ -30,14 +26,14 @@ jobs:
   musl:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
-    container: node:22-alpine
+    container: node:26-alpine
     steps:
       - uses: actions/checkout@v4
       - run: npm ci
       - run: npm run build
       - run: npx vitest run --project unit test/contract test/segments test/consumers
 
-  elsewhere:
+  unit:
     strategy:
       fail-fast: false
       matrix:
@@ -48,7 +44,5 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
-      - run: npm ci
-      - run: npm run build
-      - run: npx vitest run --project unit test/contract test/segments test/consumers
+          node-version: 26
+      - run: npm cit
