@@ -50,7 +50,7 @@ async function runWriters(directory: string): Promise<void> {
     const indexes = await runUntilKilled<number>(import.meta.url, [directory], 30)
     console.log(`Writer ${run} was killed after entry ${indexes.at(-1)}.`)
   }
-  // On file systems without direct I/O, followers see a crashed writer's last entries only after recovery.
+  // On file systems without direct reads, followers see a crashed writer's last entries only after recovery.
   await (await openWal(directory, { encoding })).close()
 }
 

@@ -55,7 +55,6 @@ export function Overview({ state, samples }: ViewProps) {
                   ? 'none'
                   : `${writer?.pid ?? 'unknown'}${writer?.host ? ` on ${writer.host}` : ''}`,
               ],
-              ['I/O mode', stats?.io ?? 'unknown'],
               ['Startup', describeRecovery(state)],
               ['Latency', state.isWriter ? undefined : 'unknown (requires inspectorFor() in the writer process)'],
             ]}

@@ -10,7 +10,6 @@ import { countText } from './text.js'
 
 interface Row {
   sync: string
-  io: string
   /** Append latency with one writer. */
   p50Ms: number
   p99Ms: number
@@ -19,8 +18,7 @@ interface Row {
 }
 
 const CASES: readonly { sync: string; options: WalOptions }[] = [
-  { sync: 'always', options: { io: 'auto' } },
-  { sync: 'always', options: { io: 'buffered' } },
+  { sync: 'always', options: {} },
   { sync: 'every 50 ms', options: { sync: { intervalMs: 50 } } },
   { sync: 'never', options: { sync: 'never' } },
 ]
@@ -66,7 +64,7 @@ async function measure(path: string, options: WalOptions, load: Load): Promise<O
   try {
     const latencies = await measureLatency(append, load)
     const perSecond = await measureThroughput(append, load)
-    return { io: wal.stats().io, p50Ms: percentile(latencies, 0.5), p99Ms: percentile(latencies, 0.99), perSecond }
+    return { p50Ms: percentile(latencies, 0.5), p99Ms: percentile(latencies, 0.99), perSecond }
   } finally {
     await wal.close()
   }
@@ -104,13 +102,12 @@ function percentile(sorted: readonly number[], share: number): number {
 
 function plot(rows: readonly Row[]): string {
   const fastest = Math.max(...rows.map(({ perSecond }) => perSecond))
-  const cells = rows.map(({ sync, io, p50Ms, p99Ms, perSecond }) => [
+  const cells = rows.map(({ sync, p50Ms, p99Ms, perSecond }) => [
     sync,
-    io,
     `${p50Ms} ms`,
     `${p99Ms} ms`,
     countText(perSecond),
     '█'.repeat(Math.max(1, Math.round((perSecond / fastest) * BAR_WIDTH))),
   ])
-  return tableText(['sync', 'io', 'p50', 'p99', `appends/s (${WRITERS} writers)`, ''], cells, [2, 3, 4])
+  return tableText(['sync', 'p50', 'p99', `appends/s (${WRITERS} writers)`, ''], cells, [1, 2, 3])
 }

@@ -216,7 +216,7 @@ async function checkWrites(scratch: string): Promise<Finding> {
       const start = systemClock.monotonic()
       for (let n = 0; n < 10; n++) await Promise.race([wal.append('walrus'), diskFull])
       const ms = ((systemClock.monotonic() - start) / 10).toFixed(2)
-      return { check: 'writing', verdict: 'good', text: `${wal.stats().io} I/O, ${ms} ms per durable append` }
+      return { check: 'writing', verdict: 'good', text: `${ms} ms per durable append` }
     } finally {
       await wal.close()
     }

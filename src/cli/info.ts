@@ -19,7 +19,6 @@ export async function run([directory]: [string], { json }: { json?: boolean }, c
     times: timesText(log),
     format: `${log.format}, version ${log.version}, encoding ${log.encoding}`,
     writer: writerText(log),
-    'I/O': log.writer.io ?? 'unknown',
   }
   const { dim } = colors()
   for (const [name, value] of Object.entries(facts))

@@ -44,8 +44,6 @@ export interface ResolvedOptions<In, Out> {
   readonly highWaterMark: number
   readonly resumeRetryMs: number
   readonly reserveBytes: number
-  /** 'auto' becomes 'buffered' if the other options rule out direct I/O. */
-  readonly io: NonNullable<WalOptions['io']>
   readonly readCacheBytes: number
   readonly inlineIo: boolean
   readonly writerThread: boolean
@@ -150,7 +148,6 @@ export const walRules = {
   maxEntryBytes: integerOf(1, BATCH_BYTES_LIMIT),
   maxBatchBytes: integerOf(1, BATCH_BYTES_LIMIT),
   writerThread: rules.boolean,
-  io: oneOf('auto', 'direct', 'buffered'),
   recovery: oneOf('tolerate-torn-tail', 'strict'),
   startIndex: integerOf(1, Number.MAX_SAFE_INTEGER - 1),
   createIfMissing: rules.boolean,
@@ -187,7 +184,6 @@ export function resolveOptions<In, Out>(
     writerThread: input.writerThread ?? false,
     recovery,
     startIndex,
-    io: resolveIo(input),
     createIfMissing,
     transaction: { timeoutMs: 30_000, maxEntries: 1000, ...withoutUndefined(input.transaction) },
     lock: input.lock,
@@ -261,15 +257,6 @@ function checkEncodingName(call: string, { name }: Encoding<never, unknown>): vo
 
 function resolveSync(value: WalOptions['sync'] = 'always'): SyncPolicy {
   return typeof value === 'string' ? { kind: value } : { kind: 'interval', intervalMs: value.intervalMs }
-}
-
-/** Each direct write is durable and block-aligned, so direct I/O suits only sync 'always' with the binary format. */
-function resolveIo({ io = 'auto', sync, format }: WalOptions): NonNullable<WalOptions['io']> {
-  const fits = (sync === undefined || sync === 'always') && format !== 'ndjson'
-  if (io !== 'direct' || fits) return fits ? io : 'buffered'
-  throw invalidOption(
-    "Option 'io' of openWal() must be 'auto' or 'buffered' unless sync is 'always' and format 'binary', got 'direct'",
-  )
 }
 
 function resolveRetention(value: WalOptions['retention']): ResolvedRetention | undefined {

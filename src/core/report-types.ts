@@ -178,8 +178,6 @@ export interface WalStats {
   /** Number of active consumers. */
   consumers: number
   rotations: number
-  /** The effective write mode, which can differ from the `io` option. `'buffered'` unless direct I/O is confirmed. */
-  io: 'direct' | 'buffered'
   /**
    * Present if an age limit is configured: the number of wall-clock steps detected, the size of the last one (negative:
    * backward), and apparent downtime that does not count toward segment ages yet.
@@ -204,6 +202,4 @@ export interface WriterInfo {
   /** The process recorded in the lock file, if any. */
   pid?: number
   host?: string
-  /** The I/O mode of a live writer. */
-  io?: 'direct' | 'buffered'
 }

@@ -11,8 +11,6 @@ export interface Sizes {
   stageBytes: number
   /** Entry positions recorded per WebAssembly call. */
   scanSlots: number
-  /** Page-aligned bounce buffer for direct I/O. A multiple of the block size. */
-  bounceBytes: number
 
   // ---- writing
 
@@ -119,7 +117,6 @@ export const defaultSizes: Readonly<Sizes> = {
   arenaBytes: MIB + 2 * BLOCK_BYTES,
   stageBytes: MIB + 64 * KIB,
   scanSlots: 4096,
-  bounceBytes: MIB + 2 * BLOCK_BYTES,
   commitMaxBytes: MIB + 2 * BLOCK_BYTES,
   writeMaxBytes: 4 * MIB,
   preallocation: { afterBytes: 64 * KIB, maxBytes: MIB },

@@ -200,11 +200,6 @@ export interface WalOptions {
    */
   writerThread?: boolean | undefined
   /**
-   * Whether writes bypass the page cache. `'auto'` uses direct I/O if `sync` is `'always'`, the format is binary and
-   * the file system supports it. Default: `'auto'`.
-   */
-  io?: 'auto' | 'direct' | 'buffered' | undefined
-  /**
    * How crash recovery treats invalid bytes after the last position known to be durable. `'tolerate-torn-tail'`
    * discards them, keeps the original file and reports it in `recoveryReport`. `'strict'` fails with `WAL_CORRUPT`.
    * Corruption of durable data always fails. Default: `'tolerate-torn-tail'`.

@@ -37,7 +37,7 @@ const fuseCache = new WeakMap<FileSystem, Map<string, boolean>>()
 function isFuse(fs: FileSystem, directory: string): boolean {
   const byDirectory = fuseCache.get(fs) ?? new Map<string, boolean>()
   fuseCache.set(fs, byDirectory)
-  const result = byDirectory.get(directory) ?? fs.directIo?.(directory) === 'unsynced'
+  const result = byDirectory.get(directory) ?? fs.isFuse?.(directory) === true
   byDirectory.set(directory, result)
   return result
 }

@@ -35,8 +35,16 @@ export function writeAllFully(file: File, buffers: readonly Uint8Array[], positi
   return runAsync(writeAllTask(file, buffers, position))
 }
 
+/** Runs between a short write and the write of the rest. `end` is the file offset that was reached. */
+type AfterShortWrite = (end: number) => IoTask<void>
+
 /** `writeFully` as an IoTask. */
-export function* writeTask(file: File, bytes: Uint8Array, position: number): IoTask<void> {
+export function* writeTask(
+  file: File,
+  bytes: Uint8Array,
+  position: number,
+  afterShort?: AfterShortWrite,
+): IoTask<void> {
   let done = 0
   while (done < bytes.length) {
     const from = done
@@ -46,21 +54,35 @@ export function* writeTask(file: File, bytes: Uint8Array, position: number): IoT
     }) as number
     if (count === 0) throw emptyWriteError(file.path)
     done += count
+    if (afterShort !== undefined && done < bytes.length) yield* afterShort(position + done)
   }
 }
 
 /** `writeAllFully` as an IoTask. */
-export function writeAllTask(file: File, buffers: readonly Uint8Array[], position: number): IoTask<void> {
-  return buffers.length === 1 ? writeTask(file, buffers[0]!, position) : writeManyTask(file, buffers, position)
+export function writeAllTask(
+  file: File,
+  buffers: readonly Uint8Array[],
+  position: number,
+  afterShort?: AfterShortWrite,
+): IoTask<void> {
+  if (buffers.length === 1) return writeTask(file, buffers[0]!, position, afterShort)
+  return writeManyTask(file, buffers, position, afterShort)
 }
 
-function* writeManyTask(file: File, buffers: readonly Uint8Array[], position: number): IoTask<void> {
+function* writeManyTask(
+  file: File,
+  buffers: readonly Uint8Array[],
+  position: number,
+  afterShort: AfterShortWrite | undefined,
+): IoTask<void> {
   let written = file.writev === undefined ? 0 : yield* writevTask(file, buffers, position)
+  const isShort = file.writev !== undefined && written < buffers.reduce((sum, { length }) => sum + length, 0)
+  if (afterShort !== undefined && isShort) yield* afterShort(position + written)
   let at = position
   for (const buffer of buffers) {
     const done = Math.min(written, buffer.length)
     written -= done
-    if (done < buffer.length) yield* writeTask(file, buffer.subarray(done), at + done)
+    if (done < buffer.length) yield* writeTask(file, buffer.subarray(done), at + done, afterShort)
     at += buffer.length
   }
 }

@@ -49,9 +49,12 @@ export interface FileSystem {
    */
   lock(path: string, owner: string, options?: LockOptions): Promise<FileLock | undefined>
   /**
-   * Reports how the file system of `path` treats direct I/O. Never throws. If not implemented, `'direct'` is assumed.
+   * Whether a file at `path` can be opened with `dsync` instead of syncing it after each write. Never throws. If not
+   * implemented, every commit calls `File.sync`.
    */
-  directIo?(path: string): DirectIo
+  supportsDsync?(path: string): boolean
+  /** Whether `path` is on a FUSE mount, where inode numbers can change. Never throws. If not implemented, it is not. */
+  isFuse?(path: string): boolean
   /** Free bytes available to this user, or undefined if unknown. */
   freeBytes?(directory: string): Promise<number | undefined>
   /**
@@ -68,15 +71,6 @@ export interface FileSystem {
   writerThread?(options: { hasSyncThread: boolean }): Promise<{ fs: FileSystem; leave(): Promise<void> }>
 }
 
-/**
- * How a file system treats writes with O_DIRECT | O_DSYNC.
- *
- * - `'direct'`: they bypass the page cache and are durable on return.
- * - `'cached'`: they are durable on return but go through the page cache, so direct I/O gains nothing.
- * - `'unsynced'`: they may not be durable until fsync (FUSE).
- */
-export type DirectIo = 'direct' | 'cached' | 'unsynced'
-
 /** Mode and owner for a file or directory that a call creates. */
 export interface FileAccess {
   /** Permission bits, applied regardless of the umask. Default: 0600 for files and 0700 for directories. */
@@ -86,8 +80,10 @@ export interface FileAccess {
 }
 
 export interface OpenOptions extends FileAccess {
-  /** Bypass the page cache and make each write durable (O_DIRECT, O_DSYNC). Fails with EINVAL if unsupported. */
+  /** With mode `'read'`: bypass the page cache (O_DIRECT). Fails with EINVAL if unsupported. */
   direct?: boolean
+  /** Make each write durable before it returns (O_DSYNC). Set only if `supportsDsync` returned true. */
+  dsync?: boolean
 }
 
 export interface LockOptions extends FileAccess {

@@ -32,7 +32,7 @@ export function inspectedLog(reader: WalReader<unknown>): InspectedLog {
   const writer = async (): Promise<WriterInfo> => {
     if (!isWriter) return fs === undefined ? { state: 'unknown' } : inspectWriter(fs, reader.directory)
     const { status } = reader
-    return { state: status === 'closing' ? 'closed' : status, pid: process.pid, ...(fs && { io: reader.stats().io }) }
+    return { state: status === 'closing' ? 'closed' : status, pid: process.pid }
   }
   const consumers = async (): Promise<InspectedConsumer[]> => {
     const local = reader.consumers()

@@ -66,7 +66,7 @@ export async function readState(config: StateConfig, since: number): Promise<obj
     ...{ firstIndex, lastIndex, committedIndex, durableIndex },
     lastEntryTime: await timestampAt(reader, committedIndex),
     recovery: isWriter ? reader.recoveryReport : undefined,
-    stats: { ...(isWriter ? stats : { segments: stats.segments, usedBytes, unconfirmedEntries }), io: writer.io },
+    stats: isWriter ? stats : { segments: stats.segments, usedBytes, unconfirmedEntries },
     forecast: forecastDiskUsage({ segments, samples: sampler.since(0), freeBytes, retention: options.retention }),
   }
 }

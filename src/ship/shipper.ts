@@ -106,7 +106,7 @@ export async function startShipper(
 
 /** A request that has failed this many times in a row is reported by health(). */
 const UNHEALTHY_ATTEMPTS = 4
-/** A checksum mismatch can be a stale page cache beside a direct I/O writer, so the file is read again first. */
+/** A checksum mismatch can be a stale page cache, so the file is read again first. */
 const CORRUPTION_ATTEMPTS = 5
 const WATERMARK_DELAY_MS = 10
 

@@ -29,7 +29,7 @@ export class DiskSwitch {
     this.holdsWrite = false
     if (state === 'held') this.#hold()
     if (state === 'full') this.#fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: isSegmentWrite })
-    // `harmless` keeps a failed direct write from reaching the disk in part, so the outcome is predictable.
+    // `harmless` keeps a failed O_DSYNC write from leaving any data behind, so the outcome is predictable.
     if (state === 'broken') this.#fs.failNth(1, { error: 'EIO', harmless: true, sticky: true, filter: isSegmentWrite })
   }
 

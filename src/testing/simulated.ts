@@ -16,10 +16,12 @@ export interface SimulatedFileSystemOptions {
    * fails with ENOSPC. Default: unlimited.
    */
   capacityBytes?: number | undefined
-  /** If false, opening a file for direct I/O fails with EINVAL. Default true. */
+  /** If false, opening a file for direct reads fails with EINVAL. Default true. */
   supportsDirect?: boolean | undefined
+  /** If false, a log calls fsync after each write instead of using O_DSYNC. Default true. */
+  supportsDsync?: boolean | undefined
   /**
-   * Makes file fsyncs and direct writes succeed without persisting anything. Use it to check that a crash test can
+   * Makes file fsyncs and O_DSYNC writes succeed without persisting anything. Use it to check that a crash test can
    * fail. Default false.
    */
   ignoreSync?: boolean | undefined
@@ -196,16 +198,20 @@ export class SimulatedFileSystem implements FileSystem {
 
   // FileSystem implementation
 
-  open(path: string, mode: OpenMode, options: { direct?: boolean } = {}): Promise<File> {
-    const direct = options.direct === true
-    const open = (disk: Disk) => this.#open(disk, path, mode, direct)
+  open(path: string, mode: OpenMode, options: { direct?: boolean; dsync?: boolean } = {}): Promise<File> {
+    const flags = { direct: mode === 'read' && options.direct === true, dsync: options.dsync === true }
+    const open = (disk: Disk) => this.#open(disk, path, mode, flags)
     const powerLoss = (disk: Disk) => void disk.createFile(path)
     const kind = mode === 'create' ? 'create' : 'open'
-    return this.#perform({ kind, path, direct }, { apply: open, powerLoss, kill: maybeApply(powerLoss) })
+    return this.#perform({ kind, path, ...flags }, { apply: open, powerLoss, kill: maybeApply(powerLoss) })
+  }
+
+  supportsDsync(): boolean {
+    return this.#options.supportsDsync !== false
   }
 
   openSync(path: string, mode: 'read' | 'write' = 'read'): File {
-    return this.#performSync({ kind: 'open', path }, { apply: disk => this.#open(disk, path, mode, false) })
+    return this.#performSync({ kind: 'open', path }, { apply: disk => this.#open(disk, path, mode) })
   }
 
   list(directory: string): Promise<string[]> {
@@ -339,12 +345,12 @@ export class SimulatedFileSystem implements FileSystem {
     return successor
   }
 
-  #open(disk: Disk, path: string, mode: OpenMode, direct: boolean): File {
+  #open(disk: Disk, path: string, mode: OpenMode, { direct = false, dsync = false } = {}): File {
     if (direct && this.#options.supportsDirect === false) throw errnoError('EINVAL', 'open', path)
     const node = mode === 'create' ? disk.createFile(path) : disk.find(path)
     if (!node) throw errnoError('ENOENT', 'open', path)
     if (node.kind !== 'file') throw errnoError(node.kind === 'directory' ? 'EISDIR' : 'ELOOP', 'open', path)
-    return new SimulatedFile(this.#host, { path, file: node, writable: mode !== 'read', direct })
+    return new SimulatedFile(this.#host, { path, file: node, writable: mode !== 'read', direct, dsync })
   }
 
   #lock(disk: Disk, path: string, owner: string): FileNode | undefined {

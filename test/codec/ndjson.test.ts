@@ -122,11 +122,8 @@ describe("format 'ndjson'", () => {
     await expect(openLog(directory, { format: 'binary', encoding: json() })).rejects.toMatchObject({
       code: 'WAL_MISMATCH',
     })
-    await expect(openLog(directory, { io: 'direct', encoding: json() })).rejects.toMatchObject({
-      code: 'WAL_INVALID_OPTION',
-    })
     const wal = await openLog(directory, { encoding: json() })
-    expect(wal.stats().io).toBe('buffered')
+    expect((await readFile(wal.segments()[0]!.path, 'latin1'))[0]).toBe('{')
     await wal.close()
   })
 

@@ -50,11 +50,4 @@ describe('the WebAssembly codec', () => {
         }
       }
   })
-
-  it('provides page-aligned buffers for direct I/O', () => {
-    for (const { address, bytes } of [...wasmCodec!.arenas, wasmCodec!.bounce]) {
-      expect(address % 4096).toBe(0)
-      expect(bytes.length % 4096).toBe(0)
-    }
-  })
 })

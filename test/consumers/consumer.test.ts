@@ -350,7 +350,7 @@ describe('waitForProcessed()', () => {
   })
 
   it('rejects if the log fails', async () => {
-    const { wal, fs } = await open({ io: 'buffered' })
+    const { wal, fs } = await open({ dsync: false })
     const waiting = wal.consumer('view').waitForProcessed(1)
     fs.failNth(1, { filter: ({ kind }) => kind === 'sync' })
     await wal.append('x').catch(() => undefined)

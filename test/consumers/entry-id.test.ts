@@ -38,12 +38,12 @@ describe.each(['binary', 'ndjson'] as const)('entryId() in a %s log', format => 
   })
 
   it('is stable over more restarts than the manifest has epochs, and equal in a follower', async () => {
-    let { wal, fs } = await open({ format, io: 'buffered' })
+    let { wal, fs } = await open({ format, dsync: false })
     const expected: string[] = []
     for (let i = 0; i < 130; i++) {
       expected.push(wal.entryId(await wal.append('x')))
       await wal.close()
-      wal = (await open({ io: 'buffered' }, { fs })).wal
+      wal = (await open({ dsync: false }, { fs })).wal
     }
     const follower = await followWal('/log', { fileSystem: fs })
     expect([ids(wal), ids(follower)]).toEqual([expected, expected])

@@ -1,11 +1,11 @@
-import type { Chunk, Entry, Wal, WalConsumer, WalOptions } from '../../src/core/types.js'
+import type { Chunk, Entry, Wal, WalConsumer } from '../../src/core/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { type Clock, systemClock } from '../../src/util/clock.js'
-import { openLog } from '../helpers/open-log.js'
+import { type LogOptions, openLog } from '../helpers/open-log.js'
 
 /** Opens a text log on a simulated disk. */
 export async function open(
-  options: WalOptions = {},
+  options: LogOptions = {},
   { fs = new SimulatedFileSystem(), clock = systemClock }: { fs?: SimulatedFileSystem; clock?: Clock } = {},
 ): Promise<{ wal: Wal<string>; fs: SimulatedFileSystem }> {
   return { wal: await openLog(fs, { clock, ...options }), fs }

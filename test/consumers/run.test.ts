@@ -372,7 +372,7 @@ describe('a handler whose append is rejected by the source log', () => {
   })
 
   it.each(options)('loses no entry to %s after the log fails', async (_, running) => {
-    const { wal, fs } = await open({ io: 'buffered' })
+    const { wal, fs } = await open({ dsync: false })
     await fill(wal, 3)
     fs.failNth(1, { filter: ({ kind, path }) => kind === 'sync' && !path.includes('consumers') })
     const consumer = wal.consumer('view')

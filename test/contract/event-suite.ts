@@ -198,7 +198,7 @@ export function eventSuite(createFixture: SimulatedFixtureFactory): void {
       const fixture = createFixture()
       const names = ['commit', 'sync', 'rotate', 'remove', 'recovery', 'truncate', 'close']
       const channels = Object.fromEntries(names.map(name => [name, recordChannel(`walrus:${name}`)]))
-      const wal = await fixture.open({ io: 'buffered' })
+      const wal = await fixture.open({ dsync: false })
       const { directory } = wal
       await fill(wal, 3)
       await wal.rotate()
@@ -225,7 +225,7 @@ export function eventSuite(createFixture: SimulatedFixtureFactory): void {
           unsubscribe(name, throwing)
         })
       }
-      const wal = await createFixture().open({ io: 'buffered' })
+      const wal = await createFixture().open({ dsync: false })
       expect(await wal.append('a')).toBe(1)
       await wal.close()
       await until(() => caught.length >= 2)

@@ -2,13 +2,13 @@ import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { join } from 'node:path'
 import { onTestFinished, test } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
-import type { Chunk, Cursor, Encoding, Entry, Wal, WalOptions, WalReader } from '../../src/core/types.js'
+import type { Chunk, Cursor, Encoding, Entry, Wal, WalReader } from '../../src/core/types.js'
 import { followWal } from '../../src/index.js'
 import { DiskSwitch } from '../../src/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { type Clock, systemClock } from '../../src/util/clock.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import { openLog } from '../helpers/open-log.js'
+import { type LogOptions, openLog } from '../helpers/open-log.js'
 import { withThread } from '../helpers/simulated-thread.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
@@ -16,8 +16,8 @@ import { tempDirectory } from '../helpers/temp-directory.js'
 export interface Fixture {
   readonly directory: string
   /** Opens the log with the encoding `text()`. It is closed when the test ends. */
-  open(options?: WalOptions): Promise<Wal<string>>
-  openAs<Out, In>(encoding: Encoding<In, Out>, options?: WalOptions): Promise<Wal<Out, In>>
+  open(options?: LogOptions): Promise<Wal<string>>
+  openAs<Out, In>(encoding: Encoding<In, Out>, options?: LogOptions): Promise<Wal<Out, In>>
   names(): Promise<string[]>
   read(name: string): Buffer
   write(name: string, bytes: Uint8Array): Promise<void>
@@ -44,7 +44,7 @@ export function fileLogTest({ hasFiles = true }: FixtureFactory): (title: string
 }
 
 /** Fixtures on the real file system, with the system clock. */
-export function realFixtures(base: WalOptions = {}): FixtureFactory {
+export function realFixtures(base: LogOptions = {}): FixtureFactory {
   return () => {
     const root = tempDirectory('contract')
     const directory = join(root, 'log')
@@ -67,7 +67,7 @@ export function realFixtures(base: WalOptions = {}): FixtureFactory {
 }
 
 /** Fixtures on a simulated disk, with a manual clock. */
-export function simulatedFixtures(base: WalOptions = {}): SimulatedFixtureFactory {
+export function simulatedFixtures(base: LogOptions = {}): SimulatedFixtureFactory {
   return () => {
     const fs = new SimulatedFileSystem()
     const disk = new DiskSwitch(fs)
@@ -93,8 +93,8 @@ export function simulatedFixtures(base: WalOptions = {}): SimulatedFixtureFactor
   }
 }
 
-function opener(directory: string, base: WalOptions, clock: Clock, beforeClosing = () => {}) {
-  return async <Out, In>(encoding: Encoding<In, Out>, options: WalOptions = {}): Promise<Wal<Out, In>> => {
+function opener(directory: string, base: LogOptions, clock: Clock, beforeClosing = () => {}) {
+  return async <Out, In>(encoding: Encoding<In, Out>, options: LogOptions = {}): Promise<Wal<Out, In>> => {
     const merged = { ...base, ...options }
     if (merged.writerThread && merged.fileSystem instanceof SimulatedFileSystem) withThread(merged.fileSystem)
     const wal = await openLog(directory, { ...merged, clock, encoding })

@@ -59,7 +59,6 @@ export function openSuite(createFixture: SimulatedFixtureFactory): void {
       ['sync', { sync: null }],
       ['sync.intervalMs', { sync: { intervalMs: '5' } }],
       ['recovery', { recovery: true }],
-      ['io', { io: 1 }],
       ['rotation', { rotation: 5 }],
       ['rotation.maxEntries', { rotation: { maxEntries: '5' } }],
       ['rotation.maxAgeMs', { rotation: { maxAgeMs: new Date() } }],
@@ -95,7 +94,6 @@ export function openSuite(createFixture: SimulatedFixtureFactory): void {
       ['sync.intervalMs', { sync: { intervalMs: 0 } }],
       ['sync.interval', { sync: { interval: 5 } }],
       ['recovery', { recovery: 'lenient' }],
-      ['io', { io: 'fast' }],
       ['rotation.maxEntry', { rotation: { maxEntry: 5 } }],
       ['rotation.maxEntries', { rotation: { maxEntries: 0 } }],
       ['transaction.timeout', { transaction: { timeout: 5 } }],
@@ -357,7 +355,7 @@ export function openSuite(createFixture: SimulatedFixtureFactory): void {
     /** A log whose writer was killed, with `tail` appended after its last commit. */
     async function killedWith(tail: Uint8Array): Promise<SimulatedFixture> {
       const fixture = createFixture()
-      const wal = await fixture.open({ io: 'buffered' })
+      const wal = await fixture.open({ dsync: false })
       await fill(wal, 5)
       const killed = fixture.fs.kill({ seed: 1 })
       const bytes = killed.contents(`/log/${first}`)

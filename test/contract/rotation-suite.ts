@@ -176,7 +176,7 @@ export function rotationSuite(createFixture: SimulatedFixtureFactory): void {
     test('fails the log without data loss if a link or fsync fails', async () => {
       for (const kind of ['link', 'syncDirectory', 'sync'] as const) {
         const fixture = createFixture()
-        const wal = await fixture.open({ io: 'buffered' })
+        const wal = await fixture.open({ dsync: false })
         await fill(wal, 5)
         fixture.fs.failNth(1, { error: 'EIO', filter: operation => operation.kind === kind })
         await walError(wal.rotate(), 'WAL_FAILED')

@@ -19,7 +19,7 @@ describe('simulated disk', () => {
   streamSuites(simulatedFixtures({ format: 'ndjson', segmentMaxBytes: 1 << 16 }))
 })
 
-describe.each([{ io: 'buffered' }, { format: 'ndjson' }, { writerThread: true }] as const)(
+describe.each([{ dsync: false }, { format: 'ndjson' }, { writerThread: true }] as const)(
   'simulated disk, %j',
   options => {
     faultSuites(simulatedFixtures(options))

@@ -49,7 +49,7 @@ export function watermarkSuite(createFixture: SimulatedFixtureFactory): void {
 
     fileTest('a written entry is invisible until it is fsynced', async () => {
       const fixture = createFixture()
-      const wal = await fixture.open({ io: 'buffered' })
+      const wal = await fixture.open({ dsync: false })
       const release = holdSyncs(fixture)
       const appended = wal.append('a')
       await turns()

@@ -37,31 +37,41 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-writer.js',
-        from: 'return syncTask(this.#file);',
+        from: 'return syncTask(this.file);',
         to: 'return syncTask({ sync: () => Promise.resolve(), syncSync: () => undefined });',
       },
     ],
-    args: crash('--policy', 'buffered'),
+    args: crash('--policy', 'fsync'),
+  },
+  {
+    name: 'the active segment is opened without O_DSYNC',
+    edits: [{ file: 'src/segments/writing/segment-writer.js', from: "'write', { dsync })", to: "'write')" }],
+    args: crash('--policy', 'always'),
+  },
+  {
+    name: 'a failed O_DSYNC write is retried without truncating the segment',
+    edits: [{ file: 'src/file-log/writing/file-writer.js', from: 'await this.store.discardPartialWrite();', to: '' }],
+    args: fault('--policy', 'always'),
   },
   {
     name: 'appends resolve before the fsync',
     edits: [
       {
-        file: 'src/log/writing/file-writer.js',
+        file: 'src/file-log/writing/file-writer.js',
         from: 'ends = await this.#write(commits);',
         to: `ends = await this.#write(commits);
             commits[0].resolve();`,
       },
     ],
-    args: crash('--policy', 'buffered'),
+    args: crash('--policy', 'fsync'),
   },
   {
     name: 'a vectored write omits its last commit',
     edits: [
       {
         file: 'src/segments/writing/segment-store.js',
-        from: 'const write = this.#writer.writeTask(runs, before.offset);',
-        to: 'const write = this.#writer.writeTask(runs.slice(0, Math.max(1, runs.length - 1)), before.offset);',
+        from: 'const write = this.#writer.writeTask(buffers, before.offset);',
+        to: 'const write = this.#writer.writeTask(buffers.slice(0, Math.max(1, buffers.length - 1)), before.offset);',
       },
     ],
     args: crash(),
@@ -71,8 +81,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/preallocate.js',
-        from: 'yield* writeAllTask(this.#file, buffers, this.#end);',
-        to: 'yield* writeAllTask(this.#file, buffers, this.#end - 4096);',
+        from: 'offset: this.#end,',
+        to: 'offset: this.#end - 4096,',
       },
     ],
     args: crash(),
@@ -107,7 +117,7 @@ export const CONTROLS: readonly Control[] = [
       },
     ],
     // Padding hides most bit flips in a length. This seed produces one that is visible.
-    args: corruption('--policy', 'buffered', '--seed', '3'),
+    args: corruption('--policy', 'fsync', '--seed', '3'),
   },
   {
     name: 'recovery discards corrupt data before the recovery point',
@@ -125,11 +135,11 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-writer.js',
-        from: 'return syncTask(this.#file);',
-        to: 'return syncTask({\n            sync: () => this.#file.sync().catch(() => this.#file.sync()),\n            syncSync: () => this.#file.syncSync(),\n        });',
+        from: 'return syncTask(this.file);',
+        to: 'return syncTask({\n            sync: () => this.file.sync().catch(() => this.file.sync()),\n            syncSync: () => this.file.syncSync(),\n        });',
       },
     ],
-    args: fault('--policy', 'buffered'),
+    args: fault('--policy', 'fsync'),
   },
   {
     name: 'a failed log keeps accepting writes',
@@ -137,7 +147,7 @@ export const CONTROLS: readonly Control[] = [
       { file: 'src/log/writing/log-writer.js', from: "this.#status = 'failed';", to: 'this.#failure = undefined;' },
       { file: 'src/log/writing/log-writer.js', from: 'this.watermarks.failed();', to: '' },
     ],
-    args: fault('--policy', 'buffered'),
+    args: fault('--policy', 'fsync'),
   },
   {
     name: 'recovery fsyncs the unsynced tail instead of copying it',
@@ -181,8 +191,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-store.js',
-        from: "if (this.io === 'direct')",
-        to: "const { offset, lastIndex: index } = end;\n        void this.#config.watermark.update({ logId: this.logId, epoch: this.epoch, segmentId: this.active.id, offset, index }, 'now');\n        if (this.io === 'direct')",
+        from: 'if (this.isDsync)',
+        to: "const { offset, lastIndex: index } = end;\n        void this.#config.watermark.update({ logId: this.logId, epoch: this.epoch, segmentId: this.active.id, offset, index }, 'now');\n        if (this.isDsync)",
       },
     ],
     args: crash('--policy', 'interval'),
@@ -218,11 +228,11 @@ export const CONTROLS: readonly Control[] = [
         to: "syncChannel.call('fdatasync', [fd], () => undefined) ?? done(null)",
       },
     ],
-    args: crash('--policy', 'thread-buffered'),
+    args: crash('--policy', 'thread-fsync'),
   },
   {
     name: 'the ring buffer of the writer thread allocates a range twice',
     edits: [{ file: 'src/file-system/writer-thread/ring.js', from: 'this.#starts.push(start);', to: '' }],
-    args: crash('--policy', 'thread-buffered'),
+    args: crash('--policy', 'thread-fsync'),
   },
 ]

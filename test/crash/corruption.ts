@@ -1,13 +1,14 @@
 import { openWith } from '../../src/api/open.js'
 import { text } from '../../src/codec/encodings/encoding.js'
 import { WalError } from '../../src/core/errors.js'
+import { sizes } from '../../src/core/tuning.js'
 import type { Encoding, Wal } from '../../src/core/types.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { Random } from '../../src/testing/simulation/random.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { seedRandomBytes } from './determinism.js'
 import { DIRECTORY } from './harness.js'
-import { POLICIES, type PolicyName } from './workload.js'
+import { POLICIES, type PolicyName, type PolicyOptions } from './workload.js'
 
 export interface CorruptionOutcome {
   corruptions: number
@@ -85,8 +86,8 @@ async function writeLog(fs: SimulatedFileSystem, policy: PolicyName, isClosed: b
 
 function open(fs: SimulatedFileSystem, policy?: PolicyName): Promise<Wal<string>> {
   const encoding = text() as unknown as Encoding<never, unknown>
-  const options = { ...(policy && POLICIES[policy]), encoding, fileSystem: fs }
-  return openWith(DIRECTORY, options, new ManualClock()) as unknown as Promise<Wal<string>>
+  const { dsync = true, ...options } = { ...(policy && (POLICIES[policy] as PolicyOptions)), encoding, fileSystem: fs }
+  return openWith(DIRECTORY, options, new ManualClock(), { ...sizes, dsync }) as unknown as Promise<Wal<string>>
 }
 
 async function listFiles(fs: SimulatedFileSystem): Promise<string[]> {

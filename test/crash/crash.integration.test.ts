@@ -14,7 +14,7 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   })
 
   it('keeps key versions and producer sequences after a power loss or kill', async () => {
-    const args = ['--only', 'crash', '--workload', 'keys', '--policy', 'buffered', '--states', '1000', '--threads', '1']
+    const args = ['--only', 'crash', '--workload', 'keys', '--policy', 'fsync', '--states', '1000', '--threads', '1']
     expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(1000)
   })
 

@@ -4,7 +4,7 @@ import { openWith } from '../../src/api/open.js'
 import { text } from '../../src/codec/encodings/encoding.js'
 import { WalError } from '../../src/core/errors.js'
 import { defaultSizes, sizes } from '../../src/core/tuning.js'
-import type { Encoding, IndexRange, Trigger, Wal, WalOptions } from '../../src/core/types.js'
+import type { Encoding, IndexRange, Trigger, Wal } from '../../src/core/types.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { NEW_HEADER_CACHE_NAME, NEW_INDEX_NAME, NEW_KEY_TABLE_NAME } from '../../src/segments/model/name.js'
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
@@ -23,6 +23,7 @@ import {
 } from './oracle.js'
 import { KEYS, readState } from './read-state.js'
 import { Violation } from './violation.js'
+import type { PolicyOptions } from './workload.js'
 
 export const DIRECTORY = '/log'
 /** Event loop iterations after which a pending promise counts as hung. Nothing here depends on real time. */
@@ -39,7 +40,7 @@ const RETRYABLE_CODES: ReadonlySet<string> = new Set(['WAL_IO', 'WAL_NO_SPACE'])
 export interface HarnessOptions {
   fs: SimulatedFileSystem
   oracle: Oracle
-  options: (harness: Harness) => WalOptions
+  options: (harness: Harness) => PolicyOptions
   seed: number
   /** Called while each modifying file operation is in flight. */
   onStep: (harness: Harness) => void
@@ -68,7 +69,7 @@ export class Harness {
       return { unsubscribe: () => (this.#fireTrigger = undefined) }
     },
   }
-  readonly #options: WalOptions
+  readonly #options: PolicyOptions
   readonly #onStep: (harness: Harness) => void
   readonly #timing: Random | undefined
   readonly #trace: (line: string) => void
@@ -387,8 +388,8 @@ export class Harness {
   #open(): Promise<Wal<string>> {
     const encoding = text() as unknown as Encoding<never, unknown>
     // No reserve by default: its writes would multiply the number of crash states.
-    const options = { reserveBytes: 0, ...this.#options, encoding, fileSystem: this.#fileSystem() }
-    return openWith(DIRECTORY, options, this.clock, currentTuning()) as unknown as Promise<Wal<string>>
+    const { dsync = true, ...options } = { reserveBytes: 0, ...this.#options, encoding, fileSystem: this.#fileSystem() }
+    return openWith(DIRECTORY, options, this.clock, { ...currentTuning(), dsync }) as unknown as Promise<Wal<string>>
   }
 
   #fileSystem(): FileSystem {

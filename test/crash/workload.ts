@@ -15,24 +15,27 @@ export interface Workload {
   run(harness: Harness): Promise<void>
 }
 
+/** `dsync: false` selects write and fsync instead of O_DSYNC. */
+export type PolicyOptions = WalOptions & { dsync?: boolean }
+
 /** The sync, format and I/O configurations that every workload runs with. */
 export const POLICIES = {
   always: { sync: 'always' },
-  buffered: { sync: 'always', io: 'buffered' },
+  fsync: { sync: 'always', dsync: false },
   interval: { sync: { intervalMs: 50 } },
   never: { sync: 'never' },
   ndjson: { sync: 'always', format: 'ndjson' },
   'ndjson-interval': { sync: { intervalMs: 50 }, format: 'ndjson' },
   thread: { sync: 'always', writerThread: true },
-  'thread-buffered': { sync: 'always', io: 'buffered', writerThread: true },
+  'thread-fsync': { sync: 'always', dsync: false, writerThread: true },
   'thread-interval': { sync: { intervalMs: 50 }, writerThread: true },
   small: { sync: 'always', readCacheBytes: 20_000 },
-  'small-interval': { sync: { intervalMs: 50 }, io: 'buffered', readCacheBytes: 20_000 },
+  'small-interval': { sync: { intervalMs: 50 }, readCacheBytes: 20_000 },
   'small-ndjson': { sync: 'always', format: 'ndjson', readCacheBytes: 20_000 },
   'small-thread': { sync: 'always', writerThread: true, readCacheBytes: 20_000 },
   plain: { sync: 'always' },
   'plain-ndjson': { sync: 'always', format: 'ndjson' },
-} as const satisfies Record<string, WalOptions>
+} as const satisfies Record<string, PolicyOptions>
 
 export type PolicyName = keyof typeof POLICIES
 

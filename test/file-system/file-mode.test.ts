@@ -112,7 +112,7 @@ describe.runIf(isPosix)('fileMode', () => {
     const logger = { debug() {}, info() {}, warn: (fields: object) => void warnings.push(fields), error() {} }
     const modeless: FileSystem = {
       ...nodeFileSystem,
-      open: (path, mode, { direct = false } = {}) => nodeFileSystem.open(path, mode, { direct }),
+      open: (path, mode, { direct = false, dsync = false } = {}) => nodeFileSystem.open(path, mode, { direct, dsync }),
     }
     const wal = await openHere({ fileMode: 0o640, logger, fileSystem: modeless })
     await fill(wal)

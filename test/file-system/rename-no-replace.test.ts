@@ -12,7 +12,7 @@ function withSyntheticInodes(inner: SimulatedFileSystem): FileSystem {
     return inodes.get(path)!
   }
   const own: Partial<FileSystem> = {
-    directIo: () => 'unsynced',
+    isFuse: () => true,
     identify: async paths =>
       paths.map(
         path => ({ device: 1n, inode: inodeOf(path), links: 1n, size: 0, kind: 'file' }) as unknown as Identity,

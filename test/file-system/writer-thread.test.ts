@@ -13,7 +13,7 @@ import { fileSystemConformance } from './conformance.js'
 
 const PAGE = 4096
 
-fileSystemConformance('nodeFileSystem with a writer thread', { direct: IS_LINUX, aligns: true }, async () => {
+fileSystemConformance('nodeFileSystem with a writer thread', { direct: IS_LINUX }, async () => {
   const directory = tempDirectory('thread')
   const { fs, leave } = await nodeFileSystem.writerThread!({ hasSyncThread: false })
   return {

@@ -96,7 +96,6 @@ export function generatePrograms(seed: number): Program[] {
       sync: pick<NonNullable<WalOptions['sync']>>('always', 'always', { intervalMs: 5 }, 'never'),
       segmentMaxBytes: pick(4096, 20_000, 200_000, 64 << 20),
       writerThread: random.chance(0.25),
-      io: pick('auto', 'auto', 'buffered'),
       readCacheBytes: pick(20_000, 1 << 20, 36 << 20),
       highWaterMark: pick(10_000, 1 << 20),
       ...(random.chance(0.3) && { rotation: { maxEntries: 3 + random.below(20) } }),

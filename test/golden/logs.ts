@@ -12,7 +12,7 @@ export interface GoldenLog {
 type AnyWal = Wal<unknown, unknown>
 
 function open(fs: SimulatedFileSystem, encoding: unknown, options: WalOptions = {}): Promise<AnyWal> {
-  return openLog(fs, { io: 'buffered', reserveBytes: 0, ...options, encoding: encoding as Encoding<unknown, unknown> })
+  return openLog(fs, { dsync: false, reserveBytes: 0, ...options, encoding: encoding as Encoding<unknown, unknown> })
 }
 
 async function inTransaction(wal: AnyWal, ...data: unknown[]): Promise<void> {

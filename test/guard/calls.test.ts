@@ -1,11 +1,11 @@
 import { readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
-import type { WalOptions } from '../../src/core/types.js'
+import { nodeFileSystem } from '../../src/file-system/node.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { SimulatedFile } from '../../src/testing/simulation/file.js'
 import { ManualClock } from '../helpers/manual-clock.js'
-import { type BytesWal, openBytes } from '../helpers/open-log.js'
+import { type BytesWal, type LogOptions, openBytes } from '../helpers/open-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { until } from '../helpers/waiting.js'
 import { CountingFileSystem } from './counting-file-system.js'
@@ -25,7 +25,7 @@ afterEach(async () => {
   rmSync(directory, { recursive: true, force: true })
 })
 
-async function openCounted(options: WalOptions = {}): Promise<BytesWal> {
+async function openCounted(options: LogOptions = {}): Promise<BytesWal> {
   counting.clear()
   open = await openBytes(counting.fileSystem, { directory, ...options })
   return open
@@ -42,24 +42,21 @@ const WRITES = /^write segment/
 const SYNCS = /^sync segment/
 
 describe('a commit', () => {
-  it.each(['buffered', 'auto'] as const)(
-    'of one append takes one write, plus one fsync if buffered: io %s',
-    async io => {
-      const wal = await openCounted({ io })
-      const syncs = wal.stats().io === 'direct' ? 0 : 1
-      await wal.append('clears the clean-shutdown flag')
-      counting.clear()
-      for (let i = 0; i < 20; i++) await wal.append(entry)
-      expect([counting.calls(WRITES), counting.calls(SYNCS)]).toEqual([20, 20 * syncs])
-      // Each periodic ownership check opens the segment twice.
-      const ownershipChecks = counting.calls(/^(identify|readSync manifest)/)
-      const others = counting.calls(/manifest|syncDirectory|open|rename|truncate/)
-      expect(others, counting.toString()).toBeLessThanOrEqual(2 * ownershipChecks)
-    },
-  )
+  it.each([false, true])('of one append takes one write, plus one fsync without O_DSYNC (allowed: %s)', async dsync => {
+    const wal = await openCounted({ dsync })
+    const syncs = dsync && nodeFileSystem.supportsDsync!(directory) ? 0 : 1
+    await wal.append('clears the clean-shutdown flag')
+    counting.clear()
+    for (let i = 0; i < 20; i++) await wal.append(entry)
+    expect([counting.calls(WRITES), counting.calls(SYNCS)]).toEqual([20, 20 * syncs])
+    // Each periodic ownership check opens the segment twice.
+    const ownershipChecks = counting.calls(/^(identify|readSync manifest)/)
+    const others = counting.calls(/manifest|syncDirectory|open|rename|truncate/)
+    expect(others, counting.toString()).toBeLessThanOrEqual(2 * ownershipChecks)
+  })
 
   it('groups concurrent appends', async () => {
-    const wal = await openCounted({ io: 'buffered' })
+    const wal = await openCounted({ dsync: false })
     await wal.append('first')
     counting.clear()
     await Promise.all(Array.from({ length: 1000 }, () => wal.append(entry)))

@@ -11,9 +11,9 @@ const STRACE = 'strace'
 
 /** Traces the system calls that sequential appends make on the log directory. */
 function traced(
-  wanted: 'auto' | 'buffered',
+  wanted: 'auto' | 'fsync',
   how: 'awaited' | 'blocking',
-): { io: string; opened: string; calls: string[] } {
+): { mode: string; opened: string; calls: string[] } {
   const directory = tempDirectory('syscalls')
   try {
     const trace = join(directory, 'trace')
@@ -21,7 +21,7 @@ function traced(
       '-etrace=/^(openat|access|faccessat2?|write|pwrite64|pwritev2?|writev|fsync|fdatasync|ftruncate|rename.*|unlink.*)$'
     const strace = ['-f', '-qq', '-y', '-o', trace, watched]
     const program = [fromRoot('test/guard/syscalls.mjs'), fromRoot('dist/index.js'), join(directory, 'log'), wanted]
-    const io = execFileSync(STRACE, [...strace, process.execPath, ...program, String(APPENDS), how])
+    const mode = execFileSync(STRACE, [...strace, process.execPath, ...program, String(APPENDS), how])
       .toString()
       .trim()
     const lines = readFileSync(trace, 'utf8').split('\n')
@@ -32,7 +32,7 @@ function traced(
       .slice(0, from)
       .filter(line => line.includes('.wal"') && line.includes('O_RDWR'))
       .at(-1)!
-    return { io, opened, calls: lines.slice(from + 1, to).filter(line => line.includes(directory)) }
+    return { mode, opened, calls: lines.slice(from + 1, to).filter(line => line.includes(directory)) }
   } finally {
     rmSync(directory, { recursive: true })
   }
@@ -46,19 +46,20 @@ describe('system calls per append', () => {
 
   it.each([
     ['auto', 'awaited'],
-    ['buffered', 'awaited'],
+    ['fsync', 'awaited'],
     ['auto', 'blocking'],
-    ['buffered', 'blocking'],
-  ] as const)('are one write, plus one fdatasync if buffered: io %s, %s', (wanted, how) => {
-    const { io, opened, calls } = traced(wanted, how)
+    ['fsync', 'blocking'],
+  ] as const)('are one write, plus one fdatasync without O_DSYNC: %s, %s', (wanted, how) => {
+    const { mode, opened, calls } = traced(wanted, how)
     const of = (call: RegExp, file: string) => calls.filter(line => call.test(line) && line.includes(file)).length
     expect(of(/ pwrite64\(/, '.wal>'), calls.join('\n')).toBe(APPENDS)
-    expect(of(/ fdatasync\(/, '.wal>'), calls.join('\n')).toBe(io === 'direct' ? 0 : APPENDS)
-    if (io === 'direct') expect(opened).toMatch(/O_DIRECT.*O_DSYNC|O_DSYNC.*O_DIRECT/)
+    expect(of(/ fdatasync\(/, '.wal>'), calls.join('\n')).toBe(mode === 'dsync' ? 0 : APPENDS)
+    if (wanted === 'fsync') expect(opened).not.toContain('O_DSYNC')
+    expect(opened).not.toContain('O_DIRECT')
     const watermarkWrites = of(/ pwrite64\(/, 'watermark>')
     expect(
       calls.filter(line => !line.includes('resumed')),
       calls.join('\n'),
-    ).toHaveLength(APPENDS + watermarkWrites + (io === 'direct' ? 0 : APPENDS))
+    ).toHaveLength(APPENDS + watermarkWrites + (mode === 'dsync' ? 0 : APPENDS))
   })
 })

@@ -1,13 +1,15 @@
 // Appends entries one at a time. The existsSync() calls delimit them in the strace output.
 import { existsSync } from 'node:fs'
+import { disableDsync, hasDsyncFile } from '../helpers/dsync.mjs'
 
-const [library, directory, io, appends, how] = process.argv.slice(2)
+const [library, directory, wanted, appends, how] = process.argv.slice(2)
 const { openWal } = await import(library)
-const wal = await openWal(directory, { io })
+if (wanted === 'fsync') disableDsync()
+const wal = await openWal(directory)
 await wal.append('clears the clean-shutdown flag')
 existsSync('/trace-begins')
 if (how === 'blocking') for (let i = 0; i < Number(appends); i++) wal.appendSync(`entry ${i}`)
 else for (let i = 0; i < Number(appends); i++) await wal.append(`entry ${i}`)
 existsSync('/trace-ends')
-console.log(wal.stats().io)
+console.log(hasDsyncFile() ? 'dsync' : 'fsync')
 await wal.close()

@@ -19,6 +19,8 @@ export interface LogOptions extends WalOptions {
   directory?: string
   clock?: Clock
   tuning?: Tuning
+  /** False selects write and fsync even where the log would use O_DSYNC. */
+  dsync?: boolean
 }
 
 /** A simulated file system, or the path of a real directory. */
@@ -34,9 +36,19 @@ export function openLog(
   disk: Disk = new SimulatedFileSystem(),
   logOptions: LogOptions & { encoding?: Encoding<never, unknown> | undefined } = {},
 ): Promise<Wal<unknown, never>> {
-  const { directory: path = directory, clock = systemClock, tuning = sizes, encoding = text(), ...options } = logOptions
+  const {
+    directory: path = directory,
+    clock = systemClock,
+    tuning = sizes,
+    dsync = true,
+    encoding = text(),
+    ...options
+  } = logOptions
   const [location, where] = typeof disk === 'string' ? [disk, {}] : [path, { fileSystem: disk }]
-  return openWith(location, { ...where, ...options, encoding: encoding as Encoding<never, unknown> }, clock, tuning)
+  return openWith(location, { ...where, ...options, encoding: encoding as Encoding<never, unknown> }, clock, {
+    ...tuning,
+    dsync,
+  })
 }
 
 /** Like `openLog`, with the bytes encoding. */

@@ -140,7 +140,10 @@ class SimulatedThread implements Thread {
 
   #open(path: string, flags: number): Promise<File> {
     const mode = flags & constants.O_CREAT ? 'create' : flags & constants.O_RDWR ? 'write' : 'read'
-    return this.#fs.open(path, mode, { direct: (flags & constants.O_DIRECT) !== 0 })
+    return this.#fs.open(path, mode, {
+      direct: (flags & constants.O_DIRECT) !== 0,
+      dsync: (flags & constants.O_DSYNC) !== 0,
+    })
   }
 
   #file(fd: number): File {
@@ -179,6 +182,7 @@ export function withThread(fs: SimulatedFileSystem, options: Partial<ThreadOptio
     const written: FileSystem = {
       ...writerMethods(threadCalls(writer.handOver, syncer.handOver, writer.ownCalls, { closesFdsOnExit: false })),
       openSync: path => fs.openSync(path),
+      supportsDsync: () => fs.supportsDsync(),
       list: directory => fs.list(directory),
       createDirectory: path => fs.createDirectory(path),
       lock: (path, owner) => fs.lock(path, owner),

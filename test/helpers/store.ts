@@ -34,7 +34,7 @@ export function storeContext(fs: FileSystem, patch: Partial<OpenStoreOptions> = 
     createIfMissing: true,
     strict: false,
     limits: { maxEntryBytes: 1 << 20, maxBatchBytes: 1 << 22 },
-    io: 'auto',
+    dsync: true,
     preallocation: { ...sizes.preallocation, segmentMaxBytes: 1 << 16 },
     reserve: new Reserve({ fs, directory: '/log', bytes: 0, logger }),
     lock: undefined,
@@ -55,7 +55,7 @@ export function buildCommitBody({ format }: SegmentStore, firstIndex: number, co
     const fields = { index: firstIndex + i, term: 1, timestamp: 1000, transactionId: undefined }
     end = format.writeEntry(memory, end, { ...fields, flags: i === count - 1 ? FLAG_ENDS_BATCH : 0 }, payload)
   }
-  return { memory, start: 0, end, firstIndex, count, minTimestamp: 1000, maxTimestamp: 1000, lastTerm: 1, offsets }
+  return { memory, end, firstIndex, count, minTimestamp: 1000, maxTimestamp: 1000, lastTerm: 1, offsets }
 }
 
 /** Writes and publishes `entries` single-entry commits. */

@@ -5,7 +5,6 @@ export const SMALL: Readonly<Partial<Sizes>> = {
   arenaBytes: 12 << 10,
   stageBytes: 7 << 10,
   scanSlots: 5,
-  bounceBytes: 12 << 10,
   commitMaxBytes: 12 << 10,
   writeMaxBytes: 20 << 10,
   preallocation: { afterBytes: 6 << 10, maxBytes: 12 << 10 },

@@ -39,15 +39,13 @@ it('shows stored JSON without rounding or upcasting it', async () => {
     expect(await api(path)).toMatchObject({ entries: [{ text: stored }] })
 })
 
-it('reports the last entry time and I/O mode of another writer', async () => {
+it('reports the last entry time of another writer', async () => {
   const { fileSystem, wal, external } = await writerAndFollower()
-  const { io } = wal.stats()
-  const facts = { writer: { state: 'open', io }, segments: [{ lastTimestamp: 1000 }, { lastTimestamp: 2000 }] }
-  expect(await external()).toMatchObject({ ...facts, lastEntryTime: 2000, stats: { io } })
+  const facts = { writer: { state: 'open' }, segments: [{ lastTimestamp: 1000 }, { lastTimestamp: 2000 }] }
+  expect(await external()).toMatchObject({ ...facts, lastEntryTime: 2000 })
   expect(await inspectWal(directory, { fileSystem })).toMatchObject(facts)
   await wal.close()
   expect(await external()).toMatchObject({ writer: { state: 'closed' } })
-  expect(await external()).not.toHaveProperty('stats.io')
 })
 
 it('reports a paused, resumed and failed writer to other processes', async () => {

@@ -172,7 +172,7 @@ async function history(stages: number): Promise<{ older: Files[]; image: Image }
   const older: Files[] = []
   let image: Image | undefined
   for (let stage = 0; stage < stages; stage++) {
-    const wal = await openBytes(fs, { io: 'buffered' })
+    const wal = await openBytes(fs, { dsync: false })
     await wal.appendBatch([`a${stage}`, `b${stage}`])
     if (stage % 2 === 1) await wal.rotate()
     await wal.append(`c${stage}`)
@@ -225,7 +225,7 @@ describe('stale files', () => {
 
   it('ignores a truncated segment that reappears', async () => {
     const fs = new SimulatedFileSystem()
-    const wal = await openBytes(fs, { io: 'buffered' })
+    const wal = await openBytes(fs, { dsync: false })
     for (let i = 0; i < 3; i++) {
       if (i > 0) await wal.rotate()
       await wal.append(`old ${i}`)
@@ -247,7 +247,7 @@ describe('stale files', () => {
   it('rejects a segment from a diverged copy with the same IDs', async () => {
     const { older, image } = await history(3)
     const fork = await restore(older.at(-1)!)
-    const wal = await openBytes(fork, { io: 'buffered' })
+    const wal = await openBytes(fork, { dsync: false })
     await wal.append('of the fork')
     await wal.rotate()
     await wal.append('of the fork too')

@@ -7,7 +7,7 @@ import { checkOutcome } from './outcome.js'
 
 async function extendCopy(files: Files, write: (wal: BytesWal) => Promise<unknown>) {
   const fs = await restore(files)
-  const wal = await openBytes(fs, { io: 'buffered' })
+  const wal = await openBytes(fs, { dsync: false })
   await write(wal)
   const entries: Written[] = await readAll(wal)
   await wal.close()
@@ -47,7 +47,7 @@ describe('a segment from a diverged copy', () => {
       async (wal: BytesWal) => wal.getSync(foreign),
       (wal: BytesWal) => wal.getRange(foreign, foreign + 1),
     ]) {
-      const wal = await openBytes(await restore(withFile(a.files, shared, b.files.get(shared)!)), { io: 'buffered' })
+      const wal = await openBytes(await restore(withFile(a.files, shared, b.files.get(shared)!)), { dsync: false })
       await expect(read(wal)).rejects.toMatchObject({ code: 'WAL_CORRUPT', segment: shared })
     }
   })

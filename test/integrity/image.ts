@@ -66,7 +66,7 @@ export async function killedImage(
 }
 
 async function written(fs: SimulatedFileSystem, write: Write, format: Format) {
-  const wal = await openBytes(fs, { io: 'buffered', format })
+  const wal = await openBytes(fs, { dsync: false, format })
   await write(wal)
   const entries = await readAll(wal)
   const infos = wal.segments()

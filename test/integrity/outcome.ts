@@ -43,7 +43,7 @@ function endsAtCommitBoundary({ clean, discardedBytes }: RecoveryReport): boolea
 }
 
 async function readInto(fs: SimulatedFileSystem, read: Written[], options: WalOptions): Promise<RecoveryReport> {
-  const wal = await openBytes(fs, { io: 'buffered', ...options })
+  const wal = await openBytes(fs, { dsync: false, ...options })
   try {
     for await (const { index, data, checksum } of wal.replay()) read.push({ index, data: String(data), checksum })
     if (read.length > 0 && wal.lastIndex !== read.at(-1)!.index) throw new Violation(`lastIndex is ${wal.lastIndex}`)

@@ -8,7 +8,7 @@ import { walError } from '../helpers/waiting.js'
 
 const repaired = '/log.repaired'
 
-const open = openLogWithDefaults({ io: 'buffered' })
+const open = openLogWithDefaults({ dsync: false })
 
 /**
  * Writes entries 1 to 12 in three epochs and two segments, with checkpoints at 3, 7 and 12. Also returns the position

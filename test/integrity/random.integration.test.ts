@@ -112,7 +112,7 @@ describe('random corruption', () => {
         const verified = await verifyWal('/out', { fileSystem: fs })
         expect(verified.entries).toBe(report.keptEntries)
         expect(verified.findings.every(({ kind }) => kind === 'gap')).toBe(true)
-        const wal = await openBytes(fs, { directory: '/out', io: 'buffered' })
+        const wal = await openBytes(fs, { directory: '/out', dsync: false })
         const lost = report.lostRanges.reduce((sum, { count }) => sum + count, 0)
         const wanted = new Map(image.entries.map(entry => [entry.index, entry.data]))
         for (const { index, data } of await readAll(wal, { skipGaps: true })) expect(data).toBe(wanted.get(index))

@@ -13,7 +13,7 @@ async function threeSegments(
   isClosed: boolean,
 ): Promise<{ fs: SimulatedFileSystem; paths: string[] }> {
   const fs = new SimulatedFileSystem()
-  const wal = await openLog(fs, { io: 'buffered', format })
+  const wal = await openLog(fs, { dsync: false, format })
   for (let segment = 0; segment < 3; segment++) {
     if (segment > 0) await wal.rotate()
     for (let n = 0; n < 4; n++) await wal.append(`entry ${segment}-${n}`)
@@ -91,7 +91,7 @@ describe.each(['binary', 'ndjson'] as const)(
 
     it('salvages entries that end in zeros from a corrupt last commit', async () => {
       const fs = new SimulatedFileSystem()
-      const wal = await openBytes(fs, { io: 'buffered', format })
+      const wal = await openBytes(fs, { dsync: false, format })
       await wal.appendBatch(['first', 'corrupted', 'a', Buffer.alloc(100)])
       await wal.close()
       const name = (await fs.list(directory)).find(one => one.endsWith('.wal'))!

@@ -15,7 +15,7 @@ type Entries = { index: number; data: string; term: number; timestamp: number; t
 /** Three segments, entries 1 to 4, 5 to 8 and 9 to 12, among them batches and a transaction. */
 async function threeSegments(options: WalOptions = {}): Promise<{ fs: SimulatedFileSystem; entries: Entries }> {
   const fs = new SimulatedFileSystem()
-  const wal = await openLog(fs, { io: 'buffered', ...options })
+  const wal = await openLog(fs, { dsync: false, ...options })
   for (let segment = 0; segment < 3; segment++) {
     if (segment > 0) await wal.rotate()
     await wal.append(`a${segment}`, { term: segment, timestamp: 1000 * segment })
@@ -131,7 +131,7 @@ describe.each(formats)('repairWal of a log in format %s', format => {
 
   it('salvages entries and commits larger than the read window', async () => {
     const fs = new SimulatedFileSystem()
-    const wal = await openLog(fs, { io: 'buffered', format })
+    const wal = await openLog(fs, { dsync: false, format })
     const large = (letter: string, mebibytes: number) => letter.repeat(mebibytes << 20)
     await wal.appendBatch(['small', large('b', 3), 'rotten', large('d', 2), 'after'])
     await wal.appendBatch([large('f', 2), large('g', 2)])
@@ -225,7 +225,7 @@ describe('repairWal', () => {
 
   it('discards a torn write', async () => {
     const fs = new SimulatedFileSystem()
-    const wal = await openBytes(fs, { io: 'buffered' })
+    const wal = await openBytes(fs, { dsync: false })
     await wal.append('one')
     await wal.appendBatch(['two', 'three'])
     const killed = fs.kill()

@@ -379,7 +379,7 @@ describe('wal.verify', () => {
 
   it('ignores entries whose fsync failed', async () => {
     const fs = new SimulatedFileSystem()
-    const wal = await openBytes(fs, { io: 'buffered' })
+    const wal = await openBytes(fs, { dsync: false })
     await wal.append('kept')
     fs.failNth(1, { filter: ({ kind }) => kind === 'sync' })
     await expect(wal.append('in doubt')).rejects.toMatchObject({ code: 'WAL_FAILED' })

@@ -1,12 +1,13 @@
 import type { NatsConnection } from '@nats-io/transport-node'
 import { onTestFinished } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
-import type { Encoding, Wal, WalOptions } from '../../src/core/types.js'
+import type { Encoding, Wal } from '../../src/core/types.js'
 import { openJetStream } from '../../src/jetstream/open.js'
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { systemClock } from '../../src/util/clock.js'
 import type { SimulatedFixture } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
+import type { LogOptions } from '../helpers/open-log.js'
 import { Gate, intercept, STREAM_FULL } from './connections.js'
 import { openFollower, uniqueName } from './helpers.js'
 
@@ -34,12 +35,12 @@ export function jetStreamFixture(nc: NatsConnection): SimulatedFixture {
     await gate.pass()
     return state === 'full' && /\.log(@|$)/.test(subject) ? STREAM_FULL : send()
   })
-  const openAs = async <Out, In>(requested: Encoding<In, Out>, walOptions: WalOptions = {}): Promise<Wal<Out, In>> => {
+  const openAs = async <Out, In>(requested: Encoding<In, Out>, walOptions: LogOptions = {}): Promise<Wal<Out, In>> => {
     // Tests that set file options usually test something else, so the options are dropped.
     const {
       segmentMaxBytes: _s,
       readCacheBytes: _r,
-      io: _i,
+      dsync: _d,
       sync: _y,
       format: _f,
       rotation: _o,

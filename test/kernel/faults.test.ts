@@ -77,15 +77,19 @@ describe('a failing system call', () => {
   ]
 
   it.each([
-    ['fdatasync:error=EIO:when=9', 'buffered', 'pool'],
-    ['pwrite64:error=EIO:when=9', 'buffered', 'pool'],
-    ['pwrite64:error=EIO:when=9', 'direct', 'pool'],
-    ['fdatasync:error=ENOSPC:when=9', 'buffered', 'pool'],
-    ['fdatasync:error=EIO:when=9', 'buffered', 'thread'],
-    ['pwrite64:error=EIO:when=9', 'direct', 'thread'],
-  ] as const)('fails the log and loses nothing acknowledged: %s, %s I/O, %s', async (what, io, by) => {
-    const options = { io, writerThread: by === 'thread' }
-    const writer = new Writer(directory, { options, concurrency: 2, entries: 500 }, inject(what))
+    ['fdatasync:error=EIO:when=9', 'fsync', 'pool'],
+    ['pwrite64:error=EIO:when=9', 'fsync', 'pool'],
+    ['pwrite64:error=EIO:when=9', 'O_DSYNC', 'pool'],
+    ['fdatasync:error=ENOSPC:when=9', 'fsync', 'pool'],
+    ['fdatasync:error=EIO:when=9', 'fsync', 'thread'],
+    ['pwrite64:error=EIO:when=9', 'O_DSYNC', 'thread'],
+  ] as const)('fails the log and loses nothing acknowledged: %s, %s, %s', async (what, mode, by) => {
+    const options = { writerThread: by === 'thread' }
+    const writer = new Writer(
+      directory,
+      { options, dsync: mode === 'O_DSYNC', concurrency: 2, entries: 500 },
+      inject(what),
+    )
     await writer.ended()
     expect(writer.find('failed')).toMatchObject({ code: 'WAL_FAILED', cause: /error=(\w+)/.exec(what)![1] })
     expect(await check(directory, writer.acknowledged)).toBeGreaterThanOrEqual(writer.acknowledged)

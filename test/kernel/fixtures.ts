@@ -11,7 +11,7 @@ const writer = fileURLToPath(new URL('writer.mjs', import.meta.url))
 /** One line of output from writer.mjs. */
 export interface Message {
   opened?: number
-  io?: string
+  dsync?: boolean
   acknowledged?: number
   paused?: Failure
   resumed?: boolean
@@ -33,6 +33,8 @@ export interface WriterSettings {
   bytes?: number
   /** Uses up all file descriptors after opening the log. */
   hoard?: boolean
+  /** False makes the log write and fsync even where it would use O_DSYNC. */
+  dsync?: boolean
 }
 
 /** A writer process and its output so far. */

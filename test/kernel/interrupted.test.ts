@@ -17,7 +17,7 @@ describe('an interrupted system call', () => {
       const inject = ['-e', `trace=${call}`, '-e', `inject=${call}:error=EINTR:when=1+3`]
       const strace = ['strace', '-f', '-qq', '-o', join(directory, 'trace'), ...inject]
       const log = join(directory, 'log')
-      const writer = new Writer(log, { options: { io: 'buffered', segmentMaxBytes: 5000 }, entries: 60 }, strace)
+      const writer = new Writer(log, { dsync: false, options: { segmentMaxBytes: 5000 }, entries: 60 }, strace)
       await writer.ended()
       expect(writer.messages.at(-1)).toEqual({ closed: true })
       expect(await check(log, 60)).toBe(60)

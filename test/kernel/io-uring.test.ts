@@ -9,15 +9,15 @@ describe.runIf(process.platform === 'linux')('with UV_USE_IO_URING=1', () => {
   beforeAll(assertBuildIsFresh)
 
   it.each([
-    ['direct', { io: 'auto' }],
-    ['buffered', { io: 'buffered' }],
-    ['ndjson', { format: 'ndjson' }],
-  ] as const)('loses no acknowledged entries on SIGKILL: %s', async (_, options) => {
+    ['O_DSYNC', {}, true],
+    ['fsync', {}, false],
+    ['ndjson', { format: 'ndjson' }, false],
+  ] as const)('loses no acknowledged entries on SIGKILL: %s', async (_, options, dsync) => {
     const directory = tempDirectory('uring')
     try {
       let acknowledged = 0
       for (let round = 0; round < 3; round++) {
-        const settings = { options: { ...options, segmentMaxBytes: 10_000 } }
+        const settings = { dsync, options: { ...options, segmentMaxBytes: 10_000 } }
         const writer = new Writer(directory, settings, ['env', 'UV_USE_IO_URING=1'])
         const from = acknowledged
         await writer.until(() => writer.acknowledged > from + 40)

@@ -28,15 +28,16 @@ describe('power loss on a real file system', () => {
   })
 
   const cases = [
-    ['ext4', 'direct', 'pool'],
-    ['ext4', 'buffered', 'pool'],
-    ['xfs', 'direct', 'pool'],
-    ['xfs', 'buffered', 'pool'],
-    ['ext4', 'direct', 'thread'],
-    ['xfs', 'buffered', 'thread'],
+    ['ext4', 'O_DSYNC', 'pool'],
+    ['ext4', 'fsync', 'pool'],
+    ['xfs', 'O_DSYNC', 'pool'],
+    ['xfs', 'fsync', 'pool'],
+    ['ext4', 'O_DSYNC', 'thread'],
+    ['xfs', 'fsync', 'thread'],
   ] as const
 
-  it.each(cases)('loses no acknowledged entries: %s, %s I/O, %s', async (kind, io, by) => {
+  it.each(cases)('loses no acknowledged entries: %s, %s, %s', async (kind, mode, by) => {
+    const dsync = mode === 'O_DSYNC'
     const disk = Mount.image(kind)
     try {
       const directory = `${disk.path}/log`
@@ -44,8 +45,8 @@ describe('power loss on a real file system', () => {
       for (let cycle = 0; cycle < CYCLES; cycle++) {
         // Alternate between many small segments and one that is large enough for preallocation.
         const rotates = cycle % 2 === 0
-        const options = { io, segmentMaxBytes: rotates ? 20_000 : 4_000_000, writerThread: by === 'thread' }
-        const writer = new Writer(directory, { options, concurrency: 1 + ((5 * cycle) % 8), bytes: DATA_BYTES })
+        const options = { segmentMaxBytes: rotates ? 20_000 : 4_000_000, writerThread: by === 'thread' }
+        const writer = new Writer(directory, { options, dsync, concurrency: 1 + ((5 * cycle) % 8), bytes: DATA_BYTES })
         const from = acknowledged
         await writer.until(() => writer.acknowledged > from + (rotates ? 20 : 100))
         await pause((cycle * 37) % 100)
@@ -56,11 +57,11 @@ describe('power loss on a real file system', () => {
         await writer.kill()
         await disk.unmount()
         disk.mount()
-        expect(writer.find('io')).toBe(io)
+        expect(writer.find('dsync')).toBe(dsync)
         // Unacknowledged entries that were recovered must survive from now on.
         acknowledged = await check(directory, acknowledged, DATA_BYTES)
       }
-      console.log(`power losses survived: ${CYCLES} (${kind}, ${io}, ${by}), ${acknowledged} entries`)
+      console.log(`power losses survived: ${CYCLES} (${kind}, ${mode}, ${by}), ${acknowledged} entries`)
     } finally {
       await disk.remove()
     }

@@ -92,26 +92,23 @@ async function useAll(wal: BytesWal): Promise<void> {
 const isWindows = process.platform === 'win32'
 
 describe.skipIf(isWindows)('a saturated libuv thread pool', () => {
-  test.each<WalOptions>([
-    { io: 'direct' },
-    { io: 'buffered' },
-    { format: 'ndjson' },
-    { sync: { intervalMs: 5 } },
-    { sync: 'never' },
-  ])('does not stall a log with a writer thread: %o', async options => {
-    const wal = await openHere('log', { ...options, writerThread: true })
-    const release = blockPool()
-    try {
-      await useAll(wal)
-      expect(wal.durableIndex).toBe(wal.lastIndex)
-    } finally {
-      await release()
-    }
-    await wal.close()
-    await using again = await openHere('log', {})
-    expect(again.recoveryReport.clean).toBe(true)
-    expect(String((await again.get(again.lastIndex)).data)).toBe('next')
-  })
+  test.each<WalOptions>([{}, { format: 'ndjson' }, { sync: { intervalMs: 5 } }, { sync: 'never' }])(
+    'does not stall a log with a writer thread: %o',
+    async options => {
+      const wal = await openHere('log', { ...options, writerThread: true })
+      const release = blockPool()
+      try {
+        await useAll(wal)
+        expect(wal.durableIndex).toBe(wal.lastIndex)
+      } finally {
+        await release()
+      }
+      await wal.close()
+      await using again = await openHere('log', {})
+      expect(again.recoveryReport.clean).toBe(true)
+      expect(String((await again.get(again.lastIndex)).data)).toBe('next')
+    },
+  )
 
   test('stalls a log without a writer thread (negative control)', async () => {
     const stalled = await openHere('stalled', {})

@@ -2,9 +2,18 @@
 // and therefore survives the failure of the disk.
 import { openSync, writeSync } from 'node:fs'
 import { openWal } from '../../dist/index.js'
+import { disableDsync, hasDsyncFile } from '../helpers/dsync.mjs'
 
 const [directory, settings] = process.argv.slice(2)
-const { options = {}, concurrency = 4, entries = Infinity, bytes = 200, hoard = false } = JSON.parse(settings ?? '{}')
+const {
+  options = {},
+  concurrency = 4,
+  entries = Infinity,
+  bytes = 200,
+  hoard = false,
+  dsync = true,
+} = JSON.parse(settings ?? '{}')
+if (!dsync) disableDsync()
 
 function takeAllDescriptors() {
   try {
@@ -24,7 +33,7 @@ try {
   const wal = await openWal(directory, options)
   wal.on('pause', ({ error }) => printJson({ paused: describe(error) }))
   wal.on('resume', () => printJson({ resumed: true }))
-  printJson({ opened: wal.lastIndex, io: wal.stats().io })
+  printJson({ opened: wal.lastIndex, dsync: hasDsyncFile() })
   process.on('SIGUSR2', () => void wal.resume().catch(error => printJson({ resume: describe(error) })))
   if (hoard) takeAllDescriptors()
   // A paused log does not keep the process alive, but this writer must wait for SIGUSR2.

@@ -13,8 +13,8 @@ type Log = Wal<string>
 const formats = ['binary', 'ndjson'] as const
 
 const verifyAfterTest = expectToolsAgreeAfterEach()
-const openBuffered = openLogWithDefaults({ io: 'buffered' })
-const open = (fs: SimulatedFileSystem, options: WalOptions = {}) => openBuffered(verifyAfterTest(fs), options)
+const openWithFsync = openLogWithDefaults({ dsync: false })
+const open = (fs: SimulatedFileSystem, options: WalOptions = {}) => openWithFsync(verifyAfterTest(fs), options)
 
 async function write(wal: Log, word: string, count: number): Promise<void> {
   for (let i = 1; i <= count; i++) wal.submit(`${word} ${i}`)

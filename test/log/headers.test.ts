@@ -9,7 +9,7 @@ import { walError } from '../helpers/waiting.js'
 
 const formats = [['binary'], ['ndjson']] as const
 
-const open = openLogWithDefaults({ io: 'buffered' })
+const open = openLogWithDefaults({ dsync: false })
 
 async function writeEntries(fs: SimulatedFileSystem, options: WalOptions): Promise<Entry<string>[]> {
   const wal = await open(fs, options)
@@ -58,7 +58,7 @@ describe.each(formats)("entry headers in format '%s'", format => {
 
   it('are not included in a copied payload buffer', async () => {
     const fs = new SimulatedFileSystem()
-    await using wal = await openBytes(fs, { directory, format, io: 'buffered' })
+    await using wal = await openBytes(fs, { directory, format, dsync: false })
     await wal.append('some data', { headers: { of: 'it' } })
     const [copied] = await collectEntries(wal.replay({ copy: true }))
     for (const { data } of [wal.getSync(1), await wal.get(1), copied!]) {
@@ -91,7 +91,7 @@ describe('entry headers in NDJSON', () => {
   it('are a separate property before the data', async () => {
     const lines = async (encoding: 'json' | 'bytes') => {
       const fs = new SimulatedFileSystem()
-      const options = { fileSystem: fs, format: 'ndjson', io: 'buffered' } as const
+      const options = { fileSystem: fs, format: 'ndjson' } as const
       const wal = await openLog(directory, { ...options, encoding: (encoding === 'json' ? json() : bytes()) as never })
       await wal.append((encoding === 'json' ? { n: 1 } : Buffer.from([255])) as never, { headers: { a: 'ä"}', b: '' } })
       await wal.close()

@@ -95,7 +95,7 @@ describe('inline reads', () => {
 describe('inline writes', () => {
   it("are not used for large commits or with sync: 'always'", async () => {
     expect(await (await setUp()).write('x'.repeat(20_000))).toBe(0)
-    expect(await (await setUp({ sync: 'always', io: 'buffered' })).write()).toBe(0)
+    expect(await (await setUp({ sync: 'always', dsync: false })).write()).toBe(0)
   })
 
   it('pause on ENOSPC, resume, and survive power loss after sync()', async () => {

@@ -39,7 +39,7 @@ describe('the logger receives', () => {
 
   it('recovery at info level and a torn write as a warning', async () => {
     const fs = new SimulatedFileSystem()
-    const before = await openBytes(fs, { io: 'buffered' })
+    const before = await openBytes(fs, { dsync: false })
     await before.appendBatch(['a', 'b'])
     const killed = fs.kill()
     const { path } = before.segments()[0]!

@@ -228,8 +228,6 @@ async function inWorker() {
 
 export const steps = {
   'open, append, reopen': () => appendAndReopen('plain', {}),
-  "io: 'direct'": () => appendAndReopen('direct', { io: 'direct' }),
-  "io: 'buffered'": () => appendAndReopen('buffered', { io: 'buffered' }),
   'writer thread': () => appendAndReopen('thread', { writerThread: true }),
   'an entry of 3 MiB': async () => {
     const wal = await openWal(log('big'))

@@ -78,10 +78,8 @@ export const STEPS = {
     const wal = await open(directory)
     await fill(wal, 200)
     await wal.append('x'.repeat(300_000))
-    const { io } = wal.stats()
     await wal.close()
     equal(await lastIndexIn(directory), 201, 'last index')
-    return io
   },
   async rotate(directory) {
     const wal = await open(directory)

@@ -39,7 +39,7 @@ const open = (options: string) =>
   `await module.openWal(directory, ${options}).catch(reason => console.log(reason.code, reason.message))`
 
 describe(`a process under node ${flag}`, () => {
-  it.each(['{}', `{ io: 'buffered' }`])('rejects openWal() because fsync is unavailable: %s', async options => {
+  it.each(['{}', `{ format: 'ndjson' }`])('rejects openWal() because fsync is unavailable: %s', async options => {
     const output = await run(everything, open(options))
     expect(output).toMatch(/^WAL_IO Node\.js --permission denied a call.* while opening .*sync/)
     expect(output).toContain(directory)

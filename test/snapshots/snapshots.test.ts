@@ -9,7 +9,7 @@ import { IS_WINDOWS } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection, walError } from '../helpers/waiting.js'
 
-const open = openLogWithDefaults({ io: 'buffered' })
+const open = openLogWithDefaults({ dsync: false })
 
 async function openWithEntries(count = 6): Promise<{ fs: SimulatedFileSystem; wal: Wal<string> }> {
   const fs = new SimulatedFileSystem()

@@ -54,15 +54,15 @@ it('tracks appends, syncs, rotation, truncation and cursors', async () => {
   await reports({ cursors: 0, segments: 1, first_index: 3, segments_removed_total: 1, used_bytes: emptyBytes })
 })
 
-it('measures sync latency and warns of slow syncs in both I/O modes', async () => {
-  for (const io of ['direct', 'buffered'] as const)
+it('measures sync latency and warns of slow syncs with and without O_DSYNC', async () => {
+  for (const dsync of [true, false])
     for (const method of ['append', 'appendSync'] as const) {
       const clock = new ManualClock()
       const logger = { debug() {}, info() {}, warn: vi.fn(), error() {} }
-      const { fs, wal, reports } = await monitoredLog({ io, clock, logger, slowSyncMs: 1000 })
+      const { fs, wal, reports } = await monitoredLog({ dsync, clock, logger, slowSyncMs: 1000 })
       await wal.append('fast')
       fs.onOperation = ({ kind, path }) => {
-        if (!path.endsWith('.wal') || kind !== (io === 'direct' ? 'write' : 'sync')) return
+        if (!path.endsWith('.wal') || kind !== (dsync ? 'write' : 'sync')) return
         fs.onOperation = undefined
         clock.block(2000)
       }

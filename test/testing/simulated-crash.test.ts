@@ -408,26 +408,26 @@ describe('crash and kill', () => {
   })
 })
 
-describe('direct writes', () => {
+describe('O_DSYNC writes', () => {
   const block = (letter: string) => Buffer.from(new ArrayBuffer(4096)).fill(letter)
 
-  async function directFile(options = {}): Promise<{ fs: SimulatedFileSystem; file: File }> {
+  async function dsyncFile(options = {}): Promise<{ fs: SimulatedFileSystem; file: File }> {
     const fs = new SimulatedFileSystem(options)
-    const file = await fs.open('/a', 'create', { direct: true })
+    const file = await fs.open('/a', 'create', { dsync: true })
     await fs.syncDirectory('/')
     await store(file, block('a'))
     return { fs, file }
   }
 
   test('make data and size durable on completion', async () => {
-    const { fs, file } = await directFile()
+    const { fs, file } = await dsyncFile()
     expect(await outcomes(fs)).toEqual(new Set(['aaaaaaaa']))
     await store(file, block('b'), 4096)
     expect(await outcomes(fs)).toEqual(new Set(['aaaaaaaabbbbbbbb']))
   })
 
   test('can be torn while in flight', async () => {
-    const { fs, file } = await directFile()
+    const { fs, file } = await dsyncFile()
     const write = file.write(block('b'), 0, 4096, 0)
     const seen = await outcomes(fs)
     expect(seen).toContain('aaaaaaaa')
@@ -438,7 +438,7 @@ describe('direct writes', () => {
   })
 
   test('flush only the dirty pages in their range', async () => {
-    const { fs, file } = await directFile()
+    const { fs, file } = await dsyncFile()
     const buffered = await fs.open('/a', 'write')
     await store(buffered, sectors('x'), 0)
     await store(buffered, sectors('y'), 8192)
@@ -450,7 +450,7 @@ describe('direct writes', () => {
   })
 
   test('are not undone by an earlier unsynced truncation', async () => {
-    const { fs, file } = await directFile()
+    const { fs, file } = await dsyncFile()
     await store(file, block('b'), 4096)
     await file.truncate(4096)
     await store(file, block('c'), 4096)
@@ -458,7 +458,7 @@ describe('direct writes', () => {
   })
 
   test('do not resurrect truncated data', async () => {
-    const { fs, file } = await directFile()
+    const { fs, file } = await dsyncFile()
     await store(await fs.open('/a', 'write'), sectors('vwxyz'), 4096 - 2 * SECTOR)
     await file.truncate(4096 - SECTOR)
     await store(file, block('c'), 8192)
@@ -469,7 +469,7 @@ describe('direct writes', () => {
   test('that fail may have reached the disk in part', async () => {
     const seen = new Set<string>()
     for (let seed = 0; seed < 100; seed++) {
-      const { fs, file } = await directFile({ seed })
+      const { fs, file } = await dsyncFile({ seed })
       fs.failNth(1, { error: 'EIO' })
       await expect(file.write(block('b'), 0, 4096, 0)).rejects.toMatchObject({ code: 'EIO', errno: -5 })
       seen.add(sectorLetters(fs.crash({ seed: 0 }).contents('/a')))
@@ -479,9 +479,15 @@ describe('direct writes', () => {
     expect(seen).toContain('bbbbbbbb')
   })
 
-  test('fail with EINVAL if unsupported', async () => {
-    const fs = new SimulatedFileSystem({ supportsDirect: false })
-    await expect(fs.open('/a', 'create', { direct: true })).rejects.toMatchObject({ code: 'EINVAL', errno: -22 })
-    expect(await fs.list('/')).toEqual([])
+  test('that fail can leave data in the page cache that no fsync writes', async () => {
+    const seen = new Set<string>()
+    for (let seed = 0; seed < 100; seed++) {
+      const { fs, file } = await dsyncFile({ seed })
+      fs.failNth(1, { error: 'ENOSPC' })
+      await expect(file.write(block('b'), 0, 4096, 0)).rejects.toMatchObject({ code: 'ENOSPC' })
+      await file.sync()
+      seen.add(`${sectorLetters(fs.contents('/a'))} ${sectorLetters(fs.crash({ seed: 0 }).contents('/a'))}`)
+    }
+    expect(seen).toContain('bbbbbbbb aaaaaaaa')
   })
 })

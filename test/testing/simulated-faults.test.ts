@@ -275,10 +275,10 @@ describe('a full disk', () => {
 })
 
 describe('a disk that ignores fsync', () => {
-  test('loses fsynced data and direct writes with ignoreSync', async () => {
+  test('loses fsynced data and O_DSYNC writes with ignoreSync', async () => {
     const fs = new SimulatedFileSystem({ ignoreSync: true })
     await durableFile(fs, 'abc')
-    const file = await fs.open('/b', 'create', { direct: true })
+    const file = await fs.open('/b', 'create', { dsync: true })
     await file.write(Buffer.from(new ArrayBuffer(BLOCK)), 0, BLOCK, 0)
     await fs.syncDirectory('/')
     const after = fs.crash({ seed: 0 })

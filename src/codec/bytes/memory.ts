@@ -132,11 +132,10 @@ export class EntryPositions {
     this.slots = larger
   }
 
-  /** Returns a copy without spare capacity, with `shift` subtracted from every position. */
-  compact(shift: number): EntryPositions {
+  /** Returns a copy without spare capacity. */
+  compact(): EntryPositions {
     const copy = new EntryPositions(0)
     copy.slots = this.slots.slice(0, this.count)
-    for (let i = 0; shift !== 0 && i < copy.slots.length; i++) copy.slots[i] = copy.slots[i]! - shift
     copy.count = this.count
     return copy
   }

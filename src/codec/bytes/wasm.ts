@@ -63,9 +63,8 @@ export interface WasmCodec {
   readonly heads: Int32Array
   /** The same scratch buffer as bytes. Its content does not survive other codec calls. */
   readonly scratch: Uint8Array
-  /** Page-aligned buffers for commits. */
+  /** Buffers for commits. */
   readonly arenas: Memory[]
-  readonly bounce: Memory
 }
 
 /** Status codes of `scan`. */
@@ -85,11 +84,10 @@ const SLOTS_BYTES = 4 * defaultSizes.scanSlots
 const STAGE_AT = PAGE_BYTES
 const STAGE_BYTES = defaultSizes.stageBytes
 const ARENAS_AT = STAGE_AT + STAGE_BYTES
-const BOUNCE_AT = ARENAS_AT + ARENAS * ARENA_BYTES
-const BOUNCE_BYTES = defaultSizes.bounceBytes
+const END_AT = ARENAS_AT + ARENAS * ARENA_BYTES
 /** The checksum loop reads a few bytes past its input. */
 const OVERREAD_BYTES = 8
-const PAGES = Math.ceil((BOUNCE_AT + BOUNCE_BYTES + OVERREAD_BYTES) / PAGE_BYTES)
+const PAGES = Math.ceil((END_AT + OVERREAD_BYTES) / PAGE_BYTES)
 
 /**
  * Undefined if the CPU lacks SIMD, or if a virtual memory limit prevents WebAssembly from reserving its address space.
@@ -97,7 +95,7 @@ const PAGES = Math.ceil((BOUNCE_AT + BOUNCE_BYTES + OVERREAD_BYTES) / PAGE_BYTES
  */
 export const wasmCodec: WasmCodec | undefined = instantiate()
 
-type Views = 'times' | 'result' | 'stage' | 'slots' | 'heads' | 'scratch' | 'arenas' | 'bounce'
+type Views = 'times' | 'result' | 'stage' | 'slots' | 'heads' | 'scratch' | 'arenas'
 type Exports = Omit<WasmCodec, Views> & { init(): void }
 
 function instantiate(): WasmCodec | undefined {
@@ -126,6 +124,5 @@ function instantiate(): WasmCodec | undefined {
       const address = ARENAS_AT + i * ARENA_BYTES
       return viewMemory(Buffer.from(buffer, address, ARENA_BYTES), address)
     }),
-    bounce: viewMemory(Buffer.from(buffer, BOUNCE_AT, BOUNCE_BYTES), BOUNCE_AT),
   }
 }

@@ -161,7 +161,6 @@ export interface DurableWatermark {
 
 export interface WriterStatus {
   status: (typeof WRITER_STATUSES)[number]
-  io: 'direct' | 'buffered'
 }
 
 const WRITER_STATUSES = ['open', 'paused', 'failed'] as const
@@ -170,20 +169,20 @@ export const WATERMARK_MAGIC = 'WALRUSMK'
 
 /**
  * Payload of a watermark slot: log id (16), epoch (24), segment id, offset, index, offset of the last epoch record.
- * An open writer adds one byte each for its status and I/O mode.
+ * An open writer adds one byte for its status.
  */
 const WATERMARK_BYTES = 16 + EPOCH_BYTES + 4 * 8
 
 export function encodeWatermark(watermark: DurableWatermark): Buffer {
   const { writer } = watermark
-  const bytes = Buffer.alloc(WATERMARK_BYTES + (writer ? 2 : 0))
+  const bytes = Buffer.alloc(WATERMARK_BYTES + (writer ? 1 : 0))
   bytes.write(watermark.logId, 0, 16, 'hex')
   putEpoch(bytes, 16, watermark.epoch)
   putU64(bytes, 40, watermark.segmentId)
   putU64(bytes, 48, watermark.offset)
   putU64(bytes, 56, watermark.index)
   putU64(bytes, 64, watermark.epochOffset)
-  if (writer) bytes.set([WRITER_STATUSES.indexOf(writer.status), Number(writer.io === 'direct')], WATERMARK_BYTES)
+  if (writer) bytes[WATERMARK_BYTES] = WRITER_STATUSES.indexOf(writer.status)
   return bytes
 }
 
@@ -199,7 +198,7 @@ export function decodeWatermark(bytes: Buffer): DurableWatermark | undefined {
     epochOffset: getU64(bytes, 64),
   }
   const status = WRITER_STATUSES[bytes[WATERMARK_BYTES] ?? -1]
-  if (status) watermark.writer = { status, io: bytes[WATERMARK_BYTES + 1] === 1 ? 'direct' : 'buffered' }
+  if (status) watermark.writer = { status }
   const { counter, startIndex } = watermark.epoch
   const numbers = [watermark.segmentId, watermark.offset, watermark.index, watermark.epochOffset, counter, startIndex]
   return numbers.every(Number.isSafeInteger) ? watermark : undefined

@@ -47,7 +47,7 @@ export function withProducerSnapshot(
 ): { header: SegmentHeader; snapshot: Buffer } {
   if (states === undefined) return { header: { ...header, producers: undefined }, snapshot: Buffer.alloc(0) }
   const line = encodeProducers(states)
-  // Direct I/O needs the first commit of a binary segment at a block boundary.
+  // The first commit of a binary segment starts at a block boundary, so writing it never rewrites the snapshot.
   const alignment = header.format === 'binary' ? SEGMENT_HEADER_BYTES : 1
   const snapshot = Buffer.concat([line], Math.ceil(line.length / alignment) * alignment)
   return { header: { ...header, producers: { bytes: snapshot.length, crc: crc32OfAll(snapshot) } }, snapshot }

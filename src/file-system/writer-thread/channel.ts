@@ -39,7 +39,7 @@ interface PendingCall {
 export class ThreadChannel {
   readonly #thread: Thread
   readonly #ring: Ring
-  /** Half the shared memory, so that two transfers fit. Block-aligned for direct I/O. */
+  /** Half the shared memory, so that two transfers fit. Block-aligned for direct reads. */
   readonly #maxTransferBytes: number
   readonly #inFlight: PendingCall[] = []
   /** Calls waiting for free shared memory, and the calls queued after them. */

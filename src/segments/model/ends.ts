@@ -6,8 +6,7 @@ import type { Segment, SegmentEnd } from './segment.js'
 /** The serialized entries of a commit, before framing. */
 export interface CommitBody {
   memory: Memory
-  /** Offset of the commit in `memory`. `end` is the offset after its last entry. */
-  start: number
+  /** Offset in `memory` after the last entry. The commit starts at 0. */
   end: number
   firstIndex: number
   count: number
@@ -21,7 +20,7 @@ export interface CommitBody {
 /** The end of a segment after appending a commit at `before`. */
 export function endAfter(before: SegmentEnd, body: CommitBody, sealed: FramedCommit): SegmentEnd {
   return {
-    offset: before.offset + sealed.end - body.start,
+    offset: before.offset + sealed.end,
     lastIndex: body.firstIndex + body.count - 1,
     commitCrc: sealed.crc,
     commitOffset: before.offset,

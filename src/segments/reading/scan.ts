@@ -267,7 +267,7 @@ export function* walkTruncated(
 ): Walk<{ end: TruncatedEnd; offsets: EntryPositions }> {
   const count = segment.lastIndex - segment.firstIndex + 1
   const isKnown = segment.offsets?.count === count
-  const offsets = isKnown ? segment.offsets!.compact(0) : yield* offsetsIn(format, segment)
+  const offsets = isKnown ? segment.offsets!.compact() : yield* offsetsIn(format, segment)
   const end = yield* walkToIndex(format, segment, index, offsets)
   offsets.keep(index - segment.firstIndex + 1)
   return { end, offsets }

@@ -1,4 +1,3 @@
-import { viewMemory } from '../../codec/bytes/memory.js'
 import {
   type DurableWatermark,
   encodeManifest,
@@ -39,7 +38,7 @@ import { type HeldLock, type OwnedFile, OwnershipCheck, TruncationProbe } from '
 import type { PreallocationPlan } from './preallocate.js'
 import { nextHeader, PublishDeclined, publishSegment, type Successor } from './publish.js'
 import { isRetryableNoSpace, type Reserve } from './reserve.js'
-import { type ByteRun, type Io, SegmentWriter } from './segment-writer.js'
+import { SegmentWriter } from './segment-writer.js'
 import type { Urgency, WatermarkWriter } from './watermark-writer.js'
 
 /** The state that `openStore` passes on after recovery. */
@@ -149,14 +148,9 @@ export class SegmentStore {
     return this.#manifest.logId
   }
 
-  /** With 'direct', writes are durable without a separate fsync. */
-  get io(): Io {
-    return this.#writer.io
-  }
-
-  /** The effective I/O mode: 'buffered' if the file system accepts O_DIRECT but still uses the page cache. */
-  get effectiveIo(): Io {
-    return this.#writer.effectiveIo
+  /** True if writes are durable without a separate fsync. */
+  get isDsync(): boolean {
+    return this.#writer.isDsync
   }
 
   /** True if the configured entry or batch limit exceeds the one in the active segment's header. */
@@ -193,28 +187,28 @@ export class SegmentStore {
   *writeTask(bodies: readonly CommitBody[], inlineIo?: InlineIo): IoTask<SegmentEnd[]> {
     const { end: before, path } = this.active
     this.ownership.assertNotTruncated({ path, file: this.#writer.file, minBytes: before.offset })
-    const runs: ByteRun[] = []
+    const buffers: Uint8Array[] = []
     const ends: SegmentEnd[] = []
-    let end = this.#hasStartedEpoch ? before : yield* this.#beginEpoch(runs)
+    let end = this.#hasStartedEpoch ? before : yield* this.#beginEpoch(buffers)
     if (this.#manifest.closed || this.#isManifestDirty) yield* this.#saveManifestTask({})
     for (const body of bodies) {
       this.#assertFollows(body, end)
       const sealed = this.#frame(body, end)
-      runs.push({ memory: body.memory, start: body.start, end: sealed.end })
+      buffers.push(body.memory.bytes.subarray(0, sealed.end))
       end = endAfter(end, body, sealed)
       ends.push(end)
     }
-    const write = this.#writer.writeTask(runs, before.offset)
-    if (this.io === 'buffered' && inlineIo?.allows(end.offset - before.offset)) inlineIo.run(() => runSync(write))
+    const write = this.#writer.writeTask(buffers, before.offset)
+    if (inlineIo?.allows(end.offset - before.offset)) inlineIo.run(() => runSync(write))
     else yield* write
     this.ownership.recordWrite()
     this.#hasStartedEpoch = true
-    if (this.io === 'direct') this.#syncedEnd = end.offset
+    if (this.isDsync) this.#syncedEnd = end.offset
     return ends
   }
 
   /** Adds an epoch record before this writer's first commit. The manifest records the epoch first. */
-  *#beginEpoch(runs: ByteRun[]): IoTask<SegmentEnd> {
+  *#beginEpoch(buffers: Uint8Array[]): IoTask<SegmentEnd> {
     const { end } = this.active
     const epoch = this.#firstEpoch()
     if (this.epoch !== epoch) yield* this.#saveManifestTask({ epochs: [...this.#manifest.epochs, epoch] })
@@ -225,7 +219,7 @@ export class SegmentStore {
       previousCrc: end.commitCrc,
     }
     const { bytes, crc } = this.format.encodeEpoch({ epoch, previous: end.epochOffset }, framing)
-    runs.push({ memory: viewMemory(bytes), start: 0, end: bytes.length })
+    buffers.push(bytes)
     return { ...end, offset: end.offset + bytes.length, commitCrc: crc, epochOffset: end.offset }
   }
 
@@ -235,7 +229,7 @@ export class SegmentStore {
   }
 
   #frame(body: CommitBody, { offset, commitCrc }: SegmentEnd): FramedCommit {
-    return this.format.frameCommit(body.memory, body.start, body.end, {
+    return this.format.frameCommit(body.memory, 0, body.end, {
       binding: this.#binding,
       offset,
       firstIndex: body.firstIndex,
@@ -246,8 +240,8 @@ export class SegmentStore {
     })
   }
 
-  #assertFollows({ firstIndex, count, start, end: bodyEnd }: CommitBody, end: SegmentEnd): void {
-    if (firstIndex === end.lastIndex + 1 && count > 0 && bodyEnd > start) return
+  #assertFollows({ firstIndex, count, end: bodyEnd }: CommitBody, end: SegmentEnd): void {
+    if (firstIndex === end.lastIndex + 1 && count > 0 && bodyEnd > 0) return
     const message = `Cannot write ${count} entries starting at index ${firstIndex} after entry ${end.lastIndex} in ${this.directory}.`
     throw invariantViolation(message, { firstIndex, segment: this.active.path, offset: end.offset })
   }
@@ -284,7 +278,7 @@ export class SegmentStore {
 
   /** Publishes the log's status for tools in other processes. */
   publishStatus(status: WriterStatus['status']): void {
-    if (this.ownership.lost === undefined) this.#config.watermark.report({ status, io: this.effectiveIo })
+    if (this.ownership.lost === undefined) this.#config.watermark.report({ status })
   }
 
   /** The watermark for a log that is durable up to `index`. */
@@ -314,7 +308,7 @@ export class SegmentStore {
     yield* this.#writer.syncTask()
   }
 
-  /** Removes any partial write after the last commit, without syncing. */
+  /** Removes what a failed write left after the last commit, without syncing. See the invariant of SegmentWriter. */
   async discardPartialWrite(): Promise<void> {
     await this.#config.reserve.use(() => this.#writer.truncate(this.active.end.offset))
   }
@@ -459,7 +453,7 @@ export class SegmentStore {
   /** Removes preallocated zeros from the active segment and syncs it. */
   async #seal(): Promise<void> {
     await this.#writer.trimPreallocation(this.active.end.offset)
-    // Sync even with direct I/O: recovery treats the next segment's header as proof that this one is durable.
+    // Sync even with O_DSYNC: recovery treats the next segment's header as proof that this one is durable.
     await this.#writer.sync()
     this.#syncedEnd = Math.max(this.#syncedEnd, this.active.end.offset)
   }
@@ -488,7 +482,7 @@ export class SegmentStore {
     await this.ownership.assert()
     const { header, path, contentStart, identity } = await publishSegment(publication)
     await this.ownership.assertAfterPublish(path, identity)
-    const writer = await SegmentWriter.open(fs, path, this.io, { end: contentStart, preallocation, like: this.#writer })
+    const writer = await SegmentWriter.open(fs, path, { end: contentStart, dsync: this.isDsync, preallocation })
     await closingOnError(writer, this.ownership.assertPublished(path, identity, writer.file))
     const segment = new Segment(header, path, contentStart, emptyEnd(header, contentStart), false)
     if (producers !== undefined) this.producers.begin(segment, producers)

@@ -58,7 +58,7 @@ export class WatermarkWriter {
 
   /** Reports the writer's status to tools. Overwriting the file in place normally works on a full disk. */
   report(writer: WriterStatus | undefined): void {
-    if (writer?.status === this.#writer?.status && writer?.io === this.#writer?.io) return
+    if (writer?.status === this.#writer?.status) return
     this.#writer = writer
     this.#latest ??= this.#written
     void this.#write()

@@ -85,12 +85,12 @@ export class FileNode {
     if (this.#stale.size > 0) for (const sector of sectorRange(position, data.length)) this.#stale.delete(sector)
   }
 
-  /** Simulates O_DIRECT | O_DSYNC: the data and all earlier size changes are durable on return. */
+  /** Simulates O_DSYNC: the data and all earlier size changes are durable on return. */
   writeThrough(sequence: number, data: Uint8Array, position: number): void {
     this.#persistTruncations()
     this.write(sequence, data, position)
     const end = position + data.length
-    // The kernel flushes dirty pages in the range before a direct write.
+    // The kernel syncs only the range that was written.
     const inRange = (change: Change) =>
       change.kind === 'write' && change.position < end && change.position + change.data.length > position
     for (const change of this.#changes) if (inRange(change)) this.#writeToDisk(change)

@@ -26,7 +26,10 @@ export interface SimulatedOperation {
   readonly to?: string
   readonly position?: number
   readonly length?: number
+  /** Set on an open for direct reads. */
   readonly direct?: boolean
+  /** Set on an open with O_DSYNC, and on writes to that file. */
+  readonly dsync?: boolean
 }
 
 const READ_ONLY: ReadonlySet<SimulatedOperationKind> = new Set(['open', 'list', 'stat', 'read', 'size'])

@@ -79,7 +79,7 @@ describe('a follower of a log whose writer was killed', () => {
   })
 
   it('does not expose entries that exist only in the page cache', async () => {
-    const fs = await killedAfter(40, { io: 'buffered' })
+    const fs = await killedAfter(40, {}, { supportsDsync: false })
     const path = (await inspectWal('/log', { fileSystem: fs })).segments.at(-1)!.path
     const file = await fs.open(path, 'write')
     const bytes = fs.contents(path)

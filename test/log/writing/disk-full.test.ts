@@ -352,12 +352,13 @@ describe('close() on a failed log', () => {
 })
 
 describe('ENOSPC partway through a write', () => {
-  it('through the bounce buffer does not corrupt earlier entries on retry', async () => {
+  it('of several commits does not corrupt earlier entries on retry', async () => {
     const { fs, wal, open } = await setUp()
     const isSegmentWrite = ({ kind, path }: { kind: string; path: string }) => kind === 'write' && path.endsWith('.wal')
-    // Each entry takes two writes, and a write group has two entries.
+    // The first write group has two entries, and stops inside the second.
     const large = range(2, 5).map(index => `${index}`.repeat(1_500_001))
-    fs.failNth(3, { error: 'ENOSPC', filter: isSegmentWrite })
+    fs.failNth(1, { shortWrite: 2_000_000, filter: isSegmentWrite })
+    fs.failNth(2, { error: 'ENOSPC', filter: isSegmentWrite })
     const pending = Promise.all(large.map(data => wal.append(data)))
     await until(() => wal.status === 'paused')
     await wal.resume()

@@ -35,7 +35,7 @@ describe.each(['binary', 'ndjson'] as const)('entries above the limit in the seg
     'stay readable if recovery copies them under a lower limit, with sync %s',
     async sync => {
       const fs = new SimulatedFileSystem()
-      const wal = await openBytes(fs, { ...LARGE, format, sync, io: 'buffered' })
+      const wal = await openBytes(fs, { ...LARGE, format, sync, dsync: false })
       await wal.append(large)
       await wal.appendBatch([large, 'y'])
       const killed = fs.kill()

@@ -18,7 +18,7 @@ function watch(fs: SimulatedFileSystem): string[] {
 /** A killed writer's log with entries 1 to 5 in two segments. Entry 5 is synced only if `synced` is set. */
 async function killed({ synced = true } = {}): Promise<SimulatedFileSystem> {
   const fs = await emptyDisk()
-  const { store } = await openStore(storeContext(fs, { io: 'buffered' }))
+  const { store } = await openStore(storeContext(fs, { dsync: false }))
   await commit(store, 2)
   await store.rotate()
   await commit(store, 2)

@@ -6,7 +6,7 @@ import { flipBit, readAll, segmentsIn } from '../../helpers/small-log.js'
 
 const formats = ['binary', 'ndjson'] as const
 /** The interval is too long to elapse during a test. */
-const UNSYNCED: WalOptions = { sync: { intervalMs: 600_000 }, io: 'buffered' }
+const UNSYNCED: WalOptions = { sync: { intervalMs: 600_000 } }
 
 /** The disk of a writer that was killed after five unsynced commits. */
 async function killedUnsynced(format: (typeof formats)[number]): Promise<{ fs: SimulatedFileSystem; path: string }> {
@@ -20,7 +20,7 @@ async function killedUnsynced(format: (typeof formats)[number]): Promise<{ fs: S
 }
 
 const dataOf = async (fs: SimulatedFileSystem) => {
-  const wal = await openBytes(fs, { io: 'buffered' })
+  const wal = await openBytes(fs, { dsync: false })
   return { wal, data: (await readAll(wal)).map(({ data }) => data) }
 }
 

@@ -239,7 +239,7 @@ describe('a writer', () => {
 
   it.each([
     ['to zero bytes', 0, {}],
-    ['to zero bytes with buffered I/O', 0, { io: 'buffered' }],
+    ['to zero bytes without O_DSYNC', 0, { dsync: false }],
     ['to zero bytes with NDJSON', 0, { format: 'ndjson' }],
     ['in the middle', 0.5, {}],
     ['in the middle with a writer thread', 0.5, { writerThread: true }],
@@ -262,7 +262,7 @@ describe('a writer', () => {
 
   it.each([
     ['', {}],
-    [', with buffered I/O', { io: 'buffered' }],
+    [', without O_DSYNC', { dsync: false }],
     [', text', { format: 'ndjson' }],
     [', with a writer thread', { writerThread: true }],
   ] as const)('detects a truncation of only the data written since the last check%s', async (_how, options) => {

@@ -58,7 +58,7 @@ describe('preallocation', () => {
     const preallocation = { afterBytes: 64 * BLOCK, maxBytes: 8 * BLOCK }
     const { wal, fs } = await opened({ tuning: { ...sizes, preallocation } })
     await grow(wal, 3 * BLOCK)
-    expect(measure(fs, active(wal)).size).toBe(Math.ceil(active(wal).bytes / BLOCK) * BLOCK)
+    expect(measure(fs, active(wal)).size).toBe(active(wal).bytes)
   })
 
   test('extends the file in steps so that commits do not', async () => {
@@ -129,13 +129,13 @@ describe('preallocation', () => {
     expect(await collectEntries(wal.replay())).toHaveLength(wal.lastIndex)
   })
 
-  test('is skipped for large commits and buffered I/O', async () => {
+  test('is skipped for large commits and without O_DSYNC', async () => {
     const large = await opened()
     for (let i = 0; i < 4; i++) await large.wal.append(Buffer.alloc(200_000, 1))
     expect(measure(large.fs, active(large.wal)).zeros).toBeLessThan(BLOCK)
-    const buffered = await opened({ io: 'buffered' })
-    await grow(buffered.wal, 10 * BLOCK)
-    expect(measure(buffered.fs, active(buffered.wal)).zeros).toBeLessThan(8)
+    const plain = await opened({ disk: { supportsDsync: false } })
+    await grow(plain.wal, 10 * BLOCK)
+    expect(measure(plain.fs, active(plain.wal)).zeros).toBeLessThan(8)
   })
 
   test('is active with the default sizes', async () => {

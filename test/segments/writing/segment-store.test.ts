@@ -6,9 +6,9 @@ import type { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { buildCommitBody, commit, emptyDisk, storeContext } from '../../helpers/store.js'
 import { rejection } from '../../helpers/waiting.js'
 
-async function opened(io: 'direct' | 'buffered' = 'buffered') {
+async function opened(dsync = false) {
   const fs = await emptyDisk()
-  const { store } = await openStore(storeContext(fs, { io }))
+  const { store } = await openStore(storeContext(fs, { dsync }))
   return { fs, store }
 }
 
@@ -38,15 +38,15 @@ async function reopened(fs: SimulatedFileSystem) {
 }
 
 describe('SegmentStore', () => {
-  it.each(['direct', 'buffered'] as const)('exposes a commit only after advance(), with %s I/O', async io => {
-    const { store } = await opened(io)
+  it.each([true, false])('exposes a commit only after advance() (O_DSYNC: %s)', async dsync => {
+    const { store } = await opened(dsync)
     const bodies = [buildCommitBody(store, 1, 3), buildCommitBody(store, 4, 2)]
     const ends = await runAsync(store.writeTask(bodies))
     expect([store.active.lastIndex, ends.map(({ lastIndex }) => lastIndex)]).toEqual([0, [3, 5]])
     expect(ends[1]!.commitOffset).toBe(ends[0]!.offset)
     for (const end of ends) store.advance(end)
     expect([store.active.lastIndex, store.active.end.offset]).toEqual([5, ends[1]!.offset])
-    expect(store.io).toBe(io)
+    expect(store.isDsync).toBe(dsync)
     await store.close(true)
   })
 

@@ -1,0 +1,38 @@
+import { readFileSync, realpathSync, statfsSync } from 'node:fs'
+import { MAGIC } from './magic.js'
+import { mountAt } from './mounts.js'
+
+/** See `FileSystem.supportsDsync`. Returns false if detection fails. */
+export function supportsDsyncAt(path: string): boolean {
+  // On macOS, only F_FULLFSYNC flushes the drive's cache.
+  if (process.platform !== 'linux') return false
+  try {
+    return mountSupportsDsync(
+      statfsSync(path).type,
+      () => readFileSync('/proc/self/mountinfo', 'utf8'),
+      () => realpathSync(path),
+    )
+  } catch {
+    return false
+  }
+}
+
+/**
+ * The pure part of `supportsDsyncAt`. `magic` is from statfs(2). `mounts` returns /proc/self/mountinfo.
+ *
+ * Only file systems that overwrite blocks in place qualify, because the others gain nothing from preallocation. FUSE
+ * must never be added: O_DSYNC sends no fsync to a server that uses direct_io.
+ */
+export function mountSupportsDsync(magic: number, mounts: () => string, path: () => string): boolean {
+  if (magic === MAGIC.xfs) return true
+  return magic === MAGIC.ext && !mountAt(mounts(), path())?.superOptions.includes('data=journal')
+}
+
+/** See `FileSystem.isFuse`. Returns false if detection fails. */
+export function isFuseAt(path: string): boolean {
+  try {
+    return process.platform === 'linux' && statfsSync(path).type === MAGIC.fuse
+  } catch {
+    return false
+  }
+}
