@@ -52,10 +52,24 @@ export interface LogReader<T> {
   cursor(options?: CursorOptions<T>): LogCursor<T>
   /** Calls the listener once, when the log fails (with the error) or closes. Returns an unsubscribe function. */
   onEnd(listener: (error: WalError | undefined) => void): () => void
+  /**
+   * Calls the listener synchronously on truncateAfter() and reset(), before any index is reused. A follower calls it
+   * when it sees the truncation. Returns an unsubscribe function.
+   */
+  onTailTruncation(listener: TruncationListener): () => void
   /** Protects a reader's unread entries from retention. Returns a function that releases the hold. */
   readonly holdRetention?: (hold: RetentionHold) => () => void
   /** Bytes retained only because the named reader still needs `heldFrom`. Undefined without retention. */
   readonly heldBytes?: (name: string, heldFrom: number) => number | undefined
+}
+
+/** `keptIndex` is the last surviving entry, or 0 after a reset. */
+export type TruncationListener = (keptIndex: number, range: TruncatedRange) => void
+
+/** The last index of a log after and before a tail truncation. After `reset(n)`, `lastIndex` is `n - 1`. */
+export interface TruncatedRange {
+  readonly lastIndex: number
+  readonly previousLastIndex: number
 }
 
 /** A reader that retention waits for. */
@@ -241,11 +255,6 @@ export interface Log<T, In = T> extends LogReader<T> {
    * appendSync() to be rejected has finished. Rejects if the log fails or closes.
    */
   drained(): Promise<void>
-  /**
-   * Calls the listener synchronously from truncateAfter() and reset(), before any index is reused, with the last
-   * surviving index (0 for a reset). Returns an unsubscribe function.
-   */
-  onTailTruncation(listener: (lastIndex: number) => void): () => void
   /** Like committed(), but never rejected by the truncation of a later entry. */
   acknowledged?(index: number): Promise<void>
   /** Resolves when all accepted entries are synced or, with `sync: 'never'`, committed. */

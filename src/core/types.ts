@@ -352,7 +352,7 @@ export interface WaitOptions {
 export interface TailOptions<T = unknown> extends ReadOptions<T> {
   /** Called when the cursor has read up to `committedIndex`. The caller may not have processed those entries yet. */
   onCaughtUp?: ((index: number) => void) | undefined
-  /** Called with the next index when the cursor lags and falls back to reading from disk. */
+  /** Called with the last index read when a cursor that had caught up needs more than one read from storage. */
   onFellBehind?: ((index: number) => void) | undefined
   /** Whether waiting for new entries keeps the process alive. Default: true. */
   ref?: boolean | undefined

@@ -7,13 +7,15 @@ import type {
   LogStatus,
   LogSupport,
   ReadableLog,
+  TruncationListener,
 } from '../core/backend.js'
 import { EndListeners } from '../core/end-listeners.js'
 import { logClosed, WalError } from '../core/errors.js'
 import type { KeyIndex } from '../core/keys.js'
 import type { Encoding, Entry, Logger, WalEvents } from '../core/types.js'
 import { EventPublisher } from '../log/event-publisher.js'
-import type { IndexedCursor } from '../log/reading/indexed-cursor.js'
+import type { BaseCursor } from '../log/reading/base-cursor.js'
+import { TruncationListeners } from '../log/truncation-listeners.js'
 import { CommitStatistics } from '../log/writing/statistics.js'
 import { systemClock } from '../util/clock.js'
 import { IndexWaiters } from '../util/waiters.js'
@@ -45,7 +47,7 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
   readonly supports: LogSupport
   readonly events: EventEmitter<WalEvents>
   readonly encoding: Encoding<never, T>
-  readonly openCursors = new Set<IndexedCursor<T>>()
+  readonly openCursors = new Set<BaseCursor<T>>()
   readonly reader: StreamReader<T>
   readonly heldBytes = () => 0
   status: LogStatus = 'open'
@@ -53,6 +55,7 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
   readonly #config: FollowerLogConfig<T>
   readonly #publisher: EventPublisher
   readonly #commitWaiters = new IndexWaiters()
+  readonly #truncationListeners = new TruncationListeners()
   readonly #endListeners = new EndListeners(() => this.failure)
   #view: StreamView
   /** Identifies outdated responses. Sequences and revisions cannot, because a stream restore rewinds them. */
@@ -137,6 +140,10 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
 
   segmentInfos(): [] {
     return []
+  }
+
+  onTailTruncation(listener: TruncationListener): () => void {
+    return this.#truncationListeners.add(listener)
   }
 
   onEnd(listener: (error: WalError | undefined) => void): () => void {
@@ -231,9 +238,10 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
     const isReset = control.resetCount > previous.resetCount
     const commonIndex = control === previous ? Infinity : lastCommonIndex(previous.epochs, control.epochs)
     if (isReset || Math.min(commonIndex, lastIndex) < knownIndex) {
+      const previousLastIndex = knownIndex
       knownIndex = Math.min(commonIndex, lastIndex)
       this.reader.invalidate()
-      this.reader.truncateCursors(knownIndex, isReset ? 0 : knownIndex)
+      this.#truncationListeners.notify(isReset ? 0 : knownIndex, { lastIndex: knownIndex, previousLastIndex })
       this.#publisher.publishEvent('truncate', { firstIndex, lastIndex: knownIndex, side: isReset ? 'reset' : 'after' })
     }
     if (firstIndex > (isReset ? knownIndex + 1 : previous.firstIndex))

@@ -16,7 +16,7 @@ import type { KeyIndex } from '../core/keys.js'
 import type { ResolvedOptions } from '../core/options.js'
 import type { BackupReport, Encoding, Entry, WalEvents } from '../core/types.js'
 import { EventPublisher } from '../log/event-publisher.js'
-import type { IndexedCursor } from '../log/reading/indexed-cursor.js'
+import type { BaseCursor } from '../log/reading/base-cursor.js'
 import { WritableLog } from '../log/writing/writable-log.js'
 import type { Clock } from '../util/clock.js'
 import type { JetStreamCheckpoints } from './checkpoints.js'
@@ -44,7 +44,7 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
   readonly supports: LogSupport
   readonly events: EventEmitter<WalEvents>
   readonly encoding: Encoding<never, T>
-  readonly openCursors = new Set<IndexedCursor<T>>()
+  readonly openCursors = new Set<BaseCursor<T>>()
   readonly reader: StreamReader<T>
   readonly writer: JetStreamWriter<In>
   readonly #config: JetStreamLogConfig<T, In>
@@ -83,7 +83,6 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
       frameBytes,
       keyIndex,
       onChange: () => this.#onChange(),
-      onTailTruncating: (lastIndex, keptIndex) => this.reader.truncateCursors(lastIndex, keptIndex),
       onTailTruncated: () => this.reader.invalidate(),
       beforeClose: () => {
         this.#onChange()

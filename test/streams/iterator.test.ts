@@ -29,7 +29,7 @@ test('closes the cursor when an abandoned iterator is garbage collected', async 
     return new WeakRef(iterator)
   }
   const references = [await takeOne(true), await takeOne(false)]
-  expect([cursors.size, listeners.size]).toEqual([2, 1])
+  expect([cursors.size, listeners.size]).toEqual([2, 3])
   expect(await countRetained(references)).toBe(0)
   await until(() => cursors.size + listeners.size === 0)
 })

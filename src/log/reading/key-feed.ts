@@ -12,6 +12,9 @@ export interface KeySubscriber {
 export class KeyFeed {
   readonly #log: LogReader<unknown>
   readonly #subscribers = new Map<string, Set<KeySubscriber>>()
+  /** The subscriptions that end at an index, which the log can reach without another entry of their key. */
+  readonly #bounded = new Map<KeySubscriber, { key: string; to: number }>()
+  #lowestBound = Infinity
   #cursor: LogCursor<Buffer> | undefined
   #lastIndex = 0
 
@@ -19,23 +22,31 @@ export class KeyFeed {
     this.#log = log
   }
 
-  /** Passes on every entry of `key` after the current `committedIndex`, and possibly some earlier ones. */
-  subscribe(key: string, subscriber: KeySubscriber): void {
+  /** Subscribers have received all entries up to this index. */
+  get lastIndex(): number {
+    return this.#lastIndex
+  }
+
+  /** Passes on every entry of `key` after the current `committedIndex` and up to `to`, and possibly some others. */
+  subscribe(key: string, subscriber: KeySubscriber, to: number): void {
     if (this.#cursor === undefined) this.#start()
     this.#subscribers.set(key, (this.#subscribers.get(key) ?? new Set()).add(subscriber))
+    if (to !== Infinity) this.#bounded.set(subscriber, { key, to })
+    this.#lowestBound = Math.min(this.#lowestBound, to)
   }
 
   /** Returns the index up to which the subscriber has received all entries. */
   unsubscribe(key: string, subscriber: KeySubscriber): number {
     const subscribers = this.#subscribers.get(key)
     if (subscribers?.delete(subscriber) && subscribers.size === 0) this.#subscribers.delete(key)
+    this.#bounded.delete(subscriber)
     if (this.#subscribers.size === 0) this.#stop()
     return this.#lastIndex
   }
 
   #start(): void {
-    const onTruncated = (keptIndex: number) => {
-      this.#lastIndex = Math.min(this.#lastIndex, keptIndex)
+    // Each subscriber is notified of the truncation as well, and moves its own position back.
+    const onTruncated = () => {
       this.#stop()
       return 0
     }
@@ -62,6 +73,15 @@ export class KeyFeed {
         if (subscribers !== undefined) for (const subscriber of subscribers) subscriber.onEntry(entry)
       }
       this.#lastIndex = chunk.lastIndex
+      if (this.#lastIndex >= this.#lowestBound) this.#endBounded()
+    }
+  }
+
+  #endBounded(): void {
+    this.#lowestBound = Infinity
+    for (const [subscriber, { key, to }] of this.#bounded) {
+      if (to <= this.#lastIndex) subscriber.onStopped(this.unsubscribe(key, subscriber))
+      else this.#lowestBound = Math.min(this.#lowestBound, to)
     }
   }
 
@@ -70,6 +90,7 @@ export class KeyFeed {
     this.#cursor = undefined
     const stopped = [...this.#subscribers.values()]
     this.#subscribers.clear()
+    this.#bounded.clear()
     for (const subscribers of stopped) for (const subscriber of subscribers) subscriber.onStopped(this.#lastIndex)
   }
 }

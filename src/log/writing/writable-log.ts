@@ -1,4 +1,4 @@
-import type { AcceptBatchOptions, AcceptOptions, LogStatus } from '../../core/backend.js'
+import type { AcceptBatchOptions, AcceptOptions, LogStatus, TruncationListener } from '../../core/backend.js'
 import type { WalError } from '../../core/errors.js'
 import type { ProducerLease, ProducerStates } from '../../core/keys.js'
 import type { EntryInput, EntryOptions, IndexRange } from '../../core/types.js'
@@ -116,7 +116,7 @@ export abstract class WritableLog<In> {
     return this.writer.reset(nextIndex)
   }
 
-  onTailTruncation(listener: (keptIndex: number) => void): () => void {
+  onTailTruncation(listener: TruncationListener): () => void {
     return this.writer.onTailTruncation(listener)
   }
 }

@@ -1,0 +1,367 @@
+import { createDecoder } from '../../codec/encodings/encoding.js'
+import type { CursorOptions, LogCursor, LogReader, TruncatedRange } from '../../core/backend.js'
+import { logClosed } from '../../core/errors.js'
+import type { Chunk, Entry } from '../../core/types.js'
+import { deliveredEntriesTruncated, type LogBounds, truncatedBefore } from '../errors.js'
+import { EntrySelector, type Selection, type SelectorConfig } from './entry-selector.js'
+import { ReaderScheduler, type ScheduledReader } from './reader-scheduler.js'
+import { startOf, type TimeSeek } from './seek.js'
+
+/** The log state that every cursor depends on. */
+export interface CursorLog<T> extends LogBounds, Pick<LogReader<T>, 'encoding' | 'status' | 'onTailTruncation'> {
+  /** Cursors add and remove themselves. */
+  readonly openCursors: Set<BaseCursor<T>>
+  /** The lowest index up to `upTo` with a timestamp at or after `timestamp`, or `upTo + 1` if there is none. */
+  indexAtTime(timestamp: number, upTo: number): Promise<number>
+  /** Followers only. Resolves once the follower has seen everything that was committed before the call. */
+  refresh?(): Promise<void>
+}
+
+/** What a cursor does next: deliver a chunk, await I/O, start over, wait for the log to change, or end. */
+export type Step<T> = Chunk<T> | Promise<void> | 'again' | 'wait' | 'end'
+
+type State = { kind: 'open' } | { kind: 'ended' } | { kind: 'failed'; error: unknown }
+
+const OPEN: State = { kind: 'open' }
+const ENDED: State = { kind: 'ended' }
+const scheduler = /* @__PURE__ */ new ReaderScheduler()
+
+/**
+ * The read rules of every backend, with or without a key, in either direction. Subclasses supply the I/O.
+ *
+ *   open ──► ended    close(), `to` was reached, or the log of a live cursor closed
+ *     └────► failed   close(reason), a read error, or entries were lost; every later next() rejects
+ *
+ * next() only queues the cursor in the scheduler, which calls run(). That takes steps until it has a chunk, or must
+ * wait for I/O or for the log to change. Each step examines the current state of the log.
+ *
+ * Invariants:
+ * - `from` to `to` is the undelivered range. A reader detects a chunk in flight by `nextIndex`, so once the start is
+ *   fixed, only a delivered chunk narrows the range.
+ * - Buffered data can be discarded at any time. That increments `generation`, and the result or error of work that
+ *   started in an earlier generation is ignored.
+ */
+export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> implements LogCursor<T>, ScheduledReader {
+  protected readonly log: Log
+  protected readonly options: CursorOptions<T>
+  protected from: number
+  protected to: number
+  /** See `StartLocation.floating`. A reverse cursor floats until it ends. */
+  protected isFloating: boolean
+  protected generation = 0
+  #state = OPEN
+  /** Set until a `{ timestamp }` start is resolved to an index. */
+  #seek: TimeSeek | undefined
+  /** Thrown by a filter or the decoder in the middle of a chunk. Reported after that chunk. */
+  #entryFailure: { readonly error: unknown } | undefined
+  /** Reverse only. */
+  #highestDelivered = 0
+  #isCaughtUp = false
+  /** Whether the next chunk needed I/O. */
+  #hasLoaded = false
+  /** The generation in which the follower was last refreshed. */
+  #refreshedGeneration = 0
+  /** Set while a `next()` call is pending. */
+  #resolve: ((chunk: Chunk<T> | undefined) => void) | undefined
+  #reject: ((error: unknown) => void) | undefined
+  #isLoading = false
+  #isWaiting = false
+  #unwatch: (() => void) | undefined
+  readonly #unsubscribe: () => void
+
+  constructor(log: Log, options: CursorOptions<T>) {
+    const { index, floating, seek } = startOf(options.from ?? 'start', log)
+    this.log = log
+    this.options = options
+    this.from = index
+    this.to = Math.min(options.to ?? Infinity, options.live ? Infinity : log.committedIndex)
+    this.isFloating = floating
+    this.#seek = seek
+    this.#unsubscribe = log.onTailTruncation((keptIndex, range) => this.#truncated(keptIndex, range))
+    log.openCursors.add(this)
+  }
+
+  // ---- What subclasses supply
+
+  /** Returns the next chunk if it is in memory. */
+  protected abstract takeChunk(): Chunk<T> | undefined
+
+  /** Works toward the next chunk. In a forward cursor, `pendingIndex` is in the range, committed and retained. */
+  protected abstract load(): Step<T>
+
+  /** Drops buffered entries. The log ends at `lastIndex` if it has just been truncated. */
+  protected abstract discard(lastIndex: number): void
+
+  /** Live cursors only. Arranges for `wake()` to be called when there is more to read. May return a cancel function. */
+  protected watch(): (() => void) | undefined {
+    return undefined
+  }
+
+  /** Work that must finish before the cursor can deliver or end. */
+  protected prepare(): Promise<void> | undefined {
+    return undefined
+  }
+
+  /** Frees resources once the cursor has ended or failed. */
+  protected release(): void {}
+
+  /** Forward only: the lowest index that may hold an undelivered entry. */
+  protected get pendingIndex(): number {
+    return this.from
+  }
+
+  /** Whether the log is closed and a live cursor can expect no more commits. */
+  protected get isLogFinished(): boolean {
+    return this.log.isClosed
+  }
+
+  // ---- LogCursor
+
+  get nextIndex(): number {
+    return this.options.reverse ? this.to : this.lowestIndex
+  }
+
+  get caughtUp(): boolean {
+    return this.#isCaughtUp
+  }
+
+  /** Whether the cursor is waiting for new entries. */
+  get isAtEnd(): boolean {
+    return this.#isWaiting
+  }
+
+  next(): Promise<Chunk<T> | undefined> {
+    if (this.#resolve !== undefined) return Promise.reject(new Error('next() was called while a call was pending'))
+    scheduler.schedule(this)
+    return new Promise((resolve, reject) => {
+      this.#resolve = resolve
+      this.#reject = reject
+    })
+  }
+
+  close(reason?: unknown): void {
+    this.#finish(reason === undefined ? ENDED : { kind: 'failed', error: reason })
+  }
+
+  /** Discards buffered and in-flight reads, whose indexes may have been truncated and reused. */
+  invalidate(lastIndex = Infinity): void {
+    this.generation++
+    this.#entryFailure = undefined
+    this.discard(lastIndex)
+    this.wake()
+  }
+
+  // ---- For subclasses
+
+  protected get lowestIndex(): number {
+    return this.isFloating ? Math.max(this.from, this.log.firstIndex) : this.from
+  }
+
+  protected readonly wake = (): void => {
+    if (this.#isWaiting) scheduler.schedule(this)
+  }
+
+  protected createSelector(overrides?: Partial<SelectorConfig<T>>): EntrySelector<T> {
+    const { filter, filterMetadata, copy, raw } = this.options
+    const decode = raw ? undefined : createDecoder(this.log.encoding)
+    return new EntrySelector({ filter, filterMetadata, copy, decode, ...overrides } as SelectorConfig<T>)
+  }
+
+  /** If an entry throws, the selection ends before it, so that the entries before it are delivered first. */
+  protected select(selector: EntrySelector<T>, stored: Entry<Buffer>[]): Selection<T> {
+    const { generation } = this
+    const selection = selector.select(stored)
+    if (selection.failure !== undefined && selection.count === 0) throw selection.failure.error
+    if (generation === this.generation) this.#entryFailure = selection.failure
+    return selection
+  }
+
+  // ---- Stepping
+
+  run(): void {
+    if (this.#resolve === undefined) return
+    this.#stopWaiting()
+    try {
+      while (this.#state === OPEN && !this.#isLoading) {
+        const step = this.#step()
+        if (step === 'end') this.#end()
+        else if (step === 'wait') this.#wait()
+        else if (step instanceof Promise) this.#resumeAfter(step)
+        else if (step !== 'again') this.#deliver(step)
+        if (this.#isWaiting || this.#resolve === undefined) return
+      }
+    } catch (error) {
+      this.#finish({ kind: 'failed', error })
+    }
+    const state = this.#state
+    if (state.kind === 'failed') this.#reject!(state.error)
+    else if (state.kind === 'ended') this.#resolve(undefined)
+    if (state !== OPEN) this.#resolve = this.#reject = undefined
+  }
+
+  #step(): Step<T> {
+    const { log, generation } = this
+    const { live, reverse } = this.options
+    if (this.#entryFailure !== undefined) throw this.#entryFailure.error
+    if (!live && log.isClosed && (reverse ? this.from : this.pendingIndex) <= this.to)
+      throw logClosed(log.name, `The reader had not reached entry ${reverse ? this.from : this.to}.`)
+    if (this.#seek !== undefined) return this.isLogFinished ? 'end' : this.#findStart(this.#seek)
+    const preparing = this.isLogFinished ? undefined : this.prepare()
+    if (preparing !== undefined) return preparing
+    const chunk = this.takeChunk()
+    // A filter may have truncated the log or closed the cursor.
+    if (generation !== this.generation) return 'again'
+    return chunk ?? (reverse ? this.load() : this.#stepForward())
+  }
+
+  #stepForward(): Step<T> {
+    const { log, pendingIndex } = this
+    if (pendingIndex > this.to) return 'end'
+    if (pendingIndex < log.firstIndex) {
+      if (!this.isFloating) throw truncatedBefore(pendingIndex, log.firstIndex)
+      this.from = log.firstIndex
+      this.invalidate()
+      return 'again'
+    }
+    if (pendingIndex <= log.committedIndex) return this.load()
+    if (log.failure !== undefined) throw log.failure
+    if (!this.options.live) return this.#refresh() ?? 'end'
+    return this.isLogFinished ? 'end' : 'wait'
+  }
+
+  #deliver(chunk: Chunk<T>): void {
+    const hasLoaded = this.#hasLoaded
+    this.#hasLoaded = false
+    if (this.options.reverse) {
+      this.to = chunk.firstIndex - 1
+      this.#highestDelivered ||= chunk[0]?.index ?? 0
+    } else {
+      this.from = chunk.lastIndex + 1
+      this.isFloating = false
+      if (this.pendingIndex > this.log.committedIndex) this.#reachedEnd()
+      else if (hasLoaded) this.#fellBehind(chunk.firstIndex - 1)
+    }
+    this.#resolve!(chunk)
+    this.#resolve = this.#reject = undefined
+  }
+
+  #resumeAfter(work: Promise<void>): void {
+    const { generation, log } = this
+    const resume = () => {
+      this.#isLoading = false
+      scheduler.schedule(this)
+    }
+    const index = this.#seek === undefined && !this.options.reverse ? this.pendingIndex : Infinity
+    const { firstIndex } = log
+    this.#isLoading = this.#hasLoaded = true
+    work.then(resume, error => {
+      // If a concurrent truncation, deletion or close explains the error, the next step reports that instead.
+      const isDeleted = index >= firstIndex && index < log.firstIndex
+      const isClosed = this.options.live && this.isLogFinished
+      if (generation === this.generation && !isDeleted && !isClosed) this.#finish({ kind: 'failed', error })
+      resume()
+    })
+  }
+
+  #wait(): void {
+    // The callback may change the log or close the cursor, so another step follows it.
+    if (!this.#isCaughtUp) {
+      this.#reachedEnd()
+      return
+    }
+    this.#unwatch = this.watch()
+    this.#isWaiting = true
+  }
+
+  #stopWaiting(): void {
+    this.#unwatch?.()
+    this.#unwatch = undefined
+    this.#isWaiting = false
+  }
+
+  async #findStart(seek: TimeSeek): Promise<void> {
+    const { generation } = this
+    const index = await this.log.indexAtTime(seek.timestamp, seek.upTo)
+    if (generation !== this.generation) return
+    this.#seek = undefined
+    this.from = Math.min(index, seek.upTo + 1)
+    if (this.options.reverse) this.isFloating = false
+  }
+
+  /** A truncation shortened a bounded read. A follower checks for newer entries before it ends the read. */
+  #refresh(): Promise<void> | undefined {
+    if (this.#refreshedGeneration === this.generation) return undefined
+    this.#refreshedGeneration = this.generation
+    return this.log.refresh?.()
+  }
+
+  // ---- Catching up
+
+  #reachedEnd(): void {
+    if (this.#isCaughtUp) return
+    this.#isCaughtUp = true
+    if (!this.options.reverse) this.options.onCaughtUp?.(Math.max(this.pendingIndex, this.lowestIndex) - 1)
+  }
+
+  #fellBehind(lastIndex: number): void {
+    if (!this.#isCaughtUp) return
+    this.#isCaughtUp = false
+    this.options.onFellBehind?.(lastIndex)
+  }
+
+  // ---- Truncation and closing
+
+  /** A cursor fails if its reader has consumed a removed entry, or starts after one. */
+  #truncated(keptIndex: number, { lastIndex, previousLastIndex }: TruncatedRange): void {
+    if (this.#state !== OPEN) return
+    if (this.#seek !== undefined) this.#seek.upTo = Math.min(this.#seek.upTo, lastIndex)
+    const lostIndex = this.options.reverse
+      ? this.#truncateBackward(keptIndex)
+      : this.#rewind(keptIndex, lastIndex, previousLastIndex)
+    if (lostIndex === undefined) {
+      this.invalidate(lastIndex)
+      return
+    }
+    const error = deliveredEntriesTruncated(this.options.reverse ? keptIndex : lastIndex, lostIndex)
+    this.#finish({ kind: 'failed', error })
+    this.options.onLost?.(error)
+  }
+
+  /** Returns the last consumed index if it was removed. */
+  #rewind(keptIndex: number, lastIndex: number, previousLastIndex: number): number | undefined {
+    // The cursor of a follower may be waiting for an index that the follower has not seen yet.
+    if (this.from > previousLastIndex + 1) return undefined
+    // The reader may still hold some of the delivered entries in its own buffer.
+    const consumed = this.isFloating ? lastIndex : (this.options.onTruncated?.(keptIndex, this.from) ?? this.from - 1)
+    if (consumed > lastIndex) return consumed
+    this.from = Math.min(this.from, consumed + 1)
+    return undefined
+  }
+
+  /** Returns the highest delivered index if it was removed. */
+  #truncateBackward(keptIndex: number): number | undefined {
+    if (this.#highestDelivered <= keptIndex) {
+      this.to = Math.min(this.to, keptIndex)
+      return undefined
+    }
+    this.options.onTruncated?.(keptIndex, this.to)
+    return this.#highestDelivered
+  }
+
+  #end(): void {
+    if (this.options.reverse || this.pendingIndex > this.log.committedIndex) this.#reachedEnd()
+    this.#finish(ENDED)
+  }
+
+  #finish(state: State): void {
+    if (this.#state !== OPEN) return
+    this.#state = state
+    this.#stopWaiting()
+    this.#unsubscribe()
+    this.log.openCursors.delete(this)
+    this.invalidate()
+    this.release()
+    // Settles a pending next() without waiting for its read, which may be waiting for a server.
+    if (this.#resolve !== undefined) scheduler.schedule(this)
+  }
+}

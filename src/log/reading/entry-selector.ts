@@ -1,0 +1,64 @@
+import type { Decoder } from '../../codec/encodings/encoding.js'
+import { TextRun } from '../../codec/encodings/text-run.js'
+import type { CursorOptions } from '../../core/backend.js'
+import { metadataOf } from '../../core/entry.js'
+import type { Entry } from '../../core/types.js'
+import { ownCopy } from './own-data.js'
+
+export interface Selection<T> {
+  readonly entries: Entry<T>[]
+  /** Number of stored entries that were processed, including the skipped ones. */
+  readonly count: number
+  /** Set if a filter or the decoder threw for the entry after those. */
+  readonly failure?: { readonly error: unknown }
+}
+
+export interface SelectorConfig<T> extends Pick<CursorOptions<T>, 'filter' | 'filterMetadata' | 'copy'> {
+  /** Undefined if payloads are delivered as they are. */
+  decode: Decoder<T> | undefined
+  /** Whether the payloads of a chunk are in one buffer and in log order, so that text can be decoded in bulk. */
+  isContiguous?: boolean
+}
+
+/** Filters and decodes stored entries. Every cursor delivers through it, so it alone decides which are skipped. */
+export class EntrySelector<T> {
+  /** Whether stored entries can be delivered unchanged. */
+  readonly isPassThrough: boolean
+  readonly #config: SelectorConfig<T>
+  readonly #isFiltered: boolean
+
+  constructor(config: SelectorConfig<T>) {
+    this.#config = config
+    this.#isFiltered = config.filter !== undefined || config.filterMetadata !== undefined
+    this.isPassThrough = !this.#isFiltered && config.decode === undefined && !config.copy
+  }
+
+  /** Modifies `stored` and its entries. Stops at the first entry that throws. */
+  select(stored: Entry<Buffer>[]): Selection<T> {
+    const all = stored as unknown as Entry<T>[]
+    if (this.isPassThrough) return { entries: all, count: all.length }
+    const { filter, filterMetadata, copy, decode, isContiguous } = this.#config
+    const isFiltered = this.#isFiltered
+    const entries = isFiltered ? [] : all
+    // Bulk text decoding shares memory between entries, and is wasted on entries that are skipped undecoded.
+    const texts = isContiguous && decode?.fromText && !copy && !filterMetadata ? new TextRun(stored) : undefined
+    let count = 0
+    try {
+      for (const item of stored) {
+        if (filterMetadata === undefined || filterMetadata(metadataOf(item))) {
+          if (copy) item.data = ownCopy(item.data)
+          const entry = item as unknown as Entry<T>
+          const text = texts?.at(count)
+          if (text !== undefined) entry.data = decode!.fromText!(text, item.index, item)
+          else if (decode !== undefined) entry.data = decode(item.data, item.index, item)
+          if (isFiltered && (filter === undefined || filter(entry))) entries.push(entry)
+        }
+        count++
+      }
+    } catch (error) {
+      if (!isFiltered) all.length = count
+      return { entries, count, failure: { error } }
+    }
+    return { entries, count }
+  }
+}
