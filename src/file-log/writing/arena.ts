@@ -12,9 +12,13 @@ const MAX_POOL_SIZE = pool.length + 2
 /** Maps a shortened view to its arena. Used only when tests reduce `sizes.arenaBytes`. */
 const parents = new WeakMap<Memory, Memory>()
 
-/** Returns a buffer of at least `bytes` bytes. */
-export function acquireArena(bytes: number): Memory {
+/**
+ * Returns a buffer of at least `bytes` bytes. If the pool is empty, a commit that is expected to stay small gets a
+ * buffer of `expectedBytes`, so that many logs with small commits do not allocate a full arena each.
+ */
+export function acquireArena(bytes: number, expectedBytes = Infinity): Memory {
   if (bytes > sizes.arenaBytes) return allocateMemory(bytes)
+  if (pool.length === 0 && expectedBytes < sizes.arenaBytes) return allocateMemory(Math.max(bytes, expectedBytes))
   const arena = pool.pop() ?? allocateMemory(defaultSizes.arenaBytes)
   if (sizes.arenaBytes === arena.bytes.length) return arena
   const view = viewMemory(arena.bytes.subarray(0, sizes.arenaBytes), arena.address)
