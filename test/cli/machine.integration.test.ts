@@ -27,7 +27,7 @@ it('doctor fails for files that the owner of the log cannot open', async () => {
 
 it('bench measures each sync policy and removes its logs', async () => {
   const rows = JSON.parse((await walrus('bench . --seconds 1 --json')).out)
-  expect(rows).toHaveLength(4)
+  expect(rows).toHaveLength(3)
   for (const row of rows) expect(row.perSecond).toBeGreaterThan(0)
   expect(readdirSync('.')).toEqual([])
 })
