@@ -197,6 +197,7 @@ function archiveCommands(program: Command): void {
     .option('--once', 'upload the current state and exit')
     .option('--timeout <duration>', 'with --once, fail if no request succeeds for this long (default: 20s)')
     .option('--take-over', 'permanently fence the copy of the log that owns the archive')
+    .option('--rollback', 'with --take-over, discard archived entries that this log lacks')
     .option('--max-age <duration>', 'prune restore points older than this, such as 30d')
     .option('--interval <ms>', 'time between uploads (default: 1000)')
     .option('--compression <kind>', 'none (default), auto, zstd or brotli')

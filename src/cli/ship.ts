@@ -16,6 +16,7 @@ interface Options extends StoreOptions {
   once?: boolean
   timeout?: string
   takeOver?: boolean
+  rollback?: boolean
   maxAge?: string
   interval?: string
   compression?: string
@@ -30,6 +31,7 @@ export async function run(
 ): Promise<void> {
   if (options.once) rejectFlags(options, ['interval'], 'cannot be combined with --once')
   else rejectFlags(options, ['timeout'], 'requires --once')
+  if (!options.takeOver) rejectFlags(options, ['rollback'], 'requires --take-over')
   const key = await readKey(options)
   if (key === undefined) rejectFlags(options, ['keyId'], 'requires --key-file')
   const maxAgeMs = duration('--max-age', options.maxAge)
@@ -37,6 +39,7 @@ export async function run(
   const shipOptions = {
     logger,
     takeOver: options.takeOver,
+    rollback: options.rollback,
     retention: maxAgeMs === undefined ? undefined : { maxAgeMs },
     intervalMs: wholeNumber('--interval', options.interval),
     objectMaxBytes: byteCount('--object-max-bytes', options.objectMaxBytes),

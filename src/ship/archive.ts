@@ -439,6 +439,11 @@ export class Archive {
     return this.findPoint(objects[low]?.last ?? 0, 'backward', point => !point.partial && point.time <= time)
   }
 
+  /** The next complete restore point. */
+  pointAfter({ sequence }: RestorePoint): Promise<RestorePoint | undefined> {
+    return this.findPoint(sequence + 1, 'forward', ({ partial }) => !partial)
+  }
+
   /** Start of the retained window: the time of the first point whose objects were neither pruned nor expired. */
   async oldestTime(): Promise<number> {
     const marker = this.markers.at(-1)

@@ -15,7 +15,10 @@ import { prefetch } from './store-client.js'
 
 export interface CompactionLimits {
   maxBytes: number
-  /** An object is pruned only as a whole, so it must not span much of the retention window. */
+  /**
+   * An object is pruned only as a whole, so its segment bytes must not span much of the retention window. Uploads without
+   * any, such as those of an idle log's restarts, do not count.
+   */
   maxSpanMs: number
 }
 
@@ -45,8 +48,8 @@ async function merge(
   for await (const object of prefetch(sources, archive.concurrency, source => archive.read(source, 'all'))) {
     const { payloadBytes, metadataBytes, time } = object.header
     rawBytes += payloadBytes + metadataBytes
-    startTime ??= object.points[0]?.time
-    if (rawBytes > maxBytes || time - (startTime ?? time) > maxSpanMs) return []
+    if (rawBytes > maxBytes || (payloadBytes > 0 && time - (startTime ?? time) > maxSpanMs)) return []
+    if (payloadBytes > 0) startTime ??= object.points[0]?.time
     loaded.push(object)
   }
   const bytes = await archive.codec.encode(

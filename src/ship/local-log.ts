@@ -2,6 +2,7 @@ import { isDeepStrictEqual } from 'node:util'
 import { crc32OfAll } from '../codec/bytes/crc32.js'
 import { EntryPositions, startScan } from '../codec/bytes/memory.js'
 import { createFormat } from '../codec/create-format.js'
+import { MAX_EPOCHS } from '../codec/metadata/manifest.js'
 import type { Format } from '../codec/record/format.js'
 import { CheckpointDirectory, listConsumers } from '../consumers/checkpoint-directory.js'
 import type { Position, ReadableLog } from '../core/backend.js'
@@ -17,7 +18,9 @@ import { emptyEnd, type Segment, type SegmentEnd } from '../segments/model/segme
 import { ScanFailure } from '../segments/reading/scan.js'
 import { readWindow } from '../segments/reading/window.js'
 import { type Clock, pauseOrAbort } from '../util/clock.js'
+import { type EntryRange, hasEntries } from './archive.js'
 import type { RestorePoint } from './object.js'
+import { commonHistory } from './plan.js'
 
 /** A read that overlaps a rotation or truncation can see inconsistent files. */
 const VIEW_ATTEMPTS = 20
@@ -115,6 +118,27 @@ export class LocalLog {
       if (isMissing(error)) return true // Deleted by the writer just now.
       throw error
     }
+  }
+
+  /**
+   * The entries of the point's history that this log never had or has truncated from its end. Compares epochs, because
+   * both logs may have appended at the same indexes. If their common history is unknown, all entries count.
+   */
+  async lacks(point: RestorePoint): Promise<EntryRange | undefined> {
+    const { epochs, segments, lastIndex } = await this.view()
+    // Older epochs need not be consecutive, so a truncation could be missing among them.
+    const common = commonHistory(point, epochs.slice(-MAX_EPOCHS))
+    const { header } = segments[0]!
+    // The files do not record where the log ended before a reset().
+    const isKnown =
+      common !== undefined && (header.predecessor !== undefined || header.epoch.counter <= common.epoch.counter)
+    const range = {
+      firstIndex: isKnown
+        ? Math.min(common.lastIndex, lastIndex) + 1
+        : Math.max(1, Math.min(point.firstIndex, point.end.lastIndex)),
+      lastIndex: point.end.lastIndex,
+    }
+    return hasEntries(range) ? range : undefined
   }
 
   async tailCrc({ path }: Segment, offset: number): Promise<number> {

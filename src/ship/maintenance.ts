@@ -3,7 +3,8 @@ import type { Clock } from '../util/clock.js'
 import { type Archive, BLOCK_WIDTHS, DeleteDenied, hasEntries, type ObjectRef } from './archive.js'
 import { compact } from './compaction.js'
 import { unrepairedLosses } from './plan.js'
-import { planPrune, prune } from './prune.js'
+import { ignoreJump, planPrune, prune } from './prune.js'
+import { iso } from './setbacks.js'
 import type { Uploader } from './uploader.js'
 
 export interface MaintenanceConfig {
@@ -11,6 +12,8 @@ export interface MaintenanceConfig {
   uploader: Uploader
   clock: Clock
   maxAgeMs: number | undefined
+  /** The archive's newest recorded time at startup, or 0. */
+  resumedFrom: number
   objectMaxBytes: number
   /** The lowest index that can still be uploaded again. */
   localFirstIndex: () => number
@@ -35,15 +38,24 @@ export class Maintenance {
   #isCompactionPaused = false
   #loss: string | undefined
   #failure: string | undefined
+  #isClockBehind = false
 
   constructor(config: MaintenanceConfig) {
     this.#config = config
+    // The time since the last upload cannot be told from a forward clock step, so it counts as one.
+    if (config.resumedFrom > 0) this.#recordClockOffset(config.resumedFrom)
     this.#recordClockOffset()
     this.#nextBlockEnd = Math.max(1, Math.ceil(config.archive.lastSequence / BLOCK_WIDTH) - 1) * BLOCK_WIDTH
   }
 
   get problems(): string[] {
-    return [this.#loss, this.#failure].filter(problem => problem !== undefined)
+    const { archive, uploader } = this.#config
+    const { futureTime } = uploader.timeline
+    const future =
+      futureTime === undefined
+        ? undefined
+        : `The archive ${archive.name} has states recorded in the future (${iso(futureTime)}), so restores by time can fail and pruning is delayed. Check this host's clock. If it is right, wait for that time or ship to a new archive.`
+    return [this.#loss, this.#failure, future].filter(problem => problem !== undefined)
   }
 
   uploaded(object: ObjectRef): void {
@@ -63,6 +75,7 @@ export class Maintenance {
   async #run(): Promise<void> {
     const { archive, clock, maxAgeMs = Infinity, objectMaxBytes } = this.#config
     this.#addUploads()
+    this.#checkClock()
     if (clock.monotonic() - (this.#prunedAt ?? -Infinity) >= Math.min(HOUR_MS, maxAgeMs / 4))
       await this.#auditAndPrune()
     const limits = { maxBytes: objectMaxBytes, maxSpanMs: Math.min(24 * HOUR_MS, maxAgeMs / 4) }
@@ -75,6 +88,14 @@ export class Maintenance {
     }
   }
 
+  #checkClock(): void {
+    const { uploader, log } = this.#config
+    const { futureTime } = uploader.timeline
+    if (futureTime !== undefined && !this.#isClockBehind)
+      log('warn', { recordedAt: iso(futureTime) }, 'archive has states recorded in the future')
+    this.#isClockBehind = futureTime !== undefined
+  }
+
   #addUploads(): void {
     const { archive } = this.#config
     for (const object of this.#uploaded.splice(0)) if (object.first > archive.lastSequence) archive.add(object)
@@ -83,13 +104,14 @@ export class Maintenance {
   async #auditAndPrune(): Promise<void> {
     const { archive, uploader, clock, maxAgeMs, log } = this.#config
     // Taken before the audit checks the fence, so that a fenced shipper cannot advance the window afterward.
-    const windowStart = maxAgeMs === undefined ? undefined : this.#windowStart(maxAgeMs)
+    const window = maxAgeMs === undefined ? undefined : { start: this.#windowStart(maxAgeMs), maxAgeMs }
     const isFirstRun = this.#prunedAt === undefined
     this.#prunedAt = clock.monotonic()
     // Startup has just done the equivalent of an audit.
     const segments = isFirstRun ? 0 : await uploader.audit()
     if (segments > 0) log('warn', { segments }, 'archived segments are missing or corrupt, uploading them again')
     try {
+      const windowStart = window && (await ignoreJump(archive, window.start, window.maxAgeMs))
       await prune(archive, await planPrune(archive, windowStart))
     } finally {
       await this.findLosses()
@@ -110,10 +132,8 @@ export class Maintenance {
     return start + offsets.reduce((min, { offset }) => Math.min(min, offset), Infinity)
   }
 
-  #recordClockOffset(): void {
-    const { clock } = this.#config
-    const now = clock.now()
-    const at = clock.monotonic()
+  #recordClockOffset(now = this.#config.clock.now()): void {
+    const at = this.#config.clock.monotonic()
     this.#clockOffsets.push({ at, offset: now - at })
   }
 

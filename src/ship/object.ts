@@ -37,6 +37,16 @@ export interface Extent {
 /** The log's index range at a time between two restore points. */
 export type CommitSample = [time: number, firstIndex: number, lastIndex: number]
 
+/** Consecutive restore points that were recorded while the shipper's clock was behind the archive (see setbacks.ts). */
+export interface Setback {
+  /** The times recorded for the first and last of these points. */
+  firstTime: number
+  lastTime: number
+  /** What the clock showed. */
+  firstReading: number
+  lastReading: number
+}
+
 /** A state of the log whose data is entirely in the objects `base` to `sequence`. */
 export interface RestorePoint {
   base: number
@@ -57,6 +67,8 @@ export interface RestorePoint {
   consumers: [name: string, position: Position][]
   /** Entries that the log deleted before they were shipped, oldest first. */
   gaps?: { firstIndex: number; lastIndex: number }[]
+  /** Oldest first. */
+  setbacks: readonly Setback[]
   /** States since the previous point that are prefixes of this one. */
   samples: CommitSample[]
   /** The previous point was current until this time. 0 if unknown. */

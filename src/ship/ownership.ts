@@ -7,7 +7,7 @@
  * Every shipper start, takeover or not, first writes a claim:
  *
  * 1. Read the newest object, n. Its header names the owner and the generation.
- * 2. Check that this log is the owner or may take over.
+ * 2. Check that this log is the owner, or that it may take over and has every entry of the newest restore point.
  * 3. Create object n + 1 as a claim. If the name is in use, repeat from step 1.
  * 4. List the archive. After a long pause, n + 1 may have been written, compacted or pruned, and deleted, so that step
  *    3 succeeded on a reused name. Readers ignore such a claim because a compacted object or prune marker covers its
@@ -15,6 +15,10 @@
  *
  * Invariant: claims are never deleted. A claim occupies the only name that the previous shipper can write next, so
  * that shipper stays fenced however late it returns. SlateDB fences its write-ahead log writers in a similar way.
+ *
+ * Step 3 succeeds only if nothing was uploaded after the object that step 2 checked, so a takeover cannot discard an
+ * entry that was reported as shipped. A rollback skips the check of the entries. So does a replica's promotion, which
+ * downloads them after the claim.
  *
  * The delayed requests of a fenced shipper are harmless. A new upload conflicts with the claim. A duplicate of an old
  * upload, or a compacted object, has the content that its sequence numbers already have. A DELETE targets an object
@@ -25,22 +29,15 @@
  * last state of the previous owner.
  *
  * The owner id is the manifest's copy id, which is new in every backup, restore and replica, or the log id for the
- * original. Claims record the owner that they replaced, which can never claim the archive again.
+ * original. A replaced owner can never claim the archive again. Every header names the owner that its generation
+ * replaced, and the next takeover copies that id to a `replaced/` marker before its claim. One GET therefore answers
+ * whether a log was replaced, and a takeover that fails leaves only a marker that was already true.
  */
 import { randomBytes } from 'node:crypto'
 import { WalError } from '../core/errors.js'
-import { type Archive, objectName, objectRef } from './archive.js'
-import {
-  CorruptObject,
-  decodeHeader,
-  encodeClaim,
-  HEADER_BYTES,
-  isClaim,
-  type ObjectInfo,
-  type RestorePoint,
-} from './object.js'
+import { type Archive, type EntryRange, objectName, objectRef } from './archive.js'
+import { CorruptObject, decodeHeader, encodeClaim, HEADER_BYTES, type ObjectInfo, type RestorePoint } from './object.js'
 import { probeConditionalWrites } from './probe.js'
-import { prefetch } from './store-client.js'
 
 export interface Claimant {
   logId: string
@@ -49,15 +46,17 @@ export interface Claimant {
   takeOver: boolean
   /** Whether the log continues from a point shipped under its owner id. A file-level copy shares the id but may not. */
   continues(point: RestorePoint): Promise<boolean>
+  /** The entries of a point that the log lacks. Undefined for a rollback or promotion, which accept any point. */
+  lacks: ((point: RestorePoint) => Promise<EntryRange | undefined>) | undefined
 }
 
+const REPLACED_PREFIX = 'replaced/'
 /** A claim cannot skip numbers, so it never overtakes a shipper that uploads more than once per round trip. */
 const MAX_CLAIM_ATTEMPTS = 256
 
 /** Fences every earlier shipper and returns the header of the new claim. */
 export async function claimArchive(archive: Archive, claimant: Claimant): Promise<ObjectInfo> {
   const { client } = archive
-  const checkedClaims = new Set<string>()
   let attempts = 0
   const countAttempt = () => {
     if (++attempts <= MAX_CLAIM_ATTEMPTS) return
@@ -67,8 +66,8 @@ export async function claimArchive(archive: Archive, claimant: Claimant): Promis
   await archive.refresh()
   if (archive.objects.length === 0 && !client.store.isExclusive) await probeConditionalWrites(client)
   for (;;) {
-    const prepared = await archive.withRetry(() => prepareClaim(archive, claimant, checkedClaims))
-    const { claim, isStored } = await storeClaim(archive, prepared, countAttempt)
+    const prepared = await archive.withRetry(() => prepareClaim(archive, claimant))
+    const { claim, isStored } = await storeClaim(archive, prepared, claimant, countAttempt)
     const name = objectName(claim.last)
     if (isStored) {
       await archive.refresh()
@@ -86,13 +85,14 @@ export async function claimArchive(archive: Archive, claimant: Claimant): Promis
 }
 
 /**
- * Step 3. While a takeover conflicts with uploads of the owner that it replaces, the result of step 2 still applies, so
- * it moves on to the next number. That takes one round trip and an upload takes two, so it overtakes a busy shipper
- * with similar latency.
+ * Step 3. While a rollback or promotion conflicts with uploads of the owner that it replaces, the result of step 2 still
+ * applies, so it moves on to the next number. That takes one round trip and an upload takes two, so it overtakes a busy
+ * shipper with similar latency. Any other claimant must check the new upload first.
  */
 async function storeClaim(
   { client }: Archive,
   first: ObjectInfo,
+  { lacks }: Claimant,
   countAttempt: () => void,
 ): Promise<{ claim: ObjectInfo; isStored: boolean }> {
   for (let claim = first; ; ) {
@@ -103,6 +103,7 @@ async function storeClaim(
     const [result, prefetched] = await Promise.all([client.put(name, bytes), claim === first ? undefined : read()])
     const stored = result === 'created' ? bytes : (prefetched ?? (await read()))
     if (stored?.equals(bytes)) return { claim, isStored: true }
+    if (lacks !== undefined) return { claim, isStored: false }
     let header: ObjectInfo | undefined
     try {
       header = stored && decodeHeader(stored)
@@ -116,7 +117,7 @@ async function storeClaim(
   }
 }
 
-async function prepareClaim(archive: Archive, claimant: Claimant, checkedClaims: Set<string>): Promise<ObjectInfo> {
+async function prepareClaim(archive: Archive, claimant: Claimant): Promise<ObjectInfo> {
   const { logId, ownerId, firstIndex } = claimant
   const sequence = archive.lastSequence + 1
   const own = { logId, ownerId, shipperId: randomBytes(16).toString('hex'), first: sequence, last: sequence }
@@ -140,29 +141,41 @@ async function prepareClaim(archive: Archive, claimant: Claimant, checkedClaims:
   // Read in any case, so that a wrong encryption key fails before the owner is fenced.
   const point = await archive.findPoint(header.last, 'backward')
   const claim = { ...header, ...own, firstIndex: header.lastIndex + 1 }
-  if (header.ownerId === ownerId && (point?.generation !== header.generation || (await claimant.continues(point))))
-    return claim
+  if (header.ownerId === ownerId) {
+    if (point === undefined || (await claimant.continues(point))) return claim
+    // This log has claimed the archive but shipped nothing yet. A promotion may have stopped before it caught up.
+    if (point.generation !== header.generation) return assertNothingLost(archive, claimant, point).then(() => claim)
+  }
 
-  if (header.replacedId === ownerId || (await wasReplaced(archive, ownerId, checkedClaims))) {
+  if (header.replacedId === ownerId || (await archive.client.get(REPLACED_PREFIX + ownerId)) !== undefined) {
     const message = `This log was replaced as the owner of the archive ${archive.name} (now generation ${header.generation}) and cannot ship to it again. Restore the archive and take over with the restored log.`
     throw new WalError('WAL_FENCED', message)
   }
   if (!claimant.takeOver) {
-    const message = `Another copy of this log owns the archive ${archive.name} (generation ${header.generation}, last index ${header.lastIndex}). Use a different archive, or replace the owner with 'takeOver: true' or --take-over.`
+    const message = `Another copy of this log owns the archive ${archive.name} (generation ${header.generation}, last index ${header.lastIndex}). Use a different archive. To replace the owner, promote a replica, or pass 'takeOver: true' or --take-over.`
     throw new WalError('WAL_FENCED', message)
   }
+  await assertNothingLost(archive, claimant, point)
+  if (header.generation > 1) await archive.client.put(REPLACED_PREFIX + header.replacedId, Buffer.from('\n'))
   return { ...claim, generation: header.generation + 1, replacedId: header.ownerId }
 }
 
-async function wasReplaced(archive: Archive, ownerId: string, checked: Set<string>): Promise<boolean> {
-  const claims = [...archive.obsolete, ...archive.objects].filter(
-    object => isClaim(object) && archive.isReadable(object) && !checked.has(object.name),
-  )
-  for await (const { header } of prefetch(claims, archive.concurrency, claim => archive.read(claim))) {
-    if (header.replacedId === ownerId) return true
-    checked.add(objectName(header.last))
+async function assertNothingLost(
+  archive: Archive,
+  { lacks }: Claimant,
+  point: RestorePoint | undefined,
+): Promise<void> {
+  if (lacks === undefined) return
+  const rollback = "add 'rollback: true' to 'takeOver', or --rollback to --take-over"
+  const [hole] = archive.holes((point?.sequence ?? 0) + 1)
+  if (hole !== undefined) {
+    const message = `${archive.describe(hole)} It may hold entries that this log lacks. Put back a copy of the object. To discard it, ${rollback}.`
+    throw new WalError('WAL_CORRUPT', message, { kind: hole.kind, segment: hole.name })
   }
-  return false
+  const range = point && (await lacks(point))
+  if (range === undefined) return
+  const message = `Cannot take over the archive ${archive.name}: it has entries ${range.firstIndex} to ${range.lastIndex}, which this log lacks. To keep them, promote a replica in a new directory with promote() or "walrus restore --promote". To discard them, ${rollback}.`
+  throw new WalError('WAL_FENCED', message, range)
 }
 
 /** Rejects if another shipper has written a claim after `sequence`, the caller's last object. */

@@ -50,6 +50,17 @@ export function survivingIndex(epoch: Pick<Epoch, 'counter'>, epochs: readonly E
   return index
 }
 
+/** The newest epoch that a point has in common with a log, and the index up to which their histories agree. */
+export function commonHistory(
+  point: RestorePoint,
+  epochs: readonly Epoch[],
+): { epoch: Epoch; lastIndex: number } | undefined {
+  const epoch = point.epochs.findLast(({ id }) => epochs.some(own => own.id === id))
+  if (epoch === undefined) return undefined
+  const lastIndex = Math.min(point.end.lastIndex, survivingIndex(epoch, epochs), survivingIndex(epoch, point.epochs))
+  return { epoch, lastIndex }
+}
+
 /** Plans the state of `point`, optionally with an earlier first index. */
 export async function planRestore(archive: Archive, point: RestorePoint, firstIndex = point.firstIndex): Promise<Plan> {
   const plan = buildPlan(point, firstIndex, await archive.extents(point.base, point.sequence))

@@ -30,7 +30,8 @@ export const retentionRules = { maxAgeMs: { ...rules.duration, required: true as
 
 /**
  * Deletes the objects that no restore point of the last `maxAgeMs` needs. The newest state is always kept, including
- * entries of any age that are still in the log. Safe to run beside a shipper, restores and replicas.
+ * entries of any age that are still in the log. Safe to run beside a shipper, restores and replicas. Unlike a
+ * shipper, it trusts the wall clock: a clock that is ahead shortens the window.
  *
  * @throws `WAL_NOT_FOUND` if nothing was shipped, `WAL_MISMATCH` for a wrong key, `WAL_CORRUPT`, `WAL_IO`
  */
@@ -53,6 +54,20 @@ export async function pruneArchive(store: ArchiveStore, options: PruneOptions): 
   } catch (error) {
     throw wrapStoreError(store, error instanceof DeleteDenied ? error.cause : error)
   }
+}
+
+/**
+ * If recorded times jump by more than the window, the clock may be wrong and all earlier points would expire at once.
+ * Until the point after the jump has itself left the window, this moves the window back by the length of the jump. The
+ * archive is the only input, so the delay survives restarts on the wrong clock.
+ */
+export function ignoreJump(archive: Archive, windowStart: number, maxAgeMs: number): Promise<number> {
+  return archive.withRetry(async () => {
+    const before = await archive.pointAt(windowStart)
+    const after = before && (await archive.pointAfter(before))
+    const jump = before && after ? after.time - before.time : 0
+    return jump > maxAgeMs ? windowStart - jump : windowStart
+  })
 }
 
 interface PrunePlan {

@@ -205,6 +205,7 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
         firstIndex,
         takeOver: true,
         continues: async () => false,
+        lacks: undefined,
       })
       // Only after the fence is it certain that the previous owner reports nothing more as shipped.
       await this.#update()
@@ -333,7 +334,7 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
     if (local === undefined) return
     const isPrefix =
       local.epochs.some(({ id }) => id === epochs.at(-1)!.id) && end.lastIndex < local.recoveryPoint.index
-    // A takeover by an older copy also shortens the log, legitimately.
+    // A rollback also shortens the log, legitimately.
     if (applied === undefined ? isPrefix && generation <= this.#generation : sequence < applied.sequence) {
       const message = `The archive ${this.#archive.name} (last index ${end.lastIndex}) is older than the replica in ${this.directory} (last index ${local.recoveryPoint.index}). Check whether the store has lost objects.`
       throw new WalError('WAL_CORRUPT', message, { kind: 'missing' })
@@ -380,7 +381,7 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
     if (isNew) emitIsolated(this, 'update', [{ firstIndex, lastIndex, at: point.time }])
   }
 
-  /** Must follow the manifest. Otherwise, after a crash, a takeover by an older copy would look like lost objects. */
+  /** Must follow the manifest. Otherwise, after a crash, a rollback would look like lost objects. */
   async #writeGeneration(generation: number): Promise<void> {
     const marker = await this.#fs.open(`${this.directory}/${REPLICA_NAME}`, 'write')
     try {

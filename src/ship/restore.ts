@@ -35,6 +35,7 @@ import {
 } from './download.js'
 import type { RestorePoint } from './object.js'
 import { estimateLosses, type Loss, type Plan, planFullHistory, planRestore, truncatePlan } from './plan.js'
+import { checkClocks, iso, readingOf } from './setbacks.js'
 import type { ArchiveStore } from './store.js'
 import { wrapStoreError } from './store-client.js'
 import type { RestoreOptions, RestoreReport } from './types.js'
@@ -52,9 +53,9 @@ const optionRules = { ...downloadRules, at: rules.timestamp, index: integerOf(0)
  * @example
  * const { lastIndex, at } = await restoreWal(store, './data/orders', { at: new Date('2026-03-01T12:00Z') })
  *
- * @throws `WAL_NOT_FOUND` if nothing was shipped or no state is known for `at`, `WAL_TRUNCATED` if the target is older
- * than the retained window, `WAL_INDEX_OUT_OF_RANGE`, `WAL_CORRUPT` with the affected `firstIndex` and `lastIndex`,
- * `WAL_MISMATCH` for a wrong key, `WAL_IO`, `WAL_NO_SPACE`, `WAL_INVALID_OPTION`
+ * @throws `WAL_NOT_FOUND` if nothing was shipped or the state at `at` is unknown or ambiguous, `WAL_TRUNCATED` if the
+ * target is older than the retained window, `WAL_INDEX_OUT_OF_RANGE`, `WAL_CORRUPT` with the affected `firstIndex` and
+ * `lastIndex`, `WAL_MISMATCH` for a wrong key, `WAL_IO`, `WAL_NO_SPACE`, `WAL_INVALID_OPTION`
  */
 export async function restoreWal(
   store: ArchiveStore,
@@ -179,7 +180,6 @@ async function selectByIndex(archive: Archive, point: RestorePoint, index: numbe
 }
 
 async function selectByTime(archive: Archive, newest: RestorePoint, at: number): Promise<Selection> {
-  const iso = (time: number) => new Date(time).toISOString()
   const problem = `Cannot restore ${archive.name} to ${iso(at)}`
   const oldestAt = await archive.oldestTime()
   const point = at < oldestAt ? undefined : await archive.pointAt(at)
@@ -188,8 +188,20 @@ async function selectByTime(archive: Archive, newest: RestorePoint, at: number):
       lost: 'before',
     })
   const { consumers } = point
-  const next = await archive.findPoint(point.sequence + 1, 'forward', ({ partial }) => !partial)
+  const next = await archive.pointAfter(point)
   const sample = next?.samples.findLast(([time]) => time <= at)
+  const corrected = await checkClocks(archive, newest, {
+    at,
+    before: sample?.[0] ?? point.time,
+    after: next?.samples.find(([time]) => time > at)?.[0] ?? next?.time,
+    oldestAt,
+    now: systemClock.now(),
+  })
+  if (corrected !== undefined) {
+    const skipped = await holesAfter(archive, corrected, await archive.pointAfter(corrected))
+    const plan = await planRestore(archive, corrected)
+    return { plan, at: readingOf(corrected), consumers: corrected.consumers, skipped }
+  }
   if (next !== undefined && sample !== undefined) {
     const [time, firstIndex, lastIndex] = sample
     return {

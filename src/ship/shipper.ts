@@ -3,7 +3,16 @@ import { EventEmitter } from 'node:events'
 import { reasonOf, WalError } from '../core/errors.js'
 import { attachedShippers, internalsOf, type WalInternals } from '../core/internals.js'
 import type { SegmentInfo, WaitOptions, Wal, WalEvents, WalReader } from '../core/types.js'
-import { checkArgument, checkOptions, integerOf, objectWith, oneOf, optionsOf, rules } from '../core/validate.js'
+import {
+  checkArgument,
+  checkOptions,
+  integerOf,
+  invalidOption,
+  objectWith,
+  oneOf,
+  optionsOf,
+  rules,
+} from '../core/validate.js'
 import { isMissing } from '../file-system/errno.js'
 import { ioError } from '../file-system/io-error.js'
 import type { FileSystem } from '../file-system/types.js'
@@ -30,6 +39,7 @@ import { Uploader, type UploaderConfig } from './uploader.js'
 const optionRules = {
   intervalMs: rules.duration,
   takeOver: rules.boolean,
+  rollback: rules.boolean,
   retention: optionsOf(retentionRules),
   maxLagMs: rules.timeout,
   maxHeldBytes: integerOf(0),
@@ -67,8 +77,9 @@ type AnyLog = Wal<any, any> | WalReader<any>
  * const shipper = await shipWal(wal, s3({ bucket: 'backups', prefix: 'orders' }))
  * await shipper.waitForShipped(await wal.append(order))
  *
- * @throws `WAL_FENCED` if another copy of the log owns the archive, `WAL_MISMATCH` if the archive belongs to another
- * log or needs another key, `WAL_UNSUPPORTED` if the store lacks atomic conditional writes or the log has no files,
+ * @throws `WAL_FENCED` if another copy of the log owns the archive or a takeover would discard the entries `firstIndex`
+ * to `lastIndex`, `WAL_MISMATCH` if the archive belongs to another log
+ * or needs another key, `WAL_UNSUPPORTED` if the store lacks atomic conditional writes or the log has no files,
  * `WAL_IO` if the credentials or location are wrong, `WAL_TIMEOUT` if another shipper is too busy to be fenced,
  * `WAL_CORRUPT`, `WAL_INVALID_OPTION`
  */
@@ -86,6 +97,8 @@ export async function startShipper(
   checkArgument('shipWal()', 'wal', wal, objectWith('tail', 'waitForDurable'))
   checkArgument('shipWal()', 'store', store, storeRule)
   checkOptions('shipWal()', options, optionRules)
+  if (options.rollback && !options.takeOver)
+    throw invalidOption("Option 'rollback' of shipWal() requires 'takeOver: true'")
   const internals = internalsOf(wal)
   if (internals?.fileSystem === undefined)
     throw new WalError(
@@ -142,6 +155,8 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   #wake = () => {}
   #localRetry: ShipEvents['retry'][0] | undefined
   #upToDateAt: number
+  /** The highest index that a caller has waited for. */
+  #awaitedIndex = 0
   #heldBytes = 0
   /** The last entry that the log had before it last became empty. Indexes that reset() skips never had entries. */
   #emptiedIndex = 0
@@ -240,7 +255,22 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     const { log } = this.#wal
     // During a truncation, the archive may hold or receive an earlier entry with this index.
     if (index > log.committedIndex) await log.committed(index)
+    this.#awaitedIndex = Math.max(this.#awaitedIndex, index)
     if (index > this.shippedIndex) await this.#waiters.wait(index)
+  }
+
+  /**
+   * Only durable entries are shipped, and with `sync: 'never'` nothing else may sync them. Syncing before each upload
+   * instead of in each wait costs one fsync per interval, and covers entries that replace truncated ones.
+   */
+  async #syncAwaited(): Promise<void> {
+    const { log } = this.#wal
+    const index = Math.min(this.#awaitedIndex, log.committedIndex, log.lastIndex)
+    if (index <= log.durableIndex) return
+    await abortable(log.durable(index), this.#stop.signal).catch(error => {
+      // Otherwise the entry was truncated, or the log or shipper is closing.
+      if (log.status === 'failed') this.#waiters.rejectAbove(log.durableIndex, error)
+    })
   }
 
   // Ignores gaps: an empty segment can end in one, and a rejection would block retention for good.
@@ -336,6 +366,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       this.#flushRequest = undefined
       const warn = () =>
         this.#log('warn', { lagEntries: this.stats().lagEntries, maxLagMs: this.#maxLagMs }, 'shipping is lagging')
+      await this.#syncAwaited()
       await this.#upload(uploader, flushRequest !== undefined).finally(this.#clock.setTimer(warn, this.#maxLagMs))
       this.#upToDateAt = startedAt
       this.#markStarted()
@@ -348,7 +379,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
 
   async #open(): Promise<{ uploader: Uploader; maintenance: Maintenance }> {
     const { log, fileSystem } = this.#wal
-    const { takeOver = false, objectMaxBytes = 8 << 20, retention } = this.#options
+    const { takeOver = false, rollback, objectMaxBytes = 8 << 20, retention } = this.#options
     const archive = this.#archive
     const clock = this.#clock
     await archive.codec.validate()
@@ -360,8 +391,14 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       firstIndex,
       takeOver,
       continues: point => local.continues(point),
+      lacks: rollback ? undefined : point => local.lacks(point),
     })
     this.#log('info', { generation: claim.generation, archivedIndex: claim.lastIndex }, 'archive claimed')
+    if (rollback) {
+      const point = await archive.withRetry(() => archive.findPoint(claim.last, 'backward'))
+      const discarded = point && point.generation < claim.generation && (await local.lacks(point))
+      if (discarded) this.#log('warn', discarded, 'rollback discards shipped entries')
+    }
     const uploader = await Uploader.resume({
       archive,
       local,
@@ -383,6 +420,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       clock,
       objectMaxBytes,
       maxAgeMs: retention?.maxAgeMs,
+      resumedFrom: claim.time,
       localFirstIndex: () => Math.min(log.firstIndex, log.segmentInfos()[0]?.firstIndex ?? Infinity),
       log: (level, fields, message) => this.#log(level, fields, message),
       onRetained: retained => this.#publish('retained', retained),

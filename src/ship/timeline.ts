@@ -2,8 +2,11 @@ import type { Epoch } from '../codec/record/format.js'
 import type { Clock } from '../util/clock.js'
 import type { CommitSample, RestorePoint } from './object.js'
 import { survivingIndex } from './plan.js'
+import { addToSetbacks, MAX_CLOCK_SKEW_MS } from './setbacks.js'
 
 const MAX_SAMPLES = 256
+
+export type Stamp = Pick<RestorePoint, 'time' | 'setbacks'>
 
 interface Sample {
   time: number
@@ -18,25 +21,46 @@ interface Sample {
  */
 export class Timeline {
   readonly #clock: Clock
-  #time: number
+  /** Of the archive's newest point. Only uploads advance it, so a wrong reading between two of them has no effect. */
+  #newest: Stamp
   #samples: Sample[] = []
   #resolutionMs = 1
   /** The last complete point, if this shipper stored it and so has observed every commit since. */
   #point: RestorePoint | undefined
 
-  constructor(clock: Clock, notBefore: number) {
+  constructor(clock: Clock, newest: Stamp) {
     this.#clock = clock
-    this.#time = notBefore
+    this.#newest = newest
   }
 
-  /** The wall clock, except that it never goes backward. */
-  now(): number {
-    this.#time = Math.max(this.#time, Math.floor(this.#clock.now()))
-    return this.#time
+  /** The newest recorded time, if it is in the future. */
+  get futureTime(): number | undefined {
+    return this.#newest.time > this.#clock.now() + MAX_CLOCK_SKEW_MS ? this.#newest.time : undefined
+  }
+
+  /** The time for a restore point taken now. */
+  stamp(): Stamp {
+    const { time, setbacks } = this.#newest
+    if (this.futureTime === undefined) return { time: this.#now(), setbacks }
+    return { time: time + 1, setbacks: addToSetbacks(setbacks, time + 1, Math.floor(this.#clock.now())) }
+  }
+
+  /** Must be called before a point is uploaded. */
+  use(stamp: Stamp): void {
+    this.#newest = stamp
+  }
+
+  /** The wall clock, but not before the newest point. Keeps the samples in order if the clock was set back. */
+  #now(): number {
+    const time = Math.max(this.#newest.time, Math.floor(this.#clock.now()))
+    for (let i = this.#samples.length - 1; i >= 0 && this.#samples[i]!.time > time; i--) this.#samples[i]!.time = time
+    return time
   }
 
   record(firstIndex: number, lastIndex: number, epoch: Epoch): void {
-    const sample = { time: this.now(), firstIndex, lastIndex, epoch }
+    // A sample would get the time of the previous point, and hide that point from a restore.
+    if (this.futureTime !== undefined) return
+    const sample = { time: this.#now(), firstIndex, lastIndex, epoch }
     if (this.#isAfterPoint(sample)) this.#add(sample)
     while (this.#samples.length > MAX_SAMPLES) {
       this.#resolutionMs *= 2

@@ -20,11 +20,20 @@ export interface ShipOptions {
   /** Milliseconds between uploads. Nothing is uploaded while the log is unchanged. @defaultValue 1000 */
   intervalMs?: number | undefined
   /**
-   * Makes this log the owner of an archive that another copy of the log owns, and permanently fences that copy. Set it
-   * for a failover only, never in shared configuration. @defaultValue false
+   * Makes this log the owner of an archive that another copy of the log owns, and permanently fences that copy. Refused,
+   * without fencing, if the archive has entries that this log lacks. Prefer {@link WalReplica.promote}, which downloads
+   * them. Never set it in shared configuration. @defaultValue false
    */
   takeOver?: boolean | undefined
-  /** Prunes objects that no restore point of the last `maxAgeMs` milliseconds needs. By default nothing is pruned. */
+  /**
+   * Lets `takeOver` discard shipped entries that this log lacks, also from running replicas. Their indexes, key versions
+   * and producer sequences are assigned again. They stay restorable by time until they are pruned. @defaultValue false
+   */
+  rollback?: boolean | undefined
+  /**
+   * Prunes objects that no restore point of the last `maxAgeMs` milliseconds needs. A forward clock step, or the time
+   * between the last upload and a restart, counts only after `maxAgeMs`. By default nothing is pruned.
+   */
   retention?: { maxAgeMs: number } | undefined
   /** Lag in milliseconds above which `health()` fails. @defaultValue 60000, or three intervals if that is longer */
   maxLagMs?: number | undefined
@@ -111,6 +120,7 @@ export interface WalShipper extends EventEmitter<ShipEvents> {
   readonly failure: WalError | undefined
   /**
    * Resolves once `shippedIndex >= index`. If `truncateAfter()` removes a committed entry, waits for its replacement.
+   * If the entry is not durable by the next upload, the shipper syncs the log, unless it ships a follower.
    * @throws `WAL_TRUNCATED` if this or an earlier shipper reported the entry in a `'gap'` event. Also `failure`, and
    * the errors of `waitForCommit()`.
    */
@@ -142,7 +152,7 @@ export interface ArchiveOptions {
 export interface RestoreOptions extends ArchiveOptions {
   /**
    * Restores the last state recorded at or before this time on the shipper's clock. Entry timestamps are not used.
-   * Never splits a batch or transaction. Excludes `index`.
+   * Never splits a batch or transaction. Fails if a wrong clock makes the time ambiguous. Excludes `index`.
    */
   at?: Timestamp | undefined
   /** Restores the current history up to exactly this entry, like `truncateAfter()`, even inside a batch. */

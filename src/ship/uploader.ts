@@ -10,7 +10,7 @@ import { type Archive, type EntryRange, hasEntries, type ObjectRef, objectRef } 
 import { type LocalLog, ReusableBuffer } from './local-log.js'
 import type { Extent, ObjectInfo, RestorePoint, SegmentRef } from './object.js'
 import { assertNotFenced, fencedError } from './ownership.js'
-import { groupBySegment, isContiguous, survivingIndex } from './plan.js'
+import { commonHistory, groupBySegment, isContiguous, survivingIndex } from './plan.js'
 import { Timeline } from './timeline.js'
 
 export interface UploaderConfig {
@@ -59,17 +59,17 @@ export class Uploader {
   /** Entries that were deleted before they were shipped, oldest first. */
   #gaps: EntryRange[] = []
 
-  private constructor(config: UploaderConfig) {
+  private constructor(config: UploaderConfig, newest: RestorePoint | undefined) {
     this.#config = config
     this.#head = config.claim
-    this.timeline = new Timeline(config.clock, config.claim.time)
+    this.timeline = new Timeline(config.clock, { time: config.claim.time, setbacks: newest?.setbacks ?? [] })
   }
 
   /** Determines what is already archived. A segment with a missing extent is uploaded again from its start. */
   static async resume(config: UploaderConfig): Promise<Uploader> {
     const { archive, local, claim } = config
-    const uploader = new Uploader(config)
     const point = await archive.withRetry(() => archive.findPoint(claim.last, 'backward'))
+    const uploader = new Uploader(config, point)
     // Older extents must not be reused, because a delayed prune may still delete them.
     const groups = groupBySegment(await archive.withRetry(() => archive.extents(point?.base ?? 0, claim.last)))
     if (point?.generation === claim.generation) uploader.#point = point
@@ -162,7 +162,7 @@ export class Uploader {
   /** Yields the objects that bring the archive up to `view`. The last one holds the complete restore point. */
   async *#buildObjects(view: FollowView): AsyncGenerator<PendingObject, void> {
     const { archive, local, objectMaxBytes, claim } = this.#config
-    const time = this.timeline.now()
+    const stamp = this.timeline.stamp()
     const epoch = view.epochs.at(-1)!
     const archived = new Map(this.#segments)
     // After a takeover, a partial point must not hide entries that the previous owner shipped.
@@ -176,10 +176,11 @@ export class Uploader {
 
     const pointAfter = (slot: number, partial: boolean) => {
       const { end } = archived.get(view.segments[slot]!.header.salt)!
-      return this.#createPoint(view, slot, { base, sequence: info.last + 1, time, partial, end })
+      return this.#createPoint(view, slot, { ...stamp, base, sequence: info.last + 1, partial, end })
     }
     const finishObject = async (point: RestorePoint | undefined): Promise<PendingObject> => {
       const sequence = info.last + 1
+      if (point !== undefined) this.timeline.use(stamp)
       const lastIndex = point?.end.lastIndex ?? Math.max(info.lastIndex, extents.at(-1)!.end.lastIndex)
       info = {
         ...info,
@@ -250,7 +251,7 @@ export class Uploader {
   async #createPoint(
     view: FollowView,
     slot: number,
-    fields: Pick<RestorePoint, 'base' | 'sequence' | 'time' | 'partial' | 'end'>,
+    fields: Pick<RestorePoint, 'base' | 'sequence' | 'time' | 'setbacks' | 'partial' | 'end'>,
   ): Promise<RestorePoint> {
     const { local, claim } = this.#config
     const { lastIndex, offset } = fields.end
@@ -300,11 +301,11 @@ export class Uploader {
   #firstUnshippedIndex(epochs: readonly Epoch[]): number {
     if (this.#point !== undefined) return this.shippedIndex(epochs) + 1
     const point = this.#inheritedPoint
-    const shared = point?.epochs.findLast(({ id }) => epochs.some(epoch => epoch.id === id))
-    if (point === undefined || shared === undefined) return this.#config.firstIndex
-    const index = Math.min(point.end.lastIndex, survivingIndex(shared, epochs), survivingIndex(shared, point.epochs))
+    const common = point && commonHistory(point, epochs)
+    if (point === undefined || common === undefined) return this.#config.firstIndex
+    const next = common.lastIndex + 1
     // If that owner started another epoch, it may have shipped more and truncated it, which the point does not show.
-    return shared === point.epochs.at(-1) ? index + 1 : Math.max(index + 1, this.#config.firstIndex)
+    return common.epoch === point.epochs.at(-1) ? next : Math.max(next, this.#config.firstIndex)
   }
 }
 

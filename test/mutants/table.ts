@@ -9,6 +9,7 @@ import { KEYS } from './tables/keys.js'
 import { LOG } from './tables/log.js'
 import { READING } from './tables/reading.js'
 import { SEGMENTS } from './tables/segments.js'
+import { SHIP } from './tables/ship.js'
 import { STREAMS } from './tables/streams.js'
 import { WRITING } from './tables/writing.js'
 
@@ -23,6 +24,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...LOG,
   ...READING,
   ...SEGMENTS,
+  ...SHIP,
   ...STREAMS,
   ...WRITING,
 ]

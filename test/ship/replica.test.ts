@@ -40,7 +40,7 @@ describe('replicateWal', () => {
     const follower = await follow(fixture, '/replica')
     await expectSameLog(follower, wal)
     const copy = await fixture.restored({ index: 120 })
-    await shipEach(copy, await fixture.ship(copy, { takeOver: true }), 2)
+    await shipEach(copy, await fixture.ship(copy, { takeOver: true, rollback: true }), 2)
     await replica.sync()
     await expect.poll(() => follower.lastIndex).toBe(122)
     await expectSameLog(follower, copy)
@@ -109,7 +109,7 @@ describe('replicateWal', () => {
     const images: SimulatedFileSystem[] = []
     fs.onOperation = () => images.push(fs.killImage({ seed: images.length }))
     const replica = await fixture.replicate('/replica', fixture.connect(), fs)
-    await shipEach(owner, await fixture.ship(owner, { takeOver: true }), 1)
+    await shipEach(owner, await fixture.ship(owner, { takeOver: true, rollback: true }), 1)
     await replica.sync()
     fs.onOperation = undefined
     let rejected = 0

@@ -243,7 +243,7 @@ describe('point-in-time restore', () => {
     const { fixture, wal, shipper } = await shippedLog()
     const at = fixture.clock.now()
     await shipper.close()
-    fixture.clock.set(-DAY_MS)
+    fixture.clock.set(-5000)
     await shipEach(wal, await fixture.ship(wal), 2)
     expect(await fixture.restore({ at })).toMatchObject({ at, lastIndex: 2 })
   })

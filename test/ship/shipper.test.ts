@@ -9,6 +9,7 @@ import { followWal, health, text, type Wal } from '../../src/index.js'
 import { StoreError, verifyArchive, type WalShipper } from '../../src/ship/index.js'
 import { exportTo } from '../../src/telemetry/prometheus.js'
 import { deferred } from '../../src/util/waiters.js'
+import { openLog } from '../helpers/open-log.js'
 import { ArchiveFixture, expectSameLog, fill, readAll, shipEach, shippedLog, unreachable } from './fixture.js'
 
 const objectMaxBytes = 64 << 10
@@ -94,6 +95,32 @@ describe('shipWal', () => {
     await fill(wal, 5)
     await Promise.all([once(shipper, 'close'), wal.close()])
     expect(await fixture.restore()).toMatchObject({ lastIndex: 5 })
+  })
+
+  it("syncs a log with sync: 'never' once per upload, and only for a waiting caller", async () => {
+    const { fixture, wal, shipper } = await shippedLog({ sync: 'never' }, { intervalMs: 100 })
+    await fill(wal, 3)
+    const shipped = [1, 2, 3].map(index => shipper.waitForShipped(index))
+    await setImmediate()
+    expect(wal.durableIndex).toBe(0)
+    await wal.truncateAfter(2)
+    await fill(wal, 1)
+    await fixture.drive(Promise.all(shipped))
+    await expectSameLog(await fixture.restored(), wal)
+    await fill(wal, 1)
+    const deadline = fixture.clock.now() + 1000
+    await fixture.advanceUntil(() => fixture.clock.now() > deadline)
+    expect(wal.durableIndex).toBe(3)
+  })
+
+  it('rejects a wait for an entry that the log fails to sync', async () => {
+    const fixture = new ArchiveFixture()
+    const wal = await openLog(fixture.fs, { sync: 'never' })
+    onTestFinished(() => wal.close().catch(() => {}))
+    const shipper = await fixture.ship(wal, { intervalMs: 100 })
+    await fill(wal, 1)
+    fixture.fs.failNth(1, { error: 'EIO', filter: ({ kind }) => kind.includes('sync') })
+    await expect(fixture.drive(shipper.waitForShipped(1))).rejects.toMatchObject({ code: 'WAL_FAILED' })
   })
 
   it('does not count entries that replaced shipped ones as shipped', async () => {
@@ -238,7 +265,7 @@ describe('gaps', () => {
     await fill(copy, 2)
     const connection = fixture.connect()
     connection.before = ({ kind }) => kind === 'put' && copy.firstIndex === 1 && deleteAll(copy)
-    expect(await lostIndexes(await fixture.ship(copy, { takeOver: true }, connection))).toEqual([3, 4])
+    expect(await lostIndexes(await fixture.ship(copy, { takeOver: true, rollback: true }, connection))).toEqual([3, 4])
   })
 
   it('are not caused by a takeover that undoes a reset()', async () => {
@@ -263,7 +290,7 @@ describe('gaps', () => {
     expect(await lostIndexes(await fixture.ship(wal))).toEqual([3, 4])
     expect(await lostIndexes(await fixture.ship(await fixture.restored(), { takeOver: true }))).toEqual([3, 4])
     const backup = await fixture.open({ directory: '/backup' })
-    expect(await lostIndexes(await fixture.ship(backup, { takeOver: true }))).toEqual([])
+    expect(await lostIndexes(await fixture.ship(backup, { takeOver: true, rollback: true }))).toEqual([])
   })
 
   it('survive a restart before the next restore point is stored', async () => {

@@ -1,7 +1,14 @@
 import { setImmediate } from 'node:timers/promises'
 import { expect } from 'vitest'
 import { followWal, text, type Wal, type WalReader } from '../../src/index.js'
-import { restoreWal, StoreError, verifyArchive, type WalReplica, type WalShipper } from '../../src/ship/index.js'
+import {
+  restoreWal,
+  type ShipOptions,
+  StoreError,
+  verifyArchive,
+  type WalReplica,
+  type WalShipper,
+} from '../../src/ship/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { openLog } from '../helpers/open-log.js'
 import { ArchiveFixture, DAY_MS, fill, readAll, unreachable } from './fixture.js'
@@ -92,10 +99,10 @@ export class Simulation {
     return openLog(fs, { reserveBytes: 0 })
   }
 
-  async #startWriter(fs: SimulatedFileSystem, wal: Wal<string>, takeOver = false): Promise<void> {
+  async #startWriter(fs: SimulatedFileSystem, wal: Wal<string>, claim: ShipOptions = {}): Promise<void> {
     const store = this.#connect()
     const objectMaxBytes = this.#random(3) === 0 ? 64 << 10 : 1 << 20
-    const options = { takeOver, retention: { maxAgeMs: WINDOW_MS }, objectMaxBytes, requestTimeoutMs: 500 }
+    const options = { ...claim, retention: { maxAgeMs: WINDOW_MS }, objectMaxBytes, requestTimeoutMs: 500 }
     this.#owner = { fs, wal, store, shipper: await this.#fixture.drive(this.#fixture.ship(wal, options, store)) }
     await this.#flush()
   }
@@ -170,8 +177,9 @@ export class Simulation {
       await this.#startReplica(new SimulatedFileSystem())
       this.counts.promotions++
     } else {
-      const fs = await this.#restore(this.#retained().at(-1 - this.#random(2))!)
-      await this.#startWriter(fs, await this.#open(fs), true)
+      const age = this.#random(2)
+      const fs = await this.#restore(this.#retained().at(-1 - age)!)
+      await this.#startWriter(fs, await this.#open(fs), { takeOver: true, rollback: age > 0 })
       this.counts.takeovers++
     }
   }
@@ -183,7 +191,7 @@ export class Simulation {
     store.before = store.after = undefined
     const error = await this.#fixture.drive(shipper.flush()).catch(error => error)
     expect([error?.code, shipper.shippedIndex], 'replaced writer').toEqual(['WAL_FENCED', shippedIndex])
-    const takeover = await this.#fixture.ship(wal, { takeOver: true }).catch(error => error)
+    const takeover = await this.#fixture.ship(wal, { takeOver: true, rollback: true }).catch(error => error)
     expect(takeover.code, 'replaced writer').toBe('WAL_FENCED')
     await wal.close()
     this.counts.fenced++
