@@ -47,7 +47,7 @@ async function updateView(directory: string): Promise<Sale[]> {
         }
         report(entries.lastIndex)
       },
-      { chunkMaxEntries: 50 },
+      { chunkMaxEntries: 50, wholeBatches: true },
     )
     await Promise.race([consumer.waitForCaughtUp(), running])
     await consumer.drain()

@@ -12,7 +12,7 @@ import type {
   RunOptions,
   WalConsumer,
 } from '../core/types.js'
-import { checkArgument, checkOptions, rules } from '../core/validate.js'
+import { checkArgument, checkOptions, invalidOption, rules } from '../core/validate.js'
 import { onAbort } from '../util/abort.js'
 import { emitIsolated } from '../util/emit.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
@@ -23,6 +23,7 @@ import { formatPosition, parsePosition, positionAt } from './position.js'
 import { ConsumerIterator, ConsumerReader, type ConsumerReaderConfig, EntryBuffer, type ReadContext } from './reader.js'
 import { type Handler, Run } from './run.js'
 import { type ConsumerState, resolveStart, type Start } from './state.js'
+import { BatchAligner } from './whole-batches.js'
 
 /** How long close() waits for an aborted handler. A hung handler must not block shutdown. */
 const HANDLER_GRACE_MS = 1000
@@ -34,6 +35,8 @@ const runRules = {
   concurrency: rules.count,
   key: rules.function,
   handlerTimeoutMs: rules.timeout,
+  wholeBatches: rules.boolean,
+  onLost: rules.function,
 }
 const waitRules = { timeoutMs: rules.timeout, signal: rules.signal, ref: rules.boolean }
 const positionRules = {
@@ -66,6 +69,11 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
   /** `ended` never rejects. */
   #active: { run: Run<T>; ended: Promise<void> } | undefined
   #lastDelivery: Delivery | undefined
+  /**
+   * Set by seek(). A caller that seeks keeps its own position, which must follow the checkpoint over filtered entries.
+   * Otherwise retention would delete the entries after it, and the next seek would fail although nothing was missed.
+   */
+  #deliversEmpty = false
   #closing: Promise<void> | undefined
 
   constructor(state: ConsumerState<T>, options: ConsumerOptions<T>, defaultIntervalMs: () => number) {
@@ -134,6 +142,7 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
     const cursor = { ...limits, filter: this.#options.filter, onTruncated: buffer?.onTruncate }
     const reader = this.#createReader({ cursor, ref })
     this.#readers.add(reader)
+    const deliversEmpty = this.#deliversEmpty && buffer === undefined
     const abort = (reason: unknown) => {
       reader.close(reason)
       reader.release()
@@ -141,7 +150,7 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
     const unsubscribe = signal && !signal.aborted ? onAbort(signal, abort) : undefined
     const next = () => {
       if (signal?.aborted) reader.close(signal.reason)
-      return this.#nextChunk(reader)
+      return this.#nextChunk(reader, deliversEmpty)
     }
     const end = () => {
       unsubscribe?.()
@@ -151,13 +160,13 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
     return { reader, next, end }
   }
 
-  async #nextChunk(reader: ConsumerReader<T>): Promise<ConsumerChunk<T> | undefined> {
+  async #nextChunk(reader: ConsumerReader<T>, deliversEmpty: boolean): Promise<ConsumerChunk<T> | undefined> {
     this.#assertOpen()
     for (let read = await reader.next(); read !== undefined; read = await reader.next()) {
       if (reader.isStale) continue
       const { chunk, context } = read
       const position = positionAt(chunk.lastIndex, context.epochs)
-      if (chunk.length > 0) {
+      if (chunk.length > 0 || deliversEmpty) {
         this.#recordDelivery(position, context)
         return Object.assign(chunk, { position: formatPosition(position) })
       }
@@ -194,13 +203,18 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
     this.#assertOpen()
     const { chunkMaxEntries, chunkMaxBytes, signal, ref = true } = options
     signal?.throwIfAborted()
-    const cursor = { chunkMaxEntries, chunkMaxBytes, raw: true }
+    if (options.wholeBatches && (options.concurrency ?? options.key) !== undefined)
+      throw invalidOption("Option 'wholeBatches' of run() cannot be combined with 'concurrency' or 'key'")
+    const aligner = options.wholeBatches ? new BatchAligner() : undefined
+    const cursor = { chunkMaxEntries, chunkMaxBytes, raw: true, onBatchEnd: aligner?.onBatchEnd }
     const run: Run<T> = new Run<T>({
       state: this.#state,
       reader: this.#createReader({ cursor, ref, onSeek: () => run.onSeek() }),
       handler,
       options,
       filter: this.#options.filter,
+      aligner,
+      deliversEmpty: this.#deliversEmpty,
       schedule: this.#schedule,
       onDeliver: (position, context) => this.#recordDelivery(position, context),
       emit: (name, ...payload) => this.#emitLater(name, ...payload),
@@ -259,6 +273,7 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
       checkArgument('seek()', 'from', from, rules.from)
       this.#state.seek(resolveStart(this.#state.log, from), this.#schedule)
     }
+    this.#deliversEmpty = true
   }
 
   async checkpoint(index?: number): Promise<void> {

@@ -1,4 +1,4 @@
-import type { Log } from '../core/backend.js'
+import type { Log, LogEpoch } from '../core/backend.js'
 import { copyEntry, copyEntryOptions } from '../core/entry.js'
 import { reasonOf, WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
@@ -6,9 +6,12 @@ import type { ConsumerEvents, DeadLetterLog, Entry, FailedEntry, RunDecision, Ru
 import { invalidOption, objectWith, oneOf, optionsOf, rules, show, wrongType } from '../core/validate.js'
 import { backoffDelay } from '../util/backoff.js'
 import { summarizeError } from './checkpoint.js'
+import { entryIdAt } from './position.js'
 import type { ConsumerState } from './state.js'
 
 const DECISIONS: readonly unknown[] = ['stop', 'retry', 'skip', 'dead-letter']
+/** The attempt limit if something follows the last attempt, and for an entry that cannot be decoded. */
+const DEFAULT_ATTEMPTS = 10
 
 /** These errors describe the storage, not the entry. They may be retried, but never cause an entry to be dropped. */
 const STORAGE_ERRORS: readonly string[] = [
@@ -29,7 +32,11 @@ export const errorPolicyRules = {
     isValid: (value: unknown) => typeof value === 'function' || DECISIONS.includes(value),
   },
   retry: optionsOf({
-    attempts: rules.count,
+    attempts: {
+      ...rules.count,
+      must: 'be an integer of 1 or more, or Infinity',
+      isValid: value => value === Infinity || rules.count.isValid(value),
+    },
     minDelayMs: rules.duration,
     maxDelayMs: rules.duration,
     jitter: {
@@ -53,25 +60,41 @@ export interface ErrorPolicyConfig<T> {
   emit: <K extends keyof ConsumerEvents>(name: K, ...payload: ConsumerEvents[K]) => void
 }
 
-export interface FailedAttempt {
-  stored: Entry<Buffer>
-  entryId: string
+interface FailedCall {
+  /** The entries of the call. */
+  unit: readonly Entry<Buffer>[]
+  /** The index to report. */
+  index: number
   error: unknown
   /** Counts from 1. */
   attempt: number
+}
+
+/** The failure of one entry or, with `wholeBatches`, of one batch. */
+interface FailedAttempt extends FailedCall {
+  epochs: readonly LogEpoch[]
   firstFailedAt: number
+}
+
+export interface Retry {
+  readonly delayMs: number
+  readonly error: unknown
+  /** Set if the handler has had its attempts and only storing the dead letter is retried. */
+  readonly resume?: () => Promise<Retry | undefined>
 }
 
 /** Implements the `onError`, `retry` and `deadLetter` options of run(). */
 export class ErrorPolicy<T> {
   readonly #config: ErrorPolicyConfig<T>
   readonly #onError: NonNullable<RunOptions<T>['onError']>
+  readonly #attempts: number
   readonly #afterLastAttempt: Exclude<RunDecision, 'retry'>
 
   constructor(config: ErrorPolicyConfig<T>) {
     this.#config = config
     const { onError, retry, deadLetter } = config.options
     const fallback = deadLetter === undefined ? 'stop' : 'dead-letter'
+    this.#attempts = retry?.attempts ?? ((retry?.then ?? deadLetter) === undefined ? Infinity : DEFAULT_ATTEMPTS)
     this.#afterLastAttempt = retry?.then ?? fallback
     this.#onError = onError ?? (retry === undefined ? fallback : 'retry')
     if (deadLetter === undefined && [this.#onError, this.#afterLastAttempt].includes('dead-letter'))
@@ -84,47 +107,65 @@ export class ErrorPolicy<T> {
     }
   }
 
-  /**
-   * Returns the delay before a retry, or undefined if the entry was skipped or dead-lettered. Throws to stop the run.
-   */
-  async apply(failed: FailedAttempt): Promise<number | undefined> {
-    const { state, emit } = this.#config
-    const { error, attempt } = failed
-    const { index } = failed.stored
+  /** Whether a failure that outlasts its retries stops the run, whichever entry caused it. */
+  get endsWithStop(): boolean {
+    return (this.#onError === 'retry' ? this.#afterLastAttempt : this.#onError) === 'stop'
+  }
+
+  /** Returns undefined if a call cannot be retried as it was, so the entry that failed must be identified. */
+  retryWhole(failed: FailedCall): Retry | undefined {
+    const mayRetry = this.#onError === 'retry' && this.#config.state.log.status !== 'failed'
+    return mayRetry && this.#hasAttemptsLeft(failed) ? this.#retry(failed) : undefined
+  }
+
+  /** Returns undefined if the unit was skipped or dead-lettered. Throws to stop the run. */
+  async apply(failed: FailedAttempt): Promise<Retry | undefined> {
+    const { error } = failed
     const decision = await this.#decide(failed)
-    if (decision === 'retry') {
-      const delayMs = this.#delayMs(attempt)
-      state.warn({ err: error, index, attempt, delayMs }, 'entry failed, retrying')
-      emit('retry', { index, error, attempt, delayMs })
-      return delayMs
-    }
+    if (decision === 'retry') return this.#retry(failed)
     if (decision === 'stop' || (error instanceof WalError && STORAGE_ERRORS.includes(error.code))) throw error
-    if (decision === 'skip') {
-      state.warn({ err: error, index }, 'entry skipped')
-      emit('skip', { index, error })
-    } else {
-      await this.#deadLetter(failed)
-      state.warn({ err: error, index }, 'entry dead-lettered')
-      emit('deadLetter', { index, error })
-    }
+    if (decision === 'dead-letter') return this.#deadLetter(failed, [...failed.unit], 1)
+    this.#report(failed, 'skip', 'entry skipped')
     return undefined
   }
 
-  async #decide({ stored, error, attempt, firstFailedAt }: FailedAttempt): Promise<RunDecision> {
-    const { state, options } = this.#config
+  #retry({ index, error, attempt }: FailedCall): Retry {
+    const delayMs = this.#delayMs(attempt)
+    this.#config.state.warn({ err: error, index, attempt, delayMs }, 'entry failed, retrying')
+    this.#config.emit('retry', { index, error, attempt, delayMs })
+    return { delayMs, error }
+  }
+
+  #report({ unit, error }: FailedCall, event: 'skip' | 'deadLetter', message: string): void {
+    for (const { index } of unit) {
+      this.#config.state.warn({ err: error, index }, message)
+      this.#config.emit(event, { index, error })
+    }
+  }
+
+  /** Waiting does not repair a payload, so an undecodable entry is never retried without limit. */
+  #hasAttemptsLeft({ unit, attempt }: FailedCall): boolean {
+    if (this.#attempts < Infinity) return attempt < this.#attempts
+    return attempt < DEFAULT_ATTEMPTS || unit.every(stored => this.#tryDecode(stored).bytes === undefined)
+  }
+
+  async #decide(failed: FailedAttempt): Promise<RunDecision> {
+    const { state } = this.#config
+    const { unit, error, attempt, firstFailedAt } = failed
     // A failed log rejects every call that a handler makes, which says nothing about the entry.
     if (state.log.status === 'failed') return 'stop'
     const onError = this.#onError
+    const culprit = () => {
+      const entries = unit.map(stored => this.#tryDecode(stored))
+      return entries.find(({ bytes }) => bytes !== undefined) ?? entries[0]!
+    }
     const decision =
-      typeof onError === 'function'
-        ? await onError(error, this.#tryDecode(stored), { attempt, firstFailedAt })
-        : onError
+      typeof onError === 'function' ? await onError(error, culprit(), { attempt, firstFailedAt }) : onError
     if (!DECISIONS.includes(decision)) {
       const message = `onError must return 'stop', 'retry', 'skip' or 'dead-letter', got ${show(decision)}`
       throw wrongType(message, { cause: error })
     }
-    const { attempts = 10 } = options.retry ?? {}
-    return decision === 'retry' && attempt >= attempts ? this.#afterLastAttempt : decision
+    return decision === 'retry' && !this.#hasAttemptsLeft(failed) ? this.#afterLastAttempt : decision
   }
 
   #delayMs(attempt: number): number {
@@ -140,46 +181,67 @@ export class ErrorPolicy<T> {
     }
   }
 
-  async #deadLetter(failed: FailedAttempt): Promise<void> {
+  /** Stores the entries of `remaining` and removes them from it, so that waiting for space duplicates none. */
+  async #deadLetter(failed: FailedAttempt, remaining: Entry<Buffer>[], attempt: number): Promise<Retry | undefined> {
     const { state, options } = this.#config
     const { deadLetter } = options
-    const { stored, error, entryId } = failed
+    const { index, error, epochs } = failed
     if (deadLetter === undefined) throw missingDeadLetterError()
     try {
-      if (typeof deadLetter !== 'function') await this.#appendDeadLetter(deadLetter, failed)
-      else await deadLetter(this.#tryDecode(stored), error, { consumer: state.name, entryId })
+      while (remaining.length > 0) {
+        if (typeof deadLetter === 'function') {
+          const source = { consumer: state.name, entryId: entryIdAt(remaining[0]!.index, epochs) }
+          await deadLetter(this.#tryDecode(remaining[0]!), error, source)
+          remaining.shift()
+        } else remaining.splice(0, await this.#appendDeadLetters(deadLetter, remaining, failed))
+      }
     } catch (cause) {
-      const message = `Cannot store entry ${stored.index} as a dead letter: ${reasonOf(cause)}`
       const { code } = Object(cause)
+      if (code === 'WAL_NO_SPACE') {
+        const delayMs = this.#delayMs(attempt)
+        state.warn({ err: cause, index, delayMs }, 'dead-letter log is full, waiting')
+        return { delayMs, error: cause, resume: () => this.#deadLetter(failed, remaining, attempt + 1) }
+      }
+      const message = `Cannot store entry ${index} as a dead letter: ${reasonOf(cause)}`
       throw Object.assign(new AggregateError([cause, error], message), code !== undefined && { code })
     }
+    this.#report(failed, 'deadLetter', 'entry dead-lettered')
+    return undefined
   }
 
-  async #appendDeadLetter(target: DeadLetterLog<unknown>, { stored, error, entryId }: FailedAttempt): Promise<void> {
+  /** Returns how many of `entries` it stored: all of them as one batch if they need no re-encoding, otherwise one. */
+  async #appendDeadLetters(
+    target: DeadLetterLog<unknown>,
+    entries: readonly Entry<Buffer>[],
+    { error, epochs }: FailedAttempt,
+  ): Promise<number> {
     const { name, log } = this.#config.state
-    const headers = {
-      ...stored.headers,
-      'walrus-source-index': String(stored.index),
-      'walrus-source-id': entryId,
-      'walrus-consumer': name,
-      'walrus-error': summarizeError(error).message,
-    }
-    const options = { ...copyEntryOptions(stored), headers }
-    const { data, bytes } = this.#tryDecode(stored)
-    const internals = internalsOf(target)
+    const optionsFor = (stored: Entry<Buffer>) => ({
+      ...copyEntryOptions(stored),
+      headers: {
+        ...stored.headers,
+        'walrus-source-index': String(stored.index),
+        'walrus-source-id': entryIdAt(stored.index, epochs),
+        'walrus-consumer': name,
+        'walrus-error': summarizeError(error).message,
+      },
+    })
+    const { data, bytes } = this.#tryDecode(entries[0]!)
+    const targetLog = internalsOf(target)?.log as Log<unknown> | undefined
     // Copy the stored bytes where possible. Re-encoding would store the upcast value and round large JSON numbers.
-    const isVerbatim =
-      internals !== undefined &&
-      (bytes !== undefined || [log.encoding.name, 'bytes'].includes(internals.log.encoding.name))
-    const index = isVerbatim
-      ? (internals.log as unknown as Log<unknown>).acceptEncoded([{ ...options, data: stored.data }]).lastIndex
-      : await target.append(bytes ?? data, options)
-    if (isVerbatim) await internals.log.committed(index)
+    const isCompatible = targetLog !== undefined && [log.encoding.name, 'bytes'].includes(targetLog.encoding.name)
+    const letters = isCompatible ? entries : entries.slice(0, 1)
+    let index: number
+    if (targetLog !== undefined && (isCompatible || bytes !== undefined)) {
+      index = targetLog.acceptEncoded(letters.map(stored => ({ ...optionsFor(stored), data: stored.data }))).lastIndex
+      await targetLog.committed(index)
+    } else index = await target.append(bytes ?? data, optionsFor(entries[0]!))
     // The checkpoint must not pass the entry while power loss could still remove the dead letter.
     await target.waitForDurable(index).catch(error => {
       // A JetStream log may offer no guarantee beyond the commit.
       if (error?.code !== 'WAL_UNSUPPORTED') throw error
     })
+    return letters.length
   }
 }
 

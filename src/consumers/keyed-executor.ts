@@ -118,6 +118,11 @@ export class KeyedExecutor {
     while (this.#running > 0) await this.#nextChange()
   }
 
+  /** Resolves when every task is done, or after stop() or drain(). */
+  async finished(): Promise<void> {
+    while (this.#startLimit === Infinity && this.#window.length > 0) await this.#nextChange()
+  }
+
   #dispatch(): void {
     while (this.#running < this.#config.concurrency && this.#ready.length > 0) {
       const task = this.#ready.shift()!

@@ -7,10 +7,11 @@ import type { Chunk, ConsumerChunk, Entry, HandlerContext } from '../core/types.
 import { show, wrongType } from '../core/validate.js'
 import { onAbort } from '../util/abort.js'
 import type { WriteSchedule } from './checkpoint.js'
-import { ErrorPolicy, type ErrorPolicyConfig } from './error-policy.js'
+import { ErrorPolicy, type ErrorPolicyConfig, type Retry } from './error-policy.js'
 import { KeyedExecutor, type Outcome, type Task } from './keyed-executor.js'
 import { entryIdAt, formatPosition, positionAt } from './position.js'
 import type { ConsumerReader, ReadContext } from './reader.js'
+import { type BatchAligner, type ChunkContext, type Read, unitOf, unitsOf } from './whole-batches.js'
 
 export type Handler<T> = (entries: ConsumerChunk<T>, context: HandlerContext) => unknown
 
@@ -19,6 +20,10 @@ export interface RunConfig<T> extends Omit<ErrorPolicyConfig<T>, 'decode'> {
   reader: ConsumerReader<T>
   handler: Handler<T>
   filter: ((entry: Entry<T>) => boolean) | undefined
+  /** Set with `wholeBatches`. It receives the batch ends of `reader`. */
+  aligner: BatchAligner | undefined
+  /** Whether the handler is also called for a range in which every entry was filtered out. */
+  deliversEmpty: boolean
   schedule: WriteSchedule
   /** Called with the position that `consumer.position` and `consumer.checkpoint()` refer to from now on. */
   onDeliver: (position: Position, context: ReadContext) => void
@@ -32,6 +37,7 @@ interface Batch<T> {
   lastIndex: number
 }
 
+type StoredBatch = Omit<Batch<unknown>, 'entries'>
 type Failure = { readonly error: unknown }
 type CallResult = 'done' | 'abandoned' | Failure
 
@@ -73,11 +79,13 @@ export class Run<T> {
 
   /** Settles after the last handler call has settled. */
   async execute(): Promise<void> {
-    const { signal } = this.#config.options
+    const { aligner, state, options } = this.#config
+    const { signal } = options
     const unsubscribe = signal && onAbort(signal, reason => this.abort(reason))
     try {
-      for (let read = await this.reader.next(); read !== undefined; read = await this.reader.next())
-        await this.#processChunk(read.chunk as Chunk<unknown> as Chunk<Buffer>, read.context)
+      for (let read = await this.#read(); read !== undefined; read = await this.#read())
+        for (const { chunk, context } of aligner?.align(read, state.log.committedIndex) ?? [read])
+          await this.#processChunk(chunk, context)
     } catch (error) {
       this.#fail(error)
     }
@@ -135,6 +143,40 @@ export class Run<T> {
     if (state.checkpoint.writeError !== undefined) throw state.checkpoint.writeError
   }
 
+  // ---- reading
+
+  async #read(): Promise<Read | undefined> {
+    for (;;) {
+      try {
+        return (await this.reader.next()) as Read | undefined
+      } catch (error) {
+        if (this.#config.options.onLost === undefined || !(error instanceof WalError) || error.lost !== 'before')
+          throw error
+        await this.#skipLost(error)
+      }
+    }
+  }
+
+  /** Reports deleted entries to `onLost`, and only then moves past them. A crash in between repeats the report. */
+  async #skipLost(error: WalError): Promise<void> {
+    const { state, options, schedule, aligner } = this.#config
+    const context = { epochs: state.history.epochs, generation: state.generation }
+    const firstIndex = aligner?.withheldFrom(context.generation) ?? error.firstIndex!
+    const lastIndex = error.lastIndex!
+    // Entries that were read before the loss can still be delivered.
+    await this.#executor?.finished()
+    if (this.reader.isClosed || this.#isAbandoned(context)) return
+    const report = async () => {
+      await options.onLost!({ firstIndex, lastIndex })
+      return 'done' as const
+    }
+    const result = await this.#retryWhole({ stored: [], firstIndex }, context, report, await attempt(report))
+    if (this.#isAbandoned(context) || result === 'abandoned') return
+    if (result !== 'done') throw result.error
+    state.warn({ firstIndex, lastIndex }, 'entries were deleted before they were processed')
+    state.seek({ kind: 'index', index: lastIndex + 1 }, schedule)
+  }
+
   // ---- decoding and filtering
 
   /** Returns an entry that shares no mutable state with `stored`. `text` is the payload as a string, if known. */
@@ -148,16 +190,15 @@ export class Run<T> {
     return entry as Entry<T>
   }
 
-  /**
-   * An entry that cannot be decoded or filtered splits the chunk, so that the entries before it are delivered first.
-   */
-  async #processChunk(chunk: Chunk<Buffer>, context: ReadContext): Promise<void> {
+  /** An entry that cannot be decoded or filtered splits the chunk, so that the units before it are delivered first. */
+  async #processChunk(chunk: Chunk<Buffer>, context: ChunkContext): Promise<void> {
     const { filter } = this.#config
     const texts = this.#decoder?.fromText && new TextRun(chunk)
     let pending: Omit<Batch<T>, 'lastIndex'> = { stored: [], entries: [], firstIndex: chunk.firstIndex }
     const deliverUpTo = (lastIndex: number) => {
       const batch = { ...pending, lastIndex }
-      pending = { stored: [], entries: [], firstIndex: lastIndex + 1 }
+      const count = batch.stored.findLastIndex(({ index }) => index <= lastIndex) + 1
+      pending = { stored: batch.stored.splice(count), entries: batch.entries.splice(count), firstIndex: lastIndex + 1 }
       if (this.reader.isClosed || this.#isAbandoned(context)) return false
       return this.isConcurrent ? this.#submit(batch, context) : this.#deliver(batch, context)
     }
@@ -167,7 +208,8 @@ export class Run<T> {
       try {
         entry = this.#decode(stored, texts?.at(i))
       } catch (error) {
-        if (!(await deliverUpTo(stored.index - 1))) return
+        const unit = unitOf(stored, chunk, context)
+        if (!(await deliverUpTo(unit[0]!.index - 1))) return
         if (this.isConcurrent && this.#config.options.key === undefined && filter === undefined) {
           // Ordering does not need the payload, so other keys can proceed while the task retries the decoding.
           if (!(await this.#submit({ stored: [stored], entries: [], lastIndex: stored.index }, context))) return
@@ -177,12 +219,18 @@ export class Run<T> {
           entry = this.#decode(stored)
           return 'done' as const
         }
-        if (!(await retryUntilDone(this.#withPolicy(stored, context, decodeAgain, { error })))) return
+        if (!(await retryUntilDone(this.#withPolicy(unit, context, decodeAgain, { error })))) return
+        if (entry === undefined) {
+          // The policy has skipped or dead-lettered the entire unit.
+          pending = { ...pending, stored: [], entries: [] }
+          i += unit.length - 1 - unit.indexOf(stored)
+          continue
+        }
       }
       try {
-        if (entry === undefined || (filter !== undefined && !filter(entry))) continue
+        if (filter !== undefined && !filter(entry)) continue
       } catch (error) {
-        if (await deliverUpTo(stored.index - 1)) throw this.#fail(error, stored.index)
+        if (await deliverUpTo(unitOf(stored, chunk, context)[0]!.index - 1)) throw this.#fail(error, stored.index)
         return
       }
       pending.stored.push(stored)
@@ -194,36 +242,69 @@ export class Run<T> {
   // ---- delivery
 
   /** Sequential delivery. Returns false if the batch was abandoned. */
-  async #deliver(batch: Batch<T>, context: ReadContext): Promise<boolean> {
-    const result = batch.entries.length === 0 ? 'done' : await this.#callHandler(batch, context)
+  async #deliver(batch: Batch<T>, context: ChunkContext): Promise<boolean> {
+    const isDue = batch.entries.length > 0 || (this.#config.deliversEmpty && batch.firstIndex <= batch.lastIndex)
+    let result = isDue ? await this.#callHandler(batch, context) : 'done'
+    if (typeof result === 'object' && unitsOf(this.#unprocessed(batch, context).stored, context).length !== 1)
+      result = await this.#retryWhole(batch, context, () => this.#redeliver(batch, context), result)
+    return this.#settle(batch, context, result)
+  }
+
+  /** Moves the checkpoint past a batch, after applying the error policy if the call failed. */
+  async #settle(batch: StoredBatch, context: ChunkContext, result: CallResult): Promise<boolean> {
     if (result === 'abandoned') return false
-    if (result !== 'done' && !(await this.#deliverIndividually(batch, context, result))) return false
+    if (result !== 'done' && !(await this.#isolateFailure(batch, context, result))) return false
     this.#advance(positionAt(batch.lastIndex, context.epochs), context)
     return true
   }
 
-  /**
-   * Redelivers a failed batch one entry at a time, so that the policy applies only to the entries that fail. If the
-   * handler checkpointed the entire batch, no redelivery would reproduce the error, so it counts for the last entry.
-   */
-  async #deliverIndividually(batch: Batch<T>, context: ReadContext, failure: Failure): Promise<boolean> {
+  /** Halves a failed batch until the failing units are found, so that the policy applies only to them. */
+  async #isolateFailure(batch: StoredBatch, context: ChunkContext, failure: Failure): Promise<boolean> {
     const { state } = this.#config
-    const last = batch.stored.at(-1)!
-    const checkpointIndex = state.checkpoint.current?.index ?? 0
-    const firstResult = batch.stored.length === 1 || last.index <= checkpointIndex ? failure : undefined
-    if (firstResult === undefined) {
-      const { firstIndex, lastIndex } = batch
-      state.warn({ err: failure.error, firstIndex, lastIndex }, 'chunk failed, redelivering entries individually')
+    const { stored, firstIndex, lastIndex } = this.#unprocessed(batch, context)
+    const units = unitsOf(stored, context)
+    if (units.length === 0) {
+      if (this.#policy.endsWithStop) throw failure.error
+      state.warn({ err: failure.error, firstIndex, lastIndex }, 'empty chunk failed, continuing')
+      return true
     }
-    for (const [i, stored] of batch.stored.entries()) {
-      if (stored.index <= checkpointIndex && stored !== last) continue
-      const lastIndex = (batch.stored[i + 1]?.index ?? batch.lastIndex + 1) - 1
-      const call = () =>
-        this.#callHandler({ entries: [this.#decode(stored)], firstIndex: stored.index, lastIndex }, context)
-      if (!(await retryUntilDone(this.#withPolicy(stored, context, call, firstResult)))) return false
-      this.#advance(positionAt(lastIndex, context.epochs), context)
+    if (units.length === 1) {
+      // If the handler checkpointed everything, no redelivery would reproduce the error, so it counts for this unit.
+      const isOwnFailure = unitsOf(batch.stored, context).length === 1 || stored.at(-1)!.index <= this.#checkpointIndex
+      const call = () => this.#redeliver(batch, context)
+      return retryUntilDone(this.#withPolicy(stored, context, call, isOwnFailure ? failure : undefined))
     }
+    state.warn({ err: failure.error, firstIndex, lastIndex }, 'chunk failed, splitting it')
+    const middle = units[Math.ceil(units.length / 2)]![0]!
+    const count = stored.indexOf(middle)
+    const halves = [
+      { stored: stored.slice(0, count), firstIndex, lastIndex: middle.index - 1 },
+      { stored: stored.slice(count), firstIndex: middle.index, lastIndex },
+    ]
+    for (const half of halves)
+      if (!(await this.#settle(half, context, await this.#redeliver(half, context)))) return false
     return true
+  }
+
+  #redeliver(batch: StoredBatch, context: ChunkContext): Promise<CallResult> {
+    return attempt(() => {
+      if (this.#isAbandoned(context)) return 'abandoned'
+      const { stored, firstIndex, lastIndex } = this.#unprocessed(batch, context)
+      return this.#callHandler({ entries: stored.map(entry => this.#decode(entry)), firstIndex, lastIndex }, context)
+    })
+  }
+
+  /** Leaves out the units that the handler has checkpointed, except for the last one. */
+  #unprocessed(batch: StoredBatch, context: ChunkContext): StoredBatch {
+    const checkpointIndex = this.#checkpointIndex
+    if (batch.stored.length === 0 || checkpointIndex < batch.stored[0]!.index) return batch
+    const rest = batch.stored.filter(({ index }) => index > checkpointIndex)
+    const stored = rest.length > 0 ? rest : unitsOf(batch.stored, context).at(-1)!
+    return { stored, firstIndex: stored[0]!.index, lastIndex: batch.lastIndex }
+  }
+
+  get #checkpointIndex(): number {
+    return this.#config.state.checkpoint.current?.index ?? 0
   }
 
   /** Concurrent delivery. Resolves once every entry is queued, or to false if the batch was abandoned. */
@@ -263,7 +344,7 @@ export class Run<T> {
       position: positionAt(index, context.epochs),
       key: entry === undefined ? stored.key : this.#orderingKey(entry),
       bytes: stored.data.length,
-      attempt: this.#withPolicy(stored, context, call),
+      attempt: this.#withPolicy([stored], context, call),
     }
   }
 
@@ -331,39 +412,64 @@ export class Run<T> {
 
   // ---- failures
 
+  /** Repeats a call for as long as the policy retries without knowing which entry failed. Returns the last result. */
+  async #retryWhole(
+    { stored, firstIndex }: Omit<StoredBatch, 'lastIndex'>,
+    context: ReadContext,
+    call: () => Promise<CallResult>,
+    firstResult: CallResult,
+  ): Promise<CallResult> {
+    const { clock, retrying } = this.#config.state
+    const index = stored[0]?.index ?? firstIndex
+    const since = clock.now()
+    let result = firstResult
+    for (let attempts = 1; typeof result === 'object'; attempts++) {
+      const retry = this.#policy.retryWhole({ unit: stored, index, error: result.error, attempt: attempts })
+      if (retry === undefined) break
+      if (!(await this.#waitToRetry(index, retry, since, context))) return 'abandoned'
+      result = await attempt(call)
+      retrying.delete(index)
+    }
+    return result
+  }
+
   /**
-   * Returns a function that makes one attempt at `call` and applies the error policy if it fails. `firstResult` stands
-   * in for the first attempt if that has been made already.
+   * Returns a function that makes one attempt at `call` and applies the error policy to `unit` if it fails.
+   * `firstResult` stands in for the first attempt if that has been made already.
    */
   #withPolicy(
-    stored: Entry<Buffer>,
+    unit: readonly Entry<Buffer>[],
     context: ReadContext,
     call: () => CallResult | Promise<CallResult>,
     firstResult?: CallResult,
   ): () => Promise<Outcome> {
     const { clock, retrying } = this.#config.state
-    const { index } = stored
-    let attempt = 0
+    const { index } = unit[0]!
+    let attempts = 0
     let firstFailedAt: number | undefined
+    let retry: Retry | undefined
     return async () => {
       if (this.#isAbandoned(context)) return 'abandoned'
-      let result = attempt++ === 0 ? firstResult : undefined
-      try {
-        result ??= await call()
-      } catch (error) {
-        result = { error }
+      let applying = retry?.resume?.()
+      if (applying === undefined) {
+        const result = (attempts++ === 0 ? firstResult : undefined) ?? (await attempt(call))
+        retrying.delete(index)
+        if (typeof result === 'string') return result
+        firstFailedAt ??= clock.now()
+        const { epochs } = context
+        applying = this.#policy.apply({ unit, index, epochs, error: result.error, attempt: attempts, firstFailedAt })
       }
+      retry = await applying.catch(fatal => Promise.reject(this.#fail(fatal, index)))
       retrying.delete(index)
-      if (typeof result === 'string') return result
-      const { error } = result
-      firstFailedAt ??= clock.now()
-      const failed = { stored, entryId: entryIdAt(index, context.epochs), error, attempt, firstFailedAt }
-      const delayMs = await this.#policy.apply(failed).catch(fatal => Promise.reject(this.#fail(fatal, index)))
-      if (delayMs === undefined) return 'done'
-      if (this.reader.isClosed || this.#isAbandoned(context)) return 'abandoned'
-      retrying.set(index, { error, since: firstFailedAt })
-      return { backoff: this.#backoff(delayMs) }
+      return retry === undefined ? 'done' : { backoff: this.#waitToRetry(index, retry, firstFailedAt!, context) }
     }
+  }
+
+  /** Resolves to false if the entry is abandoned before the next attempt is due. */
+  async #waitToRetry(index: number, { error, delayMs }: Retry, since: number, context: ReadContext): Promise<boolean> {
+    if (this.reader.isClosed || this.#isAbandoned(context)) return false
+    this.#config.state.retrying.set(index, { error, since })
+    return this.#backoff(delayMs)
   }
 
   #backoff(delayMs: number): Promise<boolean> {
@@ -379,10 +485,18 @@ export class Run<T> {
   }
 }
 
+async function attempt(call: () => CallResult | Promise<CallResult>): Promise<CallResult> {
+  try {
+    return await call()
+  } catch (error) {
+    return { error }
+  }
+}
+
 /** Returns false if the entry was abandoned. */
-async function retryUntilDone(attempt: () => Promise<Outcome>): Promise<boolean> {
+async function retryUntilDone(step: () => Promise<Outcome>): Promise<boolean> {
   for (;;) {
-    const outcome = await attempt()
+    const outcome = await step()
     if (typeof outcome === 'string') return outcome === 'done'
     if (!(await outcome.backoff)) return false
   }

@@ -844,10 +844,10 @@ export interface RunOptions<T> {
    */
   handlerTimeoutMs?: number | undefined
   /**
-   * The error policy. When a chunk fails, its entries after the checkpoint are first redelivered individually. For an
-   * entry that fails, `'stop'` rejects the run, `'retry'` retries with backoff, `'skip'` emits `'skip'` and continues,
-   * and `'dead-letter'` passes it to `deadLetter`. A function is called on each failure; `attempt` counts from 1 and
-   * `firstFailedAt` is in milliseconds since the Unix epoch.
+   * The error policy. `'retry'` repeats a failed chunk with the same entries, with backoff. The other decisions concern
+   * one entry, which is found by halving the chunk: `'stop'` rejects the run, `'skip'` emits `'skip'` and continues,
+   * and `'dead-letter'` passes it to `deadLetter`. A function is called each time a single entry fails; `attempt` counts
+   * from 1 and `firstFailedAt` is in milliseconds since the Unix epoch.
    *
    * The policy also covers entries that cannot be decoded, validated or upcast. It never skips or dead-letters an entry
    * because of `WAL_CORRUPT`, `WAL_IO`, `WAL_TRUNCATED`, `WAL_NO_SPACE` or `WAL_FAILED`; the run rejects instead.
@@ -862,7 +862,8 @@ export interface RunOptions<T> {
       ) => RunDecision | Promise<RunDecision>)
     | undefined
   /**
-   * Retry limits: up to `attempts` (default 10), with delays that double from `minDelayMs` (100) to `maxDelayMs`
+   * Retry limits. `attempts` defaults to 10 if `then` or `deadLetter` is set, and otherwise to `Infinity`, which still
+   * gives an entry that cannot be decoded only 10. Delays double from `minDelayMs` (100) to `maxDelayMs`
    * (10,000). `jitter` (0 to 1, true for 1, default 0) is the largest fraction randomly subtracted from a delay. `then`
    * applies after the last attempt, and defaults to `'dead-letter'` if `deadLetter` is set, otherwise `'stop'`.
    */
@@ -877,8 +878,8 @@ export interface RunOptions<T> {
     | undefined
   /**
    * Another log, or a function, that receives failed entries. The checkpoint advances only after the entry is stored.
-   * If storing fails, the run rejects with an `AggregateError` of the storage error and the handler's error, with the
-   * `code` of the former.
+   * On `WAL_NO_SPACE` the consumer waits for space. If storing fails otherwise, the run rejects with an
+   * `AggregateError` of the storage error and the handler's error, with the `code` of the former.
    *
    * A log receives the payload, key, term, timestamp and headers, plus the headers `walrus-source-index`,
    * `walrus-source-id`, `walrus-consumer` and `walrus-error`. The payload is copied byte for byte if that log uses the
@@ -889,6 +890,19 @@ export interface RunOptions<T> {
     | DeadLetterLog<Uint8Array>
     | ((entry: FailedEntry<T>, error: unknown, source: { consumer: string; entryId: string }) => Promise<void>)
     | undefined
+  /**
+   * Never ends a chunk inside an atomic batch, even beyond the chunk limits, and applies the error policy to a batch as
+   * a unit. A chunk can still start inside a batch after `seek()`, `checkpoint(index)` or head truncation. Cannot be
+   * combined with `concurrency` or `key`. Default: false.
+   */
+  wholeBatches?: boolean | undefined
+  /**
+   * Called with the inclusive range of entries that were deleted before this consumer read them, for example by
+   * `whenFull: 'drop-oldest'`. The run continues after them once it returns. If it throws, it is retried under
+   * `onError: 'retry'`, and otherwise the run rejects. After a crash, entries can be reported again. Default: the run
+   * rejects with `WAL_TRUNCATED`.
+   */
+  onLost?: ((lost: { firstIndex: number; lastIndex: number }) => unknown) | undefined
   /**
    * Maximum concurrent handler calls, each with a single entry. Entries in backoff do not count. The checkpoint stays
    * before the oldest unfinished entry. Delivery pauses 1,024 entries past it (or `4 * concurrency`, if greater), or
@@ -934,7 +948,11 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
    * in the same transaction as the view and resume with `seek({ position })`.
    */
   readonly position: string | undefined
-  /** Sets the next entry to deliver. With `{ position }`, delivery resumes after that position. */
+  /**
+   * Sets the next entry to deliver. With `{ position }`, delivery resumes after that position. A later `run()` or
+   * `chunks()` of this handle also delivers an empty chunk where the filters skip everything, so that a stored position
+   * can follow.
+   */
   seek(from: From | { position: string }): void
   /**
    * Calls the handler for each chunk and checkpoints after it succeeds. Resolves when the run is drained, aborted or

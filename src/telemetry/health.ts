@@ -4,7 +4,7 @@ import type { HealthReport, WalReader } from '../core/types.js'
 
 /**
  * Summarizes a log for a health check endpoint. `ok` is false if the log is paused, failed, closing or closed, if a
- * consumer has stopped or stalled, or if a shipper is failing, lagging or has found archived entries missing. `reasons`
+ * consumer has stopped, is retrying or is stalled, or if a shipper is failing, lagging or has found archived entries missing. `reasons`
  * has one item per problem. Never throws.
  */
 export function health(wal: WalReader<unknown>): HealthReport {
@@ -25,8 +25,12 @@ function consumerReasons(wal: WalReader<unknown>): string[] {
   return wal.consumers().flatMap(({ name, state, error, failedIndex, stalledMs, lagEntries }) => {
     const location = failedIndex === undefined ? '' : ` (entry ${failedIndex})`
     if (state === 'stopped') return `Consumer ${name} has stopped: ${messageOf(error)}${location}`
-    if (stalledMs === undefined) return []
-    return `Consumer ${name} is stalled: no progress for ${stalledMs} ms with a lag of ${lagEntries}.`
+    return [
+      ...(state === 'retrying' ? [`Consumer ${name} is retrying: ${messageOf(error)}${location}`] : []),
+      ...(stalledMs === undefined
+        ? []
+        : [`Consumer ${name} is stalled: no progress for ${stalledMs} ms with a lag of ${lagEntries}.`]),
+    ]
   })
 }
 

@@ -28,16 +28,16 @@ describe('a handler that fails', () => {
   it('stops the run at the entry that fails, with its error', async () => {
     const { wal, consumer, calls, running } = await setup(index => index === 3)
     await expect(running).rejects.toThrow('no 3')
-    expect(calls).toEqual([range(1, 5), [1], [2], [3]])
+    expect(calls).toEqual([range(1, 5), [1, 2, 3], [1, 2], [3]])
     expect(consumer.checkpointIndex).toBe(2)
     expect(await runUntil(consumer, 5)).toEqual([3, 4, 5])
     await wal.close()
   })
 
-  it('continues if the entries succeed individually', async () => {
+  it('continues if both halves of the chunk succeed', async () => {
     const { wal, consumer, calls } = await setup((_, call) => call === 1)
     await consumer.waitForProcessed(5)
-    expect(calls).toEqual([range(1, 5), [1], [2], [3], [4], [5]])
+    expect(calls).toEqual([range(1, 5), [1, 2, 3], [4, 5]])
     await wal.close()
   })
 
@@ -83,16 +83,20 @@ describe('a handler that fails', () => {
 
   it('is retried with exponential backoff up to the attempt limit', async () => {
     const retry = { attempts: 4, minDelayMs: 13, maxDelayMs: 33 }
-    const { clock, wal, calls, running } = await setup(index => index === 1, { onError: 'retry', retry })
+    const { clock, wal, calls, running } = await setup(index => index === 1, {
+      onError: 'retry',
+      retry,
+      chunkMaxEntries: 1,
+    })
     const delays: number[] = []
     for (const tries of [1, 2, 3]) {
-      await until(() => calls.length === tries + 1 && clock.delays().some(ms => [13, 26, 33].includes(ms)))
+      await until(() => calls.length === tries && clock.delays().some(ms => [13, 26, 33].includes(ms)))
       delays.push(clock.delays().find(ms => [13, 26, 33].includes(ms))!)
       clock.advance(delays.at(-1)!)
     }
     await expect(running).rejects.toThrow('no 1')
     expect(delays).toEqual([13, 26, 33])
-    expect(calls).toEqual([range(1, 5), [1], [1], [1], [1]])
+    expect(calls).toEqual([[1], [1], [1], [1]])
     await wal.close()
   })
 

@@ -39,8 +39,8 @@ export const CONSUMERS: readonly Mutant[] = [
   {
     name: 'checkpointed entries of a failed chunk are redelivered',
     file: 'src/consumers/run.ts',
-    from: 'if (stored.index <= checkpointIndex && stored !== last) continue',
-    to: '',
+    from: 'batch.stored.filter(({ index }) => index > checkpointIndex)',
+    to: 'batch.stored',
     suites: ['test/consumers/outbox.test.ts'],
   },
   {
@@ -151,8 +151,8 @@ export const CONSUMERS: readonly Mutant[] = [
   {
     name: 'the attempt limit is off by one',
     file: 'src/consumers/error-policy.ts',
-    from: 'attempt >= attempts',
-    to: 'attempt > attempts',
+    from: 'attempt < this.#attempts',
+    to: 'attempt <= this.#attempts',
     suites: ['test/consumers/run.test.ts'],
   },
   {
