@@ -34,7 +34,14 @@ export async function run([directory]: [string], options: Options, context: Cont
     if (key !== undefined && from === undefined) await noteMissingVersions(reader, key)
     const byTime = since > 0 ? { timestamp: since } : 'start'
     const start = from === undefined ? byTime : Math.min(Math.max(from, firstIndex), lastIndex + 1)
-    const entries = reader.replay({ key, from: start, to, filter, skipGaps: true, signal: context.signal })
+    const entries = reader.replay({
+      ...(key !== undefined && { key }),
+      from: start,
+      to,
+      filter,
+      skipGaps: true,
+      signal: context.signal,
+    })
     await printEntries(entries.chunks(), { format, encoding, limit }, context)
   } finally {
     await reader.close()

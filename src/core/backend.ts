@@ -212,7 +212,7 @@ export interface CursorOptions<T> {
   /** Called before a chunk is delivered, for each of its entries that ends an atomic batch. */
   onBatchEnd?: (index: number) => void
   /**
-   * Called when the entries after `kept` are truncated. A reader that buffers entries drops those and returns the last
+   * Called after the first chunk when the entries after `kept` are truncated. A reader that buffers entries drops those and returns the last
    * index that it has delivered or still will. The cursor resumes after that index. If `next`, the cursor's next index,
    * has advanced since the reader requested a chunk, that chunk is stale and must be dropped.
    */

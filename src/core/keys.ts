@@ -32,6 +32,12 @@ export interface IndexBounds {
   readonly lastIndex: number
 }
 
+export interface KeyPageRequest extends IndexBounds {
+  /** 0 selects every version, including those before a restart at version 1. */
+  readonly fromVersion: number
+  readonly limit: number
+}
+
 /** Receives the entries of a key, newest first. Returns false to stop. */
 export type KeyVisitor = (index: number, version: number) => boolean
 
@@ -42,6 +48,8 @@ export type KeyVisitor = (index: number, version: number) => boolean
  */
 export interface KeyIndex {
   visit(key: string, range: IndexBounds, visitor: KeyVisitor): void
+  /** The indexes of the key's oldest entries in the range, in log order. The cost does not depend on how many follow. */
+  page(key: string, request: KeyPageRequest): number[]
   /** The producers as of entry `index`, which is at least `firstIndex - 1`. Later commits may mutate the result. */
   producersAt(index: number): ProducerStates
   /** The distinct keys in the range that start with `prefix`, in any order. */

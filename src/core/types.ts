@@ -299,9 +299,13 @@ export interface ReadOptions<T = unknown> {
   /**
    * Reads only the entries of this key, using the key index. If its first versions were removed, the read fails with
    * `WAL_TRUNCATED`; pass `from: 'start'` or a retained `fromVersion` to read what remains. Chunks may split a batch.
+   * An explicit `undefined` fails with `WAL_INVALID_OPTION` instead of reading every key.
    */
-  key?: string | undefined
-  /** With `key`: the lowest version to read, inclusive. Default: 1. */
+  key?: string
+  /**
+   * With `key`: the lowest version to read, inclusive. Beyond the key's next version, the read fails with
+   * `WAL_INDEX_OUT_OF_RANGE`. Default: 1.
+   */
   fromVersion?: number | undefined
   /** The first entry to read. Default: `'start'`. */
   from?: From | undefined

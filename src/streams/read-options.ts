@@ -67,6 +67,9 @@ export function readableRequest<T>(options: ReadableOptions<T> | undefined): Rea
 
 function request<T>(options: (TailOptions<T> & ReplayOptions<T>) | undefined, live: boolean): ReadRequest<T> {
   const { signal, ref = true, limit, ...cursor } = options ?? {}
+  // A missing id must not turn a read of one key into a read of everyone's.
+  if ('key' in cursor && cursor.key === undefined)
+    throw invalidOption("'key' is undefined. Pass a string, or omit the option to read every key")
   if (cursor.fromVersion !== undefined && cursor.key === undefined) throw invalidOption('fromVersion requires a key')
   // Avoids decoding entries beyond the limit.
   if (limit && !cursor.filter && !cursor.filterMetadata) cursor.chunkMaxEntries ??= limit

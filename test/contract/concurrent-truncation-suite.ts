@@ -204,7 +204,8 @@ export function concurrentTruncationSuite(createFixture: FixtureFactory): void {
         await wal.truncateAfter(index)
         await wal.appendBatch([...'xyz'])
       }
-      await using copy = await openMemoryWal({ encoding: text(), maxBatchBytes: 4 })
+      const entryBytes = (await wal.get(1)).key === undefined ? 1 : 14
+      await using copy = await openMemoryWal({ encoding: text(), maxBatchBytes: 4 * entryBytes })
       await copyWal(wal, copy)
       expect((await copy.getRange(2, 3)).map(entry => entry.transactionId)).toEqual([transaction.id, undefined])
     })

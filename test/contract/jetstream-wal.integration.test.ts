@@ -6,7 +6,7 @@ import { oneServer } from '../jetstream/one-server.js'
 import { busyWriterSuite } from './busy-writer-suite.js'
 import { truncationOrderSuite } from './concurrent-truncation-suite.js'
 import { idleCursorSuite } from './follow-suite.js'
-import { basicSuites, faultSuites, streamSuites } from './suites.js'
+import { basicSuites, faultSuites, oneKeySuites, streamSuites } from './suites.js'
 
 describe('JetStream', () => {
   const nats = oneServer()
@@ -15,6 +15,7 @@ describe('JetStream', () => {
   idleCursorSuite(createFixture)
   faultSuites(createFixture)
   streamSuites(createFixture)
+  oneKeySuites(createFixture)
   truncationOrderSuite(createFixture)
 })
 

@@ -1,3 +1,4 @@
+import { describe } from 'vitest'
 import type { Log } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
 import { abortSuite } from './abort-suite.js'
@@ -15,7 +16,9 @@ import { eventSuite } from './event-suite.js'
 import type { FixtureFactory, SimulatedFixtureFactory } from './fixture.js'
 import { followSuite } from './follow-suite.js'
 import { headersSuite } from './headers-suite.js'
+import { keyCursorSuite } from './key-cursor-suite.js'
 import { conflictFaultSuite, keysSuite, producersSuite } from './keys-suite.js'
+import { underOneKey } from './one-key.js'
 import { openSuite } from './open-suite.js'
 import { readSuite } from './read-suite.js'
 import { readableSuite } from './readable-suite.js'
@@ -52,6 +55,7 @@ export function faultSuites(createFixture: SimulatedFixtureFactory): void {
   truncateSuite(createFixture)
   busyWriterSuite(createFixture)
   conflictFaultSuite(createFixture)
+  keyCursorSuite(createFixture)
   abortSuite(createFixture)
   closeSuite(createFixture)
   if (createFixture.hasFiles === false) return
@@ -64,7 +68,32 @@ export function faultSuites(createFixture: SimulatedFixtureFactory): void {
  * The suites for streams, iterators and transactions. test/streams and test/api run them in the default configuration.
  */
 export function streamSuites(createFixture: SimulatedFixtureFactory): void {
-  async function open<T, In>({ encoding, ...options }: ControlledLogOptions<T, In>) {
+  for (const suite of [
+    cursorSuite,
+    readableSuite,
+    transformSuite,
+    writableSuite,
+    streamInputSuite,
+    transactionSuite,
+    rxjsSuite,
+  ])
+    suite(controlledLogs(createFixture))
+}
+
+/** The suites for cursors and truncation again, with every entry under one key and every read by that key. */
+export function oneKeySuites(createFixture: SimulatedFixtureFactory): void {
+  describe('under one key', () => {
+    const createKeyed = underOneKey(createFixture)
+    cursorSuite(controlledLogs(createKeyed))
+    readableSuite(controlledLogs(createKeyed))
+    reverseSuite(createKeyed)
+    truncateSuite(createKeyed)
+    concurrentTruncationSuite(createKeyed)
+  })
+}
+
+function controlledLogs(createFixture: SimulatedFixtureFactory) {
+  return async <T, In>({ encoding, ...options }: ControlledLogOptions<T, In>) => {
     const fixture = createFixture()
     const wal = await fixture.openAs(encoding, options)
     return {
@@ -77,14 +106,4 @@ export function streamSuites(createFixture: SimulatedFixtureFactory): void {
       close: () => wal.close(),
     }
   }
-  for (const suite of [
-    cursorSuite,
-    readableSuite,
-    transformSuite,
-    writableSuite,
-    streamInputSuite,
-    transactionSuite,
-    rxjsSuite,
-  ])
-    suite(open)
 }

@@ -3,7 +3,7 @@ import { SMALL } from '../helpers/tuning.js'
 import { useTuning } from '../helpers/use-tuning.js'
 import { realFixtures, simulatedFixtures } from './fixture.js'
 import { idleCursorSuite } from './follow-suite.js'
-import { basicSuites, faultSuites } from './suites.js'
+import { basicSuites, faultSuites, oneKeySuites } from './suites.js'
 
 // wal.integration.test.ts runs the same suites in the remaining configurations.
 describe('real file system', () => {
@@ -13,6 +13,7 @@ describe('real file system', () => {
 
 describe('simulated disk', () => {
   faultSuites(simulatedFixtures())
+  oneKeySuites(simulatedFixtures())
 })
 
 describe('NDJSON with small segments and buffers', () => {

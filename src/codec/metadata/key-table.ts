@@ -1,4 +1,5 @@
-import { type IndexBounds, type KeyVisitor, MAX_KEY_BYTES } from '../../core/keys.js'
+import { type IndexBounds, MAX_KEY_BYTES } from '../../core/keys.js'
+import type { Postings } from '../../core/postings.js'
 import { crc32 } from '../bytes/crc32.js'
 import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from './block.js'
 
@@ -10,7 +11,8 @@ import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from './block.js'
  *              72 highest ordinal; u32 each
  *   directory  bucket offsets (one more than buckets), bucket CRCs, Bloom filter; all u32
  *   buckets    per key: key length u8, key, newest posting, then count, offset and CRC of its older postings, u32 each
- *   postings   ordinal in the segment u32, version f64; newest first
+ *   postings   ordinal in the segment u32, version f64; newest first, in blocks of 128. The CRC in the bucket covers the
+ *              first block. Each later block is followed by its CRC, XORed with that one and with its number.
  *
  * Only the directory stays in memory, at 2.25 bytes per key. Every byte that a lookup uses is checksummed, because no
  * entry checksum would expose a wrong "absent".
@@ -21,6 +23,9 @@ const AT = { identity: BLOCK_PAYLOAD_OFFSET, buckets: 60, filterBlocks: 64, crc:
 const POSTING_BYTES = 12
 /** Size of a bucket record after its key. */
 const RECORD_BYTES = POSTING_BYTES + 12
+/** A lookup reads or walks at most this many postings to reach one. */
+const BLOCK_POSTINGS = 128
+const BLOCK_BYTES = BLOCK_POSTINGS * POSTING_BYTES
 const KEYS_PER_BUCKET = 32
 /** A filter block has 64 bits, which gives 16 bits per key. */
 const KEYS_PER_FILTER_BLOCK = 4
@@ -101,8 +106,8 @@ function grow<T extends Int32Array | Float64Array>(array: T, minLength: number):
 }
 
 export interface KeyTable {
-  /** Returns false if the visitor stopped. */
-  visit(key: HashedKey, visitor: KeyVisitor): boolean
+  /** The result is valid until the next call on any table. */
+  find(key: HashedKey): Postings | undefined
   keys(): string[]
 }
 
@@ -110,7 +115,8 @@ export interface KeyTable {
 const HASH = 0
 const KEY_OFFSET = 1
 const NEWEST = 2
-const ROW_WORDS = 3
+const COUNT = 3
+const ROW_WORDS = 4
 
 /** An open-addressing hash table in typed arrays, which the garbage collector does not have to trace. */
 export class KeyMemtable implements KeyTable {
@@ -124,6 +130,8 @@ export class KeyMemtable implements KeyTable {
   /** By ordinal: the ordinal of the key's previous entry, or -1. */
   #previous = new Int32Array(8)
   #versions = new Float64Array(8)
+  /** By row, for long keys: the ordinal of every 128th entry, from which the chain can be entered. */
+  readonly #shortcuts = new Map<number, number[]>()
   #postingCount = 0
   #lastOrdinal = 0
 
@@ -143,17 +151,33 @@ export class KeyMemtable implements KeyTable {
     this.#previous[ordinal] = this.#rows[row + NEWEST]!
     this.#versions[ordinal] = version
     this.#rows[row + NEWEST] = ordinal
+    const count = ++this.#rows[row + COUNT]!
+    if (count === BLOCK_POSTINGS) this.#shortcuts.set(row, [])
+    if (count % BLOCK_POSTINGS === 0) this.#shortcuts.get(row)!.push(ordinal)
     this.#postingCount++
     this.#lastOrdinal = ordinal
   }
 
-  visit(key: HashedKey, visitor: KeyVisitor): boolean {
+  find(key: HashedKey): Postings | undefined {
     const row = this.#slots[this.#findSlot(key)]! - 1
-    if (row < 0) return true
-    for (let ordinal = this.#rows[row + NEWEST]!; ordinal >= 0; ordinal = this.#previous[ordinal]!) {
-      if (!visitor(this.#firstIndex + ordinal, this.#versions[ordinal]!)) return false
+    if (row < 0) return undefined
+    const count = this.#rows[row + COUNT]!
+    let at = count - 1
+    let ordinal = this.#rows[row + NEWEST]!
+    const seek = (position: number): number => {
+      if (position > at || at - position >= BLOCK_POSTINGS) {
+        const block = Math.floor(position / BLOCK_POSTINGS)
+        at = Math.min(count, (block + 1) * BLOCK_POSTINGS) - 1
+        ordinal = this.#shortcuts.get(row)?.[block] ?? this.#rows[row + NEWEST]!
+      }
+      for (; at > position; at--) ordinal = this.#previous[ordinal]!
+      return ordinal
     }
-    return true
+    return {
+      count,
+      indexAt: position => this.#firstIndex + seek(position),
+      versionAt: position => this.#versions[seek(position)]!,
+    }
   }
 
   keys(): string[] {
@@ -214,7 +238,9 @@ export class KeyMemtable implements KeyTable {
 
     const bucketEnds = offsets.slice()
     let postingsEnd = offsets.at(-1)!
-    const bytes = Buffer.alloc(postingsEnd + (this.#postingCount - keyCount) * POSTING_BYTES)
+    let size = postingsEnd + (this.#postingCount - keyCount) * POSTING_BYTES
+    for (const row of this.#shortcuts.keys()) size += 4 * (Math.ceil((rows[row + COUNT]! - 1) / BLOCK_POSTINGS) - 1)
+    const bytes = Buffer.alloc(size)
     let written = 0
     const writePosting = (ordinal: number, at: number): number => {
       written++
@@ -223,15 +249,21 @@ export class KeyMemtable implements KeyTable {
     for (let row = 0; row < this.#rowsEnd; row += ROW_WORDS) {
       const newest = rows[row + NEWEST]!
       const start = postingsEnd
-      for (let ordinal = this.#previous[newest]!; ordinal >= 0; ordinal = this.#previous[ordinal]!) {
-        postingsEnd = writePosting(ordinal, postingsEnd)
+      let firstCrc = 0
+      for (let ordinal = this.#previous[newest]!, block = 0; ordinal >= 0; block++) {
+        const blockStart = postingsEnd
+        for (; ordinal >= 0 && postingsEnd < blockStart + BLOCK_BYTES; ordinal = this.#previous[ordinal]!)
+          postingsEnd = writePosting(ordinal, postingsEnd)
+        const crc = crc32(bytes, blockStart, postingsEnd)
+        if (block === 0) firstCrc = crc
+        else postingsEnd = bytes.writeUInt32LE((crc ^ firstCrc ^ block) >>> 0, postingsEnd)
       }
       directory.addToFilter(rows[row + HASH]!)
       const bucket = directory.bucket(rows[row + HASH]!)
       let at = writePosting(newest, copyKey(this.#keys, rows[row + KEY_OFFSET]!, bytes, bucketEnds[bucket]!))
-      at = bytes.writeUInt32LE((postingsEnd - start) / POSTING_BYTES, at)
+      at = bytes.writeUInt32LE(rows[row + COUNT]! - 1, at)
       at = bytes.writeUInt32LE(start, at)
-      at = bytes.writeUInt32LE(crc32(bytes, start, postingsEnd), at)
+      at = bytes.writeUInt32LE(firstCrc, at)
       bucketEnds[bucket] = at
       if (at === offsets[bucket + 1]) crcs[bucket] = crc32(bytes, offsets[bucket]!, at)
       if (written >= ENCODE_SLICE) {
@@ -324,20 +356,12 @@ export class StoredKeyTable implements KeyTable {
     this.#readVerified(HEADER_BYTES, bytes.length, header.readUInt32LE(AT.crc), bytes)
   }
 
-  visit(key: HashedKey, visitor: KeyVisitor): boolean {
-    if (!this.#directory.mayContain(key.hash)) return true
+  find(key: HashedKey): Postings | undefined {
+    if (!this.#directory.mayContain(key.hash)) return undefined
     const { bytes, length } = this.#readBucket(this.#directory.bucket(key.hash))
     let at = 0
     while (at < length && !key.isAt(bytes, at)) at += 1 + bytes[at]! + RECORD_BYTES
-    if (at >= length) return true
-    at += 1 + bytes[at]!
-    if (!this.#visitPosting(bytes, at, visitor)) return false
-    at += POSTING_BYTES
-    const olderBytes = bytes.readUInt32LE(at) * POSTING_BYTES
-    if (olderBytes === 0) return true
-    const older = this.#readVerified(bytes.readUInt32LE(at + 4), olderBytes, bytes.readUInt32LE(at + 8))
-    for (at = 0; at < olderBytes; at += POSTING_BYTES) if (!this.#visitPosting(older, at, visitor)) return false
-    return true
+    return at < length ? new StoredPostings(this.#firstIndex, this.#read, bytes, at + 1 + bytes[at]!) : undefined
   }
 
   keys(): string[] {
@@ -352,10 +376,6 @@ export class StoredKeyTable implements KeyTable {
   /** Whether all postings are in the range. The table of a truncated segment may list removed entries. */
   isWithin({ firstIndex, lastIndex }: IndexBounds): boolean {
     return firstIndex <= this.#firstIndex && this.#lastIndex <= lastIndex
-  }
-
-  #visitPosting(bytes: Buffer, at: number, visitor: KeyVisitor): boolean {
-    return visitor(this.#firstIndex + bytes.readUInt32LE(at), bytes.readDoubleLE(at + 4))
   }
 
   #readBucket(bucket: number): { bytes: Buffer; length: number } {
@@ -378,6 +398,60 @@ export class StoredKeyTable implements KeyTable {
   #readVerified(offset: number, length: number, crc: number, target?: Buffer): Buffer {
     const bytes = target ?? (length <= scratch.length ? scratch : Buffer.allocUnsafe(length))
     if (this.#read(bytes, length, offset) === length && crc32(bytes, 0, length) === crc) return bytes
-    throw new Error(`Key table checksum mismatch at offset ${offset}`)
+    throw checksumMismatch(offset)
   }
+}
+
+const blockScratch = Buffer.allocUnsafeSlow(BLOCK_BYTES + 4)
+
+/** The postings of one bucket record. The older ones are read and verified one block at a time. */
+class StoredPostings implements Postings {
+  readonly count: number
+  readonly #firstIndex: number
+  readonly #read: ReadTable
+  readonly #newestOrdinal: number
+  readonly #newestVersion: number
+  readonly #offset: number
+  readonly #firstCrc: number
+  /** The block in `blockScratch`. */
+  #block = -1
+
+  constructor(firstIndex: number, read: ReadTable, bucket: Buffer, at: number) {
+    this.#firstIndex = firstIndex
+    this.#read = read
+    this.#newestOrdinal = bucket.readUInt32LE(at)
+    this.#newestVersion = bucket.readDoubleLE(at + 4)
+    this.count = bucket.readUInt32LE(at + POSTING_BYTES) + 1
+    this.#offset = bucket.readUInt32LE(at + POSTING_BYTES + 4)
+    this.#firstCrc = bucket.readUInt32LE(at + POSTING_BYTES + 8)
+  }
+
+  indexAt(position: number): number {
+    const isNewest = position === this.count - 1
+    return this.#firstIndex + (isNewest ? this.#newestOrdinal : blockScratch.readUInt32LE(this.#load(position)))
+  }
+
+  versionAt(position: number): number {
+    return position === this.count - 1 ? this.#newestVersion : blockScratch.readDoubleLE(this.#load(position) + 4)
+  }
+
+  /** Returns the offset of an older posting in `blockScratch`. */
+  #load(position: number): number {
+    const stored = this.count - 2 - position
+    const block = Math.floor(stored / BLOCK_POSTINGS)
+    if (block !== this.#block) {
+      const bytes = Math.min(BLOCK_BYTES, (this.count - 1) * POSTING_BYTES - block * BLOCK_BYTES)
+      const length = block === 0 ? bytes : bytes + 4
+      const offset = this.#offset + block * BLOCK_BYTES + 4 * Math.max(0, block - 1)
+      const isComplete = this.#read(blockScratch, length, offset) === length
+      const expected = (this.#firstCrc ^ block ^ (block === 0 ? 0 : blockScratch.readUInt32LE(bytes))) >>> 0
+      if (!isComplete || crc32(blockScratch, 0, bytes) !== expected) throw checksumMismatch(offset)
+      this.#block = block
+    }
+    return (stored % BLOCK_POSTINGS) * POSTING_BYTES
+  }
+}
+
+function checksumMismatch(offset: number): Error {
+  return new Error(`Key table checksum mismatch at offset ${offset}`)
 }

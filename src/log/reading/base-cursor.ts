@@ -15,6 +15,8 @@ export interface CursorLog<T> extends LogBounds, Pick<LogReader<T>, 'encoding' |
   indexAtTime(timestamp: number, upTo: number): Promise<number>
   /** Followers only. Resolves once the follower has seen everything that was committed before the call. */
   refresh?(): Promise<void>
+  /** Like refresh(), for a follower whose writer acknowledges entries shortly before it publishes them. */
+  reachWriter?(): Promise<void>
 }
 
 /** What a cursor does next: deliver a chunk, await I/O, start over, wait for the log to change, or end. */
@@ -36,8 +38,8 @@ const scheduler = /* @__PURE__ */ new ReaderScheduler()
  * wait for I/O or for the log to change. Each step examines the current state of the log.
  *
  * Invariants:
- * - `from` to `to` is the undelivered range. A reader detects a chunk in flight by `nextIndex`, so once the start is
- *   fixed, only a delivered chunk narrows the range.
+ * - `from` to `to` is the undelivered range. A reader detects a chunk in flight by `nextIndex`, so after the first
+ *   chunk, only a delivered chunk narrows the range.
  * - Buffered data can be discarded at any time. That increments `generation`, and the result or error of work that
  *   started in an earlier generation is ignored.
  */
@@ -56,6 +58,7 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
   #entryFailure: { readonly error: unknown } | undefined
   /** Reverse only. */
   #highestDelivered = 0
+  #hasDelivered = false
   #isCaughtUp = false
   /** Whether the next chunk needed I/O. */
   #hasLoaded = false
@@ -153,6 +156,14 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
 
   // ---- For subclasses
 
+  protected get isSeeking(): boolean {
+    return this.#seek !== undefined
+  }
+
+  protected get isOpen(): boolean {
+    return this.#state === OPEN
+  }
+
   protected get lowestIndex(): number {
     return this.isFloating ? Math.max(this.from, this.log.firstIndex) : this.from
   }
@@ -161,10 +172,10 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
     if (this.#isWaiting) scheduler.schedule(this)
   }
 
-  protected createSelector(overrides?: Partial<SelectorConfig<T>>): EntrySelector<T> {
+  protected createSelector(): EntrySelector<T> {
     const { filter, filterMetadata, copy, raw } = this.options
     const decode = raw ? undefined : createDecoder(this.log.encoding)
-    return new EntrySelector({ filter, filterMetadata, copy, decode, ...overrides } as SelectorConfig<T>)
+    return new EntrySelector({ filter, filterMetadata, copy, decode } as SelectorConfig<T>)
   }
 
   /** If an entry throws, the selection ends before it, so that the entries before it are delivered first. */
@@ -232,6 +243,7 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
   #deliver(chunk: Chunk<T>): void {
     const hasLoaded = this.#hasLoaded
     this.#hasLoaded = false
+    this.#hasDelivered = true
     if (this.options.reverse) {
       this.to = chunk.firstIndex - 1
       this.#highestDelivered ||= chunk[0]?.index ?? 0
@@ -332,7 +344,8 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
     // The cursor of a follower may be waiting for an index that the follower has not seen yet.
     if (this.from > previousLastIndex + 1) return undefined
     // The reader may still hold some of the delivered entries in its own buffer.
-    const consumed = this.isFloating ? lastIndex : (this.options.onTruncated?.(keptIndex, this.from) ?? this.from - 1)
+    const buffered = this.#hasDelivered ? this.options.onTruncated?.(keptIndex, this.from) : undefined
+    const consumed = this.isFloating ? lastIndex : (buffered ?? this.from - 1)
     if (consumed > lastIndex) return consumed
     this.from = Math.min(this.from, consumed + 1)
     return undefined

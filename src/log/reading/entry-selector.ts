@@ -16,8 +16,6 @@ export interface Selection<T> {
 export interface SelectorConfig<T> extends Pick<CursorOptions<T>, 'filter' | 'filterMetadata' | 'copy'> {
   /** Undefined if payloads are delivered as they are. */
   decode: Decoder<T> | undefined
-  /** Whether the payloads of a chunk are in one buffer and in log order, so that text can be decoded in bulk. */
-  isContiguous?: boolean
 }
 
 /** Filters and decodes stored entries. Every cursor delivers through it, so it alone decides which are skipped. */
@@ -37,11 +35,11 @@ export class EntrySelector<T> {
   select(stored: Entry<Buffer>[]): Selection<T> {
     const all = stored as unknown as Entry<T>[]
     if (this.isPassThrough) return { entries: all, count: all.length }
-    const { filter, filterMetadata, copy, decode, isContiguous } = this.#config
+    const { filter, filterMetadata, copy, decode } = this.#config
     const isFiltered = this.#isFiltered
     const entries = isFiltered ? [] : all
     // Bulk text decoding shares memory between entries, and is wasted on entries that are skipped undecoded.
-    const texts = isContiguous && decode?.fromText && !copy && !filterMetadata ? new TextRun(stored) : undefined
+    const texts = decode?.fromText && !copy && !filterMetadata ? new TextRun(stored) : undefined
     let count = 0
     try {
       for (const item of stored) {

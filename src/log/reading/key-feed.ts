@@ -46,16 +46,13 @@ export class KeyFeed {
 
   #start(): void {
     // Each subscriber is notified of the truncation as well, and moves its own position back.
-    const onTruncated = () => {
-      this.#stop()
-      return 0
-    }
+    const onLost = () => this.#stop()
     this.#cursor = this.#log.cursor({
       from: 'end',
       live: true,
       raw: true,
       mayShare: () => true,
-      onTruncated,
+      onLost,
     }) as LogCursor<Buffer>
     this.#lastIndex = this.#cursor.nextIndex - 1
     void this.#run(this.#cursor)

@@ -3,10 +3,12 @@ import {
   findLatest,
   type IndexBounds,
   type KeyIndex,
+  type KeyPageRequest,
   type KeyVisitor,
   type ProducerState,
   type ProducerStates,
 } from '../../core/keys.js'
+import { type Postings, readPostings, selectPostings, visitPostings } from '../../core/postings.js'
 import type { Entry } from '../../core/types.js'
 
 /**
@@ -70,10 +72,19 @@ export class MemoryKeyIndex implements KeyIndex {
   }
 
   visit(key: string, { firstIndex, lastIndex }: IndexBounds, visitor: KeyVisitor): void {
-    const postings = this.#postings.get(key) ?? []
-    for (let i = postings.length - 2; i >= 0 && postings[i]! >= firstIndex; i -= 2) {
-      if (postings[i]! <= lastIndex && !visitor(postings[i]!, postings[i + 1]!)) return
-    }
+    const postings = this.#find(key)
+    if (postings) visitPostings(postings, lastIndex, (index, version) => index >= firstIndex && visitor(index, version))
+  }
+
+  page(key: string, request: KeyPageRequest): number[] {
+    const { fromVersion, limit } = request
+    const postings = this.#find(key)
+    return postings ? readPostings(postings, selectPostings(postings, request, fromVersion), fromVersion, limit) : []
+  }
+
+  #find(key: string): Postings | undefined {
+    const pairs = this.#postings.get(key)
+    return pairs && { count: pairs.length / 2, indexAt: at => pairs[2 * at]!, versionAt: at => pairs[2 * at + 1]! }
   }
 
   producersAt(index: number): ProducerStates {
