@@ -142,9 +142,15 @@ async function readSnapshot(
     linked.map(({ header }) => header.epoch),
     manifest.epochs,
   )
-  const current = (await readManifest(fs, directory)).epochs.at(-1)!
-  if (end.epochOffset !== 0 && current.counter > epochs.at(-1)!.counter) return undefined
-  return { segments: chainSegments(linked, end), manifest: { ...manifest, firstIndex, epochs }, openFiles }
+  const current = await readManifest(fs, directory)
+  if (end.epochOffset !== 0 && current.epochs.at(-1)!.counter > epochs.at(-1)!.counter) return undefined
+  // The writer may have set the flag since, and a rotation clears it again.
+  const mayHaveProducers = current.mayHaveProducers === true || current.newestId !== newest.id
+  return {
+    segments: chainSegments(linked, end),
+    manifest: { ...manifest, firstIndex, epochs, mayHaveProducers },
+    openFiles,
+  }
 }
 
 async function closeFiles(files: Map<string, File>): Promise<void> {

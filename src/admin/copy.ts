@@ -1,9 +1,8 @@
-import { isDeepStrictEqual } from 'node:util'
 import type { ConsumerPosition, LogBackend, LogCursor, ReadableLog } from '../core/backend.js'
 import { copyEntryOptions, metadataOf } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf, type WalInternals } from '../core/internals.js'
-import { entryProducer, type ProducerStates } from '../core/keys.js'
+import { entryProducer, type ProducerState, type ProducerStates } from '../core/keys.js'
 import type { Chunk, Entry, Progress, Wal, WalReader } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, objectWith, rules, show, wrongType } from '../core/validate.js'
 import { abortable, onAbort } from '../util/abort.js'
@@ -197,11 +196,18 @@ class LogCopier {
     return abortable(step, this.#options.signal)
   }
 
-  /** Copies what the entries do not carry: sequences from before the first entry, and deleteProducer() calls. */
+  /** Copies what the entries do not carry: sequences from before the first entry, empty batches and deletions. */
   async #setProducers(states: ProducerStates | undefined): Promise<void> {
     if (states === undefined) return
-    const current = await this.#abortable(producersAt(this.#target, this.#target.committedIndex))
-    if (!isDeepStrictEqual(current, states)) await this.#abortable(this.#target.replaceProducers(states))
+    const converted = new Map(Array.from(states, ([id, state]) => [id, this.#convert(state)]))
+    await this.#abortable(this.#target.replaceProducers(converted))
+  }
+
+  /** The checksum of a batch covers its encoded bytes, so a rerun could not reproduce it in another encoding. */
+  #convert(state: ProducerState): ProducerState {
+    if (this.#options.raw || this.#from.log.encoding.name === this.#target.encoding.name) return state
+    const { batchChecksum: _, ...withoutChecksum } = state
+    return withoutChecksum
   }
 
   /** Validates the destination and returns the first index to copy. */
@@ -270,7 +276,8 @@ class LogCopier {
     const { transactionId, index } = batch[0]!
     const inputs = batch.map(entry => ({ data: entry.data, ...copyEntryOptions(entry), version: entry.version }))
     const expectedLastIndex = index - 1
-    const producer = entryProducer(batch.at(-1)!)
+    const state = entryProducer(batch.at(-1)!)
+    const producer = state && this.#convert(state)
     this.#target.acceptBatch(inputs, { expectedLastIndex, transactionId, producer, verbatim: true })
   }
 

@@ -263,12 +263,19 @@ export interface Log<T, In = T> extends LogReader<T> {
   confirmRejection(error: unknown): Promise<never>
   /** Reserves a producer id for one stream. Throws WAL_PRODUCER_ACTIVE. */
   leaseProducer(id: string): ProducerLease
+  /** Resolves when the producer's last accepted batch is committed, even if it is empty. Rejects as its append would. */
+  producerCommitted(id: string): Promise<void>
 }
 
 interface AcceptConditions {
   expectedLastIndex?: number
-  /** `checksum` is set by streams that number their chunks. */
-  producer?: { id: string; sequence: bigint | number; checksum?: number | undefined }
+  /** Only streams set a checksum, and at most one. See ProducerState. */
+  producer?: {
+    id: string
+    sequence: bigint | number
+    checksum?: number | undefined
+    batchChecksum?: number | undefined
+  }
   /** Required while the producer is leased. */
   lease?: ProducerLease
 }
@@ -312,6 +319,10 @@ export interface ReadableLog<T> extends LogReader<T> {
   readonly keyIndex: KeyIndex
   /** True while `keyIndex` still has the producers from before a reset(). */
   readonly isResetPending?: boolean
+  /** File logs only. Where the durable part of the newest segment ends, which an index alone does not show. */
+  readonly durableEnd?: { segmentId: number; offset: number; index: number }
+  /** Writers only. Makes everything committed durable, including empty batches. Does not wait for disk space. */
+  syncCommitted?(): Promise<void>
   get(index: number): Promise<Entry<T>>
   /** Reads several entries, in the requested order, with less I/O than separate get() calls. */
   getAll?(indexes: readonly number[]): Promise<Entry<T>[]>
@@ -337,7 +348,7 @@ export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T>, Consu
   sync(): Promise<void>
   resume(): Promise<void>
   deleteProducer(id: string): Promise<void>
-  /** Durably replaces all producers, after the entries accepted so far. */
+  /** Durably replaces all producers, after the entries accepted so far. Atomic only per producer. */
   replaceProducers(states: ProducerStates): Promise<void>
   truncateBefore(index: number): Promise<void>
   truncateAfter(index: number): Promise<void>

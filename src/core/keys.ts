@@ -8,15 +8,36 @@ export const MAX_KEY_BYTES = 255
 export const MAX_PRODUCERS = 1024
 export const MAX_SEQUENCE = 0xffff_ffff_ffff_ffffn
 
-/** The state of a producer after one append. It is stored in the last entry of that append. */
+/** The state of a producer after one append. It is stored in the last entry of that append, if it has one. */
 export interface ProducerState {
   readonly id: string
   readonly sequence: bigint
   /** Running CRC-32 of the chunks of a stream that numbers them itself. Undefined for explicit sequences. */
   readonly checksum: number | undefined
+  /** CRC-32 of the batch that a stream stored with an explicit sequence. */
+  readonly batchChecksum?: number
+  /** An empty batch stored this explicit sequence. Excludes both checksums. */
+  readonly isEmpty?: true
 }
 
 export type ProducerStates = ReadonlyMap<string, ProducerState>
+
+/** The new state of a producer, or its deletion. */
+export type ProducerChange = ProducerState | { readonly id: string; readonly sequence: undefined }
+
+export function applyProducerChange(states: Map<string, ProducerState>, change: ProducerChange): void {
+  if (change.sequence === undefined) states.delete(change.id)
+  else states.set(change.id, change)
+}
+
+/** The changes that turn `from` into `to`. Deletions come first, so that MAX_PRODUCERS holds after each change. */
+export function diffProducers(from: ProducerStates, to: ProducerStates): ProducerChange[] {
+  const fields = ['sequence', 'checksum', 'batchChecksum', 'isEmpty'] as const
+  return [
+    ...[...from.keys()].filter(id => !to.has(id)).map(id => ({ id, sequence: undefined })),
+    ...[...to.values()].filter(state => fields.some(field => from.get(state.id)?.[field] !== state[field])),
+  ]
+}
 
 /** A stream's exclusive use of a producer id. */
 export interface ProducerLease {
@@ -50,7 +71,10 @@ export interface KeyIndex {
   visit(key: string, range: IndexBounds, visitor: KeyVisitor): void
   /** The indexes of the key's oldest entries in the range, in log order. The cost does not depend on how many follow. */
   page(key: string, request: KeyPageRequest): number[]
-  /** The producers as of entry `index`, which is at least `firstIndex - 1`. Later commits may mutate the result. */
+  /**
+   * The producers as of entry `index`, which is at least `firstIndex - 1`. Includes the empty batches and deletions
+   * between that entry and the next. Later commits may mutate the result.
+   */
   producersAt(index: number): ProducerStates
   /** The distinct keys in the range that start with `prefix`, in any order. */
   keys(prefix: string, range: IndexBounds): Promise<string[]>

@@ -600,7 +600,10 @@ export interface BatchOptions {
    * Makes the append idempotent. `id` has 1 to 255 bytes of UTF-8. `sequence` is an unsigned 64-bit integer that is
    * committed atomically with the entries and survives retention. It must exceed the producer's previous sequence, or
    * the call rejects with `WAL_DUPLICATE` once that one is committed. Gaps are allowed, so never continue past an
-   * append that failed for another reason. An empty batch stores no sequence.
+   * append that failed for another reason.
+   *
+   * An empty batch advances the sequence too. At or below the stored sequence it resolves without any effect or check.
+   * Entries at a sequence that an empty batch stored reject with `WAL_MISMATCH`, because they are not in the log.
    *
    * Also fails with `WAL_PRODUCER_ACTIVE` while a stream uses the id, `WAL_MISMATCH` if a stream numbered its chunks
    * under the id, and `WAL_TOO_MANY_PRODUCERS` beyond 1,024 ids.
@@ -711,8 +714,7 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    */
   truncateAfter(index: number): Promise<void>
   /**
-   * Durably forgets a producer's sequence. Its entries remain. Does nothing for an unknown id. A file log starts a new
-   * segment to record the change.
+   * Durably forgets a producer's sequence. Its entries remain. Does nothing for an unknown id.
    * @throws `WAL_PRODUCER_ACTIVE` while a stream uses the id, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`.
    */
   deleteProducer(producerId: string): Promise<void>

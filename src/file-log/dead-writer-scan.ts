@@ -57,7 +57,7 @@ export class DeadWriterScan {
     if (await this.#mayBeAlive(at)) return undefined
     const { fs, format } = this.#config
     const { durableEnd, lastIndexSeen, reason } = await findUnpublished(fs, format, view)
-    if (durableEnd !== undefined && durableEnd.lastIndex > view.lastIndex) return durableEnd
+    if (durableEnd !== undefined && durableEnd.offset > view.segments.at(-1)!.end.offset) return durableEnd
     this.#scannedView = view
     this.#reportUnconfirmed(lastIndexSeen - view.lastIndex, reason)
     return undefined

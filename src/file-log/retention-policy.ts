@@ -87,11 +87,10 @@ export interface SegmentCapacity {
 }
 
 /**
- * Finds the segments that exist only because of a crash or a producer change, and maps each to the size of its header.
+ * Finds the segments that exist only because of a crash, and maps each to the size of its header.
  *
- * Recovery and deleteProducer() always start a new segment. If those counted toward the limits, a crash loop or a
- * series of small imports would evict history. Retention therefore treats such a segment as a continuation of its
- * predecessor, until together they have reached `capacity`.
+ * Recovery always starts a new segment. If those counted toward the limits, a crash loop would evict history. Retention
+ * therefore treats such a segment as a continuation of its predecessor, until together they have reached `capacity`.
  */
 export function findContinuations(segments: readonly Segment[], capacity: SegmentCapacity): Map<Segment, number> {
   const continuations = new Map<Segment, number>()
@@ -101,8 +100,7 @@ export function findContinuations(segments: readonly Segment[], capacity: Segmen
     const { header, contentStart } = segment
     // Rotation and truncation leave publishedEnd at 0. Repair sets it too, but mostly within one epoch.
     const isRecovered = i > 0 && header.publishedEnd > 0 && header.epoch.counter > segments[i - 1]!.header.epoch.counter
-    const isForced = isRecovered || (i > 0 && header.replacesProducers)
-    if (isForced && bytes < capacity.bytes && entries < capacity.entries) continuations.set(segment, contentStart)
+    if (isRecovered && bytes < capacity.bytes && entries < capacity.entries) continuations.set(segment, contentStart)
     else [bytes, entries] = [contentStart, 0]
     bytes += segment.bytes - contentStart
     entries += segment.lastIndex - segment.firstIndex + 1

@@ -50,12 +50,15 @@ export function planRepair(
 
 function intactSources({ target, audit, info }: SegmentResult): Source[] {
   const { path, header } = target
-  return audit.intactRuns
-    .filter(({ firstIndex }) => firstIndex <= info.lastIndex)
-    .map(({ offset, end, firstIndex, lastIndex }) => ({
-      ...({ kind: 'commits', path, header, maxEntryBytes: header.maxEntryBytes, offset, end, firstIndex } as const),
-      lastIndex: Math.min(lastIndex, info.lastIndex),
-    }))
+  return (
+    audit.intactRuns
+      // A run can consist of producer records after the last entry.
+      .filter(({ firstIndex, offset }) => firstIndex <= info.lastIndex + 1 && offset < info.bytes)
+      .map(({ offset, end, firstIndex, lastIndex }) => ({
+        ...({ kind: 'commits', path, header, maxEntryBytes: header.maxEntryBytes, offset, end, firstIndex } as const),
+        lastIndex: Math.min(lastIndex, info.lastIndex),
+      }))
+  )
 }
 
 /** Corrupt ranges within durable data. A torn write was never durable and is discarded, as in recovery. */

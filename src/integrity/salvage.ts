@@ -1,4 +1,4 @@
-import { ENDS_BATCH, EntryPositions, startScan, type Window } from '../codec/bytes/memory.js'
+import { ENDS_BATCH, EntryPositions, type ProducerRecord, startScan, type Window } from '../codec/bytes/memory.js'
 import type { Format } from '../codec/record/format.js'
 import { sizes } from '../core/tuning.js'
 import type { Entry, IndexRange } from '../core/types.js'
@@ -9,10 +9,10 @@ import type { CommitContent } from './write-commit.js'
 /** Limits how often each byte is checksummed, on average, while searching for large entries. */
 const SEARCHES_PER_BYTE = 16
 
-/** Receives recovered entries. Their buffers are valid only until the next read. */
-export type EmitEntries = (content: CommitContent) => void
+/** Receives recovered entries and producer records in file order. Buffers are valid only until the next read. */
+export type EmitEntries = (content: CommitContent | ProducerRecord) => void
 
-/** Reads a run of intact commits and emits the entries within `wanted`. */
+/** Reads a run of intact commits and emits the entries within `wanted` and the producer records next to them. */
 export function* walkCommits(
   format: Format,
   source: Source,
@@ -34,6 +34,8 @@ export function* walkCommits(
       index,
       previousCrc: undefined,
     })
+    const records: ProducerRecord[] = []
+    state.producerRecords = records
     found.clear()
     const stop = format.scan(window, state, found)
     if (state.verifiedEnd === offset) {
@@ -42,7 +44,15 @@ export function* walkCommits(
       length = Math.max(2 * length, stop.need, state.commitEnd - offset)
       continue
     }
-    emitSlots(format, { window, found, firstIndex: index, lastIndex: state.verifiedIndex - 1 }, wanted, emit)
+    const scanned = { window, found, firstIndex: index, lastIndex: state.verifiedIndex - 1 }
+    let { firstIndex } = wanted
+    for (const record of records) {
+      if (record.index < firstIndex - 1 || record.index > wanted.lastIndex) continue
+      emitSlots(format, scanned, { firstIndex, lastIndex: record.index }, emit)
+      emit(record)
+      firstIndex = record.index + 1
+    }
+    emitSlots(format, scanned, { ...wanted, firstIndex }, emit)
     offset = state.verifiedEnd
     index = state.verifiedIndex
     length = sizes.windowBytes

@@ -49,6 +49,6 @@ export function withoutTruncatedEntries(
   }
   const sources = plan.sources
     .map(source => ({ ...source, lastIndex: Math.min(source.lastIndex, ends.get(source.path) ?? source.lastIndex) }))
-    .filter(({ firstIndex, lastIndex }) => lastIndex >= firstIndex)
+    .filter(({ kind, firstIndex, lastIndex }) => lastIndex >= firstIndex - (kind === 'commits' ? 1 : 0))
   return { ...plan, sources }
 }

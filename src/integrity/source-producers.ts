@@ -1,11 +1,18 @@
-import { entryProducer, type ProducerState, type ProducerStates } from '../core/keys.js'
-import type { Entry } from '../core/types.js'
+import type { ProducerRecord } from '../codec/bytes/memory.js'
+import {
+  applyProducerChange,
+  entryProducer,
+  type ProducerChange,
+  type ProducerState,
+  type ProducerStates,
+} from '../core/keys.js'
 import type { FileSystem } from '../file-system/types.js'
 import { ContentReader } from '../segments/reading/direct-reader.js'
 import { walkProducerSnapshot } from '../segments/reading/producers.js'
 import type { LogExamination } from './examine.js'
 import type { RepairPlan } from './repair-plan.js'
 import { walkCommits, walkEntries } from './salvage.js'
+import type { CommitContent } from './write-commit.js'
 
 /**
  * Tracks the producer state of a log while a repair reads it. Each intact snapshot replaces the state, so a lost entry
@@ -18,6 +25,8 @@ export class SourceProducers {
   readonly #unread: Map<string, LogExamination['results'][number]['target']>
   #states: Map<string, ProducerState> | undefined
   #isSnapshotLost = false
+  /** Records that no copied entry follows yet. If the entries before them are lost, the sequences must not advance. */
+  #records: (ProducerRecord & { path: string })[] = []
 
   constructor(fs: FileSystem, examined: LogExamination) {
     this.#reader = new ContentReader(fs, () => undefined)
@@ -39,20 +48,39 @@ export class SourceProducers {
 
   /** Applies the entries before the log's first index. They are not copied, but their sequences still count. */
   async readRemovedEntries({ sources, firstIndex }: RepairPlan): Promise<void> {
-    if (this.#states === undefined) return
     for (const source of sources.filter(source => source.firstIndex < firstIndex)) {
       await this.enterSegment(source.path)
       const range = { firstIndex: source.firstIndex, lastIndex: Math.min(source.lastIndex, firstIndex - 1) }
       const walk = source.kind === 'commits' ? walkCommits : walkEntries
       await this.#reader.drive(
         source.path,
-        walk(this.#examined.survey.format, source, range, ({ entries }) => this.apply(entries)),
+        walk(this.#examined.survey.format, source, range, found =>
+          'change' in found ? this.#change(found.change) : this.apply(found),
+        ),
       )
     }
   }
 
+  /** Applies the record once it is known to precede a copied entry or to directly follow the last one. */
+  defer(record: ProducerRecord, path: string): void {
+    this.#records.push({ ...record, path })
+  }
+
   /** Call before applying entries of the segment at `path`. */
   async enterSegment(path: string): Promise<void> {
+    await this.#applyRecords(Infinity)
+    await this.#readSnapshot(path)
+  }
+
+  async #applyRecords(lastIndex: number): Promise<void> {
+    for (const { index, change, path } of this.#records.splice(0)) {
+      if (index > lastIndex) return
+      await this.#readSnapshot(path)
+      this.#change(change)
+    }
+  }
+
+  async #readSnapshot(path: string): Promise<void> {
     if (this.#examined.survey.headerless.some(file => file.path === path)) this.#isSnapshotLost = true
     const segment = this.#unread.get(path)
     if (segment === undefined) return
@@ -62,17 +90,30 @@ export class SourceProducers {
     this.#states = snapshot ?? this.#states
   }
 
-  apply(entries: readonly Entry<Buffer>[]): void {
+  apply({ entries }: CommitContent): void {
     for (const entry of entries) {
       const state = entryProducer(entry)
-      if (state !== undefined) this.#states = (this.#states ?? new Map()).set(state.id, state)
+      if (state !== undefined) this.#change(state)
     }
   }
 
-  /** Reads the snapshot that directly follows the last copied entry, which may record a deleteProducer(). */
+  #change(change: ProducerChange): void {
+    this.#states ??= new Map()
+    applyProducerChange(this.#states, change)
+  }
+
+  /** Applies the producer records and the snapshot that directly follow the last copied entry. */
   async finish(lastIndex: number): Promise<void> {
+    await this.#applyRecords(lastIndex)
     for (const { path, header } of this.#unread.values()) {
-      if (header.firstIndex === lastIndex + 1) await this.enterSegment(path)
+      if (header.firstIndex === lastIndex + 1) await this.#readSnapshot(path)
     }
+  }
+
+  /** Whether corrupt bytes in the newest segment may have held a producer record and no entry. */
+  get mayLackRecord(): boolean {
+    const newest = this.#examined.results.at(-1)
+    if (this.#states === undefined && !this.#examined.survey.manifest.mayHaveProducers) return false
+    return newest?.findings.some(({ kind, firstIndex }) => kind === 'corrupt' && firstIndex === undefined) ?? false
   }
 }

@@ -1,6 +1,6 @@
 import { logSeed } from '../codec/record/checksum.js'
 import { WalError } from '../core/errors.js'
-import type { ProducerStates } from '../core/keys.js'
+import { applyProducerChange, type ProducerChange, type ProducerStates } from '../core/keys.js'
 import { LogWriter, type LogWriterConfig } from '../log/writing/log-writer.js'
 import type { TailTruncation } from '../log/writing/watermarks.js'
 import { isTask, type Task } from '../log/writing/work-queue.js'
@@ -188,7 +188,15 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     this.runInOrder(markKeyUse).catch(() => undefined)
   }
 
-  protected async storeProducers(states: ProducerStates): Promise<void> {
+  protected queueProducerChange(change: ProducerChange): Promise<void> {
+    return this.runInOrder(async () => {
+      const states = new Map(this.#config.keyIndex.producersAt(this.watermarks.writtenIndex))
+      applyProducerChange(states, change)
+      await this.#storeProducers(states).catch(error => Promise.reject(this.failWhile('storing producers', error)))
+    })
+  }
+
+  async #storeProducers(states: ProducerStates): Promise<void> {
     if (states.size === 0 && this.#store.state.control.producers === undefined) return
     await this.#storeControl({ producers: this.#config.keyIndex.historyWith(states) })
     this.#store.announce()

@@ -179,7 +179,8 @@ export function planBytes({ segments }: Plan): number {
 export function createManifest(logId: string, copyId: string, { point, firstIndex }: Plan): Manifest {
   const { format, encoding, epochs, segment, end } = point
   const log = { logId, copyId, format, encoding, firstIndex, epochs: [...epochs], backup: true }
-  return closedManifest(log, { id: segment.id, end })
+  // A restore point does not show whether its newest segment has producer changes, so the first writer scans it.
+  return closedManifest({ ...log, mayHaveProducers: true }, { id: segment.id, end })
 }
 
 /** Makes the directory's checkpoints equal to `consumers`. */

@@ -59,14 +59,12 @@ export class LocalLog {
 
   /** The result is valid until the next call. */
   async view(): Promise<FollowView> {
-    const { durableIndex } = this.#log
-    const active = this.#log.segmentInfos().at(-1)
+    const { durableEnd } = this.#log
     for (let attempt = 1; ; attempt++) {
       try {
         const view = await this.#load()
         // The watermark file trails the last commits, and never catches up if the writer was killed.
-        if (active?.id === view.segments.at(-1)!.id && active.lastIndex === durableIndex)
-          extend(view, active.bytes, durableIndex)
+        if (durableEnd?.segmentId === view.segments.at(-1)!.id) extend(view, durableEnd.offset, durableEnd.index)
         return view
       } catch (error) {
         const isTransient = error instanceof Inconsistent || (error instanceof WalError && error.code === 'WAL_CORRUPT')
@@ -216,7 +214,7 @@ export class LocalLog {
 
 function extend(view: FollowView, offset: number, lastIndex: number): FollowView {
   const active = view.segments.at(-1)!
-  if (lastIndex > active.lastIndex) {
+  if (lastIndex >= active.lastIndex && offset > active.end.offset) {
     active.end = { ...active.end, offset, lastIndex }
     view.lastIndex = Math.max(view.lastIndex, lastIndex)
   }

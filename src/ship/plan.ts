@@ -164,7 +164,9 @@ export function truncatePlan(plan: Plan, lastIndex: number): Plan {
   )
   const last = segments.pop()
   if (last === undefined) return { ...plan, lastIndex, segments, truncated: true }
-  const extents = last.extents.filter(({ start, firstIndex }) => start === 0 || firstIndex <= lastIndex)
+  // An extent that starts right after `lastIndex` can begin with producer records, which belong to that state.
+  const extents = last.extents.filter(({ start, firstIndex }) => start === 0 || firstIndex <= lastIndex + 1)
+  while (extents.length > 1 && extents.at(-1)!.firstIndex > lastIndex && !isContiguous(extents)) extents.pop()
   segments.push({ ...last, extents, offset: Math.min(last.offset, extents.at(-1)?.end.offset ?? 0) })
   const isComplete = segments.every(
     (planned, i) =>

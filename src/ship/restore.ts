@@ -258,19 +258,18 @@ async function truncateAfter(fs: FileSystem, path: string, lastIndex: number, ma
   const format = createFormat(manifest.format, manifest.logId)
   const { header, contentStart, fileBytes } = readSegmentFile(fs, path, format)
   const segment = new Segment(header, path, contentStart, emptyEnd(header, contentStart), false)
-  if (lastIndex >= segment.firstIndex) {
-    const file = await fs.open(path, 'read')
-    segment.end = (
-      await runWalkReusingBuffer(file, scanSegment(format, header, { contentStart, fileBytes })).finally(() =>
-        file.close(),
-      )
-    ).end
-    if (segment.lastIndex < lastIndex) {
-      const message = `The archived segment ${segment.id} is corrupt after entry ${segment.lastIndex}. Restore to that index or earlier.`
-      throw new WalError('WAL_CORRUPT', message, { kind: 'corrupt', firstIndex: segment.lastIndex + 1, lastIndex })
-    }
-    segment.end = (await endAtIndex(fs, format, { segment, index: lastIndex })).end
+  const file = await fs.open(path, 'read')
+  const scan = scanSegment(format, header, { contentStart, fileBytes })
+  segment.end = (await runWalkReusingBuffer(file, scan).finally(() => file.close())).end
+  if (segment.lastIndex < lastIndex) {
+    const message = `The archived segment ${segment.id} is corrupt after entry ${segment.lastIndex}. Restore to that index or earlier.`
+    throw new WalError('WAL_CORRUPT', message, { kind: 'corrupt', firstIndex: segment.lastIndex + 1, lastIndex })
   }
+  const producers = await new ProducerReader(fs, format).read([segment], lastIndex)
+  segment.end =
+    lastIndex < segment.firstIndex
+      ? emptyEnd(header, contentStart)
+      : (await endAtIndex(fs, format, { segment, index: lastIndex })).end
   const epoch = nextEpoch(manifest.epochs, lastIndex + 1)
   const epochBefore = epochAt(lastIndex, mergeEpochs(readEpochs(fs, format, [segment])))
   const successor = nextHeader(
@@ -279,10 +278,15 @@ async function truncateAfter(fs: FileSystem, path: string, lastIndex: number, ma
   )
   // Above every id of the archived history, so that replicas can follow a takeover by this log as a truncation.
   successor.id = manifest.newestId + 1
-  const producers = header.producers && (await new ProducerReader(fs, format).read([segment], lastIndex))
   const published = await publishSegment({ fs, directory: dirname(path), format, header: successor, producers })
   const recoveryPoint = recoveryPointAt(successor.id, emptyEnd(published.header, published.contentStart))
-  return { ...manifest, newestId: successor.id, epochs: [...manifest.epochs, epoch], recoveryPoint }
+  return {
+    ...manifest,
+    newestId: successor.id,
+    epochs: [...manifest.epochs, epoch],
+    recoveryPoint,
+    mayHaveProducers: false,
+  }
 }
 
 /** Builds a log with declared gaps from segment files that have holes. */

@@ -285,7 +285,8 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   async #flush(): Promise<void> {
     const { log } = this.#wal
     const target = log.committedIndex
-    if (log.status === 'open') await log.durable(Math.min(target, log.lastIndex))
+    // Not by index, because empty batches have none. A follower has only durable commits.
+    if (log.status === 'open') await log.syncCommitted?.()
     for (;;) {
       this.#flushRequest ??= deferred()
       this.#wake()

@@ -12,6 +12,7 @@ import { concurrentTruncationSuite } from './concurrent-truncation-suite.js'
 import { consumerSuite } from './consumer-suite.js'
 import type { ControlledLogOptions } from './controlled-log.js'
 import { cursorSuite } from './cursor-suite.js'
+import { emptyBatchSuite } from './empty-batch-suite.js'
 import { eventSuite } from './event-suite.js'
 import type { FixtureFactory, SimulatedFixtureFactory } from './fixture.js'
 import { followSuite } from './follow-suite.js'
@@ -38,6 +39,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   headersSuite(createFixture)
   keysSuite(createFixture)
   producersSuite(createFixture)
+  emptyBatchSuite(createFixture)
   readSuite(createFixture)
   reverseSuite(createFixture)
   consumerSuite(createFixture)

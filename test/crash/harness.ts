@@ -213,6 +213,12 @@ export class Harness {
     )
   }
 
+  emptyBatch(id: string): void {
+    const sequence = BigInt(this.oracle.lastUpdate(id)?.sequence ?? 100) + 1n
+    const call = async () => void (await this.wal.appendBatch([], { producer: { id, sequence } }))
+    this.#change({ kind: 'emptyBatch', id, sequence: String(sequence) }, call)
+  }
+
   deleteProducer(id: string): void {
     if (this.oracle.lastUpdate(id)?.sequence === undefined) return
     this.#change({ kind: 'deleteProducer', id }, () => this.wal.deleteProducer(id))
@@ -542,8 +548,9 @@ export class Harness {
     const done = call()
     const before = this.oracle.current
     const number = this.oracle.accept(change)
-    // A truncation that removes nothing does not fsync.
-    const durable = !this.defersSync || (this.oracle.current !== before && !this.oracle.headMayAdvance)
+    // An empty batch and a truncation that removes nothing do not fsync.
+    const syncs = change.kind !== 'emptyBatch' && this.oracle.current !== before && !this.oracle.headMayAdvance
+    const durable = !this.defersSync || syncs
     this.#trace(`${number}: ${Object.values(change).join(' ')}`)
     const { oracle } = this
     const rejected = (error: WalError) => {

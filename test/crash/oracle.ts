@@ -20,6 +20,8 @@ interface ProducerUpdate {
   readonly index: number
   readonly id: string
   readonly sequence?: string
+  /** An empty batch stored the sequence. */
+  readonly isEmpty?: boolean
 }
 
 /** The contents of a log. `entries` is contiguous from `firstIndex`. */
@@ -33,6 +35,7 @@ export interface LogState {
 /** An atomic change to the log. */
 export type Change =
   | { kind: 'append'; entries: readonly ModelEntry[]; producer?: { id: string; sequence: string } | undefined }
+  | { kind: 'emptyBatch'; id: string; sequence: string }
   | { kind: 'deleteProducer'; id: string }
   | { kind: 'truncateAfter'; index: number }
   | { kind: 'truncateBefore'; index: number }
@@ -267,6 +270,10 @@ function apply(state: LogState, change: Change): LogState {
     case 'append': {
       const updates = change.producer ? [{ ...change.producer, index: change.entries.at(-1)!.index }] : []
       return { firstIndex, entries: [...entries, ...change.entries], producers: [...producers, ...updates] }
+    }
+    case 'emptyBatch': {
+      const update = { id: change.id, sequence: change.sequence, index: nextIndexAfter(state) - 1, isEmpty: true }
+      return { ...state, producers: [...producers, update] }
     }
     case 'deleteProducer':
       return { ...state, producers: [...producers, { id: change.id, index: nextIndexAfter(state) - 1 }] }

@@ -4,6 +4,8 @@ import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { promisify } from 'node:util'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
+import type { LogBackend } from '../../src/core/backend.js'
+import { internalsOf } from '../../src/core/internals.js'
 import { repairWal, type WalOptions } from '../../src/index.js'
 import { requireTools } from '../helpers/machine.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
@@ -188,6 +190,20 @@ describe('the Python reference reader', () => {
           ['ö"}', '5'],
         ],
       })
+    })
+
+    it('empty batches and deletions in a segment without a snapshot', async () => {
+      const read = await compare({ format }, async wal => {
+        await wal.appendBatch([], { producer: { id: 'ö"}', sequence: 2n ** 64n - 1n } })
+        await wal.append('a', { producer: { id: 'deleted', sequence: 1 } })
+        await wal.deleteProducer('deleted')
+        const log = internalsOf(wal)!.log as LogBackend<Buffer, string>
+        await log.appendBatch([{ data: 'b' }], { producer: { id: 'checked', sequence: 5, batchChecksum: 7 } })
+      })
+      expect(Object(read.at(-1)).producers).toEqual([
+        ['checked', '5'],
+        ['ö"}', '18446744073709551615'],
+      ])
     })
 
     it('consumer checkpoints', async () => {

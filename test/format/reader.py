@@ -18,7 +18,8 @@ COMMIT_HEADER = 48
 COMMIT_MAGIC = b"WLCM"
 ENTRY_HEADER = 32
 BEGINS, GAP = 1, 2
-BEGINS_EPOCH = 1
+BEGINS_EPOCH, CHANGES_PRODUCER = 1, 2
+NUMBERED, WITH_CHECKSUM, EMPTY_BATCH, DELETED = 1, 2, 3, 4
 ENDS_BATCH, IN_TRANSACTION, HAS_HEADERS, HAS_KEY, HAS_PRODUCER = 1, 2, 4, 8, 16
 SEGMENT_NAME = re.compile(r"^(\d{16})-(\d{16})\.wal$")
 
@@ -197,7 +198,7 @@ class BinarySegment(Segment):
         if not self.has_commit_header(offset, limit):
             return None
         flags = u32(data, offset + 44)
-        if flags & ~BEGINS_EPOCH:
+        if flags not in (0, BEGINS_EPOCH, CHANGES_PRODUCER):
             raise Corrupt(f"{self.name}: a later version wrote the commit at {offset}")
         count, body = u32(data, offset + 12), u64(data, offset + 16)
         at = offset + COMMIT_HEADER
@@ -208,6 +209,10 @@ class BinarySegment(Segment):
             valid = count == 0 and body == 32 and end <= limit and crc32(data[at:end]) == u32(data, offset + 8)
             epoch = Epoch(data[at : at + 24]) if valid else None
             return epoch and self.epoch_record(epoch, index, end, u32(data, offset + 4), u64(data, offset + 32))
+        if flags & CHANGES_PRODUCER:
+            if count != 0 or body < 16 or body % 8 != 0 or end > limit or crc32(data[at:end]) != u32(data, offset + 8):
+                return None
+            return Commit([], end, u32(data, offset + 4), u64(data, offset + 32), change=producer_state(data[at:end]))
         if count == 0 or body % 8 != 0 or end > limit:
             return None
         entries, body_crc, flags = [], 0, 0
@@ -331,6 +336,9 @@ class NdjsonSegment(Segment):
             return None
         if crc32(self.data[offset:trailer_start]) != crc:
             return None
+        if count == 0 and lines[0].startswith(b'{"producer":') and len(lines) == 1:
+            state = json.loads(lines[0])["producer"]
+            return Commit([], at, trailer_crc, proven, change=(state["id"], state.get("sequence")))
         if count == 0:
             match = EPOCH.match(lines[0])
             if match is None or len(lines) != 1:
@@ -357,7 +365,9 @@ class NdjsonSegment(Segment):
         if producer is not None:
             state = json.loads(producer)
             name = state["id"].encode()
-            fields = (int(state["sequence"]), state.get("checksum", 0), "checksum" in state, len(name))
+            kinds = {"checksum": NUMBERED, "batchChecksum": WITH_CHECKSUM, "empty": EMPTY_BATCH}
+            kind = next((kind for member, kind in kinds.items() if member in state), 0)
+            fields = (int(state["sequence"]), state.get("checksum", state.get("batchChecksum", 0)), kind, len(name))
             payload = struct.pack("<QIBB", *fields) + name + payload
         if key is not None:
             name = json.loads(key).encode()
@@ -377,6 +387,13 @@ class NdjsonSegment(Segment):
         return with_payload(entry, flags, payload)
 
 
+def producer_state(data):
+    """The id and the sequence, which is None for a deletion."""
+    if data[12] > DELETED:
+        raise Corrupt("a later version wrote a producer state")
+    return data[14 : 14 + data[13]].decode(), None if data[12] == DELETED else str(u64(data, 0))
+
+
 def with_payload(entry, flags, payload):
     """Adds the attributes and data of a stored payload to the entry."""
     if flags & HAS_KEY:
@@ -384,9 +401,8 @@ def with_payload(entry, flags, payload):
         entry["key"], entry["version"] = payload[9:end].decode(), u64(payload, 0)
         payload = payload[end:]
     if flags & HAS_PRODUCER:
-        end = 14 + payload[13]
-        entry["producer"] = (payload[14:end].decode(), str(u64(payload, 0)))
-        payload = payload[end:]
+        entry["producer"] = producer_state(payload)
+        payload = payload[14 + payload[13] :]
     if flags & HAS_HEADERS:
         start = 4 + u32(payload, 0)
         entry["headers"] = json.loads(payload[4:start])
@@ -401,8 +417,9 @@ def check_flags(name, index, flags):
 
 
 class Commit:
-    def __init__(self, entries, end, crc, proven, epoch=None):
+    def __init__(self, entries, end, crc, proven, epoch=None, change=None):
         self.entries = entries
+        self.producer_changes = [change] if change else [entry["producer"] for entry in entries if "producer" in entry]
         self.epoch = epoch
         self.end = end
         self.crc = crc
@@ -415,12 +432,14 @@ class ScanResult:
     def __init__(self, start, crc):
         self.entries = []
         self.epochs = []
+        self.producer_changes = []
         self.end = start
         self.crc = crc
         self.proven = 0
 
     def add(self, commit):
         self.entries.extend(commit.entries)
+        self.producer_changes.extend(commit.producer_changes)
         if commit.epoch is not None:
             self.epochs.append(commit.epoch)
         self.end = commit.end
@@ -529,7 +548,8 @@ def read_log(directory):
     check_durable_end(scanned, chain, [manifest.recovery_point] + ([watermark] if watermark else []))
     entries += scanned.entries
     producers = chain[-1].producers()
-    producers.update(entry["producer"] for entry in scanned.entries if "producer" in entry)
+    producers.update(scanned.producer_changes)
+    producers = {name: sequence for name, sequence in producers.items() if sequence is not None}
     return [entry for entry in entries if entry["index"] >= first_index], first_index, consumers, producers
 
 

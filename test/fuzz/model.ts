@@ -62,7 +62,7 @@ export class Model {
   apply(change: Change, done?: Promise<unknown>): number {
     const before = this.entries
     const number = this.oracle.accept(change)
-    if (change.kind === 'deleteProducer') return number
+    if (change.kind === 'deleteProducer' || change.kind === 'emptyBatch') return number
     if (change.kind === 'append') {
       this.register(change.entries)
       return number

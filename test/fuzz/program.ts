@@ -14,6 +14,7 @@ const WEIGHTS = {
   wrongIndex: 1,
   wrongVersion: 3,
   duplicate: 3,
+  emptyBatch: 4,
   deleteProducer: 2,
   readKey: 5,
   tailKey: 3,

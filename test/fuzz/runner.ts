@@ -192,6 +192,8 @@ class Runner {
       case 'wrongVersion':
       case 'duplicate':
         return this.#conflict(op, a, b)
+      case 'emptyBatch':
+        return this.#program.usesProducers ? this.#appendEmpty(PRODUCERS[a % PRODUCERS.length]!, b) : undefined
       case 'deleteProducer':
         return this.#deleteProducer(PRODUCERS[a % PRODUCERS.length]!)
       case 'tailKey': {
@@ -496,7 +498,9 @@ class Runner {
           () => assert.fail('a conflicting append resolved'),
           error => error,
         )
+        if (isDuplicate && update!.isEmpty && hasCode(error, 'WAL_MISMATCH')) return
         if (!hasCode(error, isDuplicate ? 'WAL_DUPLICATE' : 'WAL_WRONG_EXPECTED_VERSION')) throw error
+        assert(!isDuplicate || !update!.isEmpty, 'reported entries as duplicates of an empty batch')
         if (!isDuplicate) assert.deepEqual([error.key, error.expected, error.actual], [key, expectedVersion, actual])
         if (competitor === undefined) return
         const wasCommitted =
@@ -505,6 +509,25 @@ class Runner {
       },
       error => hasCode(error, 'WAL_TRUNCATED') && model.truncatedSince(since),
     )
+  }
+
+  /** Advances a sequence without entries, or repeats the stored one, which must change nothing. */
+  #appendEmpty(id: string, b: number): void {
+    const [wal, model, since] = [this.#wal, this.#model, this.#model.now()]
+    const stored = model.oracle.lastUpdate(id)?.sequence
+    // A new producer starts above the sequences of entries, so that recovery can tell the two histories apart.
+    const sequence = BigInt(stored ?? 1000) + BigInt(b % 4)
+    const call = () => wal.appendBatch([], { producer: { id, sequence } })
+    const isTruncated = (error: unknown) => hasCode(error, 'WAL_TRUNCATED') && model.truncatedSince(since)
+    this.#describe(`${id}@${sequence}`)
+    if (String(sequence) === stored) this.#track(call, isTruncated)
+    else
+      this.#change(
+        { kind: 'emptyBatch', id, sequence: String(sequence) },
+        call,
+        () => wal.status === 'open',
+        isTruncated,
+      )
   }
 
   #deleteProducer(id: string): void {
@@ -554,8 +577,10 @@ class Runner {
   /** Resends the last stored sequence, which the stream must skip, and then continues with new entries. */
   async #resumeProducerStream(a: number, b: number): Promise<void> {
     const id = PRODUCERS[a % PRODUCERS.length]!
-    const stored = this.#model.oracle.lastUpdate(id)?.sequence
-    const first = BigInt(stored ?? 0)
+    const update = this.#model.oracle.lastUpdate(id)
+    // An empty batch has no entries to resend.
+    const stored = update?.isEmpty ? undefined : update?.sequence
+    const first = BigInt(update?.sequence ?? 0)
     let current = first
     const sequence = ({ data }: { data: string }) => (data === 'skipped' ? first : current)
     const stream = this.#wal.writable({ input: 'entry', producer: { id, sequence } })

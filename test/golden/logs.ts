@@ -1,3 +1,5 @@
+import type { LogBackend } from '../../src/core/backend.js'
+import { internalsOf } from '../../src/core/internals.js'
 import type { Encoding, Wal, WalOptions } from '../../src/core/types.js'
 import { bytes, json, repairWal, text, type WalError } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
@@ -133,6 +135,8 @@ export const goldenLogs: readonly GoldenLog[] = [
   closed('ndjson-text', text(), textOf, { format: 'ndjson' }),
   withKeys('binary-keys', {}),
   withKeys('ndjson-keys', { format: 'ndjson' }),
+  withProducerRecords('binary-producers', {}),
+  withProducerRecords('ndjson-producers', { format: 'ndjson' }),
   withHeaders('binary-headers', {}),
   withHeaders('ndjson-headers', { format: 'ndjson' }),
 ]
@@ -163,6 +167,21 @@ function withKeys(name: string, options: WalOptions): GoldenLog {
     await wal.appendBatch([2, 3], { key: 'ä"', headers: { h: '1' }, producer: { id: 'busy', sequence: 7 } })
     await wal.append(4, { key: 'a', producer: { id: 'busy', sequence: 9 } })
     await wal.truncateBefore(2)
+    return fs
+  }
+  return { name, encoding: json() as GoldenLog['encoding'], write }
+}
+
+/** A log with every kind of producer state, in a segment without a snapshot. */
+function withProducerRecords(name: string, options: WalOptions): GoldenLog {
+  const write = async (fs: SimulatedFileSystem) => {
+    await using wal = await open(fs, json(), options)
+    const log = internalsOf(wal)!.log as LogBackend<unknown, unknown>
+    await wal.appendBatch([], { producer: { id: 'quiet ä"', sequence: 2n ** 64n - 1n } })
+    await wal.append(1, { key: 'a', producer: { id: 'deleted', sequence: 1 } })
+    await log.appendBatch([{ data: 2 }], { producer: { id: 'numbered', sequence: 1, checksum: 456 } })
+    await log.appendBatch([{ data: 3 }], { producer: { id: 'explicit', sequence: 5, batchChecksum: 789 } })
+    await wal.deleteProducer('deleted')
     return fs
   }
   return { name, encoding: json() as GoldenLog['encoding'], write }

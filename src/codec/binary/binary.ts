@@ -1,3 +1,4 @@
+import type { ProducerChange } from '../../core/keys.js'
 import { sizes } from '../../core/tuning.js'
 import type { Entry } from '../../core/types.js'
 import { locationOf } from '../bytes/buffers.js'
@@ -10,7 +11,7 @@ import {
   type Memory,
   POSITION_MASK,
   type ScanState,
-  skipEpochRecord,
+  skipRecord,
   trackTimestamp,
   type Window,
 } from '../bytes/memory.js'
@@ -25,13 +26,13 @@ import {
   type EntryFields,
   type EntryRun,
   type EntrySlice,
-  type EpochFraming,
   type EpochRecord,
   FLAG_ENDS_BATCH,
   FLAG_IN_TRANSACTION,
   type Format,
   type FramedCommit,
   type HeaderOutcome,
+  type RecordFraming,
   type ScanStop,
   type SegmentHeader,
   UNKNOWN_INCOMPATIBLE_FLAGS,
@@ -40,12 +41,16 @@ import {
   bodyCrcAt,
   bodyCrcFromLengths,
   COMMIT_FLAG_EPOCH,
+  COMMIT_FLAG_PRODUCER,
   COMMIT_HEADER_BYTES,
   dataEndAt,
   EPOCH_RECORD_BYTES,
   encodeEpoch,
+  encodeProducerRecord,
   probeCommit,
+  RECORD_MAX_BYTES,
   readEpoch,
+  readProducerRecord,
   skipFrames,
   writeCommitHeader,
 } from './commit.js'
@@ -64,6 +69,7 @@ import { ENTRY_HEADER_BYTES, entryAt, TRANSACTION_ID_BYTES } from './entry.js'
  *
  *   epoch    a commit with flag 1 and count 0. Its 32-byte body holds the epoch counter, id and first index, and the
  *            offset of the previous epoch record in this segment. The body CRC covers all of it.
+ *   producer a commit with flag 2 and count 0. Its body is a producer state or deletion (producer-state.ts).
  *
  *   data        the stored payload (stored-payload.ts)
  *   header CRC  covers the salt, the segment id, the commit's file offset and the header from `body CRC` on
@@ -151,8 +157,12 @@ export class BinaryFormat implements Format {
     return { end, crc: writeCommitHeader(memory, { start, end }, framing, { crc, flags: 0 }) }
   }
 
-  encodeEpoch(record: EpochRecord, framing: EpochFraming): { bytes: Buffer; crc: number } {
+  encodeEpoch(record: EpochRecord, framing: RecordFraming): { bytes: Buffer; crc: number } {
     return encodeEpoch(record, framing)
+  }
+
+  encodeProducerRecord(change: ProducerChange, nextIndex: number, framing: RecordFraming) {
+    return encodeProducerRecord(change, nextIndex, framing)
   }
 
   readEpoch(window: Window, position: number, binding: number): EpochRecord | undefined {
@@ -273,14 +283,14 @@ export class BinaryFormat implements Format {
     const commit = probeCommit(window, position, state.binding)
     if (commit === undefined) return bad(window, state, available, 'no valid commit header')
     const flags = words[word + 11]!
-    if ((flags & ~COMMIT_FLAG_EPOCH) !== 0) return { kind: 'unsupported', offset, flags }
+    if ((flags & ~(COMMIT_FLAG_EPOCH | COMMIT_FLAG_PRODUCER)) !== 0) return { kind: 'unsupported', offset, flags }
     if (commit.firstIndex !== state.index) {
       return bad(window, state, available, `a commit starts at index ${commit.firstIndex}, expected ${state.index}`)
     }
     if (state.previousCrc !== undefined && words[word + 10]! >>> 0 !== state.previousCrc) {
       return bad(window, state, available, 'a commit does not link to the previous commit')
     }
-    if (flags === COMMIT_FLAG_EPOCH) return this.#skipEpoch(window, state, available)
+    if (flags !== 0) return this.#skipRecord(window, state, available, commit)
     const bodyBytes = readU64(words, word + 4)
     const end = offset + COMMIT_HEADER_BYTES + bodyBytes
     if (commit.count === 0 || bodyBytes % 8 !== 0 || end > limit) {
@@ -305,21 +315,19 @@ export class BinaryFormat implements Format {
     return undefined
   }
 
-  /** Advances past the epoch record at `state.offset`, whose commit header is already validated. */
-  #skipEpoch(window: Window, state: ScanState, available: number): ScanStop | undefined {
+  /** Advances past the epoch record or producer record at `state.offset`, whose commit header is already validated. */
+  #skipRecord(window: Window, state: ScanState, available: number, commit: CommitProbe): ScanStop | undefined {
     const { offset, limit } = state
-    const bytes = EPOCH_RECORD_BYTES
-    if (offset + bytes > available && offset + bytes <= limit) return { kind: 'more', need: bytes }
     const position = offset - window.start
-    const record = readEpoch(window, position, state.binding)
-    if (offset + bytes > limit || record === undefined || record.epoch.startIndex !== state.index)
-      return bad(window, state, available, 'invalid epoch record')
-    const { words } = window
-    skipEpochRecord(
-      state,
-      { end: offset + bytes, crc: words[(position >> 2) + 1]! >>> 0 },
-      readU64(words, (position >> 2) + 8),
-    )
+    const word = position >> 2
+    const isProducer = window.words[word + 11] === COMMIT_FLAG_PRODUCER
+    const invalid = () => bad(window, state, available, `invalid ${isProducer ? 'producer' : 'epoch'} record`)
+    const bytes = COMMIT_HEADER_BYTES + readU64(window.words, word + 4)
+    if (commit.count !== 0 || bytes % 8 !== 0 || bytes > RECORD_MAX_BYTES || offset + bytes > limit) return invalid()
+    if (offset + bytes > available) return { kind: 'more', need: bytes }
+    const change = isProducer ? readProducerRecord(window, position, position + bytes) : undefined
+    if ((change ?? readEpoch(window, position, state.binding)) === undefined) return invalid()
+    skipRecord(state, { end: offset + bytes, crc: window.words[word + 1]! >>> 0, provenEnd: commit.provenEnd }, change)
     return undefined
   }
 

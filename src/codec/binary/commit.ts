@@ -1,3 +1,4 @@
+import { MAX_KEY_BYTES, type ProducerChange } from '../../core/keys.js'
 import { crc32 } from '../bytes/crc32.js'
 import { allocateMemory, type EntryPositions, type Memory, POSITION_MASK, type Window } from '../bytes/memory.js'
 import { indexSeed, readU64, writeU64 } from '../bytes/u64.js'
@@ -5,19 +6,23 @@ import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'
 import {
   type CommitFraming,
   type CommitProbe,
-  type EpochFraming,
   type EpochRecord,
   FLAG_IN_TRANSACTION,
+  type RecordFraming,
 } from '../record/format.js'
+import { producerBytes, readProducer, writeProducer } from '../record/producer-state.js'
 import { ENTRY_HEADER_BYTES, TRANSACTION_ID_BYTES } from './entry.js'
 
-/* Commit headers and epoch records of the binary format. See binary.ts for the layout. */
+/* Commit headers, epoch records and producer records of the binary format. See binary.ts for the layout. */
 
 const COMMIT_MAGIC = 0x4d434c57
 export const COMMIT_HEADER_BYTES = 4 + 4 + 4 + 4 + 8 + 8 + 8 + 4 + 4
 export const COMMIT_FLAG_EPOCH = 1
+export const COMMIT_FLAG_PRODUCER = 2
 const EPOCH_BODY_BYTES = 8 + 8 + 8 + 8
 export const EPOCH_RECORD_BYTES = COMMIT_HEADER_BYTES + EPOCH_BODY_BYTES
+/** Bounds the size of any commit without entries. */
+export const RECORD_MAX_BYTES = COMMIT_HEADER_BYTES + 24 + MAX_KEY_BYTES
 
 /** Writes the header of the commit at [start, end) and returns its CRC. */
 export function writeCommitHeader(
@@ -54,7 +59,7 @@ export function probeCommit(window: Window, position: number, binding: number): 
   return { offset, firstIndex: readU64(words, word + 6), count: words[word + 3]! >>> 0, provenEnd }
 }
 
-export function encodeEpoch({ epoch, previous }: EpochRecord, framing: EpochFraming): { bytes: Buffer; crc: number } {
+export function encodeEpoch({ epoch, previous }: EpochRecord, framing: RecordFraming): { bytes: Buffer; crc: number } {
   const memory = allocateMemory(EPOCH_RECORD_BYTES)
   const { bytes, words } = memory
   const word = COMMIT_HEADER_BYTES >> 2
@@ -62,9 +67,29 @@ export function encodeEpoch({ epoch, previous }: EpochRecord, framing: EpochFram
   bytes.write(epoch.id, COMMIT_HEADER_BYTES + 8, 8, 'hex')
   writeU64(words, word + 4, epoch.startIndex)
   writeU64(words, word + 6, previous)
-  const frame = { ...framing, firstIndex: epoch.startIndex, count: 0 }
-  const body = { crc: crc32(bytes, COMMIT_HEADER_BYTES, bytes.length), flags: COMMIT_FLAG_EPOCH }
-  return { bytes, crc: writeCommitHeader(memory, { start: 0, end: bytes.length }, frame, body) }
+  return frameRecord(memory, { ...framing, firstIndex: epoch.startIndex, count: 0 }, COMMIT_FLAG_EPOCH)
+}
+
+export function encodeProducerRecord(change: ProducerChange, firstIndex: number, framing: RecordFraming) {
+  const memory = allocateMemory(COMMIT_HEADER_BYTES + producerBytes(change))
+  writeProducer(memory.bytes.fill(0), COMMIT_HEADER_BYTES, change)
+  return frameRecord(memory, { ...framing, firstIndex, count: 0 }, COMMIT_FLAG_PRODUCER)
+}
+
+function frameRecord(memory: Memory, framing: CommitFraming, flags: number): { bytes: Buffer; crc: number } {
+  const { bytes } = memory
+  const body = { crc: crc32(bytes, COMMIT_HEADER_BYTES, bytes.length), flags }
+  return { bytes, crc: writeCommitHeader(memory, { start: 0, end: bytes.length }, framing, body) }
+}
+
+/** Verifies and decodes the body of the producer record at [position, end), whose header is already verified. */
+export function readProducerRecord(
+  { bytes, words }: Window,
+  position: number,
+  end: number,
+): ProducerChange | undefined {
+  const body = position + COMMIT_HEADER_BYTES
+  return crc32(bytes, body, end) === words[(position >> 2) + 2]! >>> 0 ? readProducer(bytes, body, end) : undefined
 }
 
 export function readEpoch(window: Window, position: number, binding: number): EpochRecord | undefined {
@@ -87,13 +112,13 @@ export function readEpoch(window: Window, position: number, binding: number): Ep
   return isSafe && epoch.startIndex === frame.firstIndex ? { epoch, previous } : undefined
 }
 
-/** Skips the commit headers and epoch records at `position`. */
+/** Skips the commit headers and the commits without entries at `position`. */
 export function skipFrames(window: Window, position: number, binding: number): number {
   let at = position
   for (;;) {
     const frame = probeCommit(window, at, binding)
     if (frame === undefined) return at
-    at += frame.count === 0 ? EPOCH_RECORD_BYTES : COMMIT_HEADER_BYTES
+    at += COMMIT_HEADER_BYTES + (frame.count === 0 ? readU64(window.words, (at >> 2) + 4) : 0)
   }
 }
 

@@ -1,4 +1,5 @@
 import { invariantViolation } from '../../core/errors.js'
+import type { ProducerChange } from '../../core/keys.js'
 
 /** A byte range with the typed views that the codec uses to serialize and scan entries. */
 export interface Memory {
@@ -178,6 +179,8 @@ export interface ScanState {
   commitOffset: number
   /** If set, collects commit offsets and timestamps, including those of a commit that later fails verification. */
   details: ScanDetails | undefined
+  /** If set, collects the producer records. */
+  producerRecords: ProducerRecord[] | undefined
   /**
    * State after the last complete batch of the current commit, for `rewindToBatch`. `found` is the number of positions
    * at that point, or 0 if no batch ended in this window.
@@ -185,10 +188,16 @@ export interface ScanState {
   batch: { offset: number; index: number; remaining: number; bodyCrc: number; found: number }
 }
 
+/** A producer change that is stored between entry `index` and the next. */
+export interface ProducerRecord {
+  index: number
+  change: ProducerChange
+}
+
 /** Details that recovery collects during a scan. Ordinary reads skip this work. */
 export interface ScanDetails {
-  /** File offset and first index of each commit. `isEpoch` identifies epoch records. */
-  commits: { offset: number; firstIndex: number; isEpoch?: true }[]
+  /** File offset and first index of each commit. `isEpoch` and `change` identify the commits without entries. */
+  commits: { offset: number; firstIndex: number; isEpoch?: true; change?: ProducerChange }[]
   /** Infinity and -Infinity before the first entry. */
   minTimestamp: number
   maxTimestamp: number
@@ -205,6 +214,7 @@ export function startScan(at: ScanStart): ScanState {
   return {
     ...at,
     details: at.details,
+    producerRecords: undefined,
     remaining: 0,
     commitEnd: 0,
     bodyCrc: 0,
@@ -251,15 +261,22 @@ export function assertChecked(
   throw invariantViolation(`Cannot decode entries ${from} to ${to} of a window: ${checked}.`, details)
 }
 
-/** Advances past a verified epoch record. */
-export function skipEpochRecord(state: ScanState, { end, crc }: { end: number; crc: number }, provenEnd: number): void {
+/** Advances past a verified commit without entries: a producer record if it has a `change`, else an epoch record. */
+export function skipRecord(
+  state: ScanState,
+  { end, crc, provenEnd }: { end: number; crc: number; provenEnd: number },
+  change: ProducerChange | undefined,
+): void {
   const { offset, index, batch } = state
-  state.details?.commits.push({ offset, firstIndex: index, isEpoch: true })
-  state.commitOffset = state.lastCommitOffset = state.epochOffset = offset
+  state.details?.commits.push({ offset, firstIndex: index, ...(change ? { change } : { isEpoch: true }) })
+  if (change === undefined) state.epochOffset = offset
+  else state.producerRecords?.push({ index: index - 1, change })
+  state.commitOffset = state.lastCommitOffset = offset
   state.commitEnd = state.offset = state.verifiedEnd = end
   state.verifiedIndex = index
   state.commitCrc = state.previousCrc = crc
   state.commitProvenEnd = provenEnd
   state.provenEnd = Math.max(state.provenEnd, provenEnd)
   Object.assign(batch, { offset: end, index, remaining: 0, bodyCrc: 0 })
+  if (change !== undefined) state.details?.onCommitEnd?.(state)
 }

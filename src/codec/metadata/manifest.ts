@@ -14,6 +14,8 @@ export interface Manifest {
   closed: boolean
   /** This directory is a backup that was never written to. */
   backup: boolean
+  /** The newest segment may contain producer changes even if it has no producer snapshot. */
+  mayHaveProducers?: boolean
   /** Random in each backup, restore and replica, and absent in the original. Identifies the owner of an archive. */
   copyId?: string
   /** A position known to be durable. */
@@ -41,7 +43,8 @@ export const MAX_EPOCHS = 100
 /*
  * Payload of a manifest slot (see two-slot-file.ts). Little endian; u64 unless noted.
  *
- *     0 log id (16)      16 format u32, flags u32 (1 closed, 2 backup)      24 encoding name (u32 length, 64 bytes), zero u32
+ *     0 log id (16)      16 format u32, flags u32 (1 closed, 2 backup, 4 may have producers)
+ *    24 encoding name (u32 length, 64 bytes), zero u32
  *    96 first index     104 newest segment id
  *   112 recovery point: segment id, offset, index, start of its last commit
  *   144 recovery point: minimum and maximum timestamp f64, last term
@@ -64,6 +67,7 @@ const AT = {
 const EPOCH_BYTES = 24
 const FLAG_CLOSED = 1
 const FLAG_BACKUP = 2
+const FLAG_PRODUCERS = 4
 const FORMATS: readonly (FormatName | undefined)[] = [undefined, 'binary', 'ndjson']
 
 export function encodeManifest(manifest: Manifest): Buffer {
@@ -72,7 +76,9 @@ export function encodeManifest(manifest: Manifest): Buffer {
   const name = Buffer.from(manifest.encoding, 'utf8')
   bytes.write(manifest.logId, AT.logId, 16, 'hex')
   bytes.writeUInt32LE(FORMATS.indexOf(manifest.format), AT.format)
-  bytes.writeUInt32LE((manifest.closed ? FLAG_CLOSED : 0) | (manifest.backup ? FLAG_BACKUP : 0), AT.flags)
+  const { closed, backup, mayHaveProducers } = manifest
+  const flags = (closed ? FLAG_CLOSED : 0) | (backup ? FLAG_BACKUP : 0) | (mayHaveProducers ? FLAG_PRODUCERS : 0)
+  bytes.writeUInt32LE(flags, AT.flags)
   bytes.writeUInt32LE(name.length, AT.nameLength)
   name.copy(bytes, AT.name)
   const { recoveryPoint } = manifest
@@ -121,6 +127,7 @@ export function decodeManifest(bytes: Buffer): Manifest | undefined {
       epochOffset: getU64(bytes, epochOffsetAt),
     },
   }
+  if ((flags & FLAG_PRODUCERS) !== 0) manifest.mayHaveProducers = true
   const copyId = bytes.subarray(epochOffsetAt + 8)
   if (copyId.length >= 16) manifest.copyId = copyId.toString('hex', 0, 16)
   const epochNumbers = manifest.epochs.flatMap(({ counter, startIndex }) => [counter, startIndex])

@@ -1,6 +1,7 @@
-import { isValidKey, MAX_SEQUENCE, type ProducerState, type ProducerStates } from '../../core/keys.js'
+import type { ProducerState, ProducerStates } from '../../core/keys.js'
 import { crc32OfAll } from '../bytes/crc32.js'
 import type { SegmentHeader } from '../record/format.js'
+import { producerFromJson, producerToJson } from '../record/producer-state.js'
 import { SEGMENT_HEADER_BYTES } from './segment-header.js'
 
 /*
@@ -11,20 +12,6 @@ import { SEGMENT_HEADER_BYTES } from './segment-header.js'
  *
  * Kafka keeps the same data in .snapshot files. Inside the segment, it is part of every backup and archive.
  */
-
-/** The sequence is a string, because most JSON parsers round numbers above 2^53. */
-export function producerToJson({ id, sequence, checksum }: ProducerState): object {
-  return { id, sequence: String(sequence), checksum }
-}
-
-/** Throws if the value is not a result of `producerToJson`. */
-export function producerFromJson(value: unknown): ProducerState {
-  const { id, sequence: digits, checksum } = value as { id: string; sequence: string; checksum?: number }
-  const sequence = BigInt(digits)
-  const isValid = isValidKey(id) && sequence >= 0n && sequence <= MAX_SEQUENCE
-  if (isValid && (checksum === undefined || checksum >>> 0 === checksum)) return { id, sequence, checksum }
-  throw new RangeError('Invalid producer state')
-}
 
 function encodeProducers(states: ProducerStates): Buffer {
   return Buffer.from(`${JSON.stringify({ producers: Array.from(states.values(), producerToJson) })}\n`)

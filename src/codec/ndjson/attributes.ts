@@ -1,6 +1,6 @@
 import { isValidKey, MAX_KEY_BYTES } from '../../core/keys.js'
-import { producerFromJson, producerToJson } from '../metadata/producer-snapshot.js'
 import { FLAG_HAS_HEADERS, FLAG_HAS_KEY, FLAG_HAS_PRODUCER } from '../record/format.js'
+import { producerFromJson, producerToJson } from '../record/producer-state.js'
 import { type Attributes, attributeFlags } from '../record/stored-payload.js'
 import { ESCAPE_BYTES, endOfHeaders, isAscii, putAscii } from './data.js'
 
@@ -8,7 +8,7 @@ import { ESCAPE_BYTES, endOfHeaders, isAscii, putAscii } from './data.js'
 
 const STRING = String.raw`"(?:[^"\\]|\\.)+"`
 const KEY_AND_PRODUCER = new RegExp(
-  String.raw`^(?:"key":${STRING},"version":\d+,)?(?:"producer":\{"id":${STRING},"sequence":"\d+"(?:,"checksum":\d+)?\},)?`,
+  String.raw`^(?:"key":${STRING},"version":\d+,)?(?:"producer":\{"id":${STRING},"sequence":"\d+"(?:,"(?:checksum|batchChecksum)":\d+)?\},)?`,
 )
 export const KEY_AND_PRODUCER_MAX_BYTES = 128 + 2 * ESCAPE_BYTES * MAX_KEY_BYTES
 const HEADERS = '"headers":'

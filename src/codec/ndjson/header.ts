@@ -13,7 +13,7 @@ const NUMBER_WIDTH = 16
  * version. `crc` comes last and covers the bytes before `,"crc":`.
  */
 export function encodeNdjsonHeader(header: SegmentHeader): Buffer {
-  const { version, publishedEnd, publishedLastIndex, producers, hasKeys, replacesProducers, ...rest } = header
+  const { version, publishedEnd, publishedLastIndex, producers, hasKeys, ...rest } = header
   const fixed = {
     kind: KIND,
     version,
@@ -22,7 +22,6 @@ export function encodeNdjsonHeader(header: SegmentHeader): Buffer {
     ...storable(rest),
     producers,
     hasKeys,
-    replacesProducers,
   }
   const published = `,"publishedEnd":${padNumber(publishedEnd)},"publishedLastIndex":${padNumber(publishedLastIndex)}`
   const body = `${JSON.stringify(fixed).slice(0, -1)}${published}`
@@ -107,7 +106,6 @@ function toHeader(parsed: Parsed): SegmentHeader {
     publishedLastIndex,
     predecessor: predecessor === undefined ? undefined : { ...predecessor, ...times },
     producers: parsed.producers,
-    replacesProducers: parsed.replacesProducers,
     hasKeys: parsed.hasKeys,
   }
 }

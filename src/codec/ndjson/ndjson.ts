@@ -1,3 +1,4 @@
+import type { ProducerChange } from '../../core/keys.js'
 import { sizes } from '../../core/tuning.js'
 import type { Entry } from '../../core/types.js'
 import { locationOf } from '../bytes/buffers.js'
@@ -10,7 +11,7 @@ import {
   type Memory,
   POSITION_MASK,
   type ScanState,
-  skipEpochRecord,
+  skipRecord,
   trackTimestamp,
   viewMemory,
   type Window,
@@ -26,17 +27,18 @@ import {
   type EntryFields,
   type EntryRun,
   type EntrySlice,
-  type EpochFraming,
   type EpochRecord,
   FLAG_ENDS_BATCH,
   FLAG_HAS_HEADERS,
   type Format,
   type FramedCommit,
   type HeaderOutcome,
+  type RecordFraming,
   type ScanStop,
   type SegmentHeader,
   UNKNOWN_INCOMPATIBLE_FLAGS,
 } from '../record/format.js'
+import { producerChangeFromJson, producerToJson } from '../record/producer-state.js'
 import { splitPayload } from '../record/stored-payload.js'
 import { KEY_AND_PRODUCER_MAX_BYTES, keyAndProducerText, writeAttributes } from './attributes.js'
 import { copyToWasm, ESCAPE_BYTES, escapedBytes, putAscii, putInteger, putNumber, putText } from './data.js'
@@ -77,15 +79,17 @@ import {
  *   bytes  length of the commit up to the trailer; crc covers these bytes
  *   seal   CRC of the salt, the segment id, the commit's file offset and the trailer up to the comma before "seal"
  *
- * An epoch record is a commit without entries:
+ * Epoch records and producer records are commits without entries:
  *
  *   {"epoch":{"counter":9,"id":"00112233aabbccdd","first":7,"previous":812},"commit":{"first":7,"count":0, ...}}
+ *   {"producer":{"id":"pg","sequence":"5","empty":true},"commit":{"first":7,"count":0, ...}}
  *
  * Member order and the absence of whitespace are part of the format.
  */
 const ENTRY_START = Buffer.from('{"index":')
 const EPOCH = /^\{"epoch":\{"counter":(\d+),"id":"([\da-f]{16})","first":(\d+),"previous":(\d+)\}$/
 const EPOCH_START = Buffer.from('{"epoch":')
+const PRODUCER_START = Buffer.from('{"producer":')
 const NEWLINE = 10
 const OPENING_BRACE = 0x7b
 
@@ -189,12 +193,19 @@ export class NdjsonFormat implements Format {
     return { end: trailerEnd + bytes.write(`,"seal":${trailerCrc}}}\n`, trailerEnd, 'latin1'), crc: trailerCrc }
   }
 
-  encodeEpoch({ epoch, previous }: EpochRecord, framing: EpochFraming): { bytes: Buffer; crc: number } {
-    const { counter, id, startIndex: firstIndex } = epoch
-    const text = `{"epoch":{"counter":${counter},"id":"${id}","first":${firstIndex},"previous":${previous}}}\n`
-    const memory = viewMemory(Buffer.alloc(toWord(text.length + COMMIT_MAX_BYTES)))
-    const end = memory.bytes.write(text, 'latin1')
-    const framed = this.frameCommit(memory, 0, end, { ...framing, firstIndex, count: 0 })
+  encodeEpoch({ epoch, previous }: EpochRecord, framing: RecordFraming): { bytes: Buffer; crc: number } {
+    const { counter, id, startIndex: first } = epoch
+    return this.#encodeRecord({ epoch: { counter, id, first, previous } }, first, framing)
+  }
+
+  encodeProducerRecord(change: ProducerChange, nextIndex: number, framing: RecordFraming) {
+    return this.#encodeRecord({ producer: producerToJson(change) }, nextIndex, framing)
+  }
+
+  #encodeRecord(record: object, firstIndex: number, framing: RecordFraming): { bytes: Buffer; crc: number } {
+    const text = `${JSON.stringify(record)}\n`
+    const memory = viewMemory(Buffer.alloc(toWord(Buffer.byteLength(text) + COMMIT_MAX_BYTES)))
+    const framed = this.frameCommit(memory, 0, memory.bytes.write(text), { ...framing, firstIndex, count: 0 })
     return { bytes: memory.bytes.subarray(0, framed.end), crc: framed.crc }
   }
 
@@ -211,7 +222,7 @@ export class NdjsonFormat implements Format {
 
   skipFrames({ bytes, length }: Window, position: number): number {
     let at = position
-    while (at < length && startsWith(bytes, at, EPOCH_START)) at = bytes.indexOf(NEWLINE, at) + 1 || length
+    while (at < length && isRecordAt(bytes, at)) at = bytes.indexOf(NEWLINE, at) + 1 || length
     return at
   }
 
@@ -232,7 +243,9 @@ export class NdjsonFormat implements Format {
   }
 
   firstIndexAt(window: Window, position: number): number | undefined {
-    return parseLine(window, position, window.length)?.fields.index
+    const { bytes, length } = window
+    if (!isRecordAt(bytes, position)) return parseLine(window, position, length)?.fields.index
+    return findTrailer(bytes, position, bytes.indexOf(NEWLINE, position))?.first
   }
 
   probeCommit(window: Window, position: number, binding: number): CommitProbe | undefined {
@@ -352,7 +365,7 @@ export class NdjsonFormat implements Format {
     if (trailer.bytes !== trailer.position - start || !isValidTrailer(window, trailer, state.binding))
       return bad('no valid commit')
     if (crc32(bytes, start, trailer.position) !== trailer.crc) return bad('commit checksum mismatch')
-    if (trailer.count === 0) return this.#skipEpoch(window, state, trailer)
+    if (trailer.count === 0) return this.#skipRecord(window, state, trailer)
     if (trailer.first !== state.index || trailer.count !== ends.length)
       return bad(`a commit starts at index ${trailer.first}, expected ${state.index}`)
     if (state.previousCrc !== undefined && trailer.previous !== state.previousCrc)
@@ -393,14 +406,21 @@ export class NdjsonFormat implements Format {
     return undefined
   }
 
-  /** Advances past the epoch record at `state.offset`, whose checksum is already verified. */
-  #skipEpoch(window: Window, state: ScanState, trailer: CommitTrailer): ScanStop | undefined {
-    const record = this.readEpoch(window, state.offset - window.start, state.binding)
+  /** Advances past the epoch record or producer record at `state.offset`, whose checksum is already verified. */
+  #skipRecord(window: Window, state: ScanState, trailer: CommitTrailer): ScanStop | undefined {
+    const { bytes } = window
+    const start = state.offset - window.start
+    const isProducer = startsWith(bytes, start, PRODUCER_START)
+    const text = isProducer ? bytes.toString('utf8', start + PRODUCER_START.length, trailer.position) : undefined
+    const change = text === undefined ? undefined : parseProducerChange(text)
+    const record = change ?? this.readEpoch(window, start, state.binding)
     const follows = state.previousCrc === undefined || trailer.previous === state.previousCrc
-    if (record === undefined || record.epoch.startIndex !== state.index || !follows)
-      return { kind: 'bad', offset: state.offset, reason: 'invalid epoch record', blank: false }
-    const end = window.bytes.indexOf(NEWLINE, trailer.position) + 1
-    skipEpochRecord(state, { end: window.start + end, crc: trailer.seal }, trailer.provenEnd)
+    if (record === undefined || trailer.first !== state.index || !follows) {
+      const reason = `invalid ${isProducer ? 'producer' : 'epoch'} record`
+      return { kind: 'bad', offset: state.offset, reason, blank: false }
+    }
+    const end = window.start + bytes.indexOf(NEWLINE, trailer.position) + 1
+    skipRecord(state, { end, crc: trailer.seal, provenEnd: trailer.provenEnd }, change)
     return undefined
   }
 
@@ -468,6 +488,21 @@ function leaveCommit(state: ScanState, trailer: CommitTrailer, at: { end: number
 
 function startsWith(bytes: Buffer, at: number, text: Buffer): boolean {
   return bytes[at] === text[0] && bytes.subarray(at, at + text.length).equals(text)
+}
+
+function isRecordAt(bytes: Buffer, at: number): boolean {
+  // The third byte rules out an entry line without a comparison.
+  return (
+    bytes[at + 2] !== ENTRY_START[2] && (startsWith(bytes, at, EPOCH_START) || startsWith(bytes, at, PRODUCER_START))
+  )
+}
+
+function parseProducerChange(text: string): ProducerChange | undefined {
+  try {
+    return producerChangeFromJson(JSON.parse(text))
+  } catch {
+    return undefined // The caller reports the record as corrupt.
+  }
 }
 
 function parseEpoch(text: string, first: number): EpochRecord | undefined {

@@ -1,3 +1,4 @@
+import type { ProducerChange } from '../../core/keys.js'
 import type { Entry } from '../../core/types.js'
 import type { EntryPositions, Memory, ScanState, Window } from '../bytes/memory.js'
 
@@ -36,10 +37,16 @@ export interface Format {
    * Serializes the record that starts an epoch within a segment. It is framed as a commit without entries, so it is
    * checksummed and linked like any other commit.
    */
-  encodeEpoch(record: EpochRecord, framing: EpochFraming): { bytes: Buffer; crc: number }
+  encodeEpoch(record: EpochRecord, framing: RecordFraming): { bytes: Buffer; crc: number }
+  /** Serializes a producer change that no entry carries, also as a commit without entries. It precedes `nextIndex`. */
+  encodeProducerRecord(
+    change: ProducerChange,
+    nextIndex: number,
+    framing: RecordFraming,
+  ): { bytes: Buffer; crc: number }
   /** Verifies and decodes the epoch record at `position`, if there is one. */
   readEpoch(window: Window, position: number, binding: number): EpochRecord | undefined
-  /** Skips commit headers and epoch records, and returns the position of the next entry. */
+  /** Skips commit headers and commits without entries, and returns the position of the next entry. */
   skipFrames(window: Window, position: number, binding: number): number
   /** First index of the commit that is expected at `position`, or undefined if it is unreadable. */
   firstIndexAt(window: Window, position: number, binding: number): number | undefined
@@ -162,8 +169,8 @@ export interface EpochRecord {
   previous: number
 }
 
-/** Commit fields of an epoch record. Its first index is the epoch's start index. */
-export type EpochFraming = Pick<CommitFraming, 'binding' | 'offset' | 'provenEnd' | 'previousCrc'>
+/** Commit fields of an epoch record or producer record. Its first index is that of the next entry. */
+export type RecordFraming = Pick<CommitFraming, 'binding' | 'offset' | 'provenEnd' | 'previousCrc'>
 
 export interface Epoch {
   counter: number
@@ -219,8 +226,6 @@ export interface SegmentHeader {
   producers?: { bytes: number; crc: number } | undefined
   /** A hint that the log uses keys, so that the writer loads the key index at startup. */
   hasKeys?: true | undefined
-  /** The segment was started only to store a new producer snapshot. Retention does not count it separately. */
-  replacesProducers?: true | undefined
 }
 
 export type HeaderOutcome =

@@ -4,17 +4,17 @@ import { entryProducer, type ProducerState, setEntryProducer } from '../../core/
 import type { Entry } from '../../core/types.js'
 import { BufferView } from '../bytes/buffers.js'
 import { FLAG_HAS_HEADERS, FLAG_HAS_KEY, FLAG_HAS_PRODUCER } from './format.js'
+import { producerBytes, producerEnd, readProducer, writeProducer } from './producer-state.js'
 
 /*
  * The stored payload of an entry is its data, preceded by the attributes that its flags announce:
  *
  *   flag 8    | version u64 | key length u8 | key |
- *   flag 16   | sequence u64 | checksum u32 | has checksum u8 | id length u8 | producer id |
+ *   flag 16   | producer state (producer-state.ts) |
  *   flag 4    | length u32 | headers as a JSON object |
  *
  * The entry's length and checksum cover all of it, so scanning and verification need not know about attributes.
  */
-const PRODUCER_PREFIX_BYTES = 14
 const TWO_POW_32 = 2 ** 32
 
 /** The variable-length metadata of an entry. */
@@ -47,7 +47,7 @@ export function storedPayload<Data extends Uint8Array>(
   { key, version, producer, headers }: Attributes,
 ): Data | Buffer {
   const producerAt = key === undefined ? 0 : KEY_PREFIX_BYTES + Buffer.byteLength(key)
-  const headersAt = producerAt + (producer === undefined ? 0 : PRODUCER_PREFIX_BYTES + Buffer.byteLength(producer.id))
+  const headersAt = producerAt + (producer === undefined ? 0 : producerBytes(producer))
   const dataAt = headersAt + (headers === undefined ? 0 : HEADERS_PREFIX_BYTES + headers.length)
   if (dataAt === 0) return data
   const stored = Buffer.allocUnsafe(dataAt + data.length)
@@ -56,12 +56,7 @@ export function storedPayload<Data extends Uint8Array>(
     stored.writeUInt32LE(Math.floor(version! / TWO_POW_32), 4)
     stored[8] = stored.write(key, KEY_PREFIX_BYTES)
   }
-  if (producer !== undefined) {
-    stored.writeBigUInt64LE(producer.sequence, producerAt)
-    stored.writeUInt32LE(producer.checksum ?? 0, producerAt + 8)
-    stored[producerAt + 12] = producer.checksum === undefined ? 0 : 1
-    stored[producerAt + 13] = stored.write(producer.id, producerAt + PRODUCER_PREFIX_BYTES)
-  }
+  if (producer !== undefined) writeProducer(stored, producerAt, producer)
   if (headers !== undefined) stored.set(headers, stored.writeUInt32LE(headers.length, headersAt))
   stored.set(data, dataAt)
   return stored
@@ -83,12 +78,10 @@ export function splitPayload(stored: Buffer, flags: number): (Attributes & { dat
     key = stored.toString('utf8', KEY_PREFIX_BYTES, at)
   }
   if ((flags & FLAG_HAS_PRODUCER) !== 0) {
-    const idAt = at + PRODUCER_PREFIX_BYTES
-    const end = idAt + (stored[at + 13] ?? 0)
-    if (end === idAt || end > length) return undefined
-    const checksum = stored[at + 12] === 0 ? undefined : stored.readUInt32LE(at + 8)
-    producer = { id: stored.toString('utf8', idAt, end), sequence: stored.readBigUInt64LE(at), checksum }
-    at = end
+    const state = readProducer(stored, at, length)
+    if (state?.sequence === undefined) return undefined
+    producer = state
+    at = producerEnd(stored, at)
   }
   if ((flags & FLAG_HAS_HEADERS) !== 0) {
     const textAt = at + HEADERS_PREFIX_BYTES

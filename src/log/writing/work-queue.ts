@@ -80,7 +80,7 @@ export class WorkQueue<Commit extends QueuedCommit> {
     for (const item of this.#items.splice(0)) {
       if (isTask(item)) item.done.reject(reason)
       else {
-        item.rejectAbove(0, reason)
+        item.rejectAbove(-1, reason)
         item.release()
       }
     }

@@ -72,6 +72,10 @@ export abstract class WritableLog<In> {
     return this.writer.conditions.lease(id)
   }
 
+  producerCommitted(id: string): Promise<void> {
+    return this.writer.conditions.producerCommitted(id)
+  }
+
   deleteProducer(id: string): Promise<void> {
     return this.writer.deleteProducer(id)
   }
@@ -98,6 +102,10 @@ export abstract class WritableLog<In> {
 
   sync(): Promise<void> {
     return this.writer.sync()
+  }
+
+  syncCommitted(): Promise<void> {
+    return this.writer.syncCommitted()
   }
 
   resume(): Promise<void> {

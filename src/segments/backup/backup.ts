@@ -61,16 +61,16 @@ export async function writeBackup(job: BackupJob): Promise<BackupContent> {
   }
 }
 
-/** Ends a writer's snapshot at the commit of its last durable entry, and verifies the active segment up to there. */
+/** Ends a writer's snapshot before its first entry that is not durable, and verifies the active segment up to there. */
 export async function durablePrefix(fs: FileSystem, format: Format, snapshot: StoreSnapshot): Promise<BackupSource> {
   const { segments, manifest, durableIndex } = snapshot
   const active = segments.at(-1)!
   const { header, path, contentStart } = active
   let end = emptyEnd(header, contentStart)
-  if (durableIndex >= active.firstIndex) {
+  if (active.end.offset > contentStart) {
     const file = await openSegment(fs, active)
     const found = await runWalk(file, walkToIndex(format, active, durableIndex)).finally(() => file.close())
-    end = { ...active.end, ...found, lastIndex: durableIndex }
+    end = { ...(durableIndex < active.firstIndex ? end : active.end), ...found, lastIndex: durableIndex }
   }
   return { manifest, segments: segments.with(-1, new Segment(header, path, contentStart, end, false)) }
 }

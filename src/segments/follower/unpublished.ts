@@ -1,6 +1,5 @@
 import type { Format } from '../../codec/record/format.js'
 import type { FileSystem } from '../../file-system/types.js'
-import type { Segment } from '../model/segment.js'
 import { ContentReader } from '../reading/direct-reader.js'
 import { type ScanReport, scanSegment } from '../reading/scan.js'
 import { runWalk, type Walk } from '../reading/window.js'
@@ -21,9 +20,9 @@ export interface CommitsEnd {
   lastIndex: number
 }
 
-/** The last valid index in the newest segment, read through the page cache. It is not necessarily durable. */
-export async function lastIndexWritten(fs: FileSystem, format: Format, view: FollowView): Promise<number> {
-  return (await readCached(fs, format, view)).end.lastIndex
+/** The end of the valid commits in the newest segment, read through the page cache. They need not be durable. */
+export async function endWritten(fs: FileSystem, format: Format, view: FollowView): Promise<CommitsEnd> {
+  return (await readCached(fs, format, view)).end
 }
 
 /**
@@ -34,10 +33,10 @@ export async function lastIndexWritten(fs: FileSystem, format: Format, view: Fol
  * that the device lacks. If that is not possible, it confirms only the commits that later commits record as synced.
  */
 export async function findUnpublished(fs: FileSystem, format: Format, view: FollowView): Promise<Unpublished> {
-  const { path } = view.segments.at(-1)!
+  const { path, end: published } = view.segments.at(-1)!
   const cached = await readCached(fs, format, view)
   const lastIndexSeen = cached.end.lastIndex
-  if (lastIndexSeen <= view.lastIndex) return { durableEnd: undefined, lastIndexSeen, reason: undefined }
+  if (cached.end.offset <= published.offset) return { durableEnd: undefined, lastIndexSeen, reason: undefined }
   try {
     await syncFileAndDirectory(fs, path)
     const reader = new ContentReader(fs)
@@ -80,11 +79,5 @@ async function syncFileAndDirectory(fs: FileSystem, path: string): Promise<void>
 
 function scanAfterWatermark(format: Format, view: FollowView, fileBytes: number): Walk<ScanReport> {
   const newest = view.segments.at(-1)!
-  const { offset, index } = publishedEnd(newest, view.lastIndex)
-  return scanSegment(format, newest.header, { contentStart: offset, fileBytes, index })
-}
-
-function publishedEnd(newest: Segment, lastIndex: number): { offset: number; index: number } {
-  if (newest.lastIndex < newest.firstIndex) return { offset: newest.contentStart, index: newest.firstIndex }
-  return { offset: newest.end.offset, index: lastIndex + 1 }
+  return scanSegment(format, newest.header, { contentStart: newest.end.offset, fileBytes, index: newest.lastIndex + 1 })
 }

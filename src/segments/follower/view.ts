@@ -77,7 +77,7 @@ export async function loadFollowView(
   const { offset, lastIndex, epochOffset } = durableBound(manifest, watermark, linked)
   if (lastIndex >= newest.firstIndex && offset === 0) throw new Inconsistent('the end of the newest segment is unknown')
   const end = { ...emptyEnd(newest.header, newest.contentStart), minTimestamp: -Infinity, maxTimestamp: Infinity }
-  if (lastIndex >= newest.firstIndex) Object.assign(end, { offset, lastIndex, epochOffset })
+  if (offset > newest.contentStart) Object.assign(end, { offset, lastIndex, epochOffset })
   return {
     manifest,
     firstIndex,

@@ -1,6 +1,7 @@
 import type { EntryPositions, Memory } from '../../codec/bytes/memory.js'
 import type { DurableWatermark, RecoveryPoint } from '../../codec/metadata/manifest.js'
-import type { Epoch, FramedCommit, Predecessor } from '../../codec/record/format.js'
+import type { Epoch, Format, FramedCommit, Predecessor } from '../../codec/record/format.js'
+import type { ProducerChange } from '../../core/keys.js'
 import type { Segment, SegmentEnd } from './segment.js'
 
 /** The serialized entries of a commit, before framing. */
@@ -15,6 +16,10 @@ export interface CommitBody {
   lastTerm: number
   /** Offsets of the entries in `memory`. */
   offsets: EntryPositions
+  /** Whether an entry or `change` changes a producer. */
+  hasProducer?: boolean
+  /** Set for a producer record, which has no entries. */
+  change?: ProducerChange | undefined
 }
 
 /** The end of a segment after appending a commit at `before`. */
@@ -29,6 +34,18 @@ export function endAfter(before: SegmentEnd, body: CommitBody, sealed: FramedCom
     lastTerm: body.lastTerm,
     epochOffset: before.epochOffset,
   }
+}
+
+/** Encodes the producer record that follows `before`, and returns it with the new end of the segment. */
+export function producerRecordAfter(
+  format: Format,
+  before: SegmentEnd,
+  change: ProducerChange,
+  { binding, provenEnd }: { binding: number; provenEnd: number },
+): { bytes: Buffer; end: SegmentEnd } {
+  const { offset, lastIndex, commitCrc: previousCrc } = before
+  const { bytes, crc } = format.encodeProducerRecord(change, lastIndex + 1, { binding, offset, provenEnd, previousCrc })
+  return { bytes, end: { ...before, offset: offset + bytes.length, commitCrc: crc, commitOffset: offset } }
 }
 
 /** The link to a segment that is stored in its successor's header. */

@@ -1,8 +1,8 @@
-import { type ScanState, startScan } from '../../codec/bytes/memory.js'
+import { type ProducerRecord, type ScanState, startScan } from '../../codec/bytes/memory.js'
 import type { Format } from '../../codec/record/format.js'
 import type { Entry } from '../../core/types.js'
 import type { FileSystem } from '../../file-system/types.js'
-import type { Segment } from '../model/segment.js'
+import type { Segment, SegmentEnd } from '../model/segment.js'
 import { ScanFailure, startSegmentScan, walkSegment } from './scan.js'
 import { runWalkSync } from './window.js'
 
@@ -14,6 +14,8 @@ export class EntryScanner {
   readonly #fs: FileSystem
   readonly #format: Format
   readonly #onEntry: (entry: Entry<Buffer>) => void
+  /** If set, receives the producer records, in file order with the entries. */
+  onRecord: ((record: ProducerRecord) => void) | undefined
   #state: ScanState
 
   constructor(fs: FileSystem, format: Format, segment: Segment, onEntry: (entry: Entry<Buffer>) => void) {
@@ -27,18 +29,25 @@ export class EntryScanner {
     return this.#state.index
   }
 
+  get offset(): number {
+    return this.#state.offset
+  }
+
   /**
-   * Reads at least one more entry with blocking I/O and returns the number of bytes consumed. If it throws (ScanFailure
+   * Reads at least one more entry, or with `onRecord` at least one more commit, with
+   * blocking I/O and returns the number of bytes consumed. If it throws (ScanFailure
    * or an I/O error), nothing has changed.
    */
   readMore(segment: Segment): number {
     const format = this.#format
     const { index: firstIndex, offset, batch } = this.#state
-    const state = { ...this.#state, batch: { ...batch }, limit: segment.end.offset }
+    const records: ProducerRecord[] = []
+    const state = { ...this.#state, batch: { ...batch }, limit: segment.end.offset, producerRecords: records }
     let entries: Entry<Buffer>[] = []
+    const hasProgress = () => (this.onRecord === undefined ? entries.length > 0 : state.offset > offset)
     const scan = walkSegment(format, segment, state, (window, found) => {
       entries = format.materialize(window, found, { from: 0, to: found.count, firstIndex })
-      return entries.length > 0 ? 'stop' : undefined
+      return hasProgress() ? 'stop' : undefined
     })
     const file = this.#fs.openSync(segment.path)
     try {
@@ -46,8 +55,13 @@ export class EntryScanner {
     } finally {
       file.closeSync()
     }
-    if (entries.length === 0) throw new ScanFailure(segment, { kind: 'end' })
-    for (const entry of entries) this.#onEntry(entry)
+    if (!hasProgress()) throw new ScanFailure(segment, { kind: 'end' })
+    let done = 0
+    for (const record of records) {
+      while (done < entries.length && entries[done]!.index <= record.index) this.#onEntry(entries[done++]!)
+      this.onRecord?.(record)
+    }
+    while (done < entries.length) this.#onEntry(entries[done++]!)
     this.#state = state
     return state.offset - offset
   }
@@ -56,8 +70,12 @@ export class EntryScanner {
   committed({ end }: Segment, entries: readonly Entry<Buffer>[]): void {
     if (entries[0]!.index !== this.nextIndex) return
     for (const entry of entries) this.#onEntry(entry)
+    this.skipTo(end)
+  }
+
+  /** Continues after the commit that ends at `end`, without reading up to it. */
+  skipTo({ offset, lastIndex, commitCrc: previousCrc }: SegmentEnd): void {
     const { binding, maxEntryBytes } = this.#state
-    const { offset, lastIndex, commitCrc: previousCrc } = end
     this.#state = startScan({ binding, maxEntryBytes, offset, limit: offset, index: lastIndex + 1, previousCrc })
   }
 }

@@ -1,12 +1,19 @@
 import { crc32OfAll } from '../../codec/bytes/crc32.js'
+import type { ProducerRecord } from '../../codec/bytes/memory.js'
 import { decodeProducers } from '../../codec/metadata/producer-snapshot.js'
 import type { Format } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
-import { entryProducer, type ProducerState, type ProducerStates } from '../../core/keys.js'
+import {
+  applyProducerChange,
+  entryProducer,
+  type ProducerChange,
+  type ProducerState,
+  type ProducerStates,
+} from '../../core/keys.js'
 import type { Entry } from '../../core/types.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { nextTurn } from '../../util/timers.js'
-import type { Segment } from '../model/segment.js'
+import type { Segment, SegmentEnd } from '../model/segment.js'
 import { EntryScanner } from './entry-scanner.js'
 import { ScanFailure } from './scan.js'
 import { runWalkSync, type Walk } from './window.js'
@@ -25,7 +32,7 @@ export function* walkProducerSnapshot({
 
 /**
  * The segment that determines the producer state as of `index`. At a segment boundary that is the later segment,
- * because only its snapshot reflects deleteProducer().
+ * because producer records can follow the last entry in either one.
  */
 export function findProducerSegment(segments: readonly Segment[], index: number): Segment {
   return segments.findLast(({ firstIndex }) => firstIndex <= index + 1) ?? segments[0]!
@@ -34,21 +41,24 @@ export function findProducerSegment(segments: readonly Segment[], index: number)
 /** More than one, so that concurrent scans for different indexes do not keep restarting each other. */
 const MAX_REPLAYS = 16
 
-/** A segment's snapshot with its entries up to `lastIndex` applied. */
+/** A segment's snapshot with its producer changes up to `lastIndex` applied. */
 interface Replay {
   salt: string
   states: Map<string, ProducerState>
   lastIndex: number
+  /** Whether any change has been applied. */
+  hasChanged: boolean
   scanner: EntryScanner
   /** Read from the segment but not applied yet. */
-  unapplied: { index: number; state: ProducerState }[]
+  unapplied: ProducerRecord[]
 }
 
 /**
- * Computes the producer state at any retained index from one segment: its snapshot plus its entries. Caches recent
- * results, so that following the end of the log is incremental.
+ * Computes the producer state at any retained index from one segment: its snapshot plus its entries and producer
+ * records. Caches recent results, so that following the end of the log is incremental.
  *
- * Invariant: a segment without a snapshot contains no entry of a producer. Logs without producers are never scanned.
+ * Invariant: a segment lacks a snapshot only if no producer change precedes it. It may still contain the first ones, so
+ * it is scanned too. A writer avoids that with `Manifest.mayHaveProducers`.
  */
 export class ProducerReader {
   readonly #fs: FileSystem
@@ -61,52 +71,65 @@ export class ProducerReader {
     this.#format = format
   }
 
-  /** Resolves with the state as of `index`, yielding to the event loop during the scan. Rejects with WAL_CORRUPT. */
-  async read(segments: readonly Segment[], index: number): Promise<ProducerStates> {
+  /**
+   * Resolves with the snapshot for a segment that follows `index`, or undefined if it needs none. Yields to the event
+   * loop during the scan. Rejects with WAL_CORRUPT.
+   */
+  async read(segments: readonly Segment[], index: number): Promise<ProducerStates | undefined> {
     const segment = findProducerSegment(segments, index)
-    if (segment.header.producers === undefined) return new Map()
     const lastIndex = Math.min(index, segment.lastIndex)
-    const replay = this.#resume(segment, lastIndex)
+    const { scanner } = this.#resume(segment, lastIndex)
     try {
-      while (replay.scanner.nextIndex <= lastIndex) {
-        replay.scanner.readMore(segment)
+      while (!hasPassed(scanner, segment, lastIndex)) {
+        scanner.readMore(segment)
         await nextTurn()
       }
       // Another caller may have advanced the replay past `index` in the meantime.
-      return new Map(this.readSync(segment, index, scanner => scanner.readMore(segment)))
+      const { states, hasChanged } = this.#replay(segment, index, other => other.readMore(segment))
+      return hasChanged || segment.header.producers !== undefined ? new Map(states) : undefined
     } catch (error) {
       throw error instanceof ScanFailure ? unreadableProducers(segment, error.message) : error
     }
   }
 
-  /** Blocking form of `read`, for the segment from `findProducerSegment`. Later calls mutate the result. */
+  /** The state as of `index`, with blocking reads of the segment from `findProducerSegment`. Later calls mutate it. */
   readSync(segment: Segment, index: number, readMore: (scanner: EntryScanner) => void): ProducerStates {
-    if (segment.header.producers === undefined) return new Map()
-    const lastIndex = Math.min(index, segment.lastIndex)
-    const replay = this.#resume(segment, lastIndex)
-    while (replay.scanner.nextIndex <= lastIndex) readMore(replay.scanner)
-    applyUpTo(replay, lastIndex)
-    return replay.states
+    return this.#replay(segment, index, readMore).states
   }
 
-  /** Starts following a new segment whose snapshot is `states`. */
-  begin(segment: Segment, states: ProducerStates): Replay {
-    const unapplied: Replay['unapplied'] = []
+  #replay(segment: Segment, index: number, readMore: (scanner: EntryScanner) => void): Replay {
+    const lastIndex = Math.min(index, segment.lastIndex)
+    const replay = this.#resume(segment, lastIndex)
+    while (!hasPassed(replay.scanner, segment, lastIndex)) readMore(replay.scanner)
+    applyUpTo(replay, lastIndex)
+    return replay
+  }
+
+  /** Starts following a segment whose producers are `states` from its start up to `unchangedUntil`. */
+  begin(segment: Segment, states: ProducerStates, unchangedUntil?: SegmentEnd): Replay {
+    const unapplied: ProducerRecord[] = []
     const scanner = new EntryScanner(this.#fs, this.#format, segment, entry => {
-      const state = entryProducer(entry)
-      if (state !== undefined) unapplied.push({ index: entry.index, state })
+      const change = entryProducer(entry)
+      if (change !== undefined) unapplied.push({ index: entry.index, change })
     })
-    const replay = { salt: segment.header.salt, states: new Map(states), lastIndex: 0, scanner, unapplied }
+    scanner.onRecord = record => unapplied.push(record)
+    if (unchangedUntil !== undefined) scanner.skipTo(unchangedUntil)
+    const { salt } = segment.header
+    const replay = { salt, states: new Map(states), lastIndex: 0, hasChanged: false, scanner, unapplied }
     if (this.#replays.size >= MAX_REPLAYS) this.#replays.delete(this.#replays.values().next().value!)
     this.#replays.add(replay)
     return replay
   }
 
-  /** Applies a commit of the writer, which saves reading it back. */
-  committed(active: Segment, entries: readonly Entry<Buffer>[]): void {
+  /** Applies the writer's commit that follows `previousEnd`, which saves reading it back. */
+  committed(active: Segment, previousEnd: SegmentEnd, content: Entry<Buffer>[] | ProducerChange): void {
     const replay = this.#closest(active, active.lastIndex)
-    if (replay?.scanner.nextIndex !== entries[0]!.index) return
-    replay.scanner.committed(active, entries)
+    if (replay?.scanner.offset !== previousEnd.offset) return
+    if (Array.isArray(content)) replay.scanner.committed(active, content)
+    else {
+      replay.unapplied.push({ index: active.lastIndex, change: content })
+      replay.scanner.skipTo(active.end)
+    }
     applyUpTo(replay, active.lastIndex)
   }
 
@@ -115,7 +138,7 @@ export class ProducerReader {
     let closest: Replay | undefined
     for (const replay of this.#replays) {
       if (replay.salt !== segment.header.salt || replay.lastIndex > lastIndex) continue
-      if (replay.scanner.nextIndex > (closest?.scanner.nextIndex ?? 0)) closest = replay
+      if (replay.scanner.offset > (closest?.scanner.offset ?? 0)) closest = replay
     }
     if (closest !== undefined && this.#replays.delete(closest)) this.#replays.add(closest)
     return closest
@@ -135,11 +158,17 @@ export class ProducerReader {
   }
 }
 
+/** Whether the scanner has read entry `index` and the producer records after it. */
+function hasPassed(scanner: EntryScanner, segment: Segment, index: number): boolean {
+  return scanner.nextIndex > index + 1 || (scanner.nextIndex > index && scanner.offset >= segment.end.offset)
+}
+
 function applyUpTo(replay: Replay, lastIndex: number): void {
   let count = 0
-  for (const { index, state } of replay.unapplied) {
+  for (const { index, change } of replay.unapplied) {
     if (index > lastIndex) break
-    replay.states.set(state.id, state)
+    applyProducerChange(replay.states, change)
+    replay.hasChanged = true
     replay.lastIndex = index
     count++
   }

@@ -235,8 +235,9 @@ export function startScanAt(format: Format, segment: Segment, slots: Int32Array,
 type TruncatedEnd = Pick<SegmentEnd, 'offset' | 'commitCrc' | 'commitOffset' | 'lastTerm' | 'epochOffset'>
 
 /**
- * Finds the end and CRC of the commit that contains `index`. Scans and verifies the segment, unless `known` (its full
- * offset table) allows reading only that commit.
+ * Finds the end and CRC of the commit that contains `index`, or of the last record without entries after it. `index`
+ * may precede the first entry. Scans and verifies the segment, unless `known` (its full offset table) allows reading
+ * only that commit.
  */
 export function* walkToIndex(
   format: Format,
@@ -254,7 +255,8 @@ export function* walkToIndex(
   const isShort = known !== undefined && last < limit
   const state = { ...(isShort ? startScanAt(format, segment, slots, at) : startSegmentScan(format, segment)), limit }
   yield* walkSegment(format, segment, state, () => undefined)
-  const lastTerm = yield* termAt(format, offsetOf(format, slots[at]!), limit)
+  const lastTerm =
+    at < 0 ? (segment.header.predecessor?.lastTerm ?? 0) : yield* termAt(format, offsetOf(format, slots[at]!), limit)
   const { verifiedEnd: offset, commitCrc, lastCommitOffset: commitOffset, epochOffset } = state
   return { offset, commitCrc, commitOffset, lastTerm, epochOffset: isShort ? last : epochOffset }
 }

@@ -15,6 +15,7 @@ import { readFullySync, writeFully } from '../../file-system/transfer.js'
 import type { File } from '../../file-system/types.js'
 import { type Claim, claimBound } from '../catalog/chain.js'
 import type { LazySegment } from '../catalog/lazy-segment.js'
+import { producerRecordAfter } from '../model/ends.js'
 import type { SegmentFile } from '../model/segment.js'
 import { emptyEnd, Segment, type SegmentEnd } from '../model/segment.js'
 import { type ScanReport, scanSegment, termOf, walkSegment } from '../reading/scan.js'
@@ -215,7 +216,7 @@ export async function splitTail(
       continue
     }
     if (commit.isEpoch) epochOffset = commit.offset
-    else kept = commit
+    else if (commit.change === undefined) kept = commit
     split.kept = { ...validEnd, offset: end, lastIndex: (next?.firstIndex ?? validEnd.lastIndex + 1) - 1 }
   }
   split.kept.epochOffset = epochOffset
@@ -270,6 +271,12 @@ export async function copyCommits(
   for (const commit of split.copied) {
     if (commit.isEpoch) {
       await copyEpoch(source, format, { from: newest, commit, binding, end, file: target.file })
+      continue
+    }
+    if (commit.change !== undefined) {
+      const record = producerRecordAfter(format, end, commit.change, { binding, provenEnd: end.offset })
+      await writeFully(target.file, record.bytes, end.offset)
+      Object.assign(end, record.end)
       continue
     }
     const { memory, found, details } = readCommit(source, format, newest, commit)

@@ -8,7 +8,6 @@ import {
 } from '../../codec/metadata/manifest.js'
 import type { Epoch, Format, FramedCommit, SegmentHeader } from '../../codec/record/format.js'
 import { invariantViolation } from '../../core/errors.js'
-import type { ProducerStates } from '../../core/keys.js'
 import { isNoSpace } from '../../file-system/errno.js'
 import type { InlineIo } from '../../file-system/inline-io.js'
 import { type IoTask, runAsync, runSync } from '../../file-system/io-task.js'
@@ -19,7 +18,7 @@ import { pushAll } from '../../util/arrays.js'
 import type { Clock } from '../../util/clock.js'
 import { closeAll } from '../../util/close-all.js'
 import type { CommitBody } from '../model/ends.js'
-import { buildWatermark, endAfter, recoveryPointAt } from '../model/ends.js'
+import { buildWatermark, endAfter, producerRecordAfter, recoveryPointAt } from '../model/ends.js'
 import { EpochHistory, nextEpoch } from '../model/epoch.js'
 import { cacheNames, WATERMARK_NAME } from '../model/name.js'
 import {
@@ -75,6 +74,10 @@ export class SegmentStore {
   readonly producers: ProducerReader
   /** Set once the log uses keys, and recorded in later segment headers. See `SegmentHeader.hasKeys`. */
   hasKeys: true | undefined
+  /** The end of the active segment before its last commit. */
+  previousEnd: SegmentEnd
+  /** The last published watermark. */
+  watermark: DurableWatermark
   readonly #config: StoreConfig
   #segments: readonly Segment[]
   #writer: SegmentWriter
@@ -114,6 +117,8 @@ export class SegmentStore {
     this.#syncedEnd = this.active.end.offset
     this.#binding = config.format.bind(this.active.header)
     this.#hasStartedEpoch = config.hasStartedEpoch
+    this.previousEnd = this.active.end
+    this.watermark = this.watermarkAt(this.active.lastIndex)
     const known = [
       ...config.segments.slice(-MAX_EPOCHS).map(segment => segment.header.epoch),
       ...config.manifest.epochs,
@@ -153,6 +158,16 @@ export class SegmentStore {
     return this.#writer.isDsync
   }
 
+  /** True if all commits are durable, including the producer records after the last entry. */
+  get isSynced(): boolean {
+    return this.#syncedEnd >= this.active.end.offset
+  }
+
+  /** False if the log is known to have no producer change, so that no segment has to be scanned for them. */
+  get mayHaveProducers(): boolean {
+    return this.#manifest.mayHaveProducers === true || this.active.header.producers !== undefined
+  }
+
   /** True if the configured entry or batch limit exceeds the one in the active segment's header. */
   get limitsGrew(): boolean {
     const { header } = this.active
@@ -190,12 +205,11 @@ export class SegmentStore {
     const buffers: Uint8Array[] = []
     const ends: SegmentEnd[] = []
     let end = this.#hasStartedEpoch ? before : yield* this.#beginEpoch(buffers)
+    if (!this.mayHaveProducers && bodies.some(body => body.hasProducer)) yield* this.#beginProducers()
     if (this.#manifest.closed || this.#isManifestDirty) yield* this.#saveManifestTask({})
     for (const body of bodies) {
       this.#assertFollows(body, end)
-      const sealed = this.#frame(body, end)
-      buffers.push(body.memory.bytes.subarray(0, sealed.end))
-      end = endAfter(end, body, sealed)
+      end = this.#serialize(body, end, buffers)
       ends.push(end)
     }
     const write = this.#writer.writeTask(buffers, before.offset)
@@ -228,6 +242,28 @@ export class SegmentStore {
     return this.#pendingEpoch
   }
 
+  /**
+   * Announces the log's first producer change in the manifest before it is written. Both slots get the flag, because
+   * without it the next rotation would forget the producers.
+   */
+  *#beginProducers(): IoTask<void> {
+    this.producers.begin(this.active, new Map(), this.active.end)
+    yield* this.#saveManifestTask({ mayHaveProducers: true }, true)
+  }
+
+  /** Adds the bytes of a commit that follows `before` to `buffers`, and returns its end. */
+  #serialize(body: CommitBody, before: SegmentEnd, buffers: Uint8Array[]): SegmentEnd {
+    if (body.change !== undefined) {
+      const framing = { binding: this.#binding, provenEnd: this.#syncedEnd }
+      const { bytes, end } = producerRecordAfter(this.format, before, body.change, framing)
+      buffers.push(bytes)
+      return end
+    }
+    const sealed = this.#frame(body, before)
+    buffers.push(body.memory.bytes.subarray(0, sealed.end))
+    return endAfter(before, body, sealed)
+  }
+
   #frame(body: CommitBody, { offset, commitCrc }: SegmentEnd): FramedCommit {
     return this.format.frameCommit(body.memory, 0, body.end, {
       binding: this.#binding,
@@ -240,8 +276,8 @@ export class SegmentStore {
     })
   }
 
-  #assertFollows({ firstIndex, count, end: bodyEnd }: CommitBody, end: SegmentEnd): void {
-    if (firstIndex === end.lastIndex + 1 && count > 0 && bodyEnd > 0) return
+  #assertFollows({ firstIndex, count, change, end: bodyEnd }: CommitBody, end: SegmentEnd): void {
+    if (firstIndex === end.lastIndex + 1 && (count > 0 || change !== undefined) && bodyEnd > 0) return
     const message = `Cannot write ${count} entries starting at index ${firstIndex} after entry ${end.lastIndex} in ${this.directory}.`
     throw invariantViolation(message, { firstIndex, segment: this.active.path, offset: end.offset })
   }
@@ -249,10 +285,11 @@ export class SegmentStore {
   /** Makes a written commit visible by moving the end of the active segment. */
   advance(end: SegmentEnd): void {
     const { end: before, path } = this.active
-    if (end.offset <= before.offset || end.lastIndex <= before.lastIndex || end.commitOffset < before.offset) {
+    if (end.offset <= before.offset || end.lastIndex < before.lastIndex || end.commitOffset < before.offset) {
       const message = `Cannot move the end of ${path} from offset ${before.offset} to ${end.offset} (entry ${before.lastIndex} to ${end.lastIndex}).`
       throw invariantViolation(message, { segment: path, offset: end.offset, lastIndex: end.lastIndex })
     }
+    this.previousEnd = before
     this.active.end = end
     this.#probe.move(end)
   }
@@ -272,8 +309,8 @@ export class SegmentStore {
   /** Publishes the durable watermark for readers in other processes. */
   publishWatermark(index: number, when: Urgency): Promise<void> {
     if (this.ownership.lost !== undefined) return Promise.resolve()
-    const watermark = this.watermarkAt(index)
-    return this.#config.watermark.update(watermark, when)
+    this.watermark = this.watermarkAt(index)
+    return this.#config.watermark.update(this.watermark, when)
   }
 
   /** Publishes the log's status for tools in other processes. */
@@ -328,17 +365,17 @@ export class SegmentStore {
    * Throws PublishDeclined if nothing changed. Resolves to undefined if the old segment held no live entries and was
    * replaced instead of sealed.
    */
-  async rotate(producers?: ProducerStates): Promise<{ sealed: Segment; opened: Segment } | undefined> {
+  async rotate(): Promise<{ sealed: Segment; opened: Segment } | undefined> {
     await this.ownership.assertIfDue()
     if (this.needsNewSegment) {
-      await this.beginSuccessor(producers)
+      await this.beginSuccessor()
       return this.#segments.length > 1 ? { sealed: this.#segments.at(-2)!, opened: this.active } : undefined
     }
     const sealed = this.active
     await this.#seal()
     const now = this.#config.clock.now()
     const epoch = this.#hasStartedEpoch ? this.epoch : this.#firstEpoch()
-    const successor = { firstIndex: sealed.lastIndex + 1, epoch, now, after: sealed, producers }
+    const successor = { firstIndex: sealed.lastIndex + 1, epoch, now, after: sealed }
     const { segment, writer } = await this.#publish(successor)
     Object.assign(sealed, { sealed: true, sealedAt: now })
     const epochs = epoch === this.epoch ? {} : { epochs: [...this.#manifest.epochs, epoch] }
@@ -388,13 +425,12 @@ export class SegmentStore {
    * 4. Delete the segments that are no longer linked. After a crash, the next open recognizes them by their older epoch
    *    and deletes them.
    */
-  async truncateAfter(index: number, producers?: ProducerStates): Promise<Segment[]> {
+  async truncateAfter(index: number): Promise<Segment[]> {
     await this.ownership.assert()
     await this.#seal()
     const containing = index < this.firstIndex ? undefined : findSegment(this.#segments, index)
     const common = {
       firstIndex: index + 1,
-      producers,
       epoch: nextEpoch(this.#manifest.epochs, index + 1),
       now: this.#config.clock.now(),
     }
@@ -410,8 +446,8 @@ export class SegmentStore {
   /**
    * Starts a new segment and epoch. The epoch distinguishes a restored backup's new entries from the original log's.
    */
-  async beginSuccessor(producers?: ProducerStates): Promise<void> {
-    await this.truncateAfter(this.active.lastIndex, producers)
+  async beginSuccessor(): Promise<void> {
+    await this.truncateAfter(this.active.lastIndex)
   }
 
   /** Truncates at an index that is in no segment: before the first entry, or in a gap left by a repair. */
@@ -427,9 +463,8 @@ export class SegmentStore {
   /** Empties the log and returns the removed segments. Follows steps 2 to 4 of `truncateAfter`, with no predecessor. */
   reset(nextIndex: number): Promise<Segment[]> {
     const epoch = nextEpoch(this.#manifest.epochs, nextIndex)
-    const producers = this.active.header.producers && new Map()
     return this.#startEpochSegment(
-      { firstIndex: nextIndex, epoch, now: this.#config.clock.now(), after: 'nothing', producers },
+      { firstIndex: nextIndex, epoch, now: this.#config.clock.now(), after: 'nothing', isReset: true },
       [],
       nextIndex,
     )
@@ -476,8 +511,8 @@ export class SegmentStore {
 
   async #publish(successor: Successor): Promise<{ segment: Segment; writer: SegmentWriter }> {
     const { fs, directory, format, preallocation } = this.#config
-    let { producers } = successor
-    if (this.active.header.producers) producers ??= await this.producers.read(this.#segments, successor.firstIndex - 1)
+    const inherits = this.mayHaveProducers && !successor.isReset
+    const producers = inherits ? await this.producers.read(this.#segments, successor.firstIndex - 1) : undefined
     const publication = { fs, directory, format, header: this.#headerFor(successor), producers }
     await this.ownership.assert()
     const { header, path, contentStart, identity } = await publishSegment(publication)
@@ -499,7 +534,7 @@ export class SegmentStore {
     this.#binding = this.format.bind(this.active.header)
     this.#hasStartedEpoch = true
     await previous.close()
-    const saved = { newestId: this.active.id, recoveryPoint: this.#recoveryPoint(), ...patch }
+    const saved = { newestId: this.active.id, recoveryPoint: this.#recoveryPoint(), mayHaveProducers: false, ...patch }
     try {
       await this.#config.reserve.use(() => this.#saveManifest(saved, patch.epochs !== undefined))
     } catch (error) {
@@ -512,7 +547,7 @@ export class SegmentStore {
     const { limits } = this.#config
     const epochBefore = this.#history.at(successor.firstIndex - 1)
     const header = nextHeader(successor, { before: this.active.header, limits, epochBefore })
-    return { ...header, hasKeys: this.hasKeys, replacesProducers: successor.producers && true }
+    return { ...header, hasKeys: this.hasKeys }
   }
 
   #ownedFiles(): OwnedFile[] {

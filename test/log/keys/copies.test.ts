@@ -165,7 +165,7 @@ describe.each(FORMATS)('key versions and producers (%s)', format => {
     await walError(reopened.append('x', { producer: { id: 'idle', sequence: 1 } }), 'WAL_CORRUPT')
     await reopened.close()
     const { repaired, warnings } = await repair('salvage')
-    expect([await sequences(repaired), warnings.length]).toEqual([{ ...FINAL, deleted: 2 }, 1])
+    expect([await sequences(repaired), warnings.length]).toEqual([FINAL, 1])
   })
 
   it('are salvaged from a segment whose header is corrupt', async () => {

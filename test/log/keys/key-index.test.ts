@@ -181,5 +181,5 @@ it('copyWal() builds the key tables of the destination', async () => {
   const copy = await openLog(fs, { rotation: { maxEntries: 6 } })
   await copyWal(source, copy)
   await copy.close()
-  expect(await tablePaths(fs)).toHaveLength(2)
+  expect(await tablePaths(fs)).toHaveLength(1)
 })
