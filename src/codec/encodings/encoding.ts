@@ -6,11 +6,18 @@ import { checkOptions, type OptionRule, rules, wrongType } from '../../core/vali
 import { BufferView } from '../bytes/buffers.js'
 import { jsonLoss } from './json-loss.js'
 
+const DECODING: unique symbol = Symbol.for('walrus-wal.decoding')
+
 /**
- * Tags built-in decoders that accept entry metadata. Custom decoders get no second argument, because many library
- * functions would interpret it as options or a length.
+ * Holds the entry that is being decoded, for the `upcast` of a `json()` that another encoding calls. It is not passed to
+ * `decode()`, because many library functions would interpret a second argument as options or a length. Decoding is
+ * synchronous. The holder is global, because the encoding and the log may come from different copies of the package.
  */
-const TAKES_METADATA: unique symbol = Symbol.for('walrus-wal.takesMetadata')
+function decoding(): { entry: EntryMetadata | undefined } {
+  const scope = globalThis as { [DECODING]?: { entry: EntryMetadata | undefined } }
+  scope[DECODING] ??= { entry: undefined }
+  return scope[DECODING]
+}
 
 /** Property of built-in decoders: a variant that accepts an already decoded UTF-8 string. */
 const FROM_TEXT: unique symbol = Symbol.for('walrus-wal.fromText')
@@ -37,7 +44,10 @@ export interface JsonOptions<T> {
   schema?: StandardSchema<T> | undefined
   /** Also validates entries when they are read, after `upcast`. Default: false. */
   validateOnRead?: boolean | undefined
-  /** Converts each parsed value before it is returned, for example to migrate old event schemas. */
+  /**
+   * Converts each parsed value before it is returned, for example to migrate old event schemas. It also receives the
+   * entry's metadata if a custom encoding wraps this one.
+   */
   upcast?: ((value: unknown, entry: EntryMetadata) => T) | undefined
   /** Accepts values that JSON changes or drops (Map, Set, NaN, functions). Default: false, which rejects them. */
   lossy?: boolean | undefined
@@ -61,7 +71,7 @@ export function json<T = unknown>(options: JsonOptions<T> = {}): Encoding<T> {
     check?.(value)
     return value as T
   }
-  const decode = (stored: Buffer, entry?: EntryMetadata): T => fromText(decodeUtf8(stored), entry)
+  const decode = (stored: Buffer): T => fromText(decodeUtf8(stored), decoding().entry)
   const serialize = (data: T): string => {
     validate?.(data)
     return jsonText(data, lossy)
@@ -69,10 +79,7 @@ export function json<T = unknown>(options: JsonOptions<T> = {}): Encoding<T> {
   const encoding = {
     name: 'json',
     encode: (data: T) => Buffer.from(serialize(data), 'utf8'),
-    decode: Object.assign(decode, {
-      [FROM_TEXT]: fromText,
-      ...(upcast === undefined ? {} : { [TAKES_METADATA]: true }),
-    }),
+    decode: Object.assign(decode, { [FROM_TEXT]: fromText }),
   }
   return withEncodeInto(encoding, serialize)
 }
@@ -219,19 +226,17 @@ export function decodeData<Out>(
   index: number,
   entry?: EntryMetadata,
 ): Out {
+  const current = decoding()
+  // A decoder can read another log with getSync().
+  const outer = current.entry
+  current.entry = entry
   try {
-    return TAKES_METADATA in encoding.decode ? decodeWithMetadata(encoding, stored, entry) : encoding.decode(stored)
+    return encoding.decode(stored)
   } catch (cause) {
     throw undecodable(encoding.name, { index, bytes: stored.length }, cause)
+  } finally {
+    current.entry = outer
   }
-}
-
-function decodeWithMetadata<Out>(
-  encoding: Encoding<never, Out>,
-  stored: Buffer,
-  entry: EntryMetadata | undefined,
-): Out {
-  return (encoding.decode as (stored: Buffer, entry: EntryMetadata | undefined) => Out)(stored, entry)
 }
 
 /** Returns a predicate for data that can be stored without calling the encoder. */

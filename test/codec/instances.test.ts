@@ -1,0 +1,48 @@
+import { runInNewContext } from 'node:vm'
+import { expect, test } from 'vitest'
+import { type Encoding, json, structured } from '../../src/index.js'
+import { openMemoryWal } from '../../src/testing/index.js'
+import { walError } from '../helpers/waiting.js'
+
+class Money {
+  readonly #cents = 1250
+  get cents(): number {
+    return this.#cents
+  }
+}
+
+test.each([
+  ['Money', new Money()],
+  ['URL', { links: [new URL('https://example.com')] }],
+  ['Money', new Map([['price', new Set([new Money()])]])],
+  ['Money', new Map([[new Money(), 1]])],
+  ['Money', new Error('failed', { cause: new Money() })],
+])('structured() rejects an instance of %s that it would store as {} (case %#)', async (name, value) => {
+  await using wal = await openMemoryWal({ encoding: structured() })
+  expect((await walError(wal.append(value), 'WAL_INVALID_ENTRY')).message).toContain(name)
+})
+
+test('structured() accepts empty plain objects, built-in types and instances with public fields', () => {
+  class Point {
+    x = 1
+  }
+  const builtIn = [new Date(0), /a/, new Map(), new Set(), new ArrayBuffer(0), Buffer.of(), Object(1n), new Error('e')]
+  const value = { point: new Point(), empty: [{}, Object.create(null), runInNewContext('({})')], builtIn, self: {} }
+  value.self = value
+  const { encode, decode } = structured()
+  expect(decode(Buffer.from(encode(value)))).toMatchObject({ point: { x: 1 }, empty: [{}, {}, {}] })
+})
+
+test('upcast receives the metadata if another encoding wraps json()', async () => {
+  const inner = json<unknown>({ upcast: (value, { index, headers }) => [value, index, headers?.schema] })
+  const encoding: Encoding<unknown> = {
+    name: 'reversed-json',
+    encode: data => inner.encode(data).reverse(),
+    decode: stored => inner.decode(Buffer.from(stored).reverse()),
+  }
+  await using wal = await openMemoryWal({ encoding })
+  await wal.append('a', { key: 'k', headers: { schema: '2' } })
+  const consumed = (await wal.consumer('c').chunks().next()).value!
+  const reads = [await wal.get(1), ...(await wal.replay().toArray()), ...(await wal.replay({ key: 'k' }).toArray())]
+  expect([...reads, ...consumed].map(({ data }) => data)).toEqual(Array(4).fill(['a', 1, '2']))
+})
