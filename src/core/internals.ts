@@ -5,7 +5,7 @@ import type { Logger } from './types.js'
 export interface WalInternals {
   readonly log: ReadableLog<unknown>
   readonly consumers: {
-    readonly history: Pick<LogHistory, 'epochs'>
+    readonly history: LogHistory
     storedPositions(): Promise<ConsumerPosition[]>
     /** Returns the position string for resuming after the entry. */
     positionAt(index: number): string

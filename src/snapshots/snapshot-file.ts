@@ -11,12 +11,15 @@ import type { File, FileSystem } from '../file-system/types.js'
  *   | WALRUSSN | version u32 | CRC-32 of what follows u32 | length of the metadata u32 | metadata, JSON | state |
  */
 const MAGIC = Buffer.from('WALRUSSN')
-const VERSION = 1
+const VERSION = 2
 const CRC_OFFSET = 12
 const LENGTH_OFFSET = 16
 const BODY_OFFSET = 20
 
 export interface SnapshotMetadata {
+  /** The log that the state was derived from. */
+  logId: string
+  revision?: number | string | undefined
   /** Position of the last entry included in the state. */
   position: string
   /** Name of the state's encoding. */

@@ -3,18 +3,27 @@ import { decodeData, encodeOwned } from '../codec/encodings/encoding.js'
 import { structured } from '../codec/encodings/structured.js'
 import { makeDirectory } from '../consumers/checkpoint-file.js'
 import { parsePosition } from '../consumers/position.js'
-import { WalError } from '../core/errors.js'
+import type { ConsumableLog } from '../core/backend.js'
+import { reasonOf, WalError } from '../core/errors.js'
 import { internalsOf, type WalInternals } from '../core/internals.js'
 import { fileModeRule } from '../core/options.js'
 import type { Encoding, Logger, WalReader } from '../core/types.js'
-import { checkArgument, checkOptions, integerOf, objectWith, rules, show, wrongType } from '../core/validate.js'
+import {
+  checkArgument,
+  checkOptions,
+  integerOf,
+  type OptionRule,
+  objectWith,
+  rules,
+  show,
+  wrongType,
+} from '../core/validate.js'
 import { isMissing } from '../file-system/errno.js'
 import { withFileMode } from '../file-system/file-mode.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { removeFile } from '../file-system/remove-file.js'
 import type { FileSystem } from '../file-system/types.js'
-import { pushAll } from '../util/arrays.js'
 import { systemClock } from '../util/clock.js'
 import {
   isTempFile,
@@ -30,6 +39,11 @@ import {
 export interface SnapshotStoreOptions<S> {
   /** Serializes the state. Its name is stored in each snapshot. Default: `structured()`. */
   encoding?: Encoding<S> | undefined
+  /**
+   * Identifies the shape of the state and the code that derives it. Change it when either changes: `load()` skips
+   * snapshots with another revision, so the state is rebuilt from the log. An integer or a string. Default: none.
+   */
+  revision?: number | string | undefined
   /** Permission bits of new files. Default: 0o600. */
   fileMode?: number | undefined
   /** Receives a warning for each snapshot that is skipped. Default: no logging. */
@@ -57,8 +71,9 @@ export interface Snapshot<S> extends SnapshotInfo {
 }
 
 /**
- * Stores state derived from a log together with the position it was built up to. Only one process at a time may save or
- * prune in a directory.
+ * Stores state derived from a log together with the position it was built up to. A directory belongs to one log: every
+ * method rejects with `WAL_MISMATCH` if it finds a snapshot of another, which includes the results of `copyWal()` and
+ * `repairWal()`. Only one process at a time may save or prune. Any number may load meanwhile.
  */
 export interface SnapshotStore<S> {
   /** Absolute path of the snapshot directory. */
@@ -77,21 +92,28 @@ export interface SnapshotStore<S> {
    * Returns the newest valid snapshot, or undefined. Continue with `log.replay({ from: snapshot.index + 1 })` or
    * `consumer.seek({ position })`.
    *
-   * A snapshot is skipped with a warning if it is corrupt or includes entries that the log has lost through
-   * `truncateAfter()`, power loss or a restore.
+   * A snapshot is skipped with a warning if it is corrupt, has another `revision`, or includes entries that the log has
+   * lost through `truncateAfter()`, power loss or a restore.
    *
    * @throws `WAL_TRUNCATED` with `lost: 'before'` if entries after the snapshot were deleted, `WAL_MISMATCH` if it has
    * another encoding, `WAL_INVALID_ENTRY`, `WAL_IO`.
    */
   load(log: WalReader<unknown>): Promise<Snapshot<S> | undefined>
   /**
-   * Keeps the newest `keep` valid snapshots (default 2). Deletes the rest and any temporary files, and returns their
-   * paths.
+   * Keeps the newest `keep` valid snapshots (default 2). Deletes temporary files and the other snapshots, and returns
+   * their paths. A snapshot that `load()` would skip is deleted only once a valid one has a higher index, or the same
+   * index and a later time.
    */
   prune(log: WalReader<unknown>, options?: { keep?: number | undefined }): Promise<string[]>
 }
 
+const revisionRule: OptionRule = {
+  must: 'be an integer or a string',
+  isType: value => typeof value === 'number' || typeof value === 'string',
+  isValid: value => typeof value === 'string' || Number.isSafeInteger(value),
+}
 const storeRules = {
+  revision: revisionRule,
   encoding: objectWith('encode', 'decode'),
   fileMode: fileModeRule,
   logger: objectWith('debug', 'info', 'warn', 'error'),
@@ -117,16 +139,20 @@ class FileSnapshots<S> implements SnapshotStore<S> {
   readonly directory: string
   readonly #fs: FileSystem
   readonly #encoding: Encoding<S>
+  readonly #revision: SnapshotMetadata['revision']
   readonly #logger: Logger | undefined
+  /** The log that this store has saved a snapshot of. */
+  #savedLogId: string | undefined
   /** Serializes save() and prune(). */
   #queue: Promise<unknown> = Promise.resolve()
 
   constructor(
     directory: string,
-    { encoding = structured<S>(), fileMode, logger, fileSystem }: SnapshotStoreOptions<S>,
+    { encoding = structured<S>(), revision, fileMode, logger, fileSystem }: SnapshotStoreOptions<S>,
   ) {
     this.directory = directory
     this.#encoding = encoding
+    this.#revision = revision
     this.#logger = logger
     const fs = (fileSystem as FileSystem | undefined) ?? nodeFileSystem
     this.#fs = fileMode === undefined ? fs : withFileMode(fs, fileMode, () => undefined)
@@ -140,9 +166,18 @@ class FileSnapshots<S> implements SnapshotStore<S> {
     // A JetStream log may offer no guarantee beyond the commit.
     await (internals.log.supports.waitForDurable ? log.waitForDurable(index) : log.waitForCommit(index))
     if (!internals.consumers.isValidPosition(position)) throw divergedError(log.directory, index)
-    return this.#enqueue(() =>
-      this.#write({ position, encoding: this.#encoding.name, savedAt: systemClock.now() }, bytes),
-    )
+    const { logId } = internals.consumers.history
+    return this.#enqueue(async () => {
+      if (logId !== this.#savedLogId) await this.#assertSameLog(internals)
+      const metadata = { logId, revision: this.#revision, position, encoding: this.#encoding.name }
+      const saved = await this.#write({ ...metadata, savedAt: systemClock.now() }, bytes)
+      this.#savedLogId = logId
+      return saved
+    })
+  }
+
+  async #assertSameLog(internals: WalInternals): Promise<void> {
+    for (const path of await this.#paths()) if ('metadata' in (await this.#read(path, internals))) return
   }
 
   async #write(metadata: SnapshotMetadata, bytes: Uint8Array): Promise<SnapshotInfo> {
@@ -157,12 +192,16 @@ class FileSnapshots<S> implements SnapshotStore<S> {
   async load(log: WalReader<unknown>): Promise<Snapshot<S> | undefined> {
     const internals = requireInternals('load()', log)
     return withIoErrors('reading the snapshots in', this.directory, async () => {
-      for (const name of await this.#names()) {
-        const path = `${this.directory}/${name}`
-        const read = await this.#read(path, internals)
-        if (read !== undefined) return this.#snapshot(path, read, log)
+      const tried = new Set<string>()
+      // Lists again after each failure, because another process may have replaced the snapshot and pruned it.
+      for (;;) {
+        const path = (await this.#paths()).find(path => !tried.has(path))
+        if (path === undefined) return undefined
+        tried.add(path)
+        const read = await this.#readValid(path, internals)
+        if ('metadata' in read) return this.#snapshot(path, read, log)
+        this.#logger?.warn({ path, reason: read.problem }, 'snapshot skipped')
       }
-      return undefined
     })
   }
 
@@ -171,17 +210,16 @@ class FileSnapshots<S> implements SnapshotStore<S> {
       const internals = requireInternals('prune()', log)
       checkOptions('prune()', options, pruneRules)
       const { keep = DEFAULT_KEEP } = options
-      const obsolete: string[] = []
+      const obsolete = (await this.#list()).filter(isTempFile).map(name => `${this.directory}/${name}`)
       let kept = 0
-      for (const name of await this.#names()) {
-        const path = `${this.directory}/${name}`
-        if (kept < keep && (await this.#read(path, internals)) !== undefined) kept++
-        else obsolete.push(path)
+      // Reads every file before deleting any, because each could belong to another log.
+      for (const path of await this.#paths()) {
+        const read = await this.#readValid(path, internals)
+        if (kept < keep && 'metadata' in read && read.metadata.encoding === this.#encoding.name) kept++
+        else if (kept > 0) obsolete.push(path)
       }
-      pushAll(
-        obsolete,
-        (await this.#list()).filter(isTempFile).map(name => `${this.directory}/${name}`),
-      )
+      // The save() that wrote the replacement may have been killed before it synced the directory.
+      if (obsolete.length > 0) await this.#fs.syncDirectory(this.directory)
       const unlinked: string[] = []
       for (const path of obsolete) if (await removeFile(this.#fs, path)) unlinked.push(path)
       if (unlinked.length > 0) await this.#fs.syncDirectory(this.directory)
@@ -189,36 +227,53 @@ class FileSnapshots<S> implements SnapshotStore<S> {
     })
   }
 
-  /** Returns undefined if the snapshot is corrupt or does not match the log's history. */
-  async #read(path: string, { consumers }: WalInternals): Promise<IntactSnapshot | undefined> {
-    const read: ReadResult = await readSnapshot(this.#fs, path)
-    if ('problem' in read) return this.#skip(path, read.problem)
-    if (consumers.isValidPosition(read.metadata.position)) return read
-    return this.#skip(path, 'it includes entries that are not in the log')
+  /** Throws WAL_MISMATCH for a snapshot of another log. */
+  async #read(path: string, { consumers, log }: WalInternals): Promise<ReadResult> {
+    const read = await withIoErrors('reading', path, () =>
+      readSnapshot(this.#fs, path).catch(error => (isMissing(error) ? { problem: 'deleted' } : Promise.reject(error))),
+    )
+    if ('problem' in read || read.metadata.logId === consumers.history.logId) return read
+    const message = `${path} is a snapshot of log ${read.metadata.logId}, but the log in ${log.name} has the id ${consumers.history.logId}. Check the paths and mounts. A copied or repaired log needs its own snapshot directory.`
+    throw new WalError('WAL_MISMATCH', message)
   }
 
-  #skip(path: string, problem: string): undefined {
-    this.#logger?.warn({ path, reason: problem }, 'snapshot skipped')
+  /** Also reports a problem if the snapshot has another revision or does not match the log's history. */
+  async #readValid(path: string, internals: WalInternals): Promise<ReadResult> {
+    const read = await this.#read(path, internals)
+    if ('problem' in read) return read
+    const { revision, position } = read.metadata
+    if (revision !== this.#revision) return { problem: `it has revision ${show(revision)}` }
+    const { consumers, log } = internals
+    // A follower may not have seen the entries yet.
+    if (!consumers.isValidPosition(position)) await (log as Pick<ConsumableLog<unknown>, 'refresh'>).refresh?.()
+    return consumers.isValidPosition(position) ? read : { problem: 'it includes entries that are not in the log' }
   }
 
   #snapshot(path: string, { metadata, state, bytes }: IntactSnapshot, log: WalReader<unknown>): Snapshot<S> {
     const { position, savedAt, encoding } = metadata
     const { index } = parsePosition(position)!
     if (encoding !== this.#encoding.name) {
-      const message = `${path} was saved with encoding '${encoding}', but the store uses '${this.#encoding.name}'. Pass the same encoding to snapshotStore(), or delete the file.`
+      const message = `${path} was saved with encoding '${encoding}', but the store uses '${this.#encoding.name}'. Pass the same encoding to snapshotStore(), or a new revision to rebuild the state from the log.`
       throw new WalError('WAL_MISMATCH', message)
     }
     if (index + 1 < log.firstIndex) throw gapError(path, index, log)
-    const decoded = decodeData(this.#encoding, state, index, { index, term: 0, timestamp: savedAt, checksum: 0 })
-    return { index, position, path, bytes, savedAt, state: decoded }
+    try {
+      const decoded = decodeData(this.#encoding, state, index, { index, term: 0, timestamp: savedAt, checksum: 0 })
+      return { index, position, path, bytes, savedAt, state: decoded }
+    } catch (error) {
+      const { cause } = error as WalError
+      const message = `The state in ${path} cannot be decoded as '${encoding}': ${reasonOf(cause)}. If its shape has changed, pass a new revision to snapshotStore().`
+      throw new WalError('WAL_INVALID_ENTRY', message, { cause, index })
+    }
   }
 
-  /** Snapshot file names, newest first. */
-  async #names(): Promise<string[]> {
+  /** Paths of the snapshot files, newest first. */
+  async #paths(): Promise<string[]> {
     return (await this.#list())
       .filter(name => parseSnapshotIndex(name) !== undefined)
       .sort()
       .reverse()
+      .map(name => `${this.directory}/${name}`)
   }
 
   async #list(): Promise<string[]> {

@@ -1,7 +1,7 @@
 import { rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, it, onTestFinished } from 'vitest'
-import { followWal, json, snapshotStore, text, type Wal } from '../../src/index.js'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { copyWal, followWal, json, snapshotStore, text, type Wal } from '../../src/index.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { directory, openLog, openLogWithDefaults } from '../helpers/open-log.js'
@@ -90,7 +90,7 @@ describe('snapshotStore', () => {
     await wal.close()
   })
 
-  it('prunes everything except the newest valid snapshots and unrelated files', async () => {
+  it('prunes only temporary files and snapshots that a newer valid one replaces', async () => {
     const { fs, wal } = await openWithEntries(8)
     const store = snapshotStore<number>('/snapshots', { fileSystem: fs })
     for (const index of [1, 2, 3, 4, 8]) await store.save(wal, index, index)
@@ -98,11 +98,73 @@ describe('snapshotStore', () => {
     fs.place('/snapshots/0000000000000009-00000000000001.snapshot.tmp', Buffer.from('half'))
     fs.place('/snapshots/mine', Buffer.from('kept'))
     const removed = await store.prune(wal)
-    expect(removed).toHaveLength(4)
-    expect(await fs.list('/snapshots')).toHaveLength(3)
+    expect(removed).toHaveLength(3)
     expect((await store.load(wal))?.state).toBe(4)
     await store.prune(wal, { keep: 1 })
-    expect((await fs.list('/snapshots')).sort()).toEqual([expect.stringMatching(/^0000000000000004-/), 'mine'])
+    const remaining = async () => (await fs.list('/snapshots')).sort().map(name => name.replace(/^0+|-.*/g, ''))
+    expect(await remaining()).toEqual(['4', '8', 'mine'])
+    await wal.truncateAfter(2)
+    expect(await store.prune(wal)).toEqual([])
+    await store.save(wal, (await wal.appendBatch([...'1234567'])).lastIndex, 9)
+    await store.prune(wal, { keep: 1 })
+    expect(await remaining()).toEqual(['9', 'mine'])
+    await wal.close()
+  })
+
+  it.each(['empty', 'copied'])('rejects another log (%s) and deletes nothing', async kind => {
+    const { fs, wal } = await openWithEntries()
+    const store = snapshotStore<string>('/snapshots', { fileSystem: fs })
+    const { path } = await store.save(wal, 3, 'only copy')
+    await using other = await openMemoryWal({ encoding: text() })
+    if (kind === 'copied') await copyWal(wal, other)
+    expect((await walError(store.load(other), 'WAL_MISMATCH')).message).toContain(path)
+    await walError(store.save(other, other.lastIndex, 'other'), 'WAL_MISMATCH')
+    await walError(store.prune(other, { keep: 1 }), 'WAL_MISMATCH')
+    expect(await store.load(wal)).toMatchObject({ state: 'only copy' })
+    await wal.close()
+  })
+
+  it('loads the replacement of a snapshot that is pruned after the directory was listed', async () => {
+    const { fs, wal } = await openWithEntries()
+    const store = snapshotStore<number>('/snapshots', { fileSystem: fs })
+    await store.save(wal, 2, 2)
+    const stale = await fs.list('/snapshots')
+    await store.save(wal, 5, 5)
+    await store.prune(wal, { keep: 1 })
+    vi.spyOn(fs, 'list').mockResolvedValueOnce(stale)
+    expect((await store.load(wal))?.state).toBe(5)
+    await wal.close()
+  })
+
+  it('loads a snapshot that is ahead of what a follower has seen', async () => {
+    const { fs, wal } = await openWithEntries()
+    const store = snapshotStore<string>('/snapshots', { fileSystem: fs })
+    const follower = await followWal(directory, { fileSystem: fs, pollIntervalMs: 1e6 })
+    await store.save(wal, await wal.append('new'), 'newest')
+    expect((await store.load(follower))?.state).toBe('newest')
+    await follower.close()
+    await wal.close()
+  })
+
+  it('skips another revision, and keeps it until a snapshot of its own replaces it', async () => {
+    const { fs, wal } = await openWithEntries()
+    const old = snapshotStore<string>('/snapshots', { fileSystem: fs, encoding: text() })
+    const { path } = await old.save(wal, 4, 'old shape')
+    const store = snapshotStore<string[]>('/snapshots', { fileSystem: fs, revision: 2 })
+    expect(await store.load(wal)).toBeUndefined()
+    expect(await store.prune(wal, { keep: 1 })).toEqual([])
+    await store.save(wal, 6, ['new shape'])
+    expect([(await old.load(wal))?.state, (await store.load(wal))?.state]).toEqual(['old shape', ['new shape']])
+    expect(await store.prune(wal, { keep: 1 })).toEqual([path])
+    await wal.close()
+  })
+
+  it('names the file whose state cannot be decoded', async () => {
+    const { fs, wal } = await openWithEntries()
+    const { path } = await snapshotStore('/snapshots', { fileSystem: fs, encoding: json() }).save(wal, 4, null)
+    const encoding = json({ upcast: state => (state as string).length })
+    const loading = snapshotStore('/snapshots', { fileSystem: fs, encoding }).load(wal)
+    expect((await walError(loading, 'WAL_INVALID_ENTRY')).message).toContain(path)
     await wal.close()
   })
 
