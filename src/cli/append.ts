@@ -1,10 +1,10 @@
-import { addAbortSignal, pipeline as pipe } from 'node:stream'
+import { addAbortSignal } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { openWal } from '../api/open.js'
 import { BUILT_IN_NAMES } from '../codec/encodings/built-in.js'
 import { bytes, text } from '../codec/encodings/encoding.js'
 import { reasonOf, WalError } from '../core/errors.js'
-import { lines } from '../streams/lines.js'
+import { LineSplitter, type Lines } from '../streams/line-splitter.js'
 import { encodingNamed, logger, storedSettings } from './open.js'
 import { byteCount, oneOf, wholeNumber } from './parse.js'
 import { note } from './print.js'
@@ -15,6 +15,7 @@ interface Options {
   forceUnlock?: boolean
   lengthPrefixed?: boolean
   producer?: string
+  unterminated?: string
   encoding?: string
   logFormat?: string
   lockTimeout?: string
@@ -29,6 +30,13 @@ export async function run([directory]: [string], options: Options, { signal }: C
     if (error.code !== 'WAL_NOT_FOUND') throw error
   })
   const name = oneOf('--encoding', options.encoding, BUILT_IN_NAMES) ?? stored?.encoding ?? 'text'
+  if (options.lengthPrefixed && options.unterminated !== undefined)
+    throw new UsageError('--unterminated applies to lines and cannot be combined with --length-prefixed')
+  // A producer that stored half a line could never resume, because the next run would bring a different one.
+  const unterminated =
+    oneOf('--unterminated', options.unterminated, ['keep', 'drop', 'error'] as const) ??
+    (options.producer === undefined ? 'keep' : 'drop')
+  const splitter = new LineSplitter({ as: 'bytes', unterminated })
   const wal = await openWal(directory, {
     encoding: { ...bytes(), name },
     format: oneOf('--log-format', options.logFormat, ['binary', 'ndjson'] as const) ?? stored?.format,
@@ -47,7 +55,7 @@ export async function run([directory]: [string], options: Options, { signal }: C
     let recordNumber = 1
     try {
       const input = addAbortSignal(signal, process.stdin)
-      const records = options.lengthPrefixed ? splitFrames(input) : pipe(input, lines({ as: 'bytes' }), () => {})
+      const records = options.lengthPrefixed ? splitFrames(input) : splitLines(input, splitter)
       for await (const record of records) {
         yield toPayload(record)
         recordNumber++
@@ -76,6 +84,8 @@ export async function run([directory]: [string], options: Options, { signal }: C
   const count = wal.durableIndex - before
   const range = count === 0 ? '' : `, ${countText(before + 1)} to ${countText(before + count)}`
   note(`${plural(count, 'entry', 'entries')} stored${range}`)
+  if (unterminated === 'drop' && splitter.unterminatedBytes > 0)
+    note(`line ${splitter.lineNumber} has no newline and was left for the next run; --unterminated keep stores it`)
   // A producer's checksum cannot locate the differing line. It also fails if bad input ended the stream early.
   if (writeError instanceof WalError && writeError.code === 'WAL_MISMATCH') throw inputError ?? writeError
   if (skipped > 0) note(`${countText(skipped)} skipped: already stored by producer ${options.producer}`)
@@ -95,6 +105,15 @@ function payloadConverter(name: string, { lengthPrefixed }: Options): (record: B
     encoding.decode(record)
     return record
   }
+}
+
+async function* splitLines(input: AsyncIterable<Buffer>, splitter: LineSplitter): AsyncGenerator<Buffer> {
+  function* records({ lines, error }: Lines): Generator<Buffer> {
+    for (const { chunk } of lines) yield chunk as Buffer
+    if (error !== undefined) throw error
+  }
+  for await (const chunk of input) yield* records(splitter.write([{ chunk }]))
+  yield* records(splitter.end())
 }
 
 /** Splits records that each start with a 32-bit big-endian length. */

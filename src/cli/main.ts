@@ -143,6 +143,10 @@ function writingCommands(program: Command): void {
     .command('append <directory>')
     .description('append each line of standard input, creating the log if needed')
     .option('--producer <id>', 'skip the lines that an earlier run stored under this ID')
+    .option(
+      '--unterminated <action>',
+      'keep, drop or error for a last line without a newline (default: keep, or drop with --producer)',
+    )
     .option('--length-prefixed', 'read records with a 32-bit big-endian length instead of lines')
     .option('--encoding <name>', 'text (default), json, bytes or structured; must match an existing log')
     .option('--log-format <format>', 'binary (default) or ndjson; must match an existing log')

@@ -116,7 +116,7 @@ export class WalError extends Error {
   declare readonly segment?: string
   /** Byte offset in that file. */
   declare readonly offset?: number
-  /** From `lines()`: number of the invalid line, counting from 1. */
+  /** From `lines()` and `input: 'lines'`: number of the invalid line, counting from 1. */
   declare readonly line?: number
   /** From `writable()` and `transform()`: number of the rejected chunk, counting from 1. */
   declare readonly chunk?: number

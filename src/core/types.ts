@@ -391,12 +391,55 @@ export interface StreamProducerOptions<Chunk> {
    */
   sequence?: ((chunk: Chunk) => bigint | number) | undefined
 }
+/**
+ * A chunk for `input: 'batch'` with the arguments of `appendEntries()`. It is appended atomically.
+ *
+ * With `producer`, a chunk must be exactly one position of the source, such as a record or a transaction, and never a
+ * group formed by size or timing. A rerun skips whole chunks, so it must form the same ones.
+ */
+export interface BatchChunk<In> {
+  entries: readonly EntryInput<In>[]
+  /**
+   * The source and the chunk's position in it. The stream has exclusive use of each id from its first chunk
+   * (`WAL_PRODUCER_ACTIVE`). For each id, it skips chunks up to the stored sequence, and sequences must increase
+   * (`WAL_INVALID_ENTRY`). Cannot be combined with the stream's `producer` option.
+   */
+  producer?: { id: string; sequence: bigint | number } | undefined
+}
+/** Options for `lines()` and for streams with `input: 'lines'`. */
+export interface LinesOptions {
+  /**
+   * What each line becomes.
+   * - `'text'`: a string, without the `\n` or `\r\n`. Invalid UTF-8 is an error.
+   * - `'bytes'`: a Buffer of everything before the `\n`, including any `\r`.
+   * - `'json'`: the parsed value. Blank lines are skipped. Invalid JSON, a number that JavaScript would round, and a
+   *   bare `null` (which would end the stream) are errors.
+   * @defaultValue `'text'`. With `input: 'lines'`, `'json'` for a `json()` log and `'bytes'` for a `bytes()` log.
+   */
+  as?: 'text' | 'bytes' | 'json' | undefined
+  /** Maximum line length in bytes, without the line ending (`WAL_ENTRY_TOO_LARGE`). Default: 16 MiB. */
+  maxLineBytes?: number | undefined
+  /**
+   * What to do with a last line that has no newline: `'keep'` it, `'drop'` it, or fail with `WAL_INVALID_ENTRY`
+   * (`'error'`). In a file that is still being written, it can be half a line. A resumable import must not keep it,
+   * because every rerun would then fail with `WAL_MISMATCH`. Default: `'keep'`.
+   */
+  unterminated?: 'keep' | 'drop' | 'error' | undefined
+  /**
+   * Skips lines that are not valid UTF-8 or JSON, and receives each with its `WAL_INVALID_ENTRY`. `error.line` counts
+   * from 1. With `input: 'lines'`, it also receives the lines that the log's encoding or schema rejects. A rerun reports
+   * them again. It is called synchronously and its result is not awaited. Throw to fail the stream. A line that is too
+   * long always fails it. Default: the first invalid line fails the stream.
+   */
+  onInvalid?: ((error: WalError, line: Buffer) => void) | undefined
+}
 /** Options for `writable()` and `transform()`. `input` determines the argument type of `producer.sequence`. */
 export type StreamInputOptions<In = never> = CommonStreamOptions &
   (
     | { input?: 'data' | undefined; producer?: StreamProducerOptions<In> | undefined }
     | { input: 'entry'; producer?: StreamProducerOptions<EntryInput<In> & Partial<EntryMetadata>> | undefined }
     | { input: 'batch'; producer?: StreamProducerOptions<In[]> | undefined }
+    | ({ input: 'lines'; producer?: StreamProducerOptions<In> | undefined } & LinesOptions)
   )
 /** The part of `StreamInputOptions` that does not depend on the chunk type. */
 export interface CommonStreamOptions {
@@ -404,12 +447,16 @@ export interface CommonStreamOptions {
    * What a chunk is. Default: `'data'`.
    * - `'data'`: the payload of one entry.
    * - `'entry'`: an `EntryInput`, or an entry that was read from a log. It keeps its key and gets a new version.
-   * - `'batch'`: an array of payloads, which is appended atomically.
+   * - `'batch'`: an array of payloads or a `BatchChunk`, which is appended atomically.
+   * - `'lines'`: bytes or a string. The stream splits them like `lines()` and takes its options. Each line becomes an
+   *   entry, and counts as a chunk for `producer` and `skippedChunks`. An error has `line` instead of `chunk`.
    */
-  input?: 'data' | 'entry' | 'batch' | undefined
+  input?: 'data' | 'entry' | 'batch' | 'lines' | undefined
+  /** The key of every entry that has none of its own. 1 to 255 bytes of UTF-8. Default: no key. */
+  key?: string | undefined
   /** Destroys the stream with `AbortError`. Entries already accepted remain in the log. */
   signal?: AbortSignal | undefined
-  /** Chunks buffered during backpressure before `write()` returns false. Default: 16. */
+  /** Chunks buffered during backpressure before `write()` returns false. Default: 16, or 16,384 bytes with `'lines'`. */
   highWaterMark?: number | undefined
 }
 /** What a `writable()` or `transform()` stream has stored so far. Remains readable after a failure. */
@@ -425,6 +472,8 @@ export interface StreamReport {
 }
 /** The stream returned by `writable()`. An error caused by a chunk has its number, from 1, in `error.chunk`. */
 export interface WalWritable extends Writable, StreamReport {
+  /** With `input: 'lines'`, once the input has ended: the size of its last line if that had no newline. Otherwise 0. */
+  readonly unterminatedBytes: number
   /**
    * Resolves with the report once no accepted entry is still being written. Never rejects. Use it after a failed
    * pipeline, which can reject before the last commit.
@@ -432,7 +481,7 @@ export interface WalWritable extends Writable, StreamReport {
   settled(): Promise<StreamReport>
 }
 /** The stream returned by `transform()`. It reports like a `WalWritable`. */
-export interface WalTransform extends Transform, StreamReport, Pick<WalWritable, 'settled'> {}
+export interface WalTransform extends Transform, StreamReport, Pick<WalWritable, 'settled' | 'unterminatedBytes'> {}
 /** A single-use async iterator. Equivalent to `AsyncIterableIterator`, but compatible with TypeScript before 5.6. */
 export interface WalIterator<T> extends AsyncIterator<T, void, undefined> {
   [Symbol.asyncIterator](): WalIterator<T>
@@ -685,7 +734,7 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    */
   sync(options?: { signal?: AbortSignal | undefined }): Promise<void>
   /**
-   * Returns an object-mode `Writable` that appends each chunk. The `write()` callback means that the entry was
+   * Returns a `Writable` that appends each chunk. The `write()` callback means that the entry was
    * accepted. `'finish'` means that all entries are on stable storage (only committed, with `sync: 'never'`). An error
    * destroys the stream; earlier entries remain in the log.
    * @example

@@ -30,7 +30,7 @@ function permissionModelError(action: string, path: string, error: Error & { per
   const advice = /fsync|fdatasync/.test(error.message)
     ? 'The permission model always denies fsync, so run the writer without --permission. followWal, inspectWal and verifyWal work with it.'
     : 'Grant access with --allow-fs-read, --allow-fs-write, --allow-child-process (for the lock) or --allow-worker (for writerThread).'
-  const permission = error.permission === undefined ? '' : ` (${error.permission})`
+  const permission = error.permission ? ` (${error.permission})` : ''
   const message = `Node.js --permission denied a call${permission} while ${action} ${path}: ${reasonOf(error)}. ${advice}`
   return new WalError('WAL_IO', message, { cause: error })
 }

@@ -1,25 +1,21 @@
 import type { Writable } from 'node:stream'
 import type { Log } from '../core/backend.js'
-import { checkEntryInput, copyEntryOptions } from '../core/entry.js'
 import { isError, WalError } from '../core/errors.js'
-import { keyRule } from '../core/keys.js'
 import { sizes } from '../core/tuning.js'
-import type { EntryInput, StreamInputOptions, StreamReport } from '../core/types.js'
-import { checkOptions, oneOf, optionsOf, rules, show, wrongType } from '../core/validate.js'
+import type { StreamInputOptions, StreamReport } from '../core/types.js'
+import { show } from '../core/validate.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
 import { nextTurn } from '../util/timers.js'
 import { IndexRuns } from './index-runs.js'
+import { checkInputOptions, createSplitter, toBatch } from './input.js'
 import { destroyedError, settle, waitForSettled } from './lifecycle.js'
-import { StreamProducer } from './producer.js'
+import type { LineSplitter, Lines } from './line-splitter.js'
+import { StreamProducers } from './producer.js'
 
 export type Callback = (error?: Error | null) => void
 
-const inputRules = {
-  input: oneOf('data', 'entry', 'batch'),
-  producer: optionsOf({ id: { ...keyRule, required: true }, sequence: rules.function }),
-  signal: rules.signal,
-  highWaterMark: rules.count,
-}
+/** A written chunk, or with `input: 'lines'`, the value and number of a line. */
+type Item = { chunk: unknown; encoding?: BufferEncoding; line?: number }
 
 /**
  * The write side of writable() and transform(). Appends chunks in order, and defers the write callback while the log is
@@ -30,8 +26,12 @@ export class StreamAppender<In> {
   onAppend: ((firstIndex: number, lastIndex: number) => void) | undefined
   readonly #call: string
   readonly #log: Log<unknown, In>
-  readonly #input: StreamInputOptions['input']
-  readonly #producer: StreamProducer<In> | undefined
+  readonly #options: Pick<StreamInputOptions, 'input' | 'key'>
+  /** Whether each chunk is the payload of one entry, without a producer. */
+  readonly #isPlain: boolean
+  readonly #entryOptions: { key: string } | undefined
+  readonly #splitter: LineSplitter | undefined
+  readonly #producers: StreamProducers<In>
   readonly #commits: CommitTracker
   /** Number of chunks handled so far. */
   #chunks = 0
@@ -42,11 +42,15 @@ export class StreamAppender<In> {
 
   /** `call` names the stream in messages. */
   constructor(call: string, log: Log<unknown, In>, options: StreamInputOptions) {
-    checkOptions(call, options, inputRules)
+    checkInputOptions(call, options)
+    const { input = 'data', key, producer } = options
     this.#call = call
     this.#log = log
-    this.#input = options.input ?? 'data'
-    this.#producer = options.producer && new StreamProducer(log, options.producer)
+    this.#options = { input, key }
+    this.#isPlain = (input === 'data' || input === 'lines') && producer === undefined
+    this.#entryOptions = key === undefined ? undefined : { key }
+    this.#splitter = options.input === 'lines' ? createSplitter(log, options) : undefined
+    this.#producers = new StreamProducers(log, producer)
     this.#commits = new CommitTracker(log)
   }
 
@@ -55,7 +59,11 @@ export class StreamAppender<In> {
   }
 
   get report(): StreamReport {
-    return { ...this.#commits.totals, skippedChunks: this.#producer?.skippedChunks ?? 0 }
+    return { ...this.#commits.totals, skippedChunks: this.#producers.skippedChunks }
+  }
+
+  get unterminatedBytes(): number {
+    return this.#splitter?.unterminatedBytes ?? 0
   }
 
   async settled(): Promise<StreamReport> {
@@ -64,40 +72,36 @@ export class StreamAppender<In> {
   }
 
   /** Implements `_write`. Equivalent to writev() with one chunk, but allocates nothing unless it has to wait. */
-  write(chunk: unknown, callback: Callback): void {
+  write(chunk: unknown, encoding: BufferEncoding, callback: Callback): void {
     let isAppended: boolean
     try {
-      isAppended = this.#producer?.isLoaded !== false && this.#tryAppend(chunk)
+      isAppended = this.#splitter === undefined && this.#tryAppend(chunk)
     } catch (error) {
-      this.#reject(error, callback)
+      this.#reject(error, undefined, callback)
       return
     }
     if (isAppended) this.#acknowledge(callback)
-    else this.writev([{ chunk }], callback)
+    else this.writev([{ chunk, encoding }], callback)
   }
 
   /** Implements `_writev`. */
-  writev(chunks: readonly { chunk: unknown }[], callback: Callback, first = 0): void {
-    if (this.#producer?.isLoaded === false) {
-      this.#after(this.#producer.load(), callback, () => this.writev(chunks, callback))
-      return
-    }
-    let next = first
-    try {
-      while (next < chunks.length && this.#tryAppend(chunks[next]!.chunk)) next++
-    } catch (error) {
-      this.#reject(error, callback)
-      return
-    }
-    if (next === chunks.length) this.#acknowledge(callback)
-    else this.#after(this.#log.drained(), callback, () => this.writev(chunks, callback, next))
+  writev(chunks: readonly Item[], callback: Callback): void {
+    if (this.#splitter === undefined) this.#appendAll(chunks, 0, callback)
+    else this.#appendLines(this.#splitter.write(chunks), callback)
   }
 
-  /** Implements `_final`. */
+  /** The first step of `_final`. Handles a last line that has no newline. */
+  flush(callback: Callback): void {
+    if (this.#splitter === undefined) callback()
+    else this.#appendLines(this.#splitter.end(), callback)
+  }
+
+  /** The last step of `_final`. */
   async finish(): Promise<void> {
     await waitForSettled(this.#log, this.#lastIndex)
-    await this.#producer?.finish()
-    this.#producer?.release()
+    this.#commits.assertNoneTruncated()
+    await this.#producers.finish()
+    this.#producers.release()
   }
 
   /**
@@ -105,7 +109,7 @@ export class StreamAppender<In> {
    * by then. An abort does not wait, and neither does a log that is paused, which may last indefinitely.
    */
   destroy(error: Error | null, callback: Callback): void {
-    this.#producer?.release()
+    this.#producers.release()
     this.#cancelWait?.(error ?? undefined)
     const { events, status } = this.#log
     if (!error || error.name === 'AbortError' || status === 'paused' || !this.#commits.hasPending) {
@@ -123,40 +127,42 @@ export class StreamAppender<In> {
     settle(committedOrPaused, () => callback(error))
   }
 
-  /** Returns false if the log cannot accept the chunk yet. */
+  #appendLines({ lines, error }: Lines, callback: Callback): void {
+    this.#appendAll(lines, 0, appendError => callback(appendError ?? error))
+  }
+
+  #appendAll(items: readonly Item[], first: number, callback: Callback): void {
+    let next = first
+    try {
+      while (next < items.length && this.#tryAppend(items[next]!.chunk)) next++
+    } catch (error) {
+      this.#reject(error, items[next]!.line, callback)
+      return
+    }
+    if (next === items.length) this.#acknowledge(callback)
+    else
+      this.#after(this.#producers.load() ?? this.#log.drained(), callback, () => this.#appendAll(items, next, callback))
+  }
+
+  /** Returns false if the log cannot accept the chunk yet, or if the chunk's producer must be loaded first. */
   #tryAppend(chunk: unknown): boolean {
     if (this.#log.writableNeedDrain || this.#log.status === 'paused') return false
-    if (this.#input === 'data' && this.#producer === undefined) {
-      const index = this.#log.accept(chunk as In)
+    if (this.#isPlain) {
+      const index = this.#log.accept(chunk as In, this.#entryOptions)
       this.#appended(index, index)
-    } else this.#appendAsBatch(chunk)
+    } else {
+      const range = this.#producers.append(chunk, toBatch<In>(this.#call, chunk, this.#options))
+      if (range === 'unloaded') return false
+      if (range !== undefined && range.count > 0) this.#appended(range.firstIndex, range.lastIndex)
+    }
     this.#chunks++
     this.#chunksThisTurn++
     return true
   }
 
-  #appendAsBatch(chunk: unknown): void {
-    const entries = this.#toEntries(chunk)
-    // An empty batch has no entry that could store a sequence, so producers do not count it.
-    if (entries.length === 0) return
-    const range = this.#producer ? this.#producer.append(chunk, entries) : this.#log.acceptBatch(entries)
-    if (range !== undefined) this.#appended(range.firstIndex, range.lastIndex)
-  }
-
-  #toEntries(chunk: unknown): EntryInput<In>[] {
-    if (this.#input === 'data') return [{ data: chunk as In }]
-    if (this.#input === 'entry') {
-      const entry = chunk as EntryInput<In>
-      checkEntryInput(this.#call, entry)
-      return [{ data: entry.data, expectedVersion: entry.expectedVersion, ...copyEntryOptions(entry) }]
-    }
-    if (Array.isArray(chunk)) return Array.from(chunk, data => ({ data }))
-    throw wrongType(`${this.#call} with input: 'batch' expects an array, got ${show(chunk)}`)
-  }
-
   /** A version conflict is reported only once the competing entry is committed. */
-  #reject(thrown: unknown, callback: Callback): void {
-    const error = withChunkNumber(thrown, this.#chunks + 1)
+  #reject(thrown: unknown, line: number | undefined, callback: Callback): void {
+    const error = line === undefined ? withNumber(thrown, 'chunk', this.#chunks + 1) : withNumber(thrown, 'line', line)
     if ((error as WalError).code !== 'WAL_WRONG_EXPECTED_VERSION') callback(error)
     else this.#after(this.#log.confirmRejection(error), callback, () => callback(error))
   }
@@ -206,6 +212,8 @@ class CommitTracker {
   readonly #log: Log<unknown, never>
   readonly #pending = new IndexRuns()
   #isWatching = false
+  /** The first index that was truncated while it was pending. */
+  #truncatedIndex: number | undefined
   #count = 0
   #firstIndex: number | undefined
   #lastIndex: number | undefined
@@ -229,10 +237,19 @@ class CommitTracker {
     if (!this.#isWatching) this.settled = this.#watch()
   }
 
+  assertNoneTruncated(): void {
+    if (this.#truncatedIndex === undefined) return
+    const message = `Entries that the stream accepted were removed by truncateAfter() or reset() before they were committed, starting at index ${this.#truncatedIndex}.`
+    throw new WalError('WAL_TRUNCATED', message, { lost: 'after', index: this.#truncatedIndex })
+  }
+
   async #watch(): Promise<void> {
     this.#isWatching = true
     // Truncated indexes will be reused, possibly by another writer.
-    const unsubscribe = this.#log.onTailTruncation(lastIndex => this.#pending.dropAfter(lastIndex))
+    const unsubscribe = this.#log.onTailTruncation(lastIndex => {
+      if (this.#pending.last > lastIndex) this.#truncatedIndex ??= Math.max(this.#pending.first, lastIndex + 1)
+      this.#pending.dropAfter(lastIndex)
+    })
     while (this.hasPending) {
       try {
         await this.#log.committed(this.#pending.first)
@@ -254,12 +271,13 @@ class CommitTracker {
 }
 
 /**
- * Adds the chunk's number to its error. Errors about the log itself are shared with other callers and stay unchanged.
+ * Adds the number of a chunk or line to its error. Errors about the log itself are shared with other callers and stay
+ * unchanged.
  */
-function withChunkNumber(thrown: unknown, chunk: number): Error {
+function withNumber(thrown: unknown, unit: 'chunk' | 'line', number: number): Error {
   if (thrown instanceof WalError && (thrown.code === 'WAL_FAILED' || thrown.code === 'WAL_CLOSED')) return thrown
   const error = isError(thrown) ? thrown : new Error(show(thrown), { cause: thrown })
-  const message = `Chunk ${chunk}: ${error.message}`
+  const message = `${unit === 'chunk' ? 'Chunk' : 'Line'} ${number}: ${error.message}`
   // Reflect.set() does not throw if an error from user code is read-only.
   Reflect.set(
     error,
@@ -267,7 +285,7 @@ function withChunkNumber(thrown: unknown, chunk: number): Error {
     error.stack?.replace(error.message, () => message),
   )
   Reflect.set(error, 'message', message)
-  Reflect.set(error, 'chunk', chunk)
+  Reflect.set(error, unit, number)
   return error
 }
 

@@ -4,7 +4,62 @@ import type { Log } from '../core/backend.js'
 import { checkSequence } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { mixedSequences, type ProducerLease, type ProducerState } from '../core/keys.js'
-import type { EntryInput, IndexRange, StreamProducerOptions } from '../core/types.js'
+import type { BatchChunk, EntryInput, IndexRange, StreamProducerOptions } from '../core/types.js'
+import { invalidOption } from '../core/validate.js'
+
+/** Routes the chunks of a stream to their producers: the one in the stream's options, or those that the chunks name. */
+export class StreamProducers<In> {
+  readonly #log: Log<unknown, In>
+  readonly #options: StreamProducerOptions<never> | undefined
+  readonly #producers = new Map<string, StreamProducer<In>>()
+  /** The producer that the next chunk is waiting for. */
+  #unloaded: StreamProducer<In> | undefined
+
+  constructor(log: Log<unknown, In>, options: StreamProducerOptions<never> | undefined) {
+    this.#log = log
+    this.#options = options && { ...options }
+    if (options !== undefined) this.#lease(options.id, options.sequence === undefined)
+  }
+
+  get skippedChunks(): number {
+    return [...this.#producers.values()].reduce((sum, { skippedChunks }) => sum + skippedChunks, 0)
+  }
+
+  /** Returns undefined if nothing was appended. After 'unloaded', await load() and repeat the call. */
+  append(chunk: unknown, { entries, producer: own }: BatchChunk<In>): IndexRange | 'unloaded' | undefined {
+    const options = this.#options
+    if (own !== undefined && options !== undefined)
+      throw invalidOption("The chunk and the stream both have a 'producer'. Pass it to only one of them")
+    // An empty batch has no entry that could store a sequence, so producers do not count it.
+    if (entries.length === 0) return undefined
+    const id = (own ?? options)?.id
+    if (id === undefined) return this.#log.acceptBatch(entries)
+    const producer = this.#producers.get(id) ?? this.#lease(id, false)
+    this.#unloaded = producer.isLoaded ? undefined : producer
+    if (!producer.isLoaded) return 'unloaded'
+    if (producer.isNumbered) return producer.appendNumbered(entries)
+    return producer.appendAt(checkSequence(own ? own.sequence : options!.sequence!(chunk as never)), entries)
+  }
+
+  /** Returns undefined if no chunk is waiting for a producer. */
+  load(): Promise<void> | undefined {
+    return this.#unloaded?.isLoaded === false ? this.#unloaded.load() : undefined
+  }
+
+  async finish(): Promise<void> {
+    for (const producer of this.#producers.values()) await producer.finish()
+  }
+
+  release(): void {
+    for (const producer of this.#producers.values()) producer.release()
+  }
+
+  #lease(id: string, isNumbered: boolean): StreamProducer<In> {
+    const producer = new StreamProducer(this.#log, id, isNumbered)
+    this.#producers.set(id, producer)
+    return producer
+  }
+}
 
 /**
  * Makes a stream idempotent. Each chunk is committed atomically with a sequence number, and a rerun skips the chunks up
@@ -13,44 +68,55 @@ import type { EntryInput, IndexRange, StreamProducerOptions } from '../core/type
  * Without a `sequence` function, chunks are numbered from 1. A number alone does not prove that a rerun has the same
  * input, so a running CRC-32 of all chunks is stored with it and compared before anything is appended.
  */
-export class StreamProducer<In> {
+class StreamProducer<In> {
   skippedChunks = 0
   isLoaded = false
+  readonly isNumbered: boolean
   readonly #log: Log<unknown, In>
   readonly #id: string
-  readonly #getSequence: StreamProducerOptions<never>['sequence']
   readonly #lease: ProducerLease
   /** The state that earlier runs left. */
   #stored: ProducerState | undefined
   /** The state after the last chunk of this run, whether it was appended or skipped. */
   #last: ProducerState | undefined
 
-  constructor(log: Log<unknown, In>, { id, sequence }: StreamProducerOptions<never>) {
+  constructor(log: Log<unknown, In>, id: string, isNumbered: boolean) {
     this.#log = log
     this.#id = id
-    this.#getSequence = sequence
+    this.isNumbered = isNumbered
     this.#lease = log.leaseProducer(id)
   }
 
-  /** Must complete before the first append(). */
+  /** Must complete before the first chunk. */
   async load(): Promise<void> {
     const stored = await this.#lease.stored()
-    const isNumbered = this.#getSequence === undefined
-    if (stored !== undefined && isNumbered !== (stored.checksum !== undefined)) throw mixedSequences(stored)
+    if (stored !== undefined && this.isNumbered !== (stored.checksum !== undefined)) throw mixedSequences(stored)
     this.#stored = stored
     this.isLoaded = true
   }
 
-  /** Appends the entries of `chunk` as a batch. Returns undefined if they are already stored. */
-  append(chunk: unknown, entries: readonly EntryInput<In>[]): IndexRange | undefined {
-    const [log, lease, stored] = [this.#log, this.#lease, this.#stored]
-    const encoded = this.#getSequence ? undefined : entries.map(entry => ({ ...entry, data: log.encode(entry.data) }))
-    const producer = encoded ? this.#nextNumbered(entries, encoded) : this.#nextExplicit(chunk)
+  /** Appends the next chunk as a batch. Returns undefined if it is already stored. */
+  appendNumbered(entries: readonly EntryInput<In>[]): IndexRange | undefined {
+    const stored = this.#stored
+    const encoded = this.#encode(entries)
+    const sequence = (this.#last?.sequence ?? 0n) + 1n
+    const producer = { id: this.#id, sequence, checksum: this.#checksum(entries, encoded, this.#last?.checksum ?? 0) }
     this.#last = producer
-    if (stored === undefined || producer.sequence > stored.sequence)
-      return encoded ? log.acceptEncoded(encoded, { producer, lease }) : log.acceptBatch(entries, { producer, lease })
-    if (producer.sequence === stored.sequence && producer.checksum !== stored.checksum)
+    if (stored === undefined || sequence > stored.sequence)
+      return this.#log.acceptEncoded(encoded, { producer, lease: this.#lease })
+    if (sequence === stored.sequence && producer.checksum !== stored.checksum)
       throw this.#mismatch('the input differs in at least one of them')
+    this.skippedChunks++
+    return undefined
+  }
+
+  /** Like appendNumbered(), for a chunk with an explicit sequence. */
+  appendAt(sequence: bigint, entries: readonly EntryInput<In>[]): IndexRange | undefined {
+    if (this.#last !== undefined && sequence <= this.#last.sequence) throw outOfOrder(sequence, this.#last)
+    const producer = { id: this.#id, sequence, checksum: undefined }
+    this.#last = producer
+    if (this.#stored === undefined || sequence > this.#stored.sequence)
+      return this.#log.acceptBatch(entries, { producer, lease: this.#lease })
     this.skippedChunks++
     return undefined
   }
@@ -74,26 +140,29 @@ export class StreamProducer<In> {
     this.#lease.release()
   }
 
-  #nextNumbered(inputs: readonly EntryInput<In>[], encoded: readonly EntryInput<Uint8Array>[]): ProducerState {
-    const isStructured = this.#log.encoding.name === 'structured'
-    const entries = isStructured ? inputs.map(entry => ({ ...entry, data: canonicalBytes(entry.data) })) : encoded
-    const sequence = (this.#last?.sequence ?? 0n) + 1n
-    return { id: this.#id, sequence, checksum: checksumChunk(entries, this.#last?.checksum ?? 0) }
+  #encode(entries: readonly EntryInput<In>[]): EntryInput<Uint8Array>[] {
+    return entries.map(entry => ({ ...entry, data: this.#log.encode(entry.data) }))
   }
 
-  #nextExplicit(chunk: unknown): ProducerState {
-    const sequence = checkSequence(this.#getSequence!(chunk as never))
-    if (this.#last === undefined || sequence > this.#last.sequence)
-      return { id: this.#id, sequence, checksum: undefined }
-    // Not WAL_DUPLICATE, which callers take as proof that the chunk is stored.
-    const message = `Sequence ${sequence} of producer '${this.#id}' is not greater than the previous sequence ${this.#last.sequence}. Sequences must increase; group rows that share one with input: 'batch'.`
-    throw new WalError('WAL_INVALID_ENTRY', message, { producer: this.#id })
+  #checksum(inputs: readonly EntryInput<In>[], encoded: readonly EntryInput<Uint8Array>[], previous: number): number {
+    const isStructured = this.#log.encoding.name === 'structured'
+    const entries = isStructured ? inputs.map(entry => ({ ...entry, data: canonicalBytes(entry.data) })) : encoded
+    return checksumChunk(entries, previous)
   }
 
   #mismatch(problem: string): WalError {
     const message = `Producer '${this.#id}' has stored ${this.#stored!.sequence} chunks, but ${problem}. Nothing was appended. Rerun with the original input, or use another producer id.`
     return new WalError('WAL_MISMATCH', message, { producer: this.#id })
   }
+}
+
+/** Not WAL_DUPLICATE, which callers take as proof that the chunk is stored. */
+function outOfOrder(sequence: bigint, { id, sequence: previous }: ProducerState): WalError {
+  const problem =
+    sequence === previous
+      ? `repeats, and its first chunk is already stored. A chunk must contain all entries of one source position. Append the rest of this position without a producer before you resume after it`
+      : `is below the previous sequence ${previous}. Either the source rewound or redelivered, or several partitions share the id. Each partition needs its own id. Resuming after lastSequence() would skip chunks that were never stored`
+  return new WalError('WAL_INVALID_ENTRY', `Sequence ${sequence} of producer '${id}' ${problem}.`, { producer: id })
 }
 
 const lengthBytes = Buffer.alloc(4)

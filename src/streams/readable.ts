@@ -1,3 +1,4 @@
+import type { Readable as NodeReadable } from 'node:stream'
 import { types } from 'node:util'
 import type { LogCursor, LogReader } from '../core/backend.js'
 import { metadataOf } from '../core/entry.js'
@@ -7,7 +8,7 @@ import { onAbort } from '../util/abort.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
 import { nextTick } from '../util/timers.js'
 import { abortError, disposeStream, rejectByteStream } from './lifecycle.js'
-import { Readable } from './node-stream.js'
+import { OPERATORS, type Operator, Readable } from './node-stream.js'
 import type { ReadableRequest } from './read-options.js'
 
 /**
@@ -15,7 +16,37 @@ import type { ReadableRequest } from './read-options.js'
  * reported on the first read. The signal behaves like `stream.addAbortSignal()`.
  */
 export function readable<T>(log: LogReader<T>, request: ReadableRequest<T>): EntryStream<T> {
-  return new LogReadable(log, request)
+  const stream = new LogReadable(log, request)
+  return releaseWith(stream, () => stream.destroy())
+}
+
+/**
+ * Calls `release` as soon as a stream or iterator derived from `stream` is abandoned. Both are built on async
+ * generators, which finish their pending read first. On a quiet log, that would keep the cursor open indefinitely.
+ */
+function releaseWith<S extends NodeReadable>(stream: S, release: () => void): S {
+  const operators = stream as unknown as Record<(typeof OPERATORS)[number], Operator>
+  for (const name of OPERATORS) {
+    const derive = operators[name]
+    operators[name] = (...args) => releaseWith(callBefore(derive.apply(stream, args), '_destroy', release), release)
+  }
+  const iterate = stream.iterator
+  stream.iterator = options => {
+    const iterator = iterate.call(stream, options)
+    if (options?.destroyOnReturn === false) return iterator
+    return callBefore(callBefore(iterator, 'return', release), 'throw', release)
+  }
+  stream[Symbol.asyncIterator] = () => stream.iterator()
+  return stream
+}
+
+function callBefore<T extends object>(target: T, method: keyof T, before: () => void): T {
+  const original = target[method] as (...args: unknown[]) => unknown
+  const wrapped = (...args: unknown[]) => {
+    before()
+    return original.apply(target, args)
+  }
+  return Object.assign(target, { [method]: wrapped })
 }
 
 const EMPTY_CHUNK: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))

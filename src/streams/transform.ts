@@ -32,10 +32,12 @@ class LogTransform<T, In> extends Duplex {
   #finish: (() => void) | undefined
 
   constructor(log: Log<T, In>, appender: StreamAppender<In>, options: StreamInputOptions) {
-    const { signal, highWaterMark: writableHighWaterMark } = options
+    const { input, signal, highWaterMark: writableHighWaterMark } = options
     // A chunk of entries is pushed at once. A high-water mark of 1 delays the next read until it is consumed.
     super({
-      objectMode: true,
+      readableObjectMode: true,
+      writableObjectMode: input !== 'lines',
+      decodeStrings: false,
       readableHighWaterMark: 1,
       ...(writableHighWaterMark !== undefined && { writableHighWaterMark }),
     })
@@ -63,6 +65,10 @@ class LogTransform<T, In> extends Duplex {
     return this.#appender.report.skippedChunks
   }
 
+  get unterminatedBytes(): number {
+    return this.#appender.unterminatedBytes
+  }
+
   settled(): Promise<StreamReport> {
     return this.#appender.settled()
   }
@@ -77,8 +83,8 @@ class LogTransform<T, In> extends Duplex {
     return super.pipe(target, options)
   }
 
-  override _write(chunk: unknown, _encoding: BufferEncoding, callback: Callback): void {
-    this.#appender.write(chunk, error => this.#written(callback, error))
+  override _write(chunk: unknown, encoding: BufferEncoding, callback: Callback): void {
+    this.#appender.write(chunk, encoding, error => this.#written(callback, error))
   }
 
   override _writev(chunks: { chunk: unknown }[], callback: Callback): void {
@@ -92,8 +98,11 @@ class LogTransform<T, In> extends Duplex {
   }
 
   override _final(callback: Callback): void {
-    this.#finish = () => settle(this.#appender.finish(), error => this.#finished(callback, error))
-    if (!this.#pumping) this.#finish()
+    this.#appender.flush(flushError => {
+      if (flushError) return callback(flushError)
+      this.#finish = () => settle(this.#appender.finish(), error => this.#finished(callback, error))
+      if (!this.#pumping) this.#finish()
+    })
   }
 
   override _destroy(error: Error | null, callback: Callback): void {

@@ -6,7 +6,7 @@ import { closedError, destroyOnAbort, disposeStream, settle } from './lifecycle.
 import { Writable } from './node-stream.js'
 
 /**
- * Creates the object-mode stream returned by writable(). A write callback means that the chunk was accepted. `'finish'`
+ * Creates the stream returned by writable(). A write callback means that the chunk was accepted. `'finish'`
  * means that all entries are durable, or committed with `sync: 'never'`.
  */
 export function writable<In>(log: Log<unknown, In>, options: StreamInputOptions = {}): WalWritable {
@@ -17,16 +17,16 @@ class LogWritable<In> extends Writable {
   readonly #log: Log<unknown, In>
   readonly #appender: StreamAppender<In>
   readonly #subscriptions: (() => void)[] = []
-  /** Streams that are piped into this one. */
-  readonly #sources = new Set<unknown>()
-  /** All chunks are accepted. Closing the log now makes them durable, so it is not an error. */
-  #finishing = false
 
-  constructor(log: Log<unknown, In>, appender: StreamAppender<In>, { signal, highWaterMark }: StreamInputOptions) {
-    super({ objectMode: true, ...(highWaterMark !== undefined && { highWaterMark }) })
+  constructor(log: Log<unknown, In>, appender: StreamAppender<In>, options: StreamInputOptions) {
+    const { input, signal, highWaterMark } = options
+    super({
+      objectMode: input !== 'lines',
+      decodeStrings: false,
+      ...(highWaterMark !== undefined && { highWaterMark }),
+    })
     this.#log = log
     this.#appender = appender
-    this.on('pipe', source => this.#sources.add(source)).on('unpipe', source => this.#sources.delete(source))
     this.#subscriptions.push(log.onEnd(error => this.#onLogEnd(error)))
     this.#subscriptions.push(destroyOnAbort(this, signal))
   }
@@ -47,6 +47,10 @@ class LogWritable<In> extends Writable {
     return this.#appender.report.skippedChunks
   }
 
+  get unterminatedBytes(): number {
+    return this.#appender.unterminatedBytes
+  }
+
   settled(): Promise<StreamReport> {
     return this.#appender.settled()
   }
@@ -56,8 +60,8 @@ class LogWritable<In> extends Writable {
     return applyBackpressure(this, hasRoom, this.#appender.isWaiting)
   }
 
-  override _write(chunk: unknown, _encoding: BufferEncoding, callback: Callback): void {
-    this.#appender.write(chunk, callback)
+  override _write(chunk: unknown, encoding: BufferEncoding, callback: Callback): void {
+    this.#appender.write(chunk, encoding, callback)
   }
 
   override _writev(chunks: { chunk: unknown }[], callback: Callback): void {
@@ -65,8 +69,7 @@ class LogWritable<In> extends Writable {
   }
 
   override _final(callback: Callback): void {
-    this.#finishing = true
-    settle(this.#appender.finish(), callback)
+    this.#appender.flush(error => (error ? callback(error) : settle(this.#appender.finish(), callback)))
   }
 
   override _destroy(error: Error | null, callback: Callback): void {
@@ -78,19 +81,14 @@ class LogWritable<In> extends Writable {
     return disposeStream(this, this.writableFinished)
   }
 
-  #onLogEnd(error: WalError | undefined): void {
-    if (error) this.destroy(error)
-    else if (this.#finishing) return
-    else if (this.#hasSource || this.writableLength > 0 || this.#appender.isWaiting)
-      this.destroy(closedError(this.#log.name))
-    else this.end()
-  }
-
   /**
-   * Whether more data is expected, so that finishing now would pass off a partial copy as complete. Iterables in
-   * pipeline() and web streams do not call pipe(), but keep listeners for 'drain' and 'error'.
+   * Only end() can declare the input complete, so closing the log never finishes the stream. It fails the stream if
+   * chunks are waiting or somebody is: every way of piping into or awaiting a stream listens for 'error'. Otherwise the
+   * error would crash the process, so the stream stays open and its next chunk fails.
    */
-  get #hasSource(): boolean {
-    return this.#sources.size > 0 || (this.listenerCount('drain') > 0 && this.listenerCount('error') > 0)
+  #onLogEnd(error: WalError | undefined): void {
+    const isWatched = this.listenerCount('error') > 0
+    if (error) this.destroy(error)
+    else if (this.writableLength > 0 || (isWatched && !this.writableEnded)) this.destroy(closedError(this.#log.name))
   }
 }

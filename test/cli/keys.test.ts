@@ -33,6 +33,15 @@ it('stores each line once when append --producer is rerun', async () => {
   expect((await walrus('dump log --json')).status).toBe(0)
 })
 
+it('leaves an unterminated last line for the next run of append --producer', async () => {
+  const append = (input: string, flags = '') => walrus(`append log --producer import${flags}`, input)
+  expect(await append('plum\npe')).toMatchObject({ status: 0, err: expect.stringContaining('line 2 has no newline') })
+  expect(await append('plum\npear\nfi', ' --unterminated error')).toMatchObject({ status: 1 })
+  expect((await append('plum\npear\nfig', ' --unterminated keep')).status).toBe(0)
+  expect((await walrus('append log', 'kiwi')).status).toBe(0)
+  expect((await walrus('cat log --format raw')).out).toBe('plum\npear\nfig\nkiwi\n')
+})
+
 it('copies key versions and producer state, with and without gaps', async () => {
   const wal = await openLog('log')
   await wal.append('first', { key: 'a', producer: { id: 'early', sequence: 7 } })

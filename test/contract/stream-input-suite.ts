@@ -98,6 +98,72 @@ export function streamInputSuite(openLog: OpenLog): void {
       expect(await stored()).toBe('abcd')
     })
 
+    test('gives its key to every entry that has none', async () => {
+      const { create, pipe, entries } = await setup()
+      await pipe(['a'], { key: 'k' })
+      await pipe([['b', 'c']], { input: 'batch', key: 'k', producer: { id: 'p' } })
+      await pipe(['d\n'], { input: 'lines', key: 'k' })
+      await pipe(
+        [
+          { data: 'e', expectedVersion: 4 },
+          { data: 'f', key: 'own' },
+        ],
+        { input: 'entry', key: 'k' },
+      )
+      expect((await entries()).map(({ key, version }) => `${key}${version}`).join()).toBe('k1,k2,k3,k4,k5,own1')
+      expect(() => create({ key: '' })).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
+    })
+
+    test("stores one entry per line with input: 'lines'", async () => {
+      const { pipe, entries } = await setup()
+      const bytes = Buffer.from('ü\r\n\nb\nlast')
+      await pipe([bytes.subarray(0, 1), bytes.subarray(1, 7), 'la\ud83d', '\udc4d'], { input: 'lines' })
+      expect((await entries()).map(({ data }) => data)).toEqual(['ü', '', 'b', 'la👍'])
+    })
+
+    test('stores the lines before a rejected one and reports its number', async () => {
+      const { create, stored } = await setup()
+      for (const [bad, code] of [
+        [oversized, 'WAL_ENTRY_TOO_LARGE'],
+        ['\xff', 'WAL_INVALID_ENTRY'],
+      ] as const) {
+        const stream = create({ input: 'lines' })
+        const input = [Buffer.from(`a\nb\n${bad}\nc\n`, 'latin1')]
+        expect(await walError(pipeline(Readable.from(input), stream), code)).toMatchObject({ line: 3 })
+        expect(stream.committedEntries).toBe(2)
+      }
+      expect(await stored()).toBe('abab')
+    })
+
+    test('fails if the commit of a line fails', async () => {
+      const { pipe, setDisk } = await setup()
+      setDisk('broken')
+      await walError(pipe(['unterminated'], { input: 'lines' }), 'WAL_FAILED')
+    })
+
+    test('resumes an import of a growing input, wherever it was cut', async () => {
+      const { create, entries } = await setup()
+      const input = 'plum,1\npear,25\n'
+      for (let end = 0; end <= input.length; end++) {
+        const stream = create({ input: 'lines', unterminated: 'drop', producer: { id: 'p' } })
+        await pipeline(Readable.from([input.slice(0, end)]), stream)
+        expect(stream.unterminatedBytes).toBe(input.slice(0, end).split('\n').at(-1)!.length)
+      }
+      expect((await entries()).map(({ data }) => data)).toEqual(['plum,1', 'pear,25'])
+    })
+
+    test("stores the complete lines, then fails with unterminated: 'error'", async () => {
+      const { pipe, stored } = await setup()
+      const piping = pipe(['a\nb\nc'], { input: 'lines', unterminated: 'error' })
+      expect(await walError(piping, 'WAL_INVALID_ENTRY')).toMatchObject({ line: 3 })
+      expect(await stored()).toBe('ab')
+    })
+
+    test("rejects line options without input: 'lines'", async () => {
+      const { create } = await setup()
+      expect(() => create({ unterminated: 'drop' } as never)).toThrow("no option 'unterminated'")
+    })
+
     const numbered = { producer: { id: 'p' } }
     const explicit = { producer: { id: 'p', sequence: (data: string) => BigInt(data) } }
 

@@ -17,6 +17,7 @@ import { eventSuite } from './event-suite.js'
 import type { FixtureFactory, SimulatedFixtureFactory } from './fixture.js'
 import { followSuite } from './follow-suite.js'
 import { headersSuite } from './headers-suite.js'
+import { ingestionSuite } from './ingestion-suite.js'
 import { keyCursorSuite } from './key-cursor-suite.js'
 import { conflictFaultSuite, keysSuite, producersSuite } from './keys-suite.js'
 import { underOneKey } from './one-key.js'
@@ -40,6 +41,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   keysSuite(createFixture)
   producersSuite(createFixture)
   emptyBatchSuite(createFixture)
+  ingestionSuite(createFixture)
   readSuite(createFixture)
   reverseSuite(createFixture)
   consumerSuite(createFixture)

@@ -281,15 +281,50 @@ export function writableSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('finishes on close() if it is idle and has no source', async () => {
+    test('stays open after close() if nothing listens for errors, and finishes on end()', async () => {
       const { log, close } = await openLog({ encoding: text() })
       const stream = writable(log)
-      const ended = finished(stream)
       stream.write('a')
       await close()
-      await ended
-      expect(stream.writableFinished).toBe(true)
+      await turns()
+      expect([stream.writableEnded, stream.destroyed]).toEqual([false, false])
+      await finished(stream.end())
       expect(log.durableIndex).toBe(1)
+    })
+
+    test('fails with WAL_CLOSED on close() while finished() waits for it', async () => {
+      const { log, close } = await openLog({ encoding: text() })
+      const stream = writable(log)
+      stream.write('a')
+      await Promise.all([walError(finished(stream), 'WAL_CLOSED'), close()])
+      expect(log.durableIndex).toBe(1)
+    })
+
+    test.each([{}, { producer: { id: 'p' } }, { input: 'lines' } as const])(
+      'fails with WAL_CLOSED if it is written to or piped into after close(), with %j',
+      async options => {
+        for (const use of [
+          (stream: Writable) => finished(stream.end('b')),
+          (stream: Writable) => pipeline(Readable.from(['b']), stream),
+          (stream: Writable) => pipeline(['b'], stream),
+        ]) {
+          const { log, close } = await openLog({ encoding: text() })
+          const stream = writable(log, options)
+          await close()
+          await turns()
+          await walError(use(stream), 'WAL_CLOSED')
+        }
+      },
+    )
+
+    test('does not finish if an entry was truncated before its commit', async () => {
+      const { log, truncateAfter, close } = await openLog({ encoding: text() })
+      const stream = writable(log)
+      stream.write('a')
+      stream.write('b')
+      await truncateAfter(1)
+      await walError(finished(stream.end('c')), 'WAL_TRUNCATED')
+      await close()
     })
 
     const feeds = {

@@ -71,7 +71,7 @@ const drivers = {
   'Resumable import': `
     // Long lines spread the import over many commits.
     const row = (_, id) => JSON.stringify({ id, padding: 'x'.repeat(1 << 20) })
-    fs.writeFileSync('rows', Array.from({ length: count }, row).join('\\n'))
+    fs.writeFileSync('rows', Array.from({ length: count }, row).join('\\n') + '\\n')
     wal.on('commit', ({ firstIndex, lastIndex }) => { for (let i = firstIndex; i <= lastIndex; i++) killPoint() })
     await retry(() => importFile('rows'))
     await printIfSequential(wal, data => data.id)`,

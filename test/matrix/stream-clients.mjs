@@ -1,6 +1,8 @@
 // Each case connects the log to another package's streams, as that package documents, and throws on failure.
 import { spawnSync } from 'node:child_process'
+import { once } from 'node:events'
 import { createReadStream, createWriteStream, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { createServer } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { compose, Readable, Transform, Writable } from 'node:stream'
@@ -69,17 +71,8 @@ async function pinoTransport() {
   const directory = path('pino-transport')
   writeFileSync(
     'pino-transport.mjs',
-    `import build from 'pino-abstract-transport'
-    import { finished } from 'node:stream/promises'
-    import { json, openWal } from 'walrus-wal'
-    export default async ({ directory }) => {
-      const wal = await openWal(directory, { encoding: json() })
-      const into = wal.writable()
-      return build(async source => {
-        source.pipe(into)
-        await finished(into)
-      }, { close: () => wal.close() })
-    }`,
+    `import { json, openWal } from 'walrus-wal'
+    export default async ({ directory }) => (await openWal(directory, { encoding: json() })).writable({ input: 'lines' })`,
   )
   writeFileSync(
     'pino-main.mjs',
@@ -100,8 +93,8 @@ async function pinoTransport() {
 async function winston() {
   const { default: winston } = await import('winston')
   await withLog('winston', text(), async wal => {
-    const into = lines()
-    const stored = pipeline(into, wal.writable())
+    const into = wal.writable({ input: 'lines' })
+    const stored = finished(into)
     const logger = winston.createLogger({
       format: winston.format.json(),
       transports: [new winston.transports.Stream({ stream: into })],
@@ -223,17 +216,14 @@ async function composed() {
       transform: ({ data }, _encoding, done) => done(null, data.toUpperCase()),
     })
     assertEqual(await compose(wal.readable({ live: false }), upper).toArray(), ['A', 'B', 'C'])
-    const stored = compose(lines(), wal.writable())
-    stored.end('d\ne')
-    await finished(stored)
     assertEqual(
       await wal
-        .readable({ live: false, from: 2 })
-        .filter(({ data }) => data !== 'c')
+        .readable({ live: false })
+        .filter(({ data }) => data !== 'b')
         .map(({ data }) => data)
         .take(2)
         .toArray(),
-      ['b', 'd'],
+      ['a', 'c'],
     )
   })
 }
@@ -296,6 +286,65 @@ async function intoFile() {
   })
 }
 
+/** `send` passes the export to a library that recognizes streams with instanceof, and returns the text that arrives. */
+function exportWith(name, send) {
+  return withLog(name, text(), async wal => {
+    await wal.appendBatch(['a', 'b'])
+    const received = await send(wal.readable({ live: false, as: 'ndjson' }))
+    assertEqual(
+      received.split('\n').map(line => line && JSON.parse(line).data),
+      ['a', 'b', ''],
+    )
+  })
+}
+
+async function withServer(listener, use) {
+  const server = createServer(listener).listen(0, '127.0.0.1')
+  await once(server, 'listening')
+  try {
+    return await use(`http://127.0.0.1:${server.address().port}`)
+  } finally {
+    server.close().closeAllConnections()
+  }
+}
+
+async function koa() {
+  const { default: Koa } = await import('koa')
+  await exportWith('koa', body => {
+    const app = new Koa().use(context => {
+      context.body = body
+    })
+    return withServer(app.callback(), async url => (await fetch(url)).text())
+  })
+}
+
+async function hapi() {
+  const { server } = await import('@hapi/hapi')
+  await exportWith('hapi', async body => {
+    const app = server()
+    app.route({ method: 'GET', path: '/', handler: () => body })
+    return (await app.inject('/')).payload
+  })
+}
+
+async function s3Upload() {
+  const { S3Client } = await import('@aws-sdk/client-s3')
+  const { Upload } = await import('@aws-sdk/lib-storage')
+  await exportWith('upload', async Body => {
+    let received
+    const listener = async (request, response) => {
+      received = Buffer.concat(await request.toArray()).toString()
+      response.end()
+    }
+    await withServer(listener, endpoint => {
+      const credentials = { accessKeyId: 'test', secretAccessKey: 'test' }
+      const client = new S3Client({ endpoint, region: 'us-east-1', forcePathStyle: true, credentials })
+      return new Upload({ client, params: { Bucket: 'exports', Key: 'log.ndjson', Body } }).done()
+    })
+    return received
+  })
+}
+
 const clients = {
   'pino destination': pinoDestination,
   'pino transport': pinoTransport,
@@ -308,6 +357,9 @@ const clients = {
   compose: composed,
   'rxjs operators': rxjs,
   'a file': intoFile,
+  'Koa 2': koa,
+  hapi,
+  'AWS SDK Upload': s3Upload,
 }
 
 async function runOne(name) {

@@ -4,7 +4,10 @@ import { nodePackages, Project, report } from './lib.mjs'
 const packages = [
   'rxjs@7.8.2',
   'pino@10',
-  'pino-abstract-transport@3',
+  'koa@2.16',
+  '@hapi/hapi@21',
+  '@aws-sdk/client-s3@3',
+  '@aws-sdk/lib-storage@3',
   'winston@3',
   'csv-parse@7',
   'split2@4',

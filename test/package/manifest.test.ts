@@ -16,6 +16,10 @@ describe('package.json', () => {
     expect(readFileSync(fromRoot('CHANGELOG.md'), 'utf8')).toContain(`\n## [${manifest.version}]\n`)
   })
 
+  it('accepts any version of RxJS, because npm rejects a prerelease for every other range', () => {
+    expect(manifest.peerDependencies.rxjs).toBe('*')
+  })
+
   it('has no install scripts', () => {
     expect(Object.keys(manifest.scripts)).not.toContain('prepare')
     expect(Object.keys(manifest.scripts).filter(name => /install$/.test(name))).toEqual([])

@@ -3,7 +3,8 @@ import { pipeline } from 'node:stream/promises'
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import type { WalError } from '../../src/core/errors.js'
-import { type LinesOptions, lines } from '../../src/streams/lines.js'
+import type { LinesOptions } from '../../src/core/types.js'
+import { lines } from '../../src/streams/lines.js'
 import { collectGarbage } from '../helpers/garbage.js'
 
 async function readLines(chunks: (string | Uint8Array)[]): Promise<string[]> {
@@ -136,6 +137,35 @@ describe('lines() validation', () => {
   test('emits the preceding lines, then rejects invalid UTF-8 with its line number', async () => {
     const expected = { values: Array(50).fill('a'), code: 'WAL_INVALID_ENTRY', line: 51 }
     for (const last of ['caf\xe9\nb\n', '\xc3']) expect(await split('a\n'.repeat(50) + last)).toEqual(expected)
+  })
+
+  test('drops or rejects an unterminated last line on request', async () => {
+    for (const last of ['b', 'b\r', '\xc3']) {
+      expect(await split(`a\n${last}`, { unterminated: 'drop' })).toEqual({ values: ['a'] })
+      const failure = { values: ['a'], code: 'WAL_INVALID_ENTRY', line: 2 }
+      expect(await split(`a\n${last}`, { unterminated: 'error', onInvalid() {} })).toEqual(failure)
+    }
+    expect(await split('a\n', { unterminated: 'error' })).toEqual({ values: ['a'] })
+    expect(await lines({ unterminated: 'drop' }).end('a\n\ud83d').toArray()).toEqual(['a'])
+  })
+
+  test('passes invalid lines to onInvalid and continues', async () => {
+    const diverted: unknown[] = []
+    const onInvalid = (error: WalError, line: Buffer) => diverted.push(error.line, line.toString('latin1'))
+    expect(await split('1\n{\r\n\xff\n2\nnull', { as: 'json', onInvalid })).toEqual({ values: [1, 2] })
+    const perRun = [2, '{', 3, '\xff', 5, 'null']
+    expect(diverted).toEqual([...perRun, ...perRun])
+  })
+
+  test('fails if onInvalid throws', async () => {
+    const onInvalid = (error: WalError) => {
+      throw error
+    }
+    expect(await split('1\n{\n2\n', { as: 'json', onInvalid })).toEqual({
+      values: [1],
+      code: 'WAL_INVALID_ENTRY',
+      line: 2,
+    })
   })
 
   test("passes every byte except LF through with as: 'bytes'", async () => {

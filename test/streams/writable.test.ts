@@ -1,6 +1,9 @@
 import { once } from 'node:events'
+import { finished, pipeline } from 'node:stream/promises'
 import { expect, test } from 'vitest'
+import { bytes, type Encoding, json, structured, type WalError } from '../../src/index.js'
 import { writable } from '../../src/streams/writable.js'
+import { openMemoryWal } from '../../src/testing/index.js'
 import { streamInputSuite } from '../contract/stream-input-suite.js'
 import { writableSuite } from '../contract/writable-suite.js'
 import { openFileLog, openTrackedLog } from '../helpers/open-file-log.js'
@@ -33,4 +36,39 @@ test('removes its listeners when ended or destroyed', async () => {
   await once(ended, 'close')
   await turns()
   expect(listeners.size).toBe(0)
+})
+
+test.each([
+  [json(), undefined, [{ a: 1 }]],
+  [bytes(), undefined, [Buffer.from('{"a":1}\r'), Buffer.of()]],
+  [structured(), undefined, ['{"a":1}', '']],
+  [structured(), 'json', [{ a: 1 }]],
+] as const)("input: 'lines' converts each line for the log's encoding (case %#)", async (encoding, as, expected) => {
+  await using wal = await openMemoryWal({ encoding: encoding as Encoding<unknown> })
+  await pipeline(['{"a":1}\r\n\n'], wal.writable({ input: 'lines', as }))
+  expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual(expected)
+})
+
+test("input: 'lines' diverts lines that the parser or the schema rejects, also in a rerun", async () => {
+  const validate = (value: unknown) => (typeof value === 'number' ? {} : { issues: [{ message: 'not a number' }] })
+  const schema = { '~standard': { version: 1, vendor: 'test', validate } } as const
+  await using wal = await openMemoryWal({ encoding: json({ schema }) })
+  for (const input of ['1\n{\n\n"a"\n2\n', '1\n{\n\n"a"\n2\n3\n']) {
+    const diverted: unknown[] = []
+    const onInvalid = (error: WalError, line: Buffer) => diverted.push(error.line, String(line))
+    await pipeline([input], wal.writable({ input: 'lines', onInvalid, producer: { id: 'p' } }))
+    expect(diverted).toEqual([2, '{', 4, '"a"'])
+  }
+  expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual([1, 2, 3])
+})
+
+test("input: 'lines' stops at the high-water mark within one chunk", async () => {
+  const { wal, log } = await openTrackedLog({ highWaterMark: 1000 })
+  wal.setDisk('held')
+  const stream = writable(log, { input: 'lines' }).end(`${'x'.repeat(90)}\n`.repeat(500))
+  await turns()
+  expect(wal.lastIndex).toBeLessThan(20)
+  wal.setDisk('ok')
+  await finished(stream)
+  expect(wal.committedIndex).toBe(500)
 })

@@ -43,7 +43,7 @@ export const STREAMS: readonly Mutant[] = [
   },
   {
     name: 'lines() drops an unterminated last line',
-    file: 'src/streams/lines.ts',
+    file: 'src/streams/line-splitter.ts',
     from: 'this.#takePartial(Buffer.alloc(0))',
     to: 'Buffer.alloc(0)',
     suites: ['test/streams/lines.test.ts'],

@@ -1,0 +1,51 @@
+/* The input modes of writable() and transform(). */
+import type { Log } from '../core/backend.js'
+import { checkEntryInput, copyEntryOptions } from '../core/entry.js'
+import { keyRule, producerRule } from '../core/keys.js'
+import type { BatchChunk, EntryInput, LinesOptions, StreamInputOptions } from '../core/types.js'
+import { checkOptions, type OptionRules, oneOf, optionsOf, rules, show, wrongType } from '../core/validate.js'
+import { LineSplitter, lineRules } from './line-splitter.js'
+
+const inputRules = {
+  input: oneOf('data', 'entry', 'batch', 'lines'),
+  key: keyRule,
+  producer: optionsOf({ id: { ...keyRule, required: true }, sequence: rules.function }),
+  signal: rules.signal,
+  highWaterMark: rules.count,
+}
+
+const chunkRules: OptionRules = { entries: { ...rules.array, required: true }, producer: producerRule }
+
+export function checkInputOptions(call: string, options: StreamInputOptions): void {
+  checkOptions(call, options, options?.input === 'lines' ? { ...inputRules, ...lineRules() } : inputRules)
+}
+
+export function createSplitter<In>(log: Log<unknown, In>, options: LinesOptions): LineSplitter {
+  const { name } = log.encoding
+  const as = options.as ?? (name === 'json' || name === 'bytes' ? name : 'text')
+  // A line must be diverted before a producer counts it, so it is encoded once more in advance.
+  return new LineSplitter({ ...options, as }, options.onInvalid && (value => log.encode(value as In)))
+}
+
+/** Validates a chunk and returns what it appends. */
+export function toBatch<In>(
+  call: string,
+  chunk: unknown,
+  { input, key }: Pick<StreamInputOptions, 'input' | 'key'>,
+): BatchChunk<In> {
+  if (input === 'entry') return { entries: [toEntry(call, chunk as EntryInput<In>, key)] }
+  if (input !== 'batch') return { entries: [{ data: chunk as In, key }] }
+  if (Array.isArray(chunk)) return { entries: Array.from(chunk, data => ({ data, key })) }
+  if (typeof chunk !== 'object' || chunk === null || !('entries' in chunk) || typeof chunk.entries === 'function')
+    throw wrongType(`${call} with input: 'batch' expects an array or { entries, producer }, got ${show(chunk)}`)
+  checkOptions(`a chunk of ${call}`, chunk, chunkRules)
+  const { entries, producer } = chunk as BatchChunk<In>
+  return { entries: Array.from(entries, entry => toEntry(call, entry, key)), producer }
+}
+
+function toEntry<In>(call: string, entry: EntryInput<In>, defaultKey: string | undefined): EntryInput<In> {
+  checkEntryInput(call, entry)
+  const metadata = copyEntryOptions(entry)
+  metadata.key ??= defaultKey
+  return { data: entry.data, expectedVersion: entry.expectedVersion, ...metadata }
+}

@@ -1,0 +1,68 @@
+import { Duplex, PassThrough, Readable, Transform, Writable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { expect, test } from 'vitest'
+import { lines, text } from '../../src/index.js'
+import { openMemoryWal } from '../../src/testing/index.js'
+import { turns, until } from '../helpers/waiting.js'
+
+test('each stream is an instance of the node:stream class that its type names', async () => {
+  await using wal = await openMemoryWal({ encoding: text() })
+  const streams = [
+    [wal.readable(), Readable],
+    [wal.readable().map(String).filter(Boolean), Readable],
+    [wal.writable(), Writable],
+    [wal.transform(), Duplex],
+    [wal.transform(), Transform],
+    [lines().map(String), Readable],
+    [lines(), Transform],
+  ] as const
+  for (const [stream] of streams) stream.destroy()
+  expect(streams.map(([stream, type]) => stream instanceof type)).not.toContain(false)
+})
+
+const derivations: Record<string, (source: Readable) => Readable> = {
+  'map()': source => source.map(entry => entry),
+  'filter().map()': source => source.filter(Boolean).map(entry => entry),
+  'flatMap()': source => source.flatMap(entry => [entry]),
+  'drop().take()': source => source.drop(0).take(5),
+  'compose()': source => source.compose(new PassThrough({ objectMode: true })),
+  'Readable.from()': source => Readable.from(source),
+  'iterator()': source => Readable.from(source.iterator()),
+}
+
+test.each(Object.entries(derivations))(
+  '%s closes the cursor of a quiet log when its client leaves',
+  async (_, derive) => {
+    await using wal = await openMemoryWal({ encoding: text() })
+    await wal.append('a')
+    const client = new PassThrough({ objectMode: true })
+    const failure = new Error('disconnected')
+    const piping = pipeline(derive(wal.readable()), client).catch(error => error)
+    await until(() => client.readableLength === 1)
+    await turns()
+    client.destroy(failure)
+    await until(() => wal.stats().cursors === 0)
+    expect(await piping).toBe(failure)
+  },
+)
+
+test('canceling the body of a Response closes the cursor of a quiet log', async () => {
+  await using wal = await openMemoryWal({ encoding: text() })
+  await wal.append('a')
+  const body = new Response(wal.readable({ as: 'ndjson' })).body!.getReader()
+  await body.read()
+  const pending = body.read()
+  await turns()
+  const canceled = body.cancel()
+  await until(() => wal.stats().cursors === 0)
+  await canceled
+  expect((await pending).done).toBe(true)
+})
+
+test('iterator({ destroyOnReturn: false }) leaves the stream open', async () => {
+  await using wal = await openMemoryWal({ encoding: text() })
+  await wal.appendBatch(['a', 'b'])
+  const stream = wal.readable({ live: false })
+  for await (const _ of stream.iterator({ destroyOnReturn: false })) break
+  expect(await stream.toArray()).toMatchObject([{ data: 'b' }])
+})
