@@ -28,17 +28,21 @@ import type {
   WalReader,
   WalStats,
 } from '../core/types.js'
-import { checkArgument, checkOptions, type OptionRules, rules } from '../core/validate.js'
+import { checkArgument, checkOptions, integerOf, type OptionRules, rules } from '../core/validate.js'
 import { iterate } from '../streams/iterator.js'
 import { readableRequest, replayRequest, tailRequest } from '../streams/read-options.js'
 import { readable } from '../streams/readable.js'
 import { abortable } from '../util/abort.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
+import { sortedPrefix } from '../util/sorted.js'
 
 const signalRules = { signal: rules.signal }
 const waitRules = { signal: rules.signal, ref: rules.boolean }
-const keysRules = { prefix: { must: 'be a string', isType: keyRule.isType } }
+const textRule = { must: 'be a string', isType: keyRule.isType }
+const keysRules = { prefix: textRule, after: textRule, limit: integerOf(0) }
 const verifyRules = { signal: rules.signal, onProgress: rules.function }
+
+type KeysOptions = NonNullable<Parameters<WalReader<unknown>['keys']>[0]>
 
 /** Verifies entries up to `committedIndex` as of the call. Rejects with WAL_CLOSED if the log closes first. */
 export type VerifyLog = (options: VerifyOptions) => Promise<VerifyReport>
@@ -185,9 +189,9 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
     return keyIndex.query(() => findLatest(keyIndex, key, this.#committedRange()).version)
   }
 
-  keys(options?: { prefix?: string }): KeyIterator {
+  keys(options?: KeysOptions): KeyIterator {
     checkOptions('keys()', options, keysRules)
-    const iterator = this.#sortedKeys(options?.prefix ?? '')
+    const iterator = this.#sortedKeys(options ?? {})
     const toArray = async () => {
       const keys: string[] = []
       for await (const key of iterator) keys.push(key)
@@ -196,8 +200,9 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
     return Object.assign(iterator, { toArray })
   }
 
-  async *#sortedKeys(prefix: string): AsyncGenerator<string, void, undefined> {
-    yield* (await this.#keyIndex().keys(prefix, this.#committedRange())).sort()
+  async *#sortedKeys({ prefix = '', after, limit = Infinity }: KeysOptions): AsyncGenerator<string, void, undefined> {
+    const keys = await this.#keyIndex().keys(prefix, this.#committedRange())
+    yield* await sortedPrefix(after === undefined ? keys : keys.filter(key => key > after), limit)
   }
 
   async lastSequence(producerId: string): Promise<bigint | undefined> {

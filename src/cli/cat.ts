@@ -7,6 +7,7 @@ import { type Context, UsageError } from './run.js'
 
 interface Options {
   key?: string
+  keyPrefix?: string
   from?: string
   to?: string
   since?: string
@@ -36,6 +37,7 @@ export async function run([directory]: [string], options: Options, context: Cont
     const start = from === undefined ? byTime : Math.min(Math.max(from, firstIndex), lastIndex + 1)
     const entries = reader.replay({
       ...(key !== undefined && { key }),
+      keyPrefix: options.keyPrefix,
       from: start,
       to,
       filter,

@@ -40,6 +40,7 @@ function action(name: CommandName, ...first: string[]) {
 }
 
 const FORMAT = ['--format <format>', 'table (default), json, ndjson, raw or hex'] as const
+const KEY_PREFIX = ['--key-prefix <prefix>', 'only entries whose key starts with this text'] as const
 const FILTER = ['--filter <expression>', 'CEL condition, such as data.cents > 100'] as const
 const JSON_OUTPUT = ['--json', 'print JSON'] as const
 const DRY_RUN = ['--dry-run', 'show the effect without changing anything'] as const
@@ -101,6 +102,7 @@ function readingCommands(program: Command): void {
     .command('cat <directory>')
     .description('print the entries that match all of the options')
     .option('--key <key>', 'only the entries of this key')
+    .option(...KEY_PREFIX)
     .option('--from <index>', 'first index')
     .option('--to <index>', 'last index, inclusive')
     .option('--since <time>', 'earliest timestamp: an age such as 10m, ISO 8601, or Unix milliseconds')
@@ -121,6 +123,7 @@ function readingCommands(program: Command): void {
     .description('print the last entries')
     .option('-f, --follow', 'keep printing new entries as they become durable')
     .option('-n, --lines <count>', 'number of matching entries', '10')
+    .option(...KEY_PREFIX)
     .option(...FILTER)
     .option(...FORMAT)
     .action(action('tail'))

@@ -6,6 +6,7 @@ import { type Context, UsageError } from './run.js'
 interface Options {
   follow?: boolean
   lines: string
+  keyPrefix?: string
   filter?: string
   format?: string
 }
@@ -16,7 +17,8 @@ export async function run([directory]: [string], options: Options, context: Cont
     throw new UsageError('--follow cannot print a JSON array because the output never ends. Use --format ndjson.')
   let remaining = wholeNumber('--lines', options.lines)!
   const encoding = encodingNamed((await storedSettings(directory)).encoding)
-  const selection = { filter: await entryFilter(options.filter, encoding), skipGaps: true, signal: context.signal }
+  const filter = await entryFilter(options.filter, encoding)
+  const selection = { filter, keyPrefix: options.keyPrefix, skipGaps: true, signal: context.signal }
   const reader = await openReader(directory)
   try {
     const to = reader.lastIndex

@@ -179,7 +179,7 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
   }
 
   #createReader(config: Pick<ConsumerReaderConfig<T>, 'cursor' | 'ref' | 'onSeek'>): ConsumerReader<T> {
-    const { filterMetadata, skipGaps } = this.#options
+    const { filterMetadata, keyPrefix, skipGaps } = this.#options
     return new ConsumerReader<T>({
       ...config,
       state: this.#state,
@@ -188,6 +188,7 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
       cursor: {
         ...config.cursor,
         filterMetadata,
+        keyPrefix,
         skipGaps,
         onCaughtUp: index => this.#emitLater('caughtUp', index),
         onFellBehind: index => this.#emitLater('fellBehind', index),

@@ -1,6 +1,7 @@
 import { resolve } from 'node:path'
 import type { CheckpointReader, CheckpointStore, ConsumableLog, ConsumerPosition, LogHistory } from '../core/backend.js'
 import { logClosed, WalError } from '../core/errors.js'
+import { keyRule } from '../core/keys.js'
 import type { ConsumerInfo, ConsumerOptions, Logger, WalConsumer } from '../core/types.js'
 import { checkOptions, invalidOption, rules } from '../core/validate.js'
 import type { Clock } from '../util/clock.js'
@@ -23,6 +24,7 @@ const consumerRules = {
   stallTimeoutMs: rules.timeout,
   filter: rules.function,
   filterMetadata: rules.function,
+  keyPrefix: keyRule,
   skipGaps: rules.boolean,
 }
 

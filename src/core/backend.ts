@@ -180,6 +180,8 @@ export interface CursorOptions<T> {
   /** Reads only this key, through the KeyIndex. */
   key?: string
   fromVersion?: number
+  /** Skips entries whose key does not start with this, before any filter runs. */
+  keyPrefix?: string
   /** Default `'start'`. */
   from?: From
   /** Inclusive. A cursor that is not live stops no later than the `committedIndex` at its creation. */

@@ -307,6 +307,11 @@ export interface ReadOptions<T = unknown> {
    * `WAL_INDEX_OUT_OF_RANGE`. Default: 1.
    */
   fromVersion?: number | undefined
+  /**
+   * Reads only the entries whose key starts with this text (1 to 255 bytes of UTF-8). It scans the log, and skips other
+   * entries before they are decoded or filtered.
+   */
+  keyPrefix?: string | undefined
   /** The first entry to read. Default: `'start'`. */
   from?: From | undefined
   /** Index of the last entry to read, inclusive. A replay clamps it to `committedIndex`. */
@@ -607,9 +612,10 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
   version(key: string): Promise<number>
   /**
    * Yields the keys that have committed, retained entries, sorted like `Array.prototype.sort()`. It reads the entire
-   * key index and holds the matching keys in memory. Fails like `version()`.
+   * key index and holds the matching keys in memory. To page, set `limit` and pass the last key of the previous page as
+   * `after` (exclusive). Fails like `version()`.
    */
-  keys(options?: { prefix?: string | undefined }): KeyIterator
+  keys(options?: { prefix?: string | undefined; after?: string | undefined; limit?: number | undefined }): KeyIterator
   /** Resolves with the last committed sequence of a producer, or undefined if it has none. Fails like `version()`. */
   lastSequence(producerId: string): Promise<bigint | undefined>
   /** Lists the producers with their last committed sequences, sorted by id. Fails like `version()`. */
@@ -833,6 +839,8 @@ export interface ConsumerOptions<T = unknown> {
   stallTimeoutMs?: number | undefined
   /** Return false to skip the entry. */
   filter?: ((entry: Entry<T>) => boolean) | undefined
+  /** Delivers only the entries whose key starts with this text. The checkpoint still passes the others. */
+  keyPrefix?: string | undefined
   /** Filters on metadata before the payload is decoded. Return false to skip the entry. */
   filterMetadata?: ((metadata: EntryMetadata) => boolean) | undefined
   /** Skips ranges that `repairWal()` recorded as lost instead of failing with `WAL_CORRUPT`. Default: false. */

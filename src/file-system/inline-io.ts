@@ -1,5 +1,5 @@
 import type { Clock } from '../util/clock.js'
-import { setImmediate } from '../util/timers.js'
+import { nextTurn } from '../util/timers.js'
 
 /** Larger transfers always use the thread pool. */
 const MAX_BYTES = 16 * 1024
@@ -20,6 +20,8 @@ const OUTLIER_BACKOFF_FACTOR = 1
  */
 export class InlineIo {
   readonly #clock: Clock
+  /** Set while the budget is used up. Resolves when the event loop has run. */
+  renewal: Promise<void> | undefined
   #spentMs = 0
   #fastCalls = 0
   #suspendedUntil: number | undefined
@@ -50,11 +52,12 @@ export class InlineIo {
         this.#fastCalls = 0
       }
       this.#spentMs += elapsedMs
-      if (this.#spentMs >= BUDGET_MS) setImmediate(this.#renewBudget)
+      if (this.#spentMs >= BUDGET_MS) this.renewal = nextTurn().then(this.#renewBudget)
     }
   }
 
   readonly #renewBudget = () => {
     this.#spentMs = 0
+    this.renewal = undefined
   }
 }

@@ -174,6 +174,8 @@ class EntryCursor<T> implements Cursor<T> {
       if (this.#remaining === 0) this.#close()
       if (this.#ended || this.#cursor === undefined) return done
       this.#readingFrom = this.#cursor.nextIndex
+      // V8 keeps the target of a WeakRef until a full GC, so a finished iterator must not hold its last entries.
+      if (this.#position === this.#chunk.length) this.#dropChunk()
       let chunk: Chunk<T> | undefined
       if (this.#ref) refProcess()
       try {
@@ -188,6 +190,11 @@ class EntryCursor<T> implements Cursor<T> {
       if (chunk === undefined) this.#close()
       else if (!isStale && chunk.length > 0 && this.#setChunk(chunk)) return toResult()
     }
+  }
+
+  #dropChunk(): void {
+    this.#chunk = EMPTY_CHUNK
+    this.#position = this.#limit = 0
   }
 
   #fail(error: unknown): unknown {

@@ -15,6 +15,7 @@ export interface ReadRequest<T> {
 
 const readRules = {
   key: keyRule,
+  keyPrefix: keyRule,
   fromVersion: rules.count,
   from: rules.from,
   to: rules.index,
@@ -72,6 +73,6 @@ function request<T>(options: (TailOptions<T> & ReplayOptions<T>) | undefined, li
     throw invalidOption("'key' is undefined. Pass a string, or omit the option to read every key")
   if (cursor.fromVersion !== undefined && cursor.key === undefined) throw invalidOption('fromVersion requires a key')
   // Avoids decoding entries beyond the limit.
-  if (limit && !cursor.filter && !cursor.filterMetadata) cursor.chunkMaxEntries ??= limit
+  if (limit && !cursor.filter && !cursor.filterMetadata && !cursor.keyPrefix) cursor.chunkMaxEntries ??= limit
   return { cursor: { ...cursor, live }, signal, ref: ref && live, limit }
 }

@@ -58,3 +58,11 @@ it('copies key versions and producer state, with and without gaps', async () => 
     expect([await copy.version('a'), await copy.lastSequence('early')], name).toEqual([4, 7n])
   }
 })
+
+it('cat and tail select keys with --key-prefix', async () => {
+  const wal = await openLog('log')
+  for (const key of ['order-1', 'user-1', 'order-2', 'user-2']) await wal.append('x', { key })
+  await wal.close()
+  expect(await indexes('cat log --key-prefix order-')).toEqual([1, 3])
+  expect(await indexes('tail log -n 1 --key-prefix order-')).toEqual([3])
+})

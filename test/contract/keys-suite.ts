@@ -148,6 +148,7 @@ export function keysSuite(createFixture: FixtureFactory): void {
       const wal = await createFixture().open()
       await wal.appendEntries(['order-2', 'user-1', 'order-1', 'order-2'].map(key => ({ data: 'x', key })))
       expect(await wal.keys({ prefix: 'order-' }).toArray()).toEqual(['order-1', 'order-2'])
+      expect(await wal.keys({ after: 'order-1', limit: 1 }).toArray()).toEqual(['order-2'])
     })
   })
 
@@ -180,6 +181,39 @@ export function keysSuite(createFixture: FixtureFactory): void {
       const options = { key: 'a', live: false }
       expect(await collectData(wal.readable(options))).toEqual(['1', '3'])
       expect(labels(await firstValueFrom(observe(wal, options).pipe(toArray())))).toEqual(['a@1', 'a@2'])
+    })
+
+    test('keyPrefix selects a category before decoding, in every kind of reader', async () => {
+      const { encoding, decoded } = spyTextEncoding()
+      const wal = await createFixture().openAs(encoding)
+      await wal.appendEntries(
+        ['é-1', 'é', 'e-1', undefined, 'xé-'].map(key => ({ data: key === 'é-1' ? '1' : 'é-', key })),
+      )
+      const transaction = wal.transaction()
+      transaction.append('2', { key: 'é-' })
+      transaction.append('é-', { key: 'other' })
+      await transaction.commit()
+      const options = { keyPrefix: 'é-' }
+      const replay = wal.replay(options)
+      expect([await collectData(replay), replay.nextIndex]).toEqual([['1', '2'], 8])
+      expect(await collectData(wal.replay({ ...options, reverse: true }))).toEqual(['2', '1'])
+      expect(await collectData(wal.tail({ ...options, to: 7 }))).toEqual(['1', '2'])
+      expect(await collectData(wal.readable({ ...options, live: false }))).toEqual(['1', '2'])
+      expect(await firstValueFrom(observe(wal, { ...options, from: 2 }))).toMatchObject({ data: '2' })
+      const chunks = wal.consumer('category', { ...options, from: 2 }).chunks()
+      expect((await chunks.next()).value?.map(({ data }) => data)).toEqual(['2'])
+      await chunks.return?.()
+      expect(decoded).not.toContain('é-')
+    })
+
+    test('keyPrefix delivers the matches before one that throws', async () => {
+      const wal = await createFixture().open()
+      await appendKeys(wal, 'babab')
+      const filter = ({ index }: Entry<string>) => index < 4 || expect.unreachable('bad entry')
+      const cursor = wal.replay({ keyPrefix: 'a', filter })
+      expect((await cursor.next()).value?.index).toBe(2)
+      await expect(cursor.next()).rejects.toThrow('bad entry')
+      await expect(wal.replay({ keyPrefix: 'a', from: 3, filter }).next()).rejects.toThrow('bad entry')
     })
 
     test('decodes only the entries that it delivers', async () => {

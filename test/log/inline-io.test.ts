@@ -77,12 +77,12 @@ describe.each(['read', 'write'] as const)('an inline %s', operation => {
 })
 
 describe('inline reads', () => {
-  it('stop at the time budget until the event loop has run', async () => {
+  it('let the event loop run at the time budget, and then continue', async () => {
     const { disk, read } = await setUp()
     disk.latencyMs = 0.25
-    expect(await read()).toBe(8)
-    await nextTurn()
-    expect(await read()).toBe(8)
+    const order: unknown[] = []
+    await Promise.all([read().then(calls => order.push(calls)), nextTurn().then(() => order.push('event loop'))])
+    expect(order).toEqual(['event loop', 20])
   })
 
   it('are retried in the thread pool after an error', async () => {

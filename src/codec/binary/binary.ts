@@ -54,7 +54,7 @@ import {
   skipFrames,
   writeCommitHeader,
 } from './commit.js'
-import { ENTRY_HEADER_BYTES, entryAt, TRANSACTION_ID_BYTES } from './entry.js'
+import { ENTRY_HEADER_BYTES, entryAt, hasKeyPrefix, TRANSACTION_ID_BYTES } from './entry.js'
 
 /*
  * The binary layout of commits. Little endian, aligned to 8 bytes.
@@ -265,6 +265,18 @@ export class BinaryFormat implements Format {
     let index = range.firstIndex
     for (let i = range.from; i < range.to; i++) {
       entries[i - range.from] = entryAt(window, location, slots[i]! & POSITION_MASK, index++)
+    }
+    return entries
+  }
+
+  materializeByPrefix(window: Window, found: EntryPositions, range: EntrySlice, prefix: Buffer): Entry<Buffer>[] {
+    assertChecked(window, found, range)
+    const entries: Entry<Buffer>[] = []
+    const location = locationOf(window.bytes)
+    for (let i = range.from; i < range.to; i++) {
+      const position = found.slots[i]! & POSITION_MASK
+      if (hasKeyPrefix(window, position, prefix))
+        entries.push(entryAt(window, location, position, range.firstIndex + i - range.from))
     }
     return entries
   }

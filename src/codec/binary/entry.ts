@@ -1,8 +1,9 @@
+import { KEY_PREFIX_BYTES } from '../../core/entry.js'
 import type { Entry } from '../../core/types.js'
 import { type BufferLocation, BufferView } from '../bytes/buffers.js'
 import type { Window } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
-import { ATTRIBUTE_FLAGS, FLAG_IN_TRANSACTION } from '../record/format.js'
+import { ATTRIBUTE_FLAGS, FLAG_HAS_KEY, FLAG_IN_TRANSACTION } from '../record/format.js'
 import { unpackAttributes } from '../record/stored-payload.js'
 
 /* Entries of the binary format. See binary.ts for the layout. */
@@ -27,4 +28,15 @@ export function entryAt(window: Window, location: BufferLocation, position: numb
   if (inTransaction) entry.transactionId = bytes.toString('hex', position + ENTRY_HEADER_BYTES, dataAt)
   if ((flags & ATTRIBUTE_FLAGS) !== 0) unpackAttributes(entry, flags)
   return entry
+}
+
+/** Whether the verified entry at `position` has a key that starts with the UTF-8 bytes of `prefix`. */
+export function hasKeyPrefix({ bytes, words }: Window, position: number, prefix: Buffer): boolean {
+  const flags = words[(position >> 2) + 2]!
+  if ((flags & FLAG_HAS_KEY) === 0) return false
+  const transactionBytes = (flags & FLAG_IN_TRANSACTION) === 0 ? 0 : TRANSACTION_ID_BYTES
+  const keyAt = position + ENTRY_HEADER_BYTES + transactionBytes + KEY_PREFIX_BYTES
+  if (bytes[keyAt - 1]! < prefix.length) return false
+  for (let i = 0; i < prefix.length; i++) if (bytes[keyAt + i] !== prefix[i]) return false
+  return true
 }

@@ -76,6 +76,8 @@ export interface Format {
   unframeCommit(memory: Memory, end: number): number
   /** Decodes entries [from, to) of a verified window. Their data may be views of the window. */
   materialize(window: Window, found: EntryPositions, range: EntrySlice): Entry<Buffer>[]
+  /** Like `materialize`, for only the entries whose key starts with `prefix`. Absent if keys must be parsed first. */
+  materializeByPrefix?(window: Window, found: EntryPositions, range: EntrySlice, prefix: Buffer): Entry<Buffer>[]
 }
 
 /** Progress of `readRun`, which verifies entry checksums but not commit headers. */

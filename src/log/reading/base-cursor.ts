@@ -173,16 +173,19 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
   }
 
   protected createSelector(): EntrySelector<T> {
-    const { filter, filterMetadata, copy, raw } = this.options
+    const { filter, filterMetadata, keyPrefix, copy, raw } = this.options
     const decode = raw ? undefined : createDecoder(this.log.encoding)
-    return new EntrySelector({ filter, filterMetadata, copy, decode } as SelectorConfig<T>)
+    return new EntrySelector({ filter, filterMetadata, keyPrefix, copy, decode } as SelectorConfig<T>)
   }
 
-  /** If an entry throws, the selection ends before it, so that the entries before it are delivered first. */
-  protected select(selector: EntrySelector<T>, stored: Entry<Buffer>[]): Selection<T> {
+  /**
+   * If an entry throws, the selection ends before it, so that the entries before it are delivered first. `hasSkipped`
+   * means that the chunk covers entries before `stored`.
+   */
+  protected select(selector: EntrySelector<T>, stored: Entry<Buffer>[], hasSkipped = false): Selection<T> {
     const { generation } = this
     const selection = selector.select(stored)
-    if (selection.failure !== undefined && selection.count === 0) throw selection.failure.error
+    if (selection.failure !== undefined && selection.count === 0 && !hasSkipped) throw selection.failure.error
     if (generation === this.generation) this.#entryFailure = selection.failure
     return selection
   }

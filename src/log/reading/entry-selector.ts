@@ -13,7 +13,7 @@ export interface Selection<T> {
   readonly failure?: { readonly error: unknown }
 }
 
-export interface SelectorConfig<T> extends Pick<CursorOptions<T>, 'filter' | 'filterMetadata' | 'copy'> {
+export interface SelectorConfig<T> extends Pick<CursorOptions<T>, 'filter' | 'filterMetadata' | 'keyPrefix' | 'copy'> {
   /** Undefined if payloads are delivered as they are. */
   decode: Decoder<T> | undefined
 }
@@ -27,7 +27,7 @@ export class EntrySelector<T> {
 
   constructor(config: SelectorConfig<T>) {
     this.#config = config
-    this.#isFiltered = config.filter !== undefined || config.filterMetadata !== undefined
+    this.#isFiltered = (config.filter ?? config.filterMetadata ?? config.keyPrefix) !== undefined
     this.isPassThrough = !this.#isFiltered && config.decode === undefined && !config.copy
   }
 
@@ -35,15 +35,15 @@ export class EntrySelector<T> {
   select(stored: Entry<Buffer>[]): Selection<T> {
     const all = stored as unknown as Entry<T>[]
     if (this.isPassThrough) return { entries: all, count: all.length }
-    const { filter, filterMetadata, copy, decode } = this.#config
+    const { filter, filterMetadata, keyPrefix, copy, decode } = this.#config
     const isFiltered = this.#isFiltered
     const entries = isFiltered ? [] : all
     // Bulk text decoding shares memory between entries, and is wasted on entries that are skipped undecoded.
-    const texts = decode?.fromText && !copy && !filterMetadata ? new TextRun(stored) : undefined
+    const texts = decode?.fromText && !copy && !filterMetadata && !keyPrefix ? new TextRun(stored) : undefined
     let count = 0
     try {
       for (const item of stored) {
-        if (filterMetadata === undefined || filterMetadata(metadataOf(item))) {
+        if (!isFiltered || this.#isWanted(item)) {
           if (copy) item.data = ownCopy(item.data)
           const entry = item as unknown as Entry<T>
           const text = texts?.at(count)
@@ -58,5 +58,12 @@ export class EntrySelector<T> {
       return { entries, count, failure: { error } }
     }
     return { entries, count }
+  }
+
+  /** The checks that need no payload. */
+  #isWanted(stored: Entry<Buffer>): boolean {
+    const { keyPrefix, filterMetadata } = this.#config
+    if (keyPrefix !== undefined && !stored.key?.startsWith(keyPrefix)) return false
+    return filterMetadata === undefined || filterMetadata(metadataOf(stored))
   }
 }

@@ -42,10 +42,20 @@ export function projection<T>(
     stallTimeoutMs,
     filter,
     filterMetadata,
+    keyPrefix,
     skipGaps,
     ...runOptions
   } = options
-  const consumerOptions = { from, directory, checkpointIntervalMs, stallTimeoutMs, filter, filterMetadata, skipGaps }
+  const consumerOptions = {
+    from,
+    directory,
+    checkpointIntervalMs,
+    stallTimeoutMs,
+    filter,
+    filterMetadata,
+    keyPrefix,
+    skipGaps,
+  }
   return new Observable(subscriber => {
     const consumer = wal.consumer(name, consumerOptions)
     const consumerId = `${consumerOptions.directory ?? ''}/${name}`

@@ -3,6 +3,7 @@ import { internalsOf } from '../../../src/core/internals.js'
 import type { Wal } from '../../../src/core/types.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { range } from '../../contract/fixture.js'
+import { CountingFileSystem } from '../../guard/counting-file-system.js'
 import { openLog } from '../../helpers/open-log.js'
 
 const keyIndexOf = (wal: Wal<string>) => internalsOf(wal)!.log.keyIndex
@@ -77,4 +78,24 @@ test.each([false, true])('a cursor reads a bounded amount ahead if entries grow 
     entries += chunk.length
   }
   expect(entries).toBe(140)
+})
+
+test('keys() sorts and pages more keys than it sorts at once', async () => {
+  await using wal = await openLog()
+  const keys = range(1, 17_000).map(n => `${(n * 7919) % 17_011}`)
+  await wal.appendEntries(keys.map(key => ({ data: 'x', key })))
+  keys.sort()
+  expect(await wal.keys().toArray()).toEqual(keys)
+  expect(await wal.keys({ after: keys[9], limit: 5 }).toArray()).toEqual(keys.slice(10, 15))
+})
+
+test('the first keyed append after a restart does not scan the first segment', async () => {
+  const counting = new CountingFileSystem(new SimulatedFileSystem())
+  const first = await openLog(counting.fileSystem)
+  await first.appendBatch(Array(20).fill('x'.repeat(100_000)), { key: 'a' })
+  await first.close()
+  await using wal = await openLog(counting.fileSystem)
+  counting.clear()
+  await wal.append('x', { key: 'a', expectedVersion: 20 })
+  expect(counting.calls(/^readSync segment/)).toBe(0)
 })
