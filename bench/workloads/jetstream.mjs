@@ -27,7 +27,7 @@ async function connectToNewServer({ directory, after }) {
 
 async function openLog(context) {
   const { openJetStreamWal } = await importBuild(context.root, 'jetstream')
-  const wal = await openJetStreamWal(await connectToNewServer(context), 'bench', { replicas: 1 })
+  const wal = await openJetStreamWal(await connectToNewServer(context), 'bench', { replicas: 1, durability: 'disk' })
   context.after(() => wal.close())
   return wal
 }

@@ -65,11 +65,12 @@ const copyRules = {
  * Key versions and producer sequences are those of the source as of the last copied entry.
  *
  * An interrupted copy can be rerun: it checks that the destination's last entry matches the source, then resumes. An
- * empty destination is reset to the first copied index. Do not write to the destination during the copy.
+ * empty destination is reset to the first copied index; on JetStream, open it with that `startIndex`. Do not write to the destination during the copy.
  *
  * The destination's retention waits for the copied consumers while the call runs, but not after an interruption. To
  * resume safely, open the destination without retention until the copy is complete.
  *
+ * @throws WAL_UNSUPPORTED if a JetStream source's producers have changed after `to`.
  * @throws WAL_MISMATCH if the destination is not a prefix of the source; WAL_TRUNCATED if the source is truncated within
  * the range during the copy; any read error of the source or write error of the destination; the signal's reason.
  * Entries already copied remain.
@@ -82,20 +83,6 @@ export async function copyWal<T>(
   checkArgument('copyWal()', 'from', from, objectWith('replay'))
   checkArgument('copyWal()', 'to', to, objectWith('replay', 'append'))
   checkOptions('copyWal()', options, copyRules)
-  return copyLog(from, to, options)
-}
-
-interface CopyLogOptions extends CopyOptions {
-  /** Passes the stored bytes to the destination without decoding them. The destination must be empty. */
-  raw?: boolean
-}
-
-/** copyWal() for internal callers. */
-export async function copyLog<T>(
-  from: WalReader<T>,
-  to: Wal<unknown, T>,
-  options: CopyLogOptions,
-): Promise<CopyReport> {
   options.signal?.throwIfAborted()
   const startedAt = systemClock.monotonic()
   const copier = new LogCopier(requireInternals('from', from), to as unknown as Wal<unknown, unknown>, options)
@@ -118,22 +105,24 @@ function requireInternals(name: string, reader: object): WalInternals {
   throw wrongType(`Argument '${name}' of copyWal() must be a log opened by walrus-wal, got ${show(reader)}`)
 }
 
-/** Resolves with undefined if the log no longer reaches back to `index`. */
+/** Resolves with undefined if the log no longer has the producers as of `index`. */
 function producersAt(log: ReadableLog<unknown>, index: number): Promise<ProducerStates | undefined> {
-  return log.keyIndex.query(() => (index < log.firstIndex - 1 ? undefined : new Map(log.keyIndex.producersAt(index))))
+  return log.keyIndex
+    .query(() => (index < log.firstIndex - 1 ? undefined : new Map(log.keyIndex.producersAt(index))))
+    .catch((error: WalError) => (error.code === 'WAL_UNSUPPORTED' ? undefined : Promise.reject(error)))
 }
 
 class LogCopier {
   readonly #from: WalInternals
   readonly #to: Wal<unknown, unknown>
   readonly #target: LogBackend<unknown, unknown>
-  readonly #options: CopyLogOptions
+  readonly #options: CopyOptions
   /** Entries of the current, incomplete batch. */
   #batch: Entry<unknown>[] = []
   readonly #ends = new Set<number>()
   readonly #holdReleases: ((() => void) | undefined)[] = []
 
-  constructor(from: WalInternals, to: Wal<unknown, unknown>, options: CopyLogOptions) {
+  constructor(from: WalInternals, to: Wal<unknown, unknown>, options: CopyOptions) {
     this.#from = from
     this.#to = to
     this.#target = requireInternals('to', to).log as LogBackend<unknown, unknown>
@@ -142,13 +131,18 @@ class LogCopier {
 
   async entries(): Promise<{ firstIndex: number; lastIndex: number }> {
     const { log } = this.#from
-    const lastIndex = Math.min(this.#options.to ?? Number.POSITIVE_INFINITY, log.committedIndex)
-    const end = this.#from.consumers.positionAt(lastIndex)
+    // One step, because a JetStream log has only the producers as of its last entry.
+    const readEnd = () => {
+      const lastIndex = Math.min(this.#options.to ?? Number.POSITIVE_INFINITY, log.committedIndex)
+      const producers = lastIndex < log.firstIndex - 1 ? undefined : new Map(log.keyIndex.producersAt(lastIndex))
+      return { lastIndex, end: this.#from.consumers.positionAt(lastIndex), producers }
+    }
+    const { lastIndex, end, producers } = await this.#abortable(log.keyIndex.query(readEnd))
     await this.#holdForConsumers()
     const firstIndex = await this.#begin(lastIndex)
     // Read before the copy, during which retention could remove their segments.
     const producersBefore = await this.#abortable(producersAt(log, firstIndex - 1))
-    const producersAfter = await this.#abortable(producersAt(log, Math.max(lastIndex, firstIndex - 1)))
+    const producersAfter = firstIndex - 1 > lastIndex ? producersBefore : producers
     await this.#setProducers(producersBefore)
     if (firstIndex <= lastIndex) {
       // truncateAfter() inside a batch removes the entry that marks its end. It also starts an epoch at the next index.
@@ -158,8 +152,7 @@ class LogCopier {
         this.#ends.add(epochStart - 1)
       }
       const onBatchEnd = (index: number) => this.#ends.add(index)
-      const { raw = false } = this.#options
-      await this.#pump(log.cursor({ from: firstIndex, to: lastIndex, live: false, raw, onBatchEnd }), {
+      await this.#pump(log.cursor({ from: firstIndex, to: lastIndex, live: false, onBatchEnd }), {
         firstIndex,
         lastIndex,
       })
@@ -205,7 +198,7 @@ class LogCopier {
 
   /** The checksum of a batch covers its encoded bytes, so a rerun could not reproduce it in another encoding. */
   #convert(state: ProducerState): ProducerState {
-    if (this.#options.raw || this.#from.log.encoding.name === this.#target.encoding.name) return state
+    if (this.#from.log.encoding.name === this.#target.encoding.name) return state
     const { batchChecksum: _, ...withoutChecksum } = state
     return withoutChecksum
   }
@@ -220,7 +213,12 @@ class LogCopier {
       return end + 1
     }
     const first = this.#options.from ?? this.#from.log.firstIndex
-    if (first !== firstIndex) await this.#abortable(this.#target.reset(first))
+    if (first === firstIndex) return first
+    if (!this.#target.supports.reset) {
+      const message = `Cannot copy entry ${first} to ${this.#target.name}, which starts at index ${firstIndex}. Open a destination that has never had an entry with startIndex: ${first}.`
+      throw new WalError('WAL_UNSUPPORTED', message, { index: first })
+    }
+    await this.#abortable(this.#target.reset(first))
     return first
   }
 

@@ -1,25 +1,35 @@
 import { lstat, rename, rm } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
-import { copyLog } from '../admin/copy.js'
-import { openWal } from '../api/open.js'
+import { openWith } from '../api/open.js'
 import { bytes } from '../codec/encodings/encoding.js'
-import type { BackupOptions } from '../core/backend.js'
+import { positionAt } from '../consumers/position.js'
+import type { BackupOptions, ConsumerPosition, LogBackend } from '../core/backend.js'
+import { copyEntryOptions } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
+import { internalsOf } from '../core/internals.js'
+import { entryProducer } from '../core/keys.js'
 import { BATCH_BYTES_LIMIT } from '../core/options.js'
-import type { BackupReport, Logger, Wal } from '../core/types.js'
+import { sizes } from '../core/tuning.js'
+import type { BackupReport, Entry, Logger, Wal } from '../core/types.js'
 import { ioError } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
+import { abortable } from '../util/abort.js'
+import { systemClock } from '../util/clock.js'
 import { monotonic } from '../util/timers.js'
-import { randomId } from './control.js'
+import { type ControlRecord, randomId } from './control.js'
+import { FrameScanner, FrameSource } from './frame-source.js'
+import type { StreamStore } from './stream-store.js'
 
 interface BackupSource {
-  encodingName: string
+  log: LogBackend<unknown, never>
+  store: StreamStore
+  frames: FrameSource
+  consumers: { storedPositions(): Promise<ConsumerPosition[]> }
   logger: Logger
 }
 
 /** Copies a log and its checkpoints into a new file log. The directory appears only once the copy is durable. */
 export async function backupToDirectory(
-  wal: Wal<unknown, never>,
   source: BackupSource,
   directory: string,
   options: BackupOptions = {},
@@ -28,8 +38,7 @@ export async function backupToDirectory(
   const staging = `${path}.${randomId()}.tmp`
   const startedAt = monotonic()
   try {
-    await assertAbsent(path)
-    const report = await copyInto(staging, wal, source, options)
+    const report = await copyInto(staging, path, source, options)
     await rename(staging, path)
     await nodeFileSystem.syncDirectory(dirname(path))
     return { directory: path, ...report, durationMs: monotonic() - startedAt }
@@ -41,34 +50,86 @@ export async function backupToDirectory(
   }
 }
 
-async function copyInto(
-  staging: string,
-  wal: Wal<unknown, never>,
-  { encodingName, logger }: BackupSource,
-  { signal, onProgress }: BackupOptions,
-): Promise<Omit<BackupReport, 'directory' | 'durationMs'>> {
-  const target = await openWal(staging, {
-    // Decoding and encoding again could change the data, for example by applying `upcast`.
-    encoding: { ...bytes(), name: encodingName },
-    startIndex: wal.firstIndex,
-    // Earlier writers may have had higher limits than this one.
-    maxEntryBytes: BATCH_BYTES_LIMIT,
-    sync: 'never',
-  })
+/**
+ * Reads through the control record of this moment and pins its messages, so truncations can proceed meanwhile. Their
+ * purge stops at the pin and is completed afterwards.
+ */
+async function copyInto(staging: string, path: string, source: BackupSource, { signal, onProgress }: BackupOptions) {
+  const { log, store, logger } = source
+  const { control, end } = store.state
+  const { firstIndex } = control
+  const lastIndex = end.nextIndex - 1
+  const producers = new Map(log.keyIndex.producersAt(lastIndex))
+  const { stream, refresh } = source.frames
+  const view = () => ({ ...store.state, control })
+  const scanner = new FrameScanner(new FrameSource({ stream, refresh, view, cacheBytes: 0 }))
+  const pin = { seq: control.firstSeq }
+  store.pins.add(pin)
+  let target: Wal<Buffer, Uint8Array> | undefined
   try {
-    const options = { signal, onProgress, raw: true }
-    const { firstIndex, lastIndex, lostConsumers } = await copyLog(
-      wal,
-      target as unknown as Wal<unknown, unknown>,
-      options,
-    )
-    for (const { name: consumer, error } of lostConsumers)
-      logger.warn({ log: wal.directory, consumer, error }, 'backup omits an invalid checkpoint')
+    const positions = await abortable(source.consumers.storedPositions(), signal)
+    await assertAbsent(path)
+    const idAt = (index: number) => positionAt(index, control.epochs).epochId
+    // An empty backup starts its own epoch, because its next entries are not the source's.
+    let epochId = firstIndex <= lastIndex ? idAt(firstIndex) : undefined
+    target = await openTarget(staging, control, epochId)
+    const batch: Entry<Buffer>[] = []
+    for (let index = firstIndex; index <= lastIndex; ) {
+      const frame = await abortable(scanner.find(index), signal)
+      pin.seq = frame.seq
+      // An entry id is its epoch's id and its index, and each writer of a file log starts one epoch.
+      if (idAt(index) !== epochId) {
+        epochId = idAt(index)
+        await target.close()
+        target = await openTarget(staging, control, epochId)
+      }
+      const backend = backendOf(target)
+      for (; index <= frame.lastIndex; index++) {
+        batch.push(frame.entry(index))
+        if (frame.endsBatch(index)) appendBatch(backend, batch.splice(0))
+      }
+      onProgress?.({ done: index - firstIndex, total: lastIndex - firstIndex + 1, unit: 'entries' })
+      await abortable(backend.drained(), signal)
+    }
+    await backendOf(target).replaceProducers(producers)
+    await backendOf(target).settled()
+    for (const { name, index, loss } of positions) {
+      if (loss === undefined) await target.consumer(name).checkpoint(Math.min(index, lastIndex))
+      else logger.warn({ log: log.name, consumer: name, error: loss }, 'backup omits an invalid checkpoint')
+    }
     const { usedBytes, segments } = target.stats()
     return { firstIndex, lastIndex, bytes: usedBytes, linkedSegments: 0, copiedSegments: segments }
   } finally {
-    await target.close()
+    store.pins.delete(pin)
+    if (store.state.control.firstSeq > control.firstSeq) await store.purgeOrWarn(stream.session.startLimit(signal))
+    await target?.close()
   }
+}
+
+async function openTarget(
+  directory: string,
+  { encoding: name, firstIndex }: ControlRecord,
+  epochId: string | undefined,
+) {
+  const options = {
+    // Decoding and encoding again could change the data, for example by applying `upcast`.
+    encoding: { ...bytes(), name },
+    startIndex: firstIndex,
+    // Earlier writers may have had higher limits than this one.
+    maxEntryBytes: BATCH_BYTES_LIMIT,
+    sync: 'never',
+  } as const
+  return (await openWith(directory, options, systemClock, { ...sizes, epochId })) as unknown as Wal<Buffer, Uint8Array>
+}
+
+function backendOf(wal: object): LogBackend<unknown, Uint8Array> {
+  return internalsOf(wal)!.log as LogBackend<unknown, Uint8Array>
+}
+
+function appendBatch(target: LogBackend<unknown, Uint8Array>, batch: readonly Entry<Buffer>[]): void {
+  const inputs = batch.map(entry => ({ data: entry.data, ...copyEntryOptions(entry), version: entry.version }))
+  const { transactionId } = batch[0]!
+  target.acceptBatch(inputs, { transactionId, producer: entryProducer(batch.at(-1)!), verbatim: true })
 }
 
 async function assertAbsent(path: string): Promise<void> {

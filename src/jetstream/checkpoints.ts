@@ -34,8 +34,8 @@ const CHECKPOINT_BYTES = 240
 
 /**
  * Stores consumer checkpoints in the key-value bucket `WALC_<name>`, which is created on first use. Every write is
- * conditional on the revision that was loaded, so a second consumer with the same name is detected. All reads go to the
- * bucket's leader, because retention deletes entries based on them.
+ * conditional on the revision that was loaded, so a second consumer with the same name is detected. An outdated checkpoint
+ * cannot be recognized, so reads that could remove entries or stop a consumer wait until the bucket has one leader.
  */
 export class JetStreamCheckpoints implements CheckpointStore {
   /**
@@ -61,7 +61,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
   /** Values whose store() failed without a response since the last one that succeeded. One of them may be stored. */
   readonly #unconfirmed = new Map<string, Set<string>>()
   /** The state of the bucket at the last complete refresh. */
-  #refreshedState = ''
+  #refreshed = { state: '', exact: false }
   /** Monotonic time at which the last refresh ended. Infinity during one. */
   #refreshedAt = Infinity
 
@@ -83,7 +83,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
       await session.subscribe(`${this.#prefix}>`, message => this.#onWrite(message))
     }
     await session.retry('opening', subscribe, limit)
-    await this.refresh(limit)
+    await this.refresh({ limit })
   }
 
   /** Subscribers receive a write before the bucket has stored it, and also if the bucket rejects it. */
@@ -103,8 +103,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
 
   reload(name: string): Promise<void> {
     return this.#session.retry(`reading checkpoint '${name}' of`, async () => {
-      if ((await this.#session.findStream(this.#stream)) === undefined) return
-      await this.#read(name)
+      if (await this.#session.assertSoleLeader(this.#stream)) await this.#read(name)
     })
   }
 
@@ -114,16 +113,17 @@ export class JetStreamCheckpoints implements CheckpointStore {
     return { list: () => this.list(), locate: name => this.locate(name), load: name => this.#cached(name) }
   }
 
-  /** Reloads all checkpoints. Rejects unless the result is complete. */
-  refresh(limit?: RetryLimit): Promise<void> {
+  /** Reloads all checkpoints. Rejects unless the result is complete. Only with `exact` is it never outdated. */
+  refresh({ limit, exact = false }: { limit?: RetryLimit; exact?: boolean } = {}): Promise<void> {
     const attempt = async (signal: AbortSignal) => {
+      if (exact) await this.#session.assertSoleLeader(this.#stream)
       const known = [...this.#cache.keys()]
       const info = await this.#session.findStream(this.#stream)
       if (info === undefined) return
       validateBucket(info.config)
       this.#bucketConfig = info.config
       const state = `${info.created} ${info.state.last_seq} ${info.state.last_ts} ${info.state.messages}`
-      if (state === this.#refreshedState) return
+      if (state === this.#refreshed.state && (this.#refreshed.exact || !exact)) return
       // A larger response would not cross a leaf node connection. The bucket's size bounds that of its listing.
       const canList = info.state.bytes <= (await this.#session.serverInfo()).max_payload / 2
       const subjects = await (canList ? this.#listSubjects() : this.#scanSubjects(info.state, signal))
@@ -138,7 +138,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
         await this.#cacheWrittenAfter(info.state, signal)
         throw new Error('The checkpoints changed while they were read')
       }
-      this.#refreshedState = state
+      this.#refreshed = { state, exact }
     }
     this.#refreshedAt = Infinity
     return this.#session.retry('reading the checkpoints of', attempt, limit).finally(() => {
@@ -188,7 +188,12 @@ export class JetStreamCheckpoints implements CheckpointStore {
   /** Compares revisions only if the cache changed during the request, because restoring the bucket rewinds them. */
   async #read(name: string): Promise<KvEntry | null> {
     const before = this.#cache.get(name)
-    const entry = await this.#kv.get(toKey(name))
+    let entry = await this.#kv.get(toKey(name))
+    if ((entry?.revision ?? 0) < (before?.revision ?? 0)) {
+      // The checkpoint was deleted or its bucket restored, or a former leader has answered.
+      await this.#session.assertSoleLeader(this.#stream)
+      entry = await this.#kv.get(toKey(name))
+    }
     if (entry === null) await this.#assertAbsent(name)
     const cached = this.#cache.get(name)
     const knownRevision = (cached ?? before)?.revision ?? 0
@@ -282,7 +287,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
       if ((cause as WalError).code === 'WAL_IO' && !isRejection(cause)) {
         this.#unconfirmed.set(name, (this.#unconfirmed.get(name) ?? new Set<string>()).add(value))
         // A refresh during the write may have cached it as another process's.
-        this.#refreshedState = ''
+        this.#refreshed = { state: '', exact: false }
       }
       if ((cause as WalError).code !== 'WAL_NOT_FOUND') throw cause
       const message = `Bucket ${this.#bucketName} with the checkpoints of ${this.#session.name} was deleted. Restore it, or reopen the log to start without checkpoints.`
@@ -326,8 +331,8 @@ export class JetStreamCheckpoints implements CheckpointStore {
         this.#expected.set(name, current.revision)
         throw new Error('A fenced writer has stored a checkpoint')
       }
-      const isOutdated = current === null ? previousSeq === 0 : !isNewer
       const isRestored = current?.revision === conflictingSequence(cause) && current.revision < previousSeq
+      const isOutdated = current === null ? previousSeq === 0 : !isNewer
       if (isOutdated && !isRestored) throw new Error('The bucket leader returned an outdated checkpoint')
       const message = `Another process has changed the checkpoint of consumer '${name}' of ${this.#session.name}, or its bucket was restored. Stop any other consumer with this name, then reopen this one.`
       throw new WalError('WAL_CONSUMER_ACTIVE', message, { cause })

@@ -1,30 +1,32 @@
-import type { StreamInfo } from '@nats-io/jetstream'
 import type { Msg, NatsConnection, Subscription } from '@nats-io/nats-core'
 import { WalError } from '../core/errors.js'
-import type { Logger } from '../core/types.js'
-import { onAbort } from '../util/abort.js'
+import { abortable, onAbort } from '../util/abort.js'
+import { systemClock } from '../util/clock.js'
 import { monotonic } from '../util/timers.js'
-import { type ControlRecord, randomId, startEpoch } from './control.js'
-import { isNoResponders, isOutOfSpace, isRetryable, STORE_FAILED, serverCode } from './errors.js'
+import { deferred } from '../util/waiters.js'
+import { type Announcement, type ControlRecord, type StoredState, startEpoch } from './control.js'
+import { describeCause, isNoResponders, isOutOfSpace, isRefusal, isRetryable, toWalError } from './errors.js'
 import type { LogStream } from './log-stream.js'
 import type { RetryLimit } from './session.js'
-import { readState, type StoredState } from './stored-state.js'
-import { StreamStore } from './stream-store.js'
+import type { StreamStore } from './stream-store.js'
 
 export interface ClaimConfig {
-  stream: LogStream
+  store: StreamStore
   encoding: string
-  startIndex: number
+  /** Moves a log that has never had an entry. */
+  startIndex: number | undefined
   takeOver: boolean
-  writer: ControlRecord['writer']
-  messageBytes: number
-  logger: Logger
+  lockTimeoutMs: number
+  reconnectGraceMs: number
+  writer: Omit<ControlRecord['writer'], 'claimedAt'>
+  signal: AbortSignal | undefined
+  /** Indexes the entries of the store's current state. */
+  loadIndex: () => Promise<void>
   /** Another process wants to take over and asks this writer to send nothing for a while. */
   onYieldRequest: (durationMs: number) => void
 }
 
 export interface Claim {
-  store: StreamStore
   /** Whether the previous writer shut down cleanly, or the log is new. */
   wasClean: boolean
   /** Answers liveness checks. A failed writer unsubscribes. */
@@ -32,6 +34,9 @@ export interface Claim {
 }
 
 const LIVENESS_TIMEOUT_MS = 2000
+const STANDBY_INTERVAL_MS = 500
+/** A pass over this many entries is short enough that few are added meanwhile, and indexed after the claim. */
+const MAX_INDEX_LAG = 1000
 
 /** The writers on each connection. With `noEcho`, they do not receive its liveness checks and yield requests. */
 const localWriters = new WeakMap<NatsConnection, Map<Subscription, ClaimConfig>>()
@@ -39,69 +44,164 @@ const localWriters = new WeakMap<NatsConnection, Map<Subscription, ClaimConfig>>
 /**
  * Makes this process the log's writer.
  *
- * 1. Read the log's state from the leader. With `takeOver: false`, stop if another writer is connected.
+ * 1. Index the log while its writer keeps working. With `takeOver: false`, repeat this until the writer has closed or
+ *    stays absent.
  * 2. Append a control record with a new epoch, on the condition that the stream has not changed. This fences the
  *    previous writer (see StreamStore). A crash before this step changes nothing. After it, the log has no writer.
- * 3. If the stream has changed, ask the current writer to hold its writes briefly, and start again. A busy writer would
- *    otherwise win every race. Only progress depends on its cooperation, not safety.
+ * 3. If the stream has changed, start again. With `takeOver: true`, first ask the current writer to hold its writes
+ *    briefly, because a busy one would win every race. Only progress depends on its cooperation, not safety.
  */
-export function claimLog(config: ClaimConfig, limit: RetryLimit): Promise<Claim> {
-  const { session } = config.stream
-  const attempt = async (signal: AbortSignal) => {
-    const startedAt = monotonic()
-    try {
-      return await tryClaim(config, { ...limit, signal })
-    } catch (error) {
-      const hasLostRace = error instanceof WalError && (error.fenced || error.code === 'WAL_OUTCOME_UNKNOWN')
-      if (signal.aborted || !(hasLostRace || isRetryable(error))) throw error
-      // Covers the backoff and the next attempt.
-      if (config.takeOver) requestYield(config.stream, Math.ceil(1000 + 2 * (monotonic() - startedAt)))
-      throw hasLostRace ? new Error('Another writer keeps changing the stream') : error
+export class Claimant {
+  readonly #config: ClaimConfig
+  readonly #deadline: number
+  /** When the writer was first found absent, and the end of the stream at that time. */
+  #absence: { since: number; lastSeq: number } | undefined
+  #changed = deferred<void>()
+
+  constructor(config: ClaimConfig) {
+    this.#config = config
+    this.#deadline = monotonic() + config.lockTimeoutMs
+    // The writer may be reconnecting too.
+    config.store.stream.session.onReconnect(() => {
+      this.#absence = undefined
+    })
+  }
+
+  /** Wakes a standby, because a new control record may be the writer's last. */
+  onAnnouncement({ revision }: Announcement): void {
+    if (revision !== this.#config.store.state.control.revision) this.#changed.resolve()
+  }
+
+  async claim(): Promise<Claim> {
+    const { store, takeOver, lockTimeoutMs, signal } = this.#config
+    const { session } = store.stream
+    const retry = <R>(attempt: (limit: RetryLimit) => Promise<R>) => {
+      const limit = session.startLimit(signal)
+      const run = (stop: AbortSignal) => this.#reload(stop).then(() => attempt({ ...limit, signal: stop }))
+      return session.retry('opening', run, limit)
+    }
+    // Fails before the log is downloaded.
+    if (!takeOver && lockTimeoutMs === 0) await retry(() => this.#isVacant())
+    for (let indexedEnd = 0; ; ) {
+      this.#changed = deferred()
+      try {
+        // Repeats while a busy writer adds many entries during a pass, unless the index is not gaining on it.
+        for (let lag = Infinity, previousLag = Infinity; lag > MAX_INDEX_LAG && lag <= 0.75 * previousLag; ) {
+          const { nextIndex } = await retry(async () => store.state.end)
+          previousLag = lag
+          lag = nextIndex - indexedEnd
+          indexedEnd = nextIndex
+          await abortable(this.#config.loadIndex(), signal)
+        }
+        const claim = await retry(limit => this.#attempt(limit))
+        if (claim !== undefined) return claim
+      } catch (error) {
+        const isOutage = error instanceof WalError && error.code === 'WAL_IO' && isRetryable(error.cause)
+        if (!isOutage || monotonic() >= this.#deadline) throw isOutage ? explainOutage(store.stream, error) : error
+        this.#absence = undefined
+      }
+      const delayMs = Math.max(0, Math.min(STANDBY_INTERVAL_MS, this.#deadline - monotonic()))
+      const cancelTimer = systemClock.setTimer(() => this.#changed.resolve(), delayMs, { keepAlive: true })
+      await abortable(this.#changed.promise, signal).finally(cancelTimer)
     }
   }
-  return session.retry('opening', attempt, limit).catch(cause => {
-    const subject = config.stream.unansweredSubject
-    if (subject === undefined || limit.signal?.aborted || cause.code !== 'WAL_IO' || !isRetryable(cause.cause))
-      throw cause
-    // A leaf node connection or an account import drops a denied message without an error.
-    const message = `No response to a write on ${subject} while opening ${session.name}. Check that the stream has a leader, and that leaf node permissions and account imports allow this subject.`
-    throw new WalError('WAL_IO', message, { cause: cause.cause })
-  })
-}
 
-async function tryClaim(config: ClaimConfig, limit: RetryLimit): Promise<Claim> {
-  const { stream, encoding, writer } = config
-  const { session, subjects } = stream
-  const info = await stream.info()
-  const state = (await readState(stream, info)) ?? emptyState(config)
-  const previous = state.control
-  if (previous.encoding !== encoding) {
-    const message = `${session.name} uses encoding '${previous.encoding}', not '${encoding}'. Open it with the stored encoding.`
+  async #reload(signal: AbortSignal): Promise<void> {
+    const { store, encoding } = this.#config
+    await store.reload(signal)
+    const stored = store.state.control.encoding
+    if (stored === encoding) return
+    const message = `${store.stream.session.name} uses encoding '${stored}', not '${encoding}'. Open it with the stored encoding.`
     throw new WalError('WAL_MISMATCH', message)
   }
-  if (!config.takeOver && !previous.isClosed) await assertNoLiveWriter(stream, previous)
-  const store = new StreamStore(stream, state, config.messageBytes, config.logger)
-  const change = {
-    writer,
-    isClosed: false,
-    epochs: startEpoch(previous.epochs, state.end.nextIndex),
-    fenceSeq: previous.isClosed ? 0 : state.lastSeq + previous.writer.maxInFlight + 1,
+
+  /** Resolves with undefined if a standby has to keep waiting. */
+  async #attempt(limit: RetryLimit): Promise<Claim | undefined> {
+    const { store, takeOver } = this.#config
+    const startedAt = monotonic()
+    if (!takeOver && !(await this.#isVacant())) return undefined
+    try {
+      return await this.#publishClaim(limit)
+    } catch (error) {
+      if (isOutOfSpace(error)) throw noSpaceToOpen(store.stream, error as WalError)
+      if (limit.signal!.aborted || !(error instanceof WalError)) throw error
+      if (!error.fenced && error.code !== 'WAL_OUTCOME_UNKNOWN') throw error
+      if (isRefusal(error.cause)) throw toWalError(store.stream.session.name, 'opening', error.cause)
+      // Covers the backoff and the next attempt.
+      if (takeOver) requestYield(store.stream, Math.ceil(1000 + 8 * (monotonic() - startedAt)))
+      throw new Error('Another writer keeps changing the stream')
+    }
   }
-  // Subscribe first, so that there is no moment at which the new writer appears dead.
-  const presence = await session.subscribe(subjects.writer, message => handleWriterMessage(message, config))
-  try {
-    limit.signal?.throwIfAborted()
-    await store.publishControl(change, limit).catch(async error => {
-      if (!isOutOfSpace(error) || !(state.isParked || (await canFreeSpace(stream, info, error)))) throw error
-      await store.parkControl(change, limit)
-    })
+
+  async #publishClaim(limit: RetryLimit): Promise<Claim> {
+    const config = this.#config
+    const { store } = config
+    const { session, subjects } = store.stream
+    const { wasClean, change } = claimRecord(store.state, config)
+    // Subscribe first, so that there is no moment at which the new writer appears dead.
+    const presence = await session.subscribe(subjects.writer, message => handleWriterMessage(message, config))
+    try {
+      limit.signal?.throwIfAborted()
+      await store.publishControl(change, limit)
+      limit.signal?.throwIfAborted()
+    } catch (error) {
+      presence.unsubscribe()
+      throw error
+    }
     const writers = localWriters.get(session.connection) ?? new Map<Subscription, ClaimConfig>()
     localWriters.set(session.connection, writers.set(presence, config))
     onAbort(session.signal, () => writers.delete(presence))
-    return { store, presence, wasClean: previous.isClosed }
+    return { presence, wasClean }
+  }
+
+  /** Whether the log has no writer that should be left alone. Throws WAL_LOCKED instead of false after the deadline. */
+  async #isVacant(): Promise<boolean> {
+    const { store, writer, lockTimeoutMs, reconnectGraceMs } = this.#config
+    const { control, lastSeq } = store.state
+    // An earlier claim of this process may have been stored without an acknowledgment.
+    if (control.isClosed || control.writer.id === writer.id) return true
+    let finding = await findWriter(store.stream)
+    if (finding !== undefined) this.#absence = undefined
+    else {
+      // A writer that still appends is only unreachable from here.
+      if (this.#absence?.lastSeq !== lastSeq) this.#absence = { since: monotonic(), lastSeq }
+      if (lockTimeoutMs === 0 || monotonic() - this.#absence.since >= reconnectGraceMs) return true
+      finding = `has been absent for less than reconnectGraceMs (${reconnectGraceMs})`
+    }
+    if (monotonic() < this.#deadline) return false
+    const message = `The writer of ${store.stream.session.name} (${control.writer.description}) ${finding}. Close it first, wait for it with lockTimeoutMs, or set takeOver: true.`
+    throw new WalError('WAL_LOCKED', message)
+  }
+}
+
+function claimRecord({ control, end, lastSeq }: StoredState, { writer, startIndex = end.nextIndex }: ClaimConfig) {
+  const isMoved = end.offset === 0 && control.indexedFrom === undefined && startIndex !== end.nextIndex
+  const change = {
+    writer: { ...writer, claimedAt: Math.max(systemClock.now(), control.writer.claimedAt + 1) },
+    isClosed: false,
+    epochs: isMoved ? startEpoch([], startIndex) : startEpoch(control.epochs, end.nextIndex),
+    fenceSeq: control.isClosed ? 0 : lastSeq + control.writer.maxInFlight + 1,
+    ...(isMoved && {
+      firstIndex: startIndex,
+      end: { ...end, nextIndex: startIndex },
+      snapshot: { ...control.snapshot, nextIndex: startIndex },
+    }),
+  }
+  return { wasClean: control.isClosed, change }
+}
+
+/** Describes a writer that is connected or may be. Resolves with undefined if none is. */
+async function findWriter(stream: LogStream): Promise<string | undefined> {
+  const { connection, requestTimeoutMs, timeoutMs } = stream.session
+  const timeout = Math.min(LIVENESS_TIMEOUT_MS, requestTimeoutMs, timeoutMs / 2)
+  try {
+    if (findLocalWriters(stream).length === 0) await connection.request(stream.subjects.writer, '', { timeout })
+    return 'is still alive'
   } catch (error) {
-    presence.unsubscribe()
-    throw error
+    if (isNoResponders(error)) return undefined
+    if (!isRetryable(error)) throw error
+    // A writer that is too busy to respond cannot be told apart from a wildcard subscriber.
+    return `may still be alive: a client subscribes to ${stream.subjects.writer} but did not respond`
   }
 }
 
@@ -122,60 +222,14 @@ function handleWriterMessage(message: Msg, { writer, onYieldRequest }: ClaimConf
   else onYieldRequest(Number(message.string()) || 0)
 }
 
-/** Whether truncating this log would help: it is at its own limit, or at least half the average stream size. */
-async function canFreeSpace({ session }: LogStream, { state, config }: StreamInfo, error: unknown): Promise<boolean> {
-  if (state.last_seq === 0) return false
-  if (serverCode(error) === STORE_FAILED) return true
-  const account = await session.manager.getAccountInfo().catch(() => undefined)
-  // With tiered limits, only streams with the same replica count share a quota.
-  const usage = account?.tiers?.[`R${config.num_replicas}` as keyof typeof account.tiers] ?? account
-  return usage === undefined || 2 * state.bytes * config.num_replicas >= usage.storage / usage.streams
+function noSpaceToOpen({ session, name }: LogStream, error: WalError): WalError {
+  const message = `No space left to open ${session.name}: ${describeCause(error.cause ?? error)}. Free storage or raise the limit of the account, the server or the stream ("nats stream edit ${name} --max-bytes"). Then open the log and call truncateBefore().`
+  return new WalError('WAL_NO_SPACE', message, { cause: error.cause })
 }
 
-async function assertNoLiveWriter(stream: LogStream, { writer }: ControlRecord): Promise<void> {
-  const { session, subjects } = stream
-  const { connection, timeoutMs } = session
-  const isLocal = findLocalWriters(stream).length > 0
-  let finding = 'is still alive'
-  try {
-    if (!isLocal)
-      await connection.request(subjects.writer, '', { timeout: Math.min(LIVENESS_TIMEOUT_MS, timeoutMs / 2) })
-  } catch (error) {
-    if (isNoResponders(error)) return
-    if (!isRetryable(error)) throw error
-    // A writer that is too busy to respond cannot be told apart from a wildcard subscriber.
-    finding = `may still be alive: a client subscribes to ${subjects.writer} but did not respond`
-  }
-  const message = `The writer of ${session.name} (${writer.description}) ${finding}. Close it first, or set takeOver: true.`
-  throw new WalError('WAL_LOCKED', message)
-}
-
-function emptyState({ encoding, startIndex, writer }: ClaimConfig): StoredState {
-  const end = { nextIndex: startIndex, lastTerm: 0, maxTimestamp: -Number.MAX_VALUE, offset: 0 }
-  const control: ControlRecord = {
-    revision: 0,
-    logId: randomId() + randomId(),
-    encoding,
-    firstIndex: startIndex,
-    firstSeq: 1,
-    firstOffset: 0,
-    end,
-    truncations: [],
-    resetCount: 0,
-    epochs: [],
-    fenceSeq: 0,
-    writer,
-    isClosed: true,
-  }
-  const controlRange = { firstSeq: 0, lastSeq: 0 }
-  return {
-    control,
-    published: control,
-    controlRange,
-    lastSeq: 0,
-    end,
-    isTorn: false,
-    isParked: false,
-    parkedSubject: undefined,
-  }
+/** A leaf node connection or an account import drops a denied message without an error. */
+function explainOutage({ session, unansweredSubject }: LogStream, error: WalError): WalError {
+  if (unansweredSubject === undefined) return error
+  const message = `No response to a write on ${unansweredSubject} while opening ${session.name}. Check that the stream has a leader, and that leaf node permissions and account imports allow this subject.`
+  return new WalError('WAL_IO', message, { cause: error.cause })
 }

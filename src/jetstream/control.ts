@@ -1,10 +1,17 @@
 import { randomBytes } from 'node:crypto'
 import type { LogEpoch } from '../core/backend.js'
-import { FRAME_HEADER_BYTES, type Frame, FrameWriter, KIND_CONTROL, type LogEnd } from './frame.js'
+import {
+  FRAME_HEADER_BYTES,
+  type Frame,
+  FrameWriter,
+  KIND_CONTROL,
+  type LogEnd,
+  MESSAGE_OVERHEAD_BYTES,
+} from './frame.js'
 
 /**
- * The equivalent of a file log's manifest. Every open, truncation and close appends a complete copy to the stream, so
- * the latest one and the last frame describe the log.
+ * The equivalent of a file log's manifest. Every open, truncation and close appends one to the stream. The latest one
+ * and the last frame describe the log. Its size depends only on the number of epochs, unless it carries an edit.
  */
 export interface ControlRecord {
   /** Incremented by each record. */
@@ -17,31 +24,98 @@ export interface ControlRecord {
   /** The offset of the message at `firstSeq`. */
   readonly firstOffset: number
   readonly end: LogEnd
-  /**
-   * JetStream cannot remove a suffix of a stream, so tail truncations are logical: in messages before `seq`, the
-   * entries from `nextIndex` are dead. Both fields increase along the array.
-   */
-  readonly truncations: readonly { readonly seq: number; readonly nextIndex: number }[]
-  readonly resetCount: number
+  /** Ranges of messages that hold the start of an atomic batch. A single server keeps these when it hits a quota. */
+  readonly torn: readonly (readonly [firstSeq: number, lastSeq: number])[]
   readonly epochs: readonly LogEpoch[]
   /** The record is padded to reach this sequence, which no pipelined write expects. See StreamStore. */
   readonly fenceSeq: number
-  readonly writer: { readonly id: string; readonly description: string; readonly maxInFlight: number }
-  /** Absent until the log first uses a key or a producer, so that other logs are never scanned. */
-  readonly producers?: ProducerHistory | undefined
+  readonly writer: {
+    readonly id: string
+    readonly description: string
+    readonly maxInFlight: number
+    /** Milliseconds since the Unix epoch, but always above that of the previous writer. */
+    readonly claimedAt: number
+  }
+  /** No earlier entry has a key or a producer. Absent until one has, so that other logs are never scanned. */
+  readonly indexedFrom?: number | undefined
+  /** The next record does not repeat it, but links to it. */
+  readonly edit?: ProducerEdit | undefined
+  readonly previousEdit: EditLink
+  /** The last record with all producers: its first message, the next index at that time, and the snapshot's size. */
+  readonly snapshot: { readonly seq: number; readonly nextIndex: number; readonly bytes: number }
+  /** Control records before this sequence can be purged. */
+  readonly compactSeq: number
+  /** The size of the records since `compactSeq`. */
+  readonly laterBytes: number
   /** Whether the writer shut down cleanly. */
   readonly isClosed: boolean
 }
 
-/** The producer state that cannot be recovered from the retained entries. States are results of producerToJson(). */
-export interface ProducerHistory {
-  /** The producers before the first entry. */
-  readonly base: readonly object[]
-  /** Changes by deleteProducer() and copyWal(), each effective after entry `index`. */
-  readonly edits: readonly { revision: number; index: number; deleted: string[]; changed: object[] }[]
+/**
+ * A change of the producers that no entry carries, effective after entry `index`. The producers are the result of the
+ * last snapshot, which deletes 'all', and the edits and entries after it.
+ */
+export interface ProducerEdit {
+  readonly index: number
+  readonly deleted: readonly string[] | 'all'
+  /** Results of producerToJson(). */
+  readonly changed: readonly object[]
 }
 
-export const NO_PRODUCERS: ProducerHistory = { base: [], edits: [] }
+/** The last message of a record with an edit. After a restore, another writer can reuse its sequence. */
+export interface EditLink {
+  readonly seq: number
+  readonly writerId: string
+}
+
+export const NO_EDIT: EditLink = { seq: 0, writerId: '' }
+
+export function lastEditOf({ edit, previousEdit, writer }: ControlRecord, seq: number): EditLink {
+  return edit === undefined ? previousEdit : { seq, writerId: writer.id }
+}
+
+/** The log as of one message. It may be outdated, but it never mixes two moments. */
+export interface StreamView {
+  /** The latest control record up to `lastSeq`. */
+  readonly control: ControlRecord
+  readonly lastEdit: EditLink
+  readonly lastSeq: number
+  readonly end: { readonly nextIndex: number }
+}
+
+export interface StoredState extends StreamView {
+  readonly end: LogEnd
+  /** The last message of `control`. */
+  readonly controlSeq: number
+  /** If the stream ends with incomplete batches: their first message, and the last message on the control subject. */
+  readonly torn?: { readonly firstSeq: number; readonly controlSeq: number } | undefined
+  /** When the server stored the last message, if the state was read. */
+  readonly lastTime?: string | undefined
+}
+
+/** The state of a stream that has never been written. */
+export function emptyState(encoding: string, startIndex: number): StoredState {
+  const end = { nextIndex: startIndex, lastTerm: 0, maxTimestamp: -Number.MAX_VALUE, offset: 0 }
+  const control: ControlRecord = {
+    revision: 0,
+    logId: randomId() + randomId(),
+    encoding,
+    firstIndex: startIndex,
+    firstSeq: 1,
+    firstOffset: 0,
+    end,
+    torn: [],
+    epochs: [],
+    fenceSeq: 0,
+    writer: { id: '', description: '', maxInFlight: 0, claimedAt: 0 },
+    previousEdit: NO_EDIT,
+    snapshot: { seq: 1, nextIndex: startIndex, bytes: 0 },
+    compactSeq: 0,
+    laterBytes: 0,
+    isClosed: true,
+  }
+  return { control, controlSeq: 0, lastEdit: NO_EDIT, lastSeq: 0, end }
+}
 
 /** The writer's notification that the log has changed. */
 export interface Announcement {
@@ -57,6 +131,8 @@ export interface Announcement {
  */
 const MAX_EPOCHS = 1000
 const MERGED_COUNTER = 0
+/** Superseded records are purged once they exceed both this size and that of a producer snapshot. */
+const COMPACTION_BYTES = 16 << 10
 
 export function randomId(): string {
   return randomBytes(8).toString('hex')
@@ -76,7 +152,7 @@ export function startEpoch(epochs: readonly LogEpoch[], startIndex: number): rea
   return [merged, ...all.slice(1 - MAX_EPOCHS)]
 }
 
-/** The last index up to which two histories are known to agree. They diverge after a tail truncation or a restore. */
+/** The last index up to which two histories are known to agree. They diverge after a restore. */
 export function lastCommonIndex(known: readonly LogEpoch[], current: readonly LogEpoch[]): number {
   const currentIds = current.map(({ id }) => id)
   const shared = known.findLastIndex(({ id }) => currentIds.includes(id))
@@ -85,33 +161,50 @@ export function lastCommonIndex(known: readonly LogEpoch[], current: readonly Lo
   return Math.min(...successors.map(epoch => epoch?.startIndex ?? Infinity)) - 1
 }
 
-/** Drops the history that is no longer needed for the entries from `firstIndex` and the position before them. */
-export function pruneHistory(record: ControlRecord): ControlRecord {
+export function recordBytes(record: ControlRecord): number {
+  return Buffer.byteLength(JSON.stringify(record))
+}
+
+/**
+ * Builds the record that follows `state`. A truncation or an edit passes `takeSnapshot`, which returns all producers
+ * after the change. The record includes them if the truncation would purge what the last snapshot lacks, or if
+ * superseded records should be purged. Both are rare enough to keep the average size of a record constant.
+ */
+export function nextRecord(
+  { control, end, lastSeq, lastEdit, torn }: StoredState,
+  change: Partial<ControlRecord>,
+  takeSnapshot?: () => ProducerEdit,
+): ControlRecord {
+  const seq = lastSeq + 1
+  const record = { ...control, end, edit: undefined, previousEdit: lastEdit, ...change, revision: control.revision + 1 }
+  if (takeSnapshot && change.firstIndex === end.nextIndex)
+    Object.assign(record, { firstSeq: seq, firstOffset: end.offset })
+  // The epoch before the first entry identifies the position at the start of the log.
   const firstEpoch = record.epochs.findLastIndex(({ startIndex }) => startIndex < record.firstIndex)
-  const truncations = record.truncations.filter(({ seq }) => seq > record.firstSeq)
-  return { ...record, truncations, epochs: record.epochs.slice(Math.max(0, firstEpoch)) }
+  record.epochs = record.epochs.slice(Math.max(0, firstEpoch))
+  record.torn = (torn ? [...record.torn, [torn.firstSeq, lastSeq] as const] : record.torn).filter(
+    ([, last]) => last >= record.firstSeq,
+  )
+  record.laterBytes += recordBytes(record) + FRAME_HEADER_BYTES + MESSAGE_OVERHEAD_BYTES
+  const { snapshot } = record
+  const compacts = record.laterBytes > Math.max(COMPACTION_BYTES, snapshot.bytes)
+  const purgesProducers = record.firstSeq > snapshot.seq || record.firstIndex > snapshot.nextIndex
+  if (takeSnapshot === undefined || !(compacts || purgesProducers)) return record
+  const edit = record.indexedFrom === undefined ? undefined : takeSnapshot()
+  const bytes = JSON.stringify(edit ?? '').length
+  const compaction = compacts && { compactSeq: seq, laterBytes: 0 }
+  return { ...record, ...compaction, edit, snapshot: { seq, nextIndex: end.nextIndex, bytes } }
 }
 
-/** Marks everything after `record.end` in the messages before `seq` as dead. */
-export function addTruncation(record: ControlRecord, seq: number): ControlRecord {
-  const { nextIndex } = record.end
-  const earlier = record.truncations.filter(truncation => truncation.nextIndex < nextIndex)
-  return { ...record, truncations: [...earlier, { seq, nextIndex }] }
+export function isTorn({ torn }: ControlRecord, seq: number): boolean {
+  return torn.some(([firstSeq, lastSeq]) => seq >= firstSeq && seq <= lastSeq)
 }
 
-/** The first dead index in the message `seq`, or Infinity. */
-function firstDeadIndex({ truncations }: ControlRecord, seq: number): number {
-  return truncations.find(truncation => truncation.seq > seq)?.nextIndex ?? Infinity
-}
-
-/** Returns the frame without its dead entries, or undefined if it has no live ones. */
-export function liveEntries(record: ControlRecord, frame: Frame): Frame | undefined {
-  const lastIndex = Math.min(frame.lastIndex, firstDeadIndex(record, frame.seq) - 1)
-  if (frame.seq < record.firstSeq || lastIndex < Math.max(frame.firstIndex, record.firstIndex)) return undefined
-  // After a stream restore, the same sequence can hold a frame of another history.
+/** Whether the frame has entries of the log. After a stream restore, its sequence can be that of another history. */
+export function isLive(record: ControlRecord, { seq, lastIndex, epochId }: Frame): boolean {
+  if (seq < record.firstSeq || lastIndex < record.firstIndex || isTorn(record, seq)) return false
   const epoch = record.epochs.findLast(({ startIndex }) => startIndex <= lastIndex)
-  const isUnknown = epoch === undefined || epoch.counter === MERGED_COUNTER
-  return isUnknown || epoch.id === frame.epochId ? frame.upTo(lastIndex) : undefined
+  return epoch === undefined || epoch.counter === MERGED_COUNTER || epoch.id === epochId
 }
 
 /** Splits a record into messages of at most `messageBytes`. Empty messages are prepended to reach `minMessages`. */
@@ -123,7 +216,13 @@ export function encodeControl(
   const partBytes = messageBytes - FRAME_HEADER_BYTES
   const count = Math.ceil(json.length / partBytes)
   const padding = Math.max(0, minMessages - count)
-  const header = { kind: KIND_CONTROL, epochId: record.writer.id, firstIndex: previousSeq, count }
+  const header = {
+    kind: KIND_CONTROL,
+    epochId: record.writer.id,
+    firstIndex: previousSeq,
+    count,
+    revision: record.revision,
+  }
   return Array.from({ length: padding + count }, (_, part) => {
     const writer = new FrameWriter(FRAME_HEADER_BYTES, 0)
     if (part >= padding) writer.addBytes(json.subarray((part - padding) * partBytes, (part - padding + 1) * partBytes))

@@ -5,12 +5,11 @@ export const NO_SUITABLE_PEERS = 10005
 export const STREAM_EXISTS = 10058
 export const STREAM_NOT_FOUND = 10059
 export const NOT_CLUSTERED = 10074
-export const STORE_FAILED = 10077
+const STORE_FAILED = 10077
 export const MAX_BYTES_REQUIRED = 10113
 const STREAM_CAP_EXCEEDED = 10122
 const BATCH_TOO_LARGE = 10199
 const WRONG_LAST_SEQUENCE = [10071, 10164]
-const CONSUMER_EXISTS = [10013, 10148]
 /** Account quota, server store, memory reservation, storage reservation, per-stream cap. */
 const LIMIT_EXCEEDED = [10002, 10023, 10028, 10047, STREAM_CAP_EXCEEDED]
 /** Permanent despite a 5xx status: no account, JetStream disabled (two codes), invalid config, purge denied. */
@@ -18,7 +17,7 @@ const PERMANENT = [10035, 10039, 10076, 10052, 10110, NOT_CLUSTERED]
 /** Transient despite a 4xx status: the stream's ingest buffer is full, a batch was interrupted, too many batches. */
 const TRANSIENT = [10167, 10176, 10210]
 
-/** A replica answered because its stream has no leader. Retryable. */
+/** The stream has no leader, or the one that answered may have been replaced. Retryable. */
 export class NoLeaderError extends Error {}
 
 /** Searches the cause chain. Compares names, because the application may use another copy of the NATS client. */
@@ -54,10 +53,6 @@ export function conflictingSequence(error: unknown): number {
   return Number(/wrong last sequence: (\d+)/.exec(describeCause(error))?.[1])
 }
 
-export function isConsumerConflict(error: unknown): boolean {
-  return CONSUMER_EXISTS.includes(serverCode(error))
-}
-
 export function isNoResponders(error: unknown): boolean {
   return findCause(error, 'NoResponders', 'NoRespondersError') !== undefined
 }
@@ -81,7 +76,7 @@ export function isResponseDenied(error: unknown): boolean {
   return denial?.operation === 'subscription'
 }
 
-/** Whether repeating the request would not help. Unless isResponseDenied(), it also had no effect. */
+/** Whether repeating the request would not help. Another leader may still have accepted it; see StreamStore. */
 export function isRejection(error: unknown): boolean {
   const response = apiError(error)
   if (response === undefined)
@@ -90,6 +85,11 @@ export function isRejection(error: unknown): boolean {
     )
   if (TRANSIENT.includes(response.code)) return false
   return response.status < 500 || PERMANENT.includes(response.code) || isOutOfSpace(response)
+}
+
+/** A rejection that is not about the stream's last sequence. */
+export function isRefusal(error: unknown): boolean {
+  return isRejection(error) && !isConflict(error)
 }
 
 export function isRetryable(error: unknown): boolean {
@@ -118,7 +118,7 @@ function nextStep(cause: unknown): string {
   if (isOutOfSpace(cause)) return 'Free storage or raise the limit.'
   if (isSubscriptionLimit(cause)) return 'Raise max_subscriptions or use another connection.'
   if (isNoResponders(cause)) return 'Check that JetStream is running, and the domain or apiPrefix option.'
-  return isPermissionDenied(cause) ? 'See docs/guides/jetstream.md for the required permissions.' : ''
+  return isPermissionDenied(cause) ? 'See docs/reference/jetstream.md for the required permissions.' : ''
 }
 
 export function streamNotFound(name: string, cause?: unknown): WalError {

@@ -24,6 +24,11 @@ export interface FollowJetStreamOptions
   extends JetStreamOptions,
     Pick<FollowOptions, 'readCacheBytes' | 'waitForLog' | 'logger'> {
   /**
+   * What the writer's acknowledgments guarantee. `waitForDurable()` requires `'disk'`.
+   * @defaultValue 'quorum'
+   */
+  durability?: 'quorum' | 'disk' | undefined
+  /**
    * Milliseconds between polls, which detect changes whose notification was lost.
    * @defaultValue 1000
    */

@@ -19,12 +19,13 @@ import { TruncationListeners } from '../log/truncation-listeners.js'
 import { CommitStatistics } from '../log/writing/statistics.js'
 import { systemClock } from '../util/clock.js'
 import { IndexWaiters } from '../util/waiters.js'
-import { type Announcement, lastCommonIndex } from './control.js'
+import { type Announcement, lastCommonIndex, type StoredState, type StreamView } from './control.js'
 import { isRetryable, STREAM_NOT_FOUND, serverCode, streamNotFound, toWalError } from './errors.js'
-import type { StreamView } from './frame-source.js'
+import { FrameSource } from './frame-source.js'
 import type { LogStream } from './log-stream.js'
 import { NOT_FOUND_RETRIES } from './session.js'
-import { readState } from './stored-state.js'
+import { isNewer, readState } from './stored-state.js'
+import { StreamKeyIndex } from './stream-key-index.js'
 import { StreamReader } from './stream-reader.js'
 
 export interface FollowerLogConfig<T> {
@@ -38,8 +39,6 @@ export interface FollowerLogConfig<T> {
   pollIntervalMs: number
   closeConsumers: () => Promise<void>
 }
-
-const MAX_FORMER_WRITERS = 64
 
 /** A read-only view of a JetStream log. Follows the writer's announcements, and polls in case one is lost. */
 export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
@@ -58,8 +57,7 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
   readonly #truncationListeners = new TruncationListeners()
   readonly #endListeners = new EndListeners(() => this.failure)
   #view: StreamView
-  /** Identifies outdated responses. Sequences and revisions cannot, because a stream restore rewinds them. */
-  #formerWriters: string[] = []
+  #polled: StoredState | undefined
   #lastPoll: Promise<unknown> = Promise.resolve()
   #queuedPoll: Promise<void> | undefined
   #cancelTimer: (() => void) | undefined
@@ -77,8 +75,9 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
     this.events = config.events
     this.encoding = config.encoding
     this.#publisher = new EventPublisher(config.events, this.name, config.logger)
-    const source = { stream, cacheBytes, view: () => this.#view, refresh: () => this.refresh() }
-    this.reader = new StreamReader<T>(this, this.#publisher, source, () => this.#freezeView())
+    const frames = new FrameSource({ stream, cacheBytes, view: () => this.#view, refresh: () => this.refresh() })
+    const keyIndex = new StreamKeyIndex(frames, () => this.#freezeView())
+    this.reader = new StreamReader<T>(this, this.#publisher, frames, keyIndex)
     stream.session.onConnectionClosed(cause => {
       const message = `The NATS connection of ${this.name} was closed. Follow the log again with a new connection.`
       this.#fail(new WalError('WAL_FAILED', message, { cause }))
@@ -179,7 +178,7 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
     const { writerId, revision, lastSeq, nextIndex } = announcement
     const { control } = this.#view
     const isSameControl = writerId === control.writer.id && revision === control.revision
-    if (isSameControl) this.#apply({ control, lastSeq, end: { nextIndex } })
+    if (isSameControl) this.#apply({ ...this.#view, lastSeq, end: { nextIndex } })
     else void this.#poll()
   }
 
@@ -195,7 +194,8 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
     const poll = this.#lastPoll.then(async () => {
       this.#queuedPoll = undefined
       if (this.status !== 'open') return
-      const state = await readState(stream, await stream.info())
+      const state = await readState(stream, await stream.info(), this.#polled)
+      this.#polled = state
       this.#notFoundCount = 0
       if (state !== undefined) this.#apply(state)
     })
@@ -216,35 +216,24 @@ export class JetStreamFollowerLog<T> implements ReadableLog<T>, LogHistory {
     this.#cancelTimer = systemClock.setTimer(() => void this.#poll(), this.#config.pollIntervalMs)
   }
 
-  #isNewer({ control, lastSeq }: StreamView): boolean {
-    const known = this.#view.control
-    if (control.writer.id !== known.writer.id) return !this.#formerWriters.includes(control.writer.id)
-    return control.revision === known.revision ? lastSeq > this.#view.lastSeq : control.revision > known.revision
-  }
-
   #apply(view: StreamView): void {
-    if (this.status !== 'open' || !this.#isNewer(view)) return
     const previous = this.#view.control
     const { control } = view
     if (control.logId !== previous.logId) return void this.#fail(streamNotFound(this.name))
-    if (control.writer.id !== previous.writer.id) {
-      this.#formerWriters = [...this.#formerWriters.slice(1 - MAX_FORMER_WRITERS), previous.writer.id]
-      // The stream may have been restored to before a tail truncation, which the cached frames reflect.
-      this.reader.invalidate()
-    }
+    if (this.status !== 'open' || !isNewer(view, this.#view)) return
     let knownIndex = this.committedIndex
     this.#view = view
     const { firstIndex, lastIndex } = this
-    const isReset = control.resetCount > previous.resetCount
     const commonIndex = control === previous ? Infinity : lastCommonIndex(previous.epochs, control.epochs)
-    if (isReset || Math.min(commonIndex, lastIndex) < knownIndex) {
+    // The stream was restored from a snapshot.
+    if (Math.min(commonIndex, lastIndex) < knownIndex) {
       const previousLastIndex = knownIndex
       knownIndex = Math.min(commonIndex, lastIndex)
       this.reader.invalidate()
-      this.#truncationListeners.notify(isReset ? 0 : knownIndex, { lastIndex: knownIndex, previousLastIndex })
-      this.#publisher.publishEvent('truncate', { firstIndex, lastIndex: knownIndex, side: isReset ? 'reset' : 'after' })
+      this.#truncationListeners.notify(knownIndex, { lastIndex: knownIndex, previousLastIndex })
+      this.#publisher.publishEvent('truncate', { firstIndex, lastIndex: knownIndex, side: 'after' })
     }
-    if (firstIndex > (isReset ? knownIndex + 1 : previous.firstIndex))
+    if (firstIndex > previous.firstIndex)
       this.#publisher.publishEvent('truncate', { firstIndex, lastIndex, side: 'before' })
     this.#commitWaiters.resolveUpTo(lastIndex)
     this.reader.wakeCursors()

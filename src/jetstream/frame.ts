@@ -17,7 +17,7 @@ import type { Entry } from '../core/types.js'
  *   16  f64  LogEnd.offset
  *   24  f64  first index           (control record: last sequence of the previous record)
  *   32  u32  number of entries     (control record: number of non-empty messages)
- *   36  u32  body length
+ *   36  u32  revision of the latest control record, modulo 2^32
  *   40  f64  LogEnd.maxTimestamp
  *   48  f64  LogEnd.lastTerm
  *   56  u32  CRC-32 of the body
@@ -40,16 +40,13 @@ export const KIND_CONTROL = 2
 /** Approximately what the server stores per message in addition to the frame. */
 export const MESSAGE_OVERHEAD_BYTES = 100
 
-/** Stands for the term of the preceding entry, which must be read from the server after a tail truncation. */
-export const INHERITED_TERM = -1
-
 /** The end of the log after some message. */
 export interface LogEnd {
   readonly nextIndex: number
   readonly lastTerm: number
   /** No entry so far has a later timestamp. */
   readonly maxTimestamp: number
-  /** Bytes written to the stream since it was created, including MESSAGE_OVERHEAD_BYTES per message. */
+  /** The size of all frames of entries so far, including MESSAGE_OVERHEAD_BYTES per message. */
   readonly offset: number
 }
 
@@ -60,6 +57,7 @@ interface FrameHeader extends Omit<LogEnd, 'nextIndex'> {
   epochId: string
   firstIndex: number
   count: number
+  revision: number
 }
 
 export function frameEntryBytes(payload: Uint8Array, inTransaction: boolean): number {
@@ -71,11 +69,9 @@ export class FrameWriter {
   length = FRAME_HEADER_BYTES
   count = 0
   maxTimestamp = -Infinity
+  lastTerm = 0
   #bytes: Buffer
-  #lastTerm = INHERITED_TERM
   readonly #logSeed: number
-  /** Entries with INHERITED_TERM. They always precede the others. */
-  readonly #unresolved: { fields: EntryFields; start: number; payloadStart: number; end: number }[] = []
 
   constructor(capacity: number, logSeed: number) {
     this.#logSeed = logSeed
@@ -89,26 +85,14 @@ export class FrameWriter {
     const bytes = this.#bytes
     bytes.writeUInt32LE(payload.length, start)
     bytes.writeUInt32LE(fields.flags, start + 4)
+    bytes.writeUInt32LE(entryChecksum(this.#logSeed, fields, payload), start + 8)
     bytes.writeDoubleLE(timestamp, start + 12)
+    bytes.writeDoubleLE(term, start + 20)
     if (transactionId !== undefined) bytes.write(transactionId, start + ENTRY_BYTES, TRANSACTION_ID_BYTES, 'hex')
     bytes.set(payload, payloadStart)
-    if (term === INHERITED_TERM) this.#unresolved.push({ fields, start, payloadStart, end: this.length })
-    else this.#writeTermAndChecksum(start, fields, payload)
     this.count++
-    this.#lastTerm = term
+    this.lastTerm = term
     this.maxTimestamp = Math.max(this.maxTimestamp, timestamp)
-  }
-
-  /** Replaces INHERITED_TERM with `term`. Returns the term of the last entry. */
-  resolveTerms(term: number): number {
-    for (const { fields, start, payloadStart, end } of this.#unresolved)
-      this.#writeTermAndChecksum(start, { ...fields, term }, this.#bytes.subarray(payloadStart, end))
-    return this.#lastTerm === INHERITED_TERM ? term : this.#lastTerm
-  }
-
-  #writeTermAndChecksum(start: number, fields: EntryFields, payload: Uint8Array): void {
-    this.#bytes.writeUInt32LE(entryChecksum(this.#logSeed, fields, payload), start + 8)
-    this.#bytes.writeDoubleLE(fields.term, start + 20)
   }
 
   addBytes(data: Uint8Array): void {
@@ -127,7 +111,7 @@ export class FrameWriter {
     bytes.writeDoubleLE(header.offset, 16)
     bytes.writeDoubleLE(header.firstIndex, 24)
     bytes.writeUInt32LE(header.count, 32)
-    bytes.writeUInt32LE(this.length - FRAME_HEADER_BYTES, 36)
+    bytes.writeUInt32LE(header.revision >>> 0, 36)
     bytes.writeDoubleLE(header.maxTimestamp, 40)
     bytes.writeDoubleLE(header.lastTerm, 48)
     bytes.writeUInt32LE(crc32OfAll(bytes.subarray(FRAME_HEADER_BYTES)), 56)
@@ -159,6 +143,7 @@ export class Frame implements FrameHeader {
   readonly firstIndex: number
   readonly lastIndex: number
   readonly count: number
+  readonly revision: number
   readonly maxTimestamp: number
   readonly lastTerm: number
   readonly #bytes: Buffer
@@ -168,7 +153,7 @@ export class Frame implements FrameHeader {
   /** The offset of each entry, computed on first use. */
   #offsets: Uint32Array | undefined
 
-  constructor(seq: number, bytes: Buffer, lastIndex?: number) {
+  constructor(seq: number, bytes: Buffer) {
     this.seq = seq
     this.#bytes = bytes
     this.#buffer = bytes.buffer
@@ -180,14 +165,10 @@ export class Frame implements FrameHeader {
     this.offset = bytes.readDoubleLE(16)
     this.firstIndex = bytes.readDoubleLE(24)
     this.count = bytes.readUInt32LE(32)
-    this.lastIndex = lastIndex ?? this.firstIndex + this.count - 1
+    this.lastIndex = this.firstIndex + this.count - 1
+    this.revision = bytes.readUInt32LE(36)
     this.maxTimestamp = bytes.readDoubleLE(40)
     this.lastTerm = bytes.readDoubleLE(48)
-  }
-
-  /** Returns the frame with the entries after `index` hidden. */
-  upTo(index: number): Frame {
-    return index >= this.lastIndex ? this : new Frame(this.seq, this.#bytes, index)
   }
 
   get isControl(): boolean {
@@ -218,10 +199,6 @@ export class Frame implements FrameHeader {
 
   timestampOf(index: number): number {
     return this.#view.getFloat64(this.#entryOffset(index) + 12, true)
-  }
-
-  termOf(index: number): number {
-    return this.#view.getFloat64(this.#entryOffset(index) + 20, true)
   }
 
   endsBatch(index: number): boolean {
@@ -282,7 +259,6 @@ export function parseFrame({ seq, data }: { seq: number; data: Uint8Array }, log
     const message = `JetStream message ${seq} has the unsupported frame version ${bytes[4]}. Upgrade walrus-wal.`
     throw new WalError('WAL_UNSUPPORTED_VERSION', message)
   }
-  const body = bytes.subarray(FRAME_HEADER_BYTES)
-  const isIntact = body.length === bytes.readUInt32LE(36) && crc32OfAll(body) === bytes.readUInt32LE(56)
+  const isIntact = crc32OfAll(bytes.subarray(FRAME_HEADER_BYTES)) === bytes.readUInt32LE(56)
   return isIntact ? new Frame(seq, bytes) : undefined
 }

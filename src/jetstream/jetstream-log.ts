@@ -22,16 +22,22 @@ import type { Clock } from '../util/clock.js'
 import type { JetStreamCheckpoints } from './checkpoints.js'
 import type { Claim } from './claim.js'
 import type { Announcement } from './control.js'
-import { JetStreamWriter } from './jetstream-writer.js'
+import type { FrameSource } from './frame-source.js'
+import { JetStreamWriter, type JetStreamWriterConfig } from './jetstream-writer.js'
 import { JetStreamRetention, type JetStreamRetentionOptions } from './retention.js'
+import type { StreamKeyIndex } from './stream-key-index.js'
 import { StreamReader } from './stream-reader.js'
+import type { StreamStore } from './stream-store.js'
 
 export interface JetStreamLogConfig<T, In> extends Claim {
   clock: Clock
   events: EventEmitter<WalEvents>
   supports: LogSupport
   options: ResolvedOptions<In, T>
-  frameBytes: number
+  store: StreamStore
+  frames: FrameSource
+  keyIndex: StreamKeyIndex
+  frameLimits: JetStreamWriterConfig<In>['frameLimits']
   retention: JetStreamRetentionOptions | undefined
   checkpoints: JetStreamCheckpoints
   closeConsumers: () => Promise<void>
@@ -55,7 +61,7 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
 
   constructor(config: JetStreamLogConfig<T, In>) {
     super()
-    const { store, clock, options, frameBytes, retention, checkpoints } = config
+    const { store, clock, options, frameLimits, retention, checkpoints } = config
     const { stream } = store
     const { name } = stream.session
     const { logger } = options
@@ -66,13 +72,8 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
     this.supports = config.supports
     this.events = config.events
     this.encoding = options.encoding
-    this.reader = new StreamReader<T>(this, publisher, {
-      stream,
-      cacheBytes: options.readCacheBytes,
-      view: () => store.state,
-      refresh: () => this.writer.assertOwnership(),
-    })
-    const { frames, keyIndex } = this.reader
+    const { frames, keyIndex } = config
+    this.reader = new StreamReader<T>(this, publisher, frames, keyIndex)
     this.writer = new JetStreamWriter({
       name,
       clock,
@@ -80,16 +81,15 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
       options,
       store,
       frames,
-      frameBytes,
+      frameLimits,
       keyIndex,
       onChange: () => this.#onChange(),
-      onTailTruncated: () => this.reader.invalidate(),
       beforeClose: () => {
         this.#onChange()
         return config.closeConsumers()
       },
     })
-    const remove = (index: number, epochId: string) => this.writer.removeExpired(index, epochId)
+    const remove = (index: number) => this.writer.removeExpired(index)
     const isPaused = () => this.status === 'paused'
     this.#retention =
       retention &&
@@ -151,15 +151,7 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
     return this.#endListeners.add(listener)
   }
 
-  /** Loads the key index, which admission and truncation query synchronously, and starts retention. */
-  async start(): Promise<void> {
-    try {
-      await this.keyIndex.query(() => undefined)
-    } catch (error) {
-      // The rest of the log stays usable, and keyed operations report the error.
-      if ((error as WalError).code !== 'WAL_CORRUPT') throw error
-      this.#config.options.logger.warn({ log: this.name, error }, 'cannot load the key index')
-    }
+  startRetention(): void {
     this.#retention?.start()
   }
 
@@ -176,8 +168,7 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
   }
 
   backup(directory: string, options?: BackupOptions): Promise<BackupReport> {
-    const run = () => this.#config.backup(directory, options)
-    return this.#retention?.suspendDuring(run, options?.signal) ?? run()
+    return this.#config.backup(directory, options)
   }
 
   readonly holdRetention = (hold: RetentionHold): (() => void) => this.#retention?.hold(hold) ?? (() => {})

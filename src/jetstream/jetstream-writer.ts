@@ -1,29 +1,32 @@
 import { logSeed } from '../codec/record/checksum.js'
+import { producerToJson } from '../codec/record/producer-state.js'
+import { unsupported } from '../core/capabilities.js'
 import { WalError } from '../core/errors.js'
-import { applyProducerChange, type ProducerChange, type ProducerStates } from '../core/keys.js'
+import { applyProducerChange, type ProducerChange } from '../core/keys.js'
 import { LogWriter, type LogWriterConfig } from '../log/writing/log-writer.js'
-import type { TailTruncation } from '../log/writing/watermarks.js'
 import { isTask, type Task } from '../log/writing/work-queue.js'
 import { systemClock } from '../util/clock.js'
-import { nextTurn, setImmediate } from '../util/timers.js'
+import { setImmediate } from '../util/timers.js'
 import { type Deferred, deferred } from '../util/waiters.js'
-import { type ControlRecord, NO_PRODUCERS, startEpoch } from './control.js'
+import { recordBytes } from './control.js'
 import { describeCause, isOutOfSpace, isPermissionDenied, isRejection, isRetryable } from './errors.js'
-import { Frame, INHERITED_TERM, type LogEnd } from './frame.js'
-import { FrameBuilder, type PendingFrames } from './frame-builder.js'
+import { Frame, type LogEnd } from './frame.js'
+import { FrameBuilder, type FrameLimits, type PendingFrames } from './frame-builder.js'
 import type { FrameSource } from './frame-source.js'
 import type { StreamKeyIndex } from './stream-key-index.js'
-import type { StreamStore, Write } from './stream-store.js'
+import type { ControlChange, StreamStore, Write } from './stream-store.js'
 
 export interface JetStreamWriterConfig<In> extends LogWriterConfig<In> {
   store: StreamStore
   frames: FrameSource
   keyIndex: StreamKeyIndex
-  frameBytes: number
-  onTailTruncated: () => void
+  frameLimits: Pick<FrameLimits, 'frameBytes' | 'keyedFrameBytes'>
   /** Runs after the last commit and before the log is marked as closed. */
   beforeClose: () => Promise<void>
 }
+
+/** Makes the task that throws it wait for space, like a commit. */
+class TaskPause extends Error {}
 
 /** A commit that is not full is sent only if fewer writes than this are in flight. Otherwise it keeps filling. */
 const EAGER_WRITES = 2
@@ -46,12 +49,12 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   #ownershipCheck: Promise<void> | undefined
 
   constructor(config: JetStreamWriterConfig<In>) {
-    const { store, frameBytes } = config
+    const { store, frameLimits } = config
     const { control, end } = store.state
     super(config, end.nextIndex - 1)
     this.#config = config
     this.#store = store
-    const limits = { logSeed: logSeed(control.logId), frameBytes, messageBytes: store.messageBytes }
+    const limits = { logSeed: logSeed(control.logId), ...frameLimits, messageBytes: store.messageBytes }
     this.builder = new FrameBuilder(this.builderConfig, end.lastTerm, limits)
   }
 
@@ -65,15 +68,12 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
    * Publishes commits until the queue is empty or reaches a task, and completes them in order. After an error nothing
    * new is sent until the outcome of every write in flight is known.
    */
-  protected async writeCommits(): Promise<void> {
+  protected async writeCommits(head: PendingFrames): Promise<void> {
     const store = this.#store
     try {
-      await this.#waitUntilWritable()
-      if (this.status === 'paused') {
-        if (store.isPurgePending && (await this.#isLeaderReachable())) await store.purgeOrWarn()
-        if (!(await this.#isLeaderReachable())) return void this.pause(this.#pauseCause)
-      }
-      if (!store.acceptsEntries) await store.prepareForEntries()
+      await this.#prepareWrite(store.space.bytesOf(head.frames))
+      // Readers learn from the next record that they must skip a torn batch.
+      if (store.state.torn !== undefined) await this.#storeControl({})
       this.#isPipelineOpen = true
       for (this.#send(); this.#inFlight.length > 0; this.#send()) {
         const { commit, write, end } = this.#inFlight[0]!
@@ -97,8 +97,7 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
       if (!(error instanceof WalError)) throw error
       if (!isOutOfSpace(error)) return void this.fail(error)
       await Promise.all(this.#inFlight.map(({ write }) => write.response))
-      this.#pauseCause = error.cause ?? error
-      this.pause(this.#pauseCause)
+      this.#pauseFor(error)
     } finally {
       this.#isPipelineOpen = false
       this.#inFlight.length = 0
@@ -106,15 +105,50 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
     }
   }
 
-  /**
-   * A full cluster has no leader, and servers restart when their limit is raised. An unanswered retry would fail the
-   * log with WAL_OUTCOME_UNKNOWN, so a paused log does not send one.
-   */
+  /** Waits until `bytes` may be sent. Throws WAL_NO_SPACE if they would use the headroom for control records. */
+  async #prepareWrite(bytes: number): Promise<void> {
+    const store = this.#store
+    const { stream } = store
+    await this.#waitUntilWritable()
+    const isPaused = this.#pauseCause !== undefined
+    if (!isPaused && this.#hasRoom(bytes)) return
+    // A full cluster has no leader, and servers restart when their limit is raised. An unanswered retry would fail the
+    // log with WAL_OUTCOME_UNKNOWN, so a paused log does not send one.
+    const stayPaused = () => new WalError('WAL_NO_SPACE', 'No space', { cause: this.#pauseCause })
+    if (isPaused && !(await this.#isLeaderReachable())) throw stayPaused()
+    if (store.isPurgePending) await store.purgeOrWarn()
+    const info = await stream.session.retry('writing to', () => stream.info())
+    if (info.state.last_seq !== store.state.lastSeq) await this.assertOwnership()
+    if (info.state.last_seq >= store.state.lastSeq) store.space.measure(info)
+    if (this.#hasRoom(bytes)) return
+    const cause = new Error(`the stream is at max_bytes (${info.config.max_bytes}), less room for control records`)
+    throw new WalError('WAL_NO_SPACE', 'No space', { cause })
+  }
+
+  #hasRoom(bytes: number): boolean {
+    const { space, state } = this.#store
+    return space.hasRoom(bytes, state.control, () =>
+      this.#config.keyIndex.update() ? this.conditions.producers() : new Map(),
+    )
+  }
+
   #isLeaderReachable(): Promise<boolean> {
     return this.#store.stream.info().then(
       () => true,
       error => !isRetryable(error),
     )
+  }
+
+  #pauseFor(error: WalError): 'paused' {
+    this.#pauseCause = error.cause ?? error
+    if (this.status === 'closing') this.#failIfAbandoned()
+    return this.pause(this.#pauseCause)
+  }
+
+  /** A closing log rejects its queue with WAL_NO_SPACE, which must mean that the entries are not in the log. */
+  #failIfAbandoned(): void {
+    const error = this.#store.abandonedWriteError
+    if (error !== undefined) this.fail(error)
   }
 
   protected override enqueue(item: PendingFrames | Task): void {
@@ -129,21 +163,25 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
 
   #send(): void {
     const inFlight = this.#inFlight
-    const { state, stream } = this.#store
+    const { state, space, hasUncertainWrite } = this.#store
     if (!this.#isPipelineOpen || this.#yielding || this.#displacement || this.queue.hasUrgent) return
-    const window = this.status === 'paused' ? 1 : state.control.writer.maxInFlight
+    const window = this.status === 'paused' || hasUncertainWrite ? 1 : state.control.writer.maxInFlight
+    let bytes = inFlight.reduce((sum, { write }) => sum + space.bytesOf(write.messages), 0)
     while (inFlight.length < window) {
       const commit = this.queue.items[inFlight.length]
       if (commit === undefined || isTask(commit)) return
       const previous = inFlight.at(-1)
       // Atomic batches are sent alone, which keeps every expected sequence within the window that fencing skips.
       if (previous !== undefined && (commit.frames.length > 1 || previous.commit.frames.length > 1)) return
+      bytes += space.bytesOf(commit.frames)
+      if (!this.#hasRoom(bytes)) return
       if (commit === this.builder.openCommit) {
         if (inFlight.length >= EAGER_WRITES && !this.backlog.needsDrain) return
         this.builder.closeCommit()
       }
-      const { messages, end } = commit.seal(previous?.end ?? state.end, state.control.epochs.at(-1)!.id)
-      const write = this.#store.send(stream.subjects.entries, messages, state.lastSeq + inFlight.length)
+      const { epochs, revision } = state.control
+      const { messages, end } = commit.seal(previous?.end ?? state.end, epochs.at(-1)!.id, revision)
+      const write = this.#store.send(messages, state.lastSeq + inFlight.length)
       inFlight.push({ commit, write, end })
     }
   }
@@ -162,9 +200,16 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   /** An acknowledged commit is already as durable as the servers make it. */
   protected async syncStorage(): Promise<void> {}
 
-  protected async runTask(run: () => Promise<void>): Promise<'done'> {
-    await run().finally(() => this.#failSoonIfDisplaced())
-    return 'done'
+  protected async runTask(run: () => Promise<void>): Promise<'done' | 'paused'> {
+    try {
+      await run()
+      return 'done'
+    } catch (error) {
+      if (error instanceof TaskPause) return this.#pauseFor(error.cause as WalError)
+      throw error
+    } finally {
+      this.#failSoonIfDisplaced()
+    }
   }
 
   protected noSpaceError(reason: unknown): WalError {
@@ -178,28 +223,43 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
 
   /** Before the first keyed entry is stored, the control record must tell readers to build the key index. */
   protected prepareFor(): void {
-    if (this.#isKeyUseQueued || this.#store.state.control.producers !== undefined) return
+    if (this.#isKeyUseQueued || this.#store.state.control.indexedFrom !== undefined) return
     this.#isKeyUseQueued = true
-    const markKeyUse = async () => {
-      const { producers = NO_PRODUCERS } = this.#store.state.control
-      await this.#storeControl({ producers }).catch((error: WalError) => this.fail(error))
-    }
     // The append reports a failure.
-    this.runInOrder(markKeyUse).catch(() => undefined)
+    this.runInOrder(() => this.#storeIndexChange({})).catch(() => undefined)
   }
 
   protected queueProducerChange(change: ProducerChange): Promise<void> {
-    return this.runInOrder(async () => {
-      const states = new Map(this.#config.keyIndex.producersAt(this.watermarks.writtenIndex))
-      applyProducerChange(states, change)
-      await this.#storeProducers(states).catch(error => Promise.reject(this.failWhile('storing producers', error)))
-    })
+    return this.runInOrder(() => this.#storeProducerEdit(change))
   }
 
-  async #storeProducers(states: ProducerStates): Promise<void> {
-    if (states.size === 0 && this.#store.state.control.producers === undefined) return
-    await this.#storeControl({ producers: this.#config.keyIndex.historyWith(states) })
-    this.#store.announce()
+  async #storeProducerEdit(change: ProducerChange): Promise<void> {
+    const store = this.#store
+    const index = store.state.end.nextIndex - 1
+    const edit =
+      change.sequence === undefined
+        ? { index, deleted: [change.id], changed: [] }
+        : { index, deleted: [], changed: [producerToJson(change)] }
+    const takeSnapshot = () => {
+      const producers = new Map(this.#config.keyIndex.producersAt(Infinity))
+      applyProducerChange(producers, change)
+      return { index, deleted: 'all' as const, changed: Array.from(producers.values(), producerToJson) }
+    }
+    const { compactSeq } = store.state.control
+    await this.#storeIndexChange({ edit, takeSnapshot })
+    if (store.state.control.compactSeq > compactSeq) await store.purgeOrWarn()
+  }
+
+  /** Later appends depend on the record, so the log pauses if there is no space for it, and fails on other errors. */
+  async #storeIndexChange(change: ControlChange): Promise<void> {
+    const { control, end } = this.#store.state
+    try {
+      await this.#prepareWrite(recordBytes({ ...control, edit: change.edit }))
+      await this.#storeControl({ ...change, indexedFrom: control.indexedFrom ?? end.nextIndex })
+      this.#pauseCause = undefined
+    } catch (error) {
+      throw isOutOfSpace(error) ? new TaskPause('No space', { cause: error }) : this.failWhile('writing', error)
+    }
   }
 
   // ---- Takeover
@@ -249,27 +309,24 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
 
   // ---- Truncation
 
-  /** Removes the entries before `index` for retention, unless the epoch in which it was computed has ended. */
-  removeExpired(index: number, epochId: string): Promise<boolean> {
-    const choose = (maxIndex: number) => {
-      const isCurrent = this.#store.state.control.epochs.at(-1)!.id === epochId
-      const target = Math.min(index, maxIndex)
-      return isCurrent && target > this.storedFirstIndex ? target : undefined
-    }
+  /** Removes the entries before `index` for retention. */
+  removeExpired(index: number): Promise<boolean> {
+    const choose = () => (index > this.storedFirstIndex ? index : undefined)
     return this.applyRetention(choose, target => this.truncateHead(target))
   }
 
-  /** The record names the first message to keep, so the purge can be repeated safely at any later time. */
+  /**
+   * Stores a record that names the first message to keep, and then purges. After a crash in between, the next writer
+   * purges. The record also has the producers if the purge deletes their last snapshot, so they are never lost.
+   */
   protected async truncateStorageHead(firstIndex: number): Promise<void> {
     const frame = firstIndex < this.#store.state.end.nextIndex ? await this.#findFirstKept(firstIndex) : undefined
-    const producers = this.#config.keyIndex.historyFrom(firstIndex)
     await this.#storeControl({
       firstIndex,
-      producers,
+      takeSnapshot: () => this.#config.keyIndex.snapshot(),
       ...(frame && { firstSeq: frame.seq, firstOffset: frame.startOffset }),
     })
     this.#config.onChange()
-    this.#store.announce()
     await this.#store.purge().catch(error => {
       // The truncation is stored, so an outage does not fail it. A refusal does, or space would never be freed.
       if (isRejection(error)) throw error
@@ -279,44 +336,28 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
 
   /** Undefined if that entry is lost. The purge is then left to a later truncation. */
   #findFirstKept(index: number): Promise<Frame | undefined> {
-    return this.#config.frames.findOnLeader(index).catch((error: WalError) => {
+    return this.#config.frames.find(index).catch((error: WalError) => {
       if (error.code !== 'WAL_CORRUPT') throw error
       return undefined
     })
   }
 
-  protected async truncateStorageTail({ side, index }: TailTruncation): Promise<number> {
-    const { control, end } = this.#store.state
-    const nextIndex = index + 1
-    const history = side === 'reset' ? control.producers && NO_PRODUCERS : control.producers
-    const isEmpty = side === 'reset' || index < control.firstIndex
-    const lastTerm = isEmpty ? 0 : (await this.#config.frames.find(index)).termOf(index)
-    await this.#storeControl({
-      end: { ...end, nextIndex, lastTerm },
-      producers: history && { ...history, edits: history.edits.filter(edit => edit.index <= index) },
-      epochs: startEpoch(control.epochs, nextIndex),
-      ...(side === 'reset' && { firstIndex: nextIndex, resetCount: control.resetCount + 1 }),
-    })
-    this.#config.onTailTruncated()
-    return lastTerm
+  // JetStream cannot remove the end of a stream. `supports` excludes the calls that lead here.
+  protected readonly truncateStorageTail = (): never => {
+    throw unsupported(this, 'truncateAfter')
   }
+  protected readonly finishTailTruncation = this.truncateStorageTail
+  protected readonly readTerm = this.truncateStorageTail
 
-  protected async finishTailTruncation({ index }: TailTruncation): Promise<void> {
-    this.#store.announce()
-    await (index < this.storedFirstIndex ? this.#store.purgeOrWarn() : nextTurn())
-  }
-
-  protected readTerm(): number {
-    return INHERITED_TERM
-  }
-
-  async #storeControl(change: Partial<ControlRecord>): Promise<void> {
+  async #storeControl(change: ControlChange): Promise<void> {
     try {
       await this.#waitUntilWritable()
       const { stream } = this.#store
       if (this.status === 'paused') await stream.session.retry('truncating', () => stream.info())
       await this.#store.assertSameHistory()
-      await this.#store.storeControl(change)
+      await this.#store.publishControl(change)
+      this.#config.keyIndex.update()
+      this.#store.announce()
     } catch (error) {
       const isFatal = error instanceof WalError && error.code !== 'WAL_IO' && error.code !== 'WAL_NO_SPACE'
       throw isFatal ? this.fail(error) : error
@@ -324,6 +365,11 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
   }
 
   // ---- Shutdown
+
+  override close(): Promise<void> {
+    if (this.status === 'paused' && !this.isBusy) this.#failIfAbandoned()
+    return super.close()
+  }
 
   protected async closeStorage(): Promise<WalError | undefined> {
     this.#yielding?.resolve()
@@ -334,6 +380,7 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
       await this.#store
         .assertSameHistory()
         .then(() => this.#store.publishControl({ isClosed: true }))
+        .then(() => this.#store.announce())
         .catch(() => undefined)
     return error ?? undefined
   }

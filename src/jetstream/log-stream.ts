@@ -21,16 +21,25 @@ export type StoredMessage = Pick<StoredMsg, 'seq' | 'data'>
 const BATCH_READ_BYTES = 1 << 20
 const BATCH_READ_MESSAGES = 1000
 
+/** Which messages a leader has deleted, according to one response. */
+export interface Deletions {
+  firstSeq: number
+  lastSeq: number
+  has(seq: number): boolean
+}
+
 /**
  * Single requests to a log's stream, without retries.
  *
- * Direct gets are fast, but any replica or mirror may answer them. A frame returned by one can be verified, but the
- * absence of a frame proves nothing. Purges, the end of the log and corruption errors must rely on leader reads.
+ * Direct gets are fast, but any replica or mirror may answer them. A leader read can be outdated too, and the server
+ * reports a failed read as "no message found". So a frame can be verified, but only deletions() proves an absence.
  */
 export class LogStream {
   readonly session: Session
   readonly subjects: Subjects
   readonly name: string
+  /** As of the last info(). */
+  isReplicated: boolean
   /** The subject of the last write, until the server responds to it. */
   unansweredSubject: string | undefined
 
@@ -38,10 +47,24 @@ export class LogStream {
     this.session = session
     this.subjects = existingSubjects(session.logName, config)
     this.name = config.name
+    this.isReplicated = config.num_replicas > 1
   }
 
-  info(): Promise<StreamInfo> {
-    return this.session.streamInfo(this.name)
+  async info(): Promise<StreamInfo> {
+    const info = await this.session.streamInfo(this.name)
+    this.isReplicated = info.config.num_replicas > 1
+    return info
+  }
+
+  /** Omits the deletions after the first message if their list might not fit in a response. */
+  async deletions(): Promise<Deletions> {
+    const { session } = this
+    let { state } = await this.info()
+    if (state.num_deleted > 0 && state.num_deleted < (await session.serverInfo()).max_payload / 32)
+      state = (await session.manager.streams.info(this.name, { deleted_details: true })).state
+    const { first_seq: firstSeq, last_seq: lastSeq } = state
+    const deleted = new Set(state.deleted)
+    return { firstSeq, lastSeq, has: seq => seq < firstSeq || deleted.has(seq) }
   }
 
   async onAnnouncement(listener: (announcement: Announcement) => void): Promise<void> {
@@ -94,15 +117,18 @@ export class LogStream {
 
   /**
    * Stores messages if the stream's last sequence is `lastSeq`. Several messages form an atomic batch (NATS ADR-50).
+   * A control record also passes `controlSeq`, which must be the last sequence on its subject.
    *
    * Raw requests, because the batch commit of @nats-io/jetstream 3.4.0 drops the server's error code.
    */
-  async publish(subject: string, messages: readonly Uint8Array[], lastSeq: number): Promise<void> {
+  async publish(messages: readonly Uint8Array[], lastSeq: number, controlSeq?: number): Promise<void> {
+    const subject = controlSeq === undefined ? this.subjects.entries : this.subjects.control
     const { connection, requestTimeoutMs: timeout } = this.session
     const batchId = messages.length > 1 ? randomBytes(8).toString('hex') : undefined
     const responses = messages.map((data, i) => {
       const fields = headers()
       if (i === 0) fields.set('Nats-Expected-Last-Sequence', String(lastSeq))
+      if (i === 0 && controlSeq !== undefined) fields.set('Nats-Expected-Last-Subject-Sequence', String(controlSeq))
       if (batchId !== undefined) {
         fields.set('Nats-Batch-Id', batchId)
         fields.set('Nats-Batch-Sequence', String(i + 1))

@@ -13,15 +13,19 @@ import { abortable } from '../util/abort.js'
 import { type Clock, systemClock } from '../util/clock.js'
 import { backupToDirectory } from './backup.js'
 import { closeConsumers, JetStreamCheckpoints } from './checkpoints.js'
-import { claimLog } from './claim.js'
-import { randomId } from './control.js'
+import { Claimant } from './claim.js'
+import { emptyState, randomId } from './control.js'
 import { describeCause, NO_SUITABLE_PEERS, NOT_CLUSTERED, STREAM_EXISTS, serverCode, streamNotFound } from './errors.js'
+import { FrameSource } from './frame-source.js'
 import { JetStreamLog } from './jetstream-log.js'
 import { LogStream } from './log-stream.js'
 import type { JetStreamRetentionOptions } from './retention.js'
 import { type JetStreamOptions, Session, sessionRules } from './session.js'
 import { createSubjects, newStreamConfig, streamName, validateLogStream } from './settings.js'
+import { StreamKeyIndex } from './stream-key-index.js'
 import { DEFAULT_READ_CACHE_BYTES } from './stream-reader.js'
+import { StreamSpace } from './stream-space.js'
+import { StreamStore } from './stream-store.js'
 import { supportedMethods } from './support.js'
 
 /** Options that mean the same as in `openWal()`. */
@@ -39,9 +43,18 @@ const COMMON_OPTIONS = [
 
 /** Options of `openJetStreamWal()`. The file-specific options of `openWal()` are rejected. */
 export interface JetStreamWalOptions extends JetStreamOptions, Pick<WalOptions, (typeof COMMON_OPTIONS)[number]> {
+  /**
+   * What an acknowledgment guarantees. Required, because only the servers' configuration can make it true.
+   *
+   * - `'disk'`: a majority of the replicas has synced the entry. Every server must have `sync_interval: always`.
+   * - `'quorum'`: a majority has the entry, possibly only in the page cache. Power loss on one server can lose it if
+   *   another is down or lagging. `durableIndex` does not advance, and `sync()` and `waitForDurable()` fail with
+   *   WAL_UNSUPPORTED.
+   */
+  durability: 'quorum' | 'disk'
   /** The replica count of a new stream. Defaults to 3 in a cluster and 1 on a single server. */
   replicas?: 1 | 3 | 5 | undefined
-  /** `max_bytes` of a new stream. At this size the log pauses with WAL_NO_SPACE. Unlimited by default. */
+  /** `max_bytes` of a new stream. The log pauses about 40 kB below it, with WAL_NO_SPACE. Unlimited by default. */
   maxBytes?: number | undefined
   /** Monitoring URLs such as `http://host:8222`. With `durability: 'disk'`, opening verifies that the servers fsync. */
   monitorUrl?: string | readonly string[] | undefined
@@ -50,6 +63,17 @@ export interface JetStreamWalOptions extends JetStreamOptions, Pick<WalOptions, 
    * @defaultValue true
    */
   takeOver?: boolean | undefined
+  /**
+   * With `takeOver: false`, milliseconds to wait as a standby before failing with WAL_LOCKED. May be Infinity. A standby
+   * keeps its key index current, and takes over once the writer has closed or has been absent for `reconnectGraceMs`.
+   * @defaultValue 0
+   */
+  lockTimeoutMs?: number | undefined
+  /**
+   * Milliseconds for which a standby lets a disconnected writer reconnect.
+   * @defaultValue 5000
+   */
+  reconnectGraceMs?: number | undefined
   /** Removes the oldest entries automatically. By default nothing is removed. */
   retention?: JetStreamRetentionOptions | undefined
   /**
@@ -59,13 +83,14 @@ export interface JetStreamWalOptions extends JetStreamOptions, Pick<WalOptions, 
   maxInFlight?: number | undefined
   /**
    * The target size of a message, in bytes. A single entry or batch can exceed it.
-   * @defaultValue 262144 (256 KiB)
+   * @defaultValue 262144 (256 KiB), or 16384 (16 KiB) for entries with keys, because reading one fetches its message
    */
   frameMaxBytes?: number | undefined
 }
 
 type OpenOptions = JetStreamWalOptions & { encoding?: Encoding<never, unknown> | undefined }
 
+const DEFAULT_MAX_IN_FLIGHT = 8
 /** Covers the frame header and the entry header. */
 const ENTRY_OVERHEAD_BYTES = 128
 /** The server's file store rejects messages of 32 MiB, whatever its max_payload. */
@@ -86,6 +111,8 @@ const openRules = {
     isType: (value: unknown) => typeof value === 'string' || Array.isArray(value),
   },
   takeOver: rules.boolean,
+  lockTimeoutMs: rules.waitTimeout,
+  reconnectGraceMs: integerOf(1),
   retention: optionsOf({
     maxBytes: integerOf(1),
     maxAgeMs: integerOf(1),
@@ -102,14 +129,14 @@ const openRules = {
  *
  * @example
  * ```ts
- * const wal = await openJetStreamWal(await connect(), 'orders', { encoding: json() })
+ * const wal = await openJetStreamWal(await connect(), 'orders', { encoding: json(), durability: 'disk' })
  * await wal.append({ item: 'tea' })
  * ```
  *
  * @throws WAL_NOT_FOUND with `createIfMissing: false`, or WAL_LOCKED with `takeOver: false`.
  * @throws WAL_MISMATCH if the log uses another encoding.
  * @throws WAL_INVALID_OPTION also if a setting of the existing stream or bucket could lose data.
- * @throws WAL_NO_SPACE if other streams have used up the quota.
+ * @throws WAL_NO_SPACE if the account or server is full, or restarts have used up the room below `max_bytes`.
  * @throws WAL_IO after `timeoutMs`, for a missing permission, or if the server rejects a request.
  * @throws WAL_CORRUPT if the end of the log is missing, or WAL_UNSUPPORTED_VERSION before nats-server 2.12.
  */
@@ -121,12 +148,12 @@ export function openJetStreamWal<In, Out>(
 export function openJetStreamWal(
   connection: NatsConnection,
   name: string,
-  options?: JetStreamWalOptions & { encoding?: undefined },
+  options: JetStreamWalOptions & { encoding?: undefined },
 ): Promise<Wal<Buffer, Uint8Array | string>>
 export function openJetStreamWal(
   connection: NatsConnection,
   name: string,
-  options: OpenOptions = {},
+  options: OpenOptions,
 ): Promise<Wal<unknown, never>> {
   return openJetStream(connection, name, options, systemClock)
 }
@@ -138,7 +165,13 @@ export async function openJetStream(
   options: OpenOptions,
   clock: Clock,
 ): Promise<Wal<unknown, never>> {
-  checkOptions('openJetStreamWal()', options, openRules)
+  checkOptions('openJetStreamWal()', options ?? {}, openRules)
+  if (options?.durability === undefined)
+    throw invalidOption(
+      "Option 'durability' of openJetStreamWal() is required. Use 'disk' if every server has sync_interval: always, or 'quorum' to accept that power loss on one server can lose acknowledged entries",
+    )
+  if (options.takeOver === undefined && (options.lockTimeoutMs ?? options.reconnectGraceMs) !== undefined)
+    throw invalidOption("Options 'lockTimeoutMs' and 'reconnectGraceMs' of openJetStreamWal() need takeOver: false")
   const session = await Session.create('openJetStreamWal()', connection, name, options)
   try {
     return await openInSession(session, options, clock)
@@ -157,7 +190,7 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
     await abortable(Promise.all(checks), input.signal)
   }
   const server = await retry(() => session.serverInfo())
-  const { config, state } = await retry(() => findOrCreateStream(session, input))
+  const { config } = await retry(() => findOrCreateStream(session, input))
   const stream = new LogStream(session, config)
   validateLogStream(config, stream.subjects)
   const { messageBytes, maxEntryBytes } = sizeLimits(session, server, config)
@@ -171,17 +204,37 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
   await retry(() =>
     Promise.all([stream.subjects.tip, stream.subjects.writer].map(subject => session.assertCanPublish(subject))),
   )
-  await retry(() => stream.onAnnouncement(announcement => log?.onAnnouncement(announcement)))
-  const { takeOver = true, maxInFlight = 8, frameMaxBytes = 256 << 10 } = input
-  const writer = { id: randomId(), description: `process ${process.pid} on ${hostName()}`, maxInFlight }
-  const onYieldRequest = (durationMs: number) => log?.writer.yieldFor(durationMs)
-  const claim = await claimLog(
-    { stream, encoding: encoding.name, startIndex, takeOver, writer, messageBytes, logger, onYieldRequest },
-    limit,
-  )
-  checkpoints.writerRevision = claim.store.state.control.revision
+  const { takeOver = true, lockTimeoutMs = 0, reconnectGraceMs = 5000, maxInFlight = DEFAULT_MAX_IN_FLIGHT } = input
+  const store = new StreamStore(stream, emptyState(encoding.name, startIndex), messageBytes, logger)
+  const capacity = store.space.capacity(config.max_bytes, maxInFlight, `Setting max_bytes of stream ${config.name}`)
+  // A commit larger than the stream could never be stored.
+  const frameLimit = (defaultBytes: number) =>
+    Math.min(input.frameMaxBytes ?? defaultBytes, messageBytes, Math.floor(capacity / 4))
+  const reload = () => session.retry('opening', signal => store.reload(signal), session.startLimit(input.signal))
+  const refresh = () => log?.writer.assertOwnership() ?? reload()
+  const frames = new FrameSource({ stream, cacheBytes: options.readCacheBytes, view: () => store.state, refresh })
+  const keyIndex = new StreamKeyIndex(frames)
+  let indexError: WalError | undefined
+  const loadIndex = async () => {
+    // After a loss, the rest of the log stays usable, and keyed operations report the error.
+    indexError = await keyIndex
+      .query(() => undefined)
+      .catch((error: WalError) => (error.code === 'WAL_CORRUPT' ? error : Promise.reject(error)))
+  }
+  const claimant = new Claimant({
+    ...{ store, takeOver, reconnectGraceMs, loadIndex },
+    lockTimeoutMs: takeOver ? 0 : lockTimeoutMs,
+    encoding: encoding.name,
+    startIndex: input.startIndex,
+    signal: input.signal,
+    writer: { id: randomId(), description: `process ${process.pid} on ${hostName()}`, maxInFlight },
+    onYieldRequest: durationMs => log?.writer.yieldFor(durationMs),
+  })
+  await retry(() => stream.onAnnouncement(announcement => (log ?? claimant).onAnnouncement(announcement)))
+  const claim = await claimant.claim()
+  checkpoints.writerRevision = store.state.control.revision
   // Completes a purge that a crash interrupted.
-  if (Math.max(1, state.first_seq) < claim.store.state.control.firstSeq) await claim.store.purgeOrWarn(limit)
+  if (store.isPurgePending) await store.purgeOrWarn(session.startLimit(input.signal))
 
   const durationMs = clock.monotonic() - startedAt
   const wal = new WalImpl<unknown, never>({
@@ -195,12 +248,14 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
         options,
         checkpoints,
         supports: supportedMethods(input.durability),
-        // A commit larger than the stream could never be stored.
-        frameBytes: Math.min(frameMaxBytes, messageBytes, orUnlimited(config.max_bytes) / 4),
+        store,
+        frames,
+        keyIndex,
+        frameLimits: { frameBytes: frameLimit(256 << 10), keyedFrameBytes: frameLimit(16 << 10) },
         retention: input.retention,
         closeConsumers: (): Promise<void> => closeConsumers(consumers),
         backup: (directory, backupOptions) =>
-          backupToDirectory(wal, { encodingName: encoding.name, logger }, directory, backupOptions),
+          backupToDirectory({ log: log!, store, frames, consumers, logger }, directory, backupOptions),
       })
       const { reader } = log
       const consumers = new Consumers({
@@ -216,7 +271,10 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
     },
   }) as unknown as Wal<unknown, never>
   try {
-    await abortable(log!.start(), input.signal)
+    // Admission and truncation query the index synchronously.
+    await abortable(loadIndex(), input.signal)
+    if (indexError !== undefined) logger.warn({ log: session.name, error: indexError }, 'cannot load the key index')
+    log!.startRetention()
     return wal
   } catch (error) {
     log!.writer.fail(logClosed(session.name))
@@ -233,6 +291,8 @@ async function findOrCreateStream(session: Session, options: OpenOptions): Promi
   const domain = /^\$JS\.([^.]+)\.API$/.exec(apiPrefix)?.[1] ?? server.domain
   // A standalone server may become a hub or a leaf later. Its name need not be unique, but its id is random.
   const subjects = createSubjects(logName, domain ?? server.cluster ?? server.server_id.slice(-10))
+  const space = new StreamSpace(subjects.control.length, server.max_payload)
+  space.capacity(options.maxBytes ?? 0, options.maxInFlight ?? DEFAULT_MAX_IN_FLIGHT, "Option 'maxBytes'")
   const create = (replicas: number) =>
     manager.streams.add(newStreamConfig(logName, subjects, replicas, options.maxBytes))
   const mayBeClustered = server.cluster !== undefined || apiPrefix !== '$JS.API'

@@ -2,7 +2,6 @@ import type { RetentionHold } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
 import type { Logger } from '../core/types.js'
 import type { EventPublisher } from '../log/event-publisher.js'
-import { abortable } from '../util/abort.js'
 import type { Clock } from '../util/clock.js'
 import type { JetStreamCheckpoints } from './checkpoints.js'
 import { type FrameSource, interpolate } from './frame-source.js'
@@ -10,7 +9,7 @@ import type { StreamStore } from './stream-store.js'
 
 /** Limits beyond which the oldest entries are removed. */
 export interface JetStreamRetentionOptions {
-  /** Approximate size of the stream to keep, in bytes. The last commit is kept whole, but older batches may be split. */
+  /** Approximate size of the entries to keep, in bytes. The last commit is kept whole, but older batches may be split. */
   maxBytes?: number | undefined
   /** Milliseconds to keep an entry after the server stored it. The writer's and servers' clocks should agree. */
   maxAgeMs?: number | undefined
@@ -34,7 +33,7 @@ export interface RetentionConfig {
   logger: Logger
   publisher: EventPublisher
   isPaused: () => boolean
-  remove: (index: number, epochId: string) => Promise<boolean>
+  remove: (index: number) => Promise<boolean>
 }
 
 interface Reader {
@@ -49,8 +48,8 @@ const IDLE_INTERVAL_MS = 5000
 const BUSY_INTERVAL_MS = 50
 const BLOCKED_INTERVAL_MS = 1000
 /**
- * An excess below both this size and maxBytes / 8 waits for the idle pass. Each removal writes a control record, so
- * removing after every small commit would fill the log with those records.
+ * An excess below both this size and maxBytes / 8 waits for the idle pass. Each removal writes a control record and
+ * purges the stream, which is too expensive after every small commit.
  */
 const TOLERATED_EXCESS_BYTES = 64 << 10
 
@@ -63,8 +62,6 @@ export class JetStreamRetention {
   #held = { firstIndex: 0, expiredIndex: 0, bytes: 0 }
   #timer: { delayMs: number; cancel: () => void } | undefined
   #isStopped = false
-  #suspensions = 0
-  #lastRemoval: Promise<boolean> | undefined
 
   constructor(options: JetStreamRetentionOptions, config: RetentionConfig) {
     this.#options = options
@@ -78,17 +75,6 @@ export class JetStreamRetention {
   hold(hold: RetentionHold): () => void {
     this.#holds.add(hold)
     return () => this.#holds.delete(hold)
-  }
-
-  /** Calls `run` once no removal is in progress, and starts none until it has finished. */
-  async suspendDuring<R>(run: () => Promise<R>, signal: AbortSignal | undefined): Promise<R> {
-    this.#suspensions++
-    try {
-      await abortable(Promise.allSettled([this.#lastRemoval]), signal)
-      return await run()
-    } finally {
-      this.#suspensions--
-    }
   }
 
   /** An estimate based on the last pass. */
@@ -137,21 +123,18 @@ export class JetStreamRetention {
 
   async #runPass(): Promise<boolean> {
     const { store, remove } = this.#config
-    const { firstIndex, epochs } = store.state.control
+    const { firstIndex } = store.state.control
     if (firstIndex === store.state.end.nextIndex) return false
     const expiredIndex = Math.max(await this.#firstWithinSize(), await this.#firstWithinAge())
     if (expiredIndex <= firstIndex) return false
     const index = await this.#applyHolds(expiredIndex)
-    if (index <= firstIndex || this.#isStopped || this.#suspensions > 0) return false
-    this.#lastRemoval = remove(index, epochs.at(-1)!.id)
-    return this.#lastRemoval
+    return index > firstIndex && !this.#isStopped && remove(index)
   }
 
   async #firstWithinSize(): Promise<number> {
     const { store, frames } = this.#config
     const { maxBytes = Infinity } = this.#options
     if (store.usedBytes <= maxBytes) return 0
-    // Control records after the last commit do not count. Otherwise each removal would cause the next one.
     const last = await frames.find(store.state.end.nextIndex - 1)
     return Math.min(await frames.findCommitStart(last), await this.#indexAtOffset(last.offset - maxBytes))
   }
@@ -192,7 +175,7 @@ export class JetStreamRetention {
   async #applyHolds(expiredIndex: number): Promise<number> {
     const { store, frames, checkpoints, logger, publisher } = this.#config
     const { holdForConsumers, maxHeldBytes = 8 * 1024 ** 3 } = this.#options
-    if (holdForConsumers !== false) await checkpoints.refresh()
+    if (holdForConsumers !== false) await checkpoints.refresh({ exact: true })
     const readers = this.#readers().filter(({ from }) => from < expiredIndex)
     const neededIndex = readers.reduce((lowest, { from }) => Math.min(lowest, from), expiredIndex)
     const firstIndex = Math.max(neededIndex, store.state.control.firstIndex)

@@ -30,16 +30,6 @@ export interface JetStreamOptions {
   /** The subject prefix of a JetStream API imported from another account. Cannot be combined with `domain`. */
   apiPrefix?: string | undefined
   /**
-   * What an acknowledgment guarantees.
-   *
-   * - `'quorum'`: a majority of the replicas has the entry, possibly only in the page cache. `durableIndex` does not
-   *   advance, and `sync()` and `waitForDurable()` fail with WAL_UNSUPPORTED.
-   * - `'disk'`: a majority has also synced it. Use this only if every server has `sync_interval: always`.
-   *
-   * @defaultValue 'quorum'
-   */
-  durability?: 'quorum' | 'disk' | undefined
-  /**
    * Milliseconds for which opening, a read, a write or a checkpoint is retried before it fails.
    * @defaultValue 60000
    */
@@ -76,6 +66,11 @@ const connectionRule = {
 
 /** A restarting server briefly reports existing streams as missing, so a known stream gets this many more attempts. */
 export const NOT_FOUND_RETRIES = 4
+
+// From server/raft.go in nats-server: replicas answer a heartbeat every second, and start an election after 4 s or more
+// without one. A leader steps down 10 to 20 s after it has lost its majority.
+const MAX_SILENCE_NS = 3e9
+const FORMER_LEADER_MS = 20_000
 
 export interface RetryLimit {
   /** Monotonic time. */
@@ -183,12 +178,28 @@ export class Session {
     throw new WalError('WAL_UNSUPPORTED_VERSION', `nats-server ${info.version} is too old. Upgrade to 2.12 or later.`)
   }
 
-  /** Returns the leader's view of a stream. Replicas answer if there is no leader, but their state may be stale. */
+  /**
+   * Returns the leader's view of a stream. Throws a retryable error if a replica answers because there is no leader, or
+   * if the leader has not heard from a majority recently, because they may have elected another.
+   */
   async streamInfo(stream: string, subjectFilter?: string): Promise<StreamInfo> {
     const request = subjectFilter === undefined ? undefined : { subjects_filter: subjectFilter }
     const info = await this.manager.streams.info(stream, request)
-    if (info.config.num_replicas > 1 && !info.cluster?.leader) throw new NoLeaderError(`Stream ${stream} has no leader`)
-    return info
+    const replicas = info.config.num_replicas
+    if (replicas === 1 || (info.cluster?.leader && 2 * replicasInContact(info) > replicas)) return info
+    throw new NoLeaderError(`Stream ${stream} has no leader`)
+  }
+
+  /**
+   * Throws a retryable error while a former leader may still answer reads. For reads whose result cannot be verified.
+   * Resolves with false if the stream does not exist.
+   */
+  async assertSoleLeader(stream: string): Promise<boolean> {
+    const info = await this.findStream(stream)
+    if (info === undefined) return false
+    const leaderMs = Date.parse(info.ts ?? '') - Date.parse(info.cluster?.leader_since ?? info.created)
+    if (replicasInContact(info) >= info.config.num_replicas || leaderMs > FORMER_LEADER_MS) return true
+    throw new NoLeaderError(`The former leader of stream ${stream} may still be answering`)
   }
 
   /** Like streamInfo(), but resolves with undefined if, and only if, the server says that the stream does not exist. */
@@ -283,6 +294,11 @@ export class Session {
   close(): void {
     this.#closed.abort(logClosed(this.name))
   }
+}
+
+/** Includes the leader. `active` is the time since the last contact, or 0 if there was none. */
+function replicasInContact({ cluster }: StreamInfo): number {
+  return 1 + (cluster?.replicas ?? []).filter(({ active }) => active > 0 && active < MAX_SILENCE_NS).length
 }
 
 function listenersOf(connection: NatsConnection): Set<ConnectionListener> {

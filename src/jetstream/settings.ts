@@ -10,8 +10,6 @@ export interface Subjects {
   tip: string
   /** Not stored: liveness checks and takeover requests for the writer. */
   writer: string
-  /** The stream's only subject while a record is parked, so that a write based on an older one fails. */
-  parked: (id: string) => string
 }
 
 /**
@@ -21,13 +19,7 @@ export interface Subjects {
 export function createSubjects(logName: string, scope: string | undefined): Subjects {
   const suffix = scope ? `@${scope.replace(/[\s.*>@]/g, '_')}` : ''
   const subject = (kind: string) => `wal.${logName}.${kind}${suffix}`
-  return {
-    entries: subject('log'),
-    control: subject('ctl'),
-    tip: subject('tip'),
-    writer: subject('writer'),
-    parked: id => subject(`parked-${id}`),
-  }
+  return { entries: subject('log'), control: subject('ctl'), tip: subject('tip'), writer: subject('writer') }
 }
 
 export function existingSubjects(logName: string, config: StreamConfig): Subjects {
@@ -54,27 +46,6 @@ export function newStreamConfig(logName: string, subjects: Subjects, replicas: n
   } satisfies Partial<StreamConfig>
 }
 
-/** The stream metadata key that holds the control record of a parked stream. */
-export const PARKED_KEY = 'walrus-control'
-
-/** The update that stores a control record in the stream's metadata and makes `subject` the only way to publish. */
-export function parkedConfig({ metadata }: StreamConfig, { control }: Subjects, subject: string, record: string) {
-  return {
-    subjects: [subject],
-    subject_transform: { src: subject, dest: control },
-    metadata: { ...metadata, [PARKED_KEY]: record },
-  }
-}
-
-/** The update that reverts parkedConfig(). */
-export function unparkedConfig(config: StreamConfig, { entries, control }: Subjects) {
-  const { [PARKED_KEY]: _, ...metadata } = config.metadata ?? {}
-  return { subjects: [entries, control], metadata, subject_transform: undefined as never }
-}
-
-/** The server deletes the update lock after this time. */
-export const LOCK_LEASE_MS = 20_000
-
 const UNSET = [undefined, null, false, 0, -1, '']
 const REMOVES_DATA = 'the server would delete data that is still needed'
 
@@ -89,6 +60,7 @@ const COMMON_REQUIREMENTS: Requirement[] = [
   ['storage', ['file'], 'a server restart would lose data'],
   ['persist_mode', [...UNSET, 'default'], 'the server would acknowledge data before writing it'],
   ['sources', UNSET, 'other streams would add messages'],
+  ['subject_transform', UNSET, 'messages would be stored under other subjects'],
   ['no_ack', UNSET, 'writes would not be acknowledged'],
 ]
 
@@ -106,25 +78,16 @@ const LOG_REQUIREMENTS: Requirement[] = [
   ['allow_atomic', [true], 'takeovers and large batches would fail'],
 ]
 
-const NO_TRANSFORM: Requirement = ['subject_transform', UNSET, 'messages would be stored under other subjects']
-
 /** @throws WAL_INVALID_OPTION naming a setting under which the server could lose, duplicate or reorder entries. */
 export function validateLogStream(config: StreamConfig, { entries, control }: Subjects): void {
   validate(config, LOG_REQUIREMENTS)
-  const maxLeaseNs = config.consumer_limits?.inactive_threshold ?? 0
-  if (maxLeaseNs > 0 && maxLeaseNs < LOCK_LEASE_MS * 1e6) {
-    const expected = `unset or have an inactive_threshold of at least ${LOCK_LEASE_MS / 1000} seconds`
-    throw invalidSetting(config, 'consumer_limits', expected, 'a full log could not be opened or truncated')
-  }
-  if (config.metadata?.[PARKED_KEY] !== undefined) return
-  validate(config, [NO_TRANSFORM])
   if (config.subjects?.toSorted().join() === [control, entries].join()) return
   throw invalidSetting(config, 'subjects', `${control} and ${entries}`, 'the stream would store unrelated messages')
 }
 
 /** @throws WAL_INVALID_OPTION naming a setting under which the server could lose checkpoints. */
 export function validateBucket(config: StreamConfig): void {
-  validate(config, [...COMMON_REQUIREMENTS, NO_TRANSFORM])
+  validate(config, COMMON_REQUIREMENTS)
 }
 
 function validate(config: StreamConfig, requirements: readonly Requirement[]): void {

@@ -1,22 +1,25 @@
 import type { NatsConnection } from '@nats-io/nats-core'
-import { beforeAll, describe } from 'vitest'
+import { beforeAll, beforeEach, describe, type TestContext } from 'vitest'
 import { NatsCluster } from '../jetstream/cluster.js'
 import { jetStreamFixture } from '../jetstream/fixture.js'
 import { oneServer } from '../jetstream/one-server.js'
 import { busyWriterSuite } from './busy-writer-suite.js'
-import { truncationOrderSuite } from './concurrent-truncation-suite.js'
 import { idleCursorSuite } from './follow-suite.js'
 import { basicSuites, faultSuites, oneKeySuites, streamSuites } from './suites.js'
 
+let current: TestContext
+beforeEach(context => {
+  current = context
+})
+
 describe('JetStream', () => {
   const nats = oneServer()
-  const createFixture = Object.assign(() => jetStreamFixture(nats.nc), { hasFiles: false })
+  const createFixture = Object.assign(() => jetStreamFixture(nats.nc, current), { hasFiles: false })
   basicSuites(createFixture)
   idleCursorSuite(createFixture)
   faultSuites(createFixture)
   streamSuites(createFixture)
   oneKeySuites(createFixture)
-  truncationOrderSuite(createFixture)
 })
 
 // Replicas lag a busy leader, and any of them may answer a read.
@@ -27,5 +30,5 @@ describe('JetStream on three nodes', () => {
     connection = await cluster.connect()
     return () => cluster.remove()
   })
-  busyWriterSuite(() => jetStreamFixture(connection))
+  busyWriterSuite(() => jetStreamFixture(connection, current))
 })

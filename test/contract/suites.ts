@@ -46,9 +46,10 @@ export function basicSuites(createFixture: FixtureFactory): void {
   reverseSuite(createFixture)
   consumerSuite(createFixture)
   concurrentReadersSuite(createFixture)
-  concurrentTruncationSuite(createFixture)
   followSuite(createFixture)
-  if (createFixture.hasFiles !== false) appendSyncSuite(createFixture)
+  if (createFixture.hasFiles === false) return
+  concurrentTruncationSuite(createFixture)
+  appendSyncSuite(createFixture)
 }
 
 /** The suites that control the clock, or delay and fail writes. */

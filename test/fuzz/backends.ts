@@ -43,7 +43,7 @@ export function jetStreamBackend(root: string, connection: NatsConnection): Back
   const name = `fuzz-${randomUUID()}`
   return {
     scratch: root,
-    unsupported: ['appendSync', 'rotate', 'getSync'],
+    unsupported: ['appendSync', 'rotate', 'getSync', 'truncateAfter', 'reset'],
     open: ({ highWaterMark }) =>
       openJetStreamWal(connection, name, { encoding, durability: 'disk', highWaterMark: highWaterMark! }),
     follow: () => followJetStreamWal(connection, name, { encoding }),

@@ -1,14 +1,14 @@
 import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { jetstreamManager } from '@nats-io/jetstream'
 import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { json, text } from '../../src/codec/encodings/encoding.js'
-import type { Wal } from '../../src/core/types.js'
-import { openJetStream, openJetStreamWal } from '../../src/jetstream/open.js'
+import { openJetStreamWal } from '../../src/jetstream/open.js'
 import { appendEach, collectData } from '../contract/fixture.js'
-import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { walError } from '../helpers/waiting.js'
+import { Gate, intercept } from './connections.js'
 import { eventually, openWriter, startServer, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
@@ -18,7 +18,7 @@ afterAll(() => rmSync(root, { recursive: true }))
 
 it('copies the stored bytes without decoding them', async () => {
   const encoding = json<number>({ upcast: euros => 100 * Number(euros) })
-  const wal = await openJetStreamWal(nats.nc, uniqueName(), { encoding })
+  const wal = await openJetStreamWal(nats.nc, uniqueName(), { encoding, durability: 'quorum' })
   onTestFinished(() => wal.close())
   await wal.append(2, { key: 'k', producer: { id: 'p', sequence: 7 } })
   const copy = await openLog((await wal.backup(join(root, 'upcast'))).directory, { encoding })
@@ -37,19 +37,42 @@ it('copies an entry that exceeds the default limit of a file log', async () => {
   expect(await wal.backup(join(root, 'large'))).toMatchObject({ lastIndex: 1 })
 })
 
-it('suspends retention until the copy is complete', async () => {
-  const clock = new ManualClock()
-  const options = { encoding: text(), retention: { maxBytes: 1, holdForConsumers: false } }
-  const wal = (await openJetStream(nats.nc, uniqueName(), options, clock)) as unknown as Wal<string>
-  onTestFinished(() => wal.close())
+it('copies the entries that truncateBefore() removes meanwhile, and then purges them', async () => {
+  const name = uniqueName()
+  const gate = new Gate()
+  const connection = intercept(nats.nc, (subject, send) =>
+    subject.includes('.DIRECT.GET.') ? gate.pass().then(send) : send(),
+  )
+  const wal = await openWriter(connection, name)
   await appendEach(wal, '1', '2', '3')
-  const backup = wal.backup(join(root, 'retention'))
-  await clock.advance(50)
-  const copy = await openLog((await backup).directory, { encoding: text() })
-  expect(await collectData(copy.replay())).toEqual(['1', '2', '3'])
-  await copy.close()
-  await clock.advance(5000)
-  await eventually(() => wal.firstIndex === 3)
+  await wal.append('4', { producer: { id: 'p', sequence: 4 } })
+  gate.isClosed = true
+  const backup = wal.backup(join(root, 'queue'))
+  await eventually(() => gate.waiting)
+  await wal.append('5', { producer: { id: 'p', sequence: 5 } })
+  await wal.truncateBefore(6)
+  gate.open()
+  await using copy = await openLog((await backup).directory, { encoding: text() })
+  expect([await collectData(copy.replay()), await copy.lastSequence('p')]).toEqual([['1', '2', '3', '4'], 4n])
+  expect((await (await jetstreamManager(nats.nc)).streams.info(`WAL_${name}`)).state.messages).toBe(1)
+})
+
+it('preserves entry ids across writer restarts, and gives later entries of the backup their own', async () => {
+  const name = uniqueName()
+  let wal = await openWriter(nats.nc, name)
+  for (const _ of [1, 2, 3]) {
+    await appendEach(wal, 'a', 'b')
+    wal = await openWriter(nats.nc, name)
+  }
+  await wal.append('c')
+  await wal.truncateBefore(3)
+  await wal.consumer('view').checkpoint(2)
+  await using copy = await openLog((await wal.backup(join(root, 'ids'))).directory, { encoding: text() })
+  const indexes = [3, 4, 5, 6, 7]
+  expect(indexes.map(index => copy.entryId(index))).toEqual(indexes.map(index => wal.entryId(index)))
+  expect(copy.entryId(await copy.append('d'))).not.toBe(wal.entryId(await wal.append('e')))
+  expect((await copy.consumer('view').entries().next()).value).toMatchObject({ index: 3 })
+  expect(await copy.verify()).toMatchObject({ ok: true })
 })
 
 it('reports a file system error as WAL_IO', async () => {
@@ -60,9 +83,11 @@ it('reports a file system error as WAL_IO', async () => {
 
 it('logs a warning for a checkpoint that it omits', async () => {
   const logger = { debug() {}, info() {}, warn: vi.fn(), error() {} }
-  const wal = await openWriter(nats.nc, uniqueName(), { logger })
-  await wal.consumer('view').checkpoint(await wal.append('undone'))
-  await wal.truncateAfter(0)
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name, { logger })
+  await wal.consumer('view').checkpoint(0)
+  await wal.append('a')
+  await nats.nc.request(`$KV.WALC_${name}.view`, 'not a checkpoint')
   await wal.backup(join(root, 'diverged'))
   expect(logger.warn).toHaveBeenCalledWith(
     expect.objectContaining({ consumer: 'view' }),

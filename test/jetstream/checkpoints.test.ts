@@ -8,6 +8,7 @@ import type { Wal, WalReader } from '../../src/core/types.js'
 import { openJetStream } from '../../src/jetstream/open.js'
 import { fill, range } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { walError } from '../helpers/waiting.js'
 import { Gate, intercept, jsonResponse, withoutAnnouncements, withoutCheckpointUpdates } from './connections.js'
 import { eventually, openFollower, openWriter, snapshotStream, uniqueName } from './helpers.js'
@@ -32,6 +33,19 @@ async function createLog() {
   const remote = await openFollower(nats.nc, name)
   await remote.consumer('view').checkpoint(2)
   return { name, wal, remote }
+}
+
+/** Consumer 'view' has processed 15 entries, but those after 10 were replaced when the stream was restored. */
+async function createDivergedLog() {
+  const { name, wal: first } = await createLog()
+  const restore = await snapshotStream(nats.nc, `WAL_${name}`)
+  await fill(first, 5)
+  await first.consumer('view').checkpoint(15)
+  await first.close()
+  await restore()
+  const wal = await openWriter(nats.nc, name)
+  await fill(wal, 10)
+  return { name, wal }
 }
 
 /** Processes one entry with consumer 'view' and returns its index. */
@@ -193,12 +207,13 @@ describe('a checkpoint', () => {
       expect(await walError(processNext(log), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
   })
 
-  it('stays valid at an entry whose epoch is older than the last 1,000', async () => {
+  it.runIf(IS_SOAK)('stays valid at an entry whose epoch is older than the last 1,000', async () => {
     const name = uniqueName()
-    const first = await openWriter(nats.nc, name)
-    for (const index of range(1, 1005)) {
-      await first.appendBatch(['kept', 'dead'])
-      await first.truncateAfter(index)
+    let first = await openWriter(nats.nc, name)
+    for (const _ of range(1, 1002)) {
+      await first.append('entry')
+      await first.close()
+      first = await openWriter(nats.nc, name)
     }
     expect(await processNext(first)).toBe(1)
     await first.append('last')
@@ -219,13 +234,10 @@ describe('a checkpoint', () => {
     expect(await error).toMatchObject({ lost: 'after', firstIndex: 11 })
   })
 
-  it("fails with lost: 'after' if it has diverged and the head is then truncated past it", async () => {
-    const { wal, remote } = await createLog()
-    await remote.consumer('view').checkpoint(8)
-    await wal.truncateAfter(5)
-    await fill(wal, 10)
-    await wal.truncateBefore(12)
-    expect(await walError(processNext(wal), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after', firstIndex: 6 })
+  it("fails with lost: 'after' if it has diverged and the head is then truncated", async () => {
+    const { wal } = await createDivergedLog()
+    await wal.truncateBefore(11)
+    expect(await walError(processNext(wal), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after', firstIndex: 11 })
   })
 
   it('is not rewound because its follower once read an empty log', async () => {
@@ -300,7 +312,7 @@ describe('retention', () => {
   /** expire() appends an entry, runs one pass that keeps only that and the held entries, and returns `firstIndex`. */
   async function openWithRetention(name: string, connection = nats.nc, timeoutMs?: number) {
     const clock = new ManualClock()
-    const options = { retention: { maxBytes: 1 }, encoding: text(), timeoutMs }
+    const options = { retention: { maxBytes: 1 }, encoding: text(), timeoutMs, durability: 'quorum' } as const
     const wal = (await openJetStream(connection, name, options, clock)) as Wal<string, string>
     onTestFinished(() => wal.close())
     const expire = async () => {
@@ -327,11 +339,8 @@ describe('retention', () => {
   })
 
   it('waits for the entries that replace those which a consumer has processed', async () => {
-    const { name, wal: first, remote } = await createLog()
-    await remote.consumer('view').checkpoint(10)
-    await first.truncateAfter(5)
-    await fill(first, 10)
-    expect(await (await openWithRetention(name)).expire()).toBe(6)
+    const { name } = await createDivergedLog()
+    expect(await (await openWithRetention(name)).expire()).toBe(11)
   })
 
   it("waits for a follower's consumer that started on an empty log and has not read yet", async () => {

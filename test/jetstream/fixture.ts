@@ -1,5 +1,6 @@
+import { setImmediate } from 'node:timers/promises'
 import type { NatsConnection } from '@nats-io/transport-node'
-import { onTestFinished } from 'vitest'
+import { onTestFinished, type TestContext } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
 import type { Encoding, Wal } from '../../src/core/types.js'
 import { openJetStream } from '../../src/jetstream/open.js'
@@ -11,11 +12,36 @@ import type { LogOptions } from '../helpers/open-log.js'
 import { Gate, intercept, STREAM_FULL } from './connections.js'
 import { openFollower, uniqueName } from './helpers.js'
 
+/** A skipped test abandons its assertions and streams, so their errors are ignored until it has ended. */
+function createSkip(context: TestContext): () => void {
+  const emitter: NodeJS.EventEmitter = process
+  const restores: (() => void)[] = []
+  // Registered first, so that it runs after the logs are closed.
+  onTestFinished(async () => {
+    if (restores.length > 0) await setImmediate()
+    for (const restore of restores) restore()
+  })
+  return () => {
+    for (const event of restores.length === 0 ? ['unhandledRejection', 'uncaughtException'] : []) {
+      const listeners = emitter.listeners(event) as (() => void)[]
+      emitter.removeAllListeners(event).on(event, () => {})
+      restores.push(() => {
+        emitter.removeAllListeners(event)
+        for (const listener of listeners) emitter.on(event, listener)
+      })
+    }
+    context.skip('JetStream has no tail truncation')
+  }
+}
+
 /**
  * Runs the contract suites on a new stream. setDisk() is emulated on the connection: 'held' delays writes, 'full'
  * rejects entries, and 'broken' lets another writer take over just before the next write.
+ *
+ * With `context`, a test is skipped when it calls truncateAfter() or reset(), which this backend does not have.
  */
-export function jetStreamFixture(nc: NatsConnection): SimulatedFixture {
+export function jetStreamFixture(nc: NatsConnection, context?: TestContext): SimulatedFixture {
+  const skip = context && createSkip(context)
   const clock = new ManualClock()
   const name = uniqueName()
   const gate = new Gate()
@@ -30,7 +56,8 @@ export function jetStreamFixture(nc: NatsConnection): SimulatedFixture {
   }
   const connection = intercept(nc, async (subject, send) => {
     if (!/^wal\.[^.]+\.(log|ctl)\b/.test(subject)) return send()
-    if (state === 'broken') takeover ??= openJetStream(nc, name, { encoding }, systemClock).then(wal => wal.close())
+    if (state === 'broken')
+      takeover ??= openJetStream(nc, name, { encoding, durability: 'disk' }, systemClock).then(wal => wal.close())
     await takeover
     await gate.pass()
     return state === 'full' && /\.log(@|$)/.test(subject) ? STREAM_FULL : send()
@@ -53,6 +80,7 @@ export function jetStreamFixture(nc: NatsConnection): SimulatedFixture {
       setDisk('ok')
       return wal.close().catch(() => undefined)
     })
+    if (skip !== undefined) Object.assign(wal, { truncateAfter: skip, reset: skip })
     return wal as unknown as Wal<Out, In>
   }
   const noFiles = (): never => {

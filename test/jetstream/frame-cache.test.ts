@@ -4,7 +4,15 @@ import { FrameCache } from '../../src/jetstream/frame-cache.js'
 import { range } from '../contract/fixture.js'
 
 function frame(index: number, capacity: number): Frame {
-  const header = { kind: KIND_ENTRIES, part: 0, hasMore: false, epochId: '0'.repeat(16), firstIndex: index, count: 1 }
+  const header = {
+    kind: KIND_ENTRIES,
+    part: 0,
+    hasMore: false,
+    epochId: '0'.repeat(16),
+    firstIndex: index,
+    revision: 1,
+    count: 1,
+  }
   return new Frame(index, new FrameWriter(capacity, 0).seal({ ...header, offset: 0, lastTerm: 0, maxTimestamp: 0 }))
 }
 

@@ -1,4 +1,3 @@
-import { jetstreamManager } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/nats-core'
 import { onTestFinished, vi } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
@@ -32,8 +31,8 @@ export async function startNodes(count: number, options: ServerOptions = {}) {
   return Promise.all(routes.map(start))
 }
 
-export async function openWriter(connection: NatsConnection, name: string, options: JetStreamWalOptions = {}) {
-  const wal = await openJetStreamWal(connection, name, { ...options, encoding: text() })
+export async function openWriter(connection: NatsConnection, name: string, options: Partial<JetStreamWalOptions> = {}) {
+  const wal = await openJetStreamWal(connection, name, { durability: 'quorum', ...options, encoding: text() })
   onTestFinished(() => wal.close().catch(() => undefined))
   return wal
 }
@@ -48,12 +47,6 @@ export async function openFollower(connection: NatsConnection, name: string, opt
 export async function storedData(connection: NatsConnection, name: string, options?: FollowJetStreamOptions) {
   const follower = await openFollower(connection, name, options)
   return collectData(follower.replay()).finally(() => follower.close())
-}
-
-/** Lowers `max_bytes` so that the log's stream has no room for another message. */
-export async function makeFull(connection: NatsConnection, name: string): Promise<void> {
-  const { streams } = await jetstreamManager(connection)
-  await streams.update(`WAL_${name}`, { max_bytes: (await streams.info(`WAL_${name}`)).state.bytes + 1 })
 }
 
 /** Polls without spinning, which would take CPU from the servers. */

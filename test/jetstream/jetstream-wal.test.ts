@@ -19,7 +19,7 @@ describe('openJetStreamWal()', () => {
   const root = tempDirectory('jetstream')
   afterAll(() => rmSync(root, { recursive: true }))
 
-  const open = (name: string, options?: JetStreamWalOptions) => openWriter(nats.nc, name, options)
+  const open = (name: string, options?: Partial<JetStreamWalOptions>) => openWriter(nats.nc, name, options)
 
   it('keeps entries, batches, transactions and their indexes across reopens', async () => {
     const name = uniqueName()
@@ -30,20 +30,20 @@ describe('openJetStreamWal()', () => {
     transaction.append('c')
     expect(await transaction.commit()).toEqual({ firstIndex: 8, lastIndex: 9, count: 2 })
     await wal.truncateBefore(8)
-    await wal.truncateAfter(8)
-    expect(await wal.append('C')).toBe(9)
     await wal.close()
     const reopened = await open(name)
     expect([reopened.firstIndex, reopened.lastIndex, reopened.recoveryReport.clean]).toEqual([8, 9, true])
     expect(await reopened.append('d')).toBe(10)
     expect(await reopened.getRange(8, 10)).toMatchObject([
       { index: 8, term: 3, data: 'b', transactionId: transaction.id },
-      { index: 9, term: 3, data: 'C' },
+      { index: 9, term: 3, data: 'c' },
       { index: 10, term: 3, data: 'd' },
     ])
-    await reopened.reset(100)
-    expect(await reopened.append('new')).toBe(100)
-    expect(await collectIndexes(reopened.replay())).toEqual([100])
+  })
+
+  it('requires the durability option', async () => {
+    const opening = openJetStreamWal(nats.nc, uniqueName(), {} as JetStreamWalOptions)
+    await expect(opening).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION', message: /'durability'.*'disk'/ })
   })
 
   it.each([
@@ -122,7 +122,7 @@ describe('openJetStreamWal()', () => {
     await running
   })
 
-  it('shows commits, truncations and resets to a follower', async () => {
+  it('shows commits and truncations to a follower', async () => {
     const name = uniqueName()
     const wal = await open(name)
     await wal.append('a')
@@ -133,15 +133,9 @@ describe('openJetStreamWal()', () => {
     const next = tail.next()
     await wal.append('b')
     expect((await next).value?.data).toBe('b')
-    await wal.truncateAfter(1)
-    await walError(tail.next(), 'WAL_TRUNCATED')
-    await wal.append('B')
-    await follower.waitForCommit(2)
-    expect((await follower.get(2)).data).toBe('B')
-    await wal.reset(50)
-    await wal.append('c')
-    await follower.waitForCommit(50)
-    expect([follower.firstIndex, await collectIndexes(follower.replay())]).toEqual([50, [50]])
+    await wal.truncateBefore(2)
+    await eventually(() => follower.firstIndex === 2)
+    expect(await collectIndexes(follower.replay())).toEqual([2])
   })
 
   it('rejects exactly the methods in JETSTREAM_UNSUPPORTED', async () => {
@@ -151,6 +145,8 @@ describe('openJetStreamWal()', () => {
     const calls: Record<string, () => unknown> = {
       appendSync: () => wal.appendSync('x'),
       rotate: () => wal.rotate(),
+      truncateAfter: () => wal.truncateAfter(0),
+      reset: () => wal.reset(1),
       segments: () => wal.segments(),
       sync: () => wal.sync(),
       waitForDurable: () => wal.waitForDurable(1),
@@ -168,7 +164,7 @@ describe('openJetStreamWal()', () => {
   })
 
   it('copies a log with its checkpoints to a directory and back', async () => {
-    const wal = await openJetStreamWal(nats.nc, uniqueName(), { encoding: json<number>() })
+    const wal = await openJetStreamWal(nats.nc, uniqueName(), { encoding: json<number>(), durability: 'quorum' })
     await wal.appendBatch([1, 2])
     await wal.append(3)
     await wal.consumer('view').checkpoint(2)
@@ -179,7 +175,7 @@ describe('openJetStreamWal()', () => {
       [1, 2, 3],
       2,
     ])
-    const back = await openJetStreamWal(nats.nc, uniqueName(), { encoding: json<number>() })
+    const back = await openJetStreamWal(nats.nc, uniqueName(), { encoding: json<number>(), durability: 'quorum' })
     expect(await copyWal(local, back)).toMatchObject({ entries: 3, consumers: ['view'] })
     expect(await back.verify()).toMatchObject({ ok: true, entries: 3 })
     await Promise.all([wal.close(), local.close(), back.close()])

@@ -9,7 +9,7 @@ import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 
-it('a follower tracks versions and producers through truncations, deletion and reset', async () => {
+it('a follower tracks versions and producers through truncation and deletion', async () => {
   const name = uniqueName()
   const wal = await openWriter(nats.nc, name)
   const follower = await openFollower(nats.nc, name)
@@ -23,13 +23,11 @@ it('a follower tracks versions and producers through truncations, deletion and r
   await expectState(0, undefined)
   for (const sequence of range(1, 5)) await wal.append('keyed', { key: 'k', producer: { id: 'p', sequence } })
   await expectState(5, 5n)
-  await wal.deleteProducer('p')
-  await expectState(5, undefined)
-  await wal.truncateAfter(4)
-  await expectState(3, 3n)
   await wal.truncateBefore(5)
-  await expectState(0, 3n)
-  await wal.reset(1)
+  await expectState(5, 5n)
+  await wal.truncateBefore(7)
+  await expectState(0, 5n)
+  await wal.deleteProducer('p')
   await expectState(0, undefined)
 })
 
@@ -91,4 +89,20 @@ it('reads the entries of a key concurrently, and entries of one frame with one r
   reads.total = 0
   expect(await collectData(follower.replay({ key: 'together' }))).toHaveLength(30)
   expect(reads.total).toBe(1)
+})
+
+it.each(['appends', 'batches'])('loads 100 events of a key with under 2 MB after a bulk import by %s', async mode => {
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name)
+  const events = range(1, 300).map(n => ({ data: 'x'.repeat(200), key: `account-${n}` }))
+  for (const _ of range(1, 100))
+    await (mode === 'batches'
+      ? wal.appendEntries(events)
+      : Promise.all(events.map(({ data, key }) => wal.append(data, { key }))))
+  const connection = await nats.server.connect()
+  const follower = await openFollower(connection, name)
+  await follower.version('account-7')
+  const { inBytes } = connection.stats()
+  expect(await collectData(follower.replay({ key: 'account-7' }))).toHaveLength(100)
+  expect(connection.stats().inBytes - inBytes).toBeLessThan(2_000_000)
 })

@@ -2,15 +2,16 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { jetstream, jetstreamManager } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
+import type { NatsConnection } from '@nats-io/nats-core'
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
 import { fill, range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
-import { Gate, intercept, jsonResponse, STREAM_FULL, withoutAnnouncements } from './connections.js'
+import { Gate, intercept, STREAM_FULL, withoutAnnouncements } from './connections.js'
 import {
   eventually,
   logStreamConfig,
-  makeFull,
+  openFollower,
   openWriter,
   startNodes,
   startServer,
@@ -35,73 +36,111 @@ async function fillUp(wal: Wal<string>, bytes: number): Promise<{ pending: Promi
   }
 }
 
-describe.each([
-  ['the account quota', account('max_file: 1MB'), undefined],
-  ['the server store', { jetstream: 'max_file_store: 1MB' }, undefined],
-  ['max_bytes at the per-stream cap', account('max_file: 100MB, disk_max_stream_bytes: 1MB'), 1 << 20],
-])('a log that fills %s', (_, serverOptions, maxBytes) => {
-  const options = { maxBytes, resumeRetryMs: 0 }
+describe('a log that reaches max_bytes', () => {
+  const nats = oneServer()
+  const options = { maxBytes: 200_000, resumeRetryMs: 0 }
 
-  /** Leaves no room even for a control record. */
-  async function createFullLog() {
-    const { nc } = await startServer(serverOptions)
-    const wal = await openWriter(withoutAnnouncements(nc), 'full', options)
-    for (const _ of range(1, 4)) await wal.append('x'.repeat(260_000))
-    return { nc, wal, ...(await fillUp(wal, 100)) }
+  async function createFullLog(prepare?: (wal: Wal<string>) => Promise<unknown>) {
+    const name = uniqueName()
+    const wal = await openWriter(withoutAnnouncements(nats.nc), name, options)
+    await prepare?.(wal)
+    return { name, wal, ...(await fillUp(wal, 500)) }
   }
 
   it('pauses, and resumes after truncateBefore()', async () => {
-    const { nc, wal, pending } = await createFullLog()
+    const { name, wal, pending } = await createFullLog()
+    expect(wal.stats().usedBytes).toBeGreaterThan(140_000)
     await walError(wal.append('rejected'), 'WAL_NO_SPACE')
     await walError(wal.resume(), 'WAL_NO_SPACE')
-    await wal.truncateBefore(3)
+    await wal.truncateBefore(10)
     expect([await pending, wal.status]).toEqual([wal.lastIndex, 'open'])
-    expect(await storedData(nc, 'full')).toHaveLength(wal.lastIndex - 2)
-    const { config } = await (await jetstreamManager(nc)).streams.info('WAL_full')
-    expect(config.subjects.join()).toMatch(/^wal\.full\.log(@\w+),wal\.full\.ctl\1$/)
-    expect(config.subject_transform).toBeUndefined()
+    expect(await storedData(nats.nc, name)).toHaveLength(wal.lastIndex - 9)
   })
 
   it('can be opened repeatedly, and the old writer stays fenced when space is freed', async () => {
-    const { nc, wal, pending } = await createFullLog()
+    const addProducers = (wal: Wal<string>) =>
+      Promise.all(range(1, 400).map(n => wal.append('', { producer: { id: `${n}`.padEnd(60), sequence: 1 } })))
+    const { name, wal, pending } = await createFullLog(addProducers)
     const { committedIndex } = wal
-    for (const _ of range(1, 3)) await openWriter(nc, 'full', options)
-    expect(await storedData(nc, 'full')).toHaveLength(committedIndex)
-    await (await openWriter(nc, 'full', options)).truncateBefore(committedIndex + 1)
+    for (const _ of range(1, 14)) await openWriter(nats.nc, name)
+    const last = await openWriter(nats.nc, name)
+    await last.truncateBefore(committedIndex + 1)
     await walError(wal.resume(), 'WAL_FAILED')
     expect(await pending).toMatchObject({ fenced: true })
-    expect(await (await openWriter(nc, 'full', options)).append('new')).toBe(committedIndex + 1)
-    expect(await storedData(nc, 'full')).toEqual(['new'])
+    expect([await last.append('new'), (await last.producers()).length]).toEqual([committedIndex + 1, 400])
+    expect(await storedData(nats.nc, name)).toEqual(['new'])
   })
 
-  it('can be reset after large entries have filled it', async () => {
+  it('names the remedy once restarts have used up the headroom', async () => {
+    const { name, wal } = await createFullLog()
+    const restart = async () => {
+      for (const _ of range(1, 200)) await openWriter(nats.nc, name)
+    }
+    expect((await walError(restart(), 'WAL_NO_SPACE')).message).toContain(`nats stream edit WAL_${name}`)
+    await (await jetstreamManager(nats.nc)).streams.update(`WAL_${name}`, { max_bytes: 300_000 })
+    expect(await (await openWriter(nats.nc, name)).append('new')).toBe(wal.committedIndex + 1)
+  })
+
+  it('resumes after the limit is raised', async () => {
+    const { name, wal, pending } = await createFullLog()
+    await (await jetstreamManager(nats.nc)).streams.update(`WAL_${name}`, { max_bytes: 300_000 })
+    await wal.resume()
+    expect(await pending).toBe(wal.lastIndex)
+  })
+
+  it('rejects a limit that is too small for the headroom, before it creates the stream', async () => {
+    const name = uniqueName()
+    await walError(openWriter(nats.nc, name, { maxBytes: 20_000 }), 'WAL_INVALID_OPTION')
+    await walError(openWriter(nats.nc, name, { createIfMissing: false }), 'WAL_NOT_FOUND')
+    await (await jetstreamManager(nats.nc)).streams.add({ ...logStreamConfig(name), max_bytes: 20_000 })
+    expect((await walError(openWriter(nats.nc, name), 'WAL_INVALID_OPTION')).message).toContain('max_bytes')
+  })
+})
+
+describe.each([
+  ['the account quota', account('max_file: 1MB')],
+  ['the server store', { jetstream: 'max_file_store: 1MB' }],
+])('a log that fills %s', (_, serverOptions) => {
+  const options = { resumeRetryMs: 0, requestTimeoutMs: 1000 }
+
+  /** Takes 300 kB of the quota until the result is called. */
+  async function occupy(nc: NatsConnection) {
+    const { streams } = await jetstreamManager(nc)
+    await streams.add({ name: 'other' })
+    for (const _ of range(1, 3)) await jetstream(nc).publish('other', Buffer.alloc(100_000))
+    return () => streams.delete('other')
+  }
+
+  it('pauses, cannot be opened, and resumes when there is space', async () => {
     const { nc } = await startServer(serverOptions)
-    await fillUp(await openWriter(nc, 'full', options), 400_000)
+    const free = await occupy(nc)
     const wal = await openWriter(nc, 'full', options)
-    await wal.truncateAfter(1)
-    expect(await storedData(nc, 'full')).toHaveLength(1)
-    await wal.reset(50)
-    expect(await wal.append('x'.repeat(400_000))).toBe(50)
-    expect(await storedData(nc, 'full')).toHaveLength(1)
+    for (const _ of range(1, 7)) await wal.append('x'.repeat(105_000))
+    const { pending } = await fillUp(wal, 100)
+    expect((await walError(openWriter(nc, 'full', options), 'WAL_NO_SPACE')).message).toContain('raise the limit')
+    await free()
+    await wal.resume()
+    expect([await pending, (await storedData(nc, 'full')).length]).toEqual([wal.lastIndex, wal.lastIndex])
   })
 
-  it.each(['truncation', 'takeover'])(
-    'never exposes part of a batch that exceeds the limit, before a %s',
-    async next => {
-      const { nc } = await startServer({ ...serverOptions, maxPayload: '128KB' })
-      let wal = await openWriter(nc, 'full', { ...options, requestTimeoutMs: 1000 })
-      for (const _ of range(1, 7)) await wal.append('x'.repeat(100_000))
-      const batch = range(1, 6).map(n => `${n}`.repeat(100_000))
-      const pending = wal.appendBatch(batch).catch(error => error)
-      await eventually(() => wal.status !== 'open')
-      expect([wal.status, (await storedData(nc, 'full')).length]).toEqual(['paused', 7])
-      if (next === 'takeover') wal = await openWriter(nc, 'full', options)
-      await wal.truncateBefore(next === 'takeover' ? 7 : 8)
-      await wal.append('new')
-      expect(await pending).toMatchObject(next === 'takeover' ? { fenced: true } : { firstIndex: 8 })
-      expect((await storedData(nc, 'full')).map(data => data[0]).join('')).toBe(next === 'takeover' ? 'xn' : '123456n')
-    },
-  )
+  it.each(['retry', 'takeover'])('never exposes part of a batch that exceeds the limit, before a %s', async next => {
+    const { nc } = await startServer({ ...serverOptions, maxPayload: '128KB' })
+    const free = await occupy(nc)
+    let wal = await openWriter(nc, 'full', options)
+    for (const _ of range(1, 5)) await wal.append('x'.repeat(100_000))
+    const pending = wal.appendBatch(range(1, 4).map(n => `${n}`.repeat(100_000))).catch(error => error)
+    await eventually(() => wal.status !== 'open')
+    expect([wal.status, (await storedData(nc, 'full')).length]).toEqual(['paused', 5])
+    await free()
+    if (next === 'takeover') wal = await openWriter(nc, 'full', options)
+    await wal.truncateBefore(4)
+    await wal.appendBatch(['n', 'o'])
+    expect(await pending).toMatchObject(next === 'takeover' ? { fenced: true } : { firstIndex: 6 })
+    const expected = next === 'takeover' ? 'xxno' : 'xx1234no'
+    expect((await storedData(nc, 'full')).map(data => data[0]).join('')).toBe(expected)
+    for (const [i, letter] of [...expected].entries())
+      expect((await (await openFollower(nc, 'full')).get(4 + i)).data[0]).toBe(letter)
+  })
 })
 
 it('three nodes: a log that fills the server stores stays paused until their limit is raised', async () => {
@@ -128,21 +167,6 @@ it('three nodes: a log that fills the server stores stays paused until their lim
   expect(await storedData(nc, 'full')).toHaveLength(committedIndex + 1)
 })
 
-it('three nodes: a log that fills the account quota pauses, and can be taken over and truncated', async () => {
-  const [first, second] = (await startNodes(3, account('max_file: 3MB'))).map(({ nc }) => nc)
-  const options = { resumeRetryMs: 0, requestTimeoutMs: 1500 }
-  const old = await openWriter(first!, 'full', options)
-  for (const _ of range(1, 4)) await old.append('x'.repeat(260_000))
-  const { pending } = await fillUp(old, 200)
-  const { committedIndex } = old
-  const wal = await openWriter(second!, 'full', { ...options, resumeRetryMs: 100 })
-  expect(await pending).toMatchObject({ fenced: true })
-  expect(await storedData(first!, 'full')).toHaveLength(committedIndex)
-  await wal.truncateBefore(committedIndex + 1)
-  expect(await wal.append('new')).toBe(committedIndex + 1)
-  expect(await storedData(first!, 'full')).toEqual(['new'])
-})
-
 it('rejects a writer but serves followers if another stream fills the quota', async () => {
   const { nc } = await startServer(account('max_file: 1MB'))
   const wal = await openWriter(nc, 'small')
@@ -166,59 +190,28 @@ it('stores checkpoints under max_bytes_required, and reports a missing maxBytes 
   expect((await openWriter(nc, 'log')).consumer('view').checkpointIndex).toBe(1)
 })
 
-it.each(['max_payload', 'max_msg_size'])(
-  'keeps working as opens and truncations accumulate under a small %s',
-  async limit => {
-    const { nc } = await startServer(limit === 'max_payload' ? { maxPayload: '1024' } : {})
-    if (limit === 'max_msg_size')
-      await (await jetstreamManager(nc)).streams.add({ ...logStreamConfig('log'), max_msg_size: 512 })
-    for (const index of range(1, 30)) {
-      const wal = await openWriter(nc, 'log')
-      await wal.appendBatch(range(index, index + 50).map(String))
-      await wal.truncateAfter(index)
-      if (index === 1) await wal.consumer('view').checkpoint(1)
-      await walError(wal.append('x'.repeat(1000)), 'WAL_ENTRY_TOO_LARGE')
-    }
-    expect(await storedData(nc, 'log')).toEqual(range(1, 30).map(String))
-    const { value } = await (await openWriter(nc, 'log')).consumer('view').chunks().next()
-    expect(value?.[0]?.index).toBe(2)
-  },
-)
+it.each(['max_payload', 'max_msg_size'])('keeps working as opens accumulate under a small %s', async limit => {
+  const { nc } = await startServer(limit === 'max_payload' ? { maxPayload: '1024' } : {})
+  if (limit === 'max_msg_size')
+    await (await jetstreamManager(nc)).streams.add({ ...logStreamConfig('log'), max_msg_size: 512 })
+  for (const index of range(1, 30)) {
+    const wal = await openWriter(nc, 'log')
+    await wal.append(`${index}`, { producer: { id: `producer-${index}`, sequence: 1 } })
+    if (index === 1) await wal.consumer('view').checkpoint(1)
+    await walError(wal.append('x'.repeat(1000)), 'WAL_ENTRY_TOO_LARGE')
+  }
+  expect(await storedData(nc, 'log')).toEqual(range(1, 30).map(String))
+  const { value } = await (await openWriter(nc, 'log')).consumer('view').chunks().next()
+  expect(value?.[0]?.index).toBe(2)
+})
 
-it('opens and truncates a full log whose control record exceeds max_payload', async () => {
+it('keeps producers whose snapshot exceeds max_payload', async () => {
   const { nc } = await startServer({ maxPayload: '4KB' })
   const old = await openWriter(nc, 'log')
-  await Promise.all(range(1, 60).map(n => old.append('old', { producer: { id: `producer-${n}`, sequence: n } })))
-  await old.truncateBefore(60)
-  for (const index of range(61, 110))
-    await Promise.all([old.appendBatch([`${index}`, 'dead']).catch(() => {}), old.truncateAfter(index)])
-  await makeFull(nc, 'log')
-  await (await openWriter(nc, 'log')).truncateAfter(100)
-  await (await openWriter(nc, 'log')).truncateBefore(70)
-  expect(await storedData(nc, 'log')).toEqual(range(70, 100).map(String))
-  const wal = await openWriter(nc, 'log')
-  expect(await Promise.all(range(1, 60).map(n => wal.lastSequence(`producer-${n}`)))).toEqual(range(1, 60).map(BigInt))
-  expect(await wal.append('new')).toBe(101)
-})
-
-it('rejects consumer_limits under which a full log could not be truncated', async () => {
-  const { nc } = await startServer()
-  const { streams } = await jetstreamManager(nc)
-  await streams.add({ ...logStreamConfig('log'), consumer_limits: { inactive_threshold: 19e9 } })
-  expect((await walError(openWriter(nc, 'log'), 'WAL_INVALID_OPTION')).message).toContain('inactive_threshold')
-  await streams.update('WAL_log', { consumer_limits: { inactive_threshold: 20e9 } })
-  await openWriter(nc, 'log')
-})
-
-it('opens a log that fills its tier of the quota, whatever other tiers store', async () => {
-  const { nc } = await startServer(account('max_file: 10KB'))
-  await fillUp(await openWriter(nc, 'full'), 500)
-  // Only accounts that are defined by a JWT have tiers.
-  const tiered = intercept(nc, async (subject, send) => {
-    if (subject !== '$JS.API.INFO') return send()
-    return jsonResponse({ storage: 1e9, streams: 2, tiers: { R1: (await send()).json() } })
-  })
-  await (await openWriter(tiered, 'full')).reset(1)
+  await Promise.all(range(1, 200).map(n => old.append('old', { producer: { id: `producer-${n}`, sequence: n } })))
+  await old.truncateBefore(201)
+  await (await openWriter(nc, 'log')).deleteProducer('producer-1')
+  expect(await (await openWriter(nc, 'log')).producers()).toHaveLength(199)
 })
 
 describe('the checkpoint bucket', () => {
@@ -283,25 +276,6 @@ describe('a paused log', () => {
     expect([await pending, wal.status, wal.firstIndex]).toEqual([6, 'open', 4])
   })
 
-  it('applies a queued truncateAfter() in order when it resumes', async () => {
-    const { wal, name, stream, paused } = await openFull()
-    const calls = [walError(wal.append('6'), 'WAL_TRUNCATED'), wal.truncateAfter(3), wal.append('new')]
-    await paused()
-    stream.isFull = false
-    await Promise.all([wal.resume(), ...calls])
-    expect(await storedData(nats.nc, name)).toEqual(['1', '2', '3', 'new'])
-  })
-
-  it('does not store a queued truncateAfter() with a truncateBefore() that overtakes it', async () => {
-    const { wal, name, paused } = await openFull()
-    const calls = Promise.allSettled([wal.append('6'), wal.truncateAfter(3), wal.append('lost')])
-    await paused()
-    await wal.truncateBefore(2)
-    await (await openWriter(nats.nc, name)).append('new')
-    await calls
-    expect([wal.status, await storedData(nats.nc, name)]).toEqual(['failed', ['2', '3', '4', '5', 'new']])
-  })
-
   it('acknowledges an entry whose retry succeeds during close()', async () => {
     const { wal, name, stream, paused } = await openFull()
     const pending = wal.append('6')
@@ -326,36 +300,10 @@ describe('a paused log', () => {
 
   it('rejects queued operations on close()', async () => {
     const { wal, paused } = await openFull()
-    const calls = [
-      walError(wal.append('6'), 'WAL_TRUNCATED'),
-      walError(wal.truncateAfter(4), 'WAL_NO_SPACE'),
-      walError(wal.append('new'), 'WAL_NO_SPACE'),
-    ]
+    const calls = [wal.append('6'), wal.truncateBefore(7), wal.append('7')].map(call => walError(call, 'WAL_NO_SPACE'))
     await paused()
     await Promise.all([wal.close(), ...calls])
   })
-})
-
-it.each([0, 1])('keeps a parked truncation that races with a takeover, after %i earlier ones', async earlier => {
-  const { nc } = await startServer()
-  const isWrite = (subject: string) => /^wal\.full\.(log|ctl|parked)/.test(subject)
-  let isFull = false
-  const old = await openWriter(
-    intercept(nc, async (subject, send) => (isFull && isWrite(subject) ? STREAM_FULL : send())),
-    'full',
-  )
-  for (const n of range(1, 4)) await old.append(`${n}`)
-  isFull = true
-  if (earlier > 0) await old.truncateBefore(2)
-  let truncated: Promise<unknown> | undefined
-  const connection = intercept(nc, async (subject, send) => {
-    if (isWrite(subject)) truncated ??= old.truncateBefore(4)
-    await truncated
-    return send()
-  })
-  const wal = await openWriter(connection, 'full', { timeoutMs: 10_000 })
-  expect([wal.firstIndex, await wal.append('5')]).toEqual([4, 5])
-  expect(await storedData(nc, 'full')).toEqual(['4', '5'])
 })
 
 it("names the server's batch limit if it prevents a takeover", async () => {

@@ -47,7 +47,6 @@ export class Load {
     const wal = this.#wal
     for (; !this.#isStopped; this.#truncations++) {
       await sleep(200)
-      await wal.truncateAfter(wal.submit('rolled back') - 1)
       // Removes little, so that retention has work to do.
       await wal.truncateBefore(Math.min(wal.firstIndex + 10, ...this.#delivered.map(({ length }) => length + 1)))
     }

@@ -5,7 +5,7 @@ import type { Cursor, Wal } from '../../src/core/types.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
-import { logStreamConfig } from './helpers.js'
+import { logStreamConfig, openWriter } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 /** Each message holds three entries. */
@@ -19,7 +19,7 @@ describe('a message that is missing on all replicas', () => {
   async function openWithGap(name: string): Promise<Wal<string>> {
     const { streams } = await jetstreamManager(nats.nc)
     await streams.add(logStreamConfig(name))
-    const options = { encoding: text(), readCacheBytes: 1 }
+    const options = { encoding: text(), readCacheBytes: 1, durability: 'quorum' } as const
     const intact = await openJetStreamWal(nats.nc, name, options)
     for (const n of range(0, MESSAGES - 1)) await intact.appendBatch(range(1, 3).map(m => `${3 * n + m}`))
     await intact.close()
@@ -63,5 +63,20 @@ describe('a message that is missing on all replicas', () => {
     expect(report).toMatchObject({ ok: false, entries: 12, findings: [lost] })
     expect(await wal.append('on')).toBe(16)
     expect((await wal.getRange(10, 16)).map(({ data }) => data)).toEqual([...range(10, 15).map(String), 'on'])
+  })
+})
+
+describe('a missing message at the end of the stream', () => {
+  const nats = oneServer()
+
+  it.each([
+    ['control record', 1],
+    ['last frame', 2],
+  ])('fails opening with WAL_CORRUPT if it is the %s', async (_, seq) => {
+    const { streams } = await jetstreamManager(nats.nc)
+    await streams.add(logStreamConfig(`end-${seq}`))
+    await (await openWriter(nats.nc, `end-${seq}`)).append('a')
+    await streams.deleteMessage(`WAL_end-${seq}`, seq)
+    await walError(openWriter(nats.nc, `end-${seq}`), 'WAL_CORRUPT')
   })
 })

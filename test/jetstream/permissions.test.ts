@@ -3,7 +3,7 @@ import { expect, it } from 'vitest'
 import { collectData } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
 import { intercept } from './connections.js'
-import { logStreamConfig, makeFull, openFollower, openWriter, startServer, storedData } from './helpers.js'
+import { logStreamConfig, openFollower, openWriter, startServer, storedData } from './helpers.js'
 
 /** Creates a log with two entries, and returns an unrestricted and a restricted connection. */
 async function startRestricted(permissions: object, jetstream = '') {
@@ -63,18 +63,6 @@ it.each(['$JS.API.STREAM.INFO.WAL_orders', '$JS.API.DIRECT.GET.WAL_orders', '$KV
   },
 )
 
-it.each([
-  '$JS.API.STREAM.UPDATE.WAL_orders',
-  '$JS.API.CONSUMER.CREATE.WAL_orders.walrus-lock',
-  '$JS.API.CONSUMER.DELETE.WAL_orders.walrus-lock',
-])('names the denied subject %s when the log is full', async subject => {
-  const { admin, app } = await startRestricted({ publish: { deny: subject } })
-  await makeFull(admin, 'orders')
-  const truncating = openWriter(app, 'orders').then(wal => wal.truncateBefore(2))
-  expect((await walError(truncating, 'WAL_IO')).message).toContain(subject)
-  expect(await storedData(admin, 'orders')).toEqual(['a', 'b'])
-})
-
 const api = (calls: string[], stream: string) => calls.map(call => `$JS.API.${call}.${stream}`)
 const followerPermissions = {
   publish: [
@@ -92,9 +80,8 @@ it('a follower needs only the documented permissions', async () => {
 it('a writer needs only the documented permissions', async () => {
   const publish = [
     ...followerPermissions.publish,
-    ...api(['STREAM.CREATE', 'STREAM.PURGE', 'STREAM.UPDATE'], 'WAL_orders'),
+    ...api(['STREAM.CREATE', 'STREAM.PURGE'], 'WAL_orders'),
     ...api(['STREAM.CREATE', 'STREAM.PURGE'], 'KV_WALC_orders'),
-    ...api(['CONSUMER.CREATE', 'CONSUMER.DELETE'], 'WAL_orders.walrus-lock'),
     'wal.orders.*',
     '$KV.WALC_orders.>',
   ]
@@ -102,10 +89,6 @@ it('a writer needs only the documented permissions', async () => {
   await useEveryFeature(app)
   await walError(openWriter(app, 'orders', { takeOver: false }), 'WAL_LOCKED')
   expect(await storedData(admin, 'orders')).toEqual(['b', 'c'])
-
-  await makeFull(admin, 'orders')
-  await (await openWriter(app, 'orders', { timeoutMs: 10_000 })).truncateBefore(3)
-  expect(await storedData(admin, 'orders')).toEqual(['c'])
 })
 
 it('names the subject of a write that is dropped without an error, as on a leaf node connection', async () => {

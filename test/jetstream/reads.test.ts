@@ -8,12 +8,12 @@ const nats = oneServer()
 
 it('reads from the leader after a direct get has timed out, even if that took all of timeoutMs', async () => {
   const name = uniqueName()
-  const wal = await openWriter(nats.nc, name)
+  let wal = await openWriter(nats.nc, name)
   const data = range(1, 50).map(String)
   for (const item of data) {
     await wal.append(item)
-    // Puts control records and dead frames between the entries.
-    if (item.endsWith('0')) await wal.truncateAfter((await wal.append('dead')) - 1)
+    // Puts control records between the entries.
+    if (item.endsWith('0')) wal = await openWriter(nats.nc, name)
   }
   const { connection, dropped } = withoutDirectGets(nats.nc)
   expect(await storedData(connection, name, { timeoutMs: 3000 })).toEqual(data)

@@ -24,7 +24,7 @@ it('truncateBefore() keeps the appends that are in flight', async () => {
 
 it('runs while commits are only milliseconds apart', async () => {
   const clock = new ManualClock()
-  const wal = await openJetStream(nats.nc, uniqueName(), { retention: { maxBytes: 1000 } }, clock)
+  const wal = await openJetStream(nats.nc, uniqueName(), { retention: { maxBytes: 1000 }, durability: 'quorum' }, clock)
   onTestFinished(() => wal.close())
   for (const _ of range(1, 200)) {
     await wal.append('x'.repeat(1000) as never)
@@ -105,7 +105,12 @@ it('expires and reads entries correctly although a short mirror answers direct g
   await eventually(async () => (await streams.info('recent')).state.last_seq > 40)
   for (const [i, cutoff] of cutoffs.entries()) {
     const clock = { ...systemClock, now: () => cutoff + 1000 }
-    const wal = await openJetStream(nats.nc, name, { retention: { maxAgeMs: 1000 }, encoding: text() }, clock)
+    const wal = await openJetStream(
+      nats.nc,
+      name,
+      { retention: { maxAgeMs: 1000 }, encoding: text(), durability: 'quorum' },
+      clock,
+    )
     await eventually(() => wal.firstIndex > 4 * i + 1)
     await wal.close()
     expect(await storedData(nats.nc, name)).toEqual(range(4 * i + 5, 40).map(String))
@@ -120,7 +125,7 @@ describe('maxBytes', () => {
     const wal = (await openJetStream(
       nats.nc,
       name,
-      { retention: { maxBytes }, encoding: text() },
+      { retention: { maxBytes }, encoding: text(), durability: 'quorum' },
       clock,
     )) as Wal<string>
     onTestFinished(() => wal.close())
@@ -157,11 +162,11 @@ describe('maxBytes', () => {
 
   it('removes a small excess at once if the stream is full', async () => {
     const name = uniqueName()
-    await (await jetstreamManager(nats.nc)).streams.add({ ...logStreamConfig(name), max_bytes: 100_000 })
-    const { wal, pass, clock } = await openWithClock(name, 95_000)
+    await (await jetstreamManager(nats.nc)).streams.add({ ...logStreamConfig(name), max_bytes: 150_000 })
+    const { wal, pass, clock } = await openWithClock(name, 90_000)
     await pass()
-    while (wal.stats().usedBytes < 96_000) await wal.append('x'.repeat(1000))
-    const append = wal.append('x'.repeat(4000)).catch(() => undefined)
+    while (wal.stats().usedBytes < 91_000) await wal.append('x'.repeat(1000))
+    const append = wal.append('x'.repeat(20_000)).catch(() => undefined)
     await once(wal, 'pause')
     clock.advance(50)
     await eventually(() => wal.firstIndex > 1)
@@ -185,7 +190,7 @@ it('completes a truncation whose purge gets no response, and repeats the purge w
   const connection = intercept(nats.nc, (subject, send) =>
     isOffline && subject.includes('.PURGE.') ? Promise.reject(new Error('timeout')) : send(),
   )
-  const wal = await openWriter(connection, uniqueName(), { maxBytes: 100_000, timeoutMs: 2000 })
+  const wal = await openWriter(connection, uniqueName(), { maxBytes: 150_000, timeoutMs: 2000 })
   for (const _ of range(1, 9)) await wal.append('x'.repeat(10_000))
   await Promise.all([wal.truncateBefore(10), once(wal, 'truncate')])
   isOffline = false

@@ -2,61 +2,21 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { describe, expect, it } from 'vitest'
 import { collectData, fill, range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
-import { Gate, intercept, jsonResponse, withoutAnnouncements } from './connections.js'
+import { intercept, jsonResponse, withoutAnnouncements } from './connections.js'
 import { eventually, openFollower, openWriter, snapshotStream, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 const pollingOnly = () => withoutAnnouncements(nats.nc)
 
-it('a follower does not report entries removed by an unseen reset as corrupt', async () => {
+it('a follower does not report entries removed by an unseen truncation as corrupt', async () => {
   const name = uniqueName()
   const wal = await openWriter(nats.nc, name)
-  await fill(wal, 10)
+  for (const n of range(1, 4)) await wal.append(`entry ${n}`)
   const follower = await openFollower(pollingOnly(), name, { pollIntervalMs: 600_000 })
-  await wal.reset(3)
-  await fill(wal, 2)
-  expect((await walError(follower.get(8), 'WAL_INDEX_OUT_OF_RANGE')).lastIndex).toBe(4)
-  expect(await collectData(follower.replay())).toEqual(['entry 3', 'entry 4'])
-})
-
-describe('a replay that starts just before its follower sees a truncation', () => {
-  /** The follower's next poll shows the truncation, but not the `added` entries after it. */
-  async function startReplay(added: number, { failLaterPolls = false } = {}) {
-    const name = uniqueName()
-    const wal = await openWriter(nats.nc, name)
-    await fill(wal, 10)
-    const [request, response] = [new Gate(), new Gate()]
-    let isOffline = false
-    const connection = intercept(pollingOnly(), async (subject, send) => {
-      if (!subject.includes('STREAM.INFO')) return send()
-      await request.pass()
-      if (isOffline) throw new Error('timeout')
-      return send().finally(() => response.pass())
-    })
-    const follower = await openFollower(connection, name, { pollIntervalMs: 20, timeoutMs: 2000 })
-    request.isClosed = true
-    await eventually(() => request.waiting)
-    await wal.truncateAfter(5)
-    response.isClosed = true
-    request.open()
-    await eventually(() => response.waiting)
-    for (const n of range(1, added)) await wal.append(`new ${n}`)
-    const replay = follower.replay()
-    isOffline = failLaterPolls
-    response.open()
-    await new Promise(resolve => follower.once('truncate', resolve))
-    return replay
-  }
-
-  it.each([0, 2, 5, 8])('delivers the replacement entries up to its original end (%i added)', async added => {
-    const expected = [...range(1, 5).map(n => `entry ${n}`), ...range(1, Math.min(5, added)).map(n => `new ${n}`)]
-    expect(await collectData(await startReplay(added))).toEqual(expected)
-  })
-
-  it('fails if the end of the log cannot be read', async () => {
-    await walError(collectData(await startReplay(5, { failLaterPolls: true })), 'WAL_IO')
-  })
+  await wal.truncateBefore(4)
+  await walError(follower.get(2), 'WAL_TRUNCATED')
+  expect(await collectData(follower.replay())).toEqual(['entry 4'])
 })
 
 it('a fenced writer reports the takeover, not corruption, for entries that its successor purged', async () => {
@@ -133,8 +93,7 @@ it.each(range(1, 14))('opens, appends and truncates although response %i is lost
   const wal = await openWriter(lossy, name)
   for (const data of ['a', 'b', 'c']) await wal.append(data)
   await wal.truncateBefore(2)
-  await wal.truncateAfter(2)
   await wal.close()
   expect(requests).toBeGreaterThanOrEqual(lost)
-  expect(await storedData(nats.nc, name)).toEqual(['b'])
+  expect(await storedData(nats.nc, name)).toEqual(['b', 'c'])
 })

@@ -57,6 +57,7 @@ export interface StoreConfig {
   preallocation: PreallocationPlan
   /** True if creation or recovery has already started this writer's epoch. */
   hasStartedEpoch: boolean
+  epochId?: string | undefined
   reserve: Reserve
   lock: HeldLock | undefined
 }
@@ -238,7 +239,7 @@ export class SegmentStore {
   }
 
   #firstEpoch(): Epoch {
-    this.#pendingEpoch ??= nextEpoch(this.#manifest.epochs, this.active.lastIndex + 1)
+    this.#pendingEpoch ??= nextEpoch(this.#manifest.epochs, this.active.lastIndex + 1, this.#config.epochId)
     return this.#pendingEpoch
   }
 
