@@ -3,6 +3,7 @@ import type { BackupOptions, LogBackend } from '../core/backend.js'
 import { assertSupports } from '../core/capabilities.js'
 import { checkEntryInput, conditionalEntryRules, copyEntryOptions, entryRules } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
+import { internalsOf } from '../core/internals.js'
 import { keyRule, producerRule } from '../core/keys.js'
 import type {
   AppendOptions,
@@ -120,11 +121,11 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   }
 
   writable(options?: StreamInputOptions): WalWritable {
-    return writable(this.#log, options)
+    return writable(this.#log, options, internalsOf(this)!.logger)
   }
 
   transform(options?: StreamInputOptions): WalTransform {
-    return transform(this.#log, options)
+    return transform(this.#log, options, internalsOf(this)!.logger)
   }
 
   // ---- administration

@@ -277,6 +277,7 @@ interface AcceptConditions {
     sequence: bigint | number
     checksum?: number | undefined
     batchChecksum?: number | undefined
+    contiguous?: boolean | undefined
   }
   /** Required while the producer is leased. */
   lease?: ProducerLease

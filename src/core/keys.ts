@@ -1,6 +1,6 @@
 /* Types and validation that all backends share for keyed streams and idempotent producers. */
 import { WalError } from './errors.js'
-import { type OptionRule, optionsOf } from './validate.js'
+import { type OptionRule, optionsOf, rules } from './validate.js'
 
 /** Maximum UTF-8 size of a key or producer id. Its stored length is one byte. */
 export const MAX_KEY_BYTES = 255
@@ -118,11 +118,17 @@ export const sequenceRule: OptionRule = {
 export const producerRule = /* @__PURE__ */ optionsOf({
   id: { ...keyRule, required: true },
   sequence: { ...sequenceRule, required: true },
+  contiguous: rules.boolean,
 })
+
+export function storedByEmptyBatch(id: string, sequence: bigint): WalError {
+  const message = `Sequence ${sequence} of producer '${id}' was stored by an empty batch, so these entries are not in the log. Nothing was appended. An empty batch may only use a position that the source will never give to entries.`
+  return new WalError('WAL_MISMATCH', message, { producer: id })
+}
 
 export function mixedSequences({ id, checksum }: ProducerState): WalError {
   const mode = checksum === undefined ? 'explicit sequences' : 'automatically numbered stream chunks'
-  const message = `Producer '${id}' uses ${mode}, and the two kinds of sequence cannot be mixed. Use another id, or call deleteProducer() first.`
+  const message = `Producer '${id}' uses ${mode}, and the two kinds of sequence cannot be mixed. Resume with the same kind. Another id would store the same data again.`
   return new WalError('WAL_MISMATCH', message, { producer: id })
 }
 

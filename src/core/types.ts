@@ -383,13 +383,25 @@ export interface ReadableOptions<T = unknown> extends TailOptions<T> {
   /** Read-ahead buffer size: in entries (default 0), or in bytes with `'ndjson'` (default 65,536). */
   highWaterMark?: number | undefined
 }
+/** Checks that make a stream fail with `WAL_MISMATCH` where skipping or continuing could lose data. */
+export interface ProducerChecks {
+  /**
+   * Stores a checksum of each chunk's payloads and metadata. A rerun fails if the stored sequence arrives with other
+   * entries, or if it skips chunks and then passes that sequence without meeting it. If it ends below that sequence, it
+   * logs a warning. Resume **at** `lastSequence()`, because a rerun that starts after it cannot be checked. Set to false
+   * for compacted sources, and for payloads or encodings that are not deterministic. Default: true.
+   */
+  verify?: boolean | undefined
+  /** Rejects a sequence that is more than 1 above the stored one, for sources with dense positions. Default: false. */
+  contiguous?: boolean | undefined
+}
 /** Makes a `writable()` or `transform()` stream safe to rerun: chunks that are already stored are skipped. */
-export interface StreamProducerOptions<Chunk> {
+export interface StreamProducerOptions<Chunk> extends ProducerChecks {
   /** The stream has exclusive use of this id until it ends. Creating a second one throws `WAL_PRODUCER_ACTIVE`. */
   id: string
   /**
    * Returns the chunk's position in the source, such as an offset or LSN. It must increase with every chunk, or the
-   * stream fails with `WAL_INVALID_ENTRY`. It is not called for an empty batch.
+   * stream fails with `WAL_INVALID_ENTRY`. It is not called for an empty array.
    *
    * By default, chunks are numbered from 1. A rerun must then repeat all stored chunks, with the same encoded payloads
    * and metadata. Otherwise it fails with `WAL_MISMATCH` before appending anything.
@@ -408,8 +420,11 @@ export interface BatchChunk<In> {
    * The source and the chunk's position in it. The stream has exclusive use of each id from its first chunk
    * (`WAL_PRODUCER_ACTIVE`). For each id, it skips chunks up to the stored sequence, and sequences must increase
    * (`WAL_INVALID_ENTRY`). Cannot be combined with the stream's `producer` option.
+   *
+   * A chunk without entries advances the sequence. At or below the stored sequence it is ignored, and not counted in
+   * `skippedChunks`.
    */
-  producer?: { id: string; sequence: bigint | number } | undefined
+  producer?: ({ id: string; sequence: bigint | number } & ProducerChecks) | undefined
 }
 /** Options for `lines()` and for streams with `input: 'lines'`. */
 export interface LinesOptions {
@@ -655,7 +670,7 @@ export interface BatchOptions {
    * Makes the append idempotent. `id` has 1 to 255 bytes of UTF-8. `sequence` is an unsigned 64-bit integer that is
    * committed atomically with the entries and survives retention. It must exceed the producer's previous sequence, or
    * the call rejects with `WAL_DUPLICATE` once that one is committed. Gaps are allowed, so never continue past an
-   * append that failed for another reason.
+   * append that failed for another reason. `contiguous: true` rejects a gap with `WAL_MISMATCH`.
    *
    * An empty batch advances the sequence too. At or below the stored sequence it resolves without any effect or check.
    * Entries at a sequence that an empty batch stored reject with `WAL_MISMATCH`, because they are not in the log.
@@ -663,7 +678,7 @@ export interface BatchOptions {
    * Also fails with `WAL_PRODUCER_ACTIVE` while a stream uses the id, `WAL_MISMATCH` if a stream numbered its chunks
    * under the id, and `WAL_TOO_MANY_PRODUCERS` beyond 1,024 ids.
    */
-  producer?: { id: string; sequence: bigint | number } | undefined
+  producer?: { id: string; sequence: bigint | number; contiguous?: boolean | undefined } | undefined
   /** Rejects with `WAL_WRONG_EXPECTED_INDEX` and appends nothing unless `lastIndex` equals this value. */
   expectedLastIndex?: number | undefined
   /**

@@ -267,7 +267,7 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
         storeIn: undefined,
         logger,
       })
-      return { log, consumers, verify: verifyOptions => reader.verify(verifyOptions) }
+      return { log, consumers, logger, verify: verifyOptions => reader.verify(verifyOptions) }
     },
   }) as unknown as Wal<unknown, never>
   try {

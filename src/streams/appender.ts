@@ -2,7 +2,7 @@ import type { Writable } from 'node:stream'
 import type { Log } from '../core/backend.js'
 import { isError, WalError } from '../core/errors.js'
 import { sizes } from '../core/tuning.js'
-import type { StreamInputOptions, StreamReport } from '../core/types.js'
+import type { Logger, StreamInputOptions, StreamReport } from '../core/types.js'
 import { show } from '../core/validate.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
 import { nextTurn } from '../util/timers.js'
@@ -33,6 +33,7 @@ export class StreamAppender<In> {
   readonly #splitter: LineSplitter | undefined
   readonly #producers: StreamProducers<In>
   readonly #commits: CommitTracker
+  readonly #logger: Logger | undefined
   /** Number of chunks handled so far. */
   #chunks = 0
   #chunksThisTurn = 0
@@ -41,8 +42,9 @@ export class StreamAppender<In> {
   #cancelWait: ((error: Error | undefined) => void) | undefined
 
   /** `call` names the stream in messages. */
-  constructor(call: string, log: Log<unknown, In>, options: StreamInputOptions) {
+  constructor(call: string, log: Log<unknown, In>, options: StreamInputOptions, logger: Logger | undefined) {
     checkInputOptions(call, options)
+    this.#logger = logger
     const { input = 'data', key, producer } = options
     this.#call = call
     this.#log = log
@@ -100,7 +102,7 @@ export class StreamAppender<In> {
   async finish(): Promise<void> {
     await waitForSettled(this.#log, this.#lastIndex)
     this.#commits.assertNoneTruncated()
-    await this.#producers.finish()
+    await this.#producers.finish(this.#logger)
     this.#producers.release()
   }
 

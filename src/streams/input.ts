@@ -6,15 +6,20 @@ import type { BatchChunk, EntryInput, LinesOptions, StreamInputOptions } from '.
 import { checkOptions, type OptionRules, oneOf, optionsOf, rules, show, wrongType } from '../core/validate.js'
 import { LineSplitter, lineRules } from './line-splitter.js'
 
+const checkRules = { verify: rules.boolean, contiguous: rules.boolean }
+
 const inputRules = {
   input: oneOf('data', 'entry', 'batch', 'lines'),
   key: keyRule,
-  producer: optionsOf({ id: { ...keyRule, required: true }, sequence: rules.function }),
+  producer: optionsOf({ id: { ...keyRule, required: true }, sequence: rules.function, ...checkRules }),
   signal: rules.signal,
   highWaterMark: rules.count,
 }
 
-const chunkRules: OptionRules = { entries: { ...rules.array, required: true }, producer: producerRule }
+const chunkRules: OptionRules = {
+  entries: { ...rules.array, required: true },
+  producer: optionsOf({ ...producerRule.options, ...checkRules }),
+}
 
 export function checkInputOptions(call: string, options: StreamInputOptions): void {
   checkOptions(call, options, options?.input === 'lines' ? { ...inputRules, ...lineRules() } : inputRules)

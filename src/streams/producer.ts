@@ -3,8 +3,15 @@ import { crc32 } from '../codec/bytes/crc32.js'
 import type { Log } from '../core/backend.js'
 import { checkSequence } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
-import { mixedSequences, type ProducerLease, type ProducerState } from '../core/keys.js'
-import type { BatchChunk, EntryInput, IndexRange, StreamProducerOptions } from '../core/types.js'
+import { mixedSequences, type ProducerLease, type ProducerState, storedByEmptyBatch } from '../core/keys.js'
+import type {
+  BatchChunk,
+  EntryInput,
+  IndexRange,
+  Logger,
+  ProducerChecks,
+  StreamProducerOptions,
+} from '../core/types.js'
 import { invalidOption } from '../core/validate.js'
 
 /** Routes the chunks of a stream to their producers: the one in the stream's options, or those that the chunks name. */
@@ -30,15 +37,16 @@ export class StreamProducers<In> {
     const options = this.#options
     if (own !== undefined && options !== undefined)
       throw invalidOption("The chunk and the stream both have a 'producer'. Pass it to only one of them")
-    // An empty batch has no entry that could store a sequence, so producers do not count it.
-    if (entries.length === 0) return undefined
-    const id = (own ?? options)?.id
-    if (id === undefined) return this.#log.acceptBatch(entries)
+    const checks = own ?? options
+    if (checks === undefined) return entries.length === 0 ? undefined : this.#log.acceptBatch(entries)
+    // An empty array has no row that `sequence` could take a position from, and numbered chunks do not count it.
+    if (entries.length === 0 && (Array.isArray(chunk) || checks.sequence === undefined)) return undefined
+    const { id } = checks
     const producer = this.#producers.get(id) ?? this.#lease(id, false)
     this.#unloaded = producer.isLoaded ? undefined : producer
     if (!producer.isLoaded) return 'unloaded'
-    if (producer.isNumbered) return producer.appendNumbered(entries)
-    return producer.appendAt(checkSequence(own ? own.sequence : options!.sequence!(chunk as never)), entries)
+    if (producer.isNumbered) return producer.appendNumbered(entries, checks)
+    return producer.appendAt(checkSequence(own ? own.sequence : options!.sequence!(chunk as never)), entries, checks)
   }
 
   /** Returns undefined if no chunk is waiting for a producer. */
@@ -46,8 +54,8 @@ export class StreamProducers<In> {
     return this.#unloaded?.isLoaded === false ? this.#unloaded.load() : undefined
   }
 
-  async finish(): Promise<void> {
-    for (const producer of this.#producers.values()) await producer.finish()
+  async finish(logger: Logger | undefined): Promise<void> {
+    for (const producer of this.#producers.values()) await producer.finish(logger)
   }
 
   release(): void {
@@ -67,6 +75,9 @@ export class StreamProducers<In> {
  *
  * Without a `sequence` function, chunks are numbered from 1. A number alone does not prove that a rerun has the same
  * input, so a running CRC-32 of all chunks is stored with it and compared before anything is appended.
+ *
+ * An explicit sequence is only meaningful within one history of the source. The CRC-32 of its batch is stored with it,
+ * and a rerun that skips chunks must arrive at that sequence with the same batch.
  */
 class StreamProducer<In> {
   skippedChunks = 0
@@ -79,6 +90,8 @@ class StreamProducer<In> {
   #stored: ProducerState | undefined
   /** The state after the last chunk of this run, whether it was appended or skipped. */
   #last: ProducerState | undefined
+  /** Chunks were skipped, and the stored sequence that would confirm them has not arrived yet. */
+  #isUnconfirmed = false
 
   constructor(log: Log<unknown, In>, id: string, isNumbered: boolean) {
     this.#log = log
@@ -96,7 +109,7 @@ class StreamProducer<In> {
   }
 
   /** Appends the next chunk as a batch. Returns undefined if it is already stored. */
-  appendNumbered(entries: readonly EntryInput<In>[]): IndexRange | undefined {
+  appendNumbered(entries: readonly EntryInput<In>[], { verify = true }: ProducerChecks): IndexRange | undefined {
     const stored = this.#stored
     const encoded = this.#encode(entries)
     const sequence = (this.#last?.sequence ?? 0n) + 1n
@@ -104,31 +117,56 @@ class StreamProducer<In> {
     this.#last = producer
     if (stored === undefined || sequence > stored.sequence)
       return this.#log.acceptEncoded(encoded, { producer, lease: this.#lease })
-    if (sequence === stored.sequence && producer.checksum !== stored.checksum)
+    if (verify && sequence === stored.sequence && producer.checksum !== stored.checksum)
       throw this.#mismatch('the input differs in at least one of them')
     this.skippedChunks++
     return undefined
   }
 
   /** Like appendNumbered(), for a chunk with an explicit sequence. */
-  appendAt(sequence: bigint, entries: readonly EntryInput<In>[]): IndexRange | undefined {
-    if (this.#last !== undefined && sequence <= this.#last.sequence) throw outOfOrder(sequence, this.#last)
-    const producer = { id: this.#id, sequence, checksum: undefined }
-    this.#last = producer
-    if (this.#stored === undefined || sequence > this.#stored.sequence)
-      return this.#log.acceptBatch(entries, { producer, lease: this.#lease })
+  appendAt(sequence: bigint, entries: readonly EntryInput<In>[], checks: ProducerChecks): IndexRange | undefined {
+    const { verify = true, contiguous } = checks
+    const [stored, last, isEmpty] = [this.#stored, this.#last, entries.length === 0]
+    const isStored = stored !== undefined && sequence <= stored.sequence
+    const isBehind = last !== undefined && sequence <= last.sequence
+    if (isEmpty && (isStored || isBehind)) return undefined
+    if ([stored, last].some(state => state?.isEmpty && state.sequence === sequence))
+      throw storedByEmptyBatch(this.#id, sequence)
+    if (isBehind) throw outOfOrder(sequence, last)
+    const state = { id: this.#id, sequence, checksum: undefined }
+    this.#last = isEmpty ? { ...state, isEmpty } : state
+    if (isStored) return this.#skip(sequence, entries, verify)
+    // The source has no entries at the sequence of an empty batch, so a rerun need not meet it.
+    if (verify && this.#isUnconfirmed && !stored!.isEmpty)
+      throw this.#otherHistory(`the input went from ${last!.sequence} to ${sequence} without it`)
+    this.#isUnconfirmed = false
+    const encoded = this.#encode(entries)
+    const batchChecksum = verify ? this.#checksum(entries, encoded, 0) : undefined
+    const producer = { id: this.#id, sequence, batchChecksum, contiguous }
+    return this.#log.acceptEncoded(encoded, { producer, lease: this.#lease })
+  }
+
+  #skip(sequence: bigint, entries: readonly EntryInput<In>[], verify: boolean): undefined {
+    const { sequence: storedSequence, batchChecksum } = this.#stored!
+    this.#isUnconfirmed = verify && sequence < storedSequence
+    const isComparable = verify && sequence === storedSequence && batchChecksum !== undefined
+    if (isComparable && this.#checksum(entries, this.#encode(entries), 0) !== batchChecksum)
+      throw this.#otherHistory('the input has other entries at that sequence')
     this.skippedChunks++
-    return undefined
   }
 
   /** Checks at the end of the input that the log holds exactly this input, or with explicit sequences, at least it. */
-  async finish(): Promise<void> {
-    // A closing log ends idle streams and cannot be queried.
+  async finish(logger: Logger | undefined): Promise<void> {
+    // A closing log cannot be queried.
     const isOpen = this.#log.status === 'open' || this.#log.status === 'paused'
     if (isOpen && !this.isLoaded) await this.load()
     const sequence = this.#last?.sequence ?? 0n
     if (this.#stored?.checksum !== undefined && sequence < this.#stored.sequence)
       throw this.#mismatch(`the input ended after ${sequence}`)
+    if (this.#isUnconfirmed) {
+      const sequences = { sequence: String(sequence), stored: String(this.#stored!.sequence) }
+      logger?.warn({ log: this.#log.name, producer: this.#id, ...sequences }, 'input ended below the stored sequence')
+    }
     if (!isOpen || this.#last === undefined) return
     const current = await this.#lease.stored()
     if (current !== undefined && current.sequence >= sequence) return
@@ -150,8 +188,13 @@ class StreamProducer<In> {
     return checksumChunk(entries, previous)
   }
 
+  #otherHistory(problem: string): WalError {
+    const message = `Producer '${this.#id}' has stored sequence ${this.#stored!.sequence}, but ${problem}. The source may have been restored or re-created, or its chunks are grouped or encoded differently. The chunk was not appended. Compare the source with the log before you resume: starting after that sequence could lose data.`
+    return new WalError('WAL_MISMATCH', message, { producer: this.#id })
+  }
+
   #mismatch(problem: string): WalError {
-    const message = `Producer '${this.#id}' has stored ${this.#stored!.sequence} chunks, but ${problem}. Nothing was appended. Rerun with the original input, or use another producer id.`
+    const message = `Producer '${this.#id}' has stored ${this.#stored!.sequence} chunks, but ${problem}. Nothing was appended. Rerun with the original input. Use another producer id only for different data, because it stores every chunk again.`
     return new WalError('WAL_MISMATCH', message, { producer: this.#id })
   }
 }

@@ -1,6 +1,6 @@
 import type { Log, LogCursor } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
-import type { Chunk, StreamInputOptions, StreamReport, WalTransform } from '../core/types.js'
+import type { Chunk, Logger, StreamInputOptions, StreamReport, WalTransform } from '../core/types.js'
 import { nextTick } from '../util/timers.js'
 import { applyBackpressure, type Callback, StreamAppender } from './appender.js'
 import { IndexRuns } from './index-runs.js'
@@ -11,9 +11,13 @@ import { Duplex } from './node-stream.js'
  * Creates the stream returned by transform(). It appends each chunk and emits the entry once it is committed, in order,
  * as read back from the log. Entries from other writers are not emitted.
  */
-export function transform<T, In>(log: Log<T, In>, options: StreamInputOptions = {}): WalTransform {
+export function transform<T, In>(log: Log<T, In>, options: StreamInputOptions = {}, logger?: Logger): WalTransform {
   // Implemented as a Duplex, because `_transform` handles one chunk at a time and would prevent group commit.
-  return new LogTransform(log, new StreamAppender('transform()', log, options), options) as unknown as WalTransform
+  return new LogTransform(
+    log,
+    new StreamAppender('transform()', log, options, logger),
+    options,
+  ) as unknown as WalTransform
 }
 
 class LogTransform<T, In> extends Duplex {

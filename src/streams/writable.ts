@@ -1,6 +1,6 @@
 import type { Log } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
-import type { StreamInputOptions, StreamReport, WalWritable } from '../core/types.js'
+import type { Logger, StreamInputOptions, StreamReport, WalWritable } from '../core/types.js'
 import { applyBackpressure, type Callback, StreamAppender } from './appender.js'
 import { closedError, destroyOnAbort, disposeStream, settle } from './lifecycle.js'
 import { Writable } from './node-stream.js'
@@ -9,8 +9,8 @@ import { Writable } from './node-stream.js'
  * Creates the stream returned by writable(). A write callback means that the chunk was accepted. `'finish'`
  * means that all entries are durable, or committed with `sync: 'never'`.
  */
-export function writable<In>(log: Log<unknown, In>, options: StreamInputOptions = {}): WalWritable {
-  return new LogWritable(log, new StreamAppender('writable()', log, options), options)
+export function writable<In>(log: Log<unknown, In>, options: StreamInputOptions = {}, logger?: Logger): WalWritable {
+  return new LogWritable(log, new StreamAppender('writable()', log, options, logger), options)
 }
 
 class LogWritable<In> extends Writable {

@@ -582,10 +582,14 @@ class Runner {
     const stored = update?.isEmpty ? undefined : update?.sequence
     const first = BigInt(update?.sequence ?? 0)
     let current = first
-    const sequence = ({ data }: { data: string }) => (data === 'skipped' ? first : current)
-    const stream = this.#wal.writable({ input: 'entry', producer: { id, sequence } })
+    // The entry must match the checksum of its sequence, whatever was truncated, copied or recovered since.
+    const entry = stored === undefined ? undefined : this.#model.entries.find(({ index }) => index === update!.index)
+    const resent = entry === undefined ? { data: 'skipped' } : entryInput(entry)
+    const sequence = (chunk: unknown) => (chunk === resent ? first : current)
+    const verify = stored === undefined || entry !== undefined
+    const stream = this.#wal.writable({ input: 'entry', producer: { id, sequence, verify, contiguous: b % 2 === 0 } })
     this.#describe(`${id}@${stored}`)
-    if (stored !== undefined) stream.write({ data: 'skipped' })
+    if (stored !== undefined) stream.write(resent)
     await this.#writeToStream(stream, a, b, () => ({ id, sequence: String(++current) }))
     // The stream has exclusive use of the id until it closes.
     if (!(await this.#until(() => stream.closed))) stream.destroy()
