@@ -111,7 +111,7 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
       expect([wal.stats().segments, wal.segments().length]).toEqual([1, 1])
     })
 
-    test('ends live readers and idle writers, fails bounded readers and transforms with WAL_CLOSED', async () => {
+    test('ends live readers, and fails bounded readers and streams that were not ended with WAL_CLOSED', async () => {
       const fixture = createFixture()
       const wal = await fixture.openAs(bytes())
       for (let n = 0; n < 20; n++) void wal.append(Buffer.alloc(1000))
@@ -121,15 +121,14 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
       const [replay, bounded] = [wal.replay({ chunkMaxBytes: 1 }), wal.readable({ live: false, chunkMaxBytes: 1 })]
       await replay.next()
       const [writable, transform] = [wal.writable(), wal.transform()]
-      const [ended, destroyed] = [once(writable, 'finish'), once(transform, 'error')]
+      const failures = Promise.all([once(writable, 'error'), once(transform, 'error')])
       await turns(1)
       await wal.close()
       expect(await tail).toHaveLength(20)
       expect(await live).toHaveLength(20)
       await walError(replay.next(), 'WAL_CLOSED')
       expect(await rejection(bounded.toArray())).toMatchObject({ code: 'WAL_CLOSED' })
-      await ended
-      expect((await destroyed)[0]).toMatchObject({ code: 'WAL_CLOSED' })
+      expect(await failures).toMatchObject([[{ code: 'WAL_CLOSED' }], [{ code: 'WAL_CLOSED' }]])
       expect(wal.stats().cursors).toBe(0)
     })
 
