@@ -36,6 +36,8 @@ export interface ConsumersConfig<T> {
   store: CheckpointStore | undefined
   /** Reads the log's current checkpoints, if other processes write them. */
   readCheckpoints?: (() => Promise<CheckpointReader>) | undefined
+  /** Describes the consumers of a follower's writer. */
+  describeWriters?: (() => ConsumerInfo[]) | undefined
   /** Opens the store for the `directory` option. Undefined if the backend has no file system. */
   storeIn: ((directory: string) => CheckpointStore) | undefined
   logger?: Logger
@@ -103,9 +105,25 @@ export class Consumers<T> {
     store?.refreshIfStale?.()
     if (isShared) this.#dropOutdatedStates(store)
     for (const name of isShared ? store.list() : this.#names) this.#state(name, undefined)
-    return [...this.#states.values()]
-      .map(state => state.info())
-      .sort((a, b) => (a.name < b.name ? -1 : a.name > b.name ? 1 : 0))
+    return this.#withWriters([...this.#states.values()].map(state => state.info())).sort((a, b) =>
+      a.name < b.name ? -1 : a.name > b.name ? 1 : 0,
+    )
+  }
+
+  /** Adds the writer's consumers to those of a follower. For a name that both use, a stopped one takes precedence. */
+  #withWriters(own: ConsumerInfo[]): ConsumerInfo[] {
+    const { describeWriters, log, logger } = this.#config
+    try {
+      for (const info of describeWriters?.() ?? []) {
+        const at = own.findIndex(({ name }) => name === info.name)
+        if (at < 0) own.push(info)
+        else if (info.state === 'stopped' && own[at]!.state !== 'stopped') own[at] = info
+      }
+    } catch (error) {
+      // health() and metrics must not throw.
+      logger?.warn({ log: log.name, error }, "cannot read the writer's checkpoints")
+    }
+    return own
   }
 
   /** Forgets the closed consumers that another process has moved or deleted. */

@@ -1,19 +1,37 @@
 import type { ConsumerInfo, Finding, SegmentInfo } from '../core/types.js'
+import { isMissing } from '../file-system/errno.js'
 import type { FileSystem } from '../file-system/types.js'
 import { foreignCheckpointError, stoppedStatus } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'
+import { isConsumerName } from './name.js'
+
+interface InspectedLog {
+  firstIndex: number
+  lastIndex: number
+  segments: readonly Pick<SegmentInfo, 'lastIndex' | 'bytes'>[]
+}
 
 /**
  * Describes consumers from their checkpoint files. The files do not show whether a consumer is running, so 'idle' only
  * means that no failure is recorded.
  */
-export async function inspectConsumers(
-  fs: FileSystem,
-  directory: string,
-  log: { firstIndex: number; lastIndex: number; segments: readonly SegmentInfo[] },
-): Promise<ConsumerInfo[]> {
-  const names = await listConsumers(fs, directory)
+export async function inspectConsumers(fs: FileSystem, directory: string, log: InspectedLog): Promise<ConsumerInfo[]> {
+  return describeCheckpoints(fs, directory, await listConsumers(fs, directory), log)
+}
+
+/** Blocking form of `inspectConsumers`, for followers. */
+export function inspectConsumersSync(fs: FileSystem, directory: string, log: InspectedLog): ConsumerInfo[] {
+  let names: string[] = []
+  try {
+    names = fs.listSync?.(directory) ?? []
+  } catch (error) {
+    if (!isMissing(error)) throw error
+  }
+  return describeCheckpoints(fs, directory, names.filter(isConsumerName), log)
+}
+
+function describeCheckpoints(fs: FileSystem, directory: string, names: string[], log: InspectedLog): ConsumerInfo[] {
   return names.sort().map(name => {
     const found = readCheckpoint(fs, `${directory}/${name}`)
     const checkpointIndex = found.kind === 'ok' ? found.position.index : 0

@@ -77,6 +77,8 @@ export class ConsumerState<T> {
   #provisionalStart: Position | undefined
   /** A position beyond the end of a follower. The follower may lag, or its log may have been restored. */
   #awaitedPosition: Position | undefined
+  /** A chosen position whose entry is not committed yet, so that its epoch may still change. */
+  #uncommitted: Position | undefined
   #isHistoryReadable = true
   #runFailure: { error: unknown; generation: number } | undefined
   /** Monotonic time since which entries have been pending without progress. */
@@ -333,7 +335,7 @@ export class ConsumerState<T> {
     this.retrying.clear()
     const position = this.#toValidPosition(target)
     this.#pendingSeek = position === undefined || target.kind === 'start' ? target : undefined
-    if (position !== undefined) this.checkpoint.seek(position, schedule)
+    if (position !== undefined) this.#moveTo(position, schedule)
     this.#reader?.interrupt()
   }
 
@@ -374,7 +376,28 @@ export class ConsumerState<T> {
 
   #completeSeek(position: Position, schedule: WriteSchedule): void {
     this.#pendingSeek = undefined
-    this.checkpoint.seek(position, schedule)
+    // A position from the user names its epoch, which must not be replaced.
+    if (position === this.#awaitedPosition) this.checkpoint.seek(position, schedule)
+    else this.#moveTo(position, schedule)
+  }
+
+  /** An epoch is listed only before its first commit, so a position after an uncommitted entry is taken again then. */
+  #moveTo(position: Position, schedule: WriteSchedule): void {
+    const { log, checkpoint, history } = this
+    const { index } = position
+    checkpoint.seek(position, schedule)
+    if (index <= log.committedIndex) return
+    this.#uncommitted = position
+    const update = () => {
+      if (checkpoint.current === position && lossAt(position, history.epochs) !== undefined)
+        checkpoint.seek(positionAt(index, history.epochs), schedule)
+    }
+    void (log.acknowledged?.(index) ?? log.committed(index))
+      .then(update)
+      .catch(() => undefined) // The entry was truncated or the log has ended, which the next read reports.
+      .then(() => {
+        if (this.#uncommitted === position) this.#uncommitted = undefined
+      })
   }
 
   /** Returns undefined if the target requires a search or is not in the log. */
@@ -387,12 +410,25 @@ export class ConsumerState<T> {
         ? target.position
         : positionAt((target.kind === 'start' ? firstIndex : target.index) - 1, epochs)
     const isInLog = position.index >= firstIndex - 1 && position.index <= lastIndex
-    return isInLog && lossAt(position, epochs) === undefined ? position : undefined
+    const isValid = target.kind !== 'position' || (!this.#isPastWriter(position) && !lossAt(position, epochs))
+    return isInLog && isValid ? position : undefined
   }
 
   #checkHistory(position: Position): WalError | undefined {
+    if (position === this.#uncommitted) return undefined
     const loss = divergenceAt(position, this.history.epochs, this.log.firstIndex)
-    return loss && divergedError(this.name, loss)
+    if (!this.#isPastWriter(position)) return loss && divergedError(this.name, loss)
+    const firstIndex = Math.min(loss?.firstIndex ?? Infinity, this.log.committedIndex + 1)
+    return divergedError(this.name, { firstIndex, lastIndex: position.index })
+  }
+
+  /**
+   * Only committed entries are read, so a writer that has not committed this index has lost the entry. The epochs do not
+   * show that while the truncation, or the first write after a restore, is pending.
+   */
+  #isPastWriter({ index }: Position): boolean {
+    const { refresh, status, committedIndex } = this.log
+    return index > committedIndex && refresh === undefined && (status === 'open' || status === 'paused')
   }
 
   async #findTimestamp({ timestamp, upTo }: { timestamp: number; upTo: number }, signal: AbortSignal): Promise<number> {

@@ -172,6 +172,8 @@ export interface ConsumableLog<T> extends LogReader<T> {
   segmentInfos(): SegmentInfo[]
   /** Followers only. Resolves once the follower has seen everything that was committed before the call. */
   refresh?(): Promise<void>
+  /** Writers only. Like committed(), but never rejected by the truncation of a later entry. */
+  acknowledged?(index: number): Promise<void>
 }
 
 export interface CursorOptions<T> {

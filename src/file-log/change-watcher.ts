@@ -27,6 +27,8 @@ export class ChangeWatcher {
   #eventsWork = false
   #checking: Promise<void> | undefined
   #again = false
+  /** Calls of check() that wait for the next check to start and finish. */
+  #waiting: (() => void)[] = []
   #cancel: (() => void) | undefined
   #stopped = false
 
@@ -40,10 +42,13 @@ export class ChangeWatcher {
     void this.#run({ isEvent: true, full: true })
   }
 
-  /** Resolves after a check that started after this call. */
-  async check(): Promise<void> {
-    await this.#checking
-    await this.#run({ isEvent: false, full: true })
+  /** Resolves after a check that started after this call. Beside a busy writer, further checks may never stop. */
+  check(): Promise<void> {
+    if (this.#stopped) return Promise.resolve()
+    return new Promise(resolve => {
+      this.#waiting.push(resolve)
+      void this.#run({ isEvent: false, full: true })
+    })
   }
 
   /** Stops polling and waits for a running check. */
@@ -65,8 +70,11 @@ export class ChangeWatcher {
     do {
       const isFirst = !this.#again
       this.#again = false
+      const waiting = this.#waiting.splice(0)
       if (await this.#config.check(full || !isFirst)) this.#eventsWork = isEvent
+      for (const resolve of waiting) resolve()
     } while (this.#again && !this.#stopped)
+    for (const resolve of this.#waiting.splice(0)) resolve()
     this.#checking = undefined
     this.#sleep()
   }

@@ -84,7 +84,7 @@ export class LocalLog {
       if (isAdvance(watermark, previous)) return extend(previous, watermark.offset, watermark.index)
     }
     this.#format ??= createFormat(manifest.format, manifest.logId)
-    this.#view = await loadFollowView(this.#fs, directory, this.#format, manifest)
+    this.#view = await loadFollowView(this.#fs, directory, this.#format, manifest, previous)
     return this.#view
   }
 

@@ -218,6 +218,11 @@ export class SimulatedFileSystem implements FileSystem {
     return this.#perform({ kind: 'list', path: directory }, { apply: disk => disk.list(directory) })
   }
 
+  /** Not counted as an operation, and exempt from faults. */
+  listSync(directory: string): string[] {
+    return this.#disk.list(directory)
+  }
+
   stat(path: string): Promise<{ kind: 'file' | 'directory' | 'other'; size: number } | undefined> {
     return this.#perform({ kind: 'stat', path }, { apply: disk => stat(disk, path) })
   }

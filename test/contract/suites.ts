@@ -22,6 +22,7 @@ import { keyCursorSuite } from './key-cursor-suite.js'
 import { conflictFaultSuite, keysSuite, producersSuite } from './keys-suite.js'
 import { underOneKey } from './one-key.js'
 import { openSuite } from './open-suite.js'
+import { pendingTruncationSuite } from './pending-truncation-suite.js'
 import { readSuite } from './read-suite.js'
 import { readableSuite } from './readable-suite.js'
 import { reverseSuite } from './reverse-suite.js'
@@ -49,6 +50,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   followSuite(createFixture)
   if (createFixture.hasFiles === false) return
   concurrentTruncationSuite(createFixture)
+  pendingTruncationSuite(createFixture)
   appendSyncSuite(createFixture)
 }
 

@@ -42,7 +42,9 @@ const WEIGHTS = {
   tail: 3,
   readable: 2,
   observe: 1,
-  consume: 2,
+  consume: 3,
+  retryLoop: 2,
+  startDuringTruncation: 5,
   yield: 8,
 } as const
 export type Op = keyof typeof WEIGHTS

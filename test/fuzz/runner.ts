@@ -87,7 +87,8 @@ class Runner {
   readonly #batchEnds = new Set<ModelEntry>()
   /** Entries that were truncated before they committed, so their appends must reject. */
   readonly #discarded = new Set<ModelEntry>()
-  readonly #checkpoints = new Map<string, number>()
+  /** The last entry that each consumer has checkpointed. */
+  readonly #checkpoints = new Map<string, Entry<string>>()
   readonly #mayRunOutOfSpace: boolean
   #model: Model
   #wal!: Wal<string>
@@ -244,6 +245,10 @@ class Runner {
         return this.#compare()
       case 'consume':
         return this.#consume(`consumer-${a % 2}`, 1 + (b % 7))
+      case 'retryLoop':
+        return this.#trackRead(() => this.#retryUntilCurrent(KEYS[a % KEYS.length]!))
+      case 'startDuringTruncation':
+        return this.#startDuringTruncation(a, b)
       case 'yield':
         return this.#yield(a, b)
       default:
@@ -543,6 +548,31 @@ class Runner {
       )
   }
 
+  /** The retry loop of version(), with a condition that appends nothing. Each conflict needs another change of the log. */
+  async #retryUntilCurrent(key: string): Promise<void> {
+    const wal = this.#wal
+    for (let attempt = 1; attempt < 1000; attempt++) {
+      try {
+        return void (await wal.appendBatch([], { key, expectedVersion: await wal.version(key) }))
+      } catch (error) {
+        if (!hasCode(error, 'WAL_WRONG_EXPECTED_VERSION')) throw error
+      }
+    }
+    assert.fail('version() and append() keep disagreeing')
+  }
+
+  /** Truncates, appends replacements and starts a reader, all in one tick. */
+  #startDuringTruncation(a: number, b: number): Promise<void> | void {
+    const truncation = (['truncateAfter', 'truncateAfter', 'truncateBefore', 'reset'] as const)[(a >> 4) % 4]!
+    const reader = (['consume', 'consume', 'retryLoop', 'tail', 'tailKey', 'readKey', 'replay'] as const)[(b >> 4) % 7]!
+    for (const op of [truncation, 'entries', reader] as const) {
+      if (this.#backend.unsupported?.includes(op) || this.#wal.status !== 'open') return
+      this.#trace.push(`  ${op}`)
+      const running = this.#execute({ op, a, b, settle: false })
+      if (running) return running
+    }
+  }
+
   #readKey(op: 'readKey' | 'version', key: string, b: number): void {
     const [wal, model] = [this.#wal, this.#model]
     const committed = () => model.entries.filter(entry => entry.key === key && entry.index <= wal.committedIndex)
@@ -799,12 +829,14 @@ class Runner {
     const consumer = this.#wal.consumer(name)
     const previous = this.#checkpoints.get(name)
     this.#checkpoints.delete(name)
+    const current = this.#model.entries.find(({ index }) => index === previous?.index)
     this.#describe(name)
     try {
       for await (const chunk of consumer.chunks({ chunkMaxEntries, signal: AbortSignal.timeout(30) })) {
-        if (previous !== undefined) assert.equal(chunk.firstIndex, previous + 1)
+        if (previous !== undefined) assert.equal(chunk.firstIndex, previous.index + 1)
+        assert(!current || current.data === previous!.data, `a consumer skipped the new entry ${current?.index}`)
         for (const entry of chunk) this.#model.checkEntry(entry, since)
-        this.#trackRead(() => consumer.checkpoint().then(() => this.#checkpoints.set(name, chunk.lastIndex)))
+        this.#trackRead(() => consumer.checkpoint().then(() => this.#checkpoints.set(name, chunk.at(-1)!)))
         break
       }
     } catch (error) {

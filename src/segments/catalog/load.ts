@@ -67,7 +67,7 @@ function unsupportedVersionError(path: string, version: number): WalError {
 }
 
 /** Headers to read before yielding to the event loop. */
-const HEADERS_PER_TURN = 64
+export const HEADERS_PER_TURN = 64
 
 /**
  * Reads the header of every segment. Throws WAL_CORRUPT or WAL_UNSUPPORTED_VERSION for an invalid one. Uses blocking

@@ -1,14 +1,18 @@
+import { basename } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
 import type { DurableWatermark, Manifest } from '../../codec/metadata/manifest.js'
 import type { Epoch, Format } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import { isMissing } from '../../file-system/errno.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { maximum, minimum } from '../../util/arrays.js'
+import { nextTurn } from '../../util/timers.js'
 import { buildChain, type Chain, type Claim, claimBound } from '../catalog/chain.js'
-import { readCatalog, readSegmentFiles, readWatermark } from '../catalog/load.js'
+import { HEADERS_PER_TURN, readCatalog, readManifest, readSegmentFile, readWatermark } from '../catalog/load.js'
 import { type Catalog, segmentName } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
 import { emptyEnd, type Segment } from '../model/segment.js'
+import { readEpochs } from '../reading/epoch-records.js'
 import { chainSegments } from '../recovery/open-store.js'
 
 /** The part of a log that a follower may expose. Crash recovery never discards any of it. */
@@ -19,14 +23,19 @@ export interface FollowView {
   lastIndex: number
   /** Oldest first. The newest segment ends at its durable offset. */
   segments: readonly Segment[]
+  /** The headers of `segments`, which the next view reuses. */
+  files: readonly SegmentFile[]
   /** The later of the watermark's epoch and the newest segment header's. */
   epoch: Epoch
-  /** All epochs in the manifest, watermark and segment headers, oldest first. */
+  /** The epochs in the manifest, watermark and segment headers, and all since the previous view. Oldest first. */
   epochs: readonly Epoch[]
 }
 
 /** The files are inconsistent, probably because the writer changed them between reads. The caller should retry. */
 export class Inconsistent extends Error {}
+
+/** The writer changed the manifest during the load, so the failure says nothing about the state of the files. */
+export class Overtaken extends Inconsistent {}
 
 /**
  * The manifest names a segment newer than any in the directory listing. Network file systems can cache listings for a
@@ -54,53 +63,112 @@ function inconsistentFilesError(directory: string, { message, cause }: Inconsist
 }
 
 /**
- * Loads a view of a log without taking its lock. The manifest, segments and watermark are read in that order, which
- * makes concurrent changes detectable. Such a change throws Inconsistent or WAL_CORRUPT, so callers retry both.
+ * Loads a view of a log without taking its lock. With a `previous` view, only the headers that changed are read.
+ *
+ * The manifest, the watermark and the segments are read in that order. The writer creates a segment before either file
+ * names it, so rotations cannot invalidate a load, however slow it is. Other concurrent changes throw Overtaken. Callers
+ * also retry Inconsistent and WAL_CORRUPT for a limited time, because caches can be stale.
  */
 export async function loadFollowView(
   fs: FileSystem,
   directory: string,
   format: Format,
   manifest: Manifest,
+  previous?: FollowView,
 ): Promise<FollowView> {
+  const source = { fs, directory, format, previous, watermark: await readWatermark(fs, directory, manifest.logId) }
+  const predicted = previous && predictNames(previous, manifest)
+  if (predicted !== undefined) {
+    try {
+      return buildView(source, manifest, await readFiles(source, predicted), manifest.newestId)
+    } catch {
+      // The listing below shows what is wrong.
+    }
+  }
   const catalog = await readCatalog(fs, directory)
   const newestListed = maximum([0, ...catalog.segments.map(({ id }) => id)])
   if (newestListed < manifest.newestId) await addByName(fs, directory, manifest, catalog)
-  const files = await readFiles(fs, directory, format, catalog)
+  let files: SegmentFile[] | undefined
+  try {
+    files = await readFiles(source, catalog.segments)
+    return buildView(source, manifest, files, newestListed)
+  } catch (cause) {
+    const mayBeRace = cause instanceof Inconsistent || (cause instanceof WalError && cause.code === 'WAL_CORRUPT')
+    const current = mayBeRace ? await readManifest(fs, directory).catch(() => manifest) : manifest
+    if (isDeepStrictEqual(current, manifest)) throw cause
+    try {
+      // Retention advances the first index before it deletes segments, so the current one covers all that are missing.
+      const isSameEpoch = current.epochs.at(-1)!.id === manifest.epochs.at(-1)!.id
+      if (files && isSameEpoch)
+        return buildView(source, { ...manifest, firstIndex: current.firstIndex }, files, newestListed)
+    } catch {
+      // Something else has changed too.
+    }
+    throw new Overtaken('the writer changed the segments while they were being read', { cause })
+  }
+}
+
+interface ViewSource {
+  fs: FileSystem
+  directory: string
+  format: Format
+  watermark: DurableWatermark | undefined
+  previous: FollowView | undefined
+}
+
+function buildView(source: ViewSource, manifest: Manifest, files: SegmentFile[], newestListed: number): FollowView {
+  const { watermark } = source
   const { linked, firstIndex } = buildVisibleChain(files, manifest, newestListed)
   const newest = linked.at(-1)
   if (newest === undefined) throw new Inconsistent('the log is being created')
-  // Read the watermark last. If it is ahead of the segments, they changed in the meantime.
-  const watermark = await readWatermark(fs, directory, manifest.logId)
   if (watermark !== undefined && isAhead(watermark, newest))
     throw new Inconsistent('the watermark is ahead of the segments')
   const { offset, lastIndex, epochOffset } = durableBound(manifest, watermark, linked)
   if (lastIndex >= newest.firstIndex && offset === 0) throw new Inconsistent('the end of the newest segment is unknown')
   const end = { ...emptyEnd(newest.header, newest.contentStart), minTimestamp: -Infinity, maxTimestamp: Infinity }
   if (offset > newest.contentStart) Object.assign(end, { offset, lastIndex, epochOffset })
+  const segments = chainSegments(linked, end)
   return {
     manifest,
     firstIndex,
     lastIndex: Math.max(lastIndex, firstIndex - 1),
-    segments: chainSegments(linked, end),
+    segments,
+    files: linked,
     epoch: laterEpoch(newest.header.epoch, watermark),
-    epochs: knownEpochs(manifest, watermark, linked),
+    epochs: knownEpochs([...manifest.epochs, ...missedEpochs(source, manifest, segments)], watermark, linked),
   }
 }
 
-/**
- * Bypasses a stale listing. If the recovery point is at the start of the newest segment, it determines the file name.
- */
-async function addByName(
-  fs: FileSystem,
-  directory: string,
-  { newestId, recoveryPoint }: Manifest,
-  catalog: Catalog,
-): Promise<void> {
-  if (recoveryPoint.segmentId !== newestId || recoveryPoint.commitOffset !== 0) return
+/** Reads the epochs that started after the previous view and have already dropped out of the manifest. */
+function missedEpochs({ fs, format, previous }: ViewSource, { epochs }: Manifest, segments: Segment[]): Epoch[] {
+  if (previous === undefined || previous.epochs.at(-1)!.counter >= epochs[0]!.counter) return []
+  const from = segments.findLastIndex(({ id }) => id <= previous.files.at(-1)!.id)
+  return readEpochs(fs, format, segments.slice(Math.max(0, from)))
+}
+
+type SegmentNames = Catalog['segments']
+
+/** After a head truncation or a single rotation, the segments are known without listing the directory. */
+function predictNames({ files, epoch }: FollowView, manifest: Manifest): SegmentNames | undefined {
+  const added = manifest.newestId - files.at(-1)!.id
+  if (added < 0 || added > 1 || manifest.epochs.at(-1)!.id !== epoch.id) return undefined
+  const known = files.map(({ path, id, firstIndex }) => ({ name: basename(path), id, firstIndex }))
+  if (added === 0) return known
+  const newest = newestName(manifest)
+  return newest && [...known, newest]
+}
+
+/** If the recovery point is at the start of the newest segment, it determines the file name. */
+function newestName({ newestId: id, recoveryPoint }: Manifest): SegmentNames[number] | undefined {
+  if (recoveryPoint.segmentId !== id || recoveryPoint.commitOffset !== 0) return undefined
   const firstIndex = recoveryPoint.index + 1
-  const name = segmentName(newestId, firstIndex)
-  if ((await fs.stat(`${directory}/${name}`)) !== undefined) catalog.segments.push({ name, id: newestId, firstIndex })
+  return { name: segmentName(id, firstIndex), id, firstIndex }
+}
+
+/** Bypasses a stale listing. */
+async function addByName(fs: FileSystem, directory: string, manifest: Manifest, catalog: Catalog): Promise<void> {
+  const newest = newestName(manifest)
+  if (newest && (await fs.stat(`${directory}/${newest.name}`)) !== undefined) catalog.segments.push(newest)
 }
 
 function buildVisibleChain(files: SegmentFile[], manifest: Manifest, newestListed: number): Chain {
@@ -114,13 +182,33 @@ function buildVisibleChain(files: SegmentFile[], manifest: Manifest, newestListe
   }
 }
 
-async function readFiles(fs: FileSystem, directory: string, format: Format, catalog: Catalog): Promise<SegmentFile[]> {
-  try {
-    return await readSegmentFiles(fs, directory, format, catalog)
-  } catch (error) {
-    if (isMissing(error)) throw new Inconsistent('a segment was deleted while it was being read', { cause: error })
-    throw error
+/**
+ * Reads headers from the newest segment down to one that the previous view has. Its random salt shows that the older
+ * ones are unchanged too. Leaves out older segments that were deleted since the listing.
+ */
+async function readFiles({ fs, directory, format, previous }: ViewSource, names: SegmentNames): Promise<SegmentFile[]> {
+  const known = new Map(previous?.files.map(file => [file.id, file]))
+  const buffer = Buffer.alloc(format.headerBytes)
+  const files: SegmentFile[] = []
+  let isUnchanged = false
+  let reads = 0
+  for (const { name, id, firstIndex } of names.toReversed()) {
+    const old = known.get(id)
+    if (isUnchanged && old?.firstIndex === firstIndex) {
+      files.push(old)
+      continue
+    }
+    if (++reads % HEADERS_PER_TURN === 0) await nextTurn()
+    try {
+      const file = { id, firstIndex, ...readSegmentFile(fs, `${directory}/${name}`, format, buffer) }
+      isUnchanged ||= old?.header.salt === file.header.salt
+      files.push(file)
+    } catch (error) {
+      if (!isMissing(error)) throw error
+      if (files.length === 0) throw new Inconsistent('a segment was deleted while it was being read', { cause: error })
+    }
   }
+  return files.reverse()
 }
 
 function isAhead(watermark: Claim, { id, header }: SegmentFile): boolean {
@@ -152,13 +240,13 @@ function laterEpoch(headerEpoch: Epoch, watermark: DurableWatermark | undefined)
 }
 
 function knownEpochs(
-  manifest: Manifest,
+  recorded: readonly Epoch[],
   watermark: DurableWatermark | undefined,
   linked: readonly SegmentFile[],
 ): Epoch[] {
   const byCounter = new Map<number, Epoch>()
   const watermarkEpochs = watermark === undefined ? [] : [watermark.epoch]
-  for (const epoch of [...manifest.epochs, ...watermarkEpochs, ...linked.map(file => file.header.epoch)]) {
+  for (const epoch of [...recorded, ...watermarkEpochs, ...linked.map(file => file.header.epoch)]) {
     const known = byCounter.get(epoch.counter)
     if (known !== undefined && known.id !== epoch.id) throw foreignLogError(linked.at(-1)!.path)
     byCounter.set(epoch.counter, epoch)
@@ -188,8 +276,10 @@ export function commonIndex(before: FollowView, after: FollowView): number {
   const same = after.epochs.find(epoch => epoch.counter === last.counter)
   if (same !== undefined && same.id !== last.id) return commonWithDiverged(before, after)
   if (after.epochs.at(-1)!.counter < last.counter) return commonIndexAfterRollback(before, after)
-  // The epoch is too old to appear in the new view, so assume that nothing is shared.
-  if (same === undefined) return 0
+  // Retention has removed the epoch and all before it, so assume that nothing is shared.
+  if (after.epochs[0]!.counter > last.counter) return 0
+  // An epoch without entries can disappear with its segment.
+  if (same === undefined && divergedEpochs(before, after).length > 0) return commonWithDiverged(before, after)
   const since = after.epochs.filter(epoch => epoch.counter > last.counter)
   return minimum([Number.POSITIVE_INFINITY, ...since.map(epoch => epoch.startIndex - 1)])
 }

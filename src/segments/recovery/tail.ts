@@ -8,7 +8,7 @@ import {
 } from '../../codec/bytes/memory.js'
 import { wasmCodec } from '../../codec/bytes/wasm.js'
 import type { Manifest } from '../../codec/metadata/manifest.js'
-import type { Format, SegmentHeader } from '../../codec/record/format.js'
+import type { Epoch, Format, SegmentHeader } from '../../codec/record/format.js'
 import { WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import { readFullySync, writeFully } from '../../file-system/transfer.js'
@@ -256,6 +256,8 @@ export interface CopyTarget {
   file: File
   header: SegmentHeader
   contentStart: number
+  /** An epoch to record before the first commit. */
+  epoch?: Epoch | undefined
 }
 
 /** Copies `split.copied` to the new segment with new commit framing. Entries and their checksums are unchanged. */
@@ -268,6 +270,7 @@ export async function copyCommits(
 ): Promise<SegmentEnd> {
   const binding = format.bind(target.header)
   const end = emptyEnd(target.header, target.contentStart)
+  if (target.epoch !== undefined) await writeEpoch(format, target.epoch, { binding, end, file: target.file })
   for (const commit of split.copied) {
     if (commit.isEpoch) {
       await copyEpoch(source, format, { from: newest, commit, binding, end, file: target.file })
@@ -312,15 +315,19 @@ interface EpochCopy {
 }
 
 async function copyEpoch(source: File, format: Format, copy: EpochCopy): Promise<void> {
-  const { from, commit, binding, end, file } = copy
+  const { from, commit } = copy
   const memory = allocateMemory(commit.end - commit.offset)
   const length = readFullySync(source, memory.bytes, commit.end - commit.offset, commit.offset)
   const record = format.readEpoch({ ...memory, start: commit.offset, length }, 0, format.bind(from.header))
   if (record === undefined)
     throw new Error(`The epoch record at offset ${commit.offset} of ${from.path} changed during recovery`)
+  await writeEpoch(format, record.epoch, copy)
+}
+
+async function writeEpoch(format: Format, epoch: Epoch, { binding, end, file }: Omit<EpochCopy, 'from' | 'commit'>) {
   const { offset, commitCrc: previousCrc, epochOffset: previous } = end
   const framing = { binding, offset, provenEnd: offset, previousCrc }
-  const { bytes, crc } = format.encodeEpoch({ epoch: record.epoch, previous }, framing)
+  const { bytes, crc } = format.encodeEpoch({ epoch, previous }, framing)
   await writeFully(file, bytes, offset)
   Object.assign(end, { offset: offset + bytes.length, commitCrc: crc, commitOffset: offset, epochOffset: offset })
 }

@@ -198,7 +198,7 @@ describe('a follower that cannot read the log', () => {
 })
 
 describe('a follower with stale directory listings', () => {
-  /** Serves a cached listing between `freeze()` and `catchUp()`. With `isByName`, stat() remains accurate. */
+  /** Serves a cached listing between `freeze()` and `catchUp()`. With `isByName`, lookups remain accurate. */
   function withStaleListing(fs: SimulatedFileSystem, isByName: boolean) {
     let stale: string[] | undefined
     const state = { late: false }
@@ -206,6 +206,9 @@ describe('a follower with stale directory listings', () => {
       get: (_, name) => {
         if (name === 'list' && state.late) return async (path: string) => (stale ??= await fs.list(path))
         if (name === 'stat' && state.late && !isByName) return async () => undefined
+        const isHidden = (path: string) => !stale!.some(listed => path.endsWith(listed))
+        if (name === 'openSync' && state.late && !isByName)
+          return (path: string) => fs.openSync(isHidden(path) ? `${path}.hidden` : path)
         return Reflect.get(fs, name)?.bind?.(fs)
       },
     })

@@ -1,4 +1,5 @@
 import { expect, it } from 'vitest'
+import { repairWal } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { Random } from '../../../src/testing/simulation/random.js'
 import { openLog } from '../../helpers/open-log.js'
@@ -30,4 +31,19 @@ it('retention never advances firstIndex past a pending truncateAfter()', async (
     expect((await wal.get(appended)).data).toBe('acknowledged')
     await appends
   }
+})
+
+it('an append after a pending truncation into a gap inherits the term before the gap', async () => {
+  const fs = new SimulatedFileSystem()
+  const source = await openLog(fs)
+  for (const term of [1, 2, 3]) {
+    await source.append('entry', { term })
+    await source.rotate()
+  }
+  await source.close()
+  fs.remove(source.segments()[1]!.path)
+  const { output } = await repairWal(source.directory, { strategy: 'salvage', dryRun: false, fileSystem: fs })
+  await using wal = await openLog(fs, { directory: output })
+  await Promise.all([wal.truncateAfter(2), wal.append('replacement')])
+  expect((await wal.get(3)).term).toBe(1)
 })

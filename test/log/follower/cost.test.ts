@@ -1,0 +1,111 @@
+import { describe, expect, it } from 'vitest'
+import { follow } from '../../../src/api/follow.js'
+import { ChangeWatcher } from '../../../src/file-log/change-watcher.js'
+import type { FileSystem } from '../../../src/file-system/types.js'
+import { text, type Wal } from '../../../src/index.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { CountingFileSystem } from '../../guard/counting-file-system.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
+import { turns } from '../../helpers/waiting.js'
+
+const track = closeAfterEach()
+
+async function addSegments(wal: Wal<string>, count: number): Promise<void> {
+  for (let i = 0; i < count; i++) {
+    await wal.append('entry')
+    await wal.rotate()
+  }
+}
+
+async function followWith(fileSystem: FileSystem) {
+  const clock = new ManualClock()
+  const { wal, log } = await follow(directory, { fileSystem, encoding: text() }, clock)
+  return { follower: track(wal), log, clock }
+}
+
+it('a follower reads only the headers of the segments that changed', async () => {
+  const fs = new SimulatedFileSystem()
+  const wal = track(await openLog(fs))
+  await addSegments(wal, 40)
+  const counting = new CountingFileSystem(fs)
+  const { follower, log } = await followWith(counting.fileSystem)
+  const costOf = async (change: Promise<unknown>) => {
+    await change
+    counting.clear()
+    await log.refresh()
+    expect([follower.firstIndex, follower.lastIndex]).toEqual([wal.firstIndex, wal.lastIndex])
+    return { headers: counting.calls(/^openSync segment/), listings: counting.calls(/^list/) }
+  }
+  expect(await costOf(addSegments(wal, 1))).toEqual({ headers: 2, listings: 0 })
+  expect(await costOf(wal.truncateBefore(5))).toEqual({ headers: 1, listings: 0 })
+  expect(await costOf(addSegments(wal, 3))).toEqual({ headers: 4, listings: 1 })
+  expect(await costOf(wal.truncateAfter(30))).toEqual({ headers: 2, listings: 1 })
+})
+
+describe('a follower whose writer changes the files between any two of its reads', () => {
+  /** Runs `change` before each asynchronous call of the follower, which takes a second on its clock. */
+  async function followSlowly(change: (wal: Wal<string>) => Promise<void>) {
+    const fs = new SimulatedFileSystem()
+    const wal = track(await openLog(fs))
+    await addSegments(wal, 20)
+    let interfere = async () => {}
+    const slow = new Proxy(fs, {
+      get(_, name: keyof SimulatedFileSystem) {
+        const member = fs[name]
+        if (typeof member !== 'function') return member
+        if (name !== 'open' && name !== 'list' && name !== 'stat') return member.bind(fs)
+        return async (...args: unknown[]) => {
+          await interfere()
+          const result = await Reflect.apply(member, fs, args)
+          await interfere()
+          return result
+        }
+      },
+    })
+    const { follower, log, clock } = await followWith(slow)
+    let changing = Promise.resolve()
+    interfere = () => (changing = changing.then(() => change(wal)))
+    for (let i = 0; i < 3; i++) {
+      await log.refresh()
+      const stop = interfere
+      clock.advance(3000)
+      await stop()
+    }
+    const { status, lastIndex } = follower
+    interfere = async () => {}
+    await log.refresh()
+    return { status, lastIndex, follower, wal }
+  }
+
+  it.each([
+    ['rotation', (wal: Wal<string>) => addSegments(wal, 1)],
+    ['retention', (wal: Wal<string>) => addSegments(wal, 1).then(() => wal.truncateBefore(wal.lastIndex - 15))],
+  ])('keeps advancing beside %s', async (_name, change) => {
+    const { status, lastIndex } = await followSlowly(change)
+    expect(status).toBe('open')
+    expect(lastIndex).toBeGreaterThan(20)
+  })
+
+  it('does not report corruption if every segment is gone before it is read', async () => {
+    const { status, follower, wal } = await followSlowly(wal => wal.reset(wal.lastIndex + 2))
+    expect([status, follower.lastIndex]).toEqual(['open', wal.lastIndex])
+  })
+})
+
+it('a check resolves although change events never stop', async () => {
+  let checks = 0
+  const watcher: ChangeWatcher = new ChangeWatcher({
+    clock: new ManualClock(),
+    pollIntervalMs: 25,
+    async check() {
+      await turns(1)
+      if (++checks < 100) watcher.notify()
+      return true
+    },
+  })
+  watcher.notify()
+  await watcher.check()
+  expect(checks).toBe(2)
+  await watcher.stop()
+})
