@@ -153,7 +153,7 @@ export const SHIP: readonly Mutant[] = [
     file: 'src/ship/maintenance.ts',
     from: 'offsets[1]!.at <= start) offsets.shift()',
     to: 'false) offsets.shift()',
-    suites: ['test/ship/clocks.test.ts'],
+    suites: ['test/ship/maintenance.test.ts'],
   },
   {
     name: 'archive: a restore by time ignores states recorded in the future',
