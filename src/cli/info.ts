@@ -53,7 +53,7 @@ function writerText({ writer: { state, pid, host } }: WalInspection): string {
     closed: 'none',
     crashed: `none; ${owner} exited without closing the log, so the next open runs recovery`,
     open: `${owner}, alive`,
-    paused: `${owner}, paused: the disk is full`,
+    paused: `${owner}, paused: the disk is full, or the log is at retention.maxBytes`,
     failed: `${owner}, failed: check its logs and restart it`,
     unknown: `unknown; last opened by ${owner}`,
   }[state]

@@ -17,17 +17,29 @@ export async function listConsumers(fs: FileSystem, directory: string): Promise<
   })
 }
 
+type WithReserve = (call: () => Promise<void>) => Promise<void>
+
 /** Stores one checkpoint file per consumer. The directory is created by the first write. */
 export class CheckpointDirectory implements CheckpointStore {
   readonly #fs: FileSystem
   readonly #directory: string
   readonly #names: readonly string[]
+  readonly #withReserve: WithReserve
   readonly #files = new Map<string, CheckpointFile>()
   /** Write queues by lowercase name, because names that differ only in case may share a file. */
   readonly #queues = new Map<string, Promise<void>>()
 
-  /** `names` is the result of `listConsumers()`. */
-  constructor(fs: FileSystem, directory: string, names: readonly string[] = []) {
+  /**
+   * `names` is the result of `listConsumers()`. `withReserve` retries a call with the log's reserved disk space, because
+   * retention can free a full disk only after a checkpoint has moved.
+   */
+  constructor(
+    fs: FileSystem,
+    directory: string,
+    names: readonly string[] = [],
+    withReserve: WithReserve = call => call(),
+  ) {
+    this.#withReserve = withReserve
     this.#fs = fs
     this.#directory = directory
     this.#names = names
@@ -58,7 +70,9 @@ export class CheckpointDirectory implements CheckpointStore {
     const file = known ?? new CheckpointFile(this.#fs, this.locate(name), { logId, replace })
     if (known === undefined) this.#files.set(name, file)
     const key = name.toLowerCase()
-    const stored = (this.#queues.get(key) ?? Promise.resolve()).then(() => file.store(position, failure))
+    const stored = (this.#queues.get(key) ?? Promise.resolve()).then(() =>
+      this.#withReserve(() => file.store(position, failure)),
+    )
     this.#queues.set(
       key,
       stored.catch(() => undefined), // The caller receives the error.
@@ -68,7 +82,7 @@ export class CheckpointDirectory implements CheckpointStore {
 
   async remove(name: string): Promise<void> {
     const file = this.#files.get(name) ?? new CheckpointFile(this.#fs, this.locate(name), { logId: '', replace: false })
-    await file.remove()
+    await this.#withReserve(() => file.remove())
     this.#files.delete(name)
   }
 

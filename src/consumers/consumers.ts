@@ -2,6 +2,7 @@ import { resolve } from 'node:path'
 import type { CheckpointReader, CheckpointStore, ConsumableLog, ConsumerPosition, LogHistory } from '../core/backend.js'
 import { logClosed, WalError } from '../core/errors.js'
 import { keyRule } from '../core/keys.js'
+import { listedConsumers, type ResolvedRetention } from '../core/options.js'
 import type { ConsumerInfo, ConsumerOptions, Logger, WalConsumer } from '../core/types.js'
 import { checkOptions, invalidOption, rules } from '../core/validate.js'
 import type { Clock } from '../util/clock.js'
@@ -41,6 +42,8 @@ export interface ConsumersConfig<T> {
   /** Opens the store for the `directory` option. Undefined if the backend has no file system. */
   storeIn: ((directory: string) => CheckpointStore) | undefined
   logger?: Logger
+  /** The retention options of a file log. */
+  retention?: ResolvedRetention | undefined
 }
 
 /** The consumers of one log. */
@@ -60,6 +63,22 @@ export class Consumers<T> {
     this.#names = new Set(config.store?.list())
     // Retention reads a shared store itself, because other processes add and delete consumers.
     if (config.store?.reload === undefined) for (const name of this.#names) this.#holdStored(name)
+    for (const name of config.retention ? listedConsumers(config.retention) : []) this.#holdListed(name)
+  }
+
+  /** A name in `retention.holdForConsumers` holds every entry for as long as it has no stored checkpoint. */
+  #holdListed(name: string): void {
+    const { log, retention } = this.#config
+    const states = () => {
+      if (this.#names.has(name)) this.#state(name, undefined)
+      return [...this.#states.values()].filter(state => state.name === name)
+    }
+    const heldFrom = () => (states().some(state => state.hasStoredHold) ? undefined : log.firstIndex)
+    const flush = async () => {
+      if (retention!.whenFull !== 'drop-oldest' || heldFrom() === undefined) return
+      await (states().find(state => state.isOpen) ?? this.#state(name, undefined)).storeStart()
+    }
+    log.holdRetention?.({ name, lacksCheckpoint: true, heldFrom, flush })
   }
 
   /** Like a PostgreSQL replication slot, a stored checkpoint holds retention from startup. It is loaded on demand. */

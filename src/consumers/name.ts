@@ -1,10 +1,8 @@
 import type { WalError } from '../core/errors.js'
-import { checkArgument, invalidOption, type OptionRule } from '../core/validate.js'
-
-const NAME = /^[A-Za-z0-9_-][A-Za-z0-9._-]{0,127}$/
+import { CONSUMER_NAME, checkArgument, invalidOption, type OptionRule } from '../core/validate.js'
 
 export function isConsumerName(name: string): boolean {
-  return NAME.test(name)
+  return CONSUMER_NAME.test(name)
 }
 
 const nameRule: OptionRule = {

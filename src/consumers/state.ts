@@ -100,6 +100,7 @@ export class ConsumerState<T> {
         this.#notify()
       },
       onStored: index => {
+        this.log.holdAdvanced?.()
         if (index > 0) this.#emit('checkpoint', index)
       },
     })
@@ -138,8 +139,24 @@ export class ConsumerState<T> {
     this.#releaseHold ??= this.log.holdRetention?.({
       name: this.name,
       heldFrom: () => this.heldFrom(),
+      flush: () => (this.isOpen ? this.checkpoint.flush() : undefined),
       onHeld: held => this.#emit('held', held),
     })
+  }
+
+  /** Whether a stored checkpoint holds retention. */
+  get hasStoredHold(): boolean {
+    return this.checkpoint.stored !== undefined && (this.#holdsWhenClosed || this.isOpen)
+  }
+
+  /** Stores the start of a consumer that has no checkpoint, so that it learns of entries that are deleted later. */
+  async storeStart(): Promise<void> {
+    const { checkpoint } = this
+    if (checkpoint.current !== undefined || checkpoint.loadError !== undefined) return
+    const position = positionAt(this.processedIndex(), this.history.epochs)
+    checkpoint.seek(position, { intervalMs: () => 0, keepAlive: () => false })
+    this.hold()
+    await checkpoint.flush()
   }
 
   releaseHold(): void {

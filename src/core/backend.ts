@@ -11,6 +11,7 @@ import type {
   EntryMetadata,
   EntryOptions,
   From,
+  HeldInfo,
   IndexRange,
   Progress,
   SegmentInfo,
@@ -59,6 +60,10 @@ export interface LogReader<T> {
   onTailTruncation(listener: TruncationListener): () => void
   /** Protects a reader's unread entries from retention. Returns a function that releases the hold. */
   readonly holdRetention?: (hold: RetentionHold) => () => void
+  /** Tells retention that a hold has advanced. */
+  readonly holdAdvanced?: () => void
+  /** The error that appends are rejected with while the log is paused. */
+  readonly pauseError?: WalError | undefined
   /** Bytes retained only because the named reader still needs `heldFrom`. Undefined without retention. */
   readonly heldBytes?: (name: string, heldFrom: number) => number | undefined
 }
@@ -75,13 +80,19 @@ export interface TruncatedRange {
 /** A reader that retention waits for. */
 export interface RetentionHold {
   /** The consumer's name, matched against `retention.holdForConsumers`. */
-  readonly name?: string
-  /** If true, the hold applies regardless of `retention.holdForConsumers`. */
+  readonly name: string
+  /** Set by a shipper, whose hold applies regardless of `retention.holdForConsumers`. */
   readonly always?: boolean
-  /** The first unread index, or undefined if none is needed. Called on every retention pass. */
+  /** Set if the hold stands in for a consumer that is listed in `retention.holdForConsumers` but has no checkpoint. */
+  readonly lacksCheckpoint?: boolean
+  /** The first index to keep, or undefined for none. Called on every retention pass. */
   heldFrom(): number | undefined
-  /** Called when `heldBytes` grows, and before retention overrides the hold for exceeding `maxHeldBytes`. */
-  onHeld?(held: { heldBytes: number; maxHeldBytes: number }): void
+  /** Replaces heldFrom() while a write lacks space, if that keeps some entries only as a precaution. */
+  neededFrom?(): number
+  /** Called when a write lacks space. Stores progress that has been made, so that the hold can advance. */
+  flush?(): Promise<void> | void
+  /** Called when `heldBytes` grows. */
+  onHeld?(held: Omit<HeldInfo, 'consumer'>): void
 }
 
 /** A span of a log's history. Every tail truncation, reset and crash recovery starts a new epoch. */

@@ -59,6 +59,7 @@ export interface WalErrorDetails {
   expected?: number
   actual?: number
   producer?: string
+  heldBy?: readonly string[]
 }
 
 /** Identifies a WalError across copies of this module. */
@@ -132,6 +133,8 @@ export class WalError extends Error {
   declare readonly actual?: number
   /** Id of the affected producer. */
   declare readonly producer?: string
+  /** With `WAL_NO_SPACE` from a log with `retention`: what holds the oldest entries, such as `consumer 'uplink'`. */
+  declare readonly heldBy?: readonly string[]
 
   constructor(code: WalErrorCode, message: string, details: WalErrorDetails = {}) {
     const { cause, ...fields } = details

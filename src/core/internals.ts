@@ -36,6 +36,8 @@ export interface ShipperInternals {
   stats(): { status: string; shippedIndex: number; lagEntries: number; lagMs: number; heldBytes: number }
   /** One sentence for each condition that makes health() fail. */
   problems(): string[]
+  /** Called when a new shipper replaces this one after a failure. */
+  releaseHold(): void
 }
 
 const SHIPPERS: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.shippers')

@@ -1,6 +1,7 @@
 import { setImmediate } from '../util/timers.js'
 import type { Encoding, FollowOptions, Logger, WalOptions } from './types.js'
 import {
+  CONSUMER_NAME,
   checkOptions,
   integerOf,
   invalidOption,
@@ -17,7 +18,8 @@ export type SyncPolicy = { kind: 'always' } | { kind: 'interval'; intervalMs: nu
 export interface ResolvedRetention {
   readonly limits: RetentionLimits
   readonly holdForConsumers: boolean | readonly string[]
-  readonly maxHeldBytes: number
+  readonly whenFull: 'pause' | 'drop-oldest'
+  readonly deleteConsumed: boolean
   readonly beforeDelete: NonNullable<WalOptions['retention']>['beforeDelete']
 }
 
@@ -25,7 +27,7 @@ export interface ResolvedRetention {
 export interface RetentionLimits {
   /** Includes the active segment. */
   readonly maxSegments: number
-  /** Includes the active segment. */
+  /** Disk space of all segments, including index files and preallocation. */
   readonly maxBytes: number
   /** Measured from the time a segment was sealed. */
   readonly maxAgeMs: number
@@ -71,7 +73,10 @@ export const BATCH_BYTES_LIMIT = 1 << 30
 const SEGMENT_BYTES_LIMIT = 8 * 1024 * MIB
 const ENCODING_NAME_MAX_BYTES = 64
 const LONGEST_INTERVAL_MS = 0x7fffffff
-const MAX_HELD_BYTES = 8 * 1024 * MIB
+const SEGMENT_BYTES = 64 * MIB
+/** Smaller segments would consist mostly of headers and index files. */
+const MIN_DERIVED_SEGMENT_BYTES = 16 << 10
+const MIN_RETENTION_BYTES = 4 * MIN_DERIVED_SEGMENT_BYTES
 const MAX_ENTRY_BYTES = 16 * MIB
 const MAX_BATCH_BYTES = 64 * MIB
 
@@ -108,6 +113,7 @@ const holdRule: OptionRule = {
   must: 'be true, false or an array of consumer names',
   isType: value =>
     typeof value === 'boolean' || (Array.isArray(value) && value.every(name => typeof name === 'string')),
+  isValid: value => !Array.isArray(value) || value.every(name => CONSUMER_NAME.test(name)),
 }
 
 export const fileModeRule: OptionRule = {
@@ -119,10 +125,11 @@ export const fileModeRule: OptionRule = {
 
 const retentionRules = {
   maxSegments: integerOf(1),
-  maxBytes: integerOf(1),
+  maxBytes: integerOf(MIN_RETENTION_BYTES),
   maxAgeMs: integerOf(1),
   holdForConsumers: holdRule,
-  maxHeldBytes: integerOf(0),
+  whenFull: oneOf('pause', 'drop-oldest'),
+  deleteConsumed: rules.boolean,
   beforeDelete: rules.function,
 }
 
@@ -172,9 +179,9 @@ export function resolveOptions<In, Out>(
     encoding,
     format: input.format,
     sync: resolveSync(input.sync),
-    segmentMaxBytes: input.segmentMaxBytes ?? 64 * MIB,
-    rotation: { ...input.rotation },
-    retention: resolveRetention(input.retention),
+    segmentMaxBytes: resolveSegmentBytes(input),
+    rotation: resolveRotation(input),
+    retention: resolveRetention('openWal()', input.retention),
     highWaterMark: input.highWaterMark ?? 8 * MIB,
     resumeRetryMs: input.resumeRetryMs ?? 1000,
     reserveBytes: input.reserveBytes ?? 256 * 1024,
@@ -259,11 +266,49 @@ function resolveSync(value: WalOptions['sync'] = 'always'): SyncPolicy {
   return typeof value === 'string' ? { kind: value } : { kind: 'interval', intervalMs: value.intervalMs }
 }
 
-function resolveRetention(value: WalOptions['retention']): ResolvedRetention | undefined {
+/** Retention deletes whole segments, so by default a segment is a small part of `retention.maxBytes`. */
+function resolveSegmentBytes({ segmentMaxBytes, retention }: WalOptions): number {
+  const maxBytes = retention?.maxBytes ?? Infinity
+  if (segmentMaxBytes === undefined)
+    return Math.min(SEGMENT_BYTES, Math.max(MIN_DERIVED_SEGMENT_BYTES, Math.floor(maxBytes / 16)))
+  if (segmentMaxBytes <= maxBytes / 2) return segmentMaxBytes
+  throw invalidOption(
+    `Option 'segmentMaxBytes' of openWal() must be at most half of retention.maxBytes (${maxBytes}), got ${segmentMaxBytes}. Omit it to use a size that fits`,
+  )
+}
+
+/** Only sealed segments expire. With `maxSegments`, frequent rotation would evict entries that are not old yet. */
+function resolveRotation({ rotation, retention }: WalOptions): NonNullable<WalOptions['rotation']> {
+  if (rotation?.maxAgeMs !== undefined || retention?.maxAgeMs === undefined) return { ...rotation }
+  const maxAgeMs = retention.maxSegments === undefined ? Math.ceil(retention.maxAgeMs / 8) : retention.maxAgeMs
+  return { ...rotation, maxAgeMs: Math.max(1000, maxAgeMs) }
+}
+
+export function resolveRetention(call: string, value: WalOptions['retention']): ResolvedRetention | undefined {
   if (value === undefined) return undefined
   const { maxSegments = Infinity, maxBytes = Infinity, maxAgeMs = Infinity } = value
-  const { holdForConsumers = true, maxHeldBytes = MAX_HELD_BYTES, beforeDelete } = value
-  return { limits: { maxSegments, maxBytes, maxAgeMs }, holdForConsumers, maxHeldBytes, beforeDelete }
+  const { holdForConsumers = true, whenFull = 'pause', deleteConsumed = false, beforeDelete } = value
+  const resolved = {
+    limits: { maxSegments, maxBytes, maxAgeMs },
+    holdForConsumers: typeof holdForConsumers === 'boolean' ? holdForConsumers : [...new Set(holdForConsumers)],
+    whenFull,
+    deleteConsumed,
+    beforeDelete,
+  }
+  if (!deleteConsumed || listedConsumers(resolved).length > 0) return resolved
+  throw invalidOption(
+    `Option 'retention.holdForConsumers' of ${call} must be a non-empty array of consumer names with deleteConsumed, got ${show(value.holdForConsumers)}`,
+  )
+}
+
+/** The names in `holdForConsumers`, which hold retention even without a checkpoint. */
+export function listedConsumers({ holdForConsumers }: ResolvedRetention): readonly string[] {
+  return typeof holdForConsumers === 'boolean' ? [] : holdForConsumers
+}
+
+/** Whether retention waits for the named consumer. */
+export function holdsFor({ holdForConsumers }: ResolvedRetention, name: string): boolean {
+  return typeof holdForConsumers === 'boolean' ? holdForConsumers : holdForConsumers.includes(name)
 }
 
 /** Returns the user's logger, or undefined so that callers can skip building log records. */

@@ -178,6 +178,8 @@ export interface WalStats {
   /** Number of active consumers. */
   consumers: number
   rotations: number
+  /** Present with `retention`: entries in the `'drop'` events since the log was opened. */
+  droppedEntries?: number
   /**
    * Present if an age limit is configured: the number of wall-clock steps detected, the size of the last one (negative:
    * backward), and apparent downtime that does not count toward segment ages yet.

@@ -124,7 +124,10 @@ export interface WalOptions {
    * @defaultValue The stored format, or `'binary'` for a new log.
    */
   format?: 'binary' | 'ndjson' | undefined
-  /** Size in bytes at which the active segment is rotated. A soft limit. Default: 64 MiB. */
+  /**
+   * Size in bytes at which the active segment is rotated. A soft limit, of at most half of `retention.maxBytes`.
+   * @defaultValue 64 MiB, or a sixteenth of `retention.maxBytes` if that is less, but at least 16 KiB
+   */
   segmentMaxBytes?: number | undefined
   /**
    * Additional rotation conditions: an entry count, an age in milliseconds, or each value emitted by `trigger` (an RxJS
@@ -142,20 +145,37 @@ export interface WalOptions {
     | {
         /** Maximum number of segments, including the active one. A segment split by crash recovery counts once. */
         maxSegments?: number | undefined
-        /** Maximum total size of the segments, in bytes. */
+        /**
+         * Disk space for the log in bytes, at least 65,536. Covers segments, preallocation and index files. The
+         * directory also has `reserveBytes`, 32 KiB of metadata and 8 KiB per consumer. An entry or batch above half of
+         * it fails with `WAL_ENTRY_TOO_LARGE` or `WAL_BATCH_TOO_LARGE`.
+         */
         maxBytes?: number | undefined
-        /** Maximum time since a segment was sealed, in milliseconds. Wall-clock steps are not counted. */
+        /**
+         * Maximum time since a segment was sealed, in milliseconds. Wall-clock steps are not counted. Also sets a
+         * default for `rotation.maxAgeMs`, so that the entries of a quiet log expire.
+         */
         maxAgeMs?: number | undefined
         /**
          * Keeps segments that a consumer has not processed, from its first checkpoint until `deleteConsumer()`, even
-         * while it is not running. An array limits this to the named consumers. Default: true.
+         * while it is not running. An array limits this to the named consumers, and a name in it that has no checkpoint
+         * holds every entry. Holds override `maxAgeMs` and `maxSegments`. Default: true.
          */
         holdForConsumers?: boolean | readonly string[] | undefined
         /**
-         * Maximum bytes kept for lagging consumers, further limited by free disk space. Above it, the log emits
-         * `'held'`, logs a warning and deletes unprocessed entries. Default: 8 GiB.
+         * What happens at `maxBytes` or on a full disk if consumers or shippers hold the oldest entries. The choice is
+         * that of `when_full` in Vector's disk buffers, except that the oldest entries are dropped, not the newest.
+         *
+         * - `'pause'`: streams wait and appends reject with `WAL_NO_SPACE` until the holders advance.
+         * - `'drop-oldest'`: the oldest segments are deleted, and the log emits `'drop'`.
+         * @defaultValue `'pause'`
          */
-        maxHeldBytes?: number | undefined
+        whenFull?: 'pause' | 'drop-oldest' | undefined
+        /**
+         * Deletes a sealed segment as soon as the stored checkpoints of `holdForConsumers`, which must be a non-empty
+         * array, and all shippers have passed it. A key whose entries are all deleted has version 0. Default: false.
+         */
+        deleteConsumed?: boolean | undefined
         /** Called and awaited before a segment file is deleted. */
         beforeDelete?: ((segment: SegmentInfo) => Promise<void>) | undefined
       }
@@ -171,8 +191,8 @@ export interface WalOptions {
    */
   resumeRetryMs?: number | undefined
   /**
-   * Bytes of disk space reserved so that recovery, truncation, retention and `close()` can finish on a full disk.
-   * Appends never use it. Set to 0 to disable. Default: 256 KiB.
+   * Bytes of disk space reserved so that recovery, truncation, retention, checkpoints and `close()` can finish on a
+   * full disk. Appends never use it. Set to 0 to disable. Default: 256 KiB.
    */
   reserveBytes?: number | undefined
   /** Maximum entry size in bytes, with headers, key and producer (`WAL_ENTRY_TOO_LARGE`). Default: 16 MiB. */
@@ -555,8 +575,8 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
   readonly durableIndex: number
   /**
    * Lifecycle state.
-   * - `'paused'`: the disk is full. Accepted entries wait in memory, reads continue, and new appends reject with
-   *   `WAL_NO_SPACE` until a retry or `resume()` succeeds.
+   * - `'paused'`: the disk or `retention.maxBytes` is full. Accepted entries wait in memory, reads continue, and new
+   *   appends reject with `WAL_NO_SPACE` until a retry or `resume()` succeeds.
    * - `'failed'`: a write or fsync failed. Appends reject with `WAL_FAILED`; durable entries remain readable. Close and
    *   reopen the log to recover.
    */
@@ -1066,7 +1086,7 @@ export interface ConsumerEvents {
   /** The run failed. */
   stop: [{ error: unknown }]
   /** Retention is keeping `heldBytes` for this consumer. */
-  held: [{ heldBytes: number; maxHeldBytes: number }]
+  held: [Omit<HeldInfo, 'consumer'>]
 }
 /** The state of a consumer, as returned by `consumers()`. */
 export interface ConsumerInfo {
@@ -1112,7 +1132,7 @@ export interface WalEvents {
   remove: [{ segment: SegmentInfo; reason: 'retention' | 'truncate' }]
   /** The log was truncated. The indexes give the remaining range. */
   truncate: [{ firstIndex: number; lastIndex: number; side: 'before' | 'after' | 'reset' }]
-  /** A write (`attempt` 0) or a retry (1, 2, ...) failed because the disk is full. */
+  /** A write (`attempt` 0) or a retry (1, 2, ...) failed because the disk or `retention.maxBytes` is full. */
   pause: [{ error: WalError; attempt: number }]
   /** Writes resumed after a pause. */
   resume: []
@@ -1122,6 +1142,8 @@ export interface WalEvents {
   drain: []
   /** Retention is keeping segments for a lagging consumer. */
   held: [HeldInfo]
+  /** With `whenFull: 'drop-oldest'`, retention deleted entries that were still needed. */
+  drop: [DropInfo]
   /** The wall clock stepped. Emitted only if an age limit is configured. */
   clock: [ClockStepInfo]
   /** JetStream only: a message had to be read from another replica. */
@@ -1139,11 +1161,20 @@ export interface ClockStepInfo {
   whileOpen: boolean
   counted: boolean
 }
-/** Payload of the `'held'` event: retention is keeping segments for a consumer, or is about to exceed the limit. */
+/** Payload of the `'held'` event: a consumer keeps segments beyond a limit, or holds half of the available space. */
 export interface HeldInfo {
+  /** `'archive'` for a shipper. */
   consumer: string
   heldBytes: number
-  maxHeldBytes: number
+  /** The size at which `whenFull` applies: `retention.maxBytes`, or less if the disk would be full first. */
+  maxBytes: number
+}
+/** Payload of the `'drop'` event: the range of deleted entries that were still needed. */
+export interface DropInfo {
+  firstIndex: number
+  lastIndex: number
+  /** Those whose stored position was before `lastIndex`, with `'archive'` for a shipper. */
+  consumers: string[]
 }
 /** Payload of the JetStream `'fallbackRead'` event: a missing or corrupt message was read from another replica. */
 export interface FallbackReadInfo {

@@ -203,3 +203,5 @@ export function toEpochMs(time: Timestamp): number {
   if ('getTime' in time) return time.getTime()
   return typeof time.epochMilliseconds === 'number' ? time.epochMilliseconds : (time as unknown as number)
 }
+
+export const CONSUMER_NAME = /^[A-Za-z0-9_-][A-Za-z0-9._-]{0,127}$/

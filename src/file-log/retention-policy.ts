@@ -4,78 +4,73 @@ import type { Segment } from '../segments/model/segment.js'
 export interface RetainedSegment {
   readonly lastIndex: number
   readonly sealed: boolean
-  readonly end: { readonly offset: number }
+  readonly isEmpty: boolean
 }
 
-export interface RetentionInput<S extends RetainedSegment> {
+export interface ExpiryInput<S extends RetainedSegment> {
   /** Oldest first. */
   segments: readonly S[]
-  limits: RetentionLimits
+  limits: Pick<RetentionLimits, 'maxSegments' | 'maxAgeMs'>
   /** The result of `findContinuations`. */
-  continuations?: ReadonlyMap<S, number>
+  continuations?: ReadonlySet<S>
   /** Milliseconds since the segment was sealed, or undefined if not yet known. */
   ageOf: (segment: S) => number | undefined
-  /** First index that a hold still needs, or Infinity. Honored up to `maxHeldBytes`. */
-  heldFrom: number
-  maxHeldBytes: number
-  /** First index that a running backup still needs, or Infinity. Always honored. */
-  pinnedFrom: number
+  sizeOf: (segment: S) => number
+  /** Bytes to delete so that the next writes stay within `maxBytes`. */
+  excessBytes: number
 }
 
-export interface RetentionDecision<S> {
-  /** A prefix of the segment list. Never includes the active segment. */
-  remove: S[]
-  /**
-   * Size of the expired segments that holds still need, including any that are removed for exceeding `maxHeldBytes`.
-   */
-  heldBytes: number
+export interface RetentionInput<S extends RetainedSegment> extends ExpiryInput<S> {
+  /** If true, every segment counts as expired, so only holds and pins keep it. */
+  deleteConsumed: boolean
+  /** First index that a hold keeps, or Infinity. */
+  heldFrom: number
+  /** First index that a running backup still needs, or Infinity. Always honored. */
+  pinnedFrom: number
+  /** Present while a write waits for space. */
+  shortage?: {
+    bytes: number
+    /** Replaces `heldFrom` until `bytes` are freed. */
+    neededFrom: number
+    /** Whether segments that exceed no limit may be deleted too. */
+    ignoresLimits: boolean
+  }
 }
 
 /**
- * Selects the segments to delete: all expired segments, except pinned ones and the newest `maxHeldBytes` of held ones.
+ * Selects the segments to delete: the expired ones before the first that is held or pinned. The result is a prefix of
+ * the segment list. It includes the active segment, which must be sealed first, only if a write needs its space.
  */
-export function decideRetention<S extends RetainedSegment>(input: RetentionInput<S>): RetentionDecision<S> {
-  const { heldFrom, maxHeldBytes, pinnedFrom } = input
-  const expired = expiredSegments(input)
-  let heldBytes = heldBytesOf(expired, heldFrom)
-  const decision: RetentionDecision<S> = { remove: [], heldBytes }
-  for (const segment of expired) {
+export function decideRetention<S extends RetainedSegment>(input: RetentionInput<S>): S[] {
+  const { segments, heldFrom, pinnedFrom, shortage } = input
+  const expiredCount = input.deleteConsumed ? segments.length : expiredSegments(input).length
+  const remove: S[] = []
+  let missingBytes = shortage?.bytes ?? 0
+  for (const segment of segments) {
+    const isNeeded = missingBytes > 0
+    if (!segment.sealed && (!isNeeded || segment.isEmpty)) break
     if (segment.lastIndex >= pinnedFrom) break
-    if (segment.lastIndex >= heldFrom) {
-      if (heldBytes <= maxHeldBytes) break
-      heldBytes -= segment.end.offset
-    }
-    decision.remove.push(segment)
+    if (segment.lastIndex >= (isNeeded ? shortage!.neededFrom : heldFrom)) break
+    if (remove.length >= expiredCount && !(isNeeded && shortage!.ignoresLimits)) break
+    remove.push(segment)
+    missingBytes -= input.sizeOf(segment)
   }
-  return decision
-}
-
-/** Total size of the segments with entries at or after `heldFrom`. */
-export function heldBytesOf(segments: readonly RetainedSegment[], heldFrom: number): number {
-  let bytes = 0
-  for (const { lastIndex, end } of segments) if (lastIndex >= heldFrom) bytes += end.offset
-  return bytes
+  return remove
 }
 
 /** The oldest sealed segments that exceed a limit, ignoring holds and pins. */
-export function expiredSegments<S extends RetainedSegment>({
-  segments,
-  limits,
-  ageOf,
-  continuations = new Map(),
-}: Pick<RetentionInput<S>, 'segments' | 'limits' | 'ageOf' | 'continuations'>): S[] {
-  const countedBytes = (segment: S) => segment.end.offset - (continuations.get(segment) ?? 0)
+export function expiredSegments<S extends RetainedSegment>(input: ExpiryInput<S>): S[] {
+  const { segments, limits, ageOf, sizeOf, continuations = new Set() } = input
   let count = segments.length - continuations.size
-  let bytes = 0
-  for (const segment of segments) bytes += countedBytes(segment)
+  let { excessBytes } = input
   const expired: S[] = []
   for (const [i, segment] of segments.entries()) {
     if (!segment.sealed) break
     const isOld = (ageOf(segment) ?? Number.NEGATIVE_INFINITY) > limits.maxAgeMs
-    if (count <= limits.maxSegments && bytes <= limits.maxBytes && !isOld) break
+    if (count <= limits.maxSegments && excessBytes <= 0 && !isOld) break
     expired.push(segment)
     if (!continuations.has(segments[i + 1]!)) count--
-    bytes -= countedBytes(segment)
+    excessBytes -= sizeOf(segment)
   }
   return expired
 }
@@ -87,20 +82,21 @@ export interface SegmentCapacity {
 }
 
 /**
- * Finds the segments that exist only because of a crash, and maps each to the size of its header.
+ * Finds the segments that exist only because of a crash.
  *
- * Recovery always starts a new segment. If those counted toward the limits, a crash loop would evict history. Retention
- * therefore treats such a segment as a continuation of its predecessor, until together they have reached `capacity`.
+ * Recovery always starts a new segment. If those counted toward `maxSegments`, a crash loop would evict history.
+ * Retention therefore treats such a segment as a continuation of its predecessor, until together they have reached
+ * `capacity`.
  */
-export function findContinuations(segments: readonly Segment[], capacity: SegmentCapacity): Map<Segment, number> {
-  const continuations = new Map<Segment, number>()
+export function findContinuations(segments: readonly Segment[], capacity: SegmentCapacity): Set<Segment> {
+  const continuations = new Set<Segment>()
   let bytes = 0
   let entries = 0
   for (const [i, segment] of segments.entries()) {
     const { header, contentStart } = segment
     // Rotation and truncation leave publishedEnd at 0. Repair sets it too, but mostly within one epoch.
     const isRecovered = i > 0 && header.publishedEnd > 0 && header.epoch.counter > segments[i - 1]!.header.epoch.counter
-    if (isRecovered && bytes < capacity.bytes && entries < capacity.entries) continuations.set(segment, contentStart)
+    if (isRecovered && bytes < capacity.bytes && entries < capacity.entries) continuations.add(segment)
     else [bytes, entries] = [contentStart, 0]
     bytes += segment.bytes - contentStart
     entries += segment.lastIndex - segment.firstIndex + 1

@@ -51,7 +51,7 @@ function rotateByAge(maxAgeMs: number, { clock, active, ages }: RotationHost, ro
     await ages?.update()
     if (stopped) return
     const age = ages?.sinceCreated(active()) ?? 0
-    if (age >= maxAgeMs) rotate()
+    if (age >= maxAgeMs && !active().isEmpty) rotate()
     const left = age >= maxAgeMs ? maxAgeMs : maxAgeMs - age
     const isConfirmed = (ages?.stats().uncountedMs ?? 0) === 0
     cancel = clock.setTimer(() => void check(), isConfirmed ? left : Math.min(left, UNCONFIRMED_CHECK_MS))

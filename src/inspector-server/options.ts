@@ -57,7 +57,8 @@ const optionRules = {
     maxBytes: rules.count,
     maxAgeMs: rules.count,
     holdForConsumers: { must: 'be valid for openWal()', isType: () => true },
-    maxHeldBytes: { must: 'be valid for openWal()', isType: () => true },
+    whenFull: { must: 'be valid for openWal()', isType: () => true },
+    deleteConsumed: { must: 'be valid for openWal()', isType: () => true },
     archive: { must: 'be valid for openWal()', isType: () => true },
   }),
 }

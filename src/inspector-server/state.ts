@@ -27,7 +27,7 @@ export interface SegmentView extends SegmentInfo {
 }
 
 const WRITER_PROBLEMS: Partial<Record<WriterInfo['state'], string>> = {
-  paused: 'The writer is paused because the disk is full.',
+  paused: 'The writer is paused because the disk is full, or the log is at retention.maxBytes.',
   failed: 'The writer has failed. Fix the cause and restart it.',
   crashed: 'The writer exited without closing the log.',
 }

@@ -24,7 +24,7 @@ import type { Claim } from './claim.js'
 import type { Announcement } from './control.js'
 import type { FrameSource } from './frame-source.js'
 import { JetStreamWriter, type JetStreamWriterConfig } from './jetstream-writer.js'
-import { JetStreamRetention, type JetStreamRetentionOptions } from './retention.js'
+import { JetStreamRetention } from './retention.js'
 import type { StreamKeyIndex } from './stream-key-index.js'
 import { StreamReader } from './stream-reader.js'
 import type { StreamStore } from './stream-store.js'
@@ -38,7 +38,6 @@ export interface JetStreamLogConfig<T, In> extends Claim {
   frames: FrameSource
   keyIndex: StreamKeyIndex
   frameLimits: JetStreamWriterConfig<In>['frameLimits']
-  retention: JetStreamRetentionOptions | undefined
   checkpoints: JetStreamCheckpoints
   closeConsumers: () => Promise<void>
   backup: (directory: string, options?: BackupOptions) => Promise<BackupReport>
@@ -61,10 +60,10 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
 
   constructor(config: JetStreamLogConfig<T, In>) {
     super()
-    const { store, clock, options, frameLimits, retention, checkpoints } = config
+    const { store, clock, options, frameLimits, checkpoints } = config
     const { stream } = store
     const { name } = stream.session
-    const { logger } = options
+    const { logger, retention } = options
     const publisher = new EventPublisher(config.events, name, logger)
     this.#config = config
     this.#publisher = publisher
@@ -91,9 +90,20 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
     })
     const remove = (index: number) => this.writer.removeExpired(index)
     const isPaused = () => this.status === 'paused'
+    const onFullChanged = () => this.writer.pauseWhileHeld(() => this.#retention?.holders)
     this.#retention =
       retention &&
-      new JetStreamRetention(retention, { store, frames, checkpoints, clock, logger, publisher, isPaused, remove })
+      new JetStreamRetention(retention, {
+        store,
+        frames,
+        checkpoints,
+        clock,
+        logger,
+        publisher,
+        isPaused,
+        onFullChanged,
+        remove,
+      })
     stream.session.onConnectionClosed(cause => {
       const message = `The NATS connection of ${name} was closed. The most recent entries may or may not be stored. Reopen the log with a new connection.`
       if (!this.isClosed) this.writer.fail(new WalError('WAL_FAILED', message, { cause }))
@@ -172,10 +182,12 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
   }
 
   readonly holdRetention = (hold: RetentionHold): (() => void) => this.#retention?.hold(hold) ?? (() => {})
+  readonly holdAdvanced = () => this.#retention?.holdAdvanced()
   readonly heldBytes = (name: string, heldFrom: number) => this.#retention?.heldBytes(name, heldFrom) ?? 0
 
   stats() {
-    return { ...this.writer.commitStats(), ...this.reader.stats(), usedBytes: this.#config.store.usedBytes }
+    const dropped = this.#retention && { droppedEntries: this.#retention.droppedEntries }
+    return { ...this.writer.commitStats(), ...this.reader.stats(), ...dropped, usedBytes: this.#config.store.usedBytes }
   }
 
   /** Lets an idle writer notice a takeover. A busy one notices when its next write is rejected. */

@@ -3,6 +3,7 @@ import { producerToJson } from '../codec/record/producer-state.js'
 import { unsupported } from '../core/capabilities.js'
 import { WalError } from '../core/errors.js'
 import { applyProducerChange, type ProducerChange } from '../core/keys.js'
+import type { Holders } from '../log/holders.js'
 import { LogWriter, type LogWriterConfig } from '../log/writing/log-writer.js'
 import { isTask, type Task } from '../log/writing/work-queue.js'
 import { systemClock } from '../util/clock.js'
@@ -30,6 +31,17 @@ class TaskPause extends Error {}
 
 /** A commit that is not full is sent only if fewer writes than this are in flight. Otherwise it keeps filling. */
 const EAGER_WRITES = 2
+
+/** Consumers keep the log above `retention.maxBytes`. Has the code of a full disk, so one handler covers both. */
+class MaxBytesHeld extends Error {
+  readonly code = 'ENOSPC'
+  readonly holders: Holders
+
+  constructor(holders: Holders) {
+    super('ENOSPC: retention.maxBytes reached')
+    this.holders = holders
+  }
+}
 
 /** Writes a log to a JetStream stream. Commits are pipelined. Truncations run alone, as control records. */
 export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
@@ -206,13 +218,31 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
       return 'done'
     } catch (error) {
       if (error instanceof TaskPause) return this.#pauseFor(error.cause as WalError)
+      if (error instanceof MaxBytesHeld) return this.pause(error)
       throw error
     } finally {
       this.#failSoonIfDisplaced()
     }
   }
 
+  /** Pauses the log after the accepted entries for as long as there are `holders`, or resumes it if there are none. */
+  pauseWhileHeld(holders: () => Holders | undefined): void {
+    const wait = async () => {
+      const current = holders()
+      if (current !== undefined && this.status !== 'closing') throw new MaxBytesHeld(current)
+    }
+    // Errors are reported by the 'pause' and 'fail' events.
+    ;(holders() === undefined ? this.resume() : this.runInOrder(wait)).catch(() => undefined)
+  }
+
   protected noSpaceError(reason: unknown): WalError {
+    if (reason instanceof MaxBytesHeld) {
+      const { heldBy, advice } = reason.holders
+      return new WalError('WAL_NO_SPACE', `${this.name} exceeds retention.maxBytes.${advice}`, {
+        cause: reason,
+        heldBy,
+      })
+    }
     const message = `No space left for ${this.name}: ${describeCause(reason)}. ${this.backlog.entries} entries are waiting in memory. Call truncateBefore(), or raise the limit and call resume().`
     // Has the same code as a full disk, so that one handler works for both backends.
     const cause = Object.assign(new Error(`ENOSPC: ${describeCause(reason)}`, { cause: reason }), { code: 'ENOSPC' })

@@ -5,7 +5,7 @@ import { WalImpl } from '../api/wal.js'
 import { bytes } from '../codec/encodings/encoding.js'
 import { Consumers } from '../consumers/consumers.js'
 import { logClosed, WalError } from '../core/errors.js'
-import { type ResolvedOptions, resolveOptions, walRules } from '../core/options.js'
+import { type ResolvedOptions, resolveOptions, resolveRetention, walRules } from '../core/options.js'
 import type { Encoding, Wal, WalOptions } from '../core/types.js'
 import { checkOptions, integerOf, invalidOption, optionsOf, rules } from '../core/validate.js'
 import { hostName } from '../file-system/node/this-machine.js'
@@ -117,7 +117,8 @@ const openRules = {
     maxBytes: integerOf(1),
     maxAgeMs: integerOf(1),
     holdForConsumers: walRules.retention.options!['holdForConsumers']!,
-    maxHeldBytes: integerOf(0),
+    whenFull: walRules.retention.options!['whenFull']!,
+    deleteConsumed: rules.boolean,
   }),
   maxInFlight: integerOf(1, 256),
   frameMaxBytes: integerOf(1),
@@ -252,7 +253,6 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
         frames,
         keyIndex,
         frameLimits: { frameBytes: frameLimit(256 << 10), keyedFrameBytes: frameLimit(16 << 10) },
-        retention: input.retention,
         closeConsumers: (): Promise<void> => closeConsumers(consumers),
         backup: (directory, backupOptions) =>
           backupToDirectory({ log: log!, store, frames, consumers, logger }, directory, backupOptions),
@@ -344,7 +344,12 @@ function resolveCommonOptions(input: OpenOptions, maxEntryBytes: number): Resolv
   const common = Object.fromEntries([...COMMON_OPTIONS, 'encoding' as const].map(name => [name, input[name]]))
   const resolved = resolveOptions<never, unknown>(common, bytes() as Encoding<never, unknown>)
   const { readCacheBytes = DEFAULT_READ_CACHE_BYTES } = input
-  return { ...resolved, readCacheBytes, maxEntryBytes: Math.min(resolved.maxEntryBytes, maxEntryBytes) }
+  const retention = resolveRetention('openJetStreamWal()', input.retention)
+  if (retention?.whenFull === 'drop-oldest' && retention.limits.maxBytes === Infinity)
+    throw invalidOption(
+      "Option 'retention.whenFull' of openJetStreamWal() can be 'drop-oldest' only with retention.maxBytes. Set that well below the limits of the stream and the account",
+    )
+  return { ...resolved, retention, readCacheBytes, maxEntryBytes: Math.min(resolved.maxEntryBytes, maxEntryBytes) }
 }
 
 async function assertServerSyncs(monitorUrl: string, timeoutMs: number): Promise<void> {

@@ -1,7 +1,10 @@
 import type { RetentionHold } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
+import { holdsFor, listedConsumers, type ResolvedRetention } from '../core/options.js'
 import type { Logger } from '../core/types.js'
 import type { EventPublisher } from '../log/event-publisher.js'
+import { describeHolders, type Holders } from '../log/holders.js'
+import { minimum } from '../util/arrays.js'
 import type { Clock } from '../util/clock.js'
 import type { JetStreamCheckpoints } from './checkpoints.js'
 import { type FrameSource, interpolate } from './frame-source.js'
@@ -14,15 +17,22 @@ export interface JetStreamRetentionOptions {
   /** Milliseconds to keep an entry after the server stored it. The writer's and servers' clocks should agree. */
   maxAgeMs?: number | undefined
   /**
-   * Keep entries that consumers have not processed, wherever they run. An array limits this to the named consumers.
+   * Keep entries that consumers have not processed, wherever they run. An array limits this to the named consumers,
+   * and a name in it that has no checkpoint holds every entry.
    * @defaultValue true
    */
   holdForConsumers?: boolean | readonly string[] | undefined
   /**
-   * The most bytes to keep beyond the limits for consumers.
-   * @defaultValue 8589934592 (8 GiB)
+   * What happens above `maxBytes` if consumers hold the oldest entries: the log pauses, or deletes them and emits
+   * `'drop'`. `'drop-oldest'` requires `maxBytes`, and does not apply to the limits of the stream or the account.
+   * @defaultValue `'pause'`
    */
-  maxHeldBytes?: number | undefined
+  whenFull?: 'pause' | 'drop-oldest' | undefined
+  /**
+   * Removes the entries that the stored checkpoints of `holdForConsumers`, which must be a non-empty array, have passed.
+   * @defaultValue false
+   */
+  deleteConsumed?: boolean | undefined
 }
 
 export interface RetentionConfig {
@@ -33,6 +43,8 @@ export interface RetentionConfig {
   logger: Logger
   publisher: EventPublisher
   isPaused: () => boolean
+  /** Called after a pass in which `holders` was set or cleared. */
+  onFullChanged: () => void
   remove: (index: number) => Promise<boolean>
 }
 
@@ -41,6 +53,7 @@ interface Reader {
   /** The first index that it needs. */
   from: number
   hold?: RetentionHold
+  lacksCheckpoint?: boolean
 }
 
 const IDLE_INTERVAL_MS = 5000
@@ -55,7 +68,10 @@ const TOLERATED_EXCESS_BYTES = 64 << 10
 
 /** Removes the oldest entries in the background. A pass removes nothing unless all of its reads succeed. */
 export class JetStreamRetention {
-  readonly #options: JetStreamRetentionOptions
+  /** Set while the log must pause because consumers keep it above maxBytes. */
+  holders: Holders | undefined
+  droppedEntries = 0
+  readonly #options: ResolvedRetention
   readonly #config: RetentionConfig
   readonly #holds = new Set<RetentionHold>()
   /** The result of the last pass that was limited by a hold. */
@@ -63,7 +79,7 @@ export class JetStreamRetention {
   #timer: { delayMs: number; cancel: () => void } | undefined
   #isStopped = false
 
-  constructor(options: JetStreamRetentionOptions, config: RetentionConfig) {
+  constructor(options: ResolvedRetention, config: RetentionConfig) {
     this.#options = options
     this.#config = config
   }
@@ -80,7 +96,7 @@ export class JetStreamRetention {
   /** An estimate based on the last pass. */
   heldBytes(name: string, heldFrom: number): number {
     const { firstIndex, expiredIndex, bytes } = this.#held
-    if (!this.#holdsFor(name) || heldFrom >= expiredIndex) return 0
+    if (!holdsFor(this.#options, name) || heldFrom >= expiredIndex) return 0
     return Math.round(bytes * Math.min(1, (expiredIndex - heldFrom) / (expiredIndex - firstIndex)))
   }
 
@@ -89,13 +105,20 @@ export class JetStreamRetention {
     if (this.#timer?.delayMs === IDLE_INTERVAL_MS && this.#isTooLarge) this.#schedule(BUSY_INTERVAL_MS)
   }
 
+  /** Brings the next pass forward if it would remove entries that a local consumer has just passed. */
+  holdAdvanced(): void {
+    const isWaiting = this.holders !== undefined || this.#options.deleteConsumed
+    const delayMs = this.holders === undefined ? BLOCKED_INTERVAL_MS : BUSY_INTERVAL_MS
+    if (isWaiting && this.#timer !== undefined && this.#timer.delayMs > delayMs) this.#schedule(delayMs)
+  }
+
   stop(): void {
     this.#isStopped = true
     this.#timer?.cancel()
   }
 
   get #isTooLarge(): boolean {
-    const { maxBytes = Infinity } = this.#options
+    const { maxBytes } = this.#options.limits
     const { store, isPaused } = this.#config
     return store.usedBytes > maxBytes + (isPaused() ? 0 : Math.min(TOLERATED_EXCESS_BYTES, maxBytes / 8))
   }
@@ -109,6 +132,7 @@ export class JetStreamRetention {
   async #run(): Promise<void> {
     const { logger, store } = this.#config
     this.#timer = undefined
+    const wasFull = this.holders !== undefined
     let hasRemoved = false
     try {
       hasRemoved = await this.#runPass()
@@ -117,23 +141,44 @@ export class JetStreamRetention {
       if (!this.#isStopped && (error as WalError).code !== 'WAL_TRUNCATED')
         logger.error({ log: store.stream.session.name, error }, 'retention failed, will retry')
     }
+    if (wasFull !== (this.holders !== undefined)) this.#config.onFullChanged()
     if (this.#isTooLarge) this.#schedule(hasRemoved ? BUSY_INTERVAL_MS : BLOCKED_INTERVAL_MS)
     else this.#schedule(IDLE_INTERVAL_MS)
   }
 
   async #runPass(): Promise<boolean> {
-    const { store, remove } = this.#config
+    const { store, checkpoints, remove } = this.#config
+    const { limits, holdForConsumers, whenFull, deleteConsumed } = this.#options
     const { firstIndex } = store.state.control
-    if (firstIndex === store.state.end.nextIndex) return false
-    const expiredIndex = Math.max(await this.#firstWithinSize(), await this.#firstWithinAge())
-    if (expiredIndex <= firstIndex) return false
-    const index = await this.#applyHolds(expiredIndex)
-    return index > firstIndex && !this.#isStopped && remove(index)
+    const { nextIndex } = store.state.end
+    const isEmpty = firstIndex === nextIndex
+    const sizeIndex = isEmpty ? 0 : await this.#firstWithinSize()
+    const expiredIndex = isEmpty ? 0 : Math.max(sizeIndex, await this.#firstWithinAge())
+    const wantedIndex = deleteConsumed ? nextIndex : expiredIndex
+    const needsReaders = wantedIndex > firstIndex || store.usedBytes >= limits.maxBytes / 2
+    if (needsReaders && holdForConsumers !== false) await checkpoints.refresh({ exact: true })
+    const readers = needsReaders ? this.#readers() : []
+    const neededIndex = Math.max(firstIndex, minimum(readers.map(({ from }) => from)))
+    await this.#reportHolds(readers, neededIndex, expiredIndex)
+    const blocking = neededIndex < sizeIndex ? readers.filter(({ from }) => from < sizeIndex) : []
+    this.holders = whenFull === 'pause' && blocking.length > 0 ? describeHolders(blocking) : undefined
+    const index = Math.max(Math.min(wantedIndex, neededIndex), whenFull === 'pause' ? 0 : sizeIndex)
+    if (index <= firstIndex || this.#isStopped) return false
+    const hasRemoved = await remove(index)
+    if (hasRemoved) this.#reportLoss(neededIndex, Math.min(index, store.state.control.firstIndex) - 1, blocking)
+    return hasRemoved
+  }
+
+  #reportLoss(firstIndex: number, lastIndex: number, readers: readonly Reader[]): void {
+    if (lastIndex < firstIndex) return
+    this.droppedEntries += lastIndex - firstIndex + 1
+    const consumers = [...new Set(readers.map(({ name }) => name))]
+    this.#config.publisher.publishEvent('drop', { firstIndex, lastIndex, consumers })
   }
 
   async #firstWithinSize(): Promise<number> {
     const { store, frames } = this.#config
-    const { maxBytes = Infinity } = this.#options
+    const { maxBytes } = this.#options.limits
     if (store.usedBytes <= maxBytes) return 0
     const last = await frames.find(store.state.end.nextIndex - 1)
     return Math.min(await frames.findCommitStart(last), await this.#indexAtOffset(last.offset - maxBytes))
@@ -143,7 +188,7 @@ export class JetStreamRetention {
     const { store, frames, clock } = this.#config
     const { stream } = store
     const { control, end } = store.state
-    const cutoff = clock.now() - (this.#options.maxAgeMs ?? Infinity)
+    const cutoff = clock.now() - this.#options.limits.maxAgeMs
     if (cutoff <= 0) return 0
     // An entry expires only if the leader returns it, or a later one, with an old enough time. The first probe is the
     // oldest entry, because usually nothing has expired.
@@ -171,33 +216,27 @@ export class JetStreamRetention {
     return low.index
   }
 
-  /** Lowers `expiredIndex` to the first entry that a reader needs, but keeps no more than maxHeldBytes. */
-  async #applyHolds(expiredIndex: number): Promise<number> {
-    const { store, frames, checkpoints, logger, publisher } = this.#config
-    const { holdForConsumers, maxHeldBytes = 8 * 1024 ** 3 } = this.#options
-    if (holdForConsumers !== false) await checkpoints.refresh({ exact: true })
-    const readers = this.#readers().filter(({ from }) => from < expiredIndex)
-    const neededIndex = readers.reduce((lowest, { from }) => Math.min(lowest, from), expiredIndex)
-    const firstIndex = Math.max(neededIndex, store.state.control.firstIndex)
-    if (firstIndex >= expiredIndex) {
-      this.#held = { firstIndex: 0, expiredIndex: 0, bytes: 0 }
-      return expiredIndex
-    }
-    const { offset } = await frames.find(expiredIndex - 1)
-    const heldBytes = offset - (await frames.find(firstIndex)).startOffset
+  /** Warns if the entries from `firstIndex` have grown and are kept beyond a limit or take half of maxBytes. */
+  async #reportHolds(readers: readonly Reader[], firstIndex: number, expiredIndex: number): Promise<void> {
+    const { store, frames, logger, publisher } = this.#config
+    const { maxBytes } = this.#options.limits
+    const { nextIndex, offset: endOffset } = store.state.end
+    const isHeld = firstIndex < nextIndex && (firstIndex < expiredIndex || store.usedBytes >= maxBytes / 2)
+    const startOffset = isHeld ? (await frames.find(firstIndex)).startOffset : endOffset
+    const isLarge = endOffset - startOffset >= maxBytes / 2
+    const upTo = isLarge ? nextIndex : expiredIndex
+    const heldBytes = firstIndex < upTo ? (await frames.find(upTo - 1)).offset - startOffset : 0
     const hasGrown = heldBytes > this.#held.bytes
-    this.#held = { firstIndex, expiredIndex, bytes: heldBytes }
-    for (const { name: consumer, hold } of hasGrown ? readers : []) {
-      const held = { consumer, heldBytes, maxHeldBytes }
+    this.#held = { firstIndex, expiredIndex: heldBytes === 0 ? 0 : upTo, bytes: heldBytes }
+    for (const { name: consumer, hold, from } of hasGrown ? readers : []) {
+      if (from > firstIndex && from >= expiredIndex) continue
+      const held = { consumer, heldBytes, maxBytes }
       const fields = { log: store.stream.session.name, ...held }
-      if (heldBytes <= maxHeldBytes) logger.warn(fields, 'retention is delayed by a lagging consumer')
-      else logger.warn(fields, 'retention is removing entries that a consumer has not read')
+      if (isLarge) logger.warn(fields, 'a lagging consumer holds half of the available space or more')
+      else logger.warn(fields, 'retention is delayed by a lagging consumer')
       publisher.publishEvent('held', held)
-      hold?.onHeld?.({ heldBytes, maxHeldBytes })
+      hold?.onHeld?.({ heldBytes, maxBytes })
     }
-    return heldBytes <= maxHeldBytes
-      ? firstIndex
-      : Math.min(expiredIndex, await this.#indexAtOffset(offset - maxHeldBytes))
   }
 
   /**
@@ -207,9 +246,11 @@ export class JetStreamRetention {
   #readers(): Reader[] {
     const { checkpoints, store } = this.#config
     const stored = checkpoints.neededIndexes(store.state.control)
-    const readers: Reader[] = []
+    const readers: Reader[] = listedConsumers(this.#options)
+      .filter(name => !stored.has(name))
+      .map(name => ({ name, from: store.state.control.firstIndex, lacksCheckpoint: true }))
     for (const hold of this.#holds) {
-      const { name = '', always } = hold
+      const { name, always } = hold
       let from = hold.heldFrom() ?? Infinity
       if (!always) {
         from = Math.min(checkpoints.hasConflict(name) ? Infinity : from, stored.get(name) ?? Infinity)
@@ -218,11 +259,6 @@ export class JetStreamRetention {
       readers.push({ name, from, hold })
     }
     for (const [name, from] of stored) readers.push({ name, from })
-    return readers.filter(({ name, hold }) => hold?.always || this.#holdsFor(name))
-  }
-
-  #holdsFor(name: string): boolean {
-    const { holdForConsumers = true } = this.#options
-    return typeof holdForConsumers === 'boolean' ? holdForConsumers : holdForConsumers.includes(name)
+    return readers.filter(({ name, hold }) => hold?.always || holdsFor(this.#options, name))
   }
 }

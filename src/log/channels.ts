@@ -14,6 +14,7 @@ export const channels: Readonly<Record<ChannelName, Channel>> = {
   truncate: channel('walrus:truncate'),
   clock: channel('walrus:clock'),
   held: channel('walrus:held'),
+  drop: channel('walrus:drop'),
   fallbackRead: channel('walrus:fallback-read'),
   pause: channel('walrus:pause'),
   resume: channel('walrus:resume'),

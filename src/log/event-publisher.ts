@@ -66,6 +66,7 @@ const LINES: { readonly [K in keyof WalEvents]?: EventLine<K> } = {
     fields: ({ segment, reason }) => ({ ...segmentFields(segment), reason }),
   },
   truncate: { level: 'info', message: 'log truncated', fields: range => range },
+  drop: { level: 'warn', message: 'no space left, dropped the oldest entries', fields: drop => drop },
   resume: {
     level: 'warn',
     message: 'disk space available, writes resumed',

@@ -42,7 +42,6 @@ const optionRules = {
   rollback: rules.boolean,
   retention: optionsOf(retentionRules),
   maxLagMs: rules.timeout,
-  maxHeldBytes: integerOf(0),
   retentionGraceMs: {
     ...rules.number,
     must: 'be 0 or more milliseconds',
@@ -107,11 +106,22 @@ export async function startShipper(
     )
   signal?.throwIfAborted()
   const shipper = new Shipper(internals, store, options, clock)
-  await shipper.start(signal)
+  await shipper.start(signal).catch(error => {
+    shipper.releaseHold()
+    throw error
+  })
   const shippers = attachedShippers(wal)
   for (const other of shippers)
-    if (other.archive === store.name && other.stats().status === 'failed') shippers.delete(other)
-  const registration = { archive: store.name, stats: () => shipper.stats(), problems: () => shipper.problems() }
+    if (other.archive === store.name && other.stats().status === 'failed') {
+      other.releaseHold()
+      shippers.delete(other)
+    }
+  const registration = {
+    archive: store.name,
+    stats: () => shipper.stats(),
+    problems: () => shipper.problems(),
+    releaseHold: () => shipper.releaseHold(),
+  }
   shippers.add(registration)
   shipper.once('close', () => shippers.delete(registration))
   return shipper
@@ -158,6 +168,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   /** The highest index that a caller has waited for. */
   #awaitedIndex = 0
   #heldBytes = 0
+  #releaseHold: (() => void) | undefined
   /** The last entry that the log had before it last became empty. Indexes that reset() skips never had entries. */
   #emptiedIndex = 0
   /** The log's first index and last entry according to its events, which lag its files. */
@@ -188,10 +199,12 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
 
   start(signal: AbortSignal | undefined): Promise<void> {
     const { log } = this.#wal
-    const release = log.holdRetention?.({
+    this.#releaseHold = log.holdRetention?.({
       name: 'archive',
       always: true,
       heldFrom: () => this.#releasedIndex() + 1,
+      neededFrom: () => this.shippedIndex + 1,
+      flush: () => this.#wake(),
       onHeld: held => this.#onHeld(held),
     })
     const record = () => this.#uploader?.timeline.record(log.firstIndex, log.committedIndex, this.#epochs.at(-1)!)
@@ -212,7 +225,6 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     log.events.on('commit', onCommit).on('truncate', onTruncate).once('close', close)
     signal?.addEventListener('abort', abort)
     this.#cleanups.push(() => {
-      release?.()
       log.events.off('commit', onCommit).off('truncate', onTruncate).off('close', close)
       signal?.removeEventListener('abort', abort)
     })
@@ -310,7 +322,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       shippedIndex,
       lagEntries,
       lagMs: lagEntries === 0 ? 0 : this.#clock.monotonic() - this.#upToDateAt,
-      heldBytes: status === 'failed' || this.#releasedIndex() >= log.durableIndex ? 0 : this.#heldBytes,
+      heldBytes: this.#releaseHold === undefined || this.#releasedIndex() >= log.durableIndex ? 0 : this.#heldBytes,
       ...this.#totals,
       requests: { ...this.#archive.client.requests },
       ...(status === 'waiting' && { lastError: this.#retry!.error }),
@@ -483,6 +495,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     this.#expireUploads()
     this.#publish('ship', { object: object.last, bytes: object.bytes, ...range })
     this.#waiters.resolveUpTo(index)
+    this.#wal.log.holdAdvanced?.()
   }
 
   /** Returns the newest upload whose grace period has passed, and forgets older ones. */
@@ -499,14 +512,14 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     return upload === undefined ? 0 : Math.min(upload.index, survivingIndex(upload, this.#epochs))
   }
 
-  #onHeld({ heldBytes, maxHeldBytes: logLimit }: ShipEvents['held'][0]): void {
-    const maxHeldBytes = Math.min(logLimit, this.#options.maxHeldBytes ?? 8 * 1024 ** 3)
-    this.#heldBytes = heldBytes
-    this.#publish('held', { heldBytes, maxHeldBytes })
-    if (heldBytes <= maxHeldBytes) return
-    const firstIndex = this.shippedIndex + 1
-    const message = `Retention in ${this.#wal.log.name} kept ${heldBytes} bytes for the archive, more than maxHeldBytes (${maxHeldBytes}). Entries from ${firstIndex} on may be deleted without being archived. Fix the store, then call shipWal() again.`
-    this.#fail(new WalError('WAL_TRUNCATED', message, { lost: 'before', firstIndex }))
+  #onHeld(held: ShipEvents['held'][0]): void {
+    this.#heldBytes = held.heldBytes
+    this.#publish('held', held)
+  }
+
+  releaseHold(): void {
+    this.#releaseHold?.()
+    this.#releaseHold = undefined
   }
 
   #fail(cause: unknown): void {
@@ -521,6 +534,8 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
   /** Cancels all requests and rejects all waiting callers with `reason`. */
   #halt(reason: unknown): void {
     for (const cleanup of this.#cleanups.splice(0)) cleanup()
+    // After any other failure the archive still lacks the entries, and a new shipper can upload them.
+    if (reason !== this.#failure || this.#failure?.code === 'WAL_FENCED') this.releaseHold()
     this.#stop.abort(reason)
     this.#wake()
   }

@@ -38,14 +38,8 @@ export interface ShipOptions {
   /** Lag in milliseconds above which `health()` fails. @defaultValue 60000, or three intervals if that is longer */
   maxLagMs?: number | undefined
   /**
-   * Most bytes that the log's retention keeps because they are not shipped yet. Above it, or above the log's own
-   * `retention.maxHeldBytes`, the shipper fails with `WAL_TRUNCATED`. A follower cannot hold retention.
-   * @defaultValue 8 GiB
-   */
-  maxHeldBytes?: number | undefined
-  /**
    * Milliseconds for which the log's retention keeps shipped entries, because self-hosted stores may acknowledge a PUT
-   * before they fsync it. @defaultValue 5000
+   * before they fsync it. Ignored while the log lacks space. @defaultValue 5000
    */
   retentionGraceMs?: number | undefined
   /** `'auto'` selects zstd if available (Node.js 22.15), and Brotli otherwise. @defaultValue 'none' */
@@ -70,7 +64,7 @@ export interface ShipEvents {
   /** A request failed and will be retried after `delayMs`. */
   retry: [{ call: string; error: unknown; attempt: number; delayMs: number }]
   /** The log's retention is keeping more bytes for the shipper than before. */
-  held: [{ heldBytes: number; maxHeldBytes: number }]
+  held: [{ heldBytes: number; maxBytes: number }]
   /** These entries were deleted from the log before they were shipped. Shipping continues after them. */
   gap: [{ firstIndex: number; lastIndex: number }]
   /** The store denied the deletion of an obsolete object. */

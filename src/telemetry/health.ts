@@ -1,5 +1,5 @@
-import { isError } from '../core/errors.js'
-import { attachedShippers } from '../core/internals.js'
+import { asSentence, isError, reasonOf } from '../core/errors.js'
+import { attachedShippers, internalsOf } from '../core/internals.js'
 import type { HealthReport, WalReader } from '../core/types.js'
 
 /**
@@ -9,7 +9,8 @@ import type { HealthReport, WalReader } from '../core/types.js'
  */
 export function health(wal: WalReader<unknown>): HealthReport {
   const { status } = wal
-  const reasons = status === 'open' ? consumerReasons(wal) : [REASONS[status]]
+  const reasons = status === 'open' ? [] : [holdReason(wal) ?? REASONS[status]]
+  if (status === 'open' || status === 'paused') reasons.push(...consumerReasons(wal))
   for (const shipper of attachedShippers(wal)) reasons.push(...shipper.problems())
   return { ok: reasons.length === 0, status, reasons }
 }
@@ -19,6 +20,12 @@ const REASONS = {
   failed: 'The log has failed. Fix the cause, then close and reopen it.',
   closing: 'The log is closing.',
   closed: 'The log is closed.',
+}
+
+/** Names what holds the space of a paused log that has retention. */
+function holdReason(wal: WalReader<unknown>): string | undefined {
+  const error = internalsOf(wal)?.log.pauseError
+  return error?.heldBy && asSentence(reasonOf(error))
 }
 
 function consumerReasons(wal: WalReader<unknown>): string[] {

@@ -107,7 +107,7 @@ describe('a checkpoint', () => {
   })
 
   it('does not stop the next run with the error of an earlier write', async () => {
-    const { wal, fs } = await open({}, { clock: new ManualClock() })
+    const { wal, fs } = await open({ reserveBytes: 0 }, { clock: new ManualClock() })
     await fill(wal, 1)
     const consumer = wal.consumer('view')
     fs.capacityBytes = fs.usedBytes
@@ -143,11 +143,11 @@ describe('a checkpoint', () => {
   })
 
   it('can be updated on a full disk', async () => {
-    const { wal, fs } = await open()
+    const { wal, fs } = await open({ reserveBytes: 0 })
     await fill(wal, 5)
     await wal.consumer('view').checkpoint(1)
     await wal.close()
-    const { wal: reopened } = await open({}, { fs })
+    const { wal: reopened } = await open({ reserveBytes: 0 }, { fs })
     fs.capacityBytes = fs.usedBytes
     await reopened.consumer('view').checkpoint(2)
     await walError(reopened.consumer('new').checkpoint(2), 'WAL_NO_SPACE')

@@ -1,7 +1,6 @@
-import type { EventEmitter } from 'node:events'
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
-import { until, walError } from '../helpers/waiting.js'
+import { until } from '../helpers/waiting.js'
 import { fill, open, range, runUntil } from './helpers.js'
 
 /** Two segments are kept, of one entry each. */
@@ -24,10 +23,10 @@ async function runRetention(wal: Wal<string>): Promise<void> {
   }
 }
 
-/** Total size of the segments that overlap the range. */
+/** Disk space, in whole blocks, of the segments that overlap the range. */
 function segmentBytes(wal: Wal<string>, from: number, to: number): number {
   const held = wal.segments().filter(({ firstIndex, lastIndex }) => lastIndex >= from && firstIndex <= to)
-  return held.reduce((sum, { bytes }) => sum + bytes, 0)
+  return held.reduce((sum, { bytes }) => sum + Math.ceil(bytes / 4096) * 4096, 0)
 }
 
 describe('retention', () => {
@@ -47,35 +46,15 @@ describe('retention', () => {
     const { wal } = await open({ ...small, retention })
     const consumer = wal.consumer('slow')
     const held: number[] = []
-    consumer.on('held', ({ heldBytes, maxHeldBytes }) => held.push(heldBytes / maxHeldBytes))
+    consumer.on('held', ({ heldBytes }) => held.push(heldBytes))
     await fill(wal, 3)
     await consumer.checkpoint(2)
     await fill(wal, 10)
     await until(() => held.length > 0)
-    expect(held.every(share => share > 0 && share < 1)).toBe(true)
+    expect(held.every(bytes => bytes > 0)).toBe(true)
     expect(wal.firstIndex).toBeLessThanOrEqual(3)
     expect(await runUntil(consumer, 13)).toEqual(range(3, 13))
     await fillUntilDeleted(wal, 12)
-    await wal.close()
-  })
-
-  it('warns and deletes beyond maxHeldBytes, and the next read reports the lost range', async () => {
-    const { wal } = await open({ ...small, retention: { ...retention, maxHeldBytes: 50_000 } })
-    const consumer = wal.consumer('slow')
-    let warned = 0
-    consumer.on('held', ({ heldBytes, maxHeldBytes }) => {
-      if (heldBytes > maxHeldBytes) warned++
-    })
-    await fill(wal, 2)
-    await consumer.checkpoint(1)
-    await fillUntilDeleted(wal, 5)
-    await until(() => warned > 0)
-    const { firstIndex } = wal
-    const error = await walError(consumer.chunks().next(), 'WAL_TRUNCATED')
-    expect(error).toMatchObject({ lost: 'before', firstIndex: 2 })
-    // Retention may have advanced since `firstIndex` was read.
-    expect(error.lastIndex).toBeGreaterThanOrEqual(firstIndex - 1)
-    expect(error.lastIndex).toBeLessThan(wal.firstIndex)
     await wal.close()
   })
 
@@ -159,7 +138,8 @@ describe('retention', () => {
 
   it.each([
     [['view'], 2],
-    [['other'], 8],
+    [[], 8],
+    [['other'], 1],
     [false, 8],
   ] as const)('holdForConsumers %j', async (holdForConsumers, first) => {
     const { wal } = await open({ ...small, retention: { ...retention, holdForConsumers } })
@@ -168,29 +148,35 @@ describe('retention', () => {
     await fill(wal, 6)
     await until(() => wal.firstIndex >= first)
     await runRetention(wal)
-    expect(wal.firstIndex === 2).toBe(first === 2)
+    expect(Math.min(wal.firstIndex, 8)).toBe(first)
     expect(wal.consumers()[0]!.heldBytes > 0).toBe(first === 2)
     await wal.close()
   })
 
-  it('limits holds to the free disk space and warns before deleting held entries', async () => {
-    const { wal, fs } = await open({ ...small, retention })
-    const warnings: { consumer: string; heldBytes: number; maxHeldBytes: number }[] = []
-    const events = wal as unknown as EventEmitter
-    events.on('held', held => warnings.push(held))
-    await fill(wal, 3)
-    const closed = wal.consumer('closed')
-    await closed.checkpoint(1)
-    await closed.close()
-    await fill(wal, 4)
+  it('warns when a hold takes half of the free disk space', async () => {
+    const { wal, fs } = await open({ ...small, retention: {} })
+    const warnings: { consumer: string; heldBytes: number; maxBytes: number }[] = []
+    wal.on('held', held => warnings.push(held))
+    await wal.consumer('slow').checkpoint(0)
+    fs.capacityBytes = fs.usedBytes + 40 * 4096
+    await fill(wal, 7)
     await runRetention(wal)
-    expect(wal.firstIndex).toBe(2)
-    fs.capacityBytes = fs.usedBytes + 5 * 4096
-    await fill(wal, 30)
-    expect(wal.lastIndex).toBe(37)
-    expect(wal.status).toBe('open')
-    await until(() => wal.firstIndex > 20)
-    expect(warnings.some(held => held.consumer === 'closed' && held.heldBytes > held.maxHeldBytes)).toBe(true)
+    expect(warnings).toEqual([])
+    await fill(wal, 7)
+    await until(() => warnings.length > 0)
+    expect([wal.status, warnings[0]!.consumer]).toEqual(['open', 'slow'])
+    await wal.close()
+  })
+
+  it('keeps nothing for a closed consumer with its own directory', async () => {
+    const { wal } = await open({ ...small, retention })
+    const consumer = wal.consumer('own', { directory: '/checkpoints' })
+    await consumer.checkpoint(0)
+    await fill(wal, 5)
+    await runRetention(wal)
+    expect(wal.firstIndex).toBe(1)
+    await consumer.close()
+    await fillUntilDeleted(wal, 5)
     await wal.close()
   })
 
@@ -216,7 +202,7 @@ it('lists consumers and applies retention if an old epoch record is corrupt', as
   const { path, bytes } = wal.segments()[0]!
   await wal.close()
   fs.place(path, fs.contents(path).fill(7, bytes >> 1, (bytes >> 1) + 1000))
-  wal = (await open({ retention: { maxBytes: 1 } }, { fs })).wal
+  wal = (await open({ retention: { maxSegments: 1 } }, { fs })).wal
   expect(wal.consumers()).toMatchObject([{ checkpointIndex: 131 }])
   await until(() => wal.firstIndex > 1)
 })

@@ -210,15 +210,14 @@ export function busyWriterSuite(createFixture: () => SimulatedFixture): void {
           while (!isDone()) await wal.waitForCommit(wal.lastIndex + 1).then(() => clock.advance(200))
         }
         await advanceUntil(() => wal.firstIndex > expired)
-        let heldBytes = 0
-        wal.on('held', event => {
-          heldBytes = event.heldBytes
-        })
-        for (const _ of range(1, 10)) await wal.append('x'.repeat(3000))
-        await advanceUntil(() => heldBytes > 15_000 || wal.firstIndex > index + 1)
+        const later: number[] = []
+        for (const _ of range(1, 10)) later.push(await wal.append('x'.repeat(3000)))
         expect(wal.firstIndex).toBeLessThanOrEqual(index + 1)
+        await wal.consumer('view').checkpoint(later[4]!)
+        await advanceUntil(() => wal.firstIndex > later[0]!)
+        expect(wal.firstIndex).toBeLessThanOrEqual(later[4]! + 1)
       },
-      { segmentMaxBytes: 4096, retention: { maxBytes: 5000 } },
+      { segmentMaxBytes: 4096, retention: { deleteConsumed: true, holdForConsumers: ['view'] } },
     )
 
     testReaders('get() and getRange() return an entry with its metadata', async (log, wal) => {

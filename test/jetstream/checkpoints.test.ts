@@ -317,13 +317,9 @@ describe('retention', () => {
     onTestFinished(() => wal.close())
     const expire = async () => {
       await wal.append('last')
-      let isHeld = false
-      wal.once('held', () => {
-        isHeld = true
-      })
       clock.advance(50)
-      await eventually(() => isHeld || wal.firstIndex > 1)
-      await wal.append('after the pass')
+      // A pass that leaves held entries above maxBytes ends by pausing the log.
+      await eventually(() => wal.status === 'paused' || wal.firstIndex > 1)
       return wal.firstIndex
     }
     return { wal, expire }

@@ -35,6 +35,8 @@ export class Load {
   async #produce(producer: number): Promise<void> {
     for (let n = 0; !this.#isStopped; n++) {
       const data = `${producer}:${n}`
+      // The log pauses if a failover leaves the consumers more than retention.maxBytes behind.
+      while (this.#wal.status === 'paused') await this.#wal.drained()
       this.#acknowledged[(await this.#wal.append(data)) - 1] = data
       const now = performance.now()
       this.#longestGapMs = Math.max(this.#longestGapMs, now - this.#lastAcknowledgedAt)

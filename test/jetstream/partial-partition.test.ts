@@ -32,8 +32,9 @@ async function startWorkload(nc: NatsConnection, name: string) {
           const conditions = { key: 'k', expectedVersion: await wal.version('k'), producer: { id: 'p', sequence: n } }
           acknowledged.push([await wal.append(data, conditions), data])
         } catch (error) {
-          // No other writer exists.
-          if ((error as WalError).code !== 'WAL_OUTCOME_UNKNOWN') rejected.push(`${data}: ${error}`)
+          // No other writer exists. The log pauses while the consumer holds it above maxBytes.
+          const { code, heldBy } = error as WalError
+          if (code !== 'WAL_OUTCOME_UNKNOWN' && heldBy === undefined) rejected.push(`${data}: ${error}`)
           break
         }
         await sleep(50)
@@ -52,6 +53,7 @@ async function startWorkload(nc: NatsConnection, name: string) {
       isStopped = true
       await writing
       const wal = await open()
+      while (wal.status === 'paused') await wal.drained()
       await wal.append('x'.repeat(3000))
       await Promise.race([tasks, consumer.waitForProcessed(wal.lastIndex)])
       await consumer.close()

@@ -45,21 +45,50 @@ it('removes no more than maxBytes requires if entry sizes vary', async () => {
   expect((await (await jetstreamManager(nats.nc)).streams.info(`WAL_${name}`)).state.bytes).toBeLessThan(50_000)
 })
 
-it("waits for a follower's consumer, up to maxHeldBytes", async () => {
+it("pauses above maxBytes until a follower's consumer advances", async () => {
   const name = uniqueName()
-  const wal = await openWriter(nats.nc, name, { retention: { maxBytes: 55_000, maxHeldBytes: 205_000 } })
+  const wal = await openWriter(nats.nc, name, { retention: { maxBytes: 55_000 }, resumeRetryMs: 0 })
   await wal.append('first')
   const consumer = (await openFollower(nats.nc, name)).consumer('slow')
   await consumer.checkpoint(1)
-  const held = once(wal, 'held')
-  for (const _ of range(1, 20)) await wal.append('x'.repeat(10_000))
-  expect(await held).toMatchObject([{ consumer: 'slow' }])
-  await eventually(() => wal.firstIndex === 2)
+  const events = Promise.all([once(wal, 'held'), once(wal, 'pause')])
+  await Promise.all(range(1, 20).map(() => wal.append('x'.repeat(10_000))))
+  await wal.append('last').catch(() => undefined)
+  expect((await events)[0]).toMatchObject([{ consumer: 'slow' }])
+  await expect(wal.append('more')).rejects.toMatchObject({ code: 'WAL_NO_SPACE', heldBy: ["consumer 'slow'"] })
   await consumer.checkpoint(5)
   await eventually(() => wal.firstIndex === 6)
+  expect(wal.status).toBe('paused')
+  await consumer.checkpoint(21)
+  await eventually(() => wal.status === 'open')
+  await wal.append('more')
+})
+
+it("drops and counts held entries above maxBytes with whenFull: 'drop-oldest'", async () => {
+  const wal = await openWriter(nats.nc, uniqueName(), { retention: { maxBytes: 55_000, whenFull: 'drop-oldest' } })
+  const dropped: number[] = []
+  wal.on('drop', ({ firstIndex, lastIndex }) => dropped.push(...range(firstIndex, lastIndex)))
+  await wal.consumer('slow').checkpoint(await wal.append('first'))
   for (const _ of range(1, 20)) await wal.append('x'.repeat(10_000))
-  await eventually(() => wal.firstIndex >= 17)
-  expect(wal.firstIndex).toBeLessThanOrEqual(18)
+  await eventually(() => wal.firstIndex >= 16 && dropped.at(-1) === wal.firstIndex - 1)
+  expect(dropped).toEqual(range(2, wal.firstIndex - 1))
+  expect(wal.stats().droppedEntries).toBe(dropped.length)
+})
+
+it('removes what all listed consumers have passed with deleteConsumed', async () => {
+  const wal = await openWriter(nats.nc, uniqueName(), {
+    retention: { deleteConsumed: true, holdForConsumers: ['a', 'b'] },
+  })
+  for (const n of range(1, 10)) await wal.append(`${n}`)
+  await wal.consumer('a').checkpoint(8)
+  await sleep(1200)
+  expect(wal.firstIndex).toBe(1)
+  await wal.consumer('b').checkpoint(5)
+  await eventually(() => wal.firstIndex === 6)
+})
+
+it.each([{ whenFull: 'drop-oldest' }, { deleteConsumed: true }] as const)('rejects %j alone', async retention => {
+  await expect(openWriter(nats.nc, uniqueName(), { retention })).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
 })
 
 it('waits for a consumer that started again in a re-created bucket', async () => {

@@ -182,7 +182,7 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', testedFo
 
   it('suspends retention until it completes', async () => {
     const fs = new SimulatedFileSystem()
-    const wal = await openIn('/log', { fileSystem: fs, retention: { maxSegments: 1, maxHeldBytes: 0 } })
+    const wal = await openIn('/log', { fileSystem: fs, retention: { maxSegments: 1 } })
     let release = () => {}
     const gate = new Promise<void>(resolve => {
       release = resolve

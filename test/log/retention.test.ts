@@ -63,16 +63,6 @@ describe('retention', () => {
     expect((await wal.get(7)).data.toString()).toBe('one')
   })
 
-  it.each([
-    ['binary', 12_000],
-    ['ndjson', 3000],
-  ] as const)('enforces maxBytes, format %s', async (format, maxBytes) => {
-    const { wal } = await setUp({ format, retention: { maxBytes } })
-    await fill(wal, 5)
-    await until(() => wal.stats().usedBytes <= maxBytes)
-    expect(wal.firstIndex).toBeGreaterThan(1)
-  })
-
   it('enforces maxAgeMs on a timer, counting from sealing', async () => {
     const clock = new ManualClock()
     const { wal, removed } = await setUp({ retention: { maxAgeMs: HOUR } }, clock)
@@ -299,7 +289,7 @@ describe('retention options', () => {
     [{ maxSegments: 0 }, 'retention.maxSegments'],
     [{ maxBytes: -1 }, 'retention.maxBytes'],
     [{ maxAgeMs: 1.5 }, 'retention.maxAgeMs'],
-    [{ maxHeldBytes: -1 }, 'retention.maxHeldBytes'],
+    [{ whenFull: 'block' }, 'retention.whenFull'],
     [{ maxDays: 3 }, 'retention.maxDays'],
   ])('%j is rejected with the option name', async (retention, name) => {
     expect((await walError(rejected(retention), 'WAL_INVALID_OPTION')).message).toContain(name)

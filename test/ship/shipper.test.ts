@@ -10,6 +10,7 @@ import { StoreError, verifyArchive, type WalShipper } from '../../src/ship/index
 import { exportTo } from '../../src/telemetry/prometheus.js'
 import { deferred } from '../../src/util/waiters.js'
 import { openLog } from '../helpers/open-log.js'
+import { turns, until } from '../helpers/waiting.js'
 import { ArchiveFixture, expectSameLog, fill, readAll, shipEach, shippedLog, unreachable } from './fixture.js'
 
 const objectMaxBytes = 64 << 10
@@ -424,15 +425,49 @@ describe('the retention hold', () => {
     expect(wal.firstIndex).toBe(1)
   })
 
-  it('fails the shipper above maxHeldBytes, and a new shipper restores health', async () => {
-    const { fixture, wal, shipper } = await shippedLog(logOptions, { maxHeldBytes: 40_000 })
-    for (let i = 0; i < 10; i++) await fill(wal, 1, 10_000)
-    await expect.poll(() => wal.segments().length).toBe(1)
-    expect(shipper.failure).toMatchObject({ code: 'WAL_TRUNCATED', lost: 'before' })
-    expect(health(wal).ok).toBe(false)
-    await fixture.ship(wal)
-    expect(health(wal).ok).toBe(true)
-    await expectSameLog(await fixture.restored(), wal)
+  it('pauses the log at maxBytes during an outage, and ends the pause without the grace period', async () => {
+    const { wal, shipper, store } = await shippedLog({ retention: { maxBytes: 256 << 10 } })
+    const outage = deferred<void>()
+    store.before = () => outage.promise
+    const fillUp = async () => {
+      for (let i = 0; i < 100; i++) await fill(wal, 1, 10_000)
+    }
+    await expect(fillUp()).rejects.toMatchObject({ code: 'WAL_NO_SPACE', heldBy: ['a shipper'] })
+    expect(wal.firstIndex).toBe(1)
+    outage.resolve()
+    await shipper.flush()
+    await until(() => wal.status === 'open')
+  })
+
+  it('outlasts a failure until the shipper is closed', async () => {
+    const { fixture, wal, shipper } = await shippedLog(logOptions, { retentionGraceMs: 0 })
+    for (let i = 0; i < 4; i++) await fill(wal, 1, 10_000)
+    const { path } = wal.segments()[0]!
+    fixture.fs.place(path, fixture.fs.contents(path).fill(7, 5000, 6000))
+    const flushing = shipper.flush().catch(() => undefined)
+    const later =
+      <T>(read: () => T) =>
+      () => {
+        fixture.clock.advance(5000)
+        return read()
+      }
+    await expect
+      .poll(
+        later(() => shipper.status),
+        { timeout: 10_000 },
+      )
+      .toBe('failed')
+    await flushing
+    await wal.rotate()
+    await turns(100)
+    expect(wal.firstIndex).toBe(1)
+    await shipper.close()
+    await expect
+      .poll(
+        later(() => wal.firstIndex),
+        { timeout: 10_000 },
+      )
+      .toBe(5)
   })
 })
 

@@ -51,7 +51,8 @@ export class DiskFullStall {
     const attempt = this.#error === undefined ? 0 : ++this.#attempt
     this.#error = error
     publisher.publishEvent('pause', { error, attempt })
-    if (attempt % ATTEMPTS_PER_WARNING === 0) logger.warn({ directory, error, attempt }, 'no space left, writes paused')
+    const fields = { directory, error, attempt, ...(error.heldBy && { heldBy: error.heldBy }) }
+    if (attempt % ATTEMPTS_PER_WARNING === 0) logger.warn(fields, 'no space left, writes paused')
     this.#finishRetry(error)
     this.#scheduleRetry()
   }

@@ -36,6 +36,10 @@ export abstract class WritableLog<In> {
     return this.writer.failure
   }
 
+  get pauseError(): WalError | undefined {
+    return this.writer.pauseError
+  }
+
   get writableNeedDrain(): boolean {
     return this.writer.backlog.needsDrain
   }

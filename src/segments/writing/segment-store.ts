@@ -150,6 +150,10 @@ export class SegmentStore {
     return this.#history.since((epochBefore ?? epoch).counter)
   }
 
+  get reserve(): Reserve {
+    return this.#config.reserve
+  }
+
   get logId(): string {
     return this.#manifest.logId
   }

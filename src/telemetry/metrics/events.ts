@@ -1,5 +1,5 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import type { WalEvents, WalReader } from '../../core/types.js'
+import type { DropInfo, WalEvents, WalReader } from '../../core/types.js'
 import { METRICS, type MetricName } from './list.js'
 
 export interface MetricSink {
@@ -26,6 +26,7 @@ export function recordEvents(wal: WalReader<unknown>, { observe, count }: Metric
     rotate: () => count('walrus_rotations_total', 1),
     remove: () => count('walrus_segments_removed_total', 1),
     pause: () => count('walrus_disk_full_errors_total', 1),
+    drop: ({ firstIndex, lastIndex }: DropInfo) => count('walrus_dropped_entries_total', lastIndex - firstIndex + 1),
     fail: () => count('walrus_failures_total', 1),
   } as const
   wal.on('commit', onCommit)

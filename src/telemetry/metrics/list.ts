@@ -39,7 +39,10 @@ const definitions = {
   walrus_committed_bytes_total: counter('Bytes committed.'),
   walrus_rotations_total: counter('Segments sealed.'),
   walrus_segments_removed_total: counter('Segments deleted by retention or truncation.'),
-  walrus_disk_full_errors_total: counter('Writes that failed because the disk was full, including retries.'),
+  walrus_disk_full_errors_total: counter(
+    'Writes that failed because the disk or retention.maxBytes was full, including retries.',
+  ),
+  walrus_dropped_entries_total: counter('Entries that drop-oldest retention deleted while they were still needed.'),
   walrus_failures_total: counter('Times the log entered the failed state.'),
   walrus_status: gauge('1 for the current log status, 0 for the others.', ['status']),
   walrus_first_index: gauge('Index of the oldest entry.'),

@@ -307,7 +307,9 @@ describe('a paused log', () => {
     const pending = wal.append('pending')
     const truncation = wal.truncateBefore(5)
     await truncation
-    expect([wal.status, wal.firstIndex]).toEqual(['paused', 5])
+    expect([wal.committedIndex, wal.firstIndex]).toEqual([5, 5])
+    // With retention, the log pauses only after it has tried to free space.
+    await until(() => wal.status === 'paused')
     disk.set('ok')
     await wal.resume()
     expect(await pending).toBe(6)

@@ -289,7 +289,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'the reserve is released on any error',
     file: 'src/segments/writing/reserve.ts',
-    from: 'if (!isRetryableNoSpace(error) || !(await this.#releaseOne())) throw error',
+    from: 'if (!isRetryable(error) || !(await this.#releaseOne())) throw error',
     to: 'if (!(await this.#releaseOne())) throw error',
     suites: ['test/log/writing/disk-full.test.ts'],
   },

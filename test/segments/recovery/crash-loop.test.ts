@@ -21,7 +21,7 @@ async function crashLoop(options: WalOptions): Promise<number> {
   return firstIndex
 }
 
-it.each([{ maxSegments: 5 }, { maxSegments: 1 }, { maxBytes: 30_000 }])(
+it.each([{ maxSegments: 5 }, { maxSegments: 1 }, { maxBytes: 1 << 20 }])(
   'keeps history through a crash loop with retention %j',
   async retention => {
     expect(await crashLoop({ retention })).toBe(1)

@@ -1,0 +1,102 @@
+import { INDEX_HEADER_BYTES } from '../codec/metadata/segment-index.js'
+import { sizes } from '../core/tuning.js'
+import { BLOCK_BYTES, toBlockEnd } from '../file-system/block.js'
+import type { FileSystem } from '../file-system/types.js'
+import { keyTableName } from '../segments/model/name.js'
+import type { Segment } from '../segments/model/segment.js'
+import type { SegmentStore } from '../segments/writing/segment-store.js'
+
+/** The most that is preallocated at a time, so that zeros take a negligible share of `retention.maxBytes`. */
+export function preallocationLimit(maxBytes: number): number {
+  return Math.floor(maxBytes / 64)
+}
+
+interface FileSizes {
+  segment: number
+  /** Undefined if the segment has no key table yet. */
+  keyTable: number | undefined
+}
+
+/** Tracks the disk space that `retention.maxBytes` limits. All sizes are upper bounds, in whole blocks. */
+export class DiskUsage {
+  /** Infinity if there is no limit. */
+  readonly maxBytes: number
+  /**
+   * Kept free in normal operation. It takes the last write before a pause, and the unsynced commits that crash recovery
+   * copies to a new segment.
+   */
+  readonly marginBytes: number
+  readonly #fs: FileSystem
+  readonly #store: Pick<SegmentStore, 'segments' | 'active' | 'hasKeys'>
+  readonly #files = new WeakMap<Segment, FileSizes>()
+  #sealed: { segments: readonly Segment[]; sizes: Map<Segment, number>; bytes: number } | undefined
+
+  constructor(fs: FileSystem, store: Pick<SegmentStore, 'segments' | 'active' | 'hasKeys'>, maxBytes = Infinity) {
+    this.#fs = fs
+    this.#store = store
+    this.maxBytes = maxBytes
+    this.marginBytes = maxBytes === Infinity ? 0 : Math.floor(maxBytes / 16)
+  }
+
+  /** A segment's size on disk, with its index file and key table. */
+  sizeOf(segment: Segment): number {
+    return this.#sealedSizes().sizes.get(segment) ?? this.#activeSize(0)
+  }
+
+  /** How much must be deleted before `bytes` more can be written. An empty log accepts any write, so it cannot hang. */
+  missingBytes(bytes: number): number {
+    if (this.maxBytes === Infinity) return 0
+    const { segments, active } = this.#store
+    if (segments.length === 1 && active.isEmpty) return 0
+    // The write may start a segment, and rotate() another one after it.
+    const rotationBytes = 2 * (toBlockEnd(active.contentStart) + BLOCK_BYTES)
+    const preallocationBytes = Math.min(sizes.preallocation.maxBytes, preallocationLimit(this.maxBytes))
+    const total = this.#sealedSizes().bytes + this.#activeSize(bytes) + rotationBytes + preallocationBytes
+    return Math.max(0, total - this.maxBytes)
+  }
+
+  /**
+   * Reads the file sizes of sealed segments. A file is longer than its content after a tail truncation or a crash.
+   * Never rejects: a file that cannot be examined keeps its estimate until the next call.
+   */
+  async measure(): Promise<void> {
+    if (this.maxBytes === Infinity) return
+    const sizeOf = async (path: string) => (await this.#fs.stat(path).catch(() => undefined))?.size
+    for (const segment of this.#store.segments.slice(0, -1)) {
+      const known = this.#files.get(segment)
+      if (known !== undefined && (known.keyTable !== undefined || !this.#store.hasKeys)) continue
+      const [size, keyTable] = await Promise.all([sizeOf(segment.path), sizeOf(keyTableName(segment.path))])
+      if (size !== undefined) this.#files.set(segment, { segment: size, keyTable })
+      this.#sealed = undefined
+    }
+  }
+
+  #activeSize(addedBytes: number): number {
+    const { active, hasKeys } = this.#store
+    return diskBytes(active, { segment: active.bytes + addedBytes, keyTable: undefined }, hasKeys, addedBytes)
+  }
+
+  #sealedSizes() {
+    const { segments } = this.#store
+    if (this.#sealed?.segments === segments) return this.#sealed
+    const sealed = { segments, sizes: new Map<Segment, number>(), bytes: 0 }
+    for (const [i, segment] of segments.slice(0, -1).entries()) {
+      const files = this.#files.get(segment) ?? { segment: segment.bytes, keyTable: undefined }
+      const bytes = diskBytes(segment, files, segments[i + 1]!.header.hasKeys)
+      sealed.sizes.set(segment, bytes)
+      sealed.bytes += bytes
+    }
+    this.#sealed = sealed
+    return sealed
+  }
+}
+
+/** Index files and key tables are written in the background, so they count before they exist. */
+function diskBytes(segment: Segment, files: FileSizes, hasKeys: true | undefined, addedBytes = 0): number {
+  const contentBytes = segment.bytes - segment.contentStart + addedBytes
+  // An index has 4 bytes per KiB at most, and a seek point per 64 KiB.
+  const index = contentBytes > sizes.indexMinBytes ? INDEX_HEADER_BYTES + Math.ceil(contentBytes / 128) : 0
+  // A key takes less space in the table than its entry does in the segment.
+  const keyTable = files.keyTable ?? (hasKeys ? contentBytes : 0)
+  return toBlockEnd(files.segment) + toBlockEnd(index) + toBlockEnd(keyTable)
+}

@@ -1,0 +1,84 @@
+import type { RetentionHold } from '../core/backend.js'
+import { holdsFor, type ResolvedRetention } from '../core/options.js'
+import type { HeldInfo, Logger } from '../core/types.js'
+import type { Segment } from '../segments/model/segment.js'
+import { minimum } from '../util/arrays.js'
+
+export interface HoldsHost {
+  logger: Logger
+  directory: string
+  segments: () => readonly Segment[]
+  sizeOf: (segment: Segment) => number
+  publishHeld: (held: HeldInfo) => void
+}
+
+/** The consumers and shippers that retention waits for. */
+export class RetentionHolds {
+  readonly #options: ResolvedRetention | undefined
+  readonly #host: HoldsHost
+  readonly #reportedBytes = new Map<RetentionHold, number>()
+
+  constructor(options: ResolvedRetention | undefined, host: HoldsHost) {
+    this.#options = options
+    this.#host = host
+  }
+
+  /** Ignores consumers that `holdForConsumers` excludes. */
+  add(hold: RetentionHold): void {
+    if (this.#options !== undefined && (hold.always || holdsFor(this.#options, hold.name)))
+      this.#reportedBytes.set(hold, 0)
+  }
+
+  delete(hold: RetentionHold): boolean {
+    return this.#reportedBytes.delete(hold)
+  }
+
+  get all(): RetentionHold[] {
+    return [...this.#reportedBytes.keys()]
+  }
+
+  /** The first index to keep while there is space, or Infinity. */
+  get heldFrom(): number {
+    return minimum(this.all.map(hold => hold.heldFrom() ?? Infinity))
+  }
+
+  /** The first index whose deletion is a loss, or Infinity. */
+  get neededFrom(): number {
+    return minimum(this.all.map(neededFrom))
+  }
+
+  /** The holds that need an entry at or before `index`. */
+  needing(index: number): RetentionHold[] {
+    return this.all.filter(hold => neededFrom(hold) <= index)
+  }
+
+  /** Total size of those `segments` that have entries at or after `from`. */
+  bytesFrom(segments: readonly Segment[], from: number): number {
+    return segments.reduce((sum, segment) => sum + (segment.lastIndex >= from ? this.#host.sizeOf(segment) : 0), 0)
+  }
+
+  /** Reports each hold that has grown, if it keeps expired segments or half of the space that the log can use. */
+  warn(expired: readonly Segment[], freeBytes: number): void {
+    const { logger, directory, publishHeld } = this.#host
+    const segments = this.#host.segments()
+    const maxBytes = Math.min(this.#options!.limits.maxBytes, this.bytesFrom(segments, 0) + freeBytes)
+    for (const [hold, reportedBytes] of this.#reportedBytes) {
+      const neededBytes = this.bytesFrom(segments.slice(0, -1), neededFrom(hold))
+      const isLarge = neededBytes >= maxBytes / 2
+      const heldBytes = isLarge ? neededBytes : this.bytesFrom(expired, hold.heldFrom() ?? Infinity)
+      // A hold that loads its checkpoint on first use replaces itself.
+      if (!this.#reportedBytes.has(hold)) continue
+      this.#reportedBytes.set(hold, heldBytes)
+      if (heldBytes <= reportedBytes) continue
+      const held = { consumer: hold.name, heldBytes, maxBytes }
+      if (isLarge) logger.warn({ directory, ...held }, 'a lagging consumer holds half of the available space or more')
+      else logger.warn({ directory, ...held }, 'retention is delayed by a lagging consumer')
+      publishHeld(held)
+      hold.onHeld?.({ heldBytes, maxBytes })
+    }
+  }
+}
+
+function neededFrom(hold: RetentionHold): number {
+  return hold.neededFrom?.() ?? hold.heldFrom() ?? Infinity
+}

@@ -1,0 +1,307 @@
+import { Readable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { describe, expect, it } from 'vitest'
+import { health, type Wal, type WalEvents, type WalOptions } from '../../src/index.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { deferred } from '../../src/util/waiters.js'
+import { range, runUntil } from '../consumers/helpers.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
+import { turns, until, walError } from '../helpers/waiting.js'
+
+const MAX_BYTES = 512 << 10
+/** The manifest, the watermark, the lock and one checkpoint. The tests disable the reserve. */
+const ALLOWANCE_BYTES = 32 << 10
+const PAYLOAD = 'x'.repeat(1000)
+const buffer = { maxBytes: MAX_BYTES, deleteConsumed: true, holdForConsumers: ['uplink'] }
+const track = closeAfterEach()
+
+/** Automatic retries are off, so only retention can end a pause. `peak.bytes` is updated at every I/O operation. */
+async function setUp(retention: WalOptions['retention'], options: LogOptions = {}, fs = new SimulatedFileSystem()) {
+  const { logger, lines } = fakeLogger()
+  const peak = { bytes: 0 }
+  fs.onOperation = () => {
+    peak.bytes = Math.max(peak.bytes, fs.usedBytes)
+  }
+  const wal = track(await openLog(fs, { retention, logger, reserveBytes: 0, resumeRetryMs: 0, ...options }))
+  const pauses: WalEvents['pause'][0][] = []
+  wal.on('pause', pause => pauses.push(pause))
+  return { wal, fs, lines, peak, pauses }
+}
+
+function produce(wal: Wal<string>, count: number): Promise<void> {
+  return pipeline(Readable.from(range(1, count).map(() => PAYLOAD)), wal.writable())
+}
+
+/** Appends one entry at a time until an append is rejected. */
+function fillUp(wal: Wal<string>) {
+  const append = async () => {
+    for (const _ of range(1, 2000)) await wal.append(PAYLOAD)
+  }
+  return walError(append(), 'WAL_NO_SPACE')
+}
+
+describe('retention.maxBytes', () => {
+  it.each<LogOptions>([{}, { format: 'ndjson' }, { sync: 'never' }, { segmentMaxBytes: MAX_BYTES / 2 }])(
+    'bounds the directory at every operation, without a pause, with %j',
+    async options => {
+      const { wal, peak, pauses } = await setUp({ maxBytes: MAX_BYTES }, options)
+      await produce(wal, 2000)
+      for (const _ of range(1, 600)) await wal.append(PAYLOAD)
+      expect(peak.bytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
+      expect(peak.bytes).toBeGreaterThan(MAX_BYTES / 2)
+      expect(pauses).toEqual([])
+    },
+  )
+
+  it('counts key tables', async () => {
+    const { wal, peak } = await setUp({ maxBytes: MAX_BYTES })
+    await Promise.all(range(1, 5000).map(n => wal.append('', { key: `${n}`.padStart(200) })))
+    expect(wal.firstIndex).toBeGreaterThan(1)
+    expect(peak.bytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
+  })
+
+  it('counts truncated entries that remain in segment files, also after a restart', async () => {
+    let fs = new SimulatedFileSystem()
+    for (const _ of range(1, 2)) {
+      const { wal, peak } = await setUp({ maxBytes: MAX_BYTES }, {}, fs)
+      for (const _ of range(1, 25)) {
+        const { firstIndex } = await wal.appendBatch(range(1, 25).map(() => PAYLOAD))
+        await wal.truncateAfter(firstIndex)
+      }
+      await wal.close()
+      expect(peak.bytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
+      fs = fs.kill()
+    }
+  })
+
+  it('bounds a loop of appendSync() calls', async () => {
+    const { wal, peak } = await setUp({ maxBytes: MAX_BYTES })
+    while (wal.lastIndex < 1500) {
+      try {
+        wal.appendSync(PAYLOAD)
+      } catch (error) {
+        expect(error).toMatchObject({ code: 'WAL_BACKPRESSURE' })
+        await wal.drained()
+      }
+    }
+    expect(peak.bytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
+  })
+
+  it('makes room for the queued entries during close()', async () => {
+    const { wal, peak } = await setUp({ maxBytes: MAX_BYTES })
+    for (const _ of range(1, 2000)) wal.submit(PAYLOAD)
+    await wal.close()
+    expect(wal.durableIndex).toBe(2000)
+    expect(peak.bytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
+  })
+
+  it('accepts up to half of it at once, and rejects more without a pause', async () => {
+    const { wal, peak, pauses } = await setUp({ maxBytes: MAX_BYTES })
+    const entry = await walError(wal.append('x'.repeat(MAX_BYTES / 2)), 'WAL_ENTRY_TOO_LARGE')
+    const batch = await walError(wal.appendBatch(range(1, 300).map(() => PAYLOAD)), 'WAL_BATCH_TOO_LARGE')
+    for (const { message } of [entry, batch]) expect(message).toContain('retention.maxBytes')
+    for (const n of range(1, 4)) expect(await wal.append('x'.repeat(MAX_BYTES / 2 - 200), { key: 'a' })).toBe(n)
+    expect(peak.bytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
+    expect(pauses).toEqual([])
+  })
+
+  it('pauses while the beforeDelete hook hangs, and resumes when it returns', async () => {
+    const clock = new ManualClock()
+    const copied = deferred<void>()
+    const { wal, pauses } = await setUp({ maxBytes: MAX_BYTES, beforeDelete: () => copied.promise }, { clock })
+    const producing = produce(wal, 1000)
+    await until(() => {
+      clock.advance(100)
+      return pauses.length > 0
+    })
+    expect(pauses[0]!.error.heldBy).toEqual(['the beforeDelete hook'])
+    copied.resolve()
+    await producing
+  })
+
+  it.each<[LogOptions, string]>([
+    [{ retention: { maxBytes: 1000 } }, 'retention.maxBytes'],
+    [{ retention: { maxBytes: MAX_BYTES }, segmentMaxBytes: MAX_BYTES }, 'segmentMaxBytes'],
+    [{ retention: { deleteConsumed: true } }, 'holdForConsumers'],
+    [{ retention: { deleteConsumed: true, holdForConsumers: [] } }, 'holdForConsumers'],
+    [{ retention: { holdForConsumers: ['not/a name'] } }, 'holdForConsumers'],
+  ])('%j is rejected', async (options, name) => {
+    expect((await walError(openLog(undefined, options), 'WAL_INVALID_OPTION')).message).toContain(name)
+  })
+})
+
+it('expires the entries of a quiet log with maxAgeMs alone', async () => {
+  const clock = new ManualClock()
+  const { wal } = await setUp({ maxAgeMs: 80_000 }, { clock })
+  await wal.append('only')
+  for (const second of range(1, 100)) {
+    clock.advance(1000)
+    await turns(20)
+    if (second <= 80) expect(wal.firstIndex).toBe(1)
+  }
+  await until(() => wal.firstIndex === 2)
+})
+
+describe("whenFull: 'pause'", () => {
+  it.each<LogOptions>([{}, { sync: 'never' }, { segmentMaxBytes: MAX_BYTES / 2 }])(
+    'makes a stream wait, and delivers every entry once the consumer runs, with %j',
+    async options => {
+      const { wal, peak } = await setUp(buffer, options)
+      const producing = produce(wal, 2000)
+      await until(() => wal.status === 'paused')
+      await until(() => wal.durableIndex === wal.committedIndex)
+      expect(await runUntil(wal.consumer('uplink'), 2000)).toEqual(range(1, 2000))
+      await producing
+      await until(() => wal.segments().length === 1)
+      expect(peak.bytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
+    },
+  )
+
+  it('rejects an append instead of leaving it pending, warns before that, and names the holder', async () => {
+    const { wal, lines } = await setUp({ maxBytes: MAX_BYTES })
+    await wal.consumer('uplink').checkpoint(0)
+    const error = await fillUp(wal)
+    expect([wal.firstIndex, wal.committedIndex]).toEqual([1, wal.lastIndex])
+    expect(error.heldBy).toEqual(["consumer 'uplink'"])
+    expect(error.message).toMatch(/retention\.maxBytes.*consumer 'uplink'.*handler must not append/)
+    expect(health(wal).reasons[0]).toContain("consumer 'uplink'")
+    const warnings = lines.filter(({ level }) => level === 'warn')
+    expect(warnings[0]).toMatchObject({ consumer: 'uplink', maxBytes: MAX_BYTES })
+    expect(warnings[0]!['heldBytes']).toBeLessThan(0.7 * MAX_BYTES)
+    expect(lines).toContainEqual(expect.objectContaining({ level: 'warn', heldBy: ["consumer 'uplink'"] }))
+  })
+
+  it('resumes after deleteConsumer()', async () => {
+    const { wal } = await setUp({ maxBytes: MAX_BYTES }, { clock: new ManualClock() })
+    await wal.consumer('obsolete').checkpoint(0)
+    await fillUp(wal)
+    await wal.deleteConsumer('obsolete')
+    await until(() => wal.status === 'open')
+    await wal.append('more')
+  })
+
+  it('stores pending checkpoints instead of pausing', async () => {
+    const { wal, pauses } = await setUp(buffer, { sync: 'never' })
+    const consumer = wal.consumer('uplink', { checkpointIntervalMs: 3_600_000 })
+    const running = consumer.run(() => undefined)
+    for (const _ of range(1, 60)) {
+      const { lastIndex } = await wal.appendBatch(range(1, 20).map(() => PAYLOAD))
+      await consumer.waitForProcessed(lastIndex)
+    }
+    await consumer.close()
+    await running
+    expect(pauses).toEqual([])
+  })
+
+  it('stays within the limit through a crash loop, and can be closed while paused', async () => {
+    let fs = new SimulatedFileSystem()
+    for (const run of range(1, 30)) {
+      const wal = await openLog(fs, { retention: buffer, reserveBytes: 0, resumeRetryMs: 0 })
+      wal.on('pause', () => undefined)
+      void fillUp(wal).catch(() => undefined)
+      await until(() => wal.status === 'paused')
+      expect(wal.firstIndex).toBe(1)
+      expect(fs.usedBytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
+      if (run < 30) fs = fs.kill()
+      await wal.close().catch(error => expect(run, String(error)).toBeLessThan(30))
+    }
+  })
+
+  it.each([{ maxSegments: 1 }, { maxAgeMs: 1 }, { maxBytes: MAX_BYTES }])(
+    'deletes no held entry on a full disk with %j',
+    async limit => {
+      const { wal, fs } = await setUp(limit, { segmentMaxBytes: 16 << 10 })
+      await wal.consumer('uplink').checkpoint(0)
+      fs.capacityBytes = 200 << 10
+      void produce(wal, 400).catch(() => undefined)
+      await until(() => wal.status === 'paused')
+      await turns(50)
+      expect([wal.status, wal.firstIndex]).toEqual(['paused', 1])
+      expect(health(wal).reasons[0]).toContain("consumer 'uplink'")
+    },
+  )
+
+  it('stores a first checkpoint and frees the only segment on a full disk', async () => {
+    const options = { reserveBytes: 128 << 10, sync: 'never' } as const
+    const { wal, fs } = await setUp({ deleteConsumed: true, holdForConsumers: ['uplink'] }, options)
+    await produce(wal, 100)
+    fs.capacityBytes = fs.usedBytes
+    const pending = wal.append('x'.repeat(80_000))
+    await until(() => wal.status === 'paused')
+    await wal.consumer('uplink').checkpoint(100)
+    expect(await pending).toBe(101)
+    expect(wal.firstIndex).toBe(101)
+  })
+})
+
+describe("whenFull: 'drop-oldest'", () => {
+  const dropping = { ...buffer, whenFull: 'drop-oldest' } as const
+
+  it.each([
+    ['maxBytes', Infinity],
+    ['a full disk', MAX_BYTES / 2],
+  ])('logs and counts every loss at %s, and never pauses', async (_, capacityBytes) => {
+    const { wal, fs, lines, peak, pauses } = await setUp(dropping, { reserveBytes: 16 << 10 })
+    const dropped: number[] = []
+    wal.on('drop', ({ firstIndex, lastIndex }) => dropped.push(...range(firstIndex, lastIndex)))
+    fs.capacityBytes = capacityBytes
+    await wal.consumer('uplink').checkpoint(await wal.append('delivered'))
+    await produce(wal, 2000)
+    await until(() => dropped.at(-1) === wal.firstIndex - 1)
+    expect(dropped).toEqual(range(2, wal.firstIndex - 1))
+    expect(wal.stats().droppedEntries).toBe(dropped.length)
+    expect(lines).toContainEqual(expect.objectContaining({ level: 'warn', firstIndex: 2, consumers: ['uplink'] }))
+    expect(wal.lastIndex - wal.firstIndex).toBeGreaterThan(60)
+    expect(peak.bytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
+    expect(pauses).toEqual([])
+  })
+
+  it('reports the loss to a listed consumer that has never run, also after a restart', async () => {
+    const { wal, fs } = await setUp(dropping)
+    await produce(wal, 1000)
+    await wal.close()
+    const again = (await setUp(dropping, {}, fs)).wal
+    const error = await walError(again.consumer('uplink').chunks().next(), 'WAL_TRUNCATED')
+    expect(error).toMatchObject({ lost: 'before', firstIndex: 1, lastIndex: again.firstIndex - 1 })
+  })
+
+  it('honors holds over maxSegments', async () => {
+    const { wal } = await setUp({ maxSegments: 1, whenFull: 'drop-oldest' }, { segmentMaxBytes: 16 << 10 })
+    await wal.consumer('uplink').checkpoint(0)
+    await produce(wal, 200)
+    await turns(50)
+    expect([wal.firstIndex, wal.stats().droppedEntries]).toEqual([1, 0])
+  })
+})
+
+describe('deleteConsumed', () => {
+  const options = { rotation: { maxEntries: 10 } }
+
+  it('deletes the segments that every listed consumer has stored a checkpoint for', async () => {
+    const retention = { deleteConsumed: true, holdForConsumers: ['a', 'b'] }
+    const { wal } = await setUp(retention, { ...options, clock: new ManualClock() })
+    await produce(wal, 45)
+    await wal.consumer('unlisted').checkpoint(1)
+    await wal.consumer('a').checkpoint(45)
+    // The clock stands still, so this position is not stored automatically.
+    const b = wal.consumer('b')
+    b.seek(26)
+    await wal.rotate()
+    await turns(50)
+    expect(wal.firstIndex).toBe(1)
+    await b.checkpoint()
+    await until(() => wal.firstIndex === 21)
+  })
+
+  it('keeps everything for a listed name after deleteConsumer(), and says to remove it from the list', async () => {
+    const { wal } = await setUp(buffer)
+    await wal.consumer('uplink').checkpoint(0)
+    expect((await fillUp(wal)).message).not.toContain('holdForConsumers')
+    await wal.deleteConsumer('uplink')
+    await turns(50)
+    expect(wal.firstIndex).toBe(1)
+    expect((await fillUp(wal)).message).toContain('remove it from retention.holdForConsumers')
+  })
+})
