@@ -4,7 +4,7 @@ import pg from 'pg'
 import { LogicalReplicationService, type Pgoutput, PgoutputPlugin } from 'pg-logical-replication'
 import { json, openWal } from 'walrus-wal'
 
-/** The name of the publication, the replication slot and the producer. */
+/** The name of the publication and the replication slot. */
 const NAME = 'walrus'
 
 type Row = Record<string, string | null>
@@ -19,7 +19,11 @@ export interface Change {
 
 /** Keeps values in PostgreSQL's text format. The default parsers would drop the microseconds of a timestamp. */
 class TextPlugin extends PgoutputPlugin {
+  /** Messages that were received but not yet handled. The service queues them, and heartbeats bypass that queue. */
+  unhandled = 0
+
   override parse(buffer: Buffer): Pgoutput.Message {
+    this.unhandled++
     const message = super.parse(buffer)
     if (message.tag === 'relation') for (const column of message.columns) column.parser = text => text
     return message
@@ -42,14 +46,28 @@ function toChanges(message: Pgoutput.Message): Change[] {
 const parseLsn = (lsn: string) => lsn.split('/').reduce((high, low) => (high << 32n) + BigInt(`0x${low}`), 0n)
 const formatLsn = (lsn: bigint) => `${(lsn >> 32n).toString(16)}/${(lsn & 0xffff_ffffn).toString(16)}`
 
-/** Returns the last LSN that the server will not send again. */
-async function readAcknowledgedLsn(connectionString: string): Promise<bigint> {
-  const client = new pg.Client({ connectionString })
+/** Returns the server's identity, the end of its WAL, and the last LSN that the slot will not send again. */
+async function inspectServer(connectionString: string) {
+  const client = new pg.Client({ connectionString, replication: 'database' } as pg.ClientConfig)
   await client.connect()
-  const query = 'SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = $1'
-  const { rows } = await client.query(query, [NAME]).finally(() => client.end())
-  if (rows.length === 0) throw new Error(`Replication slot "${NAME}" does not exist. See examples/README.md.`)
-  return parseLsn(rows[0].confirmed_flush_lsn) - 1n
+  try {
+    const [slot] = (await client.query(`SELECT * FROM pg_replication_slots WHERE slot_name = '${NAME}'`)).rows
+    if (!slot) throw new Error(`Replication slot "${NAME}" does not exist. See examples/README.md.`)
+    if (slot.active) throw new Error(`Replication slot "${NAME}" is in use by server process ${slot.active_pid}.`)
+    const [{ systemid, timeline, xlogpos }] = (await client.query('IDENTIFY_SYSTEM')).rows
+    return {
+      // LSNs are comparable only within one timeline of one cluster.
+      id: `postgres/${systemid}/${timeline}`,
+      endLsn: parseLsn(xlogpos),
+      slotLsn: parseLsn(slot.confirmed_flush_lsn) - 1n,
+    }
+  } finally {
+    await client.end()
+  }
+}
+
+function mismatch(problem: string): Error {
+  return new Error(`The log does not match the database: ${problem}. See "After a restore" in examples/README.md.`)
 }
 
 const [connectionString, directory] = process.argv.slice(2)
@@ -59,14 +77,22 @@ if (!connectionString || !directory) {
 }
 
 await using wal = await openWal(directory, { encoding: json<Change>() })
-const acknowledgedLsn = await readAcknowledgedLsn(connectionString)
-let durableLsn = (await wal.lastSequence(NAME)) ?? acknowledgedLsn
-if (durableLsn < acknowledgedLsn) {
-  throw new Error(
-    `The log ends at LSN ${formatLsn(durableLsn)}, but the slot is at ${formatLsn(acknowledgedLsn)}, so changes may ` +
-      'be missing. Restore a newer backup, or capture into a new log.',
-  )
-}
+const { id, endLsn, slotLsn } = await inspectServer(connectionString)
+const other = (await wal.producers()).find(producer => producer.id !== id)
+if (other) throw mismatch(`it was captured from ${other.id}, but the server is ${id}`)
+const storedLsn = (await wal.lastSequence(id)) ?? slotLsn
+const logEnd = `it ends at LSN ${formatLsn(storedLsn)}`
+if (storedLsn >= endLsn) throw mismatch(`${logEnd}, but the server's WAL ends at ${formatLsn(endLsn)}`)
+if (storedLsn < slotLsn)
+  throw mismatch(`${logEnd}, but the slot is at ${formatLsn(slotLsn)}, so changes may be missing`)
+// Binds a new log to this server and slot position before the first change arrives.
+await wal.appendBatch([], { producer: { id, sequence: storedLsn } })
+
+// A restored file system snapshot keeps its timeline. So if the slot is behind the last stored transaction, the server
+// must send that same transaction again. Until then nothing is acknowledged, so that a restart repeats the check.
+const last = wal.lastIndex >= wal.firstIndex ? (await wal.get(wal.lastIndex))?.headers : undefined
+let expected =
+  last && parseLsn(last['lsn']!) > slotLsn ? { lsn: parseLsn(last['lsn']!), time: last['time'] } : undefined
 
 const service = new LogicalReplicationService(
   { connectionString },
@@ -74,27 +100,56 @@ const service = new LogicalReplicationService(
   { acknowledge: { auto: false, timeoutSeconds: 0 }, flowControl: { enabled: true } },
 )
 
+const plugin = new TextPlugin({ protoVersion: 1, publicationNames: [NAME] })
+/** Every transaction that committed at or before this LSN is durable in the log. */
+let handledLsn = slotLsn
+
+async function commit(changes: Change[], lsn: string, time: string): Promise<void> {
+  const sequence = parseLsn(lsn)
+  if (expected) {
+    if (sequence === expected.lsn && time === expected.time) expected = undefined
+    else if (sequence >= expected.lsn)
+      throw mismatch(`the server lacks the transaction at LSN ${formatLsn(expected.lsn)}`)
+    console.log(`${lsn} skipped`)
+    if (expected) return
+  } else {
+    if (sequence <= storedLsn) throw mismatch(`${logEnd}, but lacks the transaction at ${lsn}`)
+    const entries = changes.map(data => ({ data, headers: { lsn, time } }))
+    await wal.appendEntries(entries, { producer: { id, sequence } })
+    console.log(`${lsn} stored, changes: ${changes.length}`)
+  }
+  handledLsn = sequence
+}
+
 let transaction: Change[] = []
 service.on('data', async (_lsn, message: Pgoutput.Message) => {
   if (message.tag === 'begin') transaction = []
   transaction.push(...toChanges(message))
-  if (message.tag !== 'commit' || transaction.length === 0) return
-
   // Only commitLsn is safe to resume from. Row LSNs are not in commit order, and acknowledging the handler's first
   // argument can skip the next transaction.
-  const sequence = parseLsn(message.commitLsn!)
-  if (sequence > durableLsn) {
-    await wal.appendBatch(transaction, { producer: { id: NAME, sequence } })
-    durableLsn = sequence
-    console.log(`${message.commitLsn} stored, changes: ${transaction.length}`)
-  } else {
-    console.log(`${message.commitLsn} skipped as a duplicate`)
+  if (message.tag === 'commit' && transaction.length > 0) {
+    await commit(transaction, message.commitLsn!, String(message.commitTime))
   }
-  await service.acknowledge(formatLsn(durableLsn))
+  plugin.unhandled--
 })
-service.on('heartbeat', async (_lsn, _timestamp, shouldRespond) => {
-  if (shouldRespond) await service.acknowledge(formatLsn(durableLsn))
+service.on('heartbeat', lsn => {
+  // The server has decoded its WAL up to here. The end of one record can be the LSN of the next commit, so subtract 1.
+  const idleLsn = parseLsn(lsn) - 1n
+  if (plugin.unhandled > 0 || idleLsn <= handledLsn) return
+  if (!expected) handledLsn = idleLsn
+  else if (idleLsn >= expected.lsn) {
+    service.emit('error', mismatch(`the server lacks the transaction at LSN ${formatLsn(expected.lsn)}`))
+  }
 })
+
+/** Lets the server delete its WAL. The log stores the position first, so the slot is never ahead of the log. */
+async function acknowledge(): Promise<void> {
+  const sequence = handledLsn
+  await wal.appendBatch([], { producer: { id, sequence } })
+  await service.acknowledge(formatLsn(sequence))
+}
+
+let timer: NodeJS.Timeout | undefined
 service.on('error', error => {
   // The service would continue with the next transaction, and acknowledging that one would lose the failed one.
   void service.stop()
@@ -103,7 +158,8 @@ service.on('error', error => {
 })
 service.on('start', () => {
   for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => service.stop())
-  console.log(`capturing after ${formatLsn(durableLsn)}`)
+  timer = setInterval(() => acknowledge().catch(error => service.emit('error', error)), 1_000)
+  console.log(`capturing after ${formatLsn(storedLsn)}`)
 })
 
-await service.subscribe(new TextPlugin({ protoVersion: 1, publicationNames: [NAME] }), NAME)
+await service.subscribe(plugin, NAME).finally(() => clearInterval(timer))

@@ -1,6 +1,6 @@
-import { spawn } from 'node:child_process'
+import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { rmSync } from 'node:fs'
+import { readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import pg from 'pg'
@@ -20,10 +20,11 @@ beforeAll(async () => {
   program = join(await compileExamples('postgres'), '08-postgres-capture.js')
   server = await startPostgres()
   pool = new pg.Pool({ connectionString: server.url, max: 12 })
+  // Restarting the server closes idle connections.
+  pool.on('error', () => {})
 })
 afterAll(async () => {
-  // end() resolves before the connections have closed, so stopping the server can still reset them.
-  await pool?.on('error', () => {}).end()
+  await pool?.end()
   await server?.stop()
 })
 beforeEach(async () => {
@@ -177,4 +178,79 @@ it('does not start if the log has lost acknowledged transactions', async () => {
 
   const { exited } = await startCapture()
   expect(await exited).toEqual({ status: 1, stderr: expect.stringContaining('LSN') })
+})
+
+async function expectRefusal(problem: string): Promise<void> {
+  const before = await readChanges()
+  for (let run = 1; run <= 2; run++) {
+    const { exited } = await startCapture()
+    expect(await exited).toEqual({ status: 1, stderr: expect.stringContaining(problem) })
+  }
+  expect(await readChanges()).toEqual(before)
+}
+
+/** Moves the server's WAL far ahead without a published change. */
+const writeUnpublished = (bytes: number) =>
+  pool.query("SELECT pg_logical_emit_message(true, 'other', repeat('a', $1)) AS lsn", [bytes])
+
+it('advances the slot while no published table changes, and resumes from there', async () => {
+  await catchUp()
+  const { child, exited } = await startCapture()
+  const { rows } = await writeUnpublished(1_000)
+  await Promise.race([waitUntil('(SELECT confirmed_flush_lsn > $1 FROM pg_replication_slots)', [rows[0].lsn]), exited])
+  child.kill('SIGKILL')
+  expect(await exited).toEqual({ status: 'SIGKILL', stderr: '' })
+  await catchUp()
+  expect(await expectLogToMatchTable()).toBe(2)
+})
+
+it('stores a commit whose LSN is the end of the WAL that it has acknowledged', async () => {
+  const client = await pool.connect()
+  onTestFinished(() => client.release(true))
+  await client.query('BEGIN')
+  await insert('open transaction', client)
+  // Another commit flushes the row, and the open transaction's commit record is the next one.
+  const { rows } = await writeUnpublished(1)
+  const { child, exited } = await startCapture()
+  await Promise.race([waitUntil('(SELECT confirmed_flush_lsn > $1 FROM pg_replication_slots)', [rows[0].lsn]), exited])
+  child.kill('SIGKILL')
+  await exited
+  await client.query('COMMIT')
+  await catchUp()
+  expect(await expectLogToMatchTable()).toBe(2)
+})
+
+it('does not start on a re-created slot', async () => {
+  await catchUp()
+  await waitForIdleSlot()
+  await pool.query("SELECT pg_drop_replication_slot('walrus')")
+  await insert('not in any slot')
+  await pool.query("SELECT pg_create_logical_replication_slot('walrus', 'pgoutput')")
+  await expectRefusal('the slot is at')
+})
+
+it('does not start on another timeline', async () => {
+  await catchUp()
+  await server.restart(data => writeFileSync(join(data, 'standby.signal'), ''))
+  await pool.query('SELECT pg_promote()')
+  await expectRefusal('/2.')
+})
+
+it('refuses a restored snapshot, also after its WAL has passed the position of the log', async () => {
+  const snapshot = tempDirectory('snapshot')
+  onTestFinished(() => rmSync(snapshot, { recursive: true }))
+  await server.restart(data => execFileSync('cp', ['-a', `${data}/.`, snapshot]))
+  await writeUnpublished(200_000)
+  await catchUp()
+  await server.restart(data => {
+    for (const name of readdirSync(data)) rmSync(join(data, name), { recursive: true })
+    execFileSync('cp', ['-a', `${snapshot}/.`, data])
+  })
+
+  await insert('after the restore')
+  await expectRefusal("the server's WAL ends at")
+  await writeUnpublished(1_000_000)
+  await expectRefusal('the server lacks the transaction')
+  await insert('above the position of the log')
+  await expectRefusal('the server lacks the transaction')
 })

@@ -6,6 +6,8 @@ import { tempDirectory } from '../helpers/temp-directory.js'
 
 export interface PostgresServer {
   url: string
+  /** Shuts down cleanly, calls `whileStopped` with the data directory, and starts again. */
+  restart(whileStopped: (directory: string) => void): Promise<void>
   stop(): Promise<void>
 }
 
@@ -29,21 +31,33 @@ export async function startPostgres(): Promise<PostgresServer> {
   execFileSync(join(bin, 'initdb'), ['--username=postgres', '--auth=trust', '--encoding=UTF8', '--no-sync'], options)
 
   const settings = ['--wal_level=logical', '--fsync=off', '--listen_addresses=', '-k', directory]
-  const server = spawn(join(bin, 'postgres'), settings, options)
-  const exited = once(server, 'exit')
-  await new Promise<void>((resolve, reject) => {
-    let output = ''
-    server.stderr.on('data', chunk => {
-      output += chunk
-      if (output.includes('ready to accept connections')) resolve()
+  async function launch() {
+    const server = spawn(join(bin, 'postgres'), settings, options)
+    const exited = once(server, 'exit')
+    await new Promise<void>((resolve, reject) => {
+      let output = ''
+      server.stderr.on('data', chunk => {
+        output += chunk
+        if (/ready to accept (read.only )?connections/.test(output)) resolve()
+      })
+      exited.then(() => reject(new Error(`PostgreSQL exited during startup:\n${output}`)), reject)
     })
-    exited.then(() => reject(new Error(`PostgreSQL exited during startup:\n${output}`)), reject)
-  })
+    return (signal: NodeJS.Signals) => {
+      server.kill(signal)
+      return exited
+    }
+  }
+
+  let shutDown = await launch()
   return {
     url: `postgres://postgres@${encodeURIComponent(directory)}:5432/postgres`,
+    async restart(whileStopped) {
+      await shutDown('SIGINT')
+      whileStopped(directory)
+      shutDown = await launch()
+    },
     async stop() {
-      server.kill('SIGQUIT')
-      await exited
+      await shutDown('SIGQUIT')
       rmSync(directory, { recursive: true })
     },
   }
