@@ -13,6 +13,7 @@ import { countText, plural } from './text.js'
 
 interface Options {
   forceUnlock?: boolean
+  key?: string
   lengthPrefixed?: boolean
   producer?: string
   unterminated?: string
@@ -66,7 +67,8 @@ export async function run([directory]: [string], options: Options, { signal }: C
   }
   let skipped = 0
   try {
-    const output = wal.writable({ producer: options.producer === undefined ? undefined : { id: options.producer } })
+    const { key, producer: id } = options
+    const output = wal.writable({ ...(key !== undefined && { key }), producer: id === undefined ? undefined : { id } })
     // Unblock the generator if it is waiting for input.
     output.once('error', error => {
       writeError = error

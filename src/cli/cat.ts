@@ -1,5 +1,5 @@
 import type { Entry, WalReader } from '../core/types.js'
-import { ENTRY_FORMATS, noteGaps, printEntries } from './entry-format.js'
+import { ENTRY_FORMATS, noteGaps, noteWildcard, printEntries } from './entry-format.js'
 import { encodingNamed, openReader, storedSettings } from './open.js'
 import { entryFilter, oneOf, time, wholeNumber } from './parse.js'
 import { note } from './print.js'
@@ -32,6 +32,7 @@ export async function run([directory]: [string], options: Options, context: Cont
     if (from !== undefined && Math.max(from, 1) < firstIndex) note(`walrus: the log starts at index ${firstIndex}`)
     noteGaps(reader, from, to)
     const { key } = options
+    await noteWildcard(reader, key)
     if (key !== undefined && from === undefined) await noteMissingVersions(reader, key)
     const byTime = since > 0 ? { timestamp: since } : 'start'
     const start = from === undefined ? byTime : Math.min(Math.max(from, firstIndex), lastIndex + 1)

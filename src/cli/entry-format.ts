@@ -38,6 +38,12 @@ export function noteGaps(reader: WalReader<unknown>, from = 0, to = Infinity): v
     if (first <= to && last >= from) note(`walrus: skipping entries ${first} to ${last}, which a repair declared lost`)
 }
 
+/** Explains the empty result of a `--key` that was meant as a pattern. */
+export async function noteWildcard(reader: WalReader<unknown>, key: string | undefined): Promise<void> {
+  if (key?.includes('*') && (await reader.version(key)) === 0)
+    note(`walrus: no entry has the key '${key}'. --key does not expand *; use --key-prefix with the text before it`)
+}
+
 export function findGaps(reader: WalReader<unknown>): [first: number, last: number][] {
   const gaps: [number, number][] = []
   let next = reader.firstIndex

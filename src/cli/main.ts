@@ -40,6 +40,7 @@ function action(name: CommandName, ...first: string[]) {
 }
 
 const FORMAT = ['--format <format>', 'table (default), json, ndjson, raw or hex'] as const
+const KEY = ['--key <key>', 'only the entries of this key'] as const
 const KEY_PREFIX = ['--key-prefix <prefix>', 'only entries whose key starts with this text'] as const
 const FILTER = ['--filter <expression>', 'CEL condition, such as data.cents > 100'] as const
 const JSON_OUTPUT = ['--json', 'print JSON'] as const
@@ -101,7 +102,7 @@ function readingCommands(program: Command): void {
   program
     .command('cat <directory>')
     .description('print the entries that match all of the options')
-    .option('--key <key>', 'only the entries of this key')
+    .option(...KEY)
     .option(...KEY_PREFIX)
     .option('--from <index>', 'first index')
     .option('--to <index>', 'last index, inclusive')
@@ -123,6 +124,7 @@ function readingCommands(program: Command): void {
     .description('print the last entries')
     .option('-f, --follow', 'keep printing new entries as they become durable')
     .option('-n, --lines <count>', 'number of matching entries', '10')
+    .option(...KEY)
     .option(...KEY_PREFIX)
     .option(...FILTER)
     .option(...FORMAT)
@@ -145,6 +147,7 @@ function writingCommands(program: Command): void {
   program
     .command('append <directory>')
     .description('append each line of standard input, creating the log if needed')
+    .option('--key <key>', 'store every entry under this key')
     .option('--producer <id>', 'skip the lines that an earlier run stored under this ID')
     .option(
       '--unterminated <action>',

@@ -1,4 +1,4 @@
-import { ENTRY_FORMATS, noteGaps, printEntries } from './entry-format.js'
+import { ENTRY_FORMATS, noteGaps, noteWildcard, printEntries } from './entry-format.js'
 import { encodingNamed, openReader, storedSettings } from './open.js'
 import { entryFilter, oneOf, wholeNumber } from './parse.js'
 import { type Context, UsageError } from './run.js'
@@ -6,6 +6,7 @@ import { type Context, UsageError } from './run.js'
 interface Options {
   follow?: boolean
   lines: string
+  key?: string
   keyPrefix?: string
   filter?: string
   format?: string
@@ -18,7 +19,8 @@ export async function run([directory]: [string], options: Options, context: Cont
   let remaining = wholeNumber('--lines', options.lines)!
   const encoding = encodingNamed((await storedSettings(directory)).encoding)
   const filter = await entryFilter(options.filter, encoding)
-  const selection = { filter, keyPrefix: options.keyPrefix, skipGaps: true, signal: context.signal }
+  const { key, keyPrefix } = options
+  const selection = { ...(key !== undefined && { key }), keyPrefix, filter, skipGaps: true, signal: context.signal }
   const reader = await openReader(directory)
   try {
     const to = reader.lastIndex
@@ -29,6 +31,7 @@ export async function run([directory]: [string], options: Options, context: Cont
         if (--remaining === 0) break
       }
     noteGaps(reader, from)
+    await noteWildcard(reader, key)
     const entries = options.follow ? reader.tail({ ...selection, from }) : reader.replay({ ...selection, from, to })
     await printEntries(entries.chunks(), { format, encoding }, context)
   } finally {

@@ -66,3 +66,26 @@ it('cat and tail select keys with --key-prefix', async () => {
   expect(await indexes('cat log --key-prefix order-')).toEqual([1, 3])
   expect(await indexes('tail log -n 1 --key-prefix order-')).toEqual([3])
 })
+
+it('tail selects one key with --key', async () => {
+  await using wal = await openLog('log')
+  await wal.appendEntries(['a', 'a', 'ab', 'a', 'b'].map(key => ({ data: 'x', key })))
+  expect(await indexes('tail log -n 2 --key a')).toEqual([2, 4])
+  await wal.truncateBefore(2)
+  expect(await indexes('tail log --key a')).toEqual([2, 4])
+})
+
+it.each(['cat', 'tail'])('%s suggests --key-prefix if a key with * has no entries', async command => {
+  await using wal = await openLog('log')
+  await wal.appendEntries(['order-1', 'a*'].map(key => ({ data: 'x', key })))
+  expect((await walrus(`${command} log --key order-*`)).err).toContain('--key-prefix')
+  expect((await walrus(`${command} log --key a*`)).err).toBe('')
+  expect((await walrus(`${command} log --key missing`)).err).toBe('')
+})
+
+it('append stores every line under --key', async () => {
+  await walrus('append log', 'x\n')
+  expect((await walrus('append log --key a', 'y\nz\n')).status).toBe(0)
+  expect(await indexes('cat log --key a')).toEqual([2, 3])
+  expect((await walrus(['append', 'log', '--key', ''], 'y\n')).status).not.toBe(0)
+})
