@@ -4,6 +4,7 @@ import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { get, type IncomingMessage, type ServerResponse } from 'node:http'
 import { createInterface } from 'node:readline'
+import { pipeline } from 'node:stream/promises'
 import { followWal, json, openWal, type WalReader } from 'walrus-wal'
 import { isChild, report, runUntilKilled, serve, tempDirectory } from './demo.js'
 
@@ -12,33 +13,33 @@ const encoding = json<Reading>()
 
 /** Each client has its own tail, so a slow one delays neither the writer nor other clients. */
 async function sendFeed(log: WalReader<Reading>, request: IncomingMessage, response: ServerResponse): Promise<void> {
-  const disconnected = new AbortController()
-  const { signal } = disconnected
-  response.once('close', () => disconnected.abort())
-  response.writeHead(200, { 'content-type': 'text/event-stream', 'cache-control': 'no-store' }).flushHeaders()
   try {
-    const from = Number(request.headers['last-event-id'] ?? 0) + 1
-    for await (const { index, data } of log.tail({ from, signal })) {
-      if (!response.write(`id: ${index}\ndata: ${JSON.stringify(data)}\n\n`)) await once(response, 'drain', { signal })
-    }
-    response.end()
+    const feed = log.readable({ as: 'sse', lastEventId: request.headers['last-event-id'] })
+    response.once('close', () => feed.destroy())
+    await once(feed, 'readable') // The first comment arrives once the id is validated.
+    response.writeHead(200, { 'content-type': 'text/event-stream', 'cache-control': 'no-store' })
+    await pipeline(feed, response)
   } catch (error) {
-    if (!signal.aborted) console.error('feed failed:', error)
-    response.destroy()
+    const { code } = error as { code?: string }
+    if (code !== 'ERR_STREAM_PREMATURE_CLOSE') console.error('feed failed:', error)
+    // An EventSource gives up after an error status, but reconnects after a dropped connection.
+    if (response.headersSent || (code !== 'WAL_TRUNCATED' && code !== 'WAL_INVALID_OPTION')) response.destroy()
+    else response.writeHead(code === 'WAL_TRUNCATED' ? 410 : 400).end()
   }
 }
 
 /** Acts like a browser's EventSource on a connection that drops after every 20 events. */
 async function subscribe(url: string, count: number): Promise<Reading[]> {
   const readings: Reading[] = []
-  let lastEventId = '0'
+  let lastEventId = ''
   while (readings.length < count) {
-    console.log(`The client connects with Last-Event-ID: ${lastEventId}.`)
+    console.log(`The client connects with Last-Event-ID: ${lastEventId || '(none)'}.`)
     const [response] = await once(get(url, { headers: { 'last-event-id': lastEventId } }), 'response')
     for await (const line of createInterface(response)) {
       if (line.startsWith('id: ')) lastEventId = line.slice(4)
-      else if (line.startsWith('data: ')) readings.push(JSON.parse(line.slice(6)))
-      else if (readings.length % 20 === 0 || readings.length === count) break
+      if (!line.startsWith('data: ')) continue
+      readings.push(JSON.parse(line.slice(6)).data)
+      if (readings.length % 20 === 0 || readings.length === count) break
     }
     response.destroy()
   }

@@ -33,8 +33,10 @@ import { iterate } from '../streams/iterator.js'
 import { readableRequest, replayRequest, tailRequest } from '../streams/read-options.js'
 import { readable } from '../streams/readable.js'
 import { abortable } from '../util/abort.js'
+import { systemClock } from '../util/clock.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
 import { sortedPrefix } from '../util/sorted.js'
+import { eventStream } from './sse.js'
 
 const signalRules = { signal: rules.signal }
 const waitRules = { signal: rules.signal, ref: rules.boolean }
@@ -175,10 +177,13 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
     return iterate(this.#log, tailRequest(options))
   }
 
-  readable(options: ReadableOptions<Out> & { as: 'ndjson' }): Readable
+  readable(options: ReadableOptions<Out> & { as: 'ndjson' | 'sse' }): Readable
   readable(options?: ReadableOptions<Out> & { as?: 'entries' }): EntryStream<Out>
-  readable(options?: ReadableOptions<Out>): EntryStream<Out> {
-    return readable(this.#log, readableRequest(options))
+  readable(options?: ReadableOptions<Out>): EntryStream<Out> | Readable {
+    const request = readableRequest(options)
+    if (request.as === 'sse')
+      return eventStream({ log: this.#log, history: this.#consumers.history, clock: systemClock }, request)
+    return readable(this.#log, request)
   }
 
   // ---- keys and producers

@@ -241,6 +241,8 @@ export interface LogCursor<T> {
   readonly nextIndex: number
   /** Whether the last read reached `committedIndex`. */
   readonly caughtUp: boolean
+  /** While next() waits for new entries: the index up to which nothing is left to deliver, including other keys. */
+  readonly waitingAfter?: number | undefined
   /**
    * Reads the next chunk, which is empty if all its entries were filtered out. Resolves with undefined after `to`, or
    * when the log of a live cursor closes. Calls must not overlap. Errors are permanent: WAL_TRUNCATED, WAL_CORRUPT,

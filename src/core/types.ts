@@ -397,10 +397,19 @@ export interface ReadableOptions<T = unknown> extends TailOptions<T> {
   live?: boolean | undefined
   /**
    * `'entries'` emits entry objects. `'ndjson'` emits bytes, one JSON line per entry, with `base64` instead of `data`
-   * for binary payloads. Default: `'entries'`.
+   * for binary payloads. `'sse'` emits Server-Sent Events, with that line as `data` and a position as `id`. It starts
+   * with a comment once `lastEventId` is validated, and sends a keep-alive with the current position every 15 seconds.
+   * Default: `'entries'`.
    */
-  as?: 'entries' | 'ndjson' | undefined
-  /** Read-ahead buffer size: in entries (default 0), or in bytes with `'ndjson'` (default 65,536). */
+  as?: 'entries' | 'ndjson' | 'sse' | undefined
+  /**
+   * With `as: 'sse'`: the request's `Last-Event-ID` header. The stream resumes after that position instead of at `from`
+   * or `fromVersion`, unless it is missing or empty. A malformed id throws `WAL_INVALID_OPTION`. If the position is
+   * beyond the writer's end, is from another history, or the entries after it were removed, the stream fails with
+   * `WAL_TRUNCATED` before it emits anything.
+   */
+  lastEventId?: string | string[] | null | undefined
+  /** Read-ahead buffer size: in entries (default 0), or in bytes with `'ndjson'` and `'sse'` (default 65,536). */
   highWaterMark?: number | undefined
 }
 /** Checks that make a stream fail with `WAL_MISMATCH` where skipping or continuing could lose data. */
@@ -620,7 +629,7 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
   tail(from: number): Cursor<T>
   tail(options?: TailOptions<T>): Cursor<T>
   /** Returns a tail as a `Readable`, or a replay with `live: false`. */
-  readable(options: ReadableOptions<T> & { as: 'ndjson' }): Readable
+  readable(options: ReadableOptions<T> & { as: 'ndjson' | 'sse' }): Readable
   readable(options?: ReadableOptions<T> & { as?: 'entries' | undefined }): EntryStream<T>
   /**
    * Returns a named reader with a durable checkpoint.

@@ -50,20 +50,29 @@ export function tailRequest<T>(options: number | TailOptions<T> | undefined): Re
 }
 
 export interface ReadableRequest<T> extends ReadRequest<T> {
-  readonly as: 'entries' | 'ndjson'
+  readonly as: 'entries' | 'ndjson' | 'sse'
+  /** Not validated yet. */
+  readonly lastEventId: unknown
   readonly highWaterMark: number
 }
 
-const streamRules = { ...readableRules, as: oneOf('entries', 'ndjson'), highWaterMark: rules.count }
+const streamRules = {
+  ...readableRules,
+  as: oneOf('entries', 'ndjson', 'sse'),
+  highWaterMark: rules.count,
+  // Comes from the client, so the event stream reports every bad value with the same code.
+  lastEventId: { must: 'be an event id', isType: () => true },
+}
 /** Object mode buffers nothing by default, so that truncated entries can still be withheld. */
-const HIGH_WATER_MARK = { entries: 0, ndjson: 65_536 }
+const HIGH_WATER_MARK = { entries: 0, ndjson: 65_536, sse: 65_536 }
 
 /** `live` defaults to true. */
 export function readableRequest<T>(options: ReadableOptions<T> | undefined): ReadableRequest<T> {
   checkOptions('readable()', options, streamRules)
   const provided: ReadableOptions<T> = options ?? {}
-  const { live = true, as = 'entries', highWaterMark = HIGH_WATER_MARK[as], ...rest } = provided
-  return { ...request(rest, live), as, highWaterMark }
+  const { live = true, as = 'entries', highWaterMark = HIGH_WATER_MARK[as], lastEventId, ...rest } = provided
+  if (lastEventId !== undefined && as !== 'sse') throw invalidOption("lastEventId requires as: 'sse'")
+  return { ...request(rest, live), as, highWaterMark, lastEventId }
 }
 
 function request<T>(options: (TailOptions<T> & ReplayOptions<T>) | undefined, live: boolean): ReadRequest<T> {

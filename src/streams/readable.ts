@@ -24,7 +24,7 @@ export function readable<T>(log: LogReader<T>, request: ReadableRequest<T>): Ent
  * Calls `release` as soon as a stream or iterator derived from `stream` is abandoned. Both are built on async
  * generators, which finish their pending read first. On a quiet log, that would keep the cursor open indefinitely.
  */
-function releaseWith<S extends NodeReadable>(stream: S, release: () => void): S {
+export function releaseWith<S extends NodeReadable>(stream: S, release: () => void): S {
   const operators = stream as unknown as Record<(typeof OPERATORS)[number], Operator>
   for (const name of OPERATORS) {
     const derive = operators[name]
@@ -217,7 +217,7 @@ class LogReadable<T> extends Readable implements EntryStream<T> {
 }
 
 /** Serializes an entry as one NDJSON line. A binary payload is written as `base64` instead of `data`. */
-function entryLine<T>(entry: Entry<T>): string {
+export function entryLine<T>(entry: Entry<T>): string {
   const { index, data } = entry
   const head = JSON.stringify(metadataOf(entry)).slice(0, -1)
   if (types.isUint8Array(data)) {
@@ -236,6 +236,6 @@ function stringifyData(index: number, data: unknown): string {
     cause = error
   }
   if (text !== undefined) return text
-  const message = `Entry ${index} cannot be serialized as JSON for readable({ as: 'ndjson' }). Read entries as objects and serialize them yourself.`
+  const message = `Entry ${index} cannot be serialized as JSON for readable({ as: 'ndjson' }) or 'sse'. Read entries as objects and serialize them yourself.`
   throw new WalError('WAL_INVALID_ENTRY', message, { index, cause })
 }

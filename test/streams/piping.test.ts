@@ -134,7 +134,7 @@ describe("readable({ as: 'ndjson' })", () => {
 
   test('rejects an unknown format', async () => {
     await openJson()
-    expect(() => wal.readable({ as: 'lines' as 'ndjson' })).toThrow("'entries' or 'ndjson'")
+    expect(() => wal.readable({ as: 'lines' as 'ndjson' })).toThrow(/'entries'.*'ndjson' or 'sse'/)
   })
 })
 

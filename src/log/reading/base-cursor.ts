@@ -133,6 +133,10 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
     return this.#isWaiting
   }
 
+  get waitingAfter(): number | undefined {
+    return this.#isWaiting ? Math.max(this.pendingIndex, this.lowestIndex) - 1 : undefined
+  }
+
   next(): Promise<Chunk<T> | undefined> {
     if (this.#resolve !== undefined) return Promise.reject(new Error('next() was called while a call was pending'))
     scheduler.schedule(this)

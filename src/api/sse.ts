@@ -1,0 +1,168 @@
+import type { Readable as NodeReadable } from 'node:stream'
+import { divergenceAt, formatPosition, parsePosition, positionAt } from '../consumers/position.js'
+import type { CursorOptions, LogCursor, LogHistory, LogReader, Position } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
+import { invalidOption } from '../core/validate.js'
+import { abortError, disposeStream } from '../streams/lifecycle.js'
+import { Readable } from '../streams/node-stream.js'
+import type { ReadableRequest } from '../streams/read-options.js'
+import { entryLine, releaseWith } from '../streams/readable.js'
+import { onAbort } from '../util/abort.js'
+import type { Clock } from '../util/clock.js'
+import { keepAliveUntil } from '../util/keep-alive.js'
+import { nextTick } from '../util/timers.js'
+
+/** The HTML standard (9.2.7, "Authoring notes") suggests this interval against proxies that drop idle connections. */
+const KEEP_ALIVE_MS = 15_000
+
+interface FeedSource<T> {
+  /** Only followers have the methods. See CursorLog. */
+  log: LogReader<T> & { refresh?(): Promise<void>; reachWriter?(): Promise<void> }
+  history: LogHistory
+  clock: Clock
+}
+
+/** Creates the stream returned by readable({ as: 'sse' }). A position that cannot be used fails the first read. */
+export function eventStream<T>(source: FeedSource<T>, request: ReadableRequest<T>): NodeReadable {
+  const stream = new EventStream(source, request)
+  return releaseWith(stream, () => stream.destroy())
+}
+
+/**
+ * Invariant: an id is pushed only after every selected entry up to its position. Chunks are pushed whole, so a
+ * truncation of an entry that the cursor has delivered destroys the stream before that index gets another epoch.
+ */
+class EventStream<T> extends Readable {
+  readonly #source: FeedSource<T>
+  readonly #request: ReadableRequest<T>
+  #cursor: LogCursor<T> | undefined
+  /** Set until the first read. */
+  #opening: Promise<void> | undefined
+  /** Where a client that has received everything pushed so far resumes. */
+  #position: Position | undefined
+  #isReading = false
+  #cancelTimer: (() => void) | undefined
+  #unsubscribe: (() => void) | undefined
+
+  constructor(source: FeedSource<T>, request: ReadableRequest<T>) {
+    super({ highWaterMark: request.highWaterMark })
+    this.#source = source
+    this.#request = request
+    const resumeAfter = parseEventId(request.lastEventId)
+    const { signal } = request
+    if (signal?.aborted) {
+      this.destroy(abortError(signal.reason))
+      return
+    }
+    this.#opening = this.#open(resumeAfter)
+    this.#opening.catch(() => undefined)
+    if (signal) this.#unsubscribe = onAbort(signal, reason => this.destroy(abortError(reason)))
+  }
+
+  override _read(): void {
+    // Pushing a keep-alive triggers another call while the cursor is still being read.
+    if (this.#isReading) return
+    this.#isReading = true
+    const opening = this.#opening
+    this.#opening = undefined
+    const text = opening ? opening.then(() => this.#start()) : this.#nextEvents()
+    // Leave the promise chain, so that a throwing listener causes an uncaught exception, as with any stream.
+    text.then(
+      events => nextTick(() => this.#deliver(events)),
+      error => nextTick(() => this.destroy(error)),
+    )
+  }
+
+  override _destroy(error: Error | null, callback: (error?: Error | null) => void): void {
+    this.#cancelTimer?.()
+    this.#unsubscribe?.()
+    this.#cursor?.close()
+    callback(error)
+  }
+
+  override [Symbol.asyncDispose](): Promise<void> {
+    return disposeStream(this, this.readableEnded)
+  }
+
+  #deliver(events: string | null): void {
+    this.#isReading = false
+    if (events === null) this.#cancelTimer?.()
+    if (!this.destroyed) this.push(events)
+  }
+
+  /** Synchronous unless a follower has to catch up, so that `from: 'end'` refers to the time of the call. */
+  async #open(resumeAfter: Position | undefined): Promise<void> {
+    const { log, history } = this.#source
+    const { cursor } = this.#request
+    const options: CursorOptions<T> = { ...cursor, onLost: error => this.destroy(error) }
+    if (resumeAfter !== undefined) {
+      // The id may come from a process that is ahead of this follower.
+      if (log.refresh && !this.#isInHistory(resumeAfter)) await (log.reachWriter?.() ?? log.refresh())
+      if (this.destroyed) return
+      if (!this.#isInHistory(resumeAfter)) throw lostPosition(log.name, resumeAfter)
+      options.from = resumeAfter.index + 1
+      delete options.fromVersion
+    }
+    this.#cursor = log.cursor(options)
+    // Without an id, a client that reconnects before its first event would start at a later end.
+    if (options.from === 'end') this.#position = positionAt(this.#cursor.nextIndex - 1, history.epochs)
+    else this.#position = resumeAfter
+  }
+
+  #isInHistory(position: Position): boolean {
+    const { log, history } = this.#source
+    return position.index <= log.committedIndex && divergenceAt(position, history.epochs, log.firstIndex) === undefined
+  }
+
+  /** Starts the keep-alives and returns the opening comment. */
+  #start(): string {
+    if (!this.destroyed) this.#scheduleKeepAlive()
+    return this.#comment('ready')
+  }
+
+  #scheduleKeepAlive(): void {
+    this.#cancelTimer = this.#source.clock.setTimer(() => this.#keepAlive(), KEEP_ALIVE_MS)
+  }
+
+  #keepAlive(): void {
+    this.#scheduleKeepAlive()
+    // A client that has not taken the previous output is not idle.
+    if (this.readableLength > 0) return
+    const { log, history } = this.#source
+    const index = this.#cursor!.waitingAfter
+    if (index !== undefined && index <= log.committedIndex) this.#position = positionAt(index, history.epochs)
+    this.push(this.#comment('keep-alive'))
+  }
+
+  /** A block without `data` updates the client's last event id but dispatches no event. */
+  #comment(text: string): string {
+    return `: ${text}\n${this.#position === undefined ? '' : `id: ${formatPosition(this.#position)}\n`}\n`
+  }
+
+  /** Resolves with null at the end. */
+  async #nextEvents(): Promise<string | null> {
+    for (;;) {
+      const chunk = await keepAliveUntil(this.#cursor!.next(), this.#request.ref)
+      if (chunk === undefined) return null
+      const { epochs } = this.#source.history
+      const events = chunk.map(
+        entry => `id: ${formatPosition(positionAt(entry.index, epochs))}\ndata: ${entryLine(entry)}\n`,
+      )
+      this.#position = positionAt(chunk.lastIndex, epochs)
+      if (events.length > 0) return events.join('')
+    }
+  }
+}
+
+/** A missing header is undefined in node:http and null in the Fetch API. An empty id means none in the HTML standard. */
+function parseEventId(id: unknown): Position | undefined {
+  if (id === undefined || id === null || id === '') return undefined
+  const position = typeof id === 'string' ? parsePosition(id) : undefined
+  if (position === undefined) throw invalidOption("lastEventId must be an id that readable({ as: 'sse' }) has emitted")
+  return position
+}
+
+function lostPosition(name: string, position: Position): WalError {
+  const message = `Event id ${formatPosition(position)} is not in the history of ${name}. The cause may be a truncation, loss of unsynced entries, a restore, or an id from another log. The client must discard its state and start without an id.`
+  return new WalError('WAL_TRUNCATED', message, { lost: 'after', index: position.index })
+}

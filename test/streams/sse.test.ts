@@ -1,0 +1,130 @@
+import { once } from 'node:events'
+import { rmSync } from 'node:fs'
+import { join } from 'node:path'
+import type { Readable } from 'node:stream'
+import { afterEach, beforeEach, describe, expect, onTestFinished, test } from 'vitest'
+import { eventStream } from '../../src/api/sse.js'
+import { internalsOf } from '../../src/core/internals.js'
+import { followWal, json, type ReadableOptions, type Wal, type WalReader } from '../../src/index.js'
+import { readableRequest } from '../../src/streams/read-options.js'
+import { systemClock } from '../../src/util/clock.js'
+import { openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
+
+type Options = Omit<ReadableOptions, 'as'>
+let directory: string
+let wal: Wal<unknown>
+
+beforeEach(async () => {
+  directory = tempDirectory('sse')
+  wal = await openLog(join(directory, 'log'), { encoding: json() })
+  await wal.appendEntries(['job-1', 'user-1', 'job-2', 'job-1'].map((key, n) => ({ key, data: `line\n${n + 1}` })))
+})
+afterEach(async () => {
+  await wal.close()
+  rmSync(directory, { recursive: true })
+})
+
+async function follow(): Promise<WalReader<unknown>> {
+  const follower = await followWal(wal.directory, { encoding: json() })
+  onTestFinished(() => follower.close())
+  return follower
+}
+
+function parse(text: string) {
+  const events = [...text.matchAll(/^id: (.+)\ndata: (.+)\n\n/gm)]
+  const entries = events.map(event => JSON.parse(event[2]!))
+  const lastId = [...text.matchAll(/^id: (.+)$/gm)].at(-1)?.[1]
+  return { text, entries, indexes: entries.map(({ index }) => index), ids: events.map(event => event[1]!), lastId }
+}
+
+async function read(log: WalReader<unknown>, options: Options = {}) {
+  return parse((await log.readable({ ...options, as: 'sse', live: false }).toArray()).join(''))
+}
+
+function record(stream: Readable) {
+  let text = ''
+  stream.on('data', chunk => (text += chunk))
+  onTestFinished(() => void stream.destroy())
+  return () => parse(text)
+}
+
+describe.each([
+  ['writer', async () => wal],
+  ['follower', follow],
+])('on a %s', (_name, open) => {
+  test('emits a comment and the entries, and resumes after each id', async () => {
+    const log = await open()
+    const { text, entries, ids } = await read(log, { lastEventId: null })
+    expect(text).toMatch(/^: ready\n\nid: /)
+    expect(entries[3]).toMatchObject({ index: 4, key: 'job-1', version: 2, data: 'line\n4' })
+    for (const [n, lastEventId] of ids.entries())
+      expect((await read(log, { lastEventId, from: 1 })).ids).toEqual(ids.slice(n + 1))
+    expect((await read(log, { lastEventId: ids[0], key: 'job-1', fromVersion: 1 })).indexes).toEqual([4])
+    expect((await read(log, { lastEventId: ids[0], keyPrefix: 'job-' })).indexes).toEqual([3, 4])
+  })
+
+  test('accepts an id that the writer has just emitted', async () => {
+    const log = await open()
+    await wal.append('new')
+    const lastEventId = internalsOf(wal)!.consumers.positionAt(5)
+    const received = record(log.readable({ as: 'sse', lastEventId }))
+    await wal.append('newer')
+    await expect.poll(() => received().indexes, { timeout: 20_000 }).toEqual([6])
+  })
+
+  test('fails before the comment if the id is beyond the end, replaced or expired', async () => {
+    const { ids } = await read(wal)
+    const expectLost = async (lastEventId: string | undefined, lost: string) => {
+      const stream = (await open()).readable({ as: 'sse', lastEventId })
+      await expect(once(stream, 'readable')).rejects.toMatchObject({ code: 'WAL_TRUNCATED', lost })
+    }
+    await expectLost(ids[3]!.replace(/^4/, '5'), 'after')
+    await wal.truncateAfter(3)
+    await wal.append('replacement')
+    await expectLost(ids[3], 'after')
+    await wal.truncateBefore(3)
+    await expectLost(ids[0], 'before')
+    expect((await read(await open(), { lastEventId: ids[1] })).indexes).toEqual([3, 4])
+  })
+
+  test.each([{ key: 'job-2' }, { keyPrefix: 'job-2' }])('advances the id in keep-alives with %o', async selection => {
+    const { log, consumers } = internalsOf(await open())!
+    const clock = { ...systemClock, setTimer: (callback: () => void) => systemClock.setTimer(callback, 5) }
+    const source = { log, history: consumers.history, clock }
+    const received = record(eventStream(source, readableRequest({ ...selection, as: 'sse' })))
+    await wal.appendEntries([1, 2].map(data => ({ data, key: 'other' })))
+    await expect.poll(() => received().lastId, { timeout: 20_000 }).toMatch(/^6-/)
+    const lastEventId = received().lastId
+    await wal.append('done', { key: 'job-2' })
+    await expect.poll(() => received().indexes, { timeout: 20_000 }).toEqual([3, 7])
+    await wal.truncateBefore(7)
+    expect((await read(wal, { ...selection, lastEventId })).indexes).toEqual([7])
+  })
+})
+
+test("gives a client that starts at 'end' an id before its first event", async () => {
+  const { lastId } = await read(wal, { from: 'end' })
+  await wal.append('missed')
+  expect((await read(wal, { from: 'end', lastEventId: lastId })).indexes).toEqual([5])
+})
+
+test('rejects a malformed id, and an id for another format', () => {
+  const invalid = expect.objectContaining({ code: 'WAL_INVALID_OPTION' })
+  for (const lastEventId of ['4', 'x-y-z', ['a', 'b']])
+    expect(() => wal.readable({ as: 'sse', lastEventId })).toThrow(invalid)
+  expect(() => wal.readable({ lastEventId: '' })).toThrow(invalid)
+})
+
+test('fails on truncation of a sent entry and on abort, and ends when the log closes', async () => {
+  const abort = new AbortController()
+  const truncated = wal.readable({ as: 'sse' })
+  const aborted = wal.readable({ as: 'sse', signal: abort.signal })
+  const received = record(truncated)
+  await expect.poll(() => received().indexes, { timeout: 20_000 }).toHaveLength(4)
+  const errors = Promise.all([once(aborted, 'error'), once(truncated, 'error')])
+  abort.abort()
+  await wal.truncateAfter(3)
+  expect(await errors).toMatchObject([[{ name: 'AbortError' }], [{ code: 'WAL_TRUNCATED' }]])
+  await Promise.all([wal.readable({ as: 'sse' }).toArray(), wal.close()])
+})
