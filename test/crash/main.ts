@@ -38,8 +38,9 @@ const { values } = parseArgs({
 const firstSeed = Number(values.seed)
 const started = Date.now()
 const deadline = values.minutes === undefined ? undefined : started + Number(values.minutes) * 60_000
-/** Runs without a duration sample fewer crash and fault points. */
 const isQuick = deadline === undefined
+/** A thorough job takes minutes, so short runs sample fewer crash and fault points per job. */
+const isSampled = isQuick || Number(values.minutes) < 5
 
 type Kind = Job['kind']
 const LABELS: Record<Kind, string> = {
@@ -122,10 +123,10 @@ function* round(seed: number): Generator<Job, void> {
     if (values.policy !== undefined && values.policy !== policy) continue
     // The writer thread makes no difference to corruption at rest.
     if (kinds.includes('corruption') && !('writerThread' in POLICIES[policy]))
-      yield { kind: 'corruption', workload: '', policy, seed, stride: Number(values.stride ?? (isQuick ? 24 : 4)) }
-    const fault = { stride: Number(values.stride ?? (isQuick ? 8 : 1)), images: isQuick ? 1 : 6 }
+      yield { kind: 'corruption', workload: '', policy, seed, stride: Number(values.stride ?? (isSampled ? 24 : 4)) }
+    const fault = { stride: Number(values.stride ?? (isSampled ? 8 : 1)), images: isSampled ? 1 : 6 }
     if (kinds.includes('fault')) yield { kind: 'fault', workload: 'mixed', policy, seed, effort: fault }
-    const effort = isQuick ? { crashes: 1, nestedEvery: 32 } : { crashes: 6, nestedEvery: 8 }
+    const effort = isSampled ? { crashes: 1, nestedEvery: 32 } : { crashes: 6, nestedEvery: 8 }
     for (const { name } of WORKLOADS) {
       const isWanted = values.workload === undefined || values.workload === name
       if (kinds.includes('crash') && isWanted) yield { kind: 'crash', workload: name, policy, seed, effort }
