@@ -40,7 +40,9 @@ export function inspectedLog(reader: WalReader<unknown>): InspectedLog {
     const bounds = { firstIndex: reader.firstIndex, lastIndex: reader.committedIndex, segments: reader.segments() }
     const stored = await inspectConsumers(fs, `${reader.directory}/${CONSUMERS_NAME}`, bounds)
     const info = await writer()
-    return [...local, ...stored.map(consumer => externalConsumer(consumer, info, bounds))]
+    // A follower also lists the writer's consumers, but without what the writer's state implies for them.
+    const own = local.filter(({ name, active }) => active || !stored.some(consumer => consumer.name === name))
+    return [...own, ...stored.map(consumer => externalConsumer(consumer, info, bounds))]
   }
   const seek = isWriter ? (name: string, to: SeekTarget) => seekConsumer(reader, name, to) : undefined
   return { reader, isWriter, fs, writer, consumers, seek }
