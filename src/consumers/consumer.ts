@@ -70,7 +70,7 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
   #active: { run: Run<T>; ended: Promise<void> } | undefined
   #lastDelivery: Delivery | undefined
   /**
-   * Set by seek(). A caller that seeks keeps its own position, which must follow the checkpoint over filtered entries.
+   * Set by seek() if there is a filter. A caller that seeks keeps its own position, which must follow the checkpoint.
    * Otherwise retention would delete the entries after it, and the next seek would fail although nothing was missed.
    */
   #deliversEmpty = false
@@ -274,7 +274,8 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
       checkArgument('seek()', 'from', from, rules.from)
       this.#state.seek(resolveStart(this.#state.log, from), this.#schedule)
     }
-    this.#deliversEmpty = true
+    const { filter, filterMetadata, keyPrefix } = this.#options
+    this.#deliversEmpty = (filter ?? filterMetadata ?? keyPrefix) !== undefined
   }
 
   async checkpoint(index?: number): Promise<void> {
