@@ -81,10 +81,8 @@ export async function openEventStore(directory: string): Promise<WalrusEventStor
     const expectedVersion = typeof exact === 'bigint' ? Number(exact) : undefined
     try {
       const stored = downcastRecordedMessages(events, options.schema?.versioning) as StoredEvent[]
-      const { lastIndex } = await wal.appendBatch(stored, { key, expectedVersion })
-      // wal.version() could already include a later append.
-      const { version } = await wal.get(lastIndex)
-      return { nextExpectedStreamVersion: BigInt(version!), createdNewStream: version === events.length }
+      const { version } = await wal.appendBatch(stored, { key, expectedVersion })
+      return { nextExpectedStreamVersion: BigInt(version), createdNewStream: version === events.length }
     } catch (error) {
       if (!(error instanceof WalError && error.code === 'WAL_WRONG_EXPECTED_VERSION')) throw error
       throw new ExpectedVersionConflictError(BigInt(error.actual!), expected!)

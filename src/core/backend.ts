@@ -360,7 +360,7 @@ export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T>, Consu
    * asynchronous I/O is in progress.
    */
   appendSync(data: In, options?: AcceptOptions): number
-  /** Like acceptBatch(), but resolves when the batch is committed. Never throws synchronously. */
+  /** Like acceptBatch(), but resolves after the commit, and adds the `version` of `options.key`. Never throws. */
   appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange>
   /** Resolves when all accepted entries are on stable storage. */
   sync(): Promise<void>
@@ -369,6 +369,8 @@ export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T>, Consu
   /** Durably replaces all producers, after the entries accepted so far. Atomic only per producer. */
   replaceProducers(states: ProducerStates): Promise<void>
   truncateBefore(index: number): Promise<void>
+  /** If a queued head truncation will remove the entry, returns a promise for its completion. */
+  pendingRemoval(index: number): Promise<void> | undefined
   truncateAfter(index: number): Promise<void>
   reset(nextIndex: number): Promise<void>
   /** Seals the active segment. Resolves with undefined if it was empty. */

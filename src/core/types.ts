@@ -762,7 +762,14 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    * Appends entries atomically: after a crash, either all or none are present. Metadata options apply to every entry.
    * @throws The errors of `append()`, and `WAL_BATCH_TOO_LARGE`.
    */
-  appendBatch(data: readonly In[], options?: AppendOptions): Promise<IndexRange>
+  appendBatch(data: readonly In[], options?: AppendOptions & { key?: undefined }): Promise<IndexRange>
+  /**
+   * With a `key`, the result also has the key's `version` after the batch. For an empty batch, that is the version that
+   * `expectedVersion` is compared with, which includes uncommitted appends.
+   */
+  appendBatch(data: readonly In[], options: AppendOptions & { key: string }): Promise<IndexRange & { version: number }>
+  /** For a `key` that may be undefined. */
+  appendBatch(data: readonly In[], options?: AppendOptions): Promise<IndexRange & { version?: number }>
   /** Like `appendBatch()`, with separate metadata for each entry. */
   appendEntries(entries: readonly EntryInput<In>[], options?: BatchOptions): Promise<IndexRange>
   /**

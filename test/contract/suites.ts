@@ -2,6 +2,7 @@ import { describe } from 'vitest'
 import type { Log } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
 import { abortSuite } from './abort-suite.js'
+import { aggregatesSuite } from './aggregates-suite.js'
 import { appendSuite } from './append-suite.js'
 import { appendSyncFaultSuite, appendSyncSuite } from './append-sync-suite.js'
 import { backpressureSuite } from './backpressure-suite.js'
@@ -40,6 +41,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   appendSuite(createFixture)
   headersSuite(createFixture)
   keysSuite(createFixture)
+  aggregatesSuite(createFixture)
   producersSuite(createFixture)
   emptyBatchSuite(createFixture)
   ingestionSuite(createFixture)

@@ -68,6 +68,13 @@ const drivers = {
     }
     console.log((await wal.replay({ filter: ({ data }) => data.cents < 0 }).toArray()).length)
     await wal.close()`,
+  'Idempotent command': `
+    for (let id = 0; id < count; id++) {
+      await Promise.all([1, 2].map(() => retry(() => pay('invoice', 'command-' + id, 1))))
+      killPoint()
+    }
+    console.log((await invoices.load('invoice')).state.paid)
+    await wal.close()`,
   'Resumable import': `
     // Long lines spread the import over many commits.
     const row = (_, id) => JSON.stringify({ id, padding: 'x'.repeat(1 << 20) })

@@ -24,7 +24,10 @@ const bugs: [name: string, failure: RegExp, inject: (real: Wal<string>) => Parti
   [
     'a batch that drops its headers',
     /headers/,
-    real => ({ appendBatch: (data, options) => real.appendBatch(data, { ...options, headers: {} }) }),
+    real => ({
+      appendBatch: ((data: string[], options?: object) =>
+        real.appendBatch(data, { ...options, headers: {} })) as typeof real.appendBatch,
+    }),
   ],
   [
     'a truncation that is applied out of call order',

@@ -451,10 +451,12 @@ class Runner {
       return transaction.commit(conditions)
     }
     const call = async () => {
-      assert.deepEqual(
-        await write(),
-        isSingle ? first.index : { firstIndex: first.index, lastIndex: last.index, count: entries.length },
-      )
+      const result = await write()
+      const range = { firstIndex: first.index, lastIndex: last.index, count: entries.length }
+      const hasVersion = op === 'batch' && first.key !== undefined
+      // The model does not know the version if retention may have removed the key.
+      const version = hasVersion && (last.version || Math.max(entries.length, Object(result).version))
+      assert.deepEqual(result, isSingle ? first.index : { ...range, ...(hasVersion && { version }) })
       assert(!this.#discarded.has(last), `acknowledged entry ${last.index}, which was truncated before it committed`)
     }
     const hasBackpressure = op === 'appendSync' || (op === 'submit' && wal.writableNeedDrain)

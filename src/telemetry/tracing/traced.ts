@@ -1,5 +1,13 @@
 import { context, type Span, SpanKind, type Tracer, trace } from '@opentelemetry/api'
-import type { ConsumerOptions, EntryInput, EntryOptions, Wal, WalReader, WalTransaction } from '../../core/types.js'
+import type {
+  AppendOptions,
+  ConsumerOptions,
+  EntryInput,
+  EntryOptions,
+  Wal,
+  WalReader,
+  WalTransaction,
+} from '../../core/types.js'
 import { checkArgument, checkOptions, rules } from '../../core/validate.js'
 import { CommitSpans } from './commits.js'
 import { endSpanAfter, tracedConsumer } from './consumer.js'
@@ -67,8 +75,11 @@ class TracedAppends {
     return {
       append: (data, callOptions) =>
         this.#traceAppend(1, span => wal.append(data, this.#withHeader(callOptions, span))),
-      appendBatch: (data, callOptions) =>
-        this.#traceAppend(data.length, span => wal.appendBatch(data, this.#withHeader(callOptions, span))),
+      appendBatch: ((data: readonly never[], callOptions?: AppendOptions) =>
+        this.#traceAppend(data.length, span => wal.appendBatch(data, this.#withHeader(callOptions, span)))) as Wal<
+        unknown,
+        never
+      >['appendBatch'],
       appendEntries: (entries, callOptions) =>
         this.#traceAppend(entries.length, span => wal.appendEntries(this.#withHeaders(entries, span), callOptions)),
       submit: (data, callOptions) => this.#traceSubmit(span => wal.submit(data, this.#withHeader(callOptions, span))),

@@ -1,0 +1,137 @@
+import { decodeData } from '../codec/encodings/encoding.js'
+import type { LogBackend } from '../core/backend.js'
+import type { Entry, EntryMetadata, Wal } from '../core/types.js'
+import { systemClock } from '../util/clock.js'
+
+/** The state of a key after one of its entries, and the history that it came from. */
+export interface KeyState<State> {
+  readonly state: State
+  readonly version: number
+  /** Index of the key's first entry. Infinity at version 0. */
+  readonly firstIndex: number
+  /** Index of the entry with `version`. 0 at version 0. */
+  readonly lastIndex: number
+  /** The log's count of tail truncations when the state was read. */
+  readonly truncations: number
+}
+
+interface StatesConfig<State, Out> {
+  initial(): State
+  evolve(state: State, event: Out, context: { key: string; version: number }): State
+  maxCached: number
+}
+
+/** One listener per log, so that discarded instances of aggregates() leave nothing behind. */
+const truncationCounters = /* @__PURE__ */ new WeakMap<object, { count: number }>()
+
+function truncationCounter(log: LogBackend<unknown, never>): { count: number } {
+  const existing = truncationCounters.get(log)
+  if (existing !== undefined) return existing
+  const counter = { count: 0 }
+  log.onTailTruncation(() => counter.count++)
+  truncationCounters.set(log, counter)
+  return counter
+}
+
+/**
+ * Folds the entries of keys into states, and caches committed states.
+ *
+ * A version does not identify a state, because truncation lets other entries reuse it. An open writer loses entries in
+ * two ways only: a tail truncation or reset, which invalidates every state, and a head truncation, which invalidates
+ * the keys whose first entry it removes. Entry ids cannot replace this check: uncommitted entries have none.
+ */
+export class KeyStates<State, Out, In> {
+  readonly #wal: Wal<Out, In>
+  readonly #log: LogBackend<Out, In>
+  readonly #config: StatesConfig<State, Out>
+  readonly #truncations: { count: number }
+  /** Least recently used first. */
+  readonly #cache = new Map<string, KeyState<State>>()
+
+  constructor(wal: Wal<Out, In>, log: LogBackend<Out, In>, config: StatesConfig<State, Out>) {
+    this.#wal = wal
+    this.#log = log
+    this.#config = config
+    this.#truncations = truncationCounter(log)
+  }
+
+  /** Whether the log still has every entry that the state was built from. It may also have newer ones. */
+  isValid({ truncations, firstIndex }: KeyState<State>): boolean {
+    return truncations === this.#truncations.count && firstIndex >= this.#log.firstIndex
+  }
+
+  /** Returns the committed state. Starts over if a truncation overlaps with the read. */
+  async load(key: string): Promise<KeyState<State>> {
+    for (;;) {
+      const cached = this.#cache.get(key)
+      const base = cached !== undefined && this.isValid(cached) ? cached : this.#initial()
+      let current = base
+      try {
+        if ((await this.#wal.version(key)) !== base.version) {
+          const cursor = this.#wal.replay({ key, fromVersion: base.version + 1, copy: true })
+          for await (const chunk of cursor.chunks()) for (const entry of chunk) current = this.apply(current, entry)
+        }
+      } catch (error) {
+        if (this.isValid(current)) throw error
+      }
+      if (!this.isValid(current)) continue
+      this.remember(key, current)
+      return current
+    }
+  }
+
+  /** Caches a committed state. */
+  remember(key: string, committed: KeyState<State>): void {
+    this.#cache.delete(key)
+    // Lookups of unknown keys must not evict real states.
+    if (committed.version === 0) return
+    this.#cache.set(key, committed)
+    if (this.#cache.size > this.#config.maxCached) this.#cache.delete(this.#cache.keys().next().value!)
+  }
+
+  apply(base: KeyState<State>, entry: Pick<Entry<Out>, 'index' | 'key' | 'version' | 'data'>): KeyState<State> {
+    const version = entry.version!
+    return {
+      state: this.#config.evolve(base.state, entry.data, { key: entry.key!, version }),
+      version,
+      firstIndex: Math.min(base.firstIndex, entry.index),
+      lastIndex: entry.index,
+      truncations: base.truncations,
+    }
+  }
+
+  /**
+   * Returns the state after `events`, if they are the next entries of the log. Each event is encoded and decoded, as
+   * for a replay. `isExact` is false if an `upcast` looked at metadata that only the stored entry has.
+   */
+  predict(key: string, base: KeyState<State>, events: readonly In[]): { next: KeyState<State>; isExact: boolean } {
+    const log = this.#log
+    let isExact = true
+    const watcher: ProxyHandler<EntryMetadata> = {
+      get(target, name) {
+        if (name !== 'key' && name !== 'version') isExact = false
+        return Reflect.get(target, name)
+      },
+    }
+    let next = base
+    let index = log.lastIndex
+    for (const event of events) {
+      const { buffer, byteOffset, length } = log.encode(event, { key })
+      const version = next.version + 1
+      const metadata = { index: ++index, term: 0, timestamp: systemClock.now(), checksum: 0, key, version }
+      const data = decodeData(
+        log.encoding,
+        Buffer.from(buffer, byteOffset, length),
+        index,
+        new Proxy(metadata, watcher),
+      )
+      next = this.apply(next, { index, key, version, data })
+    }
+    return { next, isExact }
+  }
+
+  #initial(): KeyState<State> {
+    const truncations = this.#truncations.count
+    return { state: this.#config.initial(), version: 0, firstIndex: Infinity, lastIndex: 0, truncations }
+  }
+}
