@@ -103,8 +103,13 @@ export class Consumers<T> {
   consumer(name: string, options: ConsumerOptions<T> = {}): WalConsumer<T> {
     checkName('consumer()', name)
     checkOptions('consumer()', options, consumerRules)
-    const { log } = this.#config
+    const { log, retention } = this.#config
     if (log.status === 'closed' || log.status === 'closing') throw logClosed(log.name)
+    if (options.directory !== undefined && retention !== undefined && listedConsumers(retention).includes(name)) {
+      throw invalidOption(
+        `consumer('${name}') does not support the option 'directory': retention.holdForConsumers lists it, so its checkpoint must be stored with the log`,
+      )
+    }
     const state = this.#state(name, options.directory, { retryLoad: true })
     const consumer = new Consumer<T>(state, options, () => this.#defaultIntervalMs())
     for (const known of this.#consumers) if (known.isClosed) this.#consumers.delete(known)

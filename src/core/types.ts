@@ -147,8 +147,9 @@ export interface WalOptions {
         maxSegments?: number | undefined
         /**
          * Disk space for the log in bytes, at least 65,536. Covers segments, preallocation and index files. The
-         * directory also has `reserveBytes`, 32 KiB of metadata and 8 KiB per consumer. An entry or batch above half of
-         * it fails with `WAL_ENTRY_TOO_LARGE` or `WAL_BATCH_TOO_LARGE`.
+         * directory also has `reserveBytes`, 32 KiB of metadata and 8 KiB per consumer, and can exceed the limit by
+         * producer state and by the entry or batch that fills the log. An entry or batch above half of the limit fails
+         * with `WAL_ENTRY_TOO_LARGE` or `WAL_BATCH_TOO_LARGE`.
          */
         maxBytes?: number | undefined
         /**
@@ -159,7 +160,8 @@ export interface WalOptions {
         /**
          * Keeps segments that a consumer has not processed, from its first checkpoint until `deleteConsumer()`, even
          * while it is not running. An array limits this to the named consumers, and a name in it that has no checkpoint
-         * holds every entry. Holds override `maxAgeMs` and `maxSegments`. Default: true.
+         * holds every entry. Holds override `maxAgeMs` and `maxSegments`. A listed consumer cannot have its own
+         * `directory`. Default: true.
          */
         holdForConsumers?: boolean | readonly string[] | undefined
         /**

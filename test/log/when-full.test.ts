@@ -35,9 +35,9 @@ function produce(wal: Wal<string>, count: number): Promise<void> {
 }
 
 /** Appends one entry at a time until an append is rejected. */
-function fillUp(wal: Wal<string>) {
+function fillUp(wal: Wal<string>, payload = PAYLOAD) {
   const append = async () => {
-    for (const _ of range(1, 2000)) await wal.append(PAYLOAD)
+    for (const _ of range(1, 2000)) await wal.append(payload)
   }
   return walError(append(), 'WAL_NO_SPACE')
 }
@@ -107,6 +107,19 @@ describe('retention.maxBytes', () => {
     expect(pauses).toEqual([])
   })
 
+  it.each<[string, (wal: Wal<string>) => Promise<void>]>([
+    ['truncateAfter()', wal => wal.truncateAfter(wal.firstIndex + 100)],
+    ['reset()', wal => wal.reset(1)],
+  ])('completes %s behind a write that needs room', async (_, truncate) => {
+    const { wal, fs, pauses } = await setUp({ maxBytes: MAX_BYTES })
+    await produce(wal, 600)
+    const removed = range(1, 2).map(() => walError(wal.append('x'.repeat(MAX_BYTES / 2 - 200)), 'WAL_TRUNCATED'))
+    await Promise.all([truncate(wal), ...removed])
+    await wal.append('more')
+    expect(pauses).toEqual([])
+    expect(fs.usedBytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
+  })
+
   it('pauses while the beforeDelete hook hangs, and resumes when it returns', async () => {
     const clock = new ManualClock()
     const copied = deferred<void>()
@@ -172,6 +185,44 @@ describe("whenFull: 'pause'", () => {
     expect(warnings[0]!['heldBytes']).toBeLessThan(0.7 * MAX_BYTES)
     expect(lines).toContainEqual(expect.objectContaining({ level: 'warn', heldBy: ["consumer 'uplink'"] }))
   })
+
+  it.each([1, 10])('rejects batches of %i entries that exceed the margin, and stores none of those', async count => {
+    const { wal, fs, peak } = await setUp(buffer)
+    const batchBytes = 190_000
+    let lastIndex = 0
+    const append = async () => {
+      const batch = range(1, count).map(() => 'x'.repeat(batchBytes / count))
+      for (const _ of range(1, 10)) ({ lastIndex } = await wal.appendBatch(batch))
+    }
+    await walError(append(), 'WAL_NO_SPACE')
+    expect(peak.bytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES + batchBytes)
+    await wal.close()
+    const again = (await setUp(buffer, {}, fs)).wal
+    expect([again.firstIndex, again.lastIndex]).toEqual([1, lastIndex])
+  })
+
+  it.each([5000, 9000, 14_000, 20_000, 30_000])('rejects appends of %i bytes to a small log', async bytes => {
+    for (const maxBytes of [64 << 10, 128 << 10, 256 << 10]) {
+      const { wal } = await setUp({ ...buffer, maxBytes })
+      await fillUp(wal, 'x'.repeat(bytes))
+      expect([wal.firstIndex, wal.committedIndex]).toEqual([1, wal.lastIndex])
+    }
+  })
+
+  it.each<LogOptions>([{ sync: 'always' }, { sync: 'never' }, { sync: { intervalMs: 3_600_000 } }])(
+    'lets a handler await waitForDurable() while paused, with %j',
+    async options => {
+      const { wal } = await setUp(buffer, options)
+      const producing = produce(wal, 1000)
+      await until(() => wal.status === 'paused')
+      const consumer = wal.consumer('uplink')
+      const running = consumer.run(entries => wal.waitForDurable(entries.lastIndex))
+      await producing
+      await consumer.waitForProcessed(1000)
+      await consumer.close()
+      await running
+    },
+  )
 
   it('resumes after deleteConsumer()', async () => {
     const { wal } = await setUp({ maxBytes: MAX_BYTES }, { clock: new ManualClock() })
@@ -293,6 +344,12 @@ describe('deleteConsumed', () => {
     expect(wal.firstIndex).toBe(1)
     await b.checkpoint()
     await until(() => wal.firstIndex === 21)
+  })
+
+  it('rejects a listed consumer with its own directory', async () => {
+    const { wal } = await setUp(buffer)
+    expect(() => wal.consumer('uplink', { directory: '/checkpoints' })).toThrow(/'directory'.*holdForConsumers/)
+    expect(wal.consumers()).toEqual([])
   })
 
   it('keeps everything for a listed name after deleteConsumer(), and says to remove it from the list', async () => {
