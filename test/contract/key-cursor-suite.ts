@@ -96,7 +96,13 @@ export function keyCursorSuite(createFixture: SimulatedFixtureFactory): void {
       const wal = await openWith('a')
       const tail = wal.tail({ key: 'a' })
       await tail.next()
+      // Key tails share one reader. Once this one has its entry, the first has been offered the entire batch.
+      const later = wal.tail({ key: 'b', from: 2 })
+      const offered = later.next()
+      await until(() => later.caughtUp)
       await wal.appendBatch(Array(5000).fill('x'), { key: 'a' })
+      await wal.append('y', { key: 'b' })
+      await offered
       await wal.truncateBefore(5001)
       const seen: number[] = []
       const reading = async () => {
