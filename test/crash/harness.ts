@@ -376,7 +376,11 @@ export class Harness {
   async readAll(): Promise<void> {
     if (this.wal.status !== 'open') return
     const { firstIndex, entries } = this.oracle.current
-    const found = await this.#retrying(() => this.#read())
+    const found = await this.#retrying(() => this.#read()).catch(error => {
+      // An injected close() can arrive during the read.
+      if (error.cause?.code !== 'WAL_CLOSED' || this.wal.status === 'open') throw error
+    })
+    if (found === undefined) return
     const from = this.oracle.headMayAdvance ? found.firstIndex : firstIndex
     const expected = entries.slice(from - firstIndex, from - firstIndex + found.entries.length)
     if (found.firstIndex !== from || expected.some((entry, i) => entry.data !== found.entries[i]!.data))
