@@ -51,9 +51,14 @@ export async function startBridgedCluster() {
   const nc = await nodes[BRIDGE]!.server.connect({ ignoreClusterUpdates: true })
   const api = (call: string, body = {}) =>
     nc.request(`$JS.API.${call}`, JSON.stringify(body)).then(
-      response => response.json<{ cluster?: { leader?: string } }>(),
+      response => response.json<{ cluster?: { leader?: string }; error?: unknown }>(),
       () => undefined,
     )
+  // Until the metadata leader has heard from every server, it refuses to place three replicas.
+  await eventually(async () => {
+    const response = await api('STREAM.CREATE.ready', { name: 'ready', num_replicas: 3 })
+    return response !== undefined && response.error === undefined
+  })
   const isMetaLeader = (i: number) => {
     const lines = readFileSync(join(nodes[i]!.server.directory, 'log'), 'utf8').split('\n')
     return lines.findLast(line => line.includes('metadata leader'))?.includes('Self is new')
