@@ -23,7 +23,18 @@ function takeAllDescriptors() {
   }
 }
 
-const printJson = message => writeSync(1, `${JSON.stringify(message)}\n`)
+/** The pipe is non-blocking, and fills up if the test is slow to read it. */
+function printJson(message) {
+  for (;;) {
+    try {
+      return writeSync(1, `${JSON.stringify(message)}\n`)
+    } catch (error) {
+      if (error.code !== 'EAGAIN') throw error
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1)
+    }
+  }
+}
+
 const describe = error => ({ code: error.code, cause: error.cause?.code ?? error.cause?.errno, message: error.message })
 
 /** The payload depends only on the index, so the test can verify it. */
