@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { json } from 'node:stream/consumers'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { serve } from '../../examples/demo.js'
-import { verifyWal } from '../../src/index.js'
+import { json as jsonEncoding, openWal, verifyWal } from '../../src/index.js'
 import { requireRoot } from '../helpers/machine.js'
 import { Mount } from '../kernel/fixtures.js'
 import { compileExamples } from './compile.js'
@@ -124,7 +124,11 @@ describe.each([
     expect(state.lost > 0).toBe(whenFull === 'drop-oldest')
     expect(state.peakBytes).toBeGreaterThan(LIMIT_BYTES / 2)
     expect(state.peakBytes).toBeLessThanOrEqual(LIMIT_BYTES)
-    expect(directoryBytes(directory)).toBeLessThan(LIMIT_BYTES / 2)
+    // close() does not wait for retention, so the last delivered segments may only be deleted after the next open.
+    const retention = { maxBytes: 2 ** 20, deleteConsumed: true, holdForConsumers: ['uplink'] }
+    const wal = await openWal(directory, { encoding: jsonEncoding(), retention })
+    await expect.poll(() => directoryBytes(directory), { timeout: 60_000 }).toBeLessThan(LIMIT_BYTES / 2)
+    await wal.close()
     expect((await verifyWal(directory)).findings).toEqual([])
   })
 })
