@@ -2,6 +2,7 @@ import type { LogBackend } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
 import { keyRule } from '../core/keys.js'
+import type { SharedWal } from '../core/shared-types.js'
 import type { Wal } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, objectWith, rules, show, wrongType } from '../core/validate.js'
 import { backoffDelay } from '../util/backoff.js'
@@ -68,7 +69,7 @@ const MAX_BACKOFF_MS = 250
  * ```
  */
 export function aggregates<State, Out, In = Out>(
-  wal: Wal<Out, In>,
+  wal: Wal<Out, In> | SharedWal<Out, In>,
   options: AggregatesOptions<State, Out>,
 ): Aggregates<State, In> {
   checkArgument('aggregates()', 'wal', wal, {
@@ -79,8 +80,9 @@ export function aggregates<State, Out, In = Out>(
   checkOptions('aggregates()', options, { initial: required, evolve: required, maxCached: integerOf(0) })
   const { initial, evolve, maxCached = 10_000 } = options
   const log = internalsOf(wal)!.log as LogBackend<Out, In>
-  const states = new KeyStates(wal, log, { initial, evolve, maxCached })
-  const commands = new Commands(wal, log, states)
+  // A shared log has no `lastIndex`, so each command of a key waits for the commit of the one before it.
+  const states = new KeyStates(wal as Wal<Out, In>, log, { initial, evolve, maxCached })
+  const commands = new Commands(wal as Wal<Out, In>, log, states)
   const updateRules = { expectedVersion: integerOf(0) }
   return {
     async load(key) {
@@ -225,7 +227,8 @@ class Commands<State, Out, In> {
       if (isConflict && expectedVersion === undefined) return { conflict: error }
       throw error
     }
-    return isExact ? next : this.#readBack(key, base, range)
+    // On a shared log, the predicted index can be too low.
+    return isExact ? { ...next, lastIndex: range.lastIndex } : this.#readBack(key, base, range)
   }
 
   /** Evolves from the stored entries, for an `upcast` that depends on their metadata. */

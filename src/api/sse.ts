@@ -20,6 +20,8 @@ interface FeedSource<T> {
   log: LogReader<T> & { refresh?(): Promise<void>; reachWriter?(): Promise<void> }
   history: LogHistory
   clock: Clock
+  /** A shared log is read only after this resolves, with the index at which it ended when the stream was created. */
+  barrier?: Promise<number>
 }
 
 /** Creates the stream returned by readable({ as: 'sse' }). A position that cannot be used fails the first read. */
@@ -92,8 +94,10 @@ class EventStream<T> extends Readable {
 
   /** Synchronous unless a follower has to catch up, so that `from: 'end'` refers to the time of the call. */
   async #open(resumeAfter: Position | undefined): Promise<void> {
-    const { log, history } = this.#source
+    const { log, history, barrier } = this.#source
     const { cursor } = this.#request
+    const lastIndex = barrier && (await barrier)
+    if (this.destroyed) return
     const options: CursorOptions<T> = { ...cursor, onLost: error => this.destroy(error) }
     if (resumeAfter !== undefined) {
       // The id may come from a process that is ahead of this follower.
@@ -103,7 +107,8 @@ class EventStream<T> extends Readable {
       options.from = resumeAfter.index + 1
       delete options.fromVersion
     }
-    this.#cursor = log.cursor(options)
+    const isBehindBarrier = lastIndex !== undefined && options.from === 'end'
+    this.#cursor = log.cursor(isBehindBarrier ? { ...options, from: lastIndex + 1 } : options)
     // Without an id, a client that reconnects before its first event would start at a later end.
     if (options.from === 'end') this.#position = positionAt(this.#cursor.nextIndex - 1, history.epochs)
     else this.#position = resumeAfter

@@ -29,8 +29,8 @@ import { abortable } from '../util/abort.js'
 import { type ReaderLog, WalReaderImpl } from './reader.js'
 import { type TransactionLimits, Transactions } from './transaction.js'
 
-const batchRules = { expectedLastIndex: rules.index, producer: producerRule, signal: rules.signal }
-const appendRules = { ...conditionalEntryRules, ...batchRules }
+export const batchRules = { expectedLastIndex: rules.index, producer: producerRule, signal: rules.signal }
+export const appendRules = { ...conditionalEntryRules, ...batchRules }
 const submitRules = { ...entryRules, expectedLastIndex: rules.index }
 const backupRules = { hardLinks: rules.boolean, signal: rules.signal, onProgress: rules.function }
 
@@ -189,12 +189,12 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
 }
 
 /** Other iterables are rejected because a string would silently be split into characters. */
-function asArray<T>(call: string, values: readonly T[]): readonly T[] {
+export function asArray<T>(call: string, values: readonly T[]): readonly T[] {
   checkArgument(call, 'entries', values, rules.array)
   return values
 }
 
-function asEntries<In>(call: string, values: readonly EntryInput<In>[]): readonly EntryInput<In>[] {
+export function asEntries<In>(call: string, values: readonly EntryInput<In>[]): readonly EntryInput<In>[] {
   for (const entry of asArray(call, values)) checkEntryInput(call, entry)
   return values
 }

@@ -4,6 +4,8 @@ import { openWal } from '../api/open.js'
 import { BUILT_IN_NAMES } from '../codec/encodings/built-in.js'
 import { bytes, text } from '../codec/encodings/encoding.js'
 import { reasonOf, WalError } from '../core/errors.js'
+import type { WalWritable } from '../core/types.js'
+import { joinSharedWal } from '../shared/share.js'
 import { LineSplitter, type Lines } from '../streams/line-splitter.js'
 import { encodingNamed, logger, storedSettings } from './open.js'
 import { byteCount, oneOf, wholeNumber } from './parse.js'
@@ -38,16 +40,15 @@ export async function run([directory]: [string], options: Options, { signal }: C
     oneOf('--unterminated', options.unterminated, ['keep', 'drop', 'error'] as const) ??
     (options.producer === undefined ? 'keep' : 'drop')
   const splitter = new LineSplitter({ as: 'bytes', unterminated })
-  const wal = await openWal(directory, {
-    encoding: { ...bytes(), name },
+  const common = { encoding: { ...bytes(), name }, logger, signal }
+  const writerOptions = {
     format: oneOf('--log-format', options.logFormat, ['binary', 'ndjson'] as const) ?? stored?.format,
     lockTimeoutMs: wholeNumber('--lock-timeout', options.lockTimeout),
     segmentMaxBytes: byteCount('--segment-max-bytes', options.segmentMaxBytes),
     forceUnlock: options.forceUnlock,
-    logger,
-    signal,
-  })
-  const before = wal.lastIndex
+  }
+  const wal = (await joinSharedWal(directory, common)) ?? (await openWal(directory, { ...common, ...writerOptions }))
+  let output: WalWritable | undefined
   let writeError: unknown
   let inputError: UsageError | undefined
   // Bad input ends the stream normally. Destroying it would discard the valid records that are still buffered.
@@ -68,7 +69,7 @@ export async function run([directory]: [string], options: Options, { signal }: C
   let skipped = 0
   try {
     const { key, producer: id } = options
-    const output = wal.writable({ ...(key !== undefined && { key }), producer: id === undefined ? undefined : { id } })
+    output = wal.writable({ ...(key !== undefined && { key }), producer: id === undefined ? undefined : { id } })
     // Unblock the generator if it is waiting for input.
     output.once('error', error => {
       writeError = error
@@ -83,8 +84,8 @@ export async function run([directory]: [string], options: Options, { signal }: C
       writeError ??= error
     })
   }
-  const count = wal.durableIndex - before
-  const range = count === 0 ? '' : `, ${countText(before + 1)} to ${countText(before + count)}`
+  const { committedEntries: count = 0, firstIndex = 0, lastIndex = 0 } = (await output?.settled()) ?? {}
+  const range = count === 0 ? '' : `, ${countText(firstIndex)} to ${countText(lastIndex)}`
   note(`${plural(count, 'entry', 'entries')} stored${range}`)
   if (unterminated === 'drop' && splitter.unterminatedBytes > 0)
     note(`line ${splitter.lineNumber} has no newline and was left for the next run; --unterminated keep stores it`)

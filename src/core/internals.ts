@@ -1,5 +1,5 @@
 import type { ConsumerPosition, LogHistory, ReadableLog } from './backend.js'
-import type { Logger } from './types.js'
+import type { HealthReport, Logger } from './types.js'
 
 /** Non-public access to a log, for copying, shipping and snapshots. */
 export interface WalInternals {
@@ -15,6 +15,8 @@ export interface WalInternals {
   /** The FileSystem that the log was opened with. Undefined for JetStream. */
   readonly fileSystem: unknown
   readonly logger: Logger | undefined
+  /** Set for a shared log, whose `log` is a follower. `acceptedAppends` counts the appends that passed validation. */
+  readonly shared?: { health(): HealthReport; acceptedAppends(): number }
 }
 
 /** A registered symbol, because a process may load both the ESM and the CommonJS build. */

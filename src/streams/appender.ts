@@ -276,7 +276,7 @@ class CommitTracker {
  * Adds the number of a chunk or line to its error. Errors about the log itself are shared with other callers and stay
  * unchanged.
  */
-function withNumber(thrown: unknown, unit: 'chunk' | 'line', number: number): Error {
+export function withNumber(thrown: unknown, unit: 'chunk' | 'line', number: number): Error {
   if (thrown instanceof WalError && (thrown.code === 'WAL_FAILED' || thrown.code === 'WAL_CLOSED')) return thrown
   const error = isError(thrown) ? thrown : new Error(show(thrown), { cause: thrown })
   const message = `${unit === 'chunk' ? 'Chunk' : 'Line'} ${number}: ${error.message}`

@@ -58,7 +58,7 @@ describe('the installed package', () => {
     expect(run(program)).toEqual({ status: 0, output: 'true true' })
   })
 
-  it.each(['walrus-wal', 'walrus-wal/testing'])('does not need rxjs: %s', specifier => {
+  it.each(['walrus-wal', 'walrus-wal/shared', 'walrus-wal/testing'])('does not need rxjs: %s', specifier => {
     expect(run(`await import('${specifier}')\n${printWhetherRxjsIsLoaded}`)).toEqual({ status: 0, output: 'no rxjs' })
   })
 
@@ -70,7 +70,7 @@ describe('the installed package', () => {
 describe('the installed package with rxjs present', () => {
   beforeAll(() => consumer.addPackageWithDependencies('rxjs'))
 
-  it.each(['walrus-wal', 'walrus-wal/testing'])('does not load rxjs from %s', specifier => {
+  it.each(['walrus-wal', 'walrus-wal/shared', 'walrus-wal/testing'])('does not load rxjs from %s', specifier => {
     expect(run(`await import('${specifier}')\n${printWhetherRxjsIsLoaded}`).output).toBe('no rxjs')
   })
 

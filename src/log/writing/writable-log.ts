@@ -72,6 +72,11 @@ export abstract class WritableLog<In> {
     return this.writer.appendBatch(entries, options)
   }
 
+  /** The version of a key after all accepted entries. */
+  acceptedVersion(key: string): number {
+    return this.writer.conditions.version(key)
+  }
+
   confirmRejection(error: unknown): Promise<never> {
     return this.writer.conditions.confirmRejection(error)
   }

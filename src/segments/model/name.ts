@@ -55,6 +55,8 @@ const LOCK_OWNER_NAME = 'lock-owner'
 export const CONSUMERS_NAME = 'consumers'
 /** Marks a directory that replicateWal() may overwrite. */
 export const REPLICA_NAME = 'replica'
+/** The owner of a shared log listens here. See file-system/local-socket.ts. */
+export const SOCKET_NAME = 'socket'
 export const CLOCK_NAME = 'clock'
 /** See writing/reserve.ts. */
 export const RESERVE_NAMES = ['reserve-1', 'reserve-2', 'reserve-3', 'reserve-4']
@@ -79,6 +81,8 @@ const OWN = new Set([
     CONSUMERS_NAME,
     CLOCK_NAME,
     REPLICA_NAME,
+    SOCKET_NAME,
+    'socket.tmp',
   ],
   ...RESERVE_NAMES,
 ])

@@ -318,6 +318,11 @@ export class SegmentStore {
     return this.#config.watermark.update(this.watermark, when)
   }
 
+  /** Resolves once followers can read the latest watermark. */
+  flushWatermark(): Promise<void> {
+    return this.ownership.lost === undefined ? this.#config.watermark.flush() : Promise.resolve()
+  }
+
   /** Publishes the log's status for tools in other processes. */
   publishStatus(status: WriterStatus['status']): void {
     if (this.ownership.lost === undefined) this.#config.watermark.report({ status })

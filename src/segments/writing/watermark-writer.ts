@@ -56,6 +56,11 @@ export class WatermarkWriter {
     return Promise.resolve()
   }
 
+  /** Writes a pending update now. Never rejects. */
+  flush(): Promise<void> {
+    return this.#write()
+  }
+
   /** Reports the writer's status to tools. Overwriting the file in place normally works on a full disk. */
   report(writer: WriterStatus | undefined): void {
     if (writer?.status === this.#writer?.status) return

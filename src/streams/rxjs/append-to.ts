@@ -2,6 +2,7 @@ import { Observable, type OperatorFunction, type Subscriber, type Subscription, 
 import type { Log } from '../../core/backend.js'
 import { logClosed, WalError } from '../../core/errors.js'
 import { internalsOf } from '../../core/internals.js'
+import type { SharedWal } from '../../core/shared-types.js'
 import type { Cursor, Entry, Wal, WalReader } from '../../core/types.js'
 import { minimum } from '../../util/arrays.js'
 import { Delivery, endWith } from './delivery.js'
@@ -14,7 +15,8 @@ import { Delivery, endWith } from './delivery.js'
  *
  * @throws `WAL_READ_ONLY` if `wal` is a follower.
  */
-export function appendTo<T, In>(wal: Wal<T, In>): OperatorFunction<In, Entry<T>> {
+export function appendTo<T, In>(log: Wal<T, In> | SharedWal<T, In>): OperatorFunction<In, Entry<T>> {
+  const wal = log as Wal<T, In>
   if (typeof (wal as Partial<Wal<T, In>>).append !== 'function') throw readOnly(wal.directory)
   return source =>
     new Observable(subscriber => {
@@ -97,13 +99,17 @@ class AppendQueue<In> {
 
   /** Returns false if the log rejected the value. An accepted append advances `lastIndex` synchronously. */
   #append(data: In): boolean {
-    const { lastIndex } = this.#wal
+    const before = this.#accepted()
     const append = this.#wal.append(data)
     // The promise is awaited later, in order. Avoid an unhandled rejection until then.
     append.catch(() => undefined)
     this.#appends.push({ append, truncations: this.#truncations() })
     this.#wake()
-    return this.#wal.lastIndex > lastIndex
+    return this.#accepted() > before
+  }
+
+  #accepted(): number {
+    return internalsOf(this.#wal)?.shared?.acceptedAppends() ?? this.#wal.lastIndex
   }
 
   #finish(end: { readonly error: unknown } | 'complete'): void {

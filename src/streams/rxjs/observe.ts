@@ -1,4 +1,5 @@
 import { from, Observable, type ObservableInput, type Subscriber } from 'rxjs'
+import type { SharedWal } from '../../core/shared-types.js'
 import type { Cursor, Entry, TailOptions, WalReader } from '../../core/types.js'
 import { checkOptions, rules } from '../../core/validate.js'
 import { readableRules } from '../read-options.js'
@@ -26,10 +27,10 @@ export interface ProjectOptions<T, R> extends ObserveOptions<T> {
  *
  * @throws `WAL_INVALID_OPTION`
  */
-export function observe<T, R>(wal: WalReader<T>, options: ProjectOptions<T, R>): Observable<R>
-export function observe<T>(wal: WalReader<T>, options?: ObserveOptions<T>): Observable<Entry<T>>
+export function observe<T, R>(wal: WalReader<T> | SharedWal<T, never>, options: ProjectOptions<T, R>): Observable<R>
+export function observe<T>(wal: WalReader<T> | SharedWal<T, never>, options?: ObserveOptions<T>): Observable<Entry<T>>
 export function observe<T, R>(
-  wal: WalReader<T>,
+  wal: WalReader<T> | SharedWal<T, never>,
   options: ObserveOptions<T> | ProjectOptions<T, R> = {},
 ): Observable<Entry<T> | R> {
   checkOptions('observe()', options, { ...readableRules, project: rules.function, concurrency: rules.count })

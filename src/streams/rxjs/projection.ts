@@ -1,4 +1,5 @@
 import { Observable } from 'rxjs'
+import type { SharedWal } from '../../core/shared-types.js'
 import type { ConsumerChunk, ConsumerOptions, HandlerContext, RunOptions, WalReader } from '../../core/types.js'
 
 /** The value emitted by `projection()`. */
@@ -29,7 +30,7 @@ function getStoppingRuns(wal: object): Map<string, Promise<unknown>> {
  * from `repeat` or `switchMap`, waits for that and resumes after it. To abort the handler instead, use `signal`.
  */
 export function projection<T>(
-  wal: WalReader<T>,
+  wal: WalReader<T> | SharedWal<T, never>,
   name: string,
   handler: (entries: ConsumerChunk<T>, context: HandlerContext) => unknown,
   options: ProjectionOptions<T> = {},

@@ -1,0 +1,68 @@
+import type { ConsumerWaitOptions, Wal, WalOptions } from './types.js'
+
+/**
+ * Options of `shareWal()`. The options of `openWal()` take effect while this process is the owner. `signal` aborts only
+ * the call of `shareWal()`.
+ */
+export interface ShareOptions<T = unknown, In = T>
+  extends Omit<WalOptions, 'sync' | 'lock' | 'lockTimeoutMs' | 'forceUnlock' | 'fileSystem'> {
+  /** Other processes read only durable entries, so no other policy is supported. */
+  sync?: 'always' | undefined
+  /**
+   * Called when this process becomes the owner. Run consumers, shipping and compaction here, and stop when `signal`
+   * aborts. If it rejects, the process stays the owner, `health()` fails in every process, and it is not called again.
+   */
+  onOwner?: ((owned: Wal<T, In>, signal: AbortSignal) => unknown) | undefined
+  /**
+   * Milliseconds that a call waits for an owner and its answer, and that `close()` waits for `onOwner`.
+   * @defaultValue 10000
+   */
+  timeoutMs?: number | undefined
+}
+
+/**
+ * A log that several processes append to and read. The methods behave like those of `Wal`. A read sees every append that
+ * was acknowledged, in any process, before the read started.
+ *
+ * Calls can also reject with `WAL_TIMEOUT` or `WAL_BACKPRESSURE` if no owner answers; nothing was appended then. An
+ * append rejects with `WAL_OUTCOME_UNKNOWN` if the owner received it and crashed or did not answer in time.
+ */
+export interface SharedWal<T, In = T>
+  extends AsyncDisposable,
+    Pick<
+      Wal<T, In>,
+      | 'directory'
+      | 'status'
+      | 'append'
+      | 'appendBatch'
+      | 'appendEntries'
+      | 'writable'
+      | 'get'
+      | 'getRange'
+      | 'getMany'
+      | 'replay'
+      | 'tail'
+      | 'readable'
+      | 'version'
+      | 'keys'
+      | 'lastSequence'
+      | 'producers'
+      | 'consumer'
+      | 'consumers'
+    > {
+  /** Whether this object holds the log's lock and serves the others. */
+  readonly isOwner: boolean
+  /** Like `Wal.entryId()`, but asynchronous, because another process may have appended the entry. */
+  entryId(index: number): Promise<string>
+  /**
+   * Resolves once the owner's consumer `name` has processed entry `index`. Keeps waiting across a takeover and while
+   * that consumer does not exist yet.
+   * @throws `WAL_TIMEOUT` after `options.timeoutMs`, or the error that stopped the consumer.
+   */
+  waitForProcessed(name: string, index: number, options?: Omit<ConsumerWaitOptions, 'ref'>): Promise<void>
+  /**
+   * Waits for the calls of this process. The owner first aborts the signal of `onOwner` and waits for it, and finally
+   * hands the log over to another process.
+   */
+  close(): Promise<void>
+}

@@ -1,0 +1,254 @@
+import { WalError } from '../core/errors.js'
+import type { Socket } from '../file-system/local-socket.js'
+import { onAbort } from '../util/abort.js'
+import { systemClock } from '../util/clock.js'
+import { setImmediate } from '../util/timers.js'
+import { encodeFrame, errorFromWire, type OwnerMessage, type Request } from './protocol.js'
+
+/** Unanswered bytes at which sending pauses. This bounds what one client adds to the owner's memory. */
+const WINDOW_BYTES = 4 << 20
+/** Unsent bytes at which calls are rejected. */
+const MAX_QUEUED_BYTES = 64 << 20
+/** Approximate memory of a call's bookkeeping. */
+const CALL_BYTES = 256
+
+interface CallOptions {
+  payloads?: readonly Uint8Array[]
+  signal?: AbortSignal | undefined
+  /** The call is sent before all others, which wait for its answer. */
+  isFirst?: boolean
+}
+
+interface Call {
+  readonly id: number
+  readonly text: string
+  readonly payloads: readonly Uint8Array[]
+  readonly bytes: number
+  readonly isAppend: boolean
+  /** The stream (a number) or producer (a string) whose later calls must not overtake this one. */
+  readonly group: number | string | undefined
+  readonly isFirst: boolean
+  readonly deadline: number
+  readonly resolve: (value: never) => void
+  readonly reject: (error: unknown) => void
+  unsubscribe?: () => void
+  /** Set on a sent call whose predecessor was lost. It is rejected with this instead of going to the next owner. */
+  cancellation?: unknown
+}
+
+/**
+ * The calls of one client, across connections to successive owners.
+ *
+ * Invariants:
+ * - Calls are sent in call order.
+ * - An append is sent again only after a goodbye, which guarantees that it was not executed.
+ * - If a call of a stream or producer is lost, its unsent successors are rejected. Otherwise a later sequence could be
+ *   stored, and the retry of the lost one would be taken for a duplicate.
+ */
+export class Calls {
+  /** Number of frames sent so far. */
+  frames = 0
+  readonly #directory: string
+  readonly #timeoutMs: number
+  /** Unsettled calls, oldest first. */
+  readonly #pending = new Set<Call>()
+  #queued = new Set<Call>()
+  #queuedBytes = 0
+  /** Unanswered calls by id, including those that have timed out. */
+  readonly #sent = new Map<number, Call>()
+  #sentBytes = 0
+  #blocker: Call | undefined
+  #connection: { socket: Socket; maxFrameBytes: number } | undefined
+  #nextId = 1
+  #isScheduled = false
+  #cancelTimer: (() => void) | undefined
+  #onIdle: (() => void) | undefined
+
+  constructor(directory: string, timeoutMs: number) {
+    this.#directory = directory
+    this.#timeoutMs = timeoutMs
+  }
+
+  /** Throws WAL_BACKPRESSURE synchronously. */
+  call<T>(request: Request, { payloads = [], signal, isFirst = false }: CallOptions = {}): Promise<T> {
+    const isAppend = request.op === 'append'
+    if (this.#queuedBytes >= MAX_QUEUED_BYTES && request.op !== 'release' && !isFirst) {
+      const message = `More than ${MAX_QUEUED_BYTES} bytes are waiting for the owner of ${this.#directory}. Nothing was appended. Await earlier calls and retry.`
+      throw new WalError('WAL_BACKPRESSURE', message)
+    }
+    const id = this.#nextId++
+    const text = JSON.stringify([id, request])
+    const bytes = payloads.reduce((sum, { length }) => sum + length, Buffer.byteLength(text) + CALL_BYTES)
+    const group = isAppend
+      ? (request.stream ?? request.producer?.id)
+      : request.op === 'lease'
+        ? request.stream
+        : undefined
+    const deadline = systemClock.monotonic() + this.#timeoutMs
+    return new Promise((resolve, reject) => {
+      const call: Call = { id, text, payloads, bytes, isAppend, group, isFirst, deadline, resolve, reject }
+      if (signal) call.unsubscribe = onAbort(signal, reason => this.#abandon(call, reason))
+      this.#pending.add(call)
+      if (isFirst) this.#queued = new Set([call, ...this.#queued])
+      else this.#queued.add(call)
+      this.#queuedBytes += bytes
+      if (this.#cancelTimer === undefined) this.#startTimer()
+      this.#schedule()
+    })
+  }
+
+  connected(socket: Socket, maxFrameBytes: number): void {
+    this.#connection = { socket, maxFrameBytes }
+    this.#schedule()
+  }
+
+  answer({ id, value, error }: OwnerMessage): void {
+    const call = this.#sent.get(id!)
+    if (call === undefined) return
+    this.#sent.delete(call.id)
+    this.#sentBytes -= call.bytes
+    if (this.#blocker === call) this.#blocker = undefined
+    if (error === undefined) {
+      if (this.#settle(call)) call.resolve(value as never)
+    } else {
+      const rejection = errorFromWire(error)
+      this.#reject(call, rejection)
+      if (typeof call.group === 'number') this.cancel(call.group, rejection)
+    }
+    this.#schedule()
+  }
+
+  /** Queues the unanswered calls for the next owner, except for appends that a crashed owner may have executed. */
+  disconnected(isGraceful: boolean): void {
+    const unanswered = [...this.#sent.values()].filter(call => this.#pending.has(call))
+    if (!isGraceful) {
+      const appends = unanswered.filter(call => call.isAppend)
+      for (const call of appends) this.#reject(call, this.#outcomeUnknown('The owner disconnected'))
+      for (const group of new Set(appends.map(call => call.group))) this.#cancelSuccessors(group)
+    }
+    for (const call of unanswered) if (call.cancellation) this.#reject(call, call.cancellation)
+    const repeated = unanswered.filter(call => this.#pending.has(call))
+    this.#queued = new Set([...repeated, ...this.#queued])
+    for (const { bytes } of repeated) this.#queuedBytes += bytes
+    this.#sent.clear()
+    this.#sentBytes = 0
+    this.#connection = this.#blocker = undefined
+  }
+
+  /** Rejects the unsent calls of a stream or producer. */
+  cancel(group: number | string, error: unknown): void {
+    for (const call of this.#queued) if (call.group === group) this.#reject(call, error)
+    for (const call of this.#sent.values()) if (call.group === group) call.cancellation ??= error
+  }
+
+  rejectUnsent(error: unknown): void {
+    for (const call of this.#queued) this.#reject(call, error)
+  }
+
+  /** Resolves when every call has settled. Supports one waiter. */
+  async idle(): Promise<void> {
+    if (this.#pending.size === 0) return
+    await new Promise<void>(resolve => {
+      this.#onIdle = resolve
+    })
+  }
+
+  #schedule(): void {
+    if (this.#isScheduled || this.#queued.size === 0) return
+    this.#isScheduled = true
+    setImmediate(() => this.#send())
+  }
+
+  #send(): void {
+    this.#isScheduled = false
+    if (!this.#connection?.socket.writable) return
+    const { socket, maxFrameBytes } = this.#connection
+    const calls: Call[] = []
+    for (const call of this.#queued) {
+      if (this.#sentBytes >= WINDOW_BYTES || this.#blocker !== undefined) break
+      if (call.bytes > maxFrameBytes - WINDOW_BYTES) {
+        const message = `The batch of ${call.bytes} bytes exceeds maxBatchBytes of the owner of ${this.#directory}. Raise the option or split the batch.`
+        this.#abandon(call, new WalError('WAL_BATCH_TOO_LARGE', message))
+        continue
+      }
+      this.#dequeue(call)
+      this.#sent.set(call.id, call)
+      this.#sentBytes += call.bytes
+      if (call.isFirst) this.#blocker = call
+      calls.push(call)
+    }
+    if (calls.length === 0) return
+    this.frames++
+    const payloads = calls.flatMap(call => call.payloads)
+    socket.write(
+      encodeFrame(
+        calls.map(call => call.text),
+        payloads,
+      ),
+    )
+  }
+
+  /** One timer serves all calls, because their deadlines ascend. It also keeps the process alive. */
+  #startTimer(): void {
+    const [oldest] = this.#pending
+    const delayMs = oldest && Math.max(0, oldest.deadline - systemClock.monotonic())
+    // Answers that arrived while this process was blocked are read before setImmediate() runs.
+    const expire = () => setImmediate(() => this.#expire())
+    this.#cancelTimer = oldest && systemClock.setTimer(expire, delayMs!, { keepAlive: true })
+  }
+
+  #expire(): void {
+    const now = systemClock.monotonic()
+    for (const call of this.#pending) {
+      if (call.deadline > now) break
+      const message = `No owner of ${this.#directory} answered within ${this.#timeoutMs} ms (option 'timeoutMs'). The owner may be frozen or recovering, or a process may hold the lock without sharing the log.`
+      this.#abandon(call, new WalError('WAL_TIMEOUT', message))
+    }
+    this.#cancelTimer?.()
+    this.#startTimer()
+  }
+
+  /** Stops waiting for a call. */
+  #abandon(call: Call, reason: unknown): void {
+    const isUnknown = call.isAppend && this.#sent.has(call.id)
+    this.#reject(call, isUnknown ? this.#outcomeUnknown('The wait timed out or was aborted', reason) : reason)
+    if (call.cancellation === undefined) this.#cancelSuccessors(call.group, call.id)
+  }
+
+  #cancelSuccessors(group: Call['group'], afterId = 0): void {
+    if (group === undefined) return
+    const message = `An earlier append of the same stream or producer was not confirmed by the owner of ${this.#directory}. This one was not sent. Resume after lastSequence().`
+    const error = new WalError('WAL_OUTCOME_UNKNOWN', message, {
+      producer: typeof group === 'string' ? group : undefined,
+    })
+    // A stream cannot continue without its lease, which may have been requested after its chunks.
+    const follows = (call: Call) => call.group === group && (typeof group === 'number' || call.id > afterId)
+    for (const call of this.#queued) if (follows(call)) this.#reject(call, error)
+    for (const call of this.#sent.values()) if (follows(call)) call.cancellation ??= error
+  }
+
+  #outcomeUnknown(what: string, cause?: unknown): WalError {
+    const message = `${what} after the append was sent to ${this.#directory}. It may or may not be stored. Retry it only with the same expectedVersion or producer sequence.`
+    return new WalError('WAL_OUTCOME_UNKNOWN', message, { cause })
+  }
+
+  #reject(call: Call, error: unknown): void {
+    if (this.#settle(call)) call.reject(error)
+  }
+
+  /** Returns false if the call has already settled. */
+  #settle(call: Call): boolean {
+    if (!this.#pending.delete(call)) return false
+    this.#dequeue(call)
+    call.unsubscribe?.()
+    if (this.#pending.size > 0) return true
+    this.#cancelTimer?.()
+    this.#cancelTimer = undefined
+    this.#onIdle?.()
+    return true
+  }
+
+  #dequeue(call: Call): void {
+    if (this.#queued.delete(call)) this.#queuedBytes -= call.bytes
+  }
+}

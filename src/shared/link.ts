@@ -1,0 +1,201 @@
+import { encodeOwned } from '../codec/encodings/encoding.js'
+import type { AcceptBatchOptions } from '../core/backend.js'
+import { checkExpectedVersion, checkSequence, copyEntryOptions, metadataBytes } from '../core/entry.js'
+import { logClosed, reasonOf, WalError } from '../core/errors.js'
+import type { Encoding, EntryInput, EntryOptions, HealthReport, IndexRange, Logger } from '../core/types.js'
+import { withIoErrors } from '../file-system/io-error.js'
+import { connectLocal, type Socket } from '../file-system/local-socket.js'
+import { SOCKET_NAME } from '../segments/model/name.js'
+import { backoffDelay } from '../util/backoff.js'
+import { systemClock } from '../util/clock.js'
+import { Calls } from './calls.js'
+import { type Greeting, type OwnerMessage, PROTOCOL_VERSION, readFrames } from './protocol.js'
+
+/** Pauses between attempts while another process holds the lock but does not listen yet. */
+const RETRY_MS = { min: 5, max: 100 }
+/** Pauses between attempts that failed, for example because the log is corrupt. */
+const FAILURE_RETRY_MS = { min: 250, max: 10_000 }
+
+export interface LinkConfig {
+  directory: string
+  encoding: Encoding<never, unknown>
+  timeoutMs: number
+  logger: Logger
+  /** Tries to become the owner. Resolves with false if another process holds the lock. */
+  takeOver(): Promise<boolean>
+}
+
+/** A stream, which must lease its producer ids from each new owner. */
+export interface LinkedStream {
+  /** Called before any call is sent to a new owner. */
+  reconnected(): void
+  /** Called when the shared log closes. */
+  interrupt(): void
+}
+
+type AppendConditions = Pick<AcceptBatchOptions, 'key' | 'expectedVersion' | 'expectedLastIndex' | 'producer'>
+
+/** Keeps a client connected to whichever process owns the log, and tries to take the lock while there is none. */
+export class Link {
+  readonly config: LinkConfig
+  readonly calls: Calls
+  readonly streams = new Set<LinkedStream>()
+  /** Why this process can neither reach an owner nor become one. */
+  failure: unknown
+  /** Set once new calls are refused. */
+  isClosing = false
+  /** Number of appends that passed validation. */
+  acceptedAppends = 0
+  #greeting: Greeting | undefined
+  #socket: Socket | undefined
+  #isStopped = false
+  #wake: (() => void) | undefined
+  #running: Promise<void> | undefined
+
+  constructor(config: LinkConfig) {
+    this.config = config
+    this.calls = new Calls(config.directory, config.timeoutMs)
+  }
+
+  /** The last report of the owner. */
+  get health(): HealthReport {
+    if (this.failure === undefined) return this.#greeting!.health
+    return { ok: false, status: 'failed', reasons: [`The shared log has no usable owner: ${reasonOf(this.failure)}.`] }
+  }
+
+  start(): void {
+    this.#running = this.#run()
+  }
+
+  /** Resolves after a takeover in progress has ended. */
+  async stop(): Promise<void> {
+    this.#isStopped = true
+    this.#socket?.destroy()
+    this.#wake?.()
+    await this.#running
+    this.calls.rejectUnsent(logClosed(this.config.directory))
+  }
+
+  assertUsable(): void {
+    if (this.isClosing) throw logClosed(this.config.directory)
+    if (this.failure !== undefined) throw this.failure
+  }
+
+  /** Runs in the calling process, so that validation errors keep their stack and the owner need not parse payloads. */
+  encode(data: unknown, metadata?: EntryOptions): Uint8Array {
+    const payload = encodeOwned(this.config.encoding, data as never)
+    this.#assertFits(payload, metadata)
+    return payload
+  }
+
+  #assertFits(payload: Uint8Array, metadata: EntryOptions | undefined): void {
+    const bytes = payload.length + (metadata === undefined ? 0 : metadataBytes(metadata))
+    const { maxEntryBytes } = this.#greeting!
+    if (bytes <= maxEntryBytes) return
+    const message = `The entry of ${bytes} bytes exceeds maxEntryBytes (${maxEntryBytes}) of the log's owner. Raise the option or split the entry.`
+    throw new WalError('WAL_ENTRY_TOO_LARGE', message)
+  }
+
+  /** Queues a batch. Throws synchronously if it is invalid. */
+  append(
+    batch: readonly EntryInput<Uint8Array>[],
+    { key, expectedVersion, expectedLastIndex, producer: given }: AppendConditions,
+    { stream, signal }: { stream?: number; signal?: AbortSignal | undefined },
+  ): Promise<IndexRange> {
+    this.assertUsable()
+    // JSON would turn NaN into null.
+    if (expectedVersion !== undefined) checkExpectedVersion(expectedVersion, key)
+    const entries = batch.map(entry => {
+      if (entry.expectedVersion !== undefined) checkExpectedVersion(entry.expectedVersion, entry.key)
+      const metadata = copyEntryOptions(entry)
+      this.#assertFits(entry.data, metadata)
+      return { bytes: entry.data.length, expectedVersion: entry.expectedVersion, ...metadata }
+    })
+    const producer = given && { ...given, sequence: String(checkSequence(given.sequence)) }
+    const appended = this.calls.call<IndexRange>(
+      { op: 'append', entries, key, expectedVersion, expectedLastIndex, producer, stream },
+      { payloads: batch.map(entry => entry.data), signal },
+    )
+    this.acceptedAppends++
+    return appended
+  }
+
+  async #run(): Promise<void> {
+    const { directory, logger, takeOver } = this.config
+    const path = `${directory}/${SOCKET_NAME}`
+    for (let attempt = 1; !this.#isStopped; attempt++) {
+      try {
+        const socket = await withIoErrors('connecting to', path, () => connectLocal(path))
+        if (this.#isStopped) return void socket?.destroy()
+        if (socket === undefined ? await takeOver() : await this.#converse(socket)) attempt = 0
+        this.failure = undefined
+      } catch (error) {
+        if (this.failure === undefined) {
+          attempt = 1
+          if (this.#greeting) logger.error({ directory, error }, 'cannot reach or become the owner of the shared log')
+        }
+        this.failure = error
+        this.calls.rejectUnsent(error)
+      }
+      const { min, max } = this.failure === undefined ? RETRY_MS : FAILURE_RETRY_MS
+      if (attempt > 0 && !this.#isStopped) await this.#pause(backoffDelay(attempt, min, max))
+    }
+  }
+
+  /** Does not keep the process alive. Pending calls do. */
+  #pause(delayMs: number): Promise<void> {
+    return new Promise(resolve => {
+      const cancel = systemClock.setTimer(resolve, delayMs)
+      this.#wake = () => {
+        cancel()
+        resolve()
+      }
+    })
+  }
+
+  /** Resolves when the connection ends, with whether the owner had greeted. Rejects if the owner is incompatible. */
+  #converse(socket: Socket): Promise<boolean> {
+    this.#socket = socket
+    return new Promise((resolve, reject) => {
+      let isGreeted = false
+      let isGraceful = false
+      const receive = (message: OwnerMessage) => {
+        if (!isGreeted) {
+          const problem = this.#incompatibility(message.greeting!)
+          if (problem !== undefined) reject(problem)
+          if (problem !== undefined) throw problem
+          isGreeted = true
+          this.#greeting = message.greeting!
+          this.failure = undefined
+          for (const stream of this.streams) stream.reconnected()
+          this.calls.connected(socket, this.#greeting.maxFrameBytes)
+        } else if (message.goodbye) {
+          isGraceful = true
+          socket.destroy()
+        } else if (message.health) this.#greeting!.health = message.health
+        else this.calls.answer(message)
+      }
+      readFrames<OwnerMessage>(socket, Infinity, messages => messages.forEach(receive))
+      const end = () => {
+        if (isGreeted) this.calls.disconnected(isGraceful)
+        resolve(isGreeted)
+      }
+      if (socket.destroyed) end()
+      else socket.once('close', end)
+    })
+  }
+
+  #incompatibility({ protocol, encoding, logId }: Greeting): WalError | undefined {
+    const { directory, encoding: own } = this.config
+    if (protocol !== PROTOCOL_VERSION) {
+      const message = `The owner of ${directory} uses protocol version ${protocol}, and this process uses ${PROTOCOL_VERSION}. Stop all processes before you start those with another version of walrus-wal.`
+      return new WalError('WAL_UNSUPPORTED_VERSION', message)
+    }
+    if (encoding !== own.name) {
+      const message = `The log in ${directory} is shared with encoding '${encoding}', not '${own.name}'. Pass the matching encoding.`
+      return new WalError('WAL_MISMATCH', message)
+    }
+    if (this.#greeting === undefined || this.#greeting.logId === logId) return undefined
+    return new WalError('WAL_MISMATCH', `The log in ${directory} was replaced by another one. Close and reopen it.`)
+  }
+}

@@ -1,0 +1,343 @@
+import { checkSequence, copyEntryOptions } from '../core/entry.js'
+import { reasonOf, WalError } from '../core/errors.js'
+import { internalsOf } from '../core/internals.js'
+import { keyRule, type ProducerLease } from '../core/keys.js'
+import type { ResolvedOptions } from '../core/options.js'
+import type { ShareOptions } from '../core/shared-types.js'
+import type { HealthReport, Wal } from '../core/types.js'
+import { checkArgument, checkOptions, integerOf, rules } from '../core/validate.js'
+import type { FileLog } from '../file-log/file-log.js'
+import { withIoErrors } from '../file-system/io-error.js'
+import { listenLocal, type Socket } from '../file-system/local-socket.js'
+import { nodeFileSystem } from '../file-system/node.js'
+import { MANIFEST_NAME, SOCKET_NAME } from '../segments/model/name.js'
+import { health } from '../telemetry/health.js'
+import { pauseOrAbort, systemClock } from '../util/clock.js'
+import { setImmediate } from '../util/timers.js'
+import {
+  type AppendRequest,
+  encodeFrame,
+  errorToWire,
+  type LogEnd,
+  type OwnerMessage,
+  PROTOCOL_VERSION,
+  type Request,
+  readFrames,
+  type WireProducer,
+} from './protocol.js'
+
+/** Stalled consumers and lagging shippers emit no event, so the owner also checks its health at this interval. */
+const HEALTH_INTERVAL_MS = 1000
+/** How long close() waits for clients to read the goodbye, after it has released the lock. */
+const GOODBYE_MS = 2000
+/** Room in a frame for metadata and other requests, beyond twice `maxBatchBytes`. */
+const FRAME_SLACK_BYTES = 16 << 20
+
+type OwnerOptions = Pick<ResolvedOptions<never, unknown>, 'logger' | 'maxEntryBytes' | 'maxBatchBytes'>
+
+/** Serves an open log to the clients of its socket, including the one in this process. */
+export class Owner {
+  readonly wal: Wal<unknown, never>
+  readonly log: FileLog<never, unknown>
+  readonly #options: OwnerOptions
+  readonly #sessions = new Set<Session>()
+  readonly #resigning = new AbortController()
+  #stopListening: (() => void) | undefined
+  #cancelHealthTimer: (() => void) | undefined
+  #publishedHealth = ''
+  #task: Promise<void> = Promise.resolve()
+  #taskProblem: string | undefined
+  #stopping: Promise<void> | undefined
+
+  constructor(wal: Wal<unknown, never>, options: OwnerOptions) {
+    this.wal = wal
+    this.log = internalsOf(wal)!.log as FileLog<never, unknown>
+    this.#options = options
+    for (const event of ['pause', 'resume', 'fail'] as const) wal.on(event, () => this.#publishHealth())
+  }
+
+  /** Aborts when this process starts to give up the log. */
+  get signal(): AbortSignal {
+    return this.#resigning.signal
+  }
+
+  /** False once requests are left to the next owner. */
+  get isServing(): boolean {
+    return this.wal.status !== 'closing' && this.wal.status !== 'closed' && this.#stopping === undefined
+  }
+
+  async listen(): Promise<void> {
+    const { directory } = this.wal
+    const path = `${directory}/${SOCKET_NAME}`
+    this.#stopListening?.()
+    this.#stopListening = await withIoErrors('listening on', path, () =>
+      listenLocal(path, `${directory}/${MANIFEST_NAME}`, socket => this.#accept(socket)),
+    )
+    this.#publishHealth()
+  }
+
+  /** Calls `onOwner`, unless the owner is already resigning. */
+  run(onOwner: ShareOptions<unknown, never>['onOwner']): void {
+    if (onOwner === undefined || this.signal.aborted) return
+    const run = async () => void (await onOwner(this.wal, this.signal))
+    this.#task = run().catch(error => {
+      if (this.signal.aborted && (error === this.signal.reason || error?.name === 'AbortError')) return
+      this.#taskProblem = `onOwner has failed: ${reasonOf(error)}.`
+      this.#options.logger.error({ directory: this.wal.directory, error }, 'onOwner failed')
+      this.#publishHealth()
+    })
+  }
+
+  health(): HealthReport {
+    const report = health(this.wal)
+    if (this.#taskProblem === undefined) return report
+    return { ...report, ok: false, reasons: [...report.reasons, this.#taskProblem] }
+  }
+
+  /** Aborts the signal of `onOwner` and waits for it. Requests are still served. */
+  async resign(timeoutMs: number): Promise<void> {
+    this.#resigning.abort()
+    if (await endsWithin(this.#task, timeoutMs)) return
+    this.#options.logger.warn({ directory: this.wal.directory, timeoutMs }, 'onOwner did not stop in time')
+  }
+
+  /**
+   * Hands the log over:
+   *
+   * 1. Stop listening and executing requests. The socket is removed now, while no successor can have replaced it.
+   * 2. Close the log. That settles every accepted append and releases the lock.
+   * 3. Send the remaining answers and then the goodbye, after which clients send unanswered requests to the next owner.
+   *
+   * After a crash before step 3, clients have no goodbye and report unanswered appends as WAL_OUTCOME_UNKNOWN.
+   */
+  stop(): Promise<void> {
+    this.#stopping ??= this.#stop()
+    return this.#stopping
+  }
+
+  async #stop(): Promise<void> {
+    this.#resigning.abort()
+    this.#cancelHealthTimer?.()
+    this.#stopListening?.()
+    // A log that failed or is closing may no longer hold the lock. A stale socket is harmless.
+    if (this.wal.status === 'open')
+      await nodeFileSystem.unlink(`${this.wal.directory}/${SOCKET_NAME}`).catch(() => undefined)
+    try {
+      await this.wal.close()
+    } finally {
+      await endsWithin(Promise.all([...this.#sessions].map(session => session.sayGoodbye())), GOODBYE_MS)
+    }
+  }
+
+  #accept(socket: Socket): void {
+    if (!this.isServing) return void socket.destroy()
+    const { maxEntryBytes, maxBatchBytes, logger } = this.#options
+    const maxFrameBytes = 2 * maxBatchBytes + FRAME_SLACK_BYTES
+    const session = new Session(this, socket, maxFrameBytes)
+    this.#sessions.add(session)
+    socket.on('close', () => this.#sessions.delete(session))
+    socket.on('error', error => logger.debug({ directory: this.wal.directory, error }, 'client disconnected'))
+    const encoding = this.log.encoding.name
+    const { logId } = internalsOf(this.wal)!.consumers.history
+    session.send({
+      greeting: { protocol: PROTOCOL_VERSION, encoding, logId, maxEntryBytes, maxFrameBytes, health: this.health() },
+    })
+  }
+
+  #publishHealth(): void {
+    this.#cancelHealthTimer?.()
+    if (!this.isServing) return
+    this.#cancelHealthTimer = systemClock.setTimer(() => this.#publishHealth(), HEALTH_INTERVAL_MS)
+    const report = this.health()
+    const text = JSON.stringify(report)
+    if (text !== this.#publishedHealth) for (const session of this.#sessions) session.send({ health: report })
+    this.#publishedHealth = text
+  }
+}
+
+interface StreamState {
+  readonly leases: Map<string, ProducerLease>
+  /** Why an earlier chunk was rejected. */
+  rejection?: Promise<never>
+}
+
+const checksumRule = integerOf(0, 0xffffffff)
+const wireProducerRules = {
+  id: { ...keyRule, required: true },
+  sequence: { must: 'be a decimal string', isType: (value: unknown) => typeof value === 'string', required: true },
+  checksum: checksumRule,
+  batchChecksum: checksumRule,
+  contiguous: rules.boolean,
+} as const
+
+/** One client's connection. Appends are admitted synchronously in the order of arrival, which preserves call order. */
+class Session {
+  readonly #owner: Owner
+  readonly #socket: Socket
+  readonly #streams = new Map<number, StreamState>()
+  readonly #appends = new Set<Promise<void>>()
+  #outbox: string[] = []
+
+  constructor(owner: Owner, socket: Socket, maxFrameBytes: number) {
+    this.#owner = owner
+    this.#socket = socket
+    readFrames<[number, Request]>(socket, maxFrameBytes, (requests, payloads) => this.#receive(requests, payloads))
+    socket.on('drain', () => socket.resume())
+    socket.on('close', () => {
+      for (const stream of this.#streams.keys()) this.#release(stream)
+    })
+  }
+
+  send(message: OwnerMessage): void {
+    if (this.#outbox.push(JSON.stringify(message)) === 1) setImmediate(() => this.#flush())
+  }
+
+  /** Resolves when the client has disconnected. Closing first could make its next write fail before it reads this. */
+  async sayGoodbye(): Promise<void> {
+    await Promise.all(this.#appends)
+    this.send({ goodbye: true })
+    this.#flush()
+    if (!this.#socket.destroyed) await new Promise(resolve => this.#socket.resume().once('close', resolve))
+  }
+
+  #flush(): void {
+    const messages = this.#outbox
+    this.#outbox = []
+    if (messages.length === 0 || !this.#socket.writable) return
+    // A client that does not read its answers gets no new ones.
+    if (!this.#socket.write(encodeFrame(messages))) this.#socket.pause()
+  }
+
+  #receive(requests: [number, Request][], payloads: Buffer): void {
+    let offset = 0
+    const takePayload = (bytes: number) => {
+      if (!Number.isInteger(bytes) || bytes < 0 || offset + bytes > payloads.length)
+        throw new RangeError('A payload lies outside its frame')
+      return payloads.subarray(offset, (offset += bytes))
+    }
+    for (const [id, request] of requests) {
+      if (!this.#owner.isServing) return
+      if (!Number.isInteger(id)) throw new TypeError('A request has no id')
+      const answer = (value: unknown) => this.send({ id, value })
+      const refuse = (error: unknown) => this.send({ id, error: errorToWire(error) })
+      if (request.op === 'append') {
+        const data = request.entries.map(({ bytes }) => takePayload(bytes))
+        const answered: Promise<void> = this.#append(request, data)
+          .then(answer, refuse)
+          .then(() => void this.#appends.delete(answered))
+        this.#appends.add(answered)
+      } else {
+        // The client repeats a request that the handover interrupted.
+        this.#execute(request).then(answer, error => this.#owner.isServing && refuse(error))
+      }
+    }
+  }
+
+  async #append(request: AppendRequest, data: Buffer[]): Promise<unknown> {
+    const { log } = this.#owner
+    const { key, expectedVersion, expectedLastIndex } = request
+    const stream = request.stream === undefined ? undefined : this.#stream(request.stream)
+    if (stream?.rejection) return stream.rejection
+    let committed: Promise<void> | undefined
+    let result: object
+    try {
+      const producer = request.producer && parseProducer(request.producer)
+      const lease = producer && stream?.leases.get(producer.id)
+      const entries = request.entries.map((entry, i) => ({
+        data: data[i]!,
+        expectedVersion: entry.expectedVersion,
+        ...copyEntryOptions(entry),
+      }))
+      const range = log.acceptEncoded(entries, { key, expectedVersion, expectedLastIndex, producer, lease })
+      result = key === undefined ? range : { ...range, version: log.acceptedVersion(key) }
+      committed = range.count > 0 ? log.acknowledged(range.lastIndex) : producer && log.producerCommitted(producer.id)
+    } catch (error) {
+      const rejection = log.confirmRejection(error)
+      if (stream) stream.rejection = rejection
+      return rejection
+    }
+    await committed
+    return result
+  }
+
+  async #execute(request: Exclude<Request, AppendRequest>): Promise<unknown> {
+    switch (request.op) {
+      case 'end':
+        return this.#end()
+      case 'lease':
+        return this.#lease(request)
+      case 'release':
+        return this.#release(request.stream)
+      case 'processed':
+        return this.#isProcessed(request)
+      default:
+        throw new WalError('WAL_UNSUPPORTED', 'The owner of the shared log does not know this request.')
+    }
+  }
+
+  async #end(): Promise<LogEnd> {
+    const { log } = this.#owner
+    const { segmentId, offset } = log.durableEnd
+    const end = { firstIndex: log.firstIndex, lastIndex: log.committedIndex, segmentId, offset }
+    await log.flushWatermark()
+    return end
+  }
+
+  async #lease({ stream, producer, expected }: Request & { op: 'lease' }): Promise<unknown> {
+    const { leases } = this.#stream(stream)
+    if (!leases.has(producer)) leases.set(producer, this.#owner.log.leaseProducer(producer))
+    const state = await leases.get(producer)!.stored()
+    const sequence = state === undefined ? null : String(state.sequence)
+    if (expected === undefined || expected === sequence) return state && { ...state, sequence }
+    const message = `The stored sequence of producer '${producer}' changed from ${expected ?? 'none'} to ${sequence ?? 'none'} while the log changed owners. Restart the stream.`
+    throw new WalError('WAL_MISMATCH', message, { producer })
+  }
+
+  #release(stream: number): void {
+    for (const lease of this.#streams.get(stream)?.leases.values() ?? []) lease.release()
+    this.#streams.delete(stream)
+  }
+
+  async #isProcessed({ name, index, waitMs }: Request & { op: 'processed' }): Promise<boolean> {
+    const { wal, signal } = this.#owner
+    checkArgument('waitForProcessed()', 'waitMs', waitMs, rules.duration)
+    // Opening an unknown name would register a consumer. onOwner may just not have started it yet.
+    if (!signal.aborted && wal.consumers().some(info => info.name === name)) {
+      const consumer = wal.consumer(name)
+      try {
+        await consumer.waitForProcessed(index, { timeoutMs: waitMs, ref: false })
+        return true
+      } catch (error) {
+        // The next owner restarts a consumer that the handover stopped.
+        if (!signal.aborted && (error as WalError | undefined)?.code !== 'WAL_TIMEOUT') throw error
+      } finally {
+        await consumer.close()
+      }
+    }
+    await pauseOrAbort(systemClock, Math.min(waitMs, 20))
+    return wal.consumers().some(info => info.name === name && info.state !== 'stopped' && info.checkpointIndex >= index)
+  }
+
+  #stream(id: number): StreamState {
+    const stream = this.#streams.get(id) ?? { leases: new Map() }
+    this.#streams.set(id, stream)
+    return stream
+  }
+}
+
+function parseProducer(producer: WireProducer) {
+  checkOptions('a producer', producer, wireProducerRules)
+  return { ...producer, sequence: checkSequence(BigInt(producer.sequence)) }
+}
+
+/** Resolves with false if `promise` is still pending after `timeoutMs`. */
+function endsWithin(promise: Promise<unknown>, timeoutMs: number): Promise<boolean> {
+  return new Promise(resolve => {
+    const cancel = systemClock.setTimer(() => resolve(false), timeoutMs, { keepAlive: true })
+    const end = () => {
+      cancel()
+      resolve(true)
+    }
+    promise.then(end, end)
+  })
+}

@@ -1,0 +1,135 @@
+/*
+ * The messages between the owner of a shared log and its clients.
+ *
+ * A frame is the length of a JSON array and the length of the payloads (32-bit little-endian each), then the array,
+ * then the payloads. All messages of one event loop iteration travel in one frame. The owner speaks first, with a
+ * greeting. The framing and the greeting's `protocol` field must never change, so that every version can detect another.
+ */
+import { isError, WalError, type WalErrorCode } from '../core/errors.js'
+import type { ConditionalEntryOptions, HealthReport } from '../core/types.js'
+import type { Socket } from '../file-system/local-socket.js'
+
+export const PROTOCOL_VERSION = 1
+const HEADER_BYTES = 8
+
+export interface Greeting {
+  protocol: number
+  encoding: string
+  logId: string
+  maxEntryBytes: number
+  /** The owner disconnects a client that sends a larger frame. */
+  maxFrameBytes: number
+  health: HealthReport
+}
+
+/** Sequences are decimal strings, because JSON has no 64-bit integers. */
+export interface WireProducer {
+  id: string
+  sequence: string
+  checksum?: number | undefined
+  batchChecksum?: number | undefined
+  contiguous?: boolean | undefined
+}
+
+export interface AppendRequest {
+  op: 'append'
+  /** `bytes` is the length of the entry's payload. */
+  entries: (ConditionalEntryOptions & { bytes: number })[]
+  key?: string | undefined
+  expectedVersion?: number | undefined
+  expectedLastIndex?: number | undefined
+  producer?: WireProducer | undefined
+  /** After one request of a stream is rejected, the owner rejects the rest. */
+  stream?: number | undefined
+}
+
+export type Request =
+  | AppendRequest
+  /** Publishes the watermark. Returns a LogEnd. */
+  | { op: 'end' }
+  /** Leases a producer id and returns its state. With `expected`, fails unless that is its sequence (null for none). */
+  | { op: 'lease'; stream: number; producer: string; expected?: string | null | undefined }
+  | { op: 'release'; stream: number }
+  /** Returns false if the consumer has not processed the entry within `waitMs`. */
+  | { op: 'processed'; name: string; index: number; waitMs: number }
+
+/** What a follower must have reached to see everything that the owner has acknowledged. */
+export interface LogEnd {
+  firstIndex: number
+  lastIndex: number
+  segmentId: number
+  offset: number
+}
+
+interface WireError {
+  name: string
+  message: string
+  code?: string
+  cause?: WireError | undefined
+}
+
+export interface OwnerMessage {
+  /** The id of the request that `value` or `error` answers. */
+  id?: number
+  value?: unknown
+  error?: WireError
+  greeting?: Greeting
+  health?: HealthReport
+  /** The last message of a graceful handover. It guarantees that no unanswered append was or will be executed. */
+  goodbye?: true
+}
+
+/** `messages` are JSON texts. */
+export function encodeFrame(messages: readonly string[], payloads: readonly Uint8Array[] = []): Buffer {
+  const text = Buffer.from(`[${messages.join()}]`)
+  const frame = Buffer.concat([Buffer.alloc(HEADER_BYTES), text, ...payloads])
+  frame.writeUInt32LE(text.length, 0)
+  frame.writeUInt32LE(frame.length - HEADER_BYTES - text.length, 4)
+  return frame
+}
+
+/** Calls `onFrame` for each frame. Destroys the socket if a frame is malformed or too large, or if `onFrame` throws. */
+export function readFrames<Message>(
+  socket: Socket,
+  maxBytes: number,
+  onFrame: (messages: Message[], payloads: Buffer) => void,
+): void {
+  let chunks: Buffer[] = []
+  let buffered = 0
+  let needed = HEADER_BYTES
+  socket.on('data', (chunk: Buffer) => {
+    chunks.push(chunk)
+    buffered += chunk.length
+    if (buffered < needed) return
+    let rest = chunks.length === 1 ? chunk : Buffer.concat(chunks)
+    try {
+      for (needed = HEADER_BYTES; rest.length >= needed && !socket.destroyed; needed = HEADER_BYTES) {
+        const textEnd = HEADER_BYTES + rest.readUInt32LE(0)
+        needed = textEnd + rest.readUInt32LE(4)
+        if (needed > maxBytes) throw new RangeError(`A frame of ${needed} bytes exceeds the limit of ${maxBytes}`)
+        if (rest.length < needed) break
+        onFrame(JSON.parse(rest.toString('utf8', HEADER_BYTES, textEnd)), rest.subarray(textEnd, needed))
+        rest = rest.subarray(needed)
+      }
+    } catch (error) {
+      socket.destroy(error as Error)
+    }
+    chunks = rest.length === 0 ? [] : [rest]
+    buffered = rest.length
+  })
+}
+
+/** Keeps the fields that JSON can always represent, and one level of `cause`. */
+export function errorToWire(error: unknown, withCause = true): WireError {
+  if (!isError(error)) return { name: 'Error', message: String(error) }
+  const isPlain = (value: unknown) => ['string', 'number', 'boolean'].includes(typeof value)
+  const fields = Object.entries(error).filter(([, value]) => [value].flat().every(isPlain))
+  const cause = withCause && error.cause !== undefined ? errorToWire(error.cause, false) : undefined
+  return { ...Object.fromEntries(fields), name: error.name, message: error.message, cause }
+}
+
+export function errorFromWire({ name, message, cause, ...fields }: WireError): Error {
+  const options = cause && { cause: errorFromWire(cause) }
+  if (name === 'WalError') return new WalError(fields.code as WalErrorCode, message, { ...fields, ...options })
+  return Object.assign(new (name === 'TypeError' ? TypeError : Error)(message, options), fields, { name })
+}

@@ -1,0 +1,134 @@
+import type { CursorOptions, LogCursor, LogReader } from '../core/backend.js'
+import { logClosed, WalError } from '../core/errors.js'
+import type { Chunk } from '../core/types.js'
+import type { FollowLog } from '../file-log/follower.js'
+import { pauseOrAbort, systemClock } from '../util/clock.js'
+import type { Link } from './link.js'
+import type { LogEnd } from './protocol.js'
+
+const RETRY_MS = 10
+const NO_ENTRIES: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
+
+/**
+ * Makes reads from a local follower linearizable, like ReadIndex in Raft (Ongaro's dissertation, section 6.4): ask the
+ * owner where the log ends, and read once the follower has reached that point.
+ */
+export class ReadBarrier<T> {
+  readonly #link: Link
+  readonly #log: FollowLog<T>
+  /** Reads can share a request only until it is sent. A later read might follow an append that the answer lacks. */
+  #unsent: { frames: number; passed: Promise<number> } | undefined
+
+  constructor(link: Link, log: FollowLog<T>) {
+    this.#link = link
+    this.#log = log
+  }
+
+  /** Resolves with the owner's committed index once the follower has everything that was acknowledged before the call. */
+  pass(): Promise<number> {
+    const { frames } = this.#link.calls
+    if (this.#unsent?.frames === frames && !this.#link.isClosing) return this.#unsent.passed
+    const unsent = { frames, passed: this.#catchUp() }
+    this.#unsent = unsent
+    unsent.passed.catch(() => {
+      if (this.#unsent === unsent) this.#unsent = undefined
+    })
+    return unsent.passed
+  }
+
+  /** The follower for iterators and streams. Its cursors open behind the barrier. */
+  reader(): LogReader<T> {
+    const log = this.#log
+    const reader: Pick<LogReader<T>, 'name' | 'encoding' | 'onEnd' | 'cursor'> = {
+      name: log.name,
+      encoding: log.encoding,
+      onEnd: listener => log.onEnd(listener),
+      cursor: options => new DeferredCursor(log, options!, this.pass()),
+    }
+    return reader as LogReader<T>
+  }
+
+  async #catchUp(): Promise<number> {
+    const { directory, timeoutMs } = this.#link.config
+    const deadline = systemClock.monotonic() + timeoutMs
+    let lastIndex = Infinity
+    for (;;) {
+      this.#link.assertUsable()
+      // Asked again on each attempt, because a truncation can make an end unreachable.
+      const end = await this.#link.calls.call<LogEnd>({ op: 'end' })
+      lastIndex = Math.min(lastIndex, end.lastIndex)
+      if (!this.#hasReached(end)) await this.#log.refresh()
+      if (this.#log.failure !== undefined) throw this.#log.failure
+      if (this.#log.isClosed) throw logClosed(directory)
+      if (this.#hasReached(end)) return lastIndex
+      if (systemClock.monotonic() >= deadline) {
+        const message = `Entry ${end.lastIndex} of ${directory} did not become readable within ${timeoutMs} ms (option 'timeoutMs').`
+        throw new WalError('WAL_TIMEOUT', message, { index: end.lastIndex })
+      }
+      await pauseOrAbort(systemClock, RETRY_MS)
+    }
+  }
+
+  /** A tail truncation starts a new segment, so a view from before it does not count as having reached the end. */
+  #hasReached({ firstIndex, lastIndex, segmentId, offset }: LogEnd): boolean {
+    const own = this.#log.durableEnd
+    const isAtOffset = own.segmentId > segmentId || (own.segmentId === segmentId && own.offset >= offset)
+    return isAtOffset && this.#log.firstIndex >= firstIndex && this.#log.lastIndex >= lastIndex
+  }
+}
+
+/** A plain follower accepts any later index, because it may be lagging. Behind the barrier it is not. */
+export function assertNotAhead({ name, firstIndex, lastIndex }: LogReader<unknown>, from: unknown): void {
+  if (typeof from !== 'number' || from <= lastIndex + 1) return
+  const message = `Cannot read from index ${from}: the last index of ${name} is ${lastIndex}.`
+  throw new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index: from, firstIndex, lastIndex })
+}
+
+class DeferredCursor<T> implements LogCursor<T> {
+  readonly #opening: Promise<void>
+  readonly #expectedStart: number
+  #cursor: LogCursor<T> | undefined
+  #closed: { reason: unknown } | undefined
+  #wake: (() => void) | undefined
+
+  constructor(log: FollowLog<T>, options: CursorOptions<T>, barrier: Promise<number>) {
+    const { from, live } = options
+    this.#expectedStart = typeof from === 'number' ? from : from === 'end' ? log.lastIndex + 1 : log.firstIndex
+    this.#opening = barrier.then(lastIndex => {
+      assertNotAhead(log, from)
+      // The follower may already have entries that were appended after the call, which a tail must deliver.
+      const resolved = live && from === 'end' ? { ...options, from: lastIndex + 1 } : options
+      if (this.#closed === undefined) this.#cursor = log.cursor(resolved)
+    })
+    this.#opening.catch(() => undefined)
+  }
+
+  get nextIndex(): number {
+    return this.#cursor?.nextIndex ?? this.#expectedStart
+  }
+
+  get caughtUp(): boolean {
+    return this.#cursor?.caughtUp ?? false
+  }
+
+  next(): Promise<Chunk<T> | undefined> {
+    return this.#cursor?.next() ?? this.#open()
+  }
+
+  close(reason?: unknown): void {
+    this.#closed ??= { reason }
+    this.#cursor?.close(reason)
+    this.#wake?.()
+  }
+
+  /** Resolves with an empty chunk, so that the reader sees the real `nextIndex` before its first read. */
+  async #open(): Promise<Chunk<T> | undefined> {
+    if (this.#closed === undefined)
+      await new Promise<void>((resolve, reject) => {
+        this.#wake = resolve
+        this.#opening.then(resolve, reject)
+      })
+    if (this.#closed?.reason !== undefined) throw this.#closed.reason
+    return this.#closed === undefined ? NO_ENTRIES : undefined
+  }
+}

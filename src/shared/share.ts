@@ -1,0 +1,139 @@
+import { resolve } from 'node:path'
+import { follow } from '../api/follow.js'
+import { openWith } from '../api/open.js'
+import { bytes } from '../codec/encodings/encoding.js'
+import { WalError } from '../core/errors.js'
+import { resolveOptions, walRules } from '../core/options.js'
+import type { SharedWal, ShareOptions } from '../core/shared-types.js'
+import type { Encoding } from '../core/types.js'
+import { checkArgument, checkOptions, rules } from '../core/validate.js'
+import { connectLocal } from '../file-system/local-socket.js'
+import { SOCKET_NAME } from '../segments/model/name.js'
+import { systemClock } from '../util/clock.js'
+import { keepAliveUntil } from '../util/keep-alive.js'
+import { setImmediate } from '../util/timers.js'
+import { Link } from './link.js'
+import { Owner } from './owner.js'
+import { SharedWalImpl } from './shared-wal.js'
+
+const DEFAULT_TIMEOUT_MS = 10_000
+
+type AnyOptions = ShareOptions<unknown, never> & { encoding?: Encoding<never, unknown> }
+
+/**
+ * Opens a log that several processes on one machine use at the same time. The process that holds the log's lock is the
+ * owner and serves the others over a Unix domain socket in `directory`. When it closes or dies, another takes over.
+ * @throws The errors of `openWal()`, `WAL_TIMEOUT` if the process that holds the lock does not answer, `WAL_MISMATCH` or
+ * `WAL_UNSUPPORTED_VERSION` if it uses another encoding or protocol version, and `WAL_UNSUPPORTED` on Windows.
+ * @example
+ * ```ts
+ * const wal = await shareWal('data/orders', { encoding: json() })
+ * await wal.append({ id: 7 })
+ * await wal.close()
+ * ```
+ */
+export function shareWal<In, Out>(
+  directory: string,
+  options: ShareOptions<NoInfer<Out>, NoInfer<In>> & { encoding: Encoding<In, Out> },
+): Promise<SharedWal<Out, In>>
+export function shareWal(
+  directory: string,
+  options?: ShareOptions<Buffer, Uint8Array | string> & { encoding?: undefined },
+): Promise<SharedWal<Buffer, Uint8Array | string>>
+export function shareWal(directory: string, options: object = {}): Promise<unknown> {
+  return share(directory, options, true)
+}
+
+/**
+ * Joins a log that is being shared, or resolves with undefined. Never takes the lock, because the application's
+ * `onOwner` could not run while a tool holds it.
+ */
+export async function joinSharedWal<In, Out>(
+  directory: string,
+  options: ShareOptions<Out, In> & { encoding: Encoding<In, Out> },
+): Promise<SharedWal<Out, In> | undefined> {
+  if (process.platform === 'win32') return undefined
+  const socket = await connectLocal(resolve(directory, SOCKET_NAME)).catch(() => undefined)
+  socket?.destroy()
+  return socket && ((await share(directory, options as AnyOptions, false)) as unknown as SharedWal<Out, In>)
+}
+
+async function share(path: string, options: AnyOptions, mayOwn: boolean): Promise<SharedWalImpl<unknown>> {
+  checkShareArguments(path, options)
+  const directory = resolve(path)
+  const { onOwner, timeoutMs = DEFAULT_TIMEOUT_MS, signal, ...walOptions } = options
+  const resolved = resolveOptions<never, unknown>(walOptions, bytes() as Encoding<never, unknown>)
+  const { encoding, logger, readCacheBytes, inlineIo } = resolved
+  signal?.throwIfAborted()
+  let wal: SharedWalImpl<unknown> | undefined
+  let owner: Owner | undefined
+  let isLeaving = false
+
+  // Deferred, so that onOwner can use the variable that the result of shareWal() is assigned to.
+  const runOnOwner = () => setImmediate(() => isLeaving || owner!.run(onOwner))
+
+  async function takeOver(): Promise<boolean> {
+    if (!mayOwn) return false
+    if (owner?.isServing) {
+      // Somebody deleted the socket.
+      await owner.listen()
+      return false
+    }
+    if (owner !== undefined) return false
+    // A takeover must not create an empty log in place of one that was deleted.
+    const createIfMissing = wal === undefined && resolved.createIfMissing
+    const owned = await openWith(directory, { ...walOptions, createIfMissing }, systemClock).catch(error => {
+      if (error?.code !== 'WAL_LOCKED') throw error
+    })
+    if (owned === undefined) return false
+    const candidate = new Owner(owned, resolved)
+    await candidate.listen().catch(async error => {
+      await candidate.stop()
+      throw error
+    })
+    owner = candidate
+    logger.info({ directory }, 'became the owner of the shared log')
+    // If the application closes the owned log, clients must not stay connected to it.
+    owned.once('close', () => {
+      if (!isLeaving) void Promise.allSettled([candidate.stop(), wal?.close()])
+    })
+    if (wal !== undefined) runOnOwner()
+    return true
+  }
+
+  async function leave(): Promise<void> {
+    isLeaving = true
+    if (owner !== undefined) await owner.resign(timeoutMs)
+    link.isClosing = true
+    for (const stream of link.streams) stream.interrupt()
+    // The link can still take over, in case all other processes are closing too.
+    await link.calls.idle()
+    await link.stop()
+    await owner?.stop()
+  }
+
+  const link = new Link({ directory, encoding, timeoutMs, logger, takeOver })
+  try {
+    const greeted = link.calls.call({ op: 'end' }, { signal })
+    link.start()
+    await greeted
+    const follower = await follow(directory, { encoding, logger, readCacheBytes, inlineIo, signal }, systemClock)
+    wal = new SharedWalImpl({ link, follower, owner: () => owner, leave: () => keepAliveUntil(leave()) })
+  } catch (error) {
+    await keepAliveUntil(leave()).catch(() => undefined)
+    throw error
+  }
+  if (owner !== undefined) runOnOwner()
+  return wal
+}
+
+function checkShareArguments(directory: string, options: AnyOptions): void {
+  checkArgument('shareWal()', 'directory', directory, rules.directory)
+  const { lock, lockTimeoutMs, forceUnlock, fileSystem, ...supported } = walRules
+  const sync = { must: "be 'always'", isType: () => true, isValid: (value: unknown) => value === 'always' }
+  checkOptions('shareWal()', options, { ...supported, sync, onOwner: rules.function, timeoutMs: rules.duration })
+  if (process.platform !== 'win32') return
+  const message =
+    'shareWal() is not supported on Windows, where Node.js cannot restrict access to a named pipe. Write from one process with openWal(), and read from others with followWal().'
+  throw new WalError('WAL_UNSUPPORTED', message)
+}

@@ -1,0 +1,240 @@
+import type { Readable } from 'node:stream'
+import type { WalReaderImpl } from '../api/reader.js'
+import { eventStream } from '../api/sse.js'
+import { appendRules, asArray, asEntries, batchRules } from '../api/wal.js'
+import { checkName } from '../consumers/name.js'
+import { copyEntryOptions } from '../core/entry.js'
+import { WalError } from '../core/errors.js'
+import { internalsOf, setInternals } from '../core/internals.js'
+import type {
+  AppendOptions,
+  BatchOptions,
+  ConsumerInfo,
+  ConsumerOptions,
+  ConsumerWaitOptions,
+  Cursor,
+  Entry,
+  EntryInput,
+  HealthReport,
+  IndexRange,
+  KeyIterator,
+  ReadableOptions,
+  ReplayOptions,
+  StreamInputOptions,
+  TailOptions,
+  WalConsumer,
+  WalWritable,
+} from '../core/types.js'
+import { checkArgument, checkOptions, rules } from '../core/validate.js'
+import type { FollowLog } from '../file-log/follower.js'
+import { iterate } from '../streams/iterator.js'
+import { readableRequest, replayRequest, tailRequest } from '../streams/read-options.js'
+import { readable } from '../streams/readable.js'
+import { abortable } from '../util/abort.js'
+import { systemClock } from '../util/clock.js'
+import type { Link } from './link.js'
+import type { Owner } from './owner.js'
+import { assertNotAhead, ReadBarrier } from './reads.js'
+import { SharedWritable } from './writable.js'
+
+/** waitForProcessed() is a series of requests of at most this length, so that each has the usual timeout. */
+const POLL_MS = 1000
+const waitRules = { timeoutMs: rules.timeout, signal: rules.signal }
+
+type SignalOption = { signal?: AbortSignal }
+
+export interface SharedWalConfig<T> {
+  link: Link
+  follower: { wal: WalReaderImpl<T>; log: FollowLog<T> }
+  owner(): Owner | undefined
+  /** Ends `onOwner`, the link and the ownership. */
+  leave(): Promise<void>
+}
+
+/** Implements `SharedWal`. Appends go to the owner, even in the owner's process. Reads use a local follower. */
+export class SharedWalImpl<T> {
+  readonly #config: SharedWalConfig<T>
+  readonly #link: Link
+  readonly #reader: WalReaderImpl<T>
+  readonly #barrier: ReadBarrier<T>
+  #closing: Promise<void> | undefined
+
+  constructor(config: SharedWalConfig<T>) {
+    const { link, follower } = config
+    this.#config = config
+    this.#link = link
+    this.#reader = follower.wal
+    this.#barrier = new ReadBarrier(link, follower.log)
+    // What aggregates() needs beyond a follower. A follower sees a head truncation only when it is complete.
+    Object.assign(follower.log, { encode: link.encode.bind(link), pendingRemoval: () => undefined })
+    const shared = { health: () => this.#health(), acceptedAppends: () => link.acceptedAppends }
+    setInternals(this, { ...internalsOf(follower.wal)!, shared })
+  }
+
+  get directory(): string {
+    return this.#reader.directory
+  }
+
+  get isOwner(): boolean {
+    return this.#config.owner()?.isServing ?? false
+  }
+
+  get status(): HealthReport['status'] {
+    if (this.#reader.status !== 'open') return this.#reader.status
+    return this.#link.isClosing ? 'closing' : this.#link.health.status
+  }
+
+  // ---- writing
+
+  async append(data: unknown, options: AppendOptions = {}): Promise<number> {
+    checkOptions('append()', options, appendRules)
+    const { expectedLastIndex, producer, signal, ...metadata } = options
+    return (await this.#append([{ data, ...metadata }], { expectedLastIndex, producer, signal })).lastIndex
+  }
+
+  async appendBatch(data: readonly unknown[], options: AppendOptions = {}): Promise<IndexRange> {
+    checkOptions('appendBatch()', options, appendRules)
+    const metadata = copyEntryOptions(options)
+    return this.#append(
+      Array.from(asArray('appendBatch()', data), one => ({ data: one, ...metadata })),
+      options,
+    )
+  }
+
+  async appendEntries(entries: readonly EntryInput<unknown>[], options: BatchOptions = {}): Promise<IndexRange> {
+    checkOptions('appendEntries()', options, batchRules)
+    return this.#append(asEntries('appendEntries()', entries), options)
+  }
+
+  writable(options?: StreamInputOptions): WalWritable {
+    return new SharedWritable(this.#link, options)
+  }
+
+  #append(entries: readonly EntryInput<unknown>[], options: AppendOptions): Promise<IndexRange> {
+    const { signal } = options
+    signal?.throwIfAborted()
+    this.#link.assertUsable()
+    const encoded = entries.map(entry => ({ ...entry, data: this.#link.encode(entry.data) }))
+    return this.#link.append(encoded, options, { signal })
+  }
+
+  // ---- reading
+
+  get(index: number, options?: SignalOption): Promise<Entry<T>> {
+    return this.#read(() => this.#reader.get(index, options), options)
+  }
+
+  getRange(from: number, to: number, options?: SignalOption): Promise<Entry<T>[]> {
+    return this.#read(() => {
+      assertNotAhead(this.#config.follower.log, from)
+      return this.#reader.getRange(from, to, options)
+    }, options)
+  }
+
+  getMany(indexes: readonly number[], options?: SignalOption): Promise<Entry<T>[]> {
+    return this.#read(() => this.#reader.getMany(indexes, options), options)
+  }
+
+  entryId(index: number): Promise<string> {
+    return this.#read(() => this.#reader.entryId(index))
+  }
+
+  version(key: string): Promise<number> {
+    return this.#read(() => this.#reader.version(key))
+  }
+
+  lastSequence(producerId: string): Promise<bigint | undefined> {
+    return this.#read(() => this.#reader.lastSequence(producerId))
+  }
+
+  producers(): Promise<{ id: string; sequence: bigint }[]> {
+    return this.#read(() => this.#reader.producers())
+  }
+
+  keys(options?: Parameters<WalReaderImpl<T>['keys']>[0]): KeyIterator {
+    // The follower's iterator validates now, and reads the keys on its first step.
+    const keys = this.#reader.keys(options)
+    const barrier = this.#barrier
+    async function* iterateKeys() {
+      await barrier.pass()
+      yield* keys
+    }
+    return Object.assign(iterateKeys(), { toArray: () => this.#read(() => keys.toArray()) })
+  }
+
+  replay(options?: number | ReplayOptions<T>): Cursor<T> {
+    return iterate(this.#barrier.reader(), replayRequest(options))
+  }
+
+  tail(options?: number | TailOptions<T>): Cursor<T> {
+    return iterate(this.#barrier.reader(), tailRequest(options))
+  }
+
+  readable(options?: ReadableOptions<T>): Readable {
+    const request = readableRequest(options)
+    if (request.as !== 'sse') return readable(this.#barrier.reader(), request)
+    const { log } = this.#config.follower
+    return eventStream({ log, history: log, clock: systemClock, barrier: this.#barrier.pass() }, request)
+  }
+
+  async #read<R>(read: () => R | Promise<R>, options?: SignalOption): Promise<R> {
+    checkOptions('a read', options, { signal: rules.signal })
+    await abortable(this.#barrier.pass(), options?.signal)
+    return read()
+  }
+
+  // ---- consumers
+
+  consumer(name: string, options?: ConsumerOptions<T>): WalConsumer<T> {
+    if (options?.directory !== undefined) return this.#reader.consumer(name, options)
+    const message = `consumer('${name}') would run in every process that shares ${this.directory}. Call it on the log that onOwner receives, or pass a 'directory' that only this process uses.`
+    throw new WalError('WAL_UNSUPPORTED', message)
+  }
+
+  consumers(): ConsumerInfo[] {
+    return (this.isOwner ? this.#config.owner()!.wal : this.#reader).consumers()
+  }
+
+  async waitForProcessed(name: string, index: number, options: ConsumerWaitOptions = {}): Promise<void> {
+    checkName('waitForProcessed()', name)
+    checkArgument('waitForProcessed()', 'index', index, rules.index)
+    checkOptions('waitForProcessed()', options, waitRules)
+    const { timeoutMs = Infinity, signal } = options
+    signal?.throwIfAborted()
+    const expiry = new AbortController()
+    const message = `Consumer '${name}' did not reach index ${index} within ${timeoutMs} ms.`
+    const cancel = systemClock.setTimer(() => expiry.abort(new WalError('WAL_TIMEOUT', message, { index })), timeoutMs)
+    const request = {
+      op: 'processed',
+      name,
+      index,
+      waitMs: Math.min(POLL_MS, this.#link.config.timeoutMs / 2),
+    } as const
+    try {
+      do this.#link.assertUsable()
+      while (!(await abortable(this.#link.calls.call(request, { signal: expiry.signal }), signal)))
+    } finally {
+      cancel()
+      expiry.abort()
+    }
+  }
+
+  // ---- lifecycle
+
+  close(): Promise<void> {
+    this.#closing ??= this.#config.leave().finally(() => this.#reader.close())
+    return this.#closing
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close()
+  }
+
+  #health(): HealthReport {
+    const { status } = this
+    if (status === 'closing' || status === 'closed') return { ok: false, status, reasons: [`The log is ${status}.`] }
+    const { failure } = this.#config.follower.log
+    if (failure !== undefined) return { ok: false, status, reasons: [failure.message] }
+    return this.isOwner ? this.#config.owner()!.health() : structuredClone(this.#link.health)
+  }
+}

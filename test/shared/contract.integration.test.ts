@@ -1,0 +1,82 @@
+import { beforeEach, describe, onTestFinished } from 'vitest'
+import { type Encoding, text, type Wal } from '../../src/index.js'
+import { type ShareOptions, shareWal } from '../../src/shared/index.js'
+import { appendSuite } from '../contract/append-suite.js'
+import { emptyBatchSuite } from '../contract/empty-batch-suite.js'
+import { type Fixture, realFixtures } from '../contract/fixture.js'
+import { headersSuite } from '../contract/headers-suite.js'
+import { ingestionSuite } from '../contract/ingestion-suite.js'
+import { keysSuite, producersSuite } from '../contract/keys-suite.js'
+import { readSuite } from '../contract/read-suite.js'
+import { reverseSuite } from '../contract/reverse-suite.js'
+import { IS_WINDOWS } from '../helpers/platform.js'
+import { IS_SOAK } from '../helpers/tier.js'
+
+const OWNER_MEMBERS = ['consumer', 'entryId']
+/** Calls on the owner that the suites expect to follow earlier appends, even if those were not awaited. */
+const ORDERED_CALLS = ['sync', 'rotate', 'truncateBefore', 'truncateAfter', 'reset', 'deleteProducer']
+
+/** These need the appends, the reads and the other members to be those of one object, with synchronous effects. */
+const INAPPLICABLE = [
+  'assigns the index and advances lastIndex synchronously',
+  'is compared with lastIndex, including uncommitted entries',
+  'follow truncations and resets that were not awaited',
+  'applies version, index and timestamp bounds in both directions',
+  'works in readable() and observe()',
+  'decodes only the entries that it delivers',
+  'a tail delivers history and new entries, and ends when the log closes',
+  'a tail never delivers a buffered entry that was truncated',
+  'are limited to 1,024 producers',
+  'is undone by truncateAfter() only if its entry is removed (pending)',
+  'reject an uncommitted index',
+  'handles abort, break and close() like a forward replay',
+]
+
+/** Opens a client that is not the owner. Members that a shared log lacks are those of the owner's `Wal`. */
+function clientFixture(): Fixture {
+  const fixture = realFixtures()()
+  async function openAs<Out, In>(encoding: Encoding<In, Out>, given: object = {}): Promise<Wal<Out, In>> {
+    const options = { ...(given as ShareOptions<Out, In>), encoding, timeoutMs: 100_000 }
+    let onOwner!: (owned: Wal<Out, In>) => void
+    const owning = new Promise<Wal<Out, In>>(resolve => {
+      onOwner = resolve
+    })
+    const owner = await shareWal(fixture.directory, { ...options, onOwner: owned => onOwner(owned) })
+    const [client, owned] = [await shareWal(fixture.directory, options), await owning]
+    const close = () => client.close().then(() => owner.close())
+    onTestFinished(close)
+    const appends: unknown[] = []
+    return new Proxy(owned, {
+      get(_, name: string) {
+        if (name === 'close') return close
+        const target = typeof name === 'string' && name in client && !OWNER_MEMBERS.includes(name) ? client : owned
+        const member = Reflect.get(target, name)
+        if (typeof member !== 'function') return member
+        return (...args: unknown[]) => {
+          if (ORDERED_CALLS.includes(name)) return Promise.allSettled(appends).then(() => member.apply(target, args))
+          const result = member.apply(target, args)
+          if (/^append(Batch|Entries)?$/.test(String(name))) appends.push(result)
+          return result
+        }
+      },
+    })
+  }
+  return { ...fixture, openAs, open: options => openAs(text(), options) }
+}
+
+describe.runIf(IS_SOAK && !IS_WINDOWS)('a client of a shared log', () => {
+  beforeEach(({ task, skip }) => {
+    if (INAPPLICABLE.includes(task.name)) skip()
+  })
+  const suites = [
+    appendSuite,
+    headersSuite,
+    keysSuite,
+    producersSuite,
+    emptyBatchSuite,
+    ingestionSuite,
+    readSuite,
+    reverseSuite,
+  ]
+  for (const suite of suites) describe(suite.name, () => suite(clientFixture))
+})

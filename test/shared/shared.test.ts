@@ -1,0 +1,343 @@
+import { once } from 'node:events'
+import { statSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { pipeline } from 'node:stream/promises'
+import { lastValueFrom, of, toArray } from 'rxjs'
+import { describe, expect, it, vi } from 'vitest'
+import { aggregates, health, json, openWal, text, verifyWal, type Wal } from '../../src/index.js'
+import { shareWal } from '../../src/shared/index.js'
+import { encodeFrame } from '../../src/shared/protocol.js'
+import { appendTo, observe } from '../../src/streams/rxjs/index.js'
+import { useWorkingDirectory, walrus } from '../cli/in-process.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { IS_WINDOWS } from '../helpers/platform.js'
+import { rejection, walError } from '../helpers/waiting.js'
+import { dataOf, sharedFixture } from './helpers.js'
+
+const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 100_000, interval: 5 })
+const numbers = (count: number) => Array.from({ length: count }, (_, i) => i + 1)
+const write = (stream: NodeJS.WritableStream, chunk: unknown) => stream.write(chunk as string)
+
+async function pair(name?: string) {
+  const fixture = sharedFixture(name)
+  const owned: Wal<unknown>[] = []
+  const owner = await fixture.share({ onOwner: wal => void owned.push(wal) })
+  const client = await fixture.share()
+  await eventually(() => expect(owned).toHaveLength(1))
+  return { ...fixture, owner, client, owned: owned[0]! }
+}
+
+it.runIf(IS_WINDOWS)('is unsupported on Windows', () => walError(shareWal('log'), 'WAL_UNSUPPORTED'))
+
+describe.runIf(!IS_WINDOWS)('shareWal()', () => {
+  it('appends through the owner with the results and errors of Wal', async () => {
+    const { owner, client, owned } = await pair('long-'.repeat(30))
+    expect([owner.isOwner, client.isOwner]).toEqual([true, false])
+    const metadata = { key: 'k', term: 2, headers: { a: 'b' } }
+    expect(await client.append('a', { ...metadata, timestamp: new Date(5), expectedVersion: 0 })).toBe(1)
+    expect(await client.appendBatch(['b', 'c'], { key: 'k' })).toEqual({
+      firstIndex: 2,
+      lastIndex: 3,
+      count: 2,
+      version: 3,
+    })
+    const producer = { id: 'p', sequence: 2n ** 60n }
+    await client.appendEntries([{ data: 'd', key: 'l' }], { producer })
+    await walError(client.append('e', { producer }), 'WAL_DUPLICATE')
+    await walError(client.append('e', { expectedLastIndex: 1 }), 'WAL_WRONG_EXPECTED_INDEX')
+    await walError(client.append('e', { key: 'k', expectedVersion: NaN }), 'WAL_INVALID_OPTION')
+    await walError(client.append(undefined), 'WAL_INVALID_ENTRY')
+    await walError(client.appendBatch([], { key: 'k', expectedVersion: 1 }), 'WAL_WRONG_EXPECTED_VERSION')
+    const conflict = await walError(client.append('e', { key: 'k', expectedVersion: 1 }), 'WAL_WRONG_EXPECTED_VERSION')
+    expect(conflict).toMatchObject({ key: 'k', expected: 1, actual: 3 })
+    expect(await client.get(1)).toMatchObject({ ...metadata, data: 'a', timestamp: 5, version: 1 })
+    await walError(client.tail(6).next(), 'WAL_INDEX_OUT_OF_RANGE')
+    await walError(client.getRange(6, 7), 'WAL_INDEX_OUT_OF_RANGE')
+    expect(await client.lastSequence('p')).toBe(producer.sequence)
+    expect(await client.keys().toArray()).toEqual(['k', 'l'])
+    expect(await client.entryId(4)).toBe(owned.entryId(4))
+    await client.close()
+    await walError(client.append('e'), 'WAL_CLOSED')
+    await walError(client.replay().toArray(), 'WAL_CLOSED')
+  })
+
+  it('reads every acknowledged change, across rotation and truncation', async () => {
+    const { client, owned } = await pair()
+    for (const n of numbers(30)) {
+      await owned.append(n, { key: 'k' })
+      if (n % 2) expect(await client.version('k')).toBe(n)
+      else expect(await client.replay({ key: 'k' }).toArray()).toHaveLength(n)
+      if (n % 10 === 0) await owned.rotate()
+    }
+    await owned.truncateAfter(29)
+    await owned.append('new')
+    expect((await client.get(30)).data).toBe('new')
+    await owned.truncateBefore(30)
+    expect(await dataOf(client)).toEqual(['new'])
+  })
+
+  it("starts a feed from 'end' at the time of the call", async () => {
+    const { client, owned } = await pair()
+    await owned.append('old')
+    const tail = client.tail({ from: 'end' })
+    const feed = client.readable({ from: 'end', as: 'sse' })
+    await client.append('new')
+    expect((await tail.next()).value).toMatchObject({ data: 'new' })
+    let events = ''
+    for await (const chunk of feed) if ((events += chunk).includes('"new"')) break
+    expect(events).not.toContain('"old"')
+    expect(await client.readable({ live: false }).toArray()).toHaveLength(2)
+  })
+
+  it('keeps call order and tails, and fails no call, when the owner closes', async () => {
+    const { owner, client, directory } = await pair()
+    const tailed = client.tail({ to: 300 }).toArray()
+    const appends: Promise<number>[] = []
+    let closed: Promise<void> | undefined
+    for (const n of numbers(300)) {
+      appends.push(client.append(n))
+      if (n === 100) closed = owner.close()
+      if (n % 10 === 0) await new Promise(setImmediate)
+    }
+    expect(await Promise.all(appends)).toEqual(numbers(300))
+    expect((await tailed).map(entry => entry.data)).toEqual(numbers(300))
+    await closed
+    expect([owner.isOwner, client.isOwner]).toEqual([false, true])
+    await client.close()
+    expect(await verifyWal(directory)).toMatchObject({ ok: true })
+  })
+
+  it('serves calls until onOwner has ended, and only then calls it in the next owner', async () => {
+    const { share } = sharedFixture()
+    const steps: string[] = []
+    const first = await share({
+      async onOwner(_, signal) {
+        steps.push('first')
+        await once(signal, 'abort')
+        await first.append('own')
+        await second.append('other')
+        steps.push('first ended')
+      },
+    })
+    const second = await share({ onOwner: () => void steps.push('second') })
+    await first.close()
+    await eventually(() => expect(steps).toEqual(['first', 'first ended', 'second']))
+    expect(await dataOf(second)).toEqual(['own', 'other'])
+  })
+
+  it('keeps serving and fails health() everywhere if onOwner rejects', async () => {
+    const { share } = sharedFixture()
+    const { logger, lines } = fakeLogger()
+    const owner = await share({ logger, onOwner: () => Promise.reject(new Error('no mail server')) })
+    const client = await share()
+    const reasons = ['onOwner has failed: no mail server.']
+    await eventually(() => expect([owner, client].map(wal => health(wal).reasons)).toEqual([reasons, reasons]))
+    expect(await client.append(1)).toBe(1)
+    expect(lines.filter(line => line.message === 'onOwner failed')).toHaveLength(1)
+  })
+
+  it('hands over if the application closes the owned log', async () => {
+    const { owner, client, owned } = await pair()
+    await owned.close()
+    expect(await client.append(1)).toBe(1)
+    await eventually(() => expect(owner.status).toBe('closed'))
+  })
+
+  it("waits for the owner's consumer without disturbing it", async () => {
+    const { share } = sharedFixture()
+    const seen: unknown[] = []
+    const onOwner = (owned: Wal<unknown>, signal: AbortSignal) =>
+      owned.consumer('view').run(entries => void seen.push(...entries.map(entry => entry.data)), { signal })
+    const [owner, client] = [await share({ onOwner }), await share({ onOwner })]
+    for (const n of numbers(3)) {
+      if (n === 3) await owner.close()
+      await client.waitForProcessed('view', await client.append(n))
+      expect(seen).toEqual(numbers(n))
+    }
+    await walError(client.waitForProcessed('other', 1, { timeoutMs: 1 }), 'WAL_TIMEOUT')
+    expect(client.consumers().map(info => info.name)).toEqual(['view'])
+  })
+
+  it('works with aggregates() and the RxJS adapters', async () => {
+    const { owner, client } = await pair()
+    const counters = [owner, client].map(wal => aggregates(wal, { initial: () => 0, evolve: count => count + 1 }))
+    const results = await Promise.all(numbers(6).map(n => counters[n % 2]!.update(`k${n % 3}`, count => [count])))
+    for (const { lastIndex, version } of results) expect(await client.get(lastIndex)).toMatchObject({ version })
+    expect(new Set(results.map(result => result.lastIndex)).size).toBe(6)
+    expect(await counters[0]!.load('k1')).toEqual({ state: 2, version: 2 })
+    const appended = await lastValueFrom(of('a', 'b').pipe(appendTo(client), toArray()))
+    expect(appended.map(entry => entry.data)).toEqual(['a', 'b'])
+    expect(await lastValueFrom(observe(client, { from: 7, live: false }).pipe(toArray()))).toEqual(appended)
+  })
+})
+
+describe.runIf(!IS_WINDOWS)('writable() of a shared log', () => {
+  it('skips the chunks that an earlier run stored, also one on a plain log', async () => {
+    const { client, owned } = await pair()
+    await pipeline(numbers(10), owned.writable({ producer: { id: 'p' } }))
+    const output = client.writable({ producer: { id: 'p' } })
+    await pipeline(numbers(5000), output)
+    expect(await output.settled()).toEqual({
+      committedEntries: 4990,
+      firstIndex: 11,
+      lastIndex: 5000,
+      skippedChunks: 10,
+    })
+    expect(await dataOf(client)).toEqual(numbers(5000))
+    await walError(pipeline([1], client.writable({ producer: { id: 'p' } })), 'WAL_MISMATCH')
+  })
+
+  it('stores nothing after a chunk that the owner rejects', async () => {
+    const { client } = await pair()
+    const chunks = [{ data: 1 }, { data: 2, key: 'k', expectedVersion: 7 }, { data: 3 }]
+    const error = await walError(pipeline(chunks, client.writable({ input: 'entry' })), 'WAL_WRONG_EXPECTED_VERSION')
+    expect(error.chunk).toBe(2)
+    await pipeline(['4\n5', '\n6'], client.writable({ input: 'lines' }))
+    expect(await dataOf(client)).toEqual([1, 4, 5, 6])
+  })
+
+  it('holds its producer id across processes until its client disconnects', async () => {
+    const { owner, client } = await pair()
+    write(client.writable({ producer: { id: 'p', sequence: Number } }), 1)
+    await eventually(async () => expect(await owner.lastSequence('p')).toBe(1n))
+    const append = () => owner.append(2, { producer: { id: 'p', sequence: 2 } })
+    await walError(append(), 'WAL_PRODUCER_ACTIVE')
+    await walError(pipeline([1], owner.writable({ producer: { id: 'p' } })), 'WAL_PRODUCER_ACTIVE')
+    await client.close()
+    await eventually(append)
+  })
+
+  it('continues across a handover', async () => {
+    const { owner, client } = await pair()
+    async function* source() {
+      for (const n of numbers(200)) {
+        if (n === 50) void owner.close()
+        if (n % 10 === 0) await new Promise(setImmediate)
+        yield n
+      }
+    }
+    await pipeline(source, client.writable({ producer: { id: 'p' } }))
+    expect(await dataOf(client)).toEqual(numbers(200))
+  })
+
+  it('fails if its sequence changed during a handover', async () => {
+    const { share, silentOwner } = sharedFixture()
+    const owner = await silentOwner()
+    const client = await share()
+    const output = client.writable({ producer: { id: 'p', sequence: Number } })
+    const failed = walError(once(output, 'finish'), 'WAL_MISMATCH')
+    write(output, 5)
+    await eventually(() => expect(owner.appends).toHaveLength(1))
+    await owner.wal.append('foreign', { producer: { id: 'p', sequence: 1 } })
+    await owner.handOver()
+    await failed
+    expect(await dataOf(client)).toEqual(['foreign'])
+  })
+})
+
+describe.runIf(!IS_WINDOWS)('failures of a shared log', () => {
+  it('never resends an append after a crash, nor sends the later appends of its producer', async () => {
+    const { share, silentOwner } = sharedFixture()
+    const owner = await silentOwner()
+    const client = await share()
+    // It fills the window, so that the later calls stay unsent.
+    const sent = client.append('x'.repeat(4 << 20), { producer: { id: 'p', sequence: 1 } })
+    const failures = [sent, client.append('next', { producer: { id: 'p', sequence: 2 } })].map(append =>
+      walError(append, 'WAL_OUTCOME_UNKNOWN'),
+    )
+    const unrelated = client.append('unrelated')
+    await eventually(() => expect(owner.appends).toHaveLength(1))
+    await owner.crash()
+    expect((await Promise.all(failures))[1]!.message).toContain('not sent')
+    await unrelated
+    expect(await dataOf(client)).toEqual(['unrelated'])
+  })
+
+  it('fails a stream whose chunk has an unknown outcome', async () => {
+    const { share, silentOwner } = sharedFixture()
+    const owner = await silentOwner()
+    const client = await share()
+    const failed = walError(pipeline([1, 2], client.writable()), 'WAL_OUTCOME_UNKNOWN')
+    await eventually(() => expect(owner.appends).toHaveLength(2))
+    await owner.crash()
+    await failed
+    expect(await dataOf(client)).toEqual([])
+  })
+
+  it('sends unanswered appends to the next owner after a goodbye, unless they were given up', async () => {
+    const { share, silentOwner } = sharedFixture()
+    const owner = await silentOwner()
+    const client = await share()
+    const controller = new AbortController()
+    const aborted = rejection(client.append(1, { producer: { id: 'p', sequence: 1 }, signal: controller.signal }))
+    const successor = rejection(client.append(2, { producer: { id: 'p', sequence: 2 } }))
+    const kept = client.append(3)
+    await eventually(() => expect(owner.appends).toHaveLength(3))
+    controller.abort()
+    await owner.handOver()
+    await Promise.all([successor, kept])
+    expect(await aborted).toMatchObject({ code: 'WAL_OUTCOME_UNKNOWN' })
+    expect(await dataOf(client)).toEqual([3])
+  })
+
+  it('times out while a process holds the lock without sharing the log', async () => {
+    const { directory, share } = sharedFixture()
+    const wal = await openWal(directory, { encoding: json() })
+    await walError(share({ timeoutMs: 20 }), 'WAL_TIMEOUT').finally(() => wal.close())
+  })
+
+  it('reports a takeover that cannot open the log, and recovers when it can', async () => {
+    const { directory, share, silentOwner } = sharedFixture()
+    const owner = await silentOwner()
+    const client = await share({ format: 'ndjson' })
+    await owner.crash()
+    await eventually(() => expect(health(client)).toMatchObject({ ok: false, status: 'failed' }))
+    await walError(client.append(1), 'WAL_MISMATCH')
+    await eventually(() =>
+      shareWal(directory, { encoding: json() }).then(async next => {
+        await eventually(() => client.append(1)).finally(() => next.close())
+      }),
+    )
+  })
+
+  it('rejects another encoding, protocol version or sync policy', async () => {
+    const { directory } = await pair()
+    await walError(shareWal(directory, { encoding: text(), timeoutMs: 100_000 }), 'WAL_MISMATCH')
+    await walError(shareWal(directory, { sync: 'never' as never }), 'WAL_INVALID_OPTION')
+    const other = sharedFixture()
+    await other.silentOwner(99)
+    await walError(other.share(), 'WAL_UNSUPPORTED_VERSION')
+  })
+
+  it('disconnects a client that sends a malformed or oversized frame', async () => {
+    const { client, rawClient } = await pair()
+    const malformed = ['{', 'null', '[1]', '[1,{"op":"append"}]', '[1,{"op":"append","entries":[{"bytes":9}]}]']
+    for (const frame of [Buffer.alloc(8, 0xff), ...malformed.map(message => encodeFrame([message]))]) {
+      const socket = await rawClient()
+      socket.resume().write(frame)
+      await new Promise(resolve => socket.once('close', resolve))
+    }
+    expect(await client.append(1)).toBe(1)
+  })
+
+  it('gives the socket the permissions of the log, and replaces a stale one', async () => {
+    const { directory, share } = sharedFixture()
+    await (await share({ fileMode: 0o640 })).close()
+    writeFileSync(join(directory, 'socket'), '')
+    await share()
+    const socket = statSync(join(directory, 'socket'))
+    expect([socket.isSocket(), socket.mode & 0o777]).toEqual([true, statSync(join(directory, 'manifest')).mode & 0o666])
+  })
+})
+
+describe.runIf(!IS_WINDOWS)('walrus append', () => {
+  useWorkingDirectory()
+
+  it('appends beside a shared log', async () => {
+    const { directory, client } = await pair()
+    await client.append(1)
+    const outcome = await walrus(['append', directory, '--producer', 'p'], '2\n3\n')
+    expect(JSON.stringify(outcome)).toContain('2 entries stored, 2 to 3')
+    expect(await dataOf(client)).toEqual([1, 2, 3])
+  })
+})
