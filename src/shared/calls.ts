@@ -25,6 +25,7 @@ interface Call {
   readonly payloads: readonly Uint8Array[]
   readonly bytes: number
   readonly isAppend: boolean
+  readonly isRelease: boolean
   /** The stream (a number) or producer (a string) whose later calls must not overtake this one. */
   readonly group: number | string | undefined
   readonly isFirst: boolean
@@ -72,7 +73,8 @@ export class Calls {
   /** Throws WAL_BACKPRESSURE synchronously. */
   call<T>(request: Request, { payloads = [], signal, isFirst = false }: CallOptions = {}): Promise<T> {
     const isAppend = request.op === 'append'
-    if (this.#queuedBytes >= MAX_QUEUED_BYTES && request.op !== 'release' && !isFirst) {
+    const isRelease = request.op === 'release'
+    if (this.#queuedBytes >= MAX_QUEUED_BYTES && !isRelease && !isFirst) {
       const message = `More than ${MAX_QUEUED_BYTES} bytes are waiting for the owner of ${this.#directory}. Nothing was appended. Await earlier calls and retry.`
       throw new WalError('WAL_BACKPRESSURE', message)
     }
@@ -86,7 +88,7 @@ export class Calls {
         : undefined
     const deadline = systemClock.monotonic() + this.#timeoutMs
     return new Promise((resolve, reject) => {
-      const call: Call = { id, text, payloads, bytes, isAppend, group, isFirst, deadline, resolve, reject }
+      const call: Call = { id, text, payloads, bytes, isAppend, isRelease, group, isFirst, deadline, resolve, reject }
       if (signal) call.unsubscribe = onAbort(signal, reason => this.#abandon(call, reason))
       this.#pending.add(call)
       if (isFirst) this.#queued = new Set([call, ...this.#queued])
@@ -211,7 +213,13 @@ export class Calls {
   /** Stops waiting for a call. */
   #abandon(call: Call, reason: unknown): void {
     const isUnknown = call.isAppend && this.#sent.has(call.id)
+    const isOwed = call.isRelease && this.#queued.has(call)
     this.#reject(call, isUnknown ? this.#outcomeUnknown('The wait timed out or was aborted', reason) : reason)
+    if (isOwed) {
+      // It is still sent. Otherwise an owner that was only frozen would keep the stream's producer ids.
+      this.#queued.add(call)
+      this.#queuedBytes += call.bytes
+    }
     if (call.cancellation === undefined) this.#cancelSuccessors(call.group, call.id)
   }
 
