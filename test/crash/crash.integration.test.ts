@@ -33,6 +33,11 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
     expect(await runSimulation('corrupt directories tried', 'structure/main.js', '--count', '300')).toBe(300)
   })
 
+  it("ends a follower's scan of a dead writer whose watermark has an impossible index", async () => {
+    const args = ['--seed', '987321', '--at', '47']
+    expect(await runSimulation('corrupt directories tried', 'structure/main.js', ...args)).toBe(1)
+  })
+
   it('detects every injected bug', async () => {
     expect(await runSimulation('negative controls caught', 'control.js')).toBe(CONTROLS.length)
   })
