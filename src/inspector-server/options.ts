@@ -1,3 +1,4 @@
+import { walRules } from '../core/options.js'
 import type { WalOptions } from '../core/types.js'
 import { checkOptions, invalidOption, type OptionRule, optionsOf, rules } from '../core/validate.js'
 
@@ -46,6 +47,9 @@ const pathRule: OptionRule = {
   isValid: value => String(value).startsWith('/'),
 }
 
+/** The log's own `retention` object can be passed as it is. Only its limits are used. */
+const unusedRule: OptionRule = { must: 'be valid for openWal()', isType: () => true }
+
 const optionRules = {
   token: tokenRule,
   allowChanges: rules.boolean,
@@ -53,13 +57,10 @@ const optionRules = {
   remote: rules.boolean,
   path: pathRule,
   retention: optionsOf({
+    ...Object.fromEntries(Object.keys(walRules.retention.options!).map(name => [name, unusedRule])),
     maxSegments: rules.count,
     maxBytes: rules.count,
     maxAgeMs: rules.count,
-    holdForConsumers: { must: 'be valid for openWal()', isType: () => true },
-    whenFull: { must: 'be valid for openWal()', isType: () => true },
-    deleteConsumed: { must: 'be valid for openWal()', isType: () => true },
-    archive: { must: 'be valid for openWal()', isType: () => true },
   }),
 }
 

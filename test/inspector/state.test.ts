@@ -27,6 +27,19 @@ async function writerAndFollower() {
   return { fileSystem, wal, external: client(follower) }
 }
 
+it('accepts the retention options of the log, and rejects others', async () => {
+  const retention = {
+    maxBytes: 1 << 20,
+    holdForConsumers: ['uplink'],
+    whenFull: 'pause',
+    deleteConsumed: true,
+    beforeDelete: async () => {},
+  } as const
+  const wal = track(await openLog(new SimulatedFileSystem(), { retention }))
+  inspectorFor(wal, { retention }).close()
+  expect(() => inspectorFor(wal, { retention: { archive: true } as never })).toThrow("'retention.archive'")
+})
+
 it('shows stored JSON without rounding or upcasting it', async () => {
   const fileSystem = new SimulatedFileSystem()
   const stored = '{"id":9223372036854775807}'
