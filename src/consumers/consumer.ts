@@ -14,6 +14,7 @@ import type {
 } from '../core/types.js'
 import { checkArgument, checkOptions, invalidOption, rules } from '../core/validate.js'
 import { onAbort } from '../util/abort.js'
+import { settlesWithin } from '../util/clock.js'
 import { emitIsolated } from '../util/emit.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
 import { nextTick } from '../util/timers.js'
@@ -390,12 +391,7 @@ export class Consumer<T> extends EventEmitter<ConsumerEvents> implements WalCons
     const active = this.#active
     active?.run.abort()
     if (active === undefined || active.run.isInHandler) return
-    let cancelTimer: (() => void) | undefined
-    const deadline = new Promise<void>(resolve => {
-      cancelTimer = this.#state.clock.setTimer(resolve, HANDLER_GRACE_MS, { keepAlive: true })
-    })
-    await Promise.race([active.ended, deadline])
-    cancelTimer?.()
+    await settlesWithin(this.#state.clock, active.ended, HANDLER_GRACE_MS)
   }
 
   #assertOpen(): void {

@@ -12,7 +12,7 @@ import { listenLocal, type Socket } from '../file-system/local-socket.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { MANIFEST_NAME, SOCKET_NAME } from '../segments/model/name.js'
 import { health } from '../telemetry/health.js'
-import { pauseOrAbort, systemClock } from '../util/clock.js'
+import { pauseOrAbort, settlesWithin, systemClock } from '../util/clock.js'
 import { setImmediate } from '../util/timers.js'
 import {
   type AppendRequest,
@@ -97,7 +97,7 @@ export class Owner {
   /** Aborts the signal of `onOwner` and waits for it. Requests are still served. */
   async resign(timeoutMs: number): Promise<void> {
     this.#resigning.abort()
-    if (await endsWithin(this.#task, timeoutMs)) return
+    if (await settlesWithin(systemClock, this.#task, timeoutMs)) return
     this.#options.logger.warn({ directory: this.wal.directory, timeoutMs }, 'onOwner did not stop in time')
   }
 
@@ -125,7 +125,11 @@ export class Owner {
     try {
       await this.wal.close()
     } finally {
-      await endsWithin(Promise.all([...this.#sessions].map(session => session.sayGoodbye())), GOODBYE_MS)
+      await settlesWithin(
+        systemClock,
+        Promise.all([...this.#sessions].map(session => session.sayGoodbye())),
+        GOODBYE_MS,
+      )
     }
   }
 
@@ -328,16 +332,4 @@ class Session {
 function parseProducer(producer: WireProducer) {
   checkOptions('a producer', producer, wireProducerRules)
   return { ...producer, sequence: checkSequence(BigInt(producer.sequence)) }
-}
-
-/** Resolves with false if `promise` is still pending after `timeoutMs`. */
-function endsWithin(promise: Promise<unknown>, timeoutMs: number): Promise<boolean> {
-  return new Promise(resolve => {
-    const cancel = systemClock.setTimer(() => resolve(false), timeoutMs, { keepAlive: true })
-    const end = () => {
-      cancel()
-      resolve(true)
-    }
-    promise.then(end, end)
-  })
 }

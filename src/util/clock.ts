@@ -50,3 +50,15 @@ export function pauseOrAbort(clock: Clock, delayMs: number, signal?: AbortSignal
     signal?.addEventListener('abort', abort, { once: true })
   })
 }
+
+/** Waits for `promise` while keeping the process alive. Resolves with false if it is still pending after `timeoutMs`. */
+export function settlesWithin(clock: Clock, promise: Promise<unknown>, timeoutMs: number): Promise<boolean> {
+  return new Promise(resolve => {
+    const cancel = clock.setTimer(() => resolve(false), timeoutMs, { keepAlive: true })
+    const end = () => {
+      cancel()
+      resolve(true)
+    }
+    promise.then(end, end)
+  })
+}
