@@ -244,8 +244,9 @@ class FileSnapshots<S> implements SnapshotStore<S> {
     const { revision, position } = read.metadata
     if (revision !== this.#revision) return { problem: `it has revision ${show(revision)}` }
     const { consumers, log } = internals
-    // A follower may not have seen the entries yet.
-    if (!consumers.isValidPosition(position)) await (log as Pick<ConsumableLog<unknown>, 'refresh'>).refresh?.()
+    // A follower may not have seen the entries yet, and the writer's watermark file trails its commits.
+    const follower = log as Pick<ConsumableLog<unknown>, 'refresh'> & { reachWriter?(): Promise<void> }
+    if (!consumers.isValidPosition(position)) await (follower.reachWriter?.() ?? follower.refresh?.())
     return consumers.isValidPosition(position) ? read : { problem: 'it includes entries that are not in the log' }
   }
 

@@ -4,10 +4,11 @@ import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { copyWal, followWal, json, snapshotStore, text, type Wal } from '../../src/index.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
+import { ManualClock } from '../helpers/manual-clock.js'
 import { directory, openLog, openLogWithDefaults } from '../helpers/open-log.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { rejection, walError } from '../helpers/waiting.js'
+import { rejection, turns, walError } from '../helpers/waiting.js'
 
 const open = openLogWithDefaults({ dsync: false })
 
@@ -142,6 +143,22 @@ describe('snapshotStore', () => {
     const follower = await followWal(directory, { fileSystem: fs, pollIntervalMs: 1e6 })
     await store.save(wal, await wal.append('new'), 'newest')
     expect((await store.load(follower))?.state).toBe('newest')
+    await follower.close()
+    await wal.close()
+  })
+
+  it('waits for a watermark that the writer has not published yet', async () => {
+    const clock = new ManualClock()
+    const fs = new SimulatedFileSystem()
+    const wal = await openLog(fs, { clock })
+    const store = snapshotStore<string>('/snapshots', { fileSystem: fs })
+    await wal.append('old')
+    const follower = await followWal(directory, { fileSystem: fs, pollIntervalMs: 1e6 })
+    await store.save(wal, await wal.append('new'), 'newest')
+    const loading = store.load(follower)
+    await turns(50)
+    clock.advance(1000)
+    expect((await loading)?.state).toBe('newest')
     await follower.close()
     await wal.close()
   })
