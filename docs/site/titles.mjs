@@ -1,0 +1,20 @@
+import { Converter, ReflectionKind } from 'typedoc'
+
+/** The sidebar's sections, by the folder of a page. */
+const SECTIONS = { guides: 'Guides', operations: 'Operations', reference: 'Reference', internals: 'Internals' }
+
+/**
+ * A TypeDoc plugin that names each page after its first heading and groups the pages by folder. TypeDoc would use the
+ * file name unless a page has front matter, which GitHub prints as a table.
+ */
+export function load({ converter }) {
+  converter.on(Converter.EVENT_RESOLVE_BEGIN, ({ project }) => {
+    for (const page of project.getReflectionsByKind(ReflectionKind.Document)) {
+      const folder = page.name.split('/')[0]
+      const heading = /^# (.+)/.exec(page.content[0].text)
+      if (heading === null) throw new Error(`${page.name} does not start with a heading`)
+      page.name = heading[1]
+      page.frontmatter.group = SECTIONS[folder] ?? 'Guides'
+    }
+  })
+}
