@@ -208,6 +208,11 @@ async function openInSession(session: Session, input: OpenOptions, clock: Clock)
   const { takeOver = true, lockTimeoutMs = 0, reconnectGraceMs = 5000, maxInFlight = DEFAULT_MAX_IN_FLIGHT } = input
   const store = new StreamStore(stream, emptyState(encoding.name, startIndex), messageBytes, logger)
   const capacity = store.space.capacity(config.max_bytes, maxInFlight, `Setting max_bytes of stream ${config.name}`)
+  const retainedBytes = input.retention?.maxBytes ?? 0
+  if (retainedBytes > capacity) {
+    const fields = { log: session.name, maxBytes: retainedBytes, capacity }
+    logger.warn(fields, 'retention.maxBytes exceeds the room in the stream, so the log will pause before it applies')
+  }
   // A commit larger than the stream could never be stored.
   const frameLimit = (defaultBytes: number) =>
     Math.min(input.frameMaxBytes ?? defaultBytes, messageBytes, Math.floor(capacity / 4))

@@ -118,6 +118,16 @@ it('removes nothing while the checkpoints cannot be read', async () => {
   await eventually(() => wal.firstIndex > 1)
 })
 
+it('warns if the stream fills before retention.maxBytes is reached', async () => {
+  const name = uniqueName()
+  const warn = vi.fn()
+  const options = { maxBytes: 500_000, logger: { debug() {}, info() {}, warn, error() {} } }
+  await (await openWriter(nats.nc, name, { ...options, retention: { maxBytes: 400_000 } })).close()
+  expect(warn).not.toHaveBeenCalled()
+  await openWriter(nats.nc, name, { ...options, retention: { maxBytes: 500_000 } })
+  expect(warn).toHaveBeenCalledExactlyOnceWith(expect.objectContaining({ maxBytes: 500_000 }), expect.any(String))
+})
+
 it('expires and reads entries correctly although a short mirror answers direct gets', async () => {
   const name = uniqueName()
   const { streams } = await jetstreamManager(nats.nc)
