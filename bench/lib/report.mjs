@@ -6,7 +6,9 @@ import { join } from 'node:path'
 const HEADINGS = {
   peers: 'Compared with embedded databases',
   operations: 'Individual operations',
-  keys: 'Keyed streams: 5 million events, 1 million keys',
+  keys: 'Keyed streams: 1 million events, 200,000 keys',
+  commands: 'An event-sourced service, against SQLite',
+  stalls: 'Event loop stalls',
   jetstream: 'JetStream: one server on loopback, fsync on every write',
 }
 /** The README also shows the workload with our worst result among the rest. */

@@ -1,7 +1,9 @@
+import { commands } from './commands.mjs'
 import { jetstream } from './jetstream.mjs'
 import { keys } from './keys.mjs'
 import { operations } from './operations.mjs'
 import { peers } from './peers.mjs'
+import { stalls } from './stalls.mjs'
 
 /**
  * @typedef {object} Workload
@@ -18,6 +20,6 @@ import { peers } from './peers.mjs'
  */
 
 /** @type {(Workload & { group: string })[]} */
-export const workloads = Object.entries({ peers, operations, keys, jetstream }).flatMap(([group, members]) =>
-  members.map(workload => ({ ...workload, group })),
+export const workloads = Object.entries({ peers, operations, keys, commands, stalls, jetstream }).flatMap(
+  ([group, members]) => members.map(workload => ({ ...workload, group })),
 )

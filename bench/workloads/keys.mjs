@@ -1,14 +1,15 @@
-// Keyed streams against an SQLite event table with a unique index, on 5 million JSON events over 1 million keys.
+// Keyed streams against an SQLite event table with a unique index, on 1 million JSON events over 200,000 keys.
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { payloads, random, rawJsonEncoding, serializedJson, times } from '../lib/data.mjs'
+import { random, rawJsonEncoding, serializedJson, times } from '../lib/data.mjs'
+import { INSERT_EVENT } from '../lib/event-stores.mjs'
 import { openSqlite } from '../lib/stores.mjs'
 
-const EVENTS = 5_000_000
+const EVENTS = 1_000_000
 /** These keys have 20 events each, spread evenly over the log. The others share the remaining events. */
-const LONG_KEYS = 10_000
-const SHORT_KEYS = 990_000
+const LONG_KEYS = 2000
+const SHORT_KEYS = 198_000
 
 const randomLongKey = ({ scaled }) => `account-${random(scaled(LONG_KEYS)) - 1}`
 const randomShortKey = ({ scaled }) => `order-${random(scaled(SHORT_KEYS)) - 1}`
@@ -44,12 +45,11 @@ async function openLog(context) {
 }
 
 async function openDatabase(context) {
-  const insertSql = 'INSERT INTO events (key, version, data) VALUES (?, ?, ?)'
   const directory = await context.fixture('keyed', async path => {
     const db = await openSqlite(path, 'OFF')
     db.pragma('journal_mode = MEMORY')
     db.exec('CREATE TABLE events (id INTEGER PRIMARY KEY, key TEXT, version INTEGER, data TEXT); BEGIN')
-    const insert = db.prepare(insertSql)
+    const insert = db.prepare(INSERT_EVENT)
     const texts = times(2500, i => String(serializedJson(i)))
     for (const batch of history(context))
       for (const [i, { key, version }] of batch.entries()) insert.run(key, version, texts[i])
@@ -58,14 +58,10 @@ async function openDatabase(context) {
   const db = await openSqlite(directory)
   context.after(() => db.close())
   return {
-    db,
-    insert: db.prepare(insertSql),
     version: db.prepare('SELECT max(version) FROM events WHERE key = ?').pluck(),
     read: db.prepare('SELECT data FROM events WHERE key = ? ORDER BY version').pluck(),
   }
 }
-
-const distinctKeys = context => [...new Set(times(100, () => randomShortKey(context)))]
 
 async function usedMemory() {
   // Array buffers are freed in the background after a collection.
@@ -145,23 +141,4 @@ export const keys = [
       },
     },
   },
-  // Last, because it modifies the shared fixture.
-  {
-    name: 'key-append',
-    title: 'Version lookup and checked durable append, 100 per commit',
-    unit: 'µs CPU',
-    target: 0.5,
-    contenders: {
-      async 'walrus-wal'(context) {
-        const wal = await openLog(context)
-        const append = async (key, i) => wal.append(payloads.json(i), { key, expectedVersion: await wal.version(key) })
-        return async () => (await Promise.all(distinctKeys(context).map(append))).length
-      },
-      async SQLite(context) {
-        const { db, insert, version } = await openDatabase(context)
-        const append = (key, i) => insert.run(key, version.get(key) + 1, JSON.stringify(payloads.json(i)))
-        return db.transaction(() => distinctKeys(context).map(append).length)
-      },
-    },
-  },
-].map(workload => ({ ...workload, skip, warmUpMs: 3000 }))
+].map(workload => ({ ...workload, skip, warmUpMs: 1000 }))
