@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 tools=$PWD/build/tools
 mkdir -p "$tools"
 
-packages=(btrfs-progs chromium e2fsprogs iproute2 mount postgresql python3 strace util-linux xfsprogs)
+packages=(btrfs-progs chromium e2fsprogs iproute2 maven mount postgresql python3 redis-server strace util-linux xfsprogs)
 if ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
   apt-get update -qq
   DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}"
@@ -29,6 +29,14 @@ if [ ! -x "$tools/promtool" ]; then
   apt-get update -qq
   (cd "$tools" && apt-get download prometheus && dpkg -x prometheus_*.deb prometheus && rm prometheus_*.deb)
   ln -sf "$tools/prometheus/usr/bin/promtool" "$tools/promtool"
+fi
+
+# The Kafka broker's jars. The tests run them with the Java runtime that the maven package depends on.
+if [ ! -d "$tools/kafka" ]; then
+  rm -rf "$tools/kafka.partial"
+  mvn --quiet --batch-mode --strict-checksums --file scripts/kafka-pom.xml -DoutputDirectory="$tools/kafka.partial" \
+    org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies
+  mv "$tools/kafka.partial" "$tools/kafka"
 fi
 
 from_go nats-server github.com/nats-io/nats-server/v2@v2.15.3

@@ -7,7 +7,7 @@ import { compileExamples } from './compile.js'
 
 const examples = readdirSync(fromRoot('examples')).filter(name => /^\d.*\.ts$/.test(name))
 /** These run in the integration tier. */
-const needServer = ['08-postgres-capture.ts', '09-jetstream-failover.ts']
+const needServer = ['08-postgres-capture.ts', '09-jetstream-failover.ts', '11-kafka-ingestion.ts']
 
 let compiled: string
 beforeAll(async () => {
