@@ -8,12 +8,13 @@ import { Transform } from './node-stream.js'
  * Returns a Transform that splits bytes into lines. To store lines in a log, `writable({ input: 'lines' })` is simpler.
  *
  * On an invalid line, the stream emits the preceding lines and then fails with `WAL_INVALID_ENTRY` or
- * `WAL_ENTRY_TOO_LARGE`. The error's `line` property counts from 1.
+ * `WAL_ENTRY_TOO_LARGE`. The error's `line` property counts from 1. Once the input has ended, `unterminatedBytes` is
+ * the length of a last line without a newline, or 0.
  *
  * @example
  * await pipeline(createReadStream('events.ndjson'), lines({ as: 'json' }), enrich, wal.writable())
  */
-export function lines(options: LinesOptions = {}): NodeTransform {
+export function lines(options: LinesOptions = {}): NodeTransform & { readonly unterminatedBytes: number } {
   checkOptions('lines()', options, lineRules())
   return new LineStream(new LineSplitter(options))
 }
@@ -26,6 +27,10 @@ class LineStream extends Transform {
   constructor(splitter: LineSplitter) {
     super({ readableObjectMode: true, decodeStrings: false })
     this.#splitter = splitter
+  }
+
+  get unterminatedBytes(): number {
+    return this.#splitter.unterminatedBytes
   }
 
   override _transform(chunk: Buffer | string, encoding: BufferEncoding, callback: TransformCallback): void {

@@ -149,6 +149,12 @@ describe('lines() validation', () => {
     expect(await lines({ unterminated: 'drop' }).end('a\n\ud83d').toArray()).toEqual(['a'])
   })
 
+  test('reports the length of an unterminated last line', async () => {
+    const streams = ['a\né', 'a\n'].map(input => lines({ unterminated: 'drop' }).end(input))
+    await Promise.all(streams.map(stream => stream.toArray()))
+    expect(streams.map(stream => stream.unterminatedBytes)).toEqual([2, 0])
+  })
+
   test('passes invalid lines to onInvalid and continues', async () => {
     const diverted: unknown[] = []
     const onInvalid = (error: WalError, line: Buffer) => diverted.push(error.line, line.toString('latin1'))
