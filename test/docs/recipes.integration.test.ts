@@ -1,5 +1,5 @@
 /*
- * Runs the code of docs/guides/recipes.md in child processes. Each recipe's "Usage" part is replaced by a driver that
+ * Runs the recipes and the ingestion guide's import in child processes. Each "Usage" part is replaced by a driver that
  * brings the log to `count` items and prints what the recipe made of them.
  */
 import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -9,7 +9,9 @@ import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 
-const sections = readFileSync(fromRoot('docs/guides/recipes.md'), 'utf8').split(/^## /m)
+const sections = ['recipes.md', 'exactly-once-ingestion.md'].flatMap(name =>
+  readFileSync(fromRoot('docs/guides', name), 'utf8').split(/^## /m),
+)
 
 const drivers = {
   'In-memory view': `
@@ -75,13 +77,6 @@ const drivers = {
     }
     console.log((await invoices.load('invoice')).state.paid)
     await wal.close()`,
-  'Resumable import': `
-    // Long lines spread the import over many commits.
-    const row = (_, id) => JSON.stringify({ id, padding: 'x'.repeat(1 << 20) })
-    fs.writeFileSync('rows', Array.from({ length: count }, row).join('\\n') + '\\n')
-    wal.on('commit', ({ firstIndex, lastIndex }) => { for (let i = firstIndex; i <= lastIndex; i++) killPoint() })
-    await retry(() => importFile('rows'))
-    await printIfSequential(wal, data => data.id)`,
   'Graceful shutdown': `
     while (wal.lastIndex < count) await retry(() => wal.append(String(wal.lastIndex)))
     let stopping
@@ -95,6 +90,13 @@ const drivers = {
     await (fault === 'deadline' ? running : consumer.waitForCaughtUp())
     await (stopping ?? shutDown(60_000))
     console.log(new Set(recorded()).size)`,
+  'From a file': `
+    // Long lines spread the import over many commits.
+    const row = (_, id) => JSON.stringify({ id, customer: 'c' + (id % 3), padding: 'x'.repeat(1 << 20) })
+    fs.writeFileSync('rows', Array.from({ length: count }, row).join('\\n') + '\\n')
+    wal.on('commit', ({ firstIndex, lastIndex }) => { for (let i = firstIndex; i <= lastIndex; i++) killPoint() })
+    await retry(() => importFile('rows'))
+    await printIfSequential(wal, data => data.id)`,
 }
 
 /** Replaces 'walrus-wal' for the recipe. Faults occur at the seventh opportunity. */

@@ -23,3 +23,9 @@ it.each(examples.filter(name => !needServer.includes(name)))('%s passes its own 
   const { ended, output } = await runNodeInTempDir([join(compiled, name.replace(/\.ts$/, '.js'))], 100_000)
   expect(ended, output).toBe(0)
 })
+
+it('prints the tested Kafka example unchanged in the guide', () => {
+  const example = readFileSync(fromRoot('examples/11-kafka-ingestion.ts'), 'utf8')
+  const guide = readFileSync(fromRoot('docs/guides/exactly-once-ingestion.md'), 'utf8')
+  expect(guide).toContain(example.slice(example.indexOf('import ')))
+})

@@ -1,0 +1,161 @@
+// Runs the inbox recipe with the loops of docs/reference/sources.md, against real brokers.
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { AckPolicy, jetstream, jetstreamManager } from '@nats-io/jetstream'
+import { Redis } from 'ioredis'
+import { transformSync } from 'rolldown/utils'
+import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { json, openWal } from 'walrus-wal'
+import { range } from '../contract/fixture.js'
+import { requireTools } from '../helpers/machine.js'
+import { runNode } from '../helpers/process.js'
+import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
+import { killProcess, NatsServer } from '../jetstream/server.js'
+
+const KILLS = 6
+const PER_ROUND = 150
+const WAIT = { timeout: 100_000 }
+
+/** The first code block below a heading, without its usage part and its declarations. */
+function codeOf(path: string, heading: string): string {
+  const section = readFileSync(fromRoot(path), 'utf8').split(`# ${heading}\n`)[1]!
+  return /```ts.*?\n(.*?)(```|\/\/ Usage)/s.exec(section)![1]!.replace(/^declare .*$/gm, '')
+}
+
+/** Kills the process at the 70th message, either before it is appended or between its commit and its acknowledgement. */
+const killSwitch = `
+  const fault = process.argv[2]
+  const store = receive
+  let calls = 0
+  receive = async (id, message) => {
+    const isDoomed = ++calls === 70
+    if (isDoomed && fault === 'before') process.kill(process.pid, 'SIGKILL')
+    const result = await store(id, message)
+    if (isDoomed && fault === 'after') process.kill(process.pid, 'SIGKILL')
+    console.log(result)
+  }
+`
+
+function createBridge(heading: string, driver: string) {
+  // Inside the repository, so that the imports resolve.
+  mkdirSync(fromRoot('build'), { recursive: true })
+  const cwd = mkdtempSync(fromRoot('build/inbox-'))
+  onTestFinished(() => rmSync(cwd, { recursive: true }))
+  const loop = codeOf('docs/reference/sources.md', heading).replace(/^import type \{ Redis/m, 'import { Redis')
+  const source = codeOf('docs/guides/recipes.md', 'Inbox') + loop + killSwitch + driver
+  writeFileSync(join(cwd, 'bridge.mjs'), transformSync('bridge.ts', source).code)
+  return {
+    async crash(round: number) {
+      const fault = round % 2 === 0 ? 'before' : 'after'
+      const { ended, output } = await runNode(['bridge.mjs', fault], { cwd, timeoutMs: 100_000 })
+      expect(ended, output).toBe('SIGKILL')
+    },
+    /** Returns the output. */
+    async runUntil(isDone: () => Promise<boolean>) {
+      const child = spawn(process.execPath, ['bridge.mjs'], { cwd })
+      onTestFinished(() => killProcess(child))
+      let output = ''
+      for (const stream of [child.stdout, child.stderr]) stream.on('data', chunk => (output += chunk))
+      await vi.waitUntil(() => child.exitCode !== null || isDone(), WAIT)
+      expect(child.exitCode, output).toBe(null)
+      await killProcess(child)
+      return output
+    },
+    async read<T>() {
+      await using inbox = await openWal(join(cwd, 'inbox'), { encoding: json<T>() })
+      return (await inbox.replay().toArray()).map(({ data }) => data)
+    },
+  }
+}
+
+const roundOf = (round: number) => range(round * PER_ROUND + 1, (round + 1) * PER_ROUND)
+const ascending = (numbers: number[]) => numbers.toSorted((a, b) => a - b)
+
+async function setUpRedis() {
+  requireTools('redis-server')
+  const directory = tempDirectory('redis')
+  const path = join(directory, 'socket')
+  const server = spawn('redis-server', ['--port', '0', '--unixsocket', path, '--save', ''], { stdio: 'ignore' })
+  const redis = new Redis({ path, lazyConnect: true })
+  onTestFinished(async () => {
+    redis.disconnect()
+    await killProcess(server)
+    rmSync(directory, { recursive: true })
+  })
+  await once(server, 'spawn')
+  await vi.waitUntil(() => existsSync(path), WAIT)
+  await redis.xgroup('CREATE', 'payments', 'inbox', '0', 'MKSTREAM')
+  // Only the last run claims, so every redelivered entry arrives after newer ones.
+  const driver = `await consume(new Redis(${JSON.stringify({ path })}), 'payments', 'c' + process.pid, fault ? 1e9 : 0)`
+  async function isDone() {
+    const [group] = (await redis.xinfo('GROUPS', 'payments')) as unknown[][]
+    const [[newestId] = []] = await redis.xrevrange('payments', '+', '-', 'COUNT', 1)
+    const field = (name: string) => group![group!.indexOf(name) + 1]
+    return field('pending') === 0 && field('last-delivered-id') === newestId
+  }
+  const send = (numbers: number[]) => Promise.all(numbers.map(n => redis.xadd('payments', '*', 'n', n)))
+  return { redis, send, isDone, bridge: createBridge('Redis consumer group', driver) }
+}
+
+beforeAll(assertBuildIsFresh)
+
+it('stores each entry of a Redis consumer group once across kills and XAUTOCLAIM', async () => {
+  const { send, isDone, bridge } = await setUpRedis()
+  for (let round = 0; round < KILLS; round++) {
+    await send(roundOf(round))
+    await bridge.crash(round)
+  }
+  expect(await bridge.runUntil(isDone)).toContain('duplicate')
+  const stored = (await bridge.read<string[]>()).map(([, n]) => Number(n))
+  expect(ascending(stored)).toEqual(range(1, KILLS * PER_ROUND))
+  expect(stored, 'entries were redelivered after newer ones').not.toEqual(ascending(stored))
+})
+
+it('reports pending Redis entries that were deleted before they were stored', async () => {
+  const { redis, send, isDone, bridge } = await setUpRedis()
+  const [first, second] = await send(roundOf(0))
+  await bridge.crash(0)
+  await redis.xtrim('payments', 'MAXLEN', PER_ROUND - 2)
+  expect(await bridge.runUntil(isDone)).toContain(`possibly lost: ${first} ${second}\n`)
+})
+
+it('stores each message of a JetStream durable consumer once across kills and a re-created JetStream stream', async () => {
+  const server = await NatsServer.start()
+  onTestFinished(() => server.remove())
+  const connection = await server.connect()
+  const manager = await jetstreamManager(connection)
+  const send = (numbers: number[]) => Promise.all(numbers.map(n => jetstream(connection).publish('payments', `${n}`)))
+  async function createStream() {
+    await manager.streams.add({ name: 'PAYMENTS', subjects: ['payments'] })
+    // An hour, so that only the last run gets redeliveries.
+    await manager.consumers.add('PAYMENTS', { durable_name: 'inbox', ack_policy: AckPolicy.Explicit, ack_wait: 3600e9 })
+  }
+  async function isDone() {
+    const { num_pending, num_ack_pending } = await manager.consumers.info('PAYMENTS', 'inbox')
+    return num_pending + num_ack_pending === 0
+  }
+  const bridge = createBridge(
+    'JetStream durable consumer',
+    `import { jetstream } from '@nats-io/jetstream'
+    import { connect } from '@nats-io/transport-node'
+    await consume(await jetstream(await connect({ servers: '127.0.0.1:${server.port}' })).consumers.get('PAYMENTS', 'inbox'))`,
+  )
+  await createStream()
+  for (let round = 0; round < KILLS; round++) {
+    await send(roundOf(round))
+    await bridge.crash(round)
+  }
+  await manager.consumers.update('PAYMENTS', 'inbox', { ack_wait: 1e9 })
+  expect(await bridge.runUntil(isDone)).toContain('duplicate')
+
+  await manager.streams.delete('PAYMENTS')
+  await createStream()
+  await send(roundOf(KILLS))
+  await bridge.runUntil(isDone)
+  const stored = await bridge.read<number>()
+  expect(ascending(stored)).toEqual(range(1, (KILLS + 1) * PER_ROUND))
+  expect(stored, 'messages were redelivered after newer ones').not.toEqual(ascending(stored))
+})
