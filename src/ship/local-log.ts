@@ -1,9 +1,7 @@
 import { isDeepStrictEqual } from 'node:util'
-import { crc32OfAll } from '../codec/bytes/crc32.js'
 import { EntryPositions, startScan } from '../codec/bytes/memory.js'
 import { createFormat } from '../codec/create-format.js'
-import { MAX_EPOCHS } from '../codec/metadata/manifest.js'
-import type { Format } from '../codec/record/format.js'
+import type { Epoch, Format } from '../codec/record/format.js'
 import { CheckpointDirectory, listConsumers } from '../consumers/checkpoint-directory.js'
 import type { Position, ReadableLog } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
@@ -13,19 +11,20 @@ import { readFully } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
 import { readManifest, readWatermark } from '../segments/catalog/load.js'
 import { type FollowView, Inconsistent, isAdvance, loadFollowView } from '../segments/follower/view.js'
+import { EpochHistory } from '../segments/model/epoch.js'
 import { CONSUMERS_NAME } from '../segments/model/name.js'
 import { emptyEnd, type Segment, type SegmentEnd } from '../segments/model/segment.js'
+import { readEpochs } from '../segments/reading/epoch-records.js'
 import { ScanFailure } from '../segments/reading/scan.js'
 import { readWindow } from '../segments/reading/window.js'
 import { type Clock, pauseOrAbort } from '../util/clock.js'
 import { type EntryRange, hasEntries } from './archive.js'
 import type { RestorePoint } from './object.js'
-import { commonHistory } from './plan.js'
+import { commonHistory, survivingIndex } from './plan.js'
 
 /** A read that overlaps a rotation or truncation can see inconsistent files. */
 const VIEW_ATTEMPTS = 20
 const VIEW_RETRY_MS = 10
-const TAIL_BYTES = 256
 const MIN_READ_BYTES = 64 << 10
 
 /** A buffer that grows on demand and is reused, which spares a busy writer most large allocations. */
@@ -99,21 +98,23 @@ export class LocalLog {
     })
   }
 
-  /** Whether the log contains the point's history, as opposed to being an older or diverged copy of the directory. */
-  async continues(point: RestorePoint): Promise<boolean> {
-    const { epochs, segments } = await this.view()
+  /**
+   * Whether the log contains the point's history, as opposed to being an older or diverged copy of the directory.
+   * Undefined if nothing contradicts that, but the log has deleted the segment that would prove it.
+   */
+  async continues(point: RestorePoint): Promise<boolean | undefined> {
+    const view = await this.view()
     const { counter, id } = point.epochs.at(-1)!
+    const epochs = this.#epochsSince(view, counter)
     if (epochs.at(-1)!.counter < counter || epochs.some(epoch => epoch.counter === counter && epoch.id !== id))
       return false
-    const segment = segments.find(segment => segment.id === point.segment.id)
-    if (segment === undefined) return segments.at(-1)!.id > point.segment.id
+    const segment = view.segments.find(segment => segment.id === point.segment.id)
+    if (segment === undefined) return view.segments.at(-1)!.id > point.segment.id ? undefined : false
     try {
-      // Truncation leaves the removed bytes in the file, so they are absent only if this copy never had them.
-      return (
-        segment.header.salt === point.segment.salt && (await this.tailCrc(segment, point.end.offset)) === point.tailCrc
-      )
+      // Truncation and erasure leave the commits in the file, so they are absent only if this copy never had them.
+      return segment.header.salt === point.segment.salt && (await this.#hasCommit(segment, point.end))
     } catch (error) {
-      if (isMissing(error)) return true // Deleted by the writer just now.
+      if (isMissing(error)) return undefined // Deleted by the writer just now.
       throw error
     }
   }
@@ -123,27 +124,51 @@ export class LocalLog {
    * both logs may have appended at the same indexes. If their common history is unknown, all entries count.
    */
   async lacks(point: RestorePoint): Promise<EntryRange | undefined> {
-    const { epochs, segments, lastIndex } = await this.view()
-    // Older epochs need not be consecutive, so a truncation could be missing among them.
-    const common = commonHistory(point, epochs.slice(-MAX_EPOCHS))
-    const { header } = segments[0]!
-    // The files do not record where the log ended before a reset().
-    const isKnown =
-      common !== undefined && (header.predecessor !== undefined || header.epoch.counter <= common.epoch.counter)
+    const view = await this.view()
+    const epochs = this.#epochsSince(view, 0)
+    const common = commonHistory(point, epochs)
+    const { epoch, predecessor } = view.segments[0]!.header
+    // The files do not record where the log ended before a reset(). Once the segment that it started is deleted, the only
+    // trace is an epoch that starts above the point's end.
+    const mayBeReset =
+      common !== undefined &&
+      epoch.counter > common.epoch.counter &&
+      (predecessor === undefined || survivingIndex(common.epoch, epochs) > point.end.lastIndex)
     const range = {
-      firstIndex: isKnown
-        ? Math.min(common.lastIndex, lastIndex) + 1
-        : Math.max(1, Math.min(point.firstIndex, point.end.lastIndex)),
+      firstIndex:
+        common === undefined || mayBeReset
+          ? Math.max(1, Math.min(point.firstIndex, point.end.lastIndex))
+          : Math.min(common.lastIndex, view.lastIndex) + 1,
       lastIndex: point.end.lastIndex,
     }
     return hasEntries(range) ? range : undefined
   }
 
-  async tailCrc({ path }: Segment, offset: number): Promise<number> {
-    const bytes = Buffer.alloc(Math.min(TAIL_BYTES, offset))
+  /** The manifest has only the newest epochs. The segments have every older one that still has entries. */
+  #epochsSince({ epochs, segments }: FollowView, counter: number): readonly Epoch[] {
+    return new EpochHistory(epochs, () => readEpochs(this.#fs, this.#format!, segments)).since(counter)
+  }
+
+  /** Whether the file has the commit that ends at `end`. Its CRC covers all earlier commits, and erasure preserves it. */
+  async #hasCommit({ path, header }: Segment, { commitOffset, offset, commitCrc }: SegmentEnd): Promise<boolean> {
+    if (commitOffset === 0) return true
+    const format = this.#format!
     const file = await this.#fs.open(path, 'read')
-    const length = await readFully(file, bytes, bytes.length, offset - bytes.length).finally(() => file.close())
-    return crc32OfAll(bytes.subarray(0, length))
+    const request = { offset: commitOffset, length: offset - commitOffset }
+    const window = await readWindow(file, request).finally(() => file.close())
+    const binding = format.bind(header)
+    const index = format.firstIndexAt(window, 0, binding)
+    if (index === undefined) return false
+    const { maxEntryBytes } = header
+    const state = startScan({
+      binding,
+      maxEntryBytes,
+      offset: commitOffset,
+      limit: offset,
+      index,
+      previousCrc: undefined,
+    })
+    return format.scan(window, state, new EntryPositions()).kind === 'end' && state.previousCrc === commitCrc
   }
 
   /**

@@ -61,9 +61,10 @@ export interface RestorePoint {
   /** The newest segment and its end. */
   segment: SegmentRef
   end: SegmentEnd
-  /** Checksum of the last bytes before `end`. Detects a log directory that was rolled back. */
-  tailCrc: number
+  /** The newest epochs, as in the manifest. */
   epochs: readonly Epoch[]
+  /** The epoch of the last entry if the newest segment has no entries. It can be older than all of `epochs`. */
+  lastEntryEpoch: Epoch | null
   consumers: [name: string, position: Position][]
   /** Entries that the log deleted before they were shipped, oldest first. */
   gaps?: { firstIndex: number; lastIndex: number }[]

@@ -44,8 +44,11 @@ export interface Claimant {
   ownerId: string
   firstIndex: number
   takeOver: boolean
-  /** Whether the log continues from a point shipped under its owner id. A file-level copy shares the id but may not. */
-  continues(point: RestorePoint): Promise<boolean>
+  /**
+   * Whether the log continues from a point shipped under its owner id, or undefined if it has deleted the evidence. A
+   * file-level copy shares the id but may not continue.
+   */
+  continues(point: RestorePoint): Promise<boolean | undefined>
   /** The entries of a point that the log lacks. Undefined for a rollback or promotion, which accept any point. */
   lacks: ((point: RestorePoint) => Promise<EntryRange | undefined>) | undefined
 }
@@ -142,7 +145,9 @@ async function prepareClaim(archive: Archive, claimant: Claimant): Promise<Objec
   const point = await archive.findPoint(header.last, 'backward')
   const claim = { ...header, ...own, firstIndex: header.lastIndex + 1 }
   if (header.ownerId === ownerId) {
-    if (point === undefined || (await claimant.continues(point))) return claim
+    // A log that has shipped the point itself may have truncated and deleted its segment since.
+    if (point === undefined || ((await claimant.continues(point)) ?? point.generation === header.generation))
+      return claim
     // This log has claimed the archive but shipped nothing yet. A promotion may have stopped before it caught up.
     if (point.generation !== header.generation) return assertNothingLost(archive, claimant, point).then(() => claim)
   }

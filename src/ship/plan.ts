@@ -55,8 +55,9 @@ export function commonHistory(
   point: RestorePoint,
   epochs: readonly Epoch[],
 ): { epoch: Epoch; lastIndex: number } | undefined {
-  const epoch = point.epochs.findLast(({ id }) => epochs.some(own => own.id === id))
-  if (epoch === undefined) return undefined
+  const ids = new Set(epochs.map(({ id }) => id))
+  const epoch = [point.lastEntryEpoch, ...point.epochs].findLast(epoch => epoch && ids.has(epoch.id))
+  if (!epoch) return undefined
   const lastIndex = Math.min(point.end.lastIndex, survivingIndex(epoch, epochs), survivingIndex(epoch, point.epochs))
   return { epoch, lastIndex }
 }

@@ -254,7 +254,8 @@ export class Uploader {
     fields: Pick<RestorePoint, 'base' | 'sequence' | 'time' | 'setbacks' | 'partial' | 'end'>,
   ): Promise<RestorePoint> {
     const { local, claim } = this.#config
-    const { lastIndex, offset } = fields.end
+    const { lastIndex } = fields.end
+    const { header } = view.segments[slot]!
     const previous = new Map(this.#point?.consumers)
     const consumers: RestorePoint['consumers'] = []
     for (const [name, current] of await local.checkpoints(claim.logId)) {
@@ -270,8 +271,8 @@ export class Uploader {
       encoding: view.manifest.encoding,
       firstIndex: Math.min(view.firstIndex, lastIndex + 1),
       segment: segmentRef(view, slot),
-      tailCrc: await local.tailCrc(view.segments[slot]!, offset),
       epochs: view.epochs.slice(-MAX_EPOCHS),
+      lastEntryEpoch: lastIndex < header.firstIndex ? (header.epochBefore ?? null) : null,
       consumers,
       gaps: this.#gaps,
       samples: [],

@@ -2,7 +2,7 @@ import { describe, expect, it, vi } from 'vitest'
 import { text, type Wal } from '../../src/index.js'
 import { objectName } from '../../src/ship/archive.js'
 import { verifyArchive } from '../../src/ship/index.js'
-import { DAY_MS, expectSameLog, fill, shipEach, shippedLog } from './fixture.js'
+import { type ArchiveFixture, DAY_MS, expectSameLog, fill, shipEach, shippedLog } from './fixture.js'
 
 const lacks = (firstIndex: number, lastIndex: number) => ({
   code: 'WAL_FENCED',
@@ -18,6 +18,16 @@ async function ownerAndCopy() {
   return { ...log, copy: await log.fixture.restored() }
 }
 
+/** Restarts a writer until its manifest no longer has any of the earlier epochs. */
+async function restartOften(fixture: ArchiveFixture, wal: Wal<string>): Promise<Wal<string>> {
+  for (let i = 0; i <= 100; i++) {
+    await wal.close()
+    wal = await fixture.open({ directory: wal.directory })
+    await fill(wal, 1)
+  }
+  return wal
+}
+
 type Change = (owner: Wal<string>, copy: Wal<string>) => Promise<unknown>
 
 describe('takeOver', () => {
@@ -28,6 +38,18 @@ describe('takeOver', () => {
     ['the owner appended and deleted', 6, 8, owner => fill(owner, 3).then(() => owner.truncateBefore(9))],
     ['the copy was truncated', 3, 5, (_, copy) => copy.truncateAfter(2).then(() => fill(copy, 10))],
     ['the copy was reset', 1, 8, (owner, copy) => fill(owner, 3).then(() => copy.reset(100))],
+    [
+      'the copy was reset, and has deleted the first segment since',
+      1,
+      8,
+      async (owner, copy) => {
+        await fill(owner, 3)
+        await copy.reset(100)
+        await fill(copy, 1)
+        await copy.rotate()
+        await copy.truncateBefore(101)
+      },
+    ],
     [
       'the logs share no recent epoch',
       1,
@@ -54,6 +76,27 @@ describe('takeOver', () => {
   ])('succeeds if %s', async (_, change) => {
     const { fixture, wal, shipper, copy } = await ownerAndCopy()
     await change(wal, copy)
+    await shipper.flush()
+    await fixture.ship(copy, { takeOver: true })
+    await expectSameLog(await fixture.restored(), copy)
+  })
+
+  it('succeeds after the copy has restarted more than 100 times', async () => {
+    const { fixture, copy } = await ownerAndCopy()
+    const restarted = await restartOften(fixture, copy)
+    await fixture.ship(restarted, { takeOver: true })
+    await expectSameLog(await fixture.restored(), restarted)
+  })
+
+  it('names exactly the lacking entries after the copy has restarted more than 100 times', async () => {
+    const { fixture, wal, shipper, copy } = await ownerAndCopy()
+    await shipEach(wal, shipper, 2)
+    await expect(fixture.ship(await restartOften(fixture, copy), { takeOver: true })).rejects.toMatchObject(lacks(6, 7))
+  })
+
+  it('succeeds after the owner has started more than 100 epochs that kept no entries', async () => {
+    const { fixture, wal, shipper, copy } = await ownerAndCopy()
+    for (let i = 0; i <= 100; i++) await fill(wal, 1).then(() => wal.truncateAfter(5))
     await shipper.flush()
     await fixture.ship(copy, { takeOver: true })
     await expectSameLog(await fixture.restored(), copy)
@@ -104,6 +147,9 @@ describe('a promotion', () => {
     await expect(replica.promote({ encoding: text() })).rejects.toMatchObject({ code: 'WAL_CLOSED' })
     await expect(shipper.flush()).rejects.toMatchObject({ code: 'WAL_FENCED' })
     const opened = await fixture.open({ directory: '/replica' }, fixture.fs.killImage({ seed: 0 }))
+    await expect(fixture.ship(opened)).rejects.toMatchObject(lacks(3, 3))
+    await fill(opened, 2)
+    await opened.truncateBefore(4) // Deletes the segment that shows where the download stopped.
     await expect(fixture.ship(opened)).rejects.toMatchObject(lacks(3, 3))
     const promoted = fixture.track(await (await fixture.replicate('/replica')).promote({ encoding: text() }))
     await expectSameLog(promoted, wal)

@@ -39,7 +39,7 @@ export const SHIP: readonly Mutant[] = [
   {
     name: 'archive: an outdated disk snapshot restarts as the owner',
     file: 'src/ship/ownership.ts',
-    from: 'point === undefined || (await claimant.continues(point))',
+    from: 'await claimant.continues(point)',
     to: 'true',
     suites: ['test/ship/ownership.test.ts'],
   },
@@ -81,22 +81,22 @@ export const SHIP: readonly Mutant[] = [
   {
     name: 'archive: a takeover compares only indexes',
     file: 'src/ship/local-log.ts',
-    from: 'Math.min(common.lastIndex, lastIndex) + 1',
-    to: 'lastIndex + 1',
+    from: 'Math.min(common.lastIndex, view.lastIndex) + 1',
+    to: 'view.lastIndex + 1',
     suites: ['test/ship/takeover.test.ts'],
   },
   {
     name: 'archive: a takeover compares only epochs',
     file: 'src/ship/local-log.ts',
-    from: 'Math.min(common.lastIndex, lastIndex) + 1',
+    from: 'Math.min(common.lastIndex, view.lastIndex) + 1',
     to: 'common.lastIndex + 1',
     suites: ['test/ship/takeover.test.ts'],
   },
   {
     name: 'archive: a takeover trusts the indexes that reset() skipped',
     file: 'src/ship/local-log.ts',
-    from: 'header.predecessor !== undefined ||',
-    to: 'true ||',
+    from: 'common === undefined || mayBeReset',
+    to: 'common === undefined',
     suites: ['test/ship/takeover.test.ts'],
   },
   {
