@@ -15,8 +15,15 @@ export interface WalInternals {
   /** The FileSystem that the log was opened with. Undefined for JetStream. */
   readonly fileSystem: unknown
   readonly logger: Logger | undefined
-  /** Set for a shared log, whose `log` is a follower. `acceptedAppends` counts the appends that passed validation. */
-  readonly shared?: { health(): HealthReport; acceptedAppends(): number }
+  /** Set for a shared log, whose `log` is a follower. */
+  readonly shared?: { health(): HealthReport; appendSeries(): AppendSeries }
+}
+
+/** Appends to a shared log of which none is stored after one was rejected, although the owner checks them later. */
+export interface AppendSeries {
+  /** Throws if the value is invalid or an earlier one is known to be rejected. */
+  append(data: unknown): Promise<number>
+  end(): void
 }
 
 /** A registered symbol, because a process may load both the ESM and the CommonJS build. */

@@ -20,7 +20,7 @@ export async function connectLocal(path: string): Promise<Socket | undefined> {
       // Errors also close the socket, which is what callers react to.
       const socket = connect(short).on('error', () => undefined)
       await once(socket, 'connect')
-      return socket.unref()
+      return ignoreWriteErrors(socket).unref()
     })
   } catch (error) {
     if (NOT_LISTENING.has((error as NodeJS.ErrnoException).code!)) return undefined
@@ -29,19 +29,32 @@ export async function connectLocal(path: string): Promise<Socket | undefined> {
 }
 
 /**
+ * A write to a peer that has exited fails with EPIPE, and Node.js then discards what the peer sent before it exited.
+ * Without that error, the socket delivers the remaining data and then closes.
+ */
+function ignoreWriteErrors(socket: Socket): Socket {
+  const { _write: write, _writev: writev } = socket
+  socket._write = (chunk, encoding, callback) => write.call(socket, chunk, encoding, () => callback())
+  socket._writev = (chunks, callback) => writev!.call(socket, chunks, () => callback())
+  return socket
+}
+
+/**
  * Listens on `path`, replacing a stale socket, so the caller must hold the log's lock. Connecting requires write
  * permission, and the socket gets the owner and mode of the file `like`. It is bound in a private directory and then
  * renamed, so it is never reachable with other permissions. Resolves with a function that stops listening.
  */
 export async function listenLocal(path: string, like: string, accept: (socket: Socket) => void): Promise<() => void> {
-  const staging = `${path}.tmp`
+  const random = randomBytes(6).toString('hex')
+  let staging = `${path}.tmp`
+  // The directory of another user's crashed process cannot be removed.
+  await rm(staging, { recursive: true, force: true }).catch(() => (staging = `${path}.${random}.tmp`))
   // Node.js unlinks the bound path on close, when a /proc path may lead to another directory. A random name is harmless.
-  const bound = `${staging}/${randomBytes(6).toString('hex')}`
+  const bound = `${staging}/${random}`
   const server = createServer(socket => accept(socket.on('error', () => undefined).unref()))
   // A failed accept(), such as EMFILE, affects only that client, which retries.
   server.on('error', () => undefined).unref()
   try {
-    await rm(staging, { recursive: true, force: true })
     await mkdir(staging, { mode: 0o700 })
     // Without `exclusive`, node:cluster would listen in the primary process.
     await withShortPath(bound, short => once(server.listen({ path: short, exclusive: true }), 'listening'))

@@ -5,12 +5,17 @@ import { systemClock } from '../util/clock.js'
 import { setImmediate } from '../util/timers.js'
 import { encodeFrame, errorFromWire, type OwnerMessage, type Request } from './protocol.js'
 
-/** Unanswered bytes at which sending pauses. This bounds what one client adds to the owner's memory. */
+/**
+ * Unanswered bytes at which sending pauses. This bounds what one client adds to the owner's memory. The chunks of a
+ * writable do not count: it has its own window, and chunks that wait for space must not block other calls.
+ */
 const WINDOW_BYTES = 4 << 20
 /** Unsent bytes at which calls are rejected. */
 const MAX_QUEUED_BYTES = 64 << 20
 /** Approximate memory of a call's bookkeeping. */
 const CALL_BYTES = 256
+/** Timeouts count timer ticks instead of time, so that a blocked event loop in this process is not blamed on the owner. */
+const TICKS_PER_TIMEOUT = 10
 
 interface CallOptions {
   payloads?: readonly Uint8Array[]
@@ -24,12 +29,16 @@ interface Call {
   readonly text: string
   readonly payloads: readonly Uint8Array[]
   readonly bytes: number
+  /** The part of `bytes` that counts toward WINDOW_BYTES and MAX_QUEUED_BYTES. */
+  readonly countedBytes: number
   readonly isAppend: boolean
   readonly isRelease: boolean
   /** The stream (a number) or producer (a string) whose later calls must not overtake this one. */
   readonly group: number | string | undefined
   readonly isFirst: boolean
-  readonly deadline: number
+  /** What a call of a writable does while the log is paused. Other calls time out as usual. */
+  whenPaused: 'wait' | 'give up' | undefined
+  ticksLeft: number
   readonly resolve: (value: never) => void
   readonly reject: (error: unknown) => void
   unsubscribe?: () => void
@@ -49,6 +58,8 @@ interface Call {
 export class Calls {
   /** Number of frames sent so far. */
   frames = 0
+  /** Set from a timeout until the next message from an owner. */
+  isUnresponsive = false
   readonly #directory: string
   readonly #timeoutMs: number
   /** Unsettled calls, oldest first. */
@@ -60,6 +71,7 @@ export class Calls {
   #sentBytes = 0
   #blocker: Call | undefined
   #connection: { socket: Socket; maxFrameBytes: number } | undefined
+  #isPaused = false
   #nextId = 1
   #isScheduled = false
   #cancelTimer: (() => void) | undefined
@@ -74,26 +86,40 @@ export class Calls {
   call<T>(request: Request, { payloads = [], signal, isFirst = false }: CallOptions = {}): Promise<T> {
     const isAppend = request.op === 'append'
     const isRelease = request.op === 'release'
-    if (this.#queuedBytes >= MAX_QUEUED_BYTES && !isRelease && !isFirst) {
+    const isOfWritable = isAppend ? request.waits : request.op === 'lease'
+    if (this.#queuedBytes >= MAX_QUEUED_BYTES && !isRelease && !isOfWritable) {
       const message = `More than ${MAX_QUEUED_BYTES} bytes are waiting for the owner of ${this.#directory}. Nothing was appended. Await earlier calls and retry.`
       throw new WalError('WAL_BACKPRESSURE', message)
     }
     const id = this.#nextId++
     const text = JSON.stringify([id, request])
     const bytes = payloads.reduce((sum, { length }) => sum + length, Buffer.byteLength(text) + CALL_BYTES)
-    const group = isAppend
-      ? (request.stream ?? request.producer?.id)
-      : request.op === 'lease'
-        ? request.stream
-        : undefined
-    const deadline = systemClock.monotonic() + this.#timeoutMs
     return new Promise((resolve, reject) => {
-      const call: Call = { id, text, payloads, bytes, isAppend, isRelease, group, isFirst, deadline, resolve, reject }
+      const call: Call = {
+        id,
+        text,
+        payloads,
+        bytes,
+        countedBytes: isOfWritable ? 0 : bytes,
+        isAppend,
+        isRelease,
+        group: isAppend
+          ? (request.stream ?? request.producer?.id)
+          : request.op === 'lease'
+            ? request.stream
+            : undefined,
+        isFirst,
+        whenPaused: isOfWritable ? 'wait' : undefined,
+        // The first tick of a running timer can be due at once.
+        ticksLeft: TICKS_PER_TIMEOUT + (this.#cancelTimer ? 1 : 0),
+        resolve,
+        reject,
+      }
       if (signal) call.unsubscribe = onAbort(signal, reason => this.#abandon(call, reason))
       this.#pending.add(call)
       if (isFirst) this.#queued = new Set([call, ...this.#queued])
       else this.#queued.add(call)
-      this.#queuedBytes += bytes
+      this.#queuedBytes += call.countedBytes
       if (this.#cancelTimer === undefined) this.#startTimer()
       this.#schedule()
     })
@@ -101,14 +127,30 @@ export class Calls {
 
   connected(socket: Socket, maxFrameBytes: number): void {
     this.#connection = { socket, maxFrameBytes }
+    socket.on('drain', () => this.#schedule())
     this.#schedule()
+  }
+
+  /** Records whether the owner's log is waiting for space. */
+  setPaused(isPaused: boolean): void {
+    this.#isPaused = isPaused
+    this.#schedule()
+    if (!isPaused) return
+    const reason = new WalError('WAL_NO_SPACE', `The log in ${this.#directory} is full, and the stream was closed.`)
+    for (const call of this.#pending) if (call.whenPaused === 'give up') this.#abandon(call, reason)
+  }
+
+  /** Rejects the calls of a writable if or when the log is paused, because a pause can last indefinitely. */
+  stopWaitingForSpace(stream: number): void {
+    for (const call of this.#pending) if (call.group === stream) call.whenPaused = 'give up'
+    this.setPaused(this.#isPaused)
   }
 
   answer({ id, value, error }: OwnerMessage): void {
     const call = this.#sent.get(id!)
     if (call === undefined) return
     this.#sent.delete(call.id)
-    this.#sentBytes -= call.bytes
+    this.#sentBytes -= call.countedBytes
     if (this.#blocker === call) this.#blocker = undefined
     if (error === undefined) {
       if (this.#settle(call)) call.resolve(value as never)
@@ -131,9 +173,10 @@ export class Calls {
     for (const call of unanswered) if (call.cancellation) this.#reject(call, call.cancellation)
     const repeated = unanswered.filter(call => this.#pending.has(call))
     this.#queued = new Set([...repeated, ...this.#queued])
-    for (const { bytes } of repeated) this.#queuedBytes += bytes
+    for (const { countedBytes } of repeated) this.#queuedBytes += countedBytes
     this.#sent.clear()
     this.#sentBytes = 0
+    this.#isPaused = false
     this.#connection = this.#blocker = undefined
   }
 
@@ -163,11 +206,14 @@ export class Calls {
 
   #send(): void {
     this.#isScheduled = false
-    if (!this.#connection?.socket.writable) return
+    if (!this.#connection?.socket.writable || this.#connection.socket.writableNeedDrain) return
     const { socket, maxFrameBytes } = this.#connection
     const calls: Call[] = []
+    let frameBytes = 0
     for (const call of this.#queued) {
-      if (this.#sentBytes >= WINDOW_BYTES || this.#blocker !== undefined) break
+      // A paused log admits nothing, and the appends that fill the window must not keep reads from being answered.
+      const isWindowFull = this.#sentBytes >= WINDOW_BYTES && !this.#isPaused
+      if (isWindowFull || frameBytes >= WINDOW_BYTES || this.#blocker !== undefined) break
       if (call.bytes > maxFrameBytes - WINDOW_BYTES) {
         const message = `The batch of ${call.bytes} bytes exceeds maxBatchBytes of the owner of ${this.#directory}. Raise the option or split the batch.`
         this.#abandon(call, new WalError('WAL_BATCH_TOO_LARGE', message))
@@ -175,7 +221,8 @@ export class Calls {
       }
       this.#dequeue(call)
       this.#sent.set(call.id, call)
-      this.#sentBytes += call.bytes
+      this.#sentBytes += call.countedBytes
+      frameBytes += call.bytes
       if (call.isFirst) this.#blocker = call
       calls.push(call)
     }
@@ -188,26 +235,32 @@ export class Calls {
         payloads,
       ),
     )
+    this.#schedule()
   }
 
-  /** One timer serves all calls, because their deadlines ascend. It also keeps the process alive. */
+  /** One timer serves all calls. It also keeps the process alive. */
   #startTimer(): void {
-    const [oldest] = this.#pending
-    const delayMs = oldest && Math.max(0, oldest.deadline - systemClock.monotonic())
-    // Answers that arrived while this process was blocked are read before setImmediate() runs.
-    const expire = () => setImmediate(() => this.#expire())
-    this.#cancelTimer = oldest && systemClock.setTimer(expire, delayMs!, { keepAlive: true })
+    const cancel = systemClock.setTimer(
+      // Answers that have already arrived are read before setImmediate() runs.
+      () => setImmediate(() => this.#cancelTimer === cancel && this.#tick()),
+      this.#timeoutMs / TICKS_PER_TIMEOUT,
+      { keepAlive: true },
+    )
+    this.#cancelTimer = cancel
   }
 
-  #expire(): void {
-    const now = systemClock.monotonic()
-    for (const call of this.#pending) {
-      if (call.deadline > now) break
-      const message = `No owner of ${this.#directory} answered within ${this.#timeoutMs} ms (option 'timeoutMs'). The owner may be frozen or recovering, or a process may hold the lock without sharing the log.`
-      this.#abandon(call, new WalError('WAL_TIMEOUT', message))
-    }
-    this.#cancelTimer?.()
+  #tick(): void {
     this.#startTimer()
+    for (const call of this.#pending) {
+      if (this.#isPaused && call.whenPaused === 'wait') call.ticksLeft = TICKS_PER_TIMEOUT
+      else if (--call.ticksLeft === 0) {
+        const message = `No owner of ${this.#directory} answered within ${this.#timeoutMs} ms (option 'timeoutMs'). The owner may be frozen or recovering, or a process may hold the lock without sharing the log.`
+        const isWaitingForSpace = this.#isPaused && call.isAppend
+        this.isUnresponsive ||= !isWaitingForSpace
+        const noSpace = `The log in ${this.#directory} was full for ${this.#timeoutMs} ms (option 'timeoutMs').`
+        this.#abandon(call, new WalError('WAL_TIMEOUT', isWaitingForSpace ? noSpace : message))
+      }
+    }
   }
 
   /** Stops waiting for a call. */
@@ -218,7 +271,7 @@ export class Calls {
     if (isOwed) {
       // It is still sent. Otherwise an owner that was only frozen would keep the stream's producer ids.
       this.#queued.add(call)
-      this.#queuedBytes += call.bytes
+      this.#queuedBytes += call.countedBytes
     }
     if (call.cancellation === undefined) this.#cancelSuccessors(call.group, call.id)
   }
@@ -257,6 +310,6 @@ export class Calls {
   }
 
   #dequeue(call: Call): void {
-    if (this.#queued.delete(call)) this.#queuedBytes -= call.bytes
+    if (this.#queued.delete(call)) this.#queuedBytes -= call.countedBytes
   }
 }

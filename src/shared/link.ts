@@ -9,11 +9,11 @@ import { SOCKET_NAME } from '../segments/model/name.js'
 import { backoffDelay } from '../util/backoff.js'
 import { systemClock } from '../util/clock.js'
 import { Calls } from './calls.js'
-import { type Greeting, type OwnerMessage, PROTOCOL_VERSION, readFrames } from './protocol.js'
+import { type AppendRequest, type Greeting, type OwnerMessage, PROTOCOL_VERSION, readFrames } from './protocol.js'
 
 /** Pauses between attempts while another process holds the lock but does not listen yet. */
 const RETRY_MS = { min: 5, max: 100 }
-/** Pauses between attempts that failed, for example because the log is corrupt. */
+/** Pauses between takeovers that failed, for example because the log is corrupt. Connecting is retried at `min`. */
 const FAILURE_RETRY_MS = { min: 250, max: 10_000 }
 
 export interface LinkConfig {
@@ -42,11 +42,10 @@ export class Link {
   readonly streams = new Set<LinkedStream>()
   /** Why this process can neither reach an owner nor become one. */
   failure: unknown
-  /** Set once new calls are refused. */
-  isClosing = false
-  /** Number of appends that passed validation. */
-  acceptedAppends = 0
+  #isClosing = false
   #greeting: Greeting | undefined
+  #lastStreamId = 0
+  #probe: AbortController | undefined
   #socket: Socket | undefined
   #isStopped = false
   #wake: (() => void) | undefined
@@ -57,18 +56,48 @@ export class Link {
     this.calls = new Calls(config.directory, config.timeoutMs)
   }
 
-  /** The last report of the owner. */
+  /** True once new calls are refused. */
+  get isClosing(): boolean {
+    return this.#isClosing
+  }
+
+  /** The last report of the owner, unless it cannot be reached. */
   get health(): HealthReport {
-    if (this.failure === undefined) return this.#greeting!.health
-    return { ok: false, status: 'failed', reasons: [`The shared log has no usable owner: ${reasonOf(this.failure)}.`] }
+    if (this.failure !== undefined)
+      return {
+        ok: false,
+        status: 'failed',
+        reasons: [`The shared log has no usable owner: ${reasonOf(this.failure)}.`],
+      }
+    const { ok, status, reasons } = this.#greeting!.health
+    if (!this.calls.isUnresponsive) return { ok, status, reasons: [...reasons] }
+    const reason = `No owner of the shared log answered within ${this.config.timeoutMs} ms. It may be frozen.`
+    return { ok: false, status, reasons: [reason] }
+  }
+
+  /** Sends a request that has no effect, so that `health` also detects a frozen owner in an idle process. */
+  async probe(): Promise<void> {
+    if (this.#probe !== undefined || this.calls.isUnresponsive) return
+    this.#probe = new AbortController()
+    try {
+      await this.calls.call({ op: 'end' }, { signal: this.#probe.signal })
+    } catch {
+      // `health` reports it.
+    }
+    this.#probe = undefined
   }
 
   start(): void {
     this.#running = this.#run()
   }
 
-  /** Resolves after a takeover in progress has ended. */
-  async stop(): Promise<void> {
+  /** Refuses new calls, waits for the others, and disconnects. Resolves after a takeover in progress has ended. */
+  async close(): Promise<void> {
+    this.#isClosing = true
+    this.#probe?.abort()
+    for (const stream of this.streams) stream.interrupt()
+    // The link can still take over, in case all other processes are closing too.
+    await this.calls.idle()
     this.#isStopped = true
     this.#socket?.destroy()
     this.#wake?.()
@@ -100,7 +129,7 @@ export class Link {
   append(
     batch: readonly EntryInput<Uint8Array>[],
     { key, expectedVersion, expectedLastIndex, producer: given }: AppendConditions,
-    { stream, signal }: { stream?: number; signal?: AbortSignal | undefined },
+    { stream, waits, signal }: Pick<AppendRequest, 'stream' | 'waits'> & { signal?: AbortSignal | undefined },
   ): Promise<IndexRange> {
     this.assertUsable()
     // JSON would turn NaN into null.
@@ -112,33 +141,45 @@ export class Link {
       return { bytes: entry.data.length, expectedVersion: entry.expectedVersion, ...metadata }
     })
     const producer = given && { ...given, sequence: String(checkSequence(given.sequence)) }
-    const appended = this.calls.call<IndexRange>(
-      { op: 'append', entries, key, expectedVersion, expectedLastIndex, producer, stream },
+    return this.calls.call<IndexRange>(
+      { op: 'append', entries, key, expectedVersion, expectedLastIndex, producer, stream, waits },
       { payloads: batch.map(entry => entry.data), signal },
     )
-    this.acceptedAppends++
-    return appended
+  }
+
+  /** Returns an id for appends of which none may be stored after one was rejected. End it with release(). */
+  newStream(): number {
+    return ++this.#lastStreamId
+  }
+
+  /** Never rejects: an owner that cannot be reached releases everything when the connection ends. */
+  async release(stream: number): Promise<void> {
+    if (this.isClosing || this.failure !== undefined) return
+    await this.calls.call({ op: 'release', stream }).catch(() => undefined)
   }
 
   async #run(): Promise<void> {
     const { directory, logger, takeOver } = this.config
     const path = `${directory}/${SOCKET_NAME}`
+    let failures = 0
+    let nextTakeoverAt = 0
     for (let attempt = 1; !this.#isStopped; attempt++) {
       try {
         const socket = await withIoErrors('connecting to', path, () => connectLocal(path))
         if (this.#isStopped) return void socket?.destroy()
-        if (socket === undefined ? await takeOver() : await this.#converse(socket)) attempt = 0
-        this.failure = undefined
+        const isDue = systemClock.monotonic() >= nextTakeoverAt
+        if (socket === undefined ? isDue && (await takeOver()) : await this.#converse(socket))
+          attempt = failures = nextTakeoverAt = 0
       } catch (error) {
-        if (this.failure === undefined) {
-          attempt = 1
-          if (this.#greeting) logger.error({ directory, error }, 'cannot reach or become the owner of the shared log')
-        }
+        if (this.failure === undefined && this.#greeting)
+          logger.error({ directory, error }, 'cannot reach or become the owner of the shared log')
+        // Only a greeting clears it. Another process may hold the lock just to fail in the same way.
         this.failure = error
         this.calls.rejectUnsent(error)
+        nextTakeoverAt = systemClock.monotonic() + backoffDelay(++failures, FAILURE_RETRY_MS.min, FAILURE_RETRY_MS.max)
       }
-      const { min, max } = this.failure === undefined ? RETRY_MS : FAILURE_RETRY_MS
-      if (attempt > 0 && !this.#isStopped) await this.#pause(backoffDelay(attempt, min, max))
+      if (attempt === 0 || this.#isStopped) continue
+      await this.#pause(failures > 0 ? FAILURE_RETRY_MS.min : backoffDelay(attempt, RETRY_MS.min, RETRY_MS.max))
     }
   }
 
@@ -169,11 +210,15 @@ export class Link {
           this.failure = undefined
           for (const stream of this.streams) stream.reconnected()
           this.calls.connected(socket, this.#greeting.maxFrameBytes)
+          this.calls.setPaused(this.#greeting.health.status === 'paused')
         } else if (message.goodbye) {
           isGraceful = true
           socket.destroy()
-        } else if (message.health) this.#greeting!.health = message.health
-        else this.calls.answer(message)
+        } else if (message.health) {
+          this.#greeting!.health = message.health
+          this.calls.setPaused(message.health.status === 'paused')
+        } else this.calls.answer(message)
+        this.calls.isUnresponsive = false
       }
       readFrames<OwnerMessage>(socket, Infinity, messages => messages.forEach(receive))
       const end = () => {

@@ -14,6 +14,7 @@ import { MANIFEST_NAME, SOCKET_NAME } from '../segments/model/name.js'
 import { health } from '../telemetry/health.js'
 import { pauseOrAbort, settlesWithin, systemClock } from '../util/clock.js'
 import { setImmediate } from '../util/timers.js'
+import { type Deferred, deferred } from '../util/waiters.js'
 import {
   type AppendRequest,
   encodeFrame,
@@ -28,12 +29,12 @@ import {
 
 /** Stalled consumers and lagging shippers emit no event, so the owner also checks its health at this interval. */
 const HEALTH_INTERVAL_MS = 1000
-/** How long close() waits for clients to read the goodbye, after it has released the lock. */
-const GOODBYE_MS = 2000
 /** Room in a frame for metadata and other requests, beyond twice `maxBatchBytes`. */
 const FRAME_SLACK_BYTES = 16 << 20
 
-type OwnerOptions = Pick<ResolvedOptions<never, unknown>, 'logger' | 'maxEntryBytes' | 'maxBatchBytes'>
+type OwnerOptions = Pick<ResolvedOptions<never, unknown>, 'logger' | 'maxEntryBytes' | 'maxBatchBytes'> & {
+  timeoutMs: number
+}
 
 /** Serves an open log to the clients of its socket, including the one in this process. */
 export class Owner {
@@ -54,6 +55,7 @@ export class Owner {
     this.log = internalsOf(wal)!.log as FileLog<never, unknown>
     this.#options = options
     for (const event of ['pause', 'resume', 'fail'] as const) wal.on(event, () => this.#publishHealth())
+    for (const event of ['resume', 'fail'] as const) wal.on(event, () => this.#wakeSessions())
   }
 
   /** Aborts when this process starts to give up the log. */
@@ -95,7 +97,8 @@ export class Owner {
   }
 
   /** Aborts the signal of `onOwner` and waits for it. Requests are still served. */
-  async resign(timeoutMs: number): Promise<void> {
+  async resign(): Promise<void> {
+    const { timeoutMs } = this.#options
     this.#resigning.abort()
     if (await settlesWithin(systemClock, this.#task, timeoutMs)) return
     this.#options.logger.warn({ directory: this.wal.directory, timeoutMs }, 'onOwner did not stop in time')
@@ -107,6 +110,7 @@ export class Owner {
    * 1. Stop listening and executing requests. The socket is removed now, while no successor can have replaced it.
    * 2. Close the log. That settles every accepted append and releases the lock.
    * 3. Send the remaining answers and then the goodbye, after which clients send unanswered requests to the next owner.
+   *    The kernel keeps both for a client that is busy. Only one whose socket buffer is full has to be waited for.
    *
    * After a crash before step 3, clients have no goodbye and report unanswered appends as WAL_OUTCOME_UNKNOWN.
    */
@@ -125,12 +129,16 @@ export class Owner {
     try {
       await this.wal.close()
     } finally {
-      await settlesWithin(
-        systemClock,
-        Promise.all([...this.#sessions].map(session => session.sayGoodbye())),
-        GOODBYE_MS,
-      )
+      const sessions = [...this.#sessions]
+      const sent = Promise.all(sessions.map(session => session.sayGoodbye()))
+      await settlesWithin(systemClock, sent, this.#options.timeoutMs)
+      // A write that is still pending would keep this process alive.
+      for (const session of sessions) session.destroy()
     }
+  }
+
+  #wakeSessions(): void {
+    for (const session of this.#sessions) session.wake()
   }
 
   #accept(socket: Socket): void {
@@ -161,8 +169,8 @@ export class Owner {
 
 interface StreamState {
   readonly leases: Map<string, ProducerLease>
-  /** Why an earlier chunk was rejected. */
-  rejection?: Promise<never>
+  /** Set once an earlier chunk was rejected, or the stream was released. */
+  rejection?: () => Promise<never>
 }
 
 const checksumRule = integerOf(0, 0xffffffff)
@@ -181,6 +189,7 @@ class Session {
   readonly #streams = new Map<number, StreamState>()
   readonly #appends = new Set<Promise<void>>()
   #outbox: string[] = []
+  #woken: Deferred<void> | undefined
 
   constructor(owner: Owner, socket: Socket, maxFrameBytes: number) {
     this.#owner = owner
@@ -196,12 +205,23 @@ class Session {
     if (this.#outbox.push(JSON.stringify(message)) === 1) setImmediate(() => this.#flush())
   }
 
-  /** Resolves when the client has disconnected. Closing first could make its next write fail before it reads this. */
+  /** Resolves once the goodbye is in the kernel's buffer, or the client has disconnected. */
   async sayGoodbye(): Promise<void> {
+    this.wake()
     await Promise.all(this.#appends)
     this.send({ goodbye: true })
     this.#flush()
-    if (!this.#socket.destroyed) await new Promise(resolve => this.#socket.resume().once('close', resolve))
+    if (!this.#socket.destroyed) await new Promise<void>(resolve => this.#socket.once('close', resolve).end(resolve))
+  }
+
+  destroy(): void {
+    this.#socket.destroy()
+  }
+
+  /** Lets the chunks that wait for space check again. They continue in order, before the next request is read. */
+  wake(): void {
+    this.#woken?.resolve()
+    this.#woken = undefined
   }
 
   #flush(): void {
@@ -227,7 +247,7 @@ class Session {
       if (request.op === 'append') {
         const data = request.entries.map(({ bytes }) => takePayload(bytes))
         const answered: Promise<void> = this.#append(request, data)
-          .then(answer, refuse)
+          .then(answer, error => void (this.#isLeftToNextOwner(error) || refuse(error)))
           .then(() => void this.#appends.delete(answered))
         this.#appends.add(answered)
       } else {
@@ -237,11 +257,19 @@ class Session {
     }
   }
 
+  /** A closing log does not wait for space. It has stored nothing of the appends that it rejects for that reason. */
+  #isLeftToNextOwner(error: unknown): boolean {
+    const code = (error as WalError | undefined)?.code
+    return !this.#owner.isServing && (code === 'WAL_NO_SPACE' || code === 'WAL_CLOSED')
+  }
+
   async #append(request: AppendRequest, data: Buffer[]): Promise<unknown> {
     const { log } = this.#owner
     const { key, expectedVersion, expectedLastIndex } = request
     const stream = request.stream === undefined ? undefined : this.#stream(request.stream)
-    if (stream?.rejection) return stream.rejection
+    while (request.waits && stream && !stream.rejection && log.status === 'paused')
+      await (this.#woken ??= deferred()).promise
+    if (stream?.rejection) return stream.rejection()
     let committed: Promise<void> | undefined
     let result: object
     try {
@@ -257,7 +285,7 @@ class Session {
       committed = range.count > 0 ? log.acknowledged(range.lastIndex) : producer && log.producerCommitted(producer.id)
     } catch (error) {
       const rejection = log.confirmRejection(error)
-      if (stream) stream.rejection = rejection
+      if (stream) stream.rejection = () => rejection
       return rejection
     }
     await committed
@@ -297,9 +325,13 @@ class Session {
     throw new WalError('WAL_MISMATCH', message, { producer })
   }
 
-  #release(stream: number): void {
-    for (const lease of this.#streams.get(stream)?.leases.values() ?? []) lease.release()
-    this.#streams.delete(stream)
+  #release(id: number): void {
+    const stream = this.#stream(id)
+    for (const lease of stream.leases.values()) lease.release()
+    this.#streams.delete(id)
+    // A held chunk must not be stored later, when another stream may have resumed its producer.
+    stream.rejection ??= () => Promise.reject(new WalError('WAL_NO_SPACE', 'The stream ended while the log was full.'))
+    this.wake()
   }
 
   async #isProcessed({ name, index, waitMs }: Request & { op: 'processed' }): Promise<boolean> {

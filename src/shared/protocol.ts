@@ -41,6 +41,8 @@ export interface AppendRequest {
   producer?: WireProducer | undefined
   /** After one request of a stream is rejected, the owner rejects the rest. */
   stream?: number | undefined
+  /** While the log is paused, the owner holds the request instead of rejecting it. Requires `stream`. */
+  waits?: true | undefined
 }
 
 export type Request =
@@ -49,6 +51,7 @@ export type Request =
   | { op: 'end' }
   /** Leases a producer id and returns its state. With `expected`, fails unless that is its sequence (null for none). */
   | { op: 'lease'; stream: number; producer: string; expected?: string | null | undefined }
+  /** Releases the stream's producer ids and rejects its held requests. */
   | { op: 'release'; stream: number }
   /** Returns false if the consumer has not processed the entry within `waitMs`. */
   | { op: 'processed'; name: string; index: number; waitMs: number }

@@ -86,7 +86,7 @@ async function share(path: string, options: AnyOptions, mayOwn: boolean): Promis
       if (error?.code !== 'WAL_LOCKED') throw error
     })
     if (owned === undefined) return false
-    const candidate = new Owner(owned, resolved)
+    const candidate = new Owner(owned, { ...resolved, timeoutMs })
     await candidate.listen().catch(async error => {
       await candidate.stop()
       throw error
@@ -103,12 +103,8 @@ async function share(path: string, options: AnyOptions, mayOwn: boolean): Promis
 
   async function leave(): Promise<void> {
     isLeaving = true
-    if (owner !== undefined) await owner.resign(timeoutMs)
-    link.isClosing = true
-    for (const stream of link.streams) stream.interrupt()
-    // The link can still take over, in case all other processes are closing too.
-    await link.calls.idle()
-    await link.stop()
+    if (owner !== undefined) await owner.resign()
+    await link.close()
     await owner?.stop()
   }
 

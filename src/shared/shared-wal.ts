@@ -5,7 +5,7 @@ import { appendRules, asArray, asEntries, batchRules } from '../api/wal.js'
 import { checkName } from '../consumers/name.js'
 import { copyEntryOptions } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
-import { internalsOf, setInternals } from '../core/internals.js'
+import { type AppendSeries, internalsOf, setInternals } from '../core/internals.js'
 import type {
   AppendOptions,
   BatchOptions,
@@ -35,7 +35,7 @@ import { systemClock } from '../util/clock.js'
 import type { Link } from './link.js'
 import type { Owner } from './owner.js'
 import { assertNotAhead, ReadBarrier } from './reads.js'
-import { SharedWritable } from './writable.js'
+import { sharedWritable } from './writable.js'
 
 /** waitForProcessed() is a series of requests of at most this length, so that each has the usual timeout. */
 const POLL_MS = 1000
@@ -67,7 +67,7 @@ export class SharedWalImpl<T> {
     this.#barrier = new ReadBarrier(link, follower.log)
     // What aggregates() needs beyond a follower. A follower sees a head truncation only when it is complete.
     Object.assign(follower.log, { encode: link.encode.bind(link), pendingRemoval: () => undefined })
-    const shared = { health: () => this.#health(), acceptedAppends: () => link.acceptedAppends }
+    const shared = { health: () => this.#health(), appendSeries: () => this.#appendSeries() }
     setInternals(this, { ...internalsOf(follower.wal)!, shared })
   }
 
@@ -107,7 +107,7 @@ export class SharedWalImpl<T> {
   }
 
   writable(options?: StreamInputOptions): WalWritable {
-    return new SharedWritable(this.#link, options)
+    return sharedWritable(this.#link, options)
   }
 
   #append(entries: readonly EntryInput<unknown>[], options: AppendOptions): Promise<IndexRange> {
@@ -116,6 +116,21 @@ export class SharedWalImpl<T> {
     this.#link.assertUsable()
     const encoded = entries.map(entry => ({ ...entry, data: this.#link.encode(entry.data) }))
     return this.#link.append(encoded, options, { signal })
+  }
+
+  #appendSeries(): AppendSeries {
+    const link = this.#link
+    const stream = link.newStream()
+    let failure: Error | undefined
+    return {
+      append(data) {
+        if (failure !== undefined) throw failure
+        const appended = link.append([{ data: link.encode(data) }], {}, { stream })
+        appended.catch(error => link.calls.cancel(stream, (failure ??= error)))
+        return appended.then(range => range.lastIndex)
+      },
+      end: () => void link.release(stream),
+    }
   }
 
   // ---- reading
@@ -235,6 +250,8 @@ export class SharedWalImpl<T> {
     if (status === 'closing' || status === 'closed') return { ok: false, status, reasons: [`The log is ${status}.`] }
     const { failure } = this.#config.follower.log
     if (failure !== undefined) return { ok: false, status, reasons: [failure.message] }
-    return this.isOwner ? this.#config.owner()!.health() : structuredClone(this.#link.health)
+    if (this.isOwner) return this.#config.owner()!.health()
+    void this.#link.probe()
+    return this.#link.health
   }
 }

@@ -15,7 +15,7 @@ import { StreamProducers } from './producer.js'
 export type Callback = (error?: Error | null) => void
 
 /** A written chunk, or with `input: 'lines'`, the value and number of a line. */
-type Item = { chunk: unknown; encoding?: BufferEncoding; line?: number }
+export type Item = { chunk: unknown; encoding?: BufferEncoding; line?: number }
 
 /**
  * The write side of writable() and transform(). Appends chunks in order, and defers the write callback while the log is

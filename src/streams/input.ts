@@ -25,7 +25,10 @@ export function checkInputOptions(call: string, options: StreamInputOptions): vo
   checkOptions(call, options, options?.input === 'lines' ? { ...inputRules, ...lineRules() } : inputRules)
 }
 
-export function createSplitter<In>(log: Log<unknown, In>, options: LinesOptions): LineSplitter {
+export function createSplitter<In>(
+  log: Pick<Log<unknown, In>, 'encoding' | 'encode'>,
+  options: LinesOptions,
+): LineSplitter {
   const { name } = log.encoding
   const as = options.as ?? (name === 'json' || name === 'bytes' ? name : 'text')
   // A line must be diverted before a producer counts it, so it is encoded once more in advance.

@@ -1,6 +1,6 @@
 import { types } from 'node:util'
 import { crc32 } from '../codec/bytes/crc32.js'
-import type { Log } from '../core/backend.js'
+import type { AcceptBatchOptions, Log } from '../core/backend.js'
 import { checkSequence } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { mixedSequences, type ProducerLease, type ProducerState, storedByEmptyBatch } from '../core/keys.js'
@@ -14,15 +14,22 @@ import type {
 } from '../core/types.js'
 import { invalidOption } from '../core/validate.js'
 
-/** Routes the chunks of a stream to their producers: the one in the stream's options, or those that the chunks name. */
-export class StreamProducers<In> {
-  readonly #log: Log<unknown, In>
-  readonly #options: StreamProducerOptions<never> | undefined
-  readonly #producers = new Map<string, StreamProducer<In>>()
-  /** The producer that the next chunk is waiting for. */
-  #unloaded: StreamProducer<In> | undefined
+/** What producers need of a log. A shared log learns the indexes later, so its `Result` is not an IndexRange. */
+export interface ProducerLog<In, Result>
+  extends Pick<Log<unknown, In>, 'name' | 'status' | 'encoding' | 'encode' | 'leaseProducer'> {
+  acceptBatch(entries: readonly EntryInput<In>[]): Result
+  acceptEncoded(entries: readonly EntryInput<Uint8Array>[], options: AcceptBatchOptions): Result
+}
 
-  constructor(log: Log<unknown, In>, options: StreamProducerOptions<never> | undefined) {
+/** Routes the chunks of a stream to their producers: the one in the stream's options, or those that the chunks name. */
+export class StreamProducers<In, Result = IndexRange> {
+  readonly #log: ProducerLog<In, Result>
+  readonly #options: StreamProducerOptions<never> | undefined
+  readonly #producers = new Map<string, StreamProducer<In, Result>>()
+  /** The producer that the next chunk is waiting for. */
+  #unloaded: StreamProducer<In, Result> | undefined
+
+  constructor(log: ProducerLog<In, Result>, options: StreamProducerOptions<never> | undefined) {
     this.#log = log
     this.#options = options && { ...options }
     if (options !== undefined) this.#lease(options.id, options.sequence === undefined)
@@ -33,7 +40,7 @@ export class StreamProducers<In> {
   }
 
   /** Returns undefined if nothing was appended. After 'unloaded', await load() and repeat the call. */
-  append(chunk: unknown, { entries, producer: own }: BatchChunk<In>): IndexRange | 'unloaded' | undefined {
+  append(chunk: unknown, { entries, producer: own }: BatchChunk<In>): Result | 'unloaded' | undefined {
     const options = this.#options
     if (own !== undefined && options !== undefined)
       throw invalidOption("The chunk and the stream both have a 'producer'. Pass it to only one of them")
@@ -62,7 +69,7 @@ export class StreamProducers<In> {
     for (const producer of this.#producers.values()) producer.release()
   }
 
-  #lease(id: string, isNumbered: boolean): StreamProducer<In> {
+  #lease(id: string, isNumbered: boolean): StreamProducer<In, Result> {
     const producer = new StreamProducer(this.#log, id, isNumbered)
     this.#producers.set(id, producer)
     return producer
@@ -79,11 +86,11 @@ export class StreamProducers<In> {
  * An explicit sequence is only meaningful within one history of the source. The CRC-32 of its batch is stored with it,
  * and a rerun that skips chunks must arrive at that sequence with the same batch.
  */
-class StreamProducer<In> {
+class StreamProducer<In, Result> {
   skippedChunks = 0
   isLoaded = false
   readonly isNumbered: boolean
-  readonly #log: Log<unknown, In>
+  readonly #log: ProducerLog<In, Result>
   readonly #id: string
   readonly #lease: ProducerLease
   /** The state that earlier runs left. */
@@ -93,7 +100,7 @@ class StreamProducer<In> {
   /** Chunks were skipped, and the stored sequence that would confirm them has not arrived yet. */
   #isUnconfirmed = false
 
-  constructor(log: Log<unknown, In>, id: string, isNumbered: boolean) {
+  constructor(log: ProducerLog<In, Result>, id: string, isNumbered: boolean) {
     this.#log = log
     this.#id = id
     this.isNumbered = isNumbered
@@ -109,7 +116,7 @@ class StreamProducer<In> {
   }
 
   /** Appends the next chunk as a batch. Returns undefined if it is already stored. */
-  appendNumbered(entries: readonly EntryInput<In>[], { verify = true }: ProducerChecks): IndexRange | undefined {
+  appendNumbered(entries: readonly EntryInput<In>[], { verify = true }: ProducerChecks): Result | undefined {
     const stored = this.#stored
     const encoded = this.#encode(entries)
     const sequence = (this.#last?.sequence ?? 0n) + 1n
@@ -124,7 +131,7 @@ class StreamProducer<In> {
   }
 
   /** Like appendNumbered(), for a chunk with an explicit sequence. */
-  appendAt(sequence: bigint, entries: readonly EntryInput<In>[], checks: ProducerChecks): IndexRange | undefined {
+  appendAt(sequence: bigint, entries: readonly EntryInput<In>[], checks: ProducerChecks): Result | undefined {
     const { verify = true, contiguous } = checks
     const [stored, last, isEmpty] = [this.#stored, this.#last, entries.length === 0]
     const isStored = stored !== undefined && sequence <= stored.sequence

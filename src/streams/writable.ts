@@ -1,5 +1,4 @@
 import type { Log } from '../core/backend.js'
-import type { WalError } from '../core/errors.js'
 import type { Logger, StreamInputOptions, StreamReport, WalWritable } from '../core/types.js'
 import { applyBackpressure, type Callback, StreamAppender } from './appender.js'
 import { closedError, destroyOnAbort, disposeStream, settle } from './lifecycle.js'
@@ -10,15 +9,27 @@ import { Writable } from './node-stream.js'
  * means that all entries are durable, or committed with `sync: 'never'`.
  */
 export function writable<In>(log: Log<unknown, In>, options: StreamInputOptions = {}, logger?: Logger): WalWritable {
-  return new LogWritable(log, new StreamAppender('writable()', log, options, logger), options)
+  return writableOf(log, new StreamAppender('writable()', log, options, logger), options)
 }
 
-class LogWritable<In> extends Writable {
-  readonly #log: Log<unknown, In>
-  readonly #appender: StreamAppender<In>
+/** The write side of a stream. */
+export type Appender = Omit<StreamAppender<unknown>, 'onAppend'>
+/** `onEnd` reports the error that fails the stream, or undefined when the log closes. */
+export interface EndingLog {
+  readonly name: string
+  onEnd(listener: (error: Error | undefined) => void): () => void
+}
+
+export function writableOf(log: EndingLog, appender: Appender, options: StreamInputOptions): WalWritable {
+  return new LogWritable(log, appender, options)
+}
+
+class LogWritable extends Writable {
+  readonly #log: EndingLog
+  readonly #appender: Appender
   readonly #subscriptions: (() => void)[] = []
 
-  constructor(log: Log<unknown, In>, appender: StreamAppender<In>, options: StreamInputOptions) {
+  constructor(log: EndingLog, appender: Appender, options: StreamInputOptions) {
     const { input, signal, highWaterMark } = options
     super({
       objectMode: input !== 'lines',
@@ -86,7 +97,7 @@ class LogWritable<In> extends Writable {
    * chunks are waiting or somebody is: every way of piping into or awaiting a stream listens for 'error'. Otherwise the
    * error would crash the process, so the stream stays open and its next chunk fails.
    */
-  #onLogEnd(error: WalError | undefined): void {
+  #onLogEnd(error: Error | undefined): void {
     const isWatched = this.listenerCount('error') > 0
     if (error) this.destroy(error)
     else if (this.writableLength > 0 || (isWatched && !this.writableEnded)) this.destroy(closedError(this.#log.name))

@@ -3,12 +3,40 @@ import type { Socket } from '../../src/file-system/local-socket.js'
 import { Calls } from '../../src/shared/calls.js'
 import { turns, walError } from '../helpers/waiting.js'
 
+/** Returns a function that returns everything sent so far. */
+function connect(calls: Calls): () => string {
+  const frames: Buffer[] = []
+  const socket = { writable: true, on: () => undefined, write: (frame: Buffer) => frames.push(frame) }
+  calls.connected(socket as unknown as Socket, 1 << 27)
+  return () => Buffer.concat(frames).toString()
+}
+
 it("sends a stream's release after it has timed out, so that the owner frees its producer ids", async () => {
   const calls = new Calls('/log', 1)
   await walError(calls.call({ op: 'release', stream: 7 }), 'WAL_TIMEOUT')
-  const frames: Buffer[] = []
-  const socket = { writable: true, write: (frame: Buffer) => frames.push(frame) }
-  calls.connected(socket as unknown as Socket, 1 << 27)
+  const sent = connect(calls)
   await turns()
-  expect(Buffer.concat(frames).toString()).toContain('{"op":"release","stream":7}')
+  expect(sent()).toContain('{"op":"release","stream":7}')
+})
+
+it('does not time out a call because the event loop of its own process was blocked', async () => {
+  const calls = new Calls('/log', 10)
+  connect(calls)
+  const appended = calls.call({ op: 'append', entries: [] })
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 30)
+  for (let turn = 0; turn < 3; turn++) await new Promise(setImmediate)
+  calls.answer({ id: 1, value: 'stored' })
+  expect(await appended).toBe('stored')
+})
+
+it("times out a direct append while the log is paused, and a writable's chunk only after the pause", async () => {
+  const calls = new Calls('/log', 1)
+  connect(calls)
+  calls.setPaused(true)
+  let isSettled = false
+  const chunk = calls.call({ op: 'append', entries: [], stream: 1, waits: true }).finally(() => (isSettled = true))
+  for (let i = 0; i < 2; i++) await walError(calls.call({ op: 'append', entries: [] }), 'WAL_OUTCOME_UNKNOWN')
+  expect([isSettled, calls.isUnresponsive]).toEqual([false, false])
+  calls.setPaused(false)
+  await walError(chunk, 'WAL_OUTCOME_UNKNOWN')
 })

@@ -10,7 +10,6 @@ import { keysSuite, producersSuite } from '../contract/keys-suite.js'
 import { readSuite } from '../contract/read-suite.js'
 import { reverseSuite } from '../contract/reverse-suite.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
-import { IS_SOAK } from '../helpers/tier.js'
 
 const OWNER_MEMBERS = ['consumer', 'entryId']
 /** Calls on the owner that the suites expect to follow earlier appends, even if those were not awaited. */
@@ -64,7 +63,7 @@ function clientFixture(): Fixture {
   return { ...fixture, openAs, open: options => openAs(text(), options) }
 }
 
-describe.runIf(IS_SOAK && !IS_WINDOWS)('a client of a shared log', () => {
+describe.runIf(!IS_WINDOWS)('a client of a shared log', () => {
   beforeEach(({ task, skip }) => {
     if (INAPPLICABLE.includes(task.name)) skip()
   })

@@ -2,10 +2,12 @@ import { once } from 'node:events'
 import { statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { lastValueFrom, of, toArray } from 'rxjs'
 import { describe, expect, it, vi } from 'vitest'
-import { aggregates, health, json, openWal, text, verifyWal, type Wal } from '../../src/index.js'
-import { shareWal } from '../../src/shared/index.js'
+import { internalsOf } from '../../src/core/internals.js'
+import { aggregates, health, json, openWal, text, verifyWal, type Wal, WalError } from '../../src/index.js'
+import { type ShareOptions, shareWal } from '../../src/shared/index.js'
 import { encodeFrame } from '../../src/shared/protocol.js'
 import { appendTo, observe } from '../../src/streams/rxjs/index.js'
 import { useWorkingDirectory, walrus } from '../cli/in-process.js'
@@ -14,17 +16,17 @@ import { IS_WINDOWS } from '../helpers/platform.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { dataOf, sharedFixture } from './helpers.js'
 
-const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 100_000, interval: 5 })
+const eventually = <T>(check: () => T | Promise<T>) => vi.waitFor(check, { timeout: 100_000, interval: 5 })
 const numbers = (count: number) => Array.from({ length: count }, (_, i) => i + 1)
 const write = (stream: NodeJS.WritableStream, chunk: unknown) => stream.write(chunk as string)
 
-async function pair(name?: string) {
+async function pair(name?: string, options: ShareOptions = {}) {
   const fixture = sharedFixture(name)
   const owned: Wal<unknown>[] = []
-  const owner = await fixture.share({ onOwner: wal => void owned.push(wal) })
-  const client = await fixture.share()
+  const owner = await fixture.share({ ...options, onOwner: wal => void owned.push(wal) })
+  const client = await fixture.share({ ...options, onOwner: wal => void owned.push(wal) })
   await eventually(() => expect(owned).toHaveLength(1))
-  return { ...fixture, owner, client, owned: owned[0]! }
+  return { ...fixture, owner, client, owned: owned[0]!, owners: owned }
 }
 
 it.runIf(IS_WINDOWS)('is unsupported on Windows', () => walError(shareWal('log'), 'WAL_UNSUPPORTED'))
@@ -235,7 +237,116 @@ describe.runIf(!IS_WINDOWS)('writable() of a shared log', () => {
   })
 })
 
+describe.runIf(!IS_WINDOWS)('a shared log that is full', () => {
+  const retention = { maxBytes: 1 << 20, deleteConsumed: true, holdForConsumers: ['sink'] }
+  const rows = numbers(1500).map(n => [n, 'x'.repeat(4000)])
+
+  /** Starts a stream of 6 MB, which exceeds both the log and the stream's window. */
+  async function fill() {
+    const fixture = await pair('log', { retention })
+    const output = fixture.client.writable({ producer: { id: 'p' } })
+    const written = pipeline(rows, output)
+    written.catch(() => undefined)
+    await eventually(() => expect(health(fixture.client).status).toBe('paused'))
+    await eventually(() => expect(output.writableNeedDrain).toBe(true))
+    return { ...fixture, output, written }
+  }
+
+  async function expectAllDelivered(owned: Wal<unknown>) {
+    const seen: unknown[] = []
+    const sink = owned.consumer('sink')
+    const running = sink.run(entries => void seen.push(...entries.map(({ data }) => (data as unknown[])[0])))
+    await Promise.race([running, sink.waitForProcessed(rows.length)])
+    expect(seen).toEqual(numbers(rows.length))
+  }
+
+  it('makes a stream wait, while reads continue and direct appends are rejected', async () => {
+    const { client, owned, written } = await fill()
+    await walError(client.append('direct'), 'WAL_NO_SPACE')
+    expect(await client.version('k')).toBe(0)
+    await Promise.all([written, expectAllDelivered(owned)])
+  })
+
+  it('hands the waiting chunks of a stream to the next owner', async () => {
+    const { owner, owners, written } = await fill()
+    await owner.close()
+    await eventually(() => expect(owners).toHaveLength(2))
+    await Promise.all([written, expectAllDelivered(owners[1]!)])
+  })
+
+  it.each(['destroyed', 'closed'])('lets another stream resume the producer of one that was %s', async how => {
+    const { owner, client, owned, output, written } = await fill()
+    if (how === 'destroyed') output.destroy(new Error('the source failed'))
+    else await client.close()
+    await rejection(written)
+    await eventually(() => owned.writable({ producer: { id: 'p' } }).destroy())
+    await Promise.all([pipeline(rows, owner.writable({ producer: { id: 'p' } })), expectAllDelivered(owned)])
+  })
+})
+
 describe.runIf(!IS_WINDOWS)('failures of a shared log', () => {
+  it('stores no value of appendTo() after one that the owner rejected', async () => {
+    const { client, owned } = await pair()
+    const { log } = internalsOf(owned)! as unknown as { log: { acceptEncoded(): void } }
+    await client.append('a')
+    vi.spyOn(log, 'acceptEncoded').mockImplementationOnce(() => {
+      throw new WalError('WAL_NO_SPACE', 'full for a moment')
+    })
+    await walError(lastValueFrom(of('b', 'c').pipe(appendTo(client))), 'WAL_NO_SPACE')
+    await walError(lastValueFrom(of('d', undefined, 'e').pipe(appendTo(client))), 'WAL_INVALID_ENTRY')
+    expect(await dataOf(client)).toEqual(['a', 'd'])
+  })
+
+  it('reports a failed log in every process until its owner closes', async () => {
+    const { owner, client, owned } = await pair()
+    await client.append(1)
+    const { writer } = internalsOf(owned)!.log as unknown as { writer: { fail(error: WalError): void } }
+    writer.fail(new WalError('WAL_FAILED', 'fsync failed'))
+    for (const wal of [owner, client]) {
+      await walError(wal.append(2), 'WAL_FAILED')
+      await walError(pipeline([2], wal.writable()), 'WAL_FAILED')
+      expect(health(wal)).toMatchObject({ ok: false, status: 'failed' })
+      expect(await dataOf(wal)).toEqual([1])
+    }
+    await owner.close()
+    expect(await client.append(2)).toBe(2)
+    expect(health(client).ok).toBe(true)
+  })
+
+  it('stays failed while other processes hold the lock for takeovers that fail too', async () => {
+    const { directory, share, silentOwner } = sharedFixture()
+    const owner = await silentOwner()
+    const { logger, lines } = fakeLogger()
+    const client = await share({ format: 'ndjson', logger })
+    await owner.crash()
+    await eventually(() => expect(health(client).status).toBe('failed'))
+    const holder = await eventually(() => openWal(directory, { encoding: json() }))
+    // Longer than the first backoff.
+    await sleep(600)
+    const { status } = health(client)
+    await holder.close()
+    expect(status).toBe('failed')
+    expect(lines.filter(line => line.level === 'error')).toHaveLength(1)
+  })
+
+  it('carries a batch of maxBatchBytes, and rejects a larger one without losing the connection', async () => {
+    const { client } = await pair()
+    const value = 'x'.repeat((8 << 20) - 2)
+    expect(await client.appendBatch(Array(8).fill(value))).toMatchObject({ count: 8 })
+    await walError(client.appendBatch(Array(9).fill(value)), 'WAL_BATCH_TOO_LARGE')
+    const small = (await pair('log', { maxEntryBytes: 1 << 20, maxBatchBytes: 1 << 20 })).client
+    await walError(small.appendBatch(Array(20).fill(value.slice(0, 1e6))), 'WAL_BATCH_TOO_LARGE')
+    expect([await client.append(1), await small.append(1)]).toEqual([9, 1])
+  })
+
+  it('rejects calls while 64 MiB are waiting for the owner', async () => {
+    const { client } = await pair()
+    const accepted = numbers(8).map(() => client.append('x'.repeat(8 << 20)))
+    await Promise.all([client.append(1), client.version('k')].map(call => walError(call, 'WAL_BACKPRESSURE')))
+    expect(await Promise.all(accepted)).toEqual(numbers(8))
+    expect(await client.append(1)).toBe(9)
+  })
+
   it('never resends an append after a crash, nor sends the later appends of its producer', async () => {
     const { share, silentOwner } = sharedFixture()
     const owner = await silentOwner()

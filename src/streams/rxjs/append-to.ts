@@ -1,7 +1,7 @@
 import { Observable, type OperatorFunction, type Subscriber, type Subscription, takeWhile } from 'rxjs'
 import type { Log } from '../../core/backend.js'
 import { logClosed, WalError } from '../../core/errors.js'
-import { internalsOf } from '../../core/internals.js'
+import { type AppendSeries, internalsOf } from '../../core/internals.js'
 import type { SharedWal } from '../../core/shared-types.js'
 import type { Cursor, Entry, Wal, WalReader } from '../../core/types.js'
 import { minimum } from '../../util/arrays.js'
@@ -62,6 +62,7 @@ interface PendingAppend {
 /** Appends the source's values and queues the results. */
 class AppendQueue<In> {
   readonly #wal: Wal<unknown, In>
+  readonly #series: AppendSeries | undefined
   readonly #truncations: () => number
   readonly #source: Subscription
   #appends: PendingAppend[] = []
@@ -70,6 +71,7 @@ class AppendQueue<In> {
 
   constructor(wal: Wal<unknown, In>, source: Observable<In>, truncations: () => number) {
     this.#wal = wal
+    this.#series = internalsOf(wal)?.shared?.appendSeries()
     this.#truncations = truncations
     // takeWhile stops even a synchronous source at the first rejected append.
     this.#source = source.pipe(takeWhile(data => this.#append(data))).subscribe({
@@ -94,22 +96,20 @@ class AppendQueue<In> {
 
   stop(): void {
     this.#source.unsubscribe()
+    this.#series?.end()
     this.#finish('complete')
   }
 
   /** Returns false if the log rejected the value. An accepted append advances `lastIndex` synchronously. */
   #append(data: In): boolean {
-    const before = this.#accepted()
-    const append = this.#wal.append(data)
+    const before = this.#wal.lastIndex
+    // takeWhile passes an error that this throws to the subscriber, which reports it after the earlier entries.
+    const append = this.#series?.append(data) ?? this.#wal.append(data)
     // The promise is awaited later, in order. Avoid an unhandled rejection until then.
     append.catch(() => undefined)
     this.#appends.push({ append, truncations: this.#truncations() })
     this.#wake()
-    return this.#accepted() > before
-  }
-
-  #accepted(): number {
-    return internalsOf(this.#wal)?.shared?.acceptedAppends() ?? this.#wal.lastIndex
+    return this.#series !== undefined || this.#wal.lastIndex > before
   }
 
   #finish(end: { readonly error: unknown } | 'complete'): void {
