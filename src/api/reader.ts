@@ -3,7 +3,7 @@ import type { Readable } from 'node:stream'
 import { type InspectOptions, inspect } from 'node:util'
 import type { Consumers } from '../consumers/consumers.js'
 import type { ReadableLog } from '../core/backend.js'
-import { assertSupports } from '../core/capabilities.js'
+import { assertSupports, unsupported } from '../core/capabilities.js'
 import { logClosed } from '../core/errors.js'
 import { setInternals } from '../core/internals.js'
 import { findLatest, type IndexBounds, type KeyIndex, keyRule, type ProducerStates } from '../core/keys.js'
@@ -48,6 +48,9 @@ type KeysOptions = NonNullable<Parameters<WalReader<unknown>['keys']>[0]>
 
 /** Verifies entries up to `committedIndex` as of the call. Rejects with WAL_CLOSED if the log closes first. */
 export type VerifyLog = (options: VerifyOptions) => Promise<VerifyReport>
+
+/** Only followers have these. */
+type FollowerMethods = { refresh?(): Promise<void>; catchUp?(signal?: AbortSignal): Promise<void> }
 
 /** getRange() uses point reads up to this many entries. */
 const POINT_READ_LIMIT = 32
@@ -118,6 +121,17 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
       // An entry cannot be synced before it has been appended.
       const isAhead = index > this.#log.lastIndex
       return isAhead ? this.#log.committed(index).then(() => this.#log.durable(index)) : this.#log.durable(index)
+    })
+  }
+
+  catchUp(options?: WaitOptions): Promise<void> {
+    return this.runKeepingAlive('catchUp()', options, async () => {
+      const log: ReadableLog<Out> & FollowerMethods = this.#log
+      if (log.catchUp !== undefined) return log.catchUp(options?.signal)
+      // A JetStream follower cannot tell whether the server that answers it is still the leader.
+      if (log.refresh !== undefined)
+        throw unsupported(log, 'catchUp', 'Call waitForCommit() with the index of the append.')
+      if (log.status === 'closing' || log.status === 'closed') throw logClosed(log.name)
     })
   }
 

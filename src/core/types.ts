@@ -681,6 +681,14 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
   waitForCommit(index: number, options?: WaitOptions): Promise<void>
   /** Like `waitForCommit()`, but for `durableIndex`. Starts an fsync if the `sync` policy would not. */
   waitForDurable(index: number, options?: WaitOptions): Promise<void>
+  /**
+   * Resolves when a follower on the writer's machine can read every entry that was acknowledged before the call. A
+   * follower sees only durable entries, so unless the writer uses `sync: 'always'`, this waits for its next fsync.
+   * Resolves at once on a writer.
+   * @throws `WAL_TIMEOUT` if those entries are not published as durable within 10 s, `WAL_UNSUPPORTED` on a JetStream
+   * follower, `WAL_CLOSED`, or the signal's reason.
+   */
+  catchUp(options?: WaitOptions): Promise<void>
   /** Lists the segments, oldest first. The last one is the active segment. */
   segments(): SegmentInfo[]
   /** Returns current usage, and counters since the log was opened. */

@@ -43,7 +43,7 @@ export class ReadBarrier<T> {
       name: log.name,
       encoding: log.encoding,
       onEnd: listener => log.onEnd(listener),
-      cursor: options => new DeferredCursor(log, options!, this.pass()),
+      cursor: options => new DeferredCursor(log, options!, () => this.pass()),
     }
     return reader as LogReader<T>
   }
@@ -69,11 +69,8 @@ export class ReadBarrier<T> {
     }
   }
 
-  /** A tail truncation starts a new segment, so a view from before it does not count as having reached the end. */
-  #hasReached({ firstIndex, lastIndex, segmentId, offset }: LogEnd): boolean {
-    const own = this.#log.durableEnd
-    const isAtOffset = own.segmentId > segmentId || (own.segmentId === segmentId && own.offset >= offset)
-    return isAtOffset && this.#log.firstIndex >= firstIndex && this.#log.lastIndex >= lastIndex
+  #hasReached(end: LogEnd): boolean {
+    return this.#log.hasReached(end) && this.#log.firstIndex >= end.firstIndex
   }
 }
 
@@ -84,17 +81,24 @@ export function assertNotAhead({ name, firstIndex, lastIndex }: LogReader<unknow
   throw new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index: from, firstIndex, lastIndex })
 }
 
+/**
+ * Passes the barrier when it is created, which fixes its end, and again on its first read, which resolves its start.
+ * Both share a request if they happen in the same event loop iteration.
+ */
 class DeferredCursor<T> implements LogCursor<T> {
+  /** Cleared by the first read. */
+  #passBarrier: (() => Promise<number>) | undefined
   readonly #opening: Promise<void>
   readonly #expectedStart: number
   #cursor: LogCursor<T> | undefined
   #closed: { reason: unknown } | undefined
   #wake: (() => void) | undefined
 
-  constructor(log: FollowLog<T>, options: CursorOptions<T>, barrier: Promise<number>) {
+  constructor(log: FollowLog<T>, options: CursorOptions<T>, passBarrier: () => Promise<number>) {
+    this.#passBarrier = passBarrier
     const { from, live } = options
     this.#expectedStart = typeof from === 'number' ? from : from === 'end' ? log.lastIndex + 1 : log.firstIndex
-    this.#opening = barrier.then(lastIndex => {
+    this.#opening = passBarrier().then(lastIndex => {
       assertNotAhead(log, from)
       // The follower may already have entries that were appended after the call, which a tail must deliver.
       const resolved = live && from === 'end' ? { ...options, from: lastIndex + 1 } : options
@@ -112,7 +116,7 @@ class DeferredCursor<T> implements LogCursor<T> {
   }
 
   next(): Promise<Chunk<T> | undefined> {
-    return this.#cursor?.next() ?? this.#open()
+    return this.#passBarrier === undefined && this.#cursor !== undefined ? this.#cursor.next() : this.#open()
   }
 
   close(reason?: unknown): void {
@@ -126,8 +130,9 @@ class DeferredCursor<T> implements LogCursor<T> {
     if (this.#closed === undefined)
       await new Promise<void>((resolve, reject) => {
         this.#wake = resolve
-        this.#opening.then(resolve, reject)
+        Promise.all([this.#opening, this.#passBarrier?.()]).then(() => resolve(), reject)
       })
+    this.#passBarrier = undefined
     if (this.#closed?.reason !== undefined) throw this.#closed.reason
     return this.#closed === undefined ? NO_ENTRIES : undefined
   }

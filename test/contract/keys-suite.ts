@@ -21,7 +21,8 @@ async function versions(wal: Wal<string>, options: ReplayOptions<string>): Promi
 
 /** Appends one entry per letter, with that letter as its key and its index as its timestamp. */
 async function appendKeys(wal: Wal<string>, letters: string): Promise<void> {
-  await Promise.all([...letters].map(key => wal.append(`${wal.lastIndex + 1}`, { key, timestamp: wal.lastIndex + 1 })))
+  const first = wal.lastIndex + 1
+  await Promise.all([...letters].map((key, i) => wal.append(`${first + i}`, { key, timestamp: first + i })))
 }
 
 export function keysSuite(createFixture: FixtureFactory): void {

@@ -40,6 +40,7 @@ const calls: [string, (wal: Wal<string>, options: never) => unknown][] = [
   ['readable()', (wal, options) => wal.readable(options)],
   ['waitForCommit()', (wal, options) => wal.waitForCommit(1, options)],
   ['waitForDurable()', (wal, options) => wal.waitForDurable(1, options)],
+  ['catchUp()', (wal, options) => wal.catchUp(options)],
   ['consumer()', (wal, options) => wal.consumer('a', options)],
   ['chunks()', (wal, options) => wal.consumer('a').chunks(options)],
   ['run()', (wal, options) => wal.consumer('a').run(() => {}, options)],

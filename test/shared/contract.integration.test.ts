@@ -1,4 +1,5 @@
 import { beforeEach, describe, onTestFinished } from 'vitest'
+import { internalsOf } from '../../src/core/internals.js'
 import { type Encoding, text, type Wal } from '../../src/index.js'
 import { type ShareOptions, shareWal } from '../../src/shared/index.js'
 import { appendSuite } from '../contract/append-suite.js'
@@ -15,20 +16,13 @@ const OWNER_MEMBERS = ['consumer', 'entryId']
 /** Calls on the owner that the suites expect to follow earlier appends, even if those were not awaited. */
 const ORDERED_CALLS = ['sync', 'rotate', 'truncateBefore', 'truncateAfter', 'reset', 'deleteProducer']
 
-/** These need the appends, the reads and the other members to be those of one object, with synchronous effects. */
+/** These observe or change uncommitted state through members that only the owner's `Wal` has. */
 const INAPPLICABLE = [
   'assigns the index and advances lastIndex synchronously',
-  'is compared with lastIndex, including uncommitted entries',
-  'follow truncations and resets that were not awaited',
-  'applies version, index and timestamp bounds in both directions',
-  'works in readable() and observe()',
-  'decodes only the entries that it delivers',
-  'a tail delivers history and new entries, and ends when the log closes',
-  'a tail never delivers a buffered entry that was truncated',
-  'are limited to 1,024 producers',
+  'is compared with lastIndex, including uncommitted entries', // submit()
+  'are limited to 1,024 producers', // deleteProducer() between two appends of one tick
   'is undone by truncateAfter() only if its entry is removed (pending)',
-  'reject an uncommitted index',
-  'handles abort, break and close() like a forward replay',
+  'reject an uncommitted index', // submit() and getSync()
 ]
 
 /** Opens a client that is not the owner. Members that a shared log lacks are those of the owner's `Wal`. */
@@ -45,9 +39,11 @@ function clientFixture(): Fixture {
     const close = () => client.close().then(() => owner.close())
     onTestFinished(close)
     const appends: unknown[] = []
+    const follower = internalsOf(client)!.log
     return new Proxy(owned, {
       get(_, name: string) {
         if (name === 'close') return close
+        if (name === 'stats') return () => ({ ...owned.stats(), cursors: follower.stats().cursors })
         const target = typeof name === 'string' && name in client && !OWNER_MEMBERS.includes(name) ? client : owned
         const member = Reflect.get(target, name)
         if (typeof member !== 'function') return member

@@ -56,6 +56,21 @@ describe('a follower of a log whose writer was killed', () => {
     expect(fs.contents('/log/watermark')).toEqual(before)
   })
 
+  it('sees all acknowledged entries after catchUp()', async () => {
+    const fs = new SimulatedFileSystem()
+    let current = fs
+    const fileSystem = new Proxy({} as FileSystem, { get: (_, name) => Reflect.get(current, name)?.bind?.(current) })
+    const writer = await openBytes(fs)
+    await writer.append('entry 1')
+    const wal = track(await followWal('/log', { fileSystem, pollIntervalMs: 3_600_000 }))
+    const watermark = fs.contents('/log/watermark')
+    await writer.appendBatch(['a', 'b'])
+    current = fs.kill({ seed: 1 })
+    current.place('/log/watermark', watermark)
+    await wal.catchUp()
+    expect(wal.lastIndex).toBe(3)
+  })
+
   it('catches up if it was already running', async () => {
     const fs = new SimulatedFileSystem()
     let current = fs
