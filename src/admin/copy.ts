@@ -1,5 +1,5 @@
 import type { ConsumerPosition, LogBackend, LogCursor, ReadableLog } from '../core/backend.js'
-import { copyEntryOptions, metadataOf } from '../core/entry.js'
+import { metadataOf, verbatimInput } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf, type WalInternals } from '../core/internals.js'
 import { entryProducer, type ProducerState, type ProducerStates } from '../core/keys.js'
@@ -272,7 +272,7 @@ class LogCopier {
     const batch = this.#batch
     this.#batch = []
     const { transactionId, index } = batch[0]!
-    const inputs = batch.map(entry => ({ data: entry.data, ...copyEntryOptions(entry), version: entry.version }))
+    const inputs = batch.map(verbatimInput)
     const expectedLastIndex = index - 1
     const state = entryProducer(batch.at(-1)!)
     const producer = state && this.#convert(state)

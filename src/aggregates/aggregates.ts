@@ -28,7 +28,8 @@ export interface AggregatesOptions<State, Event> {
 /** Loads and updates the state of keys. See {@link aggregates}. */
 export interface Aggregates<State, Event> {
   /**
-   * Returns the committed state and version of a key: `initial()` and 0 if it has no entries. Never waits for commands.
+   * Returns the committed state and version of a key: `initial()` and 0 if it has no entries. A deleted key has
+   * `initial()` and its current version. Never waits for commands.
    * @throws The errors of `replay({ key })` and of `evolve`.
    */
   load(key: string): Promise<{ state: State; version: number }>

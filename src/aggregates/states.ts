@@ -1,5 +1,8 @@
 import { decodeData } from '../codec/encodings/encoding.js'
 import type { LogBackend } from '../core/backend.js'
+import { deletesKey } from '../core/deletions.js'
+import type { WalError } from '../core/errors.js'
+import { findLatest } from '../core/keys.js'
 import type { Entry, EntryMetadata, Wal } from '../core/types.js'
 import { systemClock } from '../util/clock.js'
 
@@ -7,7 +10,9 @@ import { systemClock } from '../util/clock.js'
 export interface KeyState<State> {
   readonly state: State
   readonly version: number
-  /** Index of the key's first entry. Infinity at version 0. */
+  /** The first version that the state was built from. `version + 1` if the key is deleted or at version 0. */
+  readonly firstVersion: number
+  /** Index of the key's first entry, or of the entry that deleted the key. Infinity at version 0. */
   readonly firstIndex: number
   /** Index of the entry with `version`. 0 at version 0. */
   readonly lastIndex: number
@@ -39,6 +44,7 @@ function truncationCounter(log: LogBackend<unknown, never>): { count: number } {
  * A version does not identify a state, because truncation lets other entries reuse it. An open writer loses entries in
  * two ways only: a tail truncation or reset, which invalidates every state, and a head truncation, which invalidates
  * the keys whose first entry it removes. Entry ids cannot replace this check: uncommitted entries have none.
+ * A deletion is a new version, so the next load finds it and starts over.
  */
 export class KeyStates<State, Out, In> {
   readonly #wal: Wal<Out, In>
@@ -65,19 +71,43 @@ export class KeyStates<State, Out, In> {
     for (;;) {
       const cached = this.#cache.get(key)
       const base = cached !== undefined && this.isValid(cached) ? cached : this.#initial()
-      let current = base
-      try {
-        if ((await this.#wal.version(key)) !== base.version) {
-          const cursor = this.#wal.replay({ key, fromVersion: base.version + 1, copy: true })
-          for await (const chunk of cursor.chunks()) for (const entry of chunk) current = this.apply(current, entry)
-        }
-      } catch (error) {
-        if (this.isValid(current)) throw error
+      const current = (await this.#wal.version(key)) === base.version ? base : await this.#catchUp(key, base)
+      if (current !== undefined && this.isValid(current)) {
+        this.remember(key, current)
+        return current
       }
-      if (!this.isValid(current)) continue
-      this.remember(key, current)
-      return current
+      this.#cache.delete(key)
     }
+  }
+
+  /** Applies the entries after `base`. Returns undefined if entries that the state was built from are gone. */
+  async #catchUp(key: string, base: KeyState<State>): Promise<KeyState<State> | undefined> {
+    let current = base
+    try {
+      const fromVersion = base.version === 0 ? undefined : base.version + 1
+      for await (const chunk of this.#wal.replay({ key, fromVersion, copy: true }).chunks()) {
+        for (const entry of chunk) {
+          if (current.version > 0 && (entry.firstVersion ?? 0) > current.firstVersion) return undefined
+          current = this.apply(current, entry)
+        }
+      }
+    } catch (error) {
+      const isOvertaken = current.version > 0 && (error as WalError | undefined)?.code === 'WAL_TRUNCATED'
+      if (isOvertaken || !this.isValid(current)) return undefined
+      throw error
+    }
+    return current.version > 0 ? current : this.#loadDeleted(key, base)
+  }
+
+  /** Returns undefined unless the key is still deleted. */
+  #loadDeleted(key: string, initial: KeyState<State>): Promise<KeyState<State> | undefined> {
+    const log = this.#log
+    return log.keyIndex.query(() => {
+      const latest = findLatest(log.keyIndex, key, { firstIndex: log.firstIndex, lastIndex: log.committedIndex })
+      if (!deletesKey(log.keyIndex, key, latest)) return undefined
+      const { index, version } = latest
+      return { ...initial, version, firstVersion: version + 1, firstIndex: index, lastIndex: index }
+    })
   }
 
   /** Caches a committed state. */
@@ -94,6 +124,7 @@ export class KeyStates<State, Out, In> {
     return {
       state: this.#config.evolve(base.state, entry.data, { key: entry.key!, version }),
       version,
+      firstVersion: base.version === 0 ? version : base.firstVersion,
       firstIndex: Math.min(base.firstIndex, entry.index),
       lastIndex: entry.index,
       truncations: base.truncations,
@@ -132,6 +163,13 @@ export class KeyStates<State, Out, In> {
 
   #initial(): KeyState<State> {
     const truncations = this.#truncations.count
-    return { state: this.#config.initial(), version: 0, firstIndex: Infinity, lastIndex: 0, truncations }
+    return {
+      state: this.#config.initial(),
+      version: 0,
+      firstVersion: 1,
+      firstIndex: Infinity,
+      lastIndex: 0,
+      truncations,
+    }
   }
 }

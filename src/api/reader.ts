@@ -4,6 +4,7 @@ import { type InspectOptions, inspect } from 'node:util'
 import type { Consumers } from '../consumers/consumers.js'
 import type { ReadableLog } from '../core/backend.js'
 import { assertSupports, unsupported } from '../core/capabilities.js'
+import { findVersions } from '../core/deletions.js'
 import { logClosed } from '../core/errors.js'
 import { setInternals } from '../core/internals.js'
 import { findLatest, type IndexBounds, type KeyIndex, keyRule, type ProducerStates } from '../core/keys.js'
@@ -206,6 +207,12 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
     checkArgument('version()', 'key', key, keyRule)
     const keyIndex = this.#keyIndex()
     return keyIndex.query(() => findLatest(keyIndex, key, this.#committedRange()).version)
+  }
+
+  async versions(key: string): Promise<{ first: number; last: number }> {
+    checkArgument('versions()', 'key', key, keyRule)
+    const keyIndex = this.#keyIndex()
+    return keyIndex.query(() => findVersions(keyIndex, key, this.#committedRange()))
   }
 
   keys(options?: KeysOptions): KeyIterator {

@@ -105,6 +105,7 @@ class EventStream<T> extends Readable {
       if (this.destroyed) return
       if (!this.#isInHistory(resumeAfter)) throw lostPosition(log.name, resumeAfter)
       options.from = resumeAfter.index + 1
+      options.isResuming = true
       delete options.fromVersion
     }
     const isBehindBarrier = lastIndex !== undefined && options.from === 'end'

@@ -1,7 +1,7 @@
 import type { EventEmitter } from 'node:events'
 import type { BackupOptions, LogBackend } from '../core/backend.js'
 import { assertSupports } from '../core/capabilities.js'
-import { checkEntryInput, conditionalEntryRules, copyEntryOptions, entryRules } from '../core/entry.js'
+import { batchEntries, checkEntryInput, checkKey, conditionalEntryRules, entryRules } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
 import { keyRule, producerRule } from '../core/keys.js'
@@ -26,11 +26,16 @@ import { checkArgument, checkOptions, type OptionRules, rules } from '../core/va
 import { transform } from '../streams/transform.js'
 import { writable } from '../streams/writable.js'
 import { abortable } from '../util/abort.js'
+import { firstLiveIndex } from './first-live-index.js'
 import { type ReaderLog, WalReaderImpl } from './reader.js'
 import { type TransactionLimits, Transactions } from './transaction.js'
 
 export const batchRules = { expectedLastIndex: rules.index, producer: producerRule, signal: rules.signal }
 export const appendRules = { ...conditionalEntryRules, ...batchRules }
+const { key: _key, firstVersion: _firstVersion, ...deleteKeyRules } = appendRules
+
+export { deleteKeyRules }
+
 const submitRules = { ...entryRules, expectedLastIndex: rules.index }
 const backupRules = { hardLinks: rules.boolean, signal: rules.signal, onProgress: rules.function }
 
@@ -89,19 +94,20 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   }
 
   appendBatch(data: readonly In[], options: AppendOptions = {}): Promise<IndexRange> {
-    return this.#runAppend('appendBatch()', options, appendRules, () => {
-      const metadata = copyEntryOptions(options)
-      const hasMetadata = Object.values(metadata).some(value => value !== undefined)
-      const entries = asArray('appendBatch()', data).map(one =>
-        hasMetadata ? { data: one, ...metadata } : { data: one },
-      )
-      return this.#log.appendBatch(entries, options)
-    })
+    return this.#runAppend('appendBatch()', options, appendRules, () =>
+      this.#log.appendBatch(batchEntries(asArray('appendBatch()', data), options), options),
+    )
   }
 
   appendEntries(entries: readonly EntryInput<In>[], options: BatchOptions = {}): Promise<IndexRange> {
     return this.#runAppend('appendEntries()', options, batchRules, () =>
       this.#log.appendBatch(asEntries('appendEntries()', entries), options),
+    )
+  }
+
+  deleteKey(key: string, data: In, options: AppendOptions = {}): Promise<number> {
+    return this.#runAppend('deleteKey()', options, deleteKeyRules, () =>
+      this.#log.append(data, { ...options, key: checkKey(key), deletesKey: true }),
     )
   }
 
@@ -133,6 +139,10 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
   async rotate(): Promise<SegmentInfo | undefined> {
     assertSupports(this.#log, 'rotate')
     return this.#log.rotate()
+  }
+
+  firstLiveIndex(): Promise<number> {
+    return firstLiveIndex(this.#log)
   }
 
   async truncateBefore(index: number): Promise<void> {

@@ -95,6 +95,12 @@ export interface RetentionHold {
   onHeld?(held: Omit<HeldInfo, 'consumer'>): void
 }
 
+export interface LowestHold {
+  readonly name: string
+  /** The first index to keep. */
+  readonly from: number
+}
+
 /** A span of a log's history. Every tail truncation, reset and crash recovery starts a new epoch. */
 export interface LogEpoch {
   readonly counter: number
@@ -193,6 +199,8 @@ export interface CursorOptions<T> {
   /** Reads only this key, through the KeyIndex. */
   key?: string
   fromVersion?: number
+  /** With `key`: the reader has seen the entries before `from`, so deleted ones after it must not be skipped. */
+  isResuming?: boolean
   /** Skips entries whose key does not start with this, before any filter runs. */
   keyPrefix?: string
   /** Default `'start'`. */
@@ -298,11 +306,13 @@ interface AcceptConditions {
   lease?: ProducerLease
 }
 
-export interface AcceptOptions extends ConditionalEntryOptions, AcceptConditions {}
+export interface AcceptOptions extends Omit<BatchEntry, 'version'>, AcceptConditions {}
 
 export interface BatchEntry extends ConditionalEntryOptions {
   /** Used only with `verbatim`. */
   version?: number | undefined
+  /** Stores the entry's version + 1 as its `firstVersion`. */
+  deletesKey?: boolean | undefined
 }
 
 /** `key` and `expectedVersion` are a condition on the entire batch. They do not set the key of its entries. */
@@ -365,6 +375,8 @@ export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T>, Consu
   /** Resolves when all accepted entries are on stable storage. */
   sync(): Promise<void>
   resume(): Promise<void>
+  /** The consumer or shipper that holds the lowest index. Without `retention`, every consumer counts. */
+  lowestHold(): Promise<LowestHold | undefined>
   deleteProducer(id: string): Promise<void>
   /** Durably replaces all producers, after the entries accepted so far. Atomic only per producer. */
   replaceProducers(states: ProducerStates): Promise<void>

@@ -16,6 +16,7 @@ export type AllFields<T> = { [K in keyof Required<T>]: T[K] }
 export const HEADERS_PREFIX_BYTES = 4
 /** Size of the version and length that precede a stored key. */
 export const KEY_PREFIX_BYTES = 9
+export const FIRST_VERSION_BYTES = 8
 
 /** Option rules for every call that accepts `EntryOptions`. */
 export const entryRules: Record<keyof EntryOptions, OptionRule> = {
@@ -23,6 +24,7 @@ export const entryRules: Record<keyof EntryOptions, OptionRule> = {
   timestamp: rules.timestamp,
   headers: rules.headers,
   key: { must: 'be a string', isType: keyRule.isType },
+  firstVersion: rules.number,
 }
 
 export const conditionalEntryRules: Record<keyof ConditionalEntryOptions, OptionRule> = {
@@ -55,13 +57,44 @@ export function checkEntryInput(call: string, entry: unknown): asserts entry is 
  * Validates and copies the metadata that a writer can set. The source may be an options object or an entry that was
  * read; other properties are left out. The copy shares no mutable state with the source.
  */
-export function copyEntryOptions({ term, timestamp, headers, key }: EntryOptions): AllFields<EntryOptions> {
+export function copyEntryOptions(source: EntryOptions): AllFields<EntryOptions> {
+  const { term, timestamp, headers, key } = source
   return {
     term: term === undefined ? undefined : checkTerm(term),
     timestamp: timestamp === undefined ? undefined : checkTimestamp(timestamp),
     headers: copyOfHeaders(encodeHeaders(headers)),
     key: key === undefined ? undefined : checkKey(key),
+    firstVersion: requestedFirstVersion(source),
   }
+}
+
+/**
+ * Returns the `firstVersion` to store. That of an entry that was read is dropped, because the entry gets another version
+ * and would delete the wrong ones. Throws WAL_INVALID_OPTION, or a TypeError for a wrong type.
+ */
+export function requestedFirstVersion(source: EntryOptions): number | undefined {
+  const { firstVersion } = source
+  if (firstVersion === undefined || 'index' in source) return undefined
+  if (typeof firstVersion !== 'number') throw wrongType(`firstVersion must be a number, got ${show(firstVersion)}`)
+  if (source.key === undefined) throw invalidOption('firstVersion requires a key')
+  if (Number.isSafeInteger(firstVersion) && firstVersion >= 1) return firstVersion
+  throw invalidOption(`firstVersion must be a positive integer, got ${firstVersion}`)
+}
+
+/** The input that stores an entry of another log unchanged, in a batch with `verbatim`. */
+export function verbatimInput<T>(entry: Entry<T>): EntryInput<T> & { version: number | undefined } {
+  return { data: entry.data, ...copyEntryOptions(entry), version: entry.version, firstVersion: entry.firstVersion }
+}
+
+/** The entries of appendBatch(). Only the last one gets `firstVersion`, so that it can be any version of the batch. */
+export function batchEntries<In>(data: readonly In[], options: EntryOptions): EntryInput<In>[] {
+  const { firstVersion, ...metadata } = copyEntryOptions(options)
+  const hasMetadata = Object.values(metadata).some(value => value !== undefined)
+  const entries: EntryInput<In>[] = Array.from(data, one => (hasMetadata ? { data: one, ...metadata } : { data: one }))
+  if (firstVersion === undefined) return entries
+  if (entries.length === 0) throw invalidOption('firstVersion is stored in an entry, so the batch must not be empty')
+  entries.at(-1)!.firstVersion = firstVersion
+  return entries
 }
 
 /** Bytes that the metadata counts toward `maxEntryBytes` and `maxBatchBytes`. Fixed-size fields do not count. */
@@ -71,6 +104,7 @@ export function metadataBytes(options: EntryOptions): number {
     timestamp: 0,
     headers: headersBytes(encodeHeaders(options.headers)),
     key: options.key === undefined ? 0 : KEY_PREFIX_BYTES + Buffer.byteLength(options.key),
+    firstVersion: options.firstVersion === undefined ? 0 : FIRST_VERSION_BYTES,
   }
   return Object.values(bytes).reduce((sum, size) => sum + size)
 }
@@ -91,15 +125,17 @@ type OptionalFields = Omit<EntryMetadata, 'index' | 'term' | 'timestamp' | 'chec
 
 /** Assigns field by field because this runs per entry on the read path, where spreading frozen objects is slow. */
 function copyOptionalFields<T extends EntryMetadata>(source: EntryMetadata, target: T): T {
-  const { transactionId, key, version, headers }: AllFields<OptionalFields> = {
+  const { transactionId, key, version, firstVersion, headers }: AllFields<OptionalFields> = {
     transactionId: source.transactionId,
     key: source.key,
     version: source.version,
+    firstVersion: source.firstVersion,
     headers: source.headers,
   }
   if (transactionId !== undefined) target.transactionId = transactionId
   if (key !== undefined) target.key = key
   if (version !== undefined) target.version = version
+  if (firstVersion !== undefined) target.firstVersion = firstVersion
   if (headers !== undefined) target.headers = { ...headers }
   return target
 }

@@ -59,6 +59,12 @@ export interface KeyPageRequest extends IndexBounds {
   readonly limit: number
 }
 
+/** An entry that has a `firstVersion`. See deletions.ts. */
+export interface Deletion {
+  readonly index: number
+  readonly firstVersion: number
+}
+
 /** Receives the entries of a key, newest first. Returns false to stop. */
 export type KeyVisitor = (index: number, version: number) => boolean
 
@@ -71,12 +77,16 @@ export interface KeyIndex {
   visit(key: string, range: IndexBounds, visitor: KeyVisitor): void
   /** The indexes of the key's oldest entries in the range, in log order. The cost does not depend on how many follow. */
   page(key: string, request: KeyPageRequest): number[]
+  /** The key's newest entry in the range that has a `firstVersion`. */
+  lastDeletion(key: string, range: IndexBounds): Deletion | undefined
+  /** If false, none of the entries that lookups have returned so far is a deletion. */
+  readonly hasSeenDeletions: boolean
   /**
    * The producers as of entry `index`, which is at least `firstIndex - 1`. Includes the empty batches and deletions
    * between that entry and the next. Later commits may mutate the result.
    */
   producersAt(index: number): ProducerStates
-  /** The distinct keys in the range that start with `prefix`, in any order. */
+  /** The distinct keys in the range that start with `prefix` and are not deleted, in any order. */
   keys(prefix: string, range: IndexBounds): Promise<string[]>
   /** Runs lookups without blocking for long. `read` is restarted after each slice of a rebuild. */
   query<R>(read: () => R): Promise<R>

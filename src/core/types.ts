@@ -37,6 +37,11 @@ export interface Entry<T> {
   key?: string
   /** Position among the entries of `key`, starting at 1. Present if and only if `key` is. */
   version?: number
+  /**
+   * Present if this entry deletes the versions of `key` below this number. It is `version + 1` after `deleteKey()`, and
+   * `version` in the first entry that follows. A projection should then discard what it derived from those versions.
+   */
+  firstVersion?: number
   /** The headers passed when the entry was appended. Absent if there were none. */
   headers?: Record<string, string>
 }
@@ -59,6 +64,13 @@ export interface EntryOptions {
    * fails with `WAL_INVALID_ENTRY`. The key plus 9 bytes counts toward `maxEntryBytes` and `maxBatchBytes`.
    */
   key?: string | undefined
+  /**
+   * Deletes the versions of `key` below this number, atomically with the append. Key reads then start there; reads in
+   * log order still return the deleted entries. Must be from 1 to this entry's version + 1, or the append fails with
+   * `WAL_INVALID_OPTION`. The highest value so far applies. It takes 8 bytes. Ignored on an entry that was read from a
+   * log, because that entry gets another version.
+   */
+  firstVersion?: number | undefined
 }
 /** Metadata with an optimistic concurrency check on `key`. */
 export interface ConditionalEntryOptions extends EntryOptions {
@@ -321,12 +333,13 @@ export interface ReadOptions<T = unknown> {
   /**
    * Reads only the entries of this key, using the key index. If its first versions were removed, the read fails with
    * `WAL_TRUNCATED`; pass `from: 'start'` or a retained `fromVersion` to read what remains. Chunks may split a batch.
+   * Deleted versions are skipped, but a read that has started fails with `WAL_TRUNCATED` if its next one is deleted.
    * An explicit `undefined` fails with `WAL_INVALID_OPTION` instead of reading every key.
    */
   key?: string
   /**
    * With `key`: the lowest version to read, inclusive. Beyond the key's next version, the read fails with
-   * `WAL_INDEX_OUT_OF_RANGE`. Default: 1.
+   * `WAL_INDEX_OUT_OF_RANGE`, and at a deleted version with `WAL_TRUNCATED`. Default: the first that is not deleted.
    */
   fromVersion?: number | undefined
   /**
@@ -648,7 +661,8 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
    */
   consumer(name: string, options?: ConsumerOptions<T>): WalConsumer<T>
   /**
-   * Resolves with the version of the last committed entry of `key`, or 0 if none is retained.
+   * Resolves with the version of the last committed entry of `key`, or 0 if none is retained. A deleted key keeps its
+   * version.
    * @throws `WAL_INVALID_OPTION` for an invalid key, `WAL_CORRUPT`, `WAL_IO`, `WAL_CLOSED`.
    * @example
    * ```ts
@@ -657,9 +671,14 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
    */
   version(key: string): Promise<number>
   /**
-   * Yields the keys that have committed, retained entries, sorted like `Array.prototype.sort()`. It reads the entire
-   * key index and holds the matching keys in memory. To page, set `limit` and pass the last key of the previous page as
-   * `after` (exclusive). Fails like `version()`.
+   * Resolves with the oldest version of `key` that can be read, and with `version(key)`. If the key is deleted or has
+   * no entries, `first` is `last + 1`. Fails like `version()`.
+   */
+  versions(key: string): Promise<{ first: number; last: number }>
+  /**
+   * Yields the keys that have committed, retained entries and are not deleted, sorted like `Array.prototype.sort()`. It
+   * reads the entire key index and holds the matching keys in memory. To page, set `limit` and pass the last key of the
+   * previous page as `after` (exclusive). Fails like `version()`.
    */
   keys(options?: { prefix?: string | undefined; after?: string | undefined; limit?: number | undefined }): KeyIterator
   /** Resolves with the last committed sequence of a producer, or undefined if it has none. Fails like `version()`. */
@@ -769,7 +788,8 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    */
   appendSync(data: In, options?: EntryOptions & { expectedLastIndex?: number | undefined }): number
   /**
-   * Appends entries atomically: after a crash, either all or none are present. Metadata options apply to every entry.
+   * Appends entries atomically: after a crash, either all or none are present. Metadata options apply to every entry,
+   * except that only the last one stores `firstVersion`.
    * @throws The errors of `append()`, and `WAL_BATCH_TOO_LARGE`.
    */
   appendBatch(data: readonly In[], options?: AppendOptions & { key?: undefined }): Promise<IndexRange>
@@ -782,6 +802,28 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
   appendBatch(data: readonly In[], options?: AppendOptions): Promise<IndexRange & { version?: number }>
   /** Like `appendBatch()`, with separate metadata for each entry. */
   appendEntries(entries: readonly EntryInput<In>[], options?: BatchOptions): Promise<IndexRange>
+  /**
+   * Deletes a key by appending one more entry to it, with a `firstVersion` above its own version. Key reads then return
+   * nothing, and open ones fail with `WAL_TRUNCATED`. Consumers receive the entry. Versions continue, so a stale writer
+   * still conflicts. The deleted entries stay on disk, and reads in log order return them.
+   * @returns The index of the entry.
+   * @throws The errors of `append()`.
+   * @example
+   * ```ts
+   * await wal.deleteKey('customer-7', { type: 'Erased' })
+   * ```
+   */
+  deleteKey(key: string, data: In, options?: Omit<AppendOptions, 'key' | 'firstVersion'>): Promise<number>
+  /**
+   * Resolves with the index of the oldest entry that is not deleted, or that a consumer or shipper still holds. It is
+   * `committedIndex + 1` if there is none. Makes the deletions durable, and reads all entries before the result.
+   * @throws `WAL_CORRUPT`, `WAL_IO`, `WAL_FAILED`, `WAL_CLOSED`.
+   * @example
+   * ```ts
+   * await wal.truncateBefore(await wal.firstLiveIndex())
+   * ```
+   */
+  firstLiveIndex(): Promise<number>
   /**
    * Starts a transaction, which buffers entries in memory and commits them as one batch. The limits default to the
    * `transaction` option of `openWal()`.

@@ -1,6 +1,7 @@
-import type { RetentionHold } from '../core/backend.js'
+import type { LowestHold, RetentionHold } from '../core/backend.js'
 import { holdsFor, type ResolvedRetention } from '../core/options.js'
 import type { HeldInfo, Logger } from '../core/types.js'
+import { lowestHold } from '../log/lowest-hold.js'
 import type { Segment } from '../segments/model/segment.js'
 import { minimum } from '../util/arrays.js'
 
@@ -17,6 +18,8 @@ export class RetentionHolds {
   readonly #options: ResolvedRetention | undefined
   readonly #host: HoldsHost
   readonly #reportedBytes = new Map<RetentionHold, number>()
+  /** Includes the holds that retention ignores. */
+  readonly #registered = new Set<RetentionHold>()
 
   constructor(options: ResolvedRetention | undefined, host: HoldsHost) {
     this.#options = options
@@ -25,12 +28,19 @@ export class RetentionHolds {
 
   /** Ignores consumers that `holdForConsumers` excludes. */
   add(hold: RetentionHold): void {
+    this.#registered.add(hold)
     if (this.#options !== undefined && (hold.always || holdsFor(this.#options, hold.name)))
       this.#reportedBytes.set(hold, 0)
   }
 
   delete(hold: RetentionHold): boolean {
+    this.#registered.delete(hold)
     return this.#reportedBytes.delete(hold)
+  }
+
+  /** Also works in a log without retention. */
+  lowest(): LowestHold | undefined {
+    return lowestHold(this.#registered, this.#options)
   }
 
   get all(): RetentionHold[] {

@@ -4,7 +4,7 @@ import { openWith } from '../api/open.js'
 import { bytes } from '../codec/encodings/encoding.js'
 import { positionAt } from '../consumers/position.js'
 import type { BackupOptions, ConsumerPosition, LogBackend } from '../core/backend.js'
-import { copyEntryOptions } from '../core/entry.js'
+import { verbatimInput } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
 import { entryProducer } from '../core/keys.js'
@@ -127,7 +127,7 @@ function backendOf(wal: object): LogBackend<unknown, Uint8Array> {
 }
 
 function appendBatch(target: LogBackend<unknown, Uint8Array>, batch: readonly Entry<Buffer>[]): void {
-  const inputs = batch.map(entry => ({ data: entry.data, ...copyEntryOptions(entry), version: entry.version }))
+  const inputs = batch.map(verbatimInput)
   const { transactionId } = batch[0]!
   target.acceptBatch(inputs, { transactionId, producer: entryProducer(batch.at(-1)!), verbatim: true })
 }

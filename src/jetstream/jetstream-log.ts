@@ -7,6 +7,7 @@ import type {
   LogEpoch,
   LogHistory,
   LogSupport,
+  LowestHold,
   RetentionHold,
 } from '../core/backend.js'
 import { unsupported } from '../core/capabilities.js'
@@ -16,6 +17,7 @@ import type { KeyIndex } from '../core/keys.js'
 import type { ResolvedOptions } from '../core/options.js'
 import type { BackupReport, Encoding, Entry, WalEvents } from '../core/types.js'
 import { EventPublisher } from '../log/event-publisher.js'
+import { lowestHold } from '../log/lowest-hold.js'
 import type { BaseCursor } from '../log/reading/base-cursor.js'
 import { WritableLog } from '../log/writing/writable-log.js'
 import type { Clock } from '../util/clock.js'
@@ -54,6 +56,7 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
   readonly writer: JetStreamWriter<In>
   readonly #config: JetStreamLogConfig<T, In>
   readonly #publisher: EventPublisher
+  readonly #holds = new Set<RetentionHold>()
   readonly #retention: JetStreamRetention | undefined
   readonly #endListeners = new EndListeners(() => this.failure)
   #closing: Promise<void> | undefined
@@ -181,7 +184,23 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
     return this.#config.backup(directory, options)
   }
 
-  readonly holdRetention = (hold: RetentionHold): (() => void) => this.#retention?.hold(hold) ?? (() => {})
+  async lowestHold(): Promise<LowestHold | undefined> {
+    const { checkpoints, store, options } = this.#config
+    // Consumers in other processes hold entries through their stored checkpoints.
+    await checkpoints.refresh({ exact: true })
+    const stored = checkpoints.neededIndexes(store.state.control)
+    const remote = Array.from(stored, ([name, from]) => ({ name, heldFrom: () => from }))
+    return lowestHold([...this.#holds, ...remote], options.retention)
+  }
+
+  readonly holdRetention = (hold: RetentionHold): (() => void) => {
+    const release = this.#retention?.hold(hold)
+    this.#holds.add(hold)
+    return () => {
+      this.#holds.delete(hold)
+      release?.()
+    }
+  }
   readonly holdAdvanced = () => this.#retention?.holdAdvanced()
   readonly heldBytes = (name: string, heldFrom: number) => this.#retention?.heldBytes(name, heldFrom) ?? 0
 

@@ -127,7 +127,7 @@ export class Link {
 
   /** Queues a batch. Throws synchronously if it is invalid. */
   append(
-    batch: readonly EntryInput<Uint8Array>[],
+    batch: readonly (EntryInput<Uint8Array> & { deletesKey?: boolean })[],
     { key, expectedVersion, expectedLastIndex, producer: given }: AppendConditions,
     { stream, waits, signal }: Pick<AppendRequest, 'stream' | 'waits'> & { signal?: AbortSignal | undefined },
   ): Promise<IndexRange> {
@@ -138,7 +138,12 @@ export class Link {
       if (entry.expectedVersion !== undefined) checkExpectedVersion(entry.expectedVersion, entry.key)
       const metadata = copyEntryOptions(entry)
       this.#assertFits(entry.data, metadata)
-      return { bytes: entry.data.length, expectedVersion: entry.expectedVersion, ...metadata }
+      return {
+        bytes: entry.data.length,
+        expectedVersion: entry.expectedVersion,
+        deletesKey: entry.deletesKey,
+        ...metadata,
+      }
     })
     const producer = given && { ...given, sequence: String(checkSequence(given.sequence)) }
     return this.calls.call<IndexRange>(

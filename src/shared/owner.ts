@@ -278,6 +278,7 @@ class Session {
       const entries = request.entries.map((entry, i) => ({
         data: data[i]!,
         expectedVersion: entry.expectedVersion,
+        deletesKey: entry.deletesKey === true,
         ...copyEntryOptions(entry),
       }))
       const range = log.acceptEncoded(entries, { key, expectedVersion, expectedLastIndex, producer, lease })
@@ -296,6 +297,8 @@ class Session {
     switch (request.op) {
       case 'end':
         return this.#end()
+      case 'firstLiveIndex':
+        return this.#owner.wal.firstLiveIndex()
       case 'lease':
         return this.#lease(request)
       case 'release':

@@ -34,7 +34,7 @@ export interface WireProducer {
 export interface AppendRequest {
   op: 'append'
   /** `bytes` is the length of the entry's payload. */
-  entries: (ConditionalEntryOptions & { bytes: number })[]
+  entries: (ConditionalEntryOptions & { bytes: number; deletesKey?: boolean | undefined })[]
   key?: string | undefined
   expectedVersion?: number | undefined
   expectedLastIndex?: number | undefined
@@ -49,6 +49,7 @@ export type Request =
   | AppendRequest
   /** Publishes the watermark. Returns a LogEnd. */
   | { op: 'end' }
+  | { op: 'firstLiveIndex' }
   /** Leases a producer id and returns its state. With `expected`, fails unless that is its sequence (null for none). */
   | { op: 'lease'; stream: number; producer: string; expected?: string | null | undefined }
   /** Releases the stream's producer ids and rejects its held requests. */

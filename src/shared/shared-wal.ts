@@ -1,9 +1,9 @@
 import type { Readable } from 'node:stream'
 import type { WalReaderImpl } from '../api/reader.js'
 import { eventStream } from '../api/sse.js'
-import { appendRules, asArray, asEntries, batchRules } from '../api/wal.js'
+import { appendRules, asArray, asEntries, batchRules, deleteKeyRules } from '../api/wal.js'
 import { checkName } from '../consumers/name.js'
-import { copyEntryOptions } from '../core/entry.js'
+import { batchEntries, checkKey } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { type AppendSeries, internalsOf, setInternals } from '../core/internals.js'
 import type {
@@ -94,16 +94,24 @@ export class SharedWalImpl<T> {
 
   async appendBatch(data: readonly unknown[], options: AppendOptions = {}): Promise<IndexRange> {
     checkOptions('appendBatch()', options, appendRules)
-    const metadata = copyEntryOptions(options)
-    return this.#append(
-      Array.from(asArray('appendBatch()', data), one => ({ data: one, ...metadata })),
-      options,
-    )
+    return this.#append(batchEntries(asArray('appendBatch()', data), options), options)
   }
 
   async appendEntries(entries: readonly EntryInput<unknown>[], options: BatchOptions = {}): Promise<IndexRange> {
     checkOptions('appendEntries()', options, batchRules)
     return this.#append(asEntries('appendEntries()', entries), options)
+  }
+
+  async deleteKey(key: string, data: unknown, options: AppendOptions = {}): Promise<number> {
+    checkOptions('deleteKey()', options, deleteKeyRules)
+    const { expectedLastIndex, producer, signal, ...metadata } = options
+    const entry = { data, ...metadata, key: checkKey(key), deletesKey: true }
+    return (await this.#append([entry], { expectedLastIndex, producer, signal })).lastIndex
+  }
+
+  async firstLiveIndex(): Promise<number> {
+    this.#link.assertUsable()
+    return this.#link.calls.call({ op: 'firstLiveIndex' })
   }
 
   writable(options?: StreamInputOptions): WalWritable {
@@ -156,6 +164,10 @@ export class SharedWalImpl<T> {
 
   version(key: string): Promise<number> {
     return this.#read(() => this.#reader.version(key))
+  }
+
+  versions(key: string): Promise<{ first: number; last: number }> {
+    return this.#read(() => this.#reader.versions(key))
   }
 
   lastSequence(producerId: string): Promise<bigint | undefined> {

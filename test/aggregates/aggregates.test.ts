@@ -16,7 +16,7 @@ async function setup() {
 
 test('equals a fresh replay under every kind of truncation', () =>
   checkAgainstReplay(encoding => openMemoryWal({ encoding }), {
-    truncations: ['truncateAfter', 'truncateBefore', 'reset'],
+    truncations: ['truncateAfter', 'truncateBefore', 'reset', 'deleteKey', 'trim'],
     numRuns: 40,
   }))
 

@@ -19,18 +19,20 @@ export const history = {
 
 /** Also checks that every stored command was decided on the entries that precede it. */
 async function freshReplay(wal: Wal<Event>, key: string) {
-  let [state, version] = ['', 0]
-  for await (const entry of wal.replay({ key })) {
-    expect(entry.data.saw ?? state).toBe(state)
-    version = entry.version!
-    state = history.evolve(state, entry.data, { key, version })
+  let state = ''
+  const entries = await wal.replay({ key }).toArray()
+  // A command that precedes a snapshot was decided on entries that are now deleted.
+  const trimmedAt = entries.findLast(({ data }) => data.id.startsWith('trim'))?.index ?? 0
+  for (const entry of entries) {
+    if (entry.index > trimmedAt) expect(entry.data.saw ?? state).toBe(state)
+    state = history.evolve(state, entry.data, { key, version: entry.version! })
   }
-  return { state, version }
+  return { state, version: await wal.version(key) }
 }
 
 const outcome = (result: Promise<unknown>) => result.catch(error => error.code ?? error)
 const writes = ['update', 'update', 'slow', 'empty', 'refuse', 'poison', 'invalid', 'direct', 'load'] as const
-type Operation = (typeof writes)[number] | 'truncateAfter' | 'truncateBefore' | 'reset'
+type Operation = (typeof writes)[number] | 'truncateAfter' | 'truncateBefore' | 'reset' | 'deleteKey' | 'trim'
 
 const upcasts = {
   version: (value: unknown, { version }: EntryMetadata) => ({
@@ -70,6 +72,9 @@ export async function checkAgainstReplay(
           poison: () => store.update(key, () => [{ id }, { id: 'poison' }]),
           invalid: () => store.update(key, () => [{ id }, { id, bad: 1n }]),
           direct: () => wal.append({ id }, { key }),
+          deleteKey: () => wal.deleteKey(key, { id: 'poison' }),
+          trim: async () =>
+            wal.append({ id: `trim${id}` }, { key, firstVersion: Math.max(1, (await wal.version(key)) + 1 - n) }),
           load: () => store.load(key),
           truncateAfter: () => wal.truncateAfter(Math.max(wal.firstIndex - 1, wal.lastIndex - n)),
           truncateBefore: () => wal.truncateBefore(Math.max(wal.firstIndex, wal.committedIndex + 1 - n)),
@@ -100,6 +105,12 @@ export function aggregatesSuite(createFixture: FixtureFactory): void {
   describe('aggregates()', () => {
     test('equals a fresh replay after commands, direct appends and head truncation', () =>
       checkAgainstReplay(encoding => createFixture().openAs(encoding), { truncations: ['truncateBefore'], numRuns: 3 }))
+
+    test('equals a fresh replay after deletions', () =>
+      checkAgainstReplay(encoding => createFixture().openAs(encoding), {
+        truncations: ['deleteKey', 'trim'],
+        numRuns: 3,
+      }))
 
     test('runs concurrent commands on one key in order, once each', async () => {
       const wal = await createFixture().open()

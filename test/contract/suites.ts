@@ -13,6 +13,7 @@ import { concurrentTruncationSuite } from './concurrent-truncation-suite.js'
 import { consumerSuite } from './consumer-suite.js'
 import type { ControlledLogOptions } from './controlled-log.js'
 import { cursorSuite } from './cursor-suite.js'
+import { deletionSuite } from './deletion-suite.js'
 import { emptyBatchSuite } from './empty-batch-suite.js'
 import { eventSuite } from './event-suite.js'
 import type { FixtureFactory, SimulatedFixtureFactory } from './fixture.js'
@@ -41,6 +42,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   appendSuite(createFixture)
   headersSuite(createFixture)
   keysSuite(createFixture)
+  deletionSuite(createFixture)
   aggregatesSuite(createFixture)
   producersSuite(createFixture)
   emptyBatchSuite(createFixture)

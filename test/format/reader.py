@@ -20,7 +20,7 @@ ENTRY_HEADER = 32
 BEGINS, GAP = 1, 2
 BEGINS_EPOCH, CHANGES_PRODUCER = 1, 2
 NUMBERED, WITH_CHECKSUM, EMPTY_BATCH, DELETED = 1, 2, 3, 4
-ENDS_BATCH, IN_TRANSACTION, HAS_HEADERS, HAS_KEY, HAS_PRODUCER = 1, 2, 4, 8, 16
+ENDS_BATCH, IN_TRANSACTION, HAS_HEADERS, HAS_KEY, HAS_PRODUCER, HAS_FIRST_VERSION = 1, 2, 4, 8, 16, 32
 SEGMENT_NAME = re.compile(r"^(\d{16})-(\d{16})\.wal$")
 
 
@@ -259,7 +259,7 @@ class BinarySegment(Segment):
 HEADER_CRC = re.compile(rb',"crc":(\d+) *}$')
 LINE = re.compile(
     rb'^{"index":(\d+),"term":(\d+),"timestamp":([^,]+),"flags":(\d+),(?:"transactionId":"([\da-f]{16})",)?'
-    rb'"checksum":(\d+),(?:"key":("(?:[^"\\]|\\.)+"),"version":(\d+),)?'
+    rb'"checksum":(\d+),(?:"key":("(?:[^"\\]|\\.)+"),"version":(\d+),(?:"firstVersion":(\d+),)?)?'
     rb'(?:"producer":({(?:[^"}]|"(?:[^"\\]|\\.)*")*}),)?'
     rb'(?:"headers":({(?:[^"}]|"(?:[^"\\]|\\.)*")*}),)?"(data|base64|text)":(.*)}$',
     re.DOTALL,
@@ -355,7 +355,7 @@ class NdjsonSegment(Segment):
         match = LINE.match(line)
         if match is None or int(match[1]) != index:
             return None
-        key, version, producer, headers, member, payload = match.groups()[6:]
+        key, version, first_version, producer, headers, member, payload = match.groups()[6:]
         if member == b"base64":
             payload = base64.b64decode(payload[1:-1])
         elif member == b"text":
@@ -369,6 +369,8 @@ class NdjsonSegment(Segment):
             kind = next((kind for member, kind in kinds.items() if member in state), 0)
             fields = (int(state["sequence"]), state.get("checksum", state.get("batchChecksum", 0)), kind, len(name))
             payload = struct.pack("<QIBB", *fields) + name + payload
+        if first_version is not None:
+            payload = struct.pack("<Q", int(first_version)) + payload
         if key is not None:
             name = json.loads(key).encode()
             payload = struct.pack("<QB", int(version), len(name)) + name + payload
@@ -378,7 +380,7 @@ class NdjsonSegment(Segment):
         if crc32(self.log_id + head + transaction + payload) != checksum or len(payload) > self.max_entry:
             return None
         check_flags(self.name, index, flags)
-        attributes = ((key, HAS_KEY), (producer, HAS_PRODUCER), (headers, HAS_HEADERS))
+        attributes = ((key, HAS_KEY), (first_version, HAS_FIRST_VERSION), (producer, HAS_PRODUCER), (headers, HAS_HEADERS))
         if any((value is not None) != (flags & flag != 0) for value, flag in attributes):
             return None
         entry = {"index": index, "term": term, "timestamp": timestamp, "checksum": checksum}
@@ -400,6 +402,8 @@ def with_payload(entry, flags, payload):
         end = 9 + payload[8]
         entry["key"], entry["version"] = payload[9:end].decode(), u64(payload, 0)
         payload = payload[end:]
+    if flags & HAS_FIRST_VERSION:
+        entry["firstVersion"], payload = u64(payload, 0), payload[8:]
     if flags & HAS_PRODUCER:
         entry["producer"] = producer_state(payload)
         payload = payload[14 + payload[13] :]
@@ -412,7 +416,7 @@ def with_payload(entry, flags, payload):
 
 
 def check_flags(name, index, flags):
-    if flags & 0xFFE0:
+    if flags & 0xFFC0:
         raise Corrupt(f"{name}: a later version wrote entry {index}")
 
 

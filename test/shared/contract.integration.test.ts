@@ -3,6 +3,7 @@ import { internalsOf } from '../../src/core/internals.js'
 import { type Encoding, text, type Wal } from '../../src/index.js'
 import { type ShareOptions, shareWal } from '../../src/shared/index.js'
 import { appendSuite } from '../contract/append-suite.js'
+import { deletionSuite } from '../contract/deletion-suite.js'
 import { emptyBatchSuite } from '../contract/empty-batch-suite.js'
 import { type Fixture, realFixtures } from '../contract/fixture.js'
 import { headersSuite } from '../contract/headers-suite.js'
@@ -50,7 +51,7 @@ function clientFixture(): Fixture {
         return (...args: unknown[]) => {
           if (ORDERED_CALLS.includes(name)) return Promise.allSettled(appends).then(() => member.apply(target, args))
           const result = member.apply(target, args)
-          if (/^append(Batch|Entries)?$/.test(String(name))) appends.push(result)
+          if (/^(append(Batch|Entries)?|deleteKey)$/.test(String(name))) appends.push(result)
           return result
         }
       },
@@ -67,6 +68,7 @@ describe.runIf(!IS_WINDOWS)('a client of a shared log', () => {
     appendSuite,
     headersSuite,
     keysSuite,
+    deletionSuite,
     producersSuite,
     emptyBatchSuite,
     ingestionSuite,

@@ -8,18 +8,20 @@ import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from './block.js'
  * memtable and stored as an immutable hash table once the segment is sealed. Little endian:
  *
  *   header     a 96-byte block (block.ts): 32 segment identity (28), 60 buckets, 64 filter blocks, 68 directory CRC,
- *              72 highest ordinal; u32 each
+ *              72 highest ordinal, 76 offset of the deletions or 0; u32 each
  *   directory  bucket offsets (one more than buckets), bucket CRCs, Bloom filter; all u32
  *   buckets    per key: key length u8, key, newest posting, then count, offset and CRC of its older postings, u32 each
  *   postings   ordinal in the segment u32, version f64; newest first, in blocks of 128. The CRC in the bucket covers the
  *              first block. Each later block is followed by its CRC, XORed with that one and with its number.
+ *   deletions  if any entry has a first version: a second table of just those entries, whose postings hold that
+ *              number instead of the version. Its offsets are relative to its own header.
  *
  * Only the directory stays in memory, at 2.25 bytes per key. Every byte that a lookup uses is checksummed, because no
  * entry checksum would expose a wrong "absent".
  */
 const MAGIC = 'WALRUSKY'
 const HEADER_BYTES = 96
-const AT = { identity: BLOCK_PAYLOAD_OFFSET, buckets: 60, filterBlocks: 64, crc: 68, lastOrdinal: 72 }
+const AT = { identity: BLOCK_PAYLOAD_OFFSET, buckets: 60, filterBlocks: 64, crc: 68, lastOrdinal: 72, deletions: 76 }
 const POSTING_BYTES = 12
 /** Size of a bucket record after its key. */
 const RECORD_BYTES = POSTING_BYTES + 12
@@ -109,6 +111,8 @@ export interface KeyTable {
   /** The result is valid until the next call on any table. */
   find(key: HashedKey): Postings | undefined
   keys(): string[]
+  /** The entries that have a first version, which takes the place of the version. Undefined if there are none. */
+  readonly deletions: KeyTable | undefined
 }
 
 /** Columns of a memtable row. */
@@ -120,6 +124,7 @@ const ROW_WORDS = 4
 
 /** An open-addressing hash table in typed arrays, which the garbage collector does not have to trace. */
 export class KeyMemtable implements KeyTable {
+  deletions: KeyMemtable | undefined
   readonly #firstIndex: number
   /** Position in `#rows` plus 1, or 0 for a free slot. */
   #slots = new Int32Array(16)
@@ -156,6 +161,12 @@ export class KeyMemtable implements KeyTable {
     if (count % BLOCK_POSTINGS === 0) this.#shortcuts.get(row)!.push(ordinal)
     this.#postingCount++
     this.#lastOrdinal = ordinal
+  }
+
+  /** Call in index order, for an entry that was added. */
+  addDeletion(key: HashedKey, index: number, firstVersion: number): void {
+    this.deletions ??= new KeyMemtable(this.#firstIndex)
+    this.deletions.add(key, index, firstVersion)
   }
 
   find(key: HashedKey): Postings | undefined {
@@ -278,8 +289,9 @@ export class KeyMemtable implements KeyTable {
     bytes.writeUInt32LE(directory.filterBlocks, AT.filterBlocks)
     bytes.writeUInt32LE(crc32(bytes, HEADER_BYTES, offsets[0]), AT.crc)
     bytes.writeUInt32LE(this.#lastOrdinal, AT.lastOrdinal)
+    bytes.writeUInt32LE(this.deletions === undefined ? 0 : size, AT.deletions)
     finishBlock(bytes.subarray(0, HEADER_BYTES), MAGIC)
-    return bytes
+    return this.deletions === undefined ? bytes : Buffer.concat([bytes, yield* this.deletions.encode(identity)])
   }
 }
 
@@ -335,6 +347,7 @@ let lastTableId = 0
 
 /** A serialized key table. The constructor and every method throw if they read stale or corrupt bytes. */
 export class StoredKeyTable implements KeyTable {
+  readonly deletions: StoredKeyTable | undefined
   readonly #firstIndex: number
   readonly #lastIndex: number
   readonly #id = ++lastTableId
@@ -354,6 +367,9 @@ export class StoredKeyTable implements KeyTable {
     this.#directory = new Directory(header.readUInt32LE(AT.buckets), header.readUInt32LE(AT.filterBlocks))
     const { bytes } = this.#directory
     this.#readVerified(HEADER_BYTES, bytes.length, header.readUInt32LE(AT.crc), bytes)
+    const start = header.readUInt32LE(AT.deletions)
+    const readDeletions: ReadTable = (target, length, offset) => read(target, length, start + offset)
+    this.deletions = start === 0 ? undefined : new StoredKeyTable(identity, readDeletions)
   }
 
   find(key: HashedKey): Postings | undefined {

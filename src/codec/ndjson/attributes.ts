@@ -1,5 +1,5 @@
 import { isValidKey, MAX_KEY_BYTES } from '../../core/keys.js'
-import { FLAG_HAS_HEADERS, FLAG_HAS_KEY, FLAG_HAS_PRODUCER } from '../record/format.js'
+import { FLAG_HAS_FIRST_VERSION, FLAG_HAS_HEADERS, FLAG_HAS_KEY, FLAG_HAS_PRODUCER } from '../record/format.js'
 import { producerFromJson, producerToJson } from '../record/producer-state.js'
 import { type Attributes, attributeFlags } from '../record/stored-payload.js'
 import { ESCAPE_BYTES, endOfHeaders, isAscii, putAscii } from './data.js'
@@ -8,13 +8,14 @@ import { ESCAPE_BYTES, endOfHeaders, isAscii, putAscii } from './data.js'
 
 const STRING = String.raw`"(?:[^"\\]|\\.)+"`
 const KEY_AND_PRODUCER = new RegExp(
-  String.raw`^(?:"key":${STRING},"version":\d+,)?(?:"producer":\{"id":${STRING},"sequence":"\d+"(?:,"(?:checksum|batchChecksum)":\d+)?\},)?`,
+  String.raw`^(?:"key":${STRING},"version":\d+,(?:"firstVersion":\d+,)?)?(?:"producer":\{"id":${STRING},"sequence":"\d+"(?:,"(?:checksum|batchChecksum)":\d+)?\},)?`,
 )
-export const KEY_AND_PRODUCER_MAX_BYTES = 128 + 2 * ESCAPE_BYTES * MAX_KEY_BYTES
+export const KEY_AND_PRODUCER_MAX_BYTES = 160 + 2 * ESCAPE_BYTES * MAX_KEY_BYTES
 const HEADERS = '"headers":'
 
-export function keyAndProducerText({ key, version, producer }: Attributes): string {
-  const keyText = key === undefined ? '' : `"key":${JSON.stringify(key)},"version":${version},`
+export function keyAndProducerText({ key, version, firstVersion, producer }: Attributes): string {
+  let keyText = key === undefined ? '' : `"key":${JSON.stringify(key)},"version":${version},`
+  if (firstVersion !== undefined) keyText += `"firstVersion":${firstVersion},`
   return producer === undefined ? keyText : `${keyText}"producer":${JSON.stringify(producerToJson(producer))},`
 }
 
@@ -37,7 +38,7 @@ export function parseAttributes(
 ): { attributes: Attributes; end: number } | undefined {
   let attributes: Attributes | undefined = {}
   let end = position
-  const expected = flags & (FLAG_HAS_KEY | FLAG_HAS_PRODUCER)
+  const expected = flags & (FLAG_HAS_KEY | FLAG_HAS_FIRST_VERSION | FLAG_HAS_PRODUCER)
   if (expected !== 0) {
     const text = bytes.toString('latin1', position, Math.min(limit, position + KEY_AND_PRODUCER_MAX_BYTES))
     end += KEY_AND_PRODUCER.exec(text)![0].length
@@ -53,13 +54,15 @@ export function parseAttributes(
 
 function parseKeyAndProducer(members: string): Attributes | undefined {
   try {
-    const { key, version, producer } = JSON.parse(`{${members}}`) as {
+    const { key, version, firstVersion, producer } = JSON.parse(`{${members}}`) as {
       key?: string
       version?: number
+      firstVersion?: number
       producer?: object
     }
     if (key !== undefined && !(isValidKey(key) && Number.isSafeInteger(version))) return undefined
-    return { key, version, producer: producer && producerFromJson(producer) }
+    if (firstVersion !== undefined && !Number.isSafeInteger(firstVersion)) return undefined
+    return { key, version, firstVersion, producer: producer && producerFromJson(producer) }
   } catch {
     return undefined // The caller reports the line as corrupt.
   }

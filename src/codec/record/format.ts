@@ -119,7 +119,8 @@ export const FLAG_IN_TRANSACTION = 2
 export const FLAG_HAS_HEADERS = 4
 export const FLAG_HAS_KEY = 8
 export const FLAG_HAS_PRODUCER = 16
-export const ATTRIBUTE_FLAGS = FLAG_HAS_HEADERS | FLAG_HAS_KEY | FLAG_HAS_PRODUCER
+export const FLAG_HAS_FIRST_VERSION = 32
+export const ATTRIBUTE_FLAGS = FLAG_HAS_HEADERS | FLAG_HAS_KEY | FLAG_HAS_PRODUCER | FLAG_HAS_FIRST_VERSION
 export const UNKNOWN_INCOMPATIBLE_FLAGS = 0xffff & ~(FLAG_ENDS_BATCH | FLAG_IN_TRANSACTION | ATTRIBUTE_FLAGS)
 
 /** Commit fields that are known only once the commit has a file offset. */

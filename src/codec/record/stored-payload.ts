@@ -1,15 +1,22 @@
-import { type AllFields, encodeHeaders, HEADERS_PREFIX_BYTES, KEY_PREFIX_BYTES } from '../../core/entry.js'
+import {
+  type AllFields,
+  encodeHeaders,
+  FIRST_VERSION_BYTES,
+  HEADERS_PREFIX_BYTES,
+  KEY_PREFIX_BYTES,
+} from '../../core/entry.js'
 import { WalError } from '../../core/errors.js'
 import { entryProducer, type ProducerState, setEntryProducer } from '../../core/keys.js'
 import type { Entry } from '../../core/types.js'
 import { BufferView } from '../bytes/buffers.js'
-import { FLAG_HAS_HEADERS, FLAG_HAS_KEY, FLAG_HAS_PRODUCER } from './format.js'
+import { FLAG_HAS_FIRST_VERSION, FLAG_HAS_HEADERS, FLAG_HAS_KEY, FLAG_HAS_PRODUCER } from './format.js'
 import { producerBytes, producerEnd, readProducer, writeProducer } from './producer-state.js'
 
 /*
  * The stored payload of an entry is its data, preceded by the attributes that its flags announce:
  *
  *   flag 8    | version u64 | key length u8 | key |
+ *   flag 32   | first version u64 |
  *   flag 16   | producer state (producer-state.ts) |
  *   flag 4    | length u32 | headers as a JSON object |
  *
@@ -22,6 +29,8 @@ export interface Attributes {
   key?: string | undefined
   /** Required with `key`. */
   version?: number | undefined
+  /** Requires `key`. */
+  firstVersion?: number | undefined
   producer?: ProducerState | undefined
   /** The result of `encodeHeaders`. */
   headers?: Buffer | undefined
@@ -29,13 +38,14 @@ export interface Attributes {
 
 /** The attributes of a decoded entry, for writing it again unchanged. */
 export function storedAttributes(entry: Entry<unknown>): AllFields<Attributes> {
-  const { key, version, headers } = entry
-  return { key, version, producer: entryProducer(entry), headers: encodeHeaders(headers) }
+  const { key, version, firstVersion, headers } = entry
+  return { key, version, firstVersion, producer: entryProducer(entry), headers: encodeHeaders(headers) }
 }
 
-export function attributeFlags({ key, producer, headers }: Attributes): number {
+export function attributeFlags({ key, firstVersion, producer, headers }: Attributes): number {
   return (
     (key === undefined ? 0 : FLAG_HAS_KEY) |
+    (firstVersion === undefined ? 0 : FLAG_HAS_FIRST_VERSION) |
     (producer === undefined ? 0 : FLAG_HAS_PRODUCER) |
     (headers === undefined ? 0 : FLAG_HAS_HEADERS)
   )
@@ -44,22 +54,32 @@ export function attributeFlags({ key, producer, headers }: Attributes): number {
 /** Returns `data` itself if there are no attributes. */
 export function storedPayload<Data extends Uint8Array>(
   data: Data,
-  { key, version, producer, headers }: Attributes,
+  { key, version, firstVersion, producer, headers }: Attributes,
 ): Data | Buffer {
-  const producerAt = key === undefined ? 0 : KEY_PREFIX_BYTES + Buffer.byteLength(key)
+  const keyEnd = key === undefined ? 0 : KEY_PREFIX_BYTES + Buffer.byteLength(key)
+  const producerAt = keyEnd + (firstVersion === undefined ? 0 : FIRST_VERSION_BYTES)
   const headersAt = producerAt + (producer === undefined ? 0 : producerBytes(producer))
   const dataAt = headersAt + (headers === undefined ? 0 : HEADERS_PREFIX_BYTES + headers.length)
   if (dataAt === 0) return data
   const stored = Buffer.allocUnsafe(dataAt + data.length)
   if (key !== undefined) {
-    stored.writeUInt32LE(version! % TWO_POW_32, 0)
-    stored.writeUInt32LE(Math.floor(version! / TWO_POW_32), 4)
+    writeVersion(stored, 0, version!)
     stored[8] = stored.write(key, KEY_PREFIX_BYTES)
   }
+  if (firstVersion !== undefined) writeVersion(stored, keyEnd, firstVersion)
   if (producer !== undefined) writeProducer(stored, producerAt, producer)
   if (headers !== undefined) stored.set(headers, stored.writeUInt32LE(headers.length, headersAt))
   stored.set(data, dataAt)
   return stored
+}
+
+function writeVersion(stored: Buffer, at: number, version: number): void {
+  stored.writeUInt32LE(version % TWO_POW_32, at)
+  stored.writeUInt32LE(Math.floor(version / TWO_POW_32), at + 4)
+}
+
+function readVersion(stored: Buffer, at: number): number {
+  return stored.readUInt32LE(at) + stored.readUInt32LE(at + 4) * TWO_POW_32
 }
 
 /** Inverts `storedPayload`. `data` and `headers` are views. Returns undefined if the attributes are malformed. */
@@ -67,15 +87,22 @@ export function splitPayload(stored: Buffer, flags: number): (Attributes & { dat
   const { length } = stored
   let key: string | undefined
   let version: number | undefined
+  let firstVersion: number | undefined
   let producer: ProducerState | undefined
   let headers: Buffer | undefined
   let at = 0
   if ((flags & FLAG_HAS_KEY) !== 0) {
     at = KEY_PREFIX_BYTES + (stored[8] ?? 0)
     if (at === KEY_PREFIX_BYTES || at > length) return undefined
-    version = stored.readUInt32LE(0) + stored.readUInt32LE(4) * TWO_POW_32
+    version = readVersion(stored, 0)
     if (version === 0 || !Number.isSafeInteger(version)) return undefined
     key = stored.toString('utf8', KEY_PREFIX_BYTES, at)
+  }
+  if ((flags & FLAG_HAS_FIRST_VERSION) !== 0) {
+    if (version === undefined || at + FIRST_VERSION_BYTES > length) return undefined
+    firstVersion = readVersion(stored, at)
+    if (firstVersion === 0 || firstVersion > version + 1) return undefined
+    at += FIRST_VERSION_BYTES
   }
   if ((flags & FLAG_HAS_PRODUCER) !== 0) {
     const state = readProducer(stored, at, length)
@@ -89,7 +116,14 @@ export function splitPayload(stored: Buffer, flags: number): (Attributes & { dat
     if (at > length) return undefined
     headers = stored.subarray(textAt, at)
   }
-  return { key, version, producer, headers, data: new BufferView(stored.buffer, stored.byteOffset + at, length - at) }
+  return {
+    key,
+    version,
+    firstVersion,
+    producer,
+    headers,
+    data: new BufferView(stored.buffer, stored.byteOffset + at, length - at),
+  }
 }
 
 /** Moves the attributes from `entry.data` to their own properties. Returns false if they are malformed. */
@@ -100,6 +134,7 @@ export function tryUnpackAttributes(entry: Entry<Buffer>, flags: number): boolea
   if (parts.key !== undefined) {
     entry.key = parts.key
     entry.version = parts.version
+    if (parts.firstVersion !== undefined) entry.firstVersion = parts.firstVersion
   }
   if (parts.producer !== undefined) setEntryProducer(entry, parts.producer)
   if (parts.headers === undefined) return true
