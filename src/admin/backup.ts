@@ -16,6 +16,7 @@ import { buildChain } from '../segments/catalog/chain.js'
 import { assertIsLog, readCatalog, readManifest, readSegmentFiles, readWatermark } from '../segments/catalog/load.js'
 import { mergeEpochs } from '../segments/model/epoch.js'
 import { MANIFEST_NAME } from '../segments/model/name.js'
+import { openSegmentSync } from '../segments/reading/open-segment.js'
 import { chainSegments } from '../segments/recovery/open-store.js'
 import { findRecoverableEnd } from '../segments/recovery/tail.js'
 import { systemClock } from '../util/clock.js'
@@ -134,7 +135,8 @@ async function readSnapshot(
   const newest = linked.at(-1)
   if (newest === undefined)
     throw new WalError('WAL_NOT_FOUND', `The log in ${directory} has no segments yet. Open it for writing first.`)
-  for (const { path } of new Set([...linked.slice(0, OPEN_SEGMENTS), newest])) openFiles.set(path, fs.openSync(path))
+  for (const { path } of new Set([...linked.slice(0, OPEN_SEGMENTS), newest]))
+    openFiles.set(path, openSegmentSync(fs, path))
   const tail = openFiles.get(newest.path)!
   const end = await findRecoverableEnd(tail, { format, manifest, linked, firstIndex, watermark, strict: false })
   // An epoch that starts with a new segment does not affect the snapshot. One that starts in the newest segment does.

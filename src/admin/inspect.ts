@@ -19,6 +19,7 @@ import { inspectWriter } from '../segments/follower/writer-info.js'
 import { CONSUMERS_NAME, LOCK_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { emptyEnd, type SegmentEnd } from '../segments/model/segment.js'
+import { openSegment } from '../segments/reading/open-segment.js'
 import { scanSegment } from '../segments/reading/scan.js'
 import { runWalk } from '../segments/reading/window.js'
 import { chainSegments } from '../segments/recovery/open-store.js'
@@ -37,7 +38,8 @@ export interface WalInspection {
   lastIndex: number
   /** Highest index that the files prove was synced. At most `lastIndex`. */
   durableIndex: number
-  segments: SegmentInfo[]
+  /** A compressed segment also has `compressedBytes`, the size of its file. */
+  segments: (SegmentInfo & { compressedBytes?: number })[]
   /** From the checkpoint files. `'idle'` means only that no failure is recorded. */
   consumers: ConsumerInfo[]
   writer: WriterInfo
@@ -96,7 +98,10 @@ async function inspect(fs: FileSystem, directory: string): Promise<WalInspection
   const { linked, firstIndex } = buildChain(files, manifest)
   const found = await findEnd({ fs, format, manifest, watermark, linked, hasWriter: isLocked === true })
   const end = found?.end
-  const segments = end === undefined ? [] : chainSegments(linked, end).map(segment => segment.info())
+  const segments = (end === undefined ? [] : chainSegments(linked, end)).map((segment, i) => {
+    const { compressedBytes } = linked[i]!
+    return { ...segment.info(), ...(compressedBytes !== undefined && { compressedBytes }) }
+  })
   const lastIndex = end?.lastIndex ?? firstIndex - 1
   const durableIndex = Math.min(lastIndex, Math.max(found?.durableIndex ?? 0, firstIndex - 1))
   const consumers = await inspectConsumers(fs, `${directory}/${CONSUMERS_NAME}`, { firstIndex, lastIndex, segments })
@@ -145,7 +150,7 @@ async function findEnd({ fs, format, manifest, watermark, linked, hasWriter }: N
   const bounds = claims.map(claim => claimBound(claim, linked))
   const offset = Math.max(contentStart, header.publishedEnd, ...bounds.map(bound => bound.offset))
   const lastIndex = Math.max(empty.lastIndex, header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex))
-  const file = await fs.open(path, 'read')
+  const file = await openSegment(fs, path, offset)
   try {
     const report = await runWalk(
       file,

@@ -158,13 +158,13 @@ function firstToKeep(linked: readonly SegmentFile[], keepBytes: number): number 
   let left = sum(linked)
   for (const segment of linked) {
     if (left <= keepBytes) return segment.firstIndex
-    left -= segment.fileBytes
+    left -= sum([segment])
   }
   return linked.at(-1)?.firstIndex ?? 0
 }
 
 function sum(files: readonly SegmentFile[]): number {
-  return files.reduce((bytes, { fileBytes }) => bytes + fileBytes, 0)
+  return files.reduce((bytes, { fileBytes, compressedBytes }) => bytes + (compressedBytes ?? fileBytes), 0)
 }
 
 /** The first unprocessed index of each consumer. An unreadable checkpoint holds the entire log. */

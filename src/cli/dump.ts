@@ -3,6 +3,7 @@ import { createFormat } from '../codec/create-format.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { surveyLog } from '../integrity/survey.js'
 import type { SegmentFile } from '../segments/model/segment.js'
+import { openSegment } from '../segments/reading/open-segment.js'
 import { type ScanReport, scanSegment } from '../segments/reading/scan.js'
 import { runWalk } from '../segments/reading/window.js'
 import { wholeNumber } from './parse.js'
@@ -33,7 +34,7 @@ export async function run(
     await print(json ? `${toJson({ manifest })}\n` : `${fieldsText('manifest', manifest)}\n`, context)
   for (const file of chosen) {
     if (left <= 0) break
-    const opened = await nodeFileSystem.open(file.path, 'read')
+    const opened = await openSegment(nodeFileSystem, file.path)
     try {
       const report = await runWalk(opened, scanSegment(format, file.header, file))
       for (const line of segmentLines(file, report, json)) if (left-- > 0) await print(`${line}\n`, context)

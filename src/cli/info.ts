@@ -11,11 +11,10 @@ export async function run([directory]: [string], { json }: { json?: boolean }, c
   const log = await inspectWal(directory)
   const consumers = consumerViews(log)
   if (json) return printJson({ ...log, consumers }, context)
-  const bytes = log.segments.reduce((sum, segment) => sum + segment.bytes, 0)
   const facts = {
     entries: rangeText(log),
     durable: durableText(log),
-    size: `${bytesText(bytes)} in ${plural(log.segments.length, 'segment')}`,
+    size: sizeText(log),
     times: timesText(log),
     format: `${log.format}, version ${log.version}, encoding ${log.encoding}`,
     writer: writerText(log),
@@ -34,6 +33,13 @@ function rangeText({ firstIndex, lastIndex, segments }: WalInspection): string {
   const lost = lastIndex - firstIndex + 1 - count
   const gaps = lost > 0 ? `, ${countText(lost)} lost in gaps` : ''
   return `${countText(count)} (${countText(firstIndex)} to ${countText(lastIndex)}${gaps})`
+}
+
+function sizeText({ segments }: WalInspection): string {
+  const bytes = segments.reduce((sum, segment) => sum + segment.bytes, 0)
+  const stored = segments.reduce((sum, segment) => sum + (segment.compressedBytes ?? segment.bytes), 0)
+  const text = `${bytesText(stored)} in ${plural(segments.length, 'segment')}`
+  return stored === bytes ? text : `${text} (${bytesText(bytes)} uncompressed)`
 }
 
 function timesText({ segments, firstIndex, lastIndex }: WalInspection): string {
@@ -61,13 +67,13 @@ function writerText({ writer: { state, pid, host } }: WalInspection): string {
 
 function segmentsText({ segments }: WalInspection): string {
   const head = ['segment', 'first', 'last', 'entries', 'size', 'state', 'latest time']
-  const rows = segments.map(({ id, firstIndex, lastIndex, entries, bytes, sealed, lastTimestamp }) => [
+  const rows = segments.map(({ id, firstIndex, lastIndex, entries, bytes, compressedBytes, sealed, lastTimestamp }) => [
     String(id),
     countText(firstIndex),
     entries === 0 ? '-' : countText(lastIndex),
     countText(entries),
-    bytesText(bytes),
-    sealed ? 'sealed' : 'active',
+    bytesText(compressedBytes ?? bytes),
+    compressedBytes !== undefined ? 'compressed' : sealed ? 'sealed' : 'active',
     entries === 0 ? '-' : timeText(lastTimestamp),
   ])
   const omitted = rows.length - MAX_SEGMENT_ROWS

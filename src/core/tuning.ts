@@ -28,6 +28,8 @@ export interface Sizes {
   smallCommitBytes: number
   /** Memory shared with the writer thread, in 64 KiB pages. Holds two writes of `writeMaxBytes`. */
   writerThreadPages: number
+  /** Bytes of a segment that are compressed together. Larger blocks compress better and make point reads slower. */
+  compressedBlockBytes: number
 
   // ---- reading segments
 
@@ -123,6 +125,7 @@ export const defaultSizes: Readonly<Sizes> = {
   maxOffsets: 1 << 30,
   smallCommitBytes: 128 * KIB,
   writerThreadPages: 132,
+  compressedBlockBytes: 16 * KIB,
   windowBytes: MIB + 4 * BLOCK_BYTES,
   recoveryScanBytes: 256 * KIB,
   overlapBytes: 4 * KIB,

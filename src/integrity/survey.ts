@@ -11,6 +11,7 @@ import { interpretManifest, readCatalog, readSegmentFile, readWatermark } from '
 import { NO_RECOVERY_POINT } from '../segments/model/ends.js'
 import { type Catalog, MANIFEST_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
+import { openSegment } from '../segments/reading/open-segment.js'
 import { minimum, pushAll } from '../util/arrays.js'
 
 /** The metadata of a log directory. Corruption is collected in `findings` instead of being thrown. */
@@ -133,11 +134,17 @@ async function readHeaders(fs: FileSystem, directory: string, format: Format, ca
       if (isMissing(error)) continue
       const finding = unreadable(path, firstIndex, error)
       headers.findings.push(finding)
-      const size = (await fs.stat(path))?.size ?? 0
-      if (finding.kind === 'corrupt') headers.headerless.push({ path, id, firstIndex, fileBytes: size })
+      if (finding.kind === 'corrupt')
+        headers.headerless.push({ path, id, firstIndex, fileBytes: await sizeOf(fs, path) })
     }
   }
   return headers
+}
+
+/** The uncompressed size of a segment or, if its start cannot be read, the size of the file. */
+async function sizeOf(fs: FileSystem, path: string): Promise<number> {
+  const file = await openSegment(fs, path).catch(() => undefined)
+  return file === undefined ? ((await fs.stat(path))?.size ?? 0) : file.size().finally(() => file.close())
 }
 
 /** Converts a header read error to a finding. Throws errors that do not indicate corruption. */

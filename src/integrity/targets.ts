@@ -25,8 +25,8 @@ function lastTarget(
   firstIndex: number,
 ): Target {
   const last = links.at(-1)!
-  const { header, id, fileBytes } = last.file
-  if (id < manifest.newestId) return toTarget(last)
+  const { header, id, fileBytes, compressedBytes } = last.file
+  if (id < manifest.newestId || compressedBytes !== undefined) return toTarget(last)
   const claims: Claim[] = isManifestRebuilt ? [] : [{ ...manifest.recoveryPoint, epoch: manifest.epochs.at(-1)! }]
   if (watermark !== undefined) claims.push(watermark)
   const linked = links.map(link => link.file)

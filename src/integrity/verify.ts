@@ -87,6 +87,8 @@ function isSameHistory(a: Survey, b: Survey): boolean {
       manifest.epochs.at(-1)!.id,
       files[0]?.id,
       files.at(-1)?.header.epoch.id,
+      // The newest segment of a listing can be sealed and compressed before its header is read.
+      files.at(-1)?.compressedBytes,
     ].join()
   return key(a) === key(b)
 }

@@ -15,6 +15,7 @@ import { EpochHistory } from '../segments/model/epoch.js'
 import { CONSUMERS_NAME } from '../segments/model/name.js'
 import { emptyEnd, type Segment, type SegmentEnd } from '../segments/model/segment.js'
 import { readEpochs } from '../segments/reading/epoch-records.js'
+import { openSegment } from '../segments/reading/open-segment.js'
 import { ScanFailure } from '../segments/reading/scan.js'
 import { readWindow } from '../segments/reading/window.js'
 import { type Clock, pauseOrAbort } from '../util/clock.js'
@@ -153,7 +154,7 @@ export class LocalLog {
   async #hasCommit({ path, header }: Segment, { commitOffset, offset, commitCrc }: SegmentEnd): Promise<boolean> {
     if (commitOffset === 0) return true
     const format = this.#format!
-    const file = await this.#fs.open(path, 'read')
+    const file = await openSegment(this.#fs, path, offset)
     const request = { offset: commitOffset, length: offset - commitOffset }
     const window = await readWindow(file, request).finally(() => file.close())
     const binding = format.bind(header)
@@ -196,7 +197,7 @@ export class LocalLog {
     })
     const slice = (from: number, to: number) =>
       target.resize(targetOffset + to - start).subarray(targetOffset + from - start)
-    const file = await this.#fs.open(segment.path, 'read')
+    const file = await openSegment(this.#fs, segment.path, segment.bytes)
     try {
       if (after === undefined && (await readFully(file, slice(0, contentStart), contentStart, 0)) < contentStart)
         throw unexpectedEnd(segment, 0)

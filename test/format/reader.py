@@ -6,16 +6,18 @@
 Prints one JSON object per entry, then a summary. Exits with status 1 if the log is corrupt.
 """
 import base64
+import gzip
 import json
 import os
 import re
 import struct
 import sys
-from zlib import crc32
+from zlib import crc32, error as ZlibError
 
 BLOCK = 4096
 COMMIT_HEADER = 48
 COMMIT_MAGIC = b"WLCM"
+GZIP_MAGIC = b"\x1f\x8b"
 ENTRY_HEADER = 32
 BEGINS, GAP = 1, 2
 BEGINS_EPOCH, CHANGES_PRODUCER = 1, 2
@@ -520,6 +522,18 @@ def check_durable_end(scanned, chain, positions):
 FORMATS = {1: BinarySegment, 2: NdjsonSegment}
 
 
+def read_segment_file(path):
+    """The original bytes of a segment, and whether it is compressed. A sequential reader needs no block table."""
+    with open(path, "rb") as file:
+        data = file.read()
+    if data[:2] != GZIP_MAGIC:
+        return data, False
+    try:
+        return gzip.decompress(data), True
+    except (OSError, EOFError, ZlibError) as error:
+        raise Corrupt(f"{os.path.basename(path)} cannot be decompressed: {error}") from error
+
+
 def read_log(directory):
     """Returns the entries, first index, consumer checkpoints and producer sequences."""
     payload = read_slots(os.path.join(directory, "manifest"), b"WALRUSMF")
@@ -531,11 +545,13 @@ def read_log(directory):
         match = SEGMENT_NAME.match(name)
         if match is None:
             continue
-        with open(os.path.join(directory, name), "rb") as file:
-            segment = FORMATS[manifest.format](name, file.read())
+        data, is_compressed = read_segment_file(os.path.join(directory, name))
+        segment = FORMATS[manifest.format](name, data)
         if segment.log_id != manifest.log_id or (segment.id, segment.first_index) != tuple(map(int, match.groups())):
             raise Corrupt(f"{name} does not match its file name")
         segments.append(segment)
+    if segments and is_compressed:
+        raise Corrupt(f"{segments[-1].name} is compressed, but the next segment is missing")
     chain, first_index = follow_chain(segments, manifest)
     consumers = read_consumers(directory, manifest.log_id)
     if not chain:

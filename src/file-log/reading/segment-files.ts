@@ -3,6 +3,7 @@ import { isOutOfDescriptors } from '../../file-system/errno.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { DirectFile } from '../../segments/reading/direct-reader.js'
+import { openSegment, openSegmentSync } from '../../segments/reading/open-segment.js'
 
 interface SharedFile {
   path: string
@@ -36,7 +37,7 @@ export class SegmentFiles {
 
   /** Runs `read` with the segment's file open. */
   async using<R>(segment: Segment, read: (file: File) => Promise<R>): Promise<R> {
-    const shared = this.#acquire(segment.path)
+    const shared = this.#acquire(segment)
     shared.refCount++
     try {
       return await read(await shared.opening)
@@ -54,7 +55,7 @@ export class SegmentFiles {
   usingSync<R>(segment: Segment, read: (file: File) => R): R {
     let shared = this.#shared.get(segment.path)
     if (shared?.file === undefined) {
-      const file = this.#openSync(segment.path)
+      const file = this.#openSync(segment)
       shared = { path: segment.path, opening: Promise.resolve(file), file, refCount: 0 }
       this.#shared.set(segment.path, shared)
     }
@@ -80,14 +81,15 @@ export class SegmentFiles {
     }
   }
 
-  #acquire(path: string): SharedFile {
+  #acquire(segment: Segment): SharedFile {
+    const { path } = segment
     const cached = this.#shared.get(path)
     if (cached !== undefined) {
       this.#shared.delete(path)
       this.#shared.set(path, cached)
       return cached
     }
-    const shared: SharedFile = { path, opening: this.#open(path), file: undefined, refCount: 0 }
+    const shared: SharedFile = { path, opening: this.#open(segment), file: undefined, refCount: 0 }
     this.#shared.set(path, shared)
     shared.opening.then(
       file => {
@@ -99,24 +101,24 @@ export class SegmentFiles {
   }
 
   /** On EMFILE or ENFILE, closes the idle files and retries once. */
-  async #open(path: string): Promise<File> {
+  async #open({ path, bytes }: Segment): Promise<File> {
     if (this.#direct.has(path)) return DirectFile.open(this.#fs, path)
     try {
-      return await this.#fs.open(path, 'read')
+      return await openSegment(this.#fs, path, bytes)
     } catch (error) {
       if (!isOutOfDescriptors(error)) throw error
       this.#closeIdle(0)
-      return this.#fs.open(path, 'read')
+      return openSegment(this.#fs, path, bytes)
     }
   }
 
-  #openSync(path: string): File {
+  #openSync({ path, bytes }: Segment): File {
     try {
-      return this.#fs.openSync(path)
+      return openSegmentSync(this.#fs, path, bytes)
     } catch (error) {
       if (!isOutOfDescriptors(error)) throw error
       this.#closeIdle(0)
-      return this.#fs.openSync(path)
+      return openSegmentSync(this.#fs, path, bytes)
     }
   }
 

@@ -8,6 +8,8 @@ import { readFully, writeFully } from '../../file-system/transfer.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import { CONSUMERS_NAME } from '../model/name.js'
 import { emptyEnd, Segment, type StoreSnapshot } from '../model/segment.js'
+import { CompressedFile } from '../reading/compressed-file.js'
+import { openSegment } from '../reading/open-segment.js'
 import { walkToIndex } from '../reading/scan.js'
 import { runWalk } from '../reading/window.js'
 import { closedManifest, newCopyId, StagingDirectory } from './staging-directory.js'
@@ -68,7 +70,7 @@ export async function durablePrefix(fs: FileSystem, format: Format, snapshot: St
   const { header, path, contentStart } = active
   let end = emptyEnd(header, contentStart)
   if (active.end.offset > contentStart) {
-    const file = await openSegment(fs, active)
+    const file = await openSource(fs, active)
     const found = await runWalk(file, walkToIndex(format, active, durableIndex)).finally(() => file.close())
     end = { ...(durableIndex < active.firstIndex ? end : active.end), ...found, lastIndex: durableIndex }
   }
@@ -120,7 +122,7 @@ async function copySegments(
   for (const segment of segments) {
     const { path, bytes, sealed } = segment
     const to = `${staging}/${basename(path)}`
-    const file = openFiles?.get(path) ?? (await openSegment(fs, segment))
+    const file = openFiles?.get(path) ?? (await openSource(fs, segment))
     try {
       const size = await file.size()
       if (size < bytes) throw tooShortError(path, size, bytes)
@@ -134,6 +136,10 @@ async function copySegments(
       ) {
         linkedSegments++
         onCopied(bytes)
+      } else if (sealed && file instanceof CompressedFile) {
+        // Progress counts uncompressed bytes. The newest segment of a copy is never compressed, even if its source is.
+        await copyFile(fs, file.stored, to, { bytes: file.storedBytes, tryClone: true, onCopied: job.throwIfAborted })
+        onCopied(bytes)
       } else {
         // Cloning locks the source file, which would stall commits to the active segment.
         await copyFile(fs, file, to, { bytes, tryClone: sealed, onCopied })
@@ -145,9 +151,9 @@ async function copySegments(
   return { bytes: total, linkedSegments, copiedSegments: segments.length - linkedSegments }
 }
 
-async function openSegment(fs: FileSystem, { path, firstIndex, lastIndex }: Segment): Promise<File> {
+async function openSource(fs: FileSystem, { path, bytes, firstIndex, lastIndex }: Segment): Promise<File> {
   try {
-    return await fs.open(path, 'read')
+    return await openSegment(fs, path, bytes)
   } catch (error) {
     if (!isMissing(error)) throw error
     const message = `${path} was deleted by truncation or retention before it was copied. Run the backup again.`

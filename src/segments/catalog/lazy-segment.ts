@@ -10,6 +10,7 @@ import { removeFile } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { HEADER_CACHE_NAME } from '../model/name.js'
 import { endFromLink, type Segment, type SegmentEnd, segmentInfo } from '../model/segment.js'
+import { openSegment, openSegmentSync } from '../reading/open-segment.js'
 import { runWalk, runWalkSync, type Walk } from '../reading/window.js'
 import { decodeHeader } from './load.js'
 
@@ -94,7 +95,7 @@ class HeaderValidator {
   async check(path: string): Promise<void> {
     const cached = this.#find(path)
     if (cached === undefined) return
-    const file = await this.#fs.open(path, 'read')
+    const file = await openSegment(this.#fs, path, cached.bytes)
     try {
       await runWalk(file, this.#compare(cached))
     } catch (error) {
@@ -108,7 +109,7 @@ class HeaderValidator {
   checkSync(path: string): void {
     const cached = this.#find(path)
     if (cached === undefined) return
-    const file = this.#fs.openSync(path)
+    const file = openSegmentSync(this.#fs, path, cached.bytes)
     try {
       runWalkSync(file, this.#compare(cached))
     } catch (error) {

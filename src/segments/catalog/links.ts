@@ -50,6 +50,7 @@ export function* followLinks(
   const byId = yield* validFiles(files, manifest.logId)
   const newest = byId.at(-1)
   if (newest === undefined || newest.id < manifest.newestId) yield* missingNewest(newest, manifest)
+  else if (newest.compressedBytes !== undefined) yield missingSuccessor(newest)
   if (newest === undefined) return { links: [], firstIndex: manifest.firstIndex, below: [], dead: [] }
   const walk = new LinkWalk(byId, manifest, beginsAnywhere ? 0 : manifest.firstIndex)
   yield* walk.run(newest)
@@ -102,6 +103,12 @@ function* missingNewest(newest: SegmentFile | undefined, manifest: Manifest): Ge
   const range = areAllSegmentsMissing ? { firstIndex, lastIndex: recoveryPoint.index } : {}
   const finding: Finding = { kind: 'missing', ...(newest && { segment: newest.path }), ...range, message }
   yield { finding, missingId: manifest.newestId, ...(newest && { follows: newest }) }
+}
+
+/** Without this check, a writer would append to the compressed file, or discard a corrupt block as a torn write. */
+function missingSuccessor(newest: SegmentFile): LinkFinding {
+  const message = `${newest.path} is compressed and was therefore sealed, but the next segment is missing.`
+  return { finding: { kind: 'missing', segment: newest.path, message }, missingId: newest.id + 1, follows: newest }
 }
 
 class LinkWalk {

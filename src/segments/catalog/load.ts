@@ -1,3 +1,4 @@
+import { startsUncompressed } from '../../codec/compression/members.js'
 import {
   type DurableWatermark,
   decodeManifest,
@@ -11,10 +12,12 @@ import { WalError } from '../../core/errors.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { readFullySync } from '../../file-system/transfer.js'
 import { type SlotContent, TwoSlotFile } from '../../file-system/two-slot-file.js'
-import type { FileSystem } from '../../file-system/types.js'
+import type { File, FileSystem } from '../../file-system/types.js'
 import { nextTurn } from '../../util/timers.js'
 import { type Catalog, classifyNames, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
+import { CompressedFile } from '../reading/compressed-file.js'
+import { decompressingSync } from '../reading/open-segment.js'
 
 /** Read-only access to a log's metadata, shared by writers, followers and tools. */
 
@@ -83,8 +86,9 @@ export async function readSegmentFiles(
   const files: SegmentFile[] = []
   for (const { name, id, firstIndex } of catalog.segments) {
     if (files.length > 0 && files.length % HEADERS_PER_TURN === 0) await nextTurn()
-    const { path, header, contentStart, fileBytes } = readSegmentFile(fs, `${directory}/${name}`, format, buffer)
-    files.push({ path, id, firstIndex, header, contentStart, fileBytes })
+    const file = readSegmentFile(fs, `${directory}/${name}`, format, buffer)
+    const { path, header, contentStart, fileBytes, compressedBytes } = file
+    files.push({ path, id, firstIndex, header, contentStart, fileBytes, compressedBytes })
   }
   return files
 }
@@ -96,13 +100,16 @@ export function readSegmentFile(
   format: Format,
   buffer: Buffer = Buffer.alloc(format.headerBytes),
 ): Omit<SegmentFile, 'id' | 'firstIndex'> {
-  const file = fs.openSync(path)
+  const readStart = (file: File) => buffer.subarray(0, readFullySync(file, buffer, buffer.length, 0))
+  const stored = fs.openSync(path)
   try {
-    const read = readFullySync(file, buffer, buffer.length, 0)
-    const { header, contentStart } = decodeHeader(path, format, buffer.subarray(0, read))
-    return { path, header, contentStart, fileBytes: file.initialSize ?? file.sizeSync() }
+    const start = readStart(stored)
+    const file = startsUncompressed(start) ? stored : decompressingSync(stored)
+    const { header, contentStart } = decodeHeader(path, format, file === stored ? start : readStart(file))
+    const compressedBytes = file instanceof CompressedFile ? file.storedBytes : undefined
+    return { path, header, contentStart, fileBytes: file.initialSize ?? file.sizeSync(), compressedBytes }
   } finally {
-    file.closeSync()
+    stored.closeSync()
   }
 }
 

@@ -1,6 +1,7 @@
 import type { Format } from '../../codec/record/format.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { ContentReader } from '../reading/direct-reader.js'
+import { openSegment } from '../reading/open-segment.js'
 import { type ScanReport, scanSegment } from '../reading/scan.js'
 import { runWalk, type Walk } from '../reading/window.js'
 import type { FollowView } from './view.js'
@@ -58,7 +59,8 @@ export function syncedCommits({ commits, end, provenEnd }: ScanReport): CommitsE
 }
 
 async function readCached(fs: FileSystem, format: Format, view: FollowView): Promise<ScanReport> {
-  const file = await fs.open(view.segments.at(-1)!.path, 'read')
+  const { path, bytes } = view.segments.at(-1)!
+  const file = await openSegment(fs, path, bytes)
   try {
     return await runWalk(file, scanAfterWatermark(format, view, await file.size()))
   } finally {

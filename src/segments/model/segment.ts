@@ -11,7 +11,10 @@ export interface SegmentFile {
   firstIndex: number
   header: SegmentHeader
   contentStart: number
+  /** The uncompressed size of the file. */
   fileBytes: number
+  /** The size on disk, if the segment is compressed. */
+  compressedBytes?: number | undefined
 }
 
 /** The end of a segment's content, with summary data up to that point. */

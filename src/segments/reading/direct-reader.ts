@@ -2,8 +2,11 @@ import { alignedBuffer } from '../../codec/bytes/buffers.js'
 import { allocateMemory, type Memory, viewMemory, type Window } from '../../codec/bytes/memory.js'
 import { sizes } from '../../core/tuning.js'
 import { BLOCK_BYTES, toBlockEnd } from '../../file-system/block.js'
+import { withOverrides } from '../../file-system/guarded.js'
 import type { File, FileSystem } from '../../file-system/types.js'
-import type { Walk, WindowRequest } from './window.js'
+import { CompressedFile } from './compressed-file.js'
+import { decompressing, openSegment } from './open-segment.js'
+import { readWindow, type Walk, type WindowRequest } from './window.js'
 
 interface Source {
   file: File
@@ -43,7 +46,7 @@ export class ContentReader {
           // The open succeeded but the read did not: sectors are larger than a block, or O_DIRECT is not really
           // supported.
           await source.file.close()
-          source = { file: await this.#fs.open(path, 'read'), direct: false }
+          source = { file: await openSegment(this.#fs, path), direct: false }
           return this.#read(source, (step as { value: WindowRequest }).value)
         })
         this.bytesRead += window.length
@@ -58,15 +61,32 @@ export class ContentReader {
   }
 
   async #open(path: string): Promise<Source> {
+    let stored: File | undefined
     try {
-      return { file: await this.#fs.open(path, 'read', { direct: true }), direct: true }
+      stored = await this.#fs.open(path, 'read', { direct: true })
+      const file = await decompressing(this.#withAlignedReads(stored))
+      return { file: file instanceof CompressedFile ? file : stored, direct: true }
     } catch (error) {
+      await stored?.close()
       if ((error as NodeJS.ErrnoException).code !== EINVAL) throw error
-      return { file: await this.#fs.open(path, 'read'), direct: false }
+      return { file: await openSegment(this.#fs, path), direct: false }
     }
   }
 
+  /** Lets a CompressedFile read any range of a file that is open for direct I/O. */
+  #withAlignedReads(file: File): File {
+    return withOverrides(file, {
+      read: async (buffer, offset, length, position) => {
+        const window = await this.#read({ file, direct: true }, { offset: position, length })
+        return window.bytes.copy(buffer, offset, 0, window.length)
+      },
+    })
+  }
+
   async #read({ file, direct }: Source, { offset, length }: WindowRequest): Promise<Window> {
+    if (!direct) this.throughPageCache = true
+    // The reused buffer receives the stored bytes.
+    if (file instanceof CompressedFile) return readWindow(file, { offset, length })
     const skip = direct ? offset % BLOCK_BYTES : 0
     const span = direct ? toBlockEnd(skip + length) : length
     if (span > this.#memory.bytes.length) this.#memory = memoryFor(span)
@@ -78,7 +98,6 @@ export class ContentReader {
       // A direct read ends inside a block only at the end of the file, and another read would be unaligned.
       if (count === 0 || (direct && done % BLOCK_BYTES !== 0)) break
     }
-    if (!direct) this.throughPageCache = true
     if (skip > 0) bytes.copyWithin(0, skip, done)
     return { ...this.#memory, start: offset, length: Math.max(0, Math.min(length, done - skip)) }
   }
@@ -106,7 +125,7 @@ export class DirectFile implements File {
   }
 
   static async open(fs: FileSystem, path: string): Promise<DirectFile> {
-    return new DirectFile(fs, await fs.open(path, 'read'))
+    return new DirectFile(fs, await openSegment(fs, path))
   }
 
   read(buffer: Uint8Array, offset: number, length: number, position: number): Promise<number> {

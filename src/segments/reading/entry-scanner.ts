@@ -3,6 +3,7 @@ import type { Format } from '../../codec/record/format.js'
 import type { Entry } from '../../core/types.js'
 import type { FileSystem } from '../../file-system/types.js'
 import type { Segment, SegmentEnd } from '../model/segment.js'
+import { openSegmentSync } from './open-segment.js'
 import { ScanFailure, startSegmentScan, walkSegment } from './scan.js'
 import { runWalkSync } from './window.js'
 
@@ -49,7 +50,7 @@ export class EntryScanner {
       entries = format.materialize(window, found, { from: 0, to: found.count, firstIndex })
       return hasProgress() ? 'stop' : undefined
     })
-    const file = this.#fs.openSync(segment.path)
+    const file = openSegmentSync(this.#fs, segment.path, segment.end.offset)
     try {
       runWalkSync(file, scan)
     } finally {

@@ -6,6 +6,7 @@ import { readFullySync } from '../../file-system/transfer.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import { pushAll } from '../../util/arrays.js'
 import type { Segment, SegmentEnd } from '../model/segment.js'
+import { openSegmentSync } from './open-segment.js'
 
 /** Read size. After many short epochs, one read covers many records. */
 const EPOCH_WINDOW_BYTES = 64 << 10
@@ -36,7 +37,7 @@ export function readEpochs(fs: FileSystem, format: Format, segments: readonly Se
 function readEpochRecords(fs: FileSystem, format: Format, segment: SegmentRef): Epoch[] {
   let file: File
   try {
-    file = fs.openSync(segment.path)
+    file = openSegmentSync(fs, segment.path, segment.end.offset)
   } catch (error) {
     if (isMissing(error)) return []
     throw error

@@ -15,6 +15,7 @@ import type { FileSystem } from '../../file-system/types.js'
 import { nextTurn } from '../../util/timers.js'
 import type { Segment, SegmentEnd } from '../model/segment.js'
 import { EntryScanner } from './entry-scanner.js'
+import { openSegmentSync } from './open-segment.js'
 import { ScanFailure } from './scan.js'
 import { runWalkSync, type Walk } from './window.js'
 
@@ -147,7 +148,7 @@ export class ProducerReader {
   #resume(segment: Segment, lastIndex: number): Replay {
     const cached = this.#closest(segment, lastIndex)
     if (cached !== undefined) return cached
-    const file = this.#fs.openSync(segment.path)
+    const file = openSegmentSync(this.#fs, segment.path, segment.end.offset)
     try {
       const states = runWalkSync(file, walkProducerSnapshot(segment))
       if (states === undefined) throw unreadableProducers(segment, 'the producer snapshot is corrupt')

@@ -11,6 +11,7 @@ import type { Format, ScanStop, SegmentHeader } from '../../codec/record/format.
 import { sizes } from '../../core/tuning.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { emptyEnd, type Segment, type SegmentEnd } from '../model/segment.js'
+import { openSegment } from './open-segment.js'
 import { runWalk, type Walk } from './window.js'
 
 /** The result of scanning a segment. Recovery, verification and repair each decide what it means. */
@@ -289,7 +290,7 @@ export async function endAtIndex(
   { segment, index }: { segment: Segment; index: number },
 ): Promise<{ end: SegmentEnd; offsets: EntryPositions | undefined }> {
   if (index === segment.lastIndex) return { end: segment.end, offsets: segment.offsets }
-  const file = await fs.open(segment.path, 'read')
+  const file = await openSegment(fs, segment.path, segment.bytes)
   try {
     const { end, offsets } = await runWalk(file, walkTruncated(format, segment, index))
     return { end: { ...segment.end, ...end, lastIndex: index }, offsets }
