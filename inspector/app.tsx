@@ -7,11 +7,12 @@ import { useLogState } from './use-log-state.js'
 import { Consumers } from './views/consumers.jsx'
 import { Disk } from './views/disk.jsx'
 import { Entries } from './views/entries.jsx'
+import { Keys } from './views/keys.jsx'
 import { Overview } from './views/overview.jsx'
 import { Segments } from './views/segments.jsx'
 import { Verify } from './views/verify.jsx'
 
-const VIEWS = Object.entries({ Overview, Entries, Consumers, Segments, Disk, Verify }).map(([label, View]) => ({
+const VIEWS = Object.entries({ Overview, Entries, Keys, Consumers, Segments, Disk, Verify }).map(([label, View]) => ({
   id: label.toLowerCase(),
   label,
   View,
@@ -25,7 +26,12 @@ export function App() {
     addEventListener('keydown', handleShortcut)
     return () => removeEventListener('keydown', handleShortcut)
   }, [])
-  const current = VIEWS.find(({ id }) => id === view) ?? VIEWS[0]!
+  // A closed log has no activity to chart. The choice goes into the URL, so that it outlasts a change of the writer.
+  const defaultView = state?.writer?.state === 'closed' ? 'entries' : 'overview'
+  useEffect(() => {
+    if (state !== undefined && location.hash === '') location.replace(`#${defaultView}`)
+  }, [state === undefined, view])
+  const current = VIEWS.find(({ id }) => id === (view || defaultView)) ?? VIEWS[0]!
   const select = (name: Preference, label: string) => (
     <select
       aria-label={label}
@@ -102,6 +108,11 @@ function handleShortcut(event: KeyboardEvent): void {
   if (isTyping || event.ctrlKey || event.metaKey || event.altKey) return
   const view = VIEWS[Number(event.key) - 1]
   if (view !== undefined) location.hash = view.id
+  if (event.key === '/' && document.getElementById('prefix') !== null) {
+    event.preventDefault()
+    document.getElementById('prefix')!.focus()
+    return
+  }
   const field = { '/': 'search', f: 'filter', g: 'jump' }[event.key]
   if (field === undefined) return
   event.preventDefault()

@@ -1,6 +1,5 @@
 import type { ComponentChildren } from 'preact'
 import { entriesUrl, NO_QUERY } from './route.js'
-import type { EntryView } from './types.js'
 
 /** A list of labeled values. Rows with an undefined value are omitted. */
 export function Facts({
@@ -33,10 +32,10 @@ export function Alert({ children }: { children: ComponentChildren }) {
   ) : null
 }
 
-export function KeyLink({ entry: { key, index } }: { entry: EntryView }) {
+export function KeyLink({ entry: { key, index } }: { entry: { key?: string | undefined; index?: number } }) {
   if (key === undefined) return null
   return (
-    <a href={entriesUrl({ ...NO_QUERY, key, index })} title={`Show the history of ${key}`}>
+    <a href={entriesUrl({ ...NO_QUERY, key, index: index ?? '' })} title={`Show the history of ${key}`}>
       {key}
     </a>
   )

@@ -19,14 +19,17 @@ export function useRoute() {
   return route
 }
 
-/** Links to the entries view, keeping the current parameters that `changes` does not mention. */
-export function entriesUrl(changes: Changes): string {
-  const { params } = currentRoute()
+/** Links to a view. A link to the current view keeps the parameters that `changes` does not mention. */
+export function viewUrl(view: string, changes: Changes): string {
+  const current = currentRoute()
+  const params = current.view === view ? current.params : new URLSearchParams()
   for (const [name, values] of Object.entries(changes)) {
     params.delete(name)
     for (const value of [values].flat()) if (value !== '') params.append(name, String(value))
   }
-  return params.size === 0 ? '#entries' : `#entries?${params}`
+  return params.size === 0 ? `#${view}` : `#${view}?${params}`
 }
+
+export const entriesUrl = (changes: Changes) => viewUrl('entries', changes)
 
 export const NO_QUERY = { filter: '', search: '', key: '' }

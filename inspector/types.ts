@@ -7,6 +7,7 @@ import type { SegmentView } from '../src/inspector-server/state.js'
 import type { VerificationState } from '../src/inspector-server/verification.js'
 
 export type { EntryPage, EntryQuery, EntryRow, EntryView } from '../src/inspector-server/entries.js'
+export type { KeyPage } from '../src/inspector-server/keys.js'
 export type { Sample, SegmentView, VerificationState }
 export type Consumer = ReturnType<typeof consumerView>
 

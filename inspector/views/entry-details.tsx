@@ -52,7 +52,7 @@ export function EntryDetails({ index }: { index: number | undefined }) {
           ['Time', formatTime(entry.timestamp)],
           ['Key', entry.key && <KeyLink key="key" entry={entry} />],
           ['Version', entry.version],
-          ['Term', entry.term],
+          ['Term', entry.term || undefined],
           ['Checksum', entry.checksum.toString(16).padStart(8, '0')],
           ['Transaction', entry.transactionId],
           ...Object.entries(entry.headers ?? {}).map(([name, value]) => [`headers.${name}`, value] as const),

@@ -10,6 +10,8 @@ import type { EntryRow, EntryView } from '../types.js'
 /** Must match the row height in style.css. */
 const ROW_PX = 30
 const CELL_CHARACTERS = 300
+/** The key column grows with the longest loaded key up to this length. */
+const KEY_CHARACTERS = 80
 const CACHED_ROWS = 500
 const RETRY_MS = 1000
 
@@ -80,7 +82,9 @@ export function EntryTable({ rows, matches, from, to, columns, selected = 0, fol
   }
   // Otherwise each new entry would undo the user's scrolling.
   const stopFollowing = () => follow && isListed && onSelect(selected)
-  const hasKeys = rows.entries.some(({ key }) => key !== undefined)
+  const keyLength = Math.min(KEY_CHARACTERS, Math.max(0, ...rows.entries.map(({ key = '' }) => key.length)))
+  const hasKeys = keyLength > 0
+  const keyWidth = hasKeys ? `${Math.max(3, keyLength)}ch + 22px` : '0px'
   const valueColumns = Math.max(1, columns.length)
   return (
     <div
@@ -97,7 +101,7 @@ export function EntryTable({ rows, matches, from, to, columns, selected = 0, fol
         aria-rowcount={count + 1}
         aria-activedescendant={`entry-${selected}`}
         onKeyDown={onKeyDown}
-        style={{ minWidth: `${(hasKeys ? 500 : 330) + valueColumns * 110}px` }}
+        style={{ minWidth: `calc(${keyWidth} + ${(hasKeys ? 380 : 330) + valueColumns * 110}px)` }}
       >
         <thead>
           <tr>
@@ -105,7 +109,11 @@ export function EntryTable({ rows, matches, from, to, columns, selected = 0, fol
               Index
             </th>
             <th style={{ width: preferences.zone === 'UTC' ? '200px' : '238px' }}>Time ({preferences.zone})</th>
-            {hasKeys && <th class="key-column">Key</th>}
+            {hasKeys && (
+              <th class="key-column" style={{ width: `calc(${keyWidth})` }}>
+                <span>Key</span>
+              </th>
+            )}
             {hasKeys && <th class="numeric version-column">Version</th>}
             {columns.length === 0 && <th>Payload</th>}
             {columns.map(path => (

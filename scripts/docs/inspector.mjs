@@ -11,7 +11,7 @@ import { inspectorFor } from 'walrus-wal/inspector'
 
 const pictures = fileURLToPath(new URL('../../docs/pictures', import.meta.url))
 const reviewDirectory = process.argv[2]
-const PUBLISHED = ['overview', 'entries', 'consumers']
+const PUBLISHED = ['overview', 'entries', 'keys', 'consumers']
 const CHART_SECONDS = 30
 const EVENTS = ['OrderPlaced', 'PaymentCaptured', 'OrderPacked', 'OrderShipped']
 const CUSTOMERS = ['Ann Bell', 'Ben Lee', 'Cleo Marsh', 'Dov Katz', 'Eva Novak', 'Femi Ade', 'Gus Ortiz']
@@ -42,12 +42,14 @@ try {
   await capture(page, 'overview')
   const columns = 'column=data.type&column=data.customer.name&column=data.total'
   await capture(page, 'entries', `entries?filter=data.total > 100&${columns}&index=11000`)
+  await capture(page, 'keys', 'keys?prefix=order-39')
   await failConsumer()
   for (const view of ['consumers', 'segments', 'disk', 'verify']) await capture(page, view)
   await page.emulateMedia({ colorScheme: 'dark' })
   await capture(page, 'dark', 'entries')
   await page.setViewportSize({ width: 360, height: 760 })
   await capture(page, 'narrow', 'entries')
+  await capture(page, 'narrow-keys', 'keys')
   await page.unrouteAll({ behavior: 'ignoreErrors' })
 } finally {
   await browser.close()

@@ -157,6 +157,13 @@ export async function storedEntry(reader: WalReader<unknown>, index: number): Pr
   throw new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index })
 }
 
+/** Undefined if the key has no entries. */
+export async function lastEntryOf(reader: WalReader<unknown>, key: string): Promise<Entry<Buffer> | undefined> {
+  for await (const [entry] of storedChunks(reader, { key, reverse: true, chunkMaxEntries: 1 }))
+    if (entry !== undefined) return entry
+  return undefined
+}
+
 /** The first index at or after `timestamp`, or the next index if all entries are older. */
 export async function indexAt(reader: WalReader<unknown>, timestamp: number): Promise<number> {
   for await (const [entry] of storedChunks(reader, { from: { timestamp }, chunkMaxEntries: 1, skipGaps: true }))

@@ -4,6 +4,7 @@ import { findAsset } from './assets.js'
 import { exportEntries, indexAt, listEntries, MAX_PAGE_ENTRIES, readEntry, readRows, searchEntries } from './entries.js'
 import { FilterError } from './filter.js'
 import { HttpError, type HttpRequest, type HttpResponse, jsonResponse, textResponse } from './http.js'
+import { listKeys } from './keys.js'
 import { readState, type StateConfig } from './state.js'
 
 type Route = (config: StateConfig, query: URLSearchParams) => Promise<HttpResponse> | HttpResponse
@@ -17,6 +18,8 @@ const routes: Readonly<Record<string, Route>> = {
   'GET api/rows': async ({ log }, query) => jsonResponse(await readRows(log.reader, indexesParam(query))),
   'GET api/find': async ({ log }, query) => jsonResponse(await searchEntries(log.reader, scanParams(query, 100))),
   'GET api/export': async ({ log }, query) => jsonResponse(await exportEntries(log.reader, scanParams(query, 10_000))),
+  'GET api/keys': async ({ log }, query) =>
+    jsonResponse(await listKeys(log.reader, query.get('prefix') ?? '', query.get('after') ?? '')),
   'POST api/verify': ({ verification }) => {
     verification.start()
     return jsonResponse({}, 202)

@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { type Browser, chromium, type Locator, type Page } from 'playwright-core'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
-import { openWal, text, type Wal } from '../../src/index.js'
+import { followWal, openWal, text, type Wal, type WalReader } from '../../src/index.js'
 import { inspectorFor } from '../../src/inspector-server/index.js'
 import { program } from '../cli/shell.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
@@ -49,8 +49,8 @@ async function visit(url: string): Promise<void> {
   await page.goto(url)
 }
 
-async function inspect(wal: Wal<string>, route: string): Promise<void> {
-  const inspector = inspectorFor(wal, { allowChanges: true })
+async function inspect(wal: WalReader<string>, route: string): Promise<void> {
+  const inspector = inspectorFor(wal, { allowChanges: 'append' in wal })
   const { url, server } = await serve(inspector)
   onTestFinished(() => {
     inspector.close()
@@ -104,6 +104,48 @@ it('restores the search, columns and selection from the URL, and opens a key his
   expect((await download()).lines.map(line => JSON.parse(line).version)).toEqual([1, 2, 3, 4, 5, 6, 7])
   await page.goBack()
   await expectText('range').toMatch(/^5 /)
+})
+
+it('searches and pages through keys, and opens a history with the entire key', async () => {
+  const wal = await createLog()
+  const keyOf = (n: number) => `tenant/eu-west/customer-9b1deb4d-3b7d-4bad-${1000 + n}`
+  await wal.appendEntries(Array.from({ length: 250 }, (_, n) => ({ key: keyOf(n), data: '{}' })))
+  await inspect(wal, 'keys')
+  const firstRow = page.locator('tbody tr').first()
+  await expectText(firstRow).toBe('cart/0\t6\t251\t2026-01-03 00:00:00.000Z')
+  await enter('prefix', 'tenant/')
+  await expectText(firstRow).toContain(keyOf(0))
+  for (const [button, n] of [
+    ['Next', 100],
+    ['Next', 200],
+    ['Previous', 100],
+  ] as const) {
+    await click(button)
+    await expectText(firstRow).toContain(keyOf(n))
+  }
+  await page.getByRole('link', { name: keyOf(107) }).click()
+  await expectText('range').toMatch(/^1 match/)
+  await expectText('Key').toBe(keyOf(107))
+  expect(page.url()).not.toMatch(/prefix|after/)
+  const cell = row(408).locator('td', { hasText: keyOf(107) })
+  expect(await cell.evaluate(td => td.scrollWidth - td.clientWidth)).toBe(0)
+  await page.goBack()
+  await expectText(firstRow).toContain(keyOf(100))
+  await enter('prefix', 'cart/*')
+  await expectText(page.locator('main .empty')).toBe('No key starts with "cart/*".')
+})
+
+it('opens a closed log on its entries, and shows a term only if it is not 0', async () => {
+  const wal = await createLog()
+  await wal.append('{}', { term: 3 })
+  await wal.close()
+  const follower = await followWal(wal.directory, { encoding: { ...text(), name: 'json' } })
+  onTestFinished(() => follower.close())
+  await inspect(follower, '')
+  await expectText('Term').toBe('3')
+  await row(300).locator('.dim:not([colspan])').click()
+  await expectText('selected').toMatch(/ 300$/)
+  expect(await page.getByTestId('Term').count()).toBe(0)
 })
 
 it('shows, copies and exports JSON exactly as stored', async () => {
@@ -202,7 +244,7 @@ it('fits every view into 360 pixels and switches themes', async () => {
   await inspect(wal, 'overview')
   await page.setViewportSize({ width: 360, height: 640 })
   await expectText('Last index').toBe('300')
-  for (const view of ['overview', 'entries', 'consumers', 'segments', 'disk', 'verify']) {
+  for (const view of ['overview', 'entries', 'keys', 'consumers', 'segments', 'disk', 'verify']) {
     await openView(view)
     await page.locator(`main.${view}`).waitFor()
     expect(await page.evaluate(() => document.documentElement.scrollWidth), view).toBe(360)

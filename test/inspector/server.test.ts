@@ -1,12 +1,14 @@
+import { readFileSync, writeFileSync } from 'node:fs'
 import type { Server } from 'node:http'
 import { request } from 'node:http'
 import { gzipSync } from 'node:zlib'
 import express from 'express'
 import fastify from 'fastify'
 import { Hono } from 'hono'
-import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { followWal, json, structured, type Wal } from '../../src/index.js'
 import { type Inspector, inspectorFor } from '../../src/inspector-server/index.js'
+import type { KeyPage } from '../../src/inspector-server/keys.js'
 import { openMemoryWal } from '../../src/testing/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { scratch, serve } from './fixture.js'
@@ -279,6 +281,41 @@ describe('framework adapters', () => {
 })
 
 describe('inspectorFor()', () => {
+  it('lists keys in pages, and reports an unreadable last entry in its row', async () => {
+    const { directory, remove } = scratch()
+    const keyed = await openLog(directory, { encoding: json() })
+    const keyOf = (n: number) => `order-${1000 + n}`
+    await keyed.appendEntries(Array.from({ length: 200 }, (_, n) => ({ key: keyOf(n), data: keyOf(n), timestamp: n })))
+    await keyed.append('damaged', { key: keyOf(1) })
+    await keyed.append('second', { key: keyOf(0), timestamp: 777 })
+    await keyed.rotate()
+    const { path } = keyed.segments()[0]!
+    await keyed.close()
+    const bytes = readFileSync(path)
+    bytes[bytes.indexOf('damaged')]! ^= 1
+    writeFileSync(path, bytes)
+    const follower = await followWal(directory, { encoding: json() })
+    const other = inspectorFor(follower, { token: false })
+    onTestFinished(() => {
+      other.close()
+      return follower.close().finally(remove)
+    })
+    const list = async (query: string) =>
+      (await (await other.fetch(new Request(`http://localhost/api/keys?${query}`))).json()) as KeyPage
+
+    const first = await list('')
+    expect(first.keys.slice(0, 2)).toEqual([
+      { key: keyOf(0), version: 2, index: 202, timestamp: 777 },
+      { key: keyOf(1), error: expect.stringMatching(/checksum/i) },
+    ])
+    const second = await list(`after=${first.next}`)
+    expect([...first.keys, ...second.keys].map(({ key }) => key)).toEqual(
+      Array.from({ length: 200 }, (_, n) => keyOf(n)),
+    )
+    expect(second.next).toBeUndefined()
+    expect((await list('prefix=order-119')).keys).toHaveLength(10)
+  })
+
   it('supports followers, memory logs and structured payloads', async () => {
     const follower = await followWal(directory, { encoding: json() })
     const external = inspectorFor(follower, { token: false })
