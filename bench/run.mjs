@@ -1,10 +1,12 @@
 import { execFileSync } from 'node:child_process'
 import { existsSync, mkdirSync, mkdtempSync, rmSync, statfsSync } from 'node:fs'
+import { cpus } from 'node:os'
 import { join, resolve } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 import { measure } from './lib/measure.mjs'
-import { costRatio, formatResult, publish } from './lib/report.mjs'
+import { costRatio, formatResult, HEADINGS, publish } from './lib/report.mjs'
 import { workloads } from './workloads/index.mjs'
 
 const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
@@ -12,7 +14,7 @@ const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
   --base COMMIT|DIR  compare with another commit or a built checkout; exit 1 on a regression
   --processes N      fresh processes per side of a --base comparison (default 5)
   --threshold N      slowdown in percent that counts as a regression (default 10)
-  --publish          write bench/results and update the tables in the README and the docs
+  --publish          run the published groups, write bench/results and update the README and the docs
   --rounds N         measured rounds per contender (default 5)
   --scale N          multiply data sizes by N (default 1)
   --cpu              use CPU time for every timed workload, which is steadier on a busy machine
@@ -44,23 +46,27 @@ else await main()
 async function main() {
   const selected = selectWorkloads()
   const [rounds, scale, threshold, processes] = ['rounds', 'scale', 'threshold', 'processes'].map(positiveNumber)
-  if (options.publish && (options.base || options.cpu)) fail('--publish cannot be combined with --base or --cpu.')
+  if (options.publish && (options.base || options.cpu || names.length > 0))
+    fail('--publish replaces all figures, so it cannot be combined with --base, --cpu or workload names.')
   mkdirSync(SCRATCH, { recursive: true })
   if (statfsSync(SCRATCH).type === TMPFS_MAGIC) fail(`${SCRATCH} is on tmpfs, where fsync does nothing. Use a disk.`)
   const base = options.base && buildBase(options.base)
-  if (!base && !existsSync(join(ROOT, 'bench/node_modules'))) npm(join(ROOT, 'bench'), 'install')
+  if (!base && !existsSync(join(ROOT, 'bench/node_modules'))) npm(join(ROOT, 'bench'), 'install', '--ignore-scripts')
 
   const directory = mkdtempSync(join(SCRATCH, 'run-'))
   process.on('exit', () => rmSync(directory, { recursive: true, force: true, maxRetries: 5 }))
   for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1))
   const settings = { directory, rounds, scale, cpu: options.cpu }
+  const wasBusy = options.publish && (await isMachineBusy())
+  if (wasBusy) console.error('Other programs are using the CPU. The published tables will say so.')
   const results = []
   for (const workload of selected) {
+    const start = performance.now()
     try {
       const result = base
         ? await compareWithBase(workload, base, { threshold, processes }, settings)
         : await compareContenders(workload, settings)
-      console.log(formatResult(result))
+      console.log(`${formatResult(result)} (${Math.round((performance.now() - start) / 1000)} s)`)
       results.push(result)
       if (result.isRegression) process.exitCode = 1
     } catch (error) {
@@ -70,10 +76,11 @@ async function main() {
   }
   if (!options.publish) return
   if (results.length < selected.length) fail('Nothing was published because a workload failed.')
-  publish(ROOT, results, { rounds, scale })
+  publish(ROOT, results, { directory, rounds, scale, wasBusy })
 }
 
 function selectWorkloads() {
+  if (options.publish) return workloads.filter(({ group }) => group in HEADINGS)
   const matches = (workload, name) => workload.name === name || workload.group === name
   for (const name of names) {
     if (!workloads.some(workload => matches(workload, name)))
@@ -84,7 +91,8 @@ function selectWorkloads() {
 
 function compareContenders(workload, settings) {
   const entrants = Object.keys(workload.contenders).map(contender => ({ label: contender, contender, root: ROOT }))
-  return measure(workload, entrants, settings)
+  const processes = Math.min(workload.processes ?? 1, settings.rounds)
+  return measure(workload, entrants, { ...settings, processes, rounds: Math.ceil(settings.rounds / processes) })
 }
 
 async function compareWithBase(workload, base, { threshold, processes }, settings) {
@@ -92,14 +100,17 @@ async function compareWithBase(workload, base, { threshold, processes }, setting
     { label: 'walrus-wal', contender: 'walrus-wal', root: ROOT },
     { label: 'base', contender: 'walrus-wal', root: base },
   ]
-  const result = await measure(workload, entrants, settings)
+  const result = await measure(workload, entrants, { ...settings, processes })
   if (result.skipped) return result
-  // JIT and GC decisions last for the life of a process, so more rounds in one pair of processes cannot average them out.
-  for (let pair = 1; pair < processes; pair++) {
-    const { samples } = await measure(workload, pair % 2 === 0 ? entrants : entrants.toReversed(), settings)
-    for (const { label } of entrants) result.samples[label].push(...samples[label])
-  }
   return { ...result, target: undefined, isRegression: costRatio(result) > 1 + threshold / 100 }
+}
+
+/** Whether other programs use more than half a core. The load average lags too much to tell. */
+async function isMachineBusy() {
+  const busyMs = () => cpus().reduce((sum, { times }) => sum + times.user + times.nice + times.sys, 0)
+  const before = busyMs()
+  await sleep(1000)
+  return busyMs() - before > 500
 }
 
 /** Returns a built checkout. A commit is built once, with its own dependencies. */

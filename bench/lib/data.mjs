@@ -1,4 +1,4 @@
-import { randomBytes } from 'node:crypto'
+import { createHash } from 'node:crypto'
 
 const POOL_SIZE = 4096
 const TYPES = ['OrderPlaced', 'PaymentCaptured', 'ItemShipped', 'AddressChanged']
@@ -13,7 +13,7 @@ function pooled(create) {
   return index => pool[index % POOL_SIZE]
 }
 
-/** The payload of the entry at an index: about 220 bytes of JSON, or 256 random bytes. */
+/** The payload of the entry at an index: about 220 bytes of JSON, or 256 incompressible bytes. */
 export const payloads = {
   json: pooled(id => ({
     type: TYPES[id % 4],
@@ -24,7 +24,7 @@ export const payloads = {
     lines: [{ sku: `sku-${id % 503}`, n: 1 + (id % 3), cents: 100 + id }],
     note: 'leave at the door',
   })),
-  bytes: pooled(() => randomBytes(256)),
+  bytes: pooled(id => createHash('shake256', { outputLength: 256 }).update(`${id}`).digest()),
 }
 
 /** For building large JSON logs quickly: serialized events, and an encoding that stores them unchanged. */

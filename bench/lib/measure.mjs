@@ -4,12 +4,23 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 
 /**
- * Runs each entrant in its own process. Their rounds alternate, so that a change in machine load affects all of them.
- * The result has one value per entrant and round, or `skipped` with a reason.
+ * Pools the rounds of several processes per entrant. JIT and GC decisions last for the life of a process, so more
+ * rounds in one process cannot average them out. The result has one value per entrant and round, or `skipped`.
  */
-export async function measure(workload, entrants, { directory, rounds, scale, cpu }) {
+export async function measure(workload, entrants, settings) {
+  const result = await measureOnce(workload, entrants, settings)
+  if (result.skipped) return result
+  for (let i = 1; i < settings.processes; i++) {
+    const { samples } = await measureOnce(workload, i % 2 === 0 ? entrants : entrants.toReversed(), settings)
+    for (const { label } of entrants) result.samples[label].push(...samples[label])
+  }
+  return result
+}
+
+/** Runs each entrant in its own process. Their rounds alternate, so that a change in load affects all of them. */
+async function measureOnce(workload, entrants, { directory, rounds, scale, cpu }) {
   const { name, group, title, target } = workload
-  const unit = cpu && workload.unit === 'entries/s' ? 'µs CPU' : workload.unit
+  const unit = cpu && workload.unit.endsWith('/s') ? 'µs CPU' : workload.unit
   const temporary = mkdtempSync(join(directory, `${name}-`))
   const workers = entrants.map((entrant, i) =>
     startWorker({

@@ -1,78 +1,96 @@
-import { execFileSync } from 'node:child_process'
+import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { cpus, type } from 'node:os'
 import { join } from 'node:path'
+import { stores } from './stores.mjs'
 
-const HEADINGS = {
-  peers: 'Compared with embedded databases',
-  operations: 'Individual operations',
-  keys: 'Keyed streams: 1 million events, 200,000 keys',
-  commands: 'An event-sourced service, against SQLite',
-  stalls: 'Event loop stalls',
+/** The groups that --publish runs. The others guard against regressions and are of little use to a reader. */
+export const HEADINGS = {
+  jobs: 'Common workloads',
+  peers: 'Binary payloads and startup',
+  commands: 'An event-sourced service',
+  keys: '1 million events over 200,000 keys',
   jetstream: 'JetStream: one server on loopback, fsync on every write',
 }
-/** The README also shows the workload with our worst result among the rest. */
-const README_WORKLOADS = ['append-1-writer', 'append-100-writers', 'pipeline-json', 'replay', 'get-bytes']
+/** These groups have a column per store. The others compare walrus-wal with one baseline per row. */
+const STORE_GROUPS = ['jobs', 'peers']
 
+const isRate = ({ unit }) => unit.endsWith('/s')
 const median = values => values.toSorted((a, b) => a - b)[values.length >> 1]
-const medians = ({ samples }) => Object.values(samples).map(median)
-const format = value => value.toLocaleString('en-US', { maximumSignificantDigits: 3 })
-const best = ({ unit }, values) => (unit === 'entries/s' ? Math.max(...values) : Math.min(...values))
+const format = (value, maximumSignificantDigits = 2) =>
+  value.toLocaleString('en-US', { notation: 'compact', maximumSignificantDigits })
 
-/** Our cost relative to the best other contender, if there is one. Below 1, walrus-wal is faster. */
+/** The lowest and highest value, rounded as they are printed. */
+const range = values => [Math.min(...values), Math.max(...values)].map(value => Number(value.toPrecision(2)))
+const formatRange = values => [...new Set(range(values))].map(value => format(value)).join('–')
+
+/** The contender whose printed range is better than every other range and overlaps none, if there is one. */
+function winner(result) {
+  const ranges = Object.entries(result.samples).map(([label, values]) => [label, range(values)])
+  if (ranges.length < 2) return undefined
+  const beats = (a, b) => (isRate(result) ? a[0] > b[1] : a[1] < b[0])
+  return ranges.find(([, own]) => ranges.every(([, other]) => other === own || beats(own, other)))?.[0]
+}
+
+/** Our cost relative to the best other contender, if there is one. Below 1, walrus-wal is faster or smaller. */
 export function costRatio(result) {
-  const { base, 'walrus-wal': current } = result.samples
-  // Adjacent rounds see the same machine load, so their ratio varies much less than either value.
-  if (base) return median(current.map((value, i) => (result.unit === 'entries/s' ? base[i] / value : value / base[i])))
-  const [ours, ...others] = medians(result)
+  const [ours, ...others] = Object.values(result.samples)
   if (others.length === 0) return undefined
-  return result.unit === 'entries/s' ? best(result, others) / ours : ours / best(result, others)
+  // Adjacent rounds see the same machine load, so their ratio varies much less than either value.
+  const ratioTo = other => median(ours.map((value, i) => (isRate(result) ? other[i] / value : value / other[i])))
+  return Math.max(...others.map(ratioTo))
 }
 
 export function formatResult(result) {
   const { name, skipped, samples, unit, target, isRegression } = result
   if (skipped) return `${name.padEnd(22)} skipped: ${skipped}`
   const ratio = costRatio(result)
-  const parts = Object.entries(samples).map(([label, values]) => `${label} ${format(median(values))}`)
-  if (ratio !== undefined) parts.push(`cost ratio ${format(ratio)}`)
-  if (target !== undefined) parts.push(`target ${target} ${(ratio ?? medians(result)[0]) <= target ? 'met' : 'MISSED'}`)
+  const parts = Object.entries(samples).map(([label, values]) => `${label} ${formatRange(values)}`)
+  if (ratio !== undefined) parts.push(`cost ratio ${format(ratio, 3)}`)
+  const isMet = (ratio ?? median(samples['walrus-wal'])) <= target
+  if (target !== undefined) parts.push(`target ${target} ${isMet ? 'met' : 'MISSED'}`)
   if (isRegression) parts.push('REGRESSION')
-  return `${name.padEnd(22)} ${unit.padEnd(10)} ${parts.join(' | ')}`
+  return `${name.padEnd(22)} ${unit.padEnd(11)} ${parts.join(' | ')}`
 }
 
 /** Replaces all published figures with those of this run. */
-export function publish(root, results, { rounds, scale }) {
+export function publish(root, results, { directory, rounds, scale, wasBusy }) {
+  const fileSystem = spawnSync('findmnt', ['-no', 'FSTYPE', '-T', directory], { encoding: 'utf8' }).stdout?.trim()
   const run = {
     date: new Date().toISOString().slice(0, 10),
     commit: execFileSync('git', ['describe', '--always', '--dirty'], { cwd: root, encoding: 'utf8' }).trim(),
-    machine: `${type()}, ${cpus().length} cores (${cpus()[0].model}), Node.js ${process.versions.node}`,
+    node: process.versions.node,
+    machine: `${type()}, ${fileSystem || 'unknown file system'}, ${cpus().length} cores (${cpus()[0].model})`,
     peers: JSON.parse(readFileSync(join(root, 'bench/package.json'), 'utf8')).dependencies,
+    rounds,
     scale,
+    wasBusy,
     results,
   }
+  const round = (_, value) => (typeof value === 'number' ? Number(value.toPrecision(4)) : value)
   mkdirSync(join(root, 'bench/results'), { recursive: true })
-  writeFileSync(join(root, 'bench/results/latest.json'), `${JSON.stringify(run, null, 2)}\n`)
+  writeFileSync(join(root, 'bench/results/latest.json'), `${JSON.stringify(run, round, 2)}\n`)
 
-  const scaleNote = scale === 1 ? '' : ` All data sizes were multiplied by ${scale}.`
-  const conditions = `Measured on ${run.date} on ${run.machine}. Timings are medians of ${rounds} rounds.${scaleNote}`
-  const inGroup = name => results.filter(({ group, skipped }) => group === name && !skipped)
-  const sections = Object.entries(HEADINGS)
-    .filter(([group]) => inGroup(group).length > 0)
-    .flatMap(([group, heading]) => [`### ${heading}`, (group === 'peers' ? peerTable : baselineTable)(inGroup(group))])
-  replaceSection(join(root, 'docs/reference/performance.md'), [conditions, ...sections])
-
-  const peers = inGroup('peers')
-  if (peers.length === 0) return
-  const [worst] = peers
-    .filter(({ name }) => !README_WORKLOADS.includes(name))
-    .sort((a, b) => costRatio(b) - costRatio(a))
-  const featured = peers.filter(result => result === worst || README_WORKLOADS.includes(result.name))
-  writeFileSync(join(root, 'bench/results/chart.svg'), chart(featured))
-  replaceSection(join(root, 'README.md'), [
-    '![Bar chart of the table below](bench/results/chart.svg)',
-    peerTable(featured),
-    `${conditions} Every store fsyncs before it acknowledges a write.`,
+  const conditions = [
+    `Measured on ${run.date} with Node.js ${run.node} on ${run.machine}.`,
+    'Cells show the range of all rounds. Bold marks the best result if its range overlaps no other.',
+    ...(scale === 1 ? [] : [`All data sizes were multiplied by ${scale}.`]),
+    ...(wasBusy ? ['**Other programs were using the CPU, so the timings are unreliable.**'] : []),
+  ].join('\n')
+  const groups = Map.groupBy(
+    results.filter(({ skipped }) => !skipped),
+    ({ group }) => group,
+  )
+  const sections = [...groups].flatMap(([group, members]) => [
+    `### ${HEADINGS[group]}`,
+    (STORE_GROUPS.includes(group) ? storeTable : baselineTable)(members),
   ])
+  const versions = Object.entries(run.peers).map(peer => peer.join(' '))
+  replaceSection(join(root, 'docs/reference/performance.md'), [
+    `${conditions}\nThe peers are ${versions.join(', ')}.`,
+    ...sections,
+  ])
+  replaceSection(join(root, 'README.md'), [storeTable(groups.get('jobs')), conditions])
 }
 
 function replaceSection(path, paragraphs) {
@@ -87,47 +105,25 @@ function table(header, rows) {
   return [header, alignment, ...rows].map(cells => `| ${cells.join(' | ')} |`).join('\n')
 }
 
-function peerTable(results) {
-  const rows = results.map(result => {
-    const values = medians(result)
-    const cells = values.map(value => (value === best(result, values) ? `**${format(value)}**` : format(value)))
-    return [`${result.title} (${result.unit})`, ...cells]
-  })
-  return table(['Workload', ...Object.keys(results[0].samples)], rows)
+const rowTitle = ({ title, unit }) => `${title} (${unit})`
+
+function cell(result, label) {
+  if (result.samples[label] === undefined) return ''
+  const text = formatRange(result.samples[label])
+  return winner(result) === label ? `**${text}**` : text
+}
+
+export function storeTable(results) {
+  const labels = Object.keys(stores)
+  const rows = results.map(result => [rowTitle(result), ...labels.map(label => cell(result, label))])
+  return table(['Workload', ...labels], rows)
 }
 
 function baselineTable(results) {
   const rows = results.map(result => {
-    const [ours, baseline] = medians(result).map(value => `${format(value)} ${result.unit}`)
-    if (baseline === undefined) return [result.title, ours, '', '']
-    return [result.title, ours, `${Object.keys(result.samples)[1]}: ${baseline}`, format(costRatio(result))]
+    const [ours, ...others] = Object.keys(result.samples)
+    const baselines = others.map(label => `${label}: ${cell(result, label)}`).join(', ')
+    return [rowTitle(result), cell(result, ours), baselines, baselines && format(costRatio(result))]
   })
   return table(['Workload', 'walrus-wal', 'Baseline', 'Cost ratio'], rows)
-}
-
-/** One panel of horizontal bars per workload, in two columns. Each panel has its own scale, starting at zero. */
-function chart(results) {
-  const panels = results.map((result, panel) => {
-    const values = medians(result)
-    const bars = Object.keys(result.samples).map((label, row) => {
-      const width = Math.max(1, Math.round((230 * values[row]) / Math.max(...values)))
-      return `
-    <g transform="translate(80 ${26 + 20 * row})">
-      <text x="-8" y="12" text-anchor="end">${label}</text>
-      <rect width="${width}" height="15" fill="${row === 0 ? '#0969da' : '#afb8c1'}"/>
-      <text x="${width + 6}" y="12">${format(values[row])}</text>
-    </g>`
-    })
-    return `
-  <g transform="translate(${16 + 410 * (panel % 2)} ${26 + 140 * (panel >> 1)})">
-    <text font-size="14" font-weight="bold">${result.title}</text>
-    <text y="17" fill="#59636e">${result.unit}, ${result.unit === 'entries/s' ? 'higher' : 'lower'} is better</text>${bars.join('')}
-  </g>`
-  })
-  const size = `width="830" height="${140 * Math.ceil(results.length / 2) + 6}"`
-  return `<svg xmlns="http://www.w3.org/2000/svg" ${size} font-family="sans-serif" font-size="12" fill="#1f2328">
-  <title>Benchmark results</title>
-  <rect ${size} fill="#fff"/>${panels.join('')}
-</svg>
-`
 }

@@ -1,18 +1,40 @@
-// One interface for walrus-wal and its peers. Indexes start at 1, and appends are fsynced before they are acknowledged.
+// One interface for walrus-wal and its peers. Indexes start at 1, appends are fsynced before they are acknowledged,
+// and reads return payloads that the caller owns. cold-start.mjs loads this file before it starts its clock, so import
+// only modules that Node.js has already loaded at startup.
 import { join } from 'node:path'
-import { Writable } from 'node:stream'
 import { pathToFileURL } from 'node:url'
+
+const CACHE_BYTES = 64 * 2 ** 20
+/** Entries per query in a scan. */
+const PAGE_ENTRIES = 1000
+/** Rows per INSERT statement. One statement per row takes much more CPU time. */
+const INSERT_ROWS = 100
 
 export const importBuild = (root, entry = 'index') => import(pathToFileURL(join(root, `dist/${entry}.js`)))
 
+/** Opens a database for one connection, as described in https://www.sqlite.org/wal.html#noshm and mmap.html. */
 export async function openSqlite(directory, synchronous = 'FULL') {
   const { default: Database } = await import('better-sqlite3')
   const db = new Database(join(directory, 'events.db'))
+  db.pragma('locking_mode = EXCLUSIVE')
   db.pragma('journal_mode = WAL')
   db.pragma(`synchronous = ${synchronous}`)
+  db.pragma(`mmap_size = ${2 ** 31}`)
+  db.pragma(`cache_size = -${CACHE_BYTES / 1024}`)
   return db
 }
 
+/** Returns an append function whose calls in one event loop iteration share one call of `appendBatch`. */
+export function groupCommit(appendBatch) {
+  const pending = []
+  let commit
+  return value => {
+    if (pending.push(value) === 1) commit = new Promise(setImmediate).then(() => appendBatch(pending.splice(0)))
+    return commit
+  }
+}
+
+/** `append` is for concurrent callers. `appendAlone` is for a single caller, who gains nothing from group commit. */
 export const stores = {
   async 'walrus-wal'({ root, directory, payload }) {
     const walrus = await importBuild(root)
@@ -20,11 +42,13 @@ export const stores = {
     return {
       lastIndex: () => wal.lastIndex,
       append: value => wal.append(value),
+      appendAlone: value => wal.append(value),
       appendBatch: values => wal.appendBatch(values),
       writable: () => wal.writable(),
       get: index => wal.getSync(index).data,
       async scan(visit) {
-        for await (const chunk of wal.replay().chunks()) for (const entry of chunk) visit(entry.data)
+        const chunks = wal.replay({ copy: payload === 'bytes' }).chunks()
+        for await (const chunk of chunks) for (const entry of chunk) visit(entry.data)
       },
       close: () => wal.close(),
     }
@@ -34,19 +58,28 @@ export const stores = {
     const [encode, decode] = payload === 'json' ? [JSON.stringify, JSON.parse] : [value => value, value => value]
     const db = await openSqlite(directory, synchronous)
     db.exec('CREATE TABLE IF NOT EXISTS events (id INTEGER PRIMARY KEY, data)')
-    const insert = db.prepare('INSERT INTO events (data) VALUES (?)')
+    const inserts = []
+    const insert = rows => {
+      inserts[rows.length] ??= db.prepare(`INSERT INTO events (data) VALUES ${rows.map(() => '(?)')}`)
+      inserts[rows.length].run(rows)
+    }
     const select = db.prepare('SELECT data FROM events WHERE id = ?').pluck()
+    const selectPage = db.prepare(`SELECT data FROM events WHERE id > ? ORDER BY id LIMIT ${PAGE_ENTRIES}`).pluck()
+    const lastIndex = () => db.prepare('SELECT max(id) FROM events').pluck().get() ?? 0
     const appendBatch = db.transaction(values => {
-      for (const value of values) insert.run(encode(value))
+      for (let i = 0; i < values.length; i += INSERT_ROWS)
+        insert(values.slice(i, i + INSERT_ROWS).map(value => encode(value)))
     })
     return {
-      lastIndex: () => db.prepare('SELECT max(id) FROM events').pluck().get() ?? 0,
-      append: value => insert.run(encode(value)),
+      lastIndex,
+      append: groupCommit(appendBatch),
+      appendAlone: value => insert([encode(value)]),
       appendBatch,
-      writable: () => batchingWritable(appendBatch),
       get: index => decode(select.get(index)),
+      // Pages from all() are faster than iterate().
       scan(visit) {
-        for (const data of db.prepare('SELECT data FROM events ORDER BY id').pluck().iterate()) visit(decode(data))
+        for (let after = 0, end = lastIndex(); after < end; after += PAGE_ENTRIES)
+          for (const data of selectPage.all(after)) visit(decode(data))
       },
       close: () => db.close(),
     }
@@ -58,13 +91,13 @@ export const stores = {
     // With overlappingSync, put() would resolve before the fsync.
     const db = open({ path: join(directory, 'lmdb'), encoding, keyEncoding: 'uint32', overlappingSync: false })
     let lastIndex = db.getStats().entryCount
+    // lmdb has its own group commit.
     const append = value => db.put(++lastIndex, value)
-    const appendBatch = values => db.batch(() => values.forEach(append))
     return {
       lastIndex: () => lastIndex,
       append,
-      appendBatch,
-      writable: () => batchingWritable(appendBatch),
+      appendAlone: value => db.putSync(++lastIndex, value, { append: true }),
+      appendBatch: values => db.batch(() => values.forEach(append)),
       get: index => db.get(index),
       scan(visit) {
         for (const { value } of db.getRange()) visit(value)
@@ -75,7 +108,11 @@ export const stores = {
 
   async LevelDB({ directory, payload }) {
     const { ClassicLevel } = await import('classic-level')
-    const db = new ClassicLevel(directory, { valueEncoding: payload === 'json' ? 'json' : 'buffer' })
+    const db = new ClassicLevel(directory, {
+      valueEncoding: payload === 'json' ? 'json' : 'buffer',
+      cacheSize: CACHE_BYTES,
+      writeBufferSize: CACHE_BYTES / 4,
+    })
     const toKey = index => String(index).padStart(10, '0')
     let lastIndex = Number((await db.keys({ reverse: true, limit: 1 }).all())[0] ?? 0)
     const appendBatch = values => {
@@ -85,31 +122,22 @@ export const stores = {
     }
     return {
       lastIndex: () => lastIndex,
-      append: value => db.put(toKey(++lastIndex), value, { sync: true }),
+      append: groupCommit(appendBatch),
+      appendAlone: value => db.put(toKey(++lastIndex), value, { sync: true }),
       appendBatch,
-      writable: () => batchingWritable(appendBatch),
       get: index => db.getSync(toKey(index)),
       async scan(visit) {
         const iterator = db.values({ highWaterMarkBytes: 1 << 20 })
-        for (let page = await iterator.nextv(1000); page.length > 0; page = await iterator.nextv(1000))
+        // Reads the next page while this one is visited.
+        for (let next = iterator.nextv(PAGE_ENTRIES), page = await next; page.length > 0; page = await next) {
+          next = iterator.nextv(PAGE_ENTRIES)
           page.forEach(visit)
+        }
         await iterator.close()
       },
+      /** Moves the memtable into compressed table files. */
+      settle: () => db.compactRange(toKey(0), toKey(lastIndex)),
       close: () => db.close(),
     }
   },
-}
-
-/** Commits 4,000 entries at a time, about the size of a full walrus-wal commit. */
-function batchingWritable(appendBatch) {
-  const pending = []
-  const flush = callback => Promise.resolve(appendBatch(pending.splice(0))).then(() => callback(), callback)
-  return new Writable({
-    objectMode: true,
-    write(value, _, callback) {
-      if (pending.push(value) < 4000) callback()
-      else void flush(callback)
-    },
-    final: callback => void flush(callback),
-  })
 }

@@ -53,16 +53,17 @@ const commands = {
   },
   warmUp: () => commands.round(workload.warmUpMs ?? WARM_UP_MS),
   async round(durationMs = ROUND_MS) {
-    if (unit !== 'entries/s' && !unit.startsWith('µs')) return step()
+    if (!unit.endsWith('/s') && !unit.startsWith('µs')) return step()
     const elapsedMs = startTimer()
+    const maxOperations = ((step.maxOperations ?? Infinity) * durationMs) / ROUND_MS
     let operations = 0
     // A round lasts `durationMs` on the measured clock, so a busy machine does not shorten a CPU round.
-    while (operations === 0 || elapsedMs() < durationMs) {
+    while (operations === 0 || (operations < maxOperations && elapsedMs() < durationMs)) {
       const nextCheck = performance.now() + 10
       do operations += await step()
-      while (performance.now() < nextCheck)
+      while (operations < maxOperations && performance.now() < nextCheck)
     }
-    return unit === 'entries/s' ? (1000 * operations) / elapsedMs() : (1000 * elapsedMs()) / operations
+    return unit.endsWith('/s') ? (1000 * operations) / elapsedMs() : (1000 * elapsedMs()) / operations
   },
   async tearDown() {
     for (const cleanup of cleanups) await cleanup()

@@ -96,9 +96,9 @@ export const commandContender =
       const key = accountKey(i, keys)
       states.set(key, evolve(states.get(key) ?? initial(), payloads.json(i)))
     }
+    const isCached = service === 'aggregates' || service === 'cachedSqlite'
     // A running service has a full cache.
-    if (service === 'aggregates' || service === 'cachedSqlite')
-      await Promise.all(times(keys, i => update(accountKey(i, keys), () => [])))
+    if (isCached) await Promise.all(times(keys, i => update(accountKey(i, keys), () => [])))
     // Callers use different keys unless there are fewer keys than callers.
     const keyOf = (caller, i) =>
       keys === 0 ? `order-${caller}-${Math.floor(i / 20)}` : accountKey(i * 7919 * CALLERS + caller, keys)
@@ -113,11 +113,14 @@ export const commandContender =
         })
       }
     }
-    return async () => {
+    const step = async () => {
       await Promise.all(times(CALLERS, runCaller))
       done += perCaller
       return CALLERS * perCaller
     }
+    // Without a cache, commands get slower as keys grow, which would penalize the contender that runs more of them.
+    if (!isCached && events > 0) step.maxOperations = events / 20
+    return step
   }
 
 const hasNoAggregates = ({ walrus }) => walrus.aggregates === undefined && 'a build has no aggregates()'

@@ -2,24 +2,26 @@ import { commands } from './commands.mjs'
 import { jetstream } from './jetstream.mjs'
 import { keys } from './keys.mjs'
 import { operations } from './operations.mjs'
-import { peers } from './peers.mjs'
+import { jobs, peers } from './peers.mjs'
 import { stalls } from './stalls.mjs'
 
 /**
  * @typedef {object} Workload
  * @property {string} name
  * @property {string} title
- * @property {string} unit For 'entries/s', 'µs' and 'µs CPU', the step is repeated and timed, and returns the number of
- *   operations that it performed. For any other unit, it runs once per round and returns the measured value.
+ * @property {string} unit For a rate such as 'entries/s', 'µs' and 'µs CPU', the step is repeated and timed, and
+ *   returns its number of operations. For any other unit, it runs once per round and returns the measured value.
  * @property {Record<string, (context: object) => Promise<() => number | Promise<number>>>} contenders Each sets up and
- *   returns its step. The first must be 'walrus-wal'. See lib/worker.mjs for the context.
+ *   returns its step. The first must be 'walrus-wal'. See lib/worker.mjs for the context. If a step gets slower
+ *   with each call, give it a `maxOperations` property, which ends a round early.
  * @property {number} [target] Maximum cost relative to the other contender, or maximum value if there is none.
  * @property {number} [warmUpMs] For code paths that V8 takes longer to optimize.
+ * @property {number} [processes] Divides the rounds among this many processes per contender.
  * @property {boolean} [singleRound] For counts that need no warm-up or repetition.
  * @property {(context: object) => unknown} [skip] Returns a reason if the workload cannot run.
  */
 
 /** @type {(Workload & { group: string })[]} */
-export const workloads = Object.entries({ peers, operations, keys, commands, stalls, jetstream }).flatMap(
+export const workloads = Object.entries({ jobs, peers, operations, keys, commands, stalls, jetstream }).flatMap(
   ([group, members]) => members.map(workload => ({ ...workload, group })),
 )

@@ -5,7 +5,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { payloads, times } from '../lib/data.mjs'
-import { importBuild } from '../lib/stores.mjs'
+import { groupCommit, importBuild } from '../lib/stores.mjs'
 
 async function connectToNewServer({ directory, after }) {
   const config = join(directory, 'nats.conf')
@@ -44,7 +44,9 @@ function appenders(writers) {
       const manager = await jetstreamManager(await connectToNewServer(context))
       await manager.streams.add({ name: 'bench', subjects: ['bench'] })
       const client = manager.jetstream()
-      return step(data => client.publish('bench', data))
+      const publish = data => client.publish('bench', data)
+      // Like walrus-wal, concurrent callers share one message and thus one fsync.
+      return step(writers === 1 ? publish : groupCommit(batch => publish(Buffer.concat(batch))))
     },
   }
 }
@@ -63,7 +65,7 @@ async function replay(context) {
 const skip = () => spawnSync('nats-server', ['--version']).error && 'nats-server is not on PATH'
 
 export const jetstream = [
-  { name: 'jetstream-1-writer', title: 'Append, 1 writer', contenders: appenders(1) },
-  { name: 'jetstream-100-writers', title: 'Append, 100 writers', contenders: appenders(100) },
-  { name: 'jetstream-replay', title: 'Replay', contenders: { 'walrus-wal': replay } },
+  { name: 'jetstream-1-writer', title: '`append()`, 1 caller', contenders: appenders(1) },
+  { name: 'jetstream-100-writers', title: '`append()`, 100 callers', contenders: appenders(100) },
+  { name: 'jetstream-replay', title: '`replay().chunks()`', contenders: { 'walrus-wal': replay } },
 ].map(workload => ({ ...workload, unit: 'entries/s', skip }))

@@ -203,7 +203,7 @@ export const operations = [
         return once(() => wal.getMany(times(20, () => random(wal.lastIndex))))
       },
       async SQLite(context) {
-        const { store, count } = await openFilledStore('SQLite', context, 'json', SMALL)
+        const { store, count } = await openFilledStore('SQLite', context, 'json')
         return once(() => times(20, () => store.get(random(count))))
       },
     },
@@ -220,7 +220,7 @@ export const operations = [
       },
       async 'SQLite, synchronous=NORMAL'(context) {
         const store = await stores.SQLite({ ...context, payload: 'json', synchronous: 'NORMAL' })
-        return once(() => store.append(payloads.json(random(SMALL))))
+        return once(() => store.appendAlone(payloads.json(random(SMALL))))
       },
     },
   },

@@ -1,68 +1,50 @@
 // Common workloads on walrus-wal and three embedded databases, at the same durability.
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
-import { mkdtempSync } from 'node:fs'
+import { randomUUID } from 'node:crypto'
+import { mkdtempSync, readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { Readable } from 'node:stream'
+import { Readable, Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { payloads, random, times } from '../lib/data.mjs'
 import { stores } from '../lib/stores.mjs'
+import { commandContender, histories } from './commands.mjs'
 
 const COLD_START = fileURLToPath(new URL('../lib/cold-start.mjs', import.meta.url))
+/** Entries in the stores that are read or sized. */
+const FILLED = 100_000
+const STEADY_APPENDS_PER_MS = 10
+const STEADY_MS = 400
 
 const forEachStore = setUp =>
   Object.fromEntries(Object.keys(stores).map(name => [name, context => setUp(name, context)]))
 
-/** `write(store, next)` appends values from `next()`. The store is reopened afterward to check what it contains. */
+/** Opens an empty store, and reopens it after the last round to check that it contains every value from `next()`. */
+async function openCheckedStore(name, context, payload) {
+  const store = await stores[name]({ ...context, payload })
+  let count = 0
+  context.after(async () => {
+    await store.close()
+    const reopened = await stores[name]({ ...context, payload })
+    assert.equal(reopened.lastIndex(), count)
+    for (const index of times(100, () => random(count))) assert.deepEqual(reopened.get(index), payloads[payload](index))
+    await reopened.close()
+  })
+  return { store, next: () => payloads[payload](++count), count: () => count }
+}
+
 function writeWorkload(payload, write) {
   const contenders = forEachStore(async (name, context) => {
-    const store = await stores[name]({ ...context, payload })
-    let count = 0
-    const next = () => payloads[payload](++count)
-    context.after(async () => {
-      await store.close()
-      const reopened = await stores[name]({ ...context, payload })
-      assert.equal(reopened.lastIndex(), count)
-      for (const index of times(100, () => random(count)))
-        assert.deepEqual(reopened.get(index), payloads[payload](index))
-      await reopened.close()
-    })
+    const { store, next, count } = await openCheckedStore(name, context, payload)
     return async () => {
-      const before = count
+      const before = count()
       await write(store, next)
-      return count - before
+      return count() - before
     }
   })
   return { unit: 'entries/s', contenders }
-}
-
-/** Opens a store and fills it with at least `entries` entries, in batches of 1,000. */
-export async function openFilledStore(name, context, payload, entries) {
-  const store = await stores[name]({ ...context, payload })
-  context.after(() => store.close())
-  let count = 0
-  while (count < context.scaled(entries)) await store.appendBatch(times(1000, () => payloads[payload](++count)))
-  assert.deepEqual(store.get(count), payloads[payload](count))
-  return { store, count }
-}
-
-function readWorkload(payload, entries, read) {
-  const contenders = forEachStore(async (name, context) => {
-    const { store, count } = await openFilledStore(name, context, payload, entries)
-    return () => read(store, count)
-  })
-  return { unit: 'entries/s', contenders }
-}
-
-function coldStartWorkload(entriesBeforeCrash) {
-  const contenders = forEachStore((name, { root, directory, scaled }) => () => {
-    const entries = scaled(entriesBeforeCrash)
-    const options = { name, root, directory: mkdtempSync(join(directory, 'store-')), expectedEntries: entries }
-    if (entries > 0) spawnSync(process.execPath, [COLD_START, JSON.stringify({ ...options, crashAfter: entries })])
-    return Number(execFileSync(process.execPath, [COLD_START, JSON.stringify(options)]))
-  })
-  return { unit: 'ms', contenders }
 }
 
 function appendConcurrently(store, next) {
@@ -72,7 +54,62 @@ function appendConcurrently(store, next) {
   return Promise.all(times(100, writer))
 }
 
-const pipe = (store, next) => pipeline(Readable.from(times(40_000, next)), store.writable())
+/** Commits 4,000 entries at a time, about a full walrus-wal commit, and fills the next batch during the commit. */
+function batchingWritable(store) {
+  const pending = []
+  let commit
+  const flush = async () => {
+    const previous = commit
+    commit = store.appendBatch(pending.splice(0))
+    await previous
+  }
+  return new Writable({
+    objectMode: true,
+    write(value, _, callback) {
+      if (pending.push(value) < 4000) callback()
+      else flush().then(() => callback(), callback)
+    },
+    final: callback => Promise.all([flush(), commit]).then(() => callback(), callback),
+  })
+}
+
+const pipe = (store, next) =>
+  pipeline(Readable.from(times(20_000, next)), store.writable?.() ?? batchingWritable(store))
+
+/** Appends at least `entries` values in commits of 100, and closes the store. */
+async function fill(store, entries, valueAt) {
+  let count = 0
+  while (count < entries) await store.appendBatch(times(100, () => valueAt(++count)))
+  await store.settle?.()
+  await store.close()
+  return count
+}
+
+/** Opens a store that was filled and closed earlier, so that no read is served from a write buffer. */
+export async function openFilledStore(name, context, payload) {
+  const open = directory => stores[name]({ ...context, directory, payload })
+  const create = async directory => fill(await open(directory), context.scaled(FILLED), payloads[payload])
+  const store = await open(await context.fixture(`filled-${payload}`, create))
+  context.after(() => store.close())
+  const count = store.lastIndex()
+  // Every store must return the same values, and later reads must not overwrite them.
+  const scanned = []
+  await store.scan(data => scanned.push(data))
+  assert.equal(scanned.length, count)
+  for (const [index, data] of times(100, () => random(count)).map(index => [index, store.get(index)])) {
+    assert.deepEqual(data, payloads[payload](index))
+    assert.deepEqual(scanned[index - 1], data)
+  }
+  return { store, count }
+}
+
+function readWorkload(payload, read) {
+  const contenders = forEachStore(async (name, context) => {
+    const { store, count } = await openFilledStore(name, context, payload)
+    return () => read(store, count)
+  })
+  return { unit: 'entries/s', contenders }
+}
 
 async function replay(store, count) {
   let bytes = 0
@@ -99,28 +136,105 @@ function getRandom(store, count) {
   return 1000
 }
 
-export const peers = [
+function coldStartWorkload(entriesBeforeCrash) {
+  const contenders = forEachStore((name, { root, directory, scaled }) => () => {
+    const entries = scaled(entriesBeforeCrash)
+    const options = { name, root, directory: mkdtempSync(join(directory, 'store-')), event: payloads.json(0) }
+    if (entries > 0) spawnSync(process.execPath, [COLD_START, JSON.stringify({ ...options, crashAfter: entries })])
+    return Number(
+      execFileSync(process.execPath, [COLD_START, JSON.stringify({ ...options, expectedEntries: entries })]),
+    )
+  })
+  return { unit: 'ms', contenders }
+}
+
+/** Appends at a fixed rate from a 1 ms timer. `summarize` gets the time that the event loop was busy between ticks. */
+function eventLoopWorkload(unit, summarize) {
+  const contenders = forEachStore(async (name, context) => {
+    const { store, next } = await openCheckedStore(name, context, 'json')
+    return async () => {
+      const start = performance.now()
+      const appends = []
+      const busyMs = []
+      while (appends.length < STEADY_MS * STEADY_APPENDS_PER_MS) {
+        const before = performance.eventLoopUtilization()
+        const due = Math.min(performance.now() - start, STEADY_MS) * STEADY_APPENDS_PER_MS
+        while (appends.length < due) appends.push(store.append(next()))
+        await sleep(1)
+        busyMs.push(performance.eventLoopUtilization(before).active)
+      }
+      const elapsedMs = performance.now() - start
+      await Promise.all(appends)
+      return summarize(busyMs, elapsedMs)
+    }
+  })
+  return { unit, contenders }
+}
+
+/** Counts allocated blocks, because LMDB's file can be sparse. */
+function allocatedBytes(directory) {
+  const files = readdirSync(directory, { recursive: true })
+  return files.reduce((sum, file) => sum + 512 * statSync(join(directory, file)).blocks, 0)
+}
+
+/** Each event gets a random UUID. Without one, the events would compress far better than real ones. */
+function diskWorkload() {
+  const contenders = forEachStore((name, context) => async () => {
+    const store = await stores[name]({ ...context, payload: 'json' })
+    const count = await fill(store, context.scaled(FILLED), index => ({ ...payloads.json(index), id: randomUUID() }))
+    return allocatedBytes(context.directory) / count
+  })
+  return { unit: 'bytes/event', singleRound: true, contenders }
+}
+
+/** Only SQLite takes part, as the usual choice for an embedded event store. */
+const commandWorkload = (ours, theirs) => ({
+  unit: 'commands/s',
+  warmUpMs: 1000,
+  contenders: {
+    'walrus-wal': commandContender(ours, histories.short),
+    SQLite: commandContender(theirs, histories.short),
+  },
+})
+
+/** The table in the README. It must keep the workloads that walrus-wal loses. */
+export const jobs = [
+  {
+    name: 'commands-cached',
+    title: '`aggregates()`, against SQLite behind a cache',
+    ...commandWorkload('aggregates', 'cachedSqlite'),
+  },
+  {
+    name: 'commands-uncached',
+    title: '`replay({ key })` and `append()`, no caches',
+    ...commandWorkload('byHand', 'sqlite'),
+  },
   {
     name: 'append-1-writer',
-    title: 'Durable append, 1 writer, JSON',
-    ...writeWorkload('json', (store, next) => store.append(next())),
+    title: '`append()`, 1 caller',
+    ...writeWorkload('json', (store, next) => store.appendAlone(next())),
+  },
+  { name: 'append-100-writers', title: '`append()`, 100 callers', ...writeWorkload('json', appendConcurrently) },
+  { name: 'pipeline-json', title: 'Pipeline into `writable()`', ...writeWorkload('json', pipe) },
+  { name: 'projection', title: 'Projection from `replay().chunks()`', ...readWorkload('json', project) },
+  { name: 'get-json', title: 'Random `getSync()`', ...readWorkload('json', getRandom) },
+  { name: 'recovery', title: 'First append after `kill -9`', ...coldStartWorkload(50_000) },
+  {
+    name: 'event-loop-stall',
+    title: 'Longest event loop stall at 10K appends/s',
+    ...eventLoopWorkload('ms', busyMs => Math.max(...busyMs)),
   },
   {
-    name: 'append-100-writers',
-    title: 'Durable append, 100 writers, JSON',
-    ...writeWorkload('json', appendConcurrently),
+    name: 'event-loop-busy',
+    title: 'Event loop blocked at 10K appends/s',
+    ...eventLoopWorkload('% of time', (busyMs, elapsedMs) => (100 * busyMs.reduce((a, b) => a + b)) / elapsedMs),
   },
-  {
-    name: 'append-batch',
-    title: 'Durable batches of 100, bytes',
-    ...writeWorkload('bytes', (store, next) => store.appendBatch(times(100, next))),
-  },
-  { name: 'pipeline-json', title: 'Durable pipeline, JSON', ...writeWorkload('json', pipe) },
-  { name: 'pipeline-bytes', title: 'Durable pipeline, bytes', ...writeWorkload('bytes', pipe) },
-  { name: 'replay', title: 'Replay, bytes', ...readWorkload('bytes', 100_000, replay) },
-  { name: 'projection', title: 'Replay into a projection, JSON', ...readWorkload('json', 50_000, project) },
-  { name: 'get-bytes', title: 'Random get among 500,000 entries, bytes', ...readWorkload('bytes', 500_000, getRandom) },
-  { name: 'get-json', title: 'Random get among 100,000 entries, JSON', ...readWorkload('json', 100_000, getRandom) },
+  { name: 'disk', title: 'Disk use', ...diskWorkload() },
+].map(workload => ({ ...workload, processes: workload.singleRound ? 1 : 2 }))
+
+export const peers = [
+  { name: 'pipeline-bytes', title: 'Pipeline into `writable()`, bytes', ...writeWorkload('bytes', pipe) },
+  { name: 'replay', title: '`replay({ copy: true }).chunks()`, bytes', ...readWorkload('bytes', replay) },
+  { name: 'get-bytes', title: 'Random `getSync()`, bytes', ...readWorkload('bytes', getRandom) },
   { name: 'first-append', title: 'Import, create and first append', ...coldStartWorkload(0) },
-  { name: 'recovery', title: 'First append after kill -9, 50,000 entries', ...coldStartWorkload(50_000) },
 ]
