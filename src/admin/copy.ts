@@ -1,10 +1,12 @@
 import type { ConsumerPosition, LogBackend, LogCursor, ReadableLog } from '../core/backend.js'
 import { metadataOf, verbatimInput } from '../core/entry.js'
+import { isErased } from '../core/erased.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf, type WalInternals } from '../core/internals.js'
 import { entryProducer, type ProducerState, type ProducerStates } from '../core/keys.js'
 import type { Chunk, Entry, Progress, Wal, WalReader } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, objectWith, rules, show, wrongType } from '../core/validate.js'
+import { omitDeleted } from '../log/reading/omit-deleted.js'
 import { abortable, onAbort } from '../util/abort.js'
 import { systemClock } from '../util/clock.js'
 
@@ -62,6 +64,8 @@ const copyRules = {
  * copied last, capped at the last copied entry, and replace those of the destination. Resolves with the same durability
  * as `'finish'` of the destination's `writable()`.
  *
+ * Entries that a copied deletion hides arrive erased: they keep their index, but have no payload, headers or key.
+ *
  * Key versions and producer sequences are those of the source as of the last copied entry.
  *
  * An interrupted copy can be rerun: it checks that the destination's last entry matches the source, then resumes. An
@@ -112,6 +116,16 @@ function producersAt(log: ReadableLog<unknown>, index: number): Promise<Producer
     .catch((error: WalError) => (error.code === 'WAL_UNSUPPORTED' ? undefined : Promise.reject(error)))
 }
 
+async function getOrStub(log: ReadableLog<unknown>, index: number): Promise<Entry<unknown>> {
+  const cursor = log.cursor({ from: index, to: index, live: false, withErased: true })
+  try {
+    // If a truncation has removed the entry, get() reports it.
+    return (await cursor.next())?.[0] ?? (await log.get(index))
+  } finally {
+    cursor.close()
+  }
+}
+
 class LogCopier {
   readonly #from: WalInternals
   readonly #to: Wal<unknown, unknown>
@@ -152,7 +166,7 @@ class LogCopier {
         this.#ends.add(epochStart - 1)
       }
       const onBatchEnd = (index: number) => this.#ends.add(index)
-      await this.#pump(log.cursor({ from: firstIndex, to: lastIndex, live: false, onBatchEnd }), {
+      await this.#pump(log.cursor({ from: firstIndex, to: lastIndex, live: false, withErased: true, onBatchEnd }), {
         firstIndex,
         lastIndex,
       })
@@ -225,12 +239,14 @@ class LogCopier {
   /** Checks that both logs have the same entry at `index`, unless the source has already deleted it. */
   async #assertSame(index: number): Promise<void> {
     if (index < this.#from.log.firstIndex) return
-    const [one, other] = await Promise.all([this.#from.log.get(index), this.#target.get(index)])
-    if (this.#fingerprint(one) !== this.#fingerprint(other))
+    const [one, other] = await Promise.all([getOrStub(this.#from.log, index), getOrStub(this.#target, index)])
+    const isStub = isErased(one) || isErased(other)
+    if (this.#fingerprint(one, isStub) !== this.#fingerprint(other, isStub))
       throw this.#mismatch(`has a different entry at index ${index}`)
   }
 
-  #fingerprint(entry: Entry<unknown>): string {
+  #fingerprint(entry: Entry<unknown>, isStub: boolean): string {
+    if (isStub) return JSON.stringify([entry.term, entry.timestamp, entry.transactionId])
     const stored = Buffer.from(this.#target.encode(entry.data)).toString('base64')
     return JSON.stringify({ ...metadataOf(entry), checksum: undefined, stored })
   }
@@ -243,8 +259,10 @@ class LogCopier {
   async #pump(cursor: LogCursor<unknown>, range: { firstIndex: number; lastIndex: number }): Promise<void> {
     const { signal } = this.#options
     const unsubscribe = signal && onAbort(signal, reason => cursor.close(reason))
+    const omit = omitDeleted(this.#from.log, range.lastIndex)
     try {
       for (let chunk = await cursor.next(); chunk !== undefined; chunk = await cursor.next()) {
+        await this.#abortable(omit(chunk))
         await this.#copyChunk(chunk, range)
         signal?.throwIfAborted()
       }

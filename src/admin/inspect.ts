@@ -38,6 +38,8 @@ export interface WalInspection {
   lastIndex: number
   /** Highest index that the files prove was synced. At most `lastIndex`. */
   durableIndex: number
+  /** The deletions up to this index are erased. Absent if the log was never compacted. */
+  compactedIndex?: number
   /** A compressed segment also has `compressedBytes`, the size of its file. */
   segments: (SegmentInfo & { compressedBytes?: number })[]
   /** From the checkpoint files. `'idle'` means only that no failure is recorded. */
@@ -116,6 +118,7 @@ async function inspect(fs: FileSystem, directory: string): Promise<WalInspection
     consumers,
     writer: await inspectWriter(fs, directory),
   }
+  if (manifest.compactedIndex !== undefined) inspection.compactedIndex = manifest.compactedIndex
   if (holder !== undefined) inspection.lockedBy = { pid: holder.pid, host: holder.host }
   return inspection
 }

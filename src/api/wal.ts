@@ -9,6 +9,8 @@ import type {
   AppendOptions,
   BackupReport,
   BatchOptions,
+  CompactOptions,
+  CompactReport,
   EntryInput,
   EntryOptions,
   IndexRange,
@@ -22,7 +24,7 @@ import type {
   WalTransform,
   WalWritable,
 } from '../core/types.js'
-import { checkArgument, checkOptions, type OptionRules, rules } from '../core/validate.js'
+import { checkArgument, checkOptions, integerOf, type OptionRules, rules } from '../core/validate.js'
 import { transform } from '../streams/transform.js'
 import { writable } from '../streams/writable.js'
 import { abortable } from '../util/abort.js'
@@ -38,6 +40,7 @@ export { deleteKeyRules }
 
 const submitRules = { ...entryRules, expectedLastIndex: rules.index }
 const backupRules = { hardLinks: rules.boolean, signal: rules.signal, onProgress: rules.function }
+const compactRules = { upTo: integerOf(0), signal: rules.signal, onProgress: rules.function }
 
 export interface WalConfig<Out, In> {
   recoveryReport: RecoveryReport
@@ -168,6 +171,11 @@ export class WalImpl<Out, In> extends WalReaderImpl<Out> {
     checkOptions('backup()', options, backupRules)
     checkArgument('backup()', 'directory', directory, rules.directory)
     return this.#log.backup(directory, options)
+  }
+
+  async compact(options: CompactOptions = {}): Promise<CompactReport> {
+    checkOptions('compact()', options, compactRules)
+    return this.#log.compact(options)
   }
 
   resume(): Promise<void> {

@@ -4,10 +4,12 @@ import { copyWal } from '../admin/copy.js'
 import { openWal } from '../api/open.js'
 import { BUILT_IN_NAMES } from '../codec/encodings/built-in.js'
 import { bytes, decodeData } from '../codec/encodings/encoding.js'
+import { internalsOf } from '../core/internals.js'
 import type { VerifyOptions, WalReader } from '../core/types.js'
 import { withAccessOf } from '../file-system/file-mode.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { type Conversion, convertLog } from '../integrity/repair.js'
+import { omitDeleted } from '../log/reading/omit-deleted.js'
 import { MANIFEST_NAME } from '../segments/model/name.js'
 import { findGaps, noteGaps } from './entry-format.js'
 import { encodingNamed, logger, openReader, storedSettings } from './open.js'
@@ -52,8 +54,9 @@ export async function run(
         const conversion = { format, encoding, firstIndex, lastIndex }
         if (encoding !== stored.encoding) await validatePayloads(reader, conversion, signal)
         const hasGaps = findGaps(reader).some(([, last]) => last >= firstIndex)
-        if (hasGaps) return convertLog(source, target, conversion, { signal, onProgress })
-        return copyByAppending(reader, resolve(target), conversion, { signal, onProgress })
+        if (!hasGaps) return copyByAppending(reader, resolve(target), conversion, { signal, onProgress })
+        const omit = omitDeleted(internalsOf(reader)!.log, lastIndex)
+        return convertLog(source, target, { ...conversion, omitDeleted: omit }, { signal, onProgress })
       },
     )
     noteGaps(reader, firstIndex)

@@ -14,6 +14,7 @@ export async function run([directory]: [string], { json }: { json?: boolean }, c
   const facts = {
     entries: rangeText(log),
     durable: durableText(log),
+    ...(log.compactedIndex !== undefined && { erased: `deletions through ${countText(log.compactedIndex)}` }),
     size: sizeText(log),
     times: timesText(log),
     format: `${log.format}, version ${log.version}, encoding ${log.encoding}`,

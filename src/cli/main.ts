@@ -12,6 +12,7 @@ const commands = {
   append: () => import('./append.js'),
   verify: () => import('./verify.js'),
   trim: () => import('./trim.js'),
+  compact: () => import('./compact.js'),
   copy: () => import('./copy.js'),
   repair: () => import('./repair.js'),
   consumers: () => import('./consumers.js'),
@@ -182,8 +183,14 @@ function writingCommands(program: Command): void {
     .addOption(forceUnlock())
     .action(action('trim'))
   program
+    .command('compact <directory>')
+    .description('erase deleted entries from the files; stop the writer first')
+    .option('--up-to <index>', 'apply the deletions up to this index, even if consumers have not processed them')
+    .addOption(forceUnlock())
+    .action(action('compact'))
+  program
     .command('copy <directory> <to>')
-    .description('copy entries and checkpoints to a new log')
+    .description('copy entries and checkpoints to a new log, without the payloads of deleted entries')
     .option('--encoding <name>', 'text, json, bytes or structured; payloads are validated, not converted')
     .option('--log-format <format>', 'binary or ndjson (default: same as the source)')
     .option('--from <index>', 'first index to copy')

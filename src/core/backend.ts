@@ -4,6 +4,8 @@ import type { KeyIndex, ProducerLease, ProducerStates } from './keys.js'
 import type {
   BackupReport,
   Chunk,
+  CompactOptions,
+  CompactReport,
   ConditionalEntryOptions,
   Encoding,
   Entry,
@@ -85,6 +87,8 @@ export interface RetentionHold {
   readonly always?: boolean
   /** Set if the hold stands in for a consumer that is listed in `retention.holdForConsumers` but has no checkpoint. */
   readonly lacksCheckpoint?: boolean
+  /** Set by a shipper whose archive never forgets erased entries. */
+  readonly keepsErased?: boolean
   /** The first index to keep, or undefined for none. Called on every retention pass. */
   heldFrom(): number | undefined
   /** Replaces heldFrom() while a write lacks space, if that keeps some entries only as a precaution. */
@@ -196,6 +200,8 @@ export interface ConsumableLog<T> extends LogReader<T> {
 export interface CursorOptions<T> {
   /** Skips decoding, so that each entry's `data` is the stored Buffer. */
   raw?: boolean
+  /** Also delivers stubs, with empty and undecoded data. See `isErased`. */
+  withErased?: boolean
   /** Reads only this key, through the KeyIndex. */
   key?: string
   fromVersion?: number
@@ -349,6 +355,9 @@ export interface ReadableLog<T> extends LogReader<T> {
   readonly isResetPending?: boolean
   /** File logs only. Where the durable part of the newest segment ends, which an index alone does not show. */
   readonly durableEnd?: { segmentId: number; offset: number; index: number }
+  /** File logs only. See `Manifest`. */
+  readonly compactedIndex?: number
+  readonly compactions?: number
   /** Writers only. Makes everything committed durable, including empty batches. Does not wait for disk space. */
   syncCommitted?(): Promise<void>
   get(index: number): Promise<Entry<T>>
@@ -392,4 +401,6 @@ export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T>, Consu
    * WAL_CLOSED, WAL_FAILED, WAL_TRUNCATED (entries were removed before they were copied), or the signal's reason.
    */
   backup(directory: string, options?: BackupOptions): Promise<BackupReport>
+  /** See `Wal.compact`. Rejects with WAL_UNSUPPORTED, and names the alternative, if entries cannot be erased in place. */
+  compact(options: CompactOptions): Promise<CompactReport>
 }

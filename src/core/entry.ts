@@ -4,6 +4,7 @@
  * `EntryOptions` or `Entry` does not compile until it is handled here.
  */
 
+import { isErased, markErased } from './erased.js'
 import { WalError } from './errors.js'
 import { isValidKey, keyRule, sequenceRule } from './keys.js'
 import type { ConditionalEntryOptions, Entry, EntryInput, EntryMetadata, EntryOptions, Timestamp } from './types.js'
@@ -83,7 +84,9 @@ export function requestedFirstVersion(source: EntryOptions): number | undefined 
 
 /** The input that stores an entry of another log unchanged, in a batch with `verbatim`. */
 export function verbatimInput<T>(entry: Entry<T>): EntryInput<T> & { version: number | undefined } {
-  return { data: entry.data, ...copyEntryOptions(entry), version: entry.version, firstVersion: entry.firstVersion }
+  const { data, version, firstVersion } = entry
+  const input = { data, ...copyEntryOptions(entry), version, firstVersion }
+  return isErased(entry) ? markErased(input) : input
 }
 
 /** The entries of appendBatch(). Only the last one gets `firstVersion`, so that it can be any version of the batch. */
@@ -112,7 +115,8 @@ export function metadataBytes(options: EntryOptions): number {
 /** Copies an entry that was read. The copy has its own headers and shares `data`. */
 export function copyEntry<T>(entry: Entry<T>): Entry<T> {
   const { index, term, timestamp, data, checksum } = entry
-  return copyOptionalFields(entry, { index, term, timestamp, data, checksum })
+  const copy = copyOptionalFields(entry, { index, term, timestamp, data, checksum })
+  return isErased(entry) ? markErased(copy) : copy
 }
 
 /** Copies all fields of an entry except `data`. */

@@ -33,7 +33,7 @@ export interface SegmentInfo {
 export interface RecoveryReport {
   /** True if the log is new or was shut down cleanly. */
   clean: boolean
-  /** Bytes discarded as a torn write. They remain in `tornSegmentPath`. */
+  /** Bytes discarded as a torn write. They remain in `tornSegmentPath`, at most until the next `compact()`. */
   discardedBytes: number
   /** The first discarded index, if any. */
   discardedFromIndex?: number
@@ -55,6 +55,32 @@ export interface Progress {
 export interface VerifyOptions {
   signal?: AbortSignal | undefined
   onProgress?: ((progress: Progress) => void) | undefined
+}
+/** Options for `compact()`. */
+export interface CompactOptions {
+  /**
+   * Applies the deletions up to this index, even if a consumer or shipper has not reached them.
+   * @defaultValue the last durable index that no consumer or shipper still needs
+   */
+  upTo?: number | undefined
+  /** Stops the compaction. Entries that are already erased stay erased, and the next call does the rest. */
+  signal?: AbortSignal | undefined
+  /** Reports the segment bytes that were rewritten. An exception stops the compaction. */
+  onProgress?: ((progress: Progress) => void) | undefined
+}
+/** The result of `compact()`. */
+export interface CompactReport {
+  /** Every entry that a deletion up to this index hides is gone from the log directory. */
+  compactedIndex: number
+  /** Entries that this call erased, including truncated ones that were still stored. */
+  erasedEntries: number
+  /** Segment files that this call replaced. */
+  rewrittenSegments: number
+  /** What kept later deletions from being applied, such as `consumer 'search'` or `a shipper`. Usually empty. */
+  heldBy: string[]
+  /** True if a running shipper lacks `retention.refreshMs` or `retention.maxAgeMs`, so that its archive keeps the bytes. */
+  archiveKeepsErased: boolean
+  durationMs: number
 }
 /** A problem detected by verification. */
 export interface Finding {
@@ -84,7 +110,8 @@ export interface VerifyReport {
   /** True if there are no findings. */
   ok: boolean
   /**
-   * Number of intact entries. Entries below `firstIndex` that remain in the first segment are checked but not counted.
+   * Number of intact entries, including erased ones. Entries below `firstIndex` that remain in the first segment are
+   * checked but not counted.
    */
   entries: number
   /** Bytes that were read. */

@@ -4,6 +4,8 @@ import type { Readable, Transform, Writable } from 'node:stream'
 import type { WalError } from './errors.js'
 import type {
   BackupReport,
+  CompactOptions,
+  CompactReport,
   IndexRange,
   Progress,
   RecoveryReport,
@@ -881,6 +883,16 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    * @throws `WAL_INDEX_OUT_OF_RANGE` unless `nextIndex` is a positive integer, `WAL_FAILED`, `WAL_CLOSED`.
    */
   reset(nextIndex: number): Promise<void>
+  /**
+   * Erases the payloads, headers and keys of deleted entries from the segment files, while the log stays in use. Indexes,
+   * entry ids and checkpoints stay valid. Afterward, readers skip erased entries and `get()` rejects with `WAL_ERASED`.
+   * Also erases what truncations and torn writes left in the files. Needs free disk space for one segment.
+   *
+   * Erasure is permanent: `truncateAfter()` does not undo it. It does not reach earlier backups.
+   * @throws `WAL_UNSUPPORTED` on NDJSON and JetStream, where `copyWal()` omits deleted payloads instead. `WAL_NO_SPACE`,
+   * `WAL_CORRUPT` and `WAL_IO` leave the log running. `WAL_CLOSED`, `WAL_FAILED`, or the signal's reason.
+   */
+  compact(options?: CompactOptions): Promise<CompactReport>
   /**
    * Copies the log, up to `durableIndex` as of the call, to a new directory without blocking appends. The copy is
    * independent, and uses reflinks where available. `hardLinks: true` shares the files of sealed segments where

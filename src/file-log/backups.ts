@@ -43,6 +43,15 @@ export class Backups {
     return running
   }
 
+  get isRunning(): boolean {
+    return this.#running.size > 0
+  }
+
+  /** Resolves when the backups that are running now have ended. */
+  async idle(): Promise<void> {
+    await Promise.all(this.#running)
+  }
+
   /** Aborts running backups with `WAL_CLOSED`. */
   stop(): void {
     this.#closed = true
@@ -51,7 +60,7 @@ export class Backups {
   /** Aborts running backups and waits until they stop accessing the log's files. */
   async close(): Promise<void> {
     this.stop()
-    await Promise.all(this.#running)
+    await this.idle()
   }
 
   async #write(target: string, { signal, onProgress, hardLinks = false }: BackupOptions): Promise<BackupReport> {

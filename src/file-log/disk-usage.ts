@@ -71,6 +71,12 @@ export class DiskUsage {
     }
   }
 
+  /** Makes the next `measure()` examine a segment whose file was replaced. */
+  forget(segment: Segment): void {
+    this.#files.delete(segment)
+    this.#sealed = undefined
+  }
+
   #activeSize(addedBytes: number): number {
     const { active, hasKeys } = this.#store
     return diskBytes(active, { segment: active.bytes + addedBytes, keyTable: undefined }, hasKeys, addedBytes)

@@ -43,6 +43,11 @@ export class RetentionHolds {
     return lowestHold(this.#registered, this.#options)
   }
 
+  /** The holds that apply to erasure: those of retention or, in a log without it, all. */
+  get effective(): RetentionHold[] {
+    return this.#options === undefined ? [...this.#registered] : this.all
+  }
+
   get all(): RetentionHold[] {
     return [...this.#reportedBytes.keys()]
   }
@@ -89,6 +94,6 @@ export class RetentionHolds {
   }
 }
 
-function neededFrom(hold: RetentionHold): number {
+export function neededFrom(hold: RetentionHold): number {
   return hold.neededFrom?.() ?? hold.heldFrom() ?? Infinity
 }

@@ -82,9 +82,11 @@ export interface SegmentCapacity {
 }
 
 /**
- * Finds the segments that exist only because of a crash.
+ * Finds the segments that exist only because of a crash or a compaction.
  *
- * Recovery always starts a new segment. If those counted toward `maxSegments`, a crash loop would evict history.
+ * Recovery always starts a new segment, and compact() often does. If those counted toward `maxSegments`, a crash loop
+ * or frequent erasure would evict history.
+ *
  * Retention therefore treats such a segment as a continuation of its predecessor, until together they have reached
  * `capacity`.
  */
@@ -96,7 +98,8 @@ export function findContinuations(segments: readonly Segment[], capacity: Segmen
     const { header, contentStart } = segment
     // Rotation and truncation leave publishedEnd at 0. Repair sets it too, but mostly within one epoch.
     const isRecovered = i > 0 && header.publishedEnd > 0 && header.epoch.counter > segments[i - 1]!.header.epoch.counter
-    if (isRecovered && bytes < capacity.bytes && entries < capacity.entries) continuations.add(segment)
+    const isEarly = isRecovered || (i > 0 && header.isContinuation)
+    if (isEarly && bytes < capacity.bytes && entries < capacity.entries) continuations.add(segment)
     else [bytes, entries] = [contentStart, 0]
     bytes += segment.bytes - contentStart
     entries += segment.lastIndex - segment.firstIndex + 1

@@ -1,5 +1,6 @@
 import { createContext, runInContext } from 'node:vm'
 import type { CursorOptions } from '../core/backend.js'
+import { assertNotErased, isErased } from '../core/erased.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
 import type { Chunk, Entry, EntryMetadata, WalReader } from '../core/types.js'
@@ -59,21 +60,28 @@ export function listEntries(reader: WalReader<unknown>, from: number, count: num
   return readPage(reader, { from, to, limit: count }, toView)
 }
 
-/** Reads the table rows for ascending `indexes`. An unreadable entry becomes a row with an error. */
+/** Reads the table rows for ascending `indexes`. An unreadable or erased entry becomes a row with an error. */
 export async function readRows(reader: WalReader<unknown>, indexes: readonly number[]): Promise<EntryRow[]> {
   const rows: EntryRow[] = []
-  let page: EntryPage = { entries: [], next: 0 }
+  let page: EntryPage<EntryRow> = { entries: [], next: 0 }
   for (const [position, index] of indexes.entries()) {
     if (index >= page.next) {
       let count = 1
       while (indexes[position + count] === index + count) count++
-      const range = { from: index, to: index + count - 1, limit: count }
-      page = await readPage(reader, range, (entry, encoding) => toView(entry, encoding, ROW_CHARACTERS))
+      const range = { from: index, to: index + count - 1, limit: count, withErased: true }
+      page = await readPage(reader, range, toRow)
     }
     const error = page.error ?? `Entry ${index} is not in the log.`
     rows.push(page.entries.find(entry => entry.index === index) ?? { index, error })
   }
   return rows
+}
+
+function toRow(entry: Entry<Buffer>, encoding: PayloadEncoding): EntryRow {
+  const { index } = entry
+  return isErased(entry)
+    ? { index, error: `Entry ${index} was deleted and erased.` }
+    : toView(entry, encoding, ROW_CHARACTERS)
 }
 
 export function searchEntries(reader: WalReader<unknown>, query: EntryQuery & PageRange): Promise<EntryPage> {
@@ -116,7 +124,12 @@ async function scan<T>(
 
 async function readPage<T>(
   reader: WalReader<unknown>,
-  { key, deadline = Infinity, ...range }: PageRange & { key?: string; deadline?: number },
+  {
+    key,
+    deadline = Infinity,
+    withErased,
+    ...range
+  }: PageRange & { key?: string; deadline?: number; withErased?: boolean },
   render: (entry: Entry<Buffer>, encoding: PayloadEncoding) => T,
   select: (chunk: Chunk<Buffer>) => readonly Entry<Buffer>[] = chunk => chunk,
 ): Promise<EntryPage<T>> {
@@ -125,7 +138,7 @@ async function readPage<T>(
   if (page.next > to) return page
   let bytes = 0
   try {
-    const options = { from: page.next, to, key: key || undefined, chunkMaxEntries: CHUNK_ENTRIES }
+    const options = { from: page.next, to, key: key || undefined, withErased, chunkMaxEntries: CHUNK_ENTRIES }
     for await (const chunk of storedChunks(reader, options)) {
       for (const entry of select(chunk)) {
         page.entries.push(render(entry, logEncoding(reader)))
@@ -152,7 +165,11 @@ export async function readEntry(reader: WalReader<unknown>, index: number): Prom
 }
 
 export async function storedEntry(reader: WalReader<unknown>, index: number): Promise<Entry<Buffer>> {
-  for await (const [entry] of storedChunks(reader, { from: index, to: index })) if (entry !== undefined) return entry
+  for await (const [entry] of storedChunks(reader, { from: index, to: index, withErased: true })) {
+    if (entry === undefined) continue
+    assertNotErased(entry)
+    return entry
+  }
   const message = `Entry ${index} does not exist. The last committed index is ${reader.committedIndex}.`
   throw new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index })
 }

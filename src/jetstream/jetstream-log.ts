@@ -180,6 +180,12 @@ export class JetStreamLog<T, In> extends WritableLog<In> implements LogBackend<T
     throw unsupported(this, 'rotate')
   }
 
+  compact(): never {
+    const advice =
+      'To erase deleted entries, copy the log to a new JetStream stream with copyWal(), which omits their payloads, and delete the original. The copy has new entry ids.'
+    throw unsupported(this, 'compact', advice)
+  }
+
   backup(directory: string, options?: BackupOptions): Promise<BackupReport> {
     return this.#config.backup(directory, options)
   }

@@ -1,4 +1,5 @@
 import type { Log, LogCursor } from '../core/backend.js'
+import { isErased } from '../core/erased.js'
 import { WalError } from '../core/errors.js'
 import type { Chunk, Logger, StreamInputOptions, StreamReport, WalTransform } from '../core/types.js'
 import { nextTick } from '../util/timers.js'
@@ -138,7 +139,7 @@ class LogTransform<T, In> extends Duplex {
 
   async #pump(): Promise<void> {
     while (!this.#unemitted.isEmpty) {
-      this.#cursor ??= this.#log.cursor({ from: this.#unemitted.first, live: true })
+      this.#cursor ??= this.#log.cursor({ from: this.#unemitted.first, live: true, withErased: true })
       const chunk = await this.#cursor.next()
       if (this.destroyed) return
       if (chunk === undefined) throw closedError(this.#log.name)
@@ -166,7 +167,7 @@ class LogTransform<T, In> extends Duplex {
   #pushOwn(chunk: Chunk<T>): boolean {
     let more = true
     for (const entry of chunk) {
-      if (this.#unemitted.take(entry.index)) more = this.push(entry)
+      if (this.#unemitted.take(entry.index) && !isErased(entry)) more = this.push(entry)
     }
     return more
   }

@@ -6,7 +6,7 @@ import { promisify } from 'node:util'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { LogBackend } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
-import { repairWal, type WalOptions } from '../../src/index.js'
+import { copyWal, repairWal, type WalOptions } from '../../src/index.js'
 import { requireTools } from '../helpers/machine.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
@@ -104,6 +104,29 @@ async function writeAllKinds(wal: BytesWal): Promise<void> {
 const formats = ['binary', 'ndjson'] as const
 
 describe('the Python reference reader', () => {
+  async function writeDeleted(wal: BytesWal): Promise<void> {
+    await wal.append('first', { key: 'gone', headers: { a: 'b' }, producer: { id: 'source', sequence: 1 } })
+    await wal.appendBatch(['kept', 'too'], { key: 'other' })
+    await wal.append('superseded', { key: 'gone', firstVersion: 2 })
+    await wal.deleteKey('gone', 'tombstone')
+  }
+
+  it('skips erased entries', async () => {
+    const read = await compare({}, async wal => {
+      await writeDeleted(wal)
+      await wal.appendBatch(['last', 'truncated'])
+      await wal.truncateAfter(6)
+      await wal.compact()
+    })
+    expect(read).toHaveLength(5)
+  })
+
+  it.each(formats)('skips the stubs of a copy (%s)', async format => {
+    await using source = await openBytes()
+    await writeDeleted(source)
+    expect(await compare({ format }, wal => copyWal(source, wal))).toHaveLength(4)
+  })
+
   describe.each(formats)('agrees with the library (%s)', format => {
     it.each(['always', 'never'] as const)('entries of every kind, in many segments, sync: %s', async sync => {
       const read = await compare({ format, sync, rotation: { maxEntries: 10 } }, writeAllKinds)

@@ -23,6 +23,7 @@ BEGINS, GAP = 1, 2
 BEGINS_EPOCH, CHANGES_PRODUCER = 1, 2
 NUMBERED, WITH_CHECKSUM, EMPTY_BATCH, DELETED = 1, 2, 3, 4
 ENDS_BATCH, IN_TRANSACTION, HAS_HEADERS, HAS_KEY, HAS_PRODUCER, HAS_FIRST_VERSION = 1, 2, 4, 8, 16, 32
+ERASED = 64
 SEGMENT_NAME = re.compile(r"^(\d{16})-(\d{16})\.wal$")
 
 
@@ -409,6 +410,8 @@ def with_payload(entry, flags, payload):
     if flags & HAS_PRODUCER:
         entry["producer"] = producer_state(payload)
         payload = payload[14 + payload[13] :]
+    if flags & ERASED:
+        return {**entry, "erased": True}
     if flags & HAS_HEADERS:
         start = 4 + u32(payload, 0)
         entry["headers"] = json.loads(payload[4:start])
@@ -418,7 +421,7 @@ def with_payload(entry, flags, payload):
 
 
 def check_flags(name, index, flags):
-    if flags & 0xFFC0:
+    if flags & 0xFF80:
         raise Corrupt(f"{name}: a later version wrote entry {index}")
 
 
@@ -580,7 +583,8 @@ def main():
         sys.exit(f"corrupt: {error}")
     for entry in entries:
         entry.pop("producer", None)
-        print(json.dumps(entry))
+        if "erased" not in entry:
+            print(json.dumps(entry))
     last_index = entries[-1]["index"] if entries else first_index - 1
     summary = {"firstIndex": first_index, "lastIndex": last_index, "consumers": consumers}
     if producers:

@@ -28,6 +28,7 @@ import {
   type EntrySlice,
   type EpochRecord,
   FLAG_ENDS_BATCH,
+  FLAG_ERASED,
   FLAG_IN_TRANSACTION,
   type Format,
   type FramedCommit,
@@ -267,6 +268,12 @@ export class BinaryFormat implements Format {
       entries[i - range.from] = entryAt(window, location, slots[i]! & POSITION_MASK, index++)
     }
     return entries
+  }
+
+  hasStubs({ words }: Window, { slots, count }: EntryPositions): boolean {
+    for (let i = 0; i < count; i++)
+      if ((words[((slots[i]! & POSITION_MASK) >> 2) + 2]! & FLAG_ERASED) !== 0) return true
+    return false
   }
 
   materializeByPrefix(window: Window, found: EntryPositions, range: EntrySlice, prefix: Buffer): Entry<Buffer>[] {

@@ -18,6 +18,10 @@ export interface Manifest {
   mayHaveProducers?: boolean
   /** Random in each backup, restore and replica, and absent in the original. Identifies the owner of an archive. */
   copyId?: string
+  /** Every entry that a deletion up to this index hides has been erased. Absent means 0. */
+  compactedIndex?: number | undefined
+  /** Incremented after segment files were replaced, so that followers close the old ones. Absent means 0. */
+  compactions?: number | undefined
   /** A position known to be durable. */
   recoveryPoint: RecoveryPoint
 }
@@ -43,13 +47,14 @@ export const MAX_EPOCHS = 100
 /*
  * Payload of a manifest slot (see two-slot-file.ts). Little endian; u64 unless noted.
  *
- *     0 log id (16)      16 format u32, flags u32 (1 closed, 2 backup, 4 may have producers)
+ *     0 log id (16)      16 format u32, flags u32 (1 closed, 2 backup, 4 may have producers, 8 compacted)
  *    24 encoding name (u32 length, 64 bytes), zero u32
  *    96 first index     104 newest segment id
  *   112 recovery point: segment id, offset, index, start of its last commit
  *   144 recovery point: minimum and maximum timestamp f64, last term
  *   168 number of epochs u32, zero u32     176 epochs, each: counter, id (8), start index
- *   after the epochs: offset of the last epoch record before the recovery point; in a copy, the copy id (16)
+ *   after the epochs: offset of the last epoch record before the recovery point; with flag 8, the compacted index
+ *   and the number of compactions; in a copy, the copy id (16)
  */
 const AT = {
   logId: 0,
@@ -68,17 +73,22 @@ const EPOCH_BYTES = 24
 const FLAG_CLOSED = 1
 const FLAG_BACKUP = 2
 const FLAG_PRODUCERS = 4
+const FLAG_COMPACTED = 8
+const COMPACTION_BYTES = 16
 const FORMATS: readonly (FormatName | undefined)[] = [undefined, 'binary', 'ndjson']
 
 export function encodeManifest(manifest: Manifest): Buffer {
   const epochs = manifest.epochs.slice(-MAX_EPOCHS)
-  const bytes = Buffer.alloc(AT.epochs + epochs.length * EPOCH_BYTES + 8)
+  const { compactedIndex = 0, compactions = 0 } = manifest
+  const isCompacted = compactedIndex > 0 || compactions > 0
+  const compactionAt = AT.epochs + epochs.length * EPOCH_BYTES + 8
+  const bytes = Buffer.alloc(compactionAt + (isCompacted ? COMPACTION_BYTES : 0))
   const name = Buffer.from(manifest.encoding, 'utf8')
   bytes.write(manifest.logId, AT.logId, 16, 'hex')
   bytes.writeUInt32LE(FORMATS.indexOf(manifest.format), AT.format)
   const { closed, backup, mayHaveProducers } = manifest
   const flags = (closed ? FLAG_CLOSED : 0) | (backup ? FLAG_BACKUP : 0) | (mayHaveProducers ? FLAG_PRODUCERS : 0)
-  bytes.writeUInt32LE(flags, AT.flags)
+  bytes.writeUInt32LE(flags | (isCompacted ? FLAG_COMPACTED : 0), AT.flags)
   bytes.writeUInt32LE(name.length, AT.nameLength)
   name.copy(bytes, AT.name)
   const { recoveryPoint } = manifest
@@ -93,6 +103,10 @@ export function encodeManifest(manifest: Manifest): Buffer {
     putEpoch(bytes, AT.epochs + i * EPOCH_BYTES, epoch)
   })
   putU64(bytes, AT.epochs + epochs.length * EPOCH_BYTES, recoveryPoint.epochOffset)
+  if (isCompacted) {
+    putU64(bytes, compactionAt, compactedIndex)
+    putU64(bytes, compactionAt + 8, compactions)
+  }
   return manifest.copyId === undefined ? bytes : Buffer.concat([bytes, Buffer.from(manifest.copyId, 'hex')])
 }
 
@@ -104,8 +118,9 @@ export function decodeManifest(bytes: Buffer): Manifest | undefined {
   const count = bytes.readUInt32LE(AT.epochCount)
   const nameLength = bytes.readUInt32LE(AT.nameLength)
   if (format === undefined || count === 0 || count > MAX_EPOCHS || nameLength > 64) return undefined
-  if (bytes.length < AT.epochs + count * EPOCH_BYTES + 8) return undefined
   const epochOffsetAt = AT.epochs + count * EPOCH_BYTES
+  const copyIdAt = epochOffsetAt + 8 + ((flags & FLAG_COMPACTED) === 0 ? 0 : COMPACTION_BYTES)
+  if (bytes.length < copyIdAt) return undefined
   const u64 = (i: number) => getU64(bytes, AT.firstIndex + i * 8)
   const manifest: Manifest = {
     logId: bytes.toString('hex', AT.logId, AT.logId + 16),
@@ -128,13 +143,19 @@ export function decodeManifest(bytes: Buffer): Manifest | undefined {
     },
   }
   if ((flags & FLAG_PRODUCERS) !== 0) manifest.mayHaveProducers = true
-  const copyId = bytes.subarray(epochOffsetAt + 8)
+  if ((flags & FLAG_COMPACTED) !== 0) {
+    manifest.compactedIndex = getU64(bytes, epochOffsetAt + 8)
+    manifest.compactions = getU64(bytes, epochOffsetAt + 16)
+  }
+  const copyId = bytes.subarray(copyIdAt)
   if (copyId.length >= 16) manifest.copyId = copyId.toString('hex', 0, 16)
   const epochNumbers = manifest.epochs.flatMap(({ counter, startIndex }) => [counter, startIndex])
   const numbers = [
     ...positionFields(manifest),
     manifest.recoveryPoint.lastTerm,
     manifest.recoveryPoint.epochOffset,
+    manifest.compactedIndex ?? 0,
+    manifest.compactions ?? 0,
     ...epochNumbers,
   ]
   // Indexes start at 1. Repair uses 0 for "unknown" but never stores it.

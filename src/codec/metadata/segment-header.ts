@@ -58,6 +58,7 @@ const AT = {
 const FLAG_BEGINS = 1
 const FLAG_GAP = 2
 const FLAG_KEYS = 4
+const FLAG_CONTINUATION = 8
 /** Far above any real snapshot. Bounds the allocation for a forged header. */
 const MAX_PRODUCER_BYTES = 16 << 20
 const FORMAT_BINARY = 1
@@ -88,7 +89,10 @@ export function putHeaderFields(block: Buffer, header: SegmentHeader): void {
   putU64(block, AT.epochStart, header.epoch.startIndex)
   block.writeUInt32LE(FORMAT_BINARY, AT.format)
   block.writeUInt32LE(
-    (header.begins ? FLAG_BEGINS : 0) | (header.gap === undefined ? 0 : FLAG_GAP) | (header.hasKeys ? FLAG_KEYS : 0),
+    (header.begins ? FLAG_BEGINS : 0) |
+      (header.gap === undefined ? 0 : FLAG_GAP) |
+      (header.hasKeys ? FLAG_KEYS : 0) |
+      (header.isContinuation ? FLAG_CONTINUATION : 0),
     AT.flags,
   )
   block.writeUInt32LE(header.producers?.bytes ?? 0, AT.producerBytes)
@@ -213,6 +217,7 @@ function readFields(): SegmentHeader {
     predecessor: begins ? undefined : readPredecessor(words, doubles),
     producers: producerBytes === 0 ? undefined : { bytes: producerBytes, crc: words[AT.producerCrc >> 2]! >>> 0 },
     hasKeys: (flags & FLAG_KEYS) === 0 ? undefined : true,
+    isContinuation: (flags & FLAG_CONTINUATION) === 0 ? undefined : true,
   }
 }
 

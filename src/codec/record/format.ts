@@ -76,6 +76,8 @@ export interface Format {
   unframeCommit(memory: Memory, end: number): number
   /** Decodes entries [from, to) of a verified window. Their data may be views of the window. */
   materialize(window: Window, found: EntryPositions, range: EntrySlice): Entry<Buffer>[]
+  /** Whether an entry in `found` is a stub. Absent if the format's entries are never erased in place. */
+  hasStubs?(window: Window, found: EntryPositions): boolean
   /** Like `materialize`, for only the entries whose key starts with `prefix`. Absent if keys must be parsed first. */
   materializeByPrefix?(window: Window, found: EntryPositions, range: EntrySlice, prefix: Buffer): Entry<Buffer>[]
 }
@@ -120,7 +122,10 @@ export const FLAG_HAS_HEADERS = 4
 export const FLAG_HAS_KEY = 8
 export const FLAG_HAS_PRODUCER = 16
 export const FLAG_HAS_FIRST_VERSION = 32
-export const ATTRIBUTE_FLAGS = FLAG_HAS_HEADERS | FLAG_HAS_KEY | FLAG_HAS_PRODUCER | FLAG_HAS_FIRST_VERSION
+/** A stub. Whatever follows its attributes is not data. See binary/stub.ts. */
+export const FLAG_ERASED = 64
+export const ATTRIBUTE_FLAGS =
+  FLAG_HAS_HEADERS | FLAG_HAS_KEY | FLAG_HAS_PRODUCER | FLAG_HAS_FIRST_VERSION | FLAG_ERASED
 export const UNKNOWN_INCOMPATIBLE_FLAGS = 0xffff & ~(FLAG_ENDS_BATCH | FLAG_IN_TRANSACTION | ATTRIBUTE_FLAGS)
 
 /** Commit fields that are known only once the commit has a file offset. */
@@ -229,6 +234,8 @@ export interface SegmentHeader {
   producers?: { bytes: number; crc: number } | undefined
   /** A hint that the log uses keys, so that the writer loads the key index at startup. */
   hasKeys?: true | undefined
+  /** Binary only. compact() sealed the predecessor early, so `retention.maxSegments` counts both as one. */
+  isContinuation?: true | undefined
 }
 
 export type HeaderOutcome =

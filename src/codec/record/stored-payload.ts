@@ -5,11 +5,12 @@ import {
   HEADERS_PREFIX_BYTES,
   KEY_PREFIX_BYTES,
 } from '../../core/entry.js'
+import { isErased, markErased } from '../../core/erased.js'
 import { WalError } from '../../core/errors.js'
 import { entryProducer, type ProducerState, setEntryProducer } from '../../core/keys.js'
 import type { Entry } from '../../core/types.js'
 import { BufferView } from '../bytes/buffers.js'
-import { FLAG_HAS_FIRST_VERSION, FLAG_HAS_HEADERS, FLAG_HAS_KEY, FLAG_HAS_PRODUCER } from './format.js'
+import { FLAG_ERASED, FLAG_HAS_FIRST_VERSION, FLAG_HAS_HEADERS, FLAG_HAS_KEY, FLAG_HAS_PRODUCER } from './format.js'
 import { producerBytes, producerEnd, readProducer, writeProducer } from './producer-state.js'
 
 /*
@@ -34,20 +35,35 @@ export interface Attributes {
   producer?: ProducerState | undefined
   /** The result of `encodeHeaders`. */
   headers?: Buffer | undefined
+  /** Stored only as a flag. */
+  isErased?: boolean | undefined
 }
 
 /** The attributes of a decoded entry, for writing it again unchanged. */
 export function storedAttributes(entry: Entry<unknown>): AllFields<Attributes> {
   const { key, version, firstVersion, headers } = entry
-  return { key, version, firstVersion, producer: entryProducer(entry), headers: encodeHeaders(headers) }
+  return {
+    key,
+    version,
+    firstVersion,
+    producer: entryProducer(entry),
+    headers: encodeHeaders(headers),
+    isErased: isErased(entry),
+  }
 }
 
-export function attributeFlags({ key, firstVersion, producer, headers }: Attributes): number {
+/** What an erased entry keeps. A deletion stays in force, because a truncation may remove the one that superseded it. */
+export function stubAttributes({ key, version, firstVersion, producer }: Attributes): Attributes {
+  return { ...(firstVersion !== undefined && { key, version, firstVersion }), producer, isErased: true }
+}
+
+export function attributeFlags({ key, firstVersion, producer, headers, isErased }: Attributes): number {
   return (
     (key === undefined ? 0 : FLAG_HAS_KEY) |
     (firstVersion === undefined ? 0 : FLAG_HAS_FIRST_VERSION) |
     (producer === undefined ? 0 : FLAG_HAS_PRODUCER) |
-    (headers === undefined ? 0 : FLAG_HAS_HEADERS)
+    (headers === undefined ? 0 : FLAG_HAS_HEADERS) |
+    (isErased ? FLAG_ERASED : 0)
   )
 }
 
@@ -131,6 +147,7 @@ export function tryUnpackAttributes(entry: Entry<Buffer>, flags: number): boolea
   const parts = splitPayload(entry.data, flags)
   if (parts === undefined) return false
   entry.data = parts.data
+  if ((flags & FLAG_ERASED) !== 0) markErased(entry).data = parts.data.subarray(0, 0)
   if (parts.key !== undefined) {
     entry.key = parts.key
     entry.version = parts.version

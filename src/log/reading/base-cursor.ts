@@ -177,9 +177,9 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
   }
 
   protected createSelector(): EntrySelector<T> {
-    const { filter, filterMetadata, keyPrefix, copy, raw } = this.options
+    const { filter, filterMetadata, keyPrefix, copy, raw, withErased } = this.options
     const decode = raw ? undefined : createDecoder(this.log.encoding)
-    return new EntrySelector({ filter, filterMetadata, keyPrefix, copy, decode } as SelectorConfig<T>)
+    return new EntrySelector({ filter, filterMetadata, keyPrefix, copy, decode, withErased } as SelectorConfig<T>)
   }
 
   /**

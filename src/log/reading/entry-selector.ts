@@ -2,6 +2,7 @@ import type { Decoder } from '../../codec/encodings/encoding.js'
 import { TextRun } from '../../codec/encodings/text-run.js'
 import type { CursorOptions } from '../../core/backend.js'
 import { metadataOf } from '../../core/entry.js'
+import { isErased } from '../../core/erased.js'
 import type { Entry } from '../../core/types.js'
 import { ownCopy } from './own-data.js'
 
@@ -13,14 +14,15 @@ export interface Selection<T> {
   readonly failure?: { readonly error: unknown }
 }
 
-export interface SelectorConfig<T> extends Pick<CursorOptions<T>, 'filter' | 'filterMetadata' | 'keyPrefix' | 'copy'> {
+export interface SelectorConfig<T>
+  extends Pick<CursorOptions<T>, 'filter' | 'filterMetadata' | 'keyPrefix' | 'copy' | 'withErased'> {
   /** Undefined if payloads are delivered as they are. */
   decode: Decoder<T> | undefined
 }
 
 /** Filters and decodes stored entries. Every cursor delivers through it, so it alone decides which are skipped. */
 export class EntrySelector<T> {
-  /** Whether stored entries can be delivered unchanged. */
+  /** Whether stored entries are delivered unchanged, so that they may be frozen and shared. */
   readonly isPassThrough: boolean
   readonly #config: SelectorConfig<T>
   readonly #isFiltered: boolean
@@ -34,16 +36,20 @@ export class EntrySelector<T> {
   /** Modifies `stored` and its entries. Stops at the first entry that throws. */
   select(stored: Entry<Buffer>[]): Selection<T> {
     const all = stored as unknown as Entry<T>[]
-    if (this.isPassThrough) return { entries: all, count: all.length }
-    const { filter, filterMetadata, keyPrefix, copy, decode } = this.#config
-    const isFiltered = this.#isFiltered
+    const hasStubs = containsStub(stored)
+    if (this.isPassThrough && !hasStubs) return { entries: all, count: all.length }
+    const { filter, filterMetadata, keyPrefix, copy, decode, withErased } = this.#config
+    const isFiltered = this.#isFiltered || hasStubs
     const entries = isFiltered ? [] : all
     // Bulk text decoding shares memory between entries, and is wasted on entries that are skipped undecoded.
-    const texts = decode?.fromText && !copy && !filterMetadata && !keyPrefix ? new TextRun(stored) : undefined
+    const texts =
+      decode?.fromText && !copy && !filterMetadata && !keyPrefix && !hasStubs ? new TextRun(stored) : undefined
     let count = 0
     try {
       for (const item of stored) {
-        if (!isFiltered || this.#isWanted(item)) {
+        if (hasStubs && isErased(item)) {
+          if (withErased) entries.push(item as unknown as Entry<T>)
+        } else if (!isFiltered || this.#isWanted(item)) {
           if (copy) item.data = ownCopy(item.data)
           const entry = item as unknown as Entry<T>
           const text = texts?.at(count)
@@ -66,4 +72,9 @@ export class EntrySelector<T> {
     if (keyPrefix !== undefined && !stored.key?.startsWith(keyPrefix)) return false
     return filterMetadata === undefined || filterMetadata(metadataOf(stored))
   }
+}
+
+function containsStub(stored: readonly Entry<Buffer>[]): boolean {
+  for (let i = 0; i < stored.length; i++) if (isErased(stored[i]!)) return true
+  return false
 }

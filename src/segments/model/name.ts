@@ -64,13 +64,15 @@ export const NEXT_SEGMENT_NAME = 'next.tmp'
 export const NEW_MANIFEST_NAME = 'manifest.tmp'
 export const NEW_KEY_TABLE_NAME = 'keys.tmp'
 export const NEW_INDEX_NAME = 'index.tmp'
+/** See file-log/rewriting/rewriter.ts. */
+export const REWRITE_NAME = 'compact.tmp'
 /** See catalog/header-cache.ts. */
 export const HEADER_CACHE_NAME = 'header-cache'
 export const NEW_HEADER_CACHE_NAME = 'header-cache.tmp'
 /** Marker file of a staging directory. See backup/staging-directory.ts. */
 export const STAGING_NAME = 'draft.tmp'
 /** `createTempFile` adds the `~n` suffix if the plain name is unavailable. */
-const OWN_TEMPORARY = /^(next|manifest|watermark|index|keys|header-cache|draft)(~[1-9]\d*)?\.tmp$/
+const OWN_TEMPORARY = /^(next|manifest|watermark|index|keys|header-cache|draft|compact)(~[1-9]\d*)?\.tmp$/
 const OWN = new Set([
   ...[
     MANIFEST_NAME,

@@ -50,6 +50,8 @@ export interface StoreConfig {
   manifestFile: TwoSlotFile
   watermark: WatermarkWriter
   segments: readonly Segment[]
+  /** A segment with a torn write that recovery replaced, and kept for inspection. */
+  torn?: Segment | undefined
   /** Writer for the active segment. */
   writer: SegmentWriter
   /** The configured size limits, which may differ from those in existing segment headers. */
@@ -88,6 +90,7 @@ export class SegmentStore {
   #isManifestDirty = false
   /** Segments that have left the chain but whose files still exist. */
   #pendingDeletes: Segment[] = []
+  #torn: Segment | undefined
   /** The active segment is durable up to this offset. */
   #syncedEnd: number
   #binding: number
@@ -111,6 +114,7 @@ export class SegmentStore {
       isManifestChanged: () => !this.#isClosed && config.manifestFile.hasForeignUpdate(),
     })
     this.#segments = config.segments
+    this.#torn = config.torn
     this.producers = new ProducerReader(fs, config.format)
     this.hasKeys = this.active.header.hasKeys
     this.#writer = config.writer
@@ -138,6 +142,14 @@ export class SegmentStore {
 
   get firstIndex(): number {
     return this.#manifest.firstIndex
+  }
+
+  get compactedIndex(): number {
+    return this.#manifest.compactedIndex ?? 0
+  }
+
+  get compactions(): number {
+    return this.#manifest.compactions ?? 0
   }
 
   get epoch(): Epoch {
@@ -375,17 +387,17 @@ export class SegmentStore {
    * Throws PublishDeclined if nothing changed. Resolves to undefined if the old segment held no live entries and was
    * replaced instead of sealed.
    */
-  async rotate(): Promise<{ sealed: Segment; opened: Segment } | undefined> {
+  async rotate(isContinuation?: true): Promise<{ sealed: Segment; opened: Segment } | undefined> {
     await this.ownership.assertIfDue()
     if (this.needsNewSegment) {
-      await this.beginSuccessor()
+      await this.truncateAfter(this.active.lastIndex, isContinuation)
       return this.#segments.length > 1 ? { sealed: this.#segments.at(-2)!, opened: this.active } : undefined
     }
     const sealed = this.active
     await this.#seal()
     const now = this.#config.clock.now()
     const epoch = this.#hasStartedEpoch ? this.epoch : this.#firstEpoch()
-    const successor = { firstIndex: sealed.lastIndex + 1, epoch, now, after: sealed }
+    const successor = { firstIndex: sealed.lastIndex + 1, epoch, now, after: sealed, isContinuation }
     const { segment, writer } = await this.#publish(successor)
     Object.assign(sealed, { sealed: true, sealedAt: now })
     const epochs = epoch === this.epoch ? {} : { epochs: [...this.#manifest.epochs, epoch] }
@@ -435,14 +447,16 @@ export class SegmentStore {
    * 4. Delete the segments that are no longer linked. After a crash, the next open recognizes them by their older epoch
    *    and deletes them.
    */
-  async truncateAfter(index: number): Promise<Segment[]> {
+  async truncateAfter(index: number, isContinuation?: true): Promise<Segment[]> {
     await this.ownership.assert()
+    await this.#lowerCompactedIndex(index)
     await this.#seal()
     const containing = index < this.firstIndex ? undefined : findSegment(this.#segments, index)
     const common = {
       firstIndex: index + 1,
       epoch: nextEpoch(this.#manifest.epochs, index + 1),
       now: this.#config.clock.now(),
+      isContinuation,
     }
     if (containing === undefined) return this.#truncateOutsideSegments(index, common)
     const { end, offsets } = await endAtIndex(this.#config.fs, this.format, { segment: containing, index })
@@ -471,13 +485,40 @@ export class SegmentStore {
   }
 
   /** Empties the log and returns the removed segments. Follows steps 2 to 4 of `truncateAfter`, with no predecessor. */
-  reset(nextIndex: number): Promise<Segment[]> {
+  async reset(nextIndex: number): Promise<Segment[]> {
+    await this.#lowerCompactedIndex(0)
     const epoch = nextEpoch(this.#manifest.epochs, nextIndex)
     return this.#startEpochSegment(
       { firstIndex: nextIndex, epoch, now: this.#config.clock.now(), after: 'nothing', isReset: true },
       [],
       nextIndex,
     )
+  }
+
+  /**
+   * Precedes a tail truncation, in both manifest slots. Recovery can complete a truncation without the manifest, and a
+   * deletion that then reused an index would count as applied.
+   */
+  async #lowerCompactedIndex(compactedIndex: number): Promise<void> {
+    if (compactedIndex >= this.compactedIndex) return
+    await this.#config.reserve.use(() => this.#saveManifest({ compactedIndex }, true))
+  }
+
+  /**
+   * Ends a compaction: deletes the segment files that are not part of the log, and then raises `compactedIndex`. The
+   * counter always advances, because an earlier compaction may have crashed before it told the followers.
+   */
+  async recordCompaction(index: number): Promise<void> {
+    const { fs, directory, reserve } = this.#config
+    if (this.#isManifestDirty) await reserve.use(() => this.#saveManifest({}, true))
+    const torn = this.#torn === undefined ? [] : [this.#torn]
+    this.#torn = undefined
+    await this.#removeFiles(torn, { mustFinish: true })
+    await fs.syncDirectory(directory)
+    const { compactedIndex, compactions } = this
+    const patch = { compactedIndex: Math.max(compactedIndex, index), compactions: compactions + 1 }
+    await reserve.use(() => this.#saveManifest(patch, true))
+    await reserve.fill()
   }
 
   /** Closes the files. If `clean`, first records a clean shutdown, for which all writes must have been synced. */
@@ -594,7 +635,7 @@ export class SegmentStore {
   /**
    * Deletes oldest first, so a crash leaves a contiguous chain. After ENOSPC, the next call or open deletes the rest.
    */
-  async #removeFiles(segments: readonly Segment[]): Promise<void> {
+  async #removeFiles(segments: readonly Segment[], { mustFinish = false } = {}): Promise<void> {
     const { fs, directory, reserve } = this.#config
     pushAll(this.#pendingDeletes, segments)
     if (this.#isManifestDirty || this.#pendingDeletes.length === 0) return
@@ -610,7 +651,7 @@ export class SegmentStore {
         for (const cache of cacheNames(path)) await removeFile(fs, cache)
       }
     } catch (error) {
-      if (!isRetryableNoSpace(error)) throw error
+      if (mustFinish || !isRetryableNoSpace(error)) throw error
     }
     await fs.syncDirectory(directory)
   }

@@ -51,7 +51,7 @@ export const STREAMS: readonly Mutant[] = [
   {
     name: 'a transform emits entries from other writers',
     file: 'src/streams/transform.ts',
-    from: 'if (this.#unemitted.take(entry.index)) more',
+    from: 'if (this.#unemitted.take(entry.index) && !isErased(entry)) more',
     to: 'if (true) more',
     suites: ['test/streams/transform.test.ts'],
   },

@@ -1,0 +1,28 @@
+import { openWriter } from './open.js'
+import { wholeNumber } from './parse.js'
+import { note } from './print.js'
+import { withProgress } from './progress.js'
+import type { Context } from './run.js'
+import { countText, plural } from './text.js'
+
+interface Options {
+  upTo?: string
+  forceUnlock?: boolean
+  progress?: boolean
+}
+
+export async function run([directory]: [string], options: Options, { signal, isTerminal }: Context): Promise<void> {
+  const upTo = wholeNumber('--up-to', options.upTo)
+  const wal = await openWriter(directory, options.forceUnlock)
+  const { erasedEntries, rewrittenSegments, compactedIndex, heldBy } = await withProgress(
+    'compacting',
+    { isTerminal, progress: options.progress },
+    onProgress => wal.compact({ upTo, signal, onProgress }),
+  ).finally(() => wal.close())
+  const erased = `${plural(erasedEntries, 'entry', 'entries')} in ${plural(rewrittenSegments, 'segment')}`
+  note(`erased ${erased}; deletions through index ${countText(compactedIndex)} are applied`)
+  if (heldBy.length > 0)
+    note(
+      `Later deletions are held by ${heldBy.join(' and ')}. To skip their unprocessed deleted entries, pass --up-to ${wal.lastIndex}.`,
+    )
+}

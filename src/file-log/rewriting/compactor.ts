@@ -1,0 +1,233 @@
+import type { RetentionHold } from '../../core/backend.js'
+import type { CompactOptions, CompactReport } from '../../core/types.js'
+import { isMissing } from '../../file-system/errno.js'
+import { ioError } from '../../file-system/io-error.js'
+import type { FileSystem } from '../../file-system/types.js'
+import { describeHolders } from '../../log/holders.js'
+import type { Segment } from '../../segments/model/segment.js'
+import { openSegment } from '../../segments/reading/open-segment.js'
+import { ScanFailure } from '../../segments/reading/scan.js'
+import { examineRemainder, readParts } from '../../segments/writing/rewrite.js'
+import { abortable } from '../../util/abort.js'
+import { minimum } from '../../util/arrays.js'
+import type { Clock } from '../../util/clock.js'
+import { unreadable } from '../reading/errors.js'
+import type { FileKeyIndex } from '../reading/key-index.js'
+import { neededFrom } from '../retention-holds.js'
+import type { RetentionManager } from '../retention-manager.js'
+import type { FileWriter } from '../writing/file-writer.js'
+import type { Rewriter } from './rewriter.js'
+
+export interface CompactorHost {
+  fs: FileSystem
+  clock: Clock
+  writer: FileWriter<never>
+  keyIndex: FileKeyIndex
+  rewriter: Rewriter
+  retention: Pick<RetentionManager, 'settledHolds'>
+}
+
+/** The state of the log that one pass works from. */
+interface Plan {
+  /** The durable first index. */
+  readonly firstIndex: number
+  readonly durableIndex: number
+  /** The deletions up to this index are applied. */
+  readonly upTo: number
+  /** The result of the last compaction. */
+  readonly compactedIndex: number
+  /** False once a tail truncation has removed an entry up to `upTo`, which may have been a deletion. */
+  isValid(): boolean
+}
+
+/**
+ * Erases deleted entries, and all other payload bytes that are not part of the log.
+ *
+ * Invariant: every entry that a deletion up to the manifest's `compactedIndex` hides is a stub on stable storage.
+ *
+ * 1. Sync, so that a crash cannot take back a deletion whose entries are erased.
+ * 2. Select the segments that have deleted entries or bytes outside the log. Seal the active one if it is among them.
+ * 3. Rewrite them, oldest first, so that a crash leaves the newest versions of each key. See `Rewriter.rewrite`.
+ * 4. Store `compactedIndex`. After a crash before this, the next call repeats whatever is missing.
+ *
+ * A tail truncation or a replaced file can invalidate the selection. The call then starts over.
+ */
+export class Compaction {
+  readonly #host: CompactorHost
+  readonly #options: CompactOptions
+  readonly #signal: AbortSignal
+  #erasedEntries = 0
+  #rewrittenSegments = 0
+  #doneBytes = 0
+  #progressError: unknown
+
+  constructor(host: CompactorHost, options: CompactOptions, signal: AbortSignal) {
+    this.#host = host
+    this.#options = options
+    this.#signal = signal
+  }
+
+  async run(): Promise<CompactReport> {
+    const { clock, writer } = this.#host
+    const startedAt = clock.monotonic()
+    try {
+      for (;;) {
+        const result = await this.#pass()
+        if (result === undefined) continue
+        const counts = { erasedEntries: this.#erasedEntries, rewrittenSegments: this.#rewrittenSegments }
+        return { ...result, ...counts, durationMs: clock.monotonic() - startedAt }
+      }
+    } catch (error) {
+      // Followers must close the files that were replaced so far. If this fails too, the next compaction tells them.
+      if (this.#rewrittenSegments > 0) await writer.maintain(() => this.#publish(0)).catch(() => undefined)
+      this.#signal.throwIfAborted()
+      throw error === this.#progressError ? error : ioError('compacting', writer.store.directory, error)
+    }
+  }
+
+  /** Resolves with undefined if the pass must be repeated. */
+  async #pass(): Promise<Pick<CompactReport, 'compactedIndex' | 'heldBy' | 'archiveKeepsErased'> | undefined> {
+    const { writer, retention } = this.#host
+    const { store, watermarks } = writer
+    await abortable(writer.syncCommitted(), this.#signal)
+    const holds = await abortable(retention.settledHolds(watermarks.durableIndex), this.#signal)
+    let keptIndex = Infinity
+    const unsubscribe = writer.onTailTruncation(index => {
+      keptIndex = Math.min(keptIndex, index)
+    })
+    try {
+      const plan = await this.#inWriteQueue((): Plan => {
+        const { firstIndex, compactedIndex } = store
+        const durableIndex = watermarks.isResetPending ? 0 : watermarks.durableIndex
+        const upTo = Math.min(durableIndex, this.#options.upTo ?? minimum(holds.map(lastReleased)))
+        return { firstIndex, durableIndex, upTo, compactedIndex, isValid: () => upTo <= keptIndex }
+      })
+      const heldBy = this.#options.upTo === undefined ? await this.#findHolders(holds, plan) : []
+      if (!(await this.#erase(plan))) return undefined
+      const isPublished = await this.#inWriteQueue(async () => plan.isValid() && this.#publish(plan.upTo))
+      const archiveKeepsErased = holds.some(({ keepsErased }) => keepsErased)
+      return isPublished ? { compactedIndex: store.compactedIndex, heldBy, archiveKeepsErased } : undefined
+    } finally {
+      unsubscribe()
+    }
+  }
+
+  /** Steps 2 and 3. Resolves with false if the plan is out of date. */
+  async #erase(plan: Plan): Promise<boolean> {
+    const { writer, keyIndex, rewriter } = this.#host
+    const { store } = writer
+    const { firstIndex, upTo, compactedIndex, isValid } = plan
+    const deleted = await keyIndex.deletedEntries({ firstIndex, lastIndex: upTo })
+    // Superseded deletions stay in the key index after they are erased, and must not select their segment again.
+    const erased = await keyIndex.deletedEntries({ firstIndex, lastIndex: Math.min(compactedIndex, upTo) })
+    const hasDeleted = (segment: Segment) => deleted.countIn(segment) > erased.countIn(segment)
+    // Read again, because `deleted` omits what was truncated in the meantime. A shipper still uploads what it holds.
+    const keptFrom = Math.min(await this.#inWriteQueue(() => store.firstIndex), upTo + 1)
+    const { active } = store
+    if (!isValid()) return false
+    if (hasDeleted(active) || (active.firstIndex < keptFrom && !active.isEmpty))
+      await abortable(writer.rotate(true), this.#signal)
+    // Otherwise a follower could see the stubs of a deletion before the deletion itself.
+    await store.flushWatermark()
+    const { segments } = store
+    const selected: Segment[] = []
+    for (const [i, segment] of segments.slice(0, -1).entries())
+      if (hasDeleted(segment) || (await this.#hasBytesOutside(segment, segments[i + 1]!, { keptFrom, compactedIndex })))
+        selected.push(segment)
+    const total = selected.reduce((sum, { bytes }) => sum + bytes, this.#doneBytes)
+    for (const segment of selected) {
+      const doneAfter = this.#doneBytes + segment.bytes
+      const result = await rewriter.rewrite(segment, {
+        signal: this.#signal,
+        erase: index => index < keptFrom || index > segment.lastIndex || deleted.has(index),
+        isStillValid: isValid,
+        onBytes: bytes => this.#report(Math.min(this.#doneBytes + bytes, doneAfter), total),
+      })
+      this.#rewrittenSegments += result === undefined ? 0 : 1
+      this.#erasedEntries += result?.erasedEntries ?? 0
+      if (result === undefined && store.segments.some(({ id }) => id === segment.id)) return false
+      if (this.#doneBytes < doneAfter) this.#report(doneAfter, total)
+    }
+    return true
+  }
+
+  /** Whether the file has truncated entries that are not stubs, or a torn write. */
+  async #hasBytesOutside(
+    segment: Segment,
+    next: Segment,
+    { keptFrom, compactedIndex }: { keptFrom: number; compactedIndex: number },
+  ): Promise<boolean> {
+    const { fs, writer } = this.#host
+    const { store } = writer
+    const { lastIndex } = segment
+    // truncateAfter() can end a segment within a commit. It also starts an epoch and lowers `compactedIndex`.
+    const mayEndInCommit = next.header.epoch.counter > segment.header.epoch.counter && lastIndex >= compactedIndex
+    const isOutside = (index: number) => index < keptFrom || index > lastIndex
+    this.#signal.throwIfAborted()
+    try {
+      const file = await openSegment(fs, segment.path, segment.bytes)
+      try {
+        if (!(await examineRemainder(file, store.format, segment)).isErased) return true
+        if (!mayEndInCommit && segment.firstIndex >= keptFrom) return false
+        for await (const { erasedEntries } of readParts(file, store.format, segment, isOutside)) {
+          this.#signal.throwIfAborted()
+          if (erasedEntries > 0) return true
+        }
+        return false
+      } finally {
+        await file.close()
+      }
+    } catch (error) {
+      if (isMissing(error) && !store.segments.includes(segment)) return false
+      throw error instanceof ScanFailure ? unreadable(error, segment.firstIndex) : error
+    }
+  }
+
+  /** Names the holds that keep deleted or truncated entries from being erased. */
+  async #findHolders(holds: readonly RetentionHold[], { firstIndex, durableIndex, compactedIndex }: Plan) {
+    const { writer, keyIndex } = this.#host
+    const { segments } = writer.store
+    const countDeleted = async (lastIndex: number) => {
+      const deleted = await keyIndex.deletedEntries({ firstIndex, lastIndex })
+      return segments.reduce((sum, segment) => sum + deleted.countIn(segment), 0)
+    }
+    const holding: RetentionHold[] = []
+    let total: number | undefined
+    for (const hold of holds.toSorted((a, b) => lastReleased(a) - lastReleased(b))) {
+      const released = lastReleased(hold)
+      if (released >= durableIndex) break
+      total ??= await countDeleted(durableIndex)
+      const keepsTruncated = Math.max(released + 1, segments[0]!.firstIndex) < firstIndex
+      if (!keepsTruncated && (await countDeleted(Math.max(released, compactedIndex))) >= total) break
+      holding.push(hold)
+    }
+    return describeHolders(holding).heldBy
+  }
+
+  /** Step 4. Runs in the write queue. */
+  async #publish(compactedIndex: number): Promise<true> {
+    await this.#host.writer.recordCompaction(compactedIndex)
+    return true
+  }
+
+  /** The task must throw only what should fail the log. */
+  async #inWriteQueue<R>(task: () => R | Promise<R>): Promise<R> {
+    this.#signal.throwIfAborted()
+    return this.#host.writer.maintain(async () => task())
+  }
+
+  #report(done: number, total: number): void {
+    this.#doneBytes = done
+    try {
+      this.#options.onProgress?.({ done, total, unit: 'bytes' })
+    } catch (error) {
+      this.#progressError = error
+      throw error
+    }
+  }
+}
+
+/** The last index that a hold no longer needs. Erasure does not wait for what it keeps as a precaution. */
+function lastReleased(hold: RetentionHold): number {
+  return neededFrom(hold) - 1
+}

@@ -1,0 +1,260 @@
+import { crc32OfAll } from '../../codec/bytes/crc32.js'
+import { logClosed, WalError } from '../../core/errors.js'
+import { sizes } from '../../core/tuning.js'
+import { isMissing, isNoSpace } from '../../file-system/errno.js'
+import { ioError, withIoErrors } from '../../file-system/io-error.js'
+import { removeFile } from '../../file-system/remove-file.js'
+import { createTempFile } from '../../file-system/temp-file.js'
+import { writeFully } from '../../file-system/transfer.js'
+import type { File, FileSystem } from '../../file-system/types.js'
+import { keyTableName, REWRITE_NAME } from '../../segments/model/name.js'
+import type { Segment } from '../../segments/model/segment.js'
+import { openSegment } from '../../segments/reading/open-segment.js'
+import { ScanFailure } from '../../segments/reading/scan.js'
+import { readParts } from '../../segments/writing/rewrite.js'
+import { abortable, onAbort } from '../../util/abort.js'
+import type { Backups } from '../backups.js'
+import { unreadable } from '../reading/errors.js'
+import type { FileKeyIndex } from '../reading/key-index.js'
+import type { FileWriter } from '../writing/file-writer.js'
+
+/** Stores a segment's bytes, which it receives in order. They are valid only until `write` resolves. */
+interface SegmentSink {
+  write(bytes: Buffer): Promise<void>
+  finish(): Promise<void>
+}
+
+export interface RewriteRequest {
+  /** The signal of the enclosing job. */
+  signal: AbortSignal
+  /** Selects the entries that become stubs. Without it, the content is unchanged. */
+  erase?: ((index: number) => boolean) | undefined
+  /** Default: stores the bytes as they are. */
+  createSink?: ((file: File) => SegmentSink) | undefined
+  /** Called in the write queue before the rename. Return false to discard the rewrite. */
+  isStillValid?: () => boolean
+  /** Reports each part of the segment that was copied. An exception aborts the rewrite. */
+  onBytes?: (bytes: number) => void
+}
+
+export interface RewriterHost {
+  fs: FileSystem
+  writer: Pick<FileWriter<never>, 'store' | 'maintain'>
+  keyIndex: Pick<FileKeyIndex, 'whileReplacing'>
+  backups: Pick<Backups, 'isRunning' | 'idle'>
+  /** Called in the write queue after the rename. */
+  onReplaced: (segment: Segment) => void
+}
+
+/** Free space that a rewrite leaves to appends, unless the segment is smaller. */
+const HEADROOM_WINDOWS = 4
+
+/** Replaces the files of sealed segments, for erasure and compression. Runs one job at a time. */
+export class Rewriter {
+  readonly #host: RewriterHost
+  readonly #jobs = new Set<AbortController>()
+  #last: Promise<unknown> = Promise.resolve()
+  #stopReason: WalError | undefined
+
+  constructor(host: RewriterHost) {
+    this.#host = host
+  }
+
+  /** Runs `job` after all earlier ones. The job's signal aborts with `signal`, and when the log closes or fails. */
+  async enqueue<R>(job: (signal: AbortSignal) => Promise<R>, signal?: AbortSignal): Promise<R> {
+    signal?.throwIfAborted()
+    if (this.#stopReason !== undefined) throw this.#stopReason
+    const controller = new AbortController()
+    const unsubscribe = signal && onAbort(signal, reason => controller.abort(reason))
+    const earlier = this.#last
+    const running = abortable(earlier, controller.signal).then(() => job(controller.signal))
+    this.#last = running.then(
+      () => undefined,
+      () => earlier,
+    )
+    this.#jobs.add(controller)
+    try {
+      return await running
+    } finally {
+      this.#jobs.delete(controller)
+      unsubscribe?.()
+    }
+  }
+
+  /** Aborts all jobs, with `WAL_CLOSED` unless the log has failed. */
+  stop(failure?: WalError): void {
+    this.#stopReason ??= failure ?? logClosed(this.#host.writer.store.directory)
+    for (const job of this.#jobs) job.abort(this.#stopReason)
+  }
+
+  /** Aborts all jobs and waits until they stop accessing the log's files. */
+  async close(): Promise<void> {
+    this.stop()
+    await this.#last
+  }
+
+  /**
+   * Replaces the file of a sealed segment. Call it only within a job. Resolves with the number of entries that became
+   * stubs, or with undefined if the rewrite was discarded because the segment was truncated, deleted or replaced.
+   *
+   * Invariant: the new file has the offsets and checksums of the old one, so any mix of old and new files is a valid log.
+   *
+   * 1. Write `compact.tmp`, fsync it, and read it back. An error removes it and leaves the log running. A crash leaves
+   *    an orphan file, which the next open deletes.
+   * 2. Wait for running backups. Their snapshot may not include the deletions that this rewrite applies.
+   * 3. In the write queue, check that the segment is still in the chain and that its file is the one that was read.
+   * 4. If entries were erased, delete the key table and sync the directory. The table lists the erased entries, and
+   *    would pass its identity check. A crash leaves a missing cache file.
+   * 5. Rename, and sync the directory. A crash in between leaves the old or the new file.
+   */
+  async rewrite(segment: Segment, request: RewriteRequest): Promise<{ erasedEntries: number } | undefined> {
+    const { fs, writer, keyIndex } = this.#host
+    const { store } = writer
+    let source: File | undefined
+    let temporary: string | undefined
+    try {
+      request.signal.throwIfAborted()
+      await store.ownership.assert()
+      source = await openSegment(fs, segment.path, segment.bytes)
+      const file = await createTempFile(fs, `${store.directory}/${REWRITE_NAME}`)
+      temporary = file.path
+      const { erasedEntries, crc } = await this.#write(segment, source, file, request).finally(() => file.close())
+      await this.#readBack(segment, file.path, crc, request.signal)
+      const replacement = { segment, source, path: file.path, request }
+      const isReplaced = await (request.erase === undefined
+        ? this.#replace(replacement, undefined)
+        : keyIndex.whileReplacing(segment, file.path, request.signal, swap => this.#replace(replacement, swap)))
+      if (!isReplaced) return undefined
+      temporary = undefined
+      return { erasedEntries }
+    } catch (error) {
+      request.signal.throwIfAborted()
+      if (isMissing(error) && !store.segments.includes(segment)) return undefined
+      throw error instanceof ScanFailure ? unreadable(error, segment.firstIndex) : error
+    } finally {
+      source?.closeSync()
+      // If the log was taken over, the name may be in use by its new writer. That writer also deletes orphan files.
+      if (temporary !== undefined && store.ownership.lost === undefined)
+        await fs.unlink(temporary).catch(() => undefined)
+    }
+  }
+
+  async #write(segment: Segment, source: File, file: File, request: RewriteRequest) {
+    const { store } = this.#host.writer
+    const sink = (request.createSink ?? plainSink)(file)
+    const written = { erasedEntries: 0, crc: 0 }
+    for await (const { bytes, erasedEntries } of readParts(source, store.format, segment, request.erase)) {
+      request.signal.throwIfAborted()
+      await this.#assertHeadroom(segment, bytes.length)
+      written.erasedEntries += erasedEntries
+      written.crc = crc32OfAll(bytes, written.crc)
+      await sink.write(bytes)
+      request.onBytes?.(bytes.length)
+    }
+    await sink.finish()
+    await file.sync()
+    return written
+  }
+
+  /** Filling the disk would pause the log, or make `whenFull: 'drop-oldest'` drop entries. */
+  async #assertHeadroom({ path, bytes }: Segment, writeBytes: number): Promise<void> {
+    const { fs, writer } = this.#host
+    const headroom = Math.min(bytes, HEADROOM_WINDOWS * sizes.windowBytes)
+    const freeBytes = (await fs.freeBytes?.(writer.store.directory)) ?? Infinity
+    if (freeBytes >= writeBytes + headroom) return
+    const message = `Not enough disk space to rewrite ${path}, which needs up to ${bytes + headroom} bytes. The segment is unchanged. Free some space and try again.`
+    throw new WalError('WAL_NO_SPACE', message, { segment: path })
+  }
+
+  /** The rename destroys the only copy of the segment, so its replacement must first pass the scan of a reader. */
+  async #readBack(segment: Segment, path: string, expectedCrc: number, signal: AbortSignal): Promise<void> {
+    const { fs, writer } = this.#host
+    const file = await openSegment(fs, path, segment.bytes)
+    let crc: number | undefined = 0
+    try {
+      for await (const { bytes } of readParts(file, writer.store.format, segment)) {
+        signal.throwIfAborted()
+        crc = crc32OfAll(bytes, crc)
+      }
+    } catch (error) {
+      if (!(error instanceof ScanFailure)) throw error
+      crc = undefined
+    } finally {
+      await file.close()
+    }
+    if (crc === expectedCrc) return
+    const message = `Checksum mismatch in the rewritten copy of ${segment.path}. The segment is unchanged. Check the disk and memory of this machine.`
+    throw new WalError('WAL_IO', message, { segment: segment.path })
+  }
+
+  /** Steps 2 to 5 of `rewrite`. */
+  async #replace(replacement: Replacement, swapKeyTable: (() => void) | undefined): Promise<boolean> {
+    const { writer, backups } = this.#host
+    const { signal } = replacement.request
+    for (;;) {
+      await abortable(backups.idle(), signal)
+      const isReplaced = await writer.maintain(async () => {
+        if (signal.aborted || backups.isRunning) return undefined
+        return (await this.#prepareRename(replacement)) && this.#rename(replacement, swapKeyTable)
+      })
+      if (isReplaced !== undefined) return isReplaced
+    }
+  }
+
+  /** Throws only WalErrors, which leave the log running. */
+  #prepareRename({ segment, source, request }: Replacement): Promise<boolean> {
+    const { fs, writer } = this.#host
+    return withIoErrors('replacing', segment.path, async () => {
+      await writer.store.ownership.assert()
+      if (!writer.store.segments.includes(segment) || (await isReplaced(fs, source))) return false
+      if (request.isStillValid?.() === false) return false
+      if (request.erase !== undefined) await removeFile(fs, keyTableName(segment.path))
+      return true
+    })
+  }
+
+  /** A failed fsync, or a rename whose effect is unknown, fails the log. */
+  async #rename({ segment, path, request }: Replacement, swapKeyTable: (() => void) | undefined): Promise<true> {
+    const { fs, writer, onReplaced } = this.#host
+    const { directory } = writer.store
+    if (request.erase !== undefined) await fs.syncDirectory(directory)
+    try {
+      await fs.rename(path, segment.path)
+    } catch (error) {
+      const isUnchanged = isNoSpace(error) && (await fs.stat(path)) !== undefined
+      throw isUnchanged ? ioError('replacing', segment.path, error) : error
+    }
+    onReplaced(segment)
+    await fs.syncDirectory(directory)
+    // Only now, or a power loss could leave the old file with a table that hides its deleted entries from compact().
+    swapKeyTable?.()
+    return true
+  }
+}
+
+interface Replacement {
+  segment: Segment
+  /** The old file. It stays open, so that its inode number cannot be reused. */
+  source: File
+  path: string
+  request: RewriteRequest
+}
+
+function plainSink(file: File): SegmentSink {
+  let offset = 0
+  return {
+    async write(bytes) {
+      await writeFully(file, bytes, offset)
+      offset += bytes.length
+    },
+    finish: () => Promise.resolve(),
+  }
+}
+
+/** Whether the path of an open file now names another file, such as one restored from a backup. */
+async function isReplaced(fs: FileSystem, file: File): Promise<boolean> {
+  if (fs.identify === undefined || file.identify === undefined) return false
+  const [current] = await fs.identify([file.path])
+  const open = file.identify()
+  return current?.device !== open.device || current.inode !== open.inode
+}

@@ -1,0 +1,58 @@
+import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { expect, it } from 'vitest'
+import { inspectWal, repairWal, type WalOptions } from '../../src/index.js'
+import { openLog } from '../helpers/open-log.js'
+import { indexes, useWorkingDirectory, walrus } from './in-process.js'
+
+useWorkingDirectory()
+
+async function writeLog(options: Pick<WalOptions, 'format'> = {}, checkpoint = 4): Promise<void> {
+  await using wal = await openLog('log', options)
+  await wal.append('SECRET', { key: 'gone' })
+  await wal.append('second')
+  await wal.append('third')
+  await wal.deleteKey('gone', 'tombstone')
+  await wal.consumer('mailer').checkpoint(checkpoint)
+}
+
+const hasSecret = (directory: string) =>
+  readdirSync(directory).some(name => name.endsWith('.wal') && readFileSync(`${directory}/${name}`).includes('SECRET'))
+
+it('erases deleted entries, which info, verify and cat then understand', async () => {
+  await writeLog()
+  expect(await walrus('compact log')).toMatchObject({
+    status: 0,
+    err: expect.stringContaining('erased 1 entry in 1 segment'),
+  })
+  expect(hasSecret('log')).toBe(false)
+  expect((await walrus('info log')).out).toMatch(/erased +deletions through 4/)
+  expect((await walrus('verify log')).status).toBe(0)
+  expect(await indexes('cat log')).toEqual([2, 3, 4])
+})
+
+it('names a consumer that holds a deletion, and passes it with --up-to', async () => {
+  await writeLog({}, 1)
+  expect((await walrus('compact log')).err).toMatch(/held by consumer 'mailer'.*--up-to 4/)
+  expect(hasSecret('log')).toBe(true)
+  await walrus('compact log --up-to 4')
+  expect(hasSecret('log')).toBe(false)
+})
+
+it('refers an NDJSON log to walrus copy, which omits deleted payloads', async () => {
+  await writeLog({ format: 'ndjson' })
+  expect(await walrus('compact log')).toMatchObject({ status: 1, err: expect.stringContaining('walrus copy') })
+  await walrus('copy log clean')
+  expect([hasSecret('clean'), (await walrus('verify clean')).status]).toEqual([false, 0])
+})
+
+it('omits deleted payloads from the copy of a log with gaps', async () => {
+  await writeLog()
+  const { path } = (await inspectWal('log')).segments[0]!
+  const bytes = readFileSync(path)
+  bytes[bytes.indexOf('second')]! ^= 1
+  writeFileSync(path, bytes)
+  await repairWal('log', { strategy: 'salvage', dryRun: false, output: 'repaired' })
+  await walrus('copy repaired clean')
+  expect([hasSecret('repaired'), hasSecret('clean')]).toEqual([true, false])
+  expect(await indexes('cat clean')).toEqual([3, 4])
+})

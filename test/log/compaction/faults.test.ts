@@ -1,0 +1,208 @@
+import { describe, expect, it } from 'vitest'
+import { text } from '../../../src/codec/encodings/encoding.js'
+import { openWal, repairWal } from '../../../src/index.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { nextTurn } from '../../../src/util/timers.js'
+import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
+import { flipBit, segmentsIn } from '../../helpers/small-log.js'
+import { filesWith, fill, indexesOf, isTemporary, isTemporarySync, LIVE, stopAt } from './fixture.js'
+
+const track = closeAfterEach(() => undefined)
+
+async function deletedLog() {
+  const fs = new SimulatedFileSystem()
+  const wal = track(await openLog(fs))
+  await fill(wal)
+  await wal.deleteKey('gone', 'tombstone')
+  return { fs, wal }
+}
+
+const hasTemporary = async (fs: SimulatedFileSystem) => (await fs.list(directory)).includes('compact.tmp')
+
+describe('during a rewrite', () => {
+  it('appends continue', async () => {
+    const { fs, wal } = await deletedLog()
+    const gate = stopAt(fs, isTemporarySync)
+    const compacting = wal.compact()
+    await gate.reached
+    await wal.append('meanwhile', { key: 'kept', expectedVersion: 6 })
+    gate.release()
+    expect(await compacting).toMatchObject({ compactedIndex: 13 })
+    expect(await indexesOf(wal)).toEqual([...LIVE, 14])
+  })
+
+  it('a truncation of the deletion keeps its entries', async () => {
+    const { fs, wal } = await deletedLog()
+    const gate = stopAt(fs, isTemporarySync)
+    const compacting = wal.compact()
+    await gate.reached
+    await wal.truncateAfter(12)
+    gate.release()
+    expect(await compacting).toMatchObject({ compactedIndex: 12 })
+    expect(await indexesOf(wal, { key: 'gone' })).toEqual([1, 3, 5, 7, 9, 11])
+  })
+
+  it('a deleted segment does not come back', async () => {
+    const { fs, wal } = await deletedLog()
+    const gate = stopAt(fs, isTemporarySync)
+    const compacting = wal.compact()
+    await gate.reached
+    await wal.truncateBefore(5)
+    gate.release()
+    expect(await compacting).toMatchObject({ rewrittenSegments: 2 })
+    expect([(await segmentsIn(fs)).length, await filesWith(fs)]).toEqual([3, []])
+  })
+
+  it('a replaced source file discards the rewrite', async () => {
+    const { fs, wal } = await deletedLog()
+    const [path] = await segmentsIn(fs)
+    const gate = stopAt(fs, isTemporarySync)
+    const compacting = wal.compact()
+    await gate.reached
+    fs.place('/restored', fs.contents(path!))
+    await fs.rename('/restored', path!)
+    let created = 0
+    fs.onOperation = operation => void (created += Number(operation.kind === 'create' && isTemporary(operation)))
+    gate.release()
+    await compacting
+    expect([created, await filesWith(fs)]).toEqual([3, []])
+  })
+
+  it('a backup from before the deletion delays the rename', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = track(await openLog(fs))
+    await fill(wal)
+    const gate = stopAt(fs, ({ kind, path }) => kind === 'write' && path.startsWith('/backup') && path.endsWith('.wal'))
+    const backup = wal.backup('/backup')
+    await gate.reached
+    await wal.deleteKey('gone', 'tombstone')
+    const compacting = wal.compact()
+    for (let i = 0; i < 200; i++) await nextTurn()
+    expect(await filesWith(fs)).toHaveLength(3)
+    gate.release()
+    await Promise.all([backup, compacting])
+    expect(await indexesOf(track(await openLog(fs, { directory: '/backup' })))).toHaveLength(12)
+    expect(await filesWith(fs)).toEqual([])
+  })
+
+  it('a second call waits, and can be aborted while it does', async () => {
+    const { fs, wal } = await deletedLog()
+    const gate = stopAt(fs, isTemporarySync)
+    const controller = new AbortController()
+    const calls = [wal.compact(), wal.compact({ signal: controller.signal }), wal.compact()]
+    await gate.reached
+    controller.abort('stop')
+    await expect(calls[1]).rejects.toBe('stop')
+    gate.release()
+    expect([(await calls[0]!).erasedEntries, (await calls[2]!).erasedEntries]).toEqual([6, 0])
+  })
+
+  it('close() rejects the call and waits for its temporary file to be removed', async () => {
+    const { fs, wal } = await deletedLog()
+    const gate = stopAt(fs, isTemporarySync)
+    const compacting = wal.compact().catch(error => error.code)
+    await gate.reached
+    const closing = wal.close()
+    for (let i = 0; i < 20; i++) await nextTurn()
+    gate.release()
+    await closing
+    expect([await hasTemporary(fs), fs.openFiles, await compacting]).toEqual([false, 0, 'WAL_CLOSED'])
+    await expect(wal.compact()).rejects.toMatchObject({ code: 'WAL_CLOSED' })
+  })
+})
+
+describe('an interrupted compaction is completed by the next call', () => {
+  async function expectCompletes({ fs, wal }: Awaited<ReturnType<typeof deletedLog>>) {
+    expect([await hasTemporary(fs), wal.status]).toEqual([false, 'open'])
+    await wal.compact()
+    expect([await indexesOf(wal), await filesWith(fs)]).toEqual([LIVE, []])
+  }
+
+  it('after an abort', async () => {
+    const log = await deletedLog()
+    const controller = new AbortController()
+    const onProgress = ({ done, total }: { done: number; total: number }) =>
+      void (done > total / 2 && controller.abort('stop'))
+    await expect(log.wal.compact({ signal: controller.signal, onProgress })).rejects.toBe('stop')
+    expect(await filesWith(log.fs)).toHaveLength(2)
+    await expectCompletes(log)
+  })
+
+  it('after an exception from onProgress', async () => {
+    const log = await deletedLog()
+    const error = new Error('from the callback')
+    const onProgress = () => {
+      throw error
+    }
+    await expect(log.wal.compact({ onProgress })).rejects.toBe(error)
+    await expectCompletes(log)
+  })
+
+  it.each(['create', 'write', 'sync', 'rename'] as const)('after ENOSPC from %s', async kind => {
+    const log = await deletedLog()
+    log.fs.failNth(1, { error: 'ENOSPC', filter: operation => operation.kind === kind && isTemporary(operation) })
+    await expect(log.wal.compact()).rejects.toMatchObject({ code: 'WAL_NO_SPACE' })
+    await expectCompletes(log)
+  })
+
+  it('after it stopped short of filling the disk', async () => {
+    const log = await deletedLog()
+    await log.wal.rotate()
+    await log.wal.compact({ upTo: 0 })
+    log.fs.capacityBytes = log.fs.usedBytes + 8192
+    await expect(log.wal.compact()).rejects.toMatchObject({ code: 'WAL_NO_SPACE' })
+    log.fs.capacityBytes = Infinity
+    await expectCompletes(log)
+  })
+
+  it('after its copy was corrupted on the way to the disk', async () => {
+    const log = await deletedLog()
+    const gate = stopAt(log.fs, operation => operation.kind === 'open' && isTemporary(operation))
+    const compacting = log.wal.compact()
+    await gate.reached
+    flipBit(log.fs, `${directory}/compact.tmp`, 4096 + 90)
+    gate.release()
+    await expect(compacting).rejects.toMatchObject({ code: 'WAL_IO' })
+    await expectCompletes(log)
+  })
+})
+
+describe('corruption', () => {
+  it('is reported by compact(), which leaves the file as it is', async () => {
+    const { fs, wal } = await deletedLog()
+    const [path] = await segmentsIn(fs)
+    flipBit(fs, path!, fs.contents(path!).indexOf('SECRET 2'))
+    const before = fs.contents(path!)
+    await expect(wal.compact()).rejects.toMatchObject({ code: 'WAL_CORRUPT', segment: path })
+    expect([fs.contents(path!).equals(before), wal.status]).toEqual([true, 'open'])
+  })
+
+  it('is detected in every byte of a compacted segment, and never reveals a stub', async () => {
+    const { fs, wal } = await deletedLog()
+    await wal.compact()
+    const [path] = await segmentsIn(fs)
+    for (let offset = 4096; offset < wal.segments()[0]!.bytes; offset++) {
+      flipBit(fs, path!, offset, 6)
+      await expect(indexesOf(wal), `offset ${offset}`).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+      flipBit(fs, path!, offset, 6)
+    }
+  })
+
+  it('is repaired without turning stubs into entries', async () => {
+    const { fs, wal } = await deletedLog()
+    await wal.compact()
+    await wal.close()
+    const [path] = await segmentsIn(fs)
+    flipBit(fs, path!, fs.contents(path!).indexOf('public 1'))
+    const report = await repairWal(directory, {
+      fileSystem: fs,
+      output: '/repaired',
+      strategy: 'salvage',
+      dryRun: false,
+    })
+    expect(report.lostRanges).toMatchObject([{ firstIndex: 2, lastIndex: 2 }])
+    const repaired = track(await openWal('/repaired', { fileSystem: fs, encoding: text() }))
+    expect(await indexesOf(repaired, { skipGaps: true })).toEqual(LIVE.slice(1))
+    await expect(repaired.get(3)).rejects.toMatchObject({ code: 'WAL_ERASED' })
+  })
+})
