@@ -216,6 +216,7 @@ function archiveCommands(program: Command): void {
     .option('--take-over', 'permanently fence the copy of the log that owns the archive')
     .option('--rollback', 'with --take-over, discard archived entries that this log lacks')
     .option('--max-age <duration>', 'prune restore points older than this, such as 30d')
+    .option('--refresh <duration>', 'upload each segment again after this long, so that erasure reaches the archive')
     .option('--interval <ms>', 'time between uploads (default: 1000)')
     .option('--compression <kind>', 'none (default), auto, zstd or brotli')
     .option('--key-id <name>', 'name recorded for the key (default: "default")')

@@ -18,6 +18,7 @@ interface Options extends StoreOptions {
   takeOver?: boolean
   rollback?: boolean
   maxAge?: string
+  refresh?: string
   interval?: string
   compression?: string
   keyId?: string
@@ -34,13 +35,12 @@ export async function run(
   if (!options.takeOver) rejectFlags(options, ['rollback'], 'requires --take-over')
   const key = await readKey(options)
   if (key === undefined) rejectFlags(options, ['keyId'], 'requires --key-file')
-  const maxAgeMs = duration('--max-age', options.maxAge)
   const timeoutMs = options.once ? (duration('--timeout', options.timeout) ?? 20_000) : Infinity
   const shipOptions = {
     logger,
     takeOver: options.takeOver,
     rollback: options.rollback,
-    retention: maxAgeMs === undefined ? undefined : { maxAgeMs },
+    retention: { maxAgeMs: duration('--max-age', options.maxAge), refreshMs: duration('--refresh', options.refresh) },
     intervalMs: wholeNumber('--interval', options.interval),
     objectMaxBytes: byteCount('--object-max-bytes', options.objectMaxBytes),
     compression: oneOf('--compression', options.compression, ['none', 'auto', 'zstd', 'brotli'] as const),

@@ -3,6 +3,7 @@ import { dirname, resolve } from 'node:path'
 import { checkArgument, rules } from '../core/validate.js'
 import { isMissing, isNoSpace } from '../file-system/errno.js'
 import { nodeFileSystem } from '../file-system/node.js'
+import { removeIfExists } from '../file-system/remove-file.js'
 import { renameNoReplace } from '../file-system/rename-no-replace.js'
 import { syncParentDirectory } from '../file-system/sync-parent.js'
 import { readFully, writeFully } from '../file-system/transfer.js'
@@ -22,6 +23,8 @@ export function directoryStore(path: string): ArchiveStore {
 
 const TEMPORARY = /\.tmp$/
 
+const folderOf = (name: string) => name.slice(0, name.lastIndexOf('/') + 1)
+
 class DirectoryStore implements ArchiveStore {
   readonly name: string
   /** Objects are published with link(2), which fails if the name exists. */
@@ -29,6 +32,8 @@ class DirectoryStore implements ArchiveStore {
   readonly releasesBuffer = true
   readonly #fs: FileSystem
   readonly #knownDirectories = new Set<string>()
+  /** By folder, as of its last listing. */
+  readonly #temporaryFiles = new Map<string, string[]>()
 
   constructor(fs: FileSystem, path: string) {
     this.#fs = fs
@@ -83,20 +88,26 @@ class DirectoryStore implements ArchiveStore {
   delete(name: string, { signal }: StoreCallOptions = {}): Promise<void> {
     return this.#request(`deleting ${name}`, async () => {
       signal?.throwIfAborted()
-      await this.#fs.unlink(this.#path(name)).catch(error => {
-        if (!isMissing(error)) throw error
-      })
+      // A killed shipper leaves a temporary file, whose entries must not outlive pruning. If it belongs to an upload that
+      // is still running, that upload fails and is retried.
+      for (const temporary of this.#temporaryFiles.get(folderOf(name))?.splice(0) ?? [])
+        await removeIfExists(this.#fs, this.#path(folderOf(name) + temporary))
+      await removeIfExists(this.#fs, this.#path(name))
     })
   }
 
   list(prefix: string, { signal, heartbeat }: StoreCallOptions = {}): Promise<StoredObject[]> {
     return this.#request(`listing ${prefix}`, async () => {
       signal?.throwIfAborted()
-      const folder = prefix.slice(0, prefix.lastIndexOf('/') + 1)
+      const folder = folderOf(prefix)
       const names = await this.#fs.list(this.#path(folder)).catch(error => {
         if (isMissing(error)) return []
         throw error
       })
+      this.#temporaryFiles.set(
+        folder,
+        names.filter(name => TEMPORARY.test(name)),
+      )
       const found: StoredObject[] = []
       for (const [i, name] of names.entries()) {
         signal?.throwIfAborted()

@@ -12,7 +12,7 @@ import type { FileSystem } from '../file-system/types.js'
 import { closedManifest } from '../segments/backup/staging-directory.js'
 import { CONSUMERS_NAME, parseSegmentName, segmentName } from '../segments/model/name.js'
 import { type Archive, archiveRules, type ObjectRef } from './archive.js'
-import type { RestorePoint } from './object.js'
+import type { Extent, RestorePoint } from './object.js'
 import { lossesInPlan, type Plan, type PlannedSegment } from './plan.js'
 import { prefetch } from './store-client.js'
 import type { RestoreOptions } from './types.js'
@@ -38,7 +38,8 @@ export function assertComplete(archive: Archive, plan: Plan): void {
 interface LocalSegment {
   salt: string
   path: string
-  generation: number
+  /** The first extent of the upload that the file came from. */
+  upload: Pick<Extent, 'sequence' | 'generation'>
   bytes: number
 }
 
@@ -47,6 +48,8 @@ const PART_SUFFIX = '.part'
 /** Downloads segment files. It remembers its progress, so that a retry or a later plan fetches only the rest. */
 export class SegmentDownloader {
   objects = 0
+  /** Set when a segment file is replaced by a later upload. The caller resets it. */
+  hasReplacedFiles = false
   readonly #archive: Archive
   readonly #fs: FileSystem
   readonly #directory: string
@@ -63,15 +66,15 @@ export class SegmentDownloader {
     return `${this.#directory}/${segmentName(segment.id, segment.firstIndex)}`
   }
 
-  /** Declares that the segment's file exists and that its first `bytes` are valid. */
-  adopt(planned: PlannedSegment, bytes: number): void {
+  /** Declares that the segment's file exists and is complete. */
+  adopt(planned: PlannedSegment): void {
     const path = this.path(planned)
-    this.#files.set(path, { salt: planned.segment.salt, path, generation: planned.extents[0]!.generation, bytes })
+    this.#files.set(path, { salt: planned.segment.salt, path, upload: planned.extents[0]!, bytes: planned.offset })
   }
 
   /**
-   * Writes and fsyncs the plan's segments, oldest first. With `hidden`, new files have temporary names until all of
-   * them are complete, so that followers never see a partial segment.
+   * Writes and fsyncs the plan's segments, oldest first. With `hidden`, new and replaced files have temporary names
+   * until all of them are complete, so that followers never see a partial segment.
    */
   async download(
     plan: Plan,
@@ -80,7 +83,7 @@ export class SegmentDownloader {
     const jobs = plan.segments
       .filter(({ extents }) => extents.length > 0)
       .map(planned => {
-        const local = this.#localSegment(planned, hidden)
+        const local = this.#localSegment(planned, plan.point, hidden)
         return {
           planned,
           local,
@@ -131,20 +134,28 @@ export class SegmentDownloader {
     }
     const renames = jobs.filter(({ planned, local }) => local.path !== this.path(planned))
     for (const { planned, local } of renames) {
-      await this.#fs.rename(local.path, this.path(planned))
-      local.path = this.path(planned)
+      const path = this.path(planned)
+      const isReplacement = (await this.#fs.stat(path)) !== undefined
+      this.hasReplacedFiles ||= isReplacement
+      await this.#fs.rename(local.path, path)
+      local.path = path
+      // After a power loss, a successor's name must not vouch for the old file.
+      if (isReplacement) await this.#fs.syncDirectory(this.#directory)
     }
     await this.#fs.syncDirectory(this.#directory)
   }
 
-  #localSegment(planned: PlannedSegment, hidden: boolean): LocalSegment {
+  /** A segment that was uploaded again starts over, because it may have stubs now or come from another owner. */
+  #localSegment(planned: PlannedSegment, point: RestorePoint, hidden: boolean): LocalSegment {
     const path = this.path(planned)
     const { salt } = planned.segment
-    const { generation } = planned.extents[0]!
+    const upload = planned.extents[0]!
     const known = this.#files.get(path)
-    if (known?.salt !== salt) return { salt, path: hidden ? path + PART_SUFFIX : path, generation, bytes: 0 }
-    // A new owner uploads a segment again if its copy may differ.
-    return known.generation === generation ? known : Object.assign(known, { generation, bytes: 0 })
+    // Erasure rewrites only sealed segments. Keeping the active one lets followers read on through their open file.
+    const isActive = salt === point.segment.salt && !point.partial && upload.generation === known?.upload.generation
+    if (known?.salt === salt && (upload.sequence === known.upload.sequence || isActive))
+      return Object.assign(known, { upload })
+    return { salt, path: hidden ? path + PART_SUFFIX : path, upload, bytes: 0 }
   }
 
   /** Deletes the segment files, and the bytes of the newest segment, that are not part of the plan. */

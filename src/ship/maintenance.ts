@@ -12,6 +12,8 @@ export interface MaintenanceConfig {
   uploader: Uploader
   clock: Clock
   maxAgeMs: number | undefined
+  /** Whether pruning has to meet the deadline for erased entries. */
+  hasDeadline: boolean
   /** The archive's newest recorded time at startup, or 0. */
   resumedFrom: number
   objectMaxBytes: number
@@ -73,11 +75,16 @@ export class Maintenance {
   }
 
   async #run(): Promise<void> {
-    const { archive, clock, maxAgeMs = Infinity, objectMaxBytes } = this.#config
+    const { archive, uploader, clock, maxAgeMs = Infinity, hasDeadline, objectMaxBytes } = this.#config
     this.#addUploads()
     this.#checkClock()
-    if (clock.monotonic() - (this.#prunedAt ?? -Infinity) >= Math.min(HOUR_MS, maxAgeMs / 4))
+    // The time since the last restore point counts as a clock step after a restart, and delays pruning. With a deadline,
+    // an idle log therefore gets a point in every period. Both that delay and the period must fit in one hour.
+    const periodMs = Math.min(HOUR_MS, maxAgeMs / 4) / (hasDeadline ? 2 : 1)
+    if (clock.monotonic() - (this.#prunedAt ?? -Infinity) >= periodMs) {
+      if (hasDeadline && this.#prunedAt !== undefined) uploader.requestPoint()
       await this.#auditAndPrune()
+    }
     const limits = { maxBytes: objectMaxBytes, maxSpanMs: Math.min(24 * HOUR_MS, maxAgeMs / 4) }
     // The newest block stays uncompacted, so that replicas and lagging listings can find its objects by number.
     while (!this.#isCompactionPaused && this.#nextBlockEnd + BLOCK_WIDTH <= archive.lastSequence) {

@@ -1,4 +1,4 @@
-// The format of archive objects. docs/guides/archive.md has the byte layout.
+// The format of archive objects. docs/reference/archive.md has the byte layout.
 import { createCipheriv, createDecipheriv, createHash, randomBytes, webcrypto } from 'node:crypto'
 import { isDeepStrictEqual, promisify } from 'node:util'
 import zlib from 'node:zlib'
@@ -26,6 +26,8 @@ export interface Extent {
   segment: SegmentRef
   /** Sequence number of the upload that contained the first byte. */
   sequence: number
+  /** The shipper's clock before it read the first byte. */
+  uploadedAt: number
   generation: number
   /** The log's current epoch at the time of the upload. */
   epoch: Epoch

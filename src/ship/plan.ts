@@ -96,6 +96,10 @@ export async function planFullHistory(archive: Archive, point: RestorePoint, ind
 /** Follows the predecessor links from the point's newest segment down to `firstIndex`. */
 function buildPlan(point: RestorePoint, firstIndex: number, extents: readonly LocatedExtent[]): Plan {
   const groups = groupBySegment(extents)
+  // A segment that is uploaded again after the log has deleted its predecessor no longer knows that one's salt.
+  const linkedRefs = new Map(
+    extents.filter(({ segment }) => segment.predecessor?.salt).map(({ segment }) => [segment.salt, segment]),
+  )
   const segments: PlannedSegment[] = []
   const missing: MissingRange[] = []
   let link: Omit<PlannedSegment, 'extents'> | undefined = {
@@ -112,8 +116,7 @@ function buildPlan(point: RestorePoint, firstIndex: number, extents: readonly Lo
     const uploadedAt = own[0]?.sequence ?? before
     for (const range of missingRanges(planned, planned.extents.length > 0 ? before : uploadedAt)) missing.push(range)
     before = uploadedAt
-    // The first upload of a segment is the most likely to know the salt of its predecessor.
-    const predecessor: SegmentRef['predecessor'] = (own[0]?.segment ?? segment).predecessor
+    const { predecessor }: SegmentRef = linkedRefs.get(segment.salt) ?? segment
     if (predecessor === null || segment.lowestIndex <= firstIndex) break
     const linked: Extent | undefined =
       predecessor.salt === null

@@ -26,18 +26,20 @@ import type { ArchiveStore } from './store.js'
 import { wrapStoreError } from './store-client.js'
 import type { PruneOptions, PruneReport } from './types.js'
 
-export const retentionRules = { maxAgeMs: { ...rules.duration, required: true as const } }
+const optionRules = { ...archiveRules, maxAgeMs: { ...rules.duration, required: true as const }, dryRun: rules.boolean }
 
 /**
  * Deletes the objects that no restore point of the last `maxAgeMs` needs. The newest state is always kept, including
- * entries of any age that are still in the log. Safe to run beside a shipper, restores and replicas. Unlike a
- * shipper, it trusts the wall clock: a clock that is ahead shortens the window.
+ * entries of any age that are still in the log. Safe to run beside a shipper, restores and replicas.
+ *
+ * This is how an operator confirms that time has really passed, so unlike a shipper it trusts the wall clock. A clock
+ * that is ahead shortens the window. For unattended pruning, use the shipper's `retention.maxAgeMs`.
  *
  * @throws `WAL_NOT_FOUND` if nothing was shipped, `WAL_MISMATCH` for a wrong key, `WAL_CORRUPT`, `WAL_IO`
  */
 export async function pruneArchive(store: ArchiveStore, options: PruneOptions): Promise<PruneReport> {
   checkArgument('pruneArchive()', 'store', store, storeRule)
-  checkOptions('pruneArchive()', options ?? {}, { ...archiveRules, ...retentionRules, dryRun: rules.boolean })
+  checkOptions('pruneArchive()', options ?? {}, optionRules)
   const { maxAgeMs, dryRun = false } = options
   const archive = new Archive(store, { ...options, clock: systemClock })
   try {

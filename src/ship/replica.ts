@@ -1,16 +1,19 @@
 /*
  * A replica applies each restore point in the order that a writer uses, so followers need no special handling:
  *
- * 1. Append to existing segments and write new ones under temporary names. fsync them.
- * 2. Rename the new segments and fsync the directory.
- * 3. Write and fsync the manifest, then write the watermark. Followers now see the new state.
- * 4. Delete the segments that the log no longer has, and update the checkpoints.
+ * 1. Append to existing segments. Write new ones, and those that were uploaded again, under temporary names. fsync them.
+ * 2. Rename these files and fsync the directory.
+ * 3. Write and fsync the manifest, then write the watermark. Followers now see the new state, and close replaced files.
+ * 4. Record in the marker file which uploads are applied.
+ * 5. Delete the segments that the log no longer has, and update the checkpoints.
  *
  * Invariant: the manifest refers only to verified, durable bytes. After a crash in any step, the next run keeps the
- * segments whose successor is present, downloads the others again and repeats steps 2 to 4.
+ * segments whose successor is present and whose upload the marker covers, downloads the others again and repeats steps
+ * 2 to 5.
  */
 import { EventEmitter } from 'node:events'
 import { resolve } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
 import { openWal } from '../api/open.js'
 import { createFormat } from '../codec/create-format.js'
 import { bytes } from '../codec/encodings/encoding.js'
@@ -37,6 +40,7 @@ import { LOCK_NAME, MANIFEST_NAME, REPLICA_NAME, WATERMARK_NAME } from '../segme
 import { assertMatches } from '../segments/recovery/open-store.js'
 import { takeLock } from '../segments/writing/lock.js'
 import { onAbort } from '../util/abort.js'
+import { maximum } from '../util/arrays.js'
 import { type Clock, systemClock } from '../util/clock.js'
 import { emitIsolated } from '../util/emit.js'
 import { Archive, storeRule } from './archive.js'
@@ -55,7 +59,15 @@ import type { ArchiveStore } from './store.js'
 import { wrapStoreError } from './store-client.js'
 import type { ReplicaEvents, ReplicaOptions, ReplicaStats, WalReplica } from './types.js'
 
-const GENERATION_DIGITS = 16
+/** The content of the file `replica`. */
+interface Marker {
+  /** The archive generation of the applied state. */
+  generation: number
+  /** No segment file predates an upload that began at or before this sequence number. 0 in a new directory. */
+  sequence: number
+}
+
+const MARKER_DIGITS = 16
 
 const optionRules = {
   ...downloadRules,
@@ -123,8 +135,7 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
   #manifest: Manifest | undefined
   #applied: RestorePoint | undefined
   #appliedSequence = 0
-  /** The archive generation recorded in the marker file. */
-  #generation = 1
+  #marker: Marker = { generation: 1, sequence: 0 }
   #archivedIndex = 0
   #upToDateAt = 0
   #lastError: unknown
@@ -285,15 +296,12 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
     if (!names.includes(REPLICA_NAME)) await (await fs.open(`${directory}/${REPLICA_NAME}`, 'create')).close()
     await fs.syncDirectory(directory)
     await syncParentDirectory(fs, directory)
+    this.#marker = await this.#readMarker()
     if (!names.includes(MANIFEST_NAME)) return
     this.#manifest = await readManifest(fs, directory)
     if (this.#manifest.logId !== this.#archive.logId)
       throw mismatch(`it is a replica of log ${this.#manifest.logId}, not ${this.#archive.logId}`)
     if (!this.#manifest.backup) throw mismatch('it has been written to since it was a replica')
-    const marker = await fs.open(`${directory}/${REPLICA_NAME}`, 'read')
-    const digits = Buffer.alloc(GENERATION_DIGITS)
-    await readFully(marker, digits, digits.length, 0).finally(() => marker.close())
-    this.#generation = Number(digits.toString()) || 1
   }
 
   async #update(): Promise<void> {
@@ -320,6 +328,9 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
     assertComplete(archive, plan)
     const isInitial = this.#applied === undefined
     if (isInitial && this.#downloader.objects === 0) await this.#adoptSegments(plan)
+    // Lets an interrupted first download resume.
+    if (this.#manifest === undefined && this.#marker.sequence === 0)
+      await this.#writeMarker({ ...this.#marker, sequence: newestUpload(plan) })
     await this.#downloader.download(plan, {
       hidden: this.#manifest !== undefined,
       onProgress: isInitial ? this.#options.onProgress : undefined,
@@ -335,7 +346,7 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
     const isPrefix =
       local.epochs.some(({ id }) => id === epochs.at(-1)!.id) && end.lastIndex < local.recoveryPoint.index
     // A rollback also shortens the log, legitimately.
-    if (applied === undefined ? isPrefix && generation <= this.#generation : sequence < applied.sequence) {
+    if (applied === undefined ? isPrefix && generation <= this.#marker.generation : sequence < applied.sequence) {
       const message = `The archive ${this.#archive.name} (last index ${end.lastIndex}) is older than the replica in ${this.directory} (last index ${local.recoveryPoint.index}). Check whether the store has lost objects.`
       throw new WalError('WAL_CORRUPT', message, { kind: 'missing' })
     }
@@ -353,7 +364,7 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
         if (header.salt !== planned.segment.salt) continue
         // A file is fsynced before its successor appears. Its size alone proves nothing after a power loss.
         const isComplete = adoptedSlot === slot + 1 && fileBytes >= planned.offset
-        this.#downloader.adopt(planned, isComplete ? planned.offset : 0)
+        if (isComplete && planned.extents[0]!.sequence <= this.#marker.sequence) this.#downloader.adopt(planned)
         adoptedSlot = slot
       } catch (error) {
         // A file with a torn header is replaced.
@@ -373,7 +384,8 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
       WATERMARK_MAGIC,
       encodeWatermark({ ...manifest.recoveryPoint, logId, epoch: point.epochs.at(-1)! }),
     )
-    if (point.generation !== this.#generation) await this.#writeGeneration(point.generation)
+    // Must follow the manifest. Otherwise, after a crash, a rollback would look like lost objects.
+    await this.#writeMarker({ generation: point.generation, sequence: newestUpload(plan) })
     await this.#downloader.removeExcess(plan)
     await writeCheckpoints(this.#fs, this.directory, logId, point.consumers)
     const isNew = point.sequence !== this.#applied?.sequence
@@ -381,16 +393,25 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
     if (isNew) emitIsolated(this, 'update', [{ firstIndex, lastIndex, at: point.time }])
   }
 
-  /** Must follow the manifest. Otherwise, after a crash, a rollback would look like lost objects. */
-  async #writeGeneration(generation: number): Promise<void> {
-    const marker = await this.#fs.open(`${this.directory}/${REPLICA_NAME}`, 'write')
+  async #readMarker(): Promise<Marker> {
+    const file = await this.#fs.open(`${this.directory}/${REPLICA_NAME}`, 'read')
+    const digits = Buffer.alloc(2 * MARKER_DIGITS)
+    await readFully(file, digits, digits.length, 0).finally(() => file.close())
+    const numberAt = (start: number) => Number(digits.toString('latin1', start, start + MARKER_DIGITS))
+    return { generation: numberAt(0) || 1, sequence: numberAt(MARKER_DIGITS) || 0 }
+  }
+
+  async #writeMarker(marker: Marker): Promise<void> {
+    if (isDeepStrictEqual(marker, this.#marker)) return
+    const digits = [marker.generation, marker.sequence].map(number => String(number).padStart(MARKER_DIGITS, '0'))
+    const file = await this.#fs.open(`${this.directory}/${REPLICA_NAME}`, 'write')
     try {
-      await writeFully(marker, Buffer.from(String(generation).padStart(GENERATION_DIGITS, '0')), 0)
-      await marker.sync()
+      await writeFully(file, Buffer.from(digits.join('')), 0)
+      await file.sync()
     } finally {
-      await marker.close()
+      await file.close()
     }
-    this.#generation = generation
+    this.#marker = marker
   }
 
   async #writeSlots(name: string, magic: string, payload: Buffer): Promise<void> {
@@ -401,4 +422,9 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
     await (await TwoSlotFile.publish(this.#fs, path, magic, payload)).close()
     await this.#fs.syncDirectory(this.directory)
   }
+}
+
+/** The sequence number at which the most recent upload of one of the plan's segments began. */
+function newestUpload({ segments }: Plan): number {
+  return maximum(segments.map(({ extents }) => extents[0]?.sequence ?? 0))
 }

@@ -30,7 +30,6 @@ import { Maintenance } from './maintenance.js'
 import { KEY_ID_MAX_BYTES } from './object.js'
 import { claimArchive } from './ownership.js'
 import { survivingIndex } from './plan.js'
-import { retentionRules } from './prune.js'
 import { type ArchiveStore, StoreError } from './store.js'
 import { wrapStoreError } from './store-client.js'
 import type { ShipEvents, ShipOptions, ShipStats, WalShipper } from './types.js'
@@ -40,7 +39,7 @@ const optionRules = {
   intervalMs: rules.duration,
   takeOver: rules.boolean,
   rollback: rules.boolean,
-  retention: optionsOf(retentionRules),
+  retention: optionsOf({ maxAgeMs: rules.duration, refreshMs: rules.duration }),
   maxLagMs: rules.timeout,
   retentionGraceMs: {
     ...rules.number,
@@ -249,6 +248,11 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     return this.#wal.consumers.history.epochs
   }
 
+  get #forgetsErased(): boolean {
+    const { retention } = this.#options
+    return retention?.maxAgeMs !== undefined && retention.refreshMs !== undefined
+  }
+
   get #retry() {
     return this.#archive.client.retrying ?? this.#localRetry
   }
@@ -359,7 +363,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       if (this.#stop.signal.aborted) return
       await this.flush({ signal: timeout.signal })
       // The next shipper completes interrupted maintenance, so a timeout here is not an error.
-      await abortable(this.#maintenance!.run(), timeout.signal).catch(() => {})
+      await abortable(this.#finishMaintenance(), timeout.signal).catch(() => {})
     } catch (error) {
       this.#log('error', { error }, 'shipper closed before all entries were archived')
       throw error
@@ -369,6 +373,11 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       await this.#loop
       nextTick(() => emitIsolated(this, 'close', []))
     }
+  }
+
+  async #finishMaintenance(): Promise<void> {
+    while (this.#uploader!.isRefreshing) await this.flush()
+    await this.#maintenance!.run()
   }
 
   async #run(): Promise<void> {
@@ -382,10 +391,11 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       await this.#syncAwaited()
       await this.#upload(uploader, flushRequest !== undefined).finally(this.#clock.setTimer(warn, this.#maxLagMs))
       this.#upToDateAt = startedAt
+      uploader.scheduleRefresh()
       this.#markStarted()
       flushRequest?.resolve()
       void maintenance.run()
-      if (this.#flushRequest === undefined && !this.#stop.signal.aborted)
+      if (this.#flushRequest === undefined && !uploader.isRefreshing && !this.#stop.signal.aborted)
         await this.#sleep(startedAt + this.#intervalMs - this.#clock.monotonic())
     }
   }
@@ -418,6 +428,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       clock,
       claim,
       objectMaxBytes,
+      refreshMs: retention?.refreshMs,
       firstIndex,
       // An upload can find a reset() in the files before its 'truncate' event is emitted.
       emptiedIndex: next => (next > this.#observed.firstIndex ? this.#observed.lastEntry : this.#emptiedIndex),
@@ -433,6 +444,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       clock,
       objectMaxBytes,
       maxAgeMs: retention?.maxAgeMs,
+      hasDeadline: this.#forgetsErased,
       resumedFrom: claim.time,
       localFirstIndex: () => Math.min(log.firstIndex, log.segmentInfos()[0]?.firstIndex ?? Infinity),
       log: (level, fields, message) => this.#log(level, fields, message),

@@ -15,6 +15,24 @@ import type {
 /** Returns the 32-byte encryption key with the given id. Results are cached. */
 export type KeySource = (keyId: string) => Uint8Array | Promise<Uint8Array>
 
+/**
+ * What a shipper removes from its archive. With both options, entries that `wal.compact()` erased leave the archive within
+ * `refreshMs` + 1.25 × `maxAgeMs` + 1 hour, plus upload time and any time in which no shipper runs.
+ */
+export interface ArchiveRetention {
+  /**
+   * Prunes objects that no restore point of the last `maxAgeMs` milliseconds needs. A forward clock step, or the time
+   * between the last upload and a restart, counts only after `maxAgeMs`. By default nothing is pruned.
+   */
+  maxAgeMs?: number | undefined
+  /**
+   * Uploads each segment again once its archived copy is this many milliseconds old, so that erasure reaches replicas and
+   * pruning can delete the old copy. The whole log is uploaded, and downloaded by each replica, once per period. Without
+   * pruning, every copy stays. By default a segment is uploaded once.
+   */
+  refreshMs?: number | undefined
+}
+
 /** Options for `shipWal()`. */
 export interface ShipOptions {
   /** Milliseconds between uploads. Nothing is uploaded while the log is unchanged. @defaultValue 1000 */
@@ -30,11 +48,8 @@ export interface ShipOptions {
    * and producer sequences are assigned again. They stay restorable by time until they are pruned. @defaultValue false
    */
   rollback?: boolean | undefined
-  /**
-   * Prunes objects that no restore point of the last `maxAgeMs` milliseconds needs. A forward clock step, or the time
-   * between the last upload and a restart, counts only after `maxAgeMs`. By default nothing is pruned.
-   */
-  retention?: { maxAgeMs: number } | undefined
+  /** By default, the archive keeps everything. */
+  retention?: ArchiveRetention | undefined
   /** Lag in milliseconds above which `health()` fails. @defaultValue 60000, or three intervals if that is longer */
   maxLagMs?: number | undefined
   /**
@@ -125,7 +140,7 @@ export interface WalShipper extends EventEmitter<ShipEvents> {
   readonly archive: (segment: SegmentInfo) => Promise<void>
   stats(): ShipStats
   /**
-   * Flushes and stops. The log stays open. Closing the log also closes its shippers.
+   * Flushes, continues a refresh or prune for up to `timeoutMs`, and stops. The log stays open. Closing the log also closes its shippers.
    * @throws `WAL_TIMEOUT` if the flush takes longer than `timeoutMs` (default 10000). The shipper still stops.
    */
   close(options?: { timeoutMs?: number | undefined }): Promise<void>

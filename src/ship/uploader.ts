@@ -11,6 +11,7 @@ import { type LocalLog, ReusableBuffer } from './local-log.js'
 import type { Extent, ObjectInfo, RestorePoint, SegmentRef } from './object.js'
 import { assertNotFenced, fencedError } from './ownership.js'
 import { commonHistory, groupBySegment, isContiguous, survivingIndex } from './plan.js'
+import { MAX_CLOCK_SKEW_MS } from './setbacks.js'
 import { Timeline } from './timeline.js'
 
 export interface UploaderConfig {
@@ -19,6 +20,7 @@ export interface UploaderConfig {
   clock: Clock
   claim: ObjectInfo
   objectMaxBytes: number
+  refreshMs: number | undefined
   /** The log's first index when the shipper started. */
   firstIndex: number
   /** The last entry that the log is known to have had before it started over at `nextIndex`, or 0. */
@@ -27,9 +29,10 @@ export interface UploaderConfig {
   onGap: (gap: EntryRange) => void
 }
 
-/** How much of a segment is archived, and the sequence number of its first extent. */
+/** How much of a segment is archived, and the sequence number and time of its first extent. */
 interface ArchivedSegment {
   base: number
+  uploadedAt: number
   end: SegmentEnd
 }
 
@@ -56,6 +59,8 @@ export class Uploader {
   /** The newest point at startup, if an earlier generation stored it. */
   #inheritedPoint: RestorePoint | undefined
   #needsPoint = true
+  /** When the current refresh began. Segments that become due later wait for the next one, so that it ends. */
+  #refreshStart: number | undefined
   /** Entries that were deleted before they were shipped, oldest first. */
   #gaps: EntryRange[] = []
 
@@ -81,8 +86,9 @@ export class Uploader {
       const { generation, end } = extents.at(-1)!
       // An earlier owner may have continued the same segment differently. The chained commit CRC rules that out.
       const isIdentical = segment.sealed && end.offset === segment.end.offset && end.commitCrc === segment.end.commitCrc
+      const { sequence: base, uploadedAt } = extents[0]!
       if (generation === claim.generation || isIdentical)
-        uploader.#segments.set(segment.header.salt, { base: extents[0]!.sequence, end })
+        uploader.#segments.set(segment.header.salt, { base, uploadedAt, end })
     }
     return uploader
   }
@@ -122,10 +128,41 @@ export class Uploader {
     return this.#lostSegments.size
   }
 
+  get isRefreshing(): boolean {
+    return this.#refreshStart !== undefined
+  }
+
+  /**
+   * Makes the next upload repeat segments whose archived copy is `refreshMs` old. The new copy has stubs in place of
+   * erased entries, and raises `base` so that pruning can delete the old one. Selects about one object's worth, or one
+   * segment, so that new entries do not wait for the whole log. Must be called between uploads.
+   */
+  scheduleRefresh(): void {
+    const { clock, refreshMs, objectMaxBytes } = this.#config
+    if (refreshMs === undefined) return
+    const now = clock.now()
+    const start = Math.min(this.#refreshStart ?? now, now)
+    let bytes = 0
+    for (const [salt, { uploadedAt, end }] of this.#segments) {
+      // A time in the future says nothing about the copy's age.
+      if (uploadedAt > start - refreshMs && uploadedAt <= now + MAX_CLOCK_SKEW_MS) continue
+      if (bytes > 0 && bytes + end.offset > objectMaxBytes) break
+      this.#segments.delete(salt)
+      bytes += end.offset
+    }
+    this.#refreshStart = bytes > 0 ? start : undefined
+  }
+
+  /** Makes the next upload store a restore point even if the log is unchanged. */
+  requestPoint(): void {
+    this.#needsPoint = true
+  }
+
   /** Uploads the log's current durable state. With `checkFence`, detects a takeover even if nothing has changed. */
   async upload(checkFence: boolean): Promise<void> {
-    const { archive, local } = this.#config
+    const { archive, local, clock } = this.#config
     const { last } = this.#head
+    const startedAt = clock.now()
     const view = await local.view()
     const live = new Set(view.segments.map(({ header }) => header.salt))
     this.#segments = new Map([...this.#segments].filter(([salt]) => live.has(salt) && !this.#lostSegments.has(salt)))
@@ -133,7 +170,7 @@ export class Uploader {
     this.#reportGap(view)
 
     // The next object is prepared during the upload of the current one, but never sent before that one is stored.
-    const objects = this.#buildObjects(view)
+    const objects = this.#buildObjects(view, startedAt)
     for (let next = await objects.next(); !next.done; ) {
       const [stored, following] = await Promise.allSettled([this.#store(next.value), objects.next()])
       if (stored.status === 'rejected') throw stored.reason
@@ -160,7 +197,7 @@ export class Uploader {
   }
 
   /** Yields the objects that bring the archive up to `view`. The last one holds the complete restore point. */
-  async *#buildObjects(view: FollowView): AsyncGenerator<PendingObject, void> {
+  async *#buildObjects(view: FollowView, uploadedAt: number): AsyncGenerator<PendingObject, void> {
     const { archive, local, objectMaxBytes, claim } = this.#config
     const stamp = this.timeline.stamp()
     const epoch = view.epochs.at(-1)!
@@ -231,6 +268,7 @@ export class Uploader {
         const extent = {
           segment: segmentRef(view, slot),
           sequence: info.last + 1,
+          uploadedAt,
           generation: claim.generation,
           epoch,
           start,
@@ -310,8 +348,8 @@ export class Uploader {
   }
 }
 
-function track(segments: Map<string, ArchivedSegment>, { segment, sequence, end }: Extent): void {
-  segments.set(segment.salt, { base: segments.get(segment.salt)?.base ?? sequence, end })
+function track(segments: Map<string, ArchivedSegment>, { segment, sequence, uploadedAt, end }: Extent): void {
+  segments.set(segment.salt, { base: sequence, uploadedAt, ...segments.get(segment.salt), end })
 }
 
 function payloadBytes(extents: readonly Extent[]): number {

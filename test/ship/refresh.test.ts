@@ -1,0 +1,120 @@
+import { readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { directoryStore, pruneArchive, shipWal, verifyArchive } from '../../src/ship/index.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
+import { ArchiveFixture, DAY_MS, expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
+
+const options = { retention: { refreshMs: DAY_MS }, objectMaxBytes: 64 << 10 }
+
+/** Four segments, each of which fills most of an object. */
+async function fourSegments() {
+  const log = await shippedLog({}, options)
+  for (let i = 0; i < 4; i++) {
+    if (i > 0) await log.wal.rotate()
+    await fill(log.wal, 2, 20_000)
+  }
+  await log.shipper.flush()
+  return { ...log, logBytes: log.wal.segments().reduce((sum, { bytes }) => sum + bytes, 0) }
+}
+
+describe('retention.refreshMs', () => {
+  it('uploads each segment once per period, however often the shipper restarts', async () => {
+    const { fixture, wal, shipper, logBytes } = await fourSegments()
+    await shipper.close()
+    const uploaded: number[] = []
+    for (let run = 0; run < 4; run++) {
+      fixture.clock.advance(DAY_MS / 2)
+      const next = await fixture.ship(wal, options)
+      await next.close()
+      uploaded.push(next.stats().segmentBytes)
+    }
+    expect(uploaded).toEqual([0, logBytes, 0, logBytes])
+    await expectSameLog(await fixture.restored(), wal)
+  })
+
+  it('ships new entries before the refresh is complete', async () => {
+    const { fixture, wal, shipper, logBytes } = await fourSegments()
+    fixture.clock.advance(DAY_MS)
+    let bytes = 0
+    fixture.store.before = async ({ kind }) => {
+      if (kind === 'put' && wal.lastIndex === 8) await fill(wal, 1)
+      if (shipper.shippedIndex === 9) bytes ||= shipper.stats().segmentBytes
+    }
+    await shipper.close()
+    expect(bytes).toBeGreaterThan(logBytes)
+    expect(bytes).toBeLessThan(2 * logBytes)
+    expect(shipper.stats().segmentBytes).toBeGreaterThan(2 * logBytes)
+  })
+
+  it('does not wait for an upload time that a wrong clock recorded', async () => {
+    const { fixture, shipper, logBytes } = await fourSegments()
+    fixture.clock.set(-365 * DAY_MS)
+    await shipper.close()
+    expect(shipper.stats().segmentBytes).toBe(2 * logBytes)
+  })
+
+  it('keeps every state restorable if the shipper is killed within a segment', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog({}, options)
+    for (let i = 0; i < 4; i++) await fill(wal, 1, 40_000)
+    await shipper.flush()
+    const at = await fixture.timestamp()
+    fixture.clock.advance(DAY_MS)
+    store.after = ({ kind }) => kind === 'put' && fixture.kill(shipper)
+    await shipper.flush()
+    await fixture.advanceUntil(() => shipper.status === 'closed')
+    store.after = undefined
+    await expectSameLog(await fixture.restored(), wal)
+    await shipEach(wal, await fixture.ship(wal, options), 1)
+    expect(await fixture.restore({ at })).toMatchObject({ lastIndex: 4 })
+    expect((await pruneArchive(store, { maxAgeMs: 1 })).objects).toBeGreaterThan(3)
+    expect(await verifyArchive(store, { full: true })).toMatchObject({ ok: true })
+    await expectSameLog(await fixture.restored(), wal)
+  })
+
+  it('keeps deleted entries restorable by index if their segment was truncated', async () => {
+    const { fixture, wal, shipper } = await shippedLog({}, options)
+    for (let i = 0; i < 3; i++) await fill(wal, 1)
+    await shipper.flush()
+    await wal.truncateAfter(2)
+    await shipEach(wal, shipper, 2)
+    const entries = await readAll(wal)
+    await wal.truncateBefore(4)
+    fixture.clock.advance(DAY_MS)
+    await shipper.close()
+    expect(await readAll(await fixture.restored({ index: 3 }))).toEqual(entries.slice(0, 3))
+  })
+
+  it('makes a replica download each sealed segment once more, but not again after a restart', async () => {
+    const { fixture, wal, shipper } = await fourSegments()
+    const fs = new SimulatedFileSystem()
+    const replica = await fixture.replicate('/replica', fixture.connect(), fs)
+    let renames = 0
+    fs.onOperation = ({ kind }) => void (kind === 'rename' && renames++)
+    fixture.clock.advance(DAY_MS)
+    await shipper.close()
+    await replica.sync()
+    expect(renames).toBe(3)
+    await replica.close()
+    await (await fixture.replicate('/replica', fixture.connect(), fs)).close()
+    // The end of the active segment is not known to be durable.
+    expect(renames).toBe(4)
+    await expectSameLog(await fixture.open({ directory: '/replica' }, fs), wal)
+  })
+})
+
+describe('directoryStore', () => {
+  it('deletes the temporary file of a killed shipper when it prunes', async () => {
+    const wal = await new ArchiveFixture().open()
+    const directory = tempDirectory('store')
+    onTestFinished(() => rmSync(directory, { recursive: true }))
+    const store = directoryStore(directory)
+    const shipper = await shipWal(wal, store)
+    await shipEach(wal, shipper, 1)
+    writeFileSync(`${directory}/objects/0000000000000004-0123456789abcdef.tmp`, 'entries')
+    await wal.reset(10)
+    await shipper.close()
+    await expect.poll(async () => (await pruneArchive(store, { maxAgeMs: 1 })).objects).toBeGreaterThan(0)
+    expect(readdirSync(`${directory}/objects`).filter(name => name.endsWith('.tmp'))).toEqual([])
+  })
+})
