@@ -9,6 +9,7 @@ import { EntryDetails } from './entry-details.jsx'
 import { EntryTable, useRows } from './entry-table.jsx'
 import { ExportButton } from './export-button.jsx'
 import { useSearch } from './search.js'
+import { useVersions } from './versions.js'
 
 /** Browsers limit element heights, so the table scrolls through the selected block and its two neighbors. */
 const BLOCK_ENTRIES = 50_000
@@ -19,7 +20,10 @@ export function Entries({ state, params }: ViewProps) {
   const query = { filter: params.get('filter') ?? '', search: params.get('search') ?? '', key: params.get('key') ?? '' }
   const columns = params.getAll('column')
   const [error, setError] = useState<string>()
-  const { search, isRunning, cancel, resume } = useSearch(query, lastIndex, generation)
+  const versions = useVersions(query.key, lastIndex)
+  const deletedVersions = versions && versions.first > 1 ? versions.first - 1 : 0
+  // A deletion removes earlier matches, so the search starts again.
+  const { search, isRunning, cancel, resume } = useSearch(query, lastIndex, `${generation} ${deletedVersions}`)
   const rows = useRows(generation)
   const total = Math.max(0, lastIndex - firstIndex + 1)
   const pinned = Math.trunc(Number(params.get('index'))) || undefined
@@ -95,6 +99,13 @@ export function Entries({ state, params }: ViewProps) {
       </div>
       <Alert>{search?.error ?? error ?? rows.error}</Alert>
       <Alert>{search?.skipped && `Some entries could not be searched. ${search.skipped}`}</Alert>
+      {versions && deletedVersions > 0 && (
+        <p class="notice" data-testid="deletion">
+          {versions.first > versions.last
+            ? `This key was deleted at version ${versions.last}.`
+            : `The history of this key starts at version ${versions.first}.`}
+        </p>
+      )}
       <div class="split">
         <EntryTable
           key={JSON.stringify(query)}
@@ -104,7 +115,7 @@ export function Entries({ state, params }: ViewProps) {
           onSelect={select}
           onStep={step}
         />
-        <EntryDetails key={generation} index={selected} />
+        <EntryDetails key={generation} index={selected} lastIndex={lastIndex} />
       </div>
     </>
   )

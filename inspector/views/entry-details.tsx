@@ -1,19 +1,21 @@
 import type { Node } from 'jsonc-parser'
 import { useEffect, useMemo, useState } from 'preact/hooks'
 import { errorMessage, get } from '../api.js'
-import { Alert, Facts, KeyLink } from '../components.jsx'
+import { Alert, DeletionBadge, Facts, KeyLink } from '../components.jsx'
 import { formatCount, formatTime } from '../format.js'
 import { members, parsePayload, sourceText } from '../json.js'
 import { entriesUrl } from '../route.js'
 import type { EntryPage, EntryView } from '../types.js'
+import { useVersions } from './versions.js'
 
 const OPEN_DEPTH = 2
 const MAX_MEMBERS = 200
 
-export function EntryDetails({ index }: { index: number | undefined }) {
+export function EntryDetails({ index, lastIndex }: { index: number | undefined; lastIndex: number }) {
   const [{ entry, error }, setResult] = useState<{ entry?: EntryView; error?: string }>({})
   const [isRaw, setRaw] = useState(false)
   const [copyStatus, setCopyStatus] = useState('')
+  const versions = useVersions(entry?.key, lastIndex)
   const tree = useMemo(() => (entry?.omitted === 0 ? parsePayload(entry) : undefined), [entry])
   useEffect(() => {
     setCopyStatus('')
@@ -43,10 +45,16 @@ export function EntryDetails({ index }: { index: number | undefined }) {
     <section class="card details" aria-label="Selected entry">
       <div class="controls">
         <h2 data-testid="selected">Entry {formatCount(entry.index)}</h2>
+        <DeletionBadge entry={entry} />
         <span class="dim" role="status">
           {copyStatus}
         </span>
       </div>
+      {versions && entry.version! < versions.first && entry.firstVersion === undefined && (
+        <p class="notice warn" data-testid="deleted">
+          This entry is deleted, but its bytes have not been erased.
+        </p>
+      )}
       <Facts
         rows={[
           ['Time', formatTime(entry.timestamp)],

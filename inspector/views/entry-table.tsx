@@ -1,7 +1,7 @@
 import { elementScroll, observeElementOffset, observeElementRect, Virtualizer } from '@tanstack/virtual-core'
 import { useEffect, useLayoutEffect, useMemo, useReducer, useRef, useState } from 'preact/hooks'
 import { errorMessage, get } from '../api.js'
-import { KeyLink } from '../components.jsx'
+import { DeletionBadge, KeyLink } from '../components.jsx'
 import { formatCount, formatTime } from '../format.js'
 import { entryFields } from '../json.js'
 import { preferences } from '../preferences.js'
@@ -168,14 +168,16 @@ function Cells({ entry, columns, hasKeys }: { entry: EntryView; columns: string[
       {hasKeys && <td class="numeric">{entry.version}</td>}
       {columns.length === 0 && (
         <td>
+          <DeletionBadge entry={entry} />
           {entry.kind === 'hex' && <span class="dim">hex </span>}
           {shorten(entry.text)}
         </td>
       )}
-      {columns.map(path => {
+      {columns.map((path, i) => {
         const text = shorten(entryFields(entry).get(path) ?? (entry.omitted > 0 ? '…' : ''))
         return (
           <td key={path} title={text}>
+            {i === 0 && <DeletionBadge entry={entry} />}
             {text}
           </td>
         )

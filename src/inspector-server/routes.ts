@@ -20,6 +20,10 @@ const routes: Readonly<Record<string, Route>> = {
   'GET api/export': async ({ log }, query) => jsonResponse(await exportEntries(log.reader, scanParams(query, 10_000))),
   'GET api/keys': async ({ log }, query) =>
     jsonResponse(await listKeys(log.reader, query.get('prefix') ?? '', query.get('after') ?? '')),
+  'GET api/versions': async ({ log }, query) => {
+    const key = query.get('key') ?? ''
+    return jsonResponse({ key, ...(await log.reader.versions(key)) })
+  },
   'POST api/verify': ({ verification }) => {
     verification.start()
     return jsonResponse({}, 202)

@@ -135,6 +135,26 @@ it('searches and pages through keys, and opens a history with the entire key', a
   await expectText(page.locator('main .empty')).toBe('No key starts with "cart/*".')
 })
 
+it('shows that a key was deleted in its history, its entries and the list of keys', async () => {
+  const wal = await createLog()
+  await inspect(wal, 'entries?key=cart/0')
+  await expectText('range').toMatch(/^6 matches/)
+  await wal.deleteKey('cart/0', '"closed"')
+  await wal.append('"summary"', { key: 'cart/1', firstVersion: 6 })
+  await expectText('deletion').toBe('This key was deleted at version 7.')
+  await expectText('range').toMatch(/^0 matches, searched 302 /)
+  await enter('key', 'cart/1')
+  await expectText('deletion').toBe('The history of this key starts at version 6.')
+  await expectText('range').toMatch(/^2 matches, searched 302 /)
+  expect(await page.getByRole('alert').count()).toBe(0)
+  await enter('jump', '301')
+  await expectText(row(301)).toContain('deletes the key')
+  await enter('jump', '251')
+  await expectText('deleted').toContain('not been erased')
+  await openView('keys')
+  await expectText(page.locator('tbody tr').first()).toMatch(/^cart\/1\t7\t/)
+})
+
 it('opens a closed log on its entries, and shows a term only if it is not 0', async () => {
   const wal = await createLog()
   await wal.append('{}', { term: 3 })
