@@ -1,6 +1,6 @@
 import { rmSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import type { Wal } from '../../src/index.js'
+import type { BatchChunk, Wal } from '../../src/index.js'
 import { range } from '../contract/fixture.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { archiveBackend, fileBackend, memoryBackend } from './backends.js'
@@ -50,6 +50,20 @@ const bugs: [name: string, failure: RegExp, inject: (real: Wal<string>) => Parti
     'a range read that omits an entry',
     /deep-equal/,
     real => ({ getRange: async (from, to) => (await real.getRange(from, to)).slice(1) }),
+  ],
+  [
+    'a stream that does not verify the stored sequence',
+    /differs from the stored one/,
+    real => ({
+      writable(options) {
+        const stream = real.writable(options)
+        const end = stream.end.bind(stream)
+        return Object.assign(stream, {
+          end: (chunk?: BatchChunk<string>) =>
+            end(chunk && { ...chunk, producer: { ...chunk.producer, verify: false } }),
+        })
+      },
+    }),
   ],
   [
     'a sync() that does nothing',

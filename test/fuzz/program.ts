@@ -10,7 +10,7 @@ const WEIGHTS = {
   transaction: 3,
   writable: 2,
   transform: 1,
-  producerStream: 2,
+  producerStream: 4,
   wrongIndex: 1,
   wrongVersion: 3,
   duplicate: 3,

@@ -184,7 +184,8 @@ class Runner {
           b,
         )
       case 'producerStream':
-        return this.#program.usesProducers ? this.#resumeProducerStream(a, b) : undefined
+        if (!this.#program.usesProducers) return
+        return (a >> 4) % 3 === 0 ? this.#resumeProducerStream(a, b) : this.#resumeChunkStream(a, b)
       case 'wrongIndex':
         return this.#expectRejection(
           wal.append('rejected', { expectedLastIndex: lastIndex + 1 }),
@@ -615,7 +616,8 @@ class Runner {
     const first = BigInt(update?.sequence ?? 0)
     let current = first
     // The entry must match the checksum of its sequence, whatever was truncated, copied or recovered since.
-    const entry = stored === undefined ? undefined : this.#model.entries.find(({ index }) => index === update!.index)
+    const batch = this.#storedBatch(id)
+    const entry = batch?.length === 1 ? batch[0] : undefined
     const resent = entry === undefined ? { data: 'skipped' } : entryInput(entry)
     const sequence = (chunk: unknown) => (chunk === resent ? first : current)
     const verify = stored === undefined || entry !== undefined
@@ -628,7 +630,76 @@ class Runner {
     else if (stream.writableFinished) assert.equal(stream.skippedChunks, stored === undefined ? 0 : 1)
   }
 
-  /** Waits for each chunk to be accepted before writing the next, because the model must know the order of appends. */
+  /** Like #resumeProducerStream(), with `{ entries, producer }` chunks of any size for all producers in one stream. */
+  async #resumeChunkStream(a: number, b: number): Promise<void> {
+    for (const id of PRODUCERS) await this.#resendChanged(id)
+    const stream =
+      a % 3 === 0 ? this.#wal.transform({ input: 'batch' }).resume() : this.#wal.writable({ input: 'batch' })
+    stream.on('error', this.#errorHandler(this.#readErrors()))
+    let resent = 0
+    for (const id of PRODUCERS) {
+      const update = this.#model.oracle.lastUpdate(id)
+      if (update?.sequence === undefined) continue
+      const entries = update.isEmpty ? [] : (this.#storedBatch(id)?.map(entryInput) ?? [{ data: 'skipped' }])
+      stream.write({
+        entries,
+        producer: { id, sequence: BigInt(update.sequence), verify: entries[0]?.data !== 'skipped' },
+      })
+      if (!update.isEmpty) resent++
+    }
+    for (let i = 0; i <= b % 5 && !stream.destroyed; i++) {
+      const id = PRODUCERS[((a >> 6) + (i >> (b % 2))) % PRODUCERS.length]!
+      const stored = this.#model.oracle.lastUpdate(id)?.sequence
+      const step = 1 + ((a + i) % 2)
+      const sequence = String(BigInt(stored ?? 0) + BigInt(step))
+      // If a write is cut short, only lastIndex shows whether its chunk was accepted, and an empty one does not move it.
+      const count = ((b >> 3) + i) % 4 || (stored === undefined || this.#mayRunOutOfSpace ? 1 : 0)
+      const headers = JSON.stringify({ batchSize: `${count}` })
+      const entries = this.#nextEntries(count, a + i).map((entry, n) =>
+        n === count - 1 ? { ...entry, headers } : entry,
+      )
+      this.#describe(`${id}@${sequence}+${count}`)
+      await this.#writeChunk(
+        stream,
+        { entries: entries.map(entryInput), producer: { id, sequence: BigInt(sequence), contiguous: step === 1 } },
+        count === 0 ? { kind: 'emptyBatch', id, sequence } : { kind: 'append', entries, producer: { id, sequence } },
+      )
+    }
+    if (!stream.destroyed) stream.end()
+    if (!(await this.#until(() => stream.closed))) stream.destroy()
+    else if (stream.writableFinished) assert.equal(stream.skippedChunks, resent)
+  }
+
+  /** The checksum of a chunk must last as long as its sequence, so other entries at that sequence fail a stream. */
+  async #resendChanged(id: string): Promise<void> {
+    const batch = this.#storedBatch(id)
+    if (batch === undefined || chunkSize(batch.at(-1)!) === undefined) return
+    const stream = this.#wal.writable({ input: 'batch' })
+    const sequence = BigInt(this.#model.oracle.lastUpdate(id)!.sequence!)
+    const entries = batch.map(entryInput).with(0, { ...entryInput(batch[0]!), data: 'changed' })
+    const isExpected = this.#readErrors()
+    stream.on(
+      'error',
+      this.#errorHandler(error => hasCode(error, 'WAL_MISMATCH') || isExpected(error)),
+    )
+    stream.end({ entries, producer: { id, sequence } })
+    if (!(await this.#until(() => stream.closed))) stream.destroy()
+    assert.equal(stream.skippedChunks, 0, 'a stream skipped a chunk that differs from the stored one')
+  }
+
+  /**
+   * The entries to resend for the stored sequence, or undefined if any were removed. Other appends than chunks have
+   * no checksum or only one entry, so their last entry is enough.
+   */
+  #storedBatch(id: string): ModelEntry[] | undefined {
+    const update = this.#model.oracle.lastUpdate(id)
+    if (update?.sequence === undefined || update.isEmpty) return undefined
+    const { entries } = this.#model
+    const end = entries.findIndex(({ index }) => index === update.index) + 1
+    const start = end === 0 ? -1 : end - (chunkSize(entries[end - 1]!) ?? 1)
+    return start < 0 ? undefined : entries.slice(start, end)
+  }
+
   async #writeToStream(
     stream: Writable,
     a: number,
@@ -637,20 +708,27 @@ class Runner {
   ): Promise<void> {
     stream.on('error', this.#errorHandler(this.#readErrors()))
     for (let i = 0; i <= b % 5 && !stream.destroyed; i++) {
-      const change = { kind: 'append', entries: this.#nextEntries(1, a + i), producer: nextSequence?.() } as const
-      const [id, entry] = [++this.#changes, change.entries[0]!]
-      this.#backend.record?.({ id, change })
-      this.#model.register(change.entries)
-      let written = false
-      stream.write(entryInput(entry), () => (written = true))
-      if (!(await this.#until(() => written))) stream.destroy()
-      if (this.#wal.lastIndex === entry.index || this.#wal.status === 'failed') this.#model.apply(change)
-      else {
-        assert(stream.destroyed, `the stream dropped entry ${entry.index}`)
-        this.#backend.record?.({ id, outcome: 'rejected' })
-      }
+      const entries = this.#nextEntries(1, a + i)
+      await this.#writeChunk(stream, entryInput(entries[0]!), { kind: 'append', entries, producer: nextSequence?.() })
     }
     if (!stream.destroyed) stream.end()
+  }
+
+  /** Waits for the chunk to be accepted, because the model must know the order of appends. */
+  async #writeChunk(stream: Writable, chunk: unknown, change: Change): Promise<void> {
+    const id = ++this.#changes
+    const entries = change.kind === 'append' ? change.entries : []
+    const lastIndex = this.#model.lastIndex + entries.length
+    this.#backend.record?.({ id, change })
+    this.#model.register(entries)
+    let written = false
+    stream.write(chunk, () => (written = true))
+    if (!(await this.#until(() => written))) stream.destroy()
+    if (this.#wal.lastIndex === lastIndex || this.#wal.status === 'failed') this.#model.apply(change)
+    else {
+      assert(stream.destroyed, `the stream dropped entry ${lastIndex}`)
+      this.#backend.record?.({ id, outcome: 'rejected' })
+    }
   }
 
   #truncate(change: Extract<Change, { kind: 'truncateAfter' | 'truncateBefore' | 'reset' }>): void {
@@ -861,6 +939,11 @@ function entryOptions({ term, timestamp, headers, key }: ModelEntry) {
 
 function entryInput(entry: ModelEntry) {
   return { data: entry.data, ...entryOptions(entry) }
+}
+
+/** The last entry of a chunk records the chunk's size in a header, so that it is known after a restart. */
+function chunkSize({ headers = '{}' }: ModelEntry): number | undefined {
+  return Number(JSON.parse(headers).batchSize) || undefined
 }
 
 function hasCode(error: unknown, ...codes: string[]): boolean {
