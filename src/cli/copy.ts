@@ -37,7 +37,7 @@ export async function run(
   { signal, isTerminal }: Context,
 ): Promise<void> {
   if ((await nodeFileSystem.stat(resolve(target))) !== undefined)
-    throw new UsageError(`${target} already exists. Remove it or choose another destination.`)
+    throw new UsageError(`${target} already exists. Choose another destination.`)
   const stored = await storedSettings(source)
   const encoding = oneOf('--encoding', options.encoding, BUILT_IN_NAMES) ?? stored.encoding
   const format = oneOf('--log-format', options.logFormat, ['binary', 'ndjson']) ?? stored.format

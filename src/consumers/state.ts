@@ -191,7 +191,7 @@ export class ConsumerState<T> {
   activate(reader: ActiveReader, schedule: WriteSchedule): void {
     if (this.#reader === reader) return
     if (this.#reader !== undefined) {
-      const message = `Consumer '${this.name}' of ${this.log.name} already has an active reader. Stop it first, or use another name.`
+      const message = `Consumer '${this.name}' of ${this.log.name} already has an active reader. Stop it first. A consumer with another name would process the same entries again.`
       throw new WalError('WAL_CONSUMER_ACTIVE', message)
     }
     this.#reader = reader

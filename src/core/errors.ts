@@ -160,3 +160,10 @@ export function logClosed(name: string, unfinished?: string): WalError {
   const sentence = `The log in ${name} is closed.`
   return new WalError('WAL_CLOSED', unfinished === undefined ? sentence : `${sentence} ${unfinished}`)
 }
+
+/** Parts with one sequence would be rejected as duplicates of the first, which callers take as success. */
+export const SPLIT_ADVICE = 'If you split it instead, the parts are not atomic and cannot share a producer sequence.'
+
+/** Does not suggest copying a file from a backup, which would overwrite whatever was written to it since. */
+export const REPAIR_ADVICE =
+  'Run "walrus repair --dry-run" (repairWal) to see what can be recovered, and keep this directory if you restore a backup.'

@@ -290,7 +290,7 @@ export class JetStreamCheckpoints implements CheckpointStore {
         this.#refreshed = { state: '', exact: false }
       }
       if ((cause as WalError).code !== 'WAL_NOT_FOUND') throw cause
-      const message = `Bucket ${this.#bucketName} with the checkpoints of ${this.#session.name} was deleted. Restore it, or reopen the log to start without checkpoints.`
+      const message = `Bucket ${this.#bucketName} with the checkpoints of ${this.#session.name} was deleted. Restore it. Otherwise, reopen the log and seek() each consumer to where it left off.`
       throw new WalError('WAL_NOT_FOUND', message, { cause })
     } finally {
       this.#storing.delete(name)

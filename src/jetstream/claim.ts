@@ -223,7 +223,7 @@ function handleWriterMessage(message: Msg, { writer, onYieldRequest }: ClaimConf
 }
 
 function noSpaceToOpen({ session, name }: LogStream, error: WalError): WalError {
-  const message = `No space left to open ${session.name}: ${describeCause(error.cause ?? error)}. Free storage or raise the limit of the account, the server or the stream ("nats stream edit ${name} --max-bytes"). Then open the log and call truncateBefore().`
+  const message = `No space left to open ${session.name}: ${describeCause(error.cause ?? error)}. Free storage or raise the limit of the account, the server or the stream ("nats stream edit ${name} --max-bytes"). Then open the log and remove processed entries with truncateBefore().`
   return new WalError('WAL_NO_SPACE', message, { cause: error.cause })
 }
 

@@ -1,5 +1,5 @@
 import { type EntryFields, FLAG_HAS_KEY } from '../codec/record/format.js'
-import { WalError } from '../core/errors.js'
+import { SPLIT_ADVICE, WalError } from '../core/errors.js'
 import { CommitBuilder, type CommitBuilderConfig, type PreparedBatch } from '../log/writing/commit-builder.js'
 import { QueuedCommit } from '../log/writing/queued-commit.js'
 import type { Clock } from '../util/clock.js'
@@ -111,7 +111,7 @@ export class FrameBuilder extends CommitBuilder<PendingFrames> {
       total += bytes
     }
     if (messages <= MAX_BATCH_MESSAGES) return total
-    const message = `Batch needs ${messages} messages of ${messageBytes} bytes, but JetStream stores at most ${MAX_BATCH_MESSAGES} atomically. Split the batch or raise max_payload.`
+    const message = `Batch needs ${messages} messages of ${messageBytes} bytes, but JetStream stores at most ${MAX_BATCH_MESSAGES} atomically. Raise max_payload. ${SPLIT_ADVICE}`
     throw new WalError('WAL_BATCH_TOO_LARGE', message)
   }
 

@@ -1,4 +1,4 @@
-import { WalError } from '../core/errors.js'
+import { SPLIT_ADVICE, WalError } from '../core/errors.js'
 import type { Socket } from '../file-system/local-socket.js'
 import { onAbort } from '../util/abort.js'
 import { systemClock } from '../util/clock.js'
@@ -215,7 +215,7 @@ export class Calls {
       const isWindowFull = this.#sentBytes >= WINDOW_BYTES && !this.#isPaused
       if (isWindowFull || frameBytes >= WINDOW_BYTES || this.#blocker !== undefined) break
       if (call.bytes > maxFrameBytes - WINDOW_BYTES) {
-        const message = `The batch of ${call.bytes} bytes exceeds maxBatchBytes of the owner of ${this.#directory}. Raise the option or split the batch.`
+        const message = `The batch of ${call.bytes} bytes exceeds maxBatchBytes of the owner of ${this.#directory}. Raise the option. ${SPLIT_ADVICE}`
         this.#abandon(call, new WalError('WAL_BATCH_TOO_LARGE', message))
         continue
       }
@@ -278,7 +278,7 @@ export class Calls {
 
   #cancelSuccessors(group: Call['group'], afterId = 0): void {
     if (group === undefined) return
-    const message = `An earlier append of the same stream or producer was not confirmed by the owner of ${this.#directory}. This one was not sent. Resume after lastSequence().`
+    const message = `An earlier append of the same stream or producer was not confirmed by the owner of ${this.#directory}. This one was not sent. Resume at lastSequence(), or without a producer, check which entries were stored.`
     const error = new WalError('WAL_OUTCOME_UNKNOWN', message, {
       producer: typeof group === 'string' ? group : undefined,
     })

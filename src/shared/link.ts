@@ -1,7 +1,7 @@
 import { encodeOwned } from '../codec/encodings/encoding.js'
 import type { AcceptBatchOptions } from '../core/backend.js'
 import { checkExpectedVersion, checkSequence, copyEntryOptions, metadataBytes } from '../core/entry.js'
-import { logClosed, reasonOf, WalError } from '../core/errors.js'
+import { logClosed, reasonOf, SPLIT_ADVICE, WalError } from '../core/errors.js'
 import type { Encoding, EntryInput, EntryOptions, HealthReport, IndexRange, Logger } from '../core/types.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { connectLocal, type Socket } from '../file-system/local-socket.js'
@@ -121,7 +121,7 @@ export class Link {
     const bytes = payload.length + (metadata === undefined ? 0 : metadataBytes(metadata))
     const { maxEntryBytes } = this.#greeting!
     if (bytes <= maxEntryBytes) return
-    const message = `The entry of ${bytes} bytes exceeds maxEntryBytes (${maxEntryBytes}) of the log's owner. Raise the option or split the entry.`
+    const message = `The entry of ${bytes} bytes exceeds maxEntryBytes (${maxEntryBytes}) of the log's owner. Raise the option. ${SPLIT_ADVICE}`
     throw new WalError('WAL_ENTRY_TOO_LARGE', message)
   }
 

@@ -166,6 +166,15 @@ export function appendSuite(createFixture: FixtureFactory): void {
       expect((await wal.appendBatch(['x'.repeat(10), 'x'.repeat(10)])).lastIndex).toBe(4)
     })
 
+    test('warns that the parts of an oversized batch cannot share a producer sequence', async () => {
+      const wal = await createFixture().open({ maxBatchBytes: 200 })
+      const [part, producer] = [['x'.repeat(120)], { id: 'p', sequence: 1 }]
+      const error = await walError(wal.appendBatch([...part, ...part], { producer }), 'WAL_BATCH_TOO_LARGE')
+      expect(error.message).toContain('cannot share a producer sequence')
+      await wal.appendBatch(part, { producer })
+      await walError(wal.appendBatch(part, { producer }), 'WAL_DUPLICATE')
+    })
+
     test('is limited by maxBatchBytes even if that is below maxEntryBytes', async () => {
       const wal = await createFixture().open({ maxBatchBytes: 100 })
       await walError(wal.appendBatch(['x'.repeat(60), 'x'.repeat(41)]), 'WAL_BATCH_TOO_LARGE')

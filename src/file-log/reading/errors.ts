@@ -1,4 +1,4 @@
-import { WalError } from '../../core/errors.js'
+import { REPAIR_ADVICE, WalError } from '../../core/errors.js'
 import type { Segment } from '../../segments/model/segment.js'
 import type { ScanFailure } from '../../segments/reading/scan.js'
 
@@ -17,7 +17,7 @@ export function entryInGap(
 }
 
 export function segmentDeleted({ path, firstIndex, lastIndex }: Segment, cause: unknown): WalError {
-  const message = `Segment ${path} was deleted or moved by another program. Restore the file, or run "walrus repair".`
+  const message = `Segment ${path} was deleted or moved by another program. If it was moved, move it back. ${REPAIR_ADVICE}`
   return new WalError('WAL_CORRUPT', message, { kind: 'missing', cause, segment: path, firstIndex, lastIndex })
 }
 
@@ -36,7 +36,7 @@ export function corruptionAt(
   { path, lastIndex }: Segment,
   { index, offset, reason }: { index: number; offset: number; reason: string },
 ): WalError {
-  const message = `Corrupt segment ${path}: ${reason} at offset ${offset}. Entries ${index} to ${lastIndex} may be affected. Restore the file, or run "walrus verify" and "walrus repair".`
+  const message = `Corrupt segment ${path}: ${reason} at offset ${offset}. Entries ${index} to ${lastIndex} may be affected. ${REPAIR_ADVICE}`
   const where = { segment: path, offset, index, firstIndex: index, lastIndex }
   return new WalError('WAL_CORRUPT', message, { kind: 'corrupt', ...where })
 }

@@ -1,6 +1,6 @@
 import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { Epoch } from '../../codec/record/format.js'
-import { WalError } from '../../core/errors.js'
+import { REPAIR_ADVICE, WalError } from '../../core/errors.js'
 import type { SegmentFile } from '../model/segment.js'
 import type { LazySegment } from './lazy-segment.js'
 import { followLinks, type Links } from './links.js'
@@ -26,9 +26,7 @@ export function buildChain(files: readonly SegmentFile[], manifest: Manifest): C
   const { kind, message, segment, offset, firstIndex, lastIndex } = step.value.finding
   const location = { ...(segment !== undefined && { segment }), ...(offset !== undefined && { offset }) }
   const range = { ...(firstIndex !== undefined && { firstIndex }), ...(lastIndex !== undefined && { lastIndex }) }
-  const advice =
-    'Restore the affected files from a backup, or run "walrus verify" (verifyWal) and "walrus repair" (repairWal).'
-  throw new WalError('WAL_CORRUPT', `${message} ${advice}`, { kind, ...location, ...range })
+  throw new WalError('WAL_CORRUPT', `${message} ${REPAIR_ADVICE}`, { kind, ...location, ...range })
 }
 
 /** A position that the watermark or the recovery point records as durable, with its epoch. */

@@ -8,7 +8,7 @@ import {
   WATERMARK_MAGIC,
 } from '../../codec/metadata/manifest.js'
 import type { Format, SegmentHeader } from '../../codec/record/format.js'
-import { WalError } from '../../core/errors.js'
+import { REPAIR_ADVICE, WalError } from '../../core/errors.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { readFullySync } from '../../file-system/transfer.js'
 import { type SlotContent, TwoSlotFile } from '../../file-system/two-slot-file.js'
@@ -60,7 +60,7 @@ export function interpretManifest(path: string, found: ManifestContent): Manifes
 }
 
 function corruptManifestError(path: string, found: string): WalError {
-  const message = `${path} ${found}. Restore it from a backup, or rebuild it from the segments with "walrus repair" (repairWal).`
+  const message = `${path} ${found}. It can be rebuilt from the segments. ${REPAIR_ADVICE}`
   return new WalError('WAL_CORRUPT', message, { kind: 'manifest' })
 }
 
@@ -122,7 +122,7 @@ export function decodeHeader(
   const outcome = format.decodeHeader(bytes)
   if (outcome.kind === 'ok') return outcome
   if (outcome.kind === 'unsupported') throw unsupportedVersionError(path, outcome.version)
-  const message = `${path} has a corrupt header. Restore the file from a backup, or run "walrus repair" (repairWal).`
+  const message = `${path} has a corrupt header. ${REPAIR_ADVICE}`
   throw new WalError('WAL_CORRUPT', message, { kind: 'corrupt', segment: path, offset: 0 })
 }
 

@@ -1,6 +1,6 @@
 import { allocateMemory, type Window } from '../../codec/bytes/memory.js'
 import type { Epoch, Format } from '../../codec/record/format.js'
-import { WalError } from '../../core/errors.js'
+import { REPAIR_ADVICE, WalError } from '../../core/errors.js'
 import { isMissing } from '../../file-system/errno.js'
 import { readFullySync } from '../../file-system/transfer.js'
 import type { File, FileSystem } from '../../file-system/types.js'
@@ -70,6 +70,6 @@ function followEpochLinks(file: File, format: Format, { header, path, end }: Seg
 }
 
 function corruptRecordError(path: string, offset: number): WalError {
-  const message = `The epoch record at offset ${offset} of ${path} is corrupt, so positions cannot be validated. Restore the file from a backup, or run "walrus repair" (repairWal).`
+  const message = `The epoch record at offset ${offset} of ${path} is corrupt, so positions cannot be validated. ${REPAIR_ADVICE}`
   return new WalError('WAL_CORRUPT', message, { kind: 'corrupt', segment: path, offset })
 }

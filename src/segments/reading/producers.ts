@@ -2,7 +2,7 @@ import { crc32OfAll } from '../../codec/bytes/crc32.js'
 import type { ProducerRecord } from '../../codec/bytes/memory.js'
 import { decodeProducers } from '../../codec/metadata/producer-snapshot.js'
 import type { Format } from '../../codec/record/format.js'
-import { WalError } from '../../core/errors.js'
+import { REPAIR_ADVICE, WalError } from '../../core/errors.js'
 import {
   applyProducerChange,
   entryProducer,
@@ -177,6 +177,6 @@ function applyUpTo(replay: Replay, lastIndex: number): void {
 }
 
 function unreadableProducers({ path }: Segment, reason: string): WalError {
-  const message = `Cannot read producer sequences from ${path}: ${reason}. Restore the file, or run "walrus repair".`
+  const message = `Cannot read producer sequences from ${path}: ${reason}. ${REPAIR_ADVICE}`
   return new WalError('WAL_CORRUPT', message, { kind: 'corrupt', segment: path })
 }

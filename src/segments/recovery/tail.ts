@@ -9,7 +9,7 @@ import {
 import { wasmCodec } from '../../codec/bytes/wasm.js'
 import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { Epoch, Format, SegmentHeader } from '../../codec/record/format.js'
-import { WalError } from '../../core/errors.js'
+import { REPAIR_ADVICE, WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
 import { readFullySync, writeFully } from '../../file-system/transfer.js'
 import type { File } from '../../file-system/types.js'
@@ -117,7 +117,7 @@ function throwIfUnrecoverable(
     throw new WalError('WAL_UNSUPPORTED_VERSION', message, where)
   }
   if (decision === 'corrupt') {
-    const message = `${newest.path} is corrupt at offset ${end.offset}: ${found}. Durable entries in the range ${end.lastIndex + 1} to ${lastIndex} are affected. Restore the file from a backup, or run "walrus repair" (repairWal).`
+    const message = `${newest.path} is corrupt at offset ${end.offset}: ${found}. Durable entries in the range ${end.lastIndex + 1} to ${lastIndex} are affected. ${REPAIR_ADVICE}`
     throw new WalError('WAL_CORRUPT', message, { kind: 'corrupt', ...where, lastIndex })
   }
   if (decision === 'refuse-torn') {

@@ -99,6 +99,8 @@ describe.each(formats.map(name => [name] as const))("examineTail() with format '
     corrupted[ends[0]! + 60]! ^= 1
     const error = await walError(setUp(corrupted).examine(), 'WAL_CORRUPT')
     expect(error).toMatchObject({ kind: 'corrupt', offset: ends[0], firstIndex: header.firstIndex + 1 })
+    // A backup's copy of the newest segment lacks the entries that were appended since.
+    expect(error.message).not.toMatch(/restore the file/i)
   })
 
   it('rejects a segment that ends before the watermark of its epoch', async () => {
