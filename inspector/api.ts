@@ -1,6 +1,6 @@
 type Params = Record<string, string | number>
 
-/** Calls the server and rejects with its error message. URLs are relative, so that any mount path works. */
+/** Calls the server and rejects with its error message and code. URLs are relative, so that any mount path works. */
 export async function request<T>(method: string, path: string, params: Params = {}, signal?: AbortSignal): Promise<T> {
   const query = new URLSearchParams(Object.entries(params).map(([name, value]) => [name, String(value)]))
   const headers = { 'x-walrus-inspector': '1' }
@@ -8,7 +8,9 @@ export async function request<T>(method: string, path: string, params: Params = 
   const body = await response.json().catch(() => undefined)
   signal?.throwIfAborted()
   if (!response.ok || body === undefined)
-    throw new Error(body?.error ?? `Unexpected response (HTTP ${response.status}).`)
+    throw Object.assign(new Error(body?.error ?? `Unexpected response (HTTP ${response.status}).`), {
+      code: body?.code,
+    })
   return body as T
 }
 

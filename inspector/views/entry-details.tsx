@@ -12,7 +12,9 @@ const OPEN_DEPTH = 2
 const MAX_MEMBERS = 200
 
 export function EntryDetails({ index, lastIndex }: { index: number | undefined; lastIndex: number }) {
-  const [{ entry, error }, setResult] = useState<{ entry?: EntryView; error?: string }>({})
+  const [{ entry, error, isErased }, setResult] = useState<{ entry?: EntryView; error?: string; isErased?: boolean }>(
+    {},
+  )
   const [isRaw, setRaw] = useState(false)
   const [copyStatus, setCopyStatus] = useState('')
   const versions = useVersions(entry?.key, lastIndex)
@@ -23,13 +25,21 @@ export function EntryDetails({ index, lastIndex }: { index: number | undefined; 
     const controller = new AbortController()
     get<EntryView>('entry', { index }, controller.signal).then(
       entry => setResult({ entry }),
-      cause => controller.signal.aborted || setResult({ error: errorMessage(cause) }),
+      cause =>
+        controller.signal.aborted ||
+        setResult(cause.code === 'WAL_ERASED' ? { isErased: true } : { error: errorMessage(cause) }),
     )
     return () => controller.abort()
   }, [index])
   if (entry === undefined)
     return (
-      <section class="card details">{error ? <Alert>{error}</Alert> : <p class="empty">No entry selected.</p>}</section>
+      <section class="card details">
+        {error ? (
+          <Alert>{error}</Alert>
+        ) : (
+          <p class="empty">{isErased ? 'This entry was deleted and erased.' : 'No entry selected.'}</p>
+        )}
+      </section>
     )
   const copy = async (label: string, source: string | Promise<string>) => {
     try {

@@ -140,8 +140,8 @@ export function EntryTable({ rows, matches, from, to, columns, selected = 0, fol
                 {row && 'text' in row ? (
                   <Cells entry={row} columns={columns} hasKeys={hasKeys} />
                 ) : (
-                  <td colSpan={(hasKeys ? 3 : 1) + valueColumns} class={row ? 'bad' : 'dim'}>
-                    {row?.error ?? '…'}
+                  <td colSpan={(hasKeys ? 3 : 1) + valueColumns} class={row && 'error' in row ? 'bad' : 'dim'}>
+                    {row === undefined ? '…' : 'error' in row ? row.error : 'erased'}
                   </td>
                 )}
               </tr>

@@ -14,7 +14,10 @@ interface ExportProps {
 export function ExportButton({ query, firstIndex, lastIndex, generation, onError }: ExportProps) {
   const [percent, setPercent] = useState<number>()
   const controller = useRef<AbortController>(undefined)
-  useEffect(() => () => controller.current?.abort(new Error('The log was truncated or reopened.')), [generation])
+  useEffect(
+    () => () => controller.current?.abort(new Error('The log was truncated, compacted or reopened.')),
+    [generation],
+  )
   const start = async () => {
     controller.current = new AbortController()
     const parts: Blob[] = []

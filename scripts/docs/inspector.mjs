@@ -45,6 +45,7 @@ try {
   await capture(page, 'keys', 'keys?prefix=order-39')
   await failConsumer()
   for (const view of ['consumers', 'segments', 'disk', 'verify']) await capture(page, view)
+  await captureDeletions(page)
   await page.emulateMedia({ colorScheme: 'dark' })
   await capture(page, 'dark', 'entries')
   await page.setViewportSize({ width: 360, height: 760 })
@@ -66,6 +67,19 @@ async function capture(page, name, route = name) {
   await sleep(name === 'overview' ? 0 : 1500)
   await page.locator('progress, .row td[colspan], .empty').first().waitFor({ state: 'detached' })
   await page.screenshot({ path: join(target, `inspector-${name}.png`), fullPage: true })
+}
+
+async function captureDeletions(page) {
+  if (reviewDirectory === undefined) return
+  await wal.deleteKey((await wal.get(wal.lastIndex - 4)).key, { type: 'Erased' })
+  await wal.compact({ upTo: wal.lastIndex, compress: true })
+  const { key, index } = await wal.get(wal.lastIndex - 4)
+  await wal.deleteKey(key, { type: 'Erased' })
+  await sleep(1500)
+  await page.goto(`${origin}/#entries?index=${index}`)
+  await page.getByTestId('deleted').waitFor()
+  await page.screenshot({ path: join(reviewDirectory, 'inspector-deletions.png') })
+  await capture(page, 'compressed', 'segments')
 }
 
 /** Interleaves the events of three orders at a time. */

@@ -47,7 +47,7 @@ export interface EntryQuery {
   key: string
 }
 
-export type EntryRow = EntryView | { index: number; error: string }
+export type EntryRow = EntryView | { index: number; error: string } | { index: number; erased: true }
 
 interface PageRange {
   from: number
@@ -60,7 +60,7 @@ export function listEntries(reader: WalReader<unknown>, from: number, count: num
   return readPage(reader, { from, to, limit: count }, toView)
 }
 
-/** Reads the table rows for ascending `indexes`. An unreadable or erased entry becomes a row with an error. */
+/** Reads the table rows for ascending `indexes`. An unreadable entry becomes a row with an error. */
 export async function readRows(reader: WalReader<unknown>, indexes: readonly number[]): Promise<EntryRow[]> {
   const rows: EntryRow[] = []
   let page: EntryPage<EntryRow> = { entries: [], next: 0 }
@@ -79,9 +79,7 @@ export async function readRows(reader: WalReader<unknown>, indexes: readonly num
 
 function toRow(entry: Entry<Buffer>, encoding: PayloadEncoding): EntryRow {
   const { index } = entry
-  return isErased(entry)
-    ? { index, error: `Entry ${index} was deleted and erased.` }
-    : toView(entry, encoding, ROW_CHARACTERS)
+  return isErased(entry) ? { index, erased: true } : toView(entry, encoding, ROW_CHARACTERS)
 }
 
 export function searchEntries(reader: WalReader<unknown>, query: EntryQuery & PageRange): Promise<EntryPage> {

@@ -43,7 +43,8 @@ export async function readState(config: StateConfig, since: number): Promise<obj
     directory: reader.directory,
     isWriter,
     samples: sampler.since(since),
-    generation: sampler.generation,
+    // The page must also forget cached entries that a compaction has erased.
+    generation: `${sampler.generation}-${internalsOf(reader)!.log.compactions ?? 0}`,
     allowChanges: options.allowChanges === true && log.seek !== undefined,
     retention: { maxSegments, maxBytes, maxAgeMs },
     verification: verification.state,

@@ -135,7 +135,7 @@ it('searches and pages through keys, and opens a history with the entire key', a
   await expectText(page.locator('main .empty')).toBe('No key starts with "cart/*".')
 })
 
-it('shows that a key was deleted in its history, its entries and the list of keys', async () => {
+it('shows that a key was deleted, and forgets its entries when they are erased', async () => {
   const wal = await createLog()
   await inspect(wal, 'entries?key=cart/0')
   await expectText('range').toMatch(/^6 matches/)
@@ -151,6 +151,12 @@ it('shows that a key was deleted in its history, its entries and the list of key
   await expectText(row(301)).toContain('deletes the key')
   await enter('jump', '251')
   await expectText('deleted').toContain('not been erased')
+  await expectText(row(251)).toContain('Ben')
+  await wal.compact()
+  await expectText(row(251)).toBe('251\terased')
+  await expectText(page.locator('.details')).toBe('This entry was deleted and erased.')
+  await expectText(row(252)).toContain('Ann')
+  expect(await page.locator('.bad').count()).toBe(0)
   await openView('keys')
   await expectText(page.locator('tbody tr').first()).toMatch(/^cart\/1\t7\t/)
 })
