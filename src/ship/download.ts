@@ -186,7 +186,10 @@ export function planBytes({ segments }: Plan): number {
   return segments.reduce((sum, { extents, offset }) => sum + Math.min(offset, extents.at(-1)?.end.offset ?? 0), 0)
 }
 
-/** The manifest of a cleanly closed copy. The `backup` flag makes its first write start a new segment and epoch. */
+/**
+ * The manifest of a cleanly closed copy. The `backup` flag makes its first write start a new segment and epoch. It has no
+ * `compactedIndex`, because archived segments can predate an erasure.
+ */
 export function createManifest(logId: string, copyId: string, { point, firstIndex }: Plan): Manifest {
   const { format, encoding, epochs, segment, end } = point
   const log = { logId, copyId, format, encoding, firstIndex, epochs: [...epochs], backup: true }

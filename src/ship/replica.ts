@@ -376,9 +376,13 @@ class Replica extends EventEmitter<ReplicaEvents> implements WalReplica {
   async #publish(plan: Plan): Promise<void> {
     const { point, firstIndex, lastIndex } = plan
     const { logId } = this.#archive
-    const manifest = createManifest(logId, this.#manifest?.copyId ?? newCopyId(), plan)
+    const manifest = {
+      ...createManifest(logId, this.#manifest?.copyId ?? newCopyId(), plan),
+      compactions: (this.#manifest?.compactions ?? 0) + (this.#downloader.hasReplacedFiles ? 1 : 0),
+    }
     await this.#writeSlots(MANIFEST_NAME, MANIFEST_MAGIC, encodeManifest(manifest))
     this.#manifest = manifest
+    this.#downloader.hasReplacedFiles = false
     await this.#writeSlots(
       WATERMARK_NAME,
       WATERMARK_MAGIC,

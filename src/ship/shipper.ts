@@ -201,6 +201,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     this.#releaseHold = log.holdRetention?.({
       name: 'archive',
       always: true,
+      keepsErased: this.#keepsErased,
       heldFrom: () => this.#releasedIndex() + 1,
       neededFrom: () => this.shippedIndex + 1,
       flush: () => this.#wake(),
@@ -248,9 +249,9 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
     return this.#wal.consumers.history.epochs
   }
 
-  get #forgetsErased(): boolean {
+  get #keepsErased(): boolean {
     const { retention } = this.#options
-    return retention?.maxAgeMs !== undefined && retention.refreshMs !== undefined
+    return retention?.maxAgeMs === undefined || retention.refreshMs === undefined
   }
 
   get #retry() {
@@ -444,7 +445,7 @@ class Shipper extends EventEmitter<ShipEvents> implements WalShipper {
       clock,
       objectMaxBytes,
       maxAgeMs: retention?.maxAgeMs,
-      hasDeadline: this.#forgetsErased,
+      hasDeadline: !this.#keepsErased,
       resumedFrom: claim.time,
       localFirstIndex: () => Math.min(log.firstIndex, log.segmentInfos()[0]?.firstIndex ?? Infinity),
       log: (level, fields, message) => this.#log(level, fields, message),
