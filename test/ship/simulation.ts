@@ -102,7 +102,8 @@ export class Simulation {
   async #startWriter(fs: SimulatedFileSystem, wal: Wal<string>, claim: ShipOptions = {}): Promise<void> {
     const store = this.#connect()
     const objectMaxBytes = this.#random(3) === 0 ? 64 << 10 : 1 << 20
-    const options = { ...claim, retention: { maxAgeMs: WINDOW_MS }, objectMaxBytes, requestTimeoutMs: 500 }
+    const refreshMs = this.counts.restarts % 2 === 0 ? 2 * DAY_MS : undefined
+    const options = { ...claim, retention: { maxAgeMs: WINDOW_MS, refreshMs }, objectMaxBytes, requestTimeoutMs: 500 }
     this.#owner = { fs, wal, store, shipper: await this.#fixture.drive(this.#fixture.ship(wal, options, store)) }
     await this.#flush()
   }
