@@ -1,7 +1,6 @@
-import type { LogBackend } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
-import { keyRule } from '../core/keys.js'
+import { COMMAND, keyRule } from '../core/keys.js'
 import type { SharedWal } from '../core/shared-types.js'
 import type { Wal } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, objectWith, rules, show, wrongType } from '../core/validate.js'
@@ -80,10 +79,8 @@ export function aggregates<State, Out, In = Out>(
   const required = { ...rules.function, required: true } as const
   checkOptions('aggregates()', options, { initial: required, evolve: required, maxCached: integerOf(0) })
   const { initial, evolve, maxCached = 10_000 } = options
-  const log = internalsOf(wal)!.log as LogBackend<Out, In>
-  // A shared log has no `lastIndex`, so each command of a key waits for the commit of the one before it.
-  const states = new KeyStates(wal as Wal<Out, In>, log, { initial, evolve, maxCached })
-  const commands = new Commands(wal as Wal<Out, In>, log, states)
+  const states = new KeyStates(wal as Wal<Out, In>, { initial, evolve, maxCached })
+  const commands = new Commands(wal as Wal<Out, In>, states)
   const updateRules = { expectedVersion: integerOf(0) }
   return {
     async load(key) {
@@ -136,13 +133,11 @@ interface Conflict {
  */
 class Commands<State, Out, In> {
   readonly #wal: Wal<Out, In>
-  readonly #log: LogBackend<Out, In>
   readonly #states: KeyStates<State, Out, In>
   readonly #queues = new Map<string, KeyQueue<State>>()
 
-  constructor(wal: Wal<Out, In>, log: LogBackend<Out, In>, states: KeyStates<State, Out, In>) {
+  constructor(wal: Wal<Out, In>, states: KeyStates<State, Out, In>) {
     this.#wal = wal
-    this.#log = log
     this.#states = states
   }
 
@@ -198,16 +193,13 @@ class Commands<State, Out, In> {
     queue: KeyQueue<State>,
     turn: Turn,
   ): Promise<KeyState<State> | Conflict> {
-    // The version check alone would accept other entries that reached the same version after a truncation.
-    const removal = this.#log.pendingRemoval(base.firstIndex)
-    if (removal !== undefined) await removal
-    if (removal !== undefined || !this.#states.isValid(base)) return { conflict: lostHistory(key) }
-
+    if (!this.#states.isValid(base)) return { conflict: lostHistory(key) }
     // Before the append, so that an event that cannot be decoded or evolved is never stored.
-    const { next, isExact } = this.#states.predict(key, base, events)
-    const previousIndex = this.#wal.lastIndex
-    const appended = this.#wal.appendBatch(events, { key, expectedVersion: base.version })
-    if (isExact && this.#wal.lastIndex > previousIndex) {
+    const { next, payloads, isExact } = this.#states.predict(key, base, events)
+    const options = { key, expectedVersion: base.version, [COMMAND]: { payloads, baseIndex: base.lastIndex } }
+    const appended = this.#wal.appendBatch(events, options)
+    // A shared log has no `lastIndex`, so there each command of a key waits for the commit of the one before it.
+    if (isExact && this.#wal.lastIndex === next.lastIndex) {
       const settle = (isCommitted: boolean) => {
         if (queue.pending?.next === next) queue.pending = undefined
         if (isCommitted) this.#states.remember(key, next)
@@ -238,7 +230,6 @@ class Commands<State, Out, In> {
       const entries = await this.#wal.getRange(range.firstIndex, range.lastIndex)
       const next = entries.reduce((state, entry) => this.#states.apply(state, entry), base)
       if (!this.#states.isValid(next)) throw lostHistory(key)
-      this.#states.remember(key, next)
       return next
     } catch (cause) {
       // Any other code would tell the caller that it is safe to repeat the command.

@@ -1,9 +1,10 @@
-import { decodeData } from '../codec/encodings/encoding.js'
-import type { LogBackend } from '../core/backend.js'
+import { decodeData, encodeOwned } from '../codec/encodings/encoding.js'
+import type { ReadableLog } from '../core/backend.js'
 import { deletesKey } from '../core/deletions.js'
 import type { WalError } from '../core/errors.js'
+import { internalsOf } from '../core/internals.js'
 import { findLatest } from '../core/keys.js'
-import type { Entry, EntryMetadata, Wal } from '../core/types.js'
+import type { Encoding, Entry, EntryMetadata, Wal } from '../core/types.js'
 import { systemClock } from '../util/clock.js'
 
 /** The state of a key after one of its entries, and the history that it came from. */
@@ -29,7 +30,7 @@ interface StatesConfig<State, Out> {
 /** One listener per log, so that discarded instances of aggregates() leave nothing behind. */
 const truncationCounters = /* @__PURE__ */ new WeakMap<object, { count: number }>()
 
-function truncationCounter(log: LogBackend<unknown, never>): { count: number } {
+function truncationCounter(log: ReadableLog<unknown>): { count: number } {
   const existing = truncationCounters.get(log)
   if (existing !== undefined) return existing
   const counter = { count: 0 }
@@ -48,17 +49,17 @@ function truncationCounter(log: LogBackend<unknown, never>): { count: number } {
  */
 export class KeyStates<State, Out, In> {
   readonly #wal: Wal<Out, In>
-  readonly #log: LogBackend<Out, In>
+  readonly #log: ReadableLog<Out>
   readonly #config: StatesConfig<State, Out>
   readonly #truncations: { count: number }
   /** Least recently used first. */
   readonly #cache = new Map<string, KeyState<State>>()
 
-  constructor(wal: Wal<Out, In>, log: LogBackend<Out, In>, config: StatesConfig<State, Out>) {
+  constructor(wal: Wal<Out, In>, config: StatesConfig<State, Out>) {
     this.#wal = wal
-    this.#log = log
+    this.#log = internalsOf(wal)!.log as ReadableLog<Out>
     this.#config = config
-    this.#truncations = truncationCounter(log)
+    this.#truncations = truncationCounter(this.#log)
   }
 
   /** Whether the log still has every entry that the state was built from. It may also have newer ones. */
@@ -135,8 +136,8 @@ export class KeyStates<State, Out, In> {
    * Returns the state after `events`, if they are the next entries of the log. Each event is encoded and decoded, as
    * for a replay. `isExact` is false if an `upcast` looked at metadata that only the stored entry has.
    */
-  predict(key: string, base: KeyState<State>, events: readonly In[]): { next: KeyState<State>; isExact: boolean } {
-    const log = this.#log
+  predict(key: string, base: KeyState<State>, events: readonly In[]) {
+    const encoding = this.#log.encoding as Encoding<In, Out>
     let isExact = true
     const watcher: ProxyHandler<EntryMetadata> = {
       get(target, name) {
@@ -145,20 +146,16 @@ export class KeyStates<State, Out, In> {
       },
     }
     let next = base
-    let index = log.lastIndex
-    for (const event of events) {
-      const { buffer, byteOffset, length } = log.encode(event, { key })
+    const payloads = Array.from(events, event => encodeOwned(encoding, event))
+    let index = this.#log.lastIndex
+    for (const payload of payloads) {
       const version = next.version + 1
       const metadata = { index: ++index, term: 0, timestamp: systemClock.now(), checksum: 0, key, version }
-      const data = decodeData(
-        log.encoding,
-        Buffer.from(buffer, byteOffset, length),
-        index,
-        new Proxy(metadata, watcher),
-      )
+      // A copy, because a decoder may modify its input.
+      const data = decodeData(encoding, Buffer.from(payload), index, new Proxy(metadata, watcher))
       next = this.apply(next, { index, key, version, data })
     }
-    return { next, isExact }
+    return { next, payloads, isExact }
   }
 
   #initial(): KeyState<State> {

@@ -1,6 +1,6 @@
 import type { EventEmitter } from 'node:events'
 import type { WalError } from './errors.js'
-import type { KeyIndex, ProducerLease, ProducerStates } from './keys.js'
+import type { CommandOptions, KeyIndex, ProducerLease, ProducerStates } from './keys.js'
 import type {
   BackupReport,
   Chunk,
@@ -322,7 +322,10 @@ export interface BatchEntry extends ConditionalEntryOptions {
 }
 
 /** `key` and `expectedVersion` are a condition on the entire batch. They do not set the key of its entries. */
-export interface AcceptBatchOptions extends AcceptConditions, Pick<BatchEntry, 'key' | 'expectedVersion'> {
+export interface AcceptBatchOptions
+  extends AcceptConditions,
+    CommandOptions,
+    Pick<BatchEntry, 'key' | 'expectedVersion'> {
   /** Stores the given versions and producer state without checking them. For copies of another log. */
   verbatim?: boolean
   /** 16 hex digits, stored with every entry of the batch. */
@@ -390,8 +393,6 @@ export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T>, Consu
   /** Durably replaces all producers, after the entries accepted so far. Atomic only per producer. */
   replaceProducers(states: ProducerStates): Promise<void>
   truncateBefore(index: number): Promise<void>
-  /** If a queued head truncation will remove the entry, returns a promise for its completion. */
-  pendingRemoval(index: number): Promise<void> | undefined
   truncateAfter(index: number): Promise<void>
   reset(nextIndex: number): Promise<void>
   /** Seals the active segment. Resolves with undefined if it was empty. */

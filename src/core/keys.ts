@@ -47,6 +47,25 @@ export interface ProducerLease {
   release(): void
 }
 
+export const COMMAND: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.command')
+
+/** What aggregates() adds to the options of appendBatch(). A symbol, so that wrappers of a log pass it on. */
+export interface CommandOptions {
+  readonly [COMMAND]?:
+    | {
+        /** The encoded events, which the new state was computed from. Encoding them again could give other bytes. */
+        readonly payloads: readonly Uint8Array[]
+        /** The index that the key's last entry must have, or 0. After a truncation, others can reuse its version. */
+        readonly baseIndex: number
+      }
+    | undefined
+}
+
+export function keyRewritten(key: string, version: number): WalError {
+  const message = `The entries of key '${key}' were truncated while a command was running. Nothing was appended. Reload the key and retry.`
+  return new WalError('WAL_WRONG_EXPECTED_VERSION', message, { key, expected: version })
+}
+
 /** An inclusive range of log indexes. */
 export interface IndexBounds {
   readonly firstIndex: number

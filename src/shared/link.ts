@@ -33,7 +33,9 @@ export interface LinkedStream {
   interrupt(): void
 }
 
-type AppendConditions = Pick<AcceptBatchOptions, 'key' | 'expectedVersion' | 'expectedLastIndex' | 'producer'>
+type AppendConditions = Pick<AcceptBatchOptions, 'key' | 'expectedVersion' | 'expectedLastIndex' | 'producer'> & {
+  base?: string
+}
 
 /** Keeps a client connected to whichever process owns the log, and tries to take the lock while there is none. */
 export class Link {
@@ -128,7 +130,7 @@ export class Link {
   /** Queues a batch. Throws synchronously if it is invalid. */
   append(
     batch: readonly (EntryInput<Uint8Array> & { deletesKey?: boolean })[],
-    { key, expectedVersion, expectedLastIndex, producer: given }: AppendConditions,
+    { key, expectedVersion, expectedLastIndex, base, producer: given }: AppendConditions,
     { stream, waits, signal }: Pick<AppendRequest, 'stream' | 'waits'> & { signal?: AbortSignal | undefined },
   ): Promise<IndexRange> {
     this.assertUsable()
@@ -147,7 +149,7 @@ export class Link {
     })
     const producer = given && { ...given, sequence: String(checkSequence(given.sequence)) }
     return this.calls.call<IndexRange>(
-      { op: 'append', entries, key, expectedVersion, expectedLastIndex, producer, stream, waits },
+      { op: 'append', entries, key, expectedVersion, expectedLastIndex, base, producer, stream, waits },
       { payloads: batch.map(entry => entry.data), signal },
     )
   }

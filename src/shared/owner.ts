@@ -1,7 +1,8 @@
+import { parsePosition } from '../consumers/position.js'
 import { checkSequence, copyEntryOptions } from '../core/entry.js'
 import { reasonOf, WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
-import { keyRule, type ProducerLease } from '../core/keys.js'
+import { COMMAND, keyRule, type ProducerLease } from '../core/keys.js'
 import type { ResolvedOptions } from '../core/options.js'
 import type { ShareOptions } from '../core/shared-types.js'
 import type { HealthReport, Wal } from '../core/types.js'
@@ -281,7 +282,10 @@ class Session {
         deletesKey: entry.deletesKey === true,
         ...copyEntryOptions(entry),
       }))
-      const range = log.acceptEncoded(entries, { key, expectedVersion, expectedLastIndex, producer, lease })
+      const command =
+        request.base === undefined ? undefined : { payloads: data, baseIndex: this.#indexAt(request.base) }
+      const options = { key, expectedVersion, expectedLastIndex, producer, lease, [COMMAND]: command }
+      const range = log.acceptEncoded(entries, options)
       result = key === undefined ? range : { ...range, version: log.acceptedVersion(key) }
       committed = range.count > 0 ? log.acknowledged(range.lastIndex) : producer && log.producerCommitted(producer.id)
     } catch (error) {
@@ -291,6 +295,11 @@ class Session {
     }
     await committed
     return result
+  }
+
+  /** Returns -1, which is no entry's index, if a truncation has removed the entry at the position. */
+  #indexAt(position: string): number {
+    return internalsOf(this.#owner.wal)!.consumers.isValidPosition(position) ? parsePosition(position)!.index : -1
   }
 
   async #execute(request: Exclude<Request, AppendRequest>): Promise<unknown> {

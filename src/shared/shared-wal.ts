@@ -6,6 +6,7 @@ import { checkName } from '../consumers/name.js'
 import { batchEntries, checkKey } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { type AppendSeries, internalsOf, setInternals } from '../core/internals.js'
+import { COMMAND, type CommandOptions } from '../core/keys.js'
 import type {
   AppendOptions,
   BatchOptions,
@@ -65,8 +66,6 @@ export class SharedWalImpl<T> {
     this.#link = link
     this.#reader = follower.wal
     this.#barrier = new ReadBarrier(link, follower.log)
-    // What aggregates() needs beyond a follower. A follower sees a head truncation only when it is complete.
-    Object.assign(follower.log, { encode: link.encode.bind(link), pendingRemoval: () => undefined })
     const shared = { health: () => this.#health(), appendSeries: () => this.#appendSeries() }
     setInternals(this, { ...internalsOf(follower.wal)!, shared })
   }
@@ -118,12 +117,16 @@ export class SharedWalImpl<T> {
     return sharedWritable(this.#link, options)
   }
 
-  #append(entries: readonly EntryInput<unknown>[], options: AppendOptions): Promise<IndexRange> {
-    const { signal } = options
+  #append(entries: readonly EntryInput<unknown>[], options: AppendOptions & CommandOptions): Promise<IndexRange> {
+    const { signal, [COMMAND]: command } = options
     signal?.throwIfAborted()
     this.#link.assertUsable()
-    const encoded = entries.map(entry => ({ ...entry, data: this.#link.encode(entry.data) }))
-    return this.#link.append(encoded, options, { signal })
+    const encoded = entries.map((entry, i) => ({
+      ...entry,
+      data: command?.payloads[i] ?? this.#link.encode(entry.data),
+    }))
+    const base = command?.baseIndex ? internalsOf(this)!.consumers.positionAt(command.baseIndex) : undefined
+    return this.#link.append(encoded, base === undefined ? options : { ...options, base }, { signal })
   }
 
   #appendSeries(): AppendSeries {

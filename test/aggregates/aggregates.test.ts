@@ -1,7 +1,12 @@
+import { renameSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import fc from 'fast-check'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { aggregates, json, WalError } from '../../src/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
-import { checkAgainstReplay, type Event, history } from '../contract/aggregates-suite.js'
+import { checkAgainstReplay, type Event, freshReplay, history } from '../contract/aggregates-suite.js'
+import { openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { until, walError } from '../helpers/waiting.js'
 
 async function setup() {
@@ -95,6 +100,39 @@ test('does not retry WAL_OUTCOME_UNKNOWN, and then sees the stored events', asyn
     'WAL_OUTCOME_UNKNOWN',
   )
   expect(await store.load('a')).toEqual({ state: ' a1:1', version: 1 })
+})
+
+test('stores the bytes that the state was computed from, if encoding again would give others', async () => {
+  const { wal, store } = await setup()
+  let calls = 0
+  const { state } = await store.update('a', () => [{ toJSON: () => ({ id: `call${++calls}` }) } as never])
+  expect(state).toBe(` a1:${(await wal.get(1)).data.id}`)
+})
+
+test('equals a fresh replay after a restore in which other entries reuse the versions', () => {
+  const commands = fc.array(fc.constantFrom('a', 'b'), { maxLength: 4 })
+  const property = fc.asyncProperty(commands, commands, commands, async (kept, lost, added) => {
+    const root = tempDirectory('aggregates')
+    onTestFinished(() => rmSync(root, { recursive: true }))
+    const [directory, backup] = [join(root, 'log'), join(root, 'backup')]
+    const original = await openLog(directory, { encoding: json<Event>() })
+    const stale = aggregates(original, history)
+    await Promise.all(kept.map(key => stale.update(key, saw => [{ id: 'kept', saw }])))
+    await original.backup(backup)
+    await Promise.all(lost.map(key => stale.update(key, saw => [{ id: 'lost', saw }])))
+    await original.close()
+    rmSync(directory, { recursive: true })
+    renameSync(backup, directory)
+
+    await using restored = await openLog(directory, { encoding: json<Event>() })
+    const store = aggregates(restored, history)
+    await Promise.all(added.map(key => store.update(key, saw => [{ id: 'added', saw }])))
+    for (const key of ['a', 'b']) {
+      expect(await store.load(key)).toEqual(await freshReplay(restored, key))
+      await walError(stale.load(key), 'WAL_CLOSED')
+    }
+  })
+  return fc.assert(property, { numRuns: 4 })
 })
 
 test('rejects invalid arguments', async () => {

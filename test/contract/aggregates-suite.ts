@@ -2,6 +2,7 @@ import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { aggregates } from '../../src/aggregates/aggregates.js'
 import { json } from '../../src/codec/encodings/encoding.js'
+import type { SharedWal } from '../../src/core/shared-types.js'
 import type { EntryMetadata, Wal } from '../../src/core/types.js'
 import { walError } from '../helpers/waiting.js'
 import type { FixtureFactory } from './fixture.js'
@@ -18,7 +19,7 @@ export const history = {
 }
 
 /** Also checks that every stored command was decided on the entries that precede it. */
-async function freshReplay(wal: Wal<Event>, key: string) {
+export async function freshReplay(wal: Wal<Event>, key: string) {
   let state = ''
   const entries = await wal.replay({ key }).toArray()
   // A command that precedes a snapshot was decided on entries that are now deleted.
@@ -47,7 +48,7 @@ const upcasts = {
 
 /** Runs rounds of concurrent operations on one log, and compares every key with a fresh replay after each round. */
 export async function checkAgainstReplay(
-  open: (encoding: ReturnType<typeof json<Event>>) => Promise<Wal<Event>>,
+  open: (encoding: ReturnType<typeof json<Event>>) => Promise<Wal<Event> & { client?: SharedWal<Event> }>,
   { truncations, numRuns }: { truncations: readonly Operation[]; numRuns: number },
 ): Promise<void> {
   const step = fc.tuple(fc.constantFrom<Operation>(...writes, ...truncations), fc.constantFrom('a', 'b'), fc.nat(3))
@@ -59,7 +60,7 @@ export async function checkAgainstReplay(
     fc.constantFrom(0, 1, 10, 10),
     async (rounds, upcast, maxCached) => {
       await using wal = await open(json<Event>({ upcast }))
-      const store = aggregates(wal, { ...history, maxCached })
+      const store = aggregates(wal.client ?? wal, { ...history, maxCached })
       const refused = new Error('refused')
       let ids = 0
       const run = (operation: Operation, key: string, n: number): Promise<unknown> => {

@@ -64,10 +64,6 @@ export abstract class WritableLog<In> {
     return this.writer.acceptEncoded(entries, options)
   }
 
-  pendingRemoval(index: number): Promise<void> | undefined {
-    return this.writer.pendingRemoval(index)
-  }
-
   appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange> {
     return this.writer.appendBatch(entries, options)
   }

@@ -1,0 +1,50 @@
+import { describe, expect, test } from 'vitest'
+import { aggregates, type Encoding, json, type Wal } from '../../src/index.js'
+import type { SharedWal, ShareOptions } from '../../src/shared/index.js'
+import { deferred } from '../../src/util/waiters.js'
+import { checkAgainstReplay, type Event, history } from '../contract/aggregates-suite.js'
+import { IS_WINDOWS } from '../helpers/platform.js'
+import { sharedFixture } from '../shared/helpers.js'
+
+async function setup(encoding: Encoding<Event>) {
+  const { share } = sharedFixture()
+  const owning = deferred<Wal<Event>>()
+  const options = { encoding } as ShareOptions
+  const owner = await share({ ...options, onOwner: wal => owning.resolve(wal as Wal<Event>) })
+  const client = (await share(options)) as SharedWal<Event>
+  return { owner, client, owned: await owning.promise }
+}
+
+describe.runIf(!IS_WINDOWS)('aggregates() on a client of a shared log', () => {
+  /** Commands go through the client. The other operations and the reference replay use the owner's log. */
+  async function open(encoding: Encoding<Event>) {
+    const { owner, client, owned } = await setup(encoding)
+    const close = () => client.close().then(() => owner.close())
+    return Object.assign(owned, { client, [Symbol.asyncDispose]: close })
+  }
+
+  test('equals a fresh replay under truncations and deletions', () =>
+    checkAgainstReplay(open, {
+      truncations: ['truncateAfter', 'truncateBefore', 'reset', 'deleteKey', 'trim'],
+      numRuns: 4,
+    }))
+
+  test('returns the states of a fresh replay from concurrent commands', () =>
+    checkAgainstReplay(open, { truncations: [], numRuns: 2 }))
+
+  test.each(['truncateAfter', 'truncateBefore'] as const)(
+    'decides again if %s() lets another entry reuse the version',
+    async method => {
+      const { client, owned } = await setup(json())
+      await owned.append({ id: 'old' }, { key: 'a' })
+      const { state } = await aggregates(client, history).update('a', saw => {
+        if (saw.includes('old')) {
+          void owned[method](method === 'truncateAfter' ? 0 : 2)
+          void owned.append({ id: 'new' }, { key: 'a' })
+        }
+        return [{ id: 'x' }]
+      })
+      expect(state).toBe(' a1:new a2:x')
+    },
+  )
+})
