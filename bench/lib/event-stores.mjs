@@ -1,5 +1,5 @@
 // Keyed events in walrus-wal and in an SQLite table with a unique index on key and version.
-import { cpSync } from 'node:fs'
+import { cpSync, rmSync } from 'node:fs'
 import { rawJsonEncoding, serializedJson } from './data.mjs'
 import { openSqlite } from './stores.mjs'
 
@@ -18,6 +18,19 @@ export async function createLog(walrus, directory, { events, keys }) {
   const wal = await walrus.openWal(directory, { encoding: rawJsonEncoding, sync: 'never' })
   await fillLog(wal, events, i => ({ key: accountKey(i, keys) }))
   await wal.close()
+}
+
+/** The files that a kill -9 would leave behind: a copy of a log that is still open. */
+export async function createCrashedLog(walrus, directory, { events, keys }) {
+  const source = `${directory}-open`
+  const wal = await walrus.openWal(source, { encoding: rawJsonEncoding, sync: 'never' })
+  await fillLog(wal, events, i => ({ key: accountKey(i, keys) }))
+  await wal.sync()
+  // This commit records that the others are durable, so recovery need not copy them.
+  await wal.append(serializedJson(0))
+  cpSync(source, directory, { recursive: true })
+  await wal.close()
+  rmSync(source, { recursive: true })
 }
 
 export const INSERT_EVENT = 'INSERT INTO events (key, version, data) VALUES (?, ?, ?)'

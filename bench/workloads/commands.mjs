@@ -5,7 +5,15 @@ import { cpSync, mkdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { payloads, rawJsonEncoding, serializedJson, times } from '../lib/data.mjs'
-import { accountKey, copyFixture, createLog, createTable, fillLog, INSERT_EVENT } from '../lib/event-stores.mjs'
+import {
+  accountKey,
+  copyFixture,
+  createCrashedLog,
+  createLog,
+  createTable,
+  fillLog,
+  INSERT_EVENT,
+} from '../lib/event-stores.mjs'
 import { openSqlite } from '../lib/stores.mjs'
 
 const CALLERS = 64
@@ -127,7 +135,8 @@ const hasNoAggregates = ({ walrus }) => walrus.aggregates === undefined && 'a bu
 
 const commandWorkload = (service, history, { peer = 'sqlite', perCaller } = {}) => ({
   unit: 'µs CPU',
-  warmUpMs: 1000,
+  // V8 needs about 40,000 commands to optimize this path.
+  warmUpMs: 2000,
   skip: service === 'aggregates' ? hasNoAggregates : undefined,
   contenders: {
     'walrus-wal': commandContender(service, history, perCaller),
@@ -144,9 +153,8 @@ function restartWorkload({ crash }) {
     const keys = scaled(RESTART_HISTORY.keys)
     const history = { events: 20 * keys, keys }
     const [original, copy] = ['original', 'copy'].map(folder => join(directory, folder))
-    cpSync(await context.fixture(fixtureId(history), path => create(context, path, history)), original, {
-      recursive: true,
-    })
+    mkdirSync(original)
+    await create(context, original, history)
     let runs = 0
     const run = path => {
       const options = { name, root, directory: path, key: accountKey(runs++, keys), crash }
@@ -154,7 +162,8 @@ function restartWorkload({ crash }) {
       assert.ok(Number(stdout) > 0, stderr)
       return Number(stdout)
     }
-    run(original)
+    // An SQLite database shows signs of a crash only after a process was killed while it was open.
+    if (name === 'SQLite') run(original)
     if (!crash) return () => run(original)
     // Recovery seals the segment, so each round needs its own copy.
     return () => {
@@ -166,7 +175,9 @@ function restartWorkload({ crash }) {
   return {
     unit: 'ms CPU',
     contenders: {
-      'walrus-wal': contender('walrus-wal', ({ walrus }, path, history) => createLog(walrus, path, history)),
+      'walrus-wal': contender('walrus-wal', ({ walrus }, path, history) =>
+        (crash ? createCrashedLog : createLog)(walrus, path, history),
+      ),
       SQLite: contender('SQLite', (_, path, history) => createTable(path, history)),
     },
   }

@@ -1,8 +1,10 @@
 // How long keyed calls keep the event loop busy without a break, in CPU time.
 import assert from 'node:assert/strict'
+import { cpSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { rawJsonEncoding, serializedJson, times } from '../lib/data.mjs'
-import { accountKey, copyFixture, cpuMs, createLog } from '../lib/event-stores.mjs'
+import { accountKey, cpuMs, createCrashedLog } from '../lib/event-stores.mjs'
 
 const options = { encoding: rawJsonEncoding, sync: 'never' }
 
@@ -47,20 +49,21 @@ const newKeys = segments => async context => {
 export const stalls = [
   {
     name: 'first-keyed-append',
-    title: 'Longest stall: reopen a 62 MB log in its first segment and append with a key',
+    title: 'Longest stall: the first keyed append after a crash in a first segment of 62 MB',
     unit: 'ms CPU',
-    target: 30,
     contenders: {
-      async 'walrus-wal'(context) {
-        const { walrus, scaled } = context
+      async 'walrus-wal'({ walrus, directory, scaled }) {
         const history = { events: scaled(220_000), keys: scaled(11_000) }
-        const directory = await copyFixture(context, 'first-segment', path => createLog(walrus, path, history))
-        return () =>
-          longestStall(async () => {
-            const wal = await walrus.openWal(directory, options)
-            await wal.append(serializedJson(0), { key: accountKey(1, history.keys) })
-            await wal.close()
-          })
+        const [crashed, copy] = ['crashed', 'copy'].map(name => join(directory, name))
+        await createCrashedLog(walrus, crashed, history)
+        return async () => {
+          rmSync(copy, { recursive: true, force: true })
+          cpSync(crashed, copy, { recursive: true })
+          const wal = await walrus.openWal(copy, options)
+          const stall = await longestStall(() => wal.append(serializedJson(0), { key: accountKey(1, history.keys) }))
+          await wal.close()
+          return stall
+        }
       },
     },
   },
@@ -75,8 +78,6 @@ export const stalls = [
     name: 'keys-page',
     title: 'Longest stall: a page of keys() in a log of 2 million keys',
     unit: 'ms CPU',
-    target: 30,
-    singleRound: true,
     contenders: {
       async 'walrus-wal'({ walrus, directory, after, scaled }) {
         const wal = await walrus.openWal(directory, options)

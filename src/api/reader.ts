@@ -36,7 +36,7 @@ import { readable } from '../streams/readable.js'
 import { abortable } from '../util/abort.js'
 import { systemClock } from '../util/clock.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
-import { sortedPrefix } from '../util/sorted.js'
+import { sortedDistinct } from '../util/sorted.js'
 import { eventStream } from './sse.js'
 
 const signalRules = { signal: rules.signal }
@@ -227,8 +227,8 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
   }
 
   async *#sortedKeys({ prefix = '', after, limit = Infinity }: KeysOptions): AsyncGenerator<string, void, undefined> {
-    const keys = await this.#keyIndex().keys(prefix, this.#committedRange())
-    yield* await sortedPrefix(after === undefined ? keys : keys.filter(key => key > after), limit)
+    const isWanted = (key: string) => key.startsWith(prefix) && (after === undefined || key > after)
+    yield* await sortedDistinct(this.#keyIndex().keys(isWanted, this.#committedRange()), limit)
   }
 
   async lastSequence(producerId: string): Promise<bigint | undefined> {

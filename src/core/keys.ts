@@ -4,6 +4,8 @@ import { type OptionRule, optionsOf, rules } from './validate.js'
 
 /** Maximum UTF-8 size of a key or producer id. Its stored length is one byte. */
 export const MAX_KEY_BYTES = 255
+/** Keys that a listing reads between two event loop iterations. */
+export const PAGE_KEYS = 4096
 /** Bounds the producer snapshot, which every segment repeats. */
 export const MAX_PRODUCERS = 1024
 export const MAX_SEQUENCE = 0xffff_ffff_ffff_ffffn
@@ -105,8 +107,11 @@ export interface KeyIndex {
    * between that entry and the next. Later commits may mutate the result.
    */
   producersAt(index: number): ProducerStates
-  /** The distinct keys in the range that start with `prefix` and are not deleted, in any order. */
-  keys(prefix: string, range: IndexBounds): Promise<string[]>
+  /**
+   * The wanted keys in the range that are not deleted, in any order. Different pages may repeat a key. The event loop
+   * runs after each page.
+   */
+  keys(isWanted: (key: string) => boolean, range: IndexBounds): AsyncIterable<string[]>
   /** Runs lookups without blocking for long. `read` is restarted after each slice of a rebuild. */
   query<R>(read: () => R): Promise<R>
 }

@@ -1,5 +1,5 @@
 import { randomInt } from 'node:crypto'
-import { type IndexBounds, type KeyPageRequest, type KeyVisitor, MAX_KEY_BYTES } from '../core/keys.js'
+import { type IndexBounds, type KeyPageRequest, type KeyVisitor, MAX_KEY_BYTES, PAGE_KEYS } from '../core/keys.js'
 import { readPostings, selectPostings } from '../core/postings.js'
 
 const PAGE_ENTRIES = 1024
@@ -82,16 +82,20 @@ export class KeyTable {
     return this.#field(index, SEQ)
   }
 
-  keys(prefix: string, { firstIndex, lastIndex }: IndexBounds): string[] {
-    const keys: string[] = []
-    for (let record = 1; record < this.#end; record = this.#recordEnd(record)) {
-      let index = this.#records.readDoubleLE(record)
-      while (index > lastIndex) index = this.#field(index, PREVIOUS)
-      if (index < firstIndex) continue
-      const key = this.#records.toString('utf8', record + KEY_AT, this.#recordEnd(record))
-      if (key.startsWith(prefix)) keys.push(key)
+  /** Yields pages of keys. The table may change between two pages. */
+  *keys({ firstIndex, lastIndex }: IndexBounds): Generator<string[], void> {
+    const [records, end] = [this.#records, this.#end]
+    for (let record = 1; record < end; ) {
+      const keys: string[] = []
+      for (let count = 0; count < PAGE_KEYS && record < end; count++) {
+        const keyEnd = record + KEY_AT + records[record + KEY_AT - 1]!
+        let index = records.readDoubleLE(record)
+        while (index > lastIndex) index = this.#field(index, PREVIOUS)
+        if (index >= firstIndex) keys.push(records.toString('utf8', record + KEY_AT, keyEnd))
+        record = keyEnd
+      }
+      yield keys
     }
-    return keys
   }
 
   /** Frees the memory of earlier entries, and of the keys that have no others. Visits every key. */
@@ -99,6 +103,8 @@ export class KeyTable {
     for (const pageNumber of this.#pages.keys())
       if ((pageNumber + 1) * PAGE_ENTRIES <= firstIndex) this.#pages.delete(pageNumber)
     this.#paged = undefined
+    // A copy, because keys() may be reading the records that are about to move.
+    this.#records = Buffer.from(this.#records)
     let end = 1
     for (let record = 1, next = 0; record < this.#end; record = next) {
       next = this.#recordEnd(record)

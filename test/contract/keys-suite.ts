@@ -145,6 +145,23 @@ export function keysSuite(createFixture: FixtureFactory): void {
       expect(await collectData(wal.replay({ key: 'a' }))).toEqual(['z'])
     })
 
+    test('keys() pages through more keys than it reads between two event loop iterations', async () => {
+      const wal = await createFixture().open()
+      const keys = Array.from({ length: 5000 }, (_, i) => `k${(i * 7919) % 5000}`)
+      await wal.appendEntries([...keys, ...keys.slice(0, 50)].map(key => ({ data: '', key })))
+      keys.sort()
+      expect(await wal.keys().toArray()).toEqual(keys)
+      let turns = 0
+      let counter = setImmediate(function count() {
+        turns++
+        counter = setImmediate(count)
+      })
+      const page = await wal.keys({ after: keys[99]!, limit: 3 }).toArray()
+      clearImmediate(counter)
+      expect(page).toEqual(keys.slice(100, 103))
+      expect(turns).toBeGreaterThanOrEqual(2)
+    })
+
     test('keys() lists each matching key once, sorted', async () => {
       const wal = await createFixture().open()
       await wal.appendEntries(['order-2', 'user-1', 'order-1', 'order-2'].map(key => ({ data: 'x', key })))

@@ -36,6 +36,7 @@ import {
   type RecordFraming,
   type ScanStop,
   type SegmentHeader,
+  type StoredKeyVisitor,
   UNKNOWN_INCOMPATIBLE_FLAGS,
 } from '../record/format.js'
 import {
@@ -55,7 +56,7 @@ import {
   skipFrames,
   writeCommitHeader,
 } from './commit.js'
-import { ENTRY_HEADER_BYTES, entryAt, hasKeyPrefix, TRANSACTION_ID_BYTES } from './entry.js'
+import { ENTRY_HEADER_BYTES, entryAt, hasKeyPrefix, TRANSACTION_ID_BYTES, tryVisitKeys } from './entry.js'
 
 /*
  * The binary layout of commits. Little endian, aligned to 8 bytes.
@@ -274,6 +275,11 @@ export class BinaryFormat implements Format {
     for (let i = 0; i < count; i++)
       if ((words[((slots[i]! & POSITION_MASK) >> 2) + 2]! & FLAG_ERASED) !== 0) return true
     return false
+  }
+
+  tryVisitKeys(window: Window, found: EntryPositions, firstIndex: number, visit: StoredKeyVisitor): boolean {
+    assertChecked(window, found, { from: 0, to: found.count, firstIndex })
+    return tryVisitKeys(window, found, firstIndex, visit)
   }
 
   materializeByPrefix(window: Window, found: EntryPositions, range: EntrySlice, prefix: Buffer): Entry<Buffer>[] {

@@ -1,9 +1,16 @@
 import { KEY_PREFIX_BYTES } from '../../core/entry.js'
 import type { Entry } from '../../core/types.js'
 import { type BufferLocation, BufferView } from '../bytes/buffers.js'
-import type { Window } from '../bytes/memory.js'
+import { type EntryPositions, POSITION_MASK, type Window } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
-import { ATTRIBUTE_FLAGS, FLAG_HAS_KEY, FLAG_IN_TRANSACTION } from '../record/format.js'
+import {
+  ATTRIBUTE_FLAGS,
+  FLAG_HAS_HEADERS,
+  FLAG_HAS_KEY,
+  FLAG_HAS_PRODUCER,
+  FLAG_IN_TRANSACTION,
+  type StoredKeyVisitor,
+} from '../record/format.js'
 import { unpackAttributes } from '../record/stored-payload.js'
 
 /* Entries of the binary format. See binary.ts for the layout. */
@@ -34,9 +41,44 @@ export function entryAt(window: Window, location: BufferLocation, position: numb
 export function hasKeyPrefix({ bytes, words }: Window, position: number, prefix: Buffer): boolean {
   const flags = words[(position >> 2) + 2]!
   if ((flags & FLAG_HAS_KEY) === 0) return false
-  const transactionBytes = (flags & FLAG_IN_TRANSACTION) === 0 ? 0 : TRANSACTION_ID_BYTES
-  const keyAt = position + ENTRY_HEADER_BYTES + transactionBytes + KEY_PREFIX_BYTES
+  const keyAt = payloadAt(position, flags) + KEY_PREFIX_BYTES
   if (bytes[keyAt - 1]! < prefix.length) return false
   for (let i = 0; i < prefix.length; i++) if (bytes[keyAt + i] !== prefix[i]) return false
   return true
+}
+
+/** Implements `Format.tryVisitKeys`. */
+export function tryVisitKeys(
+  window: Window,
+  { slots, count }: EntryPositions,
+  firstIndex: number,
+  visit: StoredKeyVisitor,
+): boolean {
+  const { bytes, words } = window
+  for (let i = 0; i < count; i++) if (!hasPlainKeyOrNone(window, slots[i]! & POSITION_MASK)) return false
+  for (let i = 0; i < count; i++) {
+    const position = slots[i]! & POSITION_MASK
+    const flags = words[(position >> 2) + 2]!
+    if ((flags & FLAG_HAS_KEY) === 0) continue
+    const at = payloadAt(position, flags)
+    visit(bytes, at + KEY_PREFIX_BYTES - 1, firstIndex + i, words[at >> 2]!)
+  }
+  return true
+}
+
+/** A plain key is ASCII, lies within its entry, has a version from 1 to 2^31 - 1, and deletes nothing. */
+function hasPlainKeyOrNone({ bytes, words }: Window, position: number): boolean {
+  const flags = words[(position >> 2) + 2]!
+  if ((flags & ATTRIBUTE_FLAGS & ~(FLAG_HAS_KEY | FLAG_HAS_PRODUCER | FLAG_HAS_HEADERS)) !== 0) return false
+  if ((flags & FLAG_HAS_KEY) === 0) return true
+  const at = payloadAt(position, flags)
+  const keyAt = at + KEY_PREFIX_BYTES
+  const end = keyAt + bytes[keyAt - 1]!
+  if (!(end > keyAt && end <= at + words[(position >> 2) + 1]!)) return false
+  for (let i = keyAt; i < end; i++) if (bytes[i]! >= 0x80) return false
+  return words[at >> 2]! > 0 && words[(at >> 2) + 1] === 0
+}
+
+function payloadAt(position: number, flags: number): number {
+  return position + ENTRY_HEADER_BYTES + ((flags & FLAG_IN_TRANSACTION) === 0 ? 0 : TRANSACTION_ID_BYTES)
 }

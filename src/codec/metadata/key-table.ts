@@ -1,4 +1,4 @@
-import { type IndexBounds, MAX_KEY_BYTES } from '../../core/keys.js'
+import { type IndexBounds, MAX_KEY_BYTES, PAGE_KEYS } from '../../core/keys.js'
 import type { Postings } from '../../core/postings.js'
 import { crc32 } from '../bytes/crc32.js'
 import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from './block.js'
@@ -16,7 +16,7 @@ import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from './block.js'
  *   deletions  if any entry has a first version: a second table of just those entries, whose postings hold that
  *              number instead of the version. Its offsets are relative to its own header.
  *
- * Only the directory stays in memory, at 2.25 bytes per key. Every byte that a lookup uses is checksummed, because no
+ * Only the directory stays in memory, at 2.25 bytes per key plus up to 6 KiB. Every byte that a lookup uses is checksummed, because no
  * entry checksum would expose a wrong "absent".
  */
 const MAGIC = 'WALRUSKY'
@@ -31,6 +31,11 @@ const BLOCK_BYTES = BLOCK_POSTINGS * POSTING_BYTES
 const KEYS_PER_BUCKET = 32
 /** A filter block has 64 bits, which gives 16 bits per key. */
 const KEYS_PER_FILTER_BLOCK = 4
+/**
+ * A table gets one block per key up to this size. Small segments come in large numbers, a new key asks every filter,
+ * and each false positive costs a read.
+ */
+const SMALL_FILTER_BLOCKS = 1024
 /** Postings that `encode` writes between two yields. */
 const ENCODE_SLICE = 16_384
 
@@ -60,11 +65,18 @@ export class HashedKey {
   }
 
   set(key: string): this {
+    this.bytes[0] = this.bytes.write(key, 1)
+    return this.setStored(this.bytes, 0)
+  }
+
+  setStored(stored: Uint8Array, at: number): this {
     const { bytes } = this
-    const length = bytes.write(key, 1)
-    bytes[0] = length
+    const length = stored[at]!
     let hash = this.#seed
-    for (let i = 0; i <= length; i++) hash = mix(hash ^ bytes[i]!)
+    for (let i = 0; i <= length; i++) {
+      bytes[i] = stored[at + i]!
+      hash = mix(hash ^ bytes[i]!)
+    }
     this.hash = hash
     return this
   }
@@ -107,10 +119,16 @@ function grow<T extends Int32Array | Float64Array>(array: T, minLength: number):
   return grown
 }
 
+interface KeyPage {
+  keys: string[]
+  next: number | undefined
+}
+
 export interface KeyTable {
   /** The result is valid until the next call on any table. */
   find(key: HashedKey): Postings | undefined
-  keys(): string[]
+  /** A page of keys. `from` is 0 or the `next` of the previous page, which is undefined after the last one. */
+  keys(from: number): KeyPage
   /** The entries that have a first version, which takes the place of the version. Undefined if there are none. */
   readonly deletions: KeyTable | undefined
 }
@@ -191,10 +209,11 @@ export class KeyMemtable implements KeyTable {
     }
   }
 
-  keys(): string[] {
+  keys(from: number): KeyPage {
     const keys: string[] = []
-    for (let at = 0; at < this.#keysEnd; at += 1 + this.#keys[at]!) keys.push(keyAt(this.#keys, at))
-    return keys
+    let at = from
+    for (; at < this.#keysEnd && keys.length < PAGE_KEYS; at += 1 + this.#keys[at]!) keys.push(keyAt(this.#keys, at))
+    return { keys, next: at < this.#keysEnd ? at : undefined }
   }
 
   #findSlot(key: HashedKey): number {
@@ -238,7 +257,7 @@ export class KeyMemtable implements KeyTable {
     const keyCount = this.#rowsEnd / ROW_WORDS
     const directory = new Directory(
       Math.floor(keyCount / KEYS_PER_BUCKET) + 1,
-      Math.floor(keyCount / KEYS_PER_FILTER_BLOCK) + 1,
+      Math.max(Math.floor(keyCount / KEYS_PER_FILTER_BLOCK), Math.min(keyCount, SMALL_FILTER_BLOCKS)) + 1,
     )
     const { offsets, crcs } = directory
     offsets[0] = HEADER_BYTES + directory.bytes.length
@@ -372,21 +391,28 @@ export class StoredKeyTable implements KeyTable {
     this.deletions = start === 0 ? undefined : new StoredKeyTable(identity, readDeletions)
   }
 
+  /** Asks only the Bloom filter, so it needs no I/O and never throws. */
+  lacks(key: HashedKey): boolean {
+    return !this.#directory.mayContain(key.hash)
+  }
+
   find(key: HashedKey): Postings | undefined {
-    if (!this.#directory.mayContain(key.hash)) return undefined
+    if (this.lacks(key)) return undefined
     const { bytes, length } = this.#readBucket(this.#directory.bucket(key.hash))
     let at = 0
     while (at < length && !key.isAt(bytes, at)) at += 1 + bytes[at]! + RECORD_BYTES
     return at < length ? new StoredPostings(this.#firstIndex, this.#read, bytes, at + 1 + bytes[at]!) : undefined
   }
 
-  keys(): string[] {
+  keys(from: number): KeyPage {
     const keys: string[] = []
-    for (let bucket = 0; bucket < this.#directory.crcs.length; bucket++) {
+    const buckets = this.#directory.crcs.length
+    let bucket = from
+    for (; bucket < buckets && keys.length < PAGE_KEYS; bucket++) {
       const { bytes, length } = this.#readBucket(bucket)
       for (let at = 0; at < length; at += 1 + bytes[at]! + RECORD_BYTES) keys.push(keyAt(bytes, at))
     }
-    return keys
+    return { keys, next: bucket < buckets ? bucket : undefined }
   }
 
   /** Whether all postings are in the range. The table of a truncated segment may list removed entries. */

@@ -80,7 +80,15 @@ export interface Format {
   hasStubs?(window: Window, found: EntryPositions): boolean
   /** Like `materialize`, for only the entries whose key starts with `prefix`. Absent if keys must be parsed first. */
   materializeByPrefix?(window: Window, found: EntryPositions, range: EntrySlice, prefix: Buffer): Entry<Buffer>[]
+  /**
+   * Visits the keys of a verified window without decoding its entries. Returns false, and visits none, if an entry needs
+   * `materialize`: a deletion, an erased entry, or a key that may be malformed.
+   */
+  tryVisitKeys?(window: Window, found: EntryPositions, firstIndex: number, visit: StoredKeyVisitor): boolean
 }
+
+/** Receives a key in its stored form: `bytes[at]` is its length, and its UTF-8 bytes follow. */
+export type StoredKeyVisitor = (bytes: Buffer, at: number, index: number, version: number) => void
 
 /** Progress of `readRun`, which verifies entry checksums but not commit headers. */
 export interface EntryRun {

@@ -83,6 +83,14 @@ export class OffsetTables {
     return toSparseIndex(segment, table, sizes.indexIntervalBytes)
   }
 
+  /** Takes the table from a scan that had another purpose, if it is complete. */
+  adopt(segment: Segment, table: EntryPositions): void {
+    if (segment.offsets !== undefined || !isComplete(segment, table)) return
+    segment.offsets = table
+    this.#config.onScanned(segment)
+    this.#touch(segment)
+  }
+
   indexWritten(segment: Segment): void {
     this.#unindexed.delete(segment)
   }

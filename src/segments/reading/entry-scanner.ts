@@ -1,11 +1,24 @@
-import { type ProducerRecord, type ScanState, startScan } from '../../codec/bytes/memory.js'
-import type { Format } from '../../codec/record/format.js'
+import {
+  type EntryPositions,
+  type ProducerRecord,
+  type ScanState,
+  startScan,
+  type Window,
+} from '../../codec/bytes/memory.js'
+import type { Format, StoredKeyVisitor } from '../../codec/record/format.js'
 import type { Entry } from '../../core/types.js'
 import type { FileSystem } from '../../file-system/types.js'
 import type { Segment, SegmentEnd } from '../model/segment.js'
 import { openSegmentSync } from './open-segment.js'
 import { ScanFailure, startSegmentScan, walkSegment } from './scan.js'
 import { runWalkSync } from './window.js'
+
+/** Consecutive verified entries. */
+export interface ScannedEntries {
+  readonly window: Window
+  readonly found: EntryPositions
+  readonly firstIndex: number
+}
 
 /**
  * Passes each entry of one segment to a callback, exactly once and in order. Entries come from the file, one window at
@@ -17,6 +30,10 @@ export class EntryScanner {
   readonly #onEntry: (entry: Entry<Buffer>) => void
   /** If set, receives the producer records, in file order with the entries. */
   onRecord: ((record: ProducerRecord) => void) | undefined
+  /** If set, replaces the entry callback wherever the format can supply keys without decoding the entries. */
+  onKey: StoredKeyVisitor | undefined
+  /** If set, receives the offset of each entry that is read from the file. */
+  offsets: EntryPositions | undefined
   #state: ScanState
 
   constructor(fs: FileSystem, format: Format, segment: Segment, onEntry: (entry: Entry<Buffer>) => void) {
@@ -44,10 +61,10 @@ export class EntryScanner {
     const { index: firstIndex, offset, batch } = this.#state
     const records: ProducerRecord[] = []
     const state = { ...this.#state, batch: { ...batch }, limit: segment.end.offset, producerRecords: records }
-    let entries: Entry<Buffer>[] = []
-    const hasProgress = () => (this.onRecord === undefined ? entries.length > 0 : state.offset > offset)
+    let scanned: ScannedEntries | undefined
+    const hasProgress = () => (this.onRecord === undefined ? scanned!.found.count > 0 : state.offset > offset)
     const scan = walkSegment(format, segment, state, (window, found) => {
-      entries = format.materialize(window, found, { from: 0, to: found.count, firstIndex })
+      scanned = { window, found, firstIndex }
       return hasProgress() ? 'stop' : undefined
     })
     const file = openSegmentSync(this.#fs, segment.path, segment.end.offset)
@@ -56,7 +73,9 @@ export class EntryScanner {
     } finally {
       file.closeSync()
     }
-    if (!hasProgress()) throw new ScanFailure(segment, { kind: 'end' })
+    if (scanned === undefined || !hasProgress()) throw new ScanFailure(segment, { kind: 'end' })
+    const entries = this.#decode(scanned)
+    this.offsets?.pushScaled(scanned.found, scanned.window.start, format.alignment)
     let done = 0
     for (const record of records) {
       while (done < entries.length && entries[done]!.index <= record.index) this.#onEntry(entries[done++]!)
@@ -68,10 +87,16 @@ export class EntryScanner {
   }
 
   /** Takes the entries of the commit at the end of `segment`, unless earlier entries are still unread. */
-  committed({ end }: Segment, entries: readonly Entry<Buffer>[]): void {
-    if (entries[0]!.index !== this.nextIndex) return
-    for (const entry of entries) this.#onEntry(entry)
+  committed({ end }: Segment, entries: ScannedEntries): void {
+    if (entries.firstIndex !== this.nextIndex) return
+    for (const entry of this.#decode(entries)) this.#onEntry(entry)
     this.skipTo(end)
+  }
+
+  /** Returns no entries if `onKey` has taken them. */
+  #decode({ window, found, firstIndex }: ScannedEntries): Entry<Buffer>[] {
+    if (this.onKey !== undefined && this.#format.tryVisitKeys?.(window, found, firstIndex, this.onKey)) return []
+    return this.#format.materialize(window, found, { from: 0, to: found.count, firstIndex })
   }
 
   /** Continues after the commit that ends at `end`, without reading up to it. */

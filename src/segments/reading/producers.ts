@@ -10,11 +10,10 @@ import {
   type ProducerState,
   type ProducerStates,
 } from '../../core/keys.js'
-import type { Entry } from '../../core/types.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { nextTurn } from '../../util/timers.js'
 import type { Segment, SegmentEnd } from '../model/segment.js'
-import { EntryScanner } from './entry-scanner.js'
+import { EntryScanner, type ScannedEntries } from './entry-scanner.js'
 import { openSegmentSync } from './open-segment.js'
 import { ScanFailure } from './scan.js'
 import { runWalkSync, type Walk } from './window.js'
@@ -123,10 +122,10 @@ export class ProducerReader {
   }
 
   /** Applies the writer's commit that follows `previousEnd`, which saves reading it back. */
-  committed(active: Segment, previousEnd: SegmentEnd, content: Entry<Buffer>[] | ProducerChange): void {
+  committed(active: Segment, previousEnd: SegmentEnd, content: ScannedEntries | ProducerChange): void {
     const replay = this.#closest(active, active.lastIndex)
     if (replay?.scanner.offset !== previousEnd.offset) return
-    if (Array.isArray(content)) replay.scanner.committed(active, content)
+    if ('found' in content) replay.scanner.committed(active, content)
     else {
       replay.unapplied.push({ index: active.lastIndex, change: content })
       replay.scanner.skipTo(active.end)
