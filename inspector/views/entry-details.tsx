@@ -70,6 +70,7 @@ export function EntryDetails({ index, lastIndex }: { index: number | undefined; 
           ['Time', formatTime(entry.timestamp)],
           ['Key', entry.key && <KeyLink key="key" entry={entry} />],
           ['Version', entry.version],
+          ['Deletes versions below', entry.firstVersion],
           ['Term', entry.term || undefined],
           ['Checksum', entry.checksum.toString(16).padStart(8, '0')],
           ['Transaction', entry.transactionId],

@@ -101,7 +101,7 @@ function stoppedAt(recordNumber: number, cause: unknown, { lengthPrefixed }: Opt
 }
 
 /** Records are validated and stored unchanged. Only `structured` has to wrap them, as a string or a Buffer. */
-function payloadConverter(name: string, { lengthPrefixed }: Options): (record: Buffer) => Uint8Array {
+export function payloadConverter(name: string, { lengthPrefixed }: Options): (record: Buffer) => Uint8Array {
   const encoding = encodingNamed(name)
   if (name === 'structured') return record => encoding.encode(lengthPrefixed ? record : text().decode(record))
   return record => {

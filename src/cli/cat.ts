@@ -52,8 +52,9 @@ export async function run([directory]: [string], options: Options, context: Cont
 }
 
 async function noteMissingVersions(reader: WalReader<Buffer>, key: string): Promise<void> {
-  for await (const { version } of reader.replay({ key, from: 'start', limit: 1, skipGaps: true }))
-    if (version !== 1) note(`walrus: the retained history of '${key}' starts at version ${version}`)
+  const { first, last } = await reader.versions(key)
+  if (first > last && last > 0) note(`walrus: '${key}' was deleted at version ${last}`)
+  else if (first > 1) note(`walrus: the retained history of '${key}' starts at version ${first}`)
 }
 
 function parseRange(options: Options) {

@@ -76,9 +76,10 @@ function tableRow(index: string, time: string, data: string): string {
 }
 
 function preview(entry: Entry<Buffer>, encoding: PayloadEncoding): string {
-  const { data, key, version } = entry
+  const { data, key, version, firstVersion } = entry
   const text = payloadText(entry, encoding)?.text ?? `<${data.length} bytes> ${data.toString('hex', 0, 16)}`
-  return key === undefined ? text : `[${key} v${version}] ${text}`
+  const deletion = firstVersion === undefined ? '' : `, deletes below v${firstVersion}`
+  return key === undefined ? text : `[${key} v${version}${deletion}] ${text}`
 }
 
 function hexDump({ index, data }: Entry<Buffer>): string {

@@ -22,6 +22,7 @@ const commands = {
   restore: () => import('./restore.js'),
   'verify-archive': () => import('./verify-archive.js'),
   bench: () => import('./bench.js'),
+  'delete-key': () => import('./delete-key.js'),
   doctor: () => import('./doctor.js'),
   completion: () => import('./completion.js'),
 }
@@ -161,6 +162,13 @@ function writingCommands(program: Command): void {
     .option('--lock-timeout <ms>', 'how long to wait for the writer lock (default: 0)')
     .addOption(forceUnlock())
     .action(action('append'))
+  program
+    .command('delete-key <directory> <key>')
+    .description('append an entry that deletes all versions of a key; their bytes stay on disk')
+    .requiredOption('--data <payload>', 'payload of that entry, which consumers receive; JSON in a JSON log')
+    .option('--yes', 'do not ask for confirmation')
+    .addOption(forceUnlock())
+    .action(action('delete-key'))
   program
     .command('repair <directory>')
     .description('compare repair strategies and copy the recoverable entries to a new log')

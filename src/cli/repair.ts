@@ -1,10 +1,10 @@
-import { createInterface } from 'node:readline/promises'
 import type { RepairReport } from '../core/types.js'
 import { repairWal } from '../integrity/repair.js'
+import { confirm } from './confirm.js'
 import { oneOf } from './parse.js'
 import { note, print } from './print.js'
 import { withProgress } from './progress.js'
-import { type Context, Exit, UsageError } from './run.js'
+import { type Context, UsageError } from './run.js'
 import { countText, linesText, plural } from './text.js'
 
 interface Options {
@@ -53,17 +53,4 @@ function planLines({ strategy, keptEntries, lostRanges, warnings, consumers }: R
       return `  consumer ${name}: checkpoint ${change} ${repairedIndex}`
     }),
   ]
-}
-
-async function confirm(question: string, { signal }: Context): Promise<void> {
-  if (!process.stdin.isTTY)
-    throw new UsageError('cannot ask for confirmation without a terminal. Pass --yes or --dry-run.')
-  const terminal = createInterface({ input: process.stdin, output: process.stderr })
-  try {
-    // Ctrl+C and Ctrl+D reject the question.
-    const answer = await terminal.question(`${question} [y/N] `, { signal }).catch(() => 'no')
-    if (!/^y(es)?$/i.test(answer.trim())) throw new Exit(1)
-  } finally {
-    terminal.close()
-  }
 }

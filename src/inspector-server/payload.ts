@@ -49,10 +49,11 @@ function fitsJson(value: unknown): boolean {
  * reproduce them exactly.
  */
 export function entryJson(entry: Entry<Buffer>, encoding: PayloadEncoding): string {
-  const { index, term, timestamp, checksum, transactionId, key, version, headers } = entry
+  const { index, term, timestamp, checksum, transactionId, key, version, firstVersion, headers } = entry
   let line = `{"index":${index},"term":${term},"timestamp":${timestamp},"checksum":${checksum}`
   if (transactionId !== undefined) line += `,"transactionId":${JSON.stringify(transactionId)}`
   if (key !== undefined) line += `,"key":${JSON.stringify(key)},"version":${version}`
+  if (firstVersion !== undefined) line += `,"firstVersion":${firstVersion}`
   if (headers !== undefined) line += `,"headers":${JSON.stringify(headers)}`
   const payload = payloadText(entry, encoding)
   let isExact = payload !== undefined && !needsDecoding(encoding)

@@ -22,6 +22,23 @@ it('lists keys and reads one key while the writer is running', async () => {
   expect(err).toContain('version 2')
 })
 
+it('deletes a key only with confirmation and a payload that readers can decode', async () => {
+  await walrus('append log --encoding json --key a', '1\n2\n')
+  const deleteKey = (rest: string) => walrus(`delete-key log ${rest}`)
+  expect(await deleteKey('a --data {}')).toMatchObject({ status: 1, err: expect.stringContaining('--yes') })
+  expect(await deleteKey('a --data { --yes')).toMatchObject({ status: 1, err: expect.stringContaining('--data') })
+  expect(await deleteKey('b --data {} --yes')).toMatchObject({ status: 1, err: expect.stringContaining('no entries') })
+  expect(await indexes('cat log')).toEqual([1, 2])
+  for (const err of ['entry 3', 'already deleted'])
+    expect(await deleteKey('a --data {} --yes')).toMatchObject({ status: 0, err: expect.stringContaining(err) })
+  expect(await walrus('cat log --key a --format ndjson')).toMatchObject({
+    out: '',
+    err: expect.stringContaining('was deleted'),
+  })
+  const { out } = await walrus('cat log --from 3 --format ndjson')
+  expect(JSON.parse(out)).toMatchObject({ key: 'a', version: 3, firstVersion: 4, data: {} })
+})
+
 it('stores each line once when append --producer is rerun', async () => {
   const append = (input: string) => walrus('append log --encoding json --producer import', input)
   expect((await append('1\n2\n')).status).toBe(0)

@@ -1,0 +1,44 @@
+import { openWal } from '../api/open.js'
+import { bytes } from '../codec/encodings/encoding.js'
+import { joinSharedWal } from '../shared/share.js'
+import { payloadConverter } from './append.js'
+import { confirm } from './confirm.js'
+import { logger, storedSettings } from './open.js'
+import { note } from './print.js'
+import { type Context, UsageError } from './run.js'
+import { countText, escapeControls, plural } from './text.js'
+
+interface Options {
+  data: string
+  yes?: boolean
+  forceUnlock?: boolean
+}
+
+export async function run([directory, key]: [string, string], options: Options, context: Context): Promise<void> {
+  const { encoding: name, format } = await storedSettings(directory)
+  const payload = toPayload(name, options.data)
+  const common = { encoding: { ...bytes(), name }, logger, signal: context.signal }
+  const { forceUnlock } = options
+  const wal = (await joinSharedWal(directory, common)) ?? (await openWal(directory, { ...common, format, forceUnlock }))
+  try {
+    const { first, last } = await wal.versions(key)
+    const label = `'${escapeControls(key)}'`
+    if (last === 0) throw new UsageError(`key ${label} has no entries`)
+    if (first > last) return note(`${label} is already deleted`)
+    const entries = `${plural(last - first + 1, 'entry', 'entries')} of ${label}`
+    if (!options.yes) await confirm(`Delete ${entries}?`, context)
+    // In a shared log, the key may have grown since the question.
+    const index = await wal.deleteKey(key, payload, { expectedVersion: last })
+    note(`deleted ${entries} with entry ${countText(index)}; their bytes are still on disk`)
+  } finally {
+    await wal.close()
+  }
+}
+
+function toPayload(encoding: string, data: string): Uint8Array {
+  try {
+    return payloadConverter(encoding, {})(Buffer.from(data))
+  } catch (error) {
+    throw new UsageError(`--data is not valid for the encoding ${encoding}: ${(error as Error).message}`)
+  }
+}
