@@ -10,8 +10,11 @@ type Posting = { reference: string; cents: number }
 const openLedger = (directory: string) => openWal(directory, { encoding: json<Posting>() })
 
 async function loadAccount(wal: Wal<Posting>, key: string) {
+  // A deleted key has a version but no entries. Read it first, so that it is never newer than the balance.
+  const version = await wal.version(key)
   const postings = await wal.replay({ key }).toArray()
-  return { balance: postings.reduce((sum, { data }) => sum + data.cents, 0), version: postings.at(-1)?.version ?? 0 }
+  const balance = postings.reduce((sum, { data }) => sum + data.cents, 0)
+  return { balance, version: postings.at(-1)?.version ?? version }
 }
 
 /** Resolves to true once the transfer is durable, or to false if funds are insufficient. */
@@ -62,4 +65,10 @@ if (isChild) {
   }
   assert.equal(total, 1_000)
   console.log(`The balances add up to the deposit of ${total} cents.`)
+
+  await wal.deleteKey('bob', { reference: 'closed', cents: 0 })
+  const { balance, version } = await loadAccount(wal, 'bob')
+  assert.equal(balance, 0)
+  await wal.append({ reference: 'reopened', cents: 0 }, { key: 'bob', expectedVersion: version })
+  console.log(`After its deletion, the account of bob was empty at version ${version} and could be opened again.`)
 }

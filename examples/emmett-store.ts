@@ -50,13 +50,16 @@ export async function openEventStore(directory: string): Promise<WalrusEventStor
   }
 
   async function readStream(key: string, options: ReadOptions = {}) {
-    const currentStreamVersion = await checkVersion(key, options.expectedStreamVersion)
+    const { first, last } = await wal.versions(key)
+    const currentStreamVersion = BigInt(last)
+    assertExpectedVersionMatchesCurrent(currentStreamVersion, options.expectedStreamVersion, 0n)
     const { from = 0n, maxCount = currentStreamVersion, to = from + maxCount, schema } = options
     // Stop at the version that is returned, even if the stream has grown since.
-    const limit = Math.min(Number(to), Number(currentStreamVersion)) - Number(from)
-    const entries = limit > 0 ? await wal.replay({ key, fromVersion: Number(from) + 1, limit }).toArray() : []
+    const fromVersion = Math.max(first, Number(from) + 1)
+    const limit = Math.min(Number(to), last) + 1 - fromVersion
+    const entries = limit > 0 ? await wal.replay({ key, fromVersion, limit }).toArray() : []
     const events = upcastRecordedMessages(entries.map(toRecordedEvent), schema?.versioning)
-    return { currentStreamVersion, events, streamExists: currentStreamVersion > 0n }
+    return { currentStreamVersion, events, streamExists: last > 0 }
   }
 
   function toRecordedEvent({ index, key, version, data }: Entry<StoredEvent>): RecordedEvent {
@@ -75,7 +78,7 @@ export async function openEventStore(directory: string): Promise<WalrusEventStor
     if (events.length === 0) {
       return { nextExpectedStreamVersion: await checkVersion(key, expected), createdNewStream: false }
     }
-    // Streams are never deleted, so this check need not be atomic with the append.
+    // A deleted key keeps its version, so this check need not be atomic with the append.
     if (expected === 'STREAM_EXISTS') await checkVersion(key, expected)
     const exact = expected === 'STREAM_DOES_NOT_EXIST' ? 0n : expected
     const expectedVersion = typeof exact === 'bigint' ? Number(exact) : undefined
@@ -91,12 +94,14 @@ export async function openEventStore(directory: string): Promise<WalrusEventStor
 
   async function aggregateStream(key: string, { evolve, initialState, read }: AggregateOptions) {
     const { events, streamExists, currentStreamVersion: latest } = await readStream(key, read)
-    const from = read?.from ?? 0n
+    const lastDeleted = events.length > 0 ? 0n : BigInt((await wal.versions(key)).first - 1)
+    const from = read?.from !== undefined && read.from > lastDeleted ? read.from : lastDeleted
     // Return the version of the state, so that an append based on a partial read conflicts.
     const currentStreamVersion = events.at(-1)?.metadata.streamPosition ?? (from < latest ? from : latest)
     return { currentStreamVersion, state: events.reduce(evolve, initialState()), streamExists }
   }
 
+  // A deleted stream is empty but exists. Otherwise Emmett would expect version 0 and conflict forever.
   const streamExists = async (key: string) => (await wal.version(key)) > 0
   const store = { wal, readStream, appendToStream, aggregateStream, streamExists, close: () => wal.close() }
   // Emmett lets each caller choose the event type, which a store cannot verify.

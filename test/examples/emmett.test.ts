@@ -158,3 +158,17 @@ it('returns a distinct version for each concurrent unconditional append', async 
     { nextExpectedStreamVersion: 2n, createdNewStream: false },
   ])
 })
+
+it('loads a deleted stream as empty, and accepts the next command on it', async () => {
+  const counter = { evolve: (count: number) => count + 1, initialState: () => 0 }
+  await adapter.appendToStream('s', [booked(1), booked(2)])
+  await adapter.wal.deleteKey('s', { type: 'Erased', data: {} })
+  const loaded = await adapter.aggregateStream('s', counter)
+  expect(loaded).toEqual({ state: 0, currentStreamVersion: 3n, streamExists: true })
+  await CommandHandler<number, Booked>(counter)(adapter, 's', () => booked(3))
+  expect(await adapter.aggregateStream('s', counter)).toEqual({
+    state: 1,
+    currentStreamVersion: 4n,
+    streamExists: true,
+  })
+})
