@@ -194,12 +194,22 @@ export class Harness {
     this.#accept(entries, () => this.wal.appendEntries(input, this.#signalOption), isValid)
   }
 
-  /** Appends a batch with random keys, and with the next sequence of `producerId` if given. */
-  keyedBatch(count: number, producerId?: string): void {
+  /**
+   * Appends a batch with random keys, and with the next sequence of `producerId` if given. With `kept`, its first entry
+   * deletes all but so many versions of its key.
+   */
+  keyedBatch(count: number, producerId?: string, kept?: number): void {
     const entries = this.oracle.withVersions(
       this.#entries(count).map(entry => ({ ...entry, key: KEYS[this.random.below(3)] })),
+      position => (position === 0 ? kept : undefined),
     )
-    const input = entries.map(({ data, term, timestamp, key }) => ({ data, term, timestamp, key }))
+    const input = entries.map(({ data, term, timestamp, key, deletes, firstVersion }) => ({
+      data,
+      term,
+      timestamp,
+      key,
+      firstVersion: deletes ? firstVersion : undefined,
+    }))
     const producer =
       producerId === undefined
         ? undefined

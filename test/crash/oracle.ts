@@ -10,6 +10,14 @@ export interface ModelEntry {
   readonly headers?: string | undefined
   readonly key?: string | undefined
   readonly version?: number | undefined
+  readonly firstVersion?: number | undefined
+  /** Set if the append passes `firstVersion`. Otherwise the log adds it after a deletion of the key. */
+  readonly deletes?: boolean
+}
+
+/** The lowest version of a key that these entries do not delete. */
+export function firstVersionOf(entries: readonly ModelEntry[], key: string | undefined): number {
+  return entries.reduce((first, entry) => (entry.key === key ? Math.max(first, entry.firstVersion ?? 1) : first), 1)
 }
 
 /** Matches any version. Used when retention may or may not have removed the key's earlier entries. */
@@ -131,14 +139,23 @@ export class Oracle {
     return this.#states.at(-1)!
   }
 
-  /** Assigns the versions that these entries get if they are appended next. */
-  withVersions(entries: readonly ModelEntry[]): ModelEntry[] {
-    const versions = new Map(this.current.entries.map(({ key, version }) => [key, version]))
-    return entries.map(entry => {
+  /**
+   * Assigns the versions that these entries get if they are appended next. If `keptBy` returns a number, that entry
+   * deletes all but so many versions of its key.
+   */
+  withVersions(entries: readonly ModelEntry[], keptBy?: (position: number) => number | undefined): ModelEntry[] {
+    const newest = new Map(this.current.entries.map(entry => [entry.key, entry]))
+    return entries.map((entry, i) => {
       if (entry.key === undefined) return entry
-      const version = this.headMayAdvance ? UNKNOWN_VERSION : (versions.get(entry.key) ?? 0) + 1
-      versions.set(entry.key, version)
-      return { ...entry, version }
+      if (this.headMayAdvance) return { ...entry, version: UNKNOWN_VERSION }
+      const previous = newest.get(entry.key)
+      const version = (previous?.version ?? 0) + 1
+      const kept = keptBy?.(i)
+      const requested = kept === undefined ? undefined : Math.max(1, version + 1 - kept)
+      const firstVersion = previous?.firstVersion === version ? Math.max(version, requested ?? 0) : requested
+      const assigned = { ...entry, version, firstVersion, deletes: requested !== undefined }
+      newest.set(entry.key, assigned)
+      return assigned
     })
   }
 
@@ -297,12 +314,22 @@ export function isSame(a: LogState, b: LogState): boolean {
   return a.entries.every((entry, i) => difference(entry, b.entries[i]!) === undefined)
 }
 
-const FIELDS = ['index', 'data', 'term', 'timestamp', 'transactionId', 'headers', 'key', 'version'] as const
+const FIELDS = [
+  'index',
+  'data',
+  'term',
+  'timestamp',
+  'transactionId',
+  'headers',
+  'key',
+  'version',
+  'firstVersion',
+] as const
 
 function difference(a: ModelEntry, b: ModelEntry): keyof ModelEntry | undefined {
   return a === b
     ? undefined
-    : FIELDS.find(field => a[field] !== b[field] && !(field === 'version' && a.version === UNKNOWN_VERSION))
+    : FIELDS.find(field => a[field] !== b[field] && !(/version/i.test(field) && a.version === UNKNOWN_VERSION))
 }
 
 function explain(found: LogState, allowed: readonly LogState[]): string {

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import type { Entry, WalReader } from '../../src/core/types.js'
-import type { LogState, ModelEntry } from './oracle.js'
+import { firstVersionOf, type LogState, type ModelEntry } from './oracle.js'
 
 /** The keys that workloads and fuzzer programs use. */
 export const KEYS = ['a', 'ab', 'ö"\n', 'k'.repeat(255)]
@@ -14,8 +14,19 @@ export function toModelEntry({
   headers,
   key,
   version,
+  firstVersion,
 }: Entry<string>): ModelEntry {
-  return { index, term, timestamp, data, transactionId, headers: headers && JSON.stringify(headers), key, version }
+  return {
+    index,
+    term,
+    timestamp,
+    data,
+    transactionId,
+    headers: headers && JSON.stringify(headers),
+    key,
+    version,
+    firstVersion,
+  }
 }
 
 /** Reads the entries and producers of an idle log, and checks that its key index agrees with the entries. */
@@ -34,25 +45,28 @@ export async function readState(wal: WalReader<string>): Promise<LogState> {
 }
 
 async function checkKeyIndex(wal: WalReader<string>, entries: readonly ModelEntry[]): Promise<void> {
-  const keys = [...new Set(entries.flatMap(entry => entry.key ?? []))].sort()
-  assert.deepEqual(await wal.keys().toArray(), keys)
+  const isLive = ({ key, version }: ModelEntry) => version! >= firstVersionOf(entries, key)
+  const newest = new Map(entries.flatMap(entry => (entry.key === undefined ? [] : [[entry.key, entry]])))
+  assert.deepEqual(await wal.keys().toArray(), [...newest.keys()].filter(key => isLive(newest.get(key)!)).sort())
   for (const key of KEYS) {
-    const expected = entries
-      .filter(entry => entry.key === key)
-      .map(({ index, version }) => ({ index, version: version! }))
-    assert.equal(await wal.version(key), expected.at(-1)?.version ?? 0)
-    if (expected.length === 0) continue
-    const firstVersion = expected[0]!.version
+    const stored = entries.filter(entry => entry.key === key)
+    const last = stored.at(-1)?.version ?? 0
+    assert.equal(await wal.version(key), last)
+    if (stored.length === 0) continue
+    const versions = stored.map(({ version }) => version)
     assert(
-      expected.every(({ version }, i) => version === firstVersion + i),
-      `versions are not consecutive: ${JSON.stringify(expected)}`,
+      versions.every((version, i) => version === versions[0]! + i),
+      `versions are not consecutive: ${versions}`,
     )
-    const found = await wal.replay({ key, ...(firstVersion > 1 && { from: 'start' }) }).toArray()
+    const firstVersion = firstVersionOf(stored, key)
+    const isComplete = versions[0]! <= firstVersion
+    assert.deepEqual(await wal.versions(key), { first: Math.max(versions[0]!, firstVersion), last })
+    const found = await wal.replay({ key, ...(!isComplete && { from: 'start' }) }).toArray()
     assert.deepEqual(
       found.map(({ index, version }) => ({ index, version })),
-      expected,
+      stored.filter(({ version }) => version! >= firstVersion).map(({ index, version }) => ({ index, version })),
     )
-    if (firstVersion === 1) continue
+    if (isComplete) continue
     await wal
       .replay({ key })
       .next()

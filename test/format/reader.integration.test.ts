@@ -201,11 +201,11 @@ describe('the Python reference reader', () => {
         await wal.append('b', { producer: { id: 'deleted', sequence: 1 } })
         await wal.deleteProducer('deleted')
         await wal.appendBatch(['c', '{}'], { key: 'ä"}\n', headers: { h: '1' }, producer: { id: 'ö"}', sequence: 5 } })
-        await wal.append('e', { key: 'k' })
+        await wal.deleteKey('k', 'e', { headers: { h: '1' } })
         await pipeline(['f'], wal.writable({ producer: { id: 'numbered' } }))
         await wal.truncateBefore(3)
       })
-      expect(read[2]).toMatchObject({ key: 'k', version: 2 })
+      expect(read[2]).toMatchObject({ key: 'k', version: 2, firstVersion: 3 })
       expect(read.at(-1)).toMatchObject({
         producers: [
           ['idle', '18446744073709551615'],

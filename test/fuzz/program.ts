@@ -81,6 +81,8 @@ export interface Program {
   /** Enables the `diskFull` steps. Most programs do not, because ENOSPC makes the checks less strict. */
   fillsDisk: boolean
   usesKeys: boolean
+  /** With `usesKeys`: some entries have a `firstVersion`. */
+  deletesKeys: boolean
   usesProducers: boolean
   faults: ProcessFaults
   steps: Step[]
@@ -108,6 +110,7 @@ export function generatePrograms(seed: number): Program[] {
     largeEvery: random.chance(0.02) ? 11 + 2 * random.below(10) : 0,
     fillsDisk: random.chance(0.2),
     usesKeys: random.chance(0.6),
+    deletesKeys: (seed + id) % 2 === 0,
     usesProducers: random.chance(0.6),
     faults: {
       killAfterMs: random.chance(0.7) ? random.below(300) : undefined,

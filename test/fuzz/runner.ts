@@ -17,7 +17,7 @@ import {
 } from '../../src/index.js'
 import { observe } from '../../src/streams/rxjs/index.js'
 import { openMemoryWal, type SimulatedFileSystem } from '../../src/testing/index.js'
-import type { Change, LogState, ModelEntry } from '../crash/oracle.js'
+import { type Change, firstVersionOf, type LogState, type ModelEntry } from '../crash/oracle.js'
 import { KEYS, readState } from '../crash/read-state.js'
 import { Violation } from '../crash/violation.js'
 import { SMALL } from '../helpers/tuning.js'
@@ -379,7 +379,8 @@ class Runner {
         transactionId,
       }
     })
-    return this.#model.oracle.withVersions(entries)
+    const deletes = (i: number) => this.#program.deletesKeys && !uniform && ((a >> 6) + i) % 4 === 0
+    return this.#model.oracle.withVersions(entries, i => (deletes(i) ? [0, 0, 1, 3][(a >> 9) % 4] : undefined))
   }
 
   /**
@@ -432,10 +433,15 @@ class Runner {
     const usesDefaultTerm = this.#model.entries.at(-1)?.term === term && !this.#model.oracle.headMayAdvance
     const options = usesDefaultTerm ? withoutTerm : { ...withoutTerm, term }
     this.#describe(`${first.index}..${last.index}`)
-    for (const { key, version } of entries) if (key) this.#describe(`${key.slice(0, 2)}#${version}`)
+    for (const { key, version, firstVersion = '' } of entries)
+      if (key) this.#describe(`${key.slice(0, 2)}#${version}/${firstVersion}`)
     if (producer) this.#describe(`${producer.id}@${producer.sequence}`)
 
     const write = () => {
+      if (op === 'append' && first.firstVersion! > first.version!) {
+        const { key, firstVersion: _, ...rest } = options
+        return wal.deleteKey(key!, first.data, rest)
+      }
       if (op === 'append' || op === 'appendSync') return wal[op](first.data, options)
       if (op === 'submit') return wal.waitForCommit(wal.submit(first.data, options)).then(() => first.index)
       if (op === 'batch')
@@ -576,12 +582,26 @@ class Runner {
     }
   }
 
+  /** Returns a function that tells whether the key has a deletion that was not yet committed at this call. */
+  #deletionCheck(key: string | undefined): () => boolean {
+    const [model, { committedIndex }] = [this.#model, this.#wal]
+    return () =>
+      model.entries.some(entry => entry.key === key && entry.firstVersion !== undefined && entry.index > committedIndex)
+  }
+
   #readKey(op: 'readKey' | 'version', key: string, b: number): void {
     const [wal, model] = [this.#wal, this.#model]
     const committed = () => model.entries.filter(entry => entry.key === key && entry.index <= wal.committedIndex)
     const before = committed()
-    const expected = before.slice(b % Math.max(1, before.length))
-    const options = { key, fromVersion: expected[0]?.version || 1, reverse: b % 3 === 0, limit: 1 + (b % 11) }
+    const firstVersion = firstVersionOf(before, key)
+    const live = before.filter(({ version }) => (version || Infinity) >= firstVersion)
+    const expected = live.slice(b % Math.max(1, live.length))
+    const isOvertaken = this.#deletionCheck(key)
+    const fromVersion =
+      expected.length === live.length && b % 2 === 0 && firstVersion > 1
+        ? undefined
+        : expected[0]?.version || firstVersion
+    const options = { key, fromVersion, reverse: b % 3 === 0, limit: 1 + (b % 11) }
     this.#describe(op === 'version' ? key.slice(0, 2) : JSON.stringify({ ...options, key: key.slice(0, 2) }))
     this.#trackRead(async since => {
       if (op === 'version') {
@@ -593,12 +613,20 @@ class Runner {
         )
         return
       }
-      const found = await wal.replay(options).toArray()
+      const found = await wal
+        .replay(options)
+        .toArray()
+        .catch(error => {
+          // Without fromVersion, the read also fails if a head truncation removed the first live version.
+          const isIncomplete = fromVersion === undefined && (live[0]?.version ?? 0) > firstVersion
+          if (!hasCode(error, 'WAL_TRUNCATED') || !(isOvertaken() || isIncomplete)) throw error
+        })
+      if (found === undefined) return
       for (const [i, entry] of found.entries()) {
         model.checkEntry(entry, since)
         assert.deepEqual([entry.key, entry.version], [key, found[0]!.version! + (options.reverse ? -i : i)])
       }
-      if (model.truncatedSince(since)) return
+      if (model.truncatedSince(since) || isOvertaken()) return
       if (options.reverse) expected.reverse()
       assert.deepEqual(
         found.map(entry => entry.index),
@@ -810,7 +838,9 @@ class Runner {
   #tail(items: AsyncIterable<Entry<string>>, from: number, delay: number, key?: string): void {
     const [wal, model] = [this.#wal, this.#model]
     const isUnread = (entry: ModelEntry): boolean =>
-      entry.index >= Math.max(tail.nextIndex, wal.firstIndex) && (key === undefined || entry.key === key)
+      entry.index >= Math.max(tail.nextIndex, wal.firstIndex) &&
+      (key === undefined || (entry.key === key && (entry.version || Infinity) >= firstVersionOf(model.entries, key)))
+    const [isOvertaken, isReadError] = [this.#deletionCheck(key), this.#readErrors()]
     const tail = { nextIndex: from, expected: () => model.entries.find(isUnread) }
     const read = async () => {
       const openedAt = model.now()
@@ -838,7 +868,7 @@ class Runner {
     }
     this.#tails.add(tail)
     void read()
-      .catch(this.#errorHandler(this.#readErrors()))
+      .catch(this.#errorHandler(error => isReadError(error) || (hasCode(error, 'WAL_TRUNCATED') && isOvertaken())))
       .finally(() => this.#tails.delete(tail))
   }
 
@@ -847,6 +877,14 @@ class Runner {
     if (!(await this.#settle())) return
     const [wal, model, follower] = [this.#wal, this.#model, this.#follower]
     await model.checkLog(wal)
+    if (this.#program.deletesKeys && !model.oracle.headMayAdvance) {
+      const live = model.entries.find(
+        ({ key, version }) => key === undefined || version! >= firstVersionOf(model.entries, key),
+      )
+      const [actual, expected] = [await wal.firstLiveIndex(), live?.index ?? model.lastIndex + 1]
+      const isHeld = wal.consumers().length > 0 || this.#backend.restore !== undefined
+      assert(isHeld ? actual <= expected : actual === expected, `firstLiveIndex() is ${actual}, expected ${expected}`)
+    }
     await this.#until(() => [...this.#tails].every(tail => tail.expected() === undefined))
     await wal.sync()
     if (this.#backend.restore) {
@@ -928,11 +966,12 @@ class Runner {
   }
 }
 
-function entryOptions({ term, timestamp, headers, key }: ModelEntry) {
+function entryOptions({ term, timestamp, headers, key, deletes, firstVersion }: ModelEntry) {
   return {
     term,
     timestamp,
     key,
+    firstVersion: deletes ? firstVersion : undefined,
     ...(headers !== undefined && { headers: JSON.parse(headers) as Record<string, string> }),
   }
 }

@@ -135,6 +135,8 @@ export const goldenLogs: readonly GoldenLog[] = [
   closed('ndjson-text', text(), textOf, { format: 'ndjson' }),
   withKeys('binary-keys', {}),
   withKeys('ndjson-keys', { format: 'ndjson' }),
+  withDeletions('binary-deletions', {}),
+  withDeletions('ndjson-deletions', { format: 'ndjson' }),
   withProducerRecords('binary-producers', {}),
   withProducerRecords('ndjson-producers', { format: 'ndjson' }),
   withHeaders('binary-headers', {}),
@@ -167,6 +169,19 @@ function withKeys(name: string, options: WalOptions): GoldenLog {
     await wal.appendBatch([2, 3], { key: 'ä"', headers: { h: '1' }, producer: { id: 'busy', sequence: 7 } })
     await wal.append(4, { key: 'a', producer: { id: 'busy', sequence: 9 } })
     await wal.truncateBefore(2)
+    return fs
+  }
+  return { name, encoding: json() as GoldenLog['encoding'], write }
+}
+
+/** A log with a deleted key and a partly deleted one, in a key table and in the active segment. */
+function withDeletions(name: string, options: WalOptions): GoldenLog {
+  const write = async (fs: SimulatedFileSystem) => {
+    await using wal = await open(fs, json(), { ...options, rotation: { maxEntries: 3 } })
+    await wal.append(1, { key: 'a' })
+    await wal.append(2, { key: 'b' })
+    await wal.deleteKey('a', 3, { headers: { h: '1' }, producer: { id: 'p', sequence: 1 } })
+    await wal.append(4, { key: 'b', firstVersion: 2 })
     return fs
   }
   return { name, encoding: json() as GoldenLog['encoding'], write }

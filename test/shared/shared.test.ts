@@ -32,6 +32,20 @@ async function pair(name?: string, options: ShareOptions = {}) {
 it.runIf(IS_WINDOWS)('is unsupported on Windows', () => walError(shareWal('log'), 'WAL_UNSUPPORTED'))
 
 describe.runIf(!IS_WINDOWS)('shareWal()', () => {
+  it('deletes keys through the owner', async () => {
+    const { client, owner, directory } = await pair()
+    const lists = aggregates(owner, { initial: () => '', evolve: (state, event) => state + event })
+    await lists.update('a', () => ['x', 'y'])
+    await walError(client.deleteKey('a', 'erased', { expectedVersion: 1 }), 'WAL_WRONG_EXPECTED_VERSION')
+    expect(await client.deleteKey('a', 'erased')).toBe(3)
+    expect([await owner.versions('a'), await client.firstLiveIndex()]).toEqual([{ first: 4, last: 3 }, 4])
+    expect(await lists.load('a')).toEqual({ state: '', version: 3 })
+    await client.appendBatch(['p', 'q'], { key: 'a', firstVersion: 5 })
+    expect(await lists.load('a')).toEqual({ state: 'q', version: 5 })
+    expect((await walrus(['delete-key', directory, 'a', '--data', '1', '--yes'])).status).toBe(0)
+    expect(await client.keys().toArray()).toEqual([])
+  })
+
   it('appends through the owner with the results and errors of Wal', async () => {
     const { owner, client, owned } = await pair('long-'.repeat(30))
     expect([owner.isOwner, client.isOwner]).toEqual([true, false])

@@ -1,7 +1,7 @@
 import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** Keyed and empty batches from idempotent producers, across rotations, truncations, a restart and a reset. */
+/** Keyed batches, deletions and empty batches from producers, across rotations, truncations, a restart and a reset. */
 export const keys: Workload = {
   name: 'keys',
   options: () => ({ rotation: { maxEntries: 4 } }),
@@ -16,13 +16,13 @@ export const keys: Workload = {
       harness.keyedBatch(2, 'main')
       harness.emptyBatch('main')
       await harness.yieldTurns(harness.random.below(4))
-      harness.keyedBatch(2, round % 2 === 0 ? 'main' : undefined)
+      harness.keyedBatch(2, round % 2 === 0 ? 'main' : undefined, round % 3)
       if (round === 0) harness.truncateAfter(harness.last - 1)
       if (round === 1) harness.truncateBefore(harness.last - 2)
       if (round === 2) harness.deleteProducer('main')
       if (round === 3) harness.reset(harness.last + 1)
       harness.emptyBatch('quiet')
-      harness.keyedBatch(1)
+      harness.keyedBatch(1, undefined, round === 0 ? 0 : undefined)
       harness.emptyBatch('quiet')
       await harness.settle()
       if (round !== 1) continue
