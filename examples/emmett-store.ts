@@ -55,9 +55,12 @@ export async function openEventStore(directory: string): Promise<WalrusEventStor
     assertExpectedVersionMatchesCurrent(currentStreamVersion, options.expectedStreamVersion, 0n)
     const { from = 0n, maxCount = currentStreamVersion, to = from + maxCount, schema } = options
     // Stop at the version that is returned, even if the stream has grown since.
-    const fromVersion = Math.max(first, Number(from) + 1)
-    const limit = Math.min(Number(to), last) + 1 - fromVersion
-    const entries = limit > 0 ? await wal.replay({ key, fromVersion, limit }).toArray() : []
+    const end = Math.min(Number(to), last)
+    const limit = end - Number(from)
+    // Without fromVersion, a replay skips deleted versions but still fails on truncated ones.
+    const fromVersion = from + 1n < first ? undefined : Number(from) + 1
+    const read = limit > 0 ? await wal.replay({ key, fromVersion, limit }).toArray() : []
+    const entries = read.filter(entry => entry.version! <= end)
     const events = upcastRecordedMessages(entries.map(toRecordedEvent), schema?.versioning)
     return { currentStreamVersion, events, streamExists: last > 0 }
   }
