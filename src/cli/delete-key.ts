@@ -29,7 +29,7 @@ export async function run([directory, key]: [string, string], options: Options, 
     if (!options.yes) await confirm(`Delete ${entries}?`, context)
     // In a shared log, the key may have grown since the question.
     const index = await wal.deleteKey(key, payload, { expectedVersion: last })
-    note(`deleted ${entries} with entry ${countText(index)}; their bytes are still on disk`)
+    note(`deleted ${entries} with entry ${countText(index)}; their bytes stay on disk until "walrus compact"`)
   } finally {
     await wal.close()
   }

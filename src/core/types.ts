@@ -807,7 +807,7 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
   /**
    * Deletes a key by appending one more entry to it, with a `firstVersion` above its own version. Key reads then return
    * nothing, and open ones fail with `WAL_TRUNCATED`. Consumers receive the entry. Versions continue, so a stale writer
-   * still conflicts. The deleted entries stay on disk, and reads in log order return them.
+   * still conflicts. The deleted entries stay on disk, and reads in log order return them, until `compact()`.
    * @returns The index of the entry.
    * @throws The errors of `append()`.
    * @example

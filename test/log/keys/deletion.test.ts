@@ -148,3 +148,18 @@ it('deletedEntries() lists the entries that a later entry hides', async () => {
   })
   await fc.assert(property, { numRuns: 40 })
 })
+
+it.each([1, 32, 63, 64])('a key read fails if the entries after its first %i are deleted and erased', async count => {
+  await using wal = await openLog(new SimulatedFileSystem())
+  await appendKeys(wal, 'a'.repeat(200))
+  const cursors = [false, true].map(reverse => wal.replay({ key: 'a', reverse, chunkMaxEntries: 1 }))
+  for (const cursor of cursors) for (let i = 0; i < count; i++) await cursor.next()
+  await wal.deleteKey('a', 'erased')
+  await wal.compact()
+  for (const cursor of cursors) expect(await walError(cursor.next(), 'WAL_TRUNCATED')).toMatchObject({ actual: 202 })
+  await wal.append('new', { key: 'a' })
+  await wal.compact()
+  await walError(wal.tail({ key: 'a', from: 2 }).next(), 'WAL_TRUNCATED')
+  expect([await versionsOf(wal), await wal.versions('a')]).toEqual([[202], { first: 202, last: 202 }])
+  expect(await wal.firstLiveIndex()).toBe(202)
+})
