@@ -39,6 +39,12 @@ if [ ! -d "$tools/kafka" ]; then
   mv "$tools/kafka.partial" "$tools/kafka"
 fi
 
+# Not a devDependency: it has 77 packages, and one test needs it.
+if [ ! -x "$tools/pm2" ]; then
+  npm install --silent --ignore-scripts --no-audit --no-fund --prefix "$tools/pm2-package" pm2@7.0.4
+  ln -sf "$tools/pm2-package/node_modules/.bin/pm2" "$tools/pm2"
+fi
+
 from_go nats-server github.com/nats-io/nats-server/v2@v2.15.3
 from_go versitygw github.com/versity/versitygw/cmd/versitygw@v1.8.0
 from_conda minio minio-server=2025.01.20.14.49.07

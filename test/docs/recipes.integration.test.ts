@@ -63,20 +63,6 @@ const drivers = {
       killPoint()
     }
     await printIfSequential(inbox, data => data.cents)`,
-  Aggregate: `
-    for (let id = 0; id < count; id++) {
-      if ((await wal.version('w' + id)) === 0) await retry(() => book('w' + id, 1))
-      await Promise.all([1, 2, 3].map(() => retry(() => book('w' + id, -1)).then(killPoint)))
-    }
-    console.log((await wal.replay({ filter: ({ data }) => data.cents < 0 }).toArray()).length)
-    await wal.close()`,
-  'Idempotent command': `
-    for (let id = 0; id < count; id++) {
-      await Promise.all([1, 2].map(() => retry(() => pay('invoice', 'command-' + id, 1))))
-      killPoint()
-    }
-    console.log((await invoices.load('invoice')).state.paid)
-    await wal.close()`,
   'Graceful shutdown': `
     while (wal.lastIndex < count) await retry(() => wal.append(String(wal.lastIndex)))
     let stopping

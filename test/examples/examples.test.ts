@@ -7,7 +7,12 @@ import { compileExamples } from './compile.js'
 
 const examples = readdirSync(fromRoot('examples')).filter(name => /^\d.*\.ts$/.test(name))
 /** These run in the integration tier. */
-const needServer = ['08-postgres-capture.ts', '09-jetstream-failover.ts', '11-kafka-ingestion.ts']
+const needServer = [
+  '06-event-sourced-service.ts',
+  '08-postgres-capture.ts',
+  '09-jetstream-failover.ts',
+  '11-kafka-ingestion.ts',
+]
 
 let compiled: string
 beforeAll(async () => {

@@ -1,0 +1,194 @@
+import { execFile } from 'node:child_process'
+import { once } from 'node:events'
+import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { type IncomingMessage, type RequestOptions, request } from 'node:http'
+import { type AddressInfo, createServer } from 'node:net'
+import { delimiter, dirname, join } from 'node:path'
+import { createInterface } from 'node:readline'
+import { json } from 'node:stream/consumers'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { promisify } from 'node:util'
+import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { requireTools } from '../helpers/machine.js'
+import { fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
+import { compileExamples } from './compile.js'
+
+const NAME = '06-event-sourced-service'
+const WORKERS = 2
+const RELOADS = 10
+const guide = readFileSync(fromRoot('docs/guides/event-sourced-service.md'), 'utf8')
+const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 100_000, interval: 50 })
+
+let script: string
+beforeAll(async () => {
+  requireTools('pm2')
+  script = join(await compileExamples('service'), `${NAME}.js`)
+})
+
+async function freePort(): Promise<number> {
+  const server = createServer()
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  const { port } = server.address() as AddressInfo
+  await once(server.close(), 'close')
+  return port
+}
+
+/** Runs the example under a private pm2 daemon, which is stopped when the test ends. */
+async function startService() {
+  const cwd = tempDirectory('pm2')
+  const port = await freePort()
+  const env = {
+    PATH: `${dirname(process.execPath)}${delimiter}${process.env['PATH']}`,
+    HOME: cwd,
+    PORT: String(port),
+    PM2_HOME: join(cwd, 'pm2'),
+    // Otherwise pm2 reports to its makers on its first run, and once a day.
+    PM2_DISCRETE_MODE: 'true',
+    PM2_DISABLE_VERSION_CHECK: 'true',
+  }
+  const pm2 = async (...args: string[]) => (await promisify(execFile)('pm2', args, { cwd, env })).stdout
+  onTestFinished(async () => {
+    await pm2('kill')
+    rmSync(cwd, { recursive: true, maxRetries: 5 })
+  })
+  // The guide's settings, with limits that suit a loaded machine.
+  const [app] = JSON.parse(/```json\n(.*?)```/s.exec(guide)![1]!).apps
+  const limits = { listen_timeout: 100_000, kill_timeout: 100_000 }
+  const apps = [{ ...app, ...limits, script, instances: WORKERS, error_file: 'errors', merge_logs: true }]
+  writeFileSync(join(cwd, 'pm2.json'), JSON.stringify({ apps }))
+  await pm2('start', 'pm2.json')
+
+  /** Each request has its own connection, so that consecutive ones reach different workers. */
+  async function open(options: RequestOptions, body?: unknown): Promise<IncomingMessage> {
+    const sent = request({ ...options, host: '127.0.0.1', port, agent: false }).end(JSON.stringify(body))
+    return (await once(sent, 'response'))[0]
+  }
+  async function call(method: string, path: string, body?: unknown) {
+    const response = await open({ method, path, signal: AbortSignal.timeout(100_000) }, body)
+    return { status: response.statusCode, body: (await json(response)) as Record<string, unknown> }
+  }
+  await eventually(async () => expect(await call('GET', '/health')).toEqual({ status: 200, body: 'ok' }))
+  return {
+    open,
+    call,
+    reload: () => pm2('reload', app.name),
+    restarts: async () => JSON.parse(await pm2('jlist')).map((worker: never) => worker['pm2_env']['restart_time']),
+    errors: () => readFileSync(join(cwd, 'errors'), 'utf8'),
+    stored: () =>
+      readdirSync(join(cwd, 'customers'), { withFileTypes: true })
+        .filter(file => file.isFile())
+        .map(file => readFileSync(join(cwd, 'customers', file.name), 'latin1'))
+        .join(),
+  }
+}
+
+type Service = Awaited<ReturnType<typeof startService>>
+
+/** Reconnects like an EventSource, until it has received the entry of `lastKey`. */
+async function subscribe({ open }: Service, lastKey: string) {
+  const feed = { indexes: [] as number[], connections: 0 }
+  let lastEventId = ''
+  const connect = () => open({ path: '/feed', headers: { 'last-event-id': lastEventId } })
+  async function read(response: IncomingMessage): Promise<boolean> {
+    expect(response.statusCode).toBe(200)
+    feed.connections++
+    let block: Record<string, string> = {}
+    try {
+      for await (const line of createInterface(response)) {
+        const [, field, value] = /^(\w+): (.*)/.exec(line) ?? []
+        if (field) block[field] = value!
+        if (line !== '') continue
+        lastEventId = block['id'] ?? lastEventId
+        const entry = block['data'] && JSON.parse(block['data'])
+        block = {}
+        if (entry) feed.indexes.push(entry.index)
+        if (entry?.key === lastKey) return true
+      }
+    } catch (error) {
+      expect(error).toMatchObject({ code: 'ECONNRESET' })
+    } finally {
+      response.destroy()
+    }
+    return false
+  }
+  async function run(first: IncomingMessage) {
+    for (let response: IncomingMessage | undefined = first; !(response && (await read(response))); )
+      response = await connect().catch(error => void expect(error).toMatchObject({ code: 'ECONNRESET' }))
+    return feed
+  }
+  return { ended: run(await connect()) }
+}
+
+it('is the program that the guide shows', () => {
+  const blocks = Array.from(guide.matchAll(/```ts.*?\n(.*?)```/gs), ([, code]) => code)
+  expect(blocks.join('\n')).toBe(readFileSync(fromRoot('examples', `${NAME}.ts`), 'utf8').replace(/^.*\n/, ''))
+})
+
+it('fails no request and serves no stale read during ten pm2 reloads under load, with a feed open', async () => {
+  const service = await startService()
+  const { call } = service
+  const feed = await subscribe(service, 'customer-last')
+  let isReloading = true
+
+  /** Returns the number of events that it appended. */
+  async function runClient(key: string): Promise<number> {
+    expect(await call('PUT', `/${key}`, { name: key })).toMatchObject({ status: 200 })
+    let cents = 0
+    do {
+      const booking = { id: `b${++cents}`, cents: 1 }
+      expect(await call('POST', `/${key}`, booking)).toMatchObject({ status: 200, body: { cents } })
+      expect(await call('GET', '/balances')).toMatchObject({ status: 200, body: { [key]: cents } })
+      expect(await call('GET', `/${key}`)).toMatchObject({ status: 200, body: { cents } })
+      await sleep(20)
+    } while (isReloading)
+    return 1 + cents
+  }
+  async function reloadAll() {
+    for (let i = 0; i < RELOADS && isReloading; i++) await service.reload()
+  }
+
+  const tasks = [reloadAll(), ...['a', 'b', 'c'].map(id => runClient(`customer-${id}`))]
+  const ends = tasks.map(task => task.finally(() => (isReloading = false)))
+  await Promise.allSettled(ends)
+  const [, ...counts] = await Promise.all(ends)
+  await call('PUT', '/customer-last', { name: 'last' })
+  const { indexes, connections } = await feed.ended
+  const length = (counts as number[]).reduce((sum, count) => sum + count, 1)
+  expect(indexes).toEqual(Array.from({ length }, (_, i) => i + 1))
+  expect(connections).toBeGreaterThan(RELOADS / 2)
+  expect(await service.restarts()).toEqual(Array(WORKERS).fill(RELOADS))
+  expect(service.errors()).toBe('')
+}, 600_000)
+
+it('checks and deduplicates commands, and erases a customer from every worker and from the files', async () => {
+  const { call, open, reload, stored, errors } = await startService()
+  const status = async (...args: Parameters<typeof call>) => (await call(...args)).status
+  async function expectInEveryWorker(path: string, body: unknown) {
+    for (let i = 0; i < 2 * WORKERS; i++) expect(await call('GET', path)).toEqual({ status: 200, body })
+  }
+
+  await call('PUT', '/customer-1', { name: 'Ada Lovelace' })
+  await call('PUT', '/customer-2', { name: 'Alan Turing' })
+  expect(await status('PUT', '/customer-2', { name: 'Eve' })).toBe(409)
+  expect(await status('POST', '/customer-3', { id: 'a', cents: 1 })).toBe(404)
+  expect(await status('POST', '/customer-1', null)).toBe(400)
+  await Promise.all([1, 2, 3].map(() => call('POST', '/customer-1', { id: 'deposit', cents: 100 })))
+  const withdrawals = ['a', 'b', 'c'].map(id => status('POST', '/customer-1', { id, cents: -60 }))
+  expect((await Promise.all(withdrawals)).sort()).toEqual([200, 409, 409])
+  await expectInEveryWorker('/balances', { 'customer-1': 40, 'customer-2': 0 })
+
+  const feedStatus = async (id: string) =>
+    (await open({ path: '/feed', headers: { 'last-event-id': id } })).resume().statusCode
+  expect(await feedStatus('not an id')).toBe(400)
+
+  expect(await status('DELETE', '/customer-1')).toBe(200)
+  await expectInEveryWorker('/customer-1', null)
+  await expectInEveryWorker('/balances', { 'customer-2': 0 })
+  // Each new owner compacts.
+  await reload()
+  await eventually(() => expect(stored().includes('Lovelace')).toBe(false))
+  expect(stored().includes('Turing')).toBe(true)
+  await expectInEveryWorker('/balances', { 'customer-2': 0 })
+  expect(errors()).not.toContain('failed')
+}, 300_000)
