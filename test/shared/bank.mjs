@@ -81,7 +81,10 @@ async function primary() {
   })
   cluster.on('exit', (exited, code) => assert.ok(code === 0 || exited.isKilled, 'a worker failed'))
   const until = async condition => {
-    while (!condition()) await sleep(5)
+    for (let polls = 0; !condition(); polls++) {
+      assert.ok(polls < 20_000, `no progress: ${condition}`)
+      await sleep(5)
+    }
   }
   const start = async () => {
     const started = cluster.fork()
@@ -89,7 +92,7 @@ async function primary() {
   }
   const stop = stopped => {
     stopped.send('stop')
-    return once(stopped, 'exit')
+    return until(() => stopped.isDead())
   }
   await Promise.all([start(), start(), start()])
   for (let round = 0; round < Number(reloads) + Number(kills); round++) {
