@@ -1,6 +1,7 @@
 import { commands } from './commands.mjs'
 import { jetstream } from './jetstream.mjs'
 import { keys } from './keys.mjs'
+import { lifecycle } from './lifecycle.mjs'
 import { operations } from './operations.mjs'
 import { jobs, peers } from './peers.mjs'
 import { stalls } from './stalls.mjs'
@@ -22,6 +23,13 @@ import { stalls } from './stalls.mjs'
  */
 
 /** @type {(Workload & { group: string })[]} */
-export const workloads = Object.entries({ jobs, peers, operations, keys, commands, stalls, jetstream }).flatMap(
-  ([group, members]) => members.map(workload => ({ ...workload, group })),
-)
+export const workloads = Object.entries({
+  jobs,
+  peers,
+  operations,
+  keys,
+  commands,
+  stalls,
+  lifecycle,
+  jetstream,
+}).flatMap(([group, members]) => members.map(workload => ({ ...workload, group })))

@@ -16,7 +16,7 @@ function mainThreadMs() {
 }
 
 /** The longest event loop iteration while `operation` runs. */
-async function longestStall(operation) {
+export async function longestStall(operation) {
   let isRunning = true
   let longest = 0
   let previous = mainThreadMs()

@@ -8,8 +8,10 @@ export function Disk({ state, samples }: ViewProps) {
   const rate = (value: number | undefined) =>
     value === undefined ? 'unknown' : `${formatBytes(value * 86_400)} per day`
   const oldest = segments.find(({ firstTimestamp }) => firstTimestamp !== undefined)?.firstTimestamp
+  const usedBytes = state.stats?.usedBytes
+  const savedBytes = segments.reduce((sum, { bytes, compressedBytes = bytes }) => sum + bytes - compressedBytes, 0)
   const facts: [string, string][] = [
-    ['Log size', formatBytes(state.stats?.usedBytes)],
+    ['Log size', formatBytes(usedBytes && usedBytes - savedBytes)],
     ['Free disk space', formatBytes(state.freeBytes)],
     ['Oldest segment starts', formatTime(oldest)],
     ['Recent write rate', rate(forecast?.recentRate)],

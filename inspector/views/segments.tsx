@@ -56,7 +56,7 @@ export function Segments({ state: { segments = [], stats, verification, firstInd
           rows={[
             ['File', selected.path],
             ['Entries', selected.entries === 0 ? 'none' : `${formatCount(selected.entries)} (${range})`],
-            ['Size', formatBytes(selected.bytes)],
+            ['Size', describeSize(selected)],
             ['First epoch', formatCount(selected.epoch)],
             ['First entry', selected.entries === 0 ? 'none' : formatTime(selected.firstTimestamp)],
             ['Last entry', selected.entries === 0 ? 'none' : formatTime(selected.lastTimestamp)],
@@ -77,6 +77,10 @@ function moveFocus({ key, target }: KeyboardEvent): void {
   const { nextElementSibling, previousElementSibling } = target as HTMLElement
   const sibling = { ArrowRight: nextElementSibling, ArrowLeft: previousElementSibling }[key]
   if (sibling instanceof HTMLElement) sibling.focus()
+}
+
+function describeSize({ bytes, compressedBytes }: SegmentView): string {
+  return formatBytes(bytes) + (compressedBytes === undefined ? '' : `, compressed to ${formatBytes(compressedBytes)}`)
 }
 
 function describeIntegrity(segment: SegmentView, verification: VerificationState): string {

@@ -40,7 +40,7 @@ export { deleteKeyRules }
 
 const submitRules = { ...entryRules, expectedLastIndex: rules.index }
 const backupRules = { hardLinks: rules.boolean, signal: rules.signal, onProgress: rules.function }
-const compactRules = { upTo: integerOf(0), signal: rules.signal, onProgress: rules.function }
+const compactRules = { upTo: integerOf(0), compress: rules.boolean, signal: rules.signal, onProgress: rules.function }
 
 export interface WalConfig<Out, In> {
   recoveryReport: RecoveryReport

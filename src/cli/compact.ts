@@ -7,6 +7,7 @@ import { countText, plural } from './text.js'
 
 interface Options {
   upTo?: string
+  compress?: boolean
   forceUnlock?: boolean
   progress?: boolean
 }
@@ -17,10 +18,11 @@ export async function run([directory]: [string], options: Options, { signal, isT
   const { erasedEntries, rewrittenSegments, compactedIndex, heldBy } = await withProgress(
     'compacting',
     { isTerminal, progress: options.progress },
-    onProgress => wal.compact({ upTo, signal, onProgress }),
+    onProgress => wal.compact({ upTo, compress: options.compress, signal, onProgress }),
   ).finally(() => wal.close())
   const erased = `${plural(erasedEntries, 'entry', 'entries')} in ${plural(rewrittenSegments, 'segment')}`
   note(`erased ${erased}; deletions through index ${countText(compactedIndex)} are applied`)
+  if (options.compress) note('all sealed segments are compressed')
   if (heldBy.length > 0)
     note(
       `Later deletions are held by ${heldBy.join(' and ')}. To skip their unprocessed deleted entries, pass --up-to ${wal.lastIndex}.`,

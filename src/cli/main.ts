@@ -194,6 +194,7 @@ function writingCommands(program: Command): void {
     .command('compact <directory>')
     .description('erase deleted entries from the files; stop the writer first')
     .option('--up-to <index>', 'apply the deletions up to this index, even if consumers have not processed them')
+    .option('--compress', 'also compress all sealed segments with gzip')
     .addOption(forceUnlock())
     .action(action('compact'))
   program

@@ -40,6 +40,7 @@ export interface ResolvedOptions<In, Out> {
   readonly format: WalOptions['format']
   readonly sync: SyncPolicy
   readonly segmentMaxBytes: number
+  readonly compression: 'none' | 'gzip'
   readonly rotation: NonNullable<WalOptions['rotation']>
   /** Undefined disables retention. */
   readonly retention: ResolvedRetention | undefined
@@ -147,6 +148,7 @@ export const walRules = {
   format: oneOf('binary', 'ndjson'),
   ...sharedRules,
   segmentMaxBytes: integerOf(1, SEGMENT_BYTES_LIMIT),
+  compression: oneOf('none', 'gzip'),
   rotation: optionsOf({ maxEntries: integerOf(1), maxAgeMs: integerOf(1), trigger: triggerRule }),
   retention: optionsOf(retentionRules),
   highWaterMark: integerOf(1),
@@ -180,6 +182,7 @@ export function resolveOptions<In, Out>(
     format: input.format,
     sync: resolveSync(input.sync),
     segmentMaxBytes: resolveSegmentBytes(input),
+    compression: input.compression ?? 'none',
     rotation: resolveRotation(input),
     retention: resolveRetention('openWal()', input.retention),
     highWaterMark: input.highWaterMark ?? 8 * MIB,

@@ -20,7 +20,7 @@ export interface SegmentInfo {
   /** Inclusive; `firstIndex - 1` in an empty segment. */
   lastIndex: number
   entries: number
-  /** Bytes in use; the file may be larger. */
+  /** Bytes in use, before compression. The file may be larger, or smaller if it is compressed. */
   bytes: number
   /** Whether the segment is immutable. */
   sealed: boolean
@@ -63,6 +63,12 @@ export interface CompactOptions {
    * @defaultValue the last durable index that no consumer or shipper still needs
    */
   upTo?: number | undefined
+  /**
+   * Also compresses every sealed segment, regardless of holds. Without it, a rewritten segment is compressed only if it
+   * was before, or if half of it is erased. On NDJSON, this works only if the log has no deleted entries.
+   * @defaultValue false
+   */
+  compress?: boolean | undefined
   /** Stops the compaction. Entries that are already erased stay erased, and the next call does the rest. */
   signal?: AbortSignal | undefined
   /** Reports the segment bytes that were rewritten. An exception stops the compaction. */
@@ -196,7 +202,7 @@ export interface WalStats {
   syncLatencyMs: Histogram
   /** Current number of segments. */
   segments: number
-  /** Bytes in use in all segments. */
+  /** Bytes in use in all segments, before compression. */
   usedBytes: number
   /** Number of pending transactions. */
   openTransactions: number

@@ -144,6 +144,13 @@ export interface WalOptions {
    */
   segmentMaxBytes?: number | undefined
   /**
+   * With `'gzip'`, each segment is compressed in the background after it is sealed. Nothing is erased, and reading needs
+   * no option, but reads by index or key become several times slower. A failure is logged and retried. `close()` does not
+   * wait for it, and it continues after the next open.
+   * @defaultValue 'none'
+   */
+  compression?: 'none' | 'gzip' | undefined
+  /**
    * Additional rotation conditions: an entry count, an age in milliseconds, or each value emitted by `trigger` (an RxJS
    * Observable or an AsyncIterable). Default: none.
    */
@@ -160,8 +167,8 @@ export interface WalOptions {
         /** Maximum number of segments, including the active one. A segment split by crash recovery counts once. */
         maxSegments?: number | undefined
         /**
-         * Disk space for the log in bytes, at least 65,536. Covers segments, preallocation and index files. The
-         * directory also has `reserveBytes`, 32 KiB of metadata and 8 KiB per consumer, and can exceed the limit by
+         * Disk space for the log in bytes, at least 65,536. Covers segments (at their compressed size),
+         * preallocation and index files. The directory also has `reserveBytes`, 32 KiB of metadata and 8 KiB per consumer, and can exceed the limit by
          * producer state and by the entry or batch that fills the log. An entry or batch above half of the limit fails
          * with `WAL_ENTRY_TOO_LARGE` or `WAL_BATCH_TOO_LARGE`.
          */
@@ -889,7 +896,7 @@ export interface Wal<out T, in In = T> extends WalReader<T> {
    * Also erases what truncations and torn writes left in the files. Needs free disk space for one segment.
    *
    * Erasure is permanent: `truncateAfter()` does not undo it. It does not reach earlier backups.
-   * @throws `WAL_UNSUPPORTED` on NDJSON and JetStream, where `copyWal()` omits deleted payloads instead. `WAL_NO_SPACE`,
+   * @throws `WAL_UNSUPPORTED` on NDJSON (see `compress`) and JetStream, where `copyWal()` omits deleted payloads instead. `WAL_NO_SPACE`,
    * `WAL_CORRUPT` and `WAL_IO` leave the log running. `WAL_CLOSED`, `WAL_FAILED`, or the signal's reason.
    */
   compact(options?: CompactOptions): Promise<CompactReport>

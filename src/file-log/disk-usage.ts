@@ -26,15 +26,24 @@ export class DiskUsage {
    * copies to a new segment.
    */
   readonly marginBytes: number
+  /** Kept free for the copy that background compression writes, so that it can run while the log is full. */
+  readonly #copyBytes: number
   readonly #fs: FileSystem
   readonly #store: Pick<SegmentStore, 'segments' | 'active' | 'hasKeys'>
   readonly #files = new WeakMap<Segment, FileSizes>()
+  readonly #replaced = new WeakSet<Segment>()
   #sealed: { segments: readonly Segment[]; sizes: Map<Segment, number>; bytes: number } | undefined
 
-  constructor(fs: FileSystem, store: Pick<SegmentStore, 'segments' | 'active' | 'hasKeys'>, maxBytes = Infinity) {
+  constructor(
+    fs: FileSystem,
+    store: Pick<SegmentStore, 'segments' | 'active' | 'hasKeys'>,
+    maxBytes = Infinity,
+    copyBytes = 0,
+  ) {
     this.#fs = fs
     this.#store = store
     this.maxBytes = maxBytes
+    this.#copyBytes = Math.min(copyBytes, Math.floor(maxBytes / 4))
     this.marginBytes = maxBytes === Infinity ? 0 : Math.floor(maxBytes / 16)
   }
 
@@ -52,7 +61,7 @@ export class DiskUsage {
     const rotationBytes = 2 * (toBlockEnd(active.contentStart) + BLOCK_BYTES)
     const preallocationBytes = Math.min(sizes.preallocation.maxBytes, preallocationLimit(this.maxBytes))
     const total = this.#sealedSizes().bytes + this.#activeSize(bytes) + rotationBytes + preallocationBytes
-    return Math.max(0, total - this.maxBytes)
+    return Math.max(0, total + this.#copyBytes - this.maxBytes)
   }
 
   /**
@@ -64,17 +73,18 @@ export class DiskUsage {
     const sizeOf = async (path: string) => (await this.#fs.stat(path).catch(() => undefined))?.size
     for (const segment of this.#store.segments.slice(0, -1)) {
       const known = this.#files.get(segment)
-      if (known !== undefined && (known.keyTable !== undefined || !this.#store.hasKeys)) continue
+      const isReplaced = this.#replaced.delete(segment)
+      if (known !== undefined && !isReplaced && (known.keyTable !== undefined || !this.#store.hasKeys)) continue
       const [size, keyTable] = await Promise.all([sizeOf(segment.path), sizeOf(keyTableName(segment.path))])
       if (size !== undefined) this.#files.set(segment, { segment: size, keyTable })
+      else if (isReplaced) this.#replaced.add(segment)
       this.#sealed = undefined
     }
   }
 
-  /** Makes the next `measure()` examine a segment whose file was replaced. */
+  /** Makes the next `measure()` examine a segment whose file was replaced, even if one is examining the old file now. */
   forget(segment: Segment): void {
-    this.#files.delete(segment)
-    this.#sealed = undefined
+    this.#replaced.add(segment)
   }
 
   #activeSize(addedBytes: number): number {

@@ -18,15 +18,19 @@ export interface Forecast {
 const MIN_SAMPLE_SECONDS = 10
 
 interface ForecastInput {
-  segments: readonly SegmentInfo[]
+  segments: readonly (SegmentInfo & { compressedBytes?: number | undefined })[]
   samples: readonly Sample[]
   freeBytes: number | undefined
   retention: InspectorOptions['retention']
 }
 
 export function forecastDiskUsage({ segments, samples, freeBytes, retention }: ForecastInput): Forecast {
-  const usedBytes = segments.reduce((sum, { bytes }) => sum + bytes, 0)
-  const recentRate = sampledRate(samples)
+  const usedBytes = segments.reduce((sum, { bytes, compressedBytes = bytes }) => sum + compressedBytes, 0)
+  const uncompressedBytes = segments.reduce((sum, { bytes }) => sum + bytes, 0)
+  const writeRate = sampledRate(samples)
+  // Assumes that new entries will be compressed like the existing ones.
+  const recentRate =
+    writeRate && usedBytes < uncompressedBytes ? (writeRate * usedBytes) / uncompressedBytes : writeRate
   const longRate = historicalRate(segments, usedBytes)
   const rate = recentRate || longRate
   const limitBytes = retentionLimit(retention, { segments, usedBytes, rate })

@@ -3,6 +3,7 @@ import type { WalReader } from '../core/types.js'
 import { checkArgument } from '../core/validate.js'
 import { systemClock } from '../util/clock.js'
 import { createHandler, handleWeb, type Inspector } from './adapters.js'
+import { CompressedSizes } from './compressed-sizes.js'
 import { Epochs } from './epochs.js'
 import { Guard } from './guard.js'
 import { HttpError, type HttpRequest, type HttpResponse, jsonResponse } from './http.js'
@@ -50,7 +51,15 @@ export function createInspector(log: InspectedLog, options: InspectorOptions): I
   const guard = new Guard(token, options)
   const sampler = new Sampler(log, systemClock)
   const verification = new Verification(log.reader, systemClock.now)
-  const config = { log, options, sampler, verification, epochs: new Epochs(log.reader.directory), now: systemClock.now }
+  const config = {
+    log,
+    options,
+    sampler,
+    verification,
+    epochs: new Epochs(log.reader.directory),
+    compressedSizes: new CompressedSizes(),
+    now: systemClock.now,
+  }
   let isClosed = false
   const handle = async (request: HttpRequest, base: string): Promise<HttpResponse> => {
     try {

@@ -2,6 +2,7 @@ import { internalsOf } from '../core/internals.js'
 import type { WriterInfo } from '../core/report-types.js'
 import type { SegmentInfo, WalReader } from '../core/types.js'
 import { health } from '../telemetry/health.js'
+import type { CompressedSizes } from './compressed-sizes.js'
 import { storedEntry } from './entries.js'
 import type { Epochs } from './epochs.js'
 import { forecastDiskUsage } from './forecast.js'
@@ -15,6 +16,7 @@ export interface StateConfig {
   options: InspectorOptions
   sampler: Sampler
   epochs: Epochs
+  compressedSizes: CompressedSizes
   verification: Verification
   now: () => number
 }
@@ -22,6 +24,8 @@ export interface StateConfig {
 export interface SegmentView extends SegmentInfo {
   /** The epoch in which the segment starts, if known. */
   epoch: number | undefined
+  /** The size of the file, if compression has made it smaller. */
+  compressedBytes: number | undefined
   /** Kinds of findings from the last verification. Also empty if none has run. */
   findings: string[]
 }
@@ -87,7 +91,8 @@ function externalProblems(
   return [WRITER_PROBLEMS[writer.state], ...problems].filter(problem => problem !== undefined)
 }
 
-async function segmentViews({ log: { reader }, epochs, verification }: StateConfig): Promise<SegmentView[]> {
+async function segmentViews({ log, epochs, compressedSizes, verification, now }: StateConfig): Promise<SegmentView[]> {
+  const { reader } = log
   const segments = internalsOf(reader)!.log.supports.segments ? reader.segments() : []
   const active = segments.at(-1)
   // A follower learns a segment's time range only when the segment is sealed.
@@ -97,9 +102,15 @@ async function segmentViews({ log: { reader }, epochs, verification }: StateConf
       lastTimestamp: await timestampAt(reader, active.lastIndex),
     })
   const epochById = await epochs.of(segments)
+  const sizeById = await compressedSizes.of(log.fs, segments, now())
   return segments.map(segment => {
     const kinds = verification.findings.filter(finding => finding.segment === segment.path).map(({ kind }) => kind)
-    return { ...segment, epoch: epochById.get(segment.id), findings: [...new Set(kinds)] }
+    return {
+      ...segment,
+      epoch: epochById.get(segment.id),
+      compressedBytes: sizeById.get(segment.id),
+      findings: [...new Set(kinds)],
+    }
   })
 }
 

@@ -30,6 +30,18 @@ it('erases deleted entries, which info, verify and cat then understand', async (
   expect(await indexes('cat log')).toEqual([2, 3, 4])
 })
 
+it('compresses with --compress, which info, verify, dump, cat and copy then understand', async () => {
+  await writeLog()
+  expect((await walrus('compact log --compress')).status).toBe(0)
+  expect((await walrus('info log')).out).toMatch(/uncompressed\)[\s\S]* compressed /)
+  expect((await walrus('dump log 1')).out).toMatch(/commit/)
+  await walrus('copy log copy')
+  for (const log of ['log', 'copy']) {
+    expect((await walrus(`verify ${log}`)).status).toBe(0)
+    expect(await indexes(`cat ${log}`)).toEqual([2, 3, 4])
+  }
+})
+
 it('names a consumer that holds a deletion, and passes it with --up-to', async () => {
   await writeLog({}, 1)
   expect((await walrus('compact log')).err).toMatch(/held by consumer 'mailer'.*--up-to 4/)

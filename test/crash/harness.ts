@@ -6,7 +6,12 @@ import { WalError } from '../../src/core/errors.js'
 import { defaultSizes, sizes } from '../../src/core/tuning.js'
 import type { Encoding, IndexRange, Trigger, Wal } from '../../src/core/types.js'
 import type { FileSystem } from '../../src/file-system/types.js'
-import { NEW_HEADER_CACHE_NAME, NEW_INDEX_NAME, NEW_KEY_TABLE_NAME } from '../../src/segments/model/name.js'
+import {
+  NEW_HEADER_CACHE_NAME,
+  NEW_INDEX_NAME,
+  NEW_KEY_TABLE_NAME,
+  REWRITE_NAME,
+} from '../../src/segments/model/name.js'
 import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
 import { Random } from '../../src/testing/simulation/random.js'
@@ -664,8 +669,10 @@ export class Harness {
       const names = await this.fs.list(DIRECTORY)
       const temporary = names.filter(name => name.endsWith('.tmp'))
       if (temporary.length === 0) return names
-      const onlyCacheFiles = temporary.every(name =>
-        [NEW_INDEX_NAME, NEW_HEADER_CACHE_NAME, NEW_KEY_TABLE_NAME].includes(name),
+      const onlyCacheFiles = temporary.every(
+        name =>
+          [NEW_INDEX_NAME, NEW_HEADER_CACHE_NAME, NEW_KEY_TABLE_NAME].includes(name) ||
+          (name === REWRITE_NAME && this.#options.compression === 'gzip'),
       )
       // An injected fault can prevent the cleanup. The next cache write or restart removes the file.
       if (onlyCacheFiles && turnsLeft === 0 && this.#mayFail) return names

@@ -42,5 +42,6 @@ export type PolicyName = keyof typeof POLICIES
 /** Applies the internal tuning of the `small` and `plain` policies. Returns a function that restores the defaults. */
 export function applyTuning(policy: PolicyName): () => void {
   if (policy.startsWith('small')) return resize(SMALL)
-  return policy.startsWith('plain') ? resize(UNOPTIMIZED) : () => undefined
+  // Small blocks are compressed on the main thread, which keeps the simulation deterministic.
+  return resize({ compressedBlockBytes: 2048, ...(policy.startsWith('plain') && UNOPTIMIZED) })
 }

@@ -4,6 +4,7 @@ import { appendSync } from './workloads/append-sync.js'
 import { backup } from './workloads/backup.js'
 import { batch } from './workloads/batch.js'
 import { boundaries } from './workloads/boundaries.js'
+import { compress } from './workloads/compress.js'
 import { consume } from './workloads/consume.js'
 import { keys } from './workloads/keys.js'
 import { mixed } from './workloads/mixed.js'
@@ -29,4 +30,5 @@ export const WORKLOADS: readonly Workload[] = [
   boundaries,
   appendSync,
   keys,
+  compress,
 ]

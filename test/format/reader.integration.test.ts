@@ -135,6 +135,19 @@ describe('the Python reference reader', () => {
       expect(read[50]).toHaveProperty('transactionId')
     })
 
+    it('compressed segments, one of them truncated', async () => {
+      const read = await compare({ format, rotation: { maxEntries: 10 } }, async wal => {
+        await writeAllKinds(wal)
+        await wal.append('several blocks '.repeat(5000))
+        await wal.rotate()
+        expect((await wal.compact({ compress: true })).rewrittenSegments).toBeGreaterThan(5)
+        await wal.truncateAfter(80)
+      })
+      expect(read).toHaveLength(81)
+      const [first] = segmentPaths(join(root, 'log'))
+      expect(`${execFileSync('gzip', ['-dc'], { input: readFileSync(first!) })}`).toMatch(/^(WALRUSSG|\{"kind")/)
+    })
+
     it('an empty log with a startIndex', async () => {
       const read = await compare({ format, startIndex: 1_000 }, async () => undefined)
       expect(read).toEqual([{ firstIndex: 1_000, lastIndex: 999, consumers: {} }])

@@ -100,6 +100,7 @@ export function generatePrograms(seed: number): Program[] {
       format,
       sync: pick<NonNullable<WalOptions['sync']>>('always', 'always', { intervalMs: 5 }, 'never'),
       segmentMaxBytes: pick(4096, 20_000, 200_000, 64 << 20),
+      compression: (seed + id) % 3 === 0 ? 'gzip' : 'none',
       writerThread: random.chance(0.25),
       readCacheBytes: pick(20_000, 1 << 20, 36 << 20),
       highWaterMark: pick(10_000, 1 << 20),

@@ -40,6 +40,21 @@ it('accepts the retention options of the log, and rejects others', async () => {
   expect(() => inspectorFor(wal, { retention: { archive: true } as never })).toThrow("'retention.archive'")
 })
 
+it('shows the size of a compressed segment and forecasts with it', async () => {
+  const fileSystem = new SimulatedFileSystem()
+  const wal = track(await openLog(fileSystem))
+  await wal.append('x'.repeat(100_000), { timestamp: 1000 })
+  await wal.rotate()
+  await wal.append('new', { timestamp: 2000 })
+  await wal.compact({ compress: true })
+  const [sealed, active] = wal.segments()
+  const compressedBytes = fileSystem.contents(sealed!.path).length
+  expect(await client(wal)()).toMatchObject({
+    segments: [{ bytes: sealed!.bytes, compressedBytes }, {}],
+    forecast: { longRate: compressedBytes + active!.bytes },
+  })
+})
+
 it('shows stored JSON without rounding or upcasting it', async () => {
   const fileSystem = new SimulatedFileSystem()
   const stored = '{"id":9223372036854775807}'

@@ -1,5 +1,6 @@
 import type { Mutant } from './mutant.js'
 import { CODEC } from './tables/codec.js'
+import { COMPRESSION } from './tables/compression.js'
 import { CONSUMERS } from './tables/consumers.js'
 import { FILE_SYSTEM } from './tables/file-system.js'
 import { INTEGRITY } from './tables/integrity.js'
@@ -15,6 +16,7 @@ import { WRITING } from './tables/writing.js'
 
 export const MUTANTS: readonly Mutant[] = [
   ...CODEC,
+  ...COMPRESSION,
   ...CONSUMERS,
   ...INTEGRITY,
   ...FILE_SYSTEM,

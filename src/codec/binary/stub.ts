@@ -32,3 +32,8 @@ export function eraseEntry(memory: Memory, position: number): boolean {
   bytes.writeInt32LE(before ^ crc32(bytes, position + CHECKSUM_BYTES, patchAt), patchAt)
   return true
 }
+
+/** The size of the verified entry at `position` without padding, or 0 if it is not a stub. */
+export function stubSize(memory: Memory, position: number): number {
+  return (memory.words[(position >> 2) + 2]! & FLAG_ERASED) === 0 ? 0 : dataEndAt(memory, position) - position
+}

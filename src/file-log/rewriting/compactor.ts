@@ -1,11 +1,12 @@
 import type { RetentionHold } from '../../core/backend.js'
+import { WalError } from '../../core/errors.js'
 import type { CompactOptions, CompactReport } from '../../core/types.js'
 import { isMissing } from '../../file-system/errno.js'
 import { ioError } from '../../file-system/io-error.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { describeHolders } from '../../log/holders.js'
 import type { Segment } from '../../segments/model/segment.js'
-import { openSegment } from '../../segments/reading/open-segment.js'
+import { isCompressed, openSegment } from '../../segments/reading/open-segment.js'
 import { ScanFailure } from '../../segments/reading/scan.js'
 import { examineRemainder, readParts } from '../../segments/writing/rewrite.js'
 import { abortable } from '../../util/abort.js'
@@ -25,6 +26,14 @@ export interface CompactorHost {
   keyIndex: FileKeyIndex
   rewriter: Rewriter
   retention: Pick<RetentionManager, 'settledHolds'>
+}
+
+type PassResult = Pick<CompactReport, 'compactedIndex' | 'heldBy' | 'archiveKeepsErased'>
+
+/** A segment to rewrite. Without `erase`, it is only compressed. */
+interface Selected {
+  segment: Segment
+  erase?: (index: number) => boolean
 }
 
 /** The state of the log that one pass works from. */
@@ -72,7 +81,7 @@ export class Compaction {
     const startedAt = clock.monotonic()
     try {
       for (;;) {
-        const result = await this.#pass()
+        const result = await (writer.store.format.name === 'binary' ? this.#pass() : this.#compressOnly())
         if (result === undefined) continue
         const counts = { erasedEntries: this.#erasedEntries, rewrittenSegments: this.#rewrittenSegments }
         return { ...result, ...counts, durationMs: clock.monotonic() - startedAt }
@@ -86,7 +95,7 @@ export class Compaction {
   }
 
   /** Resolves with undefined if the pass must be repeated. */
-  async #pass(): Promise<Pick<CompactReport, 'compactedIndex' | 'heldBy' | 'archiveKeepsErased'> | undefined> {
+  async #pass(): Promise<PassResult | undefined> {
     const { writer, retention } = this.#host
     const { store, watermarks } = writer
     await abortable(writer.syncCommitted(), this.#signal)
@@ -114,7 +123,7 @@ export class Compaction {
 
   /** Steps 2 and 3. Resolves with false if the plan is out of date. */
   async #erase(plan: Plan): Promise<boolean> {
-    const { writer, keyIndex, rewriter } = this.#host
+    const { writer, keyIndex } = this.#host
     const { store } = writer
     const { firstIndex, upTo, compactedIndex, isValid } = plan
     const deleted = await keyIndex.deletedEntries({ firstIndex, lastIndex: upTo })
@@ -130,16 +139,54 @@ export class Compaction {
     // Otherwise a follower could see the stubs of a deletion before the deletion itself.
     await store.flushWatermark()
     const { segments } = store
-    const selected: Segment[] = []
-    for (const [i, segment] of segments.slice(0, -1).entries())
+    const selected: Selected[] = []
+    for (const [i, segment] of segments.slice(0, -1).entries()) {
+      const erase = (index: number) => index < keptFrom || index > segment.lastIndex || deleted.has(index)
       if (hasDeleted(segment) || (await this.#hasBytesOutside(segment, segments[i + 1]!, { keptFrom, compactedIndex })))
-        selected.push(segment)
-    const total = selected.reduce((sum, { bytes }) => sum + bytes, this.#doneBytes)
-    for (const segment of selected) {
+        selected.push({ segment, erase })
+      else if (await this.#needsCompression(segment)) selected.push({ segment })
+    }
+    return this.#rewrite(selected, isValid)
+  }
+
+  /** An NDJSON log can be compressed but not erased. Succeeding despite deletions would suggest that they were applied. */
+  async #compressOnly(): Promise<PassResult | undefined> {
+    const { writer, keyIndex } = this.#host
+    const { store, watermarks } = writer
+    if (!this.#options.compress) throw cannotErase(store.directory)
+    await abortable(writer.syncCommitted(), this.#signal)
+    const deleted = await keyIndex.deletedEntries({ firstIndex: store.firstIndex, lastIndex: watermarks.durableIndex })
+    if (store.segments.some(segment => deleted.countIn(segment) > 0)) throw cannotErase(store.directory)
+    const selected: Selected[] = []
+    for (const segment of store.segments.slice(0, -1))
+      if (await this.#needsCompression(segment)) selected.push({ segment })
+    if (!(await this.#rewrite(selected, () => true))) return undefined
+    await this.#inWriteQueue(() => writer.recordCompaction(undefined))
+    return { compactedIndex: 0, heldBy: [], archiveKeepsErased: false }
+  }
+
+  async #needsCompression(segment: Segment): Promise<boolean> {
+    const { fs, writer } = this.#host
+    this.#signal.throwIfAborted()
+    try {
+      return this.#options.compress === true && !(await isCompressed(fs, segment))
+    } catch (error) {
+      if (isMissing(error) && !writer.store.segments.includes(segment)) return false
+      throw error
+    }
+  }
+
+  /** Step 3. Resolves with false if the selection is out of date. */
+  async #rewrite(selected: readonly Selected[], isValid: () => boolean): Promise<boolean> {
+    const { writer, rewriter } = this.#host
+    const { store } = writer
+    const total = selected.reduce((sum, { segment }) => sum + segment.bytes, this.#doneBytes)
+    for (const { segment, erase } of selected) {
       const doneAfter = this.#doneBytes + segment.bytes
       const result = await rewriter.rewrite(segment, {
         signal: this.#signal,
-        erase: index => index < keptFrom || index > segment.lastIndex || deleted.has(index),
+        erase,
+        compress: this.#options.compress,
         isStillValid: isValid,
         onBytes: bytes => this.#report(Math.min(this.#doneBytes + bytes, doneAfter), total),
       })
@@ -230,4 +277,9 @@ export class Compaction {
 /** The last index that a hold no longer needs. Erasure does not wait for what it keeps as a precaution. */
 function lastReleased(hold: RetentionHold): number {
   return neededFrom(hold) - 1
+}
+
+function cannotErase(directory: string): WalError {
+  const message = `compact() cannot erase entries from the NDJSON log in ${directory}. Stop the writer and run "walrus copy", which omits deleted payloads, then delete the original. The copy has new entry ids. To compress without erasing, open the log with compression: 'gzip'.`
+  return new WalError('WAL_UNSUPPORTED', message)
 }

@@ -9,8 +9,10 @@ import { writeFully } from '../../file-system/transfer.js'
 import type { File, FileSystem } from '../../file-system/types.js'
 import { keyTableName, REWRITE_NAME } from '../../segments/model/name.js'
 import type { Segment } from '../../segments/model/segment.js'
+import { CompressedFile } from '../../segments/reading/compressed-file.js'
 import { openSegment } from '../../segments/reading/open-segment.js'
 import { ScanFailure } from '../../segments/reading/scan.js'
+import { compress } from '../../segments/writing/compress.js'
 import { readParts } from '../../segments/writing/rewrite.js'
 import { abortable, onAbort } from '../../util/abort.js'
 import type { Backups } from '../backups.js'
@@ -18,19 +20,13 @@ import { unreadable } from '../reading/errors.js'
 import type { FileKeyIndex } from '../reading/key-index.js'
 import type { FileWriter } from '../writing/file-writer.js'
 
-/** Stores a segment's bytes, which it receives in order. They are valid only until `write` resolves. */
-interface SegmentSink {
-  write(bytes: Buffer): Promise<void>
-  finish(): Promise<void>
-}
-
 export interface RewriteRequest {
   /** The signal of the enclosing job. */
   signal: AbortSignal
   /** Selects the entries that become stubs. Without it, the content is unchanged. */
   erase?: ((index: number) => boolean) | undefined
-  /** Default: stores the bytes as they are. */
-  createSink?: ((file: File) => SegmentSink) | undefined
+  /** Without it, the copy is compressed only if the segment was, or if half of its bytes are stubs. */
+  compress?: boolean | undefined
   /** Called in the write queue before the rename. Return false to discard the rewrite. */
   isStillValid?: () => boolean
   /** Reports each part of the segment that was copied. An exception aborts the rewrite. */
@@ -129,7 +125,7 @@ export class Rewriter {
       return { erasedEntries }
     } catch (error) {
       request.signal.throwIfAborted()
-      if (isMissing(error) && !store.segments.includes(segment)) return undefined
+      if (error instanceof Obsolete || (isMissing(error) && !store.segments.includes(segment))) return undefined
       throw error instanceof ScanFailure ? unreadable(error, segment.firstIndex) : error
     } finally {
       source?.closeSync()
@@ -140,20 +136,44 @@ export class Rewriter {
   }
 
   async #write(segment: Segment, source: File, file: File, request: RewriteRequest) {
-    const { store } = this.#host.writer
-    const sink = (request.createSink ?? plainSink)(file)
+    const { format } = this.#host.writer.store
     const written = { erasedEntries: 0, crc: 0 }
-    for await (const { bytes, erasedEntries } of readParts(source, store.format, segment, request.erase)) {
-      request.signal.throwIfAborted()
-      await this.#assertHeadroom(segment, bytes.length)
-      written.erasedEntries += erasedEntries
-      written.crc = crc32OfAll(bytes, written.crc)
-      await sink.write(bytes)
-      request.onBytes?.(bytes.length)
+    const assertWanted = () => this.#assertWanted(segment, request.signal)
+    async function* content(): AsyncGenerator<Buffer> {
+      for await (const { bytes, erasedEntries } of readParts(source, format, segment, request.erase)) {
+        assertWanted()
+        written.erasedEntries += erasedEntries
+        written.crc = crc32OfAll(bytes, written.crc)
+        yield bytes
+        request.onBytes?.(bytes.length)
+      }
     }
-    await sink.finish()
+    const compresses =
+      request.compress || source instanceof CompressedFile || (await this.#isMostlyStubs(segment, source, request))
+    let offset = 0
+    for await (const bytes of compresses ? compress(content(), request.signal) : content()) {
+      await this.#assertHeadroom(segment, bytes.length)
+      await writeFully(file, bytes, offset)
+      offset += bytes.length
+    }
     await file.sync()
     return written
+  }
+
+  /** Stubs keep their size, so only compression frees their space. Below half, it is not worth the slower reads. */
+  async #isMostlyStubs(segment: Segment, source: File, { erase, signal }: RewriteRequest): Promise<boolean> {
+    let excess = 0
+    for await (const { bytes, stubBytes } of readParts(source, this.#host.writer.store.format, segment, erase)) {
+      this.#assertWanted(segment, signal)
+      excess += 2 * stubBytes - bytes.length
+    }
+    return excess >= 0
+  }
+
+  /** The open file of a deleted segment still takes disk space, which a paused log may be waiting for. */
+  #assertWanted(segment: Segment, signal: AbortSignal): void {
+    signal.throwIfAborted()
+    if (!this.#host.writer.store.segments.includes(segment)) throw new Obsolete()
   }
 
   /** Filling the disk would pause the log, or make `whenFull: 'drop-oldest'` drop entries. */
@@ -206,7 +226,11 @@ export class Rewriter {
     const { fs, writer } = this.#host
     return withIoErrors('replacing', segment.path, async () => {
       await writer.store.ownership.assert()
-      if (!writer.store.segments.includes(segment) || (await isReplaced(fs, source))) return false
+      if (
+        !writer.store.segments.includes(segment) ||
+        (await isReplaced(fs, source instanceof CompressedFile ? source.stored : source))
+      )
+        return false
       if (request.isStillValid?.() === false) return false
       if (request.erase !== undefined) await removeFile(fs, keyTableName(segment.path))
       return true
@@ -232,23 +256,15 @@ export class Rewriter {
   }
 }
 
+/** The segment was deleted or truncated during its rewrite. */
+class Obsolete extends Error {}
+
 interface Replacement {
   segment: Segment
   /** The old file. It stays open, so that its inode number cannot be reused. */
   source: File
   path: string
   request: RewriteRequest
-}
-
-function plainSink(file: File): SegmentSink {
-  let offset = 0
-  return {
-    async write(bytes) {
-      await writeFully(file, bytes, offset)
-      offset += bytes.length
-    },
-    finish: () => Promise.resolve(),
-  }
 }
 
 /** Whether the path of an open file now names another file, such as one restored from a backup. */

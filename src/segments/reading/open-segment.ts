@@ -11,6 +11,7 @@ import {
   startsUncompressed,
 } from '../../codec/compression/members.js'
 import type { File, FileSystem } from '../../file-system/types.js'
+import type { Segment } from '../model/segment.js'
 import { CompressedFile } from './compressed-file.js'
 import { runWalk, runWalkSync, type Walk } from './window.js'
 
@@ -39,6 +40,12 @@ export function openSegmentSync(fs: FileSystem, path: string, contentBytes = Inf
     file.closeSync()
     throw error
   }
+}
+
+export async function isCompressed(fs: FileSystem, { path, bytes }: Segment): Promise<boolean> {
+  const file = await openSegment(fs, path, bytes)
+  file.closeSync()
+  return file instanceof CompressedFile
 }
 
 /** Wraps an open segment file if it is compressed. */

@@ -10,11 +10,15 @@ const INLINE_BYTES = 2 << 10
  * Yields the compressed form of a segment. Deflates one block at a time, so it occupies one thread of the pool and
  * leaves the others to commits. A buffer of `content` needs to stay valid only until the next one is requested.
  */
-export async function* compress(content: AsyncIterable<Buffer> | Iterable<Buffer>): AsyncGenerator<Buffer> {
+export async function* compress(
+  content: AsyncIterable<Buffer> | Iterable<Buffer>,
+  signal?: AbortSignal,
+): AsyncGenerator<Buffer> {
   const block = Buffer.allocUnsafeSlow(sizes.compressedBlockBytes)
   const memberSizes: number[] = []
   let size = 0
   const compressBlock = async (bytes: Buffer) => {
+    signal?.throwIfAborted()
     const deflated = bytes.length <= INLINE_BYTES ? deflateRawSync(bytes) : await promisify(deflateRaw)(bytes)
     const member = encodeDataMember(bytes, deflated)
     memberSizes.push(member.length)

@@ -1,5 +1,5 @@
 /* Copies a sealed segment, with stubs in place of erased entries. Every byte keeps its offset. */
-import { eraseEntry } from '../../codec/binary/stub.js'
+import { eraseEntry, stubSize } from '../../codec/binary/stub.js'
 import { allocateMemory, POSITION_MASK, type ScanState, startScan } from '../../codec/bytes/memory.js'
 import type { Format } from '../../codec/record/format.js'
 import { sizes } from '../../core/tuning.js'
@@ -14,14 +14,16 @@ export interface SegmentPart {
   readonly bytes: Buffer
   /** Number of entries in it that became stubs. */
   readonly erasedEntries: number
+  /** Size of its stubs, old and new. Counted only while erasing. */
+  readonly stubBytes: number
 }
 
 type EntryFilter = (index: number) => boolean
 
 /**
- * Reads a segment file from its header to its last valid commit, which leaves out a torn write. Commits after the end of
- * the segment are included, because a restarting shipper may look for their headers. `shouldErase` requires the binary
- * format. Throws ScanFailure if the segment's own content is invalid.
+ * Reads a segment file. With `shouldErase`, which requires the binary format, it stops after the last valid commit and so
+ * leaves out a torn write. Commits after the end of the segment are included, because a restarting shipper may look for
+ * their headers. Throws ScanFailure if the segment's own content is invalid.
  */
 export async function* readParts(
   file: File,
@@ -34,11 +36,19 @@ export async function* readParts(
   const decoded = format.decodeHeader(bytes)
   if (bytes.length < segment.contentStart || decoded.kind !== 'ok' || decoded.header.salt !== segment.header.salt)
     throw new ScanFailure(segment, { kind: 'bad', offset: 0, reason: 'invalid segment header', blank: false })
-  yield { bytes, erasedEntries: 0 }
+  yield { bytes, erasedEntries: 0, stubBytes: 0 }
   const state = startSegmentScan(format, segment)
   yield* scanParts(file, format, segment, state, shouldErase)
+  if (shouldErase === undefined) return yield* readRest(file, state.offset)
   state.limit = (await examineRemainder(file, format, segment)).validEnd
   yield* scanParts(file, format, unsealed(segment), state, shouldErase)
+}
+
+async function* readRest(file: File, from: number): AsyncGenerator<SegmentPart> {
+  for (let offset = from, size = await file.size(); offset < size; offset += sizes.windowBytes) {
+    const { bytes, length } = await readWindow(file, { offset, length: Math.min(sizes.windowBytes, size - offset) })
+    yield { bytes: bytes.subarray(0, length), erasedEntries: 0, stubBytes: 0 }
+  }
 }
 
 /**
@@ -82,9 +92,13 @@ async function* scanParts(
   let part: SegmentPart | undefined
   const walk = walkSegment(format, segment, state, (window, { slots, count }) => {
     let erasedEntries = 0
-    for (let i = 0; shouldErase !== undefined && i < count; i++)
-      if (shouldErase(state.index - count + i) && eraseEntry(window, slots[i]! & POSITION_MASK)) erasedEntries++
-    part = { bytes: window.bytes.subarray(0, Math.max(0, state.offset - window.start)), erasedEntries }
+    let stubBytes = 0
+    for (let i = 0; shouldErase !== undefined && i < count; i++) {
+      const position = slots[i]! & POSITION_MASK
+      if (shouldErase(state.index - count + i) && eraseEntry(window, position)) erasedEntries++
+      stubBytes += stubSize(window, position)
+    }
+    part = { bytes: window.bytes.subarray(0, Math.max(0, state.offset - window.start)), erasedEntries, stubBytes }
     return undefined
   })
   let memory = allocateMemory(0)

@@ -521,6 +521,11 @@ export class SegmentStore {
     await reserve.fill()
   }
 
+  /** Advances the counter that makes followers reopen their files. Deletes nothing, and does not use the reserve. */
+  recordCompression(): Promise<void> {
+    return this.#saveManifest({ compactions: this.compactions + 1 })
+  }
+
   /** Closes the files. If `clean`, first records a clean shutdown, for which all writes must have been synced. */
   async close(clean: boolean): Promise<void> {
     const { manifestFile, watermark, reserve } = this.#config

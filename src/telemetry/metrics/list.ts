@@ -50,7 +50,7 @@ const definitions = {
   walrus_committed_index: gauge('Last committed index.'),
   walrus_durable_index: gauge('Last index known to be on stable storage.'),
   walrus_segments: gauge('Number of segments.'),
-  walrus_used_bytes: gauge('Bytes used in all segments, excluding preallocated space.'),
+  walrus_used_bytes: gauge('Bytes used in all segments before compression, excluding preallocated space.'),
   walrus_pending_bytes: gauge('Bytes appended but not yet committed.'),
   walrus_pending_entries: gauge('Entries appended but not yet committed.'),
   walrus_cursors: gauge('Number of open cursors.'),

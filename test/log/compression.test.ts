@@ -1,0 +1,320 @@
+import { Readable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { gunzipSync } from 'node:zlib'
+import { describe, expect, it } from 'vitest'
+import { copyWal, followWal, text, type Wal, type WalReader } from '../../src/index.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
+import { deferred } from '../../src/util/waiters.js'
+import { range } from '../consumers/helpers.js'
+import { isGzip } from '../helpers/compressed.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { closeAfterEach, directory, type LogOptions, openLog } from '../helpers/open-log.js'
+import { flipBit } from '../helpers/small-log.js'
+import { turns, until, walError } from '../helpers/waiting.js'
+
+const track = closeAfterEach()
+const TEMPORARY = `${directory}/compact.tmp`
+const event = (n: number) => `event ${n} `.padEnd(400, 'lorem ipsum ')
+
+async function setUp(options: LogOptions = {}, fs = new SimulatedFileSystem()) {
+  const { logger, lines } = fakeLogger()
+  const clock = new ManualClock()
+  const wal = track(await openLog(fs, { logger, clock, reserveBytes: 0, resumeRetryMs: 0, ...options }))
+  const compressed = () => wal.segments().map(({ path }) => isGzip(fs.contents(path)))
+  const allCompressed = () => until(() => compressed().slice(0, -1).every(Boolean))
+  const warnings = () => lines.filter(({ message }) => message === 'cannot compress a segment')
+  return { wal, fs, clock, compressed, allCompressed, warnings }
+}
+
+/** Appends sealed segments of 100 events over 10 keys, which take several blocks each. */
+async function fill(wal: Wal<string>, segments = 1): Promise<void> {
+  for (const _ of range(1, segments)) {
+    await wal.appendEntries(range(1, 100).map(n => ({ key: `key-${n % 10}`, data: event(wal.lastIndex + n) })))
+    await wal.rotate()
+  }
+}
+
+async function expectEvents(log: WalReader<string>, count: number): Promise<void> {
+  expect((await log.replay().toArray()).map(({ data }) => data)).toEqual(range(1, count).map(event))
+  expect((await log.replay({ reverse: true }).toArray()).length).toBe(count)
+  expect((await log.get(count)).data).toBe(event(count))
+  expect((await log.replay({ key: 'key-1' }).toArray()).at(-1)!.data).toBe(event(count - 9))
+  expect((await log.verify()).findings).toEqual([])
+}
+
+/** Delays the matching operations until `release()`. */
+function block(fs: SimulatedFileSystem, matches: (operation: SimulatedOperation) => boolean) {
+  const { promise, resolve } = deferred<void>()
+  let isReached = false
+  fs.slow = operation => {
+    if (!matches(operation)) return undefined
+    isReached = true
+    return promise
+  }
+  return { reached: () => until(() => isReached), release: () => resolve() }
+}
+
+const writesTemporary = ({ kind, path }: SimulatedOperation) => kind === 'write' && path === TEMPORARY
+
+describe("compression: 'gzip'", () => {
+  it.each(['binary', 'ndjson'] as const)(
+    'compresses each sealed %s segment and changes no byte of it',
+    async format => {
+      const { wal, fs, compressed, allCompressed } = await setUp({ format, compression: 'gzip' })
+      const blocked = block(fs, writesTemporary)
+      await fill(wal, 2)
+      const originals = wal.segments().map(({ path }) => fs.contents(path))
+      blocked.release()
+      await allCompressed()
+      expect(compressed()).toEqual([true, true, false])
+      for (const i of [0, 1]) expect(gunzipSync(fs.contents(wal.segments()[i]!.path)).equals(originals[i]!)).toBe(true)
+      await expectEvents(wal, 200)
+      expect(wal.getSync(150).data).toBe(event(150))
+      await wal.close()
+      // Reading needs no option, and no cache files.
+      for (const name of await fs.list(directory)) if (/\.(idx|keys)$/.test(name)) fs.remove(`${directory}/${name}`)
+      await expectEvents((await setUp({}, fs)).wal, 200)
+    },
+  )
+
+  it('ignores holds, and erases neither deleted entries nor a torn write', async () => {
+    const first = await setUp()
+    await first.wal.consumer('late').checkpoint()
+    await first.wal.append('secret', { key: 'a' })
+    await first.wal.deleteKey('a', 'deleted')
+    await turns(20)
+    const { path, bytes } = first.wal.segments()[0]!
+    const fs = first.fs.killImage({ seed: 0 })
+    fs.place(path, Buffer.concat([fs.contents(path).subarray(0, bytes), Buffer.from('torn write')]))
+    const original = fs.contents(path)
+    const { wal, allCompressed } = await setUp({ compression: 'gzip' }, fs)
+    expect(wal.recoveryReport.tornSegmentPath).toBe(path)
+    await allCompressed()
+    expect(gunzipSync(fs.contents(path))).toEqual(original)
+    expect((await wal.get(1)).data).toBe('secret')
+  })
+
+  it('is aborted by close(), and continues after the next open', async () => {
+    const { wal, fs, warnings } = await setUp({ compression: 'gzip' })
+    const blocked = block(fs, writesTemporary)
+    await fill(wal, 3)
+    await blocked.reached()
+    const paths = wal.segments().map(({ path }) => path)
+    const closed = wal.close()
+    blocked.release()
+    await closed
+    expect(paths.some(path => isGzip(fs.contents(path)))).toBe(false)
+    expect([await fs.stat(TEMPORARY), fs.openFiles, warnings()]).toEqual([undefined, 0, []])
+    const reopened = await setUp({ compression: 'gzip' }, fs)
+    await reopened.allCompressed()
+    await expectEvents(reopened.wal, 300)
+  })
+
+  it('does not rewrite a compressed segment after the next open', async () => {
+    const { wal, fs, allCompressed } = await setUp({ compression: 'gzip' })
+    await fill(wal, 2)
+    await allCompressed()
+    await wal.close()
+    let renames = 0
+    fs.onOperation = ({ kind, path }) => void (renames += kind === 'rename' && path === TEMPORARY ? 1 : 0)
+    const reopened = await setUp({ compression: 'gzip' }, fs)
+    await fill(reopened.wal)
+    await reopened.allCompressed()
+    expect(renames).toBe(1)
+  })
+
+  it.each(['ENOSPC', 'EIO'] as const)('leaves the log running after %s, and retries', async error => {
+    const { wal, fs, clock, compressed, allCompressed, warnings } = await setUp({ compression: 'gzip' })
+    fs.failNth(1, { error, filter: writesTemporary })
+    await fill(wal)
+    await until(() => warnings().length === 1)
+    await wal.append(event(101))
+    expect([wal.status, compressed(), await fs.stat(TEMPORARY)]).toEqual(['open', [false, false], undefined])
+    clock.advance(1000)
+    await allCompressed()
+  })
+
+  it('reports a corrupt segment once, leaves it unchanged and compresses the others', async () => {
+    const first = await setUp()
+    await fill(first.wal, 2)
+    const { path } = first.wal.segments()[0]!
+    await first.wal.close()
+    flipBit(first.fs, path, 10_000)
+    const { wal, compressed, warnings } = await setUp({ compression: 'gzip' }, first.fs)
+    await wal.append('more')
+    await wal.rotate()
+    await until(() => compressed()[2] === true)
+    expect([compressed(), warnings().length]).toEqual([[false, true, true, false], 1])
+  })
+
+  it('compresses a segment that a tail truncation shortens during the rewrite', async () => {
+    const { wal, fs, allCompressed, warnings } = await setUp({ compression: 'gzip' })
+    const blocked = block(fs, writesTemporary)
+    await fill(wal, 2)
+    await blocked.reached()
+    await wal.truncateAfter(50)
+    blocked.release()
+    await allCompressed()
+    await expectEvents(wal, 50)
+    expect([(await fs.list(directory)).filter(name => name.endsWith('.wal')).length, warnings()]).toEqual([2, []])
+  })
+
+  it('does not bring back a segment that is deleted during the rewrite', async () => {
+    const { wal, fs, allCompressed, warnings } = await setUp({ compression: 'gzip' })
+    const blocked = block(fs, writesTemporary)
+    await fill(wal, 3)
+    await blocked.reached()
+    const { path } = wal.segments()[0]!
+    await wal.truncateBefore(201)
+    blocked.release()
+    await allCompressed()
+    expect([await fs.stat(path), warnings()]).toEqual([undefined, []])
+  })
+
+  it('compresses the segment that the first write to a backup seals', async () => {
+    const { wal, fs } = await setUp()
+    await wal.append('old')
+    await wal.backup('/copy')
+    const copy = await setUp({ directory: '/copy', compression: 'gzip' }, fs)
+    await copy.wal.append('new')
+    await copy.allCompressed()
+    expect(copy.compressed()).toEqual([true, false])
+  })
+
+  it('lets a follower read on, and close the uncompressed files', async () => {
+    const { wal, fs, clock, allCompressed } = await setUp({ compression: 'gzip' })
+    const blocked = block(fs, writesTemporary)
+    await fill(wal, 2)
+    clock.advance(100)
+    const follower = track(await followWal(directory, { fileSystem: fs, encoding: text(), pollIntervalMs: 1 }))
+    await follower.waitForCommit(200)
+    await follower.get(1)
+    blocked.release()
+    await allCompressed()
+    await until(() => fs.usedBytes < wal.segments()[0]!.bytes + (32 << 10))
+    await expectEvents(follower, 200)
+  })
+})
+
+describe('retention.maxBytes with compression', () => {
+  const maxBytes = 1 << 20
+  const retention = { maxBytes, deleteConsumed: true, holdForConsumers: ['uplink'] }
+
+  it('holds more entries, and bounds the directory at every operation', async () => {
+    const capacity = async (compression: 'none' | 'gzip') => {
+      const { wal, fs, allCompressed } = await setUp({ retention, compression })
+      let peak = 0
+      fs.onOperation = () => void (peak = Math.max(peak, fs.usedBytes))
+      while (wal.status === 'open') {
+        // A batch that fills the log stays pending.
+        await Promise.race([wal.appendBatch(range(1, 50).map(event)), until(() => wal.status !== 'open')]).catch(
+          () => {},
+        )
+        if (compression === 'gzip') await allCompressed()
+      }
+      expect(peak).toBeLessThanOrEqual(maxBytes + (32 << 10))
+      return wal.committedIndex
+    }
+    expect(await capacity('gzip')).toBeGreaterThan(3 * (await capacity('none')))
+  })
+
+  it('resumes a paused writer when compression frees space', async () => {
+    const { wal, fs } = await setUp({ retention, compression: 'gzip' })
+    const blocked = block(fs, writesTemporary)
+    const written = pipeline(Readable.from(range(1, 4000).map(event)), wal.writable())
+    await until(() => wal.status === 'paused')
+    blocked.release()
+    await written
+    expect([wal.firstIndex, wal.lastIndex, wal.status]).toEqual([1, 4000, 'open'])
+  })
+
+  it('deletes nothing after a restart although the uncompressed size exceeds the limit', async () => {
+    const options: LogOptions = { retention: { maxBytes }, compression: 'gzip' }
+    const { wal, fs, allCompressed } = await setUp(options)
+    for (const _ of range(1, 40)) {
+      await wal.appendBatch(range(1, 70).map(event))
+      await allCompressed()
+    }
+    await wal.close()
+    const reopened = await setUp(options, fs)
+    await reopened.wal.truncateAfter(2790)
+    await fill(reopened.wal)
+    expect(reopened.wal.stats().usedBytes).toBeGreaterThan(maxBytes)
+    expect(reopened.wal.firstIndex).toBe(1)
+  })
+})
+
+describe('compact()', () => {
+  const deleteKeys = (wal: Wal<string>, count: number) =>
+    Promise.all(range(1, count).map(n => wal.deleteKey(`key-${n}`, 'deleted')))
+
+  it.each(['binary', 'ndjson'] as const)(
+    'with compress stores every sealed %s segment compressed, once',
+    async format => {
+      const { wal, compressed } = await setUp({ format })
+      await wal.consumer('late').checkpoint()
+      await fill(wal, 2)
+      expect(await wal.compact({ compress: true })).toMatchObject({ rewrittenSegments: 2, erasedEntries: 0 })
+      expect(compressed()).toEqual([true, true, false])
+      expect(await wal.compact({ compress: true })).toMatchObject({ rewrittenSegments: 0 })
+      await expectEvents(wal, 200)
+    },
+  )
+
+  it('with compress rejects on an NDJSON log that has deletions, because it cannot erase them', async () => {
+    const { wal, compressed } = await setUp({ format: 'ndjson' })
+    await fill(wal)
+    await deleteKeys(wal, 1)
+    await walError(wal.compact({ compress: true }), 'WAL_UNSUPPORTED')
+    expect(compressed()).toEqual([false, false])
+  })
+
+  it('compresses a segment once erased entries make up half of it', async () => {
+    const { wal, compressed } = await setUp()
+    await fill(wal)
+    await deleteKeys(wal, 4)
+    await wal.compact()
+    expect(compressed()[0]).toBe(false)
+    await deleteKeys(wal, 6)
+    await wal.compact()
+    expect(compressed()[0]).toBe(true)
+    expect((await wal.replay({ to: 100 }).toArray()).length).toBe(40)
+  })
+
+  it('erases from a compressed segment and keeps it compressed', async () => {
+    const { wal, fs, allCompressed } = await setUp({ compression: 'gzip' })
+    await fill(wal)
+    await allCompressed()
+    await deleteKeys(wal, 1)
+    expect(await wal.compact()).toMatchObject({ erasedEntries: 10 })
+    const content = gunzipSync(fs.contents(wal.segments()[0]!.path))
+    expect([content.includes('event 11 '), content.includes('event 12 ')]).toEqual([false, true])
+    await walError(wal.get(11), 'WAL_ERASED')
+  })
+
+  it('is not undone by a background compression that read the segment before', async () => {
+    const { wal, fs, allCompressed } = await setUp({ compression: 'gzip' })
+    const blocked = block(fs, writesTemporary)
+    await fill(wal, 2)
+    await blocked.reached()
+    await deleteKeys(wal, 1)
+    const compacted = wal.compact()
+    await turns(50)
+    blocked.release()
+    await compacted
+    await allCompressed()
+    for (const { path } of wal.segments().slice(0, 2))
+      expect(gunzipSync(fs.contents(path)).toString('latin1')).not.toMatch(/event \d*1 /)
+  })
+})
+
+it('copyWal() copies a compressed log', async () => {
+  const { wal } = await setUp()
+  await fill(wal, 2)
+  await wal.compact({ compress: true })
+  const copy = await setUp()
+  await copyWal(wal, copy.wal)
+  await expectEvents(copy.wal, 200)
+})
