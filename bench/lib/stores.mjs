@@ -36,9 +36,9 @@ export function groupCommit(appendBatch) {
 
 /** `append` is for concurrent callers. `appendAlone` is for a single caller, who gains nothing from group commit. */
 export const stores = {
-  async 'walrus-wal'({ root, directory, payload }) {
+  async 'walrus-wal'({ root, directory, payload, compression }) {
     const walrus = await importBuild(root)
-    const wal = await walrus.openWal(directory, { encoding: walrus[payload]() })
+    const wal = await walrus.openWal(directory, { encoding: walrus[payload](), ...(compression && { compression }) })
     return {
       lastIndex: () => wal.lastIndex,
       append: value => wal.append(value),
@@ -49,6 +49,12 @@ export const stores = {
       async scan(visit) {
         const chunks = wal.replay({ copy: payload === 'bytes' }).chunks()
         for await (const chunk of chunks) for (const entry of chunk) visit(entry.data)
+      },
+      /** Only sealed segments are compressed. compact() returns when all of them are. */
+      async settle() {
+        if (compression === undefined) return
+        await wal.rotate()
+        await wal.compact({ compress: true })
       },
       close: () => wal.close(),
     }

@@ -178,9 +178,9 @@ function allocatedBytes(directory) {
 }
 
 /** Each event gets a random UUID. Without one, the events would compress far better than real ones. */
-function diskWorkload() {
+function diskWorkload(compression) {
   const contenders = forEachStore((name, context) => async () => {
-    const store = await stores[name]({ ...context, payload: 'json' })
+    const store = await stores[name]({ ...context, payload: 'json', compression })
     const count = await fill(store, context.scaled(FILLED), index => ({ ...payloads.json(index), id: randomUUID() }))
     return allocatedBytes(context.directory) / count
   })
@@ -230,6 +230,7 @@ export const jobs = [
     ...eventLoopWorkload('% of time', (busyMs, elapsedMs) => (100 * busyMs.reduce((a, b) => a + b)) / elapsedMs),
   },
   { name: 'disk', title: 'Disk use', ...diskWorkload() },
+  { name: 'disk-gzip', title: "Disk use with `compression: 'gzip'`, once sealed", ...diskWorkload('gzip') },
 ].map(workload => ({ ...workload, processes: workload.singleRound ? 1 : 2 }))
 
 export const peers = [
