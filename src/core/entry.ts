@@ -91,9 +91,13 @@ export function verbatimInput<T>(entry: Entry<T>): EntryInput<T> & { version: nu
 
 /** The entries of appendBatch(). Only the last one gets `firstVersion`, so that it can be any version of the batch. */
 export function batchEntries<In>(data: readonly In[], options: EntryOptions): EntryInput<In>[] {
-  const { firstVersion, ...metadata } = copyEntryOptions(options)
+  const metadata = copyEntryOptions(options)
+  const { firstVersion } = metadata
+  metadata.firstVersion = undefined
   const hasMetadata = Object.values(metadata).some(value => value !== undefined)
-  const entries: EntryInput<In>[] = Array.from(data, one => (hasMetadata ? { data: one, ...metadata } : { data: one }))
+  // map() would keep holes, and Array.from() with a callback is measurably slower.
+  const entries = new Array<EntryInput<In>>(data.length)
+  for (let i = 0; i < data.length; i++) entries[i] = hasMetadata ? { data: data[i]!, ...metadata } : { data: data[i]! }
   if (firstVersion === undefined) return entries
   if (entries.length === 0) throw invalidOption('firstVersion is stored in an entry, so the batch must not be empty')
   entries.at(-1)!.firstVersion = firstVersion
