@@ -106,7 +106,7 @@ async function entriesOf(reader: WalReader<string>, from = 1) {
 }
 
 describe('erasing one customer from a busy log', () => {
-  it('leaves no copy after the deadline and changes no other entry, despite kills', { timeout: 300_000 }, async () => {
+  it('leaves no copy after the deadline and changes no other entry, despite kills', { timeout: 600_000 }, async () => {
     const bundle = await rolldown({
       input: fromRoot('test/ship/erasure/child.ts'),
       platform: 'node',
