@@ -39,7 +39,7 @@ const newKeys = segments => async context => {
   after(() => wal.close())
   const data = serializedJson(0)
   for (let segment = 1; segment < scaled(segments); segment++) {
-    await wal.appendEntries(times(20, i => ({ key: `account-${segment}-${i}`, data })))
+    await wal.appendEntries(times(20, i => ({ key: accountKey(20 * segment + i, 1000), data })))
     await wal.rotate()
   }
   let keys = 0

@@ -65,7 +65,7 @@ export interface CommandOptions {
 
 export function keyRewritten(key: string, version: number): WalError {
   const message = `The entries of key '${key}' were truncated while a command was running. Nothing was appended. Reload the key and retry.`
-  return new WalError('WAL_WRONG_EXPECTED_VERSION', message, { key, expected: version })
+  return new WalError('WAL_WRONG_EXPECTED_VERSION', message, { key, expected: version, actual: version })
 }
 
 /** An inclusive range of log indexes. */
