@@ -36,7 +36,7 @@ import { endAtIndex } from '../reading/scan.js'
 import { type HeldLock, type OwnedFile, OwnershipCheck, TruncationProbe } from './ownership.js'
 import type { PreallocationPlan } from './preallocate.js'
 import { nextHeader, PublishDeclined, publishSegment, type Successor } from './publish.js'
-import { isRetryableNoSpace, type Reserve } from './reserve.js'
+import { isDeclinedForSpace, isRetryableNoSpace, type Reserve } from './reserve.js'
 import { SegmentWriter } from './segment-writer.js'
 import type { Urgency, WatermarkWriter } from './watermark-writer.js'
 
@@ -553,7 +553,7 @@ export class SegmentStore {
   async #startEpochSegment(successor: Successor, kept: readonly Segment[], firstIndex: number): Promise<Segment[]> {
     // The first write to a restored backup frees no space, so it must not use the reserve.
     const publish = () => this.#publish(successor)
-    const opened = await (this.#manifest.backup ? publish() : this.#config.reserve.use(publish))
+    const opened = await (this.#manifest.backup ? publish() : this.#config.reserve.use(publish, isDeclinedForSpace))
     const keptIds = new Set(kept.map(({ id }) => id))
     const removed = this.#segments.filter(({ id }) => !keptIds.has(id))
     await this.#activate([...kept, opened.segment], opened.writer, {
