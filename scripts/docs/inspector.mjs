@@ -65,7 +65,7 @@ async function capture(page, name, route = name) {
   if (target === undefined) return
   await page.goto(`${origin}/#${route}`)
   await sleep(name === 'overview' ? 0 : 1500)
-  await page.locator('progress, .row td[colspan], .empty').first().waitFor({ state: 'detached' })
+  await page.locator('progress, .row td[colspan]:text-is("…"), .empty').first().waitFor({ state: 'detached' })
   await page.screenshot({ path: join(target, `inspector-${name}.png`), fullPage: true })
 }
 
