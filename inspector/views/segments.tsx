@@ -19,12 +19,15 @@ export function Segments({ state: { segments = [], stats, verification, firstInd
     return { group, segment, bytes: group.reduce((sum, { bytes }) => sum + bytes, 0) }
   })
   const maxBytes = Math.max(1, ...bars.map(({ bytes }) => bytes))
+  const isCompressed = segments.some(({ compressedBytes }) => compressedBytes !== undefined)
+  const storedBytes = segments.reduce((sum, { bytes, compressedBytes = bytes }) => sum + compressedBytes, 0)
   const range = `${formatCount(selected.firstIndex)} to ${formatCount(selected.lastIndex)}`
   return (
     <>
       <section class="card">
         <h2>
           {plural(segments.length, 'segment')}, {formatBytes(stats?.usedBytes)}
+          {isCompressed && `, compressed to ${formatBytes(storedBytes)}`}
         </h2>
         <p class="dim">
           Height shows size and color shows the epoch. Segments with <a href="#verify">verification</a> findings are
