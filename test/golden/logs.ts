@@ -139,6 +139,7 @@ export const goldenLogs: readonly GoldenLog[] = [
   withDeletions('ndjson-deletions', { format: 'ndjson' }),
   withProducerRecords('binary-producers', {}),
   withProducerRecords('ndjson-producers', { format: 'ndjson' }),
+  withStubs(),
   withHeaders('binary-headers', {}),
   withHeaders('ndjson-headers', { format: 'ndjson' }),
 ]
@@ -185,6 +186,23 @@ function withDeletions(name: string, options: WalOptions): GoldenLog {
     return fs
   }
   return { name, encoding: json() as GoldenLog['encoding'], write }
+}
+
+/** A compacted log, with stubs that keep a producer, a transaction id and a superseded deletion. */
+function withStubs(): GoldenLog {
+  const write = async (fs: SimulatedFileSystem) => {
+    await using wal = await open(fs, json())
+    await wal.append('erased', { key: 'a', headers: { h: '1' }, producer: { id: 'source', sequence: 7 } })
+    const transaction = wal.transaction()
+    transaction.append('erased', { key: 'a' })
+    transaction.append('kept', { key: 'b' })
+    await transaction.commit()
+    await wal.deleteKey('a', 'superseded')
+    await wal.append('kept', { key: 'a' })
+    await wal.compact()
+    return fs
+  }
+  return { name: 'binary-erased', encoding: json() as GoldenLog['encoding'], write }
 }
 
 /** A log with every kind of producer state, in a segment without a snapshot. */

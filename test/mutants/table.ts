@@ -1,5 +1,6 @@
 import type { Mutant } from './mutant.js'
 import { CODEC } from './tables/codec.js'
+import { COMPACTION } from './tables/compaction.js'
 import { COMPRESSION } from './tables/compression.js'
 import { CONSUMERS } from './tables/consumers.js'
 import { FILE_SYSTEM } from './tables/file-system.js'
@@ -17,6 +18,7 @@ import { WRITING } from './tables/writing.js'
 export const MUTANTS: readonly Mutant[] = [
   ...CODEC,
   ...COMPRESSION,
+  ...COMPACTION,
   ...CONSUMERS,
   ...INTEGRITY,
   ...FILE_SYSTEM,

@@ -1,7 +1,7 @@
 import { crc32OfAll } from '../../codec/bytes/crc32.js'
 import { logClosed, WalError } from '../../core/errors.js'
 import { sizes } from '../../core/tuning.js'
-import { isMissing, isNoSpace } from '../../file-system/errno.js'
+import { isMissing } from '../../file-system/errno.js'
 import { ioError, withIoErrors } from '../../file-system/io-error.js'
 import { removeFile } from '../../file-system/remove-file.js'
 import { createTempFile } from '../../file-system/temp-file.js'
@@ -245,7 +245,7 @@ export class Rewriter {
     try {
       await fs.rename(path, segment.path)
     } catch (error) {
-      const isUnchanged = isNoSpace(error) && (await fs.stat(path)) !== undefined
+      const isUnchanged = (await fs.stat(path)) !== undefined
       throw isUnchanged ? ioError('replacing', segment.path, error) : error
     }
     onReplaced(segment)

@@ -145,6 +145,13 @@ describe('an interrupted compaction is completed by the next call', () => {
     await expectCompletes(log)
   })
 
+  it('after a rename was denied', async () => {
+    const log = await deletedLog()
+    log.fs.failNth(1, { error: 'EACCES', filter: operation => operation.kind === 'rename' && isTemporary(operation) })
+    await expect(log.wal.compact()).rejects.toMatchObject({ code: 'WAL_IO' })
+    await expectCompletes(log)
+  })
+
   it('after it stopped short of filling the disk', async () => {
     const log = await deletedLog()
     await log.wal.rotate()
@@ -165,6 +172,21 @@ describe('an interrupted compaction is completed by the next call', () => {
     await expect(compacting).rejects.toMatchObject({ code: 'WAL_IO' })
     await expectCompletes(log)
   })
+})
+
+it('removes the old key table even if the new one cannot be written', async () => {
+  const fs = new SimulatedFileSystem()
+  const first = await openLog(fs)
+  await first.append('first', { key: 'SECRET key' })
+  await first.append('second', { key: 'kept' })
+  await first.rotate()
+  await first.close()
+  const wal = track(await openLog(fs))
+  await wal.truncateBefore(2)
+  expect(await filesWith(fs)).toHaveLength(2)
+  fs.failNth(1, { sticky: true, filter: ({ path }) => path.endsWith('keys.tmp') })
+  await wal.compact()
+  expect([await filesWith(fs), await wal.version('kept')]).toEqual([[], 1])
 })
 
 describe('corruption', () => {
