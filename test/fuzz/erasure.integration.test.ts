@@ -134,7 +134,7 @@ class Run {
   }
 
   async #compact(upTo: number | undefined): Promise<void> {
-    const { compactedIndex } = await this.#wal.compact({ upTo })
+    const { compactedIndex } = await this.#wal.compact({ upTo, compress: this.#random.chance(0.3) })
     assert(compactedIndex >= (upTo ?? this.#wal.lastIndex) && compactedIndex <= this.#wal.lastIndex)
     for (const stored of this.#deleted(compactedIndex)) stored.erased = true
     const names = this.#model.filter(({ erased }) => erased === true).map(nameOf)
@@ -148,7 +148,7 @@ class Run {
   async #compactDuringChange(): Promise<void> {
     this.#mayErase()
     this.#fs.slow = ({ path }) => (path.endsWith('compact.tmp') ? turns(1) : undefined)
-    const compacting = this.#wal.compact()
+    const compacting = this.#wal.compact({ compress: this.#random.chance(0.3) })
     await turns(this.#random.below(25))
     await (this.#random.chance(0.7) ? this.#truncate() : this.#append())
     this.#mayErase()
@@ -166,7 +166,7 @@ class Run {
     fs.onOperation = () => {
       if (left-- > 0) image = takeImage()
     }
-    await this.#wal.compact()
+    await this.#wal.compact({ compress: this.#random.chance(0.3) })
     fs.onOperation = undefined
     await Promise.all([this.#wal.close(), this.#follower.close()])
     this.#fs = image

@@ -1,8 +1,10 @@
+import { gunzipSync } from 'node:zlib'
 import { text } from '../../../src/codec/encodings/encoding.js'
 import { followWal, type Wal, type WalReader } from '../../../src/index.js'
 import type { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../../src/testing/simulation/operation.js'
 import { deferred } from '../../../src/util/waiters.js'
+import { isGzip } from '../../helpers/compressed.js'
 import { directory } from '../../helpers/open-log.js'
 
 /** Writes three segments in which the keys 'gone' and 'kept' alternate. The last one stays active. */
@@ -21,12 +23,16 @@ export async function indexesOf(wal: WalReader<string>, options: Parameters<type
   return (await wal.replay(options).toArray()).map(({ index }) => index)
 }
 
-/** The contents of all files in a directory, by name. */
+/** The contents of all files in a directory, by name. Compressed segments are expanded. */
 export async function filesIn(fs: SimulatedFileSystem, path = directory): Promise<Map<string, Buffer>> {
   const files = new Map<string, Buffer>()
   for (const name of await fs.list(path))
-    if ((await fs.stat(`${path}/${name}`))?.kind === 'file') files.set(name, fs.contents(`${path}/${name}`))
+    if ((await fs.stat(`${path}/${name}`))?.kind === 'file') files.set(name, expand(fs.contents(`${path}/${name}`)))
   return files
+}
+
+function expand(bytes: Buffer): Buffer {
+  return isGzip(bytes) ? gunzipSync(bytes) : bytes
 }
 
 export async function filesWith(fs: SimulatedFileSystem, word = 'SECRET', path = directory): Promise<string[]> {

@@ -27,7 +27,7 @@ export const COMPACTION: readonly Mutant[] = [
   {
     name: 'compaction ignores a replaced source file',
     file: REWRITER,
-    from: '(await isReplaced(fs, source))',
+    from: 'current?.device !== open.device || current.inode !== open.inode',
     to: 'false',
     suites: FAULTS,
   },
