@@ -197,6 +197,7 @@ class Commands<State, Out, In> {
     // Before the append, so that an event that cannot be decoded or evolved is never stored.
     const { next, payloads, isExact } = this.#states.predict(key, base, events)
     const options = { key, expectedVersion: base.version, [COMMAND]: { payloads, baseIndex: base.lastIndex } }
+    const epoch = internalsOf(this.#wal)!.shared && this.#states.epoch
     const appended = this.#wal.appendBatch(events, options)
     // A shared log has no `lastIndex`, so there each command of a key waits for the commit of the one before it.
     if (isExact && this.#wal.lastIndex === next.lastIndex) {
@@ -220,8 +221,11 @@ class Commands<State, Out, In> {
       if (isConflict && expectedVersion === undefined) return { conflict: error }
       throw error
     }
+    if (!isExact) return this.#readBack(key, base, range)
     // On a shared log, the predicted index can be too low.
-    return isExact ? { ...next, lastIndex: range.lastIndex } : this.#readBack(key, base, range)
+    const committed = { ...next, lastIndex: range.lastIndex }
+    if (epoch !== undefined) this.#states.rememberSuccessor(base, committed, epoch)
+    return committed
   }
 
   /** Evolves from the stored entries, for an `upcast` that depends on their metadata. */

@@ -54,6 +54,8 @@ export class KeyStates<State, Out, In> {
   readonly #truncations: { count: number }
   /** Least recently used first. */
   readonly #cache = new Map<string, KeyState<State>>()
+  /** Shared logs only: the result of a committed command, by the cached state that it started from. */
+  readonly #successors = new WeakMap<KeyState<State>, { next: KeyState<State>; epoch: string }>()
 
   constructor(wal: Wal<Out, In>, config: StatesConfig<State, Out>) {
     this.#wal = wal
@@ -72,13 +74,33 @@ export class KeyStates<State, Out, In> {
     for (;;) {
       const cached = this.#cache.get(key)
       const base = cached !== undefined && this.isValid(cached) ? cached : this.#initial()
-      const current = (await this.#wal.version(key)) === base.version ? base : await this.#catchUp(key, base)
+      const version = await this.#wal.version(key)
+      const current =
+        version === base.version ? base : (this.#successor(base, version) ?? (await this.#catchUp(key, base)))
       if (current !== undefined && this.isValid(current)) {
         this.remember(key, current)
         return current
       }
       this.#cache.delete(key)
     }
+  }
+
+  /** Changes with every tail truncation, and with every new owner of a shared log. */
+  get epoch(): string {
+    return internalsOf(this.#wal)!.consumers.history.epochs.at(-1)!.id
+  }
+
+  /**
+   * Saves the next load from reading a command's events back. A shared log cannot cache `next` itself: its follower does
+   * not have these entries yet, and would not report their truncation. `epoch` is from before the append.
+   */
+  rememberSuccessor(base: KeyState<State>, next: KeyState<State>, epoch: string): void {
+    this.#successors.set(base, { next, epoch })
+  }
+
+  #successor(base: KeyState<State>, version: number): KeyState<State> | undefined {
+    const known = this.#successors.get(base)
+    return known?.next.version === version && known.epoch === this.epoch ? known.next : undefined
   }
 
   /** Applies the entries after `base`. Returns undefined if entries that the state was built from are gone. */

@@ -305,7 +305,7 @@ class Session {
   async #execute(request: Exclude<Request, AppendRequest>): Promise<unknown> {
     switch (request.op) {
       case 'end':
-        return this.#end()
+        return this.#end(request)
       case 'firstLiveIndex':
         return this.#owner.wal.firstLiveIndex()
       case 'lease':
@@ -319,11 +319,10 @@ class Session {
     }
   }
 
-  async #end(): Promise<LogEnd> {
+  async #end({ publish }: Request & { op: 'end' }): Promise<LogEnd> {
     const { log } = this.#owner
-    const { segmentId, offset } = log.durableEnd
-    const end = { firstIndex: log.firstIndex, lastIndex: log.committedIndex, segmentId, offset }
-    await log.flushWatermark()
+    const end = { firstIndex: log.firstIndex, lastIndex: log.committedIndex, watermark: log.durableEnd }
+    if (publish) await log.flushWatermark()
     return end
   }
 

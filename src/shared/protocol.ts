@@ -5,6 +5,7 @@
  * then the payloads. All messages of one event loop iteration travel in one frame. The owner speaks first, with a
  * greeting. The framing and the greeting's `protocol` field must never change, so that every version can detect another.
  */
+import type { DurableWatermark } from '../codec/metadata/manifest.js'
 import { isError, WalError, type WalErrorCode } from '../core/errors.js'
 import type { ConditionalEntryOptions, HealthReport } from '../core/types.js'
 import type { Socket } from '../file-system/local-socket.js'
@@ -49,8 +50,8 @@ export interface AppendRequest {
 
 export type Request =
   | AppendRequest
-  /** Publishes the watermark. Returns a LogEnd. */
-  | { op: 'end' }
+  /** Returns a LogEnd. With `publish`, the watermark file covers it by then. */
+  | { op: 'end'; publish?: boolean }
   | { op: 'firstLiveIndex' }
   /** Leases a producer id and returns its state. With `expected`, fails unless that is its sequence (null for none). */
   | { op: 'lease'; stream: number; producer: string; expected?: string | null | undefined }
@@ -63,8 +64,7 @@ export type Request =
 export interface LogEnd {
   firstIndex: number
   lastIndex: number
-  segmentId: number
-  offset: number
+  watermark: DurableWatermark
 }
 
 interface WireError {

@@ -22,6 +22,7 @@ export class ReadBarrier<T> {
   constructor(link: Link, log: FollowLog<T>) {
     this.#link = link
     this.#log = log
+    log.isOnDemand = true
   }
 
   /** Resolves with the owner's committed index once the follower has everything that was acknowledged before the call. */
@@ -52,15 +53,18 @@ export class ReadBarrier<T> {
     const { directory, timeoutMs } = this.#link.config
     const deadline = systemClock.monotonic() + timeoutMs
     let lastIndex = Infinity
-    for (;;) {
+    // The answer is normally enough. The files are read only after a rotation, truncation or takeover.
+    for (let publish = false; ; publish = true) {
       this.#link.assertUsable()
       // Asked again on each attempt, because a truncation can make an end unreachable.
-      const end = await this.#link.calls.call<LogEnd>({ op: 'end' })
+      const end = await this.#link.calls.call<LogEnd>({ op: 'end', publish })
       lastIndex = Math.min(lastIndex, end.lastIndex)
-      if (!this.#hasReached(end)) await this.#log.refresh()
+      this.#log.advanceTo(end.watermark)
+      if (publish && !this.#hasReached(end)) await this.#log.refresh()
       if (this.#log.failure !== undefined) throw this.#log.failure
       if (this.#log.isClosed) throw logClosed(directory)
       if (this.#hasReached(end)) return lastIndex
+      if (!publish) continue
       if (systemClock.monotonic() >= deadline) {
         const message = `Entry ${end.lastIndex} of ${directory} did not become readable within ${timeoutMs} ms (option 'timeoutMs').`
         throw new WalError('WAL_TIMEOUT', message, { index: end.lastIndex })
@@ -69,8 +73,8 @@ export class ReadBarrier<T> {
     }
   }
 
-  #hasReached(end: LogEnd): boolean {
-    return this.#log.hasReached(end) && this.#log.firstIndex >= end.firstIndex
+  #hasReached({ firstIndex, lastIndex, watermark: { segmentId, offset } }: LogEnd): boolean {
+    return this.#log.hasReached({ lastIndex, segmentId, offset }) && this.#log.firstIndex >= firstIndex
   }
 }
 

@@ -17,6 +17,8 @@ import { Owner } from './owner.js'
 import { SharedWalImpl } from './shared-wal.js'
 
 const DEFAULT_TIMEOUT_MS = 10_000
+/** Reads ask the owner, and tails get change events, because all processes are on one machine. */
+const POLL_INTERVAL_MS = 100
 
 type AnyOptions = ShareOptions<unknown, never> & { encoding?: Encoding<never, unknown> }
 
@@ -113,7 +115,8 @@ async function share(path: string, options: AnyOptions, mayOwn: boolean): Promis
     const greeted = link.calls.call({ op: 'end' }, { signal })
     link.start()
     await greeted
-    const follower = await follow(directory, { encoding, logger, readCacheBytes, inlineIo, signal }, systemClock)
+    const followOptions = { encoding, logger, readCacheBytes, inlineIo, signal, pollIntervalMs: POLL_INTERVAL_MS }
+    const follower = await follow(directory, followOptions, systemClock)
     wal = new SharedWalImpl({ link, follower, owner: () => owner, leave: () => keepAliveUntil(leave()) })
   } catch (error) {
     await keepAliveUntil(leave()).catch(() => undefined)

@@ -44,7 +44,8 @@ export function sharedFixture(name = 'log') {
       readFrames<[number, Request]>(socket, Infinity, requests => {
         for (const [id, request] of requests) {
           if (request.op === 'append') appends.push(request)
-          else if (request.op === 'end') send({ id, value: { firstIndex: 1, lastIndex: 0, segmentId: 0, offset: 0 } })
+          else if (request.op === 'end')
+            send({ id, value: { firstIndex: 1, lastIndex: 0, watermark: { segmentId: 0, offset: 0 } } })
           else send({ id })
         }
       })

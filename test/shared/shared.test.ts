@@ -174,6 +174,19 @@ describe.runIf(!IS_WINDOWS)('shareWal()', () => {
     expect(client.consumers().map(info => info.name)).toEqual(['view'])
   })
 
+  it("reuses a command's state without reading its events back, unless they were truncated", async () => {
+    const { client, owned } = await pair()
+    const evolve = vi.fn((events: unknown[], event: unknown) => [...events, event])
+    const lists = aggregates(client, { initial: (): unknown[] => [], evolve })
+    await lists.update('k', () => ['a'])
+    await lists.update('k', () => ['b'])
+    evolve.mockClear()
+    await lists.update('k', () => ['c'])
+    expect(evolve).toHaveBeenCalledTimes(1)
+    await Promise.all([owned.truncateAfter(2), owned.append('other', { key: 'k' })])
+    expect((await lists.load('k')).state).toEqual(['a', 'b', 'other'])
+  })
+
   it('works with aggregates() and the RxJS adapters', async () => {
     const { owner, client } = await pair()
     const counters = [owner, client].map(wal => aggregates(wal, { initial: () => 0, evolve: count => count + 1 }))
