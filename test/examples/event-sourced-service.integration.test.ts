@@ -8,7 +8,9 @@ import { createInterface } from 'node:readline'
 import { json } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
+import { gunzipSync } from 'node:zlib'
 import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { isGzip } from '../helpers/compressed.js'
 import { requireTools } from '../helpers/machine.js'
 import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
@@ -78,7 +80,8 @@ async function startService() {
     stored: () =>
       readdirSync(join(cwd, 'customers'), { withFileTypes: true })
         .filter(file => file.isFile())
-        .map(file => readFileSync(join(cwd, 'customers', file.name), 'latin1'))
+        .map(file => readFileSync(join(cwd, 'customers', file.name)))
+        .map(bytes => (isGzip(bytes) ? gunzipSync(bytes) : bytes).toString('latin1'))
         .join(),
   }
 }
@@ -187,8 +190,7 @@ it('checks and deduplicates commands, and erases a customer from every worker an
   await expectInEveryWorker('/balances', { 'customer-2': 0 })
   // Each new owner compacts.
   await reload()
-  await eventually(() => expect(stored().includes('Lovelace')).toBe(false))
-  expect(stored().includes('Turing')).toBe(true)
+  await eventually(() => expect([...new Set(stored().match(/Lovelace|Turing/g))]).toEqual(['Turing']))
   await expectInEveryWorker('/balances', { 'customer-2': 0 })
   expect(errors()).not.toContain('failed')
 }, 300_000)

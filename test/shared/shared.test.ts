@@ -178,13 +178,16 @@ describe.runIf(!IS_WINDOWS)('shareWal()', () => {
     const { client, owned } = await pair()
     const evolve = vi.fn((events: unknown[], event: unknown) => [...events, event])
     const lists = aggregates(client, { initial: (): unknown[] => [], evolve })
-    await lists.update('k', () => ['a'])
-    await lists.update('k', () => ['b'])
-    evolve.mockClear()
-    await lists.update('k', () => ['c'])
-    expect(evolve).toHaveBeenCalledTimes(1)
-    await Promise.all([owned.truncateAfter(2), owned.append('other', { key: 'k' })])
-    expect((await lists.load('k')).state).toEqual(['a', 'b', 'other'])
+    // Repeated, because the client's follower must not happen to see the entry before its truncation.
+    for (const key of ['k', 'l', 'm', 'n', 'o']) {
+      await lists.update(key, () => ['a'])
+      await lists.update(key, () => ['b'])
+      evolve.mockClear()
+      const { lastIndex } = await lists.update(key, () => ['c'])
+      expect(evolve).toHaveBeenCalledTimes(1)
+      await Promise.all([owned.truncateAfter(lastIndex - 1), owned.append('other', { key })])
+      expect((await lists.load(key)).state).toEqual(['a', 'b', 'other'])
+    }
   })
 
   it('works with aggregates() and the RxJS adapters', async () => {
