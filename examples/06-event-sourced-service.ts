@@ -2,6 +2,7 @@
 import cluster from 'node:cluster'
 import { once, setMaxListeners } from 'node:events'
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
+import { Server } from 'node:net'
 import { json as readJson } from 'node:stream/consumers'
 import { pipeline } from 'node:stream/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -118,8 +119,9 @@ const server = createServer(async (request, response) => {
 
 async function stop(): Promise<void> {
   stopping.abort()
-  setTimeout(() => server.closeAllConnections(), 10_000)
-  await new Promise(resolve => server.close(resolve))
+  setTimeout(() => server.closeAllConnections(), 20_000)
+  // Only stops accepting. server.close() would also drop the connections whose request has not arrived yet.
+  await new Promise(resolve => Server.prototype.close.call(server, resolve))
   await wal.close()
   // Returns the connections that the cluster's primary has just assigned to this worker. They would hang otherwise.
   if (cluster.worker) await once(cluster.worker.disconnect(), 'disconnect')

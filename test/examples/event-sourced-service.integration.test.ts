@@ -120,7 +120,10 @@ async function subscribe({ open }: Service, lastKey: string) {
       response = await connect().catch(error => void expect(error).toMatchObject({ code: 'ECONNRESET' }))
     return feed
   }
-  return { ended: run(await connect()) }
+  const ended = run(await connect())
+  // The test awaits it later, unless it has failed before.
+  ended.catch(() => undefined)
+  return { ended }
 }
 
 it('is the program that the guide shows', () => {
