@@ -126,7 +126,15 @@ export class SharedWalImpl<T> {
       data: command?.payloads[i] ?? this.#link.encode(entry.data),
     }))
     const base = command?.baseIndex ? internalsOf(this)!.consumers.positionAt(command.baseIndex) : undefined
-    return this.#link.append(encoded, base === undefined ? options : { ...options, base }, { signal })
+    const appended = this.#link.append(encoded, base === undefined ? options : { ...options, base }, { signal })
+    if (!entries.some(entry => 'deletesKey' in entry || entry.firstVersion !== undefined)) return appended
+    // The open key reads of this process must fail from now on. The append has succeeded even if this wait does not.
+    return appended.then(range =>
+      this.#barrier.pass().then(
+        () => range,
+        () => range,
+      ),
+    )
   }
 
   #appendSeries(): AppendSeries {

@@ -51,7 +51,11 @@ function clientFixture(): Fixture {
         const member = Reflect.get(target, name)
         if (typeof member !== 'function') return member
         return (...args: unknown[]) => {
-          if (ORDERED_CALLS.includes(name)) return Promise.allSettled(appends).then(() => member.apply(target, args))
+          if (ORDERED_CALLS.includes(name)) {
+            const done = Promise.allSettled(appends).then(() => member.apply(target, args))
+            // A cursor that is already reading notices a truncation only after its process has.
+            return done.finally(() => client.version('any').catch(() => undefined))
+          }
           const result = member.apply(target, args)
           if (/^(append(Batch|Entries)?|deleteKey)$/.test(String(name))) appends.push(result)
           return result
