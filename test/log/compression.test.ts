@@ -205,13 +205,19 @@ describe('retention.maxBytes with compression', () => {
   it('holds more entries, and bounds the directory at every operation', async () => {
     const capacity = async (compression: 'none' | 'gzip') => {
       const { wal, fs, allCompressed } = await setUp({ retention, compression })
+      let onPause = () => {}
+      wal.on('pause', () => onPause())
       let peak = 0
       fs.onOperation = () => void (peak = Math.max(peak, fs.usedBytes))
       while (wal.status === 'open') {
         // A batch that fills the log stays pending.
-        await Promise.race([wal.appendBatch(range(1, 50).map(event)), until(() => wal.status !== 'open')]).catch(
-          () => {},
-        )
+        await new Promise<void>(resolve => {
+          onPause = resolve
+          wal.appendBatch(range(1, 50).map(event)).then(
+            () => resolve(),
+            () => resolve(),
+          )
+        })
         if (compression === 'gzip') await allCompressed()
       }
       expect(peak).toBeLessThanOrEqual(maxBytes + (32 << 10))
