@@ -111,7 +111,7 @@ export class Rewriter {
     try {
       request.signal.throwIfAborted()
       await store.ownership.assert()
-      source = await openSegment(fs, segment.path, segment.bytes)
+      source = await openForScan(fs, segment.path, segment)
       const file = await createTempFile(fs, `${store.directory}/${REWRITE_NAME}`)
       temporary = file.path
       const { erasedEntries, crc } = await this.#write(segment, source, file, request).finally(() => file.close())
@@ -189,7 +189,7 @@ export class Rewriter {
   /** The rename destroys the only copy of the segment, so its replacement must first pass the scan of a reader. */
   async #readBack(segment: Segment, path: string, expectedCrc: number, signal: AbortSignal): Promise<void> {
     const { fs, writer } = this.#host
-    const file = await openSegment(fs, path, segment.bytes)
+    const file = await openForScan(fs, path, segment)
     let crc: number | undefined = 0
     try {
       for await (const { bytes } of readParts(file, writer.store.format, segment)) {
@@ -254,6 +254,12 @@ export class Rewriter {
     swapKeyTable?.()
     return true
   }
+}
+
+async function openForScan(fs: FileSystem, path: string, { bytes }: Segment): Promise<File> {
+  const file = await openSegment(fs, path, bytes)
+  if (file instanceof CompressedFile) file.readsSingleBlocks = true
+  return file
 }
 
 /** The segment was deleted or truncated during its rewrite. */

@@ -18,6 +18,11 @@ export class CompressedFile implements File {
   readonly stored: File
   readonly storedBytes: number
   readonly #table: BlockTable
+  /**
+   * Makes `read` stop at the end of a block. For scans that allocate nothing else: zlib returns a new buffer each time,
+   * and the garbage collector lets many large ones pile up before it runs.
+   */
+  readsSingleBlocks = false
   /** Neighboring entries are often read one after another. */
   #cached: { block: number; bytes: Buffer } | undefined
 
@@ -31,7 +36,8 @@ export class CompressedFile implements File {
 
   async read(buffer: Uint8Array, offset: number, length: number, position: number): Promise<number> {
     const { size, blockBytes, offsets } = this.#table
-    const end = Math.min(position + Math.min(length, MAX_READ_BYTES), size)
+    const maxBytes = this.readsSingleBlocks ? blockBytes - (position % blockBytes) : MAX_READ_BYTES
+    const end = Math.min(position + Math.min(length, maxBytes), size)
     if (end <= position) return 0
     const first = Math.floor(position / blockBytes)
     const next = Math.ceil(end / blockBytes)

@@ -5,6 +5,8 @@ import { sizes } from '../../core/tuning.js'
 
 /** Deflating less than this takes no longer than a round trip through the thread pool. */
 const INLINE_BYTES = 2 << 10
+/** zlib allocates its output buffer anew for every block. Most blocks fit in half of the default size. */
+const OPTIONS = { chunkSize: 8 << 10 }
 
 /**
  * Yields the compressed form of a segment. Deflates one block at a time, so it occupies one thread of the pool and
@@ -19,7 +21,7 @@ export async function* compress(
   let size = 0
   const compressBlock = async (bytes: Buffer) => {
     signal?.throwIfAborted()
-    const deflated = bytes.length <= INLINE_BYTES ? deflateRawSync(bytes) : await promisify(deflateRaw)(bytes)
+    const deflated = bytes.length <= INLINE_BYTES ? deflateRawSync(bytes) : await promisify(deflateRaw)(bytes, OPTIONS)
     const member = encodeDataMember(bytes, deflated)
     memberSizes.push(member.length)
     return member
