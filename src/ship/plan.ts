@@ -81,7 +81,8 @@ export async function planRestore(archive: Archive, point: RestorePoint, firstIn
  * were never shipped, starts after them.
  */
 export async function planFullHistory(archive: Archive, point: RestorePoint, index: number): Promise<Plan> {
-  const plan = buildPlan(point, 0, await archive.extents(archive.firstSequence, point.sequence))
+  const extents = await archive.extents(archive.firstSequence, point.sequence)
+  const plan = buildPlan(point, 0, withoutRefreshes(extents, point.firstIndex))
   // A range that precedes every hole was not lost by the store.
   const firstHole = archive.holes()[0]?.first ?? Infinity
   const gap = plan.missing.findLast(({ firstIndex, before }) => firstIndex <= index && before < firstHole)
@@ -91,6 +92,38 @@ export async function planFullHistory(archive: Archive, point: RestorePoint, ind
   const segments = plan.segments.slice(start)
   const firstIndex = segments[0]!.segment.lowestIndex
   return { ...plan, firstIndex, segments, missing: plan.missing.filter(({ lastIndex }) => lastIndex >= firstIndex) }
+}
+
+/**
+ * Keeps only the oldest complete upload of each segment that starts before `firstIndex`. A later upload can have stubs in
+ * place of the entries that the log had truncated, or be unfinished because the log deleted the segment.
+ */
+function withoutRefreshes(extents: readonly LocatedExtent[], firstIndex: number): LocatedExtent[] {
+  const uploadsBySalt = new Map<string, LocatedExtent[][]>()
+  for (const extent of extents) {
+    if (extent.segment.firstIndex >= firstIndex) continue
+    const uploads = uploadsBySalt.get(extent.segment.salt) ?? []
+    if (extent.start === 0 || uploads.length === 0) uploads.push([])
+    uploads.at(-1)!.push(extent)
+    uploadsBySalt.set(extent.segment.salt, uploads)
+  }
+  const unused = new Set<LocatedExtent>()
+  for (const uploads of uploadsBySalt.values()) {
+    const ends = uploads.map(upload => upload.at(-1)!)
+    // Another owner may have continued the same segment differently.
+    const { generation } = ends.at(-1)!
+    const { end } = ends.filter(last => last.generation === generation).reduce(furthest)
+    const isComplete = (upload: LocatedExtent[], i: number) =>
+      isContiguous(upload) && ends[i]!.end.offset === end.offset && ends[i]!.end.commitCrc === end.commitCrc
+    const oldest = uploads.find(isComplete)
+    if (oldest === undefined) continue
+    for (const extent of uploads.filter(upload => upload !== oldest).flat()) unused.add(extent)
+  }
+  return extents.filter(extent => !unused.has(extent))
+}
+
+function furthest<E extends Extent>(a: E, b: E): E {
+  return b.end.offset > a.end.offset ? b : a
 }
 
 /** Follows the predecessor links from the point's newest segment down to `firstIndex`. */

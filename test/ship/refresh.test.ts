@@ -85,6 +85,33 @@ describe('retention.refreshMs', () => {
     expect(await readAll(await fixture.restored({ index: 3 }))).toEqual(entries.slice(0, 3))
   })
 
+  it('keeps truncated entries restorable by index after compact() has erased them', async () => {
+    const { fixture, wal, shipper } = await shippedLog({}, options)
+    await shipEach(wal, shipper, 4)
+    const entries = await readAll(wal)
+    await wal.truncateBefore(4)
+    await wal.compact()
+    fixture.clock.advance(DAY_MS)
+    await shipper.close()
+    expect(await readAll(await fixture.restored({ index: 3 }))).toEqual(entries.slice(0, 3))
+  })
+
+  it('keeps a segment restorable by index if the log deletes it during its refresh', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog({}, options)
+    for (let i = 0; i < 4; i++) await fill(wal, 1, 40_000)
+    await wal.rotate()
+    await shipEach(wal, shipper, 1)
+    const entries = await readAll(wal)
+    fixture.clock.advance(DAY_MS)
+    store.after = ({ kind }) => kind === 'put' && fixture.kill(shipper)
+    await shipper.flush()
+    await fixture.advanceUntil(() => shipper.status === 'closed')
+    store.after = undefined
+    await wal.truncateBefore(5)
+    await (await fixture.ship(wal, options)).close()
+    expect(await readAll(await fixture.restored({ index: 4 }))).toEqual(entries.slice(0, 4))
+  })
+
   it('makes a replica download each sealed segment once more, but not again after a restart', async () => {
     const { fixture, wal, shipper } = await fourSegments()
     const fs = new SimulatedFileSystem()
