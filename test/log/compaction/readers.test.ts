@@ -154,4 +154,23 @@ describe('a follower', () => {
     expect(follower.firstIndex).toBe(1)
     await expect(indexesOf(follower, { from: 1 })).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
   })
+
+  it.each<[string, (follower: WalReader<string>) => Promise<unknown>, unknown]>([
+    ['replay()', follower => indexesOf(follower), [1, 2]],
+    ['get()', async follower => (await follower.get(2)).data, 'copied'],
+    ['a key read', follower => indexesOf(follower, { key: 'kept' }), [1, 2]],
+  ])('finds an entry with %s that recovery moved and whose original was erased since', async (_, read, expected) => {
+    const disk = new SimulatedFileSystem()
+    const first = track(await openLog(disk, { sync: 'never' }))
+    await first.append('synced', { key: 'kept' })
+    await first.sync()
+    await first.append('copied', { key: 'kept' })
+    const fs = disk.killImage({ seed: 1 })
+    const follower = track(await follow(fs))
+    await follower.catchUp()
+    expect([follower.lastIndex, await follower.version('kept')]).toEqual([2, 2])
+    const wal = track(await openLog(fs))
+    expect(await wal.compact()).toMatchObject({ erasedEntries: 1 })
+    expect(await read(follower)).toEqual(expected)
+  })
 })
