@@ -1,7 +1,15 @@
 import assert from 'node:assert/strict'
 import type { Entry, WalReader } from '../../src/core/types.js'
-import { type Change, isSame, type LogState, type ModelEntry, nextIndexAfter, Oracle } from '../crash/oracle.js'
-import { readState, toModelEntry } from '../crash/read-state.js'
+import {
+  type Change,
+  firstVersionOf,
+  isSame,
+  type LogState,
+  type ModelEntry,
+  nextIndexAfter,
+  Oracle,
+} from '../crash/oracle.js'
+import { KEYS, readState, toModelEntry } from '../crash/read-state.js'
 import { payloadName } from './data.js'
 
 /** An appended entry and when it stopped being readable, in ticks of {@link Model.now}. */
@@ -97,10 +105,26 @@ export class Model {
     assert(removedAt > since, `read entry ${actual.index}, which was removed before the read started`)
   }
 
-  /** Checks that a log with no pending changes, or a copy of it, matches the model. */
+  /** Checks that a log with no pending changes matches the model. */
   async checkLog(wal: WalReader<string>): Promise<void> {
     new Oracle(this.oracle.current, this.oracle.headMayAdvance).recover(await readState(wal))
     assert.deepEqual([wal.lastIndex, wal.committedIndex], [this.lastIndex, this.lastIndex])
+  }
+
+  /** Checks a copy of `wal`. It omits deleted entries, except for the deletion that hides them. */
+  async checkCopy(copy: WalReader<string>, wal: WalReader<string>): Promise<void> {
+    await this.checkLog(wal)
+    const { entries } = await readState(wal)
+    const kept = entries.filter(entry => {
+      const { key, version = Infinity } = entry
+      const first = firstVersionOf(entries, key)
+      return version >= first || entry === entries.findLast(other => other.key === key && other.firstVersion === first)
+    })
+    assert.deepEqual((await copy.replay().toArray()).map(toModelEntry), kept)
+    assert.deepEqual([copy.firstIndex, copy.lastIndex], [wal.firstIndex, wal.lastIndex])
+    assert.deepEqual(await copy.producers(), await wal.producers())
+    assert.deepEqual(await copy.keys().toArray(), await wal.keys().toArray())
+    for (const key of KEYS) assert.deepEqual(await copy.versions(key), await wal.versions(key))
   }
 }
 

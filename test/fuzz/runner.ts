@@ -938,7 +938,7 @@ class Runner {
     if (!(await this.#settle()) || this.#model.oracle.headMayAdvance) return
     await using copy = await openMemoryWal({ encoding })
     await copyWal(this.#wal, copy, { consumers: false })
-    await this.#model.checkLog(copy)
+    await this.#model.checkCopy(copy, this.#wal)
   }
 
   /** Reads and checkpoints one chunk, which must follow the consumer's previous checkpoint. */
