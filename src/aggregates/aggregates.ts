@@ -43,7 +43,7 @@ export interface Aggregates<State, Event> {
    *
    * @param options - `expectedVersion` rejects the command, instead of retrying it, if the key has another version.
    * @throws The error of `decide` or `evolve`; nothing was appended. `WAL_WRONG_EXPECTED_VERSION` if `expectedVersion`
-   * does not match, or after 10 attempts that conflicted with other writers. The errors of `load()` and
+   * does not match, or after 50 attempts that conflicted with other writers. The errors of `load()` and
    * `appendBatch()`, which are never retried. After `WAL_OUTCOME_UNKNOWN` or `WAL_FAILED`, the events may be stored.
    */
   update(
@@ -53,7 +53,12 @@ export interface Aggregates<State, Event> {
   ): Promise<{ state: State; version: number; lastIndex: number }>
 }
 
-const MAX_ATTEMPTS = 10
+const MAX_ATTEMPTS = 50
+/**
+ * A conflict is reported after the competing commit, so an immediate retry has the same chance as the winner's next
+ * command. After a pause, it usually meets that command's commit in progress. Pausing before every retry would starve it.
+ */
+const ATTEMPTS_PER_PAUSE = 5
 const MIN_BACKOFF_MS = 2
 const MAX_BACKOFF_MS = 250
 
@@ -151,9 +156,10 @@ class Commands<State, Out, In> {
         const result = await this.#attempt(command, queue, turn)
         if (!('conflict' in result)) return result
         if (attempt === MAX_ATTEMPTS) throw result.conflict
-        // A conflict is reported after the competing commit, so the first retry needs no delay.
-        if (attempt > 1)
-          await pauseOrAbort(systemClock, Math.random() * backoffDelay(attempt, MIN_BACKOFF_MS, MAX_BACKOFF_MS))
+        if (attempt % ATTEMPTS_PER_PAUSE === 0) {
+          const maxDelayMs = backoffDelay(attempt / ATTEMPTS_PER_PAUSE, MIN_BACKOFF_MS, MAX_BACKOFF_MS)
+          await pauseOrAbort(systemClock, Math.random() * maxDelayMs)
+        }
         if (turn.isOver) turn = takeTurn(queue)
       }
     } finally {

@@ -79,7 +79,7 @@ test.each(['truncateAfter', 'truncateBefore'] as const)(
 )
 
 test.each([
-  [undefined, 10],
+  [undefined, 50],
   [0, 1],
 ])('with expectedVersion %s, gives up after %i conflicts', async (expectedVersion, attempts) => {
   const { wal, store } = await setup()

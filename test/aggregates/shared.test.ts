@@ -32,6 +32,16 @@ describe.runIf(!IS_WINDOWS)('aggregates() on a client of a shared log', () => {
   test('returns the states of a fresh replay from concurrent commands', () =>
     checkAgainstReplay(open, { truncations: [], numRuns: 2 }))
 
+  test('outlasts another process that wins 20 races in a row', async () => {
+    const { client, owner } = await setup(json())
+    let attempts = 0
+    const { version } = await aggregates(client, history).update('a', async () => {
+      if (++attempts <= 20) await owner.append({ id: 'rival' }, { key: 'a' })
+      return [{ id: 'x' }]
+    })
+    expect(version).toBe(21)
+  })
+
   test.each(['truncateAfter', 'truncateBefore'] as const)(
     'decides again if %s() lets another entry reuse the version',
     async method => {
