@@ -113,6 +113,8 @@ class EventStream<T> extends Readable {
     // Without an id, a client that reconnects before its first event would start at a later end.
     if (options.from === 'end') this.#position = positionAt(this.#cursor.nextIndex - 1, history.epochs)
     else this.#position = resumeAfter
+    if (options.key !== undefined && (resumeAfter !== undefined || options.from === undefined))
+      await assertKeyHistory(log, options)
   }
 
   #isInHistory(position: Position): boolean {
@@ -157,6 +159,23 @@ class EventStream<T> extends Readable {
       this.#position = positionAt(chunk.lastIndex, epochs)
       if (events.length > 0) return events.join('')
     }
+  }
+}
+
+/**
+ * A key cursor finds deleted or truncated versions only when it reads, and a tail's read can wait indefinitely. If the
+ * stream failed after its opening comment, an EventSource would reconnect with the same id forever.
+ */
+async function assertKeyHistory<T>(log: LogReader<T>, options: CursorOptions<T>): Promise<void> {
+  const { filter, filterMetadata, onCaughtUp, onFellBehind, onLost, ...range } = options
+  const probe = log.cursor({ ...range, live: false, raw: true, chunkMaxEntries: 1 })
+  try {
+    await probe.next()
+  } catch (error) {
+    // The stream's own cursor reports other errors, and ends normally if the log has closed.
+    if ((error as WalError | undefined)?.code === 'WAL_TRUNCATED') throw error
+  } finally {
+    probe.close()
   }
 }
 

@@ -212,7 +212,13 @@ export class SharedWalImpl<T> {
     const request = readableRequest(options)
     if (request.as !== 'sse') return readable(this.#barrier.reader(), request)
     const { log } = this.#config.follower
-    return eventStream({ log, history: log, clock: systemClock, barrier: this.#barrier.pass() }, request)
+    const barrier = this.#barrier.pass().then(lastIndex => {
+      if (!request.lastEventId) assertNotAhead(log, request.cursor.from)
+      return lastIndex
+    })
+    // A stream with a malformed id or an aborted signal never awaits it.
+    barrier.catch(() => undefined)
+    return eventStream({ log, history: log, clock: systemClock, barrier }, request)
   }
 
   async #read<R>(read: () => R | Promise<R>, options?: SignalOption): Promise<R> {

@@ -92,6 +92,11 @@ describe.runIf(!IS_WINDOWS)('shareWal()', () => {
     expect(await dataOf(client)).toEqual(['new'])
   })
 
+  it('fails a feed that starts beyond the end', async () => {
+    const { client } = await pair()
+    await walError(client.readable({ from: 2, as: 'sse' }).take(1).toArray(), 'WAL_INDEX_OUT_OF_RANGE')
+  })
+
   it("starts a feed from 'end' at the time of the call", async () => {
     const { client, owned } = await pair()
     await owned.append('old')

@@ -88,6 +88,29 @@ describe.each([
     expect((await read(await open(), { lastEventId: ids[1] })).indexes).toEqual([3, 4])
   })
 
+  test.each([false, true])("fails before the comment if the key's next entry is deleted (erased: %s)", async erase => {
+    const { ids } = await read(wal, { key: 'job-1' })
+    await wal.deleteKey('job-1', 'erased')
+    if (erase) await wal.compact()
+    const log = await open()
+    await log.catchUp()
+    for (const lastEventId of ids) {
+      const stream = log.readable({ key: 'job-1', as: 'sse', lastEventId })
+      await expect(once(stream, 'readable')).rejects.toMatchObject({ code: 'WAL_TRUNCATED', lost: 'before' })
+    }
+    expect((await read(log, { keyPrefix: 'job-', lastEventId: ids[0] })).indexes).toEqual(erase ? [3, 5] : [3, 4, 5])
+  })
+
+  test("fails before the comment if the key's first versions are truncated", async () => {
+    await wal.truncateBefore(2)
+    const log = await open()
+    await log.catchUp()
+    await expect(once(log.readable({ key: 'job-1', as: 'sse' }), 'readable')).rejects.toMatchObject({
+      code: 'WAL_TRUNCATED',
+    })
+    expect((await read(log, { key: 'job-1', from: 'start' })).indexes).toEqual([4])
+  })
+
   test.each([{ key: 'job-2' }, { keyPrefix: 'job-2' }])('advances the id in keep-alives with %o', async selection => {
     const { log, consumers } = internalsOf(await open())!
     const clock = { ...systemClock, setTimer: (callback: () => void) => systemClock.setTimer(callback, 5) }
