@@ -136,6 +136,7 @@ class StreamProducer<In, Result> {
     const [stored, last, isEmpty] = [this.#stored, this.#last, entries.length === 0]
     const isStored = stored !== undefined && sequence <= stored.sequence
     const isBehind = last !== undefined && sequence <= last.sequence
+    if (isEmpty && stored?.isEmpty && sequence === stored.sequence) this.#isUnconfirmed = false
     if (isEmpty && (isStored || isBehind)) return undefined
     if ([stored, last].some(state => state?.isEmpty && state.sequence === sequence))
       throw storedByEmptyBatch(this.#id, sequence)
@@ -210,7 +211,7 @@ class StreamProducer<In, Result> {
 function outOfOrder(sequence: bigint, { id, sequence: previous }: ProducerState): WalError {
   const problem =
     sequence === previous
-      ? `repeats, and its first chunk is already stored. A chunk must contain all entries of one source position. Append the rest of this position without a producer before you resume after it`
+      ? `repeats. Either the source redelivered it, or the position was split. A chunk must contain all entries of one source position. Before you resume after it, compare that position with the log, and append only the entries that the log lacks, without a producer`
       : `is below the previous sequence ${previous}. Either the source rewound or redelivered, or several partitions share the id. Each partition needs its own id. Resuming after lastSequence() would skip chunks that were never stored`
   return new WalError('WAL_INVALID_ENTRY', `Sequence ${sequence} of producer '${id}' ${problem}.`, { producer: id })
 }

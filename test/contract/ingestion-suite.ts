@@ -89,7 +89,8 @@ export function ingestionSuite(createFixture: FixtureFactory): void {
 
     test('tells a repeated sequence from one that goes down', async () => {
       const { pipe } = await setup()
-      expect((await walError(pipe([at(5, 'a'), at(5, 'b')]), 'WAL_INVALID_ENTRY')).message).toContain('repeats')
+      const { message } = await walError(pipe([at(5, 'a'), at(5, 'b')]), 'WAL_INVALID_ENTRY')
+      expect(message).toMatch(/repeats.*redelivered.*only the entries that the log lacks/)
       expect((await walError(pipe([at(5, 'a'), at(0, 'b')]), 'WAL_INVALID_ENTRY')).message).toContain('partition')
     })
 
@@ -140,6 +141,14 @@ export function ingestionSuite(createFixture: FixtureFactory): void {
       expect(warnings()).toEqual([])
       await pipe([at(2, 'a')])
       expect(warnings()).toMatchObject([{ level: 'warn', producer: 'p', sequence: '2', stored: '5' }])
+    })
+
+    test('does not warn if it ends at an empty batch that reaches the stored sequence', async () => {
+      const { pipe, warnings } = await setup()
+      for (const end of [5, 5, 7]) await pipe([at(2, 'a'), at(end, '')])
+      expect(warnings()).toEqual([])
+      await pipe([at(2, 'a'), at(5, '')])
+      expect(warnings()).toMatchObject([{ stored: '7' }])
     })
 
     test('skips without comparing with verify: false', async () => {
