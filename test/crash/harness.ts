@@ -2,9 +2,11 @@ import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Tuning } from '../../src/api/open.js'
 import { openWith } from '../../src/api/open.js'
 import { text } from '../../src/codec/encodings/encoding.js'
+import type { AcceptBatchOptions, LogBackend } from '../../src/core/backend.js'
 import { WalError } from '../../src/core/errors.js'
+import { internalsOf } from '../../src/core/internals.js'
 import { defaultSizes, sizes } from '../../src/core/tuning.js'
-import type { Encoding, IndexRange, Trigger, Wal } from '../../src/core/types.js'
+import type { Encoding, EntryInput, IndexRange, Trigger, Wal } from '../../src/core/types.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import {
   NEW_HEADER_CACHE_NAME,
@@ -26,7 +28,7 @@ import {
   nextIndexAfter,
   type Oracle,
 } from './oracle.js'
-import { KEYS, readState } from './read-state.js'
+import { batchChecksumOf, checkBatchChecksums, KEYS, readState } from './read-state.js'
 import { Violation } from './violation.js'
 import type { PolicyOptions } from './workload.js'
 
@@ -219,13 +221,23 @@ export class Harness {
       producerId === undefined
         ? undefined
         : { id: producerId, sequence: BigInt(this.oracle.lastUpdate(producerId)?.sequence ?? 0) + 1n }
-    const call = () => this.wal.appendEntries(input, { producer, ...this.#signalOption })
+    // A stream would add the checksum, but cannot tell the oracle synchronously when it accepts a chunk.
+    const batchChecksum = producer && batchChecksumOf(producer)
+    const call = () =>
+      batchChecksum === undefined
+        ? this.wal.appendEntries(input, { producer, ...this.#signalOption })
+        : this.#appendWithChecksum(input, { ...producer!, batchChecksum })
     this.#accept(
       entries,
       call,
       range => range.count === count,
       producer && { ...producer, sequence: String(producer.sequence) },
     )
+  }
+
+  #appendWithChecksum(entries: EntryInput<string>[], producer: AcceptBatchOptions['producer']): Promise<IndexRange> {
+    if (this.#signal?.aborted) return Promise.reject(this.#signal.reason)
+    return (internalsOf(this.wal)!.log as LogBackend<string, string>).appendBatch(entries, { producer })
   }
 
   emptyBatch(id: string): void {
@@ -649,10 +661,14 @@ export class Harness {
     this.oracle.foundBackup(path, found)
   }
 
-  #read(wal = this.wal): Promise<LogState> {
-    return readState(wal).catch(error => {
+  async #read(wal = this.wal): Promise<LogState> {
+    try {
+      const state = await readState(wal)
+      await checkBatchChecksums(wal)
+      return state
+    } catch (error) {
       throw asViolation(error, 'reading')
-    })
+    }
   }
 
   #checkWatermarks(all?: number): void {

@@ -1,4 +1,5 @@
 import assert from 'node:assert/strict'
+import { internalsOf } from '../../src/core/internals.js'
 import type { Entry, WalReader } from '../../src/core/types.js'
 import { firstVersionOf, type LogState, type ModelEntry } from './oracle.js'
 
@@ -41,6 +42,21 @@ export async function readState(wal: WalReader<string>): Promise<LogState> {
     // Retention ran between the reads.
     if (wal.firstIndex > firstIndex) return readState(wal)
     throw error
+  }
+}
+
+/** The checksum that a workload stores with a batch. Some batches of 'main' have none, like a direct append. */
+export function batchChecksumOf({ id, sequence }: { id: string; sequence: bigint }): number | undefined {
+  return id === 'main' && sequence % 3n === 1n ? undefined : 0xffff_ffff - Number(sequence)
+}
+
+/** Checks that each sequence has kept its own checksum, and that an empty batch has none. */
+export async function checkBatchChecksums(wal: WalReader<string>): Promise<void> {
+  const { log } = internalsOf(wal)!
+  const states = await log.keyIndex.query(() => [...log.keyIndex.producersAt(log.committedIndex).values()])
+  for (const state of states) {
+    const expected = state.isEmpty ? undefined : batchChecksumOf(state)
+    assert.equal(state.batchChecksum, expected, `wrong checksum of ${state.id}@${state.sequence}`)
   }
 }
 
