@@ -177,8 +177,12 @@ export function nextRecord(
 ): ControlRecord {
   const seq = lastSeq + 1
   const record = { ...control, end, edit: undefined, previousEdit: lastEdit, ...change, revision: control.revision + 1 }
-  if (takeSnapshot && change.firstIndex === end.nextIndex)
-    Object.assign(record, { firstSeq: seq, firstOffset: end.offset })
+  if (takeSnapshot && change.firstIndex === end.nextIndex) {
+    // A snapshot that only control records follow is kept, because a full stream has no room for a second one.
+    const isCurrent = control.indexedFrom !== undefined && control.snapshot.nextIndex === end.nextIndex
+    const keepsSnapshot = isCurrent && torn === undefined && control.torn.length === 0
+    Object.assign(record, { firstSeq: keepsSnapshot ? control.snapshot.seq : seq, firstOffset: end.offset })
+  }
   // The epoch before the first entry identifies the position at the start of the log.
   const firstEpoch = record.epochs.findLastIndex(({ startIndex }) => startIndex < record.firstIndex)
   record.epochs = record.epochs.slice(Math.max(0, firstEpoch))

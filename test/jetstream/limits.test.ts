@@ -71,6 +71,19 @@ describe('a log that reaches max_bytes', () => {
     expect(await storedData(nats.nc, name)).toEqual(['new'])
   })
 
+  it('can be emptied after a small truncation has stored its producers', async () => {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name, { ...options, maxBytes: 1_000_000 })
+    await Promise.all(range(1, 1000).map(n => wal.append('', { producer: { id: `${n}`.padEnd(120), sequence: 1 } })))
+    const { pending } = await fillUp(wal, 10_000)
+    const { committedIndex } = wal
+    await wal.truncateBefore(2)
+    await wal.truncateBefore(committedIndex + 1)
+    expect(await pending).toBe(committedIndex + 1)
+    expect(await storedData(nats.nc, name)).toHaveLength(1)
+    expect(await (await openWriter(nats.nc, name)).producers()).toHaveLength(1000)
+  })
+
   it('names the remedy once restarts have used up the headroom', async () => {
     const { name, wal } = await createFullLog()
     const restart = async () => {
