@@ -82,7 +82,7 @@ export async function planRestore(archive: Archive, point: RestorePoint, firstIn
  */
 export async function planFullHistory(archive: Archive, point: RestorePoint, index: number): Promise<Plan> {
   const extents = await archive.extents(archive.firstSequence, point.sequence)
-  const plan = buildPlan(point, 0, withoutRefreshes(extents, point.firstIndex))
+  const plan = buildPlan(point, 0, withoutRefreshes(extents, point))
   // A range that precedes every hole was not lost by the store.
   const firstHole = archive.holes()[0]?.first ?? Infinity
   const gap = plan.missing.findLast(({ firstIndex, before }) => firstIndex <= index && before < firstHole)
@@ -95,24 +95,29 @@ export async function planFullHistory(archive: Archive, point: RestorePoint, ind
 }
 
 /**
- * Keeps only the oldest complete upload of each segment that starts before `firstIndex`. A later upload can have stubs in
- * place of the entries that the log had truncated, or be unfinished because the log deleted the segment.
+ * Keeps only the oldest complete upload of each segment that starts before the point's first index. A later upload can
+ * have stubs in place of the entries that the log had truncated, or be unfinished because the log deleted it.
  */
-function withoutRefreshes(extents: readonly LocatedExtent[], firstIndex: number): LocatedExtent[] {
+function withoutRefreshes(extents: readonly LocatedExtent[], point: RestorePoint): LocatedExtent[] {
   const uploadsBySalt = new Map<string, LocatedExtent[][]>()
   for (const extent of extents) {
-    if (extent.segment.firstIndex >= firstIndex) continue
+    if (extent.segment.firstIndex >= point.firstIndex) continue
     const uploads = uploadsBySalt.get(extent.segment.salt) ?? []
     if (extent.start === 0 || uploads.length === 0) uploads.push([])
     uploads.at(-1)!.push(extent)
     uploadsBySalt.set(extent.segment.salt, uploads)
   }
+  // The last commit of each sealed segment, according to its most recently uploaded successor.
+  const finalCrcs = new Map(extents.map(({ segment: { predecessor } }) => [predecessor?.id, predecessor?.commitCrc]))
+  finalCrcs.delete(point.segment.id)
   const unused = new Set<LocatedExtent>()
   for (const uploads of uploadsBySalt.values()) {
     const ends = uploads.map(upload => upload.at(-1)!)
     // Another owner may have continued the same segment differently.
-    const { generation } = ends.at(-1)!
-    const { end } = ends.filter(last => last.generation === generation).reduce(furthest)
+    const { generation, segment } = ends.at(-1)!
+    const { end } = ends
+      .filter(last => last.generation === generation || last.end.commitCrc === finalCrcs.get(segment.id))
+      .reduce(furthest)
     const isComplete = (upload: LocatedExtent[], i: number) =>
       isContiguous(upload) && ends[i]!.end.offset === end.offset && ends[i]!.end.commitCrc === end.commitCrc
     const oldest = uploads.find(isComplete)

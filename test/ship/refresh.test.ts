@@ -112,6 +112,20 @@ describe('retention.refreshMs', () => {
     expect(await readAll(await fixture.restored({ index: 4 }))).toEqual(entries.slice(0, 4))
   })
 
+  it("keeps the previous owner's copy of a segment that the log deletes during its refresh", async () => {
+    const { fixture, wal, shipper, store } = await shippedLog({}, options)
+    for (let i = 0; i < 4; i++) await fill(wal, 1, 40_000)
+    const entries = await readAll(wal)
+    await wal.rotate()
+    await shipEach(wal, shipper, 1)
+    const copy = await fixture.restored()
+    const successor = await fixture.ship(copy, { ...options, takeOver: true })
+    fixture.clock.advance(DAY_MS)
+    store.after = ({ kind }) => kind === 'put' && copy.firstIndex === 1 && copy.truncateBefore(5)
+    await successor.close()
+    expect(await readAll(await fixture.restored({ index: 4 }))).toEqual(entries)
+  })
+
   it('makes a replica download each sealed segment once more, but not again after a restart', async () => {
     const { fixture, wal, shipper } = await fourSegments()
     const fs = new SimulatedFileSystem()
