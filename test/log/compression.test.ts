@@ -277,6 +277,19 @@ describe('compact()', () => {
     expect(compressed()).toEqual([false, false])
   })
 
+  it('with compress accepts an NDJSON copy that has a superseded deletion, until more is deleted', async () => {
+    const [{ wal: source }, { wal, compressed }] = [await setUp(), await setUp({ format: 'ndjson' })]
+    await source.append('first', { key: 'gone' })
+    await source.deleteKey('gone', 'superseded')
+    await source.deleteKey('gone', 'latest')
+    await copyWal(source, wal)
+    await wal.rotate()
+    await wal.compact({ compress: true })
+    expect(compressed()).toEqual([true, false])
+    await wal.deleteKey('gone', 'again')
+    await walError(wal.compact({ compress: true }), 'WAL_UNSUPPORTED')
+  })
+
   it('compresses a segment once erased entries make up half of it', async () => {
     const { wal, compressed } = await setUp()
     await fill(wal)

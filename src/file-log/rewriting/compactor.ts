@@ -1,4 +1,5 @@
 import type { RetentionHold } from '../../core/backend.js'
+import { isErased } from '../../core/erased.js'
 import { WalError } from '../../core/errors.js'
 import type { CompactOptions, CompactReport } from '../../core/types.js'
 import { isMissing } from '../../file-system/errno.js'
@@ -14,6 +15,7 @@ import { minimum } from '../../util/arrays.js'
 import type { Clock } from '../../util/clock.js'
 import { unreadable } from '../reading/errors.js'
 import type { FileKeyIndex } from '../reading/key-index.js'
+import type { ReadSide } from '../reading/read-side.js'
 import { neededFrom } from '../retention-holds.js'
 import type { RetentionManager } from '../retention-manager.js'
 import type { FileWriter } from '../writing/file-writer.js'
@@ -24,6 +26,7 @@ export interface CompactorHost {
   clock: Clock
   writer: FileWriter<never>
   keyIndex: FileKeyIndex
+  reads: Pick<ReadSide, 'get'>
   rewriter: Rewriter
   retention: Pick<RetentionManager, 'settledHolds'>
 }
@@ -151,18 +154,32 @@ export class Compaction {
 
   /** An NDJSON log can be compressed but not erased. Succeeding despite deletions would suggest that they were applied. */
   async #compressOnly(): Promise<PassResult | undefined> {
-    const { writer, keyIndex } = this.#host
-    const { store, watermarks } = writer
+    const { writer } = this.#host
+    const { store } = writer
     if (!this.#options.compress) throw cannotErase(store.directory)
     await abortable(writer.syncCommitted(), this.#signal)
-    const deleted = await keyIndex.deletedEntries({ firstIndex: store.firstIndex, lastIndex: watermarks.durableIndex })
-    if (store.segments.some(segment => deleted.countIn(segment) > 0)) throw cannotErase(store.directory)
+    if (await this.#hasDeletedPayload()) throw cannotErase(store.directory)
     const selected: Selected[] = []
     for (const segment of store.segments.slice(0, -1))
       if (await this.#needsCompression(segment)) selected.push({ segment })
     if (!(await this.#rewrite(selected, () => true))) return undefined
     await this.#inWriteQueue(() => writer.recordCompaction(undefined))
     return { compactedIndex: 0, heldBy: [], archiveKeepsErased: false }
+  }
+
+  /** The key index alone cannot tell, because it also lists the stubs of superseded deletions in a copy. */
+  async #hasDeletedPayload(): Promise<boolean> {
+    const { writer, keyIndex, reads } = this.#host
+    const { store, watermarks } = writer
+    const deleted = await keyIndex.deletedEntries({ firstIndex: store.firstIndex, lastIndex: watermarks.durableIndex })
+    for (const segment of store.segments.filter(segment => deleted.countIn(segment) > 0)) {
+      for (let index = segment.firstIndex; index <= segment.lastIndex; index++) {
+        if (!deleted.has(index) || index < watermarks.firstIndex) continue
+        this.#signal.throwIfAborted()
+        if (!isErased(await reads.get(index))) return true
+      }
+    }
+    return false
   }
 
   async #needsCompression(segment: Segment): Promise<boolean> {
