@@ -238,6 +238,7 @@ class Commands<State, Out, In> {
   async #readBack(key: string, base: KeyState<State>, range: { firstIndex: number; lastIndex: number }) {
     try {
       const entries = await this.#wal.getRange(range.firstIndex, range.lastIndex)
+      if (entries.length <= range.lastIndex - range.firstIndex) throw lostHistory(key)
       const next = entries.reduce((state, entry) => this.#states.apply(state, entry), base)
       if (!this.#states.isValid(next)) throw lostHistory(key)
       return next

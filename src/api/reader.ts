@@ -5,7 +5,7 @@ import type { Consumers } from '../consumers/consumers.js'
 import type { ReadableLog } from '../core/backend.js'
 import { assertSupports, unsupported } from '../core/capabilities.js'
 import { findVersions } from '../core/deletions.js'
-import { logClosed } from '../core/errors.js'
+import { logClosed, type WalError } from '../core/errors.js'
 import { setInternals } from '../core/internals.js'
 import { findLatest, type IndexBounds, type KeyIndex, keyRule, type ProducerStates } from '../core/keys.js'
 import type {
@@ -158,7 +158,12 @@ export class WalReaderImpl<Out> extends EventEmitter<WalEvents> {
       checkArgument('getRange()', 'to', to, rules.number)
       if (this.#isShortRange(from, to)) {
         const count = Math.max(0, Math.min(to, this.committedIndex) - from + 1)
-        return this.#getAll(Array.from({ length: count }, (_, i) => from + i))
+        try {
+          return await this.#getAll(Array.from({ length: count }, (_, i) => from + i))
+        } catch (error) {
+          // The cursor skips erased entries.
+          if ((error as WalError).code !== 'WAL_ERASED') throw error
+        }
       }
       const entries: Entry<Out>[] = []
       const cursor = iterate(this.#log, replayRequest<Out>({ from, to, copy: true, ...options }))

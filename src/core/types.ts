@@ -618,8 +618,8 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
   readonly recoveryReport: RecoveryReport
   /**
    * Reads one entry.
-   * @throws `WAL_TRUNCATED` below `firstIndex`, `WAL_INDEX_OUT_OF_RANGE` above `committedIndex`, `WAL_CORRUPT`,
-   * `WAL_IO`, `WAL_INVALID_ENTRY`, `WAL_CLOSED`.
+   * @throws `WAL_TRUNCATED` below `firstIndex`, `WAL_INDEX_OUT_OF_RANGE` above `committedIndex`, `WAL_ERASED`,
+   * `WAL_CORRUPT`, `WAL_IO`, `WAL_INVALID_ENTRY`, `WAL_CLOSED`.
    */
   get(index: number, options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>>
   /** Synchronous `get()`. Blocks the event loop if the entry is not cached. */
@@ -630,7 +630,7 @@ export interface WalReader<out T> extends EventEmitter<WalEvents>, AsyncDisposab
    * @throws `WAL_TRUNCATED` below `firstIndex`, `WAL_INDEX_OUT_OF_RANGE` above `committedIndex`.
    */
   entryId(index: number): string
-  /** Reads the entries from `from` to `to`, inclusive, into an array. Fails like `get()`. */
+  /** Reads the entries from `from` to `to`, inclusive, into an array. Skips erased ones, else fails like `get()`. */
   getRange(from: number, to: number, options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>[]>
   /** Reads the entries at the given indexes, preserving order and duplicates. Fails like `get()`. */
   getMany(indexes: readonly number[], options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>[]>

@@ -102,6 +102,22 @@ test('does not retry WAL_OUTCOME_UNKNOWN, and then sees the stored events', asyn
   expect(await store.load('a')).toEqual({ state: ' a1:1', version: 1 })
 })
 
+test('reports WAL_OUTCOME_UNKNOWN if the events are erased before they are read back', async () => {
+  const encoding = json<Event>({ upcast: (_, { index }) => ({ id: String(index) }) })
+  await using wal = await openMemoryWal({ encoding })
+  const getRange = wal.getRange.bind(wal)
+  vi.spyOn(wal, 'getRange').mockImplementationOnce(async (from, to) => {
+    await wal.deleteKey('a', { id: 'erased' })
+    await wal.compact()
+    return getRange(from, to)
+  })
+  const events = Array.from({ length: 40 }, () => ({ id: 'x' }))
+  await walError(
+    aggregates(wal, history).update('a', () => events),
+    'WAL_OUTCOME_UNKNOWN',
+  )
+})
+
 test('stores the bytes that the state was computed from, if encoding again would give others', async () => {
   const { wal, store } = await setup()
   let calls = 0

@@ -35,6 +35,11 @@ describe('reading erased entries', () => {
     expect((await wal.get(2)).data).toBe('public 1')
   })
 
+  it.each([13, 50])('skips them in a getRange() of %i entries', async to => {
+    const { wal } = await erasedLog()
+    expect((await wal.getRange(1, to)).map(({ index }) => index)).toEqual(LIVE)
+  })
+
   it('skips them in every kind of cursor', async () => {
     const { fs, wal } = await erasedLog()
     const filtered: number[] = []
