@@ -110,11 +110,17 @@ async function share(path: string, options: AnyOptions, mayOwn: boolean): Promis
     await owner?.stop()
   }
 
-  const link = new Link({ directory, encoding, timeoutMs, logger, takeOver })
+  let lastTakeover: Promise<boolean> | undefined
+  const link = new Link({ directory, encoding, timeoutMs, logger, takeOver: () => (lastTakeover = takeOver()) })
+  const reachOwner = () => link.calls.call({ op: 'end' }, { signal })
   try {
-    const greeted = link.calls.call({ op: 'end' }, { signal })
+    const greeted = reachOwner()
     link.start()
-    await greeted
+    await greeted.catch(async error => {
+      // `timeoutMs` does not limit this process's own recovery. Otherwise a large log might never open.
+      if (error?.code !== 'WAL_TIMEOUT' || !(await lastTakeover)) throw error
+      await reachOwner()
+    })
     const followOptions = { encoding, logger, readCacheBytes, inlineIo, signal, pollIntervalMs: POLL_INTERVAL_MS }
     const follower = await follow(directory, followOptions, systemClock)
     wal = new SharedWalImpl({ link, follower, owner: () => owner, leave: () => keepAliveUntil(leave()) })

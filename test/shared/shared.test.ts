@@ -4,10 +4,12 @@ import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { lastValueFrom, of, toArray } from 'rxjs'
-import { describe, expect, it, vi } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
 import { aggregates, health, json, openWal, text, verifyWal, type Wal, WalError } from '../../src/index.js'
+import { Calls } from '../../src/shared/calls.js'
 import { type ShareOptions, shareWal } from '../../src/shared/index.js'
+import { Owner } from '../../src/shared/owner.js'
 import { encodeFrame } from '../../src/shared/protocol.js'
 import { appendTo, observe } from '../../src/streams/rxjs/index.js'
 import { useWorkingDirectory, walrus } from '../cli/in-process.js'
@@ -430,6 +432,24 @@ describe.runIf(!IS_WINDOWS)('failures of a shared log', () => {
     const { directory, share } = sharedFixture()
     const wal = await openWal(directory, { encoding: json() })
     await walError(share({ timeoutMs: 20 }), 'WAL_TIMEOUT').finally(() => wal.close())
+  })
+
+  it('opens a log whose recovery in this process takes longer than timeoutMs', async () => {
+    const { share } = sharedFixture()
+    const expiry = new AbortController()
+    const { call } = Calls.prototype
+    const { listen } = Owner.prototype
+    onTestFinished(() => void vi.restoreAllMocks())
+    vi.spyOn(Calls.prototype, 'call').mockImplementationOnce(function (this: Calls, request) {
+      return call.call(this, request, { signal: expiry.signal })
+    })
+    vi.spyOn(Owner.prototype, 'listen').mockImplementationOnce(function (this: Owner) {
+      expiry.abort(new WalError('WAL_TIMEOUT', 'No owner answered.'))
+      return listen.call(this)
+    })
+    const wal = await share()
+    expect(wal.isOwner).toBe(true)
+    expect(await wal.append('a')).toBe(1)
   })
 
   it('reports a takeover that cannot open the log, and recovers when it can', async () => {
