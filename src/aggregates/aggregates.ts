@@ -34,8 +34,8 @@ export interface Aggregates<State, Event> {
   load(key: string): Promise<{ state: State; version: number }>
   /**
    * Calls `decide` with the key's state and appends the events that it returns as one atomic batch. Commands on one key
-   * run in call order and share commits. Resolves after the commit with the new state, its version, and the index of
-   * the key's last entry (0 if it has none).
+   * run in call order and, except on a shared log, share commits. Resolves after the commit with the new state, its
+   * version, and the index of the key's last entry (0 if it has none).
    *
    * `decide` sees everything that was acknowledged before this call. It may be async, can run more than once, and must
    * not call `update()`. It refuses by throwing. A refusal or an empty result is reported only after the state that it
