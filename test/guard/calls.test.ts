@@ -64,19 +64,19 @@ describe('a commit', () => {
     expect(counting.calls(SYNCS), counting.toString()).toBeLessThanOrEqual(2)
   })
 
-  it('updates the watermark at most every 10 ms, except after an idle period', async () => {
-    const wal = await openCounted()
+  it('updates the watermark every 10 ms, and at once after an idle period', async () => {
+    const clock = new ManualClock()
+    const wal = await openCounted({ clock })
+    clock.advance(100)
     counting.clear()
-    const started = performance.now()
-    let idlePeriods = 0
     for (let i = 0; i < 300; i++) {
-      const before = performance.now()
       await wal.append(entry)
-      // A slow write also counts as an idle period.
-      if (performance.now() - before > 1.5) idlePeriods++
+      clock.advance(1)
     }
-    const watermarkWrites = counting.calls(/^write watermark/)
-    expect(watermarkWrites).toBeLessThanOrEqual((performance.now() - started) / 10 + 1 + idlePeriods)
+    clock.advance(100)
+    await wal.append(entry)
+    // One for each 10 ms, and one for each of the two appends that followed an idle period.
+    await expect.poll(() => counting.calls(/^write watermark/), { timeout: 10_000 }).toBe(30 + 2)
     expect(counting.calls(/^sync watermark/)).toBe(0)
   })
 
