@@ -9,10 +9,12 @@ import { type Context, UsageError } from './run.js'
 import { countText, escapeControls, plural } from './text.js'
 
 interface Options {
-  data: string
+  data?: string
   yes?: boolean
   forceUnlock?: boolean
 }
+
+const DEFAULT_DATA = '{"type":"Erased"}'
 
 export async function run([directory, key]: [string, string], options: Options, context: Context): Promise<void> {
   const { encoding: name, format } = await storedSettings(directory)
@@ -35,9 +37,12 @@ export async function run([directory, key]: [string, string], options: Options, 
   }
 }
 
-function toPayload(encoding: string, data: string): Uint8Array {
+function toPayload(encoding: string, data: string | undefined): Uint8Array {
+  // Readers of another encoding might not be able to decode the default.
+  if (data === undefined && !['json', 'text', 'bytes'].includes(encoding))
+    throw new UsageError(`--data is required for the encoding ${encoding}`)
   try {
-    return payloadConverter(encoding, {})(Buffer.from(data))
+    return payloadConverter(encoding, {})(Buffer.from(data ?? DEFAULT_DATA))
   } catch (error) {
     throw new UsageError(`--data is not valid for the encoding ${encoding}: ${(error as Error).message}`)
   }

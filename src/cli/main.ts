@@ -165,7 +165,7 @@ function writingCommands(program: Command): void {
   program
     .command('delete-key <directory> <key>')
     .description('append an entry that deletes all versions of a key; their bytes stay on disk')
-    .requiredOption('--data <payload>', 'payload of that entry, which consumers receive; JSON in a JSON log')
+    .option('--data <payload>', 'payload of that entry, which consumers receive (default: {"type":"Erased"})')
     .option('--yes', 'do not ask for confirmation')
     .addOption(forceUnlock())
     .action(action('delete-key'))

@@ -39,6 +39,17 @@ it('deletes a key only with confirmation and a payload that readers can decode',
   expect(JSON.parse(out)).toMatchObject({ key: 'a', version: 3, firstVersion: 4, data: {} })
 })
 
+it('deletes a key without --data only if the encoding can decode the default payload', async () => {
+  for (const encoding of ['json', 'structured'])
+    await walrus(`append ${encoding} --encoding ${encoding} --key a`, '1\n')
+  expect((await walrus('delete-key json a --yes')).status).toBe(0)
+  expect(JSON.parse((await walrus('cat json --from 2 --format ndjson')).out).data).toEqual({ type: 'Erased' })
+  expect(await walrus('delete-key structured a --yes')).toMatchObject({
+    status: 1,
+    err: expect.stringContaining('--data'),
+  })
+})
+
 it('stores each line once when append --producer is rerun', async () => {
   const append = (input: string) => walrus('append log --encoding json --producer import', input)
   expect((await append('1\n2\n')).status).toBe(0)
