@@ -1,12 +1,15 @@
 #!/bin/sh
-# Node.js 26.15.1 on Linux. Node.js 20.20.2, 22.24.0 and 24.24.0 answer in both cases, so this script fails there.
+# Node.js 26.15.1 (npm) on Linux. Node.js 20.20.2, 22.24.0 and 24.24.0 answer in both cases.
 #
 # Expected: http.Server#close() stops accepting, and a connection that it has already accepted still gets its answer.
 # Observed: it closes a new connection whose first request has not arrived yet, so a rolling restart under load fails
 # requests even without keep-alive. net.Server#close() on the same server lets the request finish.
 # Output: v26.15.1 { http: '', net: 'HTTP/1.1 200 OK' }
 set -eu
-node --input-type=module -e '
+directory=$(mktemp -d)
+trap 'rm -rf "$directory"' EXIT
+npm install --silent --no-audit --no-fund --prefix "$directory" "node-linux-$(node -p process.arch)@26.15.1"
+"$directory/node_modules/.bin/node" --input-type=module -e '
 import { once } from "node:events"
 import http from "node:http"
 import net from "node:net"
