@@ -9,25 +9,26 @@ import { tempDirectory } from '../helpers/temp-directory.js'
 
 const TIMEOUT = { timeout: 30_000 }
 
-/** Runs the live feed recipe and the shutdown recipe as printed, while appending to the feed's key and to another. */
+/** Runs the guide's live feed and the shutdown recipe as printed, while appending to the feed's category and to another. */
 function serverSource(directory: string, port: number): string {
   const recipe = (page: string, name: string) =>
     new RegExp(`^async function ${name}\\(.*?^}$`, 'ms').exec(readFileSync(fromRoot('docs', page), 'utf8'))![0]
-  const sendFeed = recipe('guides/recipes.md', 'sendFeed').replace(/: (Inc|Ser|Pro)[\w<>]+| as \{.*\}/g, '')
+  const sendFeed = recipe('guides/event-sourced-service.md', 'sendFeed').replace(/: (Inc|Ser|Pro)[\w<>]+/g, '')
   return `
     import { once } from 'node:events'
     import { createServer } from 'node:http'
     import { pipeline } from 'node:stream/promises'
-    import { json, openWal } from '${pathToFileURL(fromRoot('dist/index.js'))}'
+    import { json, openWal, WalError } from '${pathToFileURL(fromRoot('dist/index.js'))}'
     const wal = await openWal(${JSON.stringify(directory)}, { encoding: json(), lockTimeoutMs: 30_000 })
     const consumer = wal.consumer('report')
+    const stopping = new AbortController()
     ${sendFeed}
     ${recipe('operations/deployment.md', 'shutdown')}
     process.once('SIGTERM', shutdown)
     const server = createServer((request, response) =>
       request.url === '/feed' ? sendFeed(request, response) : response.setHeader('content-type', 'text/html').end(),
     ).listen(${port}, '127.0.0.1', () => console.log(server.address().port))
-    setInterval(() => wal.appendEntries(['job-9', 'job-10'].map(key => ({ key, data: process.pid }))).catch(() => {}), 20)
+    setInterval(() => wal.appendEntries(['customer-9', 'job-10'].map(key => ({ key, data: process.pid }))).catch(() => {}), 20)
   `
 }
 
@@ -61,5 +62,7 @@ test('an EventSource gets each entry once across server kills, and does not bloc
     expect(await once(server, 'exit')).toEqual(signal === 'SIGTERM' ? [0, null] : [null, signal])
   }
   const entries = await received()
-  expect(entries.map(({ key, version }) => [key, version])).toEqual(entries.map((_, n) => ['job-9', n + 1]))
+  // The feed starts at the end of the log.
+  const expected = entries.map((_, n) => ['customer-9', entries[0]!.version + n])
+  expect(entries.map(({ key, version }) => [key, version])).toEqual(expected)
 }, 120_000)
