@@ -29,7 +29,7 @@ export function ioError(action: string, path: string, error: unknown): unknown {
 function permissionModelError(action: string, path: string, error: Error & { permission?: string }): WalError {
   const advice = /fsync|fdatasync/.test(error.message)
     ? 'The permission model always denies fsync, so run the writer without --permission. followWal, inspectWal and verifyWal work with it.'
-    : 'Grant access with --allow-fs-read, --allow-fs-write, --allow-child-process (for the lock) or --allow-worker (for writerThread).'
+    : 'Grant access with --allow-fs-read, --allow-fs-write or --allow-child-process (for the lock).'
   const permission = error.permission ? ` (${error.permission})` : ''
   const message = `Node.js --permission denied a call${permission} while ${action} ${path}: ${reasonOf(error)}. ${advice}`
   return new WalError('WAL_IO', message, { cause: error })

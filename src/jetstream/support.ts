@@ -6,7 +6,7 @@ import { SUPPORTS_ALL } from '../core/capabilities.js'
  * `durability: 'quorum'`.
  */
 export const JETSTREAM_UNSUPPORTED = Object.freeze({
-  always: Object.freeze(['appendSync', 'rotate', 'segments', 'truncateAfter', 'reset'] as const),
+  always: Object.freeze(['rotate', 'segments', 'truncateAfter', 'reset'] as const),
   uncached: Object.freeze(['getSync'] as const),
   quorum: Object.freeze(['sync', 'waitForDurable'] as const),
 })

@@ -12,7 +12,6 @@ test.each<[string, (wal: Wal<unknown>) => unknown]>([
   ['appendBatch', wal => wal.appendBatch([1])],
   ['appendEntries', wal => wal.appendEntries([{ data: 1 }])],
   ['submit', wal => wal.submit(1)],
-  ['appendSync', wal => wal.appendSync(1)],
   ['a transaction', wal => wal.transaction().append(1)],
 ])('a validation error from %s has the caller in its stack trace', async (_, call) => {
   await using wal = await openMemoryWal({ encoding: json({ schema }) })

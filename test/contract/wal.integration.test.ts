@@ -1,30 +1,18 @@
 import { describe } from 'vitest'
-import { IS_SOAK } from '../helpers/tier.js'
 import { SMALL, UNOPTIMIZED } from '../helpers/tuning.js'
 import { useTuning } from '../helpers/use-tuning.js'
 import { truncationOrderSuite } from './concurrent-truncation-suite.js'
-import { realFixtures, simulatedFixtures } from './fixture.js'
-import { idleCursorSuite } from './follow-suite.js'
+import { simulatedFixtures } from './fixture.js'
 import { basicSuites, faultSuites, streamSuites } from './suites.js'
-
-// Starts a thread for each test. The simulated thread below, test/kernel and the fuzzer cover this mode in CI.
-if (IS_SOAK)
-  describe('real file system with a writer thread', () => {
-    basicSuites(realFixtures({ writerThread: true }))
-    idleCursorSuite(realFixtures({ writerThread: true }))
-  })
 
 describe('simulated disk', () => {
   truncationOrderSuite(simulatedFixtures({ reserveBytes: 0 }))
   streamSuites(simulatedFixtures({ format: 'ndjson', segmentMaxBytes: 1 << 16 }))
 })
 
-describe.each([{ dsync: false }, { format: 'ndjson' }, { writerThread: true }] as const)(
-  'simulated disk, %j',
-  options => {
-    faultSuites(simulatedFixtures(options))
-  },
-)
+describe.each([{ dsync: false }, { format: 'ndjson' }] as const)('simulated disk, %j', options => {
+  faultSuites(simulatedFixtures(options))
+})
 
 describe.each(['binary', 'ndjson'] as const)('%s', format => {
   describe('with many segments', () => {
@@ -43,7 +31,7 @@ describe.each(['binary', 'ndjson'] as const)('%s', format => {
   })
 })
 
-describe.each([false, true])('small segments and buffers, writerThread: %s', writerThread => {
+describe('small segments and buffers', () => {
   useTuning(SMALL)
-  basicSuites(simulatedFixtures({ segmentMaxBytes: 60_000, writerThread }))
+  basicSuites(simulatedFixtures({ segmentMaxBytes: 60_000 }))
 })

@@ -37,8 +37,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-writer.js',
-        from: 'return syncTask(this.file);',
-        to: 'return syncTask({ sync: () => Promise.resolve(), syncSync: () => undefined });',
+        from: 'return this.file.sync();',
+        to: 'return Promise.resolve();',
       },
     ],
     args: crash('--policy', 'fsync'),
@@ -70,8 +70,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-store.js',
-        from: 'const write = this.#writer.writeTask(buffers, before.offset);',
-        to: 'const write = this.#writer.writeTask(buffers.slice(0, Math.max(1, buffers.length - 1)), before.offset);',
+        from: 'await this.#writer.write(buffers, before.offset);',
+        to: 'await this.#writer.write(buffers.slice(0, Math.max(1, buffers.length - 1)), before.offset);',
       },
     ],
     args: crash(),
@@ -135,8 +135,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-writer.js',
-        from: 'return syncTask(this.file);',
-        to: 'return syncTask({\n            sync: () => this.file.sync().catch(() => this.file.sync()),\n            syncSync: () => this.file.syncSync(),\n        });',
+        from: 'return this.file.sync();',
+        to: 'return this.file.sync().catch(() => this.file.sync());',
       },
     ],
     args: fault('--policy', 'fsync'),
@@ -218,21 +218,5 @@ export const CONTROLS: readonly Control[] = [
     name: 'a checkpoint is stored ahead of the log',
     edits: [{ file: 'src/consumers/checkpoint.js', from: 'await this.#ensureDurable(position);', to: ';' }],
     args: crash('--policy', 'never', '--workload', 'consume'),
-  },
-  {
-    name: 'fsync resolves before the writer thread has run it',
-    edits: [
-      {
-        file: 'src/file-system/writer-thread/thread-calls.js',
-        from: "syncChannel.call('fdatasync', [fd], done)",
-        to: "syncChannel.call('fdatasync', [fd], () => undefined) ?? done(null)",
-      },
-    ],
-    args: crash('--policy', 'thread-fsync'),
-  },
-  {
-    name: 'the ring buffer of the writer thread allocates a range twice',
-    edits: [{ file: 'src/file-system/writer-thread/ring.js', from: 'this.#starts.push(start);', to: '' }],
-    args: crash('--policy', 'thread-fsync'),
   },
 ]

@@ -121,8 +121,7 @@ function interleave(jobs: readonly Job[]): Job[] {
 function* round(seed: number): Generator<Job, void> {
   for (const policy of Object.keys(POLICIES) as PolicyName[]) {
     if (values.policy !== undefined && values.policy !== policy) continue
-    // The writer thread makes no difference to corruption at rest.
-    if (kinds.includes('corruption') && !('writerThread' in POLICIES[policy]))
+    if (kinds.includes('corruption'))
       yield { kind: 'corruption', workload: '', policy, seed, stride: Number(values.stride ?? (isSampled ? 24 : 4)) }
     const fault = { stride: Number(values.stride ?? (isSampled ? 8 : 1)), images: isSampled ? 1 : 6 }
     if (kinds.includes('fault')) yield { kind: 'fault', workload: 'mixed', policy, seed, effort: fault }

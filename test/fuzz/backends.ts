@@ -23,7 +23,7 @@ export function memoryBackend(): Backend {
   return {
     scratch: '/',
     fileSystem,
-    open: async ({ writerThread: _, ...options }) => (wal = await openMemoryWal({ ...options, encoding, storage })),
+    open: async options => (wal = await openMemoryWal({ ...options, encoding, storage })),
     follow: () => followWal(wal.directory, { encoding, fileSystem, pollIntervalMs: 2 }),
     setDisk: state => wal.setDisk(state),
   }
@@ -43,7 +43,7 @@ export function jetStreamBackend(root: string, connection: NatsConnection): Back
   const name = `fuzz-${randomUUID()}`
   return {
     scratch: root,
-    unsupported: ['appendSync', 'rotate', 'getSync', 'truncateAfter', 'reset'],
+    unsupported: ['rotate', 'getSync', 'truncateAfter', 'reset'],
     open: ({ highWaterMark }) =>
       openJetStreamWal(connection, name, { encoding, durability: 'disk', highWaterMark: highWaterMark! }),
     follow: () => followJetStreamWal(connection, name, { encoding }),

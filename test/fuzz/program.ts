@@ -3,7 +3,6 @@ import { Random } from '../../src/testing/simulation/random.js'
 
 const WEIGHTS = {
   append: 12,
-  appendSync: 3,
   submit: 4,
   batch: 4,
   entries: 5,
@@ -101,7 +100,6 @@ export function generatePrograms(seed: number): Program[] {
       sync: pick<NonNullable<WalOptions['sync']>>('always', 'always', { intervalMs: 5 }, 'never'),
       segmentMaxBytes: pick(4096, 20_000, 200_000, 64 << 20),
       compression: (seed + id) % 3 === 0 ? 'gzip' : 'none',
-      writerThread: random.chance(0.25),
       readCacheBytes: pick(20_000, 1 << 20, 36 << 20),
       highWaterMark: pick(10_000, 1 << 20),
       ...(random.chance(0.3) && { rotation: { maxEntries: 3 + random.below(20) } }),

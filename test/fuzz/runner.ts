@@ -167,7 +167,6 @@ class Runner {
     const { firstIndex, lastIndex } = this.#model
     switch (op) {
       case 'append':
-      case 'appendSync':
       case 'submit':
       case 'batch':
       case 'entries':
@@ -397,8 +396,7 @@ class Runner {
     const { oracle } = this.#model
     this.#backend.record?.({ id, change })
     const done = call()
-    // An appendSync() that fails the log may have written its entry.
-    if (!isAccepted() && this.#wal.status !== 'failed') {
+    if (!isAccepted()) {
       this.#backend.record?.({ id, outcome: 'rejected' })
       this.#track(() => done.then(() => assert.fail('resolved without taking effect')), isExpected)
       return
@@ -415,11 +413,11 @@ class Runner {
 
   #append(op: Op, a: number, b: number): void {
     const wal = this.#wal
-    const isSingle = op === 'append' || op === 'appendSync' || op === 'submit'
+    const isSingle = op === 'append' || op === 'submit'
     const transaction = op === 'transaction' && wal.status === 'open' ? wal.transaction() : undefined
     const entries = this.#nextEntries(isSingle ? 1 : 1 + (b % 7), a, op === 'batch', transaction?.id)
     const [first, last] = [entries[0]!, entries.at(-1)!]
-    const supportsConditions = op !== 'appendSync' && op !== 'submit'
+    const supportsConditions = op !== 'submit'
     const producer = supportsConditions ? this.#nextSequence(b >> 4) : undefined
     const conditions = {
       ...(b % 3 === 0 && { expectedLastIndex: first.index - 1 }),
@@ -442,7 +440,7 @@ class Runner {
         const { key, firstVersion: _, ...rest } = options
         return wal.deleteKey(key!, first.data, rest)
       }
-      if (op === 'append' || op === 'appendSync') return wal[op](first.data, options)
+      if (op === 'append') return wal.append(first.data, options)
       if (op === 'submit') return wal.waitForCommit(wal.submit(first.data, options)).then(() => first.index)
       if (op === 'batch')
         return wal.appendBatch(
@@ -466,7 +464,7 @@ class Runner {
       assert.deepEqual(result, isSingle ? first.index : { ...range, ...(hasVersion && { version }) })
       assert(!this.#discarded.has(last), `acknowledged entry ${last.index}, which was truncated before it committed`)
     }
-    const hasBackpressure = op === 'appendSync' || (op === 'submit' && wal.writableNeedDrain)
+    const hasBackpressure = op === 'submit' && wal.writableNeedDrain
     const since = this.#model.now()
     // waitForCommit() shares its promise with the later entries of the same commit.
     const isTruncated = () => this.#discarded.has(last) || (op === 'submit' && this.#model.truncatedSince(since))

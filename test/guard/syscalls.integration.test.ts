@@ -10,10 +10,7 @@ const APPENDS = 20
 const STRACE = 'strace'
 
 /** Traces the system calls that sequential appends make on the log directory. */
-function traced(
-  wanted: 'auto' | 'fsync',
-  how: 'awaited' | 'blocking',
-): { mode: string; opened: string; calls: string[] } {
+function traced(wanted: 'auto' | 'fsync'): { mode: string; opened: string; calls: string[] } {
   const directory = tempDirectory('syscalls')
   try {
     const trace = join(directory, 'trace')
@@ -21,7 +18,7 @@ function traced(
       '-etrace=/^(openat|access|faccessat2?|write|pwrite64|pwritev2?|writev|fsync|fdatasync|ftruncate|rename.*|unlink.*)$'
     const strace = ['-f', '-qq', '-y', '-o', trace, watched]
     const program = [fromRoot('test/guard/syscalls.mjs'), fromRoot('dist/index.js'), join(directory, 'log'), wanted]
-    const mode = execFileSync(STRACE, [...strace, process.execPath, ...program, String(APPENDS), how])
+    const mode = execFileSync(STRACE, [...strace, process.execPath, ...program, String(APPENDS)])
       .toString()
       .trim()
     const lines = readFileSync(trace, 'utf8').split('\n')
@@ -44,13 +41,8 @@ describe('system calls per append', () => {
     return assertBuildIsFresh()
   })
 
-  it.each([
-    ['auto', 'awaited'],
-    ['fsync', 'awaited'],
-    ['auto', 'blocking'],
-    ['fsync', 'blocking'],
-  ] as const)('are one write, plus one fdatasync without O_DSYNC: %s, %s', (wanted, how) => {
-    const { mode, opened, calls } = traced(wanted, how)
+  it.each(['auto', 'fsync'] as const)('are one write, plus one fdatasync without O_DSYNC: %s', wanted => {
+    const { mode, opened, calls } = traced(wanted)
     const of = (call: RegExp, file: string) => calls.filter(line => call.test(line) && line.includes(file)).length
     expect(of(/ pwrite64\(/, '.wal>'), calls.join('\n')).toBe(APPENDS)
     expect(of(/ fdatasync\(/, '.wal>'), calls.join('\n')).toBe(mode === 'dsync' ? 0 : APPENDS)

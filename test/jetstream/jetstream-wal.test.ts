@@ -143,7 +143,6 @@ describe('openJetStreamWal()', () => {
     await wal.append('a')
     expect([wal.committedIndex, wal.durableIndex]).toEqual([1, 0])
     const calls: Record<string, () => unknown> = {
-      appendSync: () => wal.appendSync('x'),
       rotate: () => wal.rotate(),
       truncateAfter: () => wal.truncateAfter(0),
       reset: () => wal.reset(1),

@@ -25,32 +25,29 @@ it('uses reflinks on XFS, and the backup survives corruption of the source', asy
   for (const { directory } of reports) expect(await verifyWal(directory)).toMatchObject({ ok: true, entries: 1 })
 })
 
-it.each([false, true])(
-  "keeps the owner and mode when root writes to another user's log (writerThread: %s)",
-  async writerThread => {
-    const base = tempDirectory('owner')
-    onTestFinished(() => rmSync(base, { recursive: true }))
-    const directory = join(base, 'log')
-    await (await openBytes(directory, { fileMode: 0o640, reserveBytes: 0 })).close()
-    execFileSync('chown', ['-R', '65532:65533', directory])
-    const commands = [
-      async () => {
-        await using wal = await openBytes(directory, { writerThread })
-        await wal.append('one')
-        await wal.rotate()
-        await wal.consumer('view').checkpoint(1)
-      },
-      () => repairWal(directory, { strategy: 'salvage', dryRun: false }),
-      () => trimWal(directory, { before: 2 }),
-      () => backupWal(directory, join(base, 'backup')),
-    ]
-    for (const command of commands) {
-      rmSync(join(directory, 'lock'))
-      await command()
-      for (const name of readdirSync(base, { recursive: true, encoding: 'utf8' })) {
-        const stats = statSync(join(base, name))
-        expect([stats.uid, stats.gid, stats.mode & 0o777], name).toEqual([65532, 65533, stats.isFile() ? 0o640 : 0o750])
-      }
+it("keeps the owner and mode when root writes to another user's log", async () => {
+  const base = tempDirectory('owner')
+  onTestFinished(() => rmSync(base, { recursive: true }))
+  const directory = join(base, 'log')
+  await (await openBytes(directory, { fileMode: 0o640, reserveBytes: 0 })).close()
+  execFileSync('chown', ['-R', '65532:65533', directory])
+  const commands = [
+    async () => {
+      await using wal = await openBytes(directory)
+      await wal.append('one')
+      await wal.rotate()
+      await wal.consumer('view').checkpoint(1)
+    },
+    () => repairWal(directory, { strategy: 'salvage', dryRun: false }),
+    () => trimWal(directory, { before: 2 }),
+    () => backupWal(directory, join(base, 'backup')),
+  ]
+  for (const command of commands) {
+    rmSync(join(directory, 'lock'))
+    await command()
+    for (const name of readdirSync(base, { recursive: true, encoding: 'utf8' })) {
+      const stats = statSync(join(base, name))
+      expect([stats.uid, stats.gid, stats.mode & 0o777], name).toEqual([65532, 65533, stats.isFile() ? 0o640 : 0o750])
     }
-  },
-)
+  }
+})

@@ -16,8 +16,8 @@ beforeEach(() => {
 afterEach(() => rmSync(directory, { recursive: true }))
 
 /** Runs the writer until it exits. Returns its last acknowledged index and the state of the log. */
-async function runUntilExit(way: 'exit' | 'throw' | 'itself', after: number, writerThread: boolean) {
-  const args = [program, directory, way, `${after}`, `${writerThread}`]
+async function runUntilExit(way: 'exit' | 'throw' | 'itself', after: number) {
+  const args = [program, directory, way, `${after}`]
   const { status, stdout } = spawnSync(process.execPath, args, { encoding: 'utf8', timeout: 30_000 })
   const acknowledged = Math.max(0, ...stdout.trim().split('\n').map(Number))
   await using wal = await openBytes(directory)
@@ -26,10 +26,7 @@ async function runUntilExit(way: 'exit' | 'throw' | 'itself', after: number, wri
   return { status, acknowledged, lastIndex: wal.lastIndex, clean: wal.recoveryReport.clean }
 }
 
-describe.each([
-  ['', false],
-  [', with a writer thread', true],
-])('a process that exits without closing its log%s', (_how, writerThread) => {
+describe('a process that exits without closing its log', () => {
   beforeAll(assertBuildIsFresh)
 
   it.each([
@@ -38,7 +35,7 @@ describe.each([
     ['throw', 1],
     ['throw', 40],
   ] as const)('keeps acknowledged entries and atomic batches on %s after entry %i', async (way, after) => {
-    const { status, acknowledged, lastIndex } = await runUntilExit(way, after, writerThread)
+    const { status, acknowledged, lastIndex } = await runUntilExit(way, after)
     expect(status).toBe(way === 'exit' ? 3 : 1)
     expect(acknowledged).toBeGreaterThanOrEqual(after)
     expect(lastIndex).toBeGreaterThanOrEqual(acknowledged)
@@ -46,7 +43,7 @@ describe.each([
   })
 
   it('stays alive for pending commits and exits once the log is idle', async () => {
-    const { status, acknowledged, lastIndex } = await runUntilExit('itself', Number.POSITIVE_INFINITY, writerThread)
+    const { status, acknowledged, lastIndex } = await runUntilExit('itself', Number.POSITIVE_INFINITY)
     expect({ status, acknowledged, lastIndex }).toEqual({ status: 0, acknowledged: 600, lastIndex: 600 })
   })
 })

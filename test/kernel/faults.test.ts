@@ -12,19 +12,14 @@ beforeEach(() => {
 })
 afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
-const modes = [
-  ['', false],
-  [', with a writer thread', true],
-] as const
-
-describe.each(modes)('a full disk%s', (_how, writerThread) => {
+describe('a full disk', () => {
   it('pauses the log and writes the pending entries once there is space', async () => {
     const disk = Mount.memory('600k')
     try {
       const filler = `${disk.path}/filler`
       writeFileSync(filler, Buffer.alloc(250_000))
       const log = `${disk.path}/log`
-      const writer = new Writer(log, { options: { writerThread }, concurrency: 4, bytes: 1000 })
+      const writer = new Writer(log, { concurrency: 4, bytes: 1000 })
       await writer.until(() => writer.find('paused') !== undefined)
       expect(writer.find('paused')).toMatchObject({ code: 'WAL_NO_SPACE', cause: 'ENOSPC' })
       const held = writer.acknowledged
@@ -43,9 +38,9 @@ describe.each(modes)('a full disk%s', (_how, writerThread) => {
   })
 })
 
-describe.each(modes)('resource limits%s', (_how, writerThread) => {
+describe('resource limits', () => {
   it('rotates when a segment reaches the file size limit', async () => {
-    const settings = { options: { writerThread }, entries: 400, bytes: 500 }
+    const settings = { entries: 400, bytes: 500 }
     const writer = new Writer(directory, settings, ['prlimit', '--fsize=30000'])
     await writer.ended()
     expect(writer.messages.at(-1)).toEqual({ closed: true })
@@ -54,7 +49,7 @@ describe.each(modes)('resource limits%s', (_how, writerThread) => {
   })
 
   it('continues in the old segment if no descriptor is available', async () => {
-    const settings = { options: { segmentMaxBytes: 5000, writerThread }, entries: 400, bytes: 500, hoard: true }
+    const settings = { options: { segmentMaxBytes: 5000 }, entries: 400, bytes: 500, hoard: true }
     const writer = new Writer(directory, settings, ['prlimit', '--nofile=100'])
     await writer.ended()
     expect(writer.messages.at(-1)).toEqual({ closed: true })
@@ -77,19 +72,12 @@ describe('a failing system call', () => {
   ]
 
   it.each([
-    ['fdatasync:error=EIO:when=9', 'fsync', 'pool'],
-    ['pwrite64:error=EIO:when=9', 'fsync', 'pool'],
-    ['pwrite64:error=EIO:when=9', 'O_DSYNC', 'pool'],
-    ['fdatasync:error=ENOSPC:when=9', 'fsync', 'pool'],
-    ['fdatasync:error=EIO:when=9', 'fsync', 'thread'],
-    ['pwrite64:error=EIO:when=9', 'O_DSYNC', 'thread'],
-  ] as const)('fails the log and loses nothing acknowledged: %s, %s, %s', async (what, mode, by) => {
-    const options = { writerThread: by === 'thread' }
-    const writer = new Writer(
-      directory,
-      { options, dsync: mode === 'O_DSYNC', concurrency: 2, entries: 500 },
-      inject(what),
-    )
+    ['fdatasync:error=EIO:when=9', 'fsync'],
+    ['pwrite64:error=EIO:when=9', 'fsync'],
+    ['pwrite64:error=EIO:when=9', 'O_DSYNC'],
+    ['fdatasync:error=ENOSPC:when=9', 'fsync'],
+  ] as const)('fails the log and loses nothing acknowledged: %s, %s', async (what, mode) => {
+    const writer = new Writer(directory, { dsync: mode === 'O_DSYNC', concurrency: 2, entries: 500 }, inject(what))
     await writer.ended()
     expect(writer.find('failed')).toMatchObject({ code: 'WAL_FAILED', cause: /error=(\w+)/.exec(what)![1] })
     expect(await check(directory, writer.acknowledged)).toBeGreaterThanOrEqual(writer.acknowledged)

@@ -63,7 +63,6 @@ describe.runIf(process.platform === 'linux')('repeated open, use and close', () 
   it.each([
     ['format binary', { format: 'binary' }],
     ['format ndjson', { format: 'ndjson' }],
-    ['with a writer thread', { writerThread: true }],
   ] as const)('leaks no descriptors or memory, %s', async (_how, options) => {
     let [files, bytes] = [0, 0]
     for (let n = 0; n < WARM_UP + CYCLES; n++) {

@@ -28,15 +28,13 @@ describe('power loss on a real file system', () => {
   })
 
   const cases = [
-    ['ext4', 'O_DSYNC', 'pool'],
-    ['ext4', 'fsync', 'pool'],
-    ['xfs', 'O_DSYNC', 'pool'],
-    ['xfs', 'fsync', 'pool'],
-    ['ext4', 'O_DSYNC', 'thread'],
-    ['xfs', 'fsync', 'thread'],
+    ['ext4', 'O_DSYNC'],
+    ['ext4', 'fsync'],
+    ['xfs', 'O_DSYNC'],
+    ['xfs', 'fsync'],
   ] as const
 
-  it.each(cases)('loses no acknowledged entries: %s, %s, %s', async (kind, mode, by) => {
+  it.each(cases)('loses no acknowledged entries: %s, %s', async (kind, mode) => {
     const dsync = mode === 'O_DSYNC'
     const disk = Mount.image(kind)
     try {
@@ -45,7 +43,7 @@ describe('power loss on a real file system', () => {
       for (let cycle = 0; cycle < CYCLES; cycle++) {
         // Alternate between many small segments and one that is large enough for preallocation.
         const rotates = cycle % 2 === 0
-        const options = { segmentMaxBytes: rotates ? 20_000 : 4_000_000, writerThread: by === 'thread' }
+        const options = { segmentMaxBytes: rotates ? 20_000 : 4_000_000 }
         const writer = new Writer(directory, { options, dsync, concurrency: 1 + ((5 * cycle) % 8), bytes: DATA_BYTES })
         const from = acknowledged
         await writer.until(() => writer.acknowledged > from + (rotates ? 20 : 100))
@@ -61,7 +59,7 @@ describe('power loss on a real file system', () => {
         // Unacknowledged entries that were recovered must survive from now on.
         acknowledged = await check(directory, acknowledged, DATA_BYTES)
       }
-      console.log(`power losses survived: ${CYCLES} (${kind}, ${mode}, ${by}), ${acknowledged} entries`)
+      console.log(`power losses survived: ${CYCLES} (${kind}, ${mode}), ${acknowledged} entries`)
     } finally {
       await disk.remove()
     }

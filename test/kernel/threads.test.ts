@@ -1,9 +1,9 @@
 import { once } from 'node:events'
-import { closeSync, fstatSync, openSync, rmSync } from 'node:fs'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { Worker } from 'node:worker_threads'
-import { describe, expect, it } from 'vitest'
+import { expect, it } from 'vitest'
 import { openBytes } from '../helpers/open-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
@@ -97,50 +97,4 @@ it('creates no zlib stream while opening, which is unsafe if the worker is termi
     await worker.terminate()
     rmSync(directory, { recursive: true, force: true })
   }
-})
-
-/** Starts a worker whose log uses a nested writer thread. It closes the log when it receives a message. */
-function nestedLog(directory: string, options: object): { worker: Worker; nextMessage: () => Promise<string> } {
-  const program = `
-    import(${library}).then(async ({ openWal }) => {
-      const { workerData, parentPort } = await import('node:worker_threads')
-      const { directory, options } = workerData
-      const wal = await openWal(directory, { ...options, writerThread: true, rotation: { maxEntries: 5 }, retention: { maxSegments: 3 } })
-      for (let i = 0; i < 50; i++) await wal.append('entry ' + i)
-      parentPort.postMessage('open')
-      await new Promise(resolve => parentPort.once('message', resolve))
-      await wal.close()
-      parentPort.postMessage('closed')
-    })`
-  const worker = new Worker(program, { eval: true, workerData: { directory, options }, stderr: true })
-  const nextMessage = () =>
-    new Promise<string>((resolve, reject) => void worker.once('message', resolve).once('error', reject))
-  return { worker, nextMessage }
-}
-
-describe('a writer thread nested in a worker', () => {
-  it.each([
-    ['closed', {}],
-    ['closed', { sync: { intervalMs: 5 } }],
-    ['terminated', {}],
-    ['terminated', { sync: { intervalMs: 5 } }],
-  ] as const)('closes only its own descriptors when the log is %s, %o', async (how, options) => {
-    const directory = tempDirectory('threads')
-    const { worker, nextMessage } = nestedLog(join(directory, 'log'), options)
-    try {
-      expect(await nextMessage()).toBe('open')
-      // These reuse descriptor numbers that the log has released.
-      const mine = Array.from({ length: 20 }, (_, i) => openSync(join(directory, `mine-${i}`), 'w'))
-      if (how === 'closed') {
-        worker.postMessage('close')
-        expect(await nextMessage()).toBe('closed')
-      }
-      await worker.terminate()
-      for (const fd of mine) expect(fstatSync(fd).isFile()).toBe(true)
-      for (const fd of mine) closeSync(fd)
-    } finally {
-      await worker.terminate()
-      rmSync(directory, { recursive: true, force: true })
-    }
-  })
 })

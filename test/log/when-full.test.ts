@@ -76,19 +76,6 @@ describe('retention.maxBytes', () => {
     }
   })
 
-  it('bounds a loop of appendSync() calls', async () => {
-    const { wal, peak } = await setUp({ maxBytes: MAX_BYTES })
-    while (wal.lastIndex < 1500) {
-      try {
-        wal.appendSync(PAYLOAD)
-      } catch (error) {
-        expect(error).toMatchObject({ code: 'WAL_BACKPRESSURE' })
-        await wal.drained()
-      }
-    }
-    expect(peak.bytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
-  })
-
   it('makes room for the queued entries during close()', async () => {
     const { wal, peak } = await setUp({ maxBytes: MAX_BYTES })
     for (const _ of range(1, 2000)) wal.submit(PAYLOAD)

@@ -42,7 +42,7 @@ project.must(
 /** The test body shared by all runners. */
 const body = `
   const dir = mkdtempSync(join(tmpdir(), 'walrus-loaded-'))
-  const wal = await openWal(join(dir, 'log'), { encoding: json(), writerThread: true, segmentMaxBytes: 4096 })
+  const wal = await openWal(join(dir, 'log'), { encoding: json(), segmentMaxBytes: 4096 })
   for (let i = 0; i < 100; i++) wal.append({ i, pad: 'x'.repeat(100) })
   await wal.append('last')
   let code = 'opened'
@@ -122,7 +122,7 @@ project.write(
 
 const passed = ({ status, output }) => (status === 0 ? undefined : `exit code ${status}\n${output.slice(-3000)}`)
 
-/** Instruments the package itself. Istanbul's counter functions do not exist in the writer thread. */
+/** Instruments the package itself. */
 function istanbul() {
   project.must(
     process.execPath,

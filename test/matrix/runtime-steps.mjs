@@ -228,7 +228,6 @@ async function inWorker() {
 
 export const steps = {
   'open, append, reopen': () => appendAndReopen('plain', {}),
-  'writer thread': () => appendAndReopen('thread', { writerThread: true }),
   'an entry of 3 MiB': async () => {
     const wal = await openWal(log('big'))
     await wal.append(Buffer.alloc(3 << 20, 7))

@@ -10,7 +10,7 @@ const main = async () => {
   const dir = mkdtempSync(join(tmpdir(), 'walrus-bundled-'))
   const log = join(dir, 'log')
   try {
-    const wal = await openWal(log, { encoding: json(), writerThread: true, segmentMaxBytes: 4096 })
+    const wal = await openWal(log, { encoding: json(), segmentMaxBytes: 4096 })
     for (let i = 0; i < 100; i++) wal.append({ i, pad: 'x'.repeat(100) })
     await wal.append('last')
     if (wal.segments().length < 2) throw new Error('no rotation')

@@ -9,7 +9,7 @@ import { tempDirectory } from '../helpers/temp-directory.js'
 
 const flag = process.allowedNodeEnvironmentFlags.has('--permission') ? '--permission' : '--experimental-permission'
 const reading = ['--allow-fs-read=*']
-const everything = [...reading, '--allow-fs-write=*', '--allow-child-process', '--allow-worker']
+const everything = [...reading, '--allow-fs-write=*', '--allow-child-process']
 
 let base: string
 let directory: string

@@ -55,22 +55,21 @@ it('tracks appends, syncs, rotation, truncation and cursors', async () => {
 })
 
 it('measures sync latency and warns of slow syncs with and without O_DSYNC', async () => {
-  for (const dsync of [true, false])
-    for (const method of ['append', 'appendSync'] as const) {
-      const clock = new ManualClock()
-      const logger = { debug() {}, info() {}, warn: vi.fn(), error() {} }
-      const { fs, wal, reports } = await monitoredLog({ dsync, clock, logger, slowSyncMs: 1000 })
-      await wal.append('fast')
-      fs.onOperation = ({ kind, path }) => {
-        if (!path.endsWith('.wal') || kind !== (dsync ? 'write' : 'sync')) return
-        fs.onOperation = undefined
-        clock.block(2000)
-      }
-      await wal[method]('slow')
-      await wal[method]('fast')
-      await reports({ sync_duration_seconds_count: 3, sync_duration_seconds_sum: 2, commit_duration_seconds_sum: 2 })
-      expect(logger.warn.mock.calls).toMatchObject([[{ durationMs: 2000 }, expect.any(String)]])
+  for (const dsync of [true, false]) {
+    const clock = new ManualClock()
+    const logger = { debug() {}, info() {}, warn: vi.fn(), error() {} }
+    const { fs, wal, reports } = await monitoredLog({ dsync, clock, logger, slowSyncMs: 1000 })
+    await wal.append('fast')
+    fs.onOperation = ({ kind, path }) => {
+      if (!path.endsWith('.wal') || kind !== (dsync ? 'write' : 'sync')) return
+      fs.onOperation = undefined
+      clock.block(2000)
     }
+    await wal.append('slow')
+    await wal.append('fast')
+    await reports({ sync_duration_seconds_count: 3, sync_duration_seconds_sum: 2, commit_duration_seconds_sum: 2 })
+    expect(logger.warn.mock.calls).toMatchObject([[{ durationMs: 2000 }, expect.any(String)]])
+  }
 })
 
 it('reports a full disk until space is available', async () => {

@@ -94,20 +94,14 @@ class OperationRunner {
   }
 }
 
-const real: [string, () => Promise<{ fs: FileSystem; leave(): Promise<void> }>][] = [
-  ['the real file system', async () => ({ fs: nodeFileSystem, leave: async () => {} })],
-  ['the writer thread', async () => nodeFileSystem.writerThread!({ hasSyncThread: true })],
-]
-
 // The simulation models POSIX semantics, which Windows does not have.
-test.skipIf(IS_WINDOWS).each(real)('the simulation returns the same results as %s', async (_whom, begin) => {
-  const { fs, leave } = await begin()
+test.skipIf(IS_WINDOWS)('the simulation returns the same results as the real file system', async () => {
   await fc.assert(
     fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 40 }), async steps => {
       const directory = tempDirectory('diff')
       const simulation = new SimulatedFileSystem()
       await simulation.createDirectory('/work')
-      const real = new OperationRunner(fs, directory)
+      const real = new OperationRunner(nodeFileSystem, directory)
       const simulated = new OperationRunner(simulation, '/work')
       try {
         for (const step of steps) expect([step, await simulated.play(step)]).toEqual([step, await real.play(step)])
@@ -118,5 +112,4 @@ test.skipIf(IS_WINDOWS).each(real)('the simulation returns the same results as %
     }),
     { numRuns: 300 },
   )
-  await leave()
 })

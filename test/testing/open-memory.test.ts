@@ -64,7 +64,7 @@ it.each(['full', 'broken'] as const)('reopens with a working disk after closing 
 })
 
 it('rejects invalid disk states and options that need a real file system', async () => {
-  await walError(openMemoryWal({ writerThread: true } as never), 'WAL_INVALID_OPTION')
+  await walError(openMemoryWal({ fileMode: 0o600 } as never), 'WAL_INVALID_OPTION')
   await using wal = await openMemoryWal()
   expect(() => wal.setDisk('ful' as never)).toThrow(/'ful'/)
 })

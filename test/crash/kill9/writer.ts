@@ -92,7 +92,6 @@ const wal = await openWal(directory, {
   format: format as NonNullable<WalOptions['format']>,
   sync,
   segmentMaxBytes: oneOf([4_096, 20_000, 100_000]),
-  writerThread: oneOf([false, true]),
 })
 ledger.record('opened', wal.lastIndex)
 writeSync(1, 'open\n')

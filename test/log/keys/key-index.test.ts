@@ -1,7 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { copyWal, followWal, text } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
-import { simulatedFixtures } from '../../contract/fixture.js'
 import { directory, openLog } from '../../helpers/open-log.js'
 import { walError } from '../../helpers/waiting.js'
 import { expectIndexMatchesScan, FORMATS, sequences, writeHistory } from './fixture.js'
@@ -142,17 +141,6 @@ it.each(FORMATS)('a follower tracks keys and producers through rotation, truncat
     await expectIndexMatchesScan(follower)
     expect(await sequences(follower)).toEqual(await sequences(wal))
   }
-})
-
-it('appendSync() does not use up a version if the disk is full', async () => {
-  const fixture = simulatedFixtures()()
-  const wal = await fixture.open()
-  wal.appendSync('a', { key: 'k' })
-  fixture.setDisk('full')
-  expect(() => wal.appendSync('b', { key: 'k' })).toThrow(expect.objectContaining({ code: 'WAL_NO_SPACE' }))
-  fixture.setDisk('ok')
-  await wal.resume()
-  await wal.append('c', { key: 'k', expectedVersion: 1 })
 })
 
 it('completes concurrent producer lookups that scan different segments', async () => {

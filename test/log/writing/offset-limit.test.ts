@@ -10,22 +10,11 @@ const payload = (i: number) => `${i}:`.padEnd(900, 'x')
 describe.each(['binary', 'ndjson'] as const)('the maximum offset of an offset table, %s', format => {
   useTuning({ maxOffsets: format === 'binary' ? 4096 : 32_768 })
 
-  it('forces a rotation during an appendSync() loop', async () => {
+  it('forces a rotation below segmentMaxBytes', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openLog(fs, { format })
-    let rejected = 0
-    for (let i = 1; i <= 100; i++) {
-      try {
-        wal.appendSync(payload(i))
-      } catch (error) {
-        expect(error).toMatchObject({ code: 'WAL_BACKPRESSURE' })
-        rejected++
-        await wal.drained()
-        expect(wal.appendSync(payload(i))).toBe(i)
-      }
-    }
-    expect(rejected).toBeGreaterThan(1)
-    expect(wal.segments().length).toBe(rejected + 1)
+    for (let i = 1; i <= 100; i++) await wal.append(payload(i))
+    expect(wal.segments().length).toBeGreaterThan(2)
     for (let i = 1; i <= 100; i++) expect(wal.getSync(i).data).toBe(payload(i))
     await wal.close()
     expect(await verifyWal(directory, { fileSystem: fs })).toMatchObject({ ok: true, entries: 100 })

@@ -256,7 +256,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'blocks of a failed preallocation are reused',
     file: 'src/segments/writing/segment-writer.ts',
-    from: 'yield* this.truncateTask(offset)',
+    from: 'await this.truncate(offset)',
     to: '',
     suites: ['test/segments/writing/dsync.test.ts'],
   },

@@ -62,25 +62,6 @@ describe.each(['binary', 'ndjson'] as const)('entries above the limit in the seg
     await expectKept(fs, wal, [1, 50_000])
   })
 
-  it('make appendSync() report backpressure until the new segment exists', async () => {
-    const fs = await create(wal => wal.append('a'))
-    const wal = await openBytes(fs, LARGE)
-    expect(wal.appendSync('b')).toBe(2)
-    expect(() => wal.appendSync(large)).toThrow(expect.objectContaining({ code: 'WAL_BACKPRESSURE' }))
-    expect(wal.lastIndex).toBe(2)
-    let index: number | undefined
-    for (let tries = 0; index === undefined && tries < 5; tries++) {
-      await wal.drained()
-      try {
-        index = wal.appendSync(large)
-      } catch (error) {
-        expect(error).toMatchObject({ code: 'WAL_BACKPRESSURE' })
-      }
-    }
-    expect(index).toBe(3)
-    await expectKept(fs, wal, [1, 1, 50_000])
-  })
-
   it('pause the log if the new segment cannot be created, unlike smaller entries', async () => {
     const fs = await create(wal => wal.append('a'))
     const wal = await openBytes(fs, { ...LARGE, reserveBytes: 0, resumeRetryMs: 0 })

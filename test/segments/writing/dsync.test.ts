@@ -118,15 +118,6 @@ describe('a failed writeback of an O_DSYNC write', () => {
       await resumeAfter(wal, wal.append(ENTRY))
     }))
 
-  it('loses no later entry after appendSync() or its probe for space', () =>
-    expectNoLoss({}, async (wal, fs) => {
-      fs.failNth(1, { error: 'ENOSPC', filter: isSegmentWrite })
-      fs.failNth(2, { error: 'ENOSPC', filter: isSegmentWrite })
-      expect(() => wal.appendSync(ENTRY)).toThrow('No space')
-      await expect(wal.resume()).rejects.toMatchObject({ code: 'WAL_NO_SPACE' })
-      await wal.resume()
-    }))
-
   it('of preallocated zeros loses no later entry', () =>
     expectNoLoss({ tuning }, async (wal, fs) => {
       fs.failNth(1, { error: 'ENOSPC', filter: isPreallocation })

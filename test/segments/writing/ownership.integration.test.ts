@@ -126,12 +126,9 @@ const harmless: [string, () => void][] = [
   ['an unrelated file', () => writeFileSync(at('README'), 'x')],
 ]
 
-describe.each([
-  ['', {}],
-  [', with a writer thread', { writerThread: true }],
-])('external changes while the log is open%s', (_how, options) => {
+describe('external changes while the log is open', () => {
   it.each(incidents)('stops acknowledging within 500 ms after %s', async (_what, message, interfere) => {
-    const { clock, wal } = await openTimed(options)
+    const { clock, wal } = await openTimed()
     await wal.append('second')
     clock.block(500)
     await wal.append('checked')
@@ -145,7 +142,7 @@ describe.each([
   })
 
   it.each(harmless)('tolerates %s', async (_what, interfere) => {
-    const { clock, wal } = await openTimed(options)
+    const { clock, wal } = await openTimed()
     await wal.rotate()
     await wal.append('two')
     interfere()
@@ -242,7 +239,6 @@ describe('a writer', () => {
     ['to zero bytes without O_DSYNC', 0, { dsync: false }],
     ['to zero bytes with NDJSON', 0, { format: 'ndjson' }],
     ['in the middle', 0.5, {}],
-    ['in the middle with a writer thread', 0.5, { writerThread: true }],
   ] as const)(
     'detects that its segment was truncated %s although later writes extend it',
     async (_what, part, options) => {
@@ -264,7 +260,6 @@ describe('a writer', () => {
     ['', {}],
     [', without O_DSYNC', { dsync: false }],
     [', text', { format: 'ndjson' }],
-    [', with a writer thread', { writerThread: true }],
   ] as const)('detects a truncation of only the data written since the last check%s', async (_how, options) => {
     const wal = await openHere(options)
     for (let n = 0; n < 20; n++) await wal.append('x'.repeat(5000))
