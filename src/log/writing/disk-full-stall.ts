@@ -16,7 +16,7 @@ export interface DiskFullStallConfig {
 }
 
 const MAX_RETRY_DELAY_MS = 60_000
-const ATTEMPTS_PER_WARNING = 10
+const ATTEMPTS_PER_WARNING = 5
 
 /** Pauses the write queue when storage is full. Retries with backoff and emits 'pause' for each failed attempt. */
 export class DiskFullStall {
@@ -52,7 +52,9 @@ export class DiskFullStall {
     this.#error = error
     publisher.publishEvent('pause', { error, attempt })
     const fields = { directory, error, attempt, ...(error.heldBy && { heldBy: error.heldBy }) }
-    if (attempt % ATTEMPTS_PER_WARNING === 0) logger.warn(fields, 'no space left, writes paused')
+    // A short pause is backpressure. One that lasts needs a person.
+    const level = attempt === 0 ? 'warn' : 'error'
+    if (attempt % ATTEMPTS_PER_WARNING === 0) logger[level](fields, 'no space left, writes paused')
     this.#finishRetry(error)
     this.#scheduleRetry()
   }
