@@ -5,16 +5,8 @@ import type { Writable } from 'node:stream'
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises'
 import { lastValueFrom, toArray } from 'rxjs'
 import { resize } from '../../src/core/tuning.js'
-import {
-  copyWal,
-  type Entry,
-  openWal,
-  text,
-  type Wal,
-  WalError,
-  type WalOptions,
-  type WalReader,
-} from '../../src/index.js'
+import { type Entry, openWal, text, type Wal, WalError, type WalOptions, type WalReader } from '../../src/index.js'
+import { copyWal } from '../../src/admin/index.js'
 import { observe } from '../../src/streams/rxjs/index.js'
 import { openMemoryWal, type SimulatedFileSystem } from '../../src/testing/index.js'
 import { type Change, firstVersionOf, type LogState, type ModelEntry } from '../crash/oracle.js'

@@ -1,7 +1,8 @@
 import type { LogBackend } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { Encoding, Wal, WalOptions } from '../../src/core/types.js'
-import { bytes, json, repairWal, text, type WalError } from '../../src/index.js'
+import { bytes, json, text, type WalError } from '../../src/index.js'
+import { repairWal } from '../../src/admin/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { directory, openLog } from '../helpers/open-log.js'
 

@@ -1,6 +1,6 @@
 import { randomBytes } from 'node:crypto'
 import { describe, expect, it } from 'vitest'
-import { backupWal, inspectWal, repairWal, trimWal, verifyWal } from '../../src/index.js'
+import { backupWal, inspectWal, repairWal, trimWal, verifyWal } from '../../src/admin/index.js'
 import { compressed, isGzip } from '../helpers/compressed.js'
 import { type BytesWal, directory, openBytes } from '../helpers/open-log.js'
 import { readAll } from '../helpers/small-log.js'

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { verifyWal } from '../../src/index.js'
+import { verifyWal } from '../../src/admin/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { directory, openBytes } from '../helpers/open-log.js'
 import { readAll } from '../helpers/small-log.js'

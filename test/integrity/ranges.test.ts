@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { repairWal, verifyWal } from '../../src/index.js'
+import { repairWal, verifyWal } from '../../src/admin/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
 import { flipBit, readUsedBytes } from '../helpers/small-log.js'

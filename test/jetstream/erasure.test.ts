@@ -1,6 +1,6 @@
 import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it } from 'vitest'
-import { copyWal } from '../../src/index.js'
+import { copyWal } from '../../src/admin/index.js'
 import { walError } from '../helpers/waiting.js'
 import { logStreamConfig, openFollower, openWriter, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'

@@ -61,7 +61,8 @@ const modules = [
   ['node:fs', '{ mkdtempSync, rmSync }'],
   ['node:os', '{ tmpdir }'],
   ['node:path', '{ join }'],
-  ['walrus-wal', '{ followWal, json, openWal, verifyWal, WalError }'],
+  ['walrus-wal', '{ followWal, json, openWal, WalError }'],
+  ['walrus-wal/admin', '{ verifyWal }'],
 ]
 const work = `async function work({ streams = true } = {}) {${body}\n}`
 const imported = `${modules.map(([from, names]) => `import ${names} from '${from}'`).join('\n')}\n${work}`

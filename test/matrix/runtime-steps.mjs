@@ -10,19 +10,8 @@ import { pipeline } from 'node:stream/promises'
 import { fileURLToPath } from 'node:url'
 import { Worker } from 'node:worker_threads'
 import { from, lastValueFrom, toArray } from 'rxjs'
-import {
-  bytes,
-  followWal,
-  inspectWal,
-  json,
-  lines,
-  openWal,
-  repairWal,
-  structured,
-  text,
-  verifyWal,
-  WalError,
-} from 'walrus-wal'
+import { bytes, followWal, json, lines, openWal, structured, text, WalError } from 'walrus-wal'
+import { inspectWal, repairWal, verifyWal } from 'walrus-wal/admin'
 import { appendTo, observe } from 'walrus-wal/rxjs'
 import { openMemoryWal } from 'walrus-wal/testing'
 

@@ -3,7 +3,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
-import { followWal, json, lines, openWal, verifyWal, WalError } from 'walrus-wal'
+import { followWal, json, lines, openWal, WalError } from 'walrus-wal'
+import { verifyWal } from 'walrus-wal/admin'
 import { observe } from 'walrus-wal/rxjs'
 
 const main = async () => {

@@ -1,7 +1,8 @@
 // Compiled by types.mjs with each compiler version and module resolution mode.
 
 import type { AppendOptions, Cursor, Entry, EntryStream, ReadOptions, Wal, WalOptions, WalReader } from 'walrus-wal'
-import { bytes, followWal, json, lines, openWal, verifyWal, WalError } from 'walrus-wal'
+import { bytes, followWal, json, lines, openWal, WalError } from 'walrus-wal'
+import { verifyWal } from 'walrus-wal/admin'
 import { SimulatedFileSystem } from 'walrus-wal/testing'
 
 export interface Order {

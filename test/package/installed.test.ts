@@ -52,7 +52,7 @@ describe('the installed package', () => {
       const wal = await openWal('shared')
       await wal.append('a')
       const copy = await required.openWal('copy')
-      await required.copyWal(wal, copy)
+      await require(join(dirname(require.resolve('walrus-wal/package.json')), 'dist', 'admin.cjs')).copyWal(wal, copy)
       console.log(copy.lastIndex === 1, new WalError('WAL_CLOSED', 'Done.') instanceof required.WalError)
     `
     expect(run(program)).toEqual({ status: 0, output: 'true true' })

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { json } from '../../../src/codec/encodings/encoding.js'
-import { copyWal } from '../../../src/index.js'
+import { copyWal } from '../../../src/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
 import { filesWith, fill, indexesOf, LIVE } from './fixture.js'

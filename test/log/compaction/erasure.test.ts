@@ -1,6 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
-import { inspectWal, type Progress } from '../../../src/index.js'
+import { type Progress } from '../../../src/index.js'
+import { inspectWal } from '../../../src/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../../helpers/open-log.js'
 import { segmentsIn } from '../../helpers/small-log.js'

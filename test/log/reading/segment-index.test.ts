@@ -6,7 +6,8 @@ import {
   type SeekPoint,
 } from '../../../src/codec/metadata/segment-index.js'
 import type { From, Wal, WalReader } from '../../../src/core/types.js'
-import { followWal, text, verifyWal } from '../../../src/index.js'
+import { followWal, text } from '../../../src/index.js'
+import { verifyWal } from '../../../src/admin/index.js'
 import { indexName } from '../../../src/segments/model/name.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { CountingFileSystem } from '../../guard/counting-file-system.js'

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { repairWal } from '../../../src/index.js'
+import { repairWal } from '../../../src/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { Random } from '../../../src/testing/simulation/random.js'
 import { openLog } from '../../helpers/open-log.js'

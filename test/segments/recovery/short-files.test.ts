@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { verifyWal } from '../../../src/index.js'
+import { verifyWal } from '../../../src/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { openLog } from '../../helpers/open-log.js'
 
