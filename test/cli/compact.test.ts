@@ -1,7 +1,7 @@
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { type WalOptions } from '../../src/index.js'
 import { inspectWal, repairWal } from '../../src/admin/index.js'
+import type { WalOptions } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { health } from '../../src/index.js'
 import { inspectWal } from '../../src/admin/index.js'
+import { health } from '../../src/index.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { until } from '../helpers/waiting.js'
 import { fill, indexes, open, runUntil } from './helpers.js'

@@ -11,8 +11,8 @@ export interface ModelEntry {
   readonly key?: string | undefined
   readonly version?: number | undefined
   readonly firstVersion?: number | undefined
-  /** Set if the append passes `firstVersion`. Otherwise the log adds it after a deletion of the key. */
-  readonly deletes?: boolean
+  /** What the append passes. Without it, the log adds `firstVersion` after a deletion of the key. */
+  readonly deletes?: 'earlier' | 'key' | undefined
 }
 
 /** The lowest version of a key that these entries do not delete. */
@@ -141,7 +141,7 @@ export class Oracle {
 
   /**
    * Assigns the versions that these entries get if they are appended next. If `keptBy` returns a number, that entry
-   * deletes all but so many versions of its key.
+   * deletes the earlier versions of its key, and with 0 also itself.
    */
   withVersions(entries: readonly ModelEntry[], keptBy?: (position: number) => number | undefined): ModelEntry[] {
     const newest = new Map(this.current.entries.map(entry => [entry.key, entry]))
@@ -151,9 +151,10 @@ export class Oracle {
       const previous = newest.get(entry.key)
       const version = (previous?.version ?? 0) + 1
       const kept = keptBy?.(i)
-      const requested = kept === undefined ? undefined : Math.max(1, version + 1 - kept)
-      const firstVersion = previous?.firstVersion === version ? Math.max(version, requested ?? 0) : requested
-      const assigned = { ...entry, version, firstVersion, deletes: requested !== undefined }
+      const deletes = kept === undefined ? undefined : kept === 0 ? 'key' : 'earlier'
+      const startsKey = deletes === 'earlier' || previous?.firstVersion === version
+      const firstVersion = deletes === 'key' ? version + 1 : startsKey ? version : undefined
+      const assigned: ModelEntry = { ...entry, version, firstVersion, deletes }
       newest.set(entry.key, assigned)
       return assigned
     })

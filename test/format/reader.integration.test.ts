@@ -4,10 +4,10 @@ import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { promisify } from 'node:util'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
+import { copyWal, repairWal } from '../../src/admin/index.js'
 import type { LogBackend } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
-import { type WalOptions } from '../../src/index.js'
-import { copyWal, repairWal } from '../../src/admin/index.js'
+import type { WalOptions } from '../../src/index.js'
 import { requireTools } from '../helpers/machine.js'
 import { type BytesWal, openBytes } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
@@ -108,7 +108,7 @@ describe('the Python reference reader', () => {
   async function writeDeleted(wal: BytesWal): Promise<void> {
     await wal.append('first', { key: 'gone', headers: { a: 'b' }, producer: { id: 'source', sequence: 1 } })
     await wal.appendBatch(['kept', 'too'], { key: 'other' })
-    await wal.append('superseded', { key: 'gone', firstVersion: 2 })
+    await wal.append('superseded', { key: 'gone', deletes: 'earlier' })
     await wal.deleteKey('gone', 'tombstone')
   }
 

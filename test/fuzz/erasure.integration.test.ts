@@ -1,9 +1,9 @@
 import assert from 'node:assert/strict'
 import { it } from 'vitest'
+import { copyWal } from '../../src/admin/index.js'
 import { internalsOf } from '../../src/core/internals.js'
 import { resize } from '../../src/core/tuning.js'
-import { type Entry, type Wal, type WalReader } from '../../src/index.js'
-import { copyWal } from '../../src/admin/index.js'
+import type { Entry, Wal, WalReader } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { Random } from '../../src/testing/simulation/random.js'
 import { openLog } from '../helpers/open-log.js'
@@ -102,10 +102,9 @@ class Run {
 
   async #delete(): Promise<void> {
     const key = this.#key()
-    const firstVersion = 1 + this.#random.below((await this.#wal.version(key)) + 2)
     const data = this.#payload()
     await this.#record(
-      this.#random.chance(0.5) ? this.#wal.deleteKey(key, data) : this.#wal.append(data, { key, firstVersion }),
+      this.#random.chance(0.5) ? this.#wal.deleteKey(key, data) : this.#wal.append(data, { key, deletes: 'earlier' }),
     )
   }
 

@@ -4,9 +4,9 @@ import { join } from 'node:path'
 import type { Writable } from 'node:stream'
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises'
 import { lastValueFrom, toArray } from 'rxjs'
+import { copyWal } from '../../src/admin/index.js'
 import { resize } from '../../src/core/tuning.js'
 import { type Entry, openWal, text, type Wal, WalError, type WalOptions, type WalReader } from '../../src/index.js'
-import { copyWal } from '../../src/admin/index.js'
 import { observe } from '../../src/streams/rxjs/index.js'
 import { openMemoryWal, type SimulatedFileSystem } from '../../src/testing/index.js'
 import { type Change, firstVersionOf, type LogState, type ModelEntry } from '../crash/oracle.js'
@@ -371,7 +371,7 @@ class Runner {
       }
     })
     const deletes = (i: number) => this.#program.deletesKeys && !uniform && ((a >> 6) + i) % 4 === 0
-    return this.#model.oracle.withVersions(entries, i => (deletes(i) ? [0, 0, 1, 3][(a >> 9) % 4] : undefined))
+    return this.#model.oracle.withVersions(entries, i => (deletes(i) ? (a >> 9) % 2 : undefined))
   }
 
   /**
@@ -429,7 +429,7 @@ class Runner {
 
     const write = () => {
       if (op === 'append' && first.firstVersion! > first.version!) {
-        const { key, firstVersion: _, ...rest } = options
+        const { key, deletes: _, ...rest } = options
         return wal.deleteKey(key!, first.data, rest)
       }
       if (op === 'append') return wal.append(first.data, options)
@@ -956,12 +956,12 @@ class Runner {
   }
 }
 
-function entryOptions({ term, timestamp, headers, key, deletes, firstVersion }: ModelEntry) {
+function entryOptions({ term, timestamp, headers, key, deletes }: ModelEntry) {
   return {
     term,
     timestamp,
     key,
-    firstVersion: deletes ? firstVersion : undefined,
+    deletes,
     ...(headers !== undefined && { headers: JSON.parse(headers) as Record<string, string> }),
   }
 }

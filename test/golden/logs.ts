@@ -1,8 +1,8 @@
+import { repairWal } from '../../src/admin/index.js'
 import type { LogBackend } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { Encoding, Wal, WalOptions } from '../../src/core/types.js'
 import { bytes, json, text, type WalError } from '../../src/index.js'
-import { repairWal } from '../../src/admin/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { directory, openLog } from '../helpers/open-log.js'
 
@@ -183,7 +183,7 @@ function withDeletions(name: string, options: WalOptions): GoldenLog {
     await wal.append(1, { key: 'a' })
     await wal.append(2, { key: 'b' })
     await wal.deleteKey('a', 3, { headers: { h: '1' }, producer: { id: 'p', sequence: 1 } })
-    await wal.append(4, { key: 'b', firstVersion: 2 })
+    await wal.append(4, { key: 'b', deletes: 'earlier' })
     return fs
   }
   return { name, encoding: json() as GoldenLog['encoding'], write }

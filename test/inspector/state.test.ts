@@ -1,7 +1,7 @@
 import { once } from 'node:events'
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { followWal, json, text, type WalReader } from '../../src/index.js'
 import { inspectWal } from '../../src/admin/index.js'
+import { followWal, json, text, type WalReader } from '../../src/index.js'
 import { inspectorFor } from '../../src/inspector-server/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { closeAfterEach, directory, openLog } from '../helpers/open-log.js'

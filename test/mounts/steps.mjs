@@ -4,8 +4,8 @@ import { closeSync, fsyncSync, openSync, rmSync, statfsSync, writeSync } from 'n
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
-import { followWal, openWal, text } from '../../dist/index.js'
 import { verifyWal } from '../../dist/admin.js'
+import { followWal, openWal, text } from '../../dist/index.js'
 
 /* Usage: node steps.mjs STEP DIRECTORY. A step throws on failure and may return a label for the table. */
 

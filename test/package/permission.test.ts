@@ -26,7 +26,7 @@ afterAll(() => rmSync(base, { recursive: true }))
 /** Runs the program under the permission model, with `module` and `directory` in scope. */
 async function run(allowed: readonly string[], program: string): Promise<string> {
   const code = `const [, url, directory] = process.argv
-    const module = await import(url)
+    const module = { ...(await import(url)), ...(await import(new URL('admin.js', url))) }
     ${program}`
   const url = pathToFileURL(fromRoot('dist/index.js')).href
   const args = [flag, '--no-warnings', ...allowed, '--input-type=module', '--eval', code, url, directory]

@@ -1,7 +1,7 @@
 import { once } from 'node:events'
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { json, text } from '../../src/index.js'
 import { verifyWal } from '../../src/admin/index.js'
+import { json, text } from '../../src/index.js'
 import { MemoryStorage, openMemoryWal } from '../../src/testing/index.js'
 import { collectData } from '../contract/fixture.js'
 import { turns, walError } from '../helpers/waiting.js'

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { json } from '../../../src/codec/encodings/encoding.js'
 import { copyWal } from '../../../src/admin/index.js'
+import { json } from '../../../src/codec/encodings/encoding.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
 import { filesWith, fill, indexesOf, LIVE } from './fixture.js'
@@ -57,10 +57,10 @@ describe('copyWal() omits deleted payloads', () => {
     const open = () => openLog(undefined, { encoding: json<{ n: number }>() })
     const [source, target] = [track(await open()), track(await open())]
     await source.appendBatch([{ n: 1 }, { n: 2 }], { key: 'a' })
-    await source.append({ n: 3 }, { key: 'a', firstVersion: 2 })
+    await source.append({ n: 3 }, { key: 'a', deletes: 'earlier' })
     await source.compact()
     await copyWal(source, target)
-    expect((await target.replay().toArray()).map(({ data }) => data.n)).toEqual([2, 3])
+    expect((await target.replay().toArray()).map(({ data }) => data.n)).toEqual([3])
   })
 })
 

@@ -1,7 +1,9 @@
 import { describe, expect, it } from 'vitest'
-import { internalsOf } from '../../../src/core/internals.js'
-import { type Progress } from '../../../src/index.js'
 import { inspectWal } from '../../../src/admin/index.js'
+import { internalsOf } from '../../../src/core/internals.js'
+import type { Wal } from '../../../src/core/types.js'
+import type { FileLog } from '../../../src/file-log/file-log.js'
+import type { Progress } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../../helpers/open-log.js'
 import { segmentsIn } from '../../helpers/small-log.js'
@@ -45,12 +47,12 @@ describe('compact()', () => {
 
   it('rewrites only segments that have something new to erase', async () => {
     const { wal } = await deletedLog()
-    await wal.append('summary 1', { key: 'kept', firstVersion: 7 })
+    await wal.append('summary 1', { key: 'kept', deletes: 'earlier' })
     await wal.rotate()
-    await wal.append('summary 2', { key: 'kept', firstVersion: 8 })
+    await wal.append('summary 2', { key: 'kept', deletes: 'earlier' })
     await wal.compact()
     expect(await wal.compact()).toMatchObject({ rewrittenSegments: 0 })
-    await wal.append('summary 3', { key: 'kept', firstVersion: 9 })
+    await wal.append('summary 3', { key: 'kept', deletes: 'earlier' })
     expect(await wal.compact()).toMatchObject({ rewrittenSegments: 1, erasedEntries: 1 })
   })
 
@@ -233,6 +235,12 @@ describe('bytes outside the log', () => {
 })
 
 describe('tail truncation after compact()', () => {
+  /** The format allows a deletion that keeps some earlier versions, although `deletes` cannot request one. */
+  async function appendDeletion(wal: Wal<string>, firstVersion: number): Promise<void> {
+    const entry = { data: 'summary', key: 'kept', version: (await wal.version('kept')) + 1, firstVersion }
+    await (internalsOf(wal)!.log as FileLog<string, string>).appendBatch([entry], { verbatim: true })
+  }
+
   it.each(['truncateAfter', 'reset'] as const)('applies a deletion that reuses an index after %s()', async call => {
     const { fs, wal } = await deletedLog()
     await wal.compact()
@@ -245,7 +253,7 @@ describe('tail truncation after compact()', () => {
 
   it('reports the erased versions of a key whose deletion was truncated', async () => {
     const { wal } = await deletedLog()
-    await wal.append('summary', { key: 'kept', firstVersion: 4 })
+    await appendDeletion(wal, 4)
     await wal.compact()
     await wal.truncateAfter(13)
     await expect(wal.replay({ key: 'kept' }).toArray()).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
@@ -254,9 +262,9 @@ describe('tail truncation after compact()', () => {
 
   it('reports a superseded deletion that becomes the oldest version again', async () => {
     const { wal } = await deletedLog()
-    await wal.append('summary 1', { key: 'kept', firstVersion: 7 })
+    await wal.append('summary 1', { key: 'kept', deletes: 'earlier' })
     await wal.append('event', { key: 'kept' })
-    await wal.append('summary 2', { key: 'kept', firstVersion: 8 })
+    await appendDeletion(wal, 8)
     await wal.compact()
     await wal.truncateAfter(15)
     for (const reverse of [false, true]) {

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
+import { repairWal } from '../../../src/admin/index.js'
 import { text } from '../../../src/codec/encodings/encoding.js'
 import { openWal } from '../../../src/index.js'
-import { repairWal } from '../../../src/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { nextTurn } from '../../../src/util/timers.js'
 import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'

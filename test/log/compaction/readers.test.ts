@@ -106,7 +106,7 @@ describe('reading erased entries', () => {
     await wal.close()
     const tables = [...(await filesIn(fs))].filter(([name]) => name.endsWith('.keys'))
     const second = await openLog(fs)
-    await second.append('summary', { key: 'gone', firstVersion: 6 })
+    await second.append('summary', { key: 'gone', deletes: 'earlier' })
     await second.compact()
     await second.truncateAfter(12)
     await second.close()

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { followWal, text, type Wal } from '../../../src/index.js'
 import { backupWal, copyWal, repairWal, trimWal, verifyWal } from '../../../src/admin/index.js'
+import { followWal, text, type Wal } from '../../../src/index.js'
 import { walError } from '../../helpers/waiting.js'
 import { ArchiveFixture, shippedLog } from '../../ship/fixture.js'
 import { expectIndexMatchesScan, FORMATS, sequences, writeHistory } from './fixture.js'

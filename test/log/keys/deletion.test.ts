@@ -1,9 +1,9 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
+import { copyWal, repairWal } from '../../../src/admin/index.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
 import { followWal, text, type Wal, type WalReader } from '../../../src/index.js'
-import { copyWal, repairWal } from '../../../src/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { appendKeys, versionsOf } from '../../contract/deletion-suite.js'
 import { range } from '../../contract/fixture.js'
@@ -17,8 +17,13 @@ async function writeDeletions(wal: Wal<string>): Promise<void> {
   await wal.append('<first>', { key: 'a' })
   await appendKeys(wal, 'bac')
   await wal.rotate()
-  await wal.append('snapshot', { key: 'b', firstVersion: 2, headers: { h: '1' }, producer: { id: 'p', sequence: 1 } })
-  await wal.append('lower', { key: 'b', firstVersion: 1 })
+  await wal.append('snapshot', {
+    key: 'b',
+    deletes: 'earlier',
+    headers: { h: '1' },
+    producer: { id: 'p', sequence: 1 },
+  })
+  await wal.append('later', { key: 'b' })
   await wal.deleteKey('a', 'erased')
   await wal.rotate()
 }
@@ -116,13 +121,8 @@ it('a deletion does not apply to the versions after a restart of the key, in a l
   ])
   expect([await wal.versions('a'), await wal.keys().toArray()]).toEqual([{ first: 1, last: 2 }, ['a']])
   expect([await deletedIndexes(wal), await wal.firstLiveIndex()]).toEqual([[1, 2], 1])
-  await wal.append('x', { key: 'a', firstVersion: 1 })
-  expect(await deletedIndexes(wal)).toEqual([1, 2])
-  await wal.append('x', { key: 'a', firstVersion: 2 })
-  expect([await versionsOf(wal), await deletedIndexes(wal)]).toEqual([
-    [2, 3, 4],
-    [1, 2, 3, 4],
-  ])
+  await wal.append('x', { key: 'a', deletes: 'earlier' })
+  expect([await versionsOf(wal), await deletedIndexes(wal)]).toEqual([[3], [1, 2, 3, 4, 5]])
 })
 
 it('firstLiveIndex() makes the deletions durable', async () => {
@@ -132,12 +132,15 @@ it('firstLiveIndex() makes the deletions durable', async () => {
 })
 
 it('deletedEntries() lists the entries that a later entry hides', async () => {
-  const step = fc.tuple(fc.constantFrom('a', 'b'), fc.constantFrom(undefined, undefined, 0, 1, 2, 5), fc.boolean())
+  const step = fc.tuple(
+    fc.constantFrom('a', 'b'),
+    fc.constantFrom(undefined, undefined, 'key', 'earlier'),
+    fc.boolean(),
+  )
   const property = fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 20 }), fc.nat(3), async (steps, back) => {
     await using wal = await openLog(new SimulatedFileSystem(), { reserveBytes: 0 })
-    for (const [key, kept, rotates] of steps) {
-      const firstVersion = kept === undefined ? undefined : Math.max(1, (await wal.version(key)) + 2 - kept)
-      await wal.append('x', { key, firstVersion })
+    for (const [key, deletes, rotates] of steps) {
+      await wal.append('x', { key, deletes })
       if (rotates) await wal.rotate()
     }
     const to = wal.lastIndex - back

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { followWal, text } from '../../../src/index.js'
 import { copyWal } from '../../../src/admin/index.js'
+import { followWal, text } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { directory, openLog } from '../../helpers/open-log.js'
 import { walError } from '../../helpers/waiting.js'

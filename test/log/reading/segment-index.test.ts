@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import { verifyWal } from '../../../src/admin/index.js'
 import {
   decodeIndexHeader,
   decodeSeekPoints,
@@ -7,7 +8,6 @@ import {
 } from '../../../src/codec/metadata/segment-index.js'
 import type { From, Wal, WalReader } from '../../../src/core/types.js'
 import { followWal, text } from '../../../src/index.js'
-import { verifyWal } from '../../../src/admin/index.js'
 import { indexName } from '../../../src/segments/model/name.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { CountingFileSystem } from '../../guard/counting-file-system.js'

@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { followWal } from '../../../src/index.js'
 import { verifyWal } from '../../../src/admin/index.js'
+import { followWal } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { type BytesWal, directory, openBytes } from '../../helpers/open-log.js'
 
