@@ -21,7 +21,9 @@ async function deliverOrders(directory: string, url: string): Promise<void> {
       for (const entry of entries) {
         // Unlike an index, an entry id is not reused after a restore or truncation.
         const headers = { 'content-type': 'application/json', 'idempotency-key': entryId(entry) }
-        const response = await fetch(url, { method: 'POST', headers, body: JSON.stringify(entry.data), signal })
+        const body = JSON.stringify(entry.data)
+        // By default, fetch() follows a redirect to a sign-in page and reports its 200.
+        const response = await fetch(url, { method: 'POST', headers, body, redirect: 'error', signal })
         await response.body?.cancel()
         if (response.status === 422) throw new PermanentError('HTTP 422')
         if (!response.ok) throw new Error(`HTTP ${response.status}`)
@@ -31,7 +33,7 @@ async function deliverOrders(directory: string, url: string): Promise<void> {
     {
       concurrency: 8, // Entries with the same key are still delivered one at a time.
       handlerTimeoutMs: 10_000,
-      retry: { attempts: 20, minDelayMs: 5, maxDelayMs: 100, jitter: true },
+      retry: { minDelayMs: 5, maxDelayMs: 100, jitter: true },
       onError: error => (error instanceof PermanentError ? 'dead-letter' : 'retry'),
       deadLetter,
     },

@@ -21,8 +21,11 @@ async function forward(directory: string, url: string, whenFull: WhenFull, count
   wal.on('pause', ({ error }) => report(`paused for ${error.heldBy?.join(', ')}`))
   wal.on('drop', ({ firstIndex, lastIndex }) => report(`dropped entries ${firstIndex} to ${lastIndex}`))
 
-  async function post(message: Message, signal?: AbortSignal): Promise<void> {
-    const response = await fetch(url, { method: 'POST', body: JSON.stringify(message), signal: signal ?? null })
+  async function post(message: Message, signal: AbortSignal): Promise<void> {
+    const body = JSON.stringify(message)
+    const headers = { 'content-type': 'application/json' }
+    // By default, fetch() follows a redirect to a sign-in page and reports its 200.
+    const response = await fetch(url, { method: 'POST', headers, body, redirect: 'error', signal })
     await response.body?.cancel()
     if (!response.ok) throw new Error(`HTTP ${response.status}`)
   }
@@ -32,7 +35,7 @@ async function forward(directory: string, url: string, whenFull: WhenFull, count
     onError: 'retry',
     retry: { minDelayMs: 5, maxDelayMs: 100 },
     handlerTimeoutMs: 10_000,
-    onLost: lost => post({ lost }),
+    onLost: lost => post({ lost }, AbortSignal.timeout(10_000)),
   })
   // A real sensor never ends. This one continues after the last stored reading.
   const recording = pipeline(sensor(wal.lastIndex + 1, count), wal.writable())
