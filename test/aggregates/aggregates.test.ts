@@ -2,8 +2,10 @@ import { renameSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import fc from 'fast-check'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { aggregates, json, WalError } from '../../src/index.js'
+import { internalsOf } from '../../src/core/internals.js'
+import { aggregates, command, json, WalError } from '../../src/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
+import { deferred } from '../../src/util/waiters.js'
 import { checkAgainstReplay, type Event, freshReplay, history } from '../contract/aggregates-suite.js'
 import { openLog } from '../helpers/open-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
@@ -38,14 +40,41 @@ test('reads only newer entries, and evicts the least recently used key', async (
   expect(evolve.mock.calls.map(([, , { key, version }]) => key + version)).toEqual(['a3', 'b1'])
 })
 
-test('shares a commit, and waits for a slow decide neither to commit nor to load', async () => {
+test('shares a commit between the updates of a key', async () => {
   const { wal, store } = await setup()
   const before = wal.stats().commits
-  const fast = ['1', '2', '3'].map(id => store.update('a', () => [{ id }]))
-  void store.update('a', () => new Promise(() => undefined))
-  await Promise.all(fast)
+  await Promise.all(['1', '2', '3'].map(id => store.update('a', () => [{ id }])))
   expect(wal.stats().commits - before).toBe(1)
-  expect((await store.load('a')).version).toBe(3)
+})
+
+test('refuses an asynchronous decide, which then blocks nobody', async () => {
+  const { store } = await setup()
+  for (const decide of [() => new Promise(() => undefined), () => Promise.reject(new Error('unhandled'))])
+    await expect(store.update('a', decide as never)).rejects.toThrow('Use command()')
+  expect((await store.update('a', () => [{ id: '1' }])).version).toBe(1)
+})
+
+test.each([0, 10])('reads a key once for all callers that want it at once, with maxCached %i', async maxCached => {
+  const { wal, evolve } = await setup()
+  const store = aggregates(wal, { ...history, evolve, maxCached })
+  await wal.appendBatch(Array(100).fill({ id: 'x' }), { key: 'a' })
+  const callers = () => [store.load('a'), store.update('a', () => []), command(wal, ({ load }) => load(store, 'a'))]
+  await Promise.all(Array.from({ length: 10 }, callers).flat())
+  expect(evolve).toHaveBeenCalledTimes(100)
+})
+
+test('does not return an older state to a caller that joins a read in progress', async () => {
+  const { wal, store } = await setup()
+  await wal.append({ id: '1' }, { key: 'a' })
+  const { log } = internalsOf(wal)!
+  const [getAll, isJoined] = [log.getAll!.bind(log), deferred<void>()]
+  const spy = vi.spyOn(log, 'getAll').mockImplementationOnce(indexes => isJoined.promise.then(() => getAll(indexes)))
+  const first = store.load('a')
+  await until(() => spy.mock.calls.length === 1)
+  await wal.append({ id: '2' }, { key: 'a' })
+  const second = store.load('a')
+  setImmediate(isJoined.resolve)
+  expect([(await first).version, (await second).version]).toEqual([1, 2])
 })
 
 test('withholds an empty result until its state is committed, and decides again if it is truncated', async () => {
@@ -83,9 +112,43 @@ test.each([
   [0, 1],
 ])('with expectedVersion %s, gives up after %i conflicts', async (expectedVersion, attempts) => {
   const { wal, store } = await setup()
-  const decide = () => wal.append({ id: 'other' }, { key: 'a' }).then(() => [{ id: 'x' }])
+  const decide = () => {
+    wal.submit({ id: 'other' }, { key: 'a' })
+    return [{ id: 'x' }]
+  }
   await walError(store.update('a', decide, { expectedVersion }), 'WAL_WRONG_EXPECTED_VERSION')
   expect(wal.lastIndex).toBe(attempts)
+})
+
+test('command() gives up after 50 conflicts', async () => {
+  const { wal, store } = await setup()
+  const result = command(wal, async ({ load, append }) => {
+    append('b', { id: await load(store, 'a') })
+    await wal.append({ id: 'other' }, { key: 'a' })
+  })
+  await walError(result, 'WAL_WRONG_EXPECTED_VERSION')
+  expect(wal.lastIndex).toBe(50)
+})
+
+test('command() runs again if truncateAfter() lets another entry reuse the version and index', async () => {
+  const { wal, store } = await setup()
+  await wal.append({ id: 'old' }, { key: 'a' })
+  await command(wal, async ({ load, append }) => {
+    const saw = await load(store, 'a')
+    append('b', { id: saw })
+    if (saw.includes('old')) await wal.truncateAfter(0).then(() => wal.append({ id: 'new' }, { key: 'a' }))
+  })
+  expect((await wal.get(2)).data.id).toBe(' a1:new')
+})
+
+test('command() reports WAL_OUTCOME_UNKNOWN for an abort after its batch was submitted', async () => {
+  const { wal } = await setup()
+  const controller = new AbortController()
+  wal.setDisk('held')
+  const result = command(wal, ({ append }) => append('a', { id: 'x' }), { signal: controller.signal })
+  await until(() => wal.lastIndex === 1)
+  controller.abort()
+  await walError(result, 'WAL_OUTCOME_UNKNOWN')
 })
 
 test('does not retry WAL_OUTCOME_UNKNOWN, and then sees the stored events', async () => {

@@ -1,19 +1,39 @@
 import { describe, expect, test } from 'vitest'
-import { aggregates, type Encoding, json, type Wal } from '../../src/index.js'
+import { aggregates, command, type Encoding, json, text, type Wal } from '../../src/index.js'
 import type { SharedWal, ShareOptions } from '../../src/shared/index.js'
 import { deferred } from '../../src/util/waiters.js'
 import { checkAgainstReplay, type Event, history } from '../contract/aggregates-suite.js'
+import { commandSuite } from '../contract/command-suite.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
 import { sharedFixture } from '../shared/helpers.js'
 
-async function setup(encoding: Encoding<Event>) {
+async function setup<T = Event>(encoding: Encoding<T>) {
   const { share } = sharedFixture()
-  const owning = deferred<Wal<Event>>()
+  const owning = deferred<Wal<T>>()
   const options = { encoding } as ShareOptions
-  const owner = await share({ ...options, onOwner: wal => owning.resolve(wal as Wal<Event>) })
-  const client = (await share(options)) as SharedWal<Event>
-  return { owner, client, owned: await owning.promise }
+  const owner = await share({ ...options, onOwner: wal => owning.resolve(wal as Wal<T>) })
+  const client = (await share(options)) as SharedWal<T>
+  return { owner: owner as SharedWal<T>, client, owned: await owning.promise }
 }
+
+describe.runIf(!IS_WINDOWS).each(['owner', 'client'] as const)('command() on the %s of a shared log', role => {
+  commandSuite(async () => {
+    const logs = await setup(text())
+    return { wal: logs[role], writer: logs.owned }
+  })
+
+  test('runs again if truncateAfter() lets another entry reuse the version and index', async () => {
+    const { [role]: wal, owned } = await setup(json<Event>())
+    const store = aggregates(wal, history)
+    await owned.append({ id: 'old' }, { key: 'a' })
+    await command(wal, async ({ load, append }) => {
+      const saw = await load(store, 'a')
+      append('b', { id: saw })
+      if (saw.includes('old')) await owned.truncateAfter(0).then(() => owned.append({ id: 'new' }, { key: 'a' }))
+    })
+    expect((await owned.get(2)).data.id).toBe(' a1:new')
+  })
+})
 
 describe.runIf(!IS_WINDOWS)('aggregates() on a client of a shared log', () => {
   /** Commands go through the client. The other operations and the reference replay use the owner's log. */
@@ -33,10 +53,10 @@ describe.runIf(!IS_WINDOWS)('aggregates() on a client of a shared log', () => {
     checkAgainstReplay(open, { truncations: [], numRuns: 2 }))
 
   test('outlasts another process that wins 20 races in a row', async () => {
-    const { client, owner } = await setup(json())
+    const { client, owned } = await setup(json<Event>())
     let attempts = 0
-    const { version } = await aggregates(client, history).update('a', async () => {
-      if (++attempts <= 20) await owner.append({ id: 'rival' }, { key: 'a' })
+    const { version } = await aggregates(client, history).update('a', () => {
+      if (++attempts <= 20) owned.submit({ id: 'rival' }, { key: 'a' })
       return [{ id: 'x' }]
     })
     expect(version).toBe(21)
@@ -45,7 +65,7 @@ describe.runIf(!IS_WINDOWS)('aggregates() on a client of a shared log', () => {
   test.each(['truncateAfter', 'truncateBefore'] as const)(
     'decides again if %s() lets another entry reuse the version',
     async method => {
-      const { client, owned } = await setup(json())
+      const { client, owned } = await setup(json<Event>())
       await owned.append({ id: 'old' }, { key: 'a' })
       const { state } = await aggregates(client, history).update('a', saw => {
         if (saw.includes('old')) {

@@ -1,0 +1,106 @@
+import { enableMapSet, produce } from 'immer'
+import { expect, onTestFinished, test, vi } from 'vitest'
+import { freeze } from '../../src/aggregates/freeze.js'
+import { aggregates, command, json } from '../../src/index.js'
+import { openMemoryWal } from '../../src/testing/index.js'
+
+async function open() {
+  const wal = await openMemoryWal({ encoding: json<number>() })
+  onTestFinished(() => wal.close())
+  return wal
+}
+
+class Account {
+  cents = 0
+  deposit(cents: number) {
+    this.cents += cents
+  }
+}
+
+const mutation = <State>(initial: () => State, mutate: (state: State, n: number) => unknown) => ({
+  initial: initial as () => unknown,
+  evolve(state: unknown, n: number) {
+    mutate(state as State, n)
+    return state
+  },
+})
+
+test.each(
+  Object.entries({
+    'a property': mutation(
+      () => ({ cents: 0 }),
+      (state, n) => (state.cents += n),
+    ),
+    'a nested array': mutation(
+      () => ({ a: { list: [0] } }),
+      (state, n) => state.a.list.push(n),
+    ),
+    'a shallowly frozen object': mutation(
+      () => Object.freeze({ list: [0] }),
+      state => state.list.pop(),
+    ),
+    'a Map': mutation(
+      () => new Map(),
+      (state, n) => state.set(n, n),
+    ),
+    'a value of a Map': mutation(
+      () => new Map([[0, { n: 0 }]]),
+      (state, n) => (state.get(0)!.n = n),
+    ),
+    'a Set': mutation(
+      () => ({ ids: new Set() }),
+      (state, n) => state.ids.add(n),
+    ),
+    'a Date': mutation(
+      () => new Date(0),
+      (state, n) => state.setTime(n),
+    ),
+    'a class instance': mutation(
+      () => new Account(),
+      (state, n) => state.deposit(n),
+    ),
+  }),
+)('an evolve that mutates %s fails on first use, with advice', async (_, options) => {
+  const wal = await open()
+  const store = aggregates(wal, options)
+  const advice = /must not mutate the state of key 'a'.*Return a new state/
+  await expect(store.update('a', () => [1])).rejects.toThrow(advice)
+  await expect(command(wal, ({ load, append }) => load(store, 'a').then(() => append('a', 1)))).rejects.toThrow(advice)
+  expect(await wal.append(1, { key: 'a' })).toBe(1)
+  await expect(store.load('a')).rejects.toThrow(advice)
+})
+
+test('freezes the state after a history of any length', async () => {
+  const wal = await open()
+  await wal.appendBatch(Array(100).fill(1), { key: 'a' })
+  const lists = aggregates(wal, { initial: (): { n: number }[] => [], evolve: (list, n) => [...list, { n }] })
+  expect((await lists.load('a')).state.filter(Object.isFrozen)).toHaveLength(100)
+})
+
+test("works with Immer's reducers", async () => {
+  enableMapSet()
+  const initial = () => ({ list: [] as number[], byId: new Map<number, { count: number }>(), ids: new Set<number>() })
+  const evolve = (state: ReturnType<typeof initial>, n: number) =>
+    produce(state, draft => {
+      draft.list.push(n)
+      draft.ids.add(n)
+      if (draft.byId.has(n)) draft.byId.get(n)!.count++
+      else draft.byId.set(n, { count: 1 })
+    })
+  const { state } = await aggregates(await open(), { initial, evolve }).update('a', () => [7, 7])
+  expect(state).toEqual({ list: [7, 7], byId: new Map([[7, { count: 2 }]]), ids: new Set([7]) })
+})
+
+test('accepts Buffers, typed arrays, cycles and long chains', () => {
+  const state = { bytes: Buffer.alloc(1), floats: new Float64Array(1), self: {}, chain: {} }
+  state.self = state
+  for (let i = 0; i < 20_000; i++) state.chain = { next: state.chain }
+  expect([freeze(state), state.chain, state.bytes].map(Object.isFrozen)).toEqual([true, true, false])
+})
+
+test('does not traverse the parts that states share again and again', () => {
+  const get = vi.fn(() => 1)
+  const shared = Object.defineProperty({}, 'n', { get, enumerable: true })
+  for (let i = 0; i < 100; i++) freeze({ i, shared })
+  expect(get).toHaveBeenCalledTimes(2)
+})
