@@ -231,10 +231,10 @@ export function busyWriterSuite(createFixture: () => SimulatedFixture): void {
 
     testReaders('a tail catches up', async log => {
       const indexes: number[] = []
-      let end = Infinity
-      for await (const { index } of log.tail({ onCaughtUp: last => (end = Math.min(end, last)) })) {
+      const tail = log.tail()
+      for await (const { index } of tail) {
         indexes.push(index)
-        if (index >= end) return expect(indexes).toEqual(range(1, index))
+        if (tail.caughtUp) return expect(indexes).toEqual(range(1, index))
       }
       expect.unreachable()
     })

@@ -239,23 +239,14 @@ export function cursorSuite(openLog: OpenLog): void {
 
     test('caughtUp becomes true after the last entry is read', async () => {
       const { log, close } = await openFilled(2)
-      const caughtUp: number[] = []
-      const cursor = tail(log, { onCaughtUp: index => caughtUp.push(index) })
+      const cursor = tail(log)
       expect(cursor.caughtUp).toBe(false)
       await cursor.next()
       await cursor.next()
       const waiting = cursor.next()
       await until(() => cursor.caughtUp)
-      expect(caughtUp).toEqual([2])
       await cursor.return?.()
       await waiting
-      await close()
-    })
-
-    test('onCaughtUp may close the cursor', async () => {
-      const { log, close } = await openFilled(2)
-      const cursor: Cursor<unknown> = tail(log, { from: 'end', onCaughtUp: () => void cursor.return?.() })
-      expect(await cursor.next()).toEqual(done)
       await close()
     })
   })

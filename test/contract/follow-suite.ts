@@ -54,11 +54,7 @@ export function followSuite(createFixture: FixtureFactory): void {
 
   test('a tail that lags beyond the tail cache reads from storage and catches up', async () => {
     const wal = await createFixture().openAs(bytes(), { sync: 'never' })
-    const events: string[] = []
-    const cursor = wal.tail({
-      onCaughtUp: index => events.push(`caught up ${index}`),
-      onFellBehind: index => events.push(`fell behind ${index}`),
-    })
+    const cursor = wal.tail()
     await wal.append('first')
     expect((await cursor.next()).value?.index).toBe(1)
     const waiting = cursor.next()
@@ -68,25 +64,12 @@ export function followSuite(createFixture: FixtureFactory): void {
     const chunk = Buffer.alloc(100_000)
     for (let n = 0; n < 60; n++) void wal.append(chunk)
     await wal.sync()
-    for (let index = 3; index <= 62; index++) expect((await cursor.next()).value?.index).toBe(index)
+    expect([(await cursor.next()).value?.index, cursor.caughtUp]).toEqual([3, false])
+    for (let index = 4; index <= 62; index++) expect((await cursor.next()).value?.index).toBe(index)
     const last = cursor.next()
     await until(() => cursor.caughtUp)
     await cursor.return?.()
     await last
-    expect(events[0]).toMatch(/^caught up/)
-    expect(events).toContain('fell behind 2')
-    expect(events.at(-1)).toBe('caught up 62')
-  })
-
-  test('onCaughtUp receives the last index read', async () => {
-    const wal = await createFixture().open()
-    await fill(wal, 5)
-    const arrivals: number[] = []
-    const reading = collectIndexes(wal.tail({ to: 8, onCaughtUp: index => arrivals.push(index) }))
-    await until(() => arrivals.length === 1)
-    await fill(wal, 3)
-    expect(await reading).toEqual(range(1, 8))
-    expect(arrivals[0]).toBe(5)
   })
 
   test('a tail yields each entry as soon as it is committed', async () => {

@@ -268,12 +268,10 @@ export function keysSuite(createFixture: FixtureFactory): void {
     test('a tail delivers history and new entries, and ends when the log closes', async () => {
       const wal = await createFixture().open()
       await appendKeys(wal, 'ab')
-      const caughtUp: number[] = []
-      const tail = wal.tail({ key: 'a', onCaughtUp: index => caughtUp.push(index) })
+      const tail = wal.tail({ key: 'a' })
       expect((await tail.next()).value).toMatchObject({ version: 1 })
       const next = tail.next()
-      await until(() => caughtUp.length > 0)
-      expect(caughtUp).toEqual([2])
+      await until(() => tail.caughtUp)
       await appendKeys(wal, 'ba')
       expect((await next).value).toMatchObject({ index: 4, version: 2, data: '4' })
       await wal.close()

@@ -34,7 +34,6 @@ it('accepts the retention options of the log, and rejects others', async () => {
     holdForConsumers: ['uplink'],
     whenFull: 'pause',
     deleteConsumed: true,
-    beforeDelete: async () => {},
   } as const
   const wal = track(await openLog(new SimulatedFileSystem(), { retention }))
   inspectorFor(wal, { retention }).close()

@@ -47,15 +47,15 @@ describe('while the server does not respond, the signal interrupts', () => {
       ['a reverse replay', (log, signal) => log.replay({ signal, reverse: true }).next()],
       ['a keyed replay', (log, signal) => log.replay({ signal, key: 'k' }).next()],
       ['a tail from a timestamp', (log, signal) => log.tail({ signal, from }).next()],
-      ['a consumer', (log, signal) => log.consumer('view').entries({ signal }).next()],
-      ['a consumer from a timestamp', (log, signal) => log.consumer('view', { from }).entries({ signal }).next()],
+      ['a consumer', (log, signal) => log.consumer('view').chunks({ signal }).next()],
+      ['a consumer from a timestamp', (log, signal) => log.consumer('view', { from }).chunks({ signal }).next()],
       ['a copy', async (log, signal) => copyWal(log, await openWriter(nats.nc, uniqueName()), { signal })],
     ])('%s', async (_, operation) => {
       const { name, connection, expectAbort } = await setUp('DIRECT.GET')
       const log = await open(connection, name, options)
       if (open === openWriter) await log.get(2) // Evicts the first entry, which opening has cached.
       await expectAbort(log, operation)
-      expect((await log.consumer('view').entries().next()).value).toMatchObject({ index: 1 })
+      expect((await log.consumer('view')[Symbol.asyncIterator]().next()).value).toMatchObject({ index: 1 })
     })
   })
 

@@ -71,7 +71,7 @@ it('preserves entry ids across writer restarts, and gives later entries of the b
   const indexes = [3, 4, 5, 6, 7]
   expect(indexes.map(index => copy.entryId(index))).toEqual(indexes.map(index => wal.entryId(index)))
   expect(copy.entryId(await copy.append('d'))).not.toBe(wal.entryId(await wal.append('e')))
-  expect((await copy.consumer('view').entries().next()).value).toMatchObject({ index: 3 })
+  expect((await copy.consumer('view')[Symbol.asyncIterator]().next()).value).toMatchObject({ index: 3 })
   expect(await copy.verify()).toMatchObject({ ok: true })
 })
 

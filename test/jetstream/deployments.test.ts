@@ -151,7 +151,7 @@ it('uses a log in another account through apiPrefix and the documented imports',
 it('three nodes: takes over and truncates a full log, and does not mistake an offline bucket for an empty one', async () => {
   const nodes = await startNodes(3)
   const { nc } = nodes[0]!
-  const options = { maxBytes: 100_000, resumeRetryMs: 0, requestTimeoutMs: 1500, frameMaxBytes: 1 }
+  const options = { maxBytes: 100_000, requestTimeoutMs: 1500, frameMaxBytes: 1 }
   const old = await openWriter(nc, 'orders', options)
   const { streams } = await jetstreamManager(nc)
   expect((await streams.info('WAL_orders')).config.num_replicas).toBe(3)

@@ -38,7 +38,7 @@ async function fillUp(wal: Wal<string>, bytes: number): Promise<{ pending: Promi
 
 describe('a log that reaches max_bytes', () => {
   const nats = oneServer()
-  const options = { maxBytes: 200_000, resumeRetryMs: 0 }
+  const options = { maxBytes: 200_000 }
 
   async function createFullLog(prepare?: (wal: Wal<string>) => Promise<unknown>) {
     const name = uniqueName()
@@ -114,7 +114,7 @@ describe.each([
   ['the account quota', account('max_file: 1MB')],
   ['the server store', { jetstream: 'max_file_store: 1MB' }],
 ])('a log that fills %s', (_, serverOptions) => {
-  const options = { resumeRetryMs: 0, requestTimeoutMs: 1000 }
+  const options = { requestTimeoutMs: 1000 }
 
   /** Takes 300 kB of the quota until the result is called. */
   async function occupy(nc: NatsConnection) {
@@ -159,7 +159,7 @@ describe.each([
 it('three nodes: a log that fills the server stores stays paused until their limit is raised', async () => {
   const nodes = await startNodes(3, { jetstream: 'max_file_store: 1MB' })
   const { nc } = nodes[0]!
-  const wal = await openWriter(nc, 'full', { resumeRetryMs: 0, timeoutMs: 1e9 })
+  const wal = await openWriter(nc, 'full', { timeoutMs: 1e9 })
   const { pending } = await fillUp(wal, 100_000)
   const { committedIndex } = wal
   expect((await walError(wal.resume(), 'WAL_NO_SPACE')).message).toContain('10023')
@@ -269,7 +269,7 @@ describe('a paused log', () => {
       await stream.gate.pass()
       return response
     })
-    const wal = await openWriter(connection, name, { resumeRetryMs: 0, timeoutMs: 1e9 })
+    const wal = await openWriter(connection, name, { timeoutMs: 1e9 })
     await wal.appendBatch(['1', '2', '3', '4', '5'])
     stream.isFull = true
     return { wal, name, stream, paused: () => eventually(() => wal.status === 'paused') }

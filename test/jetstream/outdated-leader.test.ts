@@ -123,7 +123,7 @@ describe('an append that the old leader rejects', () => {
       if (isStored) await send()
       return rejectedWith
     })
-    const wal = await openWriter(rejecting, name, { timeoutMs, resumeRetryMs: 0 })
+    const wal = await openWriter(rejecting, name, { timeoutMs })
     return { name, wal, routeToOld: (count: number) => route(leader, /WAL_/, count) }
   }
 
@@ -153,7 +153,7 @@ it('does not report an append as fenced that was stored after the log paused', a
     deliver = send
     return STREAM_FULL
   })
-  const old = await openWriter(connection, name, { resumeRetryMs: 0 })
+  const old = await openWriter(connection, name)
   const error = rejection(old.append('a'))
   await eventually(() => old.status === 'paused')
   await deliver!()
@@ -243,7 +243,7 @@ describe('while the bucket may have two leaders', () => {
   it('a consumer starts at its latest checkpoint', async () => {
     const { name, connection } = await moveCheckpoint(2, 5)
     const consumer = (await openFollower(connection, name)).consumer('view')
-    expect((await consumer.entries().next()).value).toMatchObject({ index: 6 })
+    expect((await consumer[Symbol.asyncIterator]().next()).value).toMatchObject({ index: 6 })
   })
 
   it('a consumer does not take a rejected checkpoint for a restored bucket', async () => {

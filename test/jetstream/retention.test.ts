@@ -47,7 +47,7 @@ it('removes no more than maxBytes requires if entry sizes vary', async () => {
 
 it("pauses above maxBytes until a follower's consumer advances", async () => {
   const name = uniqueName()
-  const wal = await openWriter(nats.nc, name, { retention: { maxBytes: 55_000 }, resumeRetryMs: 0 })
+  const wal = await openWriter(nats.nc, name, { retention: { maxBytes: 55_000 } })
   await wal.append('first')
   const consumer = (await openFollower(nats.nc, name)).consumer('slow')
   await consumer.checkpoint(1)

@@ -14,7 +14,7 @@ requireRoot('fallocate', 'mkfs.btrfs', 'mkfs.ext4', 'mkfs.xfs', 'mount')
 
 type Kind = 'ext4' | 'xfs' | 'btrfs' | 'tmpfs'
 const LEFT_BYTES = 6 << 20
-const options = { segmentMaxBytes: 256 << 10, resumeRetryMs: 0 }
+const options = { segmentMaxBytes: 256 << 10 }
 
 let disk: Mount
 let directory: string

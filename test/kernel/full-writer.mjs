@@ -4,7 +4,7 @@ import { openWal } from '../../dist/index.js'
 
 const [directory, ballast] = process.argv.slice(2)
 
-const wal = await openWal(directory, { segmentMaxBytes: 256 << 10, resumeRetryMs: 0 })
+const wal = await openWal(directory, { segmentMaxBytes: 256 << 10 })
 let paused = false
 wal.on('pause', () => {
   paused = true

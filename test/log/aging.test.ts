@@ -46,8 +46,8 @@ describe.each(['binary', 'ndjson'] as const)('after more than 100 restarts (%s)'
     await age(fs)
     await using wal = await open(fs)
     expect(idsOf(wal).slice(0, 2)).toEqual(ids)
-    expect((await wal.consumer('after').entries().next()).value?.index).toBe(3)
-    await walError(wal.consumer('before').entries().next(), 'WAL_TRUNCATED')
+    expect((await wal.consumer('after')[Symbol.asyncIterator]().next()).value?.index).toBe(3)
+    await walError(wal.consumer('before')[Symbol.asyncIterator]().next(), 'WAL_TRUNCATED')
   })
 
   it('a position before the first entry stays valid', async () => {
@@ -57,7 +57,7 @@ describe.each(['binary', 'ndjson'] as const)('after more than 100 restarts (%s)'
     const fs = await kill(first, killed)
     await age(fs)
     await using wal = await open(fs)
-    expect((await wal.consumer('idle').entries().next()).value?.index).toBe(1)
+    expect((await wal.consumer('idle')[Symbol.asyncIterator]().next()).value?.index).toBe(1)
   })
 })
 
@@ -76,7 +76,7 @@ it('recovery records the epoch of the last entry even if the manifest no longer 
   await recovered.truncateBefore(3)
   await recovered.close()
   await using wal = await open(fs)
-  expect((await wal.consumer('mailer').entries().next()).value?.index).toBe(3)
+  expect((await wal.consumer('mailer')[Symbol.asyncIterator]().next()).value?.index).toBe(3)
 })
 
 it('a follower that misses more than 100 restarts reports no truncation', async () => {

@@ -166,7 +166,7 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', testedFo
 
   it('completes if the log pauses while the backup is queued', async () => {
     const fs = new SimulatedFileSystem()
-    const wal = await openIn('/log', { fileSystem: fs, resumeRetryMs: 0 })
+    const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 4)
     const isSegmentWrite = ({ kind, path }: { kind: string; path: string }) =>
       kind === 'write' && /^\/log\/.*wal$/.test(path)

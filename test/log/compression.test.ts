@@ -22,7 +22,7 @@ const event = (n: number) => `event ${n} `.padEnd(400, 'lorem ipsum ')
 async function setUp(options: LogOptions = {}, fs = new SimulatedFileSystem()) {
   const { logger, lines } = fakeLogger()
   const clock = new ManualClock()
-  const wal = track(await openLog(fs, { logger, clock, reserveBytes: 0, resumeRetryMs: 0, ...options }))
+  const wal = track(await openLog(fs, { logger, clock, reserveBytes: 0, ...options }))
   const compressed = () => wal.segments().map(({ path }) => isGzip(fs.contents(path)))
   const allCompressed = () => until(() => compressed().slice(0, -1).every(Boolean))
   const warnings = () => lines.filter(({ message }) => message === 'cannot compress a segment')

@@ -99,7 +99,7 @@ describe('inline writes', () => {
   })
 
   it('pause on ENOSPC, resume, and survive power loss after sync()', async () => {
-    const { fs, wal, disk } = await setUp({ resumeRetryMs: 0 })
+    const { fs, wal, disk } = await setUp()
     disk.error = Object.assign(new Error('ENOSPC'), { code: 'ENOSPC', errno: -28 })
     const appended = wal.append('last')
     await new Promise(resolve => wal.once('pause', resolve))

@@ -85,7 +85,7 @@ describe('the logger receives', () => {
     const fs = new SimulatedFileSystem()
     const { logger, lines } = fakeLogger()
     const disk = new DiskSwitch(fs)
-    const wal = await openBytes(fs, { logger, resumeRetryMs: 0 })
+    const wal = await openBytes(fs, { logger })
     disk.set('full')
     wal.append('held').catch(() => undefined)
     await vi.waitFor(() => expect(wal.status).toBe('paused'))

@@ -4,7 +4,6 @@ import { describe, expect, it } from 'vitest'
 import type { SegmentInfo, WalOptions } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { Clock } from '../../src/util/clock.js'
-import { deferred } from '../../src/util/waiters.js'
 import { expectToolsAgreeAfterEach } from '../helpers/agreement.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { type BytesWal, closeAfterEach, openBytes } from '../helpers/open-log.js'
@@ -184,88 +183,6 @@ describe('retention', () => {
   })
 })
 
-describe('the beforeDelete hook', () => {
-  it('causes no I/O after close(), whenever it resolves', async () => {
-    for (let moment = 1, isOver = false; !isOver; moment++) {
-      const archived = deferred<void>()
-      let wasCalled = false
-      const beforeDelete = () => {
-        wasCalled = true
-        return archived.promise
-      }
-      const { wal, fs } = await setUp({ retention: { maxSegments: 1, beforeDelete } })
-      await fill(wal, 2)
-      await until(() => wasCalled)
-      fs.slow = () => turns(3)
-      const start = fs.operations
-      fs.onOperation = () => {
-        if (fs.operations === start + moment) archived.resolve()
-      }
-      await wal.close()
-      const { operations } = fs
-      isOver = operations < start + moment
-      archived.resolve()
-      await turns(20)
-      expect({ moment, operations: fs.operations, files: fs.openFiles }).toEqual({ moment, operations, files: 0 })
-    }
-  })
-
-  it('is awaited before each deletion, oldest segment first', async () => {
-    const { promise, resolve } = deferred<void>()
-    const archived: number[] = []
-    const beforeDelete = async (segment: SegmentInfo) => {
-      archived.push(segment.id)
-      if (segment.id === 1) await promise
-    }
-    const { wal, fs, removed } = await setUp({ retention: { maxSegments: 1, beforeDelete } })
-    await fill(wal, 2)
-    await until(() => archived.length === 1)
-    await turns(50)
-    expect({ archived, removed, ids: ids(wal) }).toEqual({ archived: [1], removed: [], ids: [1, 2, 3] })
-    expect((await fs.stat(wal.segments()[0]?.path ?? ''))?.kind).toBe('file')
-    resolve()
-    await until(() => removed.length === 2)
-    expect(archived).toEqual([1, 2])
-  })
-
-  it('blocks deletion if it rejects, and is logged and retried', async () => {
-    const clock = new ManualClock()
-    let works = false
-    const calls: number[] = []
-    const beforeDelete = (segment: SegmentInfo) => {
-      calls.push(segment.id)
-      return works ? Promise.resolve() : Promise.reject(new Error('bucket unavailable'))
-    }
-    const { wal, removed, lines } = await setUp({ retention: { maxSegments: 1, beforeDelete } }, clock)
-    await fill(wal, 2)
-    await until(() => lines.some(line => line.level === 'error'))
-    expect(lines.find(line => line.level === 'error')?.['error']).toMatchObject({ message: 'bucket unavailable' })
-    expect(ids(wal)).toEqual([1, 2, 3])
-    works = true
-    clock.advance(10_000)
-    await until(() => removed.length === 2)
-    expect(calls.at(-1)).toBe(2)
-  })
-
-  it('does not lead to deletion if the log closes while it runs', async () => {
-    const { promise, resolve } = deferred<void>()
-    let started = false
-    const beforeDelete = () => {
-      started = true
-      return promise
-    }
-    const { wal, fs, lines } = await setUp({ retention: { maxSegments: 1, beforeDelete } })
-    await fill(wal, 1)
-    await until(() => started)
-    const path = wal.segments()[0]?.path ?? ''
-    await wal.close()
-    resolve()
-    await turns(50)
-    expect((await fs.stat(path))?.kind).toBe('file')
-    expect(lines.filter(line => line.level === 'error')).toEqual([])
-  })
-})
-
 describe('retention on a full disk', () => {
   it('frees space and resumes writes', async () => {
     const clock = new ManualClock()
@@ -295,10 +212,7 @@ describe('retention options', () => {
     expect((await walError(rejected(retention), 'WAL_INVALID_OPTION')).message).toContain(name)
   })
 
-  it.each([[7], [{ beforeDelete: true }], [{ holdForConsumers: 'yes' }], [{ maxSegments: '3' }]])(
-    '%j is a type error',
-    async retention => {
-      await expect(rejected(retention)).rejects.toBeInstanceOf(TypeError)
-    },
-  )
+  it.each([[7], [{ holdForConsumers: 'yes' }], [{ maxSegments: '3' }]])('%j is a type error', async retention => {
+    await expect(rejected(retention)).rejects.toBeInstanceOf(TypeError)
+  })
 })

@@ -3,7 +3,6 @@ import { pipeline } from 'node:stream/promises'
 import { describe, expect, it } from 'vitest'
 import { health, type Wal, type WalEvents, type WalOptions } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { deferred } from '../../src/util/waiters.js'
 import { range, runUntil } from '../consumers/helpers.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { ManualClock } from '../helpers/manual-clock.js'
@@ -24,7 +23,7 @@ async function setUp(retention: WalOptions['retention'], options: LogOptions = {
   fs.onOperation = () => {
     peak.bytes = Math.max(peak.bytes, fs.usedBytes)
   }
-  const wal = track(await openLog(fs, { retention, logger, reserveBytes: 0, resumeRetryMs: 0, ...options }))
+  const wal = track(await openLog(fs, { retention, logger, reserveBytes: 0, ...options }))
   const pauses: WalEvents['pause'][0][] = []
   wal.on('pause', pause => pauses.push(pause))
   return { wal, fs, lines, peak, pauses }
@@ -105,20 +104,6 @@ describe('retention.maxBytes', () => {
     await wal.append('more')
     expect(pauses).toEqual([])
     expect(fs.usedBytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)
-  })
-
-  it('pauses while the beforeDelete hook hangs, and resumes when it returns', async () => {
-    const clock = new ManualClock()
-    const copied = deferred<void>()
-    const { wal, pauses } = await setUp({ maxBytes: MAX_BYTES, beforeDelete: () => copied.promise }, { clock })
-    const producing = produce(wal, 1000)
-    await until(() => {
-      clock.advance(100)
-      return pauses.length > 0
-    })
-    expect(pauses[0]!.error.heldBy).toEqual(['the beforeDelete hook'])
-    copied.resolve()
-    await producing
   })
 
   it.each<[LogOptions, string]>([
@@ -236,7 +221,7 @@ describe("whenFull: 'pause'", () => {
   it('stays within the limit through a crash loop, and can be closed while paused', async () => {
     let fs = new SimulatedFileSystem()
     for (const run of range(1, 30)) {
-      const wal = await openLog(fs, { retention: buffer, reserveBytes: 0, resumeRetryMs: 0 })
+      const wal = await openLog(fs, { retention: buffer, reserveBytes: 0 })
       wal.on('pause', () => undefined)
       void fillUp(wal).catch(() => undefined)
       await until(() => wal.status === 'paused')

@@ -40,7 +40,7 @@ export const options: WalOptions = {
   sync: undefined,
   segmentMaxBytes: undefined,
   rotation: { maxEntries: undefined, maxAgeMs: undefined, trigger: undefined },
-  retention: { maxSegments: undefined, beforeDelete: undefined },
+  retention: { maxSegments: undefined, maxAgeMs: undefined },
   transaction: { timeoutMs: undefined },
   logger: undefined,
 }

@@ -219,7 +219,7 @@ function fillUp(path, beside) {
 const PROGRAMS = {
   ...STEPS,
   async full(directory) {
-    const wal = await open(directory, { resumeRetryMs: 0 })
+    const wal = await open(directory)
     const filler = `${directory}-filler`
     fillUp(filler, directory)
     const appends = []

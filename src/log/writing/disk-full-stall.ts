@@ -10,11 +10,10 @@ export interface DiskFullStallConfig {
   clock: Clock
   logger: Logger
   publisher: EventPublisher
-  /** Delay before the first automatic retry. 0 disables automatic retries. */
-  resumeRetryMs: number
   runQueue: () => void
 }
 
+const MIN_RETRY_DELAY_MS = 1000
 const MAX_RETRY_DELAY_MS = 60_000
 const ATTEMPTS_PER_WARNING = 5
 
@@ -26,11 +25,10 @@ export class DiskFullStall {
   #retry: Deferred<void> | undefined
   #attempt = 0
   #cancelTimer: (() => void) | undefined
-  #autoRetry: boolean
+  #autoRetry = true
 
   constructor(config: DiskFullStallConfig) {
     this.#config = config
-    this.#autoRetry = config.resumeRetryMs > 0
   }
 
   get isPaused(): boolean {
@@ -98,8 +96,8 @@ export class DiskFullStall {
 
   #scheduleRetry(): void {
     if (!this.#autoRetry) return
-    const { clock, resumeRetryMs } = this.#config
-    const delayMs = backoffDelay(this.#attempt, resumeRetryMs, Math.max(MAX_RETRY_DELAY_MS, resumeRetryMs))
+    const { clock } = this.#config
+    const delayMs = backoffDelay(this.#attempt, MIN_RETRY_DELAY_MS, MAX_RETRY_DELAY_MS)
     // The timer keeps the process alive because appends are pending. A failed retry is reported by its 'pause' event.
     this.#cancelTimer = clock.setTimer(() => void this.retry().catch(() => undefined), delayMs, { keepAlive: true })
   }

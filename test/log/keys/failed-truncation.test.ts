@@ -9,7 +9,7 @@ it.each([
   'does not reuse versions if truncateBefore() fails before an append to a $key key',
   async ({ key, outcomes, versions }) => {
     const fs = new SimulatedFileSystem()
-    const wal = await openLog(fs, { reserveBytes: 0, resumeRetryMs: 1 })
+    const wal = await openLog(fs, { reserveBytes: 0 })
     await wal.appendBatch(['a', 'b'], { key: 'removed' })
     fs.failNth(1, {
       error: 'ENOSPC',

@@ -11,7 +11,7 @@ async function setUp(options: WalOptions = {}) {
   const fs = new SimulatedFileSystem()
   const disk = new DiskSwitch(fs)
   const clock = new ManualClock()
-  const open = () => openLog(fs, { clock, resumeRetryMs: 0, ...options })
+  const open = () => openLog(fs, { clock, ...options })
   const wal = await open()
   await wal.append('acknowledged')
   return { fs, disk, clock, wal, open }
@@ -254,7 +254,7 @@ describe('a paused log', () => {
     const quiet = () => undefined
     const warn = (about: object) => 'attempt' in about && logged.push(Number(about.attempt))
     const logger = { debug: quiet, info: quiet, error: quiet, warn }
-    const { clock, disk, wal, pending } = await paused({ resumeRetryMs: 1000, logger })
+    const { clock, disk, wal, pending } = await paused({ logger })
     const waits: number[] = []
     for (let attempt = 1; attempt <= 20; attempt++) {
       const wait = Math.max(...clock.delays())
@@ -273,7 +273,7 @@ describe('a paused log', () => {
   })
 
   it('resets the backoff after resuming', async () => {
-    const { clock, disk, wal, pending } = await paused({ resumeRetryMs: 1000 })
+    const { clock, disk, wal, pending } = await paused()
     for (let tries = 0; tries < 3; tries++) {
       clock.advance(Math.max(...clock.delays()))
       await turns()
@@ -291,17 +291,8 @@ describe('a paused log', () => {
     await wal.close()
   })
 
-  it('does not retry with resumeRetryMs: 0', async () => {
-    const { clock, disk, wal } = await paused({ resumeRetryMs: 0 })
-    disk.set('ok')
-    clock.advance(1e9)
-    await turns()
-    expect(wal.status).toBe('paused')
-    await wal.close()
-  })
-
   it('runs retention and truncateBefore() ahead of unwritten entries', async () => {
-    const { disk, wal } = await setUp({ rotation: { maxEntries: 2 }, retention: { maxSegments: 2 }, resumeRetryMs: 0 })
+    const { disk, wal } = await setUp({ rotation: { maxEntries: 2 }, retention: { maxSegments: 2 } })
     for (let i = 2; i <= 5; i++) await wal.append(`${i}`)
     disk.set('full')
     const pending = wal.append('pending')

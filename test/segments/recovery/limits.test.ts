@@ -64,7 +64,7 @@ describe.each(['binary', 'ndjson'] as const)('entries above the limit in the seg
 
   it('pause the log if the new segment cannot be created, unlike smaller entries', async () => {
     const fs = await create(wal => wal.append('a'))
-    const wal = await openBytes(fs, { ...LARGE, reserveBytes: 0, resumeRetryMs: 0 })
+    const wal = await openBytes(fs, { ...LARGE, reserveBytes: 0 })
     const isNext = ({ kind }: { kind: string }) => kind === 'create'
     fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: isNext })
     expect(await wal.append('b')).toBe(2)

@@ -97,7 +97,7 @@ describe('a failed writeback of an O_DSYNC write', () => {
   ) {
     for (let seed = 0; seed < 12; seed++) {
       const fs = new SimulatedFileSystem({ seed })
-      await using wal = await openBytes(fs, { reserveBytes: 0, resumeRetryMs: 0, ...options })
+      await using wal = await openBytes(fs, { reserveBytes: 0, ...options })
       await wal.append(ENTRY)
       await scenario(wal, fs)
       for (let i = 0; i < 3; i++) await wal.append(ENTRY)

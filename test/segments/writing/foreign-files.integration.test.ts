@@ -3,7 +3,7 @@ import { cpSync, lstatSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFi
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { trimWal } from '../../../src/admin/index.js'
-import type { SegmentInfo, Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types.js'
 import { snapshotStore } from '../../../src/snapshots/store.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
@@ -148,10 +148,13 @@ describe('a sealed segment that another process has deleted', () => {
     },
   )
 
-  it('does not fail retention if the beforeDelete hook moved it', async () => {
-    const retention = { maxSegments: 2, beforeDelete: async ({ path }: SegmentInfo) => rmSync(path) }
+  it('does not fail retention', async () => {
+    const retention = { maxSegments: 2 }
     const wal = keep(await openLog(directory, { rotation: { maxEntries: 3 }, retention }))
-    for (let n = 1; n <= 10; n++) await wal.append(`${n}`)
+    for (let n = 1; n <= 10; n++) {
+      await wal.append(`${n}`)
+      if (n === 4) rmSync(wal.segments()[0]!.path)
+    }
     await expect.poll(() => wal.firstIndex).toBe(7)
     await wal.append('11')
     await wal.close()
