@@ -61,14 +61,14 @@ export async function openEventStore(directory: string): Promise<WalrusEventStor
     const fromVersion = from + 1n < first ? undefined : Number(from) + 1
     const read = limit > 0 ? await wal.replay({ key, fromVersion, limit }).toArray() : []
     const entries = read.filter(entry => entry.version! <= end)
-    const events = upcastRecordedMessages(entries.map(toRecordedEvent), schema?.versioning)
+    const events = upcastRecordedMessages(await Promise.all(entries.map(toRecordedEvent)), schema?.versioning)
     return { currentStreamVersion, events, streamExists: last > 0 }
   }
 
-  function toRecordedEvent({ index, key, version, data }: Entry<StoredEvent>): RecordedEvent {
+  async function toRecordedEvent({ index, key, version, data }: Entry<StoredEvent>): Promise<RecordedEvent> {
     const metadata = {
       ...data.metadata,
-      messageId: wal.entryId(index),
+      messageId: await wal.entryId(index),
       streamName: key!,
       streamPosition: BigInt(version!),
       globalPosition: BigInt(index),

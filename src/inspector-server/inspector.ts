@@ -1,6 +1,6 @@
 import { randomBytes } from 'node:crypto'
 import type { WalReader } from '../core/types.js'
-import { checkArgument } from '../core/validate.js'
+import { checkArgument, rules } from '../core/validate.js'
 import { systemClock } from '../util/clock.js'
 import { createHandler, handleWeb, type Inspector } from './adapters.js'
 import { CompressedSizes } from './compressed-sizes.js'
@@ -27,11 +27,6 @@ const HEADERS = {
   'x-frame-options': 'DENY',
 }
 
-const logRule = {
-  must: 'be a log returned by openWal() or followWal()',
-  isType: (value: unknown) => ['replay', 'segments', 'verify'].every(name => typeof Object(value)[name] === 'function'),
-}
-
 /**
  * Creates a request handler that serves a web UI for the log's entries, segments, consumers, latency and disk usage.
  * Works with node:http, Express, Fastify and Hono. By default it is read-only, requires a token and accepts only
@@ -40,7 +35,7 @@ const logRule = {
  * @throws WAL_INVALID_OPTION, or TypeError for an argument of the wrong type.
  */
 export function inspectorFor(wal: WalReader<unknown>, options: InspectorOptions = {}): Inspector {
-  checkArgument('inspectorFor()', 'wal', wal, logRule)
+  checkArgument('inspectorFor()', 'wal', wal, rules.localLog)
   return createInspector(inspectedLog(wal), options)
 }
 

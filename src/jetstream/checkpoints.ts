@@ -5,9 +5,9 @@ import { firstUnprocessed } from '../consumers/position.js'
 import type {
   CheckpointReader,
   CheckpointRecord,
-  CheckpointStore,
   LogHistory,
   Position,
+  SharedCheckpointStore,
   StoredCheckpoint,
 } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
@@ -37,7 +37,7 @@ const CHECKPOINT_BYTES = 240
  * conditional on the revision that was loaded, so a second consumer with the same name is detected. An outdated checkpoint
  * cannot be recognized, so reads that could remove entries or stop a consumer wait until the bucket has one leader.
  */
-export class JetStreamCheckpoints implements CheckpointStore {
+export class JetStreamCheckpoints implements SharedCheckpointStore {
   /**
    * For a writer, the revision of the control record with which it took over. Stored with each checkpoint, because a
    * fenced writer's consumers store their last checkpoint just as those of its successor start.

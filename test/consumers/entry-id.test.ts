@@ -3,7 +3,8 @@ import { followWal, openWal, text, type WalReader } from '../../src/index.js'
 import { walError } from '../helpers/waiting.js'
 import { fill, open, range } from './helpers.js'
 
-const ids = (wal: WalReader<unknown>) => range(wal.firstIndex, wal.committedIndex).map(index => wal.entryId(index))
+const ids = (wal: WalReader<unknown>) =>
+  Promise.all(range(wal.firstIndex, wal.committedIndex).map(index => wal.entryId(index)))
 
 describe.each(['binary', 'ndjson'] as const)('entryId() in a %s log', format => {
   it('is stable for surviving entries and differs for reused indexes', async () => {
@@ -12,8 +13,8 @@ describe.each(['binary', 'ndjson'] as const)('entryId() in a %s log', format => 
     const appendAndCheck = async () => {
       await wal.appendBatch(range(1, 3).map(n => String(idByPayload.size + n)))
       for await (const { index, data } of wal.replay()) {
-        if (!idByPayload.has(data)) idByPayload.set(data, wal.entryId(index))
-        expect(wal.entryId(index)).toBe(idByPayload.get(data))
+        if (!idByPayload.has(data)) idByPayload.set(data, await wal.entryId(index))
+        expect(await wal.entryId(index)).toBe(idByPayload.get(data))
       }
       expect(new Set(idByPayload.values()).size).toBe(idByPayload.size)
     }
@@ -41,12 +42,12 @@ describe.each(['binary', 'ndjson'] as const)('entryId() in a %s log', format => 
     let { wal, fs } = await open({ format, dsync: false })
     const expected: string[] = []
     for (let i = 0; i < 130; i++) {
-      expected.push(wal.entryId(await wal.append('x')))
+      expected.push(await wal.entryId(await wal.append('x')))
       await wal.close()
       wal = (await open({ dsync: false }, { fs })).wal
     }
     const follower = await followWal('/log', { fileSystem: fs })
-    expect([ids(wal), ids(follower)]).toEqual([expected, expected])
+    expect([await ids(wal), await ids(follower)]).toEqual([expected, expected])
     await Promise.all([follower.close(), wal.close()])
   })
 })
@@ -55,17 +56,17 @@ describe('entryId()', () => {
   it('differs between logs and rejects an index that is not in the log', async () => {
     const [{ wal }, { wal: other }] = [await open(), await open()]
     await Promise.all([fill(wal, 2), fill(other, 2)])
-    expect(wal.entryId(1)).not.toBe(other.entryId(1))
+    expect(await wal.entryId(1)).not.toBe(await other.entryId(1))
     await wal.truncateBefore(2)
-    expect(() => wal.entryId(1)).toThrow(expect.objectContaining({ code: 'WAL_TRUNCATED' }))
-    expect(() => wal.entryId(3)).toThrow(expect.objectContaining({ code: 'WAL_INDEX_OUT_OF_RANGE' }))
+    await expect(wal.entryId(1)).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+    await expect(wal.entryId(3)).rejects.toMatchObject({ code: 'WAL_INDEX_OUT_OF_RANGE' })
     await Promise.all([wal.close(), other.close()])
   })
 
   it('refers to the delivered entry in a handler, even after its index is reused', async () => {
     const { wal } = await open()
     await fill(wal, 1)
-    const original = wal.entryId(1)
+    const original = await wal.entryId(1)
     const running = wal.consumer('view').run(async ([entry], { entryId }) => {
       await wal.truncateAfter(0)
       await fill(wal, 1)

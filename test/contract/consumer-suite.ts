@@ -78,14 +78,14 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       const fixture = createFixture()
       const wal = await fixture.open()
       await fill(wal, 3)
-      const [surviving, truncated] = [wal.entryId(2), wal.entryId(3)]
+      const [surviving, truncated] = [await wal.entryId(2), await wal.entryId(3)]
       await wal.truncateAfter(2)
       await wal.truncateBefore(2)
-      const replacement = wal.entryId(await wal.append('new'))
+      const replacement = await wal.entryId(await wal.append('new'))
       expect(replacement).not.toBe(truncated)
       await wal.close()
       const reopened = await fixture.open()
-      expect([reopened.entryId(2), reopened.entryId(3)]).toEqual([surviving, replacement])
+      expect([await reopened.entryId(2), await reopened.entryId(3)]).toEqual([surviving, replacement])
     })
   })
 }

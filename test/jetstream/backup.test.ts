@@ -69,8 +69,8 @@ it('preserves entry ids across writer restarts, and gives later entries of the b
   await wal.consumer('view').checkpoint(2)
   await using copy = await openLog((await wal.backup(join(root, 'ids'))).directory, { encoding: text() })
   const indexes = [3, 4, 5, 6, 7]
-  expect(indexes.map(index => copy.entryId(index))).toEqual(indexes.map(index => wal.entryId(index)))
-  expect(copy.entryId(await copy.append('d'))).not.toBe(wal.entryId(await wal.append('e')))
+  for (const index of indexes) expect(await copy.entryId(index)).toBe(await wal.entryId(index))
+  expect(await copy.entryId(await copy.append('d'))).not.toBe(await wal.entryId(await wal.append('e')))
   expect((await copy.consumer('view')[Symbol.asyncIterator]().next()).value).toMatchObject({ index: 3 })
   expect(await copy.verify()).toMatchObject({ ok: true })
 })

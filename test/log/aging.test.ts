@@ -11,7 +11,7 @@ import { directory, openLogWithDefaults } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 
 const open = openLogWithDefaults({ sync: 'never', reserveBytes: 0 })
-const idsOf = (wal: Wal<string>) => range(wal.firstIndex, wal.lastIndex).map(index => wal.entryId(index))
+const idsOf = (wal: Wal<string>) => Promise.all(range(wal.firstIndex, wal.lastIndex).map(index => wal.entryId(index)))
 
 /** Starts more epochs than the manifest lists. */
 async function age(
@@ -38,14 +38,14 @@ describe.each(['binary', 'ndjson'] as const)('after more than 100 restarts (%s)'
     await killed.consumer('before').checkpoint(2)
     await killed.truncateAfter(1)
     await killed.append('replacement')
-    const ids = idsOf(killed)
+    const ids = await idsOf(killed)
     const fs = await kill(first, killed)
     const recovered = await open(fs)
     await recovered.consumer('after').checkpoint(2)
     await recovered.close()
     await age(fs)
     await using wal = await open(fs)
-    expect(idsOf(wal).slice(0, 2)).toEqual(ids)
+    expect((await idsOf(wal)).slice(0, 2)).toEqual(ids)
     expect((await wal.consumer('after')[Symbol.asyncIterator]().next()).value?.index).toBe(3)
     await walError(wal.consumer('before')[Symbol.asyncIterator]().next(), 'WAL_TRUNCATED')
   })
@@ -104,14 +104,14 @@ it(`entry ids never change or repeat in ${RESTARTS} restarts with kills, truncat
   for (let restart = 0; restart < RESTARTS; restart++) {
     const sync: WalOptions['sync'] = random.chance(0.5) ? 'never' : 'always'
     const wal = await open(fs, { sync })
-    if (restart % 50 === 49) expect(idsOf(wal)).toEqual(ids)
+    if (restart % 50 === 49) expect(await idsOf(wal)).toEqual(ids)
     if (ids.length > 0 && random.chance(0.3)) {
       ids.pop()
       await wal.truncateAfter(ids.length)
     }
     if (random.chance(0.3)) await wal.appendBatch([], { producer: { id: 'p', sequence: restart } })
     for (let left = random.below(3); left > 0; left--) {
-      const id = wal.entryId(await wal.append('x'))
+      const id = await wal.entryId(await wal.append('x'))
       expect(seen).not.toContain(id)
       seen.add(id)
       ids.push(id)

@@ -102,7 +102,8 @@ async function objectsWithSecret(store: ArchiveStore): Promise<string[]> {
 }
 
 async function entriesOf(reader: WalReader<string>, from = 1) {
-  return (await reader.replay({ from }).toArray()).map(entry => ({ ...entry, id: reader.entryId(entry.index) }))
+  const entries = await reader.replay({ from }).toArray()
+  return Promise.all(entries.map(async entry => ({ ...entry, id: await reader.entryId(entry.index) })))
 }
 
 describe('erasing one customer from a busy log', () => {

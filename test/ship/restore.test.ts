@@ -52,11 +52,8 @@ describe('restoreWal', () => {
       ] as const) {
         expect([await copy.lastSequence('trimmed'), await copy.lastSequence('live')]).toEqual([7n, BigInt(lastIndex)])
         await copy.append('next', { key: 'k', expectedVersion: lastIndex })
-        expect([2, 3, 4].map(index => copy.entryId(index) === wal.entryId(index))).toEqual([
-          true,
-          true,
-          lastIndex === 4,
-        ])
+        const isSame = async (index: number) => (await copy.entryId(index)) === (await wal.entryId(index))
+        expect(await Promise.all([2, 3, 4].map(isSame))).toEqual([true, true, lastIndex === 4])
       }
     },
   )

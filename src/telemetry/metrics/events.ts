@@ -1,5 +1,6 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { DropInfo, WalEvents, WalReader } from '../../core/types.js'
+import { checkArgument, rules } from '../../core/validate.js'
 import { METRICS, type MetricName } from './list.js'
 
 export interface MetricSink {
@@ -9,6 +10,7 @@ export interface MetricSink {
 
 /** Updates histograms and counters from the log's events. Returns a function that unsubscribes. */
 export function recordEvents(wal: WalReader<unknown>, { observe, count }: MetricSink): () => void {
+  checkArgument('exportTo()', 'wal', wal, rules.localLog)
   for (const { name, kind } of METRICS) if (kind === 'counter') count(name, 0)
   const onCommit = ({ firstIndex, lastIndex, bytes, durationMs }: WalEvents['commit'][0]) => {
     const entries = lastIndex - firstIndex + 1

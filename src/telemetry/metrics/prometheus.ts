@@ -57,7 +57,6 @@ const EXPORTER: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.exporter'
  */
 export function exportTo(wal: WalReader<unknown>, registry: PrometheusRegistry, client: PrometheusClient): () => void {
   const exporter = getExporter(registry, client)
-  exporter.logs.add(wal)
   const log = wal.directory
   const { metrics } = exporter
   const stop = recordEvents(wal, {
@@ -65,6 +64,7 @@ export function exportTo(wal: WalReader<unknown>, registry: PrometheusRegistry, 
     observe: (name, value) => (metrics.get(name) as Histogram | undefined)?.observe({ log }, value),
     count: (name, by) => (metrics.get(name) as Counter | undefined)?.inc({ log }, by),
   })
+  exporter.logs.add(wal)
   return () => {
     stop()
     exporter.logs.delete(wal)

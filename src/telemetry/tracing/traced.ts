@@ -4,6 +4,8 @@ import type {
   ConsumerOptions,
   EntryInput,
   EntryOptions,
+  IndexRange,
+  ReadableWal,
   Wal,
   WalReader,
   WalTransaction,
@@ -38,41 +40,44 @@ const optionRules = {
  *
  * `walrus append` lasts from `append`, `appendBatch`, `appendEntries`, `submit` or a transaction's `commit` until the
  * entries are committed or rejected. `walrus commit` covers one group commit. `walrus process` covers one handler call
- * of `consumer.run()`. Appends through streams or through the unwrapped log are not traced.
+ * of `consumer.run()`. Appends through streams or through the unwrapped log are not traced. A shared log has no
+ * `walrus commit` spans, because its owner commits.
  *
  * @throws WAL_INVALID_OPTION, or TypeError if `wal` is not a log.
  */
-export function traced<W extends WalReader<unknown>>(wal: W, options: TraceOptions): W {
+export function traced<W extends ReadableWal<unknown>>(wal: W, options: TraceOptions): W {
   checkArgument('traced()', 'wal', wal, {
-    must: 'be a log returned by openWal() or followWal()',
+    must: 'be a log returned by openWal(), followWal() or shareWal()',
     isType: value => typeof (value as WalReader<unknown> | undefined)?.consumer === 'function',
   })
   checkOptions('traced()', options, optionRules)
   const { tracer } = options
+  const reader = wal as ReadableWal<unknown> as WalReader<unknown>
   const { directory } = wal
   const consumer = (name: string, callOptions?: ConsumerOptions<unknown>) =>
-    tracedConsumer(wal.consumer(name, callOptions), { tracer, directory })
+    tracedConsumer(reader.consumer(name, callOptions), { tracer, directory })
   const isWriter = typeof (wal as unknown as Partial<Wal<unknown>>).append === 'function'
   const writing = isWriter ? new TracedAppends(wal as unknown as Wal<unknown, never>, options).methods() : {}
-  return overriding<WalReader<unknown>>(wal, { consumer, ...writing } as Partial<WalReader<unknown>>) as W
+  return overriding(reader, { consumer, ...writing } as Partial<WalReader<unknown>>) as ReadableWal<unknown> as W
 }
 
 class TracedAppends {
   readonly #wal: Wal<unknown, never>
   readonly #tracer: Tracer
   readonly #storesTraceparent: boolean
-  readonly #commits: CommitSpans
+  /** Undefined for a shared log. */
+  readonly #commits: CommitSpans | undefined
 
   constructor(wal: Wal<unknown, never>, { tracer, traceparent = false }: TraceOptions) {
     this.#wal = wal
     this.#tracer = tracer
     this.#storesTraceparent = traceparent
-    this.#commits = new CommitSpans(wal, tracer)
+    this.#commits = 'submit' in wal ? new CommitSpans(wal, tracer) : undefined
   }
 
   methods(): Partial<Wal<unknown, never>> {
     const wal = this.#wal
-    return {
+    const appends: Partial<Wal<unknown, never>> = {
       append: (data, callOptions) =>
         this.#traceAppend(1, span => wal.append(data, this.#withHeader(callOptions, span))),
       appendBatch: ((data: readonly never[], callOptions?: AppendOptions) =>
@@ -82,6 +87,10 @@ class TracedAppends {
       >['appendBatch'],
       appendEntries: (entries, callOptions) =>
         this.#traceAppend(entries.length, span => wal.appendEntries(this.#withHeaders(entries, span), callOptions)),
+    }
+    if (this.#commits === undefined) return appends
+    return {
+      ...appends,
       submit: (data, callOptions) => this.#traceSubmit(span => wal.submit(data, this.#withHeader(callOptions, span))),
       transaction: callOptions => this.#transaction(wal.transaction(callOptions)),
     }
@@ -110,14 +119,21 @@ class TracedAppends {
     const { lastIndex } = this.#wal
     if (lastIndex > before) {
       span.setAttributes({ 'walrus.first_index': before + 1, 'walrus.last_index': lastIndex })
-      this.#commits.accepted(lastIndex, span)
+      this.#commits!.accepted(lastIndex, span)
     }
     return result
   }
 
-  #traceAppend<R>(entries: number, call: (span: Span) => Promise<R>): Promise<R> {
+  #traceAppend<R extends number | IndexRange>(entries: number, call: (span: Span) => Promise<R>): Promise<R> {
     const span = this.#start(entries)
-    return endSpanAfter(span, () => this.#accept(span, () => call(span)))
+    if (this.#commits !== undefined) return endSpanAfter(span, () => this.#accept(span, () => call(span)))
+    return endSpanAfter(span, async () => {
+      const result = await call(span)
+      const lastIndex = typeof result === 'number' ? result : result.lastIndex
+      if (entries > 0)
+        span.setAttributes({ 'walrus.first_index': lastIndex - entries + 1, 'walrus.last_index': lastIndex })
+      return result
+    })
   }
 
   #traceSubmit(call: (span: Span) => number): number {

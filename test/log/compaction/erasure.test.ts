@@ -23,7 +23,7 @@ describe('compact()', () => {
   it('removes deleted payloads and headers from every file, and changes nothing else', async () => {
     const { fs, wal } = await deletedLog()
     const before = await wal.replay().toArray()
-    const id = wal.entryId(12)
+    const id = await wal.entryId(12)
     expect(await filesWith(fs)).toHaveLength(3)
     const progress: Progress[] = []
     expect(await wal.compact({ onProgress: one => progress.push(one) })).toEqual({
@@ -39,7 +39,7 @@ describe('compact()', () => {
     await wal.close()
     const reopened = track(await openLog(fs))
     expect(await reopened.replay().toArray()).toEqual(before.filter(({ index }) => LIVE.includes(index)))
-    expect(reopened.entryId(12)).toBe(id)
+    expect(await reopened.entryId(12)).toBe(id)
     expect(await reopened.versions('gone')).toEqual({ first: 8, last: 7 })
     expect(await reopened.verify()).toMatchObject({ ok: true, entries: 13 })
     expect(await inspectWal(directory, { fileSystem: fs })).toMatchObject({ compactedIndex: 13 })
