@@ -1,0 +1,31 @@
+import fc from 'fast-check'
+import { expect, it } from 'vitest'
+import { type DataKey, dataMember, decodeData } from '../../src/codec/ndjson/data.js'
+
+const keyOf = (member: string) => Object.keys(JSON.parse(`{${member}}`))[0] as DataKey
+
+it.each(['1', ' null\t', '"\\ud800"', '"\u2028é"', '{"a":1,"a":2}', '12345678901234567890'])(
+  'stores the JSON text %s inline and unchanged',
+  text => expect(dataMember(Buffer.from(text), false)).toBe(`"data":${text}`),
+)
+
+it.each(['', '1,2', '[3', '1 2', '\ufeff1', '[1,\n2]', '1\r', [0x22, 0xff, 0x22], [0x22, 0xed, 0xa0, 0x80, 0x22]])(
+  'stores %j as base64, because it is not one line of valid JSON',
+  (...input) => {
+    const data = typeof input[0] === 'string' ? Buffer.from(input[0]) : Buffer.from(input as number[])
+    expect(keyOf(dataMember(data, false))).toBe('base64')
+  },
+)
+
+it('stores any bytes on one line and decodes them again', () => {
+  const text = fc.oneof(fc.json(), fc.string({ unit: 'binary' })).map(value => Buffer.from(value))
+  const bytes = fc.uint8Array().map(value => Buffer.from(value))
+  fc.assert(
+    fc.property(fc.oneof(text, bytes), fc.boolean(), (data, isText) => {
+      const member = dataMember(data, isText)
+      const key = keyOf(member)
+      expect(member).not.toMatch(/[\n\r]/)
+      expect(decodeData(key, Buffer.from(member.slice(`"${key}":`.length)))).toEqual(data)
+    }),
+  )
+})
