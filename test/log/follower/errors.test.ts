@@ -2,7 +2,6 @@ import { describe, expect, it } from 'vitest'
 import { follow } from '../../../src/api/follow.js'
 import type { File, FileSystem } from '../../../src/file-system/types.js'
 import type { Wal } from '../../../src/index.js'
-import { readWatermarkSync } from '../../../src/segments/catalog/load.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { type Clock, systemClock } from '../../../src/util/clock.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
@@ -15,19 +14,15 @@ const track = closeAfterEach()
 const write = async (fs: SimulatedFileSystem, directory = '/log') => track(await openBytes(fs, { directory }))
 
 async function openFollower(fileSystem: FileSystem, clock: Clock = systemClock) {
-  const found = await follow('/log', { fileSystem, pollIntervalMs: 5 }, clock)
+  // Opening waits on the clock until the writer has published its last entries.
+  const ticking = setInterval(() => clock instanceof ManualClock && clock.advance(1), 1)
+  const found = await follow('/log', { fileSystem, pollIntervalMs: 5 }, clock).finally(() => clearInterval(ticking))
   track(found.wal)
   return found
 }
 
 async function fill(wal: Wal<Buffer, string>, count: number): Promise<void> {
   for (let i = 0; i < count; i++) await wal.append(`entry ${wal.lastIndex + 1}`)
-}
-
-/** A follower on a manual clock would wait forever at open for a watermark that the writer has yet to publish. */
-async function fillAndPublish(fs: FileSystem, wal: Wal<Buffer, string>, count: number): Promise<void> {
-  await fill(wal, count)
-  await until(() => readWatermarkSync(fs, '/log', wal.logId)?.index === count)
 }
 
 async function replayAll(wal: { replay(): AsyncIterable<{ data: unknown }> }): Promise<string[]> {
@@ -119,7 +114,7 @@ describe('a follower that cannot read the log', () => {
   it('fails after the retry period and rejects waiting calls', async () => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
-    await fillAndPublish(fs, writer, 2)
+    await fill(writer, 2)
     const clock = new ManualClock()
     const { wal, log } = await openFollower(fs, clock)
     while (wal.lastIndex < 2) await Promise.all([log.refresh(), turns(1)])
@@ -165,7 +160,7 @@ describe('a follower that cannot read the log', () => {
   ])('fails with WAL_NOT_FOUND after the retry period if the log was %s', async (_how, action) => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
-    await fillAndPublish(fs, writer, 2)
+    await fill(writer, 2)
     const clock = new ManualClock()
     const { wal, log } = await openFollower(fs, clock)
     await log.refresh()
@@ -183,7 +178,7 @@ describe('a follower that cannot read the log', () => {
   it('fails with WAL_CORRUPT if the files remain inconsistent', async () => {
     const fs = new SimulatedFileSystem()
     const writer = await write(fs)
-    await fillAndPublish(fs, writer, 2)
+    await fill(writer, 2)
     const older = fs.contents('/log/manifest')
     await writer.close()
     const second = await write(fs)
