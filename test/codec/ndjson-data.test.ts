@@ -9,13 +9,11 @@ it.each(['1', ' null\t', '"\\ud800"', '"\u2028é"', '{"a":1,"a":2}', '1234567890
   text => expect(dataMember(Buffer.from(text), false)).toBe(`"data":${text}`),
 )
 
-it.each(['', '1,2', '[3', '1 2', '\ufeff1', '[1,\n2]', '1\r', [0x22, 0xff, 0x22], [0x22, 0xed, 0xa0, 0x80, 0x22]])(
-  'stores %j as base64, because it is not one line of valid JSON',
-  (...input) => {
-    const data = typeof input[0] === 'string' ? Buffer.from(input[0]) : Buffer.from(input as number[])
-    expect(keyOf(dataMember(data, false))).toBe('base64')
-  },
-)
+it('stores as base64 what is not one line of valid UTF-8 JSON', () => {
+  const texts = ['', '1,2', '[3', '1 2', '\ufeff1', '[1,\n2]', '1\r'].map(text => Buffer.from(text))
+  for (const data of [...texts, Buffer.from('22ff22', 'hex'), Buffer.from('22eda08022', 'hex')])
+    expect(keyOf(dataMember(data, false)), data.toString('hex')).toBe('base64')
+})
 
 it('stores any bytes on one line and decodes them again', () => {
   const text = fc.oneof(fc.json(), fc.string({ unit: 'binary' })).map(value => Buffer.from(value))
