@@ -10,7 +10,7 @@ import { delimiter, resolve } from 'node:path'
 import { parseArgs } from 'node:util'
 
 const OUTPUT = 'build/soak'
-const PROGRAMS = ['crash', 'crash/kill9', 'consumers/soak', 'fuzz', 'mutants', 'ship/drill']
+const PROGRAMS = ['crash', 'fuzz', 'kills', 'mutants']
 /** A job that runs this long has hung, and fails. */
 const JOB_TIMEOUT_MS = 20 * 60_000
 
@@ -35,9 +35,9 @@ const STEPS = {
     `node --single-threaded-gc build/crash/test/crash/main.js --minutes ${seconds / 60} --seed ${seed}`,
   corruption: () => seed => `node build/crash/test/crash/structure/main.js --count ${seconds * 100} --seed ${seed}`,
   fuzz: () => seed => `node build/fuzz/test/fuzz/main.js --minutes ${seconds / 60} --seed ${seed}`,
-  kill9: () => seed => `node build/kill9/main.js --rounds ${seconds * 2} --seed ${seed}`,
-  drill: () => seed => `node build/drill/main.js --rounds ${seconds} --seed ${seed}`,
-  consumers: () => seed => `node build/soak-consumers/main.js --seconds ${Math.max(10, seconds)} --seed ${seed}`,
+  kill9: () => seed => `node build/kills/main.js log --rounds ${seconds * 2} --seed ${seed}`,
+  drill: () => seed => `node build/kills/main.js archive --rounds ${seconds} --seed ${seed}`,
+  consumers: () => seed => `node build/kills/main.js consumers --rounds ${Math.max(10, seconds)} --seed ${seed}`,
   archive: () => seed => `SEED=${seed} npx vitest run test/ship/simulation.integration.test.ts -t 'restores every'`,
   async mutants() {
     const { MUTANTS } = await import(resolve('build/mutants/test/mutants/table.js'))

@@ -1,4 +1,4 @@
-import { randomFrom } from './random.js'
+import { randomFrom } from '../random.js'
 
 /** Identifies an entry. Stored at the start of its payload. */
 export interface Label {

@@ -3,9 +3,9 @@ import { writeSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { openWal, type Wal, type WalOptions } from 'walrus-wal'
+import { randomFrom } from '../random.js'
 import { Ledger } from './ledger.js'
 import { buildPayload } from './payload.js'
-import { randomFrom } from './random.js'
 
 const [directory = '', ledgerPath = '', format, ...numbers] = process.argv.slice(2)
 const [seed = 0, round = 0] = numbers.map(Number)

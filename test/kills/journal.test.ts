@@ -2,7 +2,7 @@ import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, describe, expect, it } from 'vitest'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { checkJournal } from './soak/journal.js'
+import { checkJournal } from './consumers/journal.js'
 
 const directory = tempDirectory('journal')
 const path = join(directory, 'journal')

@@ -5,34 +5,45 @@ import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { IS_SOAK } from '../helpers/tier.js'
-import type { Progress } from './kill9/ledger.js'
-import { buildPayload } from './kill9/payload.js'
-import { verifyLog } from './kill9/verify.js'
+import type { Progress } from './log/ledger.js'
+import { buildPayload } from './log/payload.js'
+import { verifyLog } from './log/verify.js'
 
 const SEED = 7
 
-describe('a writer killed with SIGKILL', () => {
+describe('a program killed with SIGKILL', () => {
   beforeAll(async () => {
     assertBuildIsFresh()
-    const compiler = tsc('-p', fromRoot('test/crash/kill9/tsconfig.json'))
+    const compiler = tsc('-p', fromRoot('test/kills/tsconfig.json'))
     expect(await runNode(compiler, { cwd: projectRoot, timeoutMs: 50_000 })).toEqual({ ended: 0, output: '' })
   })
+
+  /** The driver exits with an error at the first violation. Returns its summary. */
+  async function kill(workload: string, rounds: number, ...options: string[]): Promise<string> {
+    const args = [fromRoot('build/kills/main.js'), workload, '--rounds', `${rounds}`, ...options]
+    const { ended, output } = await runNode(args, { cwd: projectRoot, timeoutMs: 110_000 })
+    expect(ended, output).toBe(0)
+    expect(output).toContain(`: ${rounds} kills;`)
+    return output
+  }
 
   it.each([
     [IS_SOAK ? 50 : 20, 'binary'],
     [10, 'ndjson'],
-  ])(
-    'loses no acknowledged entry and gains no phantom entry in %i rounds, format %s',
-    async (rounds, format) => {
-      const program = fromRoot('build/kill9/main.js')
-      const args = [program, '--rounds', `${rounds}`, '--format', format]
-      const { ended, output } = await runNode(args, { cwd: projectRoot, timeoutMs: 170_000 })
-      expect(ended, output).toBe(0)
-      expect(output).toMatch(/rounds .* [1-9][\d,]* entries acknowledged, 0 lost, 0 phantom/)
-      console.log(output.trim())
-    },
-    180_000,
-  )
+  ])('loses no acknowledged entry and gains no phantom entry in %i rounds, format %s', async (rounds, format) => {
+    expect(await kill('log', rounds, '--format', format)).toMatch(/ [1-9]\d* entries acknowledged/)
+  })
+
+  it.each([
+    ['a random time', 5, []],
+    ['each store write', 10, ['--at-requests']],
+  ])('restores everything shipped after a kill at %s', async (_, rounds, options) => {
+    expect(await kill('archive', rounds, '--seed', '7', ...options)).toMatch(/ [1-9]\d* entries compared/)
+  })
+
+  it('delivers every entry in order at least once, and exactly once to a view that stores the position', async () => {
+    expect(await kill('consumers', 10)).toMatch(/ [1-9]\d* entries acknowledged/)
+  })
 })
 
 /** The ledger of a round in which entries 1 to 5 were appended and acknowledged. */
