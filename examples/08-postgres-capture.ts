@@ -4,8 +4,8 @@ import pg from 'pg'
 import { LogicalReplicationService, type Pgoutput, PgoutputPlugin } from 'pg-logical-replication'
 import { json, openWal } from 'walrus-wal'
 
-/** The name of the publication and the replication slot. */
-const NAME = 'walrus'
+const SLOT = 'walrus'
+const PUBLICATION = 'walrus'
 
 type Row = Record<string, string | null>
 export interface Change {
@@ -28,6 +28,17 @@ class TextPlugin extends PgoutputPlugin {
     if (message.tag === 'relation') for (const column of message.columns) column.parser = text => text
     return message
   }
+
+  override async start(client: pg.Client, slot: string, lsn: string): Promise<unknown> {
+    // This is a second connection, and a failover may have sent it to another server than the one that was checked.
+    if ((await identify(client)).id !== id) throw new Error('The server changed during startup. Start again.')
+    // If the publication did not exist when a row changed, PostgreSQL 18 only warns, and omits the row.
+    client.on('notice', ({ code, message }) => {
+      if (code === '55000') service.emit('error', mismatch(`the server omits changes (${message})`))
+    })
+    await client.query('SET client_min_messages = warning')
+    return super.start(client, slot, lsn)
+  }
 }
 
 function toChanges(message: Pgoutput.Message): Change[] {
@@ -46,28 +57,43 @@ function toChanges(message: Pgoutput.Message): Change[] {
 const parseLsn = (lsn: string) => lsn.split('/').reduce((high, low) => (high << 32n) + BigInt(`0x${low}`), 0n)
 const formatLsn = (lsn: bigint) => `${(lsn >> 32n).toString(16)}/${(lsn & 0xffff_ffffn).toString(16)}`
 
-/** Returns the server's identity, the end of its WAL, and the last LSN that the slot will not send again. */
+/** LSNs are comparable only within one timeline of one cluster, so the producer id names both. */
+const producerId = (system: string, timeline: string) => `postgres/${system}/${timeline}`
+
+async function identify(client: pg.Client) {
+  const [{ systemid, timeline, xlogpos }] = (await client.query('IDENTIFY_SYSTEM')).rows
+  return { id: producerId(systemid, timeline), systemid, timeline, endLsn: parseLsn(xlogpos) }
+}
+
+/**
+ * Returns the server's identity, the end of its WAL, the last LSN that the slot will not send again, and the LSN at
+ * which the server left each of its earlier timelines.
+ */
 async function inspectServer(connectionString: string) {
   const client = new pg.Client({ connectionString, replication: 'database' } as pg.ClientConfig)
   await client.connect()
   try {
-    const [slot] = (await client.query(`SELECT * FROM pg_replication_slots WHERE slot_name = '${NAME}'`)).rows
-    if (!slot) throw new Error(`Replication slot "${NAME}" does not exist. See examples/README.md.`)
-    if (slot.active) throw new Error(`Replication slot "${NAME}" is in use by server process ${slot.active_pid}.`)
-    const [{ systemid, timeline, xlogpos }] = (await client.query('IDENTIFY_SYSTEM')).rows
-    return {
-      // LSNs are comparable only within one timeline of one cluster.
-      id: `postgres/${systemid}/${timeline}`,
-      endLsn: parseLsn(xlogpos),
-      slotLsn: parseLsn(slot.confirmed_flush_lsn) - 1n,
-    }
+    const [slot] = (await client.query(`SELECT * FROM pg_replication_slots WHERE slot_name = '${SLOT}'`)).rows
+    if (!slot) throw new Error(`Replication slot "${SLOT}" does not exist. See examples/README.md.`)
+    if (slot.active) throw new Error(`Replication slot "${SLOT}" is in use by server process ${slot.active_pid}.`)
+    const { rowCount } = await client.query(`SELECT FROM pg_publication WHERE pubname = '${PUBLICATION}'`)
+    if (!rowCount) throw new Error(`Publication "${PUBLICATION}" does not exist. See examples/README.md.`)
+
+    const { id, systemid, timeline, endLsn } = await identify(client)
+    const history: string = timeline > 1 ? (await client.query(`TIMELINE_HISTORY ${timeline}`)).rows[0].content : ''
+    const forks = new Map<string, bigint>()
+    for (const [, parent, lsn] of history.matchAll(/^(\d+)\t(\S+)/gm))
+      forks.set(producerId(systemid, parent!), parseLsn(lsn!))
+    return { id, endLsn, slotLsn: parseLsn(slot.confirmed_flush_lsn) - 1n, forks }
   } finally {
     await client.end()
   }
 }
 
 function mismatch(problem: string): Error {
-  return new Error(`The log does not match the database: ${problem}. See "After a restore" in examples/README.md.`)
+  return new Error(
+    `The log does not match the database: ${problem}. See "When the capture refuses" in examples/README.md.`,
+  )
 }
 
 const [connectionString, directory] = process.argv.slice(2)
@@ -77,16 +103,24 @@ if (!connectionString || !directory) {
 }
 
 await using wal = await openWal(directory, { encoding: json<Change>() })
-const { id, endLsn, slotLsn } = await inspectServer(connectionString)
-const other = (await wal.producers()).find(producer => producer.id !== id)
-if (other) throw mismatch(`it was captured from ${other.id}, but the server is ${id}`)
-const storedLsn = (await wal.lastSequence(id)) ?? slotLsn
+const { id, endLsn, slotLsn, forks } = await inspectServer(connectionString)
+// After a switchover, the log continues on the new timeline if it has nothing that the old one wrote after the fork.
+const earlier = (await wal.producers()).filter(producer => producer.id !== id)
+for (const { id: other, sequence } of earlier) {
+  const fork = forks.get(other)
+  if (fork === undefined) throw mismatch(`it was captured from ${other}, but the server is ${id}`)
+  // A sequence is the start of a commit record, so a record at the fork is already on the abandoned branch.
+  if (sequence >= fork)
+    throw mismatch(`it ends at LSN ${formatLsn(sequence)}, but ${id} forked from ${other} at ${formatLsn(fork)}`)
+}
+const storedLsn = (await wal.lastSequence(id)) ?? earlier[0]?.sequence ?? slotLsn
 const logEnd = `it ends at LSN ${formatLsn(storedLsn)}`
 if (storedLsn >= endLsn) throw mismatch(`${logEnd}, but the server's WAL ends at ${formatLsn(endLsn)}`)
 if (storedLsn < slotLsn)
   throw mismatch(`${logEnd}, but the slot is at ${formatLsn(slotLsn)}, so changes may be missing`)
-// Binds a new log to this server and slot position before the first change arrives.
+// Binds the log to this timeline and position before the first change arrives.
 await wal.appendBatch([], { producer: { id, sequence: storedLsn } })
+for (const producer of earlier) await wal.deleteProducer(producer.id)
 
 // A restored file system snapshot keeps its timeline. So if the slot is behind the last stored transaction, the server
 // must send that same transaction again. Until then nothing is acknowledged, so that a restart repeats the check.
@@ -100,7 +134,8 @@ const service = new LogicalReplicationService(
   { acknowledge: { auto: false, timeoutSeconds: 0 }, flowControl: { enabled: true } },
 )
 
-const plugin = new TextPlugin({ protoVersion: 1, publicationNames: [NAME] })
+// The library does not quote names, so the server would convert them to lower case.
+const plugin = new TextPlugin({ protoVersion: 1, publicationNames: [pg.escapeIdentifier(PUBLICATION)] })
 /** Every transaction that committed at or before this LSN is durable in the log. */
 let handledLsn = slotLsn
 
@@ -135,7 +170,7 @@ service.on('data', async (_lsn, message: Pgoutput.Message) => {
 service.on('heartbeat', lsn => {
   // The server has decoded its WAL up to here. The end of one record can be the LSN of the next commit, so subtract 1.
   const idleLsn = parseLsn(lsn) - 1n
-  if (plugin.unhandled > 0 || idleLsn <= handledLsn) return
+  if (service.isStop() || plugin.unhandled > 0 || idleLsn <= handledLsn) return
   if (!expected) handledLsn = idleLsn
   else if (idleLsn >= expected.lsn) {
     service.emit('error', mismatch(`the server lacks the transaction at LSN ${formatLsn(expected.lsn)}`))
@@ -162,4 +197,4 @@ service.on('start', () => {
   console.log(`capturing after ${formatLsn(storedLsn)}`)
 })
 
-await service.subscribe(plugin, NAME).finally(() => clearInterval(timer))
+await service.subscribe(plugin, SLOT).finally(() => clearInterval(timer))

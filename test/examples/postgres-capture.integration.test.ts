@@ -1,6 +1,6 @@
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import pg from 'pg'
@@ -16,12 +16,13 @@ let pool: pg.Pool
 let program: string
 let directory: string
 
+// Stopping a server closes idle connections.
+const connect = ({ url }: PostgresServer) => new pg.Pool({ connectionString: url, max: 12 }).on('error', () => {})
+
 beforeAll(async () => {
   program = join(await compileExamples('postgres'), '08-postgres-capture.js')
   server = await startPostgres()
-  pool = new pg.Pool({ connectionString: server.url, max: 12 })
-  // Restarting the server closes idle connections.
-  pool.on('error', () => {})
+  pool = connect(server)
 })
 afterAll(async () => {
   await pool?.end()
@@ -36,7 +37,7 @@ beforeEach(async () => {
     DROP TABLE IF EXISTS orders;
     CREATE TABLE orders (id serial PRIMARY KEY, note text, xid bigint DEFAULT txid_current(), at timestamp);
     CREATE PUBLICATION walrus FOR TABLE orders`)
-  await pool.query("SELECT pg_create_logical_replication_slot('walrus', 'pgoutput')")
+  await pool.query("SELECT pg_create_logical_replication_slot('walrus', 'pgoutput', failover => true)")
 })
 afterEach(() => rmSync(directory, { recursive: true }))
 
@@ -44,14 +45,18 @@ const insert = (note: string, client: pg.Pool | pg.PoolClient = pool) =>
   client.query('INSERT INTO orders (note) VALUES ($1)', [note])
 
 function waitUntil(condition: string, values: string[] = []) {
-  return vi.waitUntil(async () => (await pool.query(`SELECT WHERE ${condition}`, values)).rowCount, { timeout: 60_000 })
+  return vi.waitUntil(async () => (await pool.query(`SELECT WHERE ${condition}`, values)).rowCount, {
+    timeout: 60_000,
+    interval: 10,
+  })
 }
 
-const waitForIdleSlot = () => waitUntil('NOT EXISTS (SELECT FROM pg_replication_slots WHERE active)')
+const waitForIdleSlot = () =>
+  waitUntil("NOT EXISTS (SELECT FROM pg_replication_slots WHERE active AND slot_type = 'logical')")
 
-async function startCapture() {
+async function startCapture(path = program) {
   await waitForIdleSlot()
-  const child = spawn(process.execPath, [program, server.url, directory])
+  const child = spawn(process.execPath, [path, server.url, directory])
   onTestFinished(() => void child.kill('SIGKILL'))
   let stderr = ''
   child.stderr.on('data', chunk => {
@@ -62,11 +67,11 @@ async function startCapture() {
 }
 
 /** Commits a marker row, and runs the capture until it has acknowledged that row. Returns its output. */
-async function catchUp(): Promise<string[]> {
+async function catchUp(path = program): Promise<string[]> {
   const { rows } = await pool.query(
     "INSERT INTO orders (note) VALUES ('marker') RETURNING pg_current_wal_insert_lsn() AS lsn",
   )
-  const { child, exited, lines } = await startCapture()
+  const { child, exited, lines } = await startCapture(path)
   const output: string[] = []
   lines.on('line', line => output.push(line))
   const acknowledged = "(SELECT confirmed_flush_lsn > $1 FROM pg_replication_slots WHERE slot_name = 'walrus')"
@@ -229,11 +234,98 @@ it('does not start on a re-created slot', async () => {
   await expectRefusal('the slot is at')
 })
 
-it('does not start on another timeline', async () => {
-  await catchUp()
+it('stops without acknowledging a row that changed while the publication was missing', async () => {
+  // This setting would hide the server's warning.
+  await pool.query('ALTER ROLE postgres SET client_min_messages = error')
+  onTestFinished(async () => void (await pool.query('ALTER ROLE postgres RESET client_min_messages')))
+  const { exited, lines } = await startCapture()
+  await once(lines, 'line')
+  await pool.query('DROP PUBLICATION walrus')
+  const { rows } = await pool.query('INSERT INTO orders DEFAULT VALUES RETURNING pg_current_wal_insert_lsn() AS lsn')
+  const isPassed = '(SELECT confirmed_flush_lsn > $1 FROM pg_replication_slots)'
+  expect(await exited).toEqual({ status: 1, stderr: expect.stringContaining('the server omits changes') })
+  await expectRefusal('Publication "walrus" does not exist')
+
+  await pool.query('CREATE PUBLICATION walrus FOR TABLE orders')
+  await insert('published again')
+  await expectRefusal('the server omits changes')
+  expect((await pool.query(`SELECT WHERE ${isPassed}`, [rows[0].lsn])).rowCount).toBe(0)
+})
+
+it('captures a publication whose name has capital letters', async () => {
+  await pool.query('CREATE PUBLICATION "Orders" FOR TABLE orders; DROP PUBLICATION walrus')
+  const edited = program.replace('.js', '-edited.js')
+  writeFileSync(edited, readFileSync(program, 'utf8').replace("PUBLICATION = 'walrus'", "PUBLICATION = 'Orders'"))
+  await catchUp(edited)
+  expect(await expectLogToMatchTable()).toBe(1)
+})
+
+/** Starts a standby that has a copy of the slot. */
+async function startStandby(): Promise<PostgresServer> {
+  const standby = await startPostgres(server)
+  const standbyPool = connect(standby)
+  const isSynced = async () => {
+    // The copy becomes permanent only once the primary's slot has passed the standby's oldest usable position.
+    await pool.query('SELECT pg_log_standby_snapshot()')
+    await standbyPool.query('SELECT pg_sync_replication_slots()')
+    return (await standbyPool.query('SELECT FROM pg_replication_slots WHERE synced AND NOT temporary')).rowCount
+  }
+  const { child, exited } = await startCapture()
+  await vi.waitUntil(isSynced, { timeout: 60_000 })
+  child.kill('SIGKILL')
+  await Promise.all([exited, standbyPool.end()])
+  return standby
+}
+
+/** Replaces the primary for the rest of this file. */
+async function promote(standby: PostgresServer): Promise<void> {
+  await pool.end()
+  server = standby
+  pool = connect(server)
+  await pool.query('SELECT pg_promote()')
+}
+
+it('continues after a switchover, and after another one that it did not see', async () => {
+  const standby = await startStandby()
+  // The standby's slot stays behind this row, so the new primary sends it again.
+  await insert('captured from the old primary')
+  const { exited, lines } = await startCapture()
+  await once(lines, 'line')
+  // A clean shutdown waits until the capture has acknowledged everything.
+  await server.stop('SIGINT')
+  await exited
+  await promote(standby)
+  await insert('second timeline')
   await server.restart(data => writeFileSync(join(data, 'standby.signal'), ''))
   await pool.query('SELECT pg_promote()')
-  await expectRefusal('/2.')
+
+  expect((await catchUp()).filter(line => line.includes('skipped'))).toHaveLength(1)
+  expect(await expectLogToMatchTable()).toBe(3)
+  await using wal = await openWal(directory, { encoding: json<Change>() })
+  expect((await wal.producers()).map(({ id }) => id)).toEqual([expect.stringMatching(/\/3$/)])
+})
+
+it('refuses a failover that lost a stored transaction, also after the new WAL has passed it', async () => {
+  const standby = await startStandby()
+  const standbyPool = connect(standby)
+  await standbyPool.query("ALTER SYSTEM SET primary_conninfo = ''")
+  await standbyPool.query('SELECT pg_reload_conf()')
+  await standbyPool.end()
+  await waitUntil("(SELECT NOT active FROM pg_replication_slots WHERE slot_name = 'standby')")
+  await catchUp()
+  await server.stop()
+  await promote(standby)
+  await writeUnpublished(1_000_000)
+  await insert('new primary')
+  await expectRefusal('forked from')
+})
+
+it('does not start on another cluster', async () => {
+  {
+    await using wal = await openWal(directory, { encoding: json<Change>() })
+    await wal.appendBatch([], { producer: { id: 'postgres/1/1', sequence: 1n } })
+  }
+  await expectRefusal('it was captured from postgres/1/1')
 })
 
 it('refuses a restored snapshot, also after its WAL has passed the position of the log', async () => {

@@ -1,36 +1,40 @@
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { chownSync, existsSync, readdirSync, rmSync } from 'node:fs'
-import { delimiter, join } from 'node:path'
+import { chownSync, existsSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 export interface PostgresServer {
   url: string
   /** Shuts down cleanly, calls `whileStopped` with the data directory, and starts again. */
   restart(whileStopped: (directory: string) => void): Promise<void>
-  stop(): Promise<void>
+  /** SIGINT is a clean shutdown, which sends all WAL to the standbys. The default, SIGQUIT, is like a crash. */
+  stop(signal?: 'SIGINT' | 'SIGQUIT'): Promise<void>
 }
 
-function findBinDirectory(): string {
-  // Debian does not put the server programs on the PATH.
-  const debian = '/usr/lib/postgresql'
-  const installed = existsSync(debian) ? readdirSync(debian).map(version => join(debian, version, 'bin')) : []
-  const found = [...process.env['PATH']!.split(delimiter), ...installed].find(bin => existsSync(join(bin, 'initdb')))
-  if (!found) throw new Error('PostgreSQL is not installed. Run scripts/install-test-tools.sh.')
-  return found
-}
-
-/** Starts a temporary server with logical replication enabled. It listens only on a Unix socket. */
-export async function startPostgres(): Promise<PostgresServer> {
-  const bin = findBinDirectory()
+/** Starts a temporary server with logical replication, or a standby of `primary`. It listens only on a Unix socket. */
+export async function startPostgres(primary?: PostgresServer): Promise<PostgresServer> {
+  const bin = fromRoot('build/tools/conda/postgres/bin')
+  if (!existsSync(bin)) throw new Error('PostgreSQL is not installed. Run scripts/install-test-tools.sh.')
   const directory = tempDirectory('postgres')
   // PostgreSQL does not run as root.
   const user = process.getuid?.() === 0 ? { uid: 65534, gid: 65534 } : undefined
   if (user) chownSync(directory, user.uid, user.gid)
   const options = { ...user, cwd: directory, env: { PATH: process.env['PATH'], PGDATA: directory, LC_ALL: 'C' } }
-  execFileSync(join(bin, 'initdb'), ['--username=postgres', '--auth=trust', '--encoding=UTF8', '--no-sync'], options)
+  const run = (program: string, ...args: string[]) => execFileSync(join(bin, program), [...args, '--no-sync'], options)
+  const standby = ['--write-recovery-conf', '--create-slot', '--slot=standby', '--checkpoint=fast']
+  if (primary) run('pg_basebackup', '--pgdata=.', `--dbname=${primary.url}`, ...standby)
+  else run('initdb', '--username=postgres', '--auth=trust', '--encoding=UTF8')
 
-  const settings = ['--wal_level=logical', '--fsync=off', '--listen_addresses=', '-k', directory]
+  const settings = [
+    '--wal_level=logical',
+    '--hot_standby_feedback=on',
+    '--fsync=off',
+    '--listen_addresses=',
+    '-k',
+    directory,
+  ]
   async function launch() {
     const server = spawn(join(bin, 'postgres'), settings, options)
     const exited = once(server, 'exit')
@@ -56,9 +60,9 @@ export async function startPostgres(): Promise<PostgresServer> {
       whileStopped(directory)
       shutDown = await launch()
     },
-    async stop() {
-      await shutDown('SIGQUIT')
-      rmSync(directory, { recursive: true })
+    async stop(signal = 'SIGQUIT') {
+      await shutDown(signal)
+      rmSync(directory, { recursive: true, force: true })
     },
   }
 }
