@@ -1,6 +1,7 @@
 // Copies a Kafka topic into a log. Kill it at any point and start it again: each record is stored exactly once.
 // @platformatic/kafka needs Node.js 22.22 or later.
-import { randomUUID } from 'node:crypto'
+import { isUtf8 } from 'node:buffer'
+import { createHash, randomUUID } from 'node:crypto'
 import { pipeline } from 'node:stream/promises'
 import { Consumer, ListOffsetTimestamps } from '@platformatic/kafka'
 import { openWal } from 'walrus-wal'
@@ -11,7 +12,7 @@ await using wal = await openWal(directory)
 const consumer = new Consumer({ clientId: 'walrus', groupId: `walrus-${randomUUID()}`, bootstrapBrokers: [broker] })
 
 // Offsets count per partition, and start over in a re-created topic, which has a new id.
-const { id: topicId, partitionsCount } = (await consumer.metadata({ topics: [topic] })).topics.get(topic)!
+const { id: topicId, partitions } = (await consumer.metadata({ topics: [topic] })).topics.get(topic)!
 const producerId = (partition: number) => `${topicId}/${partition}`
 const listOffsets = async (timestamp: bigint) =>
   (await consumer.listOffsets({ topics: [topic], timestamp })).get(topic)!
@@ -36,19 +37,32 @@ const records = await consumer.consume({
   fallbackMode: 'fail',
   autocommit: false,
 })
-// It would also skip records of a re-created topic or a new partition. A restart reads those from their start.
+// It would also skip records of a re-created topic, of a new partition, and of a new leader that has reused offsets.
+// Exit in each case, so that a restart repeats the checks above.
+const epochs = partitions.map(({ leaderEpoch }) => leaderEpoch)
+const changed = () => new Error(`${topic} was re-created, has new partitions or has a new leader. Start again.`)
 consumer.on('client:metadata', ({ topics }) => {
   const now = topics.get(topic)
-  if (now && (now.id !== topicId || now.partitionsCount !== partitionsCount)) {
-    records.destroy(new Error(`${topic} was re-created or has new partitions`))
+  if (now && (now.id !== topicId || now.partitions.some(({ leaderEpoch }, n) => leaderEpoch !== epochs[n]))) {
+    records.destroy(changed())
   }
 })
 
+/** A log key is 1 to 255 bytes of text. Other Kafka keys get a prefix, so that no two become the same. */
+function toKey(key: Buffer): string {
+  const text = key.toString()
+  if (isUtf8(key) && key.length <= 255 && !/^$|^hex:|^sha256:|\p{Cc}/u.test(text)) return text
+  return key.length <= 125 ? `hex:${key.toString('hex')}` : `sha256:${createHash('sha256').update(key).digest('hex')}`
+}
+
 // One chunk is exactly one offset. Never group records by size or timing: a restart would form other groups.
 async function* toChunks() {
-  for await (const { partition, offset, key, value } of records) {
-    const payload = value ? { data: value } : { data: Buffer.alloc(0), headers: { tombstone: 'true' } }
-    const entry = { key: key?.toString() || undefined, ...payload }
+  for await (const { partition, offset, leaderEpoch, key, value } of records) {
+    // A new leader's records can arrive before its metadata.
+    if (leaderEpoch > epochs[partition]!) throw changed()
+    // With the epoch, a restart detects a replaced record even if it has the same key and value.
+    const headers = { leaderEpoch: String(leaderEpoch), ...(!value && { tombstone: 'true' }) }
+    const entry = { key: key && toKey(key), data: value ?? Buffer.alloc(0), headers }
     yield { entries: [entry], producer: { id: producerId(partition), sequence: offset } }
   }
 }

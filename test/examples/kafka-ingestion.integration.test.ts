@@ -1,7 +1,7 @@
 import { spawn } from 'node:child_process'
-import { randomUUID } from 'node:crypto'
+import { createHash, randomUUID } from 'node:crypto'
 import { once } from 'node:events'
-import { rmSync } from 'node:fs'
+import { cpSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { Admin, Producer, stringSerializers } from '@platformatic/kafka'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
@@ -73,8 +73,10 @@ async function send(
   for (const { key, value } of messages) expected[key] = [...(expected[key] ?? []), value]
 }
 
-async function createTopic() {
-  const [created] = await admin.createTopics({ topics: [topic], partitions: 3, replicas: 1 })
+/** Takes the replicas of each partition, with the leader first. */
+async function createTopic(replicas = [[1], [1], [1]]) {
+  const assignments = replicas.map((brokers, partition) => ({ partition, brokers }))
+  const [created] = await admin.createTopics({ topics: [topic], partitions: -1, replicas: -1, assignments })
   // The controller answers before the broker knows the topic.
   await vi.waitFor(async () => expect(await producerId(0)).toBe(`${created!.id}/0`), { timeout: 60_000 })
 }
@@ -239,6 +241,64 @@ it('tells a tombstone from an empty value, and accepts records without a key', a
     ['a', '', 'true'],
     ['a', '', undefined],
     [undefined, 'x', undefined],
-    [undefined, 'y', undefined],
+    ['hex:', 'y', undefined],
   ])
+})
+
+it('keeps binary, long and look-alike keys distinct', async () => {
+  // Java's LongSerializer writes these.
+  const numbers = Array.from({ length: 1000 }, (_, n) => Buffer.from(n.toString(16).padStart(16, '0'), 'hex'))
+  const long = [125, 126, 255, 256, 5000].flatMap(length => [0x61, 0xfe, 0xff].map(byte => Buffer.alloc(length, byte)))
+  const digest = createHash('sha256').update('a'.repeat(256)).digest('hex')
+  const text = ['grün', '\ufffd', 'hex:0000000000000001', `sha256:${digest}`].map(key => Buffer.from(key))
+  const keys = [...text, ...numbers, ...long]
+  const producer = new Producer({ ...clientOptions(), idempotent: true })
+  onTestFinished(() => producer.close())
+  await producer.send({ messages: keys.map(key => ({ topic, partition: 0, key, value: key })) })
+  const bridge = startBridge()
+  await bridge.stored(keys.length)
+  await bridge.kill()
+  const stored = (await readLog()).map(({ key }) => key)
+  expect(new Set(stored).size).toBe(keys.length)
+  expect(stored).toEqual(expect.arrayContaining(['grün', 'a'.repeat(255), 'hex:00000000000003e7', `sha256:${digest}`]))
+})
+
+it('exits at a leader election, and continues after a restart only if the new leader has the stored records', async () => {
+  const leader = await server.addBroker()
+  const sendCopies = (count: number) =>
+    createProducer().send({ messages: Array(count).fill({ topic, partition: 0, value: 'always the same' }) })
+  const partition = async () =>
+    (await admin.metadata({ topics: [topic], forceUpdate: true })).topics.get(topic)!.partitions[0]!
+  topic = randomUUID()
+  await createTopic([[2, 1]])
+  await sendCopies(5)
+  const bridge = startBridge()
+  await bridge.stored(5)
+  const beforeElection = join(directory, '..', `${topic}-backup`)
+  onTestFinished(() => rmSync(beforeElection, { recursive: true, force: true }))
+  await vi.waitUntil(async () => (await partition()).isr.length === 2, { timeout: 60_000 })
+  cpSync(directory, beforeElection, { recursive: true })
+
+  // The follower leaves the in-sync set without offsets 5 to 9, is elected, and gives them to new records.
+  leader.cutOffFollowers()
+  await sendCopies(5)
+  await bridge.stored(10)
+  // Otherwise the bridge could fail on a fetch past the new leader's end.
+  bridge.child.kill('SIGSTOP')
+  leader.shutDown()
+  await vi.waitFor(async () => expect((await partition()).leader).toBe(1), { timeout: 60_000 })
+  await sendCopies(10)
+  bridge.child.kill('SIGCONT')
+  expect(await bridge.exited).toEqual({ status: 1, stderr: expect.stringContaining('new leader') })
+  expect(await readLog()).toHaveLength(10)
+  await expectToFailTwice('WAL_MISMATCH')
+
+  // For a log that ends at offset 4, the election lost nothing.
+  rmSync(directory, { recursive: true })
+  cpSync(beforeElection, directory, { recursive: true })
+  await (await openWal(directory)).close()
+  const restarted = startBridge()
+  await restarted.stored(15)
+  await restarted.kill()
+  expect(await readLog()).toHaveLength(15)
 })
