@@ -27,6 +27,6 @@ it('keeps a snapshot and reports the gap if the head is truncated past its epoch
   const wal = await openWriter(nats.nc, name)
   await fill(wal, 3)
   await wal.truncateBefore(5)
-  expect(await store.prune(wal)).toEqual([])
+  expect(await store.prune(wal)).toEqual({ deleted: [], retainFrom: 3 })
   expect(await walError(store.load(wal), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
 })
