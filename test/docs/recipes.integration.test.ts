@@ -22,14 +22,6 @@ const drivers = {
     }
     console.log(await balance('a'))
     await wal.close()`,
-  Snapshots: `
-    while (wal.lastIndex < count * 300) {
-      await retry(() => wal.appendBatch(Array(300).fill({ item: 'a', change: 1 })))
-      await loadStock()
-      killPoint()
-    }
-    console.log((await loadStock()).get('a') / 300)
-    await wal.close()`,
   'Exactly-once view': `
     // This SQLite build leaves its lock after a kill, and recovers only in WAL mode.
     fs.mkdirSync('db', { recursive: true })
@@ -115,13 +107,13 @@ const harness = `
     },
   })`
 
-function setup(recipe: keyof typeof drivers) {
+function setup(recipe: keyof typeof drivers, driver = drivers[recipe]) {
   // Inside the repository, so that 'walrus-wal' and SQLite resolve.
   mkdirSync(fromRoot('build'), { recursive: true })
   const cwd = mkdtempSync(fromRoot('build/recipe-'))
   onTestFinished(() => rmSync(cwd, { recursive: true }))
   const [, source] = /```ts\n(.*?)\/\/ Usage/s.exec(sections.find(section => section.startsWith(recipe))!)!
-  const { code } = transformSync('recipe.ts', source!.replace("'walrus-wal'", "'./harness.mjs'") + drivers[recipe])
+  const { code } = transformSync('recipe.ts', source!.replace("'walrus-wal'", "'./harness.mjs'") + driver)
   writeFileSync(join(cwd, 'recipe.mjs'), code)
   writeFileSync(join(cwd, 'harness.mjs'), harness)
   const run = async (count: number, fault = 'none') => {
@@ -176,4 +168,24 @@ it('gives new outbox messages new ids after a restore', async () => {
 it('redelivers the jobs that a shutdown deadline interrupted', async () => {
   const { run } = setup('Graceful shutdown')
   expect([await run(20, 'deadline'), await run(20)]).toEqual([5, 20])
+})
+
+it('imports each line once across a rotation, whatever the first bytes of a file are', async () => {
+  const driver = `
+    const orders = (...ids) => ids.map(id => '{"id":' + id + ',"customer":"ada"}\\n').join('')
+    for (const start of ['', '{"id":0,"cust']) {
+      fs.writeFileSync('current', start)
+      await importFile('current')
+    }
+    fs.writeFileSync('current', '\\n' + orders(0, 1))
+    await importFile('current')
+    fs.appendFileSync('current', orders(2))
+    fs.renameSync('current', 'rotated')
+    fs.writeFileSync('current', '\\ufeff\\n' + orders(3, 4) + 'invalid\\n')
+    await importFile('rotated')
+    if ((await importFile('current').catch(error => error.line)) !== 4) throw new Error('expected an invalid line')
+    fs.writeFileSync('current', orders(3, 4, 5))
+    for (const path of ['current', 'rotated', 'current']) await importFile(path)
+    await printIfSequential(wal, data => data.id)`
+  expect(await setup('From a file', driver).run(0)).toBe(6)
 })

@@ -29,8 +29,10 @@ it.each(examples.filter(name => !needServer.includes(name)))('%s passes its own 
   expect(ended, output).toBe(0)
 })
 
-it('prints the tested Kafka example unchanged in the guide', () => {
-  const example = readFileSync(fromRoot('examples/11-kafka-ingestion.ts'), 'utf8')
-  const guide = readFileSync(fromRoot('docs/guides/exactly-once-ingestion.md'), 'utf8')
-  expect(guide).toContain(example.slice(example.indexOf('import ')))
+it.each([
+  ['11-kafka-ingestion.ts', 'exactly-once-ingestion.md'],
+  ['key-value-store.ts', 'durable-in-memory-state.md'],
+])('prints the tested %s unchanged in %s', (file, page) => {
+  const example = readFileSync(fromRoot('examples', file), 'utf8')
+  expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
 })
