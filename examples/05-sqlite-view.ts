@@ -1,9 +1,9 @@
 // A read model in SQLite that applies each entry exactly once, because it stores the consumer's position in the same
-// transaction as the data.
+// transaction as the data. Needs Node.js 22.16 or later for node:sqlite.
 import assert from 'node:assert/strict'
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
-import sqlite from 'node-sqlite3-wasm'
+import { DatabaseSync } from 'node:sqlite'
 import { json, openWal } from 'walrus-wal'
 import { isChild, report, runUntilKilled, tempDirectory } from './demo.js'
 
@@ -11,13 +11,9 @@ type Sale = { product: string; quantity: number }
 
 const openSales = (directory: string) => openWal(join(directory, 'log'), { encoding: json<Sale>() })
 
-function openDatabase(path: string): sqlite.Database {
-  // This SQLite build leaves its lock directory after a crash. Removing it is safe while we hold the log's lock.
-  rmSync(`${path}.lock`, { recursive: true, force: true })
-  const db = new sqlite.Database(path)
-  // It also needs WAL mode to roll back after a crash. See findings/sqlite-wasm-half-a-transaction.sh.
+function openDatabase(path: string): DatabaseSync {
+  const db = new DatabaseSync(path)
   db.exec(`
-    PRAGMA locking_mode = EXCLUSIVE;
     PRAGMA journal_mode = WAL;
     CREATE TABLE IF NOT EXISTS sold (product TEXT PRIMARY KEY, quantity INTEGER NOT NULL);
     CREATE TABLE IF NOT EXISTS progress (id INTEGER PRIMARY KEY, position TEXT NOT NULL)`)
@@ -31,19 +27,22 @@ async function updateView(directory: string): Promise<Sale[]> {
   try {
     // Always seek: the consumer's own checkpoint can lag the database, or be ahead of a recreated one.
     const consumer = wal.consumer('sold')
-    const progress = db.get('SELECT position FROM progress') as { position: string } | null
+    const progress = db.prepare('SELECT position FROM progress').get() as { position: string } | undefined
     consumer.seek(progress ?? 1)
 
-    const upsert = 'INSERT INTO sold VALUES (?, ?) ON CONFLICT DO UPDATE SET quantity = quantity + excluded.quantity'
+    const add = db.prepare(
+      'INSERT INTO sold VALUES (?, ?) ON CONFLICT DO UPDATE SET quantity = quantity + excluded.quantity',
+    )
+    const setProgress = db.prepare('REPLACE INTO progress VALUES (1, ?)')
     const running = consumer.run(
       entries => {
         db.exec('BEGIN')
         try {
-          for (const { data } of entries) db.run(upsert, [data.product, data.quantity])
-          db.run('REPLACE INTO progress VALUES (1, ?)', [entries.position])
+          for (const { data } of entries) add.run(data.product, data.quantity)
+          setProgress.run(entries.position)
           db.exec('COMMIT')
         } finally {
-          if (db.inTransaction) db.exec('ROLLBACK')
+          if (db.isTransaction) db.exec('ROLLBACK')
         }
         report(entries.lastIndex)
       },
@@ -51,7 +50,11 @@ async function updateView(directory: string): Promise<Sale[]> {
     )
     await Promise.race([consumer.waitForCaughtUp(), running])
     await consumer.drain()
-    return db.all('SELECT * FROM sold ORDER BY product') as Sale[]
+    // The rows have no prototype, so they would not equal plain objects.
+    return db
+      .prepare('SELECT * FROM sold ORDER BY product')
+      .all()
+      .map(row => ({ ...row }) as Sale)
   } finally {
     db.close()
   }

@@ -23,11 +23,8 @@ const drivers = {
     console.log(await balance('a'))
     await wal.close()`,
   'Exactly-once view': `
-    // This SQLite build leaves its lock after a kill, and recovers only in WAL mode.
     fs.mkdirSync('db', { recursive: true })
-    fs.rmSync('db/view.lock', { recursive: true, force: true })
-    const db = new sqlite.Database('db/view')
-    db.exec('PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL')
+    const db = new DatabaseSync('db/view')
     const exec = db.exec.bind(db)
     db.exec = sql => {
       exec(sql)
@@ -40,7 +37,7 @@ const drivers = {
       await consumer.waitForCaughtUp()
     }
     await consumer.waitForCaughtUp()
-    console.log(db.get('SELECT quantity FROM sold').quantity)
+    console.log(db.prepare('SELECT quantity FROM sold').get().quantity)
     await wal.close()
     db.close()`,
   Outbox: `
@@ -108,7 +105,7 @@ const harness = `
   })`
 
 function setup(recipe: keyof typeof drivers, driver = drivers[recipe]) {
-  // Inside the repository, so that 'walrus-wal' and SQLite resolve.
+  // Inside the repository, so that 'walrus-wal' resolves.
   mkdirSync(fromRoot('build'), { recursive: true })
   const cwd = mkdtempSync(fromRoot('build/recipe-'))
   onTestFinished(() => rmSync(cwd, { recursive: true }))
@@ -117,7 +114,10 @@ function setup(recipe: keyof typeof drivers, driver = drivers[recipe]) {
   writeFileSync(join(cwd, 'recipe.mjs'), code)
   writeFileSync(join(cwd, 'harness.mjs'), harness)
   const run = async (count: number, fault = 'none') => {
-    const { ended, output } = await runNode(['recipe.mjs', String(count), fault], { cwd, timeoutMs: 60_000 })
+    const { ended, output } = await runNode(['--no-warnings', 'recipe.mjs', String(count), fault], {
+      cwd,
+      timeoutMs: 60_000,
+    })
     expect(ended, output).toBe(fault === 'kill' ? 'SIGKILL' : 0)
     return Number(output)
   }

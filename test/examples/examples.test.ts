@@ -1,6 +1,7 @@
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, expect, it } from 'vitest'
+import { HAS_SQLITE } from '../helpers/platform.js'
 import { runNodeInTempDir } from '../helpers/process.js'
 import { fromRoot } from '../helpers/project.js'
 import { compileExamples } from './compile.js'
@@ -24,7 +25,8 @@ it('lists every example in the README', () => {
   expect(examples.filter(name => !readme.includes(`(${name})`))).toEqual([])
 })
 
-it.each(examples.filter(name => !needServer.includes(name)))('%s passes its own assertions', async name => {
+const runnable = examples.filter(name => !needServer.includes(name) && (HAS_SQLITE || !name.includes('sqlite')))
+it.each(runnable)('%s passes its own assertions', async name => {
   const { ended, output } = await runNodeInTempDir([join(compiled, name.replace(/\.ts$/, '.js'))], 100_000)
   expect(ended, output).toBe(0)
 })

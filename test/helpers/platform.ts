@@ -5,6 +5,8 @@ import { tempDirectory } from './temp-directory.js'
 
 export const IS_LINUX = process.platform === 'linux'
 export const IS_WINDOWS = process.platform === 'win32'
+/** The samples need `node:sqlite` with `isTransaction`, which Node.js 22.16 added. */
+export const HAS_SQLITE = process.versions.node.localeCompare('22.16', 'en', { numeric: true }) >= 0
 
 /** Matches an error with this code. Windows reports the same failures with other codes, so any code matches there. */
 export function posixError(code: string): { code: string } {
