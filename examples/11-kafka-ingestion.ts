@@ -61,7 +61,7 @@ async function* toChunks() {
     // A new leader's records can arrive before its metadata.
     if (leaderEpoch > epochs[partition]!) throw changed()
     // With the epoch, a restart detects a replaced record even if it has the same key and value.
-    const headers = { leaderEpoch: String(leaderEpoch), ...(!value && { tombstone: 'true' }) }
+    const headers = { leaderEpoch: String(leaderEpoch), ...(value ? {} : { tombstone: 'true' }) }
     const entry = { key: key && toKey(key), data: value ?? Buffer.alloc(0), headers }
     yield { entries: [entry], producer: { id: producerId(partition), sequence: offset } }
   }

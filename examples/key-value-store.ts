@@ -21,15 +21,16 @@ export async function openStore(directory: string) {
     else state.set(key, value)
     applied = index
   }
-  async function checkpointIfDue() {
-    if (changedBytes < Math.max(snapshotBytes / 2, 1 << 20)) return
+  async function checkpoint() {
     changedBytes = 0
     snapshotBytes = (await snapshots.save(wal, applied, state)).bytes
     await wal.truncateBefore((await snapshots.prune(wal)).retainFrom)
   }
   async function write(change: Change) {
     apply(change, await wal.append(change))
-    queue = queue.then(checkpointIfDue).catch(error => console.error('checkpoint failed:', error))
+    if (changedBytes < Math.max(snapshotBytes / 2, 1 << 20)) return
+    changedBytes = -Infinity // Queues no other checkpoint until this one starts.
+    queue = queue.then(checkpoint).catch(error => console.error('checkpoint failed:', error))
   }
   async function recover() {
     for await (const { data, index } of wal.replay(applied + 1)) apply(data, index)

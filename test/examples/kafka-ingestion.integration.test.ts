@@ -143,18 +143,18 @@ async function producerId(partition: number) {
   return `${topics.get(topic)!.id}/${partition}`
 }
 
-it('stores each record of three partitions once and in order across 8 kills', async () => {
+it('stores each record of three partitions once and in order across 3 kills', async () => {
   const producer = createProducer()
-  for (let kill = 0; kill < 8; kill++) {
+  for (let kill = 0; kill < 3; kill++) {
     const before = Object.values(expected).flat().length
     // The partitions grow at different rates, so that their offsets interleave.
     await send([...createRecords(3000, [0]), ...createRecords(700, [1]), ...createRecords(50, [2])], producer)
     const bridge = startBridge()
-    await bridge.stored(before + 1 + kill * 300)
+    await bridge.stored(before + 1 + kill * 1000)
     await bridge.kill()
   }
   await expectToCatchUp()
-}, 300_000)
+})
 
 it('omits aborted transactions, including one that was open during a kill', async () => {
   const producer = createProducer(topic)

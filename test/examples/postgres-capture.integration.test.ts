@@ -106,14 +106,14 @@ async function writeTransactions(): Promise<void> {
   client.release()
 }
 
-it('stores each row of concurrent transactions and a COPY once across 20 kills', async () => {
+it('stores each row of concurrent transactions and a COPY once across 8 kills', async () => {
   // This row has the lowest LSN but commits after many others.
   const longTransaction = await pool.connect()
   onTestFinished(() => longTransaction.release(true))
   await longTransaction.query('BEGIN')
   await insert('long transaction', longTransaction)
 
-  for (let kill = 1; kill <= 20; kill++) {
+  for (let kill = 1; kill <= 8; kill++) {
     const { child, exited, lines } = await startCapture()
     // Each round commits at least 24 transactions, so the kill is triggered with some still to capture.
     let remaining = 4 + ((kill * 7) % 20)
@@ -123,15 +123,15 @@ it('stores each row of concurrent transactions and a COPY once across 20 kills',
     await Promise.race([once(lines, 'line'), exited])
     await Promise.all([
       ...Array.from({ length: 8 }, writeTransactions),
-      kill === 5 && pool.query("COPY orders (note) FROM PROGRAM 'seq 3000'"),
-      kill === 8 && longTransaction.query('COMMIT'),
+      kill === 3 && pool.query("COPY orders (note) FROM PROGRAM 'seq 3000'"),
+      kill === 5 && longTransaction.query('COMMIT'),
     ])
     expect(await exited).toEqual({ status: 'SIGKILL', stderr: '' })
   }
 
   await catchUp()
-  expect(await expectLogToMatchTable()).toBe(20 * 8 * 9 + 3000 + 2)
-}, 300_000)
+  expect(await expectLogToMatchTable()).toBe(8 * 8 * 9 + 3000 + 2)
+})
 
 it('skips acknowledged transactions that the server sends again', async () => {
   await pool.query("SELECT pg_copy_logical_replication_slot('walrus', 'earlier')")

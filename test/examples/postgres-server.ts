@@ -26,6 +26,8 @@ export async function startPostgres(primary?: PostgresServer): Promise<PostgresS
   const standby = ['--write-recovery-conf', '--create-slot', '--slot=standby', '--checkpoint=fast']
   if (primary) run('pg_basebackup', '--pgdata=.', `--dbname=${primary.url}`, ...standby)
   else run('initdb', '--username=postgres', '--auth=trust', '--encoding=UTF8')
+  // The socket is in the data directory, so a base backup includes the primary's lock on it.
+  rmSync(join(directory, '.s.PGSQL.5432.lock'), { force: true })
 
   const settings = [
     '--wal_level=logical',
