@@ -22,7 +22,8 @@ export async function startPostgres(primary?: PostgresServer): Promise<PostgresS
   const user = process.getuid?.() === 0 ? { uid: 65534, gid: 65534 } : undefined
   if (user) chownSync(directory, user.uid, user.gid)
   const options = { ...user, cwd: directory, env: { PATH: process.env['PATH'], PGDATA: directory, LC_ALL: 'C' } }
-  const run = (program: string, ...args: string[]) => execFileSync(join(bin, program), [...args, '--no-sync'], options)
+  const run = (program: string, ...args: string[]) =>
+    execFileSync(join(bin, program), [...args, '--no-sync'], { ...options, stdio: 'pipe' })
   const standby = ['--write-recovery-conf', '--create-slot', '--slot=standby', '--checkpoint=fast']
   if (primary) run('pg_basebackup', '--pgdata=.', `--dbname=${primary.url}`, ...standby)
   else run('initdb', '--username=postgres', '--auth=trust', '--encoding=UTF8')
