@@ -172,6 +172,7 @@ it('redelivers the jobs that a shutdown deadline interrupted', async () => {
 
 it('imports each line once across a rotation, whatever the first bytes of a file are', async () => {
   const driver = `
+    console.warn = () => {}
     const orders = (...ids) => ids.map(id => '{"id":' + id + ',"customer":"ada"}\\n').join('')
     for (const start of ['', '{"id":0,"cust']) {
       fs.writeFileSync('current', start)
