@@ -11,6 +11,7 @@ import type {
   StoredCheckpoint,
 } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
+import type { Logger } from '../core/types.js'
 import { monotonic } from '../util/timers.js'
 import {
   conflictingSequence,
@@ -45,6 +46,7 @@ export class JetStreamCheckpoints implements SharedCheckpointStore {
   writerRevision: number | undefined
   readonly #session: Session
   readonly #logConfig: StreamConfig
+  readonly #logger: Logger | undefined
   readonly #buckets: Kvm
   readonly #bucketName: string
   readonly #stream: string
@@ -65,7 +67,8 @@ export class JetStreamCheckpoints implements SharedCheckpointStore {
   /** Monotonic time at which the last refresh ended. Infinity during one. */
   #refreshedAt = Infinity
 
-  constructor(session: Session, logConfig: StreamConfig) {
+  constructor(session: Session, logConfig: StreamConfig, logger: Logger | undefined) {
+    this.#logger = logger
     this.#session = session
     this.#logConfig = logConfig
     this.#buckets = new Kvm(session.manager.jetstream())
@@ -120,8 +123,7 @@ export class JetStreamCheckpoints implements SharedCheckpointStore {
       const known = [...this.#cache.keys()]
       const info = await this.#session.findStream(this.#stream)
       if (info === undefined) return
-      validateBucket(info.config)
-      this.#bucketConfig = info.config
+      this.#useBucket(info.config)
       const state = `${info.created} ${info.state.last_seq} ${info.state.last_ts} ${info.state.messages}`
       if (state === this.#refreshed.state && (this.#refreshed.exact || !exact)) return
       // A larger response would not cross a leaf node connection. The bucket's size bounds that of its listing.
@@ -374,8 +376,16 @@ export class JetStreamCheckpoints implements SharedCheckpointStore {
         if (!needsOtherSize || maxBytes === BUCKET_SIZES.at(-1)) throw error
       }
     }
-    const { config } = await this.#session.streamInfo(this.#stream)
+    this.#useBucket((await this.#session.streamInfo(this.#stream)).config)
+  }
+
+  #useBucket(config: StreamConfig): void {
     validateBucket(config)
+    const [replicas, streamReplicas] = [config.num_replicas, this.#logConfig.num_replicas]
+    if (replicas < streamReplicas && replicas !== this.#bucketConfig?.num_replicas) {
+      const fields = { log: this.#session.name, bucket: this.#bucketName, replicas, streamReplicas }
+      this.#logger?.warn(fields, 'checkpoint bucket has fewer replicas than the stream')
+    }
     this.#bucketConfig = config
   }
 

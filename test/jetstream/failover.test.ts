@@ -2,10 +2,14 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/transport-node'
 import { describe, expect, it, onTestFinished } from 'vitest'
+import { json } from '../../src/index.js'
+import { followJetStreamWal, openJetStreamWal } from '../../src/jetstream/index.js'
 import { range } from '../contract/fixture.js'
+import { assertBuildIsFresh } from '../helpers/project.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { walError } from '../helpers/waiting.js'
 import { NatsCluster } from './cluster.js'
+import { extractProgram, Program } from './guide-programs.js'
 import { eventually, openWriter, storedData } from './helpers.js'
 import { Load } from './load.js'
 
@@ -24,9 +28,9 @@ async function startCluster(isolated: boolean) {
   return { cluster, connection: await cluster.connect() }
 }
 
-async function findLeader(connection: NatsConnection): Promise<string> {
+async function findLeader(connection: NatsConnection, stream = 'WAL_log'): Promise<string> {
   const { streams } = await jetstreamManager(connection, { checkAPI: false })
-  return eventually(async () => (await streams.info('WAL_log').catch(() => undefined))?.cluster?.leader)
+  return eventually(async () => (await streams.info(stream).catch(() => undefined))?.cluster?.leader)
 }
 
 it('loses, duplicates and reorders nothing while servers are killed, with retention and truncation active', {
@@ -91,4 +95,50 @@ if (IS_SOAK)
       await wal.append('after')
       expect(await storedData(connection, 'log')).toEqual(['before', 'new', 'after'])
     })
+  })
+
+const APPEND_LOOP = `
+for (let n = 0; ; n++) {
+  const data = process.pid + ':' + n
+  console.log(await payments.append(data, { key: 'k' }), data)
+  await new Promise(resolve => setTimeout(resolve, 50))
+}`
+
+// Unlike a killed process, a lost machine sends no FIN or RST. Its links only drop packets.
+if (IS_SOAK)
+  it.each(['the writer', 'its server', 'both'])("continues with the guide's settings after losing %s", async lost => {
+    assertBuildIsFresh()
+    const cluster = await NatsCluster.start({ isolated: true, clients: ['w1', 'w2'] })
+    onTestFinished(() => cluster.remove())
+    const networks = cluster.networks!
+    const setup = await cluster.connect()
+    await (await openJetStreamWal(setup, 'payments', { encoding: json(), durability: 'disk' })).close()
+    // The worst case: both hosts are connected to the stream's leader. They learn of the other servers from it.
+    const leader = await findLeader(setup, 'WAL_payments')
+    await setup.close()
+    const code = extractProgram('standby.mjs')
+      .replace(/const servers = .*/, `const servers = '127.0.0.1:${4222 + cluster.names.indexOf(leader)}'`)
+      .replace(/await payments\.consumer.*/, `payments.consumer('ledger').run(() => {})${APPEND_LOOP}`)
+    const start = (host: string) => new Program(cluster.rewriteAddresses(code), networks.commandPrefix(host))
+    const writer = start('w1')
+    await eventually(() => writer.lines.length > 0)
+    const standby = start('w2')
+    await sleep(3000 + 2000 * Math.random())
+    expect(standby.lines).toEqual([])
+
+    const machines = [...(lost === 'its server' ? [] : ['w1']), ...(lost === 'the writer' ? [] : [leader])]
+    const lostAt = performance.now()
+    for (const name of machines) for (const link of ['clients', 'servers'] as const) networks.set(name, link, 'down')
+    await sleep(1000) // Acknowledgments that were already on their way do not count.
+    const acknowledged = () => [...writer.lines, ...standby.lines]
+    const before = acknowledged().length
+    await eventually(() => acknowledged().length > before)
+    console.log(`Lost ${lost}: next append acknowledged after ${Math.round(performance.now() - lostAt)} ms`)
+
+    await Promise.all([writer.kill(), standby.kill()])
+    const connection = await cluster.connect(cluster.names.find(name => name !== leader))
+    const log = await followJetStreamWal(connection, 'payments', { encoding: json() })
+    const stored = (await log.replay().toArray()).map(({ index, data }) => `${index} ${data}`)
+    await log.close()
+    expect(stored).toEqual(expect.arrayContaining(acknowledged()))
   })

@@ -1,21 +1,10 @@
-import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { execFileSync } from 'node:child_process'
 import { setTimeout } from 'node:timers/promises'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { assertBuildIsFresh, fromRoot, projectRoot } from '../helpers/project.js'
+import { assertBuildIsFresh, projectRoot } from '../helpers/project.js'
 import { NatsCluster } from './cluster.js'
+import { extractProgram, Program, page } from './guide-programs.js'
 import { eventually } from './helpers.js'
-import { killProcess } from './server.js'
-
-const page = readFileSync(fromRoot('docs/guides/jetstream.md'), 'utf8')
-
-/** Extracts the code block that follows a file name in the guide. */
-function extractProgram(name: string): string {
-  const code = page.split(`\`${name}\``)[1]?.match(/```ts no-run\n(.*?)```/s)?.[1]
-  if (code === undefined) throw new Error(`docs/guides/jetstream.md has no program ${name}`)
-  return code
-}
 
 describe('the quick start of the JetStream guide', () => {
   beforeAll(assertBuildIsFresh)
@@ -29,15 +18,7 @@ describe('the quick start of the JetStream guide', () => {
   it('keeps its tail running through a server kill and a writer restart', async () => {
     const cluster = await NatsCluster.start({ running: false })
     onTestFinished(() => cluster.remove())
-    // Inside the project, so that the programs find the package by its name.
-    mkdirSync(fromRoot('build'), { recursive: true })
-    const directory = mkdtempSync(fromRoot('build/first-steps-'))
-    onTestFinished(() => rmSync(directory, { recursive: true }))
-    const start = (name: string) => {
-      const path = join(directory, name)
-      writeFileSync(path, cluster.rewriteAddresses(extractProgram(name)))
-      return new Program(path)
-    }
+    const start = (name: string) => new Program(cluster.rewriteAddresses(extractProgram(name)))
     // The program must also work if it starts before the servers.
     const writer = start('write.mjs')
     await setTimeout(1000)
@@ -58,26 +39,3 @@ describe('the quick start of the JetStream guide', () => {
     expect(indexes).toEqual(indexes.map((_, i) => i + 1))
   })
 })
-
-/** A child process that is killed when the test ends. */
-class Program {
-  readonly #child: ChildProcess
-  #output = ''
-
-  constructor(path: string) {
-    this.#child = spawn(process.execPath, [path], { stdio: ['ignore', 'pipe', 'inherit'] })
-    this.#child.stdout!.setEncoding('utf8').on('data', (text: string) => {
-      this.#output += text
-    })
-    onTestFinished(() => this.kill())
-  }
-
-  /** The complete lines printed so far. */
-  get lines(): string[] {
-    return this.#output.split('\n').slice(0, -1)
-  }
-
-  kill(): Promise<void> {
-    return killProcess(this.#child)
-  }
-}

@@ -96,15 +96,18 @@ it('keeps waiting for a writer that it cannot reach but that still appends', asy
   expect([standby.wal, old.status]).toEqual([undefined, 'open'])
 })
 
-it('keeps waiting for a frozen writer', async () => {
+it('replaces a silent writer after reconnectGraceMs, but never without a grace period', async () => {
   const name = uniqueName()
   const [crashed, frozen] = [await nats.server.connect(), await nats.server.connect()]
   await openWriter(crashed, name)
   frozen.subscribe(`wal.${name}.>`)
   await Promise.all([crashed.drain(), frozen.flush()])
-  const standby = startStandby(name, { reconnectGraceMs: 1, requestTimeoutMs: 300 })
-  await standby.checked(4)
-  expect(standby.wal).toBeUndefined()
+  const options = { reconnectGraceMs: 1, requestTimeoutMs: 500 }
+  await walError(startStandby(name, { ...options, lockTimeoutMs: 0 }).opening, 'WAL_LOCKED')
+  const patient = startStandby(name, { ...options, reconnectGraceMs: 1e9 })
+  await patient.checked(2)
+  expect(patient.wal).toBeUndefined()
+  expect(await (await startStandby(name, options).opening).append('a')).toBe(1)
 })
 
 it('lets one standby win, and the others wait for it', async () => {
