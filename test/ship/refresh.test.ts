@@ -1,5 +1,7 @@
 import { readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
+import { writeFully } from '../../src/file-system/transfer.js'
+import { health } from '../../src/index.js'
 import { directoryStore, pruneArchive, shipWal, verifyArchive } from '../../src/ship/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
@@ -70,6 +72,45 @@ describe('retention.refreshMs', () => {
     expect((await pruneArchive(store, { maxAgeMs: 1 })).objects).toBeGreaterThan(3)
     expect(await verifyArchive(store, { full: true })).toMatchObject({ ok: true })
     await expectSameLog(await fixture.restored(), wal)
+  })
+
+  it.each(['sealed', 'active'])('keeps the archived copy of a corrupt %s segment and ships on', async kind => {
+    const { fixture, wal, shipper, store } = await shippedLog({}, options)
+    for (let i = 0; i < 4; i++) await fill(wal, 1, 40_000)
+    if (kind === 'sealed') await wal.rotate()
+    await shipper.flush()
+    const entries = await readAll(wal)
+    const file = await fixture.fs.open(wal.segments()[0]!.path, 'write')
+    const setByte = (value: string) => writeFully(file, Buffer.from(value), 150_000)
+    const expectRestorable = async () => {
+      const restored = await readAll(await fixture.restored())
+      expect([restored.slice(0, 4), restored.length]).toEqual([entries, wal.lastIndex])
+      expect(await verifyArchive(store, { full: true })).toMatchObject({ ok: true })
+    }
+    await setByte('!')
+    fixture.clock.advance(DAY_MS)
+    // Enough objects for compaction to merge the abandoned ones.
+    await shipEach(wal, shipper, 40)
+    expect(health(wal).reasons).toEqual([expect.stringContaining('a refresh has failed')])
+    expect(shipper.stats()).toMatchObject({ status: 'shipping', lastError: { code: 'WAL_CORRUPT' } })
+    await shipper.close()
+    await pruneArchive(store, { maxAgeMs: 1 })
+    await expectRestorable()
+
+    const withoutRefresh = await fixture.ship(wal, { objectMaxBytes: options.objectMaxBytes })
+    await shipEach(wal, withoutRefresh, 1)
+    await withoutRefresh.close()
+    await expectRestorable()
+
+    const next = await fixture.ship(wal, options)
+    await shipEach(wal, next, 1)
+    expect(health(wal).ok).toBe(false)
+    await setByte('x').finally(() => file.close())
+    fixture.clock.advance(60_000)
+    await shipEach(wal, next, 2)
+    expect(health(wal).reasons).toEqual([])
+    await pruneArchive(store, { maxAgeMs: 1 })
+    await expectRestorable()
   })
 
   it('keeps deleted entries restorable by index if their segment was truncated', async () => {
