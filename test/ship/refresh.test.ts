@@ -183,6 +183,36 @@ describe('retention.refreshMs', () => {
     expect(renames).toBe(4)
     await expectSameLog(await fixture.open({ directory: '/replica' }, fs), wal)
   })
+
+  it.each([
+    ['a refresh', 0],
+    ['a refresh and the deletion of most segments', 6],
+    ['the deletion of every segment', 9],
+  ])('lets a replica that missed %s catch up with one spare segment, also after a crash', async (_, replaced) => {
+    const { fixture, wal, shipper } = await shippedLog({}, options)
+    const grow = async (segments: number) => {
+      for (let i = 0; i < segments; i++) await wal.rotate().then(() => fill(wal, 1, 40_000))
+    }
+    await grow(8)
+    await shipper.flush()
+    const fs = new SimulatedFileSystem()
+    await (await fixture.replicate('/replica', fixture.connect(), fs)).close()
+    fs.setCapacity(fs.usedBytes + 1.5 * wal.segments()[0]!.bytes)
+    await grow(replaced)
+    await wal.truncateBefore(replaced + 1)
+    fixture.clock.advance(DAY_MS)
+    await shipper.close()
+    const images: SimulatedFileSystem[] = []
+    fs.onOperation = ({ kind }) => {
+      if (kind === 'rename' || kind === 'unlink') images.push(fs.crashImage({ seed: images.length }))
+    }
+    await (await fixture.replicate('/replica', fixture.connect(), fs)).close()
+    fs.onOperation = undefined
+    for (const image of [fs, ...images]) {
+      await (await fixture.replicate('/replica', fixture.connect(), image)).close()
+      await expectSameLog(await fixture.open({ directory: '/replica', reserveBytes: 0 }, image), wal)
+    }
+  })
 })
 
 describe('directoryStore', () => {
