@@ -4,7 +4,7 @@
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
 import { once } from 'node:events'
-import { cpSync, mkdtempSync, rmSync } from 'node:fs'
+import { cpSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout } from 'node:timers/promises'
@@ -125,6 +125,7 @@ async function throughput() {
   const wal = await openWal(join(root, 'log'))
   const batch = Array(1024).fill(Buffer.alloc(1024, 1))
   for (let i = 0; i < 256; i++) await wal.appendBatch(batch)
+  mkdirSync(join(root, 'archive'))
   const store = directoryStore(join(root, 'archive'))
   await measure('256 MiB, file copy without fsync', () =>
     cpSync(wal.directory, join(root, 'copy'), { recursive: true }),
@@ -136,6 +137,7 @@ async function throughput() {
 
 /** Time from an acknowledged append until the entry is durable in a replica. */
 async function replica() {
+  mkdirSync(join(root, 'replicated'))
   const store = directoryStore(join(root, 'replicated'))
   const wal = await openWal(join(root, 'primary'))
   const shipper = await shipWal(wal, store, { intervalMs: 200 })

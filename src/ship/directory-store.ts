@@ -13,8 +13,8 @@ import { StoreError } from './store.js'
 
 /**
  * Stores an archive in a directory, typically on another disk or a network file system. Objects are fsynced before they
- * count as shipped. The directory is created if needed, but its parent must exist, so that an unmounted volume is not
- * mistaken for an empty archive.
+ * count as shipped. The directory must exist, so that an absent volume is not mistaken for a new archive. Use a
+ * subdirectory of the volume, because its mount point always exists.
  */
 export function directoryStore(path: string): ArchiveStore {
   checkArgument('directoryStore()', 'path', path, rules.directory)
@@ -31,6 +31,7 @@ class DirectoryStore implements ArchiveStore {
   readonly isExclusive = true
   readonly releasesBuffer = true
   readonly #fs: FileSystem
+  /** Folders whose names are durable. If one disappears, so has the volume. */
   readonly #knownDirectories = new Set<string>()
   /** By folder, as of its last listing. */
   readonly #temporaryFiles = new Map<string, string[]>()
@@ -93,6 +94,7 @@ class DirectoryStore implements ArchiveStore {
       for (const temporary of this.#temporaryFiles.get(folderOf(name))?.splice(0) ?? [])
         await removeIfExists(this.#fs, this.#path(folderOf(name) + temporary))
       await removeIfExists(this.#fs, this.#path(name))
+      await this.#assertMounted()
     })
   }
 
@@ -100,9 +102,10 @@ class DirectoryStore implements ArchiveStore {
     return this.#request(`listing ${prefix}`, async () => {
       signal?.throwIfAborted()
       const folder = folderOf(prefix)
-      const names = await this.#fs.list(this.#path(folder)).catch(error => {
-        if (isMissing(error)) return []
-        throw error
+      const names = await this.#fs.list(this.#path(folder)).catch(async error => {
+        if (!isMissing(error)) throw error
+        await this.#assertMounted()
+        return []
       })
       this.#temporaryFiles.set(
         folder,
@@ -126,9 +129,15 @@ class DirectoryStore implements ArchiveStore {
 
   /** Distinguishes a missing object from an unmounted volume. */
   async #assertMounted(): Promise<undefined> {
-    if ((await this.#fs.stat(this.name)) !== undefined) return undefined
-    if ((await this.#fs.stat(dirname(this.name))) !== undefined) return undefined
-    throw new StoreError('misconfigured', `the directory ${dirname(this.name)} does not exist or is not mounted`)
+    for (const path of [this.name, ...this.#knownDirectories]) {
+      if ((await this.#fs.stat(path)) !== undefined) continue
+      const advice =
+        path === this.name
+          ? 'Mount its volume, or create the directory to start a new archive'
+          : 'Mount its volume again'
+      throw new StoreError('misconfigured', `the directory ${path} does not exist. ${advice}`)
+    }
+    return undefined
   }
 
   async #write(path: string, bytes: Uint8Array): Promise<void> {
@@ -141,17 +150,15 @@ class DirectoryStore implements ArchiveStore {
     }
   }
 
-  /** Creates directories up to, but not above, the store's root. */
+  /** Creates folders below the store's root, but never the root. */
   async #makeDirectory(path: string): Promise<void> {
     if (this.#knownDirectories.has(path)) return
-    if (path !== this.name) await this.#makeDirectory(dirname(path))
-    const parent = dirname(path)
-    try {
-      await this.#fs.createDirectory(path)
-    } catch (error) {
-      if (isMissing(error))
-        throw new StoreError('misconfigured', `the directory ${parent} does not exist or is not mounted`)
-      if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
+    await this.#assertMounted()
+    if (path !== this.name) {
+      await this.#makeDirectory(dirname(path))
+      await this.#fs.createDirectory(path).catch(error => {
+        if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
+      })
     }
     await syncParentDirectory(this.#fs, path)
     this.#knownDirectories.add(path)
@@ -162,7 +169,7 @@ class DirectoryStore implements ArchiveStore {
       return await work()
     } catch (error) {
       if (error instanceof StoreError || (error as Error).name === 'AbortError') throw error
-      if (isMissing(error)) this.#knownDirectories.clear()
+      if (isMissing(error)) await this.#assertMounted()
       throw new StoreError(classify(error), `${(error as Error).message} while ${operation}`, {
         cause: error,
       })

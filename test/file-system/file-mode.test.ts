@@ -92,6 +92,7 @@ describe.runIf(isPosix)('fileMode', () => {
   it('applies to restoreWal()', async () => {
     const wal = await openHere({})
     await wal.append('one')
+    mkdirSync(join(base, 'archive'))
     const store = directoryStore(join(base, 'archive'))
     const shipper = await shipWal(wal, store)
     await shipper.flush()

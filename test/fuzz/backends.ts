@@ -1,4 +1,5 @@
 import { randomUUID } from 'node:crypto'
+import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { NatsConnection } from '@nats-io/transport-node'
 import { followWal, openWal, text } from '../../src/index.js'
@@ -55,6 +56,7 @@ export function jetStreamBackend(root: string, connection: NatsConnection): Back
  * programs it fails over: first to a restored log, then to the promoted replica.
  */
 export function archiveBackend(root: string): Backend {
+  mkdirSync(join(root, 'archive'), { recursive: true })
   const store = directoryStore(join(root, 'archive'))
   const newDirectory = () => join(root, randomUUID())
   let directory = newDirectory()

@@ -66,6 +66,7 @@ describe('a mount point', () => {
     try {
       const wal = await openBytes(join(directory, 'log'))
       await wal.append('one')
+      mkdirSync(join(directory, 'archive'))
       const store = directoryStore(join(directory, 'archive'))
       const shipper = await shipWal(wal, store)
       await shipper.flush()

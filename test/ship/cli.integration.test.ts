@@ -1,7 +1,7 @@
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { appendFileSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
-import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { appendFileSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { openWal, text } from '../../src/index.js'
 import { fileContents, indexes, useWorkingDirectory, walrus } from '../cli/in-process.js'
@@ -19,6 +19,24 @@ async function fails(command: string, expected: string): Promise<void> {
 
 describe('archive commands', () => {
   useWorkingDirectory()
+  beforeEach(() => mkdirSync('archive'))
+
+  it('ship does not create the directory of an archive', async () => {
+    await succeeds('append log', 'a\n')
+    await fails('ship log volume --once', 'does not exist')
+  })
+
+  it('ship --once ships new entries but fails if it cannot refresh a segment', async () => {
+    const wal = await openWal('log', { encoding: text() })
+    await wal.append('intact')
+    const { path } = (await wal.rotate())!
+    await wal.close()
+    await succeeds('ship log archive --once')
+    writeFileSync(path, readFileSync(path, 'latin1').replace('intact', 'rotten'), 'latin1')
+    await succeeds('append log', 'b\n')
+    await fails('ship log archive --once --refresh 1ms', 'WAL_CORRUPT')
+    expect(JSON.parse(await succeeds('verify-archive archive --full --json'))).toMatchObject({ lastIndex: 2 })
+  })
 
   it('ship, verify, restore and take over an encrypted archive', async () => {
     writeFileSync('key', 'ab'.repeat(32))

@@ -1,4 +1,4 @@
-import { readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { writeFully } from '../../src/file-system/transfer.js'
 import { health } from '../../src/index.js'
@@ -197,9 +197,9 @@ describe('retention.refreshMs', () => {
     await shipper.flush()
     const fs = new SimulatedFileSystem()
     await (await fixture.replicate('/replica', fixture.connect(), fs)).close()
-    fs.setCapacity(fs.usedBytes + 1.5 * wal.segments()[0]!.bytes)
+    fs.capacityBytes = fs.usedBytes + 1.5 * wal.segments().at(-1)!.bytes
     await grow(replaced)
-    await wal.truncateBefore(replaced + 1)
+    if (replaced > 0) await wal.truncateBefore(replaced + 1)
     fixture.clock.advance(DAY_MS)
     await shipper.close()
     const images: SimulatedFileSystem[] = []
@@ -216,6 +216,32 @@ describe('retention.refreshMs', () => {
 })
 
 describe('directoryStore', () => {
+  it('never starts a new archive in place of an absent volume', async () => {
+    const wal = await new ArchiveFixture().open()
+    const root = tempDirectory('store')
+    onTestFinished(() => rmSync(root, { recursive: true }))
+    const path = `${root}/volume`
+    const store = directoryStore(path)
+    const absent = { code: 'WAL_IO', message: expect.stringContaining(`${path} does not exist`) }
+    await expect(shipWal(wal, store)).rejects.toMatchObject(absent)
+    await expect(verifyArchive(store)).rejects.toMatchObject(absent)
+    expect(readdirSync(root)).toEqual([])
+
+    mkdirSync(path)
+    const shipper = await shipWal(wal, store)
+    // Unmounting leaves an empty directory.
+    renameSync(path, `${root}/unmounted`)
+    mkdirSync(path)
+    await fill(wal, 1)
+    const flushed = shipper.flush()
+    await expect.poll(() => shipper.stats().requests.retried, { timeout: 30_000 }).toBeGreaterThan(1)
+    expect(readdirSync(path)).toEqual([])
+    renameSync(`${root}/unmounted`, path)
+    await flushed
+    await shipper.close()
+    expect(await verifyArchive(store)).toMatchObject({ ok: true, lastIndex: 1 })
+  })
+
   it('deletes the temporary file of a killed shipper when it prunes', async () => {
     const wal = await new ArchiveFixture().open()
     const directory = tempDirectory('store')
