@@ -29,6 +29,8 @@ const HOUR_MS = 3_600_000
 
 /** A shipper's background work: auditing, pruning and compaction. It never delays uploads. */
 export class Maintenance {
+  /** See `Archive.oldestCopyTime()`. Advances only after a prune has deleted everything that it selected. */
+  oldestCopyAt: number | undefined
   readonly #config: MaintenanceConfig
   readonly #uploaded: ObjectRef[] = []
   /** Wall clock minus monotonic clock at startup and at each prune, back to the start of the retention window. */
@@ -119,7 +121,9 @@ export class Maintenance {
     if (segments > 0) log('warn', { segments }, 'archived segments are missing or corrupt, uploading them again')
     try {
       const windowStart = window && (await ignoreJump(archive, window.start, window.maxAgeMs))
-      await prune(archive, await planPrune(archive, windowStart))
+      const plan = await planPrune(archive, windowStart)
+      await prune(archive, plan)
+      if (!isFirstRun || plan.objects.length > 0) await this.findOldestCopy()
     } finally {
       await this.findLosses()
     }
@@ -142,6 +146,11 @@ export class Maintenance {
   #recordClockOffset(now = this.#config.clock.now()): void {
     const at = this.#config.clock.monotonic()
     this.#clockOffsets.push({ at, offset: now - at })
+  }
+
+  async findOldestCopy(): Promise<void> {
+    const { archive, clock } = this.#config
+    this.oldestCopyAt = (await archive.withRetry(() => archive.oldestCopyTime())) ?? clock.now()
   }
 
   /** Records the entries that the archive has lost and the log cannot upload again. */

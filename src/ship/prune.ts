@@ -109,6 +109,7 @@ export async function prune(archive: Archive, { marker, objects }: PrunePlan): P
     archive.objects = archive.objects.filter(({ last }) => last >= marker.sequence)
   }
   await archive.delete(objects)
+  archive.obsolete = archive.obsolete.filter(({ last }) => last >= archive.firstSequence)
   // Two markers stay, so that a listing that races with this run sees at least one.
   for (const superseded of archive.markers.slice(0, -2)) await client.delete(markerName(superseded))
 }

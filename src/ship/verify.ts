@@ -81,6 +81,7 @@ async function summarize(archive: Archive, lastSequence: number): Promise<Omit<A
     lastIndex: point.end.lastIndex,
     oldestAt: await archive.oldestTime(),
     newestAt: point.time,
+    oldestCopyAt: (await archive.oldestCopyTime()) ?? point.time,
     expired,
   }
 }

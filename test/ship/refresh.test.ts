@@ -2,7 +2,14 @@ import { mkdirSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { writeFully } from '../../src/file-system/transfer.js'
 import { health } from '../../src/index.js'
-import { directoryStore, pruneArchive, shipWal, verifyArchive } from '../../src/ship/index.js'
+import {
+  type ArchiveRetention,
+  directoryStore,
+  pruneArchive,
+  StoreError,
+  shipWal,
+  verifyArchive,
+} from '../../src/ship/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { ArchiveFixture, DAY_MS, expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
@@ -47,6 +54,27 @@ describe('retention.refreshMs', () => {
     expect(bytes).toBeGreaterThan(logBytes)
     expect(bytes).toBeLessThan(2 * logBytes)
     expect(shipper.stats().segmentBytes).toBeGreaterThan(2 * logBytes)
+  })
+
+  it('reports the age of a superseded copy until it is deleted', async () => {
+    const { fixture, wal, shipper, store } = await fourSegments()
+    const shippedAt = fixture.clock.now()
+    await shipper.close()
+    const run = async (retention: ArchiveRetention) => {
+      const next = await fixture.ship(wal, { ...options, retention })
+      await next.close()
+      const ageMs = next.stats().oldestCopyAgeMs!
+      expect((await verifyArchive(store)).oldestCopyAt).toBe(fixture.clock.now() - ageMs)
+      return ageMs
+    }
+    fixture.clock.advance(DAY_MS)
+    expect(await run(options.retention)).toBe(fixture.clock.now() - shippedAt)
+    fixture.clock.advance(1000)
+    store.before = ({ kind }) => kind === 'delete' && Promise.reject(new StoreError('retained', 'locked'))
+    await expect(pruneArchive(store, { maxAgeMs: 1 })).rejects.toMatchObject({ code: 'WAL_IO' })
+    expect(await run({})).toBe(DAY_MS + 1000)
+    store.before = undefined
+    expect(await run({})).toBe(1000)
   })
 
   it('does not wait for an upload time that a wrong clock recorded', async () => {

@@ -156,6 +156,7 @@ it('reports archive lag and a failed shipper until shipping resumes', async () =
     shipper_lag_entries: 1,
     shipper_lag_seconds: positive,
     shipper_held_bytes: positive,
+    shipper_oldest_copy_age_seconds: positive,
   })
   put.mockReset()
   await reports({
