@@ -1,11 +1,23 @@
 import type { LogEpoch, Position } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
+import { hexOf, isCount, shapeOf } from '../util/shape.js'
 
 /** Returns the position just after entry `index`. */
 export function positionAt(index: number, epochs: readonly LogEpoch[]): Position {
   const epoch = epochs.findLast(({ startIndex }) => startIndex <= index) ?? epochs[0]!
   return { index, epochCounter: epoch.counter, epochId: epoch.id }
 }
+
+export const isEpoch = /* @__PURE__ */ shapeOf<LogEpoch>({
+  counter: isCount,
+  id: /* @__PURE__ */ hexOf(16),
+  startIndex: isCount,
+})
+export const isPosition = /* @__PURE__ */ shapeOf<Position>({
+  index: isCount,
+  epochCounter: isCount,
+  epochId: /* @__PURE__ */ hexOf(16),
+})
 
 /** A range of entries that a consumer has read but that are no longer in the log. */
 export interface Loss {
