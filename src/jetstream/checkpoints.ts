@@ -1,7 +1,8 @@
 import type { StreamConfig, StreamState } from '@nats-io/jetstream'
 import { type KV, type KvEntry, Kvm } from '@nats-io/kv'
 import type { Msg } from '@nats-io/nats-core'
-import { firstUnprocessed } from '../consumers/position.js'
+import { isConsumerName } from '../consumers/name.js'
+import { firstUnprocessed, isPosition } from '../consumers/position.js'
 import type {
   CheckpointReader,
   CheckpointRecord,
@@ -9,9 +10,11 @@ import type {
   Position,
   SharedCheckpointStore,
   StoredCheckpoint,
+  StoredFailure,
 } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import type { Logger } from '../core/types.js'
+import { either, hexOf, isCount, isTime, parseJson, shapeOf, textOf } from '../util/shape.js'
 import { monotonic } from '../util/timers.js'
 import {
   conflictingSequence,
@@ -32,6 +35,12 @@ const MAX_CACHE_AGE_MS = 5000
 const BUCKET_SIZES = [1 << 20, 128 << 10, 16 << 10]
 /** An upper bound for a stored checkpoint without a failure, excluding its subject. */
 const CHECKPOINT_BYTES = 240
+
+const isFailure = shapeOf<StoredFailure>({
+  error: shapeOf({ name: textOf(Infinity), message: textOf(Infinity) }),
+  index: either(undefined, isCount),
+  since: isTime,
+})
 
 /**
  * Stores consumer checkpoints in the key-value bucket `WALC_<name>`, which is created on first use. Every write is
@@ -221,14 +230,11 @@ export class JetStreamCheckpoints implements SharedCheckpointStore {
 
   #parse(name: string, entry: KvEntry): StoredCheckpoint {
     if (entry.operation !== 'PUT') return { kind: 'missing' }
-    try {
-      const { logId, index, epochCounter, epochId, failure } = entry.json<
-        Position & Omit<CheckpointRecord, 'position'>
-      >()
-      if (Number.isSafeInteger(index)) return { kind: 'ok', logId, position: { index, epochCounter, epochId }, failure }
-    } catch {
-      // Reported below.
-    }
+    const { logId, index, epochCounter, epochId, failure } = parseValue(entry)
+    const position = { index, epochCounter, epochId }
+    // The failure is only diagnostic, so an invalid one does not invalidate the position.
+    if (hexOf(32)(logId) && isPosition(position))
+      return { kind: 'ok', logId, position, failure: isFailure(failure) ? failure : undefined }
     const message = `${this.locate(name)} does not contain a valid checkpoint. Call seek() to set a new position.`
     return { kind: 'unusable', error: new WalError('WAL_CORRUPT', message, { kind: 'corrupt' }) }
   }
@@ -239,7 +245,7 @@ export class JetStreamCheckpoints implements SharedCheckpointStore {
   }
 
   list(): readonly string[] {
-    return [...this.#cache.keys()].filter(name => this.#cached(name).kind !== 'missing')
+    return [...this.#cache.keys()].filter(name => isConsumerName(name) && this.#cached(name).kind !== 'missing')
   }
 
   /** The first index that each consumer needs. It is 1 if the checkpoint is unreadable or belongs to another log. */
@@ -412,11 +418,13 @@ export async function closeConsumers(consumers: { end(): Promise<void> }): Promi
 
 /** The `writerRevision` of the process that stored the entry, or Infinity if that was not a writer. */
 function writerOf(entry: KvEntry): number {
-  try {
-    return entry.json<{ writer?: number }>().writer ?? Infinity
-  } catch {
-    return Infinity // A deletion marker or an invalid value.
-  }
+  const { writer } = parseValue(entry)
+  return isCount(writer) ? writer! : Infinity
+}
+
+/** The fields are unchecked. A deletion marker or invalid JSON has none. */
+function parseValue(entry: KvEntry): Position & Omit<CheckpointRecord, 'position'> & { writer?: number } {
+  return Object(parseJson(Buffer.from(entry.value)))
 }
 
 /** Consumer names may contain dots anywhere, but keys may not. */

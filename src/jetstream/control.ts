@@ -1,5 +1,20 @@
 import { randomBytes } from 'node:crypto'
+import { producerFromJson } from '../codec/record/producer-state.js'
+import { isEpoch } from '../consumers/position.js'
 import type { LogEpoch } from '../core/backend.js'
+import {
+  counts,
+  either,
+  hexOf,
+  isBoolean,
+  isCount,
+  isNumber,
+  listOf,
+  parseJson,
+  shapeOf,
+  textOf,
+  tupleOf,
+} from '../util/shape.js'
 import {
   FRAME_HEADER_BYTES,
   type Frame,
@@ -66,6 +81,52 @@ export interface ProducerEdit {
 export interface EditLink {
   readonly seq: number
   readonly writerId: string
+}
+
+export const MAX_IN_FLIGHT = 256
+
+function isProducer(value: unknown): boolean {
+  try {
+    return producerFromJson(value) !== undefined
+  } catch {
+    return false
+  }
+}
+
+const isEdit = shapeOf<ProducerEdit>({
+  index: isCount,
+  deleted: either('all', listOf(textOf(255))),
+  changed: listOf(isProducer),
+})
+const isRecord = shapeOf<ControlRecord>({
+  ...counts('revision', 'firstIndex', 'firstSeq', 'firstOffset', 'fenceSeq', 'compactSeq', 'laterBytes'),
+  logId: hexOf(32),
+  encoding: textOf(64),
+  isClosed: isBoolean,
+  indexedFrom: either(undefined, isCount),
+  edit: either(undefined, isEdit),
+  end: shapeOf<LogEnd>({ nextIndex: isCount, lastTerm: isCount, maxTimestamp: isNumber, offset: isCount }),
+  torn: listOf(tupleOf(isCount, isCount)),
+  epochs: listOf(isEpoch, 1),
+  writer: shapeOf<ControlRecord['writer']>({
+    id: hexOf(16),
+    description: textOf(1024),
+    maxInFlight: isCount,
+    claimedAt: isNumber,
+  }),
+  previousEdit: shapeOf<EditLink>({ seq: isCount, writerId: either('', hexOf(16)) }),
+  snapshot: shapeOf<ControlRecord['snapshot']>({ seq: isCount, nextIndex: isCount, bytes: isCount }),
+})
+
+/** Returns undefined unless `json` is a valid record that ends at message `seq`. */
+export function parseControl(json: Buffer, seq: number): ControlRecord | undefined {
+  const record = parseJson(json) as ControlRecord
+  if (!isRecord(record)) return undefined
+  const { firstIndex, end, firstSeq, compactSeq, fenceSeq, previousEdit, writer } = record
+  // These bound a purge, the padding of the next record and the walk through the edits.
+  const isBounded =
+    Math.max(firstSeq, compactSeq, fenceSeq, previousEdit.seq + 1) <= seq && writer.maxInFlight <= MAX_IN_FLIGHT
+  return isBounded && firstIndex > 0 && firstIndex <= end.nextIndex ? record : undefined
 }
 
 export const NO_EDIT: EditLink = { seq: 0, writerId: '' }
@@ -234,12 +295,13 @@ export function encodeControl(
   })
 }
 
+const isAnnouncement = shapeOf<Announcement>({
+  ...counts('revision', 'lastSeq', 'nextIndex'),
+  writerId: hexOf(16),
+})
+
 /** Returns undefined for any other message. */
 export function parseAnnouncement(data: Uint8Array): Announcement | undefined {
-  try {
-    const parsed: Announcement = JSON.parse(Buffer.from(data).toString())
-    return [parsed.revision, parsed.lastSeq, parsed.nextIndex].every(Number.isSafeInteger) ? parsed : undefined
-  } catch {
-    return undefined
-  }
+  const parsed = parseJson(Buffer.from(data))
+  return isAnnouncement(parsed) ? (parsed as Announcement) : undefined
 }

@@ -5,6 +5,7 @@ import { ATTRIBUTE_FLAGS, type EntryFields, FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION
 import { unpackAttributes } from '../codec/record/stored-payload.js'
 import { WalError } from '../core/errors.js'
 import type { Entry } from '../core/types.js'
+import { isCount } from '../util/shape.js'
 
 /*
  * A frame is the payload of one JetStream message. Integers are little-endian and unaligned.
@@ -150,7 +151,7 @@ export class Frame implements FrameHeader {
   // Per-entry reads use these, because Buffer's read methods and its `buffer` getter are slower.
   readonly #view: DataView
   readonly #buffer: ArrayBufferLike
-  /** The offset of each entry, computed on first use. */
+  /** The offset of each entry and the end of the last, computed on first use. Ends with 0 if an entry does not fit. */
   #offsets: Uint32Array | undefined
 
   constructor(seq: number, bytes: Buffer) {
@@ -197,6 +198,16 @@ export class Frame implements FrameHeader {
     return { nextIndex: this.firstIndex + this.count, lastTerm, maxTimestamp, offset }
   }
 
+  /** Whether the header's numbers are in range and the entries fill the body exactly. */
+  isValid(): boolean {
+    const { count, length } = this
+    if (![this.offset, this.firstIndex, this.firstIndex + count, this.lastTerm].every(isCount) || count === 0)
+      return false
+    // A record's count bounds the reads for its parts. Padding precedes them.
+    if (this.isControl) return this.hasMore || count <= this.part + 1
+    return this.kind === KIND_ENTRIES && count * ENTRY_BYTES <= length && this.#offsetTable()[count] === length
+  }
+
   timestampOf(index: number): number {
     return this.#view.getFloat64(this.#entryOffset(index) + 12, true)
   }
@@ -208,7 +219,7 @@ export class Frame implements FrameHeader {
   bytesOf(index: number): number {
     const slot = index - this.firstIndex
     const offsets = this.#offsetTable()
-    return (slot + 1 < this.count ? offsets[slot + 1]! : this.#bytes.length) - offsets[slot]!
+    return offsets[slot + 1]! - offsets[slot]!
   }
 
   /** The entry's data is a view of the message. */
@@ -236,11 +247,12 @@ export class Frame implements FrameHeader {
 
   #offsetTable(): Uint32Array {
     if (this.#offsets !== undefined) return this.#offsets
-    const offsets = new Uint32Array(this.count)
+    const offsets = new Uint32Array(this.count + 1)
     const view = this.#view
     let offset = FRAME_HEADER_BYTES
-    for (let slot = 0; slot < offsets.length; slot++) {
+    for (let slot = 0; slot <= this.count && offset <= this.length; slot++) {
       offsets[slot] = offset
+      if (offset + ENTRY_BYTES > this.length) break
       const inTransaction = (view.getUint32(offset + 4, true) & FLAG_IN_TRANSACTION) !== 0
       offset += ENTRY_BYTES + (inTransaction ? TRANSACTION_ID_BYTES : 0) + view.getUint32(offset, true)
     }
@@ -260,5 +272,6 @@ export function parseFrame({ seq, data }: { seq: number; data: Uint8Array }, log
     throw new WalError('WAL_UNSUPPORTED_VERSION', message)
   }
   const isIntact = crc32OfAll(bytes.subarray(FRAME_HEADER_BYTES)) === bytes.readUInt32LE(56)
-  return isIntact ? new Frame(seq, bytes) : undefined
+  const frame = isIntact ? new Frame(seq, bytes) : undefined
+  return frame?.isValid() ? frame : undefined
 }
