@@ -42,10 +42,9 @@ export class IndexWaiters {
     if (count > 0) for (const { result } of this.#waiters.splice(0, count)) result.resolve()
   }
 
-  /** Rejects the waits for indexes greater than `index` and at most `upTo`. */
-  rejectAbove(index: number, reason: unknown, upTo = Infinity): void {
-    const start = this.#countUpTo(index)
-    for (const { result } of this.#waiters.splice(start, this.#countUpTo(upTo) - start)) result.reject(reason)
+  /** Rejects the waits for indexes greater than `index`. */
+  rejectAbove(index: number, reason: unknown): void {
+    for (const { result } of this.#waiters.splice(this.#countUpTo(index))) result.reject(reason)
   }
 
   rejectAll(reason: unknown): void {

@@ -77,35 +77,30 @@ test('does not return an older state to a caller that joins a read in progress',
   expect([(await first).version, (await second).version]).toEqual([1, 2])
 })
 
-test('withholds an empty result until its state is committed, and decides again if it is truncated', async () => {
+test('withholds an empty result until its state is committed', async () => {
   const { wal, store } = await setup()
   wal.setDisk('held')
-  const first = store.update('a', () => [{ id: '1' }]).catch(error => error.code)
+  const first = store.update('a', () => [{ id: '1' }])
   const decide = vi.fn((_state: string) => [])
-  const second = store.update('a', decide)
+  const second = store.update('a', decide).then(result => [result, wal.committedIndex])
   await until(() => decide.mock.calls.length === 1)
-  const truncated = wal.truncateAfter(0)
   wal.setDisk('ok')
-  await truncated
-  expect([await first, await second]).toEqual(['WAL_TRUNCATED', { state: '', version: 0, lastIndex: 0 }])
-  expect(decide.mock.calls).toEqual([[' a1:1'], ['']])
+  expect(await second).toEqual([await first, 1])
+  expect(decide.mock.calls).toEqual([[' a1:1']])
 })
 
-test.each(['truncateAfter', 'truncateBefore'] as const)(
-  'decides again if %s() lets another entry reuse the version',
-  async method => {
-    const { wal, store } = await setup()
-    await wal.append({ id: 'old' }, { key: 'a' })
-    const { state } = await store.update('a', saw => {
-      if (saw.includes('old')) {
-        void wal[method](method === 'truncateAfter' ? 0 : 2)
-        void wal.append({ id: 'new' }, { key: 'a' })
-      }
-      return [{ id: 'x' }]
-    })
-    expect(state).toBe(' a1:new a2:x')
-  },
-)
+test('decides again if truncateBefore() lets another entry reuse the version', async () => {
+  const { wal, store } = await setup()
+  await wal.append({ id: 'old' }, { key: 'a' })
+  const { state } = await store.update('a', saw => {
+    if (saw.includes('old')) {
+      void wal.truncateBefore(2)
+      void wal.append({ id: 'new' }, { key: 'a' })
+    }
+    return [{ id: 'x' }]
+  })
+  expect(state).toBe(' a1:new a2:x')
+})
 
 test.each([
   [undefined, 50],

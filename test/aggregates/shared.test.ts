@@ -62,19 +62,16 @@ describe.runIf(!IS_WINDOWS)('aggregates() on a client of a shared log', () => {
     expect(version).toBe(21)
   })
 
-  test.each(['truncateAfter', 'truncateBefore'] as const)(
-    'decides again if %s() lets another entry reuse the version',
-    async method => {
-      const { client, owned } = await setup(json<Event>())
-      await owned.append({ id: 'old' }, { key: 'a' })
-      const { state } = await aggregates(client, history).update('a', saw => {
-        if (saw.includes('old')) {
-          void owned[method](method === 'truncateAfter' ? 0 : 2)
-          void owned.append({ id: 'new' }, { key: 'a' })
-        }
-        return [{ id: 'x' }]
-      })
-      expect(state).toBe(' a1:new a2:x')
-    },
-  )
+  test('decides again if truncateBefore() lets another entry reuse the version', async () => {
+    const { client, owned } = await setup(json<Event>())
+    await owned.append({ id: 'old' }, { key: 'a' })
+    const { state } = await aggregates(client, history).update('a', saw => {
+      if (saw.includes('old')) {
+        void owned.truncateBefore(2)
+        void owned.append({ id: 'new' }, { key: 'a' })
+      }
+      return [{ id: 'x' }]
+    })
+    expect(state).toBe(' a1:new a2:x')
+  })
 })

@@ -31,12 +31,9 @@ export function busyWriterSuite(createFixture: () => SimulatedFixture): void {
       const acknowledged = new Map<number, string>()
       const producers = range(1, 4).map(async producer => {
         for (let n = 0; wal.status === 'open' || wal.status === 'paused'; n++) {
-          if (wal.status === 'paused') await wal.drained()
+          while (wal.status === 'paused' || wal.writableNeedDrain) await wal.drained()
           const data = `${producer}:${n}`
-          await wal.append(data, { key: producer === 1 ? 'busy' : undefined }).then(
-            index => acknowledged.set(index, data),
-            error => expect(error.code).toBe('WAL_TRUNCATED'),
-          )
+          acknowledged.set(await wal.append(data, { key: producer === 1 ? 'busy' : undefined }), data)
           fixture.clock.advance(1)
         }
       })

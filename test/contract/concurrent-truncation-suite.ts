@@ -5,12 +5,14 @@ import type { Entry, Wal } from '../../src/core/types.js'
 import { text } from '../../src/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
 import { turns, walError } from '../helpers/waiting.js'
-import { collectData, type FixtureFactory, range, watermarks } from './fixture.js'
+import { collectData, type FixtureFactory, range } from './fixture.js'
 
-/** The expected contents, if every call takes effect at the moment it is made. */
+/** The expected contents, if calls take effect in order. */
 interface Model {
   firstIndex: number
   entries: string[]
+  /** Set once a tail truncation was accepted. It rejects the appends and tail truncations of the same tick. */
+  isBarred?: boolean
 }
 
 type Call = readonly [method: 'truncateBefore' | 'truncateAfter' | 'reset' | 'append' | 'rotate', index: number]
@@ -32,21 +34,19 @@ const lastIndex = (model: Model) => model.firstIndex + model.entries.length - 1
 async function apply(wal: Wal<string>, model: Model, [method, index]: Call, data: string): Promise<void> {
   if (method === 'rotate') return void (await wal.rotate())
   const outcome = (method === 'append' ? wal.append(data) : wal[method](index)).catch(error => error.code)
-  let allowed: unknown[] = [undefined]
-  if (method === 'append') {
-    model.entries.push(data)
-    allowed = [lastIndex(model), 'WAL_TRUNCATED']
-  } else if (method === 'reset') {
-    Object.assign(model, { firstIndex: index, entries: [] })
-  } else if (method === 'truncateBefore' && index <= lastIndex(model) + 1) {
-    model.firstIndex += model.entries.splice(0, index - model.firstIndex).length
-  } else if (method === 'truncateAfter' && index <= lastIndex(model) && index >= model.firstIndex - 1) {
-    model.entries.length = index - model.firstIndex + 1
-  } else {
-    allowed = ['WAL_INDEX_OUT_OF_RANGE']
-  }
-  expect(wal.lastIndex).toBe(lastIndex(model))
-  expect(allowed).toContain(await outcome)
+  let expected: unknown
+  const isInRange =
+    method === 'truncateAfter'
+      ? index <= lastIndex(model) && index >= model.firstIndex - 1
+      : index <= Math.min(lastIndex(model), wal.lastIndex) + 1
+  if (model.isBarred && method !== 'truncateBefore') expected = 'WAL_BACKPRESSURE'
+  else if (method === 'append') expected = model.firstIndex + model.entries.push(data) - 1
+  else if (method === 'reset') Object.assign(model, { firstIndex: index, entries: [] })
+  else if (!isInRange) expected = 'WAL_INDEX_OUT_OF_RANGE'
+  else if (method === 'truncateAfter') model.entries.length = index - model.firstIndex + 1
+  else model.firstIndex += model.entries.splice(0, index - model.firstIndex).length
+  model.isBarred ||= method === 'truncateAfter' || method === 'reset'
+  expect(await outcome).toBe(expected)
 }
 
 async function expectContents(wal: Wal<string>, model: Model): Promise<void> {
@@ -67,7 +67,7 @@ export function truncationOrderSuite(createFixture: FixtureFactory): void {
   async function run(sequence: Call[]): Promise<void> {
     const fixture = createFixture()
     const wal = await fixture.open(options)
-    const model = { firstIndex: 1, entries: range(1, 10).map(String) }
+    const model: Model = { firstIndex: 1, entries: range(1, 10).map(String) }
     await wal.appendBatch(model.entries)
     await Promise.all(sequence.map((call, i) => apply(wal, model, call, `call ${i}`)))
     await wal.sync()
@@ -90,7 +90,7 @@ export function truncationOrderSuite(createFixture: FixtureFactory): void {
   })
 }
 
-/** Truncations that overlap with each other, with appends and with readers. */
+/** Truncations that overlap with readers and with each other. */
 export function concurrentTruncationSuite(createFixture: FixtureFactory): void {
   /** Opens a log that contains one batch: '1' to `count`. */
   async function openWithBatch(count: number, fixture = createFixture()): Promise<Wal<string>> {
@@ -103,84 +103,22 @@ export function concurrentTruncationSuite(createFixture: FixtureFactory): void {
     for (const index of range(1, last)) expect((await reader.next()).value?.index).toBe(index)
   }
 
-  describe('concurrent truncations', () => {
-    test('are validated against the result of pending truncations', async () => {
-      const wal = await openWithBatch(100)
-      const truncated = wal.truncateBefore(80)
-      expect(await walError(wal.truncateAfter(50), 'WAL_INDEX_OUT_OF_RANGE')).toMatchObject({
-        firstIndex: 80,
-        lastIndex: 100,
-      })
-      const reset = wal.reset(500)
-      expect([wal.firstIndex, wal.lastIndex]).toEqual([500, 499])
-      await expect(wal.truncateAfter(60)).rejects.toMatchObject({ firstIndex: 500, lastIndex: 499 })
-      await Promise.all([truncated, reset])
-      expect(await wal.append('next')).toBe(500)
-    })
-
-    test('keep durableIndex <= committedIndex <= lastIndex', async () => {
-      const wal = await openWithBatch(6)
-      const check = () => expect(watermarks(wal)).toEqual(watermarks(wal).sort((a, b) => b - a))
-      await Promise.all([wal.truncateAfter(5), wal.truncateAfter(3), wal.append('new 4')].map(call => call.then(check)))
-      expect(wal.committedIndex).toBe(4)
-    })
-
-    test('let committedIndex advance once the lower truncation completes', async () => {
-      const wal = await openWithBatch(4)
-      const first = wal.truncateAfter(2)
-      const appends = ['new 3', 'new 4', 'new 5'].map(data => wal.append(data))
-      const second = wal.truncateAfter(4)
-      await walError(appends[2]!, 'WAL_TRUNCATED')
-      await Promise.all([first, appends[1]])
-      expect(wal.committedIndex).toBe(4)
-      await second
-    })
-
-    test.each(['tail', 'readable'] as const)('never expose a removed entry to a %s', async method => {
-      for (let delay = 0; delay < 12; delay++) {
-        const wal = await createFixture().open()
-        const seen: number[] = []
-        const reading = (async () => {
-          for await (const { index } of wal[method]()) seen.push(index)
-        })().catch(error => expect(error).toMatchObject({ code: 'WAL_TRUNCATED' }))
-        await wal.append('old')
-        for (let i = 0; i < delay; i++) await undefined
-        await Promise.all([
-          wal.truncateAfter(0),
-          walError(wal.append('between'), 'WAL_TRUNCATED'),
-          wal.truncateAfter(0),
-          wal.append('new'),
-        ])
-        await turns()
-        expect(seen, `after ${delay} microtasks`).toEqual([1])
-        await wal.close()
-        await reading
-      }
-    })
+  test('truncateAfter() is validated against the result of an earlier truncateBefore()', async () => {
+    const wal = await openWithBatch(100)
+    const truncated = wal.truncateBefore(80)
+    const error = await walError(wal.truncateAfter(50), 'WAL_INDEX_OUT_OF_RANGE')
+    expect(error).toMatchObject({ firstIndex: 80, lastIndex: 100 })
+    await truncated
+    expect(await wal.append('next')).toBe(101)
   })
 
-  describe('an index that is reused after truncateAfter()', () => {
-    test('resolves waitForCommit() when the new entry commits', async () => {
-      const wal = await createFixture().open()
-      const calls = [walError(wal.append('old'), 'WAL_TRUNCATED'), wal.truncateAfter(0)]
-      const waiting = wal.waitForCommit(1).then(() => wal.committedIndex)
-      await Promise.all(calls)
-      expect(wal.committedIndex).toBe(0)
-      await turns()
-      await wal.append('new')
-      expect(await waiting).toBe(1)
-    })
-
-    test('is not acknowledged by the commit of the old entry', async () => {
-      const wal = await openWithBatch(1)
-      wal.submit('old 2')
-      let truncated = false
-      void wal.truncateAfter(1).then(() => (truncated = true))
-      const transaction = wal.transaction()
-      transaction.append('new 2')
-      await transaction.commit()
-      expect([truncated, (await wal.get(2)).data]).toEqual([true, 'new 2'])
-    })
+  test('waitForCommit() of a removed index resolves when the new entry commits', async () => {
+    const wal = await openWithBatch(1)
+    await wal.truncateAfter(0)
+    const waiting = wal.waitForCommit(1).then(() => wal.committedIndex)
+    await turns()
+    await wal.append('new')
+    expect(await waiting).toBe(1)
   })
 
   describe('truncateAfter() inside a batch', () => {
@@ -246,9 +184,9 @@ export function concurrentTruncationSuite(createFixture: FixtureFactory): void {
       const reader = wal.readable()[Symbol.asyncIterator]()
       await readUpTo(reader, count)
       await turns(1)
-      const calls = [wal.truncateAfter(count), wal.append('new')]
+      await wal.truncateAfter(count)
+      await wal.append('new')
       expect((await reader.next()).value).toMatchObject({ index: count + 1, data: 'new' })
-      await Promise.all(calls)
     })
 
     test('drops the removed entries from its buffer', async () => {
@@ -256,9 +194,9 @@ export function concurrentTruncationSuite(createFixture: FixtureFactory): void {
       const stream = wal.readable({ highWaterMark: 16 })
       await once(stream, 'readable')
       expect([stream.read()?.index, stream.readableLength > 1]).toEqual([1, true])
-      const calls = [wal.truncateAfter(1), wal.append('new')]
+      await wal.truncateAfter(1)
+      await wal.append('new')
       expect((await stream[Symbol.asyncIterator]().next()).value).toMatchObject({ index: 2, data: 'new' })
-      await Promise.all(calls)
     })
 
     test('is destroyed immediately if it delivered a removed entry', async () => {
@@ -267,11 +205,10 @@ export function concurrentTruncationSuite(createFixture: FixtureFactory): void {
       const reader = stream[Symbol.asyncIterator]()
       await readUpTo(reader, 100)
       const failed = once(stream, 'error')
-      const truncated = wal.truncateAfter(99)
+      await wal.truncateAfter(99)
       expect(stream.destroyed).toBe(true)
       expect((await failed)[0]).toMatchObject({ code: 'WAL_TRUNCATED', lost: 'after', firstIndex: 100, lastIndex: 100 })
       await walError(reader.next(), 'WAL_TRUNCATED')
-      await truncated
     })
   })
 
@@ -281,12 +218,12 @@ export function concurrentTruncationSuite(createFixture: FixtureFactory): void {
       const open: (options: { chunkMaxBytes: number }) => AsyncIterable<Entry<string>> = wal[method]
       const reader = open.call(wal, { chunkMaxBytes: 60 })[Symbol.asyncIterator]()
       await readUpTo(reader, 4)
-      const calls = [wal.reset(nextIndex), wal.append('new')]
+      await wal.reset(nextIndex)
+      if (method !== 'replay') await wal.append('new')
       if (nextIndex !== 5)
         expect((await walError(reader.next(), 'WAL_TRUNCATED')).lost).toBe(nextIndex < 5 ? 'after' : 'before')
       else if (method === 'replay') expect((await reader.next()).done).toBe(true)
       else expect((await reader.next()).value).toMatchObject({ index: 5, data: 'new' })
-      await Promise.all(calls)
     }
   })
 

@@ -74,8 +74,7 @@ export function emptyBatchSuite(createFixture: FixtureFactory): void {
         const outcomes = Promise.all(calls.map(call => call.then(() => 'ok').catch(error => error.code)))
         if (mode === 'awaited') await outcomes
         await wal.truncateAfter(1)
-        const removed = mode === 'awaited' ? 'ok' : 'WAL_TRUNCATED'
-        expect(await outcomes).toEqual(['ok', 'ok', 'ok', removed, removed])
+        expect(await outcomes).toEqual(['ok', 'ok', 'ok', 'ok', 'ok'])
         expect(await wal.lastSequence('p')).toBe(3n)
         await wal.close()
 

@@ -52,22 +52,15 @@ export function eventSuite(createFixture: SimulatedFixtureFactory): void {
   const fileTest = fileLogTest(createFixture)
 
   describe('events', () => {
-    test('commit omits entries that were truncated while in flight', async () => {
+    test('commit precedes the truncation that removes its entries', async () => {
       const wal = await createFixture().open()
-      await wal.appendBatch(['a', 'b'])
+      const events = recordEvents(wal)
+      await Promise.all([wal.appendBatch(['a', 'b', 'c']), wal.truncateAfter(1)])
       await turns(3)
-      const events: number[][] = []
-      wal.on('commit', ({ firstIndex, lastIndex }) => events.push([firstIndex, lastIndex]))
-      const gone = [wal.append('c'), wal.append('d')].map(call => walError(call, 'WAL_TRUNCATED'))
-      const half = wal.append('e')
-      const others = [wal.truncateAfter(2), wal.append('c2'), wal.append('d2'), wal.truncateAfter(3)]
-      await Promise.all([...gone, walError(half, 'WAL_TRUNCATED'), ...others.map(call => call.catch(() => undefined))])
-      const reset = [walError(wal.append('d3'), 'WAL_TRUNCATED'), wal.reset(9), wal.append('i')]
-      await Promise.all(reset)
-      await turns(3)
-      expect(events).toEqual([
-        [3, 3],
-        [9, 9],
+      expect(events).toMatchObject([
+        ['commit', { lastIndex: 3 }],
+        ['truncate', { lastIndex: 1 }],
+        ['drain', undefined],
       ])
     })
 
@@ -105,9 +98,17 @@ export function eventSuite(createFixture: SimulatedFixtureFactory): void {
         ['truncate', { side: 'before' }],
       ])
       await wal.truncateAfter(8)
-      expect((await next()).at(-1)).toMatchObject(['truncate', { side: 'after' }])
+      await turns()
+      expect((await next()).slice(-2)).toMatchObject([
+        ['truncate', { side: 'after' }],
+        ['drain', undefined],
+      ])
       await wal.reset(100)
-      expect((await next()).at(-1)).toMatchObject(['truncate', { side: 'reset' }])
+      await turns()
+      expect((await next()).slice(-2)).toMatchObject([
+        ['truncate', { side: 'reset' }],
+        ['drain', undefined],
+      ])
       fixture.setDisk('full')
       const pending = wal.append('held')
       expect(await next()).toMatchObject([['pause', { error: { code: 'WAL_NO_SPACE' } }]])

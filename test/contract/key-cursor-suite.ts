@@ -19,7 +19,8 @@ export function keyCursorSuite(createFixture: SimulatedFixtureFactory): void {
     test('fails instead of delivering below `from` after a truncation', async () => {
       const wal = await openWith('aaaaa')
       const tail = wal.tail({ key: 'a', from: 5 })
-      await Promise.all([wal.truncateAfter(2), appendKeys(wal, 'aaa')])
+      await wal.truncateAfter(2)
+      await appendKeys(wal, 'aaa')
       expect(await walError(tail.next(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after' })
     })
 
@@ -62,7 +63,8 @@ export function keyCursorSuite(createFixture: SimulatedFixtureFactory): void {
       const tail = wal.tail({ key: 'a', fromVersion: 3 })
       const failed = walError(tail.next(), 'WAL_TRUNCATED')
       await until(() => tail.caughtUp)
-      await Promise.all([wal.truncateAfter(1), appendKeys(wal, 'aa')])
+      await wal.truncateAfter(1)
+      await appendKeys(wal, 'aa')
       expect(await failed).toMatchObject({ lost: 'after' })
     })
 

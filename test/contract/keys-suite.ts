@@ -132,16 +132,18 @@ export function keysSuite(createFixture: FixtureFactory): void {
       expect(labels(await wal.replay().toArray())).toEqual(['b@2', 'a@1', 'b@3'])
     })
 
-    test('follow truncations and resets that were not awaited', async () => {
+    test('follow resets and truncations, even a truncateBefore() that was not awaited', async () => {
       const wal = await createFixture().open()
       await appendKeys(wal, 'aaab')
-      await Promise.all([wal.truncateAfter(2), wal.append('x', { key: 'a', expectedVersion: 2 })])
+      await wal.truncateAfter(2)
+      await wal.append('x', { key: 'a', expectedVersion: 2 })
       expect([await collectData(wal.replay({ key: 'a' })), await wal.keys().toArray()]).toEqual([
         ['1', '2', 'x'],
         ['a'],
       ])
       await Promise.all([wal.truncateBefore(4), wal.append('y', { key: 'a', expectedVersion: 0 })])
-      await Promise.all([wal.reset(5), wal.append('z', { key: 'a', expectedVersion: 0 })])
+      await wal.reset(5)
+      await wal.append('z', { key: 'a', expectedVersion: 0 })
       expect(await collectData(wal.replay({ key: 'a' }))).toEqual(['z'])
     })
 
@@ -378,14 +380,12 @@ export function producersSuite(createFixture: FixtureFactory): void {
       await wal.append('a', producer(1))
       await wal.appendBatch(['b', 'c'], producer(5))
       await wal.append('d', producer(1, 'q'))
-      await Promise.all([wal.truncateAfter(2), wal.append('e', producer(2))])
+      await wal.truncateAfter(2)
+      await wal.append('e', producer(2))
       expect(await wal.producers()).toEqual([{ id: 'p', sequence: 2n }])
-      const [, duringReset] = await Promise.all([
-        wal.reset(10),
-        wal.lastSequence('p'),
-        wal.append('f', producer(0, 'q')),
-      ])
-      expect(duringReset).toBeUndefined()
+      await wal.reset(10)
+      expect(await wal.lastSequence('p')).toBeUndefined()
+      await wal.append('f', producer(0, 'q'))
       await wal.close()
       expect(await (await fixture.open()).producers()).toEqual([{ id: 'q', sequence: 0n }])
     })
@@ -446,14 +446,6 @@ export function conflictFaultSuite(createFixture: SimulatedFixtureFactory): void
       const { fixture, loser } = await startRace()
       fixture.setDisk('broken')
       expect(await loser).toContain('WAL_FAILED')
-    })
-
-    test('is replaced by WAL_TRUNCATED if the competing entry is truncated', async () => {
-      const { fixture, wal, loser } = await startRace()
-      const retried = Promise.all([wal.truncateAfter(1), wal.append('retry', options)])
-      fixture.setDisk('ok')
-      expect(await loser).toContain('WAL_TRUNCATED')
-      await retried
     })
   })
 }

@@ -64,13 +64,14 @@ export function streamInputSuite(openLog: OpenLog): void {
       expect(await stream.settled()).toMatchObject({ committedEntries: 1, lastIndex: 1 })
     })
 
-    test('does not count an entry that was truncated before its commit', async () => {
+    test('reports the entries that it committed before a truncation, and not their replacements', async () => {
       const { log, create, truncateAfter } = await setup()
       const stream = create().on('error', () => {})
       stream.write('a')
       stream.write('b')
-      await Promise.all([truncateAfter(1), log.committed(log.accept('other'))])
-      expect(await stream.settled()).toMatchObject({ committedEntries: 1, lastIndex: 1 })
+      await truncateAfter(0)
+      await log.committed(log.acceptBatch([{ data: 'x' }, { data: 'y' }, { data: 'z' }]).lastIndex)
+      expect(await stream.settled()).toMatchObject({ committedEntries: 2, lastIndex: 2 })
     })
 
     test('does not count entries whose write failed', async () => {
@@ -269,13 +270,12 @@ export function streamInputSuite(openLog: OpenLog): void {
       expect(await stored()).toBe('ab')
     })
 
-    test.each(['', 'c'])('fails if skipped chunks are truncated, with remaining input %j', async rest => {
+    test('fails if skipped chunks are truncated', async () => {
       const { create, pipe, stored, truncateAfter } = await setup()
       await pipe([...'ab'], numbered)
       const stream = create(numbered)
       await new Promise(resolve => stream.write('a', resolve))
-      await truncateAfter(1)
-      await walError(pipeline(Readable.from(['b', ...rest]), stream), 'WAL_TRUNCATED')
+      await Promise.all([truncateAfter(1), walError(pipeline(Readable.from(['b', 'c']), stream), 'WAL_TRUNCATED')])
       await pipe([...'abc'], numbered)
       expect(await stored()).toBe('abc')
     })

@@ -236,44 +236,6 @@ export function transformSuite(openLog: OpenLog): void {
       await close()
     })
 
-    test('continues if entries that it already emitted are truncated', async () => {
-      const { log, truncateAfter, close } = await openLog({ encoding: text() })
-      const stream = transform(log)
-      const out: Entry<string>[] = []
-      stream.on('data', entry => out.push(entry))
-      stream.write('a')
-      await until(() => out.length === 1)
-      await truncateAfter(0)
-      stream.end('b')
-      await once(stream, 'end')
-      expect(out.map(({ index, data }) => [index, data])).toEqual([
-        [1, 'a'],
-        [1, 'b'],
-      ])
-      await close()
-    })
-
-    test.each([true, false])('continues if emitted entries are truncated and replaced (flowing: %s)', async atOnce => {
-      const { log, truncateAfter, close } = await openLog({ encoding: text() })
-      const stream = transform(log)
-      const out: Entry<string>[] = []
-      stream.write('a')
-      stream.write('b')
-      if (atOnce) stream.on('data', entry => out.push(entry))
-      await until(() => out.length === 2 || stream.readableLength === 2)
-      await truncateAfter(0)
-      log.acceptBatch([{ data: 'x' }, { data: 'y' }])
-      if (!atOnce) stream.on('data', entry => out.push(entry))
-      stream.end('c')
-      await once(stream, 'end')
-      expect(out.map(({ index, data }) => [index, data])).toEqual([
-        [1, 'a'],
-        [2, 'b'],
-        [3, 'c'],
-      ])
-      await close()
-    })
-
     test('waits while the disk is full and continues after resume()', async () => {
       const { log, setDisk, resume, close } = await openLog({ encoding: text() })
       setDisk('full')

@@ -1,6 +1,6 @@
 import { rmSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import type { BatchChunk, Wal } from '../../src/index.js'
+import { type BatchChunk, type Wal, WalError } from '../../src/index.js'
 import { range } from '../contract/fixture.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { archiveBackend, fileBackend, memoryBackend } from './backends.js'
@@ -30,19 +30,25 @@ const bugs: [name: string, failure: RegExp, inject: (real: Wal<string>) => Parti
     }),
   ],
   [
-    'a truncation that is applied out of call order',
-    /truncateAfter \d+ +<-- failed|lastIndex is/,
-    real => ({ truncateAfter: index => Promise.resolve().then(() => real.truncateAfter(index)) }),
+    'an append that waits for a truncation instead of rejecting',
+    /resolved, expected WAL_BACKPRESSURE|lastIndex is/,
+    real => ({
+      append: (data, options) =>
+        real.append(data, options).catch(async error => {
+          if (error.code !== 'WAL_BACKPRESSURE') throw error
+          await real.drained()
+          return real.append(data, options)
+        }),
+    }),
   ],
   [
-    'an acknowledgment of a truncated entry',
-    /acknowledged entry/,
+    'a truncation that rejects earlier appends',
+    /removed before its commit/,
     real => ({
-      append(data, options) {
-        const index = real.lastIndex + 1
-        return real
-          .append(data, options)
-          .catch(error => (error.code === 'WAL_TRUNCATED' && data !== 'rejected' ? index : Promise.reject(error)))
+      async append(data, options) {
+        const index = await real.append(data, options)
+        if (real.writableNeedDrain) throw new WalError('WAL_TRUNCATED', 'removed before its commit')
+        return index
       },
     }),
   ],

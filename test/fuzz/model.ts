@@ -76,12 +76,14 @@ export class Model {
       return number
     }
     const removed = before.filter(entry => !this.entries.includes(entry)).map(entry => this.lifetime(entry))
+    const { lastIndex } = this
+    // The entries may stay readable until the call resolves.
     const markRemoved = () => {
-      for (const lifetime of removed) lifetime.removedAt = Math.min(lifetime.removedAt, this.now())
+      for (const lifetime of removed) {
+        lifetime.removedAt = Math.min(lifetime.removedAt, this.now())
+        if (lifetime.entry.index > lastIndex) lifetime.replacedAt = this.now()
+      }
     }
-    // A head truncation may leave its entries readable until it resolves. The others hide them immediately.
-    if (change.kind !== 'truncateBefore') markRemoved()
-    for (const lifetime of removed) if (lifetime.entry.index > this.lastIndex) lifetime.replacedAt = this.now()
     this.#pendingTruncations++
     void Promise.allSettled([done?.then(markRemoved)]).then(() => {
       this.#pendingTruncations--

@@ -44,6 +44,25 @@ export const HANG_MS = Number(process.env['FUZZ_HANG_MS'] ?? 60_000)
 export const EMPTY_LOG: LogState = { firstIndex: 1, entries: [] }
 
 const RESOURCE_ERRORS = ['WAL_FAILED', 'WAL_NO_SPACE', 'WAL_IO', 'WAL_OUTCOME_UNKNOWN']
+/** The steps that a running tail truncation would reject, or that need to know its outcome. */
+const WRITES: readonly Op[] = [
+  'append',
+  'submit',
+  'batch',
+  'entries',
+  'transaction',
+  'writable',
+  'transform',
+  'producerStream',
+  'wrongIndex',
+  'wrongVersion',
+  'duplicate',
+  'emptyBatch',
+  'deleteProducer',
+  'truncateAfter',
+  'reset',
+  'startDuringTruncation',
+]
 const PRODUCERS = ['p', 'q"é']
 const encoding = text()
 
@@ -75,16 +94,14 @@ class Runner {
   readonly #pending = new Map<Promise<unknown>, string>()
   /** Live readers, with the entry that each must yield next. */
   readonly #tails = new Set<{ nextIndex: number; expected(): ModelEntry | undefined }>()
-  /** The last entry of each append that no tail truncation has removed. */
-  readonly #batchEnds = new Set<ModelEntry>()
-  /** Entries that were truncated before they committed, so their appends must reject. */
-  readonly #discarded = new Set<ModelEntry>()
   /** The last entry that each consumer has checkpointed. */
   readonly #checkpoints = new Map<string, Entry<string>>()
   readonly #mayRunOutOfSpace: boolean
   #model: Model
   #wal!: Wal<string>
   #follower: WalReader<string> | undefined
+  /** Set from the call of truncateAfter() or reset() until it settles. */
+  #isTruncating = false
   #changes = 0
   #payloads = 0
   #failed = false
@@ -125,6 +142,7 @@ class Runner {
       for (const step of this.#program.steps) {
         if (this.#failed) return
         if (this.#backend.unsupported?.includes(step.op)) continue
+        if (this.#isTruncating && WRITES.includes(step.op) && !(await this.#passBarrier(step.a))) continue
         const { firstIndex, committedIndex, lastIndex, durableIndex, status } = this.#wal
         assert(
           durableIndex <= committedIndex && committedIndex <= lastIndex && firstIndex <= lastIndex + 1,
@@ -135,7 +153,8 @@ class Runner {
           await this.#reopen()
           continue
         }
-        assert.equal(lastIndex, this.#model.lastIndex, `lastIndex is ${lastIndex}, expected ${this.#model.lastIndex}`)
+        if (!this.#isTruncating)
+          assert.equal(lastIndex, this.#model.lastIndex, `lastIndex is ${lastIndex}, expected ${this.#model.lastIndex}`)
         this.#trace.push(
           `[${firstIndex}..${committedIndex}..${lastIndex}${status === 'open' ? '' : ` ${status}`}] ${step.op}`,
         )
@@ -246,6 +265,22 @@ class Runner {
       default:
         if (wal.committedIndex >= wal.firstIndex) this.#read(op, a, b)
     }
+  }
+
+  /** Checks that a running tail truncation rejects a write, and waits for it. Resolves with false if the log stops. */
+  #passBarrier(a: number): Promise<boolean> {
+    const wal = this.#wal
+    const writes = [
+      () => wal.append('rejected'),
+      () => wal.appendBatch([], { producer: { id: 'rejected', sequence: 1 } }),
+      () => wal.deleteProducer(PRODUCERS[0]!),
+      () => wal.truncateAfter(wal.lastIndex),
+      () => wal.reset(1),
+    ]
+    this.#trace.push('wait for the truncation')
+    // The barrier ends a few microtasks before its promise settles.
+    if (wal.writableNeedDrain) this.#expectRejection(writes[a % writes.length]!(), 'WAL_BACKPRESSURE')
+    return this.#until(() => !this.#isTruncating)
   }
 
   #fail(error: unknown): void {
@@ -382,7 +417,7 @@ class Runner {
     change: Change,
     call: () => Promise<unknown>,
     isAccepted: () => boolean,
-    isExpected: (error: unknown) => boolean,
+    isExpected?: (error: unknown) => boolean,
   ): void {
     const id = ++this.#changes
     const { oracle } = this.#model
@@ -395,7 +430,14 @@ class Runner {
     }
     const number = this.#model.apply(change, done)
     this.#track(async () => {
-      await done
+      await done.catch(error => {
+        // Retention passed the index before the barrier ran. No change was recorded since.
+        if (change.kind === 'truncateAfter' && hasCode(error, 'WAL_INDEX_OUT_OF_RANGE')) {
+          this.#backend.record?.({ id, outcome: 'rejected' })
+          oracle.withdraw(number)
+        }
+        throw error
+      })
       // If retention got there first, this resolved without waiting for earlier changes.
       if (change.kind === 'truncateBefore' && oracle.headMayAdvance) return
       this.#backend.record?.({ id, outcome: 'committed' })
@@ -454,20 +496,14 @@ class Runner {
       // The model does not know the version if retention may have removed the key.
       const version = hasVersion && (last.version || Math.max(entries.length, Object(result).version))
       assert.deepEqual(result, isSingle ? first.index : { ...range, ...(hasVersion && { version }) })
-      assert(!this.#discarded.has(last), `acknowledged entry ${last.index}, which was truncated before it committed`)
     }
     const hasBackpressure = op === 'submit' && wal.writableNeedDrain
-    const since = this.#model.now()
-    // waitForCommit() shares its promise with the later entries of the same commit.
-    const isTruncated = () => this.#discarded.has(last) || (op === 'submit' && this.#model.truncatedSince(since))
     this.#change(
       { kind: 'append', entries, producer },
       call,
       () => wal.lastIndex === last.index,
-      error =>
-        (hasCode(error, 'WAL_TRUNCATED') && isTruncated()) || (hasCode(error, 'WAL_BACKPRESSURE') && hasBackpressure),
+      error => hasCode(error, 'WAL_BACKPRESSURE') && hasBackpressure,
     )
-    this.#batchEnds.add(last)
   }
 
   #nextSequence(n: number): { id: string; sequence: string } | undefined {
@@ -496,55 +532,38 @@ class Runner {
       { data: 'rejected', key, expectedVersion },
     ]
     this.#describe(`with ${competitor?.index}`)
-    this.#track(
-      async () => {
-        const error = await wal.appendEntries(entries, { producer: { id, sequence } }).then(
-          () => assert.fail('a conflicting append resolved'),
-          error => error,
-        )
-        if (isDuplicate && update!.isEmpty && hasCode(error, 'WAL_MISMATCH')) return
-        if (!hasCode(error, isDuplicate ? 'WAL_DUPLICATE' : 'WAL_WRONG_EXPECTED_VERSION')) throw error
-        assert(!isDuplicate || !update!.isEmpty, 'reported entries as duplicates of an empty batch')
-        if (!isDuplicate) assert.deepEqual([error.key, error.expected, error.actual], [key, expectedVersion, actual])
-        if (competitor === undefined) return
-        const wasCommitted =
-          !this.#discarded.has(competitor) && (wal.committedIndex >= competitor.index || model.truncatedSince(since))
-        assert(wasCommitted, `reported a conflict with uncommitted entry ${competitor.index}`)
-      },
-      error => hasCode(error, 'WAL_TRUNCATED') && model.truncatedSince(since),
-    )
+    this.#track(async () => {
+      const error = await wal.appendEntries(entries, { producer: { id, sequence } }).then(
+        () => assert.fail('a conflicting append resolved'),
+        error => error,
+      )
+      if (isDuplicate && update!.isEmpty && hasCode(error, 'WAL_MISMATCH')) return
+      if (!hasCode(error, isDuplicate ? 'WAL_DUPLICATE' : 'WAL_WRONG_EXPECTED_VERSION')) throw error
+      assert(!isDuplicate || !update!.isEmpty, 'reported entries as duplicates of an empty batch')
+      if (!isDuplicate) assert.deepEqual([error.key, error.expected, error.actual], [key, expectedVersion, actual])
+      if (competitor === undefined) return
+      const wasCommitted = wal.committedIndex >= competitor.index || model.truncatedSince(since)
+      assert(wasCommitted, `reported a conflict with uncommitted entry ${competitor.index}`)
+    })
   }
 
   /** Advances a sequence without entries, or repeats the stored one, which must change nothing. */
   #appendEmpty(id: string, b: number): void {
-    const [wal, model, since] = [this.#wal, this.#model, this.#model.now()]
+    const [wal, model] = [this.#wal, this.#model]
     const stored = model.oracle.lastUpdate(id)?.sequence
     // A new producer starts above the sequences of entries, so that recovery can tell the two histories apart.
     const sequence = BigInt(stored ?? 1000) + BigInt(b % 4)
     const call = () => wal.appendBatch([], { producer: { id, sequence } })
-    const isTruncated = (error: unknown) => hasCode(error, 'WAL_TRUNCATED') && model.truncatedSince(since)
     this.#describe(`${id}@${sequence}`)
-    if (String(sequence) === stored) this.#track(call, isTruncated)
-    else
-      this.#change(
-        { kind: 'emptyBatch', id, sequence: String(sequence) },
-        call,
-        () => wal.status === 'open',
-        isTruncated,
-      )
+    if (String(sequence) === stored) this.#track(call)
+    else this.#change({ kind: 'emptyBatch', id, sequence: String(sequence) }, call, () => wal.status === 'open')
   }
 
   #deleteProducer(id: string): void {
     const call = () => this.#wal.deleteProducer(id)
     this.#describe(id)
     if (this.#model.oracle.lastUpdate(id)?.sequence === undefined) this.#track(call)
-    else
-      this.#change(
-        { kind: 'deleteProducer', id },
-        call,
-        () => this.#wal.status === 'open',
-        () => false,
-      )
+    else this.#change({ kind: 'deleteProducer', id }, call, () => this.#wal.status === 'open')
   }
 
   /** The retry loop of version(), with a condition that appends nothing. Each conflict needs another change of the log. */
@@ -554,18 +573,20 @@ class Runner {
       try {
         return void (await wal.appendBatch([], { key, expectedVersion: await wal.version(key) }))
       } catch (error) {
-        if (!hasCode(error, 'WAL_WRONG_EXPECTED_VERSION')) throw error
+        if (hasCode(error, 'WAL_BACKPRESSURE')) await wal.drained()
+        else if (!hasCode(error, 'WAL_WRONG_EXPECTED_VERSION')) throw error
       }
     }
     assert.fail('version() and append() keep disagreeing')
   }
 
-  /** Truncates, appends replacements and starts a reader, all in one tick. */
+  /** Truncates, appends if the log allows it, and starts a reader, all in one tick. */
   #startDuringTruncation(a: number, b: number): Promise<void> | void {
     const truncation = (['truncateAfter', 'truncateAfter', 'truncateBefore', 'reset'] as const)[(a >> 4) % 4]!
     const reader = (['consume', 'consume', 'retryLoop', 'tail', 'tailKey', 'readKey', 'replay'] as const)[(b >> 4) % 7]!
     for (const op of [truncation, 'entries', reader] as const) {
       if (this.#backend.unsupported?.includes(op) || this.#wal.status !== 'open') return
+      if (op === 'entries' && this.#isTruncating) continue
       this.#trace.push(`  ${op}`)
       const running = this.#execute({ op, a, b, settle: false })
       if (running) return running
@@ -754,31 +775,33 @@ class Runner {
     const { firstIndex, lastIndex, oracle } = this.#model
     const { kind } = change
     const index = kind === 'reset' ? change.nextIndex : change.index
-    const call = () => wal[kind](index)
+    const isPassed = (error: unknown) => oracle.headMayAdvance && hasCode(error, 'WAL_INDEX_OUT_OF_RANGE')
     this.#describe(`${index}`)
-    const isInvalid =
-      kind === 'truncateAfter'
-        ? index > lastIndex || index < firstIndex - 1
-        : kind === 'truncateBefore' && index > lastIndex + 1
-    const isNoOp = kind === 'truncateAfter' ? index === lastIndex : kind === 'truncateBefore' && index <= firstIndex
-    if (isInvalid) this.#expectRejection(call(), 'WAL_INDEX_OUT_OF_RANGE')
-    else if (isNoOp) this.#track(call)
-    else if (kind === 'truncateBefore' && this.#mayRunOutOfSpace) {
-      // To free space, a head truncation may overtake paused appends, so call order does not predict its effect.
-      oracle.headMayAdvance = true
-      this.#backend.record?.({ headMayAdvance: true })
-      this.#track(call)
-    } else {
-      const isAccepted = () => (kind === 'truncateAfter' ? wal.lastIndex === index : wal.status === 'open')
-      const { committedIndex } = wal
-      this.#change(change, call, isAccepted, error => oracle.headMayAdvance && hasCode(error, 'WAL_INDEX_OUT_OF_RANGE'))
-      if (kind === 'truncateBefore' || !isAccepted()) return
-      for (const entry of this.#batchEnds) {
-        if (kind === 'truncateAfter' && entry.index <= index) continue
-        if (entry.index > committedIndex) this.#discarded.add(entry)
-        this.#batchEnds.delete(entry)
-      }
+    if (kind === 'truncateBefore') {
+      const call = () => wal.truncateBefore(index)
+      // During a tail truncation, the index must be valid both before and after it.
+      if (this.#isTruncating && (oracle.headMayAdvance || this.#mayRunOutOfSpace)) this.#advanceHead(call, isPassed)
+      else if (index > Math.min(lastIndex, wal.lastIndex) + 1) this.#expectRejection(call(), 'WAL_INDEX_OUT_OF_RANGE')
+      else if (index <= firstIndex) this.#track(call)
+      else if (this.#mayRunOutOfSpace) this.#advanceHead(call)
+      else this.#change(change, call, () => wal.status === 'open')
+      return
     }
+    const call = async () => {
+      this.#isTruncating = true
+      await wal[kind](index).finally(() => (this.#isTruncating = false))
+    }
+    if (kind === 'truncateAfter' && (index > lastIndex || index < Math.max(firstIndex, wal.firstIndex) - 1))
+      this.#expectRejection(call(), 'WAL_INDEX_OUT_OF_RANGE')
+    else if (kind === 'truncateAfter' && index === lastIndex) this.#track(call)
+    else this.#change(change, call, () => wal.status === 'open', isPassed)
+  }
+
+  /** To free space, a head truncation may overtake paused appends, so call order does not predict its effect. */
+  #advanceHead(call: () => Promise<void>, isExpected?: (error: unknown) => boolean): void {
+    this.#model.oracle.headMayAdvance = true
+    this.#backend.record?.({ headMayAdvance: true })
+    this.#track(call, isExpected)
   }
 
   #read(op: Op, a: number, b: number): void {
@@ -832,13 +855,13 @@ class Runner {
       (key === undefined || (entry.key === key && (entry.version || Infinity) >= firstVersionOf(model.entries, key)))
     const [isOvertaken, isReadError] = [this.#deletionCheck(key), this.#readErrors()]
     const tail = { nextIndex: from, expected: () => model.entries.find(isUnread) }
+    let previous: Entry<string> | undefined
     const read = async () => {
       const openedAt = model.now()
       let since = openedAt
-      let previous: Entry<string> | undefined
       for await (const item of items) {
         if (key === undefined) assert.equal(item.index, tail.nextIndex)
-        else if (model.lifetime(item).removedAt === Infinity) {
+        else if (model.lifetime(item).removedAt === Infinity && !this.#isTruncating) {
           assert.equal(item.key, key)
           assert(
             item.index >= tail.nextIndex && item.index <= (tail.expected() ?? item).index,
@@ -858,6 +881,11 @@ class Runner {
     }
     this.#tails.add(tail)
     void read()
+      .catch(error => {
+        const hasReturned = error.lost !== 'after' || error.lastIndex === Math.max(from - 1, previous?.index ?? 0)
+        assert(hasReturned, `a tail failed for entry ${error.lastIndex}, which it had not returned`)
+        throw error
+      })
       .catch(this.#errorHandler(error => isReadError(error) || (hasCode(error, 'WAL_TRUNCATED') && isOvertaken())))
       .finally(() => this.#tails.delete(tail))
   }

@@ -94,13 +94,13 @@ describe('retention.maxBytes', () => {
   })
 
   it.each<[string, (wal: Wal<string>) => Promise<void>]>([
-    ['truncateAfter()', wal => wal.truncateAfter(wal.firstIndex + 100)],
+    ['truncateAfter()', wal => wal.truncateAfter(wal.lastIndex - 1)],
     ['reset()', wal => wal.reset(1)],
   ])('completes %s behind a write that needs room', async (_, truncate) => {
     const { wal, fs, pauses } = await setUp({ maxBytes: MAX_BYTES })
     await produce(wal, 600)
-    const removed = range(1, 2).map(() => walError(wal.append('x'.repeat(MAX_BYTES / 2 - 200)), 'WAL_TRUNCATED'))
-    await Promise.all([truncate(wal), ...removed])
+    const earlier = range(1, 2).map(() => wal.append('x'.repeat(MAX_BYTES / 2 - 200)))
+    await Promise.all([truncate(wal), ...earlier])
     await wal.append('more')
     expect(pauses).toEqual([])
     expect(fs.usedBytes).toBeLessThanOrEqual(MAX_BYTES + ALLOWANCE_BYTES)

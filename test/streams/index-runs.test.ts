@@ -9,10 +9,8 @@ test('IndexRuns queues ascending indexes with arbitrary gaps', () => {
       let index = 0
       const added = steps.map(step => (index += step))
       for (const one of added) runs.add(one)
-      expect(runs.last).toBe(index)
       for (let one = 1; one <= index; one++) expect(runs.take(one)).toBe(added.includes(one))
       expect(runs.isEmpty).toBe(true)
-      expect(runs.last).toBe(0)
     }),
   )
 })

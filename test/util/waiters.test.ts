@@ -5,10 +5,10 @@ import { IndexWaiters } from '../../src/util/waiters.js'
 it('IndexWaiters settles exactly the requested range, in any registration order', async () => {
   const waiters = new IndexWaiters()
   const outcomes = [5, 1, 4, 2, 3].map(index => waiters.wait(index).catch(reason => reason))
-  waiters.rejectAbove(2, 'truncated', 4)
-  waiters.resolveUpTo(4)
+  waiters.rejectAbove(3, 'unreachable')
+  waiters.resolveUpTo(2)
   waiters.rejectAll('closed')
-  expect(await Promise.all(outcomes)).toEqual(['closed', undefined, 'truncated', undefined, 'truncated'])
+  expect(await Promise.all(outcomes)).toEqual(['unreachable', undefined, 'unreachable', undefined, 'closed'])
   expect(waiters.size).toBe(0)
 })
 

@@ -14,7 +14,7 @@ export const compress: Workload = {
       // Alternates between interrupting a rewrite and letting it finish.
       await harness.yieldTurns(round % 2 === 0 ? harness.random.below(30) : 150)
       if (round === 0) harness.backup('/backup')
-      if (round === 1) harness.truncateAfter(harness.last - 3)
+      if (round === 1) await harness.truncateAfter(harness.last - 3)
       if (round === 2) harness.truncateBefore(harness.first + 4)
       harness.append()
       await harness.settle()

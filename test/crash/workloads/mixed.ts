@@ -22,7 +22,7 @@ export const mixed: Workload = {
     harness.truncateBefore(harness.first + 2)
     await harness.settle()
     await harness.readAll()
-    harness.truncateAfter(harness.last - 1)
+    await harness.truncateAfter(harness.last - 1)
     harness.append(1, 10)
     await harness.settle()
     await harness.close()

@@ -11,7 +11,7 @@ export const restarts: Workload = {
       harness.append(1 + harness.random.below(3))
       await harness.yieldTurns(harness.random.below(5))
       harness.batch(2)
-      if (run === 1) harness.truncateAfter(harness.last - 1)
+      if (run === 1) await harness.truncateAfter(harness.last - 1)
       if (run === 2) harness.truncateBefore(harness.first + 1)
       if (run === 3) harness.rotate()
       harness.append(1, 700)

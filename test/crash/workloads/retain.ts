@@ -12,7 +12,7 @@ export const retain: Workload = {
       harness.append(2)
       harness.keyedBatch(2, round < 2 ? 'early' : undefined)
       await harness.yieldTurns(harness.random.below(4))
-      if (round === 3) harness.truncateAfter(harness.last - 1)
+      if (round === 3) await harness.truncateAfter(harness.last - 1)
       harness.append()
       await harness.settle()
       await harness.advanceClock(200)

@@ -12,12 +12,12 @@ export const truncate: Workload = {
       harness.batch(3)
       await harness.yieldTurns(harness.random.below(4))
       const { first, last } = harness
-      harness.truncateAfter(last - harness.random.below(Math.min(5, last - first + 2)))
+      await harness.truncateAfter(last - harness.random.below(Math.min(5, last - first + 2)))
       harness.append(harness.random.below(3))
       if (round % 2 === 0) await harness.settle()
       harness.truncateBefore(harness.first + harness.random.below(harness.last - harness.first + 2))
       harness.append()
-      if (round === 3) harness.reset(harness.last + 10)
+      if (round === 3) await harness.reset(harness.last + 10)
       await harness.advanceClock(30)
     }
     await harness.settle()

@@ -6,6 +6,7 @@ import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { nextTurn } from '../../../src/util/timers.js'
 import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
 import { flipBit, segmentsIn } from '../../helpers/small-log.js'
+import { walError } from '../../helpers/waiting.js'
 import { filesWith, fill, indexesOf, isTemporary, isTemporarySync, LIVE, stopAt } from './fixture.js'
 
 const track = closeAfterEach(() => undefined)
@@ -35,12 +36,27 @@ describe('during a rewrite', () => {
   it('a truncation of the deletion keeps its entries', async () => {
     const { fs, wal } = await deletedLog()
     const gate = stopAt(fs, isTemporarySync)
-    const compacting = wal.compact()
+    const failed = walError(wal.compact(), 'WAL_TRUNCATED')
     await gate.reached
     await wal.truncateAfter(12)
     gate.release()
-    expect(await compacting).toMatchObject({ compactedIndex: 12 })
+    expect(await failed).toMatchObject({ lost: 'after', firstIndex: 13 })
+    expect(await wal.compact()).toMatchObject({ compactedIndex: 12 })
     expect(await indexesOf(wal, { key: 'gone' })).toEqual([1, 3, 5, 7, 9, 11])
+  })
+
+  it('a truncation that removes nothing lets the compaction finish', async () => {
+    const { fs, wal } = await deletedLog()
+    const gate = stopAt(fs, isTemporarySync)
+    const compacting = wal.compact()
+    await gate.reached
+    await wal.truncateAfter(wal.lastIndex)
+    await wal.truncateBefore(wal.lastIndex + 1)
+    await wal.reset(2)
+    await wal.append('new')
+    gate.release()
+    expect(await compacting).toMatchObject({ compactedIndex: 2 })
+    expect(await indexesOf(wal)).toEqual([2])
   })
 
   it('a deleted segment does not come back', async () => {

@@ -96,9 +96,8 @@ describe('reading erased entries', () => {
     await wal.append('SECRET', { key: 'gone', term: 7 })
     await wal.deleteKey('gone', 'tombstone', { term: 8 })
     await wal.compact()
-    const truncated = wal.truncateAfter(1)
+    await wal.truncateAfter(1)
     expect((await wal.get(await wal.append('next'))).term).toBe(7)
-    await truncated
   })
 
   it('reports WAL_TRUNCATED for a key table that was restored from before the compaction', async () => {

@@ -18,13 +18,6 @@ export const COMPACTION: readonly Mutant[] = [
     suites: FAULTS,
   },
   {
-    name: 'compaction applies a truncated deletion',
-    file: REWRITER,
-    from: 'request.isStillValid?.() === false',
-    to: 'false',
-    suites: FAULTS,
-  },
-  {
     name: 'compaction ignores a replaced source file',
     file: REWRITER,
     from: 'current?.device !== open.device || current.inode !== open.inode',

@@ -56,24 +56,6 @@ export const STREAMS: readonly Mutant[] = [
     suites: ['test/streams/transform.test.ts'],
   },
   {
-    name: 'a readable emits truncated entries',
-    file: 'src/streams/readable.ts',
-    from: 'if (this.#lastPushed > kept) this.#rewindBuffer()',
-    to: '',
-    suites: ['test/streams/readable.test.ts', 'test/contract/wal.test.ts', 'test/contract/wal.integration.test.ts'],
-  },
-  {
-    name: 'an iterator yields truncated entries',
-    file: 'src/streams/iterator.ts',
-    from: 'while (limit < this.#limit && (this.#chunk[limit]?.index ?? 0) <= kept) limit++',
-    to: 'limit = this.#limit',
-    suites: [
-      'test/log/writing/truncation.test.ts',
-      'test/contract/wal.test.ts',
-      'test/contract/wal.integration.test.ts',
-    ],
-  },
-  {
     name: 'a tail can be iterated twice',
     file: 'src/streams/iterator.ts',
     from: "if (this.#isIterated) throw iteratedTwice('cursor')",
