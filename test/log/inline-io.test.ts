@@ -29,7 +29,13 @@ async function setUp(options: LogOptions = {}) {
   fs.open = (...args) => (args[0].endsWith('.wal') ? open(...args).then(slowDown) : open(...args))
   const counting = new CountingFileSystem(fs)
   const wal = track(
-    await openLog(counting.fileSystem, { clock, inlineIo: true, sync: { intervalMs: 60_000 }, ...options }),
+    await openLog(counting.fileSystem, {
+      clock,
+      inlineIo: true,
+      readCacheBytes: 0,
+      sync: { intervalMs: 60_000 },
+      ...options,
+    }),
   )
   await wal.appendBatch(Array.from({ length: 200 }, (_, i) => `entry ${i + 1}`))
   await wal.get(1)

@@ -1,0 +1,153 @@
+import { describe, expect, it } from 'vitest'
+import type { Entry, EntryMetadata } from '../../../src/core/types.js'
+import { EntryCache } from '../../../src/file-log/reading/entry-cache.js'
+import { followWal, json, text } from '../../../src/index.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { nextTurn } from '../../../src/util/timers.js'
+import { CountingFileSystem } from '../../guard/counting-file-system.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { closeAfterEach, directory, type LogOptions, openBytes, openLog } from '../../helpers/open-log.js'
+import { flipBit, segmentsIn } from '../../helpers/small-log.js'
+import { useTuning } from '../../helpers/use-tuning.js'
+
+useTuning({ cachePageBytes: 1024 })
+const track = closeAfterEach()
+const range = (from: number, to: number) => Array.from({ length: to - from + 1 }, (_, i) => from + i)
+
+describe('EntryCache', () => {
+  const stored = (index: number) => new Uint8Array(130 + (index % 100)).fill(index % 251)
+  const cachedOf = (cache: EntryCache, indexes: number[]) => indexes.filter(index => cache.find(index) !== undefined)
+
+  it.each([1, 2 ** 32 - 300, 2 ** 53 - 1000])('keeps the newest entries within its limit, from index %d', first => {
+    const cache = new EntryCache(() => 20_000)
+    expect(cache.bytes).toBe(0)
+    const indexes = range(first, first + 500)
+    for (const index of indexes) {
+      cache.add(index, stored(index))
+      expect(cache.bytes).toBeLessThanOrEqual(20_000)
+    }
+    const cached = cachedOf(cache, indexes)
+    expect(cached.length).toBeGreaterThan(60)
+    expect(cached).toEqual(indexes.slice(-cached.length))
+    for (const index of cached) expect(cache.find(index)).toEqual(stored(index))
+  })
+
+  it('does not bring back evicted entries when its table grows', () => {
+    const cache = new EntryCache(() => Infinity)
+    for (const index of range(1, 50)) cache.add(index, stored(index))
+    cache.evict(11, 40)
+    for (const index of range(51, 500)) cache.add(index, stored(index))
+    expect(cachedOf(cache, range(1, 500))).toEqual([...range(1, 10), ...range(41, 500)])
+    cache.evict(2, 2 ** 50)
+    expect(cachedOf(cache, range(1, 500))).toEqual([1])
+  })
+
+  it('gives up its memory when the limit decreases', () => {
+    let maxBytes = 50_000
+    const cache = new EntryCache(() => maxBytes)
+    for (const limit of [10_000, 2100, 1000, 0, -1]) {
+      for (const index of range(1, 500)) cache.add(index, stored(index))
+      maxBytes = limit
+      cache.trim()
+      expect(cache.bytes).toBeLessThanOrEqual(Math.max(0, limit))
+    }
+  })
+})
+
+describe.each(['binary', 'ndjson'] as const)('cached reads, %s', format => {
+  /** A log of 20 entries, which a writer and a follower have both cached. */
+  async function setUp(options: LogOptions = {}) {
+    const fs = new SimulatedFileSystem()
+    const counting = new CountingFileSystem(fs)
+    const { fileSystem } = counting
+    const wal = track(await openLog(fileSystem, { format, inlineIo: true, clock: new ManualClock(), ...options }))
+    await wal.appendEntries(range(1, 20).map(index => ({ data: `old ${index}`, key: `key-${index % 2}` })))
+    await wal.rotate()
+    const follower = track(await followWal(directory, { fileSystem, encoding: text(), inlineIo: true }))
+    for (const reader of [wal, follower]) for (const index of range(1, 20)) reader.getSync(index)
+    const readsOf = async (read: () => unknown) => {
+      counting.clear()
+      await read()
+      return counting.calls(/^read(Sync)? segment/)
+    }
+    return { fs, wal, follower, readsOf }
+  }
+
+  it('need no I/O, by index or by key', async () => {
+    const { wal, readsOf } = await setUp()
+    const read = async () => {
+      expect([wal.getSync(3), await wal.get(4)]).toMatchObject([{ data: 'old 3' }, { data: 'old 4' }])
+      expect(await wal.replay({ key: 'key-1' }).toArray()).toHaveLength(10)
+    }
+    await wal.version('key-1')
+    expect(await readsOf(read)).toBe(0)
+  })
+
+  it('are disabled by readCacheBytes: 0', async () => {
+    const { wal, readsOf } = await setUp({ readCacheBytes: 0 })
+    expect(await readsOf(() => wal.getSync(3))).toBe(1)
+  })
+
+  it('let the event loop run', async () => {
+    const { wal } = await setUp()
+    let hasRun = false
+    void nextTurn().then(() => (hasRun = true))
+    for (let i = 0; i < 5000 && !hasRun; i++) await wal.getMany([1])
+    expect(hasRun).toBe(true)
+  })
+
+  it.each(['truncateAfter', 'reset'] as const)('return the new entry after %s()', async method => {
+    const { wal, follower } = await setUp()
+    await (method === 'reset' ? wal.reset(11) : wal.truncateAfter(10))
+    await wal.appendBatch(range(11, 20).map(index => `new ${index}`))
+    await wal.rotate()
+    await follower.catchUp()
+    for (const reader of [wal, follower])
+      for (const index of range(11, 20)) expect(reader.getSync(index).data).toBe(`new ${index}`)
+  })
+
+  it.runIf(format === 'binary')('do not return an erased entry', async () => {
+    const { wal, follower } = await setUp()
+    await wal.deleteKey('key-1', 'deleted')
+    await wal.compact()
+    await follower.catchUp()
+    for (const reader of [wal, follower]) {
+      expect(() => reader.getSync(3)).toThrow(expect.objectContaining({ code: 'WAL_ERASED' }))
+      await expect(reader.get(5)).rejects.toMatchObject({ code: 'WAL_ERASED' })
+      expect(reader.getSync(4).data).toBe('old 4')
+    }
+  })
+
+  it('do not hide corruption from verify()', async () => {
+    const { fs, wal } = await setUp()
+    const [path] = await segmentsIn(fs)
+    flipBit(fs, path!, fs.contents(path!).indexOf('old 7'))
+    expect((await wal.verify()).ok).toBe(false)
+  })
+})
+
+it('verifies a cached entry, and reads the file if it is damaged', async ({ onTestFinished }) => {
+  const wal = track(await openLog())
+  await wal.append('intact')
+  wal.getSync(1)
+  const { find } = EntryCache.prototype
+  onTestFinished(() => void Object.assign(EntryCache.prototype, { find }))
+  EntryCache.prototype.find = function (index) {
+    return find.call(this, index)!.fill(0x21, 34, 35)
+  }
+  expect(wal.getSync(1).data).toBe('intact')
+})
+
+it('gives the caller no view of a cache or a read buffer', async () => {
+  const binary = track(await openBytes(undefined, { inlineIo: true }))
+  await binary.appendBatch(['first', 'other'])
+  const held = [binary.getSync(1), binary.getSync(1), await binary.get(1)]
+  binary.getSync(1).data.fill(0)
+  binary.getSync(2)
+  expect([...held, binary.getSync(1)].map(({ data }) => String(data))).toEqual(Array(4).fill('first'))
+
+  const upcast = (_: unknown, entry: EntryMetadata) => (entry as Entry<unknown>).data ?? 'no bytes'
+  const decoded = track(await openLog(undefined, { encoding: json({ upcast }) }))
+  await decoded.append(1)
+  expect([decoded.getSync(1).data, decoded.getSync(1).data]).toEqual(['no bytes', 'no bytes'])
+})
