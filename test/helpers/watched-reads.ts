@@ -9,6 +9,8 @@ interface Read {
 export class WatchedReads {
   readonly fileSystem: FileSystem
   reads: Read[] = []
+  /** The memory that was read into. */
+  readonly buffers = new Set<ArrayBufferLike>()
   /** Number of reads in flight. */
   pending = 0
   #gate: Promise<void> | undefined
@@ -43,6 +45,7 @@ export class WatchedReads {
   #watch(file: File): File {
     const read = async (...args: Parameters<File['read']>) => {
       this.reads.push({ position: args[3], length: args[2] })
+      this.buffers.add(args[0].buffer)
       this.pending++
       try {
         if (args[2] >= this.#minBytes) await this.#gate
