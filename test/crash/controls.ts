@@ -198,6 +198,33 @@ export const CONTROLS: readonly Control[] = [
     args: crash('--policy', 'interval'),
   },
   {
+    name: 'recovery starts after commits that were not fsynced',
+    edits: [
+      {
+        file: 'src/segments/writing/segment-store.js',
+        from: 'if (this.isSynced)',
+        to: "this.#recoveryStart = this.#nextRecoveryStart();\n        await this.publishWatermark(this.watermark.index, 'now');\n        if (this.isSynced)",
+      },
+      {
+        file: 'src/segments/recovery/tail.js',
+        from: 'point.offset > claimBound(watermark, linked, older).offset',
+        to: 'claimBound(watermark, linked, older).offset === 0',
+      },
+    ],
+    args: crash('--policy', 'interval'),
+  },
+  {
+    name: 'recovery from the watermark forgets the earlier producers',
+    edits: [
+      {
+        file: 'src/segments/recovery/open-store.js',
+        from: 'reader.begin(segment, known, report.start)',
+        to: 'known.clear(), reader.begin(segment, known, report.start)',
+      },
+    ],
+    args: crash('--policy', 'always', '--workload', 'keys'),
+  },
+  {
     name: 'a batch is split across commits',
     edits: [
       {

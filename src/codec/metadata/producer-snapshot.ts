@@ -13,7 +13,7 @@ import { SEGMENT_HEADER_BYTES } from './segment-header.js'
  * Kafka keeps the same data in .snapshot files. Inside the segment, it is part of every backup and archive.
  */
 
-function encodeProducers(states: ProducerStates): Buffer {
+export function encodeProducers(states: ProducerStates): Buffer {
   return Buffer.from(`${JSON.stringify({ producers: Array.from(states.values(), producerToJson) })}\n`)
 }
 
