@@ -2,7 +2,7 @@
  * The gzip members of a compressed segment; see docs/reference/format.md. As in BGZF (SAM specification, section 4.1),
  * each block is a member of its own that states its size, so that it can be read without the others.
  */
-import { inflateRawSync } from 'node:zlib'
+import { builtin } from '../../util/builtins.js'
 import { crc32OfAll } from '../bytes/crc32.js'
 
 export const MEMBER_HEADER_BYTES = 18
@@ -139,7 +139,7 @@ export function dataMemberBytes(header: Buffer): number | undefined {
 export function inflateMember(member: Buffer, length: number): Buffer {
   const deflated = member.subarray(MEMBER_HEADER_BYTES, -MEMBER_TRAILER_BYTES)
   try {
-    const block = inflateRawSync(deflated, outputOf(length))
+    const block = builtin('zlib').inflateRawSync(deflated, outputOf(length))
     if (block.length === length) return block
   } catch (error) {
     // Running out of memory, for example, says nothing about the data.

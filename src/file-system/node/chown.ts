@@ -1,5 +1,7 @@
-import { fchownSync } from 'node:fs'
+import { builtin } from '../../util/builtins.js'
 import type { FileAccess } from '../types.js'
+
+const { fchownSync } = builtin('fs')
 
 /** Sets the owner of a new file. Uses the descriptor, because the path is in a directory that its owner can modify. */
 export function setOwner(fd: number, user: FileAccess['user']): void {

@@ -1,5 +1,7 @@
-import { readFileSync, readlinkSync } from 'node:fs'
 import { hostname } from 'node:os'
+import { builtin } from '../../util/builtins.js'
+
+const { readFileSync, readlinkSync } = builtin('fs')
 
 /** The host name, or a placeholder in runtimes that deny access to it. */
 export function hostName(): string {

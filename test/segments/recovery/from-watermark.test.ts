@@ -34,6 +34,8 @@ describe.each(['binary', 'ndjson'] as const)('recovery from the watermark, %s', 
     clock.advance(100)
     await nextTurn()
     const image = new SimulatedFileSystem()
+    await image.createDirectory(directory)
+    await image.syncDirectory('/')
     for (const name of await fs.list(directory))
       image.place(`${directory}/${name}`, fs.contents(`${directory}/${name}`))
     return { image, path: (await segmentsIn(image))[0]! }
