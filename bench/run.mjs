@@ -86,7 +86,9 @@ function selectWorkloads() {
     if (!workloads.some(workload => matches(workload, name)))
       fail(`Unknown workload "${name}". Use --list to see them.`)
   }
-  return workloads.filter(workload => names.length === 0 || names.some(name => matches(workload, name)))
+  return workloads.filter(workload =>
+    names.length === 0 ? !workload.isOptIn : names.some(name => matches(workload, name)),
+  )
 }
 
 function compareContenders(workload, settings) {

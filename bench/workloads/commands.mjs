@@ -4,7 +4,7 @@ import { spawnSync } from 'node:child_process'
 import { cpSync, mkdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { payloads, rawJsonEncoding, serializedJson, times } from '../lib/data.mjs'
+import { payloads, random, rawJsonEncoding, serializedJson, times } from '../lib/data.mjs'
 import {
   accountKey,
   copyFixture,
@@ -183,6 +183,31 @@ function restartWorkload({ crash }) {
   }
 }
 
+/** The log is about twice as large as the read cache of walrus-wal. */
+function keyReadContender(open) {
+  return async context => {
+    const keys = context.scaled(RESTART_HISTORY.keys)
+    const read = await open(context, { events: 20 * keys, keys })
+    return async () => {
+      assert.equal((await read(accountKey(random(keys), keys))).length, 20)
+      return 1
+    }
+  }
+}
+
+const keyRead = {
+  'walrus-wal': keyReadContender(async (context, history) => {
+    const wal = await openLog(context, history)
+    return key => wal.replay({ key }).toArray()
+  }),
+  SQLite: keyReadContender(async (context, history) => {
+    const db = await openSqlite(await context.fixture(fixtureId(history), path => createTable(path, history)))
+    context.after(() => db.close())
+    const select = db.prepare('SELECT data FROM events WHERE key = ? ORDER BY version').pluck()
+    return key => select.all(key).map(text => JSON.parse(text))
+  }),
+}
+
 const CATEGORY_EVENTS = 50_000
 /** One key in 100 is an order. */
 const categoryMetadata = i => ({
@@ -195,7 +220,7 @@ function countScanned(matches) {
   return CATEGORY_EVENTS
 }
 
-const keyPrefixScan = {
+const keyPrefixScan = ({ isIndexed }) => ({
   async 'walrus-wal'({ walrus, directory, after }) {
     const writer = await walrus.openWal(directory, { encoding: rawJsonEncoding, sync: 'never' })
     await fillLog(writer, CATEGORY_EVENTS, categoryMetadata)
@@ -218,10 +243,11 @@ const keyPrefixScan = {
       insert.run(key, Math.floor(i / 5000) + 1, JSON.stringify(headers), String(serializedJson(i)))
     }
     db.exec('COMMIT')
+    if (isIndexed) db.exec('CREATE UNIQUE INDEX by_key ON events (key, version)')
     const select = db.prepare("SELECT key, version, headers, data FROM events WHERE key GLOB 'order-*' ORDER BY id")
     return () => countScanned(select.all().map(row => [JSON.parse(row.headers), JSON.parse(row.data)]).length)
   },
-}
+})
 
 const TENANTS = 100
 
@@ -315,6 +341,14 @@ export const commands = [
     ...commandWorkload('byHand', histories.empty, { perCaller: 20 }),
   },
   {
+    name: 'key-read-uncached',
+    title: 'Read a key with 20 events, log larger than the cache',
+    unit: 'µs CPU',
+    target: 1.6,
+    warmUpMs: 1000,
+    contenders: keyRead,
+  },
+  {
     name: 'restart-keyed',
     title: 'Restart with a 62 MB keyed segment, to the first command',
     target: 5,
@@ -328,10 +362,16 @@ export const commands = [
   },
   {
     name: 'key-prefix-scan',
-    title: 'Scan for a 1% key prefix, per entry',
+    title: 'Replay a 1% key prefix, per entry of the log, against a table scan',
     unit: 'µs CPU',
-    target: 2.2,
-    contenders: keyPrefixScan,
+    target: 0.5,
+    contenders: keyPrefixScan({ isIndexed: false }),
+  },
+  {
+    name: 'key-prefix-indexed',
+    title: 'The same against SQLite with an index on the key',
+    unit: 'µs CPU',
+    contenders: keyPrefixScan({ isIndexed: true }),
   },
   { name: 'many-logs', title: '100 logs appending at once', unit: 'µs CPU', target: 1.2, contenders: manyLogs },
   {

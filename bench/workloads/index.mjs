@@ -1,6 +1,7 @@
 import { commands } from './commands.mjs'
 import { jetstream } from './jetstream.mjs'
 import { keys } from './keys.mjs'
+import { large } from './large.mjs'
 import { lifecycle } from './lifecycle.mjs'
 import { operations } from './operations.mjs'
 import { jobs, peers } from './peers.mjs'
@@ -19,6 +20,7 @@ import { stalls } from './stalls.mjs'
  * @property {number} [warmUpMs] For code paths that V8 takes longer to optimize.
  * @property {number} [processes] Divides the rounds among this many processes per contender.
  * @property {boolean} [singleRound] For counts that need no warm-up or repetition.
+ * @property {boolean} [isOptIn] Runs only if it or its group is named.
  * @property {(context: object) => unknown} [skip] Returns a reason if the workload cannot run.
  */
 
@@ -31,5 +33,6 @@ export const workloads = Object.entries({
   commands,
   stalls,
   lifecycle,
+  large,
   jetstream,
 }).flatMap(([group, members]) => members.map(workload => ({ ...workload, group })))

@@ -104,9 +104,9 @@ export const keys = [
   },
   {
     name: 'key-read',
-    title: 'Read a key with 20 events',
+    title: 'Read one of 2,000 keys with 20 events, which fit in the cache',
     unit: 'µs CPU',
-    target: 2.5,
+    target: 1.6,
     contenders: {
       async 'walrus-wal'(context) {
         const wal = await openLog(context)

@@ -207,6 +207,7 @@ export const jobs = [
   {
     name: 'commands-uncached',
     title: '`replay({ key })` and `append()`, no caches',
+    target: 1.25,
     ...commandWorkload('byHand', 'sqlite'),
   },
   {
