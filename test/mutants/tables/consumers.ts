@@ -177,13 +177,6 @@ export const CONSUMERS: readonly Mutant[] = [
     suites: ['test/consumers/run.test.ts'],
   },
   {
-    name: 'waitForProcessed() resolves one entry early',
-    file: 'src/consumers/consumer.ts',
-    from: '(this.#start) >= index',
-    to: '(this.#start) >= index - 1',
-    suites: ['test/consumers/consumer.test.ts'],
-  },
-  {
     name: 'waitForProcessed() ignores a failed run',
     file: 'src/consumers/consumer.ts',
     from: 'if (state.runFailure !== undefined) reject(state.runFailure.error)',

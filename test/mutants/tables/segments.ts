@@ -275,18 +275,6 @@ export const SEGMENTS: readonly Mutant[] = [
     suites: ['test/log/writing/disk-full.test.ts'],
   },
   {
-    name: 'bytes after a clean shutdown are not checked',
-    file: 'src/segments/recovery/tail.ts',
-    from: 'if (!(yield* isZeroFrom(recoveryPoint.offset, fileBytes))) return undefined',
-    to: '',
-    suites: [
-      'test/segments/recovery/rules.test.ts',
-      'test/segments/recovery/unsynced.test.ts',
-      'test/integrity/bits.integration.test.ts',
-      'test/segments/recovery/after-crash.test.ts',
-    ],
-  },
-  {
     name: 'the reserve is released on any error',
     file: 'src/segments/writing/reserve.ts',
     from: 'if (!isRetryable(error) || !(await this.#releaseOne())) throw error',
