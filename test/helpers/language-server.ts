@@ -1,13 +1,8 @@
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
-import { fileURLToPath, pathToFileURL } from 'node:url'
+import { pathToFileURL } from 'node:url'
 import { tsc } from './project.js'
-
-interface Location {
-  uri: string
-  range: { start: { line: number } }
-}
 
 /** A minimal client for the TypeScript language server. */
 export class LanguageServer {
@@ -29,8 +24,8 @@ export class LanguageServer {
     this.#notify('initialized', {})
   }
 
-  /** Runs "go to definition" on the first occurrence of `text`, and returns the target's path and line. */
-  async definitionOf(path: string, text: string): Promise<{ path: string; line: string }> {
+  /** Returns what an editor shows when the pointer is over the first occurrence of `text`. */
+  async hoverOver(path: string, text: string): Promise<string> {
     const uri = pathToFileURL(path).href
     const content = readFileSync(path, 'utf8')
     this.#notify('textDocument/didOpen', {
@@ -38,11 +33,11 @@ export class LanguageServer {
     })
     const before = content.slice(0, content.indexOf(text)).split('\n')
     const position = { line: before.length - 1, character: before.at(-1)!.length }
-    const found = (await this.#request('textDocument/definition', { textDocument: { uri }, position })) as Location[]
+    const found = (await this.#request('textDocument/hover', { textDocument: { uri }, position })) as {
+      contents: { value: string }
+    }
     this.#notify('textDocument/didClose', { textDocument: { uri } })
-    const [{ uri: target, range }] = [found].flat() as [Location]
-    const targetPath = fileURLToPath(target)
-    return { path: targetPath, line: readFileSync(targetPath, 'utf8').split('\n')[range.start.line]!.trim() }
+    return found.contents.value
   }
 
   async stop(): Promise<void> {

@@ -28,18 +28,17 @@ describe('the installed package', () => {
     expect(consumer.node('--input-type=commonjs', '--eval', program)).toEqual({ status: 0, output: 'true' })
   })
 
-  it('maps stack traces to the sources with --enable-source-maps', () => {
+  it('has stack traces that lead to readable code, under the name of its source file', () => {
     const program = `
       import { openWal } from 'walrus-wal'
       await openWal('').catch(reason => console.log(reason.stack))
     `
-    const { output } = consumer.node('--enable-source-maps', '--input-type=module', '--eval', program)
-    const [, name, path, line] =
-      /at (?:async )?(\w+) \((\S*walrus-wal\/src\/[a-z/-]+\.ts):(\d+):\d+\)/.exec(output) ?? []
-    const source = readFileSync(path!, 'utf8').split('\n').slice(0, Number(line))
-    expect(source.at(-1)).toContain('(')
-    expect(source.join('\n')).toContain(`function ${name}(`)
-    expect(run(program).output).toMatch(/at \w+ \(.*walrus-wal\/dist\/\w+\.js:\d+/)
+    const [, name, url, line] =
+      /at (?:async )?(\w+) \((\S*walrus-wal\/dist\/\w+\.js):(\d+):\d+\)/.exec(run(program).output) ?? []
+    const code = readFileSync(new URL(url!), 'utf8').split('\n').slice(0, Number(line)).join('\n')
+    const region = code.slice(code.lastIndexOf('\n// src/'))
+    expect(region).toMatch(/^\n\/\/ src\/[a-z/-]+\.ts\n/)
+    expect(region).toContain(`function ${name}(`)
   })
 
   it('shares errors and logs between the ESM and CommonJS builds', () => {

@@ -1,5 +1,4 @@
-import { realpathSync } from 'node:fs'
-import { join, relative } from 'node:path'
+import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { Consumer } from '../helpers/consumer.js'
 import { LanguageServer } from '../helpers/language-server.js'
@@ -31,21 +30,13 @@ afterAll(async () => {
   consumer.remove()
 })
 
-describe('"go to definition" in a program that uses the installed package', () => {
+describe('hovering in a program that uses the installed package', () => {
   it.each([
-    ["openWal('", 'src/api/open.ts', /^export (async )?function openWal\b/],
-    ['append(', 'src/core/types.ts', /^append\(/],
-    ['replay(', 'src/core/types.ts', /^replay\(/],
-    ['Entry):', 'src/core/types.ts', /^export interface Entry\b/],
-    ['lines()', 'src/streams/lines.ts', /^export function lines\b/],
-    ['SimulatedFileSystem()', 'src/testing/simulated.ts', /^export class SimulatedFileSystem\b/],
-    ['observe(wal)', 'src/streams/rxjs/observe.ts', /^export function observe\b/],
-  ])('resolves %s to %s', async (text, file, expected) => {
-    const { path, line } = await server.definitionOf(join(consumer.directory, 'program.ts'), text)
-    const installed = realpathSync(join(consumer.directory, 'node_modules', 'walrus-wal'))
-    expect({ file: relative(installed, realpathSync(path)), line }).toEqual({
-      file,
-      line: expect.stringMatching(expected),
-    })
+    ["openWal('", /WAL_LOCKED/],
+    ['append(', /WAL_ENTRY_TOO_LARGE/],
+    ['SimulatedFileSystem()', /crash/i],
+    ['observe(wal)', /subscri/i],
+  ])('shows the documentation of %s', async (text, expected) => {
+    expect(await server.hoverOver(join(consumer.directory, 'program.ts'), text)).toMatch(expected)
   })
 })
