@@ -1,20 +1,26 @@
 // Three node:cluster workers transfer money between accounts while the primary reloads or kills the owner.
+// One account of a pair may be negative if their sum is not, so a withdrawal also depends on a key that it only reads.
 // Usage: bank.mjs <directory> <reloads> <kills>. Fails with an assertion error, or prints a summary.
 import assert from 'node:assert/strict'
 import cluster from 'node:cluster'
 import { once } from 'node:events'
-import { appendFileSync, readFileSync } from 'node:fs'
+import { appendFileSync, existsSync, readFileSync, statSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { aggregates, json, openWal } from 'walrus-wal'
+import { aggregates, command, json, openWal } from 'walrus-wal'
 import { shareWal } from 'walrus-wal/shared'
 
 const [directory, reloads, kills] = process.argv.slice(2)
 const journalPath = `${directory}.journal`
 const ACCOUNTS = ['a', 'b', 'c', 'd']
+const PARTNERS = { a: 'b', b: 'a', c: 'd', d: 'c' }
 const OPENING_BALANCE = 10
 
 /** A synchronous append survives SIGKILL and orders the records of all processes. */
 const record = fields => appendFileSync(journalPath, `${JSON.stringify({ pid: process.pid, ...fields })}\n`)
+
+/** Each acknowledged transfer adds a byte to its account's file, so the size is a lower bound for the key's version. */
+const tallyPath = key => `${directory}.${key}`
+const acknowledgedEvents = key => (existsSync(tallyPath(key)) ? statSync(tallyPath(key)).size : 0)
 
 async function worker() {
   const wal = await shareWal(directory, {
@@ -29,27 +35,52 @@ async function worker() {
       record({ type: 'resigned' })
     },
   })
-  const accounts = aggregates(wal, { initial: () => OPENING_BALANCE, evolve: (sum, { amount }) => sum + amount })
+  const accounts = aggregates(wal, {
+    initial: () => ({ balance: OPENING_BALANCE, version: 0 }),
+    evolve: ({ balance }, { amount }, { version }) => ({ balance: balance + amount, version }),
+  })
   let isRunning = true
   let count = 0
 
   async function transfer() {
     const id = `${process.pid}-${++count}`
-    const [from, to] = [ACCOUNTS[count % 4], ACCOUNTS[(count + 1 + (process.pid % 3)) % 4]]
-    const { state, version } = await accounts.load(from)
-    if (state === 0) return
-    const amount = Math.ceil(state / 2)
-    const debit = { data: { id, amount: -amount }, key: from, expectedVersion: version }
+    const from = ACCOUNTS[Math.floor(Math.random() * 4)]
+    const to = ACCOUNTS[(ACCOUNTS.indexOf(from) + 2) % 4]
     try {
-      const { firstIndex } = await wal.appendEntries([debit, { data: { id, amount }, key: to }])
+      const { value: version, lastIndex } = await command(wal, async ({ load, append }) => {
+        const [own, partner] = [await load(accounts, from), await load(accounts, PARTNERS[from])]
+        // More than half, so that two withdrawals from the same states would overdraw the pair.
+        const amount = Math.ceil((own.balance + partner.balance) * 0.6)
+        if (amount === 0) return undefined
+        append(from, { id, amount: -amount, partnerVersion: partner.version })
+        append(to, { id, amount })
+        return own.version + 1
+      })
+      if (version === undefined) return
       record({ type: 'acknowledged', id })
-      assert.ok((await wal.version(from)) > version, 'stale read')
-      assert.equal((await wal.get(firstIndex)).data.id, id)
+      for (const key of [from, to]) appendFileSync(tallyPath(key), '.')
+      assert.ok((await wal.version(from)) >= version, 'stale read')
+      assert.equal((await wal.get(lastIndex)).data.id, id)
       process.send('transfer')
     } catch (error) {
       if (error.code === 'WAL_OUTCOME_UNKNOWN') record({ type: 'unknown', id })
       else if (error.code !== 'WAL_WRONG_EXPECTED_VERSION') throw error
     }
+  }
+
+  /** Appends nothing, so the owner cannot check its states. The pause lets transfers commit between its loads. */
+  async function audit() {
+    const atLeast = ACCOUNTS.map(acknowledgedEvents)
+    await command(wal, async ({ load }) => {
+      let total = 0
+      for (const [i, key] of ACCOUNTS.entries()) {
+        const { balance, version } = await load(accounts, key)
+        assert.ok(version >= atLeast[i], 'stale read')
+        total += balance
+        if (Math.random() < 0.2) await sleep(1)
+      }
+      assert.equal(total, ACCOUNTS.length * OPENING_BALANCE, 'states that were never current together')
+    })
   }
 
   async function feed() {
@@ -58,8 +89,8 @@ async function worker() {
   }
 
   const feeding = feed()
-  const loops = [1, 2].map(async () => {
-    while (isRunning) await transfer()
+  const loops = [transfer, transfer, audit].map(async operation => {
+    while (isRunning) await operation()
   })
   process.send('ready')
   await once(process, 'message')
@@ -118,9 +149,12 @@ async function check() {
   const wal = await openWal(directory, { encoding: json() })
   const balances = new Map(ACCOUNTS.map(key => [key, OPENING_BALANCE]))
   const entriesById = new Map()
-  for await (const { key, data } of wal.replay()) {
+  const versions = new Map(ACCOUNTS.map(key => [key, 0]))
+  for await (const { key, version, data } of wal.replay()) {
+    versions.set(key, version)
+    if (data.amount < 0) assert.equal(data.partnerVersion, versions.get(PARTNERS[key]), 'write skew')
     balances.set(key, balances.get(key) + data.amount)
-    assert.ok(balances.get(key) >= 0, 'overdraft')
+    assert.ok(balances.get(key) + balances.get(PARTNERS[key]) >= 0, 'overdraft')
     entriesById.set(data.id, (entriesById.get(data.id) ?? 0) + 1)
   }
   await wal.close()
