@@ -1,61 +1,69 @@
-// An HTTP service that keeps customers' balances as events. Any number of workers run this same program.
+// An HTTP service that keeps seat reservations as events. Any number of workers run this same program.
 import cluster from 'node:cluster'
+import { createHmac } from 'node:crypto'
 import { once, setMaxListeners } from 'node:events'
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import { Server } from 'node:net'
 import { json as readJson } from 'node:stream/consumers'
 import { pipeline } from 'node:stream/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { aggregates, health, json, type Wal, WalError } from 'walrus-wal'
+import { aggregates, command, health, json, WalError } from 'walrus-wal'
 import { shareWal } from 'walrus-wal/shared'
 
-type Event = { type: 'Registered'; name: string } | { type: 'Booked'; id: string; cents: number } | { type: 'Erased' }
-type Customer = { name: string; cents: number; bookings: string[] }
+type Event =
+  | { type: 'Registered'; email: string }
+  | { type: 'Booked'; seat: string }
+  | { type: 'Claimed'; by: string }
+  | { type: 'Erased' }
 
-const wal = await shareWal('customers', { encoding: json<Event>(), onOwner: compactHourly })
+const wal = await shareWal('customers', {
+  encoding: json<Event>(),
+  async onOwner(owned, signal) {
+    for (; !signal.aborted; await sleep(3_600_000, undefined, { signal }))
+      await owned.compact({ signal }).catch(error => signal.aborted || console.error('compaction failed:', error))
+  },
+})
 
-function evolve(customer: Customer | undefined, event: Event): Customer | undefined {
-  if (event.type === 'Registered') return { name: event.name, cents: 0, bookings: [] }
-  if (event.type === 'Erased' || customer === undefined) return undefined
-  return { ...customer, cents: customer.cents + event.cents, bookings: [...customer.bookings, event.id] }
-}
+const customers = aggregates(wal, {
+  initial: (): { email: string; seats: string[] } | undefined => undefined,
+  evolve(customer, event) {
+    if (event.type === 'Registered') return { email: event.email, seats: [] }
+    return customer && event.type === 'Booked' ? { ...customer, seats: [...customer.seats, event.seat] } : customer
+  },
+})
+const claims = aggregates(wal, { initial: () => '', evolve: (_, event) => (event.type === 'Claimed' ? event.by : '') })
 
-const customers = aggregates(wal, { initial: (): Customer | undefined => undefined, evolve })
+const secret = process.env['EMAIL_SECRET'] // It must never change.
+if (!secret) throw new Error('Set EMAIL_SECRET')
+const emailKey = (email: string) => `email-${createHmac('sha256', secret).update(email.toLowerCase()).digest('hex')}`
 const refuse = (status: number, message: string) => Object.assign(new Error(message), { status })
 
-function register(key: string, name: unknown) {
-  if (typeof name !== 'string') throw refuse(400, 'Expected { name }')
-  return customers.update(key, customer => {
-    if (customer && customer.name !== name) throw refuse(409, 'This id is taken')
-    return customer ? [] : [{ type: 'Registered', name }]
+const register = (id: string, email: string) =>
+  command(wal, async ({ load, append }) => {
+    const holder = await load(claims, emailKey(email))
+    if (holder === id) return // The client has repeated the request.
+    if (holder || (await load(customers, id))) throw refuse(409, 'The id or the address is taken')
+    append(id, { type: 'Registered', email })
+    append(emailKey(email), { type: 'Claimed', by: id })
   })
-}
 
-function book(key: string, id: unknown, cents: unknown) {
-  if (typeof id !== 'string' || typeof cents !== 'number' || !Number.isSafeInteger(cents))
-    throw refuse(400, 'Expected { id, cents }')
-  return customers.update(key, customer => {
-    if (customer === undefined) throw refuse(404, 'No such customer')
-    if (customer.bookings.includes(id)) return [] // The client has repeated the request.
-    if (customer.cents + cents < 0) throw refuse(409, 'Insufficient funds')
-    return [{ type: 'Booked', id, cents }]
+const book = (id: string, seat: string) =>
+  command(wal, async ({ load, append }) => {
+    const customer = await load(customers, id)
+    if (!customer) throw refuse(404, 'No such customer')
+    if (customer.seats.includes(seat)) return
+    if (customer.seats.length >= 4 || (await load(claims, seat))) throw refuse(409, 'Too many seats, or it is taken')
+    append(id, { type: 'Booked', seat })
+    append(seat, { type: 'Claimed', by: id })
   })
-}
 
-const balances = new Map<string, number>()
-let nextIndex = 1
-
-async function queryBalances(): Promise<Record<string, number>> {
-  const entries = wal.replay({ keyPrefix: 'customer-', from: nextIndex })
-  for await (const { index, key, data } of entries) {
-    if (index < nextIndex) continue // A concurrent query has applied it.
-    if (data.type === 'Erased') balances.delete(key!)
-    else balances.set(key!, data.type === 'Booked' ? (balances.get(key!) ?? 0) + data.cents : 0)
-    nextIndex = index + 1
-  }
-  nextIndex = Math.max(nextIndex, entries.nextIndex) // Do not scan other categories again.
-  return Object.fromEntries(balances)
-}
+const erase = (id: string) =>
+  command(wal, async ({ load, append }) => {
+    const customer = await load(customers, id)
+    if (!customer) return
+    for (const key of [id, emailKey(customer.email), ...customer.seats])
+      append(key, { type: 'Erased' }, { deletes: 'key' })
+  })
 
 const stopping = new AbortController()
 setMaxListeners(0, stopping.signal)
@@ -76,34 +84,19 @@ async function sendFeed(request: IncomingMessage, response: ServerResponse): Pro
   }
 }
 
-async function erase(key: string): Promise<void> {
-  await wal.deleteKey(key, { type: 'Erased' })
-}
-
-async function compactHourly(owned: Wal<Event>, signal: AbortSignal): Promise<void> {
-  while (!signal.aborted) {
-    await owned.compact({ signal }).catch(error => signal.aborted || console.error('compaction failed:', error))
-    await sleep(3_600_000, undefined, { signal })
-  }
-}
-
 async function route(request: IncomingMessage, response: ServerResponse): Promise<unknown> {
   const { method, url = '' } = request
-  if (method === 'GET' && url === '/balances') return queryBalances()
+  if (method === 'GET' && url === '/seats') return wal.keys({ prefix: 'seat-' }).toArray()
   if (method === 'GET' && url === '/feed') return sendFeed(request, response)
-  if (method === 'GET' && url === '/health') {
-    const { ok, reasons } = health(wal)
-    if (!ok) throw refuse(503, reasons.join(' '))
-    return 'ok'
-  }
-  const key = /^\/(customer-\w{1,64})$/.exec(url)?.[1]
-  if (key === undefined) throw refuse(404, 'No such path')
-  if (method === 'GET') return (await customers.load(key)).state
-  if (method === 'DELETE') return erase(key)
-  const { name, id, cents } = Object(await readJson(request).catch(() => undefined))
-  if (method === 'PUT') return (await register(key, name)).state
-  if (method === 'POST') return (await book(key, id, cents)).state
-  throw refuse(405, 'No such method')
+  if (method === 'GET' && url === '/health') return health(wal).ok ? 'ok' : Promise.reject(refuse(503, 'Unhealthy'))
+  const [, id, seat] = /^\/(customer-\w{1,64})(?:\/(seat-\w{1,64}))?$/.exec(url) ?? []
+  if (id && seat && method === 'PUT') return (await book(id, seat)).value
+  if (!id || seat) throw refuse(404, 'No such route')
+  if (method === 'GET') return (await customers.load(id)).state
+  if (method === 'DELETE') return (await erase(id)).value
+  const { email } = Object(await readJson(request).catch(() => undefined))
+  if (method !== 'PUT' || typeof email !== 'string') throw refuse(400, 'Expected PUT with { email }')
+  return (await register(id, email)).value
 }
 
 const server = createServer(async (request, response) => {
@@ -118,7 +111,7 @@ const server = createServer(async (request, response) => {
 })
 
 async function stop(): Promise<void> {
-  stopping.abort()
+  stopping.abort() // Feeds never end by themselves.
   setTimeout(() => server.closeAllConnections(), 20_000)
   // Only stops accepting. server.close() would also drop the connections whose request has not arrived yet.
   await new Promise(resolve => Server.prototype.close.call(server, resolve))
@@ -128,6 +121,5 @@ async function stop(): Promise<void> {
   process.exit(0)
 }
 
-await queryBalances()
 server.listen(Number(process.env['PORT'] ?? 3000), '127.0.0.1')
 for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, stop)

@@ -14,19 +14,38 @@ import { isGzip } from '../helpers/compressed.js'
 import { requireTools } from '../helpers/machine.js'
 import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { compileExamples } from './compile.js'
 
 const NAME = '06-event-sourced-service'
 const WORKERS = 2
-const RELOADS = 10
+const RELOADS = IS_SOAK ? 50 : 4
 const guide = readFileSync(fromRoot('docs/guides/event-sourced-service.md'), 'utf8')
+/** The last one is the read model, which is not part of the example. */
+const blocks = Array.from(guide.matchAll(/```ts.*?\n(.*?)```/gs), ([, code]) => code!)
 const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 100_000, interval: 50 })
 
-let script: string
+const scripts = { 'node:http': '', Fastify: '' }
 beforeAll(async () => {
   requireTools('pm2')
-  script = join(await compileExamples('service'), `${NAME}.js`)
+  const directory = await compileExamples('service')
+  scripts['node:http'] = join(directory, `${NAME}.js`)
+  scripts.Fastify = join(directory, `${NAME}-fastify.js`)
+  writeFileSync(scripts.Fastify, onFastify(readFileSync(scripts['node:http'], 'utf8')))
 })
+
+/** Replaces the example's server with the guide's lines for Fastify, and lists the seats from the read model. */
+function onFastify(program: string): string {
+  const routes = `
+    ${blocks.at(-1)!.replace(/<string, string>|: Promise<.*>|(?<=key)!/g, '')}
+    app.get('/seats', async () => Object.keys(await queryHolders()))
+    app.addContentTypeParser('*', (_request, _body, done) => done(null))
+    app.get('/feed', (request, reply) => sendFeed(request.raw, reply.hijack().raw))
+    app.all('/*', async request => JSON.stringify((await route(request.raw)) ?? null))`
+  const lines = /^const app = Fastify.*?(?=```)/ms.exec(guide)![0].replace('await app.ready', `${routes}\n$&`)
+  const server = /^const server = createServer\(.*?^}\);$/ms.exec(program)![0]
+  return `import Fastify from 'fastify'\n${program.replace(server, lines)}`
+}
 
 async function freePort(): Promise<number> {
   const server = createServer()
@@ -37,13 +56,14 @@ async function freePort(): Promise<number> {
 }
 
 /** Runs the example under a private pm2 daemon, which is stopped when the test ends. */
-async function startService() {
+async function startService(script = scripts['node:http']) {
   const cwd = tempDirectory('pm2')
   const port = await freePort()
   const env = {
     PATH: `${dirname(process.execPath)}${delimiter}${process.env['PATH']}`,
     HOME: cwd,
     PORT: String(port),
+    EMAIL_SECRET: 'for this test',
     PM2_HOME: join(cwd, 'pm2'),
     // Otherwise pm2 reports to its makers on its first run, and once a day.
     PM2_DISCRETE_MODE: 'true',
@@ -127,45 +147,51 @@ async function subscribe({ open }: Service, lastKey: string) {
 }
 
 it('is the program that the guide shows', () => {
-  const blocks = Array.from(guide.matchAll(/```ts.*?\n(.*?)```/gs), ([, code]) => code)
-  expect(blocks.join('\n')).toBe(readFileSync(fromRoot('examples', `${NAME}.ts`), 'utf8').replace(/^.*\n/, ''))
+  expect(blocks.slice(0, -1).join('\n')).toBe(
+    readFileSync(fromRoot('examples', `${NAME}.ts`), 'utf8').replace(/^.*\n/, ''),
+  )
 })
 
-it('fails no request and serves no stale read during ten pm2 reloads under load, with a feed open', async () => {
-  const service = await startService()
-  const { call } = service
-  const feed = await subscribe(service, 'customer-last')
-  let isReloading = true
+it.each(['node:http', 'Fastify'] as const)(
+  'fails no request and serves no stale read during pm2 reloads on %s',
+  async name => {
+    const service = await startService(scripts[name])
+    const { call } = service
+    const feed = await subscribe(service, 'customer-last')
+    let isReloading = true
 
-  /** Returns the number of events that it appended. */
-  async function runClient(key: string): Promise<number> {
-    expect(await call('PUT', `/${key}`, { name: key })).toMatchObject({ status: 200 })
-    let cents = 0
-    do {
-      const booking = { id: `b${++cents}`, cents: 1 }
-      expect(await call('POST', `/${key}`, booking)).toMatchObject({ status: 200, body: { cents } })
-      expect(await call('GET', '/balances')).toMatchObject({ status: 200, body: { [key]: cents } })
-      expect(await call('GET', `/${key}`)).toMatchObject({ status: 200, body: { cents } })
-      await sleep(20)
-    } while (isReloading)
-    return 1 + cents
-  }
-  async function reloadAll() {
-    for (let i = 0; i < RELOADS && isReloading; i++) await service.reload()
-  }
+    /** Returns the number of customers that it registered. */
+    async function runClient(client: string): Promise<number> {
+      let count = 0
+      do {
+        const [id, seat] = [`customer-${client}${++count}`, `seat-${client}${count}`]
+        expect(await call('PUT', `/${id}`, { email: `${id}@example.com` })).toMatchObject({ status: 200 })
+        expect(await call('PUT', `/${id}/${seat}`)).toMatchObject({ status: 200 })
+        expect(await call('GET', '/seats')).toEqual({ status: 200, body: expect.arrayContaining([seat]) })
+        expect(await call('GET', `/${id}`)).toMatchObject({ status: 200, body: { seats: [seat] } })
+        await sleep(20)
+      } while (isReloading)
+      return count
+    }
+    async function reloadAll() {
+      for (let i = 0; i < RELOADS && isReloading; i++) await service.reload()
+    }
 
-  const tasks = [reloadAll(), ...['a', 'b', 'c'].map(id => runClient(`customer-${id}`))]
-  const ends = tasks.map(task => task.finally(() => (isReloading = false)))
-  await Promise.allSettled(ends)
-  const [, ...counts] = await Promise.all(ends)
-  await call('PUT', '/customer-last', { name: 'last' })
-  const { indexes, connections } = await feed.ended
-  const length = (counts as number[]).reduce((sum, count) => sum + count, 1)
-  expect(indexes).toEqual(Array.from({ length }, (_, i) => i + 1))
-  expect(connections).toBeGreaterThan(RELOADS / 2)
-  expect(await service.restarts()).toEqual(Array(WORKERS).fill(RELOADS))
-  expect(service.errors()).toBe('')
-}, 600_000)
+    const tasks = [reloadAll(), ...['a', 'b', 'c'].map(runClient)]
+    const ends = tasks.map(task => task.finally(() => (isReloading = false)))
+    await Promise.allSettled(ends)
+    const [, ...counts] = await Promise.all(ends)
+    await call('PUT', '/customer-last', { email: 'last@example.com' })
+    const { indexes, connections } = await feed.ended
+    const length = (counts as number[]).reduce((sum, count) => sum + 2 * count, 1)
+    // Each command has one event in the feed's category, and then one outside it.
+    expect(indexes).toEqual(Array.from({ length }, (_, i) => 2 * i + 1))
+    expect(connections).toBeGreaterThan(RELOADS / 2)
+    expect(await service.restarts()).toEqual(Array(WORKERS).fill(RELOADS))
+    expect(service.errors()).toBe('')
+  },
+  600_000,
+)
 
 it('checks and deduplicates commands, and erases a customer from every worker and from the files', async () => {
   const { call, open, reload, stored, errors } = await startService()
@@ -174,15 +200,18 @@ it('checks and deduplicates commands, and erases a customer from every worker an
     for (let i = 0; i < 2 * WORKERS; i++) expect(await call('GET', path)).toEqual({ status: 200, body })
   }
 
-  await call('PUT', '/customer-1', { name: 'Ada Lovelace' })
-  await call('PUT', '/customer-2', { name: 'Alan Turing' })
-  expect(await status('PUT', '/customer-2', { name: 'Eve' })).toBe(409)
-  expect(await status('POST', '/customer-3', { id: 'a', cents: 1 })).toBe(404)
-  expect(await status('POST', '/customer-1', null)).toBe(400)
-  await Promise.all([1, 2, 3].map(() => call('POST', '/customer-1', { id: 'deposit', cents: 100 })))
-  const withdrawals = ['a', 'b', 'c'].map(id => status('POST', '/customer-1', { id, cents: -60 }))
-  expect((await Promise.all(withdrawals)).sort()).toEqual([200, 409, 409])
-  await expectInEveryWorker('/balances', { 'customer-1': 40, 'customer-2': 0 })
+  const statuses = async (calls: Promise<number | undefined>[]) => (await Promise.all(calls)).sort()
+  const register = (id: number, email: string) => status('PUT', `/customer-${id}`, { email })
+
+  expect(await statuses([1, 1, 1].map(id => register(id, 'Lovelace@example.com')))).toEqual([200, 200, 200])
+  expect(await register(2, 'Turing@example.com')).toBe(200)
+  expect(await statuses([3, 4, 5].map(id => register(id, 'eve@example.com')))).toEqual([200, 409, 409])
+  expect([await register(2, 'other@example.com'), await register(6, 'turing@example.com')]).toEqual([409, 409])
+  expect([await status('PUT', '/customer-6/seat-a'), await status('PUT', '/customer-6', null)]).toEqual([404, 400])
+  await Promise.all([1, 2, 3].map(() => call('PUT', '/customer-2/seat-z')))
+  const bookings = [...'abcdez'].map(seat => status('PUT', `/customer-1/seat-${seat}`))
+  expect(await statuses(bookings)).toEqual([200, 200, 200, 200, 409, 409])
+  await expectInEveryWorker('/customer-2', { email: 'Turing@example.com', seats: ['seat-z'] })
 
   const feedStatus = async (id: string) =>
     (await open({ path: '/feed', headers: { 'last-event-id': id } })).resume().statusCode
@@ -190,10 +219,11 @@ it('checks and deduplicates commands, and erases a customer from every worker an
 
   expect(await status('DELETE', '/customer-1')).toBe(200)
   await expectInEveryWorker('/customer-1', null)
-  await expectInEveryWorker('/balances', { 'customer-2': 0 })
+  await expectInEveryWorker('/seats', ['seat-z'])
   // Each new owner compacts.
   await reload()
   await eventually(() => expect([...new Set(stored().match(/Lovelace|Turing/g))]).toEqual(['Turing']))
-  await expectInEveryWorker('/balances', { 'customer-2': 0 })
+  await expectInEveryWorker('/seats', ['seat-z'])
+  expect([await register(6, 'lovelace@example.com'), await status('PUT', '/customer-6/seat-a')]).toEqual([200, 200])
   expect(errors()).not.toContain('failed')
 }, 300_000)
