@@ -39,7 +39,7 @@ const context = {
 function startTimer() {
   const cpuMs = () => {
     const { user, system } = process.cpuUsage()
-    return (user + system) / 1000
+    return (user + system) / 1000 + (step.childCpuMs ?? 0)
   }
   const now = unit === 'µs CPU' ? cpuMs : () => performance.now()
   const start = now()

@@ -5,6 +5,7 @@ import { large } from './large.mjs'
 import { lifecycle } from './lifecycle.mjs'
 import { operations } from './operations.mjs'
 import { jobs, peers } from './peers.mjs'
+import { service } from './service.mjs'
 import { stalls } from './stalls.mjs'
 
 /**
@@ -15,7 +16,8 @@ import { stalls } from './stalls.mjs'
  *   returns its number of operations. For any other unit, it runs once per round and returns the measured value.
  * @property {Record<string, (context: object) => Promise<() => number | Promise<number>>>} contenders Each sets up and
  *   returns its step. The first must be 'walrus-wal'. See lib/worker.mjs for the context. If a step gets slower
- *   with each call, give it a `maxOperations` property, which ends a round early.
+ *   with each call, give it a `maxOperations` property, which ends a round early. If it works in other processes,
+ *   keep their total CPU time in its `childCpuMs` property.
  * @property {number} [target] Maximum cost relative to the other contender, or maximum value if there is none.
  * @property {number} [warmUpMs] For code paths that V8 takes longer to optimize.
  * @property {number} [processes] Divides the rounds among this many processes per contender.
@@ -31,6 +33,7 @@ export const workloads = Object.entries({
   operations,
   keys,
   commands,
+  service,
   stalls,
   lifecycle,
   large,

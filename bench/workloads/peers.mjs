@@ -11,6 +11,7 @@ import { fileURLToPath } from 'node:url'
 import { payloads, random, times } from '../lib/data.mjs'
 import { stores } from '../lib/stores.mjs'
 import { commandContender, histories } from './commands.mjs'
+import { serviceJob } from './service.mjs'
 
 const COLD_START = fileURLToPath(new URL('../lib/cold-start.mjs', import.meta.url))
 /** Entries in the stores that are read or sized. */
@@ -199,6 +200,7 @@ const commandWorkload = (ours, theirs) => ({
 
 /** The table in the README. It must keep the workloads that walrus-wal loses. */
 export const jobs = [
+  serviceJob,
   {
     name: 'commands-cached',
     title: '`aggregates()`, against SQLite behind a cache',
