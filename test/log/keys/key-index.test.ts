@@ -1,5 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { copyWal } from '../../../src/admin/index.js'
+import { internalsOf } from '../../../src/core/internals.js'
+import type { FollowLog } from '../../../src/file-log/follower.js'
 import { followWal, text } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { directory, openLog } from '../../helpers/open-log.js'
@@ -171,4 +173,19 @@ it('copyWal() builds the key tables of the destination', async () => {
   await copyWal(source, copy)
   await copy.close()
   expect(await tablePaths(fs)).toHaveLength(1)
+})
+
+it.each(FORMATS)("extends a follower's offset table with the scan for keys (%s)", async format => {
+  const { fs } = await closedLog(format)
+  await using wal = await openLog(fs)
+  await using follower = await follow(fs)
+  const active = () => (internalsOf(follower)!.log as FollowLog<string>).segments.at(-1)!
+  for (const round of [0, 1, 2]) {
+    const { lastIndex, version } = await wal.appendBatch(['first', `last ${round}`], { key: 'even' })
+    await follower.waitForCommit(lastIndex)
+    expect(await follower.version('even')).toBe(version)
+    // The first get() creates the table.
+    if (round > 0) expect(active().offsets!.count).toBe(lastIndex - active().firstIndex + 1)
+    expect((await follower.get(lastIndex)).data).toBe(`last ${round}`)
+  }
 })
