@@ -21,7 +21,7 @@ const NAME = '06-event-sourced-service'
 const WORKERS = 2
 const RELOADS = IS_SOAK ? 50 : 4
 const guide = readFileSync(fromRoot('docs/guides/event-sourced-service.md'), 'utf8')
-/** The last one is the read model, which is not part of the example. */
+/** The last two, the read model and Fastify, are not part of the example. */
 const blocks = Array.from(guide.matchAll(/```ts.*?\n(.*?)```/gs), ([, code]) => code!)
 const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 100_000, interval: 50 })
 
@@ -37,7 +37,7 @@ beforeAll(async () => {
 /** Replaces the example's server with the guide's lines for Fastify, and lists the seats from the read model. */
 function onFastify(program: string): string {
   const routes = `
-    ${blocks.at(-1)!.replace(/<string, string>|: Promise<.*>|(?<=key)!/g, '')}
+    ${blocks.at(-2)!.replace(/<string, string>|: Promise<.*>|(?<=key)!/g, '')}
     app.get('/seats', async () => Object.keys(await queryHolders()))
     app.addContentTypeParser('*', (_request, _body, done) => done(null))
     app.get('/feed', (request, reply) => sendFeed(request.raw, reply.hijack().raw))
@@ -147,7 +147,7 @@ async function subscribe({ open }: Service, lastKey: string) {
 }
 
 it('is the program that the guide shows', () => {
-  expect(blocks.slice(0, -1).join('\n')).toBe(
+  expect(blocks.slice(0, -2).join('\n')).toBe(
     readFileSync(fromRoot('examples', `${NAME}.ts`), 'utf8').replace(/^.*\n/, ''),
   )
 })
