@@ -68,45 +68,60 @@ function withSlash(path: string): string {
   return path.endsWith('/') ? path : `${path}/`
 }
 
+/** Never rejects, because nothing awaits it and an unhandled rejection would end the host process. */
 async function handleNode(
   request: IncomingMessage & { originalUrl?: string },
   response: ServerResponse,
   handle: Handler,
   base: string,
 ): Promise<void> {
-  const header = (name: string) => request.headers[name]?.toString()
-  const common = { method: request.method ?? 'GET', header, remoteAddress: request.socket.remoteAddress }
-  const { status, headers, body } = await handle(
-    { ...common, ...parseUrl(request.originalUrl ?? request.url ?? '/', base) },
-    withSlash(base),
-  )
-  response.writeHead(status, { ...headers, 'content-length': Buffer.byteLength(body) })
-  response.end(request.method === 'HEAD' ? undefined : body)
+  try {
+    const header = (name: string) => request.headers[name]?.toString()
+    const common = { method: request.method ?? 'GET', header, remoteAddress: request.socket.remoteAddress }
+    const { status, headers, body } = await handle(
+      { ...common, ...parseUrl(request.originalUrl ?? request.url ?? '/', base) },
+      withSlash(base),
+    )
+    // The host may have answered in the meantime, for example with a timeout.
+    if (response.headersSent) return
+    response.writeHead(status, { ...headers, 'content-length': Buffer.byteLength(body) })
+    response.end(request.method === 'HEAD' ? undefined : body)
+  } catch {
+    response.destroy()
+  }
 }
 
-/** On Node.js, Hono exposes the client socket through `env`. */
+/** Never rejects. On Node.js, Hono exposes the client socket through `env`. */
 export async function handleWeb(
   request: WebRequest,
   handle: Handler,
   { base, env }: { base: string; env?: unknown },
 ): Promise<Response> {
-  const url = new URL(request.url)
-  const { incoming } = (env ?? {}) as { incoming?: IncomingMessage }
-  const header = (name: string) => request.headers.get(name) ?? (name === 'host' ? url.host : undefined)
-  const common = { method: request.method, header, remoteAddress: incoming?.socket?.remoteAddress }
-  const { status, headers, body } = await handle(
-    { ...common, ...parseUrl(url.pathname + url.search, base) },
-    withSlash(base),
-  )
-  return new Response(request.method === 'HEAD' ? null : (body as ConstructorParameters<typeof Response>[0]), {
-    status,
-    headers,
-  })
+  try {
+    // Some servers build this URL from the client's Host header.
+    const url = new URL(request.url)
+    const { incoming } = (env ?? {}) as { incoming?: IncomingMessage }
+    const header = (name: string) => request.headers.get(name) ?? (name === 'host' ? url.host : undefined)
+    const common = { method: request.method, header, remoteAddress: incoming?.socket?.remoteAddress }
+    const { status, headers, body } = await handle(
+      { ...common, ...parseUrl(url.pathname + url.search, base) },
+      withSlash(base),
+    )
+    return new Response(request.method === 'HEAD' ? null : (body as ConstructorParameters<typeof Response>[0]), {
+      status,
+      headers,
+    })
+  } catch {
+    return new Response(null, { status: 400 })
+  }
 }
 
 /** Makes a URL relative to the mount path. Other paths keep their leading slash and so match no route. */
 function parseUrl(url: string, base: string): Pick<HttpRequest, 'path' | 'query' | 'redirect'> {
-  const { pathname, search, searchParams: query } = new URL(url, 'http://localhost')
+  // Resolved against a base, `//name/path` would be read as a host and a path.
+  const absolute = url.startsWith('/') ? `http://localhost${url}` : url
+  if (!URL.canParse(absolute)) return { path: '/', query: new URLSearchParams(), redirect: undefined }
+  const { pathname, search, searchParams: query } = new URL(absolute)
   const mount = withSlash(base)
   if (pathname.startsWith(mount)) return { path: pathname.slice(mount.length), query, redirect: undefined }
   const isMount = `${pathname}/` === mount
