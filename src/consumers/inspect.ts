@@ -2,7 +2,7 @@ import type { ConsumerInfo, Finding, SegmentInfo } from '../core/types.js'
 import { isMissing } from '../file-system/errno.js'
 import type { FileSystem } from '../file-system/types.js'
 import { foreignCheckpointError, stoppedStatus } from './checkpoint.js'
-import { listConsumers } from './checkpoint-directory.js'
+import { assertNotLinked, listConsumers } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'
 import { isConsumerName } from './name.js'
 
@@ -22,6 +22,7 @@ export async function inspectConsumers(fs: FileSystem, directory: string, log: I
 
 /** Blocking form of `inspectConsumers`, for followers. */
 export function inspectConsumersSync(fs: FileSystem, directory: string, log: InspectedLog): ConsumerInfo[] {
+  assertNotLinked(fs, directory)
   let names: string[] = []
   try {
     names = fs.listSync?.(directory) ?? []
