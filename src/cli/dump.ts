@@ -9,7 +9,7 @@ import { runWalk } from '../segments/reading/window.js'
 import { wholeNumber } from './parse.js'
 import { note, print } from './print.js'
 import { type Context, UsageError } from './run.js'
-import { escapeControls, timeText } from './text.js'
+import { escapeControls, escapeJson, timeText } from './text.js'
 
 interface DumpOptions {
   limit?: string
@@ -62,7 +62,7 @@ function fieldsText(name: string, fields: object): string {
 }
 
 function toJson(record: unknown): string {
-  return JSON.stringify(record, (_, value) => (typeof value === 'bigint' ? String(value) : value))
+  return escapeJson(JSON.stringify(record, (_, value) => (typeof value === 'bigint' ? String(value) : value)))
 }
 
 function valueText(key: string, value: unknown): string {

@@ -1,7 +1,7 @@
 import { once } from 'node:events'
 import { maximum } from '../util/arrays.js'
 import type { Context } from './run.js'
-import { escapeControls } from './text.js'
+import { escapeControls, escapeJson } from './text.js'
 
 /** Writes to standard output with backpressure. */
 export async function print(text: string | Uint8Array, { signal }: Pick<Context, 'signal'>): Promise<void> {
@@ -10,7 +10,7 @@ export async function print(text: string | Uint8Array, { signal }: Pick<Context,
 }
 
 export function printJson(value: unknown, context: Pick<Context, 'signal'>): Promise<void> {
-  return print(`${JSON.stringify(value, undefined, 2)}\n`, context)
+  return print(`${escapeJson(JSON.stringify(value, undefined, 2))}\n`, context)
 }
 
 /** Writes one status line to standard error. */

@@ -117,3 +117,17 @@ it('append stores every line under --key', async () => {
   expect(await indexes('cat log --key a')).toEqual([2, 3])
   expect((await walrus(['append', 'log', '--key', ''], 'y\n')).status).not.toBe(0)
 })
+
+it('escapes terminal controls in JSON output without changing the values', async () => {
+  const odd = 'a\u007f\u009b\u202e\u2066\u2028z'
+  await using wal = await openLog('log')
+  await wal.append(odd, { key: odd, headers: { odd } })
+  const failing = wal.consumer('view').run(() => Promise.reject(new Error(odd)))
+  await expect(failing).rejects.toThrow(odd)
+  const commands = ['keys log --json', 'cat log --format json', 'tail log --format ndjson', 'consumers list log --json']
+  for (const command of commands) {
+    const { out } = await walrus(command)
+    expect(out).toMatch(/^[\n -~]+$/)
+    expect(JSON.stringify(JSON.parse(out))).toContain(odd)
+  }
+})
