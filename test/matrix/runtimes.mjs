@@ -48,8 +48,12 @@ function denoPermissions(project) {
     `import { openWal } from 'walrus-wal'
     await openWal('least').then(async wal => { await wal.append('a'); await wal.close(); console.log('works') }, error => console.log(error.code, error.message))`,
   )
+  project.write(
+    'share.mjs',
+    `import { shareWal } from 'walrus-wal/shared'
+    await shareWal('share').then(async wal => { await wal.append('a'); await wal.close(); console.log('works') }, error => console.log(error.code, error.message))`,
+  )
   const least = ['--allow-read', '--allow-write', '--allow-env', '--allow-run=flock']
-  const run = allowed => project.run(project.bin('deno'), 'run', '--no-prompt', ...allowed, 'least.mjs').output
   const cases = [[least, /works/]]
   for (const [missing, expected] of [
     ['--allow-write', /WAL_IO .*--allow-write/],
@@ -57,8 +61,12 @@ function denoPermissions(project) {
     ['--allow-run=flock', /WAL_IO .*--allow-run=flock/],
   ])
     cases.push([least.filter(each => each !== missing), expected])
-  for (const [allowed, expected] of cases) {
-    const output = run(allowed)
+  const sharing = [...least, '--allow-net', '--allow-sys=uid']
+  cases.push([sharing, /works/, 'share.mjs'])
+  for (const missing of ['--allow-net', '--allow-sys'])
+    cases.push([sharing.filter(each => !each.startsWith(missing)), new RegExp(`WAL_IO .*${missing}`), 'share.mjs'])
+  for (const [allowed, expected, program = 'least.mjs'] of cases) {
+    const output = project.run(project.bin('deno'), 'run', '--no-prompt', ...allowed, program).output
     if (expected.test(output)) continue
     hasFailed = true
     console.error(`deno run ${allowed.join(' ')}: expected ${expected}, got ${output}`)
