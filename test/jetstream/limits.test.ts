@@ -65,8 +65,9 @@ describe('a log that reaches max_bytes', () => {
     for (const _ of range(1, 14)) await openWriter(nats.nc, name)
     const last = await openWriter(nats.nc, name)
     await last.truncateBefore(committedIndex + 1)
-    await walError(wal.resume(), 'WAL_FAILED')
-    expect(await pending).toMatchObject({ fenced: true })
+    // The old writer's own retry may come first.
+    await wal.resume().catch(() => undefined)
+    expect(await pending).toMatchObject({ code: 'WAL_FAILED', fenced: true })
     expect([await last.append('new'), (await last.producers()).length]).toEqual([committedIndex + 1, 400])
     expect(await storedData(nats.nc, name)).toEqual(['new'])
   })
