@@ -74,13 +74,17 @@ async function sendFeed(request: IncomingMessage, response: ServerResponse): Pro
   response.once('close', () => feed.destroy())
   try {
     await once(feed, 'readable') // The first comment arrives once the id is validated.
-    response.writeHead(200, { 'content-type': 'text/event-stream', 'cache-control': 'no-store' })
+    response.writeHead(200, {
+      'content-type': 'text/event-stream',
+      'cache-control': 'no-store, no-transform', // Otherwise compression() in Express buffers the events,
+      'x-accel-buffering': 'no', // and so does nginx.
+    })
     await pipeline(feed, response)
   } catch (error) {
     const code = error instanceof WalError && error.code
     if (code === 'WAL_TRUNCATED' && !response.headersSent) throw refuse(410, 'Reload the page')
     if (code) console.error('feed failed:', error)
-    response.destroy() // An EventSource reconnects after this, but gives up after an error status.
+    response.destroy() // The client reconnects.
   }
 }
 

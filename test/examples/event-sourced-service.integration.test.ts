@@ -123,7 +123,7 @@ async function subscribe({ open }: Service, lastKey: string) {
         if (field) block[field] = value!
         if (line !== '') continue
         lastEventId = block['id'] ?? lastEventId
-        const entry = block['data'] && JSON.parse(block['data'])
+        const entry = !block['event'] && block['data'] && JSON.parse(block['data'])
         block = {}
         if (entry) feed.indexes.push(entry.index)
         if (entry?.key === lastKey) return true

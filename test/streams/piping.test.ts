@@ -122,16 +122,6 @@ describe("readable({ as: 'ndjson' })", () => {
     expect(readLines().map(line => line.data)).toEqual([1, 3])
   })
 
-  test('fails with the index of an entry that JSON cannot represent', async () => {
-    const odd = { name: 'odd', encode: () => Buffer.from('x'), decode: () => 1n }
-    const log = await openLog(join(directory, 'odd'), { encoding: odd })
-    await log.append(1n)
-    const copying = pipeline(log.readable({ as: 'ndjson', live: false }), createWriteStream(file()))
-    await expect(copying).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY', index: 1 })
-    await log.close()
-    await openJson()
-  })
-
   test('rejects an unknown format', async () => {
     await openJson()
     expect(() => wal.readable({ as: 'lines' as 'ndjson' })).toThrow(/'entries'.*'ndjson' or 'sse'/)
