@@ -1,4 +1,4 @@
-import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { inspectWal, repairWal } from '../../src/admin/index.js'
 import type { WalOptions } from '../../src/index.js'
@@ -29,6 +29,27 @@ it('erases deleted entries, which info, verify and cat then understand', async (
   expect((await walrus('info log')).out).toMatch(/erased +deletions through 4/)
   expect((await walrus('verify log')).status).toBe(0)
   expect(await indexes('cat log')).toEqual([2, 3, 4])
+})
+
+it.each(['compact log', 'delete-key log kept --yes', 'consumers reset log mailer'])(
+  '"%s" keeps the file mode',
+  async line => {
+    const wal = await openLog('log', { fileMode: 0o640, rotation: { maxEntries: 1 } })
+    await wal.append('SECRET', { key: 'gone' })
+    await wal.append('public', { key: 'kept' })
+    await wal.deleteKey('gone', 'tombstone')
+    await wal.consumer('mailer').checkpoint(3)
+    await wal.close()
+    expect((await walrus(line)).status).toBe(0)
+    const files = readdirSync('log', { recursive: true }).map(name => statSync(`log/${name}`))
+    expect(new Set(files.filter(file => file.isFile()).map(({ mode }) => mode & 0o777))).toEqual(new Set([0o640]))
+  },
+)
+
+it('refuses a copy that omits an entry which a consumer has not processed', async () => {
+  await writeLog({}, 0)
+  expect(await walrus('copy log copy')).toMatchObject({ status: 1, err: expect.stringContaining("consumer 'mailer'") })
+  expect(readdirSync('.')).toEqual(['log'])
 })
 
 it('compresses with --compress, which info, verify, dump, cat and copy then understand', async () => {

@@ -1,9 +1,11 @@
 import { describe, expect, it } from 'vitest'
-import { copyWal } from '../../../src/admin/index.js'
+import { backupWal, copyWal, repairWal } from '../../../src/admin/index.js'
 import { json } from '../../../src/codec/encodings/encoding.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
-import { closeAfterEach, openLog } from '../../helpers/open-log.js'
-import { filesWith, fill, indexesOf, LIVE } from './fixture.js'
+import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
+import { flipBit } from '../../helpers/small-log.js'
+import { walError } from '../../helpers/waiting.js'
+import { filesWith, fill, follow, indexesOf, isTemporarySync, LIVE, stopAt } from './fixture.js'
 
 const track = closeAfterEach()
 
@@ -49,8 +51,7 @@ describe('copyWal() omits deleted payloads', () => {
     await source.deleteKey('gone', 'tombstone')
     await copyWal(source, target, { to: 3 })
     await source.compact()
-    await copyWal(source, target, { to: 5 })
-    expect(await copyWal(source, target)).toMatchObject({ firstIndex: 6, lastIndex: 13 })
+    expect(await copyWal(source, target)).toMatchObject({ firstIndex: 4, lastIndex: 13 })
   })
 
   it('without passing stubs to an encoding', async () => {
@@ -62,6 +63,114 @@ describe('copyWal() omits deleted payloads', () => {
     await copyWal(source, target)
     expect((await target.replay().toArray()).map(({ data }) => data.n)).toEqual([3])
   })
+})
+
+describe('a copy never has the stubs of a deletion without that deletion', () => {
+  async function setUp() {
+    const fs = new SimulatedFileSystem()
+    const [source, target] = [track(await openLog(fs)), track(await openLog())]
+    await fill(source)
+    await source.rotate()
+    return { fs, source, target }
+  }
+
+  it('if `to` is before a deletion that was applied', async () => {
+    const { source, target } = await setUp()
+    await source.deleteKey('gone', 'tombstone')
+    await source.compact()
+    for (const _ of [1, 2]) await walError(copyWal(source, target, { to: 12 }), 'WAL_TRUNCATED')
+    expect(target.lastIndex).toBe(0)
+  })
+
+  it.each(['writer', 'follower'])('if compact() is unfinished and the source is a %s', async kind => {
+    const { fs, source, target } = await setUp()
+    const from = kind === 'writer' ? source : track(await follow(fs))
+    await source.deleteKey('gone', 'tombstone')
+    let syncs = 0
+    const stop = stopAt(fs, operation => isTemporarySync(operation) && ++syncs === 2)
+    const compacting = source.compact()
+    await stop.reached
+    await walError(copyWal(from, target, { to: 12 }), 'WAL_TRUNCATED').finally(stop.release)
+    await compacting
+  })
+
+  it('if compact() begins during copyWal(), which the next call completes', async () => {
+    const { fs, source, target } = await setUp()
+    const follower = track(await follow(fs))
+    await follower.waitForCommit(12)
+    const stop = stopAt(fs, ({ kind, path }) => kind === 'open' && path === source.segments()[1]!.path)
+    const copying = copyWal(follower, target)
+    await stop.reached
+    await source.deleteKey('gone', 'tombstone')
+    await source.compact()
+    stop.release()
+    await walError(copying, 'WAL_TRUNCATED')
+    await copyWal(follower, target)
+    expect(await target.versions('gone')).toEqual(await source.versions('gone'))
+  })
+
+  it('if compact() begins during backupWal() and replaces a file that is not open yet', async () => {
+    const { fs, source } = await setUp()
+    for (let i = 0; i < 256; i++) await Promise.all([source.append('SECRET', { key: 'gone' }), source.rotate()])
+    const stop = stopAt(fs, ({ kind, path }) => kind === 'write' && /^\/copy.*\.wal$/.test(path))
+    const copying = backupWal(directory, '/copy', { fileSystem: fs })
+    await stop.reached
+    await source.deleteKey('gone', 'tombstone')
+    await source.compact()
+    stop.release()
+    await walError(copying, 'WAL_TRUNCATED')
+    expect(await fs.stat('/copy')).toBeUndefined()
+  })
+})
+
+describe('copyWal() with a consumer that has not processed an omitted entry', () => {
+  const refusal = { code: 'WAL_UNSUPPORTED', heldBy: ["consumer 'mailer'"] }
+
+  async function setUp() {
+    const [source, target] = [track(await openLog()), track(await openLog())]
+    await fill(source)
+    await source.deleteKey('gone', 'tombstone')
+    const mailer = source.consumer('mailer')
+    await mailer.checkpoint(10)
+    return { source, target, mailer }
+  }
+
+  it('is refused until the consumer has passed the entry', async () => {
+    const { source, target, mailer } = await setUp()
+    await expect(copyWal(source, target)).rejects.toMatchObject(refusal)
+    await mailer.checkpoint(11)
+    expect(await copyWal(source, target)).toMatchObject({ lastIndex: 13, consumers: ['mailer'] })
+  })
+
+  it('is refused if an earlier call omitted the entry', async () => {
+    const { source, target } = await setUp()
+    await copyWal(source, target, { consumers: false })
+    await expect(copyWal(source, target)).rejects.toMatchObject(refusal)
+    expect(target.consumers()).toEqual([])
+  })
+
+  it('is refused if `from` omits the entry', async () => {
+    const { source, target } = await setUp()
+    await expect(copyWal(source, target, { from: 12 })).rejects.toMatchObject(refusal)
+  })
+
+  it('succeeds if the source has erased the entry too', async () => {
+    const { source, target } = await setUp()
+    await source.compact({ upTo: 13 })
+    expect(await copyWal(source, target)).toMatchObject({ consumers: ['mailer'] })
+  })
+})
+
+it.each(['salvage', 'truncate-at-damage'] as const)('warns that a repair by %s can lose a deletion', async strategy => {
+  const fs = new SimulatedFileSystem()
+  const wal = await openLog(fs)
+  await fill(wal)
+  await wal.deleteKey('gone', 'tombstone')
+  const { path } = (await wal.rotate())!
+  await wal.close()
+  flipBit(fs, path, fs.contents(path).indexOf('tombstone'))
+  const { warnings } = await repairWal(directory, { strategy, fileSystem: fs })
+  expect(warnings).toContainEqual(expect.stringContaining('may include deletions'))
 })
 
 it('backs up a compacted log with its compactedIndex and no deleted payload', async () => {
