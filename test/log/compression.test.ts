@@ -253,6 +253,122 @@ describe('retention.maxBytes with compression', () => {
   })
 })
 
+describe('an uncompressed log above retention.maxBytes that is opened with compression', () => {
+  const maxBytes = 1 << 20
+  const buffer = { maxBytes, deleteConsumed: true, holdForConsumers: ['uplink'], whenFull: 'drop-oldest' } as const
+
+  /** 5,000 entries in about 2 MiB, as a repair, restore or copy leaves them. */
+  async function uncompressed(segments = 50) {
+    const { wal, fs } = await setUp()
+    for (const n of range(0, 49)) {
+      await wal.appendBatch(range(100 * n + 1, 100 * n + 100).map(event))
+      if (n < segments - 1) await wal.rotate()
+    }
+    const { path } = wal.segments()[0]!
+    await wal.close()
+    return { fs, path }
+  }
+
+  it.each([
+    ['50 segments', 50, { maxBytes }],
+    ["50 segments with 'drop-oldest'", 50, buffer],
+    ['a single segment', 1, buffer],
+  ])('loses nothing of %s, and rejects no append', async (_, segments, retention) => {
+    const { wal, allCompressed } = await setUp({ compression: 'gzip', retention }, (await uncompressed(segments)).fs)
+    for (const n of range(5001, 5200)) await wal.append(event(n))
+    await allCompressed()
+    expect([wal.firstIndex, wal.lastIndex]).toEqual([1, 5200])
+  })
+
+  it('pauses instead of deleting while compression keeps failing', async () => {
+    const { fs } = await uncompressed(5)
+    fs.failNth(1, {
+      error: 'EMFILE',
+      sticky: true,
+      filter: ({ kind, path }) => kind === 'create' && path === TEMPORARY,
+    })
+    const { wal, clock, warnings } = await setUp({ compression: 'gzip', retention: buffer }, fs)
+    const appended = wal.append('late')
+    await until(() => warnings().length > 0)
+    const advanceUntil = (status: string) =>
+      until(() => {
+        clock.advance(100)
+        return wal.status === status
+      })
+    await advanceUntil('paused')
+    await expect(wal.append('later')).rejects.toMatchObject({ heldBy: ['unfinished compression'] })
+    fs.clearFaults()
+    await advanceUntil('open')
+    expect([await appended, wal.firstIndex]).toEqual([5001, 1])
+  })
+
+  it('does not wait for a corrupt segment', async () => {
+    const { fs, path } = await uncompressed(1)
+    flipBit(fs, path, 10_000)
+    const { wal } = await setUp({ compression: 'gzip', retention: buffer }, fs)
+    expect([await wal.append('late'), wal.firstIndex]).toEqual([5001, 5001])
+  })
+
+  it('still deletes what is consumed', async () => {
+    const { fs } = await uncompressed()
+    const blocked = block(fs, writesTemporary)
+    const { wal } = await setUp({ compression: 'gzip', retention: buffer }, fs)
+    const appended = wal.append('late')
+    await wal.consumer('uplink').checkpoint(4000)
+    expect([await appended, wal.firstIndex]).toEqual([5001, 4001])
+    blocked.release()
+  })
+
+  it('deletes nothing on close()', async () => {
+    const { fs } = await uncompressed()
+    const blocked = block(fs, writesTemporary)
+    const wal = await openLog(fs, { compression: 'gzip', retention: buffer })
+    const appended = wal.append('late').catch(error => error.code)
+    await blocked.reached()
+    await turns(50)
+    const closed = wal.close().catch(() => undefined)
+    blocked.release()
+    await closed
+    expect([await appended, wal.firstIndex]).toEqual(['WAL_NO_SPACE', 1])
+  })
+
+  it('completes a backup and a compaction while a write waits', async () => {
+    const { fs } = await uncompressed(5)
+    const { wal: first } = await setUp({}, fs)
+    await first.append('secret', { key: 'a' })
+    await first.deleteKey('a', 'deleted')
+    await first.close()
+    const blocked = block(fs, writesTemporary)
+    const { wal } = await setUp({ compression: 'gzip', retention: { maxBytes } }, fs)
+    const appended = wal.append('late')
+    await turns(50)
+    const others = [wal.backup('/copy'), wal.compact()]
+    blocked.release()
+    await Promise.all([appended, ...others])
+    expect(wal.firstIndex).toBe(1)
+  })
+
+  it('deletes only what compression needs on a full disk', async () => {
+    const { fs } = await uncompressed()
+    fs.capacityBytes = fs.usedBytes + (16 << 10)
+    const { wal } = await setUp({ compression: 'gzip', retention: buffer }, fs)
+    await wal.append('late')
+    expect(wal.firstIndex).toBeGreaterThan(1)
+    expect(wal.firstIndex).toBeLessThan(500)
+  })
+})
+
+it("keeps compressing on a full disk with 'drop-oldest'", async () => {
+  const fs = new SimulatedFileSystem({ capacityBytes: 512 << 10 })
+  const retention = { deleteConsumed: true, holdForConsumers: ['uplink'], whenFull: 'drop-oldest' } as const
+  const { wal, allCompressed } = await setUp({ compression: 'gzip', retention, segmentMaxBytes: 64 << 10 }, fs)
+  while (wal.firstIndex < 3000) {
+    await wal.appendBatch(range(1, 70).map(event))
+    await allCompressed()
+  }
+  expect(wal.stats().usedBytes).toBeGreaterThan(2 * (512 << 10))
+})
+
 describe('compact()', () => {
   const deleteKeys = (wal: Wal<string>, count: number) =>
     Promise.all(range(1, count).map(n => wal.deleteKey(`key-${n}`, 'deleted')))
