@@ -20,7 +20,10 @@ const wal = await shareWal('customers', {
   encoding: json<Event>(),
   async onOwner(owned, signal) {
     for (; !signal.aborted; await sleep(3_600_000, undefined, { signal }))
-      await owned.compact({ signal }).catch(error => signal.aborted || console.error('compaction failed:', error))
+      await owned.compact({ signal }).then(
+        ({ heldBy }) => heldBy.length > 0 && console.error('erasure is waiting for', heldBy),
+        error => signal.aborted || console.error('compaction failed:', error),
+      )
   },
 })
 

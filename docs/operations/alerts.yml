@@ -50,6 +50,14 @@ groups:
         annotations:
           summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} has growing lag'
           runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
+      - alert: WalrusErasureOverdue
+        expr: 'walrus_erasure_lag_seconds > 7 * 86400'
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: 'A deletion in {{ $labels.log }} has not been erased for a week'
+          runbook: 'docs/operations/runbook.md#erasure-is-overdue'
       - alert: WalrusSlowSync
         expr: 'histogram_quantile(0.99, rate(walrus_sync_duration_seconds_bucket[5m])) > 1'
         for: 10m

@@ -66,7 +66,8 @@ it('compresses with --compress, which info, verify, dump, cat and copy then unde
 
 it('names a consumer that holds a deletion, and passes it with --up-to', async () => {
   await writeLog({}, 1)
-  expect((await walrus('compact log')).err).toMatch(/held by consumer 'mailer'.*--up-to 4/)
+  const err = expect.stringMatching(/held by consumer 'mailer'.*--up-to 4/)
+  expect(await walrus('compact log')).toMatchObject({ status: 1, err })
   expect(hasSecret('log')).toBe(true)
   await walrus('compact log --up-to 4')
   expect(hasSecret('log')).toBe(false)

@@ -30,6 +30,7 @@ const CASES: [alert: string, series: Record<string, string>][] = [
       'walrus_sync_duration_seconds_bucket{le="+Inf"}': '0+100x179',
     },
   ],
+  ['WalrusErasureOverdue', { walrus_erasure_lag_seconds: incident(700_000) }],
   ['WalrusFollowerBehind', { walrus_follower_unconfirmed_entries: incident(3) }],
   ['WalrusShipperFailed', { 'walrus_shipper_state{state="failed"}': incident(1) }],
   ['WalrusArchiveBehind', { walrus_shipper_lag_seconds: incident(600) }],
