@@ -1,13 +1,14 @@
 import { expect, it } from 'vitest'
 
-const { storeTable } = await import(new URL('../bench/lib/report.mjs', import.meta.url).href)
+const { resultTable } = await import(new URL('../bench/lib/report.mjs', import.meta.url).href)
 
 it.each([
-  ['entries/s', [5100, 4200], [3000, 4000], '**4.2K–5.1K** | 3K–4K'],
-  ['ms', [51, 42], [30, 40], '42–51 | **30–40**'],
-  ['entries/s', [9000, 9000, 3900], [3000, 4000, 3000], '3.9K–9K | 3K–4K'],
-  ['ms', [10.1], [10.4], '10 | 10'],
-])('marks a benchmark winner only if the printed ranges do not overlap: %s, %j, %j', (unit, ours, theirs, cells) => {
-  const table = storeTable([{ title: 'Row', unit, samples: { 'walrus-wal': ours, SQLite: theirs } }])
-  expect(table.split('\n')[2]).toBe(`| Row (${unit}) | ${cells} |  |  |`)
+  ['entries/s', { SQLite: [1000, 2000], LMDB: [500, 1000], LevelDB: [4000, 8000] }, '1K–2K | LevelDB: 4K–8K | 2'],
+  ['ms', { SQLite: [1000, 2000], LMDB: [5000, 10_000], LevelDB: [4000, 8000] }, '1K–2K | LevelDB: 4K–8K | 2'],
+  ['ms', { SQLite: [8000, 16_000] }, '8K–16K |  | 0.25'],
+])('prints the paired ratio to the best peer: %s, %j', (unit, peers, cells) => {
+  const table = resultTable([{ title: 'Row', unit, samples: { 'walrus-wal': [2000, 4000], ...peers } }], {
+    isBrief: true,
+  })
+  expect(table.split('\n')[2]).toBe(`| Row (${unit}) | 2K–4K | ${cells} |`)
 })

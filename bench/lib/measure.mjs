@@ -23,14 +23,17 @@ async function measureOnce(workload, entrants, { directory, rounds, scale, cpu }
   const unit = cpu && workload.unit.endsWith('/s') ? 'µs CPU' : workload.unit
   const temporary = mkdtempSync(join(directory, `${name}-`))
   const workers = entrants.map((entrant, i) =>
-    startWorker({
-      ...entrant,
-      name,
-      unit,
-      scale,
-      directory: join(temporary, `${i}`),
-      fixtures: join(directory, entrant.label),
-    }),
+    startWorker(
+      {
+        ...entrant,
+        name,
+        unit,
+        scale,
+        directory: join(temporary, `${i}`),
+        fixtures: join(directory, entrant.label),
+      },
+      workload.env?.(entrant.contender, temporary),
+    ),
   )
   try {
     const skipped = (await Promise.all(workers.map(worker => worker.call('check')))).find(Boolean)
@@ -53,8 +56,11 @@ async function measureOnce(workload, entrants, { directory, rounds, scale, cpu }
   }
 }
 
-function startWorker(config) {
-  const child = fork(new URL('worker.mjs', import.meta.url), [JSON.stringify(config)], { execArgv: ['--expose-gc'] })
+function startWorker(config, env) {
+  const child = fork(new URL('worker.mjs', import.meta.url), [JSON.stringify(config)], {
+    execArgv: ['--expose-gc'],
+    env: { ...process.env, ...env },
+  })
   const exited = once(child, 'exit').then(() => [])
   return {
     label: config.label,

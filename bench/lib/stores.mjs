@@ -9,14 +9,16 @@ const CACHE_BYTES = 64 * 2 ** 20
 const PAGE_ENTRIES = 1000
 /** Rows per INSERT statement. One statement per row takes much more CPU time. */
 const INSERT_ROWS = 100
+/** About as many events as fit in the 64 MiB of a bounded log. */
+const BOUNDED_ENTRIES = 200_000
 
 export const importBuild = (root, entry = 'index') => import(pathToFileURL(join(root, `dist/${entry}.js`)))
 
 /** Opens a database for one connection, as described in https://www.sqlite.org/wal.html#noshm and mmap.html. */
-export async function openSqlite(directory, synchronous = 'FULL') {
+export async function openSqlite(directory, synchronous = 'FULL', lockingMode = 'EXCLUSIVE') {
   const { default: Database } = await import('better-sqlite3')
   const db = new Database(join(directory, 'events.db'))
-  db.pragma('locking_mode = EXCLUSIVE')
+  db.pragma(`locking_mode = ${lockingMode}`)
   db.pragma('journal_mode = WAL')
   db.pragma(`synchronous = ${synchronous}`)
   db.pragma(`mmap_size = ${2 ** 31}`)
@@ -36,9 +38,13 @@ export function groupCommit(appendBatch) {
 
 /** `append` is for concurrent callers. `appendAlone` is for a single caller, who gains nothing from group commit. */
 export const stores = {
-  async 'walrus-wal'({ root, directory, payload, compression }) {
+  async 'walrus-wal'({ root, directory, payload, compression, isBounded }) {
     const walrus = await importBuild(root)
-    const wal = await walrus.openWal(directory, { encoding: walrus[payload](), ...(compression && { compression }) })
+    const wal = await walrus.openWal(directory, {
+      encoding: walrus[payload](),
+      ...(compression && { compression }),
+      ...(isBounded && { segmentMaxBytes: 8 * 2 ** 20, retention: { maxBytes: 64 * 2 ** 20 } }),
+    })
     return {
       lastIndex: () => wal.lastIndex,
       append: value => wal.append(value),
@@ -60,9 +66,9 @@ export const stores = {
     }
   },
 
-  async SQLite({ directory, payload, synchronous }) {
+  async SQLite({ directory, payload, synchronous, isBounded, lockingMode }) {
     const [encode, decode] = payload === 'json' ? [JSON.stringify, JSON.parse] : [value => value, value => value]
-    const db = await openSqlite(directory, synchronous)
+    const db = await openSqlite(directory, synchronous, lockingMode)
     db.exec('CREATE TABLE IF NOT EXISTS events (id INTEGER PRIMARY KEY, data)')
     const inserts = []
     const insert = rows => {
@@ -72,9 +78,11 @@ export const stores = {
     const select = db.prepare('SELECT data FROM events WHERE id = ?').pluck()
     const selectPage = db.prepare(`SELECT data FROM events WHERE id > ? ORDER BY id LIMIT ${PAGE_ENTRIES}`).pluck()
     const lastIndex = () => db.prepare('SELECT max(id) FROM events').pluck().get() ?? 0
+    const deleteOldest = db.prepare(`DELETE FROM events WHERE id <= (SELECT max(id) FROM events) - ${BOUNDED_ENTRIES}`)
     const appendBatch = db.transaction(values => {
       for (let i = 0; i < values.length; i += INSERT_ROWS)
         insert(values.slice(i, i + INSERT_ROWS).map(value => encode(value)))
+      if (isBounded) deleteOldest.run()
     })
     return {
       lastIndex,

@@ -297,6 +297,16 @@ const openAppendClose = {
   },
 }
 
+export const categoryJob = {
+  name: 'key-prefix-indexed',
+  title: 'Replay a 1% category, per entry of the log',
+  unit: 'µs CPU',
+  contenders: {
+    ...keyPrefixScan({ isIndexed: false }),
+    'SQLite with an index': keyPrefixScan({ isIndexed: true }).SQLite,
+  },
+}
+
 export const commands = [
   {
     name: 'aggregates-20',
@@ -366,12 +376,6 @@ export const commands = [
     unit: 'µs CPU',
     target: 0.5,
     contenders: keyPrefixScan({ isIndexed: false }),
-  },
-  {
-    name: 'key-prefix-indexed',
-    title: 'The same against SQLite with an index on the key',
-    unit: 'µs CPU',
-    contenders: keyPrefixScan({ isIndexed: true }),
   },
   { name: 'many-logs', title: '100 logs appending at once', unit: 'µs CPU', target: 1.2, contenders: manyLogs },
   {

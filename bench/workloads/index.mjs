@@ -5,6 +5,7 @@ import { large } from './large.mjs'
 import { lifecycle } from './lifecycle.mjs'
 import { operations } from './operations.mjs'
 import { jobs, peers } from './peers.mjs'
+import { reasons } from './reasons.mjs'
 import { service } from './service.mjs'
 import { stalls } from './stalls.mjs'
 
@@ -19,6 +20,7 @@ import { stalls } from './stalls.mjs'
  *   with each call, give it a `maxOperations` property, which ends a round early. If it works in other processes,
  *   keep their total CPU time in its `childCpuMs` property.
  * @property {number} [target] Maximum cost relative to the other contender, or maximum value if there is none.
+ * @property {(contender: string, directory: string) => object} [env] Environment variables for a contender's process.
  * @property {number} [warmUpMs] For code paths that V8 takes longer to optimize.
  * @property {number} [processes] Divides the rounds among this many processes per contender.
  * @property {boolean} [singleRound] For counts that need no warm-up or repetition.
@@ -29,6 +31,7 @@ import { stalls } from './stalls.mjs'
 /** @type {(Workload & { group: string })[]} */
 export const workloads = Object.entries({
   jobs,
+  reasons,
   peers,
   operations,
   keys,

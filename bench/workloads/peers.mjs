@@ -10,7 +10,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { payloads, random, times } from '../lib/data.mjs'
 import { stores } from '../lib/stores.mjs'
-import { commandContender, histories } from './commands.mjs'
+import { categoryJob, commandContender, histories } from './commands.mjs'
+import { httpJob } from './reasons.mjs'
 import { serviceJob } from './service.mjs'
 
 const COLD_START = fileURLToPath(new URL('../lib/cold-start.mjs', import.meta.url))
@@ -198,12 +199,50 @@ const commandWorkload = (ours, theirs) => ({
   },
 })
 
-/** The table in the README. It must keep the workloads that walrus-wal loses. */
+const boundedBuffer = name => async context => {
+  const store = await stores[name]({ ...context, payload: 'json', isBounded: true })
+  let count = 0
+  context.after(async () => {
+    assert.deepEqual(store.get(count), payloads.json(count))
+    await store.close()
+  })
+  return async () => {
+    const before = count
+    await pipe(store, () => payloads.json(++count))
+    return count - before
+  }
+}
+
+const inTwoProcesses = workload => ({ ...workload, processes: workload.singleRound ? 1 : 2 })
+
+/** The table in the README: at most ten rows, chosen by job. It must keep the workloads that walrus-wal loses. */
 export const jobs = [
+  {
+    name: 'retention',
+    title: 'Store and forward: ingest into a full 64 MiB buffer',
+    unit: 'entries/s',
+    warmUpMs: 2000,
+    contenders: { 'walrus-wal': boundedBuffer('walrus-wal'), SQLite: boundedBuffer('SQLite') },
+  },
+  { name: 'pipeline-json', title: 'Import: a pipeline into `writable()`', ...writeWorkload('json', pipe) },
+  { name: 'projection', title: 'Rebuild state from `replay()`', ...readWorkload('json', project) },
+  categoryJob,
   serviceJob,
+  httpJob,
+  {
+    name: 'append-1-writer',
+    title: 'A lone `append()`',
+    ...writeWorkload('json', (store, next) => store.appendAlone(next())),
+  },
+  { name: 'recovery', title: 'Start after `kill -9`, mostly loading code', ...coldStartWorkload(50_000) },
+  { name: 'disk', title: 'Size', ...diskWorkload() },
+  { name: 'disk-gzip', title: "Size with `compression: 'gzip'`", ...diskWorkload('gzip') },
+].map(inTwoProcesses)
+
+export const peers = [
   {
     name: 'commands-cached',
-    title: '`aggregates()`, against SQLite behind a cache',
+    title: '`update()`, against SQLite behind a cache',
     ...commandWorkload('aggregates', 'cachedSqlite'),
   },
   {
@@ -212,16 +251,8 @@ export const jobs = [
     target: 1.25,
     ...commandWorkload('byHand', 'sqlite'),
   },
-  {
-    name: 'append-1-writer',
-    title: '`append()`, 1 caller',
-    ...writeWorkload('json', (store, next) => store.appendAlone(next())),
-  },
   { name: 'append-100-writers', title: '`append()`, 100 callers', ...writeWorkload('json', appendConcurrently) },
-  { name: 'pipeline-json', title: 'Pipeline into `writable()`', ...writeWorkload('json', pipe) },
-  { name: 'projection', title: 'Projection from `replay().chunks()`', ...readWorkload('json', project) },
   { name: 'get-json', title: 'Random `getSync()`', ...readWorkload('json', getRandom) },
-  { name: 'recovery', title: 'First append after `kill -9`', ...coldStartWorkload(50_000) },
   {
     name: 'event-loop-stall',
     title: 'Longest event loop stall at 10K appends/s',
@@ -232,11 +263,6 @@ export const jobs = [
     title: 'Event loop blocked at 10K appends/s',
     ...eventLoopWorkload('% of time', (busyMs, elapsedMs) => (100 * busyMs.reduce((a, b) => a + b)) / elapsedMs),
   },
-  { name: 'disk', title: 'Disk use', ...diskWorkload() },
-  { name: 'disk-gzip', title: "Disk use with `compression: 'gzip'`, once sealed", ...diskWorkload('gzip') },
-].map(workload => ({ ...workload, processes: workload.singleRound ? 1 : 2 }))
-
-export const peers = [
   { name: 'pipeline-bytes', title: 'Pipeline into `writable()`, bytes', ...writeWorkload('bytes', pipe) },
   { name: 'replay', title: '`replay({ copy: true }).chunks()`, bytes', ...readWorkload('bytes', replay) },
   { name: 'get-bytes', title: 'Random `getSync()`, bytes', ...readWorkload('bytes', getRandom) },

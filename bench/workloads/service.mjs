@@ -1,10 +1,10 @@
 // An event-sourced service without HTTP: three processes with 16 callers each. See lib/service-worker.mjs.
 import assert from 'node:assert/strict'
-import { execFileSync, fork, spawnSync } from 'node:child_process'
+import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
+import { cannotSlowDisk, slowDisk } from '../lib/slow-disk.mjs'
 
 const WORKERS = 3
 const ACCOUNTS = 3000
@@ -13,12 +13,6 @@ const WARM_UP_OPERATIONS = 60_000
 const ROUND_MS = 500
 
 const sum = values => values.reduce((a, b) => a + b, 0)
-
-function compileSlowSync(directory) {
-  const library = join(directory, 'slow-sync.so')
-  execFileSync('cc', ['-shared', '-fPIC', '-o', library, fileURLToPath(new URL('../lib/slow-sync.c', import.meta.url))])
-  return library
-}
 
 /** Resolves with a function that sends the worker a request. */
 async function startWorker(context, config, env) {
@@ -45,7 +39,7 @@ const contender = (store, { measured, isSlowDisk }) =>
     const { root, scaled } = context
     const directory = join(context.directory, 'store')
     mkdirSync(directory)
-    const env = isSlowDisk ? { ...process.env, LD_PRELOAD: compileSlowSync(context.directory) } : process.env
+    const env = { ...process.env, ...(isSlowDisk && slowDisk(context.directory)) }
     const workers = []
     for (let i = 1; i <= WORKERS; i++)
       workers.push(
@@ -79,8 +73,7 @@ function workload(store, unit, { measured = 'operations', isSlowDisk = false } =
     contenders: { 'walrus-wal': contender(store, options), SQLite: contender('sqlite', options) },
     skip({ walrus }) {
       if (store === 'command' && walrus.command === undefined) return 'a build has no command()'
-      const canPreload = () => process.platform === 'linux' && spawnSync('cc', ['--version']).status === 0
-      return isSlowDisk && !canPreload() && 'a slow disk is simulated only on Linux with cc'
+      return isSlowDisk && cannotSlowDisk()
     },
   }
 }
@@ -88,7 +81,7 @@ function workload(store, unit, { measured = 'operations', isSlowDisk = false } =
 /** The row of the README. */
 export const serviceJob = {
   name: 'service',
-  title: 'The service from three workers, `command()`',
+  title: 'Event-sourced service: `command()` from three workers',
   target: 1.24,
   ...workload('command', 'operations/s'),
 }
