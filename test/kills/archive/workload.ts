@@ -12,7 +12,6 @@ import { drillStore } from './store.js'
  */
 export function archive({ root, random, store: url, atRequests }: Context): Workload {
   const location = url ?? join(root, 'archive')
-  if (url === undefined) mkdirSync(location, { recursive: true })
   if (url === undefined) mkdirSync(location)
   const store = drillStore(location)
   const runByIndex = new Map<number, number>()
