@@ -15,7 +15,7 @@ import {
   withoutAnnouncements,
   withoutCheckpointUpdates,
 } from './connections.js'
-import { eventually, openFollower, openWriter, storedData, uniqueName } from './helpers.js'
+import { eventually, noPeriodicCheck, openFollower, openWriter, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -153,7 +153,7 @@ it('does not report an append as fenced that was stored after the log paused', a
     deliver = send
     return STREAM_FULL
   })
-  const old = await openWriter(connection, name)
+  const old = await openWriter(connection, name, noPeriodicCheck)
   const error = rejection(old.append('a'))
   await eventually(() => old.status === 'paused')
   await deliver!()

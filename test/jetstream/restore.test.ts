@@ -3,7 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { intercept, NO_MESSAGE, withoutAnnouncements } from './connections.js'
-import { eventually, openWriter, snapshotStream, storedData, uniqueName } from './helpers.js'
+import { eventually, noPeriodicCheck, openWriter, snapshotStream, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -15,7 +15,11 @@ async function lastSeq(stream: string): Promise<number> {
 /** Writes 7 entries, of which the snapshot has the first. */
 async function writePastSnapshot(connection = nats.nc) {
   const name = uniqueName()
-  const old = await openWriter(withoutAnnouncements(connection), name, { maxInFlight: 1, timeoutMs: 3000 })
+  const old = await openWriter(withoutAnnouncements(connection), name, {
+    ...noPeriodicCheck,
+    maxInFlight: 1,
+    timeoutMs: 3000,
+  })
   await old.append('kept')
   const restore = await snapshotStream(nats.nc, `WAL_${name}`)
   for (const _ of range(2, 7)) await old.append('old'.repeat(200))

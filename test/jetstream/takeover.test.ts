@@ -5,7 +5,7 @@ import type { Wal } from '../../src/core/types.js'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { connectThroughProxy, Gate, intercept } from './connections.js'
-import { eventually, openWriter, storedData, uniqueName } from './helpers.js'
+import { eventually, noPeriodicCheck, openWriter, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -25,7 +25,7 @@ it('fences the previous writer, unless takeOver is false', async () => {
 
 it('opens with takeOver: false if earlier writers are fenced or disconnected', async () => {
   const name = uniqueName()
-  const idle = await openWriter(nats.nc, name)
+  const idle = await openWriter(nats.nc, name, noPeriodicCheck)
   const connection = await nats.server.connect()
   await (await openWriter(connection, name)).append('a')
   await eventually(() => idle.status === 'failed')
