@@ -5,13 +5,13 @@ import { describe, expect, onTestFinished, test } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
 import type { StreamInputOptions } from '../../src/core/types.js'
 import { transform } from '../../src/streams/transform.js'
-import { writable } from '../../src/streams/writable.js'
+import { writable as localWritable } from '../../src/streams/writable.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import type { OpenLog } from './controlled-log.js'
 
 /** The input modes, producers and report that writable() and transform() share. */
-export function streamInputSuite(openLog: OpenLog): void {
-  describe.each(['writable', 'transform'])('%s() input', kind => {
+export function streamInputSuite(openLog: OpenLog, writable = localWritable): void {
+  describe.each(writable === localWritable ? ['writable', 'transform'] : ['writable'])('%s() input', kind => {
     async function setup() {
       const controlled = await openLog({ encoding: text(), maxEntryBytes: 200 })
       onTestFinished(controlled.close)

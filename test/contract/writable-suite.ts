@@ -5,7 +5,7 @@ import { describe, expect, test } from 'vitest'
 import { bytes, text } from '../../src/codec/encodings/encoding.js'
 import type { LogReader } from '../../src/core/backend.js'
 import type { Entry } from '../../src/core/types.js'
-import { writable } from '../../src/streams/writable.js'
+import { writable as localWritable } from '../../src/streams/writable.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
 import type { OpenLog } from './controlled-log.js'
 
@@ -21,7 +21,7 @@ async function committedData<T>(log: LogReader<T>): Promise<T[]> {
   return (await entriesOf(log)).map(entry => entry.data)
 }
 
-export function writableSuite(openLog: OpenLog): void {
+export function writableSuite(openLog: OpenLog, writable = localWritable): void {
   const words = Array.from({ length: 1000 }, (_, i) => `word ${i}`)
   /** The third chunk exceeds the high-water mark, regardless of per-entry overhead. */
   const openSmall = () => openLog({ encoding: bytes(), highWaterMark: 10_000 })
