@@ -63,11 +63,13 @@ async function returnsChangedByte(open, context) {
   await writer.close()
   const index = random(values.length)
   const value = values[index - 1]
-  const [file] = readdirSync(directory, { withFileTypes: true })
+  const [file] = readdirSync(directory, { recursive: true, withFileTypes: true })
     .filter(entry => entry.isFile())
-    .map(({ name }) => ({ path: join(directory, name), bytes: readFileSync(join(directory, name)) }))
+    .map(entry => join(entry.parentPath, entry.name))
+    .map(path => ({ path, bytes: readFileSync(path) }))
     .filter(({ bytes }) => bytes.includes(value))
-  file.bytes[file.bytes.indexOf(value) + 100] ^= 1
+  // A page split can leave a stale copy, so change every one.
+  for (let at = file.bytes.indexOf(value); at >= 0; at = file.bytes.indexOf(value)) file.bytes[at + 100] ^= 1
   writeFileSync(file.path, file.bytes)
   let reader
   try {
