@@ -5,13 +5,23 @@ import type { State, ViewProps } from '../types.js'
 
 export function Overview({ state, samples }: ViewProps) {
   const { stats, writer, verification } = state
-  const times = samples.map(({ t }) => t)
-  const rates = (name: 'entries' | 'commits' | 'bytes' | 'syncs') =>
-    samples.map(sample => sample[name] / Math.max(sample.seconds, 0.001))
-  const latencies = (name: 'commitMs' | 'syncMs') =>
-    (['p50', 'p99'] as const).map(label => ({ label, values: samples.map(sample => sample[name]?.[label] ?? null) }))
-  // A follower may observe several commits as one, so it cannot count them.
-  const commits = state.isWriter ? [{ label: 'Commits', values: rates('commits') }] : []
+  // Without a writer there is nothing to chart, and no rate or latency to report.
+  const isLive = writer?.state !== 'closed' && writer?.state !== 'crashed'
+  const entries = state.segments?.reduce(
+    (sum, { firstIndex, lastIndex }) => sum + Math.max(0, lastIndex + 1 - Math.max(firstIndex, state.firstIndex ?? 1)),
+    0,
+  )
+  const activity = [
+    ['Committed index', formatCount(state.committedIndex)],
+    ['Durable index', formatCount(state.durableIndex)],
+    ['Pending writes', formatBytes(stats?.pendingBytes)],
+    ['Entries/s', formatCount(ratesOf(samples, 'entries').at(-1))],
+    ['Syncs/s', formatCount(state.isWriter ? ratesOf(samples, 'syncs').at(-1) : undefined)],
+  ] as const
+  const contents = [
+    ['Entries', formatCount(entries)],
+    ['Consumers', formatCount(state.consumers?.length)],
+  ] as const
   return (
     <>
       {state.reasons.map(reason => (
@@ -22,29 +32,12 @@ export function Overview({ state, samples }: ViewProps) {
         rows={[
           ['First index', formatCount(state.firstIndex)],
           ['Last index', formatCount(state.lastIndex)],
-          ['Committed index', formatCount(state.committedIndex)],
-          ['Durable index', formatCount(state.durableIndex)],
           ['Size', formatBytes(stats?.usedBytes)],
-          ['Pending writes', formatBytes(stats?.pendingBytes)],
-          ['Entries/s', formatCount(rates('entries').at(-1))],
-          ['Syncs/s', formatCount(state.isWriter ? rates('syncs').at(-1) : undefined)],
+          ...(isLive ? activity : contents),
         ]}
       />
       <div class="grid">
-        <Plot
-          title="Entries per second"
-          times={times}
-          unit="count"
-          lines={[{ label: 'Entries', values: rates('entries') }, ...commits]}
-        />
-        <Plot
-          title="Bytes per second"
-          times={times}
-          unit="bytes"
-          lines={[{ label: 'Written', values: rates('bytes') }]}
-        />
-        {state.isWriter && <Plot title="Commit latency" times={times} unit="ms" lines={latencies('commitMs')} />}
-        {state.isWriter && <Plot title="Sync latency" times={times} unit="ms" lines={latencies('syncMs')} />}
+        {isLive && <Plots state={state} samples={samples} />}
         <section class="card">
           <h2>Writer</h2>
           <Facts
@@ -55,8 +48,15 @@ export function Overview({ state, samples }: ViewProps) {
                   ? 'none'
                   : `${writer?.pid ?? 'unknown'}${writer?.host ? ` on ${writer.host}` : ''}`,
               ],
-              ['Startup', describeRecovery(state)],
-              ['Latency', state.isWriter ? undefined : 'unknown (requires inspectorFor() in the writer process)'],
+              ['Startup', isLive ? describeRecovery(state) : undefined],
+              [
+                'Shutdown',
+                isLive ? undefined : writer?.state === 'closed' ? 'clean' : 'unclean; the next open runs recovery',
+              ],
+              [
+                'Latency',
+                state.isWriter || !isLive ? undefined : 'unknown (requires inspectorFor() in the writer process)',
+              ],
             ]}
           />
         </section>
@@ -79,6 +79,35 @@ export function Overview({ state, samples }: ViewProps) {
           />
         </section>
       </div>
+    </>
+  )
+}
+
+const ratesOf = (samples: ViewProps['samples'], name: 'entries' | 'commits' | 'bytes' | 'syncs') =>
+  samples.map(sample => sample[name] / Math.max(sample.seconds, 0.001))
+
+function Plots({ state, samples }: Pick<ViewProps, 'state' | 'samples'>) {
+  const times = samples.map(({ t }) => t)
+  const latencies = (name: 'commitMs' | 'syncMs') =>
+    (['p50', 'p99'] as const).map(label => ({ label, values: samples.map(sample => sample[name]?.[label] ?? null) }))
+  // A follower may observe several commits as one, so it cannot count them.
+  const commits = state.isWriter ? [{ label: 'Commits', values: ratesOf(samples, 'commits') }] : []
+  return (
+    <>
+      <Plot
+        title="Entries per second"
+        times={times}
+        unit="count"
+        lines={[{ label: 'Entries', values: ratesOf(samples, 'entries') }, ...commits]}
+      />
+      <Plot
+        title="Bytes per second"
+        times={times}
+        unit="bytes"
+        lines={[{ label: 'Written', values: ratesOf(samples, 'bytes') }]}
+      />
+      {state.isWriter && <Plot title="Commit latency" times={times} unit="ms" lines={latencies('commitMs')} />}
+      {state.isWriter && <Plot title="Sync latency" times={times} unit="ms" lines={latencies('syncMs')} />}
     </>
   )
 }

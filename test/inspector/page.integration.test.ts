@@ -127,7 +127,7 @@ it('searches and pages through keys, and opens a history with the entire key', a
   await expectText('range').toMatch(/^1 match/)
   await expectText('Key').toBe(keyOf(107))
   expect(page.url()).not.toMatch(/prefix|after/)
-  const cell = row(408).locator('td', { hasText: keyOf(107) })
+  const cell = row(408).locator('td', { hasText: 'tenant/eu-we…d-4bad-1107' })
   expect(await cell.evaluate(td => td.scrollWidth - td.clientWidth)).toBe(0)
   await page.goBack()
   await expectText(firstRow).toContain(keyOf(100))
@@ -172,6 +172,11 @@ it('opens a closed log on its entries, and shows a term only if it is not 0', as
   await row(300).locator('.dim:not([colspan])').click()
   await expectText('selected').toMatch(/ 300$/)
   expect(await page.getByTestId('Term').count()).toBe(0)
+  await openView('overview')
+  await expectText('Entries').toBe('301')
+  await expectText('Shutdown').toBe('clean')
+  expect(await page.locator('canvas').count()).toBe(0)
+  expect(await page.locator('main').innerText()).not.toContain('unknown')
 })
 
 it('shows, copies and exports JSON exactly as stored', async () => {
