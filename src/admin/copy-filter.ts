@@ -1,4 +1,4 @@
-import type { ConsumableLog, ConsumerPosition, ReadableLog } from '../core/backend.js'
+import type { ConsumerPosition, ReadableLog } from '../core/backend.js'
 import { isErased } from '../core/erased.js'
 import { WalError } from '../core/errors.js'
 import type { EntryMetadata } from '../core/types.js'
@@ -13,7 +13,7 @@ import { minimum } from '../util/arrays.js'
  * when the source had no deletion after `lastIndex`.
  */
 export async function copyFilter(
-  log: ReadableLog<unknown> & Pick<ConsumableLog<unknown>, 'refresh'>,
+  log: ReadableLog<unknown>,
   lastIndex: number,
   positions: () => Promise<ConsumerPosition[]>,
 ): Promise<OmitDeleted> {

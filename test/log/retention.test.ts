@@ -183,6 +183,24 @@ describe('retention', () => {
   })
 })
 
+describe('a retention pass', () => {
+  it('does no I/O after close(), at whatever step that is called', async () => {
+    for (let moment = 1, isOver = false; !isOver; moment++) {
+      const { wal, fs, removed } = await setUp({ retention: { maxSegments: 1 } })
+      fs.slow = () => turns(3)
+      await fill(wal, 1)
+      const start = fs.operations
+      await until(() => fs.operations >= start + moment || removed.length > 0)
+      isOver = removed.length > 0
+      expect(isOver && moment === 1).toBe(false)
+      await wal.close()
+      const { operations } = fs
+      await turns(20)
+      expect({ moment, operations: fs.operations, files: fs.openFiles }).toEqual({ moment, operations, files: 0 })
+    }
+  })
+})
+
 describe('retention on a full disk', () => {
   it('frees space and resumes writes', async () => {
     const clock = new ManualClock()
