@@ -1,6 +1,7 @@
 import { expect, test } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { Wal } from '../../../src/core/types.js'
+import { json } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { range } from '../../contract/fixture.js'
 import { CountingFileSystem } from '../../guard/counting-file-system.js'
@@ -98,4 +99,10 @@ test('the first keyed append after a restart does not scan the first segment', a
   counting.clear()
   await wal.append('x', { key: 'a', expectedVersion: 20 })
   expect(counting.calls(/^readSync segment/)).toBe(0)
+})
+
+test.each([{ id: 1 }, null])('reads a long history whose decoded values have no length, such as %j', async value => {
+  await using wal = await openLog('/log', { fileSystem: new SimulatedFileSystem(), encoding: json() })
+  await wal.appendBatch(Array(200).fill(value), { key: 'a' })
+  for (const reverse of [false, true]) expect(await wal.replay({ key: 'a', reverse }).toArray()).toHaveLength(200)
 })
