@@ -30,7 +30,10 @@ for (const kind of kinds) {
   rows.push([kind.name, versionOf(kind), ...cells])
   console.log([kind.name, ...cells].join(' | '))
 }
-const table = markdown(['file system', 'version', ...COLUMNS], rows)
+const table = markdown(
+  ['File system', 'Version', 'Result'],
+  rows.map(([name, version, ...cells]) => [name, version, summarize(cells)]),
+)
 if (values.write) {
   const text = readFileSync(page, 'utf8')
   const [head, rest] = text.split(BEGIN)
@@ -132,6 +135,12 @@ function versionOf({ debian }) {
   // biome-ignore lint/suspicious/noTemplateCurlyInString: the placeholder is dpkg's own.
   const { stdout } = spawnSync('dpkg-query', ['-W', '-f', '${Version}', debian], { encoding: 'utf8' })
   return stdout.trim() || 'not installed'
+}
+
+/** Names only the scenarios that differ from a local disk. `-` marks one that does not apply. */
+function summarize(cells) {
+  const exceptions = cells.flatMap((cell, i) => (cell === 'yes' || cell === '-' ? [] : [`${COLUMNS[i]}: ${cell}`]))
+  return exceptions.join(', ') || 'passes'
 }
 
 function markdown(head, lines) {
