@@ -20,7 +20,10 @@ function rowsOf(path: string): string[][] {
 const rows = rowsOf('test/failure-catalog.md')
 
 it('names tests for every failure in durability.md', () => {
-  expect(rows.map(([failure]) => failure)).toEqual(rowsOf('docs/reference/durability.md').map(([failure]) => failure))
+  const tested = new Set(rows.map(([failure]) => failure))
+  const documented = rowsOf('docs/reference/durability.md').map(([failure]) => failure)
+  expect(documented).not.toEqual([])
+  expect(documented.filter(failure => !tested.has(failure))).toEqual([])
 })
 
 it.each(rows)('the failure catalog cites existing tests for: %s', (_failure, cell) => {
