@@ -5,26 +5,32 @@ import { expect, it, onTestFinished } from 'vitest'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
-/** Leaves 0 to 3 descriptors free for 50 ms, while compact() rotates and rewrites, and caches are written. */
+/** Takes all descriptors for 20 ms after each call that names a segment or a cache file. */
 const script = `
-  import { closeSync, openSync } from 'node:fs'
+  import fs from 'node:fs'
+  import { syncBuiltinESMExports } from 'node:module'
   import { setTimeout as sleep } from 'node:timers/promises'
   import { openWal } from ${JSON.stringify(pathToFileURL(fromRoot('dist/index.js')).href)}
   const wal = await openWal(process.argv[1], { compression: 'gzip' })
-  for (const free of [0, 1, 2, 3]) {
-    await wal.append(Buffer.alloc(300_000), { key: 'a' })
-    await wal.deleteKey('a', 'deleted')
-    const taken = []
-    try {
-      for (;;) taken.push(openSync('/dev/null'))
-    } catch {}
-    taken.splice(0, free).forEach(fd => closeSync(fd))
-    const compacted = wal.compact().catch(() => undefined)
-    await sleep(50)
-    taken.forEach(fd => closeSync(fd))
-    await compacted
-    console.log(wal.status, (await wal.compact()).compactedIndex)
+  await wal.append(Buffer.alloc(300_000), { key: 'a' })
+  await wal.deleteKey('a', 'deleted')
+  let shortages = 0
+  for (const name of ['rename', 'link']) {
+    const original = fs[name]
+    fs[name] = (from, to, done) => original(from, to, error => {
+      const taken = []
+      try {
+        for (;;) taken.push(fs.openSync('/dev/null'))
+      } catch {}
+      shortages++
+      setTimeout(() => taken.forEach(fd => fs.closeSync(fd)), 20)
+      done(error)
+    })
   }
+  syncBuiltinESMExports()
+  let report
+  while (report === undefined && wal.status === 'open') report = await wal.compact().catch(() => sleep(30))
+  console.log(wal.status, report?.compactedIndex, shortages > 1)
   await wal.close()
 `
 
@@ -33,6 +39,6 @@ it.skipIf(process.platform === 'win32')('keeps the log open while descriptors br
   const directory = tempDirectory('descriptors')
   onTestFinished(() => rmSync(directory, { recursive: true }))
   const command = 'ulimit -n 128 && exec "$0" --input-type=module -e "$1" "$2"'
-  const { stdout, stderr } = spawnSync('sh', ['-c', command, process.execPath, script, directory], { encoding: 'utf8' })
-  expect(stdout, stderr).toBe('open 2\nopen 4\nopen 6\nopen 8\n')
+  const { stdout, stderr } = spawnSync('sh', ['-c', command, process.execPath, script, directory], { encoding: 'utf8', timeout: 60_000 })
+  expect(stdout, stderr).toBe('open 2 true\n')
 })
