@@ -94,3 +94,17 @@ it.each([false, true])('survives EMFILE at each step of compression and erasure 
     if (fault.fired === 0) break
   }
 })
+
+it.each([0, 1, 2, 3])('erases the originals of entries that recovery copied after a compaction (%i)', async seed => {
+  const fs = new SimulatedFileSystem()
+  const first = track(await openLog(fs, { sync: 'never' }))
+  await first.append('public')
+  await first.sync()
+  await first.appendBatch(['SECRET 1', 'SECRET 2'], { key: 'gone' })
+  await first.compact()
+  const image = fs.crashImage({ seed })
+  const wal = track(await openLog(image))
+  await wal.deleteKey('gone', 'tombstone')
+  await wal.compact()
+  expect(await filesWith(image)).toEqual([])
+})
