@@ -39,6 +39,9 @@ it.skipIf(process.platform === 'win32')('keeps the log open while descriptors br
   const directory = tempDirectory('descriptors')
   onTestFinished(() => rmSync(directory, { recursive: true }))
   const command = 'ulimit -n 128 && exec "$0" --input-type=module -e "$1" "$2"'
-  const { stdout, stderr } = spawnSync('sh', ['-c', command, process.execPath, script, directory], { encoding: 'utf8', timeout: 60_000 })
+  const { stdout, stderr } = spawnSync('sh', ['-c', command, process.execPath, script, directory], {
+    encoding: 'utf8',
+    timeout: 60_000,
+  })
   expect(stdout, stderr).toBe('open 2 true\n')
 })
