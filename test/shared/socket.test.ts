@@ -54,6 +54,7 @@ describe.runIf(!IS_WINDOWS)('the socket of a shared log', () => {
     await (await silentOwner()).crash()
     expect(readdirSync(directory)).toContain('socket')
     await (await openWal(directory, { encoding: json() })).close()
+    expect(readdirSync(directory)).not.toContain('socket')
     cpSync(directory, `${directory}-copy`, { recursive: true })
   })
 
