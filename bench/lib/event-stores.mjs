@@ -7,16 +7,16 @@ import { openSqlite } from './stores.mjs'
 export const accountKey = (i, keys) => `account-${i % keys}`
 
 /** Appends events in commits of 200. `wal` must use `rawJsonEncoding`. */
-export async function fillLog(wal, events, metadataOf) {
+export async function fillLog(wal, events, metadataOf, dataOf = serializedJson) {
   for (let i = 0; i < events; i++) {
-    const index = wal.submit(serializedJson(i), metadataOf(i))
+    const index = wal.submit(dataOf(i), metadataOf(i))
     if (index % 200 === 0) await wal.waitForCommit(index)
   }
 }
 
-export async function createLog(walrus, directory, { events, keys }) {
+export async function createLog(walrus, directory, { events, keys, dataOf }) {
   const wal = await walrus.openWal(directory, { encoding: rawJsonEncoding, sync: 'never' })
-  await fillLog(wal, events, i => ({ key: accountKey(i, keys) }))
+  await fillLog(wal, events, i => ({ key: accountKey(i, keys) }), dataOf)
   await wal.close()
 }
 

@@ -2,12 +2,14 @@
 // events, spread over the whole log, which is the worst case for the key index.
 import { execFileSync, spawnSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
+import { payloads } from '../lib/data.mjs'
 import { createLog } from '../lib/event-stores.mjs'
 
 const SCRIPT = fileURLToPath(new URL('../lib/large-log.mjs', import.meta.url))
 const EVENTS_PER_KEY = 20
-/** An event takes about 280 bytes. */
-const KEYS = 1_850_000
+const KEYS = 500_000
+/** About 1,100 bytes in the log. */
+const EVENT = Buffer.from(JSON.stringify({ ...payloads.json(0), note: 'leave at the door. '.repeat(44) }))
 
 /** GNU dd calls posix_fadvise(), which needs no privileges and leaves other files cached. */
 const DROP_CACHE = ['iflag=nocache', 'count=0', 'status=none']
@@ -15,7 +17,7 @@ const canDropCache = () => spawnSync('dd', [`if=${SCRIPT}`, ...DROP_CACHE]).stat
 
 const contender = (measure, share) => async context => {
   const keys = context.scaled(KEYS * share)
-  const history = { events: keys * EVENTS_PER_KEY, keys }
+  const history = { events: keys * EVENTS_PER_KEY, keys, dataOf: () => EVENT }
   const directory = await context.fixture('large', path => createLog(context.walrus, path, history))
   const options = { root: context.root, directory, measure, keys, eventsPerKey: EVENTS_PER_KEY }
   const isCold = canDropCache()
