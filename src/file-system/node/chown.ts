@@ -1,12 +1,12 @@
 import { builtin } from '../../util/builtins.js'
 import type { FileAccess } from '../types.js'
 
-const { fchownSync } = builtin('fs')
+const nodeFs = builtin('fs')
 
 /** Sets the owner of a new file. Uses the descriptor, because the path is in a directory that its owner can modify. */
 export function setOwner(fd: number, user: FileAccess['user']): void {
   try {
-    if (user !== undefined) fchownSync(fd, user.uid, user.gid)
+    if (user !== undefined) nodeFs.fchownSync(fd, user.uid, user.gid)
   } catch (error) {
     ignoreUnsupported(error as NodeJS.ErrnoException)
   }

@@ -1,7 +1,7 @@
 import { hostname } from 'node:os'
 import { builtin } from '../../util/builtins.js'
 
-const { readFileSync, readlinkSync } = builtin('fs')
+const nodeFs = builtin('fs')
 
 /** The host name, or a placeholder in runtimes that deny access to it. */
 export function hostName(): string {
@@ -24,7 +24,7 @@ export function bootId(): string | undefined {
 
 /** Identifies the PID namespace of this process. Linux only. */
 export function pidNamespace(): string | undefined {
-  thisNamespace ??= tryRead(() => readlinkSync('/proc/self/ns/pid'))
+  thisNamespace ??= tryRead(() => nodeFs.readlinkSync('/proc/self/ns/pid'))
   return thisNamespace
 }
 
@@ -51,7 +51,7 @@ export function isAlive(pid: number): boolean {
 }
 
 function readText(path: string): string | undefined {
-  return tryRead(() => readFileSync(path, 'utf8'))
+  return tryRead(() => nodeFs.readFileSync(path, 'utf8'))
 }
 
 function tryRead(read: () => string): string | undefined {
