@@ -179,6 +179,8 @@ describe('openWal()', () => {
     const wal = await openCounted()
     for (let i = 0; i < 130; i++) await wal.appendBatch(batchOf(1000))
     const copy = await crashCopy(directory)
+    // Forces a scan of the whole segment.
+    rmSync(`${copy}/watermark`)
     await closed()
     rmSync(directory, { recursive: true })
     directory = copy

@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import type { Window } from '../../../src/codec/bytes/memory.js'
 import type { Entry, EntryMetadata } from '../../../src/core/types.js'
 import { EntryCache } from '../../../src/file-log/reading/entry-cache.js'
 import { followWal, json, text } from '../../../src/index.js'
@@ -16,10 +17,14 @@ const range = (from: number, to: number) => Array.from({ length: to - from + 1 }
 
 describe('EntryCache', () => {
   const stored = (index: number) => new Uint8Array(130 + (index % 100)).fill(index % 251)
+  const format = {
+    readEntry: ({ bytes }: Window, position: number, index: number) =>
+      ({ data: new Uint8Array(bytes.subarray(position, position + stored(index).length)) }) as Entry<Buffer>,
+  }
   const cachedOf = (cache: EntryCache, indexes: number[]) => indexes.filter(index => cache.find(index) !== undefined)
 
   it.each([1, 2 ** 32 - 300, 2 ** 53 - 1000])('keeps the newest entries within its limit, from index %d', first => {
-    const cache = new EntryCache(() => 20_000)
+    const cache = new EntryCache(format, () => 20_000)
     expect(cache.bytes).toBe(0)
     const indexes = range(first, first + 500)
     for (const index of indexes) {
@@ -29,11 +34,11 @@ describe('EntryCache', () => {
     const cached = cachedOf(cache, indexes)
     expect(cached.length).toBeGreaterThan(60)
     expect(cached).toEqual(indexes.slice(-cached.length))
-    for (const index of cached) expect(cache.find(index)).toEqual(stored(index))
+    for (const index of cached) expect(cache.find(index)!.data).toEqual(stored(index))
   })
 
   it('does not bring back evicted entries when its table grows', () => {
-    const cache = new EntryCache(() => Infinity)
+    const cache = new EntryCache(format, () => Infinity)
     for (const index of range(1, 50)) cache.add(index, stored(index))
     cache.evict(11, 40)
     for (const index of range(51, 500)) cache.add(index, stored(index))
@@ -44,7 +49,7 @@ describe('EntryCache', () => {
 
   it('gives up its memory when the limit decreases', () => {
     let maxBytes = 50_000
-    const cache = new EntryCache(() => maxBytes)
+    const cache = new EntryCache(format, () => maxBytes)
     for (const limit of [10_000, 2100, 1000, 0, -1]) {
       for (const index of range(1, 500)) cache.add(index, stored(index))
       maxBytes = limit
@@ -133,7 +138,8 @@ it('verifies a cached entry, and reads the file if it is damaged', async ({ onTe
   const { find } = EntryCache.prototype
   onTestFinished(() => void Object.assign(EntryCache.prototype, { find }))
   EntryCache.prototype.find = function (index) {
-    return find.call(this, index)!.fill(0x21, 34, 35)
+    find.call(this, index)!.data.fill('!')
+    return find.call(this, index)
   }
   expect(wal.getSync(1).data).toBe('intact')
 })
