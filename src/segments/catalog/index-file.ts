@@ -28,6 +28,14 @@ export function toSparseIndex(segment: Segment, table: EntryPositions, intervalB
   return { stride, slots }
 }
 
+/** Keeps every nth offset, so that they are up to `intervalBytes` apart. */
+export function coarsen(segment: Segment, { stride, slots }: SparseIndex, intervalBytes: number): SparseIndex {
+  const step = Math.max(1, Math.floor(entriesPerInterval(segment, intervalBytes) / stride))
+  const kept = new Int32Array(Math.ceil(slots.length / step))
+  for (let i = 0; i < kept.length; i++) kept[i] = slots[i * step]!
+  return { stride: stride * step, slots: kept }
+}
+
 /** Whether the segment should have an index file with sparse offsets. */
 export function isIndexed({ sealed, end, contentStart }: Segment): boolean {
   return sealed && end.offset - contentStart > sizes.indexMinBytes
