@@ -30,9 +30,10 @@ for (const kind of kinds) {
   rows.push([kind.name, versionOf(kind), ...cells])
   console.log([kind.name, ...cells].join(' | '))
 }
+const alike = Map.groupBy(rows, ([, version, ...cells]) => `${version} | ${summarize(cells)}`)
 const table = markdown(
   ['File system', 'Version', 'Result'],
-  rows.map(([name, version, ...cells]) => [name, version, summarize(cells)]),
+  [...alike].map(([outcome, members]) => [members.map(([name]) => name).join('; '), outcome]),
 )
 if (values.write) {
   const text = readFileSync(page, 'utf8')
